@@ -66,11 +66,11 @@ enum Command {
     Image(image::Args),
     /// List, check and clean a store
     Store(store::Args),
-    /// Say what machines are: users, files, services, addresses, images
+    /// Configure machines: users, files, services, addresses, images
     Config(config::Args),
     /// List all machines for Ansible, ClusterShell and scripts
     Inventory(inventory::Args),
-    /// Bring a new version to many machines, one after the other
+    /// Roll out a new image version to running machines
     Rollout(rollout::Args),
     /// Admit and revoke members of a private fabric
     Member(member::Args),
@@ -84,7 +84,7 @@ enum Command {
     Seed(seed::Args),
     /// Download a file from all machines that have it
     Fetch(fetch::Args),
-    /// Try everything in virtual machines on this computer
+    /// Test images and networks in local virtual machines
     Lab(lab::Args),
     /// Print shell completions
     Completions(completions::Args),

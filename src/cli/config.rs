@@ -1,4 +1,4 @@
-//! `bootfabric config`: the text that says what all machines are.
+//! `bootfabric config`: manages the configuration of all machines.
 //!
 //! The operator's key signs it here, and all nodes apply it.
 
@@ -33,8 +33,8 @@ pub(crate) struct Args {
 enum Command {
     /// Sign a configuration and apply it on all machines
     #[command(after_help = "\
-PATH is a TOML file, or a folder with TOML files, templates and other files.
-They replace the whole configuration. docs/guide/config.md describes them.
+PATH is a TOML file, or a directory of TOML files, templates and other files. It
+replaces the whole configuration. See docs/guide/config.md for the format.
 
 Example:
   [all]
@@ -48,29 +48,29 @@ Example:
   address = \"10.77.0.10\"
   group = \"compute\"")]
     Set(SetArgs),
-    /// Check a configuration; change nothing
+    /// Check a configuration without applying it
     Check(FileArgs),
-    /// Show the active configuration, or what it says of one machine
+    /// Show the active configuration, or one machine's settings
     Show(ShowArgs),
     /// Print the files that a machine gets
     Render(RenderArgs),
     /// Compare the active configuration with files, or with an earlier one
     Diff(DiffArgs),
-    /// List the latest configurations, with those that lost against others
+    /// List recent configurations, including any that lost a conflict
     Log(TargetArgs),
-    /// Write the files of a configuration into a new folder
+    /// Export a configuration to a new directory
     Get(GetArgs),
     /// Show which machines have the active configuration
     Status(TargetArgs),
     /// Name unknown machines in the order in which they are powered on
     Name(assign::Args),
-    /// Print a JSON Schema, with which editors complete and check the text
+    /// Print a JSON Schema for editor completion and validation
     Schema,
 }
 
 #[derive(Debug, clap::Args)]
 struct FileArgs {
-    /// A TOML file, or a folder
+    /// TOML file or directory
     #[arg(value_name = "PATH")]
     path: PathBuf,
     #[command(flatten)]
@@ -81,20 +81,20 @@ struct FileArgs {
 struct SetArgs {
     #[command(flatten)]
     files: FileArgs,
-    /// Do not ask; without a terminal nobody is asked
+    /// Skip confirmation (implied without a terminal)
     #[arg(short, long)]
     yes: bool,
 }
 
 #[derive(Debug, clap::Args)]
 struct ShowArgs {
-    /// The machine
+    /// Machine name
     #[arg(value_name = "NODE")]
     node: Option<String>,
-    /// Name file and line of each value
+    /// Show the file and line of each value
     #[arg(long, requires = "node")]
     why: bool,
-    /// Also what holds for this distribution, such as debian-12
+    /// Include settings for a distribution, such as debian-12
     #[arg(long, value_name = "ID", requires = "node")]
     os: Option<String>,
     #[command(flatten)]
@@ -103,13 +103,13 @@ struct ShowArgs {
 
 #[derive(Debug, clap::Args)]
 struct RenderArgs {
-    /// The machine
+    /// Machine name
     #[arg(value_name = "NODE")]
     node: String,
     /// The distribution, such as debian-12 or rocky-9
     #[arg(long, value_name = "ID", default_value = "debian")]
     os: String,
-    /// Take the configuration from here, not the active one
+    /// Use this configuration instead of the active one
     #[arg(long, value_name = "PATH")]
     from: Option<PathBuf>,
     #[command(flatten)]
@@ -118,7 +118,7 @@ struct RenderArgs {
 
 #[derive(Debug, clap::Args)]
 struct DiffArgs {
-    /// A TOML file, a folder, or a generation that `config log` lists
+    /// TOML file, directory, or generation from `config log`
     #[arg(value_name = "PATH|GENERATION")]
     other: String,
     #[command(flatten)]
@@ -127,10 +127,10 @@ struct DiffArgs {
 
 #[derive(Debug, clap::Args)]
 struct GetArgs {
-    /// The new folder
+    /// Directory to create
     #[arg(value_name = "DIR")]
     folder: PathBuf,
-    /// An earlier one: a generation or an id that `config log` lists
+    /// Earlier generation or id from `config log`
     #[arg(long, value_name = "GENERATION")]
     at: Option<String>,
     #[command(flatten)]
@@ -158,7 +158,7 @@ struct Known {
     configuration: Arc<Configuration>,
 }
 
-/// Puts each mistake on a line of its own.
+/// Puts each error on a line of its own.
 fn listed(error: anyhow::Error) -> anyhow::Error {
     match error.downcast::<Problems>() {
         Ok(Problems(problems)) => {
@@ -170,11 +170,11 @@ fn listed(error: anyhow::Error) -> anyhow::Error {
 }
 
 impl Known {
-    /// Reads the files of an operator and reports all their mistakes.
+    /// Reads the operator's files and reports all errors in them.
     fn read(path: &Path, fabric: &Fabric, settings: &Settings) -> anyhow::Result<Self> {
         let files = folder::read(path)?;
         let configuration = Self::check(&files, fabric, settings);
-        let configuration = configuration.with_context(|| format!("{} has mistakes", path.display()))?;
+        let configuration = configuration.with_context(|| format!("{} has errors", path.display()))?;
         Ok(Self { files, configuration })
     }
 
@@ -186,7 +186,7 @@ impl Known {
         Configuration::read_for_operator(files, settings, &fabric.heads).map_err(listed)
     }
 
-    /// Returns what `settings` name.
+    /// Returns the configuration that `settings` refer to.
     fn of(fabric: &Fabric, settings: &Settings) -> anyhow::Result<Self> {
         let files = home::configuration_files(&fabric.store, settings)?;
         let configuration = Configuration::read(&files, settings);
@@ -208,7 +208,7 @@ fn set(args: &SetArgs) -> anyhow::Result<()> {
     sign(target, &fabric, &settings, &next, args.yes)
 }
 
-/// Shows what changes, asks, signs the configuration and publishes it.
+/// Shows the changes, asks for confirmation, then signs and publishes the configuration.
 fn sign(
     target: &TargetArgs,
     fabric: &Fabric,
@@ -244,7 +244,7 @@ fn check(args: &FileArgs) -> anyhow::Result<()> {
             if let (true, Some(Problems(problems))) = (args.target.place.json, error.downcast_ref()) {
                 print_json(&serde_json::json!({ "problems": problems }))?;
             }
-            Err(listed(error).context(format!("{} has mistakes", args.path.display())))
+            Err(listed(error).context(format!("{} has errors", args.path.display())))
         }
     }
 }
@@ -300,7 +300,7 @@ fn render(args: &RenderArgs) -> anyhow::Result<()> {
     let os = Os::named(&args.os);
     ensure!(
         known.configuration.knows(&os),
-        "no distribution `{}` is known: write the `ID` of its /etc/os-release, or describe it in an [os.{}]",
+        "unknown distribution `{}`: use the `ID` from its /etc/os-release, or describe it in [os.{}]",
         args.os,
         args.os
     );
@@ -332,7 +332,7 @@ fn diff(args: &DiffArgs) -> anyhow::Result<()> {
     print::difference(&difference, std::io::stdout().lock())
 }
 
-/// Finds settings by their generation, or by the beginning of their id.
+/// Finds settings by their generation, or by a prefix of their id.
 fn find_earlier(fabric: &Fabric, wanted: &str) -> anyhow::Result<(ObjectId, Settings)> {
     let all = home::earlier_settings(&fabric.store, &fabric.trust_root)?;
     let is_wanted = |id: &ObjectId, settings: &Settings| {
@@ -342,7 +342,7 @@ fn find_earlier(fabric: &Fabric, wanted: &str) -> anyhow::Result<(ObjectId, Sett
     match (found.next(), found.next()) {
         (Some((id, known)), None) => Ok((id, known.statement)),
         (Some(_), Some(_)) => {
-            bail!("there are two configurations {wanted}: name one by its id (`config log`)")
+            bail!("there are two configurations {wanted}: select one by id (`config log`)")
         }
         (None, _) => bail!("there is no configuration {wanted}: `config log` lists them"),
     }

@@ -44,10 +44,10 @@ enum Command {
     Build(Box<build::BuildArgs>),
     /// List images, and which versions machines boot
     Ls(ListArgs),
-    /// Let machines boot a version from their next start on
+    /// Release a version; machines use it from their next boot
     #[command(after_help = "\
-This is also the way back to an earlier version. Machines of other images are
-not affected: the configuration says which machine boots which image.")]
+To roll back, release an earlier version. Machines that use other images are not
+affected; the configuration assigns images to machines.")]
     Release(NameArgs),
     /// Show the parts of an image
     Show(NameArgs),
@@ -57,9 +57,9 @@ not affected: the configuration says which machine boots which image.")]
     Install(install::InstallArgs),
     /// Export the root as a tar, or a part as a file
     Export(export::ExportArgs),
-    /// Make the next version in a shell
+    /// Create a new version by editing the root in a shell
     Shell(shell::ShellArgs),
-    /// Make the next version with other settings
+    /// Create a new version with different settings
     Set(set::SetArgs),
     /// Make a unified kernel image for UEFI
     Uki(uki::UkiArgs),
@@ -141,7 +141,7 @@ fn say_what_boots(target: &TargetArgs, id: ObjectId) -> anyhow::Result<()> {
     let released =
         versions.iter().find(|other| other.released && (&other.name, &other.arch) == (name, &new.arch));
     let words = match released {
-        _ if new.is_booted() => format!("Machines boot {label} from their next start on."),
+        _ if new.is_booted() => format!("Machines will use {label} from their next boot."),
         Some(old) => {
             format!("Machines still boot {}. To change that: bootfabric image release {label}", old.label())
         }
@@ -304,7 +304,7 @@ fn release(args: &NameArgs) -> anyhow::Result<()> {
     let of_image = |rollout: &Rollout| released.iter().any(|version| version.name == rollout.image);
     for Version { name, version, arch, .. } in &released {
         print_line(&format!(
-            "machines of the image `{name}` boot version {version} from their next start on ({arch})"
+            "machines of the image `{name}` boot version {version} after their next reboot ({arch})"
         ))?;
     }
     for (group, _) in rollout::signed(&fabric).into_iter().filter(|(_, rollout)| of_image(rollout)) {

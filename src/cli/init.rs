@@ -17,8 +17,8 @@ The default directory is /var/lib/bootfabric for root, else
 The directory holds the fabric's keys: anyone who can read them can sign images.
 Daily work needs keys/operator.key only; keep keys/root.key in a safe place.
 
-Bare machines get their addresses from the pool. The default fits a switch of its
-own; on a network with fixed addresses choose a subnet and a free pool.
+Bare machines get their addresses from the pool. The default suits a dedicated
+switch; on an existing network, specify its subnet and an unused range.
 
 A private fabric gives images to admitted machines only. This cannot be changed
 later. Kernel, first stage and loaders stay public: put no secrets there.")]

@@ -17,7 +17,7 @@ const ALL: &str = "all";
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Ansible:       bootfabric inventory >hosts && ansible -i hosts compute -m ping
-ClusterShell:  docs/guide/operations.md has a source of groups: clush -w @compute")]
+ClusterShell:  docs/guide/operations.md shows how to add a group source")]
 pub(crate) struct Args {
     /// Print only the names of the machines in this group, or in `all`
     #[arg(long, value_name = "GROUP")]
@@ -25,7 +25,7 @@ pub(crate) struct Args {
     /// Print only the names of the groups
     #[arg(long, conflicts_with = "group")]
     groups: bool,
-    /// Print lines for the /etc/hosts of your own computer
+    /// Print entries for /etc/hosts
     #[arg(long, conflicts_with_all = ["group", "groups"])]
     hosts: bool,
     // What Ansible passes to an inventory that is a program.

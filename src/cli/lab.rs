@@ -18,20 +18,20 @@ use step::Step;
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,
-    /// Which lab, if several are running
+    /// Lab to use, if several are running
     #[arg(long, global = true, value_name = "NAME")]
     lab: Option<String>,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Find out whether an image boots, on BIOS and UEFI
+    /// Test whether an image boots on BIOS and UEFI
     Try(trial::Args),
-    /// Start the lab that a topology file describes
+    /// Start a lab from a topology file
     Deploy(deploy::DeployArgs),
-    /// End a lab
+    /// Stop and remove a lab
     Destroy,
-    /// List nodes and what they do
+    /// List nodes and their state
     Inspect {
         /// Print JSON
         #[arg(long)]
@@ -39,7 +39,7 @@ enum Command {
     },
     #[command(flatten)]
     Step(Step),
-    /// Use a machine's console
+    /// Attach to a machine's console
     Console {
         #[arg(value_name = "NODE")]
         node: String,
@@ -48,7 +48,7 @@ enum Command {
     Ssh {
         #[arg(value_name = "MACHINE")]
         node: String,
-        /// More arguments of ssh
+        /// Extra ssh arguments
         #[arg(last = true, value_name = "ARGUMENTS")]
         arguments: Vec<String>,
     },
@@ -60,7 +60,7 @@ Example:
     Capture {
         #[arg(value_name = "NODE")]
         node: String,
-        /// Options and filter of tcpdump
+        /// tcpdump options and filter
         #[arg(last = true, value_name = "OPTIONS")]
         options: Vec<String>,
     },
@@ -77,7 +77,7 @@ Example:
     Graph {
         #[arg(value_name = "FILE", default_value = "lab.toml")]
         file: PathBuf,
-        /// Write Mermaid, which many wikis draw
+        /// Output Mermaid instead of SVG
         #[arg(long)]
         mermaid: bool,
     },
@@ -88,7 +88,7 @@ Example:
     Record { interface: String },
     /// Simulate a swarm of many nodes in virtual time
     Sim(super::sim::Args),
-    /// List what this computer lacks for a lab
+    /// Check that this computer can run a lab
     Check {
         /// Print JSON
         #[arg(long)]

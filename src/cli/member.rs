@@ -24,9 +24,9 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// List members and machines that wait to be admitted
+    /// List members and machines awaiting admission
     Ls(ListArgs),
-    /// Admit a machine, or all that wait
+    /// Admit one or all waiting machines
     #[command(after_help = "\
 A waiting machine shows its id on its console; `bootfabric member ls` lists it.
 Only the id is proven, so compare it where name and address are not enough.
@@ -54,7 +54,7 @@ struct AdmitArgs {
     /// Member name [default: the machine's own]
     #[arg(long, conflicts_with = "waiting")]
     name: Option<String>,
-    /// Admit all machines that wait
+    /// Admit all waiting machines
     #[arg(long)]
     waiting: bool,
     /// Take the name from a running machine

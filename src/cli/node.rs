@@ -27,7 +27,7 @@ pub(crate) struct Args {
 enum Command {
     /// Reboot this machine
     Reboot(RebootArgs),
-    /// Reboot into the version that it would boot now, without firmware
+    /// Reboot into the assigned version, bypassing the firmware
     #[command(after_help = "\
 The node fetches the kernel and first stage of that version. The machine shuts
 down as usual, and the new kernel starts at once; the address stays. As after any

@@ -1,4 +1,4 @@
-//! `bootfabric rollout`: a new version for a group of machines, one after the other.
+//! `bootfabric rollout`: rolling upgrades of a group of machines.
 //!
 //! The operator's key signs what the machines then do by themselves. `status`, `log` and, in private fabrics, `hold` work
 //! on every node without it.
@@ -24,13 +24,13 @@ use crate::publish::{Fabric, Signer};
 use crate::release_for::{find_release, split};
 use crate::rollout::{ALL, Action, HEAD, Mac, RestartBy, Rollout, signed};
 
-/// How often `--follow` looks.
+/// Polling interval of `--follow`.
 const LOOK: Duration = Duration::from_secs(1);
-/// Why a rollout does not change any more.
-const FINISHED: &str = "this rollout is finished: `bootfabric rollout start` begins the next one";
-/// The word for Slurm's own commands in place of a drain command.
+/// Error message for attempts to change a finished rollout.
+const FINISHED: &str = "this rollout is finished: `bootfabric rollout start` starts a new one";
+/// The `--drain` value that selects the built-in Slurm commands.
 const SLURM: &str = "slurm";
-/// Ends the work of a node of Slurm. A node that is still busy after the time limit goes back to work (exit status 75).
+/// Drains a Slurm node. A node that is still busy after the timeout is resumed (exit status 75).
 const SLURM_DRAIN: &str = r#"case $(sinfo -h -n "$BOOTFABRIC_NODE" -o %T) in
 drain*) ;; # by an administrator
 *) scontrol update nodename="$BOOTFABRIC_NODE" state=drain reason="bootfabric rollout" || exit 1;;
@@ -53,34 +53,34 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Bring a version to all machines of a group, one after the other
+    /// Start a rolling upgrade of a group of machines
     #[command(after_help = "\
-The machines take their turns by themselves: this computer may be switched off.
-A version that does not come up stops after the first machine, which returns to
-the old one.
+The machines coordinate among themselves, so this computer can go offline. If
+the new version fails to boot, the rollout stops at the first machine, which
+rolls back.
 
 Commands run on each machine, as root, with BOOTFABRIC_NODE, _FROM, _TO and
-_ROLLOUT. If the drain command ends with status 75 the machine is busy, and its
-turn comes later.
+_ROLLOUT set. If the drain command exits with status 75, the machine is busy and
+tries again later.
 
 Example:
   bootfabric rollout start debian@7 --group compute --max-down 2 \\
     --drain slurm --health 'systemctl is-active slurmd'")]
     Start(StartArgs),
-    /// Show how far rollouts are; exit status 0 done, 1 running, 2 needs you
+    /// Show progress; exit status: 0 done, 1 running, 2 needs attention
     Status(StatusArgs),
-    /// List what each machine did last, the latest first
+    /// List each machine's last step, newest first
     Log(GroupArgs),
-    /// Let no further machine begin
+    /// Pause a rollout; machines in progress continue
     #[command(visible_alias = "pause")]
     Hold(GroupArgs),
-    /// Continue a rollout
+    /// Resume a paused rollout
     Resume(GroupArgs),
-    /// Do not wait for a machine any longer
+    /// Stop waiting for a machine
     Skip(SkipArgs),
-    /// Return to the old version, by the same rules
+    /// Roll back to the old version, with the same limits
     Back(GroupArgs),
-    /// Let the old version go away; all machines boot the new one from now on
+    /// Finalise a rollout: all machines boot the new version from now on
     Finish(GroupArgs),
 }
 
@@ -92,37 +92,37 @@ struct StartArgs {
     /// Only the machines of this group
     #[arg(long, value_name = "GROUP", default_value = ALL)]
     group: String,
-    /// Machines that go first; the others follow when these are healthy
+    /// Machines to upgrade first, before any wave
     #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u32).range(1..))]
     canary: u32,
-    /// Size of the waves after them, a number or a share
+    /// Wave size, as a count or percentage
     #[arg(long, value_name = "N|N%", default_value = "10%")]
     wave: String,
-    /// Most machines that may be down at once
+    /// Maximum machines down at once
     #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u32).range(1..))]
     max_down: u32,
     /// Seconds that a wave must be healthy before the next
     #[arg(long, value_name = "SECONDS", default_value = "0")]
     soak: u32,
-    /// Longest time for draining, and for becoming healthy
+    /// Timeout for draining and for health checks
     #[arg(long, value_name = "SECONDS", default_value = "600", value_parser = clap::value_parser!(u32).range(10..))]
     patience: u32,
-    /// Command that succeeds on a healthy machine
+    /// Health check command
     #[arg(long, value_name = "COMMAND", default_value = "")]
     health: String,
-    /// Command that ends the machine's work, or `slurm`
+    /// Command that drains a machine, or `slurm`
     #[arg(long, value_name = "COMMAND", default_value = "")]
     drain: String,
-    /// Command that puts the machine back to work
+    /// Command that returns a machine to service
     #[arg(long, value_name = "COMMAND", default_value = "")]
     resume: String,
-    /// How machines restart
+    /// Reboot method
     #[arg(long, value_name = "HOW", value_enum, default_value = "kexec", hide_possible_values = true)]
     restart: RestartBy,
-    /// Show the order of the machines; change nothing
+    /// Only show the upgrade order
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask
+    /// Skip confirmation
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -140,7 +140,7 @@ struct GroupArgs {
 
 #[derive(Debug, clap::Args)]
 struct StatusArgs {
-    /// Show changes until all is done
+    /// Follow progress until done
     #[arg(short, long)]
     follow: bool,
     #[command(flatten)]
@@ -181,11 +181,11 @@ impl GroupArgs {
     fn rollouts(&self) -> anyhow::Result<Vec<RolloutStatus>> {
         let mut all: Vec<RolloutStatus> = self.target.node.ask(&Request::Rollouts, None)?;
         all.retain(|known| self.group.as_ref().is_none_or(|group| *group == known.group));
-        ensure!(!all.is_empty(), "there is no rollout: `bootfabric rollout start` begins one");
+        ensure!(!all.is_empty(), "there is no rollout: `bootfabric rollout start` starts one");
         Ok(all)
     }
 
-    /// Returns the one rollout that is meant.
+    /// Returns the selected rollout.
     fn one(&self, fabric: &Fabric) -> anyhow::Result<(String, Rollout)> {
         let mut all = signed(fabric);
         match &self.group {
@@ -198,7 +198,7 @@ impl GroupArgs {
             0 => bail!("there is no such rollout: `bootfabric rollout status` lists them"),
             _ => {
                 let groups = all.into_iter().map(|(group, _)| group).collect::<Vec<_>>().join(", ");
-                bail!("there are several rollouts: name one with --group ({groups})")
+                bail!("there are several rollouts: select one with --group ({groups})")
             }
         }
     }
@@ -223,7 +223,7 @@ fn sign(target: &TargetArgs, fabric: &Fabric, group: &str, rollout: &Rollout) ->
     target.publish(fabric, signer.publication).map(drop)
 }
 
-/// Signs a change of a rollout. `change` returns what to tell.
+/// Signs a change of a rollout. `change` returns the message to print.
 fn change(
     args: &GroupArgs,
     change: impl FnOnce(&mut Rollout) -> anyhow::Result<String>,
@@ -231,7 +231,7 @@ fn change(
     let fabric = args.target.open()?;
     let (group, mut rollout) = args.one(&fabric)?;
     let said = change(&mut rollout)?;
-    // Always a new object: a member's hold is about the old one.
+    // Always a new object: a member's hold applies to the old one.
     rollout.revision = rollout.revision.wrapping_add(1);
     sign(&args.target, &fabric, &group, &rollout)?;
     tell(&args.target, &group, &rollout, &format!("{group}: {said}"))
@@ -259,10 +259,10 @@ fn back(args: &GroupArgs) -> anyhow::Result<()> {
     tell(&args.target, &group, &rollout, &said)
 }
 
-/// Asks this machine's node which machines there are.
+/// Asks this machine's node for the list of machines.
 fn node_status(target: &TargetArgs) -> anyhow::Result<Status> {
     ask_node(&target.node.state, &Request::Status, None).context(
-        "a rollout needs to know which machines are there, so run this where a node of the fabric runs",
+        "a rollout needs the list of machines: run this command on a running node of the fabric",
     )
 }
 
@@ -271,13 +271,13 @@ fn hold(args: &GroupArgs) -> anyhow::Result<()> {
         return change(args, |rollout| {
             ensure!(rollout.action != Action::Finished, FINISHED);
             rollout.action = Action::Hold;
-            Ok("no further machine begins; `bootfabric rollout resume` continues".into())
+            Ok("the rollout is paused; `bootfabric rollout resume` resumes it".into())
         });
     }
-    // Members of a private fabric may stop a rollout. Only an operator continues it.
+    // Members of a private fabric may pause a rollout. Only an operator can resume it.
     let (group, _) = args.one(&args.target.open()?)?;
     args.target.node.ask::<()>(&Request::HoldRollout { group: group.clone() }, None)?;
-    print_line(&format!("{group}: no further machine begins for an hour, or until an operator continues it"))
+    print_line(&format!("{group}: the rollout is paused for an hour, or until an operator resumes it"))
 }
 
 fn skip(args: &SkipArgs) -> anyhow::Result<()> {
@@ -289,7 +289,7 @@ fn skip(args: &SkipArgs) -> anyhow::Result<()> {
     let found =
         machines.into_iter().find(|(_, _, machine)| machine.name == args.node || machine.mac == wanted);
     let (group, number, _) = found.with_context(|| {
-        format!("`{}` is in no rollout: `bootfabric rollout log` lists all machines", args.node)
+        format!("`{}` is not part of any rollout: `bootfabric rollout log` lists all machines", args.node)
     })?;
     let target = GroupArgs { group: Some(group.clone()), target: args.group.target.clone() };
     change(&target, |rollout| {
@@ -300,7 +300,7 @@ fn skip(args: &SkipArgs) -> anyhow::Result<()> {
 
 /// Parses the size of a wave: `5` or `10%` of `count` machines.
 fn wave(text: &str, count: usize) -> anyhow::Result<u32> {
-    let wrong = || format!("`{text}` is no size for a wave: write a number, or a share like 10%");
+    let wrong = || format!("`{text}` is not a valid wave size: use a count, or a percentage such as 10%");
     let size = match text.strip_suffix('%') {
         Some(share) => {
             let share: usize =
@@ -315,14 +315,14 @@ fn wave(text: &str, count: usize) -> anyhow::Result<u32> {
 fn start(args: &StartArgs) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let (image, Some(version)) = split(&args.image) else {
-        bail!("name the version as well, like {}@2: `bootfabric image ls` lists them", args.image)
+        bail!("specify a version, such as {}@2: `bootfabric image ls` lists them", args.image)
     };
     find_release(&fabric.heads, &args.image, None)?;
     let configuration = fabric.configuration(&fabric.settings()?)?;
     let status = node_status(&args.target)?;
     let machines = chosen(&status, &configuration, image, &args.group)?;
     let (mut from, is_open) = old_version(&args.target, &fabric, image, &args.group)?;
-    // What they all run is what they return to.
+    // The version they all run is the rollback target.
     let versions: BTreeSet<&String> = machines.iter().map(|machine| &machine.version).collect();
     if let [one] = Vec::from_iter(versions)[..]
         && find_release(&fabric.heads, &format!("{image}@{one}"), None).is_ok()
@@ -373,7 +373,7 @@ fn start(args: &StartArgs) -> anyhow::Result<()> {
         return Ok(());
     }
     if rollout.max_down as usize >= machines.len() && machines.len() > 1 {
-        eprintln!("WARNING: --max-down {} allows that all of them are down at once", rollout.max_down);
+        eprintln!("WARNING: --max-down {} allows all machines to be down at once", rollout.max_down);
     }
     ensure!(args.yes || confirm("Start it?")?, "nothing was changed");
     sign(&args.target, &fabric, &args.group, &rollout)?;
@@ -410,7 +410,7 @@ fn chosen<'a>(
         .collect();
     ensure!(
         pinned.is_empty(),
-        "the configuration names the version of these machines itself, so a rollout changes nothing there: {}; write \
+        "the configuration pins the version of these machines, so a rollout cannot change it: {}; write \
          image = \"{image}\" without a version",
         pinned.join(", ")
     );
@@ -423,7 +423,7 @@ fn chosen<'a>(
     if !silent.is_empty() {
         let silent: Vec<&str> = silent.iter().map(|machine| machine.name.as_str()).collect();
         eprintln!(
-            "left out, because they are silent: {}. Their next start follows the rollout, too",
+            "excluded because they are offline: {}. The rollout applies to them at their next boot",
             silent.join(", ")
         );
     }

@@ -45,7 +45,7 @@ pub(crate) struct Args {
     /// Links of a rack ÷ its uplink
     #[arg(long, default_value_t = 4, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1000))]
     oversubscription: u64,
-    /// Put the origin outside of all racks, as an operator's computer
+    /// Put the origin outside all racks
     #[arg(long)]
     origin_apart: bool,
     /// Hide the racks from the nodes

@@ -23,7 +23,7 @@ use crate::stage::RootOptions;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 If the interface has no address that the machines can reach, `up` adds a free one
-of the fabric's subnet, and removes it when it ends.
+of the fabric's subnet, and removes it when it exits.
 
 --dhcp:
   auto        give addresses, unless another DHCP server answers on the link

@@ -13,9 +13,9 @@ use crate::configuration::names::expand;
 use crate::node::control::{Request, ask_node};
 use crate::node::status::{MachineStatus, Status};
 
-/// Pause between two looks at all machines of the fabric.
+/// Interval between polls of the fabric's machine list.
 const LOOK: Duration = Duration::from_millis(300);
-/// What a machine does until its first stage has joined the fabric.
+/// States of a machine before its first stage joins the fabric.
 const FIRMWARE: [&str; 5] = ["dhcp", "loader", "script", "kernel", "first-stage"];
 
 /// Options of `config name`.
@@ -25,7 +25,7 @@ The lines go to standard output. Add them to your configuration, and set it:
   bootfabric config name 'n[01-32]' >>cluster/nodes.toml
   bootfabric config set cluster
 
-The node on this machine must be running. Ctrl-C ends before the last name.")]
+The node on this machine must be running. Ctrl-C stops early.")]
 pub(super) struct Args {
     /// The names, such as n[01-32]
     #[arg(value_name = "NAMES")]
@@ -68,7 +68,7 @@ struct Waiting {
 }
 
 impl Waiting {
-    /// Gives names to the machines whose firmware has asked for something in the last `seconds`, the first one first.
+    /// Names the machines whose firmware sent a request in the last `seconds`, earliest first.
     fn take(&mut self, mut machines: Vec<MachineStatus>, seconds: u64) -> Vec<(String, String)> {
         machines.retain(|machine| {
             FIRMWARE.contains(&machine.stage.as_str())

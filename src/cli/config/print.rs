@@ -17,7 +17,7 @@ use crate::in_root::{Node, Owner};
 use crate::node::control::Request;
 use crate::node::status::{MachineStatus, Status};
 
-/// Most fields and names that are listed.
+/// Maximum number of fields and names to list.
 const MAX_LISTED: usize = 40;
 
 /// Formats a value on one line.
@@ -37,7 +37,7 @@ fn value(value: &toml::Value) -> String {
     }
 }
 
-/// Joins names; long lists are cut.
+/// Joins names; long lists are truncated.
 fn names(all: &[String]) -> String {
     let shown = all.iter().take(MAX_LISTED).cloned().collect::<Vec<_>>().join(" ");
     match all.len().saturating_sub(MAX_LISTED) {
@@ -76,13 +76,13 @@ pub(super) fn difference(difference: &Difference, mut to: impl Write) -> anyhow:
     }
     writeln!(to, "{} machines change: {}", machines.len(), names(machines))?;
     if *others {
-        writeln!(to, "machines without a name here change, too")?;
+        writeln!(to, "unlisted machines also change")?;
     }
     if *hosts {
         writeln!(to, "/etc/hosts changes on all machines")?;
     }
     if !reboot.is_empty() {
-        writeln!(to, "{} of them need a reboot for it: {}", reboot.len(), names(reboot))?;
+        writeln!(to, "{} of them need a reboot: {}", reboot.len(), names(reboot))?;
     }
     Ok(())
 }
@@ -205,7 +205,7 @@ pub(super) fn rendered(
         }
     }
     problems.iter().for_each(|problem| eprintln!("warning: {problem}"));
-    eprintln!("without an image: its programs, units and time zones are taken for granted");
+    eprintln!("rendered without an image: programs, units and time zones are assumed to exist");
     Ok(())
 }
 
@@ -227,7 +227,7 @@ pub(super) fn log(
     }
     for (id, generation, operator, is_lost) in entries {
         let note = if is_lost {
-            "  lost: it was made without knowledge of another one (`config get --at` brings it back)"
+            "  lost: superseded by a concurrent change (`config get --at` recovers it)"
         } else {
             ""
         };

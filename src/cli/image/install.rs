@@ -14,7 +14,7 @@ use crate::image::{grub, versions};
 #[command(after_help = "\
 The disk must not be in use, and must be empty unless --wipe is given. It gets a
 partition table, GRUB for BIOS and UEFI, the image and its root. The machine
-then starts without a network, and boots other machines where there is one.
+then boots without a network, and serves other machines when connected.
 
 Build the image with --disk. This command needs root, and the Debian packages
 e2fsprogs, grub-common, grub-pc-bin and grub-efi-amd64-bin.")]
@@ -31,7 +31,7 @@ pub(crate) struct InstallArgs {
     /// Install no root: the system runs from RAM
     #[arg(long)]
     no_root: bool,
-    /// More kernel arguments
+    /// Extra kernel arguments
     #[arg(long, value_name = "ARGS", default_value = "", hide_default_value = true)]
     cmdline: String,
     #[command(flatten)]

@@ -13,7 +13,7 @@ use crate::image::versions;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-This makes the next version of the image; `image release` lets machines boot it.
+Creates a new version of the image; use `image release` to activate it.
 To change only some machines, use `kernel-args` in the configuration.")]
 pub(super) struct SetArgs {
     /// NAME (the newest version) or NAME@VERSION

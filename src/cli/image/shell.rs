@@ -21,7 +21,7 @@ Examples:
   bootfabric image shell debian -- apt-get -y upgrade
 
 If the shell or command succeeds, its changes become the next version of the
-image; `image release` lets machines boot it. Otherwise they are discarded.
+image; use `image release` to activate it. Otherwise they are discarded.
 It uses the network of this machine. Needs root.")]
 pub(super) struct ShellArgs {
     /// NAME (the newest version) or NAME@VERSION

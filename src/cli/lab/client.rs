@@ -25,13 +25,13 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Finds the lab `name` of this user; without a name the only one.
+    /// Finds this user's lab `name`, or the only running lab if no name is given.
     pub(super) fn find(name: Option<&str>) -> anyhow::Result<Self> {
         let (mut labs, mut names) = (Vec::new(), Vec::new());
         let own = nix::unistd::geteuid().as_raw();
         for entry in std::fs::read_dir(std::env::temp_dir())?.flatten() {
             let directory = entry.path();
-            // Others may put anything into the directory for temporary files.
+            // Other users can create anything in the temporary directory.
             let is_own = entry.metadata().is_ok_and(|found| found.is_dir() && found.uid() == own);
             let is_lab = is_own && entry.file_name().to_string_lossy().starts_with(PREFIX);
             if is_lab && UnixStream::connect(directory.join(SOCKET)).is_ok() {
@@ -43,7 +43,7 @@ impl Client {
             }
         }
         let names = names.join(", ");
-        ensure!(labs.len() < 2, "several labs are running: name one of {names} with --lab");
+        ensure!(labs.len() < 2, "several labs are running: select one of {names} with --lab");
         labs.pop().with_context(|| match name {
             Some(name) if !names.is_empty() => format!("no lab `{name}` is running, only {names}"),
             _ => "no lab is running: start one with `bootfabric lab deploy`".to_owned(),
@@ -56,10 +56,10 @@ impl Client {
     }
 
     fn connect(&self) -> anyhow::Result<UnixStream> {
-        UnixStream::connect(self.directory.join(SOCKET)).context("the lab has ended")
+        UnixStream::connect(self.directory.join(SOCKET)).context("the lab has stopped")
     }
 
-    /// Returns the keeper's answer. Prints what it says meanwhile.
+    /// Returns the keeper's response, printing progress messages as they arrive.
     pub(super) fn ask<T: DeserializeOwned>(&self, request: &Request) -> anyhow::Result<T> {
         let mut stream = self.connect()?;
         let mut line = serde_json::to_vec(request)?;
@@ -72,7 +72,7 @@ impl Client {
                 Answer::Failed(why) => bail!("{why}"),
             }
         }
-        bail!("the lab has ended")
+        bail!("the lab has stopped")
     }
 
     /// Returns the state of a node or switch.
@@ -91,7 +91,7 @@ impl Client {
         let keeper = getsockopt(&self.connect()?, sockopt::PeerCredentials)?;
         let mut command = Command::new("nsenter");
         command.args(["--target", &keeper.pid().to_string(), "--mount", "--pid"]);
-        // Root's labs have no namespace of users.
+        // Root's labs have no user namespace.
         if !nix::unistd::geteuid().is_root() {
             command.args(["--user", "--preserve-credentials"]);
         }

@@ -1,4 +1,4 @@
-//! `bootfabric lab deploy` and what one does with a running lab.
+//! `bootfabric lab deploy` and the commands that operate on a running lab.
 
 use std::ffi::OsString;
 use std::io::{IsTerminal, Read, Write};
@@ -25,21 +25,21 @@ use crate::lab::page::{Lane, page};
 use crate::lab::topology::{OneMachine, TOP, Topology};
 use crate::memory;
 
-/// The fabric's directory in that of the lab.
+/// The fabric's directory, relative to the lab's.
 const HOME: &str = "fabric";
-/// The keeper's messages there.
+/// The keeper's log file in the lab's directory.
 const LOG: &str = "keeper.log";
-/// How often a command looks at a lab that starts or ends.
+/// Polling interval while a lab starts or stops.
 const LOOK: Duration = Duration::from_millis(20);
-/// Longest time for a lab to end.
+/// Timeout for stopping a lab.
 const END: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Needs no root. The lab runs in the background until `lab destroy`. If its main
-process ends, everything in it ends. docs/guide/lab.md describes the file.
+process exits, the whole lab stops. See docs/guide/lab.md for the file format.
 
-Example of a file:
+Example file:
   fabric = \"/var/lib/bootfabric\"      # or [image.NAME] with a source
   [switch.core]
   [host.origin]
@@ -74,7 +74,7 @@ pub(super) struct KeepArgs {
 #[command(after_help = "\
 Each line of a script is a `power`, `fault`, `wait`, `exec` or `expect` command
 without `bootfabric lab`. `#` begins a comment. The script is checked before
-anything runs, and ends with the first step that fails.
+anything runs, and stops at the first step that fails.
 
 Example:
   power off origin
@@ -84,13 +84,13 @@ pub(super) struct RunArgs {
     /// The script
     #[arg(value_name = "SCRIPT")]
     script: PathBuf,
-    /// Start the lab of this topology file first; end it afterwards
+    /// Deploy this topology first; destroy it afterwards
     #[arg(long, value_name = "FILE")]
     deploy: Option<PathBuf>,
     /// Keep that lab if a step fails
     #[arg(long, requires = "deploy")]
     keep_on_failure: bool,
-    /// Write a page with the steps, times and consoles
+    /// Write an HTML report: steps, times and consoles
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
 }
@@ -102,11 +102,11 @@ fn check_memory(topology: &Topology) -> anyhow::Result<()> {
     let together = machines.iter().filter(|machine| machine.text.on).map(memory).sum::<u64>();
     let largest = machines.iter().map(memory).max().unwrap_or_default();
     let remedy =
-        "take fewer, give them less `memory`, or start some later with `on = false` and `lab power on`";
+        "use fewer machines, give them less `memory`, or start some later with `on = false` and `lab power on`";
     require_memory(together.max(largest), remedy)
 }
 
-/// Checks whether this computer has so many MiB of memory left.
+/// Checks that this computer has the given amount of free memory, in MiB.
 pub(super) fn require_memory(needed: u64, remedy: &str) -> anyhow::Result<()> {
     let available = memory::available()? >> 20;
     ensure!(
@@ -123,7 +123,7 @@ pub(super) fn validate(file: &Path, script: Option<&Path>) -> anyhow::Result<()>
     check_memory(&topology)?;
     let (machines, hosts) = (topology.machines().len(), topology.host.len());
     let steps = steps.map_or(String::new(), |steps| format!(", {} steps", steps.len()));
-    print_line(&format!("no mistakes: {machines} machines, {hosts} hosts{steps}"))
+    print_line(&format!("no errors: {machines} machines, {hosts} hosts{steps}"))
 }
 
 pub(super) fn deploy(args: &DeployArgs) -> anyhow::Result<()> {
@@ -138,7 +138,7 @@ fn start(file: &Path, keep: Option<&Path>) -> anyhow::Result<Client> {
     let name = topology.name();
     ensure!(
         Client::find(Some(name)).is_err(),
-        "the lab `{name}` is running: `bootfabric lab destroy` ends it"
+        "the lab `{name}` is running: `bootfabric lab destroy` stops it"
     );
     Equipment::in_sandbox()?.require()?;
     let work = Work::create(&std::env::temp_dir())?;
@@ -165,7 +165,7 @@ fn start(file: &Path, keep: Option<&Path>) -> anyhow::Result<Client> {
     Ok(lab)
 }
 
-/// Waits until the keeper has started everything. Prints what it says meanwhile.
+/// Waits until the keeper has started everything. Prints its messages meanwhile.
 fn await_start(keeper: &mut Child, lab: &Client, log: &Path) -> anyhow::Result<()> {
     let mut messages = std::fs::File::open(log)?;
     loop {
@@ -179,7 +179,7 @@ fn await_start(keeper: &mut Child, lab: &Client, log: &Path) -> anyhow::Result<(
     }
 }
 
-/// Makes the lab and obeys commands until one of them ends it.
+/// Creates the lab and handles commands until one of them stops it.
 pub(super) fn keep(args: &KeepArgs) -> anyhow::Result<()> {
     let topology = Topology::read(&args.file)?;
     if let Some(folder) = args.file.parent() {
@@ -189,14 +189,14 @@ pub(super) fn keep(args: &KeepArgs) -> anyhow::Result<()> {
         Arc::new(Keeper::new(topology, &std::env::current_exe()?, &args.home, args.keep.as_deref())?);
     keeper.admit_all();
     keeper.power_on_all()?;
-    // It has its name only when it answers.
+    // Publish the name only once the lab accepts requests.
     let new = args.work.join("new.sock");
     let listener = UnixListener::bind(&new)?;
     std::fs::rename(new, args.work.join(SOCKET))?;
     keeper.serve(&listener, 0)
 }
 
-/// Ends a lab and waits until its files are gone.
+/// Stops a lab and waits until its files are gone.
 pub(super) fn destroy(lab: &Client) -> anyhow::Result<()> {
     lab.ask::<()>(&Request::Destroy)?;
     let began = Instant::now();
@@ -250,7 +250,7 @@ pub(super) fn run(args: &RunArgs, name: Option<&str>) -> anyhow::Result<()> {
     let mut said = String::new();
     let done = steps.iter().try_for_each(|step| run_step(step, &lab, &mut said));
     if done.is_err() && args.deploy.is_some() {
-        // Ctrl-C also ends the program of a step. Then the other thread ends the lab and this process.
+        // Ctrl-C also kills the current step's program. The other thread then stops the lab and exits.
         std::thread::sleep(5 * LOOK);
         while is_stopped.load(Ordering::Relaxed) {
             std::thread::park();
@@ -265,7 +265,7 @@ pub(super) fn run(args: &RunArgs, name: Option<&str>) -> anyhow::Result<()> {
     if args.deploy.is_some() {
         if done.is_err() && args.keep_on_failure {
             eprintln!(
-                "The lab is still there: `bootfabric lab inspect` shows it, `bootfabric lab destroy` ends it"
+                "The lab is still running: `bootfabric lab inspect` shows it, `bootfabric lab destroy` stops it"
             );
         } else {
             destroy(&lab)?;
@@ -274,14 +274,14 @@ pub(super) fn run(args: &RunArgs, name: Option<&str>) -> anyhow::Result<()> {
     done.and(reported)
 }
 
-/// Ends the lab when a signal ends this command.
+/// Stops the lab when this command is interrupted by a signal.
 fn end_when_stopped(lab: Client, is_stopped: Arc<AtomicBool>) {
     std::thread::spawn(move || {
         let stopped = runtime().and_then(|runtime| runtime.block_on(until_stopped(std::future::pending())));
         if stopped.is_ok() {
             is_stopped.store(true, Ordering::Relaxed);
             // The reader of the messages may be gone.
-            let _ = writeln!(std::io::stderr(), "Stopped: ending the lab …");
+            let _ = writeln!(std::io::stderr(), "Stopped: shutting down the lab …");
             let _ = destroy(&lab);
             std::process::exit(STOPPED);
         }
@@ -293,7 +293,7 @@ fn run_step(step: &ScriptStep, lab: &Client, said: &mut String) -> anyhow::Resul
     eprintln!("▸ {}", step.text);
     let done = match step.step.run(lab) {
         Ok(0) => Ok(()),
-        Ok(status) => Err(anyhow::anyhow!("the command ended with status {status}")),
+        Ok(status) => Err(anyhow::anyhow!("the command exited with status {status}")),
         Err(error) => Err(error),
     };
     let (mark, seconds) = (if done.is_ok() { "✔" } else { "✘" }, began.elapsed().as_secs());
@@ -309,7 +309,7 @@ pub(super) fn draw(file: &Path, mermaid: bool) -> anyhow::Result<()> {
     print_line(&if mermaid { graph::mermaid(&topology) } else { graph::svg(&topology) })
 }
 
-/// Runs `program` in the namespace of a node, and ends as it does.
+/// Runs `program` in the namespace of a node, and exits with its status.
 fn become_program(mut command: Command) -> anyhow::Result<()> {
     let status = command.status().context("cannot run `nsenter` (Debian package util-linux)")?;
     std::process::exit(status.code().unwrap_or(1))
@@ -351,7 +351,7 @@ pub(super) fn ssh(lab: &Client, name: &str, arguments: &[String]) -> anyhow::Res
     let all: Vec<NodeStatus> = lab.ask(&Request::Inspect)?;
     let host =
         all.into_iter().find(|node| node.kind == "host" && !node.address.is_empty() && node.state == "on");
-    let host = host.context("no host with an address is on: `bootfabric lab exec` needs none")?;
+    let host = host.context("no host with an address is powered on: use `bootfabric lab exec` instead")?;
     let mut command = lab.enter(&host, "ssh")?;
     command.args([
         "-o",
@@ -372,7 +372,7 @@ pub(super) fn ssh(lab: &Client, name: &str, arguments: &[String]) -> anyhow::Res
     become_program(command)
 }
 
-/// Shows the output of a machine's console or a host's programs, and types on the console.
+/// Shows the output of a machine's console or a host's programs, and forwards input to the console.
 pub(super) fn console(lab: &Client, name: &str) -> anyhow::Result<()> {
     let node = lab.node(name)?;
     let path = node.log.with_context(|| format!("{name} is off, or has no console"))?;
@@ -403,7 +403,7 @@ pub(super) fn console(lab: &Client, name: &str) -> anyhow::Result<()> {
 /// Ctrl-].
 const LEAVE: u8 = 0x1d;
 
-/// The terminal gives each key as it is, until this is dropped.
+/// Keeps the terminal in raw mode until dropped.
 struct RawTerminal(nix::sys::termios::Termios);
 
 impl RawTerminal {

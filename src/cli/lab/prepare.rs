@@ -1,4 +1,4 @@
-//! Makes the fabric of a lab, with the rights of the user: its images and its configuration.
+//! Creates a lab's fabric (images and configuration) with the user's privileges.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,7 +9,7 @@ use crate::configuration::folder;
 use crate::home::Home;
 use crate::lab::topology::Topology;
 
-/// Makes the fabric that `topology` describes in the new directory `home`. Paths in its commands begin at `folder`.
+/// Creates the fabric that `topology` describes in the new directory `home`. Paths in its commands are relative to `folder`.
 pub(super) fn fabric(topology: &Topology, folder: &Path, home: &Path) -> anyhow::Result<()> {
     if let Some(own) = &topology.fabric {
         Home::at(Some(own.get_ref()))?.copy_to(home)?;
@@ -35,7 +35,7 @@ pub(super) fn configure(topology: &Topology, home: &Path) -> anyhow::Result<()> 
     operate(home, &["config", "set", "--yes", &text.path().to_string_lossy()], &[])
 }
 
-/// Builds an image. Paths in `source` and `options` begin at `folder`.
+/// Builds an image. Paths in `source` and `options` are relative to `folder`.
 pub(super) fn build(
     source: &str,
     name: &str,
@@ -48,7 +48,7 @@ pub(super) fn build(
     if !folder.as_os_str().is_empty() {
         build.current_dir(folder);
     }
-    // Its output is not that of this command.
+    // Keep the build's output out of this command's standard output.
     let built = build.stdout(std::io::stderr()).status().context("cannot start the build")?;
     ensure!(built.success(), "the image {name} cannot be built");
     Ok(())

@@ -1,5 +1,5 @@
-//! Namespaces for a lab that needs no root. All its processes, interfaces and mounts are in them, and end with the lab's
-//! first process, even if that is killed. Its files are removed by a process that waits for the end of all others.
+//! Namespaces for a rootless lab. They contain all its processes, interfaces and mounts, which disappear when the lab's
+//! first process exits or is killed. A separate process removes the lab's files after all others have exited.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -16,17 +16,17 @@ use tempfile::TempDir;
 use super::super::{runtime, until_stopped};
 use crate::lab::assets_directory;
 
-/// Beginning of the names of working directories.
+/// Name prefix of working directories.
 pub(super) const PREFIX: &str = "bootfabric-lab-";
 /// File that all processes of a lab hold locked.
 const LOCK: &str = "lock";
-/// Ends the namespaces' first process with this one.
+/// Kills the first process in the namespaces when this process exits.
 const WITH_US: [&str; 4] = ["--pdeathsig", "KILL", "--", "unshare"];
-/// What a lab needs of its own.
+/// The namespaces that a lab needs.
 const NAMESPACES: [&str; 6] = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
-/// Lets a user be root there.
+/// Maps the user to root inside the lab.
 const USER: [&str; 2] = ["--user", "--map-root-user"];
-/// The lab notes what it makes in `/run`.
+/// The lab records the resources it creates in `/run`.
 const FIRST: &str = r#"mount -t tmpfs tmpfs /run && exec "$@""#;
 /// Exit status after a signal.
 pub(super) const STOPPED: i32 = 130;
@@ -58,10 +58,10 @@ fn inside(command: &mut Command, arguments: impl IntoIterator<Item = OsString>) 
     Ok(())
 }
 
-/// What this computer has for a lab.
+/// This computer's support for running a lab.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Equipment {
-    /// What it lacks.
+    /// Missing prerequisites.
     pub(super) missing: Vec<Missing>,
     /// What it lacks to build images from recipes, which a lab itself does not need.
     #[serde(default)]
@@ -71,7 +71,7 @@ pub(super) struct Equipment {
 }
 
 impl Equipment {
-    /// Finds out what there is in the namespaces of this process.
+    /// Checks the prerequisites in this process's namespaces.
     pub(super) fn here() -> anyhow::Result<Self> {
         let missing = netlab::check().err().unwrap_or_default();
         let has_qemu = missing.is_empty();
@@ -80,7 +80,7 @@ impl Equipment {
         Ok(Self { missing, missing_for_recipes, accelerator: accelerator.label().to_owned() })
     }
 
-    /// Finds out what a lab of this user will have.
+    /// Checks the prerequisites as a lab run by this user would see them.
     pub(super) fn in_sandbox() -> anyhow::Result<Self> {
         let mut command = Command::new("unshare");
         inside(&mut command, ["lab", "check", "--inside"].map(Into::into))?;
@@ -109,14 +109,14 @@ impl Equipment {
         let missing: Vec<String> = self.missing.iter().map(|missing| format!("\n  {missing}")).collect();
         ensure!(
             missing.is_empty(),
-            "this computer lacks something for a lab (`tests/setup.sh demo` installs it):{}",
+            "this computer lacks prerequisites for a lab (`tests/setup.sh demo` installs it):{}",
             missing.concat()
         );
         Ok(())
     }
 }
 
-/// The accelerator that an earlier lab found since the last boot: to try KVM where it hangs takes ten seconds.
+/// Caches the detected accelerator until the next reboot: probing KVM takes ten seconds where it hangs.
 struct Remembered {
     file: PathBuf,
     boot: String,
@@ -144,7 +144,7 @@ impl Remembered {
     }
 }
 
-/// A directory that is removed when all processes have ended that were started while it is there.
+/// A directory that is removed once all processes started during its lifetime have exited.
 pub(super) struct Work {
     directory: TempDir,
     _lock: File,
@@ -178,12 +178,12 @@ impl Work {
         let lock = File::create(&path)?;
         lock.lock()?;
         if !path.exists() {
-            // Another lab took it for one that was left.
+            // Another lab mistook it for a stale directory.
             return Self::create(parent);
         }
         let mut cleaner = Command::new("flock");
         cleaner.arg(&path).args(["rm", "-rf"]).arg(directory.path()).current_dir("/");
-        // In a group of its own Ctrl-C does not reach it.
+        // A separate process group shields it from Ctrl-C.
         cleaner.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
         cleaner.spawn().context("cannot run `flock` (Debian package util-linux)")?;
         // From now on children inherit the file, and the lock lasts as long as one of them.
@@ -223,7 +223,7 @@ impl Work {
         Ok(ended.and_then(|status| status.code()).unwrap_or(STOPPED))
     }
 
-    /// Starts this program with `arguments` in the sandbox, with its messages in `log`. It goes on without this process.
+    /// Starts this program with `arguments` in the sandbox, with its messages in `log`. It outlives this process.
     pub(super) fn start(
         &self,
         arguments: impl IntoIterator<Item = OsString>,

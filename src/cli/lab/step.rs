@@ -1,4 +1,4 @@
-//! What one can do to a running lab. Scripts have the same words, one step a line.
+//! Commands that act on a running lab. Scripts use the same syntax, one step per line.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -14,32 +14,32 @@ use crate::lab::topology::{TOP, matches};
 use crate::lab::units::{Part, Time};
 use crate::limits::Rate;
 
-/// How long a command that is repeated waits in between.
+/// Delay between retries of a command.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Longest time of a command in a machine.
+/// Timeout for a command in a machine.
 const LONGEST: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Clone, clap::Subcommand)]
 pub(super) enum Step {
-    /// Switch machines and hosts on or off
+    /// Power machines and hosts on or off
     Power {
         #[arg(value_enum)]
         action: Power,
-        /// Names; `*` stands for any text
+        /// Names; `*` is a wildcard
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
     },
-    /// Break cables, switches and services, and mend them
+    /// Inject or clear link, switch and service faults
     #[command(subcommand)]
     Fault(Fault),
     /// Wait for machines and hosts
     Wait {
         #[arg(value_enum)]
         state: State,
-        /// Names; `*` stands for any text
+        /// Names; `*` is a wildcard
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
-        /// How long to wait at most
+        /// Timeout
         #[arg(long, value_name = "TIME", default_value = "10m")]
         within: Time,
     },
@@ -47,23 +47,23 @@ pub(super) enum Step {
     Exec {
         #[arg(value_name = "NODE")]
         node: String,
-        /// Repeat it until it succeeds or this time is over
+        /// Retry until it succeeds or this timeout expires
         #[arg(long, value_name = "TIME")]
         within: Option<Time>,
         #[arg(required = true, last = true, value_name = "COMMAND")]
         command: Vec<String>,
     },
-    /// Check a figure
+    /// Check a metric against limits
     Expect {
         #[arg(value_enum)]
         figure: Measure,
         /// A node or switch
         #[arg(value_name = "NODE")]
         node: String,
-        /// Fail if the figure is higher
+        /// Fail if the value is higher
         #[arg(long, value_name = "N", required_unless_present = "at_least")]
         at_most: Option<f64>,
-        /// Fail if the figure is lower
+        /// Fail if the value is lower
         #[arg(long, value_name = "N")]
         at_least: Option<f64>,
     },
@@ -71,22 +71,22 @@ pub(super) enum Step {
 
 #[derive(Debug, Clone, clap::Subcommand)]
 pub(super) enum Fault {
-    /// Change the cables of nodes, or the uplinks of switches
+    /// Impair node links or switch uplinks
     Link(LinkArgs),
-    /// Cut nodes and switches off from the others on a switch
+    /// Partition a switch, isolating some nodes or switches
     Split {
         #[arg(value_name = "SWITCH")]
         switch: String,
-        /// What is cut off
+        /// Nodes or switches to isolate
         #[arg(required = true, value_name = "NODE")]
         away: Vec<String>,
     },
-    /// Join the halves of a switch again
+    /// Reconnect a partitioned switch
     Heal {
         #[arg(value_name = "SWITCH")]
         switch: String,
     },
-    /// Block these services of nodes, and no others
+    /// Block the given services on nodes, and unblock the rest
     Silence {
         /// Separated by commas
         #[arg(value_enum, value_delimiter = ',', value_name = "SERVICES", required = true)]
@@ -95,12 +95,12 @@ pub(super) enum Fault {
         #[arg(long = "of", required = true, num_args = 1.., value_name = "NODE")]
         nodes: Vec<String>,
     },
-    /// Block no service of nodes any more
+    /// Unblock all services on nodes
     Speak {
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
     },
-    /// Damage the images that hosts give away, and restart the hosts
+    /// Corrupt the images that hosts serve, and restart the hosts
     Corrupt {
         #[arg(required = true, value_name = "HOST")]
         nodes: Vec<String>,
@@ -109,34 +109,34 @@ pub(super) enum Fault {
 
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct LinkArgs {
-    /// Names; `*` stands for any text
+    /// Names; `*` is a wildcard
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
-    /// Disconnect them
+    /// Take the links down
     #[arg(long, conflicts_with = "up")]
     down: bool,
-    /// Connect them again
+    /// Bring the links up
     #[arg(long)]
     up: bool,
     /// Rate in each direction
     #[arg(long, value_name = "RATE")]
     rate: Option<Rate>,
-    /// Frames that get lost, as 1%
+    /// Frames to drop, such as 1%
     #[arg(long, value_name = "PART")]
     loss: Option<Part>,
-    /// Frames that arrive twice
+    /// Frames to duplicate
     #[arg(long, value_name = "PART")]
     duplicate: Option<Part>,
-    /// Frames that arrive with a wrong bit
+    /// Frames to corrupt by flipping a bit
     #[arg(long, value_name = "PART")]
     corrupt: Option<Part>,
-    /// Frames that are not delayed, and so overtake others
+    /// Frames to reorder by skipping the delay
     #[arg(long, value_name = "PART")]
     reorder: Option<Part>,
-    /// Time that each frame takes longer, as 5ms
+    /// Added latency, such as 5ms
     #[arg(long, value_name = "TIME")]
     delay: Option<Time>,
-    /// Largest difference from that time
+    /// Maximum variation of the delay
     #[arg(long, value_name = "TIME")]
     jitter: Option<Time>,
     /// Remove earlier faults first, except the rate
@@ -162,7 +162,7 @@ impl LinkArgs {
 }
 
 impl Step {
-    /// Does it and returns the exit status of its command, if it has one.
+    /// Runs the step and returns the exit status of its command, if it has one.
     pub(super) fn run(&self, lab: &Client) -> anyhow::Result<i32> {
         let request = match self {
             Self::Power { action, nodes } => Request::Power(*action, nodes.clone()),
@@ -191,7 +191,7 @@ impl Step {
         Ok(0)
     }
 
-    /// Returns the names in it, each with the kinds of what it may mean.
+    /// Returns the names that the step uses, each with the kinds of object it may refer to.
     fn names(&self) -> Vec<(&String, Kinds)> {
         fn all(names: &[String], kinds: Kinds) -> Vec<(&String, Kinds)> {
             names.iter().map(|name| (name, kinds)).collect()
@@ -212,7 +212,7 @@ impl Step {
         }
     }
 
-    /// Returns what is wrong with its names in a lab that has these switches and nodes.
+    /// Checks the step's names against the lab's switches and nodes, and returns any error.
     fn mistake(&self, known: &BTreeMap<String, String>) -> Option<String> {
         self.names().into_iter().find_map(|(name, kinds)| {
             let meant: Vec<_> = known.iter().filter(|(other, _)| matches(name, other)).collect();
@@ -234,7 +234,7 @@ impl Step {
     }
 }
 
-/// Kinds of what a name may mean.
+/// Kinds of object that a name may refer to.
 type Kinds = &'static [&'static str];
 const SWITCH: Kinds = &["switch", TOP];
 const NODES: Kinds = &["host", "machine"];
@@ -247,7 +247,7 @@ fn execute(lab: &Client, name: &str, command: &[String], within: Option<&Time>) 
     loop {
         let left = within.map(|time| time.0.saturating_sub(began.elapsed()));
         let done = execute_once(lab, name, command, left);
-        // A machine that still starts does not answer yet.
+        // A machine that is still booting does not answer yet.
         if matches!(done, Ok(0)) || left.is_none_or(|left| left <= PAUSE) {
             return done;
         }
@@ -263,10 +263,10 @@ fn execute_once(
 ) -> anyhow::Result<i32> {
     let node = lab.node(name)?;
     if node.kind == "machine" {
-        let line = shlex::try_join(command.iter().map(String::as_str)).context("a command has no NUL")?;
+        let line = shlex::try_join(command.iter().map(String::as_str)).context("a command must not contain NUL")?;
         let seconds = longest.unwrap_or(LONGEST).as_secs().max(1);
         let executed: Executed = lab.ask(&Request::Execute(name.to_owned(), line, seconds))?;
-        // The reader may have enough.
+        // The reader may have closed the pipe.
         let _ = std::io::stdout().write_all(executed.output.as_bytes());
         return Ok(executed.status);
     }
@@ -294,7 +294,7 @@ pub(super) struct ScriptStep {
     pub(super) step: Step,
 }
 
-/// Reads a script for a lab that has these switches and nodes, with their kinds. All mistakes are found before anything runs.
+/// Reads a script for a lab that has these switches and nodes, with their kinds. All errors are found before anything runs.
 pub(super) fn read_script(path: &Path, known: &BTreeMap<String, String>) -> anyhow::Result<Vec<ScriptStep>> {
     let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     let (steps, mistakes) = parse_script(&text, Some(known));

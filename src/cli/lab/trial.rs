@@ -1,4 +1,4 @@
-//! `bootfabric lab try`: whether an image boots, before real machines do.
+//! `bootfabric lab try`: tests that an image boots before real machines use it.
 //!
 //! The image is built, or copied from a fabric, with the rights of the user. Then this command starts itself in a sandbox,
 //! with `--inside`, and boots the machines there.
@@ -35,11 +35,11 @@ const TOPOLOGY: &str = "lab.toml";
 /// Reports there.
 const JUNIT: &str = "junit.xml";
 const REPORT: &str = "report.html";
-/// Nobody can answer questions in a lab.
+/// Lab commands run non-interactively.
 const YES: &str = "--yes";
 /// Name of an image that is built for the lab.
 const IMAGE: &str = "try";
-/// Least memory of a machine, and what the running system gets beside the image, in MiB.
+/// Minimum machine memory, and the allowance for the running system on top of the image, in MiB.
 const LEAST_MIB: u64 = 1024;
 const SYSTEM_MIB: u64 = 384;
 /// Longest name of the machine's firmware in the verdict.
@@ -47,12 +47,12 @@ const WIDTH: usize = 5;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Boots a machine with BIOS from this computer, then one with UEFI from the first,
-with this computer gone. Both must be healthy: the exit status says so. Needs no
-root and no KVM. Without KVM it takes some minutes.
+Boots a BIOS machine from this computer, then a UEFI machine from the first
+machine alone. Exits with status 0 only if both become healthy. Needs neither
+root nor KVM, but takes a few minutes without KVM.
 
-IMAGE is what `image build` takes, with options after `--`, or NAME[@VERSION] of
-your fabric.
+IMAGE is any `image build` source, with build options after `--`, or
+NAME[@VERSION] from your fabric.
 
 Examples:
   bootfabric lab try node.toml
@@ -61,25 +61,25 @@ Examples:
 pub(super) struct Args {
     /// Recipe, root filesystem, container image, or NAME@VERSION
     image: String,
-    /// Command that succeeds on a healthy machine
+    /// Health check command
     #[arg(long, value_name = "COMMAND", default_value = "", hide_default_value = true)]
     health: String,
-    /// Begin with this version, and change it by a rollout
+    /// Boot this version, then upgrade with a rollout
     #[arg(long, value_name = "VERSION")]
     from: Option<String>,
-    /// More options of that `rollout start`
+    /// Extra options for `rollout start`
     #[arg(long, value_name = "OPTIONS", requires = "from", allow_hyphen_values = true)]
     rollout: Option<String>,
     /// Memory of each machine in MiB [default: as needed]
     #[arg(long, value_name = "MIB")]
     memory: Option<u32>,
-    /// Longest time until a machine is healthy
+    /// Timeout for becoming healthy
     #[arg(long, value_name = "SECONDS", default_value = "600")]
     patience: u64,
-    /// Write a report in JUnit's format
+    /// Write a JUnit report
     #[arg(long, value_name = "FILE")]
     junit: Option<PathBuf>,
-    /// Write a page with the verdict, times and consoles
+    /// Write an HTML report: verdict, times and consoles
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
     /// Keep the lab after a failure, until Ctrl-C
@@ -103,7 +103,7 @@ pub(super) struct Args {
     /// The image in that fabric, with its version
     #[arg(long, value_name = "IMAGE", hide = true, requires = "inside")]
     version_inside: Option<String>,
-    /// Options of `bootfabric image build`
+    /// Options for `bootfabric image build`
     #[arg(last = true, value_name = "OPTIONS")]
     build: Vec<String>,
 }
@@ -121,7 +121,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         report_error(args, &format!("{error:#}"))?;
     }
     let status = done?;
-    // The command inside has said why.
+    // The inner command has already printed the reason.
     std::process::exit(status)
 }
 
@@ -174,7 +174,7 @@ fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
     let image = format!("{}@{}", version.name, version.version);
     if let Some(old) = &args.from {
         versions::find(&known, &format!("{}@{old}", version.name))?;
-        ensure!(*old != version.version, "{image} cannot replace itself: name an older version with --from");
+        ensure!(*old != version.version, "{image} cannot replace itself: specify an older version with --from");
     }
     drop(known);
     let needed = memory::needed_mib(&release, release.root_mode).saturating_add(SYSTEM_MIB).max(LEAST_MIB);
@@ -196,7 +196,7 @@ fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
     words.extend(["--version-inside".into(), image.into()]);
     let status = work.run(words)?;
     if !work.path().join(REPORT).exists() {
-        report_error(args, "the lab ended early: its messages say why")?;
+        report_error(args, "the lab stopped early: see its messages")?;
     }
     for (name, path) in [(JUNIT, &args.junit), (REPORT, &args.report)] {
         if let (Some(path), Ok(text)) = (path, std::fs::read(work.path().join(name))) {
@@ -223,7 +223,7 @@ fn copy_fabric(args: &Args) -> anyhow::Result<Work> {
     Ok(copy)
 }
 
-/// Boots the machines and says how it went.
+/// Boots the machines and reports the result.
 fn rehearse(args: &Args, work: &Path) -> anyhow::Result<()> {
     let home = args.home_inside.as_deref().context("no fabric is given")?;
     let private = {
@@ -244,8 +244,8 @@ fn rehearse(args: &Args, work: &Path) -> anyhow::Result<()> {
     let mut verdict = verdict(&args.image, &attempts);
     if let Some(rollout) = rollout.filter(|_| works) {
         let words = rollout.iter().map(String::as_str).filter(|word| *word != YES);
-        let line = shlex::try_join(words).context("a command has no NUL")?;
-        verdict.push_str(&format!("\nThe same on the cluster: bootfabric {line}"));
+        let line = shlex::try_join(words).context("a command must not contain NUL")?;
+        verdict.push_str(&format!("\nTo repeat this on your cluster: bootfabric {line}"));
     }
     // The other namespace may have other directories.
     std::fs::write(work.join(JUNIT), junit(&args.image, &attempts))?;
@@ -262,12 +262,12 @@ fn rehearse(args: &Args, work: &Path) -> anyhow::Result<()> {
         std::fs::write(work.join(NAME), IMAGE)?;
         let listener = UnixListener::bind(work.join(SOCKET))?;
         eprintln!(
-            "The lab stays until you press Ctrl-C. In another terminal: `bootfabric lab inspect`, `lab console bios`, \
+            "The lab keeps running until you press Ctrl-C. In another terminal: `bootfabric lab inspect`, `lab console bios`, \
              `lab exec bios -- COMMAND`"
         );
         keeper.serve(&listener, 1)?;
     }
-    bail!("{} does not boot as it should", args.image)
+    bail!("{} does not boot correctly", args.image)
 }
 
 /// Returns the command that starts the rollout.

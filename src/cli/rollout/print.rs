@@ -13,9 +13,9 @@ use crate::rollout::{Action, Rollout, State};
 pub(super) const FINISHED: i32 = 0;
 pub(super) const RUNNING: i32 = 1;
 const NEEDS_SOMEBODY: i32 = 2;
-/// Most machines that are listed of those that wait.
+/// Maximum number of waiting machines to list.
 const MAX_WAITING: usize = 3;
-/// Most seconds that a machine needs to start.
+/// Maximum time that a machine needs to boot, in seconds.
 const START: u64 = 600;
 /// Width of the progress bar.
 const BAR: usize = 20;
@@ -29,7 +29,7 @@ fn is_left(machine: &RolloutMachine) -> bool {
     !machine.skipped && !machine.state.is_done() && machine.state != State::Unable
 }
 
-/// Whether a machine cannot go on by itself.
+/// Whether a machine is stuck and needs an operator.
 fn is_stuck(rollout: &Rollout, machine: &RolloutMachine) -> bool {
     // It may drain first, and then prove that it is healthy.
     let longest = 2 * u64::from(rollout.patience) + START;
@@ -85,7 +85,7 @@ pub(super) fn status(rollouts: &[RolloutStatus]) -> String {
             continue;
         }
         if !machines.iter().any(|machine| is_left(machine) || is_unable(machine)) {
-            let _ = writeln!(text, "  `bootfabric rollout finish` lets {image} {from} go away");
+            let _ = writeln!(text, "  `bootfabric rollout finish` retires {image} {from}");
         }
         let mut waiting = 0;
         for machine in machines.iter().filter(|machine| !machine.state.is_done()) {
@@ -101,10 +101,10 @@ pub(super) fn status(rollouts: &[RolloutStatus]) -> String {
             let _ = writeln!(text, "  {}", line(machine));
         }
         if let Some(more) = waiting.checked_sub(MAX_WAITING + 1) {
-            let _ = writeln!(text, "  {} more wait for their turn", more + 1);
+            let _ = writeln!(text, "  {} more are waiting", more + 1);
         }
         for machine in machines.iter().filter(|machine| is_stuck(rollout, machine) || is_unable(machine)) {
-            let _ = writeln!(text, "  `bootfabric rollout skip {0}` goes on without {0}", name(machine));
+            let _ = writeln!(text, "  `bootfabric rollout skip {0}` continues without {0}", name(machine));
         }
     }
     text
@@ -157,7 +157,7 @@ pub(super) fn plan(
         first.collect::<Vec<_>>().join(", ")
     ))?;
     print_line(&format!(
-        "  a version that does not come up stops after {}; the rest boots it later, as soon as it works",
+        "  if the version fails to boot, the rollout stops after {}; the rest follow once it works",
         match (*canary).min(*max_down) {
             1 => "one machine".to_owned(),
             several => format!("{several} machines"),
