@@ -1,19 +1,19 @@
-//! The configuration: one text that says what all machines of a fabric are.
+//! The configuration, which describes all machines in a fabric.
 //!
 //! | module | owns |
 //! |---|---|
 //! | [`text`] | several TOML files as one, with file and line of every value |
-//! | [`file`], [`layer`] | the sections and fields as they are written; how layers cover each other |
+//! | [`file`], [`layer`] | the sections and fields as they are written; how layers override each other |
 //! | [`words`], [`options`], [`names`] | the values: names, addresses, DHCP options, `n[01-32]` |
-//! | [`check`], [`nodes`] | what they mean; all mistakes at once |
+//! | [`check`], [`nodes`] | validation, which reports all errors at once |
 //! | [`review`] | what only the operator's command checks |
 //! | [`system`], [`template`] | what one machine's system gets |
 //! | [`compare`] | what changes from one configuration to the next |
 //! | [`folder`] | the files on an operator's disk |
-//! | [`explain`] | the values of one machine, and where each stands |
+//! | [`explain`] | the values of one machine, and where each is defined |
 //!
-//! [`Configuration::read`] reads and checks it. DHCP, the boot script and [`crate::configure`] ask the result.
-//! `docs/guide/config.md` describes the text.
+//! [`Configuration::read`] reads and checks it. DHCP, the boot script and [`crate::configure`] query the result.
+//! `docs/guide/config.md` describes the format.
 
 mod check;
 pub(crate) mod compare;
@@ -62,13 +62,13 @@ pub(crate) struct Problem {
 }
 
 impl Problem {
-    /// Describes a mistake in the `field` that stands `at` this place.
+    /// Describes an error in `field`, located `at` this position.
     fn new(texts: &Texts<'_>, at: &Range<usize>, field: String, why: String) -> Self {
         let (file, line) = texts.place(at.start);
         Self { file: file.to_owned(), line, field, why }
     }
 
-    /// Describes a mistake that is in no field.
+    /// Describes an error that is not tied to a field.
     fn of_file(file: &str, line: usize, why: String) -> Self {
         Self { file: file.to_owned(), line, field: String::new(), why }
     }
@@ -103,7 +103,7 @@ impl std::error::Error for Problems {}
 /// A valid configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct Configuration {
-    /// Whether this program understands the text. If not, everything else is as without one.
+    /// Whether this version can parse the configuration. If not, all other fields have their defaults.
     understood: bool,
     strangers: bool,
     /// The fabric's own subnet.
@@ -113,15 +113,15 @@ pub(crate) struct Configuration {
     reservations: Vec<Reservation>,
     loaders: LoaderTable,
     times: LeaseTimes,
-    /// Kernel arguments of machines that have no name here.
+    /// Kernel arguments of unlisted machines.
     kernel_args: String,
     /// `NAME` or `NAME@VERSION`: the image of these machines.
     image: Option<String>,
-    /// What all systems have in common.
+    /// System settings for all machines.
     system: Option<Arc<SystemLayer>>,
-    /// What systems of a distribution have in common, by its name.
+    /// System settings by distribution.
     systems: BTreeMap<String, SystemLayer>,
-    /// What the systems of a group have in common, by its name.
+    /// System settings by group.
     groups: BTreeMap<String, Arc<SystemLayer>>,
     /// The machines by name.
     machines: BTreeMap<String, Machine>,
@@ -138,11 +138,11 @@ pub(crate) struct Configuration {
 struct Machine {
     kernel_args: String,
     image: Option<String>,
-    /// The groups that it belongs to, the weakest first.
+    /// The groups that it belongs to, lowest precedence first.
     groups: Vec<String>,
     /// One for each interface that boots.
     addresses: Vec<Ipv4Addr>,
-    /// What its own sections say of its system, the weakest first.
+    /// System settings from its own sections, lowest precedence first.
     systems: Vec<Arc<SystemLayer>>,
 }
 
@@ -197,7 +197,7 @@ impl Configuration {
     /// Reads and checks the configuration of the fabric with these settings.
     ///
     /// # Errors
-    /// [`Problems`], each with its place.
+    /// [`Problems`], each with its location.
     pub(crate) fn read(files: &ConfigurationFiles, settings: &Settings) -> anyhow::Result<Self> {
         let checked = check::Checker::new(files)?.check(Self::none(settings)?)?;
         let others = files.iter().filter(|(name, _)| !text::is_text(name));
@@ -222,7 +222,7 @@ impl Configuration {
         os.is_known() || os.layers().iter().any(|name| self.systems.contains_key(name))
     }
 
-    /// Whether this program understands the text.
+    /// Whether this program can parse the configuration.
     pub(crate) fn is_understood(&self) -> bool {
         self.understood
     }
@@ -295,14 +295,14 @@ impl Configuration {
             .or_else(|| uuid.and_then(|uuid| by(ClientMatch::Machine(uuid.swapped()))))
     }
 
-    /// Returns the kernel arguments of a node, or of machines that have no name here.
+    /// Returns the kernel arguments of a node, or of unlisted machines.
     /// Those of the release are not among them.
     pub(crate) fn kernel_args(&self, name: Option<&str>) -> &str {
         let machine = name.and_then(|name| self.machines.get(name));
         machine.map_or(&self.kernel_args, |machine| &machine.kernel_args)
     }
 
-    /// Returns the image of a node, or of machines that have no name here: `NAME` or `NAME@VERSION`. `None` means the
+    /// Returns the image of a node, or of unlisted machines: `NAME` or `NAME@VERSION`. `None` means the
     /// fabric's default image.
     pub(crate) fn image_of(&self, name: Option<&str>) -> Option<&str> {
         let own = name.and_then(|name| self.machines.get(name)?.image.as_ref());

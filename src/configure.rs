@@ -1,16 +1,16 @@
-//! Makes a system what the configuration says: before its init starts, and again whenever the configuration changes.
+//! Applies the configuration to a system: before its init starts, and again whenever the configuration changes.
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`plan`] | what shall be at which path; reads the root and changes nothing |
+//! | [`plan`] | the desired state of each path; reads the root and changes nothing |
 //! | [`accounts`], [`units`] | users and groups; units of systemd |
 //! | [`lines`] | single lines of files that others write, too |
 //! | [`present`] | names of machines whose address is not in the configuration |
 //! | [`live`] | what a running system must do after a change |
-//! | [`packages`] | what is installed after each start |
+//! | [`packages`] | packages installed after each boot |
 //!
-//! [`apply`] compares the plan with the root and writes only the difference. It remembers what stood at each place, and
-//! puts that back when the configuration no longer names it. Nothing depends on the distribution except
+//! [`apply`] compares the plan with the root and writes only the difference. It saves the original of each path, and
+//! restores it when the path is no longer configured. Nothing depends on the distribution except
 //! `distributions.toml`. `docs/design/configure.md` explains why.
 
 mod accounts;
@@ -47,7 +47,7 @@ const LOCK: &str = "/etc/bootfabric/configured.lock";
 const FORMAT: u8 = 1;
 /// Held by programs that change users (lckpwdf(3)).
 const USERS_LOCK: &str = "/etc/.pwd.lock";
-/// How long they may take, and how often that is checked.
+/// Timeout and polling interval for that lock.
 const USERS_TIMEOUT: Duration = Duration::from_secs(15);
 const LOOK: Duration = Duration::from_millis(100);
 /// Name of the record in errors.
@@ -67,7 +67,7 @@ pub(crate) struct Root {
 
 /// Returns all mount points of this machine.
 pub(crate) fn mounted() -> io::Result<BTreeSet<String>> {
-    // Somebody's disk may have a name in another encoding.
+    // Mount points are not necessarily UTF-8.
     let table = std::fs::read("/proc/self/mounts")?;
     let table = String::from_utf8_lossy(&table);
     let points = table.lines().filter_map(|line| line.split(' ').nth(1));
@@ -92,9 +92,9 @@ pub(crate) fn mounted_at(points: &BTreeSet<String>) -> io::Result<BTreeSet<Strin
 /// What [`apply`] has done.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Applied {
-    /// The paths that changed, and whether there is something now.
+    /// The paths that changed, and whether each exists now.
     pub(crate) changed: BTreeMap<String, bool>,
-    /// Files, not links, that only the configuration had, and that are gone now.
+    /// Files, not links, that the configuration had created and has now removed.
     pub(crate) removed: BTreeSet<String>,
     /// What could not be done, with the remedy.
     pub(crate) problems: Vec<String>,
@@ -110,13 +110,13 @@ struct Memory {
     lines: BTreeMap<String, Changed>,
 }
 
-/// What was at a path.
+/// The original state of a path.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Before {
     node: Node,
     /// The home directory that contains it. Its owner is not trusted.
     home: Option<String>,
-    /// It is put back only if this is still there: the owner of a home directory may have changed the file.
+    /// Restore only if the path still has this content: the home directory's owner may have changed the file.
     only_if: Option<Node>,
 }
 
@@ -173,7 +173,7 @@ impl Root {
         let read = content.strip_prefix(&[FORMAT]).and_then(|content| codec::decode(WHAT, content).ok());
         read.ok_or_else(|| {
             io::Error::other(format!(
-                "{MEMORY} is of another version of this program: use that one, or delete the file and keep what was configured"
+                "{MEMORY} was written by another version of this program: use that version, or delete the file and keep what was configured"
             ))
         })
     }
@@ -187,13 +187,13 @@ impl Root {
     }
 }
 
-/// Makes the system in `root` what `system` says.
+/// Applies `system` to `root`.
 ///
 /// # Errors
-/// If it cannot remember what it would replace. It changes nothing then.
+/// If the originals cannot be saved. Nothing is changed in that case.
 pub(crate) fn apply(system: &System, root: &Root) -> io::Result<Applied> {
     let _lock = root.lock()?;
-    // Only where such programs are.
+    // Lock only on systems that have such programs.
     let users = root.root.change(USERS_LOCK).ok();
     users.as_ref().map(lock_users).transpose()?;
     let memory = root.memory()?;
@@ -226,19 +226,19 @@ pub(crate) fn apply(system: &System, root: &Root) -> io::Result<Applied> {
         next.nodes.insert(path.clone(), before);
         next.directories.extend(missing_above(root, path, wanted, &memory));
     }
-    // Looking at what is mounted may wait for a server that is gone.
+    // Accessing a mount can block if its server is offline.
     let mounted = memory.nodes.iter().filter(|(path, _)| root.mounted.contains(*path));
     let mounted = mounted.map(|(path, before)| (path.clone(), before.clone())).collect::<Vec<_>>();
     for (path, before) in mounted {
         next.nodes.entry(path).or_insert(before);
     }
-    // Files that cannot be read now keep what is remembered of them.
+    // Keep the saved originals of files that are currently unreadable.
     next.lines.clone_from(&memory.lines);
     for text in &texts {
         next.lines.insert(text.path.to_owned(), text.changed.clone());
     }
     next.lines.retain(|_, changed| !changed.is_empty());
-    // Both, so that nothing is forgotten if the machine stops in between.
+    // Save both old and new records, in case the machine crashes in between.
     let mut both = memory.clone();
     both.nodes.extend(next.nodes.clone());
     both.directories.extend(next.directories.clone());
@@ -314,8 +314,7 @@ pub(crate) fn apply(system: &System, root: &Root) -> io::Result<Applied> {
     Ok(applied)
 }
 
-/// Names machines in `/etc/hosts` that have no address in the configuration. `now` are their names by the address that they
-/// have now.
+/// Adds machines without a fixed address to `/etc/hosts`. `now` maps their current addresses to their names.
 ///
 /// # Errors
 /// If the file cannot be changed.
@@ -339,7 +338,9 @@ fn lock_users(file: &std::fs::File) -> io::Result<()> {
             Ok(()) | Err(Errno::NOLCK) => return Ok(()),
             Err(_) if Instant::now() < deadline => std::thread::sleep(LOOK),
             Err(_) => {
-                return Err(io::Error::other("another program changes users: try again when it has ended"));
+                return Err(io::Error::other(
+                    "another program has locked the user database: try again later",
+                ));
             }
         }
     }

@@ -5,7 +5,7 @@
 //! | [`sim`], [`plot`] | figures and a plot of a simulated swarm |
 //! | [`topology`], [`units`] | the topology file: switches, hosts, machines |
 //! | [`graph`] | a picture of it |
-//! | [`keeper`] | the lab that it describes, which obeys commands |
+//! | [`keeper`] | runs the lab and handles commands |
 //! | [`boot_watch`] | whether a machine is healthy, or why not |
 //! | [`rehearsal`] | boots any image on BIOS and UEFI, and says why it fails |
 //! | [`page`] | a report: what each machine did when |

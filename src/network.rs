@@ -2,14 +2,14 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`resolve`] | from the configuration's words to interfaces of this machine |
-//! | [`links`] | what the interfaces shall be, and the steps from one state to another; no I/O |
-//! | [`ports`] | finds network cards by place or hardware address |
+//! | [`resolve`] | maps the configuration to the interfaces of this machine |
+//! | [`links`] | the desired interface state, and the steps from one state to another; no I/O |
+//! | [`ports`] | finds network cards by PCI address or hardware address |
 //! | [`netlink`], [`ethtool`] | requests to the kernel |
 //! | [`managers`] | tells the image's own network manager what to leave alone |
 //!
-//! [`State`] remembers what is set, also for a program that takes over. Nothing of it outlives a reboot.
-//! `crate::node::network` decides when something changes, and goes back if no other node answers afterwards.
+//! [`State`] records the current settings, including for a successor process. It does not survive a reboot.
+//! `crate::node::network` decides when something changes, and reverts the change if no other node answers afterwards.
 
 pub(crate) mod ethtool;
 pub(crate) mod links;
@@ -35,7 +35,7 @@ const FILE: &str = "network.json";
 /// The kernel's list of routes (proc_pid_net(5)).
 const ROUTES: &str = "/proc/net/route";
 
-/// How the machine came to its fabric: what the first stage has set.
+/// The boot network, as configured by the first stage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Base {
     /// The network card that the firmware booted over.
@@ -69,7 +69,7 @@ pub(crate) struct State {
     pub(crate) base: Base,
     /// What is set now.
     pub(crate) links: Links,
-    /// A change that has not proven itself.
+    /// A change that is not yet confirmed.
     pub(crate) trial: Option<Trial>,
     /// Generation of the settings whose network was undone.
     pub(crate) refused: Option<u64>,
@@ -82,7 +82,7 @@ pub(crate) struct Trial {
     pub(crate) generation: u64,
     pub(crate) before: Links,
     pub(crate) next: Links,
-    /// Whether all of it is set. Otherwise the program ended meanwhile.
+    /// Whether it was fully applied. If not, the program exited partway through.
     pub(crate) is_set: bool,
     /// Nodes that answered before. One of them must answer again.
     pub(crate) witnesses: Vec<SocketAddr>,
@@ -110,8 +110,8 @@ impl State {
         self.links.iter().find(|(_, link)| has_it(link)).map_or(&self.base.port, |(name, _)| name)
     }
 
-    /// Makes the network what `next` says. If a step fails, it takes the others back. Returns what cards refused: their ring
-    /// sizes and offloads do not keep anybody from working.
+    /// Applies `next`, and reverts the earlier steps if one fails. Returns the ring sizes and offloads that cards rejected;
+    /// these errors are not fatal.
     ///
     /// # Errors
     /// The step that failed.
@@ -141,9 +141,9 @@ impl State {
         Ok(refused)
     }
 
-    /// Takes back a change to `next` of which only a part was done.
+    /// Reverts a partially applied change to `next`.
     pub(crate) fn restore(&self, next: &Links) {
-        // What was not done cannot be taken back, so errors mean nothing here.
+        // Ignore errors: reverting a step that never ran is expected to fail.
         for step in steps(next, &self.links) {
             let _ = step.run();
         }
@@ -159,7 +159,7 @@ fn gateway_in(routes: &str, interface: &str) -> Option<Ipv4Addr> {
     routes.lines().find_map(|line| {
         let mut fields = line.split_whitespace();
         let (name, to, by) = (fields.next()?, fields.next()?, fields.next()?);
-        // The numbers are in the byte order of the processor.
+        // The numbers are in host byte order.
         let by = u32::from_str_radix(by, 16).ok().filter(|by| *by != 0)?;
         (name == interface && to == "00000000").then(|| Ipv4Addr::from(by.to_ne_bytes()))
     })

@@ -1,7 +1,7 @@
-//! Rollouts: a new version for many machines, one after the other, without anybody in charge.
+//! Rollouts: rolling upgrades of many machines without a controller.
 //!
-//! An operator signs what a group shall run, in which order, and how many machines may be down at once. Each machine
-//! decides by itself when its turn is ([`turn`]), from what the others have signed about themselves.
+//! An operator signs a group's target version, the upgrade order, and how many machines may be down at once. Each machine
+//! decides independently when to upgrade ([`turn`]), based on the other machines' signed states.
 //! `docs/design/rollout.md` explains the rule. The node's part is `crate::node::rollout`.
 
 pub(crate) mod turn;
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::publish::Fabric;
 
-/// First word of the heads that name rollouts: `rollout/GROUP`.
+/// Prefix of the heads that name rollouts: `rollout/GROUP`.
 pub(crate) const HEAD: &str = "rollout/";
 /// The group of all machines.
 pub(crate) const ALL: &str = "all";
@@ -23,7 +23,7 @@ pub(crate) const ALL: &str = "all";
 const FORMAT: &[u8] = b"bootfabric rollout 1\n";
 /// Name of the object in errors.
 const WHAT: &str = "rollout";
-/// Most machines of a rollout.
+/// Maximum number of machines in a rollout.
 const MAX_MACHINES: usize = 65_536;
 
 /// The hardware address of a machine.
@@ -31,12 +31,12 @@ pub(crate) type Mac = [u8; 6];
 /// The latest step of each machine.
 pub(crate) type Steps = BTreeMap<Mac, Step>;
 
-/// What an operator wants of a group.
+/// An operator's upgrade plan for a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Rollout {
-    /// Tells the steps of this rollout from those of others.
+    /// Distinguishes the steps of this rollout from those of others.
     pub(crate) id: u32,
-    /// Of several rollouts for one machine the one with the highest number counts.
+    /// If several rollouts cover a machine, the highest number takes precedence.
     pub(crate) number: u32,
     /// How often an operator has changed it.
     pub(crate) revision: u32,
@@ -47,7 +47,7 @@ pub(crate) struct Rollout {
     pub(crate) to: String,
     /// The machines in the order of their turns.
     pub(crate) machines: Vec<Mac>,
-    /// Machines that the others skip, by their number in that list.
+    /// Machines that the others skip, by their index in that list.
     pub(crate) skipped: BTreeSet<u32>,
     /// How many machines go first. The others follow when these are healthy.
     pub(crate) canary: u32,
@@ -60,7 +60,7 @@ pub(crate) struct Rollout {
     /// How long a machine may take to drain, and to become healthy, in seconds.
     pub(crate) patience: u32,
     pub(crate) restart: RestartBy,
-    /// Commands that machines run before they restart, to find out whether they are healthy, and afterwards.
+    /// The drain, health check and resume commands.
     pub(crate) drain: String,
     pub(crate) health: String,
     pub(crate) resume: String,
@@ -72,7 +72,7 @@ pub(crate) struct Rollout {
 pub(crate) enum Action {
     Go,
     Hold,
-    /// All machines of the group boot the new version, and the old one may go away.
+    /// All machines of the group boot the new version, and the old one may be removed.
     Finished,
 }
 
@@ -80,7 +80,7 @@ pub(crate) enum Action {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum RestartBy {
-    /// Start the new kernel at once, without firmware
+    /// Boot the new kernel directly, bypassing firmware
     Kexec,
     /// Reboot through the firmware
     Firmware,
@@ -88,17 +88,17 @@ pub(crate) enum RestartBy {
     External,
 }
 
-/// How far a machine is in a rollout.
+/// A machine's progress in a rollout.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Step {
     /// The rollout; 0 for none.
     pub(crate) rollout: u32,
     pub(crate) state: State,
-    /// How often the machine has given its turn away because it was busy.
+    /// How many times the machine deferred its turn because it was busy.
     pub(crate) round: u16,
 }
 
-/// What a machine does in a rollout.
+/// A machine's state in a rollout.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum State {
@@ -107,9 +107,9 @@ pub(crate) enum State {
     Waiting,
     /// It waits for its turn.
     Staged,
-    /// Its work ends.
+    /// It is being drained.
     Draining,
-    /// It goes down, or somebody may restart it.
+    /// It is shutting down, or waiting for an external reboot.
     Restarting,
     /// It has the new kernel.
     Starting,
@@ -122,7 +122,7 @@ pub(crate) enum State {
     /// It cannot run the new version, and stays up.
     Unable,
     Healthy,
-    /// Healthy for as long as the operator wanted.
+    /// Healthy for the whole soak time.
     Settled,
 }
 
@@ -137,8 +137,8 @@ impl State {
         matches!(self, Self::Draining | Self::Restarting | Self::Starting | Self::Checking | Self::Failed)
     }
 
-    /// Returns the state after the machine's firmware has asked for an address. If it had the new kernel already, that did
-    /// not work.
+    /// Returns the state after a DHCP request from the machine's firmware. If the machine had already loaded the new kernel,
+    /// the request means that it failed to boot.
     pub(crate) fn after_firmware(self) -> Self {
         if matches!(self, Self::Starting | Self::Checking) { Self::Failed } else { self }
     }
@@ -151,10 +151,10 @@ impl std::fmt::Display for State {
             Self::Staged => "waits",
             Self::Draining => "drains",
             Self::Restarting => "restarts",
-            Self::Starting => "starts the new version",
-            Self::Checking => "checks its health",
-            Self::Failed => "FAILED, returns to the old version",
-            Self::Returned => "FAILED, runs the old version",
+            Self::Starting => "booting the new version",
+            Self::Checking => "checking health",
+            Self::Failed => "FAILED, rolling back",
+            Self::Returned => "FAILED, running the old version",
             Self::Unable => "cannot take part",
             Self::Healthy | Self::Settled => "healthy",
         })
@@ -169,7 +169,8 @@ impl Rollout {
 
     /// Decodes an object. Ignores fields of later versions.
     pub(crate) fn decode(object: &[u8]) -> anyhow::Result<Self> {
-        let fields = object.strip_prefix(FORMAT).context("this is no rollout, or one of a later version")?;
+        let fields =
+            object.strip_prefix(FORMAT).context("this is not a rollout, or it is from a later version")?;
         let rollout: Self = codec::decode_prefix(WHAT, fields)?;
         ensure!(rollout.machines.len() <= MAX_MACHINES, "a rollout has at most {MAX_MACHINES} machines");
         Ok(rollout)
@@ -221,7 +222,7 @@ pub(crate) fn signed(fabric: &Fabric) -> Vec<(String, Rollout)> {
 pub(crate) struct KnownRollout {
     pub(crate) object: ObjectId,
     pub(crate) rollout: Rollout,
-    /// Whether a member of a private fabric has stopped it.
+    /// Whether a member of a private fabric has paused it.
     pub(crate) is_held: bool,
 }
 

@@ -261,9 +261,8 @@ fn back(args: &GroupArgs) -> anyhow::Result<()> {
 
 /// Asks this machine's node for the list of machines.
 fn node_status(target: &TargetArgs) -> anyhow::Result<Status> {
-    ask_node(&target.node.state, &Request::Status, None).context(
-        "a rollout needs the list of machines: run this command on a running node of the fabric",
-    )
+    ask_node(&target.node.state, &Request::Status, None)
+        .context("a rollout needs the list of machines: run this command on a running node of the fabric")
 }
 
 fn hold(args: &GroupArgs) -> anyhow::Result<()> {

@@ -1,4 +1,4 @@
-//! Checks a configuration and finds out what it means. Reports all mistakes at once.
+//! Validates and interprets a configuration. Reports all errors at once.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -21,7 +21,7 @@ use super::{Configuration, Problem, Problems, options, template};
 /// Valid lease times in seconds.
 const LEASES: std::ops::RangeInclusive<u32> = 30..=7 * 24 * 3600;
 
-/// Files of which only single lines may change, and the field for that.
+/// Files that are only edited line by line, each with the field to use instead.
 const OTHERWISE: [(&str, &str); 5] = [
     ("/etc/passwd", "users"),
     ("/etc/shadow", "users"),
@@ -48,7 +48,7 @@ pub(super) struct Layer {
     pub(super) rack: Option<String>,
     pub(super) image: Option<String>,
     pub(super) kernel_args: String,
-    /// `None` if it says nothing about the system.
+    /// `None` if it has no system settings.
     pub(super) system: Option<Arc<SystemLayer>>,
 }
 
@@ -143,11 +143,11 @@ impl<'a> Checker<'a> {
         base.system.clone_from(&all.system);
         for (name, system) in written.systems {
             if name.get_ref().contains(char::is_uppercase) {
-                let why = "names of distributions have no capitals: write the ID of /etc/os-release";
+                let why = "distribution names must be lowercase: use the ID from /etc/os-release";
                 self.problem(name.span(), field("os", name.get_ref()), why.into());
             }
             if let Some((interface, _)) = system.network.iter().next() {
-                let why = "the network is set before the distribution is known: write it in [all], a group or a node";
+                let why = "the network is configured before the distribution is known: move this to [all], a group or a node";
                 let place = field(&field("os", name.get_ref()), "network");
                 self.problem(name.span(), field(&place, interface), why.into());
             }
@@ -200,12 +200,13 @@ impl<'a> Checker<'a> {
             if let Some(above) =
                 above.into_iter().find(|path| matches!(system.files.get(path), Some(Entry::Is(_))))
             {
-                let why = format!("{} is a file, so nothing can be in it: remove one of them", above.0);
+                let why = format!("{} is a file, not a directory: remove one of them", above.0);
                 self.problem(at, place, why);
                 continue;
             }
             if file.contents().count() > 1 {
-                let why = "a file has only one of text, template, source, secret and link: remove the others";
+                let why =
+                    "a file can have only one of text, template, source, secret and link: remove the others";
                 for (kind, at) in file.contents() {
                     self.problem(at, field(&place, kind), why.into());
                 }
@@ -226,11 +227,7 @@ impl<'a> Checker<'a> {
             let place = field(&field(place, "packages"), name);
             if package.kinds().count() > 1 {
                 for (kind, at) in package.kinds() {
-                    self.problem(
-                        at,
-                        field(&place, kind),
-                        "write only one of run, unpack and container".into(),
-                    );
+                    self.problem(at, field(&place, kind), "set only one of run, unpack and container".into());
                 }
             }
             self.named(&package.run, &field(&place, "run"));
@@ -245,7 +242,7 @@ impl<'a> Checker<'a> {
         let content = self.files.get(name.get_ref());
         if content.is_none() {
             let why = format!(
-                "there is no file `{}` in the configuration: put it into the folder of this one, and give that folder",
+                "there is no file `{}` in the configuration: put it in the same directory as this file, and pass that directory",
                 name.get_ref()
             );
             self.problem(name.span(), place.to_owned(), why);
@@ -276,7 +273,7 @@ impl<'a> Checker<'a> {
             self.take(
                 written.span(),
                 &format!("{place}.{name}"),
-                right.ok_or(format!("{least} to {most} seconds are possible")),
+                right.ok_or(format!("must be {least} to {most} seconds")),
             )
         };
         layer.boot_lease = lease(told.boot_lease, "boot-lease");
@@ -284,7 +281,7 @@ impl<'a> Checker<'a> {
         if let Some(name) = told.rack {
             layer.rack = self.take(name.span(), &format!("{place}.rack"), rack(name.get_ref()));
         }
-        // Which images there are changes later, so this is checked only when an operator sets the file.
+        // Images come and go, so this is checked only when an operator sets the file.
         layer.image = told.image.map(Spanned::into_inner);
         if let Some(args) = told.kernel_args {
             let read = kernel_args(args.get_ref());
@@ -365,7 +362,7 @@ impl<'a> Checker<'a> {
             self.problem(
                 span,
                 field("pools"),
-                "it has no addresses to give: write pools = [\"FIRST-LAST\"]".into(),
+                "the subnet has no address pool: set pools = [\"FIRST-LAST\"]".into(),
             );
         }
         let address = options::address;

@@ -1,4 +1,4 @@
-//! What changes from one configuration to the next: fields, files, and the machines that they concern.
+//! Compares two configurations: changed fields and files, and the machines affected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,11 +19,11 @@ pub(crate) struct Difference {
     pub(crate) fields: Vec<FieldChange>,
     /// Templates and other files that changed.
     pub(crate) files: Vec<FileChange>,
-    /// Whether machines that have no name in the text get something else.
+    /// Whether unlisted machines are affected.
     pub(crate) others: bool,
     /// Whether `/etc/hosts` changes, which all machines have.
     pub(crate) hosts: bool,
-    /// The named machines that get something else.
+    /// The listed machines that are affected.
     pub(crate) machines: Vec<String>,
     /// Those of them that need a reboot for it.
     pub(crate) reboot: Vec<String>,
@@ -37,7 +37,7 @@ pub(crate) struct FieldChange {
     pub(crate) new: Option<toml::Value>,
 }
 
-/// A file beside the text that changed.
+/// A non-TOML file that changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct FileChange {
     pub(crate) name: String,
@@ -73,7 +73,7 @@ pub(crate) fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
         })
         .collect();
 
-    // With a file those change that may include it.
+    // A changed file also affects the templates that may include it.
     let mut touched: BTreeSet<&String> = files.iter().map(|file| &file.name).collect();
     loop {
         let includes = |(name, text): &(&String, &Vec<u8>)| {
@@ -138,11 +138,11 @@ pub(crate) fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
 struct Layers<'a> {
     /// Files that changed, and those that include them.
     touched: BTreeSet<&'a String>,
-    /// Whether templates see something else of the other machines.
+    /// Whether template variables about other machines changed.
     others_change: bool,
 }
 
-/// Whether templates see something else of other machines: names, groups, addresses, images, domains, or their own values.
+/// Whether template variables about other machines differ: names, groups, addresses, images, domains or `vars`.
 fn others_change(old: &Configuration, new: &Configuration) -> bool {
     fn vars<'a>(layers: impl Iterator<Item = &'a Arc<SystemLayer>>) -> impl Iterator<Item = &'a toml::Table> {
         layers.map(|layer| &layer.vars)
@@ -166,7 +166,7 @@ fn others_change(old: &Configuration, new: &Configuration) -> bool {
 }
 
 impl Layers<'_> {
-    /// Whether two layers say something else, or name a file that changed.
+    /// Whether two layers differ, or refer to a changed file.
     fn differ(&self, old: Option<&Arc<SystemLayer>>, new: Option<&Arc<SystemLayer>>) -> bool {
         old != new || new.is_some_and(|layer| self.names_changed(layer))
     }
@@ -189,7 +189,7 @@ impl Layers<'_> {
     }
 }
 
-/// Returns the names of the files that the text calls secret.
+/// Returns the names of the files marked as secret.
 pub(crate) fn secrets(files: &ConfigurationFiles) -> BTreeSet<String> {
     let named = fields(files).into_iter().filter(|(field, _)| field.ends_with(".secret"));
     named.filter_map(|(_, value)| value.as_str().map(str::to_owned)).collect()
@@ -198,7 +198,7 @@ pub(crate) fn secrets(files: &ConfigurationFiles) -> BTreeSet<String> {
 /// Returns all fields of the text with their full paths.
 fn fields(files: &ConfigurationFiles) -> BTreeMap<String, toml::Value> {
     let mut all = BTreeMap::new();
-    // What cannot be read is in no fabric.
+    // An unparsable configuration cannot have been published.
     if let Ok(texts) = Texts::of(files) {
         collect(&texts.parse().0, "", &mut all);
     }

@@ -1,4 +1,4 @@
-//! The values of one machine as they are written, and the place of each: `config show NODE --why`.
+//! The values of one machine as they are written, and where each is defined: `config show NODE --why`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,7 +16,7 @@ use super::{Problem, names};
 /// Tables whose entries `false` removes.
 const ENTRIES: [&str; 9] =
     ["users", "groups", "files", "units", "mounts", "sysctl", "modules", "network", "packages"];
-/// Fields of a file of which the topmost counts.
+/// Mutually exclusive fields of a file; the highest layer wins.
 const CONTENTS: [&str; 5] = ["text", "template", "source", "secret", "link"];
 
 /// One value of a machine.
@@ -25,11 +25,11 @@ pub(crate) struct Explained {
     /// Its path in the layer, such as `users.ann.uid`.
     pub(crate) field: String,
     pub(crate) value: toml::Value,
-    /// Where it stands; kernel arguments add up from several places.
+    /// Where it is defined; kernel arguments can come from several locations.
     pub(crate) places: Vec<Place>,
 }
 
-/// Where a value stands.
+/// Where a value is defined.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Place {
     pub(crate) file: String,
@@ -45,7 +45,7 @@ impl fmt::Display for Place {
     }
 }
 
-/// Returns all values that hold for a machine, by field. `None` if the configuration does not name it.
+/// Returns all values that apply to a machine, by field. `None` if the configuration does not list it.
 ///
 /// Reads only what concerns the machine, so it is fast for thousands of them; the configuration was checked before.
 ///
@@ -61,7 +61,7 @@ pub(crate) fn explain(
     let (built_in, _) = DeTable::parse_recoverable(DISTRIBUTIONS);
     let nodes = whole.get("node").and_then(|nodes| nodes.get_ref().as_table());
     let patterns = nodes.into_iter().flat_map(|nodes| nodes.keys()).map(|name| name.get_ref().as_ref());
-    // The number of the machine in a range of several.
+    // The machine's index in its range.
     let ranges = patterns.filter(|pattern| pattern.contains('[')).filter_map(|pattern| {
         let names = names::expand(pattern).ok()?;
         Some((pattern, names.iter().position(|name| name == machine)?, names.len()))
@@ -109,7 +109,7 @@ pub(crate) fn explain(
     Ok(Some(explained.map(|(field, (value, places))| Explained { field, value, places }).collect()))
 }
 
-/// Returns one text, or a list of them, as a list.
+/// Returns one string, or a list of them, as a list.
 fn texts_of(value: &DeValue<'_>) -> Vec<String> {
     let one = value.as_str().map(str::to_owned);
     let many = value.as_array().into_iter().flat_map(|all| all.iter());

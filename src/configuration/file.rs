@@ -1,4 +1,4 @@
-//! The configuration as it is written: its sections, their fields, and where they stand.
+//! The configuration as it is written: its sections, their fields, and their locations.
 //!
 //! [`Written::read`] finds every malformed or unknown field in one go; [`check`](super::check) decides what the others
 //! mean.
@@ -15,7 +15,7 @@ use toml::de::{DeTable, DeValue};
 use super::layer::SystemLayer;
 use super::text::{Mistake, Texts};
 
-/// Most mistakes that are listed.
+/// Maximum number of errors to list.
 const MAX_MISTAKES: usize = 100;
 
 /// A section by its name.
@@ -165,14 +165,14 @@ impl Reader {
         T::default()
     }
 
-    /// Reports what is left of a section.
+    /// Reports the remaining fields of a section as unknown.
     fn end(&mut self, section: Section<'_>) {
         for (name, _) in section.table {
             let unknown = name.get_ref().as_ref();
             let alike = |known: &&&str| strsim::damerau_levenshtein(known, unknown) <= 2;
             let why = match section.known.iter().find(alike) {
-                Some(known) => format!("there is no such field: do you mean `{known}`?"),
-                None => format!("there is no such field; there are {}", section.known.join(", ")),
+                Some(known) => format!("unknown field: did you mean `{known}`?"),
+                None => format!("unknown field; expected one of {}", section.known.join(", ")),
             };
             self.mistakes.push(Mistake { at: name.span(), field: field(&section.path, unknown), why });
         }
@@ -303,7 +303,7 @@ impl<'de> Deserialize<'de> for YesNo {
     }
 }
 
-/// One text, or a list of texts.
+/// A string or a list of strings.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct OneOrMany<T>(pub(crate) Vec<T>);
 
@@ -313,7 +313,7 @@ impl<'de, T: TryFrom<String, Error: fmt::Display>> Deserialize<'de> for OneOrMan
         impl<'de, T: TryFrom<String, Error: fmt::Display>> Visitor<'de> for Reader<T> {
             type Value = OneOrMany<T>;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a text, or a list of texts")
+                f.write_str("a string or a list of strings")
             }
             fn visit_str<E: Error>(self, text: &str) -> Result<OneOrMany<T>, E> {
                 Ok(OneOrMany(vec![T::try_from(text.to_owned()).map_err(E::custom)?]))

@@ -8,7 +8,7 @@ use std::path::Path;
 use anyhow::{Context, bail, ensure};
 use fabric::trust::{ConfigurationFiles, MAX_CONFIGURATION};
 
-/// Deepest folder.
+/// Maximum directory depth.
 const MAX_DEPTH: usize = 8;
 
 /// Reads a TOML file, or all files of a folder except hidden ones and backups.
@@ -21,7 +21,7 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<ConfigurationFiles> {
         let largest = files.iter().max_by_key(|(_, content)| content.len()).map_or("", |(name, _)| name);
         ensure!(
             size <= MAX_CONFIGURATION,
-            "{} has {size} bytes, and a configuration at most {MAX_CONFIGURATION}: put large files like {largest} into the image",
+            "{} has {size} bytes, but a configuration is limited to {MAX_CONFIGURATION}: put large files like {largest} into the image",
             path.display()
         );
         ensure!(
@@ -31,7 +31,7 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<ConfigurationFiles> {
         );
     } else {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        // Any file can be the text.
+        // A single file is read as TOML regardless of its name.
         let name = if super::text::is_text(name) { name } else { "cluster.toml" };
         files.insert(name.to_owned(), read_file(path)?);
     }
@@ -42,7 +42,7 @@ fn read_file(path: &Path) -> anyhow::Result<Vec<u8>> {
     let content = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
     ensure!(
         content.len() <= MAX_CONFIGURATION,
-        "{} has {} bytes, and a configuration at most {MAX_CONFIGURATION}: put large files into the image",
+        "{} has {} bytes, but a configuration is limited to {MAX_CONFIGURATION}: put large files into the image",
         path.display(),
         content.len()
     );
@@ -55,7 +55,7 @@ fn read_folder(
     depth: usize,
     files: &mut ConfigurationFiles,
 ) -> anyhow::Result<()> {
-    ensure!(depth < MAX_DEPTH, "{} is too deep: at most {MAX_DEPTH} folders are possible", folder.display());
+    ensure!(depth < MAX_DEPTH, "{} is too deep: the limit is {MAX_DEPTH} levels", folder.display());
     let entries = fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))?;
     for entry in entries {
         let path = entry?.path();
@@ -69,7 +69,7 @@ fn read_folder(
         let kind = fs::metadata(&path).with_context(|| format!("cannot read {}", path.display()))?;
         ensure!(
             kind.is_dir() || kind.is_file(),
-            "{} is neither a file nor a folder: remove it",
+            "{} is neither a file nor a directory: remove it",
             path.display()
         );
         if kind.is_dir() {
@@ -83,15 +83,15 @@ fn read_folder(
 
 /// Writes all files into a new or empty folder. Only their owner may read secrets.
 pub(crate) fn write(folder: &Path, files: &ConfigurationFiles) -> anyhow::Result<()> {
-    fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
+    fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let is_empty = fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_none());
-    ensure!(is_empty, "{} is not empty: name a new folder", folder.display());
+    ensure!(is_empty, "{} is not empty: specify a new directory", folder.display());
     let secrets = super::compare::secrets(files);
     for (name, content) in files {
         let mode = if secrets.contains(name) { 0o600 } else { 0o666 };
         let path = folder.join(name);
         if let Some(parent) = path.parent() {
-            fs::create_dir_all(parent).with_context(|| format!("cannot make {}", parent.display()))?;
+            fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
         }
         let file = File::options().write(true).create_new(true).mode(mode).open(&path);
         file.and_then(|mut file| file.write_all(content))

@@ -1,4 +1,4 @@
-//! What one part of the configuration says about the system of its machines, and how parts are laid over each other.
+//! The system settings in one configuration layer, and how layers are merged.
 //!
 //! Two rules: tables are merged by key, and any other value is replaced as a whole. `false` removes an entry that a
 //! lower layer made.
@@ -21,7 +21,7 @@ use super::words::{
 };
 use crate::network::links::BondMode;
 
-/// What can lie over another value of its kind.
+/// A value that a higher layer can override.
 pub(crate) trait Layered {
     /// Puts `above` on top.
     fn cover(&mut self, above: &Self);
@@ -81,12 +81,12 @@ macro_rules! layered {
     };
 }
 
-/// An entry with a name, or that it is removed.
+/// A named entry, or a marker that removes it.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Entry<T> {
-    /// There is no such entry, whatever lower layers say.
+    /// Removes the entry inherited from lower layers.
     Removed,
-    /// What the layer says of it.
+    /// The entry's value in this layer.
     Is(T),
 }
 
@@ -104,12 +104,12 @@ impl<T: Layered + Clone> Layered for Entry<T> {
 
 /// An entry that can be written in a short form, without a table.
 pub(crate) trait Short: Sized {
-    /// What an entry looks like.
+    /// Describes the expected syntax, for error messages.
     const FORM: &'static str;
     /// Whether it can be a table.
     const IS_TABLE: bool = true;
 
-    /// Reads a text or a number.
+    /// Reads a string or a number.
     fn short(_text: &str) -> Option<Self> {
         None
     }
@@ -151,7 +151,7 @@ impl<'de, T: Deserialize<'de> + Short> Deserialize<'de> for Entry<T> {
     }
 }
 
-/// What a layer says of the system of its machines.
+/// The system settings in one layer.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub(crate) struct SystemLayer {
@@ -175,7 +175,7 @@ pub(crate) struct SystemLayer {
     pub(crate) modules: Entries<ModuleName, Module>,
     /// Network interfaces.
     pub(crate) network: Entries<InterfaceName, Interface>,
-    /// What is installed after each start, in the order of the names.
+    /// Packages to install after each boot, in name order.
     pub(crate) packages: Entries<PackageName, Package>,
     /// Where the journal is sent.
     pub(crate) syslog: Option<Collector>,
@@ -194,14 +194,14 @@ pub(crate) struct SystemLayer {
 layered!(SystemLayer: timezone ntp users groups files units mounts sysctl modules network packages syslog
     user_data vars admin_group unit_names time_sources);
 
-/// A user (passwd(5)). What is missing stays as the image has it.
+/// A user (passwd(5)). Unset fields keep the image's values.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub(crate) struct User {
     pub(crate) uid: Option<u32>,
     /// Whether the user may become root.
     pub(crate) admin: Option<bool>,
-    /// Groups beside the user's own.
+    /// Supplementary groups.
     pub(crate) groups: Option<OneOrMany<UserName>>,
     pub(crate) home: Option<AccountPath>,
     pub(crate) shell: Option<AccountPath>,
@@ -254,7 +254,7 @@ pub(crate) struct File {
 }
 
 impl File {
-    /// Returns the fields that say what the file contains, and where they stand.
+    /// Returns the content fields that are set, with their locations.
     pub(crate) fn contents(&self) -> impl Iterator<Item = (&'static str, Range<usize>)> {
         let Self { text, template, source, secret, link, .. } = self;
         let texts = [("text", text), ("template", template), ("source", source), ("secret", secret)];
@@ -339,11 +339,11 @@ impl Short for Mount {
 pub(crate) struct Interface {
     /// Network cards, or other interfaces.
     pub(crate) ports: Option<OneOrMany<PortName>>,
-    /// Joins the ports.
+    /// The bonding mode.
     pub(crate) bond: Option<BondMode>,
-    /// Whether it is a switch between the ports.
+    /// Whether to bridge the ports.
     pub(crate) bridge: Option<bool>,
-    /// The interface that a VLAN is on.
+    /// The VLAN's parent interface.
     pub(crate) on: Option<PortName>,
     pub(crate) vlan: Option<VlanId>,
     pub(crate) mtu: Option<Mtu>,
@@ -363,7 +363,7 @@ impl Short for Interface {
     const FORM: &'static str = "a table, like {ports = \"boot\", mtu = 9000}";
 }
 
-/// Sizes of the queues of a network card, in packets.
+/// Ring buffer sizes of a network card, in packets.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Rings {
@@ -382,22 +382,22 @@ impl Short for Router {
     }
 }
 
-/// Something that is installed after a start. One of the first three fields says what.
+/// A package to install after boot. One of the first three fields gives its source.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub(crate) struct Package {
     /// Name of a file of the configuration that is executed.
     pub(crate) run: Option<Spanned<String>>,
-    /// Name of a file of the configuration, a tar that is laid over the root.
+    /// Name of a tar archive in the configuration to extract into the root.
     pub(crate) unpack: Option<Spanned<String>>,
     /// A container image, started by podman.
     pub(crate) container: Option<Spanned<Line>>,
-    /// Longest time in seconds.
+    /// Timeout in seconds.
     pub(crate) timeout: Option<u32>,
 }
 
 impl Package {
-    /// Returns the fields that say what is installed, and where they stand.
+    /// Returns the source fields that are set, with their locations.
     pub(crate) fn kinds(&self) -> impl Iterator<Item = (&'static str, Range<usize>)> {
         let Self { run, unpack, container, .. } = self;
         let files = [("run", run), ("unpack", unpack)];
@@ -426,7 +426,7 @@ impl Short for Package {
 pub(crate) struct Setting(pub(crate) Line);
 
 impl Short for Setting {
-    const FORM: &'static str = "a number or a text";
+    const FORM: &'static str = "a number or a string";
     const IS_TABLE: bool = false;
 
     fn short(text: &str) -> Option<Self> {
@@ -440,7 +440,7 @@ impl Short for Setting {
 pub(crate) struct Module(pub(crate) Line);
 
 impl Short for Module {
-    const FORM: &'static str = "true, or the module's parameters as a text";
+    const FORM: &'static str = "true, or the module's parameters as a string";
     const IS_TABLE: bool = false;
 
     fn short(text: &str) -> Option<Self> {

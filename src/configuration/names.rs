@@ -1,13 +1,13 @@
-//! Names that stand for several machines: `n[01-32]`, as in Slurm and ClusterShell.
+//! Host name ranges: `n[01-32]`, as in Slurm and ClusterShell.
 
 use std::net::Ipv4Addr;
 
 use super::options;
 
-/// Most names that one pattern makes.
+/// Maximum number of names that a pattern expands to.
 const MAX_NAMES: usize = 65_536;
 
-/// Returns the names that `pattern` stands for, in order; a name without brackets stands for itself.
+/// Expands `pattern` into names, in order. A name without brackets expands to itself.
 ///
 /// # Errors
 /// Says what is wrong, and what a pattern looks like.
@@ -33,7 +33,7 @@ pub(crate) fn expand(pattern: &str) -> Result<Vec<String>, String> {
     }
     let ends = expand(after)?;
     if middle.len().saturating_mul(ends.len()) > MAX_NAMES {
-        return Err(format!("`{pattern}` stands for more than {MAX_NAMES} names"));
+        return Err(format!("`{pattern}` expands to more than {MAX_NAMES} names"));
     }
     let names = middle.iter().flat_map(|n| ends.iter().map(move |end| format!("{before}{n}{end}")));
     Ok(names.collect())

@@ -1,4 +1,4 @@
-//! Checks the nodes of a configuration: who they are, their addresses, and what their layers say together.
+//! Validates the nodes of a configuration: their identifiers, addresses and merged layers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -28,7 +28,7 @@ pub(super) struct Nodes<'a, 'b> {
 struct Section {
     place: String,
     at: Range<usize>,
-    /// Where the kernel arguments stand.
+    /// Where the kernel arguments are defined.
     args_at: Range<usize>,
     layer: Layer,
     groups: Option<Vec<String>>,
@@ -49,7 +49,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
 
     pub(super) fn read(mut self, written: Named<Node>, base: &mut Configuration) {
         let mut ranges: Vec<Section> = Vec::new();
-        // The section that names a machine together with others, and the machine's number in it.
+        // The range section that includes a machine, and the machine's index in it.
         let mut in_range: BTreeMap<String, (usize, usize)> = BTreeMap::new();
         let mut single: BTreeMap<String, Section> = BTreeMap::new();
         for (pattern, node) in written {
@@ -58,7 +58,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
                 continue;
             };
             if let Some(bad) = names.iter().find(|name| !is_host_name(name)) {
-                let why = format!("`{bad}` is no host name: 1 to 63 letters, digits and dashes are possible");
+                let why = format!("`{bad}` is not a valid host name: use 1 to 63 letters, digits and dashes");
                 self.checker.problem(at, place, why);
                 continue;
             }
@@ -96,7 +96,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
             let groups_at = written.span();
             for group in &written.get_ref().0 {
                 if !self.groups.contains_key(group) {
-                    let why = format!("there is no group `{group}`: write a [group.{group}]");
+                    let why = format!("there is no group `{group}`: add a [group.{group}] section");
                     self.checker.problem(groups_at.clone(), field(&place, "group"), why);
                 }
             }
@@ -110,8 +110,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
         let Identity { mac, client_id, uuid, address, .. } = std::mem::take(&mut section.identity);
         for (written, name) in [(mac, "mac"), (client_id, "client-id"), (uuid, "uuid")] {
             if let Some(written) = written {
-                let why =
-                    "this is the same for no two machines: write it in a section of each, like `node.n1.mac`";
+                let why = "this must be unique to a machine: set it for each one, like `node.n1.mac`";
                 self.checker.problem(written.span(), field(&section.place, name), why.into());
             }
         }
@@ -122,7 +121,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
         }
     }
 
-    /// Adds a node that a range names, a section of its own, or both.
+    /// Adds a node defined by a range, by its own section, or by both.
     fn add(
         &mut self,
         name: &str,
@@ -144,7 +143,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
         let kernel_args = whole.kernel_line();
         if kernel_args.len() > MAX_KERNEL_ARGS {
             let why = format!(
-                "all its kernel arguments together have {} bytes, at most {MAX_KERNEL_ARGS} are possible",
+                "its kernel arguments total {} bytes; the limit is {MAX_KERNEL_ARGS}",
                 kernel_args.len()
             );
             self.checker.problem(last.args_at.clone(), field(&last.place, "kernel-args"), why);
@@ -178,7 +177,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
         base.machines.insert(name.to_owned(), machine);
     }
 
-    /// Returns the identifiers of a node. One of a range may get them later.
+    /// Returns the identifiers of a node. A node in a range may get them later.
     fn clients(&mut self, section: &Section, may_lack: bool, identity: &mut Identity) -> Vec<ClientMatch> {
         let mut all = Vec::new();
         let written = [
@@ -200,7 +199,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
             }
         }
         if !named {
-            let why = "the node has no identifier: write mac, client-id or uuid";
+            let why = "the node has no identifier: set mac, client-id or uuid";
             self.checker.problem(section.at.clone(), section.place.clone(), why.into());
         }
         all
@@ -237,7 +236,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
         let mut subnets = std::iter::once(&base.link).chain(&base.relayed);
         let subnet = subnets.find(|subnet| subnet.network.contains(address));
         let why = match subnet {
-            None => "is in no subnet: change it, or write a [subnet.\"A.B.C.D/N\"] for it",
+            None => "is not in any subnet: change it, or add a [subnet.\"A.B.C.D/N\"] for it",
             Some(subnet) if subnet.is_infrastructure(address) => {
                 "belongs to a router, a DNS server or the network itself: choose another"
             }

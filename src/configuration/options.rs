@@ -63,9 +63,9 @@ const KNOWN: &[(u8, &[&str], Kind)] = &[
 fn reserved_reason(code: u8) -> Option<&'static str> {
     match code {
         0 | 255 => Some("it is not an option"),
-        1 => Some("it follows from the subnet"),
+        1 => Some("it is derived from the subnet"),
         12 => Some("it is the name of the node"),
-        51 | 58 | 59 => Some("write `lease` and `boot-lease`"),
+        51 | 58 | 59 => Some("use `lease` and `boot-lease`"),
         50 | 52..=57 | 60 | 61 | 82 | 93 | 94 | 97 | 175 => Some("it is part of the protocol"),
         66 | 67 => Some("write `loaders`"),
         _ => None,
@@ -118,10 +118,10 @@ pub(super) fn value(code: u8, value: &Value) -> Result<Vec<u8>, String> {
             texts(value)?.into_iter().map(route).collect::<Result<Vec<_>, _>>()?.concat()
         }
         (Kind::Bool, _) => return Err("true or false is needed".into()),
-        (Kind::Text, _) => return Err("a text is needed".into()),
+        (Kind::Text, _) => return Err("a string is needed".into()),
         (Kind::Any, _) => {
             return Err(
-                "the type of this option is unknown: write \"hex:00 1f\", a text, or a list of addresses"
+                "the type of this option is unknown: write \"hex:00 1f\", a string, or a list of addresses"
                     .into(),
             );
         }
@@ -159,9 +159,9 @@ fn number<T: TryFrom<i64>>(value: &Value) -> Result<T, String> {
     T::try_from(number).map_err(|_| format!("{number} does not fit into this option"))
 }
 
-/// Returns one text, or a list of them, as a list.
+/// Returns one string, or a list of them, as a list.
 fn texts(value: &Value) -> Result<Vec<&str>, String> {
-    let needed = || "a text, or a list of texts, is needed".to_owned();
+    let needed = || "a string or a list of strings is needed".to_owned();
     match value {
         Value::String(text) => Ok(vec![text]),
         Value::Array(all) => all.iter().map(|one| one.as_str().ok_or_else(needed)).collect(),

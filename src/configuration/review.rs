@@ -1,5 +1,5 @@
 //! Checks that only concern the operator who sets a configuration: images that do not exist, kernel arguments without
-//! effect, secrets that everybody could read, templates that cannot be filled in.
+//! effect, secrets that everybody could read, templates that cannot be rendered.
 //!
 //! Nodes accept such a configuration, because images come and go, and a later version of the program knows more.
 
@@ -25,14 +25,14 @@ use crate::network::resolve::{Interfaces, Mistake, is_whole, own, resolve};
 use crate::release_for::find_release;
 use crate::stage::check_kernel_line;
 
-/// Most kinds of machines for which templates are tried.
+/// Maximum number of machine kinds to test templates for.
 const MAX_TRIALS: usize = 64;
 
 impl Configuration {
     /// Reads a configuration for the operator who is about to set it.
     ///
     /// # Errors
-    /// [`Problems`]: also those that would keep single machines from booting, or from getting all of it.
+    /// [`Problems`], including those that would stop individual machines from booting or being fully configured.
     pub(crate) fn read_for_operator(
         files: &ConfigurationFiles,
         settings: &Settings,
@@ -54,7 +54,7 @@ impl Configuration {
         Err(Problems(problems).into())
     }
 
-    /// Makes the system of one machine of each kind, for each distribution that the text names.
+    /// Resolves the system for one machine of each kind and each configured distribution.
     fn try_systems(self: &Arc<Self>, texts: &Texts<'_>) -> Vec<Problem> {
         let mut seen = BTreeSet::new();
         let kind = |name: &&str| {
@@ -70,7 +70,7 @@ impl Configuration {
         for machine in machines.into_iter().map(Some).chain(others) {
             let name = machine.unwrap_or("node-525400000001");
             for os in &systems {
-                // A lease gives the others one.
+                // Machines without a fixed address get one by DHCP.
                 let address = machine.is_none().then(|| self.link.network.hosts().0);
                 let (system, found) = self.system(Asked { machine, name, address, os });
                 for mut problem in found.into_iter().chain(clashes(&system, texts)) {
@@ -89,7 +89,7 @@ impl Configuration {
         problems
     }
 
-    /// Makes the network of each machine.
+    /// Resolves the network of each machine.
     fn try_networks(&self, texts: &Texts<'_>) -> Vec<Problem> {
         let (table, _) = texts.parse();
         let problem = |name: &str, why: String| {
@@ -124,13 +124,16 @@ impl Configuration {
             }
         }
         let nowhere = parts.difference(&whole).map(|name| {
-            problem(name, "no machine has the rest of it: write `ports`, or `on` and `vlan`".to_owned())
+            problem(
+                name,
+                "this interface is incomplete on every machine: set `ports`, or `on` and `vlan`".to_owned(),
+            )
         });
         nowhere.chain(mistakes.into_iter().map(|(name, why)| problem(&name, why))).collect()
     }
 
-    /// Returns the addresses of an interface that no other machine may have. A network of two leads to a part of the machine, such
-    /// as a card with its own processor.
+    /// Returns the addresses of an interface that must be unique across machines. A two-host network is exempt: it connects
+    /// to a component of the machine, such as a SmartNIC.
     fn own_addresses(&self, machine: Option<&str>, interface: &Interface) -> Vec<IpNet> {
         let is_local = |address: IpAddr| match address {
             IpAddr::V4(address) => address.is_loopback() || address.is_link_local(),
@@ -148,7 +151,7 @@ impl Configuration {
         addresses.filter(|address| has_others(address) && !is_local(address.addr())).collect()
     }
 
-    /// Makes the network of a machine that has all cards.
+    /// Resolves a machine's network, assuming that all its cards exist.
     fn try_network(&self, machine: Option<&str>, wanted: &Interfaces) -> Vec<Mistake> {
         let address = machine.and_then(|name| self.addresses_of(name).first().copied());
         let address = address.unwrap_or(self.link.network.hosts().0);
@@ -156,13 +159,13 @@ impl Configuration {
         let base = Base { port: "the boot port".into(), mac: [0; 6], address, gateway: None };
         let find = |card: &str| match card.contains(':') {
             true => Ok(card.to_owned()),
-            false => Err(format!("there is no interface `{card}`: write a [….network.{card}]")),
+            false => Err(format!("there is no interface `{card}`: add [….network.{card}]")),
         };
         resolve(wanted, &base, find).1
     }
 }
 
-/// Finds users and groups of one system with the same number.
+/// Finds duplicate UIDs and GIDs in one system.
 fn clashes(system: &System, texts: &Texts<'_>) -> Vec<Problem> {
     let users = system.users.iter().filter_map(|(name, user)| Some(("users", name, user.uid?)));
     let groups = system.groups.iter().filter_map(|(name, group)| Some(("groups", name, group.gid?)));
@@ -170,7 +173,7 @@ fn clashes(system: &System, texts: &Texts<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (kind, name, id) in users.chain(groups) {
         if let Some(other) = known.insert((kind, id), name) {
-            let why = format!("{other} has the number {id} as well: choose another");
+            let why = format!("{other} also has the ID {id}: choose another");
             let at = find(&texts.parse().0, kind, name).unwrap_or_default();
             problems.push(Problem::new(texts, &at, field(kind, name), why));
         }
@@ -178,7 +181,7 @@ fn clashes(system: &System, texts: &Texts<'_>) -> Vec<Problem> {
     problems
 }
 
-/// Returns where an entry `name` of a table `kind` stands first.
+/// Returns where an entry `name` of a table `kind` is first defined.
 fn find(table: &DeTable<'_>, kind: &str, name: &str) -> Option<Range<usize>> {
     table.iter().find_map(|(key, value)| {
         let inner = value.get_ref().as_table()?;
@@ -194,8 +197,8 @@ fn review(texts: &Texts<'_>, settings: &Settings, heads: &Heads) -> Vec<Problem>
         let SystemLayer { admin_group, time_sources, unit_names, .. } = system;
         let is_described = admin_group.is_some() || time_sources.is_some() || !unit_names.is_empty();
         if !is_described && !Os::named(name.get_ref()).is_known() {
-            let why = "this distribution is not known: write the `ID` or a word of `ID_LIKE` in its /etc/os-release, or \
-                       its `admin-group`";
+            let why = "this distribution is not known: use the `ID` or an `ID_LIKE` entry from its /etc/os-release, or \
+                       set its `admin-group`";
             problems.push(Problem::new(texts, &name.span(), field("os", name.get_ref()), why.into()));
         }
     }
@@ -226,7 +229,7 @@ fn review(texts: &Texts<'_>, settings: &Settings, heads: &Heads) -> Vec<Problem>
             let Entry::Is(file) = file else { continue };
             check(file.secret, &field(&field("files", &path), "secret"), &|_| {
                 Err("everybody on the switch can read the configuration of an open fabric: use `source` if that \
-                     is right, or make a private fabric (`bootfabric init --private`)"
+                     is acceptable, or create a private fabric (`bootfabric init --private`)"
                     .to_owned())
             });
         }

@@ -1,4 +1,4 @@
-//! What the system of one machine gets: all layers laid over each other, and all templates filled in.
+//! The resolved system of one machine: all layers merged and all templates rendered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -18,14 +18,14 @@ use crate::network::resolve::Interfaces;
 /// Names that differ between distributions, in the language of the configuration.
 pub(crate) const DISTRIBUTIONS: &str = include_str!("distributions.toml");
 
-/// The system of a machine. What is missing stays as the image has it.
+/// The system of a machine. Unset fields keep the image's values.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct System {
     /// The host name, without domain.
     pub(crate) name: String,
     /// The DNS domain.
     pub(crate) domain: Option<String>,
-    /// The names of all machines, the full one first.
+    /// The names of all machines, FQDN first.
     pub(crate) hosts: BTreeMap<Ipv4Addr, Vec<String>>,
     /// DNS servers.
     pub(crate) name_servers: Vec<Ipv4Addr>,
@@ -39,14 +39,14 @@ pub(crate) struct System {
     pub(crate) admin_group: Option<String>,
     pub(crate) users: BTreeMap<String, layer::User>,
     pub(crate) groups: BTreeMap<String, layer::Group>,
-    /// Files by path. `None` for one whose content cannot be made: it stays as it is.
+    /// Files by path. `None` for one whose content cannot be rendered: it stays as it is.
     pub(crate) files: BTreeMap<String, Option<File>>,
     pub(crate) units: BTreeMap<String, Unit>,
     pub(crate) mounts: BTreeMap<String, layer::Mount>,
     pub(crate) sysctl: BTreeMap<String, String>,
     /// Kernel modules with their parameters.
     pub(crate) modules: BTreeMap<String, String>,
-    /// What is installed after each start, in the order of the names.
+    /// Packages to install after each boot, in name order.
     pub(crate) packages: BTreeMap<String, Package>,
     /// The log server: `HOST:PORT`.
     pub(crate) syslog: Option<String>,
@@ -54,11 +54,11 @@ pub(crate) struct System {
     pub(crate) user_data: Option<Vec<u8>>,
 }
 
-/// Something that is installed after a start.
+/// A package to install after boot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Package {
     pub(crate) what: Install,
-    /// Longest time in seconds.
+    /// Timeout in seconds.
     pub(crate) timeout: Option<u32>,
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct Package {
 pub(crate) enum Install {
     /// This program is executed.
     Run(Vec<u8>),
-    /// This tar is laid over the root.
+    /// This tar is extracted into the root.
     Unpack(Vec<u8>),
     /// This container image is started.
     Container(String),
@@ -87,7 +87,7 @@ impl std::fmt::Debug for Install {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct File {
     pub(crate) content: Content,
-    /// Permissions; `None` for the usual ones.
+    /// Permissions; `None` for the default.
     pub(crate) mode: Option<u32>,
     pub(crate) owner: Option<String>,
     pub(crate) group: Option<String>,
@@ -122,7 +122,7 @@ pub(crate) struct Os {
     pub(crate) id: String,
     /// `VERSION_ID`, such as `12`.
     pub(crate) version: String,
-    /// `ID_LIKE`: what it is made from, the closest first.
+    /// `ID_LIKE`: the distributions it derives from, closest first.
     pub(crate) like: Vec<String>,
 }
 
@@ -130,7 +130,7 @@ impl Os {
     /// Reads the text of an os-release file.
     pub(crate) fn read(text: &str) -> Self {
         let value = |name: &str| {
-            // The last one counts.
+            // The last one wins.
             let mut lines = text.lines().rev().filter_map(|line| line.trim().split_once('='));
             let value = lines.find(|(key, _)| *key == name).map_or("", |(_, value)| value);
             value.trim_matches(['"', '\'']).to_owned()
@@ -155,7 +155,7 @@ impl Os {
         Self { id: id.to_owned(), version: version.to_owned(), like }
     }
 
-    /// Whether it is the distribution `id`, or made from it.
+    /// Whether it is the distribution `id`, or derived from it.
     pub(crate) fn is(&self, id: &str) -> bool {
         self.id == id || self.like.iter().any(|like| like == id)
     }
@@ -165,7 +165,7 @@ impl Os {
         self.layers().iter().any(|name| BUILT_IN.contains_key(name))
     }
 
-    /// Returns the names of the layers `[os.NAME]` that hold for it, the weakest first.
+    /// Returns the names of the layers `[os.NAME]` that apply to it, lowest precedence first.
     pub(super) fn layers(&self) -> Vec<String> {
         let mut names: Vec<String> = self.like.iter().rev().chain([&self.id]).cloned().collect();
         let mut version = String::new();
@@ -177,14 +177,14 @@ impl Os {
     }
 }
 
-/// A question for the system of a machine.
+/// Identifies the machine whose system is requested.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Asked<'a> {
     /// Its name in the configuration.
     pub(crate) machine: Option<&'a str>,
     /// Its host name.
     pub(crate) name: &'a str,
-    /// The address that it has now.
+    /// Its current address.
     pub(crate) address: Option<Ipv4Addr>,
     pub(crate) os: &'a Os,
 }
@@ -251,7 +251,7 @@ impl Configuration {
         present(layer.network).map(|(name, interface)| (name.0, interface)).collect()
     }
 
-    /// Returns what all layers together say of the system of a machine.
+    /// Returns a machine's merged layers.
     pub(super) fn system_layer(&self, machine: Option<&str>, os: &Os) -> SystemLayer {
         let mut whole = SystemLayer::default();
         let names = os.layers();
@@ -304,7 +304,7 @@ impl Configuration {
         Some(Package { what, timeout })
     }
 
-    /// Returns what templates see of a machine.
+    /// Returns a machine's template variables.
     pub(super) fn describe(&self, machine: Option<&str>, name: &str, address: Option<Ipv4Addr>) -> Value {
         let known = machine.and_then(|name| self.machines.get(name));
         let mut vars = toml::Table::new();
@@ -320,7 +320,7 @@ impl Configuration {
             ("groups", Value::from(groups.to_vec())),
             ("vars", template::table(&vars)),
         ]);
-        // What is not known does not exist, so a template that needs it fails.
+        // Unknown values are left undefined, so a template that uses them fails.
         values.extend(address.map(|address| ("address", Value::from(address.to_string()))));
         values.extend(self.image_of(machine).map(|image| ("image", Value::from(image))));
         values.extend(domain.map(|domain| ("domain", Value::from(domain))));
@@ -339,7 +339,7 @@ impl Configuration {
         self.machines.values().flat_map(|machine| &machine.groups).map(String::as_str).collect()
     }
 
-    /// Returns the groups of a machine, the weakest first.
+    /// Returns the groups of a machine, lowest precedence first.
     pub(crate) fn groups_of(&self, machine: Option<&str>) -> &[String] {
         machine.and_then(|name| self.machines.get(name)).map_or(&[], |machine| &machine.groups)
     }
@@ -366,7 +366,7 @@ impl Configuration {
         all.map(|(address, name)| (address, self.host_names(name, address))).collect()
     }
 
-    /// Returns the names of a machine with this address, the full one first.
+    /// Returns the names of a machine with this address, FQDN first.
     pub(crate) fn host_names(&self, name: &str, address: Ipv4Addr) -> Vec<String> {
         let full = self.domain(Some(address)).map(|domain| format!("{name}.{domain}"));
         full.into_iter().chain([name.to_owned()]).collect()

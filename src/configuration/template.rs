@@ -1,4 +1,4 @@
-//! Templates: files whose content depends on the machine, in the language of Jinja.
+//! Templates: files whose content depends on the machine, in Jinja syntax.
 //!
 //! A template sees `node` (the machine that gets the file), `nodes` (all, by name), `groups` (`groups.G.nodes` are
 //! names) and `os`. A name that does not exist is an error.
@@ -13,9 +13,9 @@ use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Va
 use super::system::Os;
 use super::{Configuration, Problem};
 
-/// Most steps of one template: a list of ten thousand machines with a hundred values each takes a tenth.
+/// Step limit for a template. Listing ten thousand machines with a hundred values each uses a tenth of it.
 const MAX_STEPS: u64 = 50_000_000;
-/// Longest result (bytes).
+/// Maximum output size in bytes.
 const MAX_RESULT: usize = 16 << 20;
 
 /// Checks whether `content` is a template.
@@ -46,15 +46,15 @@ fn environment<'a>() -> Environment<'a> {
 fn problem(name: &str, error: &Error) -> Problem {
     let file = error.name().unwrap_or(name);
     let what = match error.kind() {
-        ErrorKind::OutOfFuel => "the template does not end".to_owned(),
-        ErrorKind::UndefinedError => "there is no such value here".to_owned(),
+        ErrorKind::OutOfFuel => "the template exceeds the step limit".to_owned(),
+        ErrorKind::UndefinedError => "undefined value".to_owned(),
         kind => kind.to_string(),
     };
     let detail = error.detail().map(|detail| format!(": {detail}")).unwrap_or_default();
     Problem::of_file(file, error.line().unwrap_or(1), format!("{what}{detail}"))
 }
 
-/// Fills templates in for one machine.
+/// Renders templates for one machine.
 pub(super) struct Templates {
     environment: Environment<'static>,
     context: BTreeMap<&'static str, Value>,
@@ -86,19 +86,19 @@ impl Templates {
         Self { environment, context }
     }
 
-    /// Fills in the file `name`.
+    /// Renders the file `name`.
     pub(super) fn fill(&self, name: &str) -> Result<String, Problem> {
         let template = self.environment.get_template(name).map_err(|error| problem(name, &error))?;
         let filled = template.render(Value::from(&self.context)).map_err(|error| problem(name, &error))?;
         if filled.len() > MAX_RESULT {
-            let why = format!("the result has {} bytes, at most {MAX_RESULT} are possible", filled.len());
+            let why = format!("the result has {} bytes; the limit is {MAX_RESULT}", filled.len());
             return Err(Problem::of_file(name, 1, why));
         }
         Ok(filled)
     }
 }
 
-/// The machines by name. Their values are made when a template asks for them.
+/// The machines by name. Their values are computed on demand.
 #[derive(Debug)]
 struct Nodes(Arc<Configuration>);
 

@@ -175,11 +175,11 @@ fn all_mistakes_are_reported_at_once() {
     let expected = [
         "1: strangers",
         "3: all.lease",
-        "4: all.kernel-arg: there is no such field: do you mean `kernel-args`?",
+        "4: all.kernel-arg: unknown field: did you mean `kernel-args`?",
         "6: group.g.lease",
         "8: node.n1.mac",
-        "9: node.n1.addres: there is no such field: do you mean `address`?",
-        "10: nodes: there is no such field: do you mean `node`?",
+        "9: node.n1.addres: unknown field: did you mean `address`?",
+        "10: nodes: unknown field: did you mean `node`?",
     ];
     assert_eq!(found.len(), expected.len(), "{found:#?}");
     for (problem, start) in found.iter().zip(expected) {
@@ -363,7 +363,7 @@ fn mistakes_in_the_system_have_their_place_and_a_remedy() {
         ("[all]\nsysctl.vm.swappiness = 1", "2: all.sysctl.vm", "quotes"),
         ("[all]\nfiles.'/etc/passwd'.text = ''", "2: all.files.\"/etc/passwd\"", "`users`"),
         ("[all]\nfiles = {'/a'.text = '', '/a/b'.text = ''}", "2: all.files.\"/a/b\"", "remove one"),
-        ("[os.Rocky]", "1: os.Rocky", "no capitals"),
+        ("[os.Rocky]", "1: os.Rocky", "lowercase"),
         ("[group.all]", "1: group.all", "all machines"),
         ("[node.n]\nmac = '52:54:00:00:00'", "2: node.n.mac", "has 5 bytes"),
         ("[subnet.'10.77.0.0/22']\ndomain = 'a b'", "2: subnet.\"10.77.0.0/22\".domain", "cluster.example"),
@@ -372,8 +372,8 @@ fn mistakes_in_the_system_have_their_place_and_a_remedy() {
         ("[all.files.'/x']\ntemplate = 'bad'", "2", "syntax"),
         ("[all]\nunits.ssh = 'on'", "2: all.units.ssh", "masked"),
         ("[all]\nsysctl.'../x' = 1", "2: all.sysctl", "vm.swappiness"),
-        ("[all]\nsysctl.x = true", "2: all.sysctl.x", "a number or a text"),
-        ("[os.debian]\nkernel-args = 'x'", "2: os.debian.kernel-args", "no such field"),
+        ("[all]\nsysctl.x = true", "2: all.sysctl.x", "a number or a string"),
+        ("[os.debian]\nkernel-args = 'x'", "2: os.debian.kernel-args", "unknown field"),
         ("[node.'n[1-2]']\nmac = '02:00:00:00:00:01'", "2: node.\"n[1-2]\".mac", "each"),
         ("[node.'n[1-2]']\naddress = '10.77.0.5'", "2: node.\"n[1-2]\".address", "2 machines"),
         ("[node.'n[1-2]']\n[node.'n[2-3]']", "2: node.\"n[2-3]\"", "n2 is in"),
@@ -401,10 +401,7 @@ fn a_template_that_fails_leaves_its_file_out_and_names_the_line() {
     let (system, problems) = system(&files, "n", DEBIAN);
     assert!(system.files["/a"].is_none() && system.files["/b"].is_none() && system.files["/c"].is_some());
     let found: Vec<_> = problems.iter().map(ToString::to_string).collect();
-    assert!(
-        found[0].starts_with("a:2: there is no such value") && found[1].contains("does not end"),
-        "{found:?}"
-    );
+    assert!(found[0].starts_with("a:2: undefined value") && found[1].contains("step limit"), "{found:?}");
 }
 
 #[test]
@@ -492,13 +489,13 @@ fn an_operator_learns_what_single_machines_would_refuse() {
         }
     };
     for (text, template, words) in [
-        ("[all.files.'/x']\ntemplate = 't'\n", "{{ node.vars.role }}", "t:1: there is no such value"),
+        ("[all.files.'/x']\ntemplate = 't'\n", "{{ node.vars.role }}", "t:1: undefined value"),
         ("[os.rhel.files.'/x']\ntemplate = 't'\n", "{{ nod.name }}", "t:1: "),
         ("[all.files.'/x']\ntemplate = 't'\n", "{{ groups.none.nodes }}", "t:1: "),
         (
             "[all]\nusers = {ann.uid = 1500, bob.uid = 1500}\n",
             "",
-            "cluster.toml:2: users.bob: ann has the number 1500 as well",
+            "cluster.toml:2: users.bob: ann also has the ID 1500",
         ),
         ("[os.debian.files.'/x']\nsecret = 't'\n", "", "os.debian.files.\"/x\".secret: everybody"),
         (

@@ -1,6 +1,6 @@
 //! The TOML files of a configuration as one table whose values know their file and line.
 //!
-//! Positions count the bytes of all files, one behind the other in the order of their names.
+//! Positions are byte offsets into the concatenation of all files in name order.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::Problem;
 
-/// Most TOML files.
+/// Maximum number of TOML files.
 const MAX_TEXTS: usize = 256;
 
 /// The TOML files of a configuration.
@@ -31,7 +31,7 @@ pub(super) struct Mistake {
     pub(super) why: String,
 }
 
-/// Whether a file with this name is a part of the text. Other files are templates and contents.
+/// Whether a file with this name is parsed as TOML. Other files are templates and contents.
 pub(super) fn is_text(name: &str) -> bool {
     std::path::Path::new(name).extension().is_some_and(|extension| extension == "toml")
 }
@@ -108,7 +108,7 @@ impl<'a> Texts<'a> {
     }
 }
 
-/// Returns the number of the line behind `before`.
+/// Returns the number of the line that follows `before`.
 fn line(before: &[u8]) -> usize {
     1 + before.iter().filter(|byte| **byte == b'\n').count()
 }

@@ -13,8 +13,8 @@ use serde::de::{Deserializer, Error, Unexpected, Visitor};
 use super::options;
 use crate::link::Cidr;
 
-/// Longest kernel arguments of a node: with up to 1024 bytes of the release and those of the fabric they fit a line of
-/// 2048.
+/// Maximum length of a node's kernel arguments. Together with the release's (up to 1024 bytes) and the fabric's, they must
+/// fit in 2048 bytes.
 pub(super) const MAX_KERNEL_ARGS: usize = 512;
 /// Kernel arguments that the boot script sets.
 const OWN_ARGS: [&str; 8] = [
@@ -41,7 +41,7 @@ pub(crate) fn is_host_name(name: &str) -> bool {
 pub(super) fn group_name(text: &str) -> Result<(), String> {
     let why = "a name for a group: use letters, digits, `_` and `-`";
     need(is_plain(text, 64, b"_-"), text, why)?;
-    need(text != "all", text, "possible as a group: it stands for all machines")
+    need(text != "all", text, "allowed as a group: it is reserved for all machines")
 }
 
 /// Parses a DNS domain.
@@ -76,7 +76,7 @@ pub(super) fn client_id(text: &str) -> Result<ClientMatch, String> {
     if (1..=255).contains(&bytes.len()) {
         Ok(ClientMatch::Id(bytes))
     } else {
-        Err("1 to 255 bytes are possible".into())
+        Err("must be 1 to 255 bytes".into())
     }
 }
 
@@ -110,16 +110,16 @@ pub(super) fn range(text: &str, network: Network) -> Result<(Ipv4Addr, Ipv4Addr)
     Ok((first, last))
 }
 
-/// Checks kernel arguments. They stand in an iPXE script, where some words have a meaning of their own.
+/// Checks kernel arguments. They are embedded in an iPXE script, where some words have a special meaning.
 pub(super) fn kernel_args(text: &str) -> Result<String, String> {
     if let Some(bad) = text.chars().find(|&c| c != ' ' && !c.is_ascii_graphic()) {
         return Err(format!(
-            "`{}` is not possible on a kernel line: use printable ASCII",
+            "`{}` is not allowed in kernel arguments: use printable ASCII",
             bad.escape_default()
         ));
     }
     if text.len() > MAX_KERNEL_ARGS {
-        return Err(format!("{} bytes are too many, at most {MAX_KERNEL_ARGS} are possible", text.len()));
+        return Err(format!("{} bytes is too long; the limit is {MAX_KERNEL_ARGS}", text.len()));
     }
     check_kernel_args(text)?;
     for word in text.split_whitespace() {
@@ -131,7 +131,7 @@ pub(super) fn kernel_args(text: &str) -> Result<String, String> {
     Ok(text.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
-/// Defines a text that is valid if `check` accepts it. `check` returns why not, with what to write instead.
+/// Defines a string type validated by `check`, whose error includes a suggested fix.
 macro_rules! word {
     ($(#[$doc:meta])* $name:ident, $check:expr) => {
         $(#[$doc])*
@@ -178,11 +178,11 @@ word!(
         let parts = text.strip_prefix('/').map(|path| path.split('/'));
         let is_path = parts.is_some_and(|mut parts| !parts.any(|part| matches!(part, "" | "." | "..")));
         need(is_path && text.len() < 4096, text, "an absolute path, like /etc/motd")?;
-        need(!text.contains(['\n', '\0']), text, "possible as a path")?;
+        need(!text.contains(['\n', '\0']), text, "a valid path")?;
         let foreign = ["/proc", "/sys", "/dev"].iter().any(|top| {
             text.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         });
-        need(!foreign, text, "a file of the system: the kernel makes everything below /proc, /sys and /dev")
+        need(!foreign, text, "a configurable file: the kernel manages everything below /proc, /sys and /dev")
     }
 );
 word!(
@@ -190,7 +190,7 @@ word!(
     AccountPath,
     |text| {
         need(FilePath::try_from(text.to_owned()).is_ok(), text, "an absolute path, like /bin/bash")?;
-        need(!text.contains(':'), text, "possible here: it may not have a colon")
+        need(!text.contains(':'), text, "allowed here: it must not contain a colon")
     }
 );
 word!(
@@ -242,11 +242,11 @@ word!(
     |text| {
         let why = "a name for an interface: use up to 15 letters, digits, `-`, `_` and dots";
         need(is_plain(text, 15, b"-_.") && !text.starts_with('.'), text, why)?;
-        need(!["boot", "lo", "all", "default"].contains(&text), text, "possible here: it means something else")
+        need(!["boot", "lo", "all", "default"].contains(&text), text, "allowed here: the name is reserved")
     }
 );
 word!(
-    /// A network card: `boot` for the one that the machine boots over, a place, or a hardware address. Or the name of
+    /// A network card: `boot` for the boot interface, a PCI address, or a hardware address. Or the name of
     /// another interface.
     PortName,
     |text| {
@@ -257,7 +257,7 @@ word!(
                 && parts.iter().all(|part| part.bytes().all(|byte| byte.is_ascii_hexdigit()))
         });
         let is_name = text == "boot" || InterfaceName::try_from(text.to_owned()).is_ok();
-        let why = "a card: write \"boot\", a place like pci:0000:3b:00.1 (`lspci -D`), or a hardware address";
+        let why = "a card: write \"boot\", a PCI address like pci:0000:3b:00.1 (`lspci -D`), or a hardware address";
         need(is_address || is_place || is_name, text, why)
     }
 );
@@ -283,12 +283,12 @@ word!(
     }
 );
 word!(
-    /// An encrypted password (crypt(5)), or a character that allows none.
+    /// A password hash (crypt(5)), or a character that disables password login.
     PasswordHash,
     |text| {
         let is_hash = text.starts_with(['$', '*', '!']) && is_plain(text, 512, b"$./=,*!_-");
         let why = "an encrypted password: `mkpasswd` or `openssl passwd -6` prints one, like $6$…";
-        // The password itself may stand here.
+        // Do not echo the value: it may be a plaintext password.
         if is_hash { Ok(()) } else { Err(format!("this is not {why}")) }
     }
 );
@@ -296,9 +296,9 @@ word!(
 /// An address of an interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum InterfaceAddress {
-    /// The image's own network manager asks for one.
+    /// The image's network manager uses DHCP.
     Dhcp,
-    /// This one; a whole network stands for the machine's address in it.
+    /// A static address. A network address is combined with the machine's host part.
     Fixed(IpNet),
 }
 
@@ -319,7 +319,7 @@ impl TryFrom<String> for InterfaceAddress {
     }
 }
 
-/// Where a route leads: a network, or `None` for `default`.
+/// A route's destination: a network, or `None` for `default`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(try_from = "String")]
 pub(crate) struct Destination(pub(crate) Option<IpNet>);
@@ -361,14 +361,14 @@ macro_rules! bounded {
 }
 
 bounded!(
-    /// The number of a VLAN (IEEE 802.1Q).
+    /// A VLAN ID (IEEE 802.1Q).
     VlanId(u16) = 1..=4094,
     "a VLAN: 1 to 4094 are possible"
 );
 bounded!(
-    /// The longest packet in bytes. IPv4 needs 576, and jumbo frames end below 10,000.
+    /// The MTU in bytes. IPv4 needs 576, and jumbo frames end below 10,000.
     Mtu(u32) = 576..=65_535,
-    "an MTU: 576 to 65535 bytes are possible"
+    "an MTU: use 576 to 65535 bytes"
 );
 
 /// The full name of a unit of systemd (systemd.unit(5)).
@@ -399,7 +399,7 @@ impl<'de> Deserialize<'de> for FileMode {
         impl Visitor<'_> for Reader {
             type Value = FileMode;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("permissions in octal as a text, like \"0644\"")
+                f.write_str("permissions as an octal string, like \"0644\"")
             }
             fn visit_str<E: Error>(self, text: &str) -> Result<FileMode, E> {
                 let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);

@@ -6,14 +6,14 @@ use super::lines::{Changed, Format, Line};
 use crate::configuration::layer::User;
 use crate::configuration::system::System;
 
-/// First number that is chosen for a user or group. Those of the image and of the text are usually smaller.
+/// Lowest automatically assigned UID or GID. IDs in the image and the configuration are usually lower.
 const FIRST_ID: u32 = 10_000;
-/// Last one (Debian Policy section 9.2.2).
+/// Highest one (Debian Policy section 9.2.2).
 const LAST_ID: u32 = 59_999;
 /// The shell of a new user, if the image has it.
 pub(super) const SHELL: &str = "/bin/bash";
 
-/// Users. A line that was added stays ours, also if its user has changed the shell or the password.
+/// Users. A line that was added stays ours, even if its user has changed the shell or the password.
 pub(super) const USERS: Format =
     Format { key, without: |found, ours| ours.before.as_ref().map(|_| found.to_owned()) };
 /// Groups. Members that somebody else has added stay.
@@ -72,17 +72,17 @@ fn fields<const N: usize>(line: &str) -> [String; N] {
     std::array::from_fn(|_| parts.next().unwrap_or_default().to_owned())
 }
 
-/// Returns the number in the third field of a line.
+/// Returns the UID or GID in the third field of a line.
 pub(super) fn id(line: &str) -> Option<u32> {
     line.split(':').nth(2)?.parse().ok()
 }
 
-/// Finds free numbers for new users and groups.
+/// Allocates UIDs and GIDs.
 struct Ids(BTreeSet<u32>);
 
 impl Ids {
-    /// Takes the number `wanted`, else that of `before`, else one that follows from the name: so a user has the same one on
-    /// all machines, whatever others there are.
+    /// Allocates `wanted`, else the ID in `before`, else an ID derived from the name, so that a user has the same UID on all
+    /// machines regardless of which other users exist.
     fn take(&mut self, name: &str, wanted: Option<u32>, before: Option<u32>) -> Option<u32> {
         let free = |id: &u32| !self.0.contains(id);
         let of_name = || {
@@ -101,7 +101,7 @@ impl Ids {
 }
 
 /// Returns the lines that users and groups of `system` need. `earlier` are the lines that were written before, so that
-/// numbers stay the same.
+/// IDs stay the same.
 pub(super) fn lines(
     system: &System,
     texts: &Texts<'_>,
@@ -119,7 +119,7 @@ pub(super) fn lines(
         problems,
     };
     let mut lines = Lines::default();
-    // Numbers that the text names go before those that are chosen.
+    // Reserve explicit IDs before allocating any.
     for is_told in [true, false] {
         for (name, group) in system.groups.iter().filter(|(_, group)| group.gid.is_some() == is_told) {
             numbers.group(name, group.gid, &mut lines);
@@ -138,7 +138,7 @@ pub(super) fn lines(
         let admins = system.admin_group.iter().filter(|_| user.admin == Some(true));
         if user.admin == Some(true) && system.admin_group.is_none() {
             problems.push(format!(
-                "users.{name}.admin: the administrators' group of this distribution is not known: write `admin-group` in its [os.ID]"
+                "users.{name}.admin: the administrators' group of this distribution is not known: set `admin-group` in its [os.ID]"
             ));
         }
         let named = user.groups.iter().flat_map(|groups| &groups.0).map(|group| &group.0);
@@ -147,7 +147,7 @@ pub(super) fn lines(
                 let remedy = if Some(group) == system.admin_group.as_ref() {
                     "add the package sudo to the image, or set `admin-group`".to_owned()
                 } else {
-                    format!("write `groups.{group} = {{}}` to make it")
+                    format!("add `groups.{group} = {{}}` to create it")
                 };
                 problems.push(format!("users.{name}: the image has no group {group}: {remedy}"));
             }
@@ -156,7 +156,7 @@ pub(super) fn lines(
     lines
 }
 
-/// Finds numbers for users and groups that the image does not have.
+/// Allocates IDs for users and groups that the image does not have.
 struct Numbers<'a> {
     texts: &'a Texts<'a>,
     earlier: (&'a Changed, &'a Changed),
@@ -172,7 +172,7 @@ impl Numbers<'_> {
             if gid.is_some() && id(line) != gid {
                 let found = id(line).map_or("?".to_owned(), |id| id.to_string());
                 self.problems.push(format!(
-                    "groups.{name}: the image has this group with the number {found}: it keeps that"
+                    "groups.{name}: the image already has this group with GID {found}, which is kept"
                 ));
             }
             return;
@@ -214,18 +214,18 @@ impl Numbers<'_> {
     }
 }
 
-/// Explains that another user or group already has the number `id`.
+/// Explains that another user or group already has this `id`.
 fn taken(kind: &str, name: &str, id: Option<u32>, text: &str) -> String {
-    let Some(wanted) = id else { return format!("{kind}.{name}: all numbers are in use") };
+    let Some(wanted) = id else { return format!("{kind}.{name}: all IDs are in use") };
     let other = text.lines().find(|line| self::id(line) == Some(wanted)).and_then(key);
     let other = other.map_or_else(|| "another entry".to_owned(), |other| format!("`{other}`"));
-    format!("{kind}.{name}: {other} has the number {wanted} already: choose another")
+    format!("{kind}.{name}: {other} already has the ID {wanted}: choose another")
 }
 
 impl Lines {
     fn add_user(&mut self, name: &str, user: &User, (uid, gid): (u32, u32), numbers: &Numbers<'_>) {
         let texts = numbers.texts;
-        // What the user has changed since.
+        // Preserve the user's own changes.
         let [users, _, passwords] = texts.now;
         let is_known = numbers.earlier.0.written(name).is_some();
         let own = |text| if is_known { find(text, name) } else { None };
@@ -236,7 +236,7 @@ impl Lines {
         let shell =
             user.shell.as_ref().map(|shell| shell.0.clone()).or(own_shell).unwrap_or(usual.to_owned());
         let comment = user.comment.as_ref().map_or(own_comment, |comment| comment.0.replace(':', " "));
-        // `*` allows no password, but keys: `!` would lock the account for some servers.
+        // `*` disables the password but allows keys: `!` would lock the account for some servers.
         let hash = user.password_hash.as_ref().map_or("*", |hash| &hash.0);
         let password = if texts.shadow.is_some() { "x" } else { hash };
         self.passwd
@@ -261,7 +261,7 @@ impl Lines {
             && uid != wanted.to_string()
         {
             problems
-                .push(format!("users.{name}: the image has this user with the number {uid}: it keeps that"));
+                .push(format!("users.{name}: the image already has this user with UID {uid}, which is kept"));
         }
         if let Some(told) = &user.comment {
             comment = told.0.replace(':', " ");
@@ -364,14 +364,14 @@ mod tests {
             change("users.debian = {uid = 7, shell = '/bin/sh', password-hash = '$6$x'}\n");
         assert_eq!(lines.passwd["debian"], "debian:x:1000:1000::/home/debian:/bin/sh");
         assert_eq!(lines.shadow["debian"], "debian:$6$x:19000:0:99999:7:::");
-        assert!(problems[0].contains("keeps"), "{problems:?}");
+        assert!(problems[0].contains("is kept"), "{problems:?}");
     }
 
     #[test]
     fn clashes_are_reported() {
         let (lines, problems) = change("users.ann = {uid = 1000, groups = ['none']}\n");
         assert!(lines.passwd.is_empty());
-        assert!(problems[0].contains("`debian` has the number 1000"), "{problems:?}");
+        assert!(problems[0].contains("`debian` already has the ID 1000"), "{problems:?}");
         assert!(change("users.ann.groups = 'none'").1[0].contains("groups.none"));
     }
 }

@@ -1,7 +1,7 @@
-//! Changes single lines of files that others write, too, such as `/etc/passwd`, and takes the changes back.
+//! Edits and reverts individual lines in files shared with other programs, such as `/etc/passwd`.
 //!
-//! Each line has a key: the name of the user, the address, the mount point. [`redo`] remembers what stood there, and
-//! [`undo`] puts it back. If somebody has changed the line since, the [`Format`] of the file decides.
+//! Each line has a key: the name of the user, the address, the mount point. [`redo`] saves the original line, and
+//! [`undo`] restores it. If somebody has changed the line since, the [`Format`] of the file decides.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ pub(super) fn encode(text: &str) -> Vec<u8> {
 pub(super) struct Format {
     /// Returns the key of a line; `None` for comments and empty lines.
     pub(super) key: fn(&str) -> Option<&str>,
-    /// Takes our change out of a line that somebody has changed since. `None` removes the line.
+    /// Reverts our change in a line that somebody has changed since. `None` removes the line.
     pub(super) without: fn(found: &str, ours: &Line) -> Option<String>,
 }
 
@@ -50,7 +50,7 @@ pub(super) fn leave(found: &str, _: &Line) -> Option<String> {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Changed {
     lines: BTreeMap<String, Line>,
-    /// Whether the last line had no end before.
+    /// Whether the original file lacked a final newline.
     is_open: bool,
     /// Whether there was no such file before.
     pub(super) is_new: bool,
@@ -59,7 +59,7 @@ pub(super) struct Changed {
 /// A line that was changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Line {
-    /// What stood there; `None` if the line was added.
+    /// The original line; `None` if the line was added.
     pub(super) before: Option<String>,
     pub(super) now: String,
     /// An older line of ours, which is there until the new one is written.
@@ -94,7 +94,7 @@ impl Changed {
         }
     }
 
-    /// Returns a record that is right before and after these changes replace the `old` ones.
+    /// Returns a record that is valid both before and after these changes replace the `old` ones.
     pub(super) fn during(&self, old: &Self) -> Self {
         let mut both = self.clone();
         for (key, old) in &old.lines {

@@ -15,17 +15,17 @@ use super::plan::{SSHD, mount_line};
 use crate::configuration::layer::{Mount, Unit, UnitState};
 use crate::configuration::system::System;
 
-/// How long one step may take. Services that start more slowly continue to do so.
+/// Timeout for one step. Slower services keep starting in the background.
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// Where units and their links are.
 const UNITS: &str = "/etc/systemd/system/";
-/// Longest message of a program in a problem.
+/// Maximum length of program output quoted in an error.
 const MAX_MESSAGE: usize = 200;
 
 /// A program with its arguments.
 pub(super) type Step = Vec<String>;
 
-/// What follows from a step that fails, besides a report.
+/// The consequence of a failed step, besides being reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Failed {
     Nothing,
@@ -45,7 +45,7 @@ pub(crate) struct Left {
     pub(crate) mounted: Vec<String>,
 }
 
-/// What a system keeps until its next start, even if the configuration no longer has it: by name, with what must be the same.
+/// Settings that persist until the next boot even if removed from the configuration: by name, with the value to compare.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lasting(BTreeMap<String, String>);
 
@@ -76,7 +76,7 @@ impl Lasting {
         own.chain(system.mounts.keys().cloned()).collect()
     }
 
-    /// Returns the mount points that `system` does not have, or not like this. Those inside of others come first.
+    /// Returns the mount points that `system` removes or changes, nested ones first.
     fn unmounts(&self, system: &System) -> Vec<String> {
         let now = Self::of(system).0;
         let gone = self.0.iter().rev().filter(|(name, line)| now.get(*name) != Some(line));
@@ -90,7 +90,7 @@ impl Lasting {
     }
 }
 
-/// Beginnings of the names in [`Lasting`].
+/// Prefixes of the names in [`Lasting`].
 const SYSCTL: &str = "sysctl ";
 const MODULE: &str = "module ";
 const PACKAGE: &str = "package ";
@@ -111,7 +111,7 @@ pub(crate) fn is_there(name: &str, packages: &Path, mounted: &BTreeSet<String>) 
     }
 }
 
-/// Returns what is to do, in this order. `past` is the system before the change, with what it keeps of earlier ones. `mounted`
+/// Returns the steps to run, in order. `past` is the system before the change, with what it keeps of earlier ones. `mounted`
 /// are all mount points, and `has_unit` says whether systemd finds a unit now.
 pub(crate) fn steps(
     (past, lasting): (&System, &Lasting),
@@ -160,7 +160,7 @@ pub(crate) fn steps(
     if has_systemd {
         steps.extend(others.into_iter().map(systemctl));
         for (name, unit) in past.units.iter().filter(|(name, _)| !system.units.contains_key(*name)) {
-            // The image decides again.
+            // Fall back to the image's default state.
             let script = match unit {
                 Unit { state: Some(UnitState::Disabled | UnitState::Masked), .. } => {
                     "case $(systemctl is-enabled \"$0\") in enabled*) systemctl --no-block start \"$0\" ;; esac"
@@ -176,7 +176,7 @@ pub(crate) fn steps(
     steps
 }
 
-/// Returns each unit that changes with the verb for it.
+/// Returns each unit that changes with its `systemctl` verb.
 fn unit_steps(
     past: &System,
     system: &System,
@@ -192,7 +192,7 @@ fn unit_steps(
             // Its file changed, not only the links to it.
             (Some(_), "") => "restart",
             (Some(_), _) => "start",
-            // It was ours alone.
+            // Only the configuration provided this unit.
             (None, "") if applied.removed.contains(whole) && !has_unit(name) => "stop",
             // The image starts it, and the configuration no longer prevents that.
             (None, directory) if *is_there && directory.ends_with(".wants") => "start",
@@ -210,7 +210,7 @@ fn unit_steps(
     let removed = past.files.iter().filter(|(path, _)| !system.files.contains_key(*path));
     let named = system.files.iter().chain(removed).filter(|(path, _)| changed(path));
     let named = named.filter_map(|(_, file)| file.as_ref()?.restart.clone());
-    // A pattern, because services have two names, and one that is not there is no error.
+    // A pattern, because services have two names, and one that is missing is not an error.
     let services = [
         ("/etc/systemd/timesyncd.conf.d/bootfabric.conf", "systemd-timesyncd.service"),
         ("/etc/systemd/resolved.conf.d/bootfabric.conf", "systemd-resolved.service"),
@@ -242,7 +242,7 @@ pub(crate) async fn run(steps: Vec<(Step, Failed)>) -> Left {
     left
 }
 
-/// Executes one step, and ends it after `timeout`.
+/// Executes one step, and kills it after `timeout`.
 pub(super) async fn execute(step: &[String], timeout: Duration) -> Result<(), String> {
     let Some((program, arguments)) = step.split_first() else { return Ok(()) };
     let mut command = Command::new(program);
@@ -252,7 +252,7 @@ pub(super) async fn execute(step: &[String], timeout: Duration) -> Result<(), St
         Ok(Ok(output)) if output.stderr.is_empty() => output.status.to_string(),
         Ok(Ok(output)) => String::from_utf8_lossy(&output.stderr).trim().replace('\n', ", "),
         Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("it takes longer than {} s", timeout.as_secs()),
+        Err(_) => format!("timed out after {} s", timeout.as_secs()),
     };
     Err(why.chars().take(MAX_MESSAGE).collect())
 }

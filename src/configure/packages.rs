@@ -1,7 +1,7 @@
-//! Installs what the configuration names after each start: a program, a tar, a container.
+//! Installs the configured packages after each boot: programs, tar archives and containers.
 //!
-//! Each runs once after a start, and again if it changes. With systemd it is a unit, so its output is in the journal and
-//! nothing of it survives its timeout.
+//! Each runs once per boot, and again if it changes. With systemd it is a unit, so its output is in the journal and
+//! all its processes are killed on timeout.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -12,14 +12,14 @@ use std::time::Duration;
 use super::live::{self, Step};
 use crate::configuration::system::{Install, Package};
 
-/// Stands for the problem of a package that is being installed.
+/// Placeholder status for a package that is still being installed.
 const RUNNING: &str = "running";
-/// Longest time (s), unless the configuration names another.
+/// Default timeout in seconds.
 const TIMEOUT: u32 = 600;
 
-/// Installs `packages` in the order of their names. `state` is a directory that a restart empties.
-/// Returns what failed, also earlier: nothing runs again before the next start. Meanwhile `is_wanted` says whether the text still
-/// has a package, and `report` learns the first failure, or what is being installed.
+/// Installs `packages` in the order of their names. `state` is a directory that a reboot empties.
+/// Returns all failures, including earlier ones: nothing is retried before the next boot. `is_wanted` checks whether a
+/// package is still configured, and `report` receives the first failure or the package being installed.
 pub(crate) async fn install(
     packages: BTreeMap<String, Package>,
     state: &Path,
@@ -29,7 +29,7 @@ pub(crate) async fn install(
 ) -> Vec<String> {
     let mut problems: Vec<String> = Vec::new();
     for (name, package) in packages {
-        // The text may have changed while others were installed.
+        // The configuration may have changed while others were installed.
         if !is_wanted(&name) {
             continue;
         }
@@ -50,7 +50,7 @@ pub(crate) async fn install(
                     Err(error) => Err(format!("packages.{name}: {error}")),
                 };
                 let problem = installed.err().unwrap_or_default();
-                // Without room for this it runs again after an upgrade of the node.
+                // If this cannot be written, the package runs again after a node upgrade.
                 let _ = std::fs::write(&done, format!("{id}{problem}"));
                 problem
             }
@@ -63,7 +63,7 @@ pub(crate) async fn install(
 /// Installs a package; `file` is a place for its content. Returns why it failed.
 async fn install_one(name: &str, package: &Package, file: &Path, has_systemd: bool) -> Result<(), String> {
     if has_systemd {
-        // A predecessor of this node may have begun. An error only says that the unit has ended.
+        // A previous node process may have started it. An error only means that the unit has exited.
         let stop = ["systemctl", "stop", &unit(name)].map(str::to_owned);
         let _ = live::execute(&stop, Duration::from_secs(TIMEOUT.into())).await;
     }
@@ -84,7 +84,7 @@ async fn install_one(name: &str, package: &Package, file: &Path, has_systemd: bo
         step.splice(0..0, words);
         log = format!(" (journalctl -u {})", unit(name));
     }
-    // The unit ends by itself first.
+    // The unit's own timeout expires first.
     let timeout = Duration::from_secs(u64::from(seconds) + u64::from(has_systemd) * 10);
     let done = live::execute(&step, timeout).await;
     let _ = std::fs::remove_file(file);
@@ -111,7 +111,7 @@ fn command(name: &str, what: &Install, file: &Path) -> Step {
     let words: &[&str] = match what {
         Install::Run(_) => &[&file],
         Install::Unpack(_) => &["tar", "-xf", &file, "-C", "/"],
-        // With this variable podman leaves the container in the unit, which ends at once.
+        // With this variable podman leaves the container in the unit, which exits immediately.
         Install::Container(image) => &[
             "env",
             "-u",

@@ -1,4 +1,4 @@
-//! What shall be at which path of a system. Reads the root, changes nothing.
+//! Computes the desired state of each path in a system. Reads the root, changes nothing.
 
 mod users;
 
@@ -19,7 +19,7 @@ const ZONES: &str = "/usr/share/zoneinfo";
 /// Where the programs of a service may be.
 const PROGRAMS: [&str; 4] = ["/usr/sbin", "/usr/bin", "/usr/lib/systemd", "/lib/systemd"];
 
-/// Lists what is mounted when the system starts.
+/// Lists what is mounted at boot.
 const FSTAB: &str = "/etc/fstab";
 /// Tells the ssh server where keys are.
 pub(super) const SSHD: &str = "/etc/ssh/sshd_config.d/00-bootfabric.conf";
@@ -29,7 +29,7 @@ fn is_below(path: &str, top: &str) -> bool {
     path.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Returns the first word of a line that is no comment.
+/// Returns the first word of a line that is not a comment.
 fn first_word(line: &str) -> Option<&str> {
     line.split_whitespace().next().filter(|word| !word.starts_with('#'))
 }
@@ -46,7 +46,7 @@ fn fstab_field(text: &str) -> String {
 /// Returns the line of fstab(5) for a mount; `None` if it does not say what to mount.
 pub(super) fn mount_line(point: &str, mount: &Mount) -> Option<String> {
     let kind = mount.kind.as_ref().map_or("auto", |kind| &kind.0);
-    // A machine starts although a server is away.
+    // The machine must boot even if a server is offline.
     let mut options = mount.options.as_ref().map_or("nofail", |options| &options.0).to_owned();
     if !["/usr", "/var"].contains(&point) && !options.split(',').any(|option| option == "nofail") {
         options.push_str(",nofail");
@@ -55,7 +55,7 @@ pub(super) fn mount_line(point: &str, mount: &Mount) -> Option<String> {
     Some(format!("{line} 0 0"))
 }
 
-/// What shall be in a system.
+/// The desired state of a system.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     /// Files of which single lines change.
@@ -64,7 +64,7 @@ pub(crate) struct Plan {
     pub(super) nodes: BTreeMap<String, Wanted>,
     /// What cannot be done, with the remedy.
     pub(super) problems: Vec<String>,
-    /// Whether users cannot be changed. Then nothing that belongs to them may go away.
+    /// Whether users cannot be changed. Then nothing that belongs to them may be removed.
     pub(super) lacks_users: bool,
 }
 
@@ -78,7 +78,7 @@ pub(super) struct Text {
     pub(super) owner: Owner,
 }
 
-/// What shall be at a path.
+/// The desired state of a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Wanted {
     pub(super) node: Node,
@@ -86,7 +86,7 @@ pub(super) struct Wanted {
     pub(super) home: Option<String>,
     /// Whether its owner may change it later.
     pub(super) only_at_first: bool,
-    /// Whether everything stays as it is: what is there, and what is remembered of it.
+    /// Whether to leave both the path and its saved original untouched.
     pub(super) stays: bool,
 }
 
@@ -111,7 +111,7 @@ impl Wanted {
     }
 }
 
-/// What a system would contain, for people: each path with its content.
+/// A human-readable preview of a system: each path with its content.
 pub(crate) fn preview(system: &System, root: &Root) -> (Vec<(String, Node)>, Vec<String>) {
     let Plan { texts, nodes, problems, .. } = plan(system, root, &Memory::default());
     let texts = texts.into_iter().filter(|text| text.now != text.found);
@@ -169,7 +169,7 @@ impl Planner<'_> {
         self.memory.nodes.keys()
     }
 
-    /// Whether there is a file, also behind a link.
+    /// Whether a file exists, following symlinks.
     pub(super) fn exists(&self, path: &str) -> bool {
         self.root.at(path).file(path).is_ok()
     }
@@ -254,7 +254,7 @@ impl Planner<'_> {
             return;
         }
         let servers = name_servers.iter().map(ToString::to_string).collect::<Vec<_>>();
-        // The link leads to a file of systemd-resolved, which asks these servers then.
+        // The link points to a file of systemd-resolved, which then queries these servers.
         let resolver = "/etc/resolv.conf";
         if matches!(self.before(resolver), Node::Link(target) if target.contains("systemd/resolve")) {
             let domain = domain.as_ref().map(|domain| format!("Domains={domain}\n")).unwrap_or_default();
@@ -293,7 +293,7 @@ impl Planner<'_> {
             match time_sources {
                 Some(sources) => self.want(sources.clone(), Wanted::text(servers.collect::<String>())),
                 None => self.problem(
-                    "ntp: where chrony reads servers in this distribution is not known: write `time-sources` in its [os.ID]"
+                    "ntp: chrony's sources file is not known for this distribution: set `time-sources` in its [os.ID]"
                         .to_owned(),
                 ),
             }
@@ -338,11 +338,11 @@ impl Planner<'_> {
         let mut lines = BTreeMap::new();
         for (point, mount) in &self.system.mounts {
             let Some(line) = mount_line(point, mount) else {
-                self.problem(format!("mounts.\"{point}\": write `what`, the device or the share"));
+                self.problem(format!("mounts.\"{point}\": set `what`, the device or the share"));
                 continue;
             };
             lines.insert(fstab_field(point), line);
-            // Looking at a mounted share would wait for its server.
+            // Accessing a mounted share could block on its server.
             let directory = Node::Directory(Owner { mode: 0o755, ..ROOT });
             let wanted = if self.root.mounted.contains(point) {
                 Wanted::staying()
@@ -358,7 +358,7 @@ impl Planner<'_> {
     fn cloud_init(&mut self) {
         const SEED: &str = "/var/lib/cloud/seed/nocloud";
         const SETTINGS: &str = "/etc/cloud/cloud.cfg.d/99-bootfabric.cfg";
-        // Name and keys are those of the fabric.
+        // The fabric manages the host name and keys.
         const OWN: &str = "network: {config: disabled}\npreserve_hostname: true\nssh_deletekeys: false\n";
         if !self.has_program("cloud-init") {
             if self.system.user_data.is_some() {
@@ -374,7 +374,7 @@ impl Planner<'_> {
         }
         let nothing = b"#cloud-config\n{}\n".to_vec();
         let user_data = self.system.user_data.as_ref().unwrap_or(&nothing);
-        // With a new id cloud-init does its work again.
+        // A new instance id makes cloud-init run again.
         let id: String = blake3::hash(user_data).to_hex().chars().take(16).collect();
         let name = &self.system.name;
         for (file, text) in [
@@ -392,7 +392,7 @@ impl Planner<'_> {
     fn files(&mut self) {
         for (path, file) in &self.system.files {
             let Some(file) = file else {
-                // Its content cannot be made now.
+                // Its content cannot be rendered now.
                 self.want(path.clone(), Wanted::staying());
                 continue;
             };
@@ -445,7 +445,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Returns permissions and owner of a file: those that are told, else the `usual` ones.
+    /// Returns permissions and owner of a file: the configured ones, else the `usual` ones.
     fn owner(&mut self, path: &str, file: &File, usual: Owner) -> Owner {
         let mut id = |name: &Option<String>, text: &str, what: &str, usual: u32| {
             let Some(name) = name else { return usual };
@@ -453,7 +453,7 @@ impl Planner<'_> {
             line.and_then(accounts::id).unwrap_or_else(|| {
                 self.plan
                     .problems
-                    .push(format!("files.\"{path}\": there is no {what} {name}: it belongs to root"));
+                    .push(format!("files.\"{path}\": there is no {what} {name}: using root instead"));
                 0
             })
         };

@@ -6,13 +6,13 @@ use crate::in_root::Node;
 
 /// Where administrators' units are.
 const OWN: &str = "/etc/systemd/system";
-/// Where other units are, the strongest first.
+/// Where other units are, highest precedence first.
 const OTHERS: [&str; 3] = ["/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 /// Programs that only images with systemd have.
 const SYSTEMD: [&str; 2] = ["/usr/lib/systemd/systemd", "/lib/systemd/systemd"];
-/// What a masked unit leads to.
+/// Symlink target of a masked unit.
 const NOWHERE: &str = "/dev/null";
-/// Most units that one may name to be enabled with it.
+/// Maximum number of units enabled through `Also=`.
 const MAX_ALSO: usize = 16;
 
 /// Whether the image starts with systemd.
@@ -54,7 +54,7 @@ fn enable(plan: &mut Planner<'_>, name: &str, unit: &Unit, must: bool) {
             given.map(|text| (format!("{OWN}/{name}"), text)).or_else(|| find(plan, &name, true))
         else {
             plan.problem(format!(
-                "units.\"{name}\": the image has no such unit: correct the name, or write its `text`"
+                "units.\"{name}\": the image has no such unit: correct the name, or set its `text`"
             ));
             continue;
         };
@@ -62,7 +62,7 @@ fn enable(plan: &mut Planner<'_>, name: &str, unit: &Unit, must: bool) {
         if install.links.is_empty() && install.also.is_empty() {
             if must && done == 1 {
                 plan.problem(format!(
-                    "units.\"{name}\": it has no [Install], so other units start it, not you"
+                    "units.\"{name}\": it has no [Install] section, so it cannot be enabled"
                 ));
             }
             continue;
@@ -73,7 +73,7 @@ fn enable(plan: &mut Planner<'_>, name: &str, unit: &Unit, must: bool) {
                 "RequiredBy" => format!("{OWN}/{target}.requires/{name}"),
                 _ => format!("{OWN}/{target}.wants/{name}"),
             };
-            // The image may lead there by another path, such as /lib in place of /usr/lib.
+            // The image may link to it through another path, such as /lib in place of /usr/lib.
             let file = path.rsplit('/').next().unwrap_or(&path);
             let target = match plan.before(&link) {
                 Node::Link(target) if target.rsplit('/').next() == Some(file) => target,

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 use netlab::{Event, Machine, Timeline};
 use serde::{Deserialize, Serialize};
 
-/// Interval at which a machine is looked at if it says nothing.
+/// Polling interval for a machine that emits no events.
 const LOOK: Duration = Duration::from_millis(500);
 /// Name of the event with the result of the health check.
 const HEALTH: &str = "health";
-/// Lines of the console that belong to a failure.
+/// Number of console lines to include in a failure.
 const CONSOLE: usize = 12;
-/// What a kernel prints when it gives up.
+/// What a kernel prints when it panics.
 const PANIC: &str = "Kernel panic";
 
 /// Why a machine failed.
@@ -33,7 +33,7 @@ impl Failure {
     }
 }
 
-/// What a machine does.
+/// A machine's boot progress.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct BootWatch {
     /// Whether a rollout decides when it is healthy.
@@ -42,9 +42,9 @@ pub(crate) struct BootWatch {
     phase: String,
     /// Its address, once it serves as a node.
     address: String,
-    /// The step that it repeats, and since when.
+    /// The step that it is retrying, and since when.
     failing: Option<(Duration, Failure)>,
-    /// Bytes of a download that goes on.
+    /// Bytes of a download in progress.
     bytes: Option<u64>,
     outcome: Option<Result<(), Failure>>,
 }
@@ -56,7 +56,7 @@ impl BootWatch {
         Self { in_rollout, phase: "firmware".to_owned(), ..Self::default() }
     }
 
-    /// Returns what it does.
+    /// Returns its current phase.
     #[must_use]
     pub(crate) fn phase(&self) -> &str {
         match self.outcome {
@@ -72,7 +72,7 @@ impl BootWatch {
         &self.address
     }
 
-    /// Returns why it failed, or what it repeats.
+    /// Returns why it failed, or what it is retrying.
     #[must_use]
     pub(crate) fn problem(&self) -> Option<&Failure> {
         match &self.outcome {
@@ -81,7 +81,7 @@ impl BootWatch {
         }
     }
 
-    /// Takes an event of this machine.
+    /// Handles an event from this machine.
     pub(crate) fn see(&mut self, event: &Event) {
         let text = |name: &str| event.text(name).unwrap_or_default().to_owned();
         match event.name().unwrap_or_default() {
@@ -121,10 +121,11 @@ impl BootWatch {
     }
 }
 
-/// Waits until a machine is healthy, at most `patience`, or until it has repeated a failed step for `stubborn`. Events before the index `from` do not count.
+/// Waits up to `patience` for a machine to become healthy. Gives up early if it retries a failed step for `stubborn`.
+/// Ignores events before index `from`.
 ///
 /// # Errors
-/// Why it is not.
+/// The reason why the machine is not healthy.
 pub(crate) fn watch(
     timeline: &Timeline,
     machine: &Machine,
@@ -143,7 +144,7 @@ pub(crate) fn watch(
         event.is_some()
     };
     let failure = loop {
-        // The latest event counts: it may have been restarted meanwhile.
+        // Use the latest event: the machine may have rebooted in the meantime.
         while see(Duration::ZERO, &mut boot) {}
         match boot.outcome(timeline.elapsed(), stubborn) {
             Some(Ok(())) => return Ok(()),

@@ -1,4 +1,4 @@
-//! Draws a topology: a tree of switches with what hangs on them.
+//! Draws a topology: a tree of switches and the nodes attached to them.
 
 use std::fmt::Write;
 
@@ -19,7 +19,7 @@ text{font:14px system-ui,sans-serif;fill:var(--ink)}.dim{fill:var(--dim)}path{st
 /// A switch, host or machine in the tree.
 struct Row {
     depth: usize,
-    /// The row of the switch that it hangs on.
+    /// The row of the switch that it is attached to.
     above: Option<usize>,
     kind: &'static str,
     name: String,
@@ -79,7 +79,7 @@ pub(crate) fn svg(topology: &Topology) -> String {
         let (x, y) = (16 + row.depth * LEVEL, 12 + number * ROW);
         if let Some(above) = row.above {
             let (from, side) = (12 + above * ROW + ROW - 6, x - LEVEL + 18);
-            // Writing to a text cannot fail.
+            // Writing to a string cannot fail.
             let _ = writeln!(out, "<path d=\"M{side} {from}V{}H{x}\"/>", y + 14);
         }
         let width = 24 + 9 * row.name.chars().count();

@@ -1,13 +1,13 @@
-//! Owns a lab that a topology file describes, and obeys commands until the lab is destroyed.
+//! Owns a lab that a topology file describes, and handles commands until the lab is destroyed.
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`request`] | what commands ask, and the answers |
+//! | [`request`] | requests and responses |
 //! | [`cables`] | rates, faults, splits |
-//! | [`look`] | what the nodes do, and figures |
+//! | [`look`] | node states and metrics |
 //! | [`shell`] | commands in machines, over a serial port |
 //!
-//! The keeper is the first process of its namespaces: when it ends, the kernel ends and removes everything in them.
+//! The keeper is the first process of its namespaces: when it exits, the kernel kills and removes everything in them.
 
 mod cables;
 mod look;
@@ -45,10 +45,10 @@ pub(crate) struct Keeper {
     /// The operator's directory with the images.
     home: PathBuf,
     switches: BTreeMap<String, Switch>,
-    /// The cable of each switch to the one above it.
+    /// The uplink of each switch.
     uplinks: BTreeMap<String, Port>,
     nodes: Mutex<BTreeMap<String, Node>>,
-    /// What happened to cables, by node or switch. It outlasts a power cycle.
+    /// Link faults by node or switch. They persist across power cycles.
     cables: Mutex<BTreeMap<String, Cable>>,
     commands: AtomicU64,
     /// Held while the power of nodes changes.
@@ -130,7 +130,7 @@ impl Keeper {
         &self.lab
     }
 
-    /// Switches on what is on from the start: hosts first, which the machines need.
+    /// Powers on the nodes that are initially on: hosts first, because the machines need them.
     ///
     /// # Errors
     /// If one of them cannot be started.
@@ -149,7 +149,7 @@ impl Keeper {
     }
 
     fn nodes(&self) -> MutexGuard<'_, BTreeMap<String, Node>> {
-        // The map is whole after each statement.
+        // The map is consistent after each statement.
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -180,7 +180,7 @@ impl Keeper {
         }
     }
 
-    /// Returns the names that `patterns` mean. `*` stands for any text.
+    /// Returns the names that match `patterns`, where `*` is a wildcard.
     fn select(&self, patterns: &[String], with_switches: bool) -> anyhow::Result<Vec<String>> {
         let mut known: Vec<String> = self.nodes().keys().cloned().collect();
         if with_switches {
@@ -197,7 +197,7 @@ impl Keeper {
         Ok(selected)
     }
 
-    /// Switches a node on, unless it is.
+    /// Powers a node on if it is off.
     ///
     /// # Errors
     /// If it cannot be started.
@@ -224,7 +224,7 @@ impl Keeper {
             _ => Ok(()),
         });
         if let Err(error) = connected {
-            // Its name would stay taken.
+            // Otherwise its name would remain in use.
             match on {
                 On::Host(host, _) => drop(host.delete()),
                 On::Machine(machine) => drop(machine.delete()),
@@ -243,7 +243,7 @@ impl Keeper {
             .lab
             .host_with(&HostSpec::new(name), switch(switches.first().context("no switch is given")?)?)?;
         let furnished = self.furnish_host(&host, name, text, addresses);
-        // Its name would stay taken.
+        // Otherwise its name would remain in use.
         let processes = furnished.inspect_err(|_| drop(host.delete()))?;
         Ok(On::Host(host, processes))
     }
@@ -395,11 +395,14 @@ impl Keeper {
         Ok(())
     }
 
-    /// Damages the root that a host gives away. It gets a copy first: the file may belong to the real fabric, too.
+    /// Corrupts the root that a host serves. It gets a copy first: the file may belong to the real fabric, too.
     fn corrupt(&self, names: &[String]) -> anyhow::Result<()> {
         let _one_at_a_time = self.powering.lock().unwrap_or_else(PoisonError::into_inner);
         for name in self.select(names, false)? {
-            ensure!(self.host(&name).is_some_and(|host| host.node), "{name} is no host with `node = true`");
+            ensure!(
+                self.host(&name).is_some_and(|host| host.node),
+                "{name} is not a host with `node = true`"
+            );
             self.power_off(&name)?;
             let blobs = self.home_of(&name)?.join("store/blobs");
             // What machines have loaded last, else the largest.
@@ -429,7 +432,7 @@ impl Keeper {
     }
 
     /// Waits until a machine is healthy, at most `within`, and no longer if it repeats a failed step for `stubborn`.
-    /// `rollout_from` is the index of the first event that counts, if a rollout restarts it.
+    /// `rollout_from` is the index of the first event to consider, if a rollout reboots it.
     ///
     /// # Errors
     /// If it is off. The inner error says why it is not healthy.
@@ -463,7 +466,7 @@ impl Keeper {
         }
         drop(done);
         for _ in &names {
-            results.recv().context("a thread that waits has ended")??;
+            results.recv().context("a waiting thread exited")??;
         }
         Ok(())
     }
@@ -490,7 +493,7 @@ impl Keeper {
                     event.index >= since && event.node == name && event.is("node-started")
                 };
                 match &on {
-                    // Other hosts are there as soon as they are on.
+                    // Other hosts are ready as soon as they are on.
                     On::Host(..) if !self.host(name).is_some_and(|host| host.node) => {}
                     On::Host(_, processes) => wait_until(&what, within, || {
                         if self.lab.timeline().events().iter().any(|event| is_node(event)) {
@@ -510,17 +513,17 @@ impl Keeper {
     /// Runs a command of the first host that is a node, which has the operator's key.
     ///
     /// # Errors
-    /// If the command fails, with what it says.
+    /// If the command fails, with its output.
     pub(crate) fn operate(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let (name, _) = self.topology.host.iter().find(|(_, host)| host.node).context("no host is a node")?;
-        let On::Host(host, _) = self.on(name.get_ref())? else { bail!("{name:?} is no host") };
+        let On::Host(host, _) = self.on(name.get_ref())? else { bail!("{name:?} is not a host") };
         let mut command = host.command(&self.program);
         let output = command.args(arguments).envs(self.environment(name.get_ref())?).output()?;
         ensure!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr).trim());
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }
 
-    /// Admits each machine that asks a node of a private fabric, as long as the lab is there.
+    /// Admits every machine that asks to join a private fabric, for the lifetime of the lab.
     pub(crate) fn admit_all(self: &Arc<Self>) {
         let (keeper, mut events) = (Arc::clone(self), self.lab.timeline().subscribe());
         std::thread::spawn(move || {
@@ -576,7 +579,7 @@ impl Keeper {
         Ok(done)
     }
 
-    /// Answers requests until one of them ends the lab. This process ends with it, with this exit `status`.
+    /// Serves requests until one destroys the lab, then exits with `status`.
     ///
     /// # Errors
     /// If the socket fails.
@@ -584,7 +587,7 @@ impl Keeper {
         for stream in listener.incoming() {
             let (keeper, stream) = (Arc::clone(self), stream?);
             std::thread::spawn(move || {
-                // The command has ended.
+                // The client has exited.
                 let _ = keeper.answer(&stream, status);
             });
         }
@@ -612,7 +615,7 @@ impl Keeper {
             Show::since(self.lab.timeline(), self.lab.timeline().next_index(), move |line| {
                 let mut text = serde_json::to_vec(&Answer::Say(line.to_owned())).unwrap_or_default();
                 text.push(b'\n');
-                // The request goes on without its reader.
+                // The request continues even if the client disconnects.
                 let _ = stream.as_ref().map(|mut stream| stream.write_all(&text));
             })
         });
@@ -623,7 +626,7 @@ impl Keeper {
             Err(error) => Answer::Failed(format!("{error:#}")),
         })?;
         if request == Request::Destroy {
-            // The kernel ends everything else in the namespaces.
+            // The kernel kills everything else in the namespaces.
             std::process::exit(status);
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! One HTML file about what happened in a lab: the verdict, what each machine did when, and the ends of the consoles.
+//! An HTML report of a lab run: the verdict, each machine's timeline, and the tail of each console.
 
 use std::fmt::Write;
 
@@ -20,9 +20,9 @@ pub(crate) struct Lane {
 pub(crate) struct Part {
     /// Its name.
     pub(crate) what: String,
-    /// Seconds from the start of the lab to its begin.
+    /// Start time, in seconds since the lab started.
     pub(crate) from: f64,
-    /// And to its end.
+    /// End time, in seconds since the lab started.
     pub(crate) to: f64,
 }
 
@@ -50,7 +50,7 @@ pub(crate) fn page(title: &str, works: bool, verdict: &str, lanes: &[Lane]) -> S
         title = escape(title),
     );
     for lane in lanes {
-        // Writing to a text cannot fail.
+        // Writing to a string cannot fail.
         let _ = write!(out, "<div class=\"lane\"><b>{}</b><div class=\"time\">", escape(&lane.name));
         for Part { what, from, to } in &lane.parts {
             let class = what.split([' ', ',']).next().unwrap_or_default();
@@ -73,7 +73,7 @@ pub(crate) fn page(title: &str, works: bool, verdict: &str, lanes: &[Lane]) -> S
     out
 }
 
-/// Writes a text for HTML and XML.
+/// Escapes text for HTML and XML.
 #[must_use]
 pub(crate) fn escape(text: &str) -> String {
     let text: String = text.chars().filter(|c| !c.is_control() || *c == '\n').collect();

@@ -8,7 +8,7 @@ const LEFT: f64 = 58.0;
 const RIGHT: f64 = 22.0;
 const TOP: f64 = 78.0;
 const BOTTOM: f64 = 54.0;
-/// Most ticks on the time axis.
+/// Maximum number of ticks on the time axis.
 const TICKS: f64 = 9.0;
 
 /// Colours for a light page, and for a dark one where the reader prefers it.
@@ -82,7 +82,7 @@ impl Plot {
              <rect class=\"page\" width=\"{WIDTH}\" height=\"{HEIGHT}\" rx=\"6\"/>\n",
             escape(&self.title)
         );
-        // Writing to a text cannot fail.
+        // Writing to a string cannot fail.
         let _ = self.frame(&mut out, end);
         for series in self.series.iter().rev() {
             let _ = curve(&mut out, series, end);

@@ -28,9 +28,9 @@ pub(crate) const KERNEL_ARGS: &str =
 /// What to rehearse.
 #[derive(Debug)]
 pub(crate) struct Rehearsal<'a> {
-    /// The command that starts a rollout, if one shall change the first machine.
+    /// The command that starts a rollout, if the first machine is to be upgraded.
     pub(crate) rollout: Option<&'a [String]>,
-    /// Longest time until a machine is healthy.
+    /// Timeout for a machine to become healthy.
     pub(crate) patience: Duration,
     /// Whether the fabric is private. This computer then stays, since only it can admit machines.
     pub(crate) private: bool,
@@ -52,7 +52,7 @@ pub(crate) struct Attempt {
 /// Returns the topology file of the lab for `image`, whose machines have this much memory.
 #[must_use]
 pub(crate) fn topology(image: &str, memory_mib: u64, health: &str, patience: u64) -> String {
-    // A text in JSON is one in TOML, too.
+    // A JSON string is also a valid TOML string.
     let health = serde_json::Value::from(health);
     format!(
         "name = \"try\"\nhealth = {health}\npatience = \"{patience}s\"\ndefaults.memory = \"{memory_mib}M\"\n\
@@ -63,7 +63,7 @@ pub(crate) fn topology(image: &str, memory_mib: u64, health: &str, patience: u64
 }
 
 impl Rehearsal<'_> {
-    /// Boots the machines of a lab with [`topology`]. Ends with the first that fails.
+    /// Boots the machines of a lab with [`topology`]. Stops at the first that fails.
     ///
     /// # Errors
     /// If the lab itself fails.
@@ -78,7 +78,7 @@ impl Rehearsal<'_> {
         if let Some(rollout) = self.rollout.filter(|_| works(&attempts)) {
             let from = timeline.next_index();
             keeper.operate(&rollout.iter().map(String::as_str).collect::<Vec<_>>())?;
-            let what = format!("changed by `{}`", rollout.join(" "));
+            let what = format!("upgraded by `{}`", rollout.join(" "));
             attempts.push(self.attempt(keeper, BIOS, Some(from), &what)?);
         }
         if works(&attempts) {
@@ -104,7 +104,7 @@ impl Rehearsal<'_> {
         what: &str,
     ) -> anyhow::Result<Attempt> {
         let began = Instant::now();
-        // The health check says itself if it takes too long.
+        // The health check reports its own timeout.
         let patience = self.patience + 2 * Duration::from_secs(HEALTH_LIMIT);
         let failure = keeper.wait_until_healthy(name, rollout_from, patience, STUBBORN)?.err();
         let seconds = began.elapsed().as_secs();
@@ -113,7 +113,7 @@ impl Rehearsal<'_> {
 }
 
 /// Returns the configuration that makes each machine check itself, as files with their names. `command` succeeds on a
-/// healthy machine; if it is empty, the system's own state counts. The system may take `patience` seconds to start.
+/// healthy machine; if it is empty, only the system state is checked. The system may take `patience` seconds to boot.
 #[must_use]
 pub(crate) fn health_files(command: &str, patience: u64) -> [(&'static str, String); 3] {
     let command = command.replace('\'', r"'\''");

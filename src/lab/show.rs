@@ -13,7 +13,7 @@ use crate::report::Report;
 /// Interval at which the thread checks whether it should end.
 const POLL: Duration = Duration::from_millis(200);
 
-/// Tells a timeline until it is dropped.
+/// Prints a timeline until it is dropped.
 pub(crate) struct Show {
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -29,7 +29,7 @@ impl Show {
         })
     }
 
-    /// Starts to give `print` a line for each event of `timeline` from `index` on that is worth one.
+    /// Starts calling `print` for each notable event in `timeline`, beginning at `index`.
     #[must_use]
     pub(crate) fn since(
         timeline: &Timeline,
@@ -53,7 +53,7 @@ impl Show {
 
 fn next(events: &mut netlab::Subscription, stopped: &AtomicBool) -> Option<Arc<netlab::Event>> {
     loop {
-        // At the end only what has happened already is of interest.
+        // When stopping, print only the events that are already queued.
         let is_last = stopped.load(Ordering::Relaxed);
         let event = events.next_within(if is_last { Duration::ZERO } else { POLL });
         if event.is_some() || is_last {

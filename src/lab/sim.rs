@@ -11,7 +11,7 @@ use crate::human::human_bytes;
 
 /// Percentages of the nodes whose times are shown.
 const PERCENTS: [u32; 8] = [1, 10, 25, 50, 75, 90, 99, 100];
-/// Most points of a curve.
+/// Maximum number of points in a curve.
 const POINTS: usize = 240;
 
 /// The figures of one run.

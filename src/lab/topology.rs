@@ -17,13 +17,13 @@ use super::units::{Mebibytes, Time};
 use crate::configuration::{OneOrMany, Problem, Problems};
 use crate::limits::Rate;
 
-/// Most machines and hosts: each has a namespace.
+/// Maximum number of machines and hosts: each has a namespace.
 const MAX_NODES: usize = 1000;
 /// Longest name of a node or switch.
 const MAX_NAME: usize = 32;
-/// Memory of a machine, in MiB, unless the file says otherwise.
+/// Default machine memory in MiB.
 const MEMORY: u32 = 1024;
-/// Longest time until a machine is healthy, unless the file says otherwise, in seconds.
+/// Default timeout for a machine to become healthy, in seconds.
 const PATIENCE: u64 = 600;
 
 /// A lab, as it is written.
@@ -40,7 +40,7 @@ pub(crate) struct Topology {
     pub(crate) config: Option<Spanned<PathBuf>>,
     /// Images to build, by name.
     pub(crate) image: BTreeMap<String, ImageSource>,
-    /// What machines have unless they say otherwise.
+    /// Default settings for machines.
     pub(crate) defaults: Defaults,
     /// Switches by name.
     pub(crate) switch: BTreeMap<Spanned<String>, SwitchText>,
@@ -50,7 +50,7 @@ pub(crate) struct Topology {
     pub(crate) machine: BTreeMap<Spanned<String>, MachineText>,
     /// Command that succeeds on a healthy machine.
     pub(crate) health: String,
-    /// Longest time until a machine is healthy.
+    /// Timeout for a machine to become healthy.
     pub(crate) patience: Option<Time>,
 }
 
@@ -65,7 +65,7 @@ pub(crate) struct ImageSource {
     pub(crate) options: Vec<String>,
 }
 
-/// What machines have unless they say otherwise.
+/// Default settings for machines.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub(crate) struct Defaults {
@@ -96,7 +96,7 @@ pub(crate) enum FirmwareKind {
 pub(crate) struct SwitchText {
     /// The switch above it.
     pub(crate) uplink: Option<Spanned<String>>,
-    /// The rate of the cable there, both ways.
+    /// The uplink rate in each direction.
     pub(crate) rate: Option<Rate>,
 }
 
@@ -191,7 +191,7 @@ pub(crate) struct OneMachine<'a> {
     pub(crate) name: String,
     /// Its hardware address.
     pub(crate) mac: Mac,
-    /// What the file says of it.
+    /// Its section in the file.
     pub(crate) text: &'a MachineText,
 }
 
@@ -221,7 +221,7 @@ impl Topology {
         Self::parse(&path.display().to_string(), &format!("fabric = {fabric}\n{text}"), Path::new(""))
     }
 
-    /// Parses and checks the `text` of `file`. Paths in it begin at `folder`.
+    /// Parses and checks the `text` of `file`. Paths in it are relative to `folder`.
     pub(super) fn parse(file: &str, text: &str, folder: &Path) -> anyhow::Result<Self> {
         let place = |at: Range<usize>, field: String, why: String| {
             let before = text.as_bytes().get(..at.start).unwrap_or(text.as_bytes());
@@ -266,7 +266,7 @@ impl Topology {
         machines
     }
 
-    /// Returns the names of all switches, hosts and machines, with these words. [`TOP`] has no cable that one could change.
+    /// Returns the names of all switches, hosts and machines, each with its kind. [`TOP`] has no uplink to impair.
     #[must_use]
     pub(crate) fn kinds(&self) -> BTreeMap<String, String> {
         let switches = self.switch.iter().map(|(name, switch)| {
@@ -283,7 +283,7 @@ impl Topology {
         machine.memory.or(self.defaults.memory).map_or(MEMORY, |memory| memory.0)
     }
 
-    /// Returns the longest time until a machine is healthy.
+    /// Returns the timeout for a machine to become healthy.
     #[must_use]
     pub(crate) fn patience(&self) -> std::time::Duration {
         self.patience.map_or(std::time::Duration::from_secs(PATIENCE), |time| time.0)
@@ -297,7 +297,7 @@ impl Topology {
 
     fn check(&self, mistakes: &mut Mistakes) {
         if self.machine.is_empty() && self.host.is_empty() {
-            mistakes.add(0..0, "", "there is no machine and no host: write one, like [machine.a]".to_owned());
+            mistakes.add(0..0, "", "there is no machine and no host: add one, like [machine.a]".to_owned());
         }
         if let Some(name) = self.name.as_ref().filter(|name| !is_name(name)) {
             mistakes.add(0..0, "name", format!("`{name}` is not a name of letters, digits and `-`"));
@@ -309,7 +309,7 @@ impl Topology {
             if self.check_switch(&field, uplink.span(), uplink.get_ref(), mistakes)
                 && self.is_above_itself(name.get_ref())
             {
-                let why = "the uplinks lead back to this switch: frames would circle for ever, so remove one";
+                let why = "the uplinks form a loop through this switch: remove one";
                 mistakes.add(uplink.span(), &field, why.to_owned());
             }
         }
@@ -321,12 +321,13 @@ impl Topology {
         }
         if let Some(fabric) = self.fabric.as_ref().filter(|_| !self.image.is_empty() || !self.init.is_empty())
         {
-            let why = "the images and settings are those of this fabric: remove `init` and [image.NAME], or this line";
+            let why =
+                "the images and settings come from this fabric: remove `init` and [image.NAME], or this line";
             mistakes.add(fabric.span(), "fabric", why.to_owned());
         }
         let has_images = self.fabric.is_some() || !self.image.is_empty();
         if let Some((name, _)) = self.host.iter().find(|(_, host)| host.node && !has_images) {
-            let why = "a node needs an image: write [image.NAME] with a `source`, or `fabric = \"DIR\"`";
+            let why = "a node needs an image: add [image.NAME] with a `source`, or `fabric = \"DIR\"`";
             mistakes.add(name.span(), &format!("host.{}", name.get_ref()), why.to_owned());
         }
         for (field, path) in [("fabric", &self.fabric), ("config", &self.config)] {
@@ -370,7 +371,7 @@ impl Topology {
             self.check_switch(&field, host.switch.span(), switch, mistakes);
         }
         if switches.is_empty() {
-            mistakes.add(host.switch.span(), &field, "name a switch".to_owned());
+            mistakes.add(host.switch.span(), &field, "specify a switch".to_owned());
         }
         let Some(addresses) = &host.address else { return };
         let field = format!("host.{name}.address");
@@ -389,7 +390,7 @@ impl Topology {
         let field = |of: &str| format!("machine.{name}.{of}");
         self.check_switch(&field("switch"), machine.switch.span(), machine.switch.get_ref(), mistakes);
         if machine.count == Some(0) || machine.cpus == 0 || machine.cards == 0 {
-            let why = "count, cpus and cards are at least 1".to_owned();
+            let why = "count, cpus and cards must be at least 1".to_owned();
             mistakes.add(machine.switch.span(), &format!("machine.{name}"), why);
         }
         if let Some(mac) = &machine.mac
@@ -451,7 +452,7 @@ impl Topology {
     }
 }
 
-/// Lists what could be meant.
+/// Lists the valid names, for error messages.
 fn known<'a>(names: impl Iterator<Item = &'a String>) -> String {
     let names: Vec<&str> = names.map(String::as_str).collect();
     if names.is_empty() { String::new() } else { format!(", only {}", names.join(", ")) }
@@ -472,7 +473,7 @@ impl Mistakes {
     }
 }
 
-/// Returns whether `name` is what the `pattern` describes, in which `*` stands for any text.
+/// Returns whether `name` matches `pattern`, where `*` is a wildcard.
 #[must_use]
 pub(crate) fn matches(pattern: &str, name: &str) -> bool {
     match pattern.split_once('*') {
@@ -532,7 +533,7 @@ image = \"node\"
 ";
         let problems = parse(text).unwrap_err().to_string();
         for expected in [
-            "lab.toml:2: switch.core.uplink: the uplinks lead back",
+            "lab.toml:2: switch.core.uplink: the uplinks form a loop",
             "lab.toml:5: host.core: a switch has the name `core` already",
             "lab.toml:7: host.core.address: there are more addresses than switches",
             "lab.toml:7: host.core.address: \"10.0.0.1\" is not an address with a prefix",

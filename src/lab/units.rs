@@ -1,4 +1,4 @@
-//! Sizes, times and parts as people write them: `640M`, `30s`, `1%`.
+//! Human-readable sizes, durations and percentages: `640M`, `30s`, `1%`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -59,7 +59,7 @@ unit!(
 );
 
 unit!(
-    /// A time.
+    /// A duration.
     Time(Duration),
     "a time like 5ms, 30s or 10m",
     |number, unit| {
@@ -75,9 +75,9 @@ unit!(
 );
 
 unit!(
-    /// A part of a whole, from 0 to 1.
+    /// A fraction from 0 to 1.
     Part(f64),
-    "a part like 1% or 0.5%",
+    "a percentage like 1% or 0.5%",
     |number, unit| (unit == "%" && number <= 100.0).then_some(number / 100.0)
 );
 

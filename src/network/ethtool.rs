@@ -12,7 +12,7 @@ use netlink_sys::protocols::NETLINK_GENERIC;
 use super::links::Tuning;
 use super::netlink::{LinkIndex, NetlinkError, ask};
 
-/// The family that knows the numbers of the others (linux/genetlink.h).
+/// The controller family, which resolves family IDs (linux/genetlink.h).
 const CONTROL: u16 = 0x10;
 const GET_FAMILY: u8 = 3;
 const FAMILY_ID: u16 = 1;
@@ -114,7 +114,7 @@ fn command(
 ) -> Result<Vec<DefaultNla>, NetlinkError> {
     let name = vec![text(FAMILY_NAME, "ethtool")];
     let request = Generic { family: CONTROL, command: GET_FAMILY, attributes: name };
-    let known = ask(NETLINK_GENERIC, "name the family `ethtool`", request, 0)?;
+    let known = ask(NETLINK_GENERIC, "resolve the family `ethtool`", request, 0)?;
     let family = known.and_then(|known| find(&known.attributes, FAMILY_ID));
     let family = family.and_then(|id| id.first_chunk().map(|id| u16::from_ne_bytes(*id))).unwrap_or_default();
     let header = nested(HEADER, &[number(DEVICE_INDEX, link.0)]);
@@ -160,16 +160,16 @@ pub(super) fn tune(link: LinkIndex, tuning: &Tuning) -> Result<(), NetlinkError>
     command("set the offloads", link, FEATURES_SET, vec![wanted]).map(drop)
 }
 
-/// Returns what the properties named in `tuning` are now.
+/// Returns the current values of the properties in `tuning`.
 pub(super) fn current(link: LinkIndex, tuning: &Tuning) -> Result<Tuning, NetlinkError> {
     let mut now = Tuning::default();
     if tuning.rx.or(tuning.tx).is_some() {
-        let answer = command("name the ring sizes", link, RINGS_GET, Vec::new())?;
+        let answer = command("report the ring sizes", link, RINGS_GET, Vec::new())?;
         let size = |kind| Some(u32::from_ne_bytes(*find(&answer, kind)?.first_chunk()?));
         (now.rx, now.tx) = (tuning.rx.and_then(|_| size(RINGS_RX)), tuning.tx.and_then(|_| size(RINGS_TX)));
     }
     if !tuning.offloads.is_empty() {
-        let answer = command("name the offloads", link, FEATURES_GET, Vec::new())?;
+        let answer = command("report the offloads", link, FEATURES_GET, Vec::new())?;
         let active = find(&answer, ACTIVE).map(|set| read(&set)).transpose()?.unwrap_or_default();
         let bits = find(&active, BITS).map(|bits| read(&bits)).transpose()?.unwrap_or_default();
         let names = bits.iter().filter_map(|bit| find(&read(&value(bit)).ok()?, BIT_NAME));

@@ -1,4 +1,4 @@
-//! What the interfaces of a machine shall be, and the steps from one state to another. Does no input or output, except
+//! The desired state of a machine's interfaces, and the steps from one state to another. Does no I/O, except
 //! [`Step::run`].
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,7 @@ use super::netlink::{self, LinkIndex, NetlinkError};
 
 /// The MTU of Ethernet, which every interface has at first.
 pub(crate) const ETHERNET_MTU: u32 = 1500;
-/// Bonds on bonds, VLANs on bridges and so on: more than this is a mistake.
+/// Maximum nesting depth of bonds, VLANs and bridges.
 const MAX_DEPTH: usize = 8;
 
 /// Interfaces by name.
@@ -39,7 +39,7 @@ pub(crate) struct Link {
 /// What an interface is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Kind {
-    /// A network card, which exists whatever we do.
+    /// A physical network card, which is never created or deleted.
     Port,
     Bond {
         mode: BondMode,
@@ -73,7 +73,7 @@ pub(crate) enum BondMode {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Route {
     pub(crate) to: IpNet,
-    /// The router; `None` if the network is behind the interface itself.
+    /// The router; `None` if the network is directly connected.
     pub(crate) via: Option<IpAddr>,
     /// The routing table; `None` for the main one.
     pub(crate) table: Option<u32>,
@@ -90,7 +90,7 @@ impl Route {
     }
 }
 
-/// Packets from an address take the routes of a table (ip-rule(8)).
+/// A source-based routing rule (ip-rule(8)).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Rule {
     pub(crate) from: IpAddr,
@@ -108,7 +108,7 @@ pub(crate) struct Tuning {
 }
 
 impl Tuning {
-    /// Returns these properties, with those of `above` in their place.
+    /// Returns these properties, overridden by those in `above`.
     pub(crate) fn covered(&self, above: &Self) -> Self {
         let offloads = self.offloads.iter().chain(&above.offloads);
         Self {
@@ -166,8 +166,7 @@ pub(crate) enum Step {
     AddRule(Rule),
 }
 
-/// Returns the names of `links`, with everything that an interface stands on before it. `None` if they stand on each
-/// other.
+/// Returns the names of `links` in dependency order, lower interfaces first. `None` if there is a cycle.
 pub(crate) fn order(links: &Links) -> Option<Vec<&String>> {
     fn depth(links: &Links, name: &str, left: usize) -> Option<usize> {
         let left = left.checked_sub(1)?;
@@ -190,7 +189,7 @@ pub(crate) fn order(links: &Links) -> Option<Vec<&String>> {
 /// Returns the steps from one state to another, in an order that the kernel accepts.
 pub(crate) fn steps(old: &Links, new: &Links) -> Vec<Step> {
     let (Some(old_order), Some(new_order)) = (order(old), order(new)) else { return Vec::new() };
-    // A VLAN goes away with the interface that it is on.
+    // A VLAN is deleted with its parent.
     let mut kept: BTreeSet<&String> = BTreeSet::new();
     for name in &old_order {
         let same = new.get(*name).zip(old.get(*name)).is_some_and(|(new, old)| new.kind == old.kind);
@@ -256,13 +255,13 @@ pub(crate) fn steps(old: &Links, new: &Links) -> Vec<Step> {
         for port in ports.filter(|port| !stays_in(port)) {
             steps.push(Step::Join { port: port.clone(), master: name.clone() });
         }
-        // A bond gives its ports its own MTU, and takes it back when they leave.
+        // A bond gives its ports its own MTU, and restores theirs when they leave.
         let mtu = match (&link.kind, before) {
             (_, Some(before)) if !is_bond(old, before) => Some(before.mtu),
-            // It gets back the one with which it came.
+            // The port returns to its original MTU.
             (_, Some(_)) => None,
             (Kind::Vlan { on, .. }, None) => new.get(on).map(|on| on.mtu),
-            // The kernel changes that of a bridge with every port, until somebody sets it.
+            // The kernel recomputes a bridge's MTU on every port change, unless it was set explicitly.
             (Kind::Bridge { .. }, None) => None,
             _ => Some(ETHERNET_MTU),
         };
@@ -283,11 +282,11 @@ pub(crate) fn steps(old: &Links, new: &Links) -> Vec<Step> {
         let before = old.get(name).filter(|_| kept.contains(name)).unwrap_or(&bare);
         let added = link.addresses.difference(&before.addresses);
         steps.extend(added.map(|address| Step::AddAddress(name.clone(), *address)));
-        // The kernel forgets the routes of an interface with its last address.
+        // The kernel drops an interface's routes when its last address is removed.
         let is_kept = |route: &&Route| {
             before.routes.contains(*route) && before.addresses.difference(&link.addresses).next().is_none()
         };
-        // Routers must be reachable, so that networks behind interfaces come first.
+        // Gateways must be reachable, so directly connected routes come first.
         let mut routes: Vec<_> = link.routes.iter().filter(|route| !is_kept(route)).cloned().collect();
         routes.sort_by_key(|route| route.via.is_some());
         steps.extend(routes.into_iter().map(|route| Step::AddRoute(name.clone(), route)));
@@ -326,7 +325,7 @@ impl Step {
             Self::Release(name) => or_gone(index(name).and_then(|link| netlink::set_master(link, None))),
             Self::Delete(name) => or_gone(index(name).and_then(netlink::delete)),
             Self::Create(name, kind) => {
-                // The module of bonds may have made one of this name by itself.
+                // The bonding module may have created a bond with this name when it loaded.
                 match netlink::create(name, kind) {
                     Err(error) if error.is_there() => {
                         netlink::delete(index(name)?)?;

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use super::links::{Kind, Links};
 
-/// Beginning of the names of all files.
+/// Prefix of all file names.
 const PREFIX: &str = "10-bootfabric";
 /// Explains the files to people.
 const NOTE: &str = "# The bootfabric node manages these interfaces.\n";
@@ -28,7 +28,7 @@ fn files(links: &Links) -> BTreeMap<String, String> {
         let text = format!("[Match]\nName={name}\n\n[Network]\nDHCP=yes\n{fixed}");
         write(&format!("systemd/network/{PREFIX}-{name}.network"), text);
     }
-    // It deletes what others have set otherwise, whenever it configures an interface of its own.
+    // Otherwise it deletes foreign settings whenever it configures one of its own interfaces.
     let keep = "[Network]\nManageForeignRoutes=no\nManageForeignRoutingPolicyRules=no\n";
     write(&format!("systemd/networkd.conf.d/{PREFIX}.conf"), keep.to_owned());
     let devices = own.iter().map(|name| format!("interface-name:{name}")).collect::<Vec<_>>().join(",");

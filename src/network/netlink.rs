@@ -43,7 +43,7 @@ impl LinkIndex {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NetlinkError {
     /// The socket fails.
-    #[error("the netlink socket fails")]
+    #[error("the netlink socket failed")]
     Socket(#[from] io::Error),
     /// There is no such interface.
     #[error("there is no interface {0}")]
@@ -63,12 +63,12 @@ pub(crate) enum NetlinkError {
 }
 
 impl NetlinkError {
-    /// Whether what should be made exists.
+    /// Whether the object to create already exists.
     pub(super) fn is_there(&self) -> bool {
         matches!(self, Self::Refused { source, .. } if source.kind() == io::ErrorKind::AlreadyExists)
     }
 
-    /// Whether what should be removed was not there.
+    /// Whether the object to remove did not exist.
     pub(super) fn is_gone(&self) -> bool {
         match self {
             Self::Missing(..) => true,
@@ -81,9 +81,9 @@ impl NetlinkError {
     }
 }
 
-/// Bytes for one answer: longer than any of these requests gets.
+/// Receive buffer size, larger than any reply to these requests.
 const ANSWER: usize = 32 << 10;
-/// How often a bond looks whether its ports have a link, in milliseconds.
+/// Link monitoring interval of a bond, in milliseconds.
 const BOND_CHECK_MS: u32 = 100;
 
 /// Sets an interface up or down.
@@ -117,7 +117,7 @@ pub(super) fn create(name: &str, kind: &Kind) -> Result<(), NetlinkError> {
         }
     };
     message.attributes.push(LinkAttribute::LinkInfo(info));
-    request("make the interface", RouteNetlinkMessage::NewLink(message), NLM_F_CREATE | NLM_F_EXCL)
+    request("create the interface", RouteNetlinkMessage::NewLink(message), NLM_F_CREATE | NLM_F_EXCL)
 }
 
 fn bond(mode: BondMode) -> Vec<InfoBond> {
@@ -131,12 +131,12 @@ fn bond(mode: BondMode) -> Vec<InfoBond> {
         BondMode::Broadcast => (KernelMode::Broadcast, false),
     };
     let mut options = vec![InfoBond::Mode(mode), InfoBond::MiiMon(BOND_CHECK_MS)];
-    // Each connection takes a port of its own: the usual choice spreads by hardware address alone.
+    // Spread connections across ports; the default policy hashes only MAC addresses.
     options.extend(spreads.then_some(InfoBond::XmitHashPolicy(BondXmitHashPolicy::Layer34)));
     options
 }
 
-/// Deletes an interface that is no card.
+/// Deletes a virtual interface.
 pub(super) fn delete(link: LinkIndex) -> Result<(), NetlinkError> {
     let mut message = LinkMessage::default();
     message.header.index = link.0;
@@ -149,7 +149,7 @@ pub(super) fn set_master(link: LinkIndex, master: Option<LinkIndex>) -> Result<(
     change(what, link, LinkAttribute::Controller(master.map_or(0, |master| master.0)))
 }
 
-/// Sets the longest packet of an interface in bytes.
+/// Sets the MTU of an interface in bytes.
 pub(super) fn set_mtu(link: LinkIndex, mtu: u32) -> Result<(), NetlinkError> {
     change("set this MTU", link, LinkAttribute::Mtu(mtu))
 }
@@ -181,7 +181,7 @@ pub(super) fn clear(name: &str) -> Result<(), NetlinkError> {
         let own = address(entry.address).zip(address(entry.netmask));
         let own = own.and_then(|(own, mask)| Ipv4Net::with_netmask(own, mask).ok());
         match own.map_or(Ok(()), |own| remove_address(link, own.into())) {
-            // One may go with another, or the image's manager removes it as well.
+            // Removing one address may remove another, or the image's network manager may remove it first.
             Err(error) if !error.is_gone() => return Err(error),
             _ => {}
         }
@@ -211,7 +211,7 @@ fn address_message(link: LinkIndex, address: IpNet) -> AddressMessage {
 
 /// Sets a route over an interface, and replaces an earlier one to the same network.
 ///
-/// The router may lie outside of the interface's own networks, as some sites want it.
+/// The router may lie outside of the interface's own networks, as some sites require.
 pub(crate) fn set_route(link: LinkIndex, route: &Route) -> Result<(), NetlinkError> {
     let message = RouteNetlinkMessage::NewRoute(route_message(link, route));
     request("set the route", message, NLM_F_CREATE | NLM_F_REPLACE)
@@ -249,7 +249,7 @@ fn route_message(link: LinkIndex, route: &Route) -> RouteMessage {
     message
 }
 
-/// Lets packets from an address take the routes of a table.
+/// Adds a source-based routing rule.
 pub(super) fn add_rule(rule: &Rule) -> Result<(), NetlinkError> {
     request("add the rule", RouteNetlinkMessage::NewRule(rule_message(rule)), NLM_F_CREATE | NLM_F_EXCL)
 }

@@ -1,4 +1,4 @@
-//! Finds network cards by their place or hardware address.
+//! Finds network cards by PCI address or hardware address.
 
 use std::fs;
 use std::path::Path;
@@ -8,9 +8,9 @@ use std::path::Path;
 pub(crate) struct Port {
     /// Its name: `eth1`.
     pub(crate) name: String,
-    /// The devices that lead to it, as the kernel names them: `0000:3b:00.1`.
+    /// Its parent devices, by kernel name: `0000:3b:00.1`.
     places: Vec<String>,
-    /// Its own hardware address, also while it is a port of a bond.
+    /// Its permanent MAC address, even while it is in a bond.
     mac: String,
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn find(ports: &[Port], wanted: &str) -> Result<String, String> {
         }
         several => {
             let names = several.iter().map(|port| port.mac.as_str()).collect::<Vec<_>>().join(", ");
-            Err(format!("{wanted} has several ports: name one by its hardware address ({names})"))
+            Err(format!("{wanted} has several ports: select one by its hardware address ({names})"))
         }
     }
 }

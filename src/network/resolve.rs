@@ -1,4 +1,4 @@
-//! Turns what the configuration says of a machine's network into interfaces of that machine.
+//! Resolves a machine's network configuration to its actual interfaces.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -14,7 +14,7 @@ use crate::configuration::words::InterfaceAddress;
 /// The interfaces of the configuration by name.
 pub(crate) type Interfaces = BTreeMap<String, Interface>;
 
-/// The word for the card that the machine boots over.
+/// The keyword for the boot interface.
 const BOOT: &str = "boot";
 
 /// A mistake about one interface, with what to write instead.
@@ -54,7 +54,7 @@ pub(crate) fn resolve(
     }
 }
 
-/// Whether an entry says what the interface is. Others belong to machines that have the rest of it in another group.
+/// Whether an entry is complete. Partial entries only apply to machines where another layer completes them.
 pub(crate) fn is_whole(interface: &Interface) -> bool {
     interface.ports.is_some() || interface.on.is_some() || interface.vlan.is_some()
 }
@@ -78,7 +78,7 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
         if order(&self.links).is_none() {
             let loops = self.wanted.iter().find(|(_, interface)| interface.on.is_some());
             let name = loops.or(self.wanted.iter().next()).map_or(String::new(), |(name, _)| name.clone());
-            return Err(Mistake { name, why: "it stands on itself: change `on` or `ports`".into() });
+            return Err(Mistake { name, why: "it depends on itself: change `on` or `ports`".into() });
         }
         self.inherit_mtus()?;
         self.settle()?;
@@ -95,9 +95,9 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
         }
         match interface.ports.as_ref().map(|ports| ports.0.as_slice()) {
             Some([port]) if !self.wanted.contains_key(&port.0) => self.kernel_name(port),
-            Some([_]) => Err("its port is an interface already: write what it is".into()),
+            Some([_]) => Err("its port is already an interface: specify this interface's type".into()),
             Some([_, _, ..]) => Err("several ports need `bond` or `bridge`".into()),
-            _ => Err("write `ports`, or `on` and `vlan`".into()),
+            _ => Err("set `ports`, or `on` and `vlan`".into()),
         }
     }
 
@@ -107,19 +107,19 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
         let bridge = *bridge == Some(true);
         let kernel_name = self.kernel_name(name)?;
         if kernel_name == name && name == self.base.port {
-            return Err("this is the name of the card that the machine boots over: choose another".into());
+            return Err("this is the name of the boot interface: choose another".into());
         }
         // The kernel gives a bridge or bond a new address whenever its ports change.
         let mac = self.carries_boot(name, 8).then_some(self.base.mac);
         let kind = match (vlan, bond, bridge) {
             (Some(_), Some(_), _) | (Some(_), _, true) | (_, Some(_), true) => {
                 return Err(
-                    "write only one of vlan, bond and bridge, and the others as interfaces of their own"
+                    "set only one of vlan, bond and bridge, and define the others as separate interfaces"
                         .into(),
                 );
             }
             (Some(id), None, false) => {
-                let on = on.as_ref().ok_or("a VLAN needs `on`, the interface that it is on")?;
+                let on = on.as_ref().ok_or("a VLAN needs `on`, its parent interface")?;
                 Kind::Vlan { on: self.kernel_name(on)?, id: id.0 }
             }
             (None, _, _) if on.is_some() => return Err("`on` needs `vlan`".into()),
@@ -151,7 +151,7 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
         for address in address.iter().flat_map(|addresses| &addresses.0) {
             match address {
                 InterfaceAddress::Dhcp if self.carries_boot(name, 8) => {
-                    return Err("the machine has its address from the fabric here: remove \"dhcp\"".into());
+                    return Err("this interface carries the machine's fabric address: remove \"dhcp\"".into());
                 }
                 InterfaceAddress::Dhcp => link.dhcp = true,
                 InterfaceAddress::Fixed(address) => {
@@ -167,7 +167,7 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
                 table: None,
             };
             if route.to.addr().is_ipv4() != via.0.is_ipv4() {
-                return Err(format!("{} is no router for {}", via.0, route.to));
+                return Err(format!("{} is not a valid router for {}", via.0, route.to));
             }
             route.table = *table;
             link.routes.insert(route);
@@ -179,12 +179,12 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
             }
         }
         if self.links.insert(kernel_name.clone(), link).is_some_and(|old| old != Link::port()) {
-            return Err(format!("{kernel_name} has an entry already: put both into one"));
+            return Err(format!("{kernel_name} already has an entry: merge the two"));
         }
         Ok(())
     }
 
-    /// Whether the card that the machine boots over is a port of `name`, also through others.
+    /// Whether the boot interface is a direct or indirect port of `name`.
     fn carries_boot(&self, name: &str, left: usize) -> bool {
         let Some(interface) = self.wanted.get(name).filter(|_| left > 0) else {
             return name == BOOT || (self.find)(name).is_ok_and(|found| found == self.base.port);
@@ -203,7 +203,7 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
             let port = self.kernel_name(port)?;
             let link = self.links.entry(port.clone()).or_insert_with(Link::port);
             if is_bond && link.kind != Kind::Port {
-                return Err(format!("{port} is no card: a bond joins cards"));
+                return Err(format!("{port} is not a network card, so it cannot be bonded"));
             }
             if let Some(other) = &link.master {
                 return Err(format!("{port} is a port of {other} already"));
@@ -219,7 +219,7 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
         Ok(())
     }
 
-    /// Gives VLANs and bridges without an MTU of their own that of what they stand on.
+    /// Makes VLANs and bridges without an explicit MTU inherit it from the underlying interface.
     fn inherit_mtus(&mut self) -> Result<(), Mistake> {
         let order: Vec<String> = order(&self.links).into_iter().flatten().cloned().collect();
         for name in order {
@@ -233,7 +233,8 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
             match (own, below, self.links.get_mut(&name)) {
                 (None, Some(below), Some(link)) => link.mtu = below,
                 (Some(own), Some(below), _) if own.0 > below => {
-                    let why = format!("what it stands on has an MTU of {below}: set `mtu` there as well");
+                    let why =
+                        format!("the underlying interface has an MTU of {below}: set `mtu` there as well");
                     return Err(Mistake { name, why });
                 }
                 _ => {}
@@ -275,7 +276,7 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
         lost.map_or(Ok(()), |(name, master)| {
             Err(Mistake {
                 name: name.clone(),
-                why: format!("its card is a port of {master}: write on = \"{master}\""),
+                why: format!("its card is a port of {master}: set on = \"{master}\""),
             })
         })
     }
@@ -292,7 +293,7 @@ pub(crate) fn own(address: IpNet, fabric: Ipv4Net) -> Result<IpNet, String> {
     let host = u32::from(fabric.addr()) & u32::from(fabric.hostmask());
     let bits = u32::from(address.max_prefix_len() - address.prefix_len());
     if bits < 32 && host >> bits != 0 {
-        return Err(format!("{address} has no room for the host part of {fabric}: write the address itself"));
+        return Err(format!("{address} has no room for the host part of {fabric}: specify a full address"));
     }
     let own = match address.network() {
         IpAddr::V4(network) => {
@@ -414,14 +415,14 @@ mod tests {
         for (text, word) in [
             ("x = {ports = ['boot', 'pci:0000:3b:00.1']}", "need `bond` or `bridge`"),
             ("x = {vlan = 5}", "needs `on`"),
-            ("x = {on = 'boot'}", "write `ports`"),
+            ("x = {on = 'boot'}", "set `ports`"),
             ("x = {ports = 'boot', bond = '802.3ad', vlan = 5}", "only one of"),
             ("x = {ports = 'pci:0000:99:00.0'}", "no card"),
             ("x = {bond = '802.3ad', ports = 'boot', address = 'dhcp'}", "remove \"dhcp\""),
             ("x = {on = 'boot', vlan = 5, mtu = 9000}", "has an MTU of 1500"),
             ("x = {on = 'boot', vlan = 5, address = '10.1.0.0/30'}", "no room"),
-            ("x = {on = 'y', vlan = 5}\ny = {bridge = true, ports = 'x'}", "stands on itself"),
-            ("x = {bond = '802.3ad', ports = 'boot'}\nx2 = {on = 'boot', vlan = 5}", "write on = \"x\""),
+            ("x = {on = 'y', vlan = 5}\ny = {bridge = true, ports = 'x'}", "depends on itself"),
+            ("x = {bond = '802.3ad', ports = 'boot'}\nx2 = {on = 'boot', vlan = 5}", "set on = \"x\""),
         ] {
             let text = format!("{text}\nz = {{bridge = true, ports = 'pci:0000:3b:00.1'}}");
             let (links, mistakes) = read(&text);

@@ -37,11 +37,11 @@ const OS_RELEASE: [&str; 2] = ["/etc/os-release", "/usr/lib/os-release"];
 const BOOTED_WITH: &str = "booted-with";
 /// Directory in the state directory for packages that are installed.
 const PACKAGES: &str = "packages";
-/// File in the state directory with what this machine keeps until its next start.
+/// File in the state directory with what this machine keeps until its next boot.
 const LASTING: &str = "lasting";
 /// Exists while a change waits for a reboot, as Debian's packages do it.
 const REBOOT_REQUIRED: &str = "/run/reboot-required";
-/// What it says. With another text it belongs to somebody else.
+/// Its content. A file with different content belongs to another program.
 const REBOOT_TEXT: &str =
     "*** System restart required: the configuration starts this machine differently ***\n";
 
@@ -109,7 +109,7 @@ impl Join {
     /// Applies each new configuration to the running system. Never returns.
     pub(super) async fn follow_configuration(self) {
         let has_systemd = Path::new("/run/systemd/system").exists();
-        // For scripts that measure something.
+        // For scripts that export metrics.
         let _ = std::fs::create_dir_all(self.view.config().state.join(exporters::FILES));
         let (mut applied, mut log) = (None, Log::default());
         let (mut past, mut again, mut stays) = (None::<System>, BTreeMap::new(), false);
@@ -151,7 +151,7 @@ impl Join {
         }
     }
 
-    /// Returns a problem if an interface shall ask for an address and no network manager does that.
+    /// Returns a problem if an interface needs DHCP but no network manager provides it.
     fn lacks_dhcp(&self, configuration: &Configuration) -> Option<String> {
         let network = configuration.network(self.view.own_name().as_deref());
         let asks = |interface: &Interface| {
@@ -163,7 +163,7 @@ impl Join {
             let wants = Path::new(top).join("systemd/system/multi-user.target.wants");
             MANAGERS.iter().any(|unit| wants.join(unit).exists())
         });
-        let why = "nothing asks for its address: write `units.systemd-networkd = \"enabled\"`";
+        let why = "no DHCP client manages it: set `units.systemd-networkd = \"enabled\"`";
         (!is_enabled).then(|| format!("network.{name}: {why}"))
     }
 
@@ -224,37 +224,39 @@ impl Join {
     fn note_booted_with(&self, configuration: &Configuration) -> anyhow::Result<()> {
         let line = std::fs::read_to_string("/proc/cmdline").context("cannot read the kernel line")?;
         let config = self.view.config();
-        // The text may have changed while the root arrived. The loader of a disk has a line of its own.
+        // The configuration may have changed during the download. A disk's boot loader has its own kernel command line.
         let is_new =
             config.volatile && !line.contains(configuration.kernel_args(self.view.own_name().as_deref()));
         let boots_with = if is_new { String::new() } else { self.boots_with(configuration) };
         home::replace_file(&config.state.join(BOOTED_WITH), boots_with.as_bytes())
     }
 
-    /// Returns what this machine keeps until its next start.
+    /// Returns what this machine keeps until its next boot.
     fn lasting(&self) -> Lasting {
         let known = std::fs::read(self.view.config().state.join(LASTING));
         known.ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
     }
 
-    /// Notes that for later, also for the node's successor.
+    /// Saves that state, including for the node's successor.
     fn keep_lasting(&self, lasting: &Lasting) {
         let written = serde_json::to_vec(lasting).map_err(Into::into);
         let done =
             written.and_then(|text| home::replace_file(&self.view.config().state.join(LASTING), &text));
         if let Err(error) = done {
-            tracing::warn!("after an upgrade of the node it is not known what needs a reboot: {error:#}");
+            tracing::warn!(
+                "cannot save which changes need a reboot; a node upgrade will lose this: {error:#}"
+            );
         }
     }
 
-    /// Whether this machine still has something that went from the configuration since its start.
+    /// Whether something removed from the configuration since boot is still in effect.
     fn stays(&self, lasting: &Lasting, system: &System) -> bool {
         let packages = self.view.config().state.join(PACKAGES);
         let mounted = configure::mounted_at(&lasting.mount_points(system)).unwrap_or_default();
         lasting.differs(system, |name| live::is_there(name, &packages, &mounted))
     }
 
-    /// Whether something of the configuration counts only after a reboot, or `stays` until then. Other programs learn it, too.
+    /// Whether a change takes effect only after a reboot, or `stays` until then. Also signals this to other programs.
     fn needs_reboot(&self, configuration: &Configuration, stays: bool) -> bool {
         let config = self.view.config();
         let booted = std::fs::read_to_string(config.state.join(BOOTED_WITH));

@@ -2,7 +2,7 @@
 //!
 //! Every node keeps the boot blobs of all images in use, so that it can boot any machine. The root of an image is kept
 //! by the machines that run it, and by [`KEEPERS`] other nodes with enough memory: so an image that one machine runs does
-//! not go away with that machine. All nodes rank the keepers alike, without asking each other.
+//! not disappear with that machine. All nodes rank the keepers identically, without coordination.
 //!
 //! Task: one, for the life of the node. Aborting it loses nothing that was verified.
 
@@ -55,7 +55,7 @@ pub(super) fn keepers<'a>(
 }
 
 impl Join {
-    /// Holds what this node must hold of the images in use, after every change. Never returns.
+    /// Fetches and keeps this node's part of the images in use, after every change. Never returns.
     pub(super) async fn follow_images(self) {
         let mut changes = self.view.watch();
         loop {
@@ -105,7 +105,7 @@ impl Join {
             let (size, available) = (reference.size, memory::available()?);
             ensure!(
                 available >= size.saturating_add(RESERVE),
-                "{} MiB are too little memory for {} MiB more: other nodes boot these machines",
+                "{} MiB of memory is not enough for {} MiB more: other nodes boot these machines",
                 available >> 20,
                 size.div_ceil(1 << 20)
             );
@@ -174,7 +174,7 @@ impl Join {
         let root = own.release.root.blob;
         ensure!(self.view.has_own_root(&root), "its own root is not complete yet");
         let free = if config.volatile { memory::available()? } else { self.store.space()?.available };
-        // What it keeps for others already counts as free: else it would give up a root because it keeps it.
+        // Count roots kept for others as free memory; otherwise keeping a root could disqualify the node from keeping it.
         let blobs = self.store.blobs();
         let own: BTreeSet<_> = own.release.blobs().map(|blob| blob.blob).collect();
         let others = blobs.iter().filter(|blob| !own.contains(&blob.reference.blob));

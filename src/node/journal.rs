@@ -22,25 +22,25 @@ use tokio::time::Instant;
 const CURSOR: &str = "journal-cursor";
 /// If the second directory exists, the journal survives a reboot. The cursor is in the first one then.
 const LASTING: [&str; 2] = ["/var/lib/bootfabric", "/var/log/journal"];
-/// Longest line of `journalctl` in bytes: nobody can fill the memory with one.
+/// Maximum length of a `journalctl` line in bytes, which bounds memory use.
 const MAX_LINE: usize = 1 << 20;
 /// The fields that a message is made of.
 const FIELDS: &str =
     "--output-fields=MESSAGE,PRIORITY,SYSLOG_FACILITY,SYSLOG_IDENTIFIER,SYSLOG_PID,_COMM,_PID,_HOSTNAME";
-/// Bytes that the kernel may keep for the server.
+/// Size of the socket's send buffer.
 const BUFFER: usize = 16 << 10;
-/// How long the server may take to read what it has received. Meanwhile it may end, and lose that.
+/// How long the server may take to read what it has received. If it exits before then, the data is lost.
 const READ_WITHIN: Duration = Duration::from_secs(30);
 /// How often the cursor is written.
 const NOTE: Duration = Duration::from_secs(3);
 /// How long sent bytes may stay without an acknowledgement.
 const UNANSWERED: Duration = Duration::from_secs(20);
-/// Longest time without an answer to a connection.
+/// Connection timeout.
 const CONNECT: Duration = Duration::from_secs(10);
-/// Pauses between attempts, doubled up to the longest.
+/// Minimum and maximum delay for exponential backoff.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 
-/// Sends the journal to `server` (`HOST:PORT`) from where the last call stopped, else from the machine's start.
+/// Sends the journal to `server` (`HOST:PORT`) from where the last call stopped, else from boot.
 pub(super) async fn send(server: String, state: PathBuf) {
     let [lasting, journal] = LASTING.map(Path::new);
     let is_lasting = journal.is_dir() && std::fs::create_dir_all(lasting).is_ok();
@@ -49,7 +49,7 @@ pub(super) async fn send(server: String, state: PathBuf) {
     loop {
         let began = Instant::now();
         if let Err(error) = send_until_error(&server, &state).await {
-            tracing::debug!("the journal is not sent to {server}: {error:#}");
+            tracing::debug!("cannot send the journal to {server}: {error:#}");
         }
         if began.elapsed() > PAUSES.1 {
             pause = PAUSES.0;
@@ -62,7 +62,7 @@ pub(super) async fn send(server: String, state: PathBuf) {
 async fn send_until_error(server: &str, state: &Path) -> anyhow::Result<()> {
     let stream = tokio::time::timeout(CONNECT, TcpStream::connect(server)).await.context("no answer")??;
     set_socket_send_buffer_size(&stream, BUFFER)?;
-    // Before its lines count as received, a server that is gone must be noticed.
+    // A dead server must be detected before its lines are considered received.
     set_tcp_user_timeout(&stream, u32::try_from(UNANSWERED.as_millis()).unwrap_or(u32::MAX))?;
     let buffered = socket_send_buffer_size(&stream)?;
     let (mut answers, mut stream) = stream.into_split();
@@ -86,7 +86,7 @@ async fn send_until_error(server: &str, state: &Path) -> anyhow::Result<()> {
     let mut look = tokio::time::interval(NOTE);
     loop {
         let line = tokio::select! {
-            line = lines.next() => line.context("journalctl has ended")?,
+            line = lines.next() => line.context("journalctl exited")?,
             // Log servers send nothing: this is the end of the connection.
             end = answers.read_u8() => return Err(end.err().map_or_else(|| anyhow::anyhow!("an answer"), Into::into)),
             _ = look.tick() => {
@@ -109,7 +109,7 @@ async fn send_until_error(server: &str, state: &Path) -> anyhow::Result<()> {
 /// Reads lines, and at most [`MAX_LINE`] bytes of each.
 struct Lines<R> {
     from: BufReader<R>,
-    /// What has come of the next one.
+    /// The partial next line.
     line: Vec<u8>,
 }
 
@@ -150,7 +150,7 @@ impl Sent {
     /// Returns the cursor of the last line that the server has, if that is a new one. `buffered` bytes may be in buffers.
     fn received(&mut self, now: Instant, buffered: u64) -> Option<String> {
         let limit = self.bytes.saturating_sub(buffered);
-        // Of a line that was sent long ago nothing is in a buffer, unless the server hangs: then the connection ends.
+        // Old lines are no longer buffered, unless the server hangs, in which case the connection times out.
         let is_read = |(_, end, at): &(String, u64, Instant)| {
             let age = now.saturating_duration_since(*at);
             age >= READ_WITHIN && *end <= limit || age >= 10 * READ_WITHIN
@@ -160,7 +160,7 @@ impl Sent {
     }
 }
 
-/// Returns a line of the journal as RFC 5424 wants it.
+/// Formats a journal entry as an RFC 5424 message.
 fn message(entry: &Value) -> String {
     let text = |names: &[&str]| {
         let value = names.iter().find_map(|name| entry[name].as_str());
@@ -174,7 +174,7 @@ fn message(entry: &Value) -> String {
     let facility = number("SYSLOG_FACILITY", 3).min(23);
     let micros = entry["__REALTIME_TIMESTAMP"].as_str().and_then(|text| text.parse().ok()).unwrap_or(0);
     let content = match &entry["MESSAGE"] {
-        // Journald writes what is not UTF-8 as numbers.
+        // journald encodes non-UTF-8 data as an array of bytes.
         Value::Array(bytes) => {
             let bytes = bytes.iter().filter_map(|byte| byte.as_u64()?.try_into().ok());
             String::from_utf8_lossy(&bytes.collect::<Vec<u8>>()).into_owned()
@@ -192,9 +192,9 @@ fn message(entry: &Value) -> String {
     )
 }
 
-/// Formats microseconds since 1970 (RFC 3339). A machine without a clock says `-`.
+/// Formats microseconds since 1970 (RFC 3339). Returns `-` if the clock is not set.
 fn timestamp(micros: u64) -> String {
-    /// 2020-01-01: what is earlier is a clock that nobody set.
+    /// 2020-01-01: an earlier time means that the clock is not set.
     const SET: u64 = 1_577_836_800;
     let (seconds, micros) = (micros / 1_000_000, micros % 1_000_000);
     if seconds < SET {

@@ -24,15 +24,15 @@ use crate::rollout::{State, Step};
 
 /// Topic of machine states among the swarm's records.
 pub(crate) const STATES: u8 = 2;
-/// Beginning of a failure that belongs to a rollout.
+/// Prefix of a failure that belongs to a rollout.
 pub(super) const ROLLOUT: &str = "rollout: ";
 /// Name of a state in errors.
 const STATE: &str = "machine state";
-/// Longest texts (bytes), so that the reason of a failure has room beside them.
+/// Maximum string lengths in bytes, which leave room for a failure reason.
 const MAX_NAME: usize = 48;
 const MAX_IMAGE: usize = 40;
 const MAX_PROBLEM: usize = 80;
-/// How long a machine waits for what others know of its past.
+/// How long a machine waits to recover its previous state from peers.
 const PAST: Duration = Duration::from_secs(3);
 /// How long changes are collected: machines that are powered on together share signatures.
 const COLLECT: Duration = Duration::from_millis(300);
@@ -104,7 +104,7 @@ impl MachineState {
         let Progress { address, stage, failure, release, is_firmware } = progress;
         self.address = address.or(self.address);
         stage.clone_into(&mut self.stage);
-        // Why a new version failed there is known until the machine says otherwise.
+        // Keep the reason for a failed upgrade until the machine reports otherwise.
         let failure = failure.filter(|new| !new.is_empty() || !self.failure.starts_with(ROLLOUT));
         self.failure = failure.unwrap_or_else(|| std::mem::take(&mut self.failure));
         let state = self.step.state;
@@ -118,7 +118,7 @@ impl MachineState {
                 let rollout = &known.rollout;
                 rollout.id == self.step.rollout && rollout.to == self.version
             });
-            // It has the new kernel now. If its firmware asks again, that one has failed.
+            // It has loaded the new kernel. Another request from its firmware means that the kernel failed.
             if is_new && !is_firmware && self.step.state == State::Restarting {
                 self.step.state = State::Starting;
             }
@@ -221,8 +221,8 @@ pub(super) async fn write(node: Join) {
     }
 }
 
-/// Waits until others have said what this machine wrote before it restarted with the same key, at most [`PAST`]. That tells
-/// what it was doing in a rollout, and its next state replaces it.
+/// Waits up to [`PAST`] for peers to return the state that this machine wrote before rebooting with the same key. That state
+/// holds its rollout step, and the next state replaces it.
 async fn hear_of_past(node: &Join) {
     // An operator's node takes no part in rollouts.
     if node.view.config().release.is_none() {

@@ -1,8 +1,8 @@
-//! Makes this machine's network what the configuration says: before anything large is downloaded, and whenever the
+//! Applies this machine's network configuration: before anything large is downloaded, and whenever the
 //! configuration changes.
 //!
 //! The node has its own connections over this network. If other nodes answered before a change and none does for
-//! [`PATIENCE`] after it, the change is undone and not tried again until the configuration says something else.
+//! [`PATIENCE`] after it, the change is undone and not tried again until the configuration changes.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -25,14 +25,14 @@ use crate::network::links::{Links, steps};
 use crate::network::resolve::resolve;
 use crate::network::{Base, State, Trial, gateway, managers, ports};
 
-/// How long a node may be without any other after a change.
+/// How long all peers may be unreachable after a change.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// How long one node may take to answer, and the pause before the next attempt.
 const ANSWER: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(500);
-/// How long a node that has just started waits until it knows others.
+/// How long a newly started node waits to discover peers.
 const MEMBERS: Duration = Duration::from_secs(10);
-/// Most nodes that are asked.
+/// Maximum number of nodes to probe.
 const MAX_ASKED: usize = 16;
 
 impl Join {
@@ -94,7 +94,7 @@ impl Join {
         let changed = self.change(&mut state, next).await;
         match &mut state.trial {
             Some(trial) if changed.is_ok() => trial.is_set = true,
-            // It is taken back already.
+            // The change was already reverted.
             _ => state.trial = None,
         }
         state.write(&config.state)?;
@@ -108,7 +108,7 @@ impl Join {
         Ok(problems)
     }
 
-    /// Ends the trial of a change, if there is one: the old network returns if no other node answers.
+    /// Confirms a pending change, or reverts it if no other node answers.
     async fn judge(&self, state: &mut State) -> anyhow::Result<()> {
         let Some(trial) = state.trial.clone() else { return Ok(()) };
         if !trial.is_set {
@@ -118,7 +118,7 @@ impl Join {
             state.refused = Some(trial.generation);
             let bad = state.links.clone();
             if let Err(error) = self.change(state, trial.before.clone()).await {
-                tracing::error!("the old network returns only in part: {error:#}");
+                tracing::error!("the previous network configuration was only partly restored: {error:#}");
                 state.links = trial.before;
                 let half = state.clone();
                 tokio::task::spawn_blocking(move || half.restore(&bad)).await?;
@@ -129,11 +129,11 @@ impl Join {
         state.write(&self.view.config().state)
     }
 
-    /// Changes the interfaces, and tells everybody on this machine. Returns what cards refused.
+    /// Changes the interfaces, and notifies the rest of the system. Returns the settings that cards rejected.
     async fn change(&self, state: &mut State, next: Links) -> anyhow::Result<Vec<String>> {
         let has_manager = self.view.facts().running;
         if has_manager {
-            // Before the interfaces exist, so that nobody else takes them.
+            // Before the interfaces exist, so that no network manager claims them.
             let both = next.iter().chain(&state.links).map(|(name, link)| (name.clone(), link.clone()));
             tell_managers(&both.collect()).await;
         }
@@ -156,17 +156,17 @@ impl Join {
         Ok(())
     }
 
-    /// Returns nodes that answer now, to ask them again after a change.
+    /// Returns nodes that answer now, to probe them again after a change.
     ///
-    /// Machines that the configuration concerns may all make the same mistake, and then still reach each other. So they
-    /// count only if nobody else answers.
+    /// Managed machines may all apply the same mistake and still reach each other, so they are used only if no other node
+    /// answers.
     async fn witnesses(&self) -> Vec<SocketAddr> {
         let mut changes = self.view.watch();
         let _ = timeout(MEMBERS, changes.wait_for(|facts| !facts.members.is_empty())).await;
         let states = machine_states::all(&self.swarm).await;
         let is_configured = |member: &MemberInfo| {
             let state = member.mac.and_then(|mac| states.get(&mac)).map(|known| &known.state);
-            // Those that start now will get the same text.
+            // Machines that are booting now will get the same configuration.
             state.is_some_and(|state| state.configured > 0 || state.stage != boots::RUNNING)
         };
         let members = self.view.members().into_iter().filter(|member| member.info.http_port > 0);

@@ -1,8 +1,8 @@
-//! The node in a rollout: it knows all rollouts and how far every machine is, and takes its own machine through its turn.
+//! The node's part in rollouts: tracks every machine's progress, and upgrades its own machine in turn.
 //!
 //! Tasks: [`Join::follow_rollouts`] on every node, [`Join::take_part`] on machines that the fabric booted. Both end with the
-//! node. What a machine does is in its signed state before it goes down, so that it continues where it was, and others can
-//! judge a new version that does not come up.
+//! node. A machine signs its step before it goes down, so that it can resume afterwards and other nodes can detect a version
+//! that fails to boot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -29,34 +29,34 @@ use crate::memory;
 use crate::rollout::turn::Turn;
 use crate::rollout::{Action, HEAD, KnownRollout, Mac, RestartBy, Rollout, State, Step, Steps};
 
-/// Topic of stopped rollouts among the swarm's records. The key is the object of the rollout.
+/// Topic of paused rollouts among the swarm's records. The key is the object of the rollout.
 pub(super) const HOLDS: u8 = 4;
-/// How long a rollout stays stopped without an operator.
+/// How long a member's hold lasts unless an operator intervenes.
 const HOLD: Duration = Duration::from_secs(3600);
 /// Prefix of the store's own heads that keep the objects of rollouts.
 const KEPT: &str = "rollout.";
-/// Shortest time between two looks at the states of all machines: thousands may change at once.
+/// Minimum interval between scans of all machine states: thousands may change at once.
 const PACE: Duration = Duration::from_millis(100);
-/// How often a machine looks at its turn if nothing changes.
+/// How often a machine rechecks its turn if nothing changes.
 const LOOK: Duration = Duration::from_secs(5);
-/// How long a machine that has just started waits to hear what it did before.
+/// How long a freshly booted machine waits to recover its previous step from peers.
 const HEARSAY: Duration = Duration::from_secs(10);
 /// How long a machine stays up after its last step was signed, so that others have it.
 const SPREAD: Duration = Duration::from_millis(700);
-/// Pause between two checks of a machine's health, and the longest time of one.
+/// Interval between health checks, and the timeout of each.
 const CHECK: Duration = Duration::from_secs(2);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
-/// Exit status of a drain command that means: busy, later.
+/// Exit status of a drain command that means "busy, retry later".
 const BUSY: i32 = 75;
 /// Programs of the image that must all succeed on a healthy machine.
 const HEALTH: &str = "/etc/bootfabric/health.d";
 /// The service that takes over from the node of the first stage.
 pub(super) const SERVICE: &str = "/run/systemd/system/bootfabric.service";
-/// Where programs are, if nothing else is said.
+/// Default `PATH`.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// Waiting machines whose reason the status names: finding it takes time for each.
+/// Maximum number of waiting machines whose reason the status shows; each takes time to compute.
 const MAX_EXPLAINED: usize = 20;
-/// Longest reason that is passed on.
+/// Maximum length of a published reason.
 const MAX_WHY: usize = 120;
 
 /// A rollout with all its machines, for `bootfabric rollout status`.
@@ -109,13 +109,13 @@ impl From<anyhow::Error> for Unstaged {
 #[derive(Clone)]
 struct Part {
     group: String,
-    /// Whether a member has stopped the rollout.
+    /// Whether a member has paused the rollout.
     is_held: bool,
     rollout: Rollout,
-    /// Its number in the list.
+    /// Its index in the list.
     number: usize,
     step: Step,
-    /// The new version for this machine's processor, if there is one.
+    /// The new version for this machine's architecture, if there is one.
     to: Option<ObjectId>,
     runs: Arc<KnownRelease>,
 }
@@ -144,8 +144,8 @@ impl Join {
         }
     }
 
-    /// Returns the steps of all machines. That one is healthy counts only if its own node says so: members could let all
-    /// machines go down at once otherwise.
+    /// Returns the steps of all machines. Only a machine's own node can report it healthy; otherwise a member could make all
+    /// machines go down at once.
     fn believable(&self, states: &BTreeMap<Mac, KnownState>) -> Steps {
         let members = self.swarm.members();
         let macs: BTreeMap<NodeId, Mac> =
@@ -156,7 +156,7 @@ impl Join {
             let was_done =
                 facts.steps.get(mac).is_some_and(|old| old.rollout == step.rollout && old.state.is_done());
             if step.state.is_done() && !was_done && macs.get(&known.author) != Some(mac) {
-                // Not `Checking`: if its firmware asks now, it would seem that the new version had failed.
+                // Not `Checking`: a DHCP request from its firmware would then look like a failure of the new version.
                 step.state = State::Restarting;
             }
             (*mac, step)
@@ -198,7 +198,7 @@ impl Join {
                     rollouts.insert(group, KnownRollout { object, rollout, is_held: false });
                 }
                 Err(error) => {
-                    tracing::warn!("the rollout of {group} does not count here: {error:#}");
+                    tracing::warn!("ignoring the rollout of {group}: {error:#}");
                     ignored.insert(object);
                 }
             }
@@ -210,7 +210,7 @@ impl Join {
         missing.map_or(Ok(()), Err)
     }
 
-    /// Notes which rollouts members have stopped. In an open fabric anybody could say so.
+    /// Records which rollouts members have paused. Holds are ignored in an open fabric, where anyone could send them.
     async fn learn_holds(&self) {
         if !self.view.config().private {
             return;
@@ -225,11 +225,11 @@ impl Join {
         }
     }
 
-    /// Stops a rollout for an hour, or until an operator signs the next word about it.
+    /// Pauses a rollout for an hour, or until an operator signs a change to it.
     pub(super) async fn hold_rollout(&self, group: &str) -> anyhow::Result<()> {
         ensure!(
             self.view.config().private,
-            "in an open fabric anybody could stop a rollout, so this needs the operator's key: run it where that is"
+            "in an open fabric pausing a rollout needs the operator's key: run this on the computer that has it"
         );
         let object = self.view.facts().rollouts.get(group).map(|known| known.object);
         let key = object.context("there is no such rollout")?.0.as_bytes().to_vec();
@@ -262,13 +262,13 @@ impl Join {
         }
     }
 
-    /// Returns this machine's part in the rollout that counts for it, if it is on the list.
+    /// Returns this machine's part in the rollout that applies to it, if it is on the list.
     fn part(&self) -> Option<Part> {
         let facts = self.view.facts();
         let mac = mac_bytes(&facts.config.mac)?;
         let runs = facts.release.clone().filter(|_| facts.running)?;
         let (name, configuration) = (facts.own_name(), facts.configuration.as_ref()?);
-        // The configuration may name the version itself.
+        // The configuration may pin the version.
         if configuration.image_of(name.as_deref()).is_some_and(|image| image.contains('@')) {
             return None;
         }
@@ -282,14 +282,14 @@ impl Join {
         Some(Part { group: group.clone(), is_held: known.is_held, rollout, number, step, to, runs })
     }
 
-    /// Whether a rollout still wants the same of this machine. An operator may have changed it since.
+    /// Whether the rollout's plan for this machine is unchanged. An operator may have modified it.
     fn is_wanted(&self, part: &Part) -> bool {
         let is_same =
             |now: Part| now.rollout.id == part.rollout.id && now.rollout.action == Action::Go && !now.is_held;
         self.part().is_some_and(is_same)
     }
 
-    /// Does what comes next. Returns when there is nothing to do.
+    /// Runs the next steps. Returns when there is nothing to do.
     async fn next_step(&self, mut part: Part) {
         let is_new = part.to == Some(part.runs.id);
         let is_finished = part.rollout.action == Action::Finished;
@@ -319,7 +319,7 @@ impl Join {
             _ if is_finished => self.view.update(|facts| facts.staged = None),
             State::Waiting | State::Unable => match self.stage(&part).await {
                 Ok(()) => {
-                    // Others may have gone meanwhile, and did not count this one.
+                    // Others may have started in the meantime without counting this machine.
                     let was_unable = part.step.state == State::Unable;
                     part.step.round = part.step.round.saturating_add(was_unable.into());
                     self.set_step(&mut part, State::Staged, "");
@@ -357,12 +357,12 @@ impl Join {
         }
     }
 
-    /// Notes that this machine has been healthy for as long as the operator wants.
+    /// Records that this machine has been healthy for the whole soak time.
     fn settle(&self, part: &Part) {
         if part.rollout.soak == 0 {
             return;
         }
-        // After a restart of the node its time begins again.
+        // The soak timer starts over when the node restarts.
         let since = self.view.facts().step_since;
         match since {
             None => self.view.update(|facts| facts.step_since = Some(Instant::now())),
@@ -373,7 +373,7 @@ impl Join {
         }
     }
 
-    /// Notes a step. The machine's signed state tells the others.
+    /// Records a step, which is published in the machine's signed state.
     fn set_step(&self, part: &mut Part, state: State, why: &str) {
         if part.step.state == state && self.view.facts().step == Some(part.step) {
             return;
@@ -407,7 +407,7 @@ impl Join {
     /// Shows a reason without a new step.
     fn note(&self, why: String) {
         if self.view.facts().rollout_note != why {
-            tracing::warn!("the rollout waits here: {why}");
+            tracing::warn!("the rollout is waiting on this machine: {why}");
             self.view.update(|facts| facts.rollout_note = why);
         }
     }
@@ -429,7 +429,7 @@ impl Join {
                 return Err(Unstaged::Unable(why));
             }
             if !carry::has_room(root.size, memory::available().map_err(anyhow::Error::from)?) {
-                // It downloads the root from its neighbours when it starts.
+                // It downloads the root from its neighbours when it boots.
                 return Ok(());
             }
         }
@@ -437,7 +437,7 @@ impl Join {
         Ok(self.prefetch(root).await?)
     }
 
-    /// Drains the machine and restarts it into the new version. Returns if that is not possible now.
+    /// Drains the machine and reboots it into the new version. Returns if that is not possible now.
     async fn go(&self, part: &mut Part) {
         self.set_step(part, State::Draining, "");
         let patience = Duration::from_secs(part.rollout.patience.into());
@@ -464,19 +464,19 @@ impl Join {
         }
         if let Err(error) = self.restart(part, &part.rollout.to).await {
             self.resume(part).await;
-            self.set_step(part, State::Returned, &format!("it cannot restart: {error:#}"));
+            self.set_step(part, State::Returned, &format!("it cannot reboot: {error:#}"));
         }
     }
 
-    /// Restarts into the old version.
+    /// Reboots into the old version.
     async fn return_to_old(&self, part: &Part) {
         if let Err(error) = self.restart(part, &part.rollout.from).await {
-            tracing::error!("cannot return to the old version: {error:#}");
+            tracing::error!("cannot roll back to the old version: {error:#}");
             sleep(LOOK).await;
         }
     }
 
-    /// Restarts this machine into a version. Returns only if that fails.
+    /// Reboots this machine into a version. Returns only if that fails.
     async fn restart(&self, part: &Part, version: &str) -> anyhow::Result<()> {
         self.spread(part.step).await;
         let how = match part.rollout.restart {
@@ -490,7 +490,7 @@ impl Join {
             RestartBy::Firmware | RestartBy::External => Restart::Firmware,
         };
         tokio::task::spawn_blocking(move || kexec::restart(how)).await??;
-        // The system ends this process.
+        // The shutdown kills this process.
         std::future::pending().await
     }
 
@@ -532,7 +532,7 @@ impl Join {
         }
     }
 
-    /// Checks the operator's command, else whether the system has started; and the image's own checks.
+    /// Runs the health command (by default, checks that the system has booted) and the image's own checks.
     async fn is_healthy(&self, part: &Part) -> Result<(), String> {
         let usual = if has_systemd() { "systemctl is-system-running" } else { "" };
         let command = if part.rollout.health.is_empty() { usual } else { &part.rollout.health };
@@ -551,7 +551,7 @@ impl Join {
     /// Runs the command that puts the machine back to work, if there is one.
     async fn resume(&self, part: &Part) {
         if let Done::Failed(why) = self.run(part, &part.rollout.resume, CHECK_TIMEOUT).await {
-            tracing::warn!("the resume command of the rollout fails: {why}");
+            tracing::warn!("the rollout's resume command failed: {why}");
         }
     }
 
@@ -572,10 +572,10 @@ impl Join {
             child.arg(format!("--property=RuntimeMaxSec={}", limit.as_secs()));
             child.args(variables.iter().map(|(name, value)| format!("--setenv={name}={value}"))).arg("sh");
         }
-        // The first stage starts this program without any.
+        // The first stage starts this program without a `PATH`.
         let path = std::env::var_os("PATH").unwrap_or_else(|| PATH.into());
         child.env("PATH", path).envs(variables).args(["-c", command]).stdin(Stdio::null()).kill_on_drop(true);
-        // The unit ends by itself first.
+        // The unit's own timeout expires first.
         match timeout(limit + CHECK, child.output()).await {
             Ok(Ok(output)) if output.status.success() => Done::Success,
             Ok(Ok(output)) if output.status.code() == Some(BUSY) => Done::Busy,
@@ -586,11 +586,11 @@ impl Join {
                 Done::Failed(last.unwrap_or_else(|| output.status.to_string()))
             }
             Ok(Err(error)) => Done::Failed(error.to_string()),
-            Err(_) => Done::Failed(format!("it takes longer than {} s", limit.as_secs())),
+            Err(_) => Done::Failed(format!("timed out after {} s", limit.as_secs())),
         }
     }
 
-    /// Returns all rollouts for people.
+    /// Returns all rollouts for display.
     pub(super) async fn rollouts(&self) -> Vec<RolloutStatus> {
         let states = machine_states::all(&self.swarm).await;
         let (rollouts, online) = {

@@ -1,11 +1,11 @@
-//! Resets this machine if it hangs in a version that a rollout tries on it.
+//! Resets this machine if it hangs on the new version during a rollout.
 //!
-//! After a panic the kernel restarts by itself. A machine that hangs would wait for a person, so the running system's
+//! After a panic the kernel reboots by itself. A machine that hangs would need a manual reset, so the running system's
 //! node feeds the hardware's watchdog until the version is healthy (Linux, Documentation/watchdog/watchdog-api.rst).
 //! When nobody feeds it, the hardware resets the machine, and the neighbours give it the old version.
 //!
-//! A healthy machine must never be reset. So the watchdog is stopped whenever this node ends in order. If the node was
-//! killed, the next one finds a mark, and stops the watchdog before anything else.
+//! A healthy machine must never be reset. So the watchdog is stopped whenever this node exits cleanly. If the node was
+//! killed, the next one finds a marker file, and stops the watchdog before anything else.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -29,7 +29,7 @@ const OTHERS: [&str; 4] =
     ["/usr/sbin/sbd", "/usr/sbin/watchdog", "/usr/sbin/watchdogd", "/usr/sbin/wd_keepalive"];
 /// How often it is fed.
 const FEED: Duration = Duration::from_secs(5);
-/// Shortest and longest timeout, in seconds. Some hardware counts no further than ten minutes.
+/// Shortest and longest timeout, in seconds. Some hardware supports at most ten minutes.
 const LEAST: u32 = 60;
 const MOST: u32 = 300;
 
@@ -71,7 +71,7 @@ impl Watchdog {
 
 impl Drop for Watchdog {
     fn drop(&mut self) {
-        // This letter means that the device is closed on purpose.
+        // The magic close character: the device is being closed on purpose.
         match self.device.write_all(b"V") {
             Ok(()) => drop(fs::remove_file(&self.mark)),
             Err(error) => tracing::error!("cannot stop the watchdog, which will reset this machine: {error}"),
@@ -104,7 +104,7 @@ impl Join {
         }
     }
 
-    /// Returns after how many seconds without a sign of life this machine should be reset, if it tries a version.
+    /// Returns the watchdog timeout in seconds, if this machine is trying a new version.
     fn trial(&self) -> Option<u32> {
         let facts = self.view.facts();
         let runs = facts.release.as_ref().filter(|_| facts.running)?;

@@ -1,6 +1,6 @@
-//! Random rollouts with old news, lost messages, split networks, busy machines, and machines that never come back.
+//! Random rollouts with stale state, lost messages, partitions, busy machines, and machines that never come back.
 //!
-//! Each machine decides from its own view with the real rule. What must hold is checked against the state of the world.
+//! Each machine decides from its own view with the real rule. Invariants are checked against the true state.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ impl Random {
     }
 }
 
-/// Orders what machines say of themselves: the later step replaces the earlier one.
+/// Orders a machine's reports: the later step replaces the earlier one.
 fn newer(a: Step, b: Step) -> Step {
     let order = |step: Step| (step.state.is_done(), step.round, step.state);
     if order(a) > order(b) { a } else { b }
@@ -186,7 +186,7 @@ fn a_thousand_machines_take_little_longer_than_the_limit_demands() {
     let machines = (0..1000_u32).map(u32::to_be_bytes).map(|[_, _, a, b]| [2, 0, 0, 0, a, b]);
     let rollout = Rollout { machines: machines.collect(), max_down: 20, wave: 100, ..example(0) };
     let mut steps = vec![Step { rollout: 7, state: State::Staged, round: 0 }; 1000];
-    // The time of one machine is 1. Machines that start at once end at once.
+    // Each upgrade takes one time unit, so machines that start together finish together.
     let (mut time, mut next) = (0, 0);
     while next < 1000 {
         let begins = next;

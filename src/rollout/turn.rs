@@ -1,10 +1,10 @@
-//! The rule by which a machine knows that it is its turn. No input or output, no clock.
+//! Decides when it is a machine's turn to upgrade. No I/O, no clock.
 //!
-//! Every machine has a place: the round, then its number in the operator's list. A machine goes if fewer than `max_down`
-//! machines with a lower place are not healthy yet. Its news of the others may be old: then it sees too few healthy ones,
-//! and waits. So never more than `max_down` are down, whatever the network does. Suppose that one more were: the one with
-//! the highest place went although it saw `max_down` others before it, because healthy machines never become unhealthy
-//! again in a rollout.
+//! Every machine has a position: its round, then its index in the operator's list. A machine proceeds if fewer than
+//! `max_down` machines ahead of it are not yet healthy. The healthy state is never revoked during a rollout, so stale data
+//! can only undercount healthy machines and cause a wait. At most `max_down` machines are therefore down, whatever the
+//! network does: if one more were, the one with the highest position would have seen `max_down` unfinished machines ahead of
+//! it, and could not have proceeded.
 
 use super::{Action, Rollout, State, Step};
 
@@ -21,13 +21,13 @@ pub(crate) enum Why {
     Held,
     Finished,
     Skipped,
-    /// So many machines have not finished their download.
+    /// This many machines have not finished their download.
     Staging(usize),
-    /// So many machines with earlier turns are not healthy.
+    /// This many machines with earlier turns are not healthy.
     Before(usize),
     /// The current wave must be healthy first.
     Wave,
-    /// So many machines do not answer.
+    /// This many machines are unreachable.
     Missing(usize),
 }
 
@@ -38,7 +38,7 @@ impl std::fmt::Display for Why {
         match self {
             Self::Held => f.write_str("until the rollout is resumed"),
             Self::Finished => f.write_str("for nothing: the rollout is finished"),
-            Self::Skipped => f.write_str("for its next start: an operator skipped it"),
+            Self::Skipped => f.write_str("for its next boot: an operator skipped it"),
             Self::Staging(count) => {
                 write!(f, "until {} more have downloaded the new version", machines(count))
             }
@@ -65,7 +65,7 @@ impl Rollout {
         u32::try_from(number).is_ok_and(|number| self.skipped.contains(&number))
     }
 
-    /// Decides for machine number `me`. `step_of` returns what it has heard of each machine, itself included; `missing`
+    /// Decides for machine number `me`. `step_of` returns the last known step of each machine, itself included; `missing`
     /// is how many machines of the list do not answer now.
     pub(crate) fn turn(&self, me: usize, step_of: impl Fn(usize) -> Step, missing: usize) -> Turn {
         match self.action {

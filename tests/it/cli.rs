@@ -159,7 +159,7 @@ fn a_machine_is_rendered_for_ubuntu_and_enterprise_linux() {
         assert!(text("/etc/group").unwrap().contains(group), "{os}");
     }
     let unknown = render("debain");
-    assert!(errors(&unknown).contains("no distribution `debain` is known"), "{unknown:?}");
+    assert!(errors(&unknown).contains("unknown distribution `debain`"), "{unknown:?}");
 }
 
 #[test]

@@ -155,7 +155,7 @@ fn a_file_with_mistakes_changes_nothing_and_all_are_reported() -> anyhow::Result
         let path = path.to_str().context("a path")?;
         let error = machines(&link, &nodes[0], &[verb, &[path]].concat()).unwrap_err().to_string();
         for part in [
-            "machines.toml has mistakes",
+            "machines.toml has errors",
             "machines.toml:1: node.n1: ",
             "machines.toml:2: node.n1.address: ",
             "machines.toml:5: all.lease: ",

@@ -101,8 +101,7 @@ fn check_memory(topology: &Topology) -> anyhow::Result<()> {
     let memory = |machine: &OneMachine<'_>| u64::from(topology.memory_of(machine.text));
     let together = machines.iter().filter(|machine| machine.text.on).map(memory).sum::<u64>();
     let largest = machines.iter().map(memory).max().unwrap_or_default();
-    let remedy =
-        "use fewer machines, give them less `memory`, or start some later with `on = false` and `lab power on`";
+    let remedy = "use fewer machines, give them less `memory`, or start some later with `on = false` and `lab power on`";
     require_memory(together.max(largest), remedy)
 }
 

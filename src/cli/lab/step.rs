@@ -263,7 +263,8 @@ fn execute_once(
 ) -> anyhow::Result<i32> {
     let node = lab.node(name)?;
     if node.kind == "machine" {
-        let line = shlex::try_join(command.iter().map(String::as_str)).context("a command must not contain NUL")?;
+        let line =
+            shlex::try_join(command.iter().map(String::as_str)).context("a command must not contain NUL")?;
         let seconds = longest.unwrap_or(LONGEST).as_secs().max(1);
         let executed: Executed = lab.ask(&Request::Execute(name.to_owned(), line, seconds))?;
         // The reader may have closed the pipe.

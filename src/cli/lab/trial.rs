@@ -174,7 +174,10 @@ fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
     let image = format!("{}@{}", version.name, version.version);
     if let Some(old) = &args.from {
         versions::find(&known, &format!("{}@{old}", version.name))?;
-        ensure!(*old != version.version, "{image} cannot replace itself: specify an older version with --from");
+        ensure!(
+            *old != version.version,
+            "{image} cannot replace itself: specify an older version with --from"
+        );
     }
     drop(known);
     let needed = memory::needed_mib(&release, release.root_mode).saturating_add(SYSTEM_MIB).max(LEAST_MIB);

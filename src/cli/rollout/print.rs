@@ -198,9 +198,9 @@ mod tests {
         let text = status(std::slice::from_ref(&known));
         assert!(text.starts_with("compute  debian 6 → 7  ░"), "{text}");
         for part in [
-            "n1                   FAILED, runs the old version, for 90 s: not healthy after 600 s",
+            "n1                   FAILED, running the old version, for 90 s: not healthy after 600 s",
             "0 of 3 healthy  1 of 2 down",
-            "`bootfabric rollout skip n1` goes on without n1",
+            "`bootfabric rollout skip n1` continues without n1",
         ] {
             assert!(text.contains(part), "{text}");
         }
@@ -210,8 +210,7 @@ mod tests {
         known.machines.iter_mut().for_each(|machine| machine.state = State::Healthy);
         assert_eq!(outcome(std::slice::from_ref(&known)), FINISHED);
         assert!(
-            status(std::slice::from_ref(&known))
-                .contains("`bootfabric rollout finish` lets debian 6 go away")
+            status(std::slice::from_ref(&known)).contains("`bootfabric rollout finish` retires debian 6")
         );
         known.machines[0].state = State::Unable;
         assert_eq!(outcome(std::slice::from_ref(&known)), NEEDS_SOMEBODY);

@@ -7,7 +7,7 @@ use crate::configuration::layer::User;
 use crate::configuration::system::{Content, File};
 use crate::in_root::{Node, Owner};
 
-/// What a new home directory begins with.
+/// The skeleton for new home directories.
 const SKELETON: &str = "/etc/skel";
 
 /// Whether a user gets a password that can be typed.
@@ -86,7 +86,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Reports a home directory whose owner does not exist: the number of this user has changed.
+    /// Reports a home directory whose owner does not exist: the user's UID has changed.
     fn check_home(&mut self, name: &str) {
         let Some((home, owner)) = self.home_of_user(name).filter(|(home, _)| !self.is_mounted_later(home))
         else {
@@ -139,7 +139,7 @@ impl Planner<'_> {
             let content = keys.0.iter().map(|key| format!("{}\n", key.0)).collect::<String>().into_bytes();
             if has_place {
                 self.want(format!("{DIRECTORY}/{name}"), Wanted::text(content));
-                // The first value counts, and both places do.
+                // sshd uses the first value it reads, so list both locations in it.
                 let text = format!("AuthorizedKeysFile .ssh/authorized_keys {DIRECTORY}/%u\n");
                 self.want(SSHD, Wanted::text(text));
                 continue;
@@ -170,8 +170,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Returns the home directory that contains `path`, if it belongs to somebody else than root: its owner could lead
-    /// `path` elsewhere by a link.
+    /// Returns the home directory that contains `path`, unless root owns it: its owner could redirect `path` with a symlink.
     pub(super) fn home_above(&self, path: &str) -> Option<(String, Owner)> {
         let names = self.passwd.lines().filter_map(accounts::key);
         let homes = names.filter_map(|name| self.home_of_user(name));

@@ -8,7 +8,7 @@ use netlab::{Impairment, LinkShape, Port};
 use super::Keeper;
 use crate::limits::Rate;
 
-/// What happened to a cable.
+/// The faults applied to a link.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Cable {
     pub(super) is_down: bool,
@@ -19,12 +19,12 @@ pub(super) struct Cable {
 }
 
 impl Cable {
-    /// Changes a cable that was as `before`.
+    /// Updates a link whose previous state was `before`.
     pub(super) fn apply(&self, port: &Port, before: &Self) -> anyhow::Result<()> {
         let Impairment { reorder, delay, jitter, .. } = self.faults;
         ensure!(
             reorder == 0.0 || !(delay + jitter).is_zero(),
-            "frames overtake others only where those are delayed: add `--delay 5ms`"
+            "reordering requires a delay: add `--delay 5ms`"
         );
         if self.rate != before.rate
             && let Some(rate) = self.rate

@@ -1,4 +1,4 @@
-//! What the nodes of the lab do: their states, the phases of each machine, and figures to check.
+//! Inspects a lab: node states, each machine's phases, and metrics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl Keeper {
                     let far = sources.into_iter().flatten().filter(is_far);
                     received += far.filter_map(|source| source["bytes"].as_u64()).sum::<u64>();
                 }
-                ensure!(copy > 0, "no machine at `{name}` has a whole root yet");
+                ensure!(copy > 0, "no machine at `{name}` has a complete root yet");
                 float(received) / float(copy)
             }
             Measure::Boots => {

@@ -1,4 +1,4 @@
-//! What commands ask of a lab's keeper, and what it answers: one JSON document a line, over a Unix socket.
+//! The keeper's requests and responses: one JSON document per line, over a Unix socket.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -23,21 +23,21 @@ pub(crate) enum Request {
     Split(String, Vec<String>),
     /// Join the halves of a switch again.
     Heal(String),
-    /// Silence services of nodes; all others speak again.
+    /// Block these services on nodes, and unblock the rest.
     Silence(Vec<String>, Vec<Service>),
-    /// Damage the images that hosts give away.
+    /// Corrupt the images that hosts serve.
     Corrupt(Vec<String>),
-    /// Wait until all nodes are in this state, at most so many seconds.
+    /// Wait until all nodes are in this state, with a timeout in seconds.
     Wait(State, Vec<String>, u64),
-    /// Run a shell command in a machine, for at most so many seconds: [`Executed`].
+    /// Run a shell command in a machine, with a timeout in seconds: [`Executed`].
     Execute(String, String, u64),
     /// Type on a machine's console.
     Type(String, String),
-    /// Return a figure about a node or a switch.
+    /// Return a metric for a node or a switch.
     Measure(Measure, String),
     /// Return what each machine did: a list of [`Lane`](crate::lab::page::Lane).
     Lanes,
-    /// End the lab.
+    /// Destroy the lab.
     Destroy,
 }
 
@@ -45,7 +45,7 @@ pub(crate) enum Request {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Answer {
-    /// A line for people.
+    /// A progress message.
     Say(String),
     /// It is done.
     Done(serde_json::Value),
@@ -53,7 +53,7 @@ pub(crate) enum Answer {
     Failed(String),
 }
 
-/// What happens to the power of a node.
+/// A power action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Power {
@@ -65,7 +65,7 @@ pub(crate) enum Power {
     Cycle,
     /// Stop a machine's processors, as if it hung.
     Hang,
-    /// Let a machine continue that hangs.
+    /// Resume a hung machine.
     Resume,
 }
 
@@ -73,7 +73,7 @@ pub(crate) enum Power {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum State {
-    /// The system has started, and the health command succeeds.
+    /// The system has booted, and the health command succeeds.
     Healthy,
     /// The node boots others.
     Serving,
@@ -81,7 +81,7 @@ pub(crate) enum State {
     Off,
 }
 
-/// Services that can be silent.
+/// Services that can be blocked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Service {
@@ -105,7 +105,7 @@ impl Service {
     }
 }
 
-/// A figure.
+/// A metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Measure {
@@ -113,18 +113,18 @@ pub(crate) enum Measure {
     MegabytesIn,
     /// Copies of the root that arrived from elsewhere.
     CopiesIn,
-    /// How often a machine was powered on or restarted.
+    /// How often a machine was powered on or rebooted.
     Boots,
 }
 
-/// A change of a cable. What is `None` stays as it is.
+/// A change to a link. `None` fields are left unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LinkChange {
     /// Whether it is connected.
     pub(crate) up: Option<bool>,
     /// Its rate in each direction.
     pub(crate) rate: Option<Rate>,
-    /// Whether earlier faults go first.
+    /// Whether to clear earlier faults first.
     pub(crate) clear: bool,
     /// See [`Impairment`].
     pub(crate) loss: Option<f64>,
@@ -141,7 +141,7 @@ pub(crate) struct LinkChange {
 }
 
 impl LinkChange {
-    /// Returns the faults of a cable that had those `before`.
+    /// Applies this change to the faults in `before` and returns the result.
     #[must_use]
     pub(crate) fn apply_to(&self, before: Impairment) -> Impairment {
         let before = if self.clear { Impairment::default() } else { before };
@@ -165,7 +165,7 @@ pub(crate) struct NodeStatus {
     pub(crate) kind: String,
     /// The switches that it is connected to; the one above a switch.
     pub(crate) switches: Vec<String>,
-    /// `off`, `on`, `healthy`, or what it does.
+    /// `off`, `on`, `healthy`, or its current phase.
     pub(crate) state: String,
     /// Its address; empty if that is not known.
     pub(crate) address: String,
@@ -175,13 +175,13 @@ pub(crate) struct NodeStatus {
     pub(crate) namespace: String,
     /// The interface there.
     pub(crate) interface: String,
-    /// What commands on a host find in their environment.
+    /// Environment variables for commands on a host.
     pub(crate) environment: BTreeMap<String, String>,
     /// The output of its console or its programs.
     pub(crate) log: Option<PathBuf>,
 }
 
-/// The end of a command.
+/// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Executed {
     /// Its exit status.

@@ -7,10 +7,10 @@ use netlab::{Event, Machine};
 
 use super::request::Executed;
 
-/// Longest command, as it is sent: a serial port holds no more that is not read yet.
+/// Maximum encoded command length, limited by the serial port's input buffer.
 const LONGEST: usize = 3900;
 
-/// Longest time until a machine begins with a command.
+/// Timeout for a machine to start a command.
 const ANSWER: Duration = Duration::from_secs(20);
 
 /// Starts the shell in a machine. It runs until the machine is off.
@@ -30,7 +30,7 @@ say() { cat >/dev/ttyS1; }
             printf "{\"event\":\"output\",\"id\":\"%s\",\"hex\":\"%s\"}\n" "$id" "$part" | say
         done
         printf "{\"event\":\"executed\",\"id\":\"%s\",\"status\":%s,\"bytes\":%s}\n" "$id" "$status" "$bytes" | say
-        # It may have been damaged on the way, and is asked for again then.
+        # It may have been damaged on the way, and is then requested again.
         sleep 20
         rm -f "$output"
     ) &
@@ -42,10 +42,10 @@ fi
 setsid sh -c "$serve" >/dev/null 2>&1 </dev/null &
 "#;
 
-/// How often an output is asked for that was damaged: the node of the machine writes to the same port.
+/// Attempts to fetch output that arrives corrupted: the machine's node writes to the same port.
 const ATTEMPTS: usize = 4;
 
-/// Runs a shell command in a machine and returns its output. `id` tells its answer from others.
+/// Runs a shell command in a machine and returns its output. `id` identifies the response.
 pub(super) fn execute(
     machine: &Machine,
     id: u64,
@@ -73,7 +73,7 @@ struct Answer {
     status: i32,
     /// How many bytes it has sent.
     bytes: u64,
-    /// What has arrived of them.
+    /// The bytes received.
     output: Vec<u8>,
 }
 

@@ -32,7 +32,7 @@ impl Topology {
         }
         let mut own = String::new();
         if !has_arguments {
-            // Writing to a text cannot fail.
+            // Writing to a string cannot fail.
             let _ = writeln!(own, "[all]\nkernel-args = \"{KERNEL_ARGS}\"");
         }
         if self.config.is_none() {
@@ -64,7 +64,7 @@ impl Topology {
     }
 }
 
-/// Adds the lab's kernel arguments to all that a text of the configuration has. Returns also whether `[all]` has some.
+/// Adds the lab's kernel arguments to every `kernel-args` in a TOML file. Also returns whether `[all]` sets any.
 fn add_kernel_args(text: &str) -> (String, bool) {
     let (table, _) = DeTable::parse_recoverable(text);
     let table = table.into_inner();
@@ -79,7 +79,7 @@ fn add_kernel_args(text: &str) -> (String, bool) {
     places.sort_unstable();
     let mut text = text.to_owned();
     for place in places.into_iter().rev() {
-        // Behind the opening quotes, of which there are one or three.
+        // After the opening quotes, of which there are one or three.
         let quotes = text.get(place..).map_or(0, |value| {
             let long = value.starts_with("\"\"\"") || value.starts_with("'''");
             if long { 3 } else { 1 }
@@ -89,7 +89,7 @@ fn add_kernel_args(text: &str) -> (String, bool) {
     (text, in_all)
 }
 
-/// Notes where the kernel arguments of a section stand, if it has some.
+/// Records the location of a section's kernel arguments, if any.
 fn find(section: &DeValue<'_>, places: &mut Vec<usize>) -> bool {
     let value = section.as_table().and_then(|section| section.get("kernel-args"));
     places.extend(value.map(|value| value.span().start));

@@ -65,11 +65,11 @@ fn a_rollout_stops_at_a_bad_version_and_finishes_a_good_one_by_itself() -> anyho
     say(&cluster, "both machines run version 1");
 
     for (wrong, words) in [
-        (&["busybox"][..], "name the version"),
+        (&["busybox"][..], "specify a version"),
         (&["busybox@9"], "there is no image `busybox@9`"),
         (&["busybox@1"], "boot busybox@1 already"),
         (&["busybox@2", "--group", "compute"], "no machines in a group `compute`"),
-        (&["busybox@2", "--wave", "0%"], "no size for a wave"),
+        (&["busybox@2", "--wave", "0%"], "not a valid wave size"),
     ] {
         let refused = origin.operate(&[&["rollout", "start", "--yes"], wrong].concat());
         let why = refused.err().context("it was accepted")?.to_string();
