@@ -80,7 +80,7 @@ pub(crate) enum Action {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum RestartBy {
-    /// Boot the new kernel directly, bypassing firmware
+    /// Boot the new kernel directly, without firmware
     Kexec,
     /// Reboot through the firmware
     Firmware,

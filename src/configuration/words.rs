@@ -363,7 +363,7 @@ macro_rules! bounded {
 bounded!(
     /// A VLAN ID (IEEE 802.1Q).
     VlanId(u16) = 1..=4094,
-    "a VLAN: 1 to 4094 are possible"
+    "a VLAN ID: use 1 to 4094"
 );
 bounded!(
     /// The MTU in bytes. IPv4 needs 576, and jumbo frames end below 10,000.
