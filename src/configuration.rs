@@ -199,11 +199,20 @@ impl Configuration {
     /// # Errors
     /// [`Problems`], each with its location.
     pub(crate) fn read(files: &ConfigurationFiles, settings: &Settings) -> anyhow::Result<Self> {
-        let checked = check::Checker::new(files)?.check(Self::none(settings)?)?;
+        let (configuration, problems) = Self::read_valid_part(files, settings)?;
+        if problems.is_empty() { Ok(configuration) } else { Err(Problems(problems).into()) }
+    }
+
+    /// Returns the valid part of a configuration, and the problems of the rest.
+    fn read_valid_part(
+        files: &ConfigurationFiles,
+        settings: &Settings,
+    ) -> anyhow::Result<(Self, Vec<Problem>)> {
+        let (checked, problems) = check::Checker::new(files)?.check(Self::none(settings)?);
         let others = files.iter().filter(|(name, _)| !text::is_text(name));
         let others = others.map(|(name, content)| (name.clone(), content.clone())).collect();
         let secrets = checked.named_secrets();
-        Ok(Self { files: Arc::new(others), secrets: Arc::new(secrets), ..checked })
+        Ok((Self { files: Arc::new(others), secrets: Arc::new(secrets), ..checked }, problems))
     }
 
     fn named_secrets(&self) -> BTreeSet<String> {
@@ -225,6 +234,11 @@ impl Configuration {
     /// Whether this program can parse the configuration.
     pub(crate) fn is_understood(&self) -> bool {
         self.understood
+    }
+
+    /// Whether unlisted machines may boot.
+    pub(crate) fn allows_strangers(&self) -> bool {
+        self.strangers
     }
 
     /// Returns the configuration of a node's DHCP service.
@@ -278,7 +292,8 @@ impl Configuration {
         }
     }
 
-    fn subnet_of(&self, address: Ipv4Addr) -> Option<&Subnet> {
+    /// Returns the configured subnet that contains `address`.
+    pub(crate) fn subnet_of(&self, address: Ipv4Addr) -> Option<&Subnet> {
         std::iter::once(&self.link).chain(&self.relayed).find(|subnet| subnet.network.contains(address))
     }
 

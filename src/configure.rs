@@ -161,6 +161,20 @@ impl Root {
         self.with(path, home, |directory, path| directory.set_node(path, node))
     }
 
+    /// Like [`Root::set`], but the error names a link above `path` whose target is not in the root.
+    fn set_configured(&self, path: &str, home: Option<&str>, node: &Node) -> io::Result<()> {
+        self.set(path, home, node).map_err(|error| {
+            let mut above = Path::new(path).ancestors().skip(1).filter_map(Path::to_str);
+            let link = above.find(|above| matches!(self.node(above, None), Ok(Node::Link(_))));
+            match link.filter(|_| error.kind() == io::ErrorKind::NotFound) {
+                Some(link) => io::Error::other(format!(
+                    "the link {link} leads out of the root: choose another path, or change the link in the image"
+                )),
+                None => error,
+            }
+        })
+    }
+
     /// Excludes other changes while the file is open.
     fn lock(&self) -> io::Result<std::fs::File> {
         let lock = self.root.create(LOCK, 0o600)?;
@@ -251,20 +265,6 @@ pub(crate) fn apply(system: &System, root: &Root) -> io::Result<Applied> {
     }
 
     let mut applied = Applied { problems, ..Applied::default() };
-    for text in texts.iter().filter(|text| text.now != text.found) {
-        let node = if text.now.is_empty() && text.changed.is_new {
-            Node::Nothing
-        } else {
-            Node::File { content: lines::encode(&text.now), owner: text.owner }
-        };
-        let done = root.set(text.path, None, &node);
-        if done.is_err() {
-            // The old lines are still there.
-            next.lines
-                .extend(both.lines.get_key_value(text.path).map(|(path, line)| (path.clone(), line.clone())));
-        }
-        applied.note(text.path, &node, done);
-    }
     let dropped = memory.nodes.iter().filter(|(path, _)| !next.nodes.contains_key(*path));
     for (path, before) in dropped.collect::<Vec<_>>().into_iter().rev() {
         let home = before.home.as_deref();
@@ -286,6 +286,21 @@ pub(crate) fn apply(system: &System, root: &Root) -> io::Result<Applied> {
             }
         }
     }
+    // After the originals are back, because `/etc/hosts` may be one of them.
+    for text in texts.iter().filter(|text| text.now != text.found) {
+        let node = if text.now.is_empty() && text.changed.is_new {
+            Node::Nothing
+        } else {
+            Node::File { content: lines::encode(&text.now), owner: text.owner }
+        };
+        let done = root.set(text.path, None, &node);
+        if done.is_err() {
+            // The old lines are still there.
+            next.lines
+                .extend(both.lines.get_key_value(text.path).map(|(path, line)| (path.clone(), line.clone())));
+        }
+        applied.note(text.path, &node, done);
+    }
     for path in memory.directories.iter().rev().filter(|path| !next.directories.contains(*path)) {
         // Somebody else may use it by now.
         let _ = root.set(path, None, &Node::Nothing);
@@ -293,7 +308,7 @@ pub(crate) fn apply(system: &System, root: &Root) -> io::Result<Applied> {
     for path in &next.directories {
         if let Ok(Node::Nothing) = root.node(path, None) {
             applied.problems.extend(
-                root.set(path, None, &Node::Directory(DIRECTORY))
+                root.set_configured(path, None, &Node::Directory(DIRECTORY))
                     .err()
                     .map(|error| format!("{path}: {error}")),
             );
@@ -305,7 +320,7 @@ pub(crate) fn apply(system: &System, root: &Root) -> io::Result<Applied> {
         let home = wanted.home.as_deref();
         let is_right = root.node(path, home).is_ok_and(|found| wanted.is_met_by(&found));
         if !is_right {
-            applied.note(path, &wanted.node, root.set(path, home, &wanted.node));
+            applied.note(path, &wanted.node, root.set_configured(path, home, &wanted.node));
         }
     }
     if next != both {

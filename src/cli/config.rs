@@ -81,7 +81,7 @@ struct FileArgs {
 struct SetArgs {
     #[command(flatten)]
     files: FileArgs,
-    /// Skip confirmation (implied without a terminal)
+    /// Skip confirmation
     #[arg(short, long)]
     yes: bool,
 }

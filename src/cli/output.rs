@@ -25,11 +25,12 @@ pub(crate) fn start_log(verbose: u8) {
     let _ = tracing_subscriber::registry().with(layer).try_init();
 }
 
-/// Asks a person a question. A script has nobody to ask, so its answer is yes.
+/// Asks for confirmation. Fails without a terminal, so that a script cannot change a cluster by accident.
 pub(crate) fn confirm(question: &str) -> anyhow::Result<bool> {
-    if !std::io::stdin().is_terminal() {
-        return Ok(true);
-    }
+    anyhow::ensure!(
+        std::io::stdin().is_terminal(),
+        "cannot ask for confirmation without a terminal: add --yes"
+    );
     eprint!("{question} [y/N] ");
     std::io::stderr().flush()?;
     let mut answer = String::new();

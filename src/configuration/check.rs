@@ -90,8 +90,8 @@ impl<'a> Checker<'a> {
         Ok(Self { texts, files, problems: Vec::new() })
     }
 
-    /// Applies the configuration to the defaults in `base`.
-    pub(super) fn check(mut self, base: Configuration) -> Result<Configuration, Problems> {
+    /// Applies the configuration to the defaults in `base`. Leaves out invalid fields and returns their problems.
+    pub(super) fn check(mut self, base: Configuration) -> (Configuration, Vec<Problem>) {
         let (written, mistakes) = Written::read(&self.texts);
         for mistake in mistakes {
             self.problem(mistake.at, mistake.field, mistake.why);
@@ -113,7 +113,7 @@ impl<'a> Checker<'a> {
         {
             self.problem(0..0, "the whole configuration".into(), error.to_string());
         }
-        if self.problems.is_empty() { Ok(checked) } else { Err(Problems(self.problems)) }
+        (checked, self.problems)
     }
 
     pub(super) fn problem(&mut self, at: Range<usize>, field: String, why: String) {

@@ -191,7 +191,19 @@ impl Layers<'_> {
 
 /// Returns the names of the files marked as secret.
 pub(crate) fn secrets(files: &ConfigurationFiles) -> BTreeSet<String> {
-    let named = fields(files).into_iter().filter(|(field, _)| field.ends_with(".secret"));
+    named_by(files, &[".secret"])
+}
+
+/// Returns the names of the files that are safe to print. A file that no field names may be a former secret.
+pub(crate) fn printable(files: &ConfigurationFiles) -> BTreeSet<String> {
+    let mut public = named_by(files, &[".template", ".source", ".run", ".user-data"]);
+    public.extend(files.keys().filter(|name| super::text::is_text(name)).cloned());
+    &public - &secrets(files)
+}
+
+/// Returns the values of all fields with one of these endings.
+fn named_by(files: &ConfigurationFiles, endings: &[&str]) -> BTreeSet<String> {
+    let named = fields(files).into_iter().filter(|(field, _)| endings.iter().any(|end| field.ends_with(end)));
     named.filter_map(|(_, value)| value.as_str().map(str::to_owned)).collect()
 }
 

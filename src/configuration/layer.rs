@@ -269,6 +269,10 @@ impl Layered for File {
             let Self { text, template, source, secret, link, .. } = above.clone();
             *self = Self { text, template, source, secret, link, ..std::mem::take(self) };
         }
+        if above.secret.is_some() {
+            // A mode that was chosen for public content must not expose a secret.
+            self.mode = None;
+        }
         self.mode.cover(&above.mode);
         self.owner.cover(&above.owner);
         self.group.cover(&above.group);

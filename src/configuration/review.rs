@@ -16,7 +16,7 @@ use toml::de::DeTable;
 
 use super::file::{Layer, Written, field};
 use super::layer::{Entry, Interface, SystemLayer};
-use super::system::{Asked, Os, System};
+use super::system::{Asked, Os, System, present};
 use super::text::Texts;
 use super::words::InterfaceAddress;
 use super::{Configuration, Problem, Problems};
@@ -27,6 +27,8 @@ use crate::stage::check_kernel_line;
 
 /// Maximum number of machine kinds to test templates for.
 const MAX_TRIALS: usize = 64;
+/// Distributions to test templates for, besides those with an `[os.NAME]`.
+const COMMON: [&str; 3] = ["debian-12", "ubuntu-24.04", "rocky-9"];
 
 impl Configuration {
     /// Reads a configuration for the operator who is about to set it.
@@ -38,17 +40,15 @@ impl Configuration {
         settings: &Settings,
         heads: &Heads,
     ) -> anyhow::Result<Arc<Self>> {
-        let read = Self::read(files, settings);
+        let (configuration, mut problems) = Self::read_valid_part(files, settings)?;
+        let configuration = Arc::new(configuration);
         let texts = Texts::of(files).map_err(|problem| Problems(vec![problem]))?;
-        let mut problems = review(&texts, settings, heads);
-        match read.map(Arc::new) {
-            Ok(configuration) => {
-                problems.extend(configuration.try_systems(&texts));
-                if problems.is_empty() {
-                    return Ok(configuration);
-                }
-            }
-            Err(error) => problems.extend(error.downcast::<Problems>()?.0),
+        let mut of_machines = configuration.try_systems(&texts);
+        of_machines.retain(|problem| !problems.iter().any(|cause| may_follow(problem, cause)));
+        problems.extend(of_machines);
+        problems.extend(review(&texts, settings, heads));
+        if problems.is_empty() {
+            return Ok(configuration);
         }
         problems.sort_by(|a, b| (&a.file, a.line).cmp(&(&b.file, b.line)));
         Err(Problems(problems).into())
@@ -64,28 +64,37 @@ impl Configuration {
         };
         let machines: Vec<&str> = self.names().filter(kind).take(MAX_TRIALS).collect();
         let others = self.strangers.then_some(None);
-        let systems: Vec<Os> =
-            self.systems.keys().map(|name| Os::named(name)).chain([Os::default()]).collect();
         let mut problems: Vec<Problem> = Vec::new();
         for machine in machines.into_iter().map(Some).chain(others) {
-            let name = machine.unwrap_or("node-525400000001");
-            for os in &systems {
-                // Machines without a fixed address get one by DHCP.
-                let address = machine.is_none().then(|| self.link.network.hosts().0);
-                let (system, found) = self.system(Asked { machine, name, address, os });
-                for mut problem in found.into_iter().chain(clashes(&system, texts)) {
-                    problem.why.push_str(&format!(" (for {name})"));
-                    let is_new = |known: &Problem| {
-                        (&known.file, known.line, &known.field)
-                            != (&problem.file, problem.line, &problem.field)
-                    };
-                    if problems.iter().all(is_new) {
-                        problems.push(problem);
-                    }
+            let try_on = |os: &str| self.try_system(machine, &Os::named(os), texts);
+            // The image's distribution is unknown here, so it is enough that one of the common ones works.
+            let common = COMMON.into_iter().map(try_on).map(|found| (!found.is_empty()).then_some(found));
+            let common =
+                common.collect::<Option<Vec<_>>>().and_then(|all| all.into_iter().min_by_key(Vec::len));
+            for problem in self.systems.keys().map(|os| try_on(os)).chain(common).flatten() {
+                let is_new = |known: &Problem| {
+                    (&known.file, known.line, &known.field) != (&problem.file, problem.line, &problem.field)
+                };
+                if problems.iter().all(is_new) {
+                    problems.push(problem);
                 }
             }
         }
         problems.extend(self.try_networks(texts));
+        problems
+    }
+
+    /// Resolves the system of one machine on one distribution.
+    fn try_system(self: &Arc<Self>, machine: Option<&str>, os: &Os, texts: &Texts<'_>) -> Vec<Problem> {
+        let name = machine.unwrap_or("node-525400000001");
+        // Machines without a fixed address get one by DHCP.
+        let address = self.addresses_of(name).is_empty().then(|| self.link.network.hosts().0);
+        let (system, mut problems) = self.system(Asked { machine, name, address, os });
+        problems.extend(clashes(&system, texts));
+        problems.extend(incomplete(self.system_layer(machine, os), &system, texts));
+        for problem in &mut problems {
+            problem.why.push_str(&format!(" (for {name})"));
+        }
         problems
     }
 
@@ -163,6 +172,32 @@ impl Configuration {
         };
         resolve(wanted, &base, find).1
     }
+}
+
+/// Whether a machine may have `problem` only because the invalid field `cause` was left out.
+fn may_follow(problem: &Problem, cause: &Problem) -> bool {
+    let inputs: &[&str] = match problem.field.split_once('.') {
+        Some(("network", _)) => &["network", "address", "group"],
+        Some((table, _)) => &[table, "group"],
+        None => &["template", "vars", "address", "group", "domain", "image"],
+    };
+    // A syntax error has no field and can hide anything.
+    cause.field.is_empty() || cause.field.split('.').skip(1).any(|name| inputs.contains(&name))
+}
+
+/// Finds files and packages that are missing from `system` because no layer gives them any content.
+fn incomplete(layer: SystemLayer, system: &System, texts: &Texts<'_>) -> Vec<Problem> {
+    let problem = |kind: &str, name: &str, fields: &str| {
+        let at = find(&texts.parse().0, kind, name).unwrap_or_default();
+        Problem::new(texts, &at, field(kind, name), format!("it has no content: set {fields}"))
+    };
+    let files = present(layer.files).filter(|(path, _)| !system.files.contains_key(&path.0));
+    let files =
+        files.map(|(path, _)| problem("files", &path.0, "`text`, `template`, `source`, `secret` or `link`"));
+    let packages = present(layer.packages).filter(|(name, _)| !system.packages.contains_key(&name.0));
+    files
+        .chain(packages.map(|(name, _)| problem("packages", &name.0, "`run`, `unpack` or `container`")))
+        .collect()
 }
 
 /// Finds duplicate UIDs and GIDs in one system.

@@ -209,7 +209,8 @@ impl Configuration {
         let templates = Templates::new(self, node, asked.os);
         let mut problems = Vec::new();
         let mut files = BTreeMap::new();
-        for (path, file) in present(layer.files) {
+        // `config check` rejects entries without content. They must not empty a file of the image.
+        for (path, file) in present(layer.files).filter(|(_, file)| file.contents().next().is_some()) {
             let file = self.file(file, &layer.unit_names, &templates);
             files.insert(path.0, file.map_err(|problem| problems.push(problem)).ok());
         }
@@ -272,7 +273,7 @@ impl Configuration {
         templates: &Templates,
     ) -> Result<File, Problem> {
         let content = if let Some(name) = file.template {
-            Content::Bytes(templates.fill(name.get_ref())?.into_bytes())
+            Content::Bytes(templates.fill(name.get_ref())?)
         } else if let Some(name) = file.source {
             Content::Bytes(self.copied(name.get_ref()))
         } else if let Some(name) = file.secret {
@@ -392,7 +393,7 @@ impl Configuration {
 }
 
 /// Returns the entries that no layer has removed.
-fn present<K: Ord, T>(entries: Entries<K, T>) -> impl Iterator<Item = (K, T)> {
+pub(super) fn present<K: Ord, T>(entries: Entries<K, T>) -> impl Iterator<Item = (K, T)> {
     entries.into_iter().filter_map(|(name, entry)| match entry {
         Entry::Is(entry) => Some((name, entry)),
         Entry::Removed => None,

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::BufMut;
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Enumerator, Object};
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
@@ -45,13 +46,18 @@ fn environment<'a>() -> Environment<'a> {
 
 fn problem(name: &str, error: &Error) -> Problem {
     let file = error.name().unwrap_or(name);
-    let what = match error.kind() {
-        ErrorKind::OutOfFuel => "the template exceeds the step limit".to_owned(),
-        ErrorKind::UndefinedError => "undefined value".to_owned(),
-        kind => kind.to_string(),
-    };
     let detail = error.detail().map(|detail| format!(": {detail}")).unwrap_or_default();
-    Problem::of_file(file, error.line().unwrap_or(1), format!("{what}{detail}"))
+    let why = match error.kind() {
+        ErrorKind::OutOfFuel => "the template exceeds the step limit: check its loops".to_owned(),
+        ErrorKind::WriteFailure => {
+            format!("the output exceeds {MAX_RESULT} bytes: check the template's loops")
+        }
+        ErrorKind::UndefinedError => {
+            format!("undefined value{detail}: correct the name, or add `| default(…)`")
+        }
+        kind => format!("{kind}{detail}"),
+    };
+    Problem::of_file(file, error.line().unwrap_or(1), why)
 }
 
 /// Renders templates for one machine.
@@ -87,14 +93,13 @@ impl Templates {
     }
 
     /// Renders the file `name`.
-    pub(super) fn fill(&self, name: &str) -> Result<String, Problem> {
+    pub(super) fn fill(&self, name: &str) -> Result<Vec<u8>, Problem> {
         let template = self.environment.get_template(name).map_err(|error| problem(name, &error))?;
-        let filled = template.render(Value::from(&self.context)).map_err(|error| problem(name, &error))?;
-        if filled.len() > MAX_RESULT {
-            let why = format!("the result has {} bytes; the limit is {MAX_RESULT}", filled.len());
-            return Err(Problem::of_file(name, 1, why));
-        }
-        Ok(filled)
+        let mut output = Vec::new().limit(MAX_RESULT).writer();
+        template
+            .render_captured_to(Value::from(&self.context), &mut output)
+            .map_err(|error| problem(name, &error))?;
+        Ok(output.into_inner().into_inner())
     }
 }
 

@@ -269,6 +269,21 @@ fn the_documented_metrics_are_valid() {
 }
 
 #[test]
+fn a_secret_does_not_inherit_the_mode_of_public_content() {
+    let text = "all.files.'/k' = {text = 'x', mode = '0644'}\nos.debian.files.'/k'.secret = 'key'\n";
+    let mut files = one_text(text);
+    files.insert("key".into(), b"s3cret".to_vec());
+    assert_eq!(system(&files, "node-1", DEBIAN).0.files["/k"].as_ref().unwrap().mode, None);
+}
+
+#[test]
+fn a_file_that_is_no_longer_named_as_a_secret_stays_hidden() {
+    let mut files = one_text("all.files = {'/a'.template = 't', '/b'.secret = 'new.key'}");
+    files.extend(["t", "new.key", "old.key"].map(|name| (name.to_owned(), Vec::new())));
+    assert_eq!(Vec::from_iter(compare::printable(&files)), ["cluster.toml", "t"]);
+}
+
+#[test]
 fn a_template_reads_no_secret() {
     let text = "[all.files]\n'/a' = {secret = 'key', mode = '0600'}\n'/b'.template = 't'\n";
     let mut files = one_text(text);
@@ -490,6 +505,13 @@ fn an_operator_learns_what_single_machines_would_refuse() {
     };
     for (text, template, words) in [
         ("[all.files.'/x']\ntemplate = 't'\n", "{{ node.vars.role }}", "t:1: undefined value"),
+        ("[all.files.'/x']\nmode = '0644'\n", "", "cluster.toml:1: files.\"/x\": it has no content"),
+        ("[all]\npackages.x.timeout = 9\n", "", "cluster.toml:2: packages.x: it has no content"),
+        (
+            "[all.files.'/x']\ntemplate = 't'\n",
+            "{% set x = 'x' * 9999 %}{% for a in range(9999) %}{% for b in range(9999) %}{{ x }}{% endfor %}{% endfor %}",
+            "t:1: the output exceeds",
+        ),
         ("[os.rhel.files.'/x']\ntemplate = 't'\n", "{{ nod.name }}", "t:1: "),
         ("[all.files.'/x']\ntemplate = 't'\n", "{{ groups.none.nodes }}", "t:1: "),
         (
@@ -528,6 +550,13 @@ fn an_operator_learns_what_single_machines_would_refuse() {
     }
     let several = "[os.debain]\n\n[all]\nimage = 'none'\nlease = 1\n";
     assert_eq!(check(several, "").lines().count(), 3, "all mistakes at once: {}", check(several, ""));
+    let several = "[all]\ntimezone = 'a b'\nusers = {a.uid = 7, b.uid = 7}\nfiles.'/x'.template = 't'\n\
+                   network.v = {on = 'none', vlan = 2}\n";
+    let found = check(several, "{{ nod.name }}");
+    assert_eq!(found.lines().count(), 4, "an invalid field hides nothing: {found}");
+    assert_eq!(check("all.files.'/x'.template = 'none'", "").lines().count(), 1, "each is reported once");
+    let by_dhcp = "all.files.'/x'.template = 't'\nnode.n1.mac = '02:00:00:00:00:01'\n";
+    assert_eq!(check(by_dhcp, "{{ node.address }} {{ {'rocky': 'b'}[os.id] }}"), "");
     assert_eq!(check("[os.own]\nadmin-group = 'staff'\n", ""), "");
     // No other machine is answered, so only n1 counts.
     let text = "strangers = 'no'\n[all.files.'/x']\ntemplate = 't'\n[node.n1]\nmac = '02:00:00:00:00:01'\nvars.role = 'a'\n";

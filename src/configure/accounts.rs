@@ -177,17 +177,24 @@ impl Numbers<'_> {
             }
             return;
         }
-        match self.gids.take(name, gid, self.earlier.1.written(name).and_then(id)) {
-            Some(gid) => self.add_group(name, gid, lines),
-            None => self.problems.push(taken("groups", name, gid, self.texts.group)),
+        let before = self.earlier.1.written(name).and_then(id);
+        let gid = self.gids.take(name, gid, before).or_else(|| {
+            self.problems.push(taken("groups", name, gid, self.texts.group));
+            self.gids.take(name, Some(before?), None)
+        });
+        if let Some(gid) = gid {
+            self.add_group(name, gid, lines);
         }
     }
 
     fn user(&mut self, name: &str, user: &User, lines: &mut Lines) {
         let before = self.earlier.0.written(name).and_then(id);
-        let Some(uid) = self.uids.take(name, user.uid, before) else {
-            return self.problems.push(taken("users", name, user.uid, self.texts.passwd));
-        };
+        let uid = self.uids.take(name, user.uid, before).or_else(|| {
+            self.problems.push(taken("users", name, user.uid, self.texts.passwd));
+            // A wrong UID must not delete a working account.
+            self.uids.take(name, Some(before?), None)
+        });
+        let Some(uid) = uid else { return };
         let known = lines.group.get(name).map(String::as_str).or(find(self.texts.group, name)).and_then(id);
         let gid = known.or_else(|| {
             let before = self.earlier.1.written(name).and_then(id);

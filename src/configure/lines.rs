@@ -113,13 +113,13 @@ pub(super) fn undo(text: &str, changed: &Changed, format: Format) -> String {
         return text.to_owned();
     }
     let ours = |line: &str| changed.lines.get_key_value((format.key)(line)?);
-    let is_there = |key: &str| {
-        text.split_terminator('\n')
-            .any(|line| ours(line).is_some_and(|(own, ours)| own == key && ours.is(line)))
-    };
-    // A key may occur again in lines that are not ours.
-    let mut left: BTreeMap<&str, bool> =
-        changed.lines.keys().map(|key| (key.as_str(), is_there(key))).collect();
+    // Whether each key still has the line that was written. A key may occur again in lines that are not ours.
+    let mut left: BTreeMap<&str, bool> = BTreeMap::new();
+    for line in text.split_terminator('\n') {
+        if let Some((key, ours)) = ours(line) {
+            *left.entry(key).or_default() |= ours.is(line);
+        }
+    }
     let mut before = String::new();
     for line in text.split_terminator('\n') {
         let found = ours(line)

@@ -7,6 +7,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
@@ -242,17 +244,23 @@ pub(crate) async fn run(steps: Vec<(Step, Failed)>) -> Left {
     left
 }
 
-/// Executes one step, and kills it after `timeout`.
+/// Executes one step, and kills it with its child processes after `timeout`.
 pub(super) async fn execute(step: &[String], timeout: Duration) -> Result<(), String> {
     let Some((program, arguments)) = step.split_first() else { return Ok(()) };
     let mut command = Command::new(program);
-    command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
-    let why = match tokio::time::timeout(timeout, command.output()).await {
+    command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+    let child = command.process_group(0).kill_on_drop(true).spawn().map_err(|error| error.to_string())?;
+    let group = child.id().map(|id| Pid::from_raw(id.cast_signed()));
+    let why = match tokio::time::timeout(timeout, child.wait_with_output()).await {
         Ok(Ok(output)) if output.status.success() => return Ok(()),
         Ok(Ok(output)) if output.stderr.is_empty() => output.status.to_string(),
         Ok(Ok(output)) => String::from_utf8_lossy(&output.stderr).trim().replace('\n', ", "),
         Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("timed out after {} s", timeout.as_secs()),
+        Err(_) => {
+            // Fails only if all of them have just exited.
+            let _ = group.map(|group| killpg(group, Signal::SIGKILL));
+            format!("timed out after {} s", timeout.as_secs())
+        }
     };
     Err(why.chars().take(MAX_MESSAGE).collect())
 }

@@ -16,6 +16,12 @@ use crate::configuration::system::{Install, Package};
 const RUNNING: &str = "running";
 /// Default timeout in seconds.
 const TIMEOUT: u32 = 600;
+/// Extracts the archive `$0` into the directory `$1`. Existing directories keep their owner and mode, and links such as
+/// `/bin` stay links. GNU tar and BusyBox need different options for that.
+const UNPACK: &str = r#"if tar --version 2>&1 | grep -q GNU
+then exec tar -xf "$0" -C "$1" --keep-directory-symlink --no-overwrite-dir
+else exec tar -xf "$0" -C "$1" --no-same-owner --no-same-permissions
+fi"#;
 
 /// Installs `packages` in the order of their names. `state` is a directory that a reboot empties.
 /// Returns all failures, including earlier ones: nothing is retried before the next boot. `is_wanted` checks whether a
@@ -110,7 +116,7 @@ fn command(name: &str, what: &Install, file: &Path) -> Step {
     let file = file.display().to_string();
     let words: &[&str] = match what {
         Install::Run(_) => &[&file],
-        Install::Unpack(_) => &["tar", "-xf", &file, "-C", "/"],
+        Install::Unpack(_) => &["sh", "-c", UNPACK, &file, "/"],
         // With this variable podman leaves the container in the unit, which exits immediately.
         Install::Container(image) => &[
             "env",
@@ -173,5 +179,34 @@ mod tests {
         let first = packages.into_iter().take(1).collect();
         assert_eq!(install(first, &state, false, |_| true, drop).await, [""; 0]);
         assert_eq!(std::fs::read_to_string(&log).unwrap(), "a\nb\nc\na\n");
+    }
+
+    #[tokio::test]
+    async fn a_timeout_kills_the_children_of_a_script() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock = directory.path().join("lock");
+        let packages =
+            [("hangs".to_owned(), program(&format!("flock {} sleep 60; true", lock.display()), 2))];
+        let problems = install(packages.into(), directory.path(), false, |_| true, drop).await;
+        assert!(problems[0].contains("timed out"), "{problems:?}");
+        let released =
+            std::process::Command::new("flock").args(["--wait", "20"]).arg(lock).arg("true").status();
+        assert!(released.unwrap().success(), "a child still holds the lock");
+    }
+
+    #[test]
+    fn an_archive_keeps_the_links_and_directories_of_the_root() {
+        const SCRIPT: &str = r#"mkdir -p archive/bin root/usr/bin tools && ln -s usr/bin root/bin && chmod 755 root
+            echo 'echo installed' >archive/bin/tool && chmod 700 archive archive/bin/tool
+            tar -C archive -cf tool.tar .
+            ln -s "$(command -v "$1")" tools/tar
+            PATH=$PWD/tools:$PATH sh -c "$0" tool.tar root
+            root/usr/bin/tool; readlink root/bin; stat -c %a root"#;
+        for tar in ["tar", "busybox"] {
+            let directory = tempfile::tempdir().unwrap();
+            let mut shell = std::process::Command::new("sh");
+            let output = shell.args(["-ec", SCRIPT, UNPACK, tar]).current_dir(&directory).output().unwrap();
+            assert_eq!(output.stdout, b"installed\nusr/bin\n755\n", "{tar}: {output:?}");
+        }
     }
 }

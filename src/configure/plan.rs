@@ -134,6 +134,7 @@ pub(super) fn plan(system: &System, root: &Root, memory: &Memory) -> Plan {
     };
     planner.accounts();
     planner.names();
+    planner.resolver();
     planner.time();
     planner.kernel();
     planner.mounts();
@@ -188,15 +189,15 @@ impl Planner<'_> {
 
     /// Returns a file of lines as it is, and as it is without the configuration. `None` if there is none.
     fn text(&mut self, path: &'static str, format: Format) -> Option<(String, String, Owner)> {
-        match self.root.node(path, None) {
-            Ok(Node::Nothing) => return None,
-            Ok(Node::File { content, owner }) => {
+        match self.before(path) {
+            Node::Nothing => return None,
+            Node::File { content, owner } => {
                 let found = decode(&content);
                 let changed = self.memory.lines.get(path).cloned().unwrap_or_default();
                 let before = undo(&present::without(&found), &changed, format);
                 return Some((found, before, owner));
             }
-            Ok(_) | Err(_) => {}
+            _ => {}
         }
         self.unreadable.push(path);
         self.problem(format!(
@@ -226,10 +227,14 @@ impl Planner<'_> {
         now
     }
 
-    /// Host name, `/etc/hosts` and name servers.
+    /// Host name and `/etc/hosts`.
     fn names(&mut self) {
-        let System { name, domain, hosts, name_servers, .. } = self.system;
+        let System { name, hosts, files, .. } = self.system;
         self.want("/etc/hostname", Wanted::text(format!("{name}\n")));
+        // An operator may write the whole file.
+        if files.contains_key(HOSTS) {
+            return;
+        }
         let key = first_word;
         let format = Format { key, without: leave };
         let text = self.text(HOSTS, format);
@@ -246,10 +251,12 @@ impl Planner<'_> {
                 .iter()
                 .map(|(address, names)| (address.to_string(), format!("{address}\t{}", names.join(" ")))),
         );
-        // An operator may write the whole file.
-        if !self.system.files.contains_key(HOSTS) {
-            self.lines(HOSTS, text, lines, format);
-        }
+        self.lines(HOSTS, text, lines, format);
+    }
+
+    /// Name servers and search domain.
+    fn resolver(&mut self) {
+        let System { domain, name_servers, .. } = self.system;
         if name_servers.is_empty() {
             return;
         }

@@ -1,15 +1,15 @@
-//! Machines without an address in the configuration: `/etc/hosts` names them with the address that they have now.
+//! The lines of `/etc/hosts` for machines without a fixed address.
 //!
-//! Their lines stand last and have a mark. The node replaces them whenever an address changes, and [`apply`](super::apply)
-//! leaves them as they are.
+//! These lines come last and end with a marker. The node replaces them whenever an address changes, and
+//! [`apply`](super::apply) preserves them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-/// The file in which they are.
+/// Path of the file.
 pub(super) const HOSTS: &str = "/etc/hosts";
-/// End of these lines.
-const MARK: &str = "\t# address of the moment, from bootfabric";
+/// The marker.
+const MARK: &str = "\t# current address, set by bootfabric";
 
 fn is_marked(line: &str) -> bool {
     line.trim_end().ends_with(MARK)
@@ -20,18 +20,18 @@ fn words(line: &str) -> impl Iterator<Item = &str> {
     line.split('#').next().unwrap_or_default().split_whitespace()
 }
 
-/// Returns `text` without these lines.
+/// Returns `text` without the marked lines.
 pub(super) fn without(text: &str) -> String {
     text.split_inclusive('\n').filter(|line| !is_marked(line)).collect()
 }
 
-/// Returns `text` with these lines of `found` at its end, unless it has their address or one of their names itself.
+/// Appends the marked lines of `found` to `text`, except those whose address or name `text` already has.
 pub(super) fn keep(text: String, found: &str) -> String {
     append(text, found.lines().filter(|line| is_marked(line)).map(str::to_owned))
 }
 
-/// Returns `text` with the machines in `now`: their names by address. Others keep their lines while nobody else has their
-/// address, because they may be off for a moment.
+/// Updates the marked lines from `now`, which maps addresses to names. An offline machine keeps its line until another
+/// machine gets its address.
 pub(super) fn renew(text: &str, now: &BTreeMap<Ipv4Addr, Vec<String>>) -> String {
     let lines = now.iter().map(|(address, names)| format!("{address}\t{}{MARK}", names.join(" ")));
     keep(append(without(text), lines), text)

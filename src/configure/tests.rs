@@ -338,7 +338,8 @@ fn links_of_an_image_stay_inside_its_root() {
     symlink(outside.path(), root.path().join("opt")).unwrap();
     symlink("../../../../../../../../..", root.path().join("srv")).unwrap();
     let text = "all.files = {'/opt/a'.text = 'a', '/srv/b'.text = 'b', '/etc/motd'.text = 'new'}\n";
-    apply_to(&root, &system(text));
+    let problems = apply_to(&root, &system(text)).problems;
+    assert!(problems[0].starts_with("/opt/a: the link /opt leads out of the root"), "{problems:?}");
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
     assert!(!Path::new("/b").exists() && root.path().join("b").exists());
     assert_eq!(fs::read_to_string(root.path().join("etc/motd")).unwrap(), "new");
@@ -392,8 +393,27 @@ fn a_machine_that_stops_in_between_loses_nothing() {
     assert!(apply(&system, &opened).unwrap_err().to_string().contains("another version"));
 }
 
+#[test]
+fn an_id_that_the_image_uses_leaves_accounts_as_they_were() {
+    let root = debian();
+    apply_to(&root, &system("all = {users.ann.uid = 1001, groups.hpc.gid = 2000}"));
+    let applied = apply_to(&root, &system("all = {users.ann.uid = 1000, groups.hpc.gid = 27}"));
+    assert_eq!((applied.problems.len(), applied.changed), (2, BTreeMap::new()));
+}
+
+#[test]
+fn a_misspelt_unit_is_reported_in_every_state() {
+    let root = debian();
+    for state in ["enabled", "disabled", "masked", "masked"] {
+        let problems = apply_to(&root, &system(&format!("all.units.crno = '{state}'"))).problems;
+        assert!(problems.concat().contains("no such unit"), "{state}: {problems:?}");
+    }
+    assert_eq!(apply_to(&root, &system("all.units.'dev-sda2.swap' = 'masked'")).problems, [""; 0]);
+}
+
 /// Parts of a text; any of them may be there.
-const PARTS: [&str; 14] = [
+const PARTS: [&str; 15] = [
+    "files.'/etc/hosts'.text = 'whole'",
     "timezone = 'Europe/Berlin'",
     "ntp = ['10.77.0.1', 'time.example']",
     "users.ann = {uid = 1001, admin = true, ssh-keys = 'k'}",

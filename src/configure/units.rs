@@ -33,6 +33,12 @@ pub(super) fn plan(plan: &mut Planner<'_>) {
         if let Some(text) = &unit.text {
             plan.want(format!("{OWN}/{name}"), Wanted::text(text.clone()));
         }
+        let is_off = matches!(unit.state, Some(UnitState::Masked | UnitState::Disabled));
+        if is_off && unit.text.is_none() && is_missing(plan, name) {
+            plan.problem(format!(
+                "units.\"{name}\": the image has no such unit: correct the name, or remove the entry"
+            ));
+        }
         match unit.state {
             Some(UnitState::Masked) => {
                 plan.want(format!("{OWN}/{name}"), Wanted::new(Node::Link(NOWHERE.to_owned())));
@@ -42,6 +48,14 @@ pub(super) fn plan(plan: &mut Planner<'_>) {
             None => enable(plan, name, unit, false),
         }
     }
+}
+
+/// Whether the image lacks a unit. systemd generates units for mounts, devices and init scripts at boot.
+fn is_missing(plan: &mut Planner<'_>, name: &str) -> bool {
+    let Some((stem, "service" | "socket" | "timer")) = name.rsplit_once('.') else { return false };
+    plan.before(&format!("{OWN}/{name}")) == Node::Nothing
+        && !plan.exists(&format!("/etc/init.d/{stem}"))
+        && find(plan, name, false).is_none()
 }
 
 /// Makes the links that the section `[Install]` of a unit names.

@@ -146,6 +146,7 @@ impl Join {
                 Err(error) => (0, vec![format!("{error:#}")]),
             };
             problems.splice(0..0, network);
+            problems.iter().for_each(|problem| tracing::warn!("{problem}"));
             let needs_reboot = self.needs_reboot(&configuration, stays);
             self.report(generation, changed, problems, needs_reboot);
         }
@@ -277,7 +278,11 @@ impl Join {
     }
 
     fn report(&self, generation: u64, changed: usize, problems: Vec<String>, needs_reboot: bool) {
-        let problem = problems.first().cloned().unwrap_or_default();
+        let problem = match problems.as_slice() {
+            [] => String::new(),
+            [only] => only.clone(),
+            [first, ..] => format!("{} problems, the first: {first}", problems.len()),
+        };
         self.view.update(|facts| facts.configured = Some(Configured { generation, problem, needs_reboot }));
         self.events.emit(Event::Configured { generation, changed, problems, needs_reboot });
     }

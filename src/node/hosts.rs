@@ -1,26 +1,28 @@
-//! Tells this machine's system about the others: their names in `/etc/hosts`, and in a private fabric their SSH host keys, so
-//! that `ssh` asks nobody whether a key is right.
+//! Keeps `/etc/hosts` and, in a private fabric, `/etc/ssh/ssh_known_hosts` up to date with the other machines.
 //!
-//! `/etc/hosts` gets the machines that have no address in the configuration. Each machine writes its keys as records of the
-//! swarm, which it signs. In a private fabric a name belongs to the node to which an operator gave it (`member/NAME`), so no
-//! member can speak for another. In an open fabric names are claims, and no keys are written.
+//! `/etc/hosts` gets the machines without a fixed address. A peer cannot choose the name under which it is listed.
+//!
+//! Each member publishes its SSH host keys as signed records. They are listed under the name that an operator admitted it
+//! with (`member/NAME`). An open fabric cannot prove who a machine is, so no keys are listed there.
 //!
 //! Task: one, which ends with the node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::Context;
 use fabric::id::NodeId;
 use fabric::swarm::{MemberInfo, NewRecord, Record};
+use fabric::whole_file;
+use ipnet::Ipv4Net;
 use pxe::dhcp::ClientKey;
 
 use super::join::Join;
 use crate::configuration::Configuration;
 use crate::configuration::words::is_host_name;
 use crate::configure::{self, Root};
-use crate::home;
 
 /// Topic of host keys among the swarm's records.
 pub(super) const HOST_KEYS: u8 = 3;
@@ -33,10 +35,14 @@ const NOTE: &str = "# Written by the bootfabric node from the keys of all member
 /// How long changes are collected: many machines may start at once.
 const COLLECT: Duration = Duration::from_secs(1);
 
+/// Current addresses by machine name.
+type Addresses = BTreeMap<String, Ipv4Addr>;
+
 /// Publishes this machine's keys, and writes names and keys of the others whenever they change.
 pub(super) async fn run(node: Join) {
     let mut changes = node.view.watch();
     let mut published = Vec::new();
+    let mut machines = BTreeMap::new();
     let is_private = node.view.config().private;
     loop {
         let own = own_keys(Path::new("/etc/ssh"));
@@ -49,30 +55,9 @@ pub(super) async fn run(node: Join) {
             }
         }
         if let Some(configuration) = node.view.configuration() {
-            let members = node.swarm.members();
-            let machines = members.iter().filter(|member| member.node != node.view.node);
-            let machines: BTreeMap<String, Ipv4Addr> = node.swarm.heads(|heads| {
-                let given = |node| heads.name_of(node).filter(|_| is_private);
-                machines
-                    .filter_map(|member| without_address(member, &configuration, given(member.node)))
-                    .collect()
-            });
-            let names =
-                |(name, address): (&String, &Ipv4Addr)| (*address, configuration.host_names(name, *address));
-            let names = machines.iter().map(names).collect();
-            if let Err(error) =
-                Root::open(Path::new("/")).and_then(|root| configure::name_others(&root, &names))
-            {
-                tracing::warn!("cannot name the other machines in /etc/hosts: {error:#}");
-            }
-            if is_private {
-                let records = node.swarm.records(HOST_KEYS).await;
-                let text = node
-                    .swarm
-                    .heads(|heads| list(&records, &configuration, &machines, |node| heads.name_of(node)));
-                if let Err(error) = write(&text) {
-                    tracing::warn!("cannot write the SSH host keys of the other machines: {error:#}");
-                }
+            machines = current_addresses(&node, &configuration, &machines);
+            if let Err(error) = write_files(&node, &configuration, &machines).await {
+                tracing::warn!("{error:#}");
             }
         }
         tokio::select! {
@@ -83,20 +68,82 @@ pub(super) async fn run(node: Join) {
     }
 }
 
-/// Returns name and address of a machine that has no address in the configuration. `given` is the name that an operator
-/// gave to its node.
-fn without_address(
+/// Returns the other machines that have no fixed address. `before` is the previous result.
+fn current_addresses(node: &Join, configuration: &Configuration, before: &Addresses) -> Addresses {
+    let (config, members) = (node.view.config(), node.swarm.members());
+    let without_mac = without_mac(configuration);
+    // An operator's own computer runs no image of the fabric.
+    let machines = members.iter().filter(|member| member.node != node.view.node && member.release.is_some());
+    let claims = node.swarm.heads(|heads| {
+        let name = |member: &MemberInfo| match config.private {
+            true => heads.name_of(member.node).filter(|name| is_host_name(name)).map(str::to_owned),
+            false => name_in_open_fabric(member, configuration, &without_mac),
+        };
+        machines.filter_map(|member| Some((name(member)?, member.address))).collect()
+    });
+    let own = config.address.and_then(|own| Ipv4Net::new(own.address, own.prefix).ok());
+    accept(claims, configuration, own, before)
+}
+
+/// Returns the configured machines that are not identified by a MAC address.
+fn without_mac(configuration: &Configuration) -> BTreeSet<&str> {
+    &configuration.names().collect()
+        - &configuration.by_hardware().map(|(_, name)| name).collect::<BTreeSet<_>>()
+}
+
+/// Returns a name from the configuration, or `node-MAC`. Any other name could override that of a server in DNS.
+fn name_in_open_fabric(
     member: &MemberInfo,
     configuration: &Configuration,
-    given: Option<&str>,
-) -> Option<(String, Ipv4Addr)> {
-    // An operator's own computer runs no image of the fabric.
-    member.release?;
-    let configured = configuration.name_of(member.mac.map(ClientKey::ethernet), None);
-    let name = given.or(configured).unwrap_or(&member.name);
-    let is_known = !configuration.addresses_of(name).is_empty();
-    (!is_known && !member.address.is_unspecified() && is_host_name(name))
-        .then(|| (name.to_owned(), member.address))
+    without_mac: &BTreeSet<&str>,
+) -> Option<String> {
+    let mac = member.mac?;
+    let configured = configuration.name_of(Some(ClientKey::ethernet(mac)), None);
+    match configured.or_else(|| without_mac.get(member.name.as_str()).copied()) {
+        Some(name) => Some(name.to_owned()),
+        None => configuration.allows_strangers().then(|| format!("node-{}", hex::encode(mac))),
+    }
+}
+
+/// Accepts the claims to free addresses in the cluster's networks. In a conflict the earlier holder wins.
+fn accept(
+    mut claims: Vec<(String, Ipv4Addr)>,
+    configuration: &Configuration,
+    own: Option<Ipv4Net>,
+    before: &Addresses,
+) -> Addresses {
+    let reserved = configuration.names().flat_map(|name| configuration.addresses_of(name)).copied();
+    let mut taken: BTreeSet<Ipv4Addr> = reserved.chain(own.map(|own| own.addr())).collect();
+    claims.sort_by_key(|(name, address)| before.get(name) != Some(address));
+    let mut accepted = Addresses::new();
+    for (name, address) in claims {
+        let is_local =
+            configuration.subnet_of(address).is_some() || own.is_some_and(|own| own.contains(&address));
+        let is_listed = accepted.contains_key(&name) || !configuration.addresses_of(&name).is_empty();
+        if is_local && !is_listed && taken.insert(address) {
+            accepted.insert(name, address);
+        }
+    }
+    accepted
+}
+
+/// Writes both files on the blocking pool, because applying a configuration holds the same lock.
+async fn write_files(node: &Join, configuration: &Configuration, machines: &Addresses) -> anyhow::Result<()> {
+    let names =
+        machines.iter().map(|(name, address)| (*address, configuration.host_names(name, *address))).collect();
+    let mut keys = None;
+    if node.view.config().private {
+        let records = node.swarm.records(HOST_KEYS).await;
+        keys = Some(
+            node.swarm.heads(|heads| list(&records, configuration, machines, |node| heads.name_of(node))),
+        );
+    }
+    let write = move || {
+        let named = Root::open(Path::new("/")).and_then(|root| configure::name_others(&root, &names));
+        keys.as_deref().map(write_known_hosts).transpose()?;
+        named.context("cannot add the other machines to /etc/hosts")
+    };
+    tokio::task::spawn_blocking(write).await?
 }
 
 /// Reads the public keys of this machine's SSH server.
@@ -120,7 +167,7 @@ fn own_keys(directory: &Path) -> Vec<NewRecord> {
 fn list<'a>(
     records: &[Record],
     configuration: &Configuration,
-    others: &BTreeMap<String, Ipv4Addr>,
+    others: &Addresses,
     name_of: impl Fn(NodeId) -> Option<&'a str>,
 ) -> String {
     let mut lines = BTreeMap::new();
@@ -143,18 +190,19 @@ fn list<'a>(
     std::iter::once(NOTE.to_owned()).chain(lines.into_values()).collect()
 }
 
-fn write(text: &str) -> anyhow::Result<()> {
+fn write_known_hosts(text: &str) -> anyhow::Result<()> {
     let is_ours = |path: &&&str| std::fs::read_to_string(path).map_or(true, |found| found.starts_with(NOTE));
     let Some(path) = FILES.iter().find(is_ours) else { return Ok(()) };
     if !Path::new("/etc/ssh").is_dir() || std::fs::read_to_string(path).is_ok_and(|found| found == text) {
         return Ok(());
     }
-    home::replace_file(Path::new(path), text.as_bytes())
+    whole_file::replace(Path::new(path), text.as_bytes(), 0o644)
+        .with_context(|| format!("cannot write {path}"))
 }
 
 #[cfg(test)]
 mod tests {
-    use fabric::id::{Hash, ObjectId};
+    use fabric::id::Hash;
     use fabric::trust::Settings;
 
     use super::*;
@@ -196,23 +244,45 @@ mod tests {
         );
     }
 
+    fn cluster(more: &str) -> Configuration {
+        let text = format!(
+            "{more}\n[node]\nn1 = {{mac = '52:54:00:00:00:01', address = '10.77.0.9'}}\nn2.mac = '52:54:00:00:00:02'\n\
+             n3.uuid = '6f2a7c11-52c0-4f63-9f0b-1f3bb2f5a001'\n"
+        );
+        Configuration::read(&one_text(&text), &Settings::default_for_bare_switch("test")).unwrap()
+    }
+
     #[test]
-    fn machines_without_an_address_are_named_by_it() {
-        let text = "node = {n1 = {mac = '52:54:00:00:00:01', address = '10.77.0.9'}, n2 = {mac = '52:54:00:00:00:02'}}\n";
-        let settings = Settings::default_for_bare_switch("test");
-        let configuration = Configuration::read(&one_text(text), &settings).unwrap();
-        let member = |name: &str, last: u8| MemberInfo {
-            mac: Some([0x52, 0x54, 0, 0, 0, last]),
-            release: Some(ObjectId(Hash::of(b"release"))),
-            ..MemberInfo::new(name, [10, 77, 1, last].into())
+    fn a_peer_cannot_choose_its_name_in_etc_hosts() {
+        let name = |configuration: &Configuration, claim: &str, last: u8| {
+            let mac = Some([0x52, 0x54, 0, 0, 0, last]);
+            let member = MemberInfo { mac, ..MemberInfo::new(claim, Ipv4Addr::UNSPECIFIED) };
+            name_in_open_fabric(&member, configuration, &without_mac(configuration))
         };
-        let name = |member: &MemberInfo, given| Some(without_address(member, &configuration, given)?.0);
-        assert_eq!(name(&member("n1", 1), None), None, "it has one");
-        assert_eq!(name(&member("claim", 2), None).as_deref(), Some("n2"));
-        assert_eq!(name(&member("n1", 3), None), None, "a false claim");
-        assert_eq!(name(&member("node-525400000003", 3), None).as_deref(), Some("node-525400000003"));
-        assert_eq!(name(&member("x y", 3), None), None);
-        assert_eq!(name(&member("claim", 3), Some("given")).as_deref(), Some("given"));
-        assert_eq!(name(&MemberInfo { release: None, ..member("laptop", 4) }, None), None);
+        let open = cluster("");
+        assert_eq!(name(&open, "other", 2).unwrap(), "n2");
+        assert_eq!(name(&open, "n3", 3).unwrap(), "n3");
+        for claim in ["ldap", "n2", "N1", "LOCALHOST", "x y"] {
+            assert_eq!(name(&open, claim, 9).unwrap(), "node-525400000009");
+        }
+        assert_eq!(name(&cluster("strangers = 'no'"), "ldap", 9), None);
+    }
+
+    #[test]
+    fn a_peer_cannot_claim_the_address_of_another_machine() {
+        let claim = |name: &str, address: &str| (name.to_owned(), address.parse().unwrap());
+        let (earlier, new) = (claim("n2", "10.77.1.2"), claim("n3", "10.77.1.3"));
+        let claims = vec![
+            claim("thief", "10.77.1.2"),
+            claim("reserved", "10.77.0.9"),
+            claim("ours", "10.77.1.1"),
+            claim("outside", "203.0.113.9"),
+            claim("n1", "10.77.1.7"),
+            claim("n2", "10.77.1.8"),
+            earlier.clone(),
+            new.clone(),
+        ];
+        let accepted = accept(claims, &cluster(""), "10.77.1.1/22".parse().ok(), &[earlier.clone()].into());
+        assert_eq!(accepted, [earlier, new].into());
     }
 }

@@ -19,6 +19,7 @@ use super::boots::{self, Progress};
 use super::join::Join;
 use super::mac_bytes;
 use super::view::View;
+use crate::configuration::words::is_host_name;
 pub(crate) use crate::rollout::Mac;
 use crate::rollout::{State, Step};
 
@@ -31,7 +32,8 @@ const STATE: &str = "machine state";
 /// Maximum string lengths in bytes, which leave room for a failure reason.
 const MAX_NAME: usize = 48;
 const MAX_IMAGE: usize = 40;
-const MAX_PROBLEM: usize = 80;
+/// Share of a package's failure when another problem follows it, in bytes.
+const MAX_PACKAGE_PROBLEM: usize = 60;
 /// How long a machine waits to recover its previous state from peers.
 const PAST: Duration = Duration::from_secs(3);
 /// How long changes are collected: machines that are powered on together share signatures.
@@ -83,12 +85,25 @@ impl MachineState {
         })
     }
 
+    /// Makes a peer's state safe to print. Names end up in inventories and shell commands, other texts on terminals.
+    fn sanitized(mut self) -> Self {
+        if !self.name.split(['.', '_']).all(is_host_name) {
+            self.name.clear();
+        }
+        let Self { image, version, stage, failure, config_problem, .. } = &mut self;
+        for text in [image, version, stage, failure, config_problem] {
+            if text.contains(char::is_control) {
+                *text = text.replace(char::is_control, " ");
+            }
+        }
+        self
+    }
+
     /// Returns the record, shortened to its limit.
     fn record(mut self, mac: Mac, lifetime: Option<Duration>) -> Option<NewRecord> {
         shorten(&mut self.name, MAX_NAME);
         shorten(&mut self.image, MAX_IMAGE);
         shorten(&mut self.version, MAX_IMAGE);
-        shorten(&mut self.config_problem, MAX_PROBLEM);
         let mut value = codec::encode(STATE, &self).ok()?;
         for part in 0..2 {
             let Some(excess) = value.len().checked_sub(MAX_VALUE) else { break };
@@ -145,7 +160,7 @@ pub(crate) fn newest(records: &[Record]) -> BTreeMap<Mac, KnownState> {
         else {
             continue;
         };
-        let known = KnownState { state, age: record.age, author: record.author };
+        let known = KnownState { state: state.sanitized(), age: record.age, author: record.author };
         let replaces = newest.get(&mac).is_none_or(|old| {
             let order = compare_counters(known.state.change, old.state.change);
             order.then(known.author.cmp(&old.author)).is_gt()
@@ -266,6 +281,10 @@ fn own_state(view: &View) -> Option<(Mac, MachineState)> {
         let mut configured = facts.configured.clone().unwrap_or_default();
         if configured.problem.is_empty() {
             configured.problem.clone_from(&facts.package_problem);
+        } else if !facts.package_problem.is_empty() {
+            let mut package = facts.package_problem.clone();
+            shorten(&mut package, MAX_PACKAGE_PROBLEM);
+            configured.problem = format!("{package}; {}", configured.problem);
         }
         let (step, note) = (facts.step.unwrap_or_default(), facts.rollout_note.clone());
         (facts.config.clone(), configured, facts.running, release, facts.swarm.clone()?, step, note)
@@ -273,7 +292,7 @@ fn own_state(view: &View) -> Option<(Mac, MachineState)> {
     let stage = if running { boots::RUNNING } else { boots::JOINED };
     let me = swarm.members().iter().find(|member| member.node == view.node).cloned();
     let mut state = MachineState {
-        name: config.name,
+        name: view.own_name().unwrap_or(config.name),
         address: config.address.map(|own| own.address),
         stage: stage.to_owned(),
         spare_mib: me.map_or(0, |me| me.spare_mib),
@@ -288,7 +307,7 @@ fn own_state(view: &View) -> Option<(Mac, MachineState)> {
     if let Some(id) = config.release.or(release.filter(|_| config.volatile || config.configures)) {
         state.set_release(id, view);
     }
-    Some((mac_bytes(&config.mac)?, state))
+    Some((mac_bytes(&config.mac)?, state.sanitized()))
 }
 
 #[cfg(test)]
@@ -350,5 +369,21 @@ mod tests {
         for records in [[&honest, &forged], [&forged, &honest]] {
             assert_eq!(newest(&records.map(Clone::clone))[&MAC].state.stage, "node");
         }
+    }
+
+    #[test]
+    fn a_peer_cannot_inject_text_into_inventories_or_terminals() {
+        let received = |name: &str| {
+            let state =
+                MachineState { name: name.into(), failure: "a\x1b[2J\nb".into(), ..MachineState::default() };
+            newest(&[record(state, b"eve")])[&MAC].state.clone()
+        };
+        for name in
+            ["x ansible_host={{lookup('pipe','id')}} #", "x\n10.0.0.1 ldap", "-oProxyCommand", "n[1-9]"]
+        {
+            assert_eq!(received(name).name, "");
+        }
+        let honest = received("n01.lab");
+        assert_eq!((honest.name.as_str(), honest.failure.as_str()), ("n01.lab", "a [2J b"));
     }
 }

@@ -11,6 +11,7 @@ use netlab::{Host, wait_until};
 use serde_json::Value;
 
 use crate::dhcp_lab::*;
+use crate::rollout::Cluster;
 
 /// Runs `bootfabric config …` on the host of a node and returns its JSON output.
 fn machines(link: &Link, node: &Node, args: &[&str]) -> anyhow::Result<Value> {
@@ -163,6 +164,9 @@ fn a_file_with_mistakes_changes_nothing_and_all_are_reported() -> anyhow::Result
             assert!(error.contains(part), "{error}");
         }
     }
+    let valid = file(&link, "all.timezone = 'Etc/UTC'\n")?;
+    let unconfirmed = machines(&link, &nodes[0], &["set", valid.to_str().context("a path")?]).unwrap_err();
+    assert!(unconfirmed.to_string().contains("add --yes"), "{unconfirmed}");
     assert_eq!(machines(&link, &nodes[0], &["show"])?, before);
     Ok(())
 }
@@ -199,4 +203,54 @@ fn after_a_split_all_nodes_agree_and_the_change_that_lost_comes_back() -> anyhow
     assert_eq!(std::fs::read_to_string(folder.join("machines.toml"))?, texts[lost]);
     assert_eq!(set(&link, node, &nodes, texts[lost])?, first + 1);
     Ok(())
+}
+
+/// Changes the systems of `count` running machines from another node than the origin, and prints how long each change takes.
+fn change_systems(name: &'static str, count: u8) -> anyhow::Result<()> {
+    let Some(cluster) = Cluster::new(name, count, |_| Vec::new())? else { return Ok(()) };
+    let Cluster { link, home, origin, machines: running, .. } = &cluster;
+    let names = format!("[group.login]\n[node.login1]\nmac = '{}'\ngroup = 'login'\n", running[0].host.mac());
+    let named = set(link, origin, &[], &names)?;
+    wait_until("the new name in /etc/hosts of all others", PATIENCE, || {
+        running[1..]
+            .iter()
+            .all(|machine| machine.read("/etc/hosts").contains("10.77.0.1\tlogin1"))
+            .then_some(())
+    })?;
+    let inventory = wait_until("the new name in the inventory", PATIENCE, || {
+        cluster.operate(&["inventory"]).ok().filter(|text| text.contains("login1 ansible_host=10.77.0.1\n"))
+    })?;
+    assert!(inventory.ends_with("[login]\nlogin1\n") && !inventory.contains("m01"), "{inventory}");
+
+    origin.process.kill()?;
+    let other = link.start("other", 251, home, &["--peer", "10.77.0.1"])?;
+    wait_until("the other node has the configuration", PATIENCE, || {
+        machines(link, &other, &["show"]).ok().filter(|shown| shown["generation"] == named)
+    })?;
+    for round in 1..=5 {
+        let began = std::time::Instant::now();
+        let generation = set(link, &other, &[], &format!("all.files.'/etc/motd'.text = '{round}'\n{names}"))?;
+        let applied =
+            |event: &netlab::Event| event.is("configured") && event.number("generation") == Some(generation);
+        for machine in running {
+            machine.host.events().wait_for("configured", PATIENCE, applied)?;
+            assert_eq!(machine.read("/etc/motd"), round.to_string());
+        }
+        println!("{count} systems changed {:.2?} after `config set` began", began.elapsed());
+        wait_until("`config status` shows all as done", PATIENCE, || {
+            machines(link, &other, &["status"]).ok().filter(|status| status["done"] == count)
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn running_systems_change_while_the_origin_is_gone() -> anyhow::Result<()> {
+    change_systems("systems", 3)
+}
+
+#[test]
+#[ignore = "soak: the times need an idle machine"]
+fn soak_thirty_two_running_systems_change() -> anyhow::Result<()> {
+    change_systems("systems32", 32)
 }

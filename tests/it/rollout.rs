@@ -35,10 +35,17 @@ pub(crate) struct Machine {
     release: String,
 }
 
+impl Machine {
+    /// Reads a file of its system; empty if there is none.
+    pub(crate) fn read(&self, path: &str) -> String {
+        std::fs::read_to_string(format!("/proc/{}/root{path}", self.agent.pid())).unwrap_or_default()
+    }
+}
+
 /// Machines that run version 1, and an operator's node with version 2.
 pub(crate) struct Cluster {
     pub(crate) link: Link,
-    home: PathBuf,
+    pub(crate) home: PathBuf,
     pub(crate) origin: Node,
     pub(crate) machines: Vec<Machine>,
     /// What commands on the machines find in their environment.
@@ -145,7 +152,7 @@ impl Cluster {
         std::fs::write(file("cmdline"), "quiet bootfabric.release=x\n")?;
         let mut agent = host.command("unshare");
         agent.envs(self.environment.iter().map(|(name, value)| (name, value)));
-        agent.args(["--mount", "sh", "-c", BOOTED, "sh"]).arg(file("cmdline"));
+        agent.args(["--mount", "--uts", "sh", "-c", BOOTED, "sh"]).arg(file("cmdline"));
         agent.arg(env!("CARGO_BIN_EXE_bootfabric")).args(["agent", "--first-stage"]).arg(file("stage"));
         Ok(host.spawn("agent", &mut agent)?)
     }

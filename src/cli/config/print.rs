@@ -10,7 +10,7 @@ use fabric::trust::{ConfigurationFiles, Settings, Verified};
 
 use super::super::output::{print_json, print_line};
 use super::super::target::TargetArgs;
-use crate::configuration::compare::{Difference, FieldChange, FileChange, secrets};
+use crate::configuration::compare::{Difference, FieldChange, FileChange, printable};
 use crate::configuration::explain::Explained;
 use crate::configuration::system::{Os, System};
 use crate::in_root::{Node, Owner};
@@ -89,9 +89,9 @@ pub(super) fn difference(difference: &Difference, mut to: impl Write) -> anyhow:
 
 /// Prints the text of a configuration. Secrets are not for a terminal: `config get` writes them.
 pub(super) fn files(target: &TargetArgs, generation: u64, files: &ConfigurationFiles) -> anyhow::Result<()> {
-    let secrets = secrets(files);
+    let printable = printable(files);
     let text = |name: &String, content: &[u8]| {
-        (!secrets.contains(name)).then(|| String::from_utf8_lossy(content).into_owned())
+        printable.contains(name).then(|| String::from_utf8_lossy(content).into_owned())
     };
     let texts: BTreeMap<&str, Option<String>> =
         files.iter().map(|(name, content)| (name.as_str(), text(name, content))).collect();
@@ -102,7 +102,7 @@ pub(super) fn files(target: &TargetArgs, generation: u64, files: &ConfigurationF
         if texts.len() > 1 {
             print_line(&format!("# {name}"))?;
         }
-        print_line(text.as_deref().unwrap_or("(secret)").trim_end())?;
+        print_line(text.as_deref().unwrap_or("(not shown: `config get` exports it)").trim_end())?;
     }
     Ok(())
 }
@@ -280,6 +280,9 @@ pub(super) fn status(target: &TargetArgs) -> anyhow::Result<()> {
             notes.push("needs a reboot (`bootfabric node reboot` there)".to_owned());
         }
         print_line(&format!("  {:<20} {}", machine.name, notes.join("; ")))?;
+    }
+    if machines.iter().any(|machine| !machine.config_problem.is_empty()) {
+        print_line("Run `journalctl -u bootfabric` on a machine to see all its problems in full.")?;
     }
     Ok(())
 }

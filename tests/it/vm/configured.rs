@@ -33,6 +33,9 @@ units."getty@tty1.service" = "masked"
 packages.10-tool = {run = "tool.sh"}
 syslog = "tcp:ORIGIN:5140"
 mounts."/srv/data" = {what = "tmpfs", type = "tmpfs", options = "size=1M"}
+# Mistakes that only the machine can find. It must boot all the same.
+units.crno = "enabled"
+users.bob.uid = 1
 "#;
 
 /// The same without the user, with another unit.
@@ -108,7 +111,8 @@ fn wait_for_lines(bench: &Debian, words: &[String]) -> anyhow::Result<()> {
 pub(super) fn check(bench: &Debian, machine: &MachineNode, server: &Process) -> anyhow::Result<()> {
     let event = machine.wait_for("configured")?;
     let Event::Configured { changed, ref problems, .. } = event else { bail!("{event:?}") };
-    ensure!(changed > 10 && problems.is_empty(), "{event:?}");
+    ensure!(changed > 10 && problems.len() == 2, "{event:?}");
+    ensure!(problems[0].starts_with("users.bob") && problems[1].contains("crno"), "{problems:?}");
     let answers = bench.ssh(
         machine,
         "getent passwd ann; id -nG ann; cat /run/first /etc/greeting; cat /proc/sys/vm/swappiness; \
@@ -199,8 +203,7 @@ fn members_reach_each_other_by_ssh_after_a_reboot() -> anyhow::Result<()> {
     };
     let (a, b) = (boots("a", 10)?, boots("b", 11)?);
     let reaches = || {
-        const SSH: &str =
-            "ssh -o StrictHostKeyChecking=yes -o PreferredAuthentications=none -o ConnectTimeout=9";
+        const SSH: &str = "setpriv --reuid nobody ssh -o StrictHostKeyChecking=yes -o PreferredAuthentications=none -o ConnectTimeout=9";
         let script = format!(
             "for n in $(seq 90); do {SSH} root@a hostname >/run/said 2>&1 && break; sleep 1; done; cat /run/said; getent hosts a"
         );

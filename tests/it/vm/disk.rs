@@ -7,7 +7,9 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, STEP_DEADLINE, by_address, make_disk};
+use crate::cluster::{
+    BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE, by_address, make_disk,
+};
 use anyhow::{Context, ensure};
 use bootfabric::event::Event;
 use netlab::{Mac, wait_until};
@@ -43,6 +45,7 @@ fn installed_and_unplugged(name: &'static str, root: RootKind, boot: Boot) -> an
     let disk = |name: &str| cluster.lab().directory().join(format!("{name}.disk"));
     let say = |what: &str| bench.say(what);
 
+    configure(origin, "all.files.'/sbin/poweroff'.text = 'replaced'")?;
     let first = cluster.power_on_with_disk("a", A, &disk("a"))?;
     let Event::DiskInstalled { disk: node, millis, .. } = first.wait_for("disk-installed")? else {
         anyhow::bail!("another event");
@@ -75,7 +78,27 @@ fn installed_and_unplugged(name: &'static str, root: RootKind, boot: Boot) -> an
     second.wait_for("disk-installed")?;
     runs_from_disk(&second, root)?;
     say("B installed itself from A, plugged in again");
+
+    if root == RootKind::Busybox {
+        let console = again.machine.console();
+        console.send(
+            "\ncat /sbin/poweroff; until ls -l /sbin/poweroff | busybox grep '>'; do sleep 1; done\n",
+        )?;
+        console.wait_for("replaced", STEP_DEADLINE)?;
+        configure(
+            &cluster.start_host("operator", origin.home.clone(), &["--peer", &node.address.to_string()])?,
+            "",
+        )?;
+        console.wait_for("poweroff -> ../bin/busybox", STEP_DEADLINE)?;
+        say("A restored a file that the configuration had replaced before its reboot");
+    }
     Ok(())
+}
+
+fn configure(node: &HostNode, text: &str) -> anyhow::Result<()> {
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, text)?;
+    node.operate(&["config", "set", "--yes", file.path().to_str().context("a path")?]).map(drop)
 }
 
 #[test]

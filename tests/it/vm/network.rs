@@ -23,6 +23,9 @@ mtu = 1400
 address = "10.80.0.0/22"
 table = 100
 routes."10.99.0.0/16" = "10.80.0.1"
+[all.network]
+guests = {on = "bond0", vlan = 30}
+br0 = {ports = "guests", bridge = true}
 "#;
 /// Least memory for a machine that only gets as far as its first stage.
 const SMALL_MIB: u32 = 128;
@@ -49,13 +52,14 @@ pub(super) fn check(bench: &Debian, machines: [&MachineNode; 2]) -> anyhow::Resu
         let looks = bench.ssh(
             machine,
             "ip -d link show bond0; grep -c '^Slave Int' /proc/net/bonding/bond0; ip -d link show storage; ip -o -4 address; \
-             ip rule; ip route show table 100; ip route",
+             ip link show guests; ip rule; ip route show table 100; ip route",
         )?;
         let address = machine.started()?.address;
         let storage = format!("10.80.{}.{}", address.octets()[2] & 3, address.octets()[3]);
         for expected in [
             "bond mode 802.3ad",
             "mtu 1400",
+            "master br0",
             "\n2\n",
             "vlan protocol 802.1Q id 20",
             &format!("bond0    inet {address}/22"),
