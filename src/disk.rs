@@ -41,8 +41,8 @@ mod snapshot;
 mod step;
 
 pub use check::{Installed, check, earlier_store, installed};
-pub use device::{DeviceError, DiskName, is_removable, present, volumes};
-pub use error::InstallError;
+pub use device::{DiskName, is_removable, present, volumes};
+pub(crate) use error::DiskError;
 pub use image::Image;
 pub use install::{Request, install};
 pub use line::kept_words;

@@ -3,10 +3,11 @@
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
+use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
 use super::device::{Disk, DiskName};
-use super::error::InstallError;
+use super::error::{DiskError, cannot_read};
 use super::gpt::Table;
 use super::layout;
 use super::probe::{self, Content};
@@ -26,8 +27,8 @@ pub struct Installed {
 /// Writes nothing. Its size is checked later, when the image is known.
 ///
 /// # Errors
-/// [`InstallError`]
-pub fn check(name: &DiskName, wipe: bool) -> Result<(), InstallError> {
+/// If one of these does not apply; `DiskError` for a disk that is missing or holds data.
+pub fn check(name: &DiskName, wipe: bool) -> anyhow::Result<()> {
     check_content(&Disk::claim(name)?, wipe).map(drop)
 }
 
@@ -36,10 +37,9 @@ pub fn check(name: &DiskName, wipe: bool) -> Result<(), InstallError> {
 ///
 /// # Errors
 /// If the disk is missing or cannot be read.
-pub fn installed(name: &DiskName, release: &str) -> Result<Option<Installed>, InstallError> {
+pub fn installed(name: &DiskName, release: &str) -> anyhow::Result<Option<Installed>> {
     let disk = Disk::read_only(name)?;
-    let error = |source| InstallError::Read { path: disk.path.clone(), source };
-    let Content::Installed(table) = probe::content(&disk.file, disk.size, disk.block).map_err(error)? else {
+    let Content::Installed(table) = disk.content()? else {
         return Ok(None);
     };
     let uuid = |name: &str| uuid_on(&disk, &table, name);
@@ -53,28 +53,26 @@ pub fn installed(name: &DiskName, release: &str) -> Result<Option<Installed>, In
 ///
 /// # Errors
 /// If the disk is missing or cannot be read.
-pub fn earlier_store(name: &DiskName) -> Result<Option<String>, InstallError> {
+pub fn earlier_store(name: &DiskName) -> anyhow::Result<Option<String>> {
     let disk = Disk::read_only(name)?;
-    let error = |source| InstallError::Read { path: disk.path.clone(), source };
-    match probe::content(&disk.file, disk.size, disk.block).map_err(error)? {
+    match disk.content()? {
         Content::Installed(table) => uuid_on(&disk, &table, layout::STORE_NAME),
         _ => Ok(None),
     }
 }
 
 /// UUID of the filesystem on the partition `name`.
-fn uuid_on(disk: &Disk, table: &Table, name: &str) -> Result<Option<String>, InstallError> {
+fn uuid_on(disk: &Disk, table: &Table, name: &str) -> anyhow::Result<Option<String>> {
     let Some(part) = table.partitions.iter().find(|part| part.name == name) else { return Ok(None) };
     let mut head = vec![0; 4096];
     let read = disk.file.read_exact_at(&mut head, part.start);
-    read.map_err(|source| InstallError::Read { path: disk.path.clone(), source })?;
+    read.with_context(cannot_read(&disk.path))?;
     Ok(probe::parse_ext(&head).map(|ext| ext.uuid))
 }
 
 /// Does what [`check`] does, on an open disk. Returns the table of an earlier installation, whose store can be kept.
-pub(super) fn check_content(disk: &Disk, wipe: bool) -> Result<Option<Table>, InstallError> {
-    let error = |source| InstallError::Read { path: disk.path.clone(), source };
-    let what = match probe::content(&disk.file, disk.size, disk.block).map_err(error)? {
+pub(super) fn check_content(disk: &Disk, wipe: bool) -> anyhow::Result<Option<Table>> {
+    let what = match disk.content()? {
         Content::Nothing => return Ok(None),
         Content::Unfinished(table) => return Ok(table),
         Content::Installed(table) if wipe => return Ok(Some(table)),
@@ -87,5 +85,11 @@ pub(super) fn check_content(disk: &Disk, wipe: bool) -> Result<Option<Table>, In
         }
         Content::Foreign(what) => what.to_owned(),
     };
-    if wipe { Ok(None) } else { Err(InstallError::Holds { path: disk.path.clone(), what }) }
+    if wipe { Ok(None) } else { Err(DiskError::Holds { path: disk.path.clone(), what }.into()) }
+}
+
+impl Disk {
+    fn content(&self) -> anyhow::Result<Content> {
+        probe::content(&self.file, self.size, self.block).with_context(cannot_read(&self.path))
+    }
 }

@@ -9,7 +9,10 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Component, Path, PathBuf};
 use std::str::FromStr;
 
+use anyhow::{Context, anyhow, bail, ensure};
 use nix::fcntl::OFlag;
+
+use super::error::DiskError;
 
 /// Where the kernel lists block devices, partitions included.
 const CLASS: &str = "/sys/class/block";
@@ -28,60 +31,14 @@ pub enum DiskName {
     Pci(String),
 }
 
-/// A disk cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum DeviceError {
-    /// The name has the wrong form.
-    #[error("`{0}` is no name of a disk: /dev/NAME, serial:NUMBER or pci:ADDRESS is expected")]
-    Name(String),
-    /// The disk is missing.
-    #[error("there is no disk {name}; this machine has {present}")]
-    Absent {
-        /// The name.
-        name: DiskName,
-        /// The disks that exist.
-        present: String,
-    },
-    /// Several disks have the name.
-    #[error("{name} means several disks, {found}: use another name")]
-    Several {
-        /// The name.
-        name: DiskName,
-        /// The disks that have it.
-        found: String,
-    },
-    /// Something else than a disk.
-    #[error("{} is no block device", .0.display())]
-    NoDevice(PathBuf),
-    /// A partition.
-    #[error("{} is a partition: name the whole disk", .0.display())]
-    Partition(PathBuf),
-    /// The disk is in use.
-    #[error("{} is in use: something on it is mounted, or it is part of a RAID or volume group", .0.display())]
-    Busy(PathBuf),
-    /// The block size is not supported.
-    #[error("{} has blocks of {block} bytes", path.display())]
-    Block {
-        /// The device file.
-        path: PathBuf,
-        /// Bytes.
-        block: u64,
-    },
-    /// Any other error.
-    #[error("cannot open {}", path.display())]
-    Io {
-        /// The device file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-}
-
 impl FromStr for DiskName {
-    type Err = DeviceError;
+    type Err = anyhow::Error;
 
-    fn from_str(text: &str) -> Result<Self, DeviceError> {
-        let wrong = || DeviceError::Name(text.chars().filter(|c| !c.is_control()).take(80).collect());
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        let wrong = || {
+            let shown: String = text.chars().filter(|c| !c.is_control()).take(80).collect();
+            anyhow!("`{shown}` is no name of a disk: /dev/NAME, serial:NUMBER or pci:ADDRESS is expected")
+        };
         match text.split_once(':') {
             Some(("serial", serial)) if !serial.is_empty() => Ok(Self::Serial(serial.to_owned())),
             Some(("pci", address)) if !address.is_empty() && !address.contains('/') => {
@@ -130,52 +87,43 @@ pub(super) struct Disk {
 
 impl Disk {
     /// Opens the disk for writing. Fails if the disk or a partition of it is in use.
-    ///
-    /// # Errors
-    /// [`DeviceError`]
-    pub(super) fn claim(name: &DiskName) -> Result<Self, DeviceError> {
+    pub(super) fn claim(name: &DiskName) -> anyhow::Result<Self> {
         // With O_EXCL the kernel refuses a disk that is mounted or claimed, or has such a partition.
         Self::open(name, OFlag::O_EXCL)
     }
 
     /// Opens the disk for reading, even if it is in use.
-    ///
-    /// # Errors
-    /// [`DeviceError`]
-    pub(super) fn read_only(name: &DiskName) -> Result<Self, DeviceError> {
+    pub(super) fn read_only(name: &DiskName) -> anyhow::Result<Self> {
         Self::open(name, OFlag::empty())
     }
 
-    fn open(name: &DiskName, flags: OFlag) -> Result<Self, DeviceError> {
+    fn open(name: &DiskName, flags: OFlag) -> anyhow::Result<Self> {
         let path = name.find()?;
-        let error = |source| DeviceError::Io { path: path.clone(), source };
-        let metadata = fs::metadata(&path).map_err(error)?;
-        if !metadata.file_type().is_block_device() {
-            return Err(DeviceError::NoDevice(path));
-        }
+        let context = || format!("cannot open {}", path.display());
+        let metadata = fs::metadata(&path).with_context(context)?;
+        ensure!(metadata.file_type().is_block_device(), "{} is no block device", path.display());
         let (major, minor) = (nix::sys::stat::major(metadata.rdev()), nix::sys::stat::minor(metadata.rdev()));
         let sys = PathBuf::from(format!("/sys/dev/block/{major}:{minor}"));
-        if sys.join("partition").exists() {
-            return Err(DeviceError::Partition(path));
-        }
+        ensure!(!sys.join("partition").exists(), "{} is a partition: name the whole disk", path.display());
         let write = flags.contains(OFlag::O_EXCL);
         let opened = OpenOptions::new().read(true).write(write).custom_flags(flags.bits()).open(&path);
         let mut file = match opened {
-            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => return Err(DeviceError::Busy(path)),
-            other => other.map_err(error)?,
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => bail!(
+                "{} is in use: something on it is mounted, or it is part of a RAID or volume group",
+                path.display()
+            ),
+            other => other.with_context(context)?,
         };
-        let size = file.seek(SeekFrom::End(0)).map_err(error)?;
+        let size = file.seek(SeekFrom::End(0)).with_context(context)?;
         let block = attribute(&sys, "queue/logical_block_size").and_then(|text| text.parse().ok());
         let block = block.unwrap_or(USUAL_BLOCK);
-        if !matches!(block, 512 | 4096) {
-            return Err(DeviceError::Block { path, block });
-        }
+        ensure!(matches!(block, 512 | 4096), "{} has blocks of {block} bytes", path.display());
         Ok(Self { path, file, size, block })
     }
 }
 
 impl DiskName {
-    fn find(&self) -> Result<PathBuf, DeviceError> {
+    fn find(&self) -> anyhow::Result<PathBuf> {
         let fits = |sys: &Path| match self {
             Self::Node(_) => false,
             Self::Serial(wanted) => serials(sys).any(|serial| serial == *wanted),
@@ -183,7 +131,7 @@ impl DiskName {
                 .is_ok_and(|path| path.components().any(|part| part.as_os_str() == wanted.as_str())),
         };
         let present = disks();
-        let absent = || DeviceError::Absent { name: self.clone(), present: listed(&present) };
+        let absent = || DiskError::Absent { name: self.to_string(), present: listed(&present) }.into();
         if let Self::Node(path) = self {
             return fs::canonicalize(path).map_err(|_| absent());
         }
@@ -195,7 +143,7 @@ impl DiskName {
         match found.as_slice() {
             [] => Err(absent()),
             [one] => Ok(one.clone()),
-            several => Err(DeviceError::Several { name: self.clone(), found: listed(several) }),
+            several => bail!("{self} means several disks, {}: use another name", listed(several)),
         }
     }
 }
@@ -285,8 +233,8 @@ mod tests {
     #[test]
     fn other_devices_and_missing_disks_are_refused() {
         let claim = |text: &str| Disk::claim(&text.parse().unwrap()).unwrap_err();
-        assert!(matches!(claim("/dev/null"), DeviceError::NoDevice(_)));
-        assert!(matches!(claim("/dev/no-such-disk"), DeviceError::Absent { .. }));
-        assert!(matches!(claim("serial:no such number"), DeviceError::Absent { .. }));
+        assert_eq!(claim("/dev/null").to_string(), "/dev/null is no block device");
+        assert!(matches!(claim("/dev/no-such-disk").downcast(), Ok(DiskError::Absent { .. })));
+        assert!(matches!(claim("serial:no such number").downcast(), Ok(DiskError::Absent { .. })));
     }
 }

@@ -3,9 +3,11 @@
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use anyhow::Context;
+
 use super::check::{Installed, installed};
 use super::device::DiskName;
-use super::error::InstallError;
+use super::error::{DiskError, cannot_write};
 use super::gpt::Piece;
 use super::image::Image;
 use super::loader::{self, Loader};
@@ -25,41 +27,44 @@ pub(super) struct Finish<'a> {
 
 impl Finish<'_> {
     /// Makes the disk bootable. Calls `step` with the name of each step.
-    ///
-    /// # Errors
-    /// [`InstallError`]
-    pub(super) fn run(self, step: &dyn Fn(&str)) -> Result<Installed, InstallError> {
+    pub(super) fn run(self, step: &dyn Fn(&str)) -> anyhow::Result<Installed> {
         let Self { prepared, image, loader, .. } = self;
         let Prepared { disk, size, block, layout, ids } = prepared;
-        let write_error = |source| prepared.write_error(source);
         let installed = Installed { disk: disk.clone(), root: ids.root.clone(), store: ids.store.clone() };
         let file = match prepared.open() {
             // An earlier attempt was killed after its last write.
-            Err(InstallError::Changed(_)) if self.is_finished(&installed)? => return Ok(installed),
+            Err(error)
+                if matches!(error.downcast_ref(), Some(DiskError::Changed(_)))
+                    && self.is_finished(&installed)? =>
+            {
+                return Ok(installed);
+            }
             opened => opened?,
         };
         // An earlier attempt may have written the table: the disk must not start while its loader is written again.
-        prepared.stop_booting(&file).map_err(write_error)?;
+        prepared.stop_booting(&file).with_context(cannot_write(disk))?;
 
         step("boot loader");
         let boot_code = loader.place_bios(&file, layout.bios)?;
         let config = loader::config(&image.title, &line(self.line, ids));
-        loader.place_efi(&file, layout.efi, *block, self.kernel, self.first_stage, &config)?;
-        file.sync_all().map_err(write_error)?;
+        loader
+            .place_efi(&file, layout.efi, *block, self.kernel, self.first_stage, &config)
+            .context(loader::CANNOT_WRITE)?;
+        file.sync_all().with_context(cannot_write(disk))?;
 
         step("partition table");
-        let table = layout.table(&image.release).map_err(write_error)?;
+        let table = layout.table(&image.release).with_context(cannot_write(disk))?;
         for Piece { at, bytes } in table.pieces(*size, *block, &boot_code) {
-            file.write_all_at(&bytes, at).map_err(write_error)?;
+            file.write_all_at(&bytes, at).with_context(cannot_write(disk))?;
         }
-        file.sync_all().map_err(write_error)?;
-        file.write_all_at(&vec![0; MARK.len()], MARK_AT).map_err(write_error)?;
-        file.sync_all().map_err(write_error)?;
+        file.sync_all().with_context(cannot_write(disk))?;
+        file.write_all_at(&vec![0; MARK.len()], MARK_AT).with_context(cannot_write(disk))?;
+        file.sync_all().with_context(cannot_write(disk))?;
         Ok(installed)
     }
 
     /// Whether the disk holds this installation, by the UUIDs of its filesystems.
-    fn is_finished(&self, expected: &Installed) -> Result<bool, InstallError> {
+    fn is_finished(&self, expected: &Installed) -> anyhow::Result<bool> {
         let name: DiskName = self.prepared.disk.display().to_string().parse()?;
         Ok(installed(&name, &self.image.release)?.as_ref() == Some(expected))
     }

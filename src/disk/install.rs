@@ -6,9 +6,11 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use anyhow::Context;
+
 use super::check::Installed;
 use super::device::DiskName;
-use super::error::InstallError;
+use super::error::{cannot_read, cannot_write};
 use super::finish::Finish;
 use super::fstab;
 use super::image::Image;
@@ -47,8 +49,8 @@ pub struct Request {
 /// Installs the image. Calls `step` with the name of each step.
 ///
 /// # Errors
-/// [`InstallError`]; the text says so if nothing was written.
-pub fn install(request: &Request, step: &dyn Fn(&str)) -> Result<Installed, InstallError> {
+/// If the disk cannot be used or written to; the text says so if nothing was written.
+pub fn install(request: &Request, step: &dyn Fn(&str)) -> anyhow::Result<Installed> {
     let name: DiskName = request.disk.parse()?;
     let loader = Loader::read(&request.loader)?;
     let scratch = Scratch::make(&request.scratch)?;
@@ -62,11 +64,11 @@ pub fn install(request: &Request, step: &dyn Fn(&str)) -> Result<Installed, Inst
         store: tree_size(&store)?,
         root: root.map(tree_size).transpose()?,
     };
-    let ids = Ids::new(root.is_some());
-    let ids = ids.map_err(|source| InstallError::Write { path: request.scratch.clone(), source })?;
+    let ids = Ids::new(root.is_some())?;
     if let (Some(tree), Some(uuid)) = (root, &ids.root) {
-        fstab::adapt(tree, Some(uuid))
-            .map_err(|source| InstallError::Adapt { path: tree.to_owned(), source })?;
+        fstab::adapt(tree, Some(uuid)).with_context(|| {
+            format!("cannot change /etc/fstab and /etc/crypttab of the root in {}", tree.display())
+        })?;
     }
     let wanted = Preparation { disk: &name, wipe: request.wipe, needs, ids, store: Some(&store), root };
     let prepared = wanted.prepare(step)?;
@@ -80,24 +82,24 @@ pub fn install(request: &Request, step: &dyn Fn(&str)) -> Result<Installed, Inst
     };
     let installed = finish.run(step)?;
     let disk = fs::File::open(&prepared.disk);
-    disk.and_then(|disk| reread(&disk)).map_err(|source| prepared.write_error(source))?;
+    disk.and_then(|disk| reread(&disk)).with_context(cannot_write(&prepared.disk))?;
     Ok(installed)
 }
 
-fn size(path: &Path) -> Result<u64, InstallError> {
-    Ok(fs::metadata(path).map_err(|source| InstallError::Read { path: path.to_owned(), source })?.len())
+fn size(path: &Path) -> anyhow::Result<u64> {
+    Ok(fs::metadata(path).with_context(cannot_read(path))?.len())
 }
 
 /// Returns the space that the files below `directory` need on a disk.
 /// Counts a hard link as a file: the result is never too small.
-fn tree_size(directory: &Path) -> Result<u64, InstallError> {
+fn tree_size(directory: &Path) -> anyhow::Result<u64> {
     let mut total = 0;
     let mut left = vec![directory.to_owned()];
     while let Some(directory) = left.pop() {
-        let error = |source| InstallError::Read { path: directory.clone(), source };
-        for entry in fs::read_dir(&directory).map_err(error)? {
-            let entry = entry.map_err(error)?;
-            let metadata = entry.metadata().map_err(error)?;
+        let context = cannot_read(&directory);
+        for entry in fs::read_dir(&directory).with_context(context)? {
+            let entry = entry.with_context(context)?;
+            let metadata = entry.metadata().with_context(context)?;
             total += metadata.size().next_multiple_of(BLOCK) + INODE;
             if metadata.is_dir() {
                 left.push(entry.path());
@@ -111,13 +113,12 @@ fn tree_size(directory: &Path) -> Result<u64, InstallError> {
 struct Scratch(PathBuf);
 
 impl Scratch {
-    fn make(path: &Path) -> Result<Self, InstallError> {
-        let error = |source| InstallError::Read { path: path.to_owned(), source };
+    fn make(path: &Path) -> anyhow::Result<Self> {
         if path.exists() {
             // An earlier attempt was killed.
-            fs::remove_dir_all(path).map_err(error)?;
+            fs::remove_dir_all(path).with_context(cannot_read(path))?;
         }
-        fs::create_dir_all(path).map_err(error)?;
+        fs::create_dir_all(path).with_context(cannot_read(path))?;
         Ok(Self(path.to_owned()))
     }
 }

@@ -8,9 +8,10 @@ use fabric::store::{Store, StoreOptions};
 
 use super::*;
 use crate::disk::check::{check, installed};
-use crate::disk::device::{DeviceError, Disk};
+use crate::disk::device::Disk;
+use crate::disk::layout::TooSmall;
 use crate::disk::probe::{self, Content, ext};
-use crate::disk::{ROOT_LABEL, STORE_LABEL};
+use crate::disk::{DiskError, ROOT_LABEL, STORE_LABEL};
 
 #[path = "step_tests.rs"]
 mod steps;
@@ -275,7 +276,7 @@ fn a_disk_that_is_too_small_or_in_use_or_has_data_is_not_changed() {
     let material = Material::new();
     let request = material.request(&disk.path);
     let error = install(&request, &quiet).unwrap_err();
-    assert!(matches!(error, InstallError::TooSmall { .. }), "{error}");
+    assert!(error.is::<TooSmall>(), "{error}");
     assert!(disk.is_zero());
 
     run("mke2fs", &["-q", "-t", "ext4", disk.path.to_str().unwrap()]);
@@ -283,7 +284,7 @@ fn a_disk_that_is_too_small_or_in_use_or_has_data_is_not_changed() {
     assert!(error.contains("holds an ext filesystem; nothing was written"), "{error}");
     let mounted = Mounted::new(disk.path.to_str().unwrap());
     let error = install(&Request { wipe: true, ..request }, &quiet).unwrap_err();
-    assert!(matches!(error, InstallError::Device(DeviceError::Busy(_))), "{error}");
+    assert!(error.to_string().contains("is in use"), "{error}");
     drop(mounted);
     run("fsck.ext4", &["-fn", disk.path.to_str().unwrap()]);
 }
@@ -307,6 +308,6 @@ fn an_interrupted_installation_can_be_repeated() {
     let done = install(&request, &quiet).unwrap();
     assert_eq!(done.root, None);
     assert_eq!(installed(&name, &"0".repeat(64)).unwrap(), Some(done));
-    assert!(matches!(check(&name, false), Err(InstallError::Holds { .. })));
+    assert!(matches!(check(&name, false).unwrap_err().downcast(), Ok(DiskError::Holds { .. })));
     assert_eq!(disk.table().partitions.len(), 3);
 }

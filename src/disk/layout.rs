@@ -71,7 +71,7 @@ pub(super) struct Layout {
 #[error(
     "the disk has {have_mib} MiB, {need_mib} MiB are needed: {boot_mib} to boot, {store_mib} for the store, {root_mib} for the root"
 )]
-pub struct TooSmall {
+pub(super) struct TooSmall {
     have_mib: u64,
     need_mib: u64,
     boot_mib: u64,

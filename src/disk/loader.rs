@@ -10,6 +10,8 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use anyhow::{Context, ensure};
+
 use super::gpt::BOOT_CODE;
 use super::layout::Extent;
 
@@ -30,17 +32,8 @@ const REST_BLOCK: usize = 512 - 12;
 const SECTOR: u64 = 512;
 /// Bytes that are copied at a time.
 const PIECE: usize = 1 << 20;
-
-/// The boot loader cannot be installed.
-#[derive(Debug, thiserror::Error)]
-pub enum LoaderError {
-    /// A file is not the expected one.
-    #[error("`{0}` is not a file of GRUB")]
-    Shape(&'static str),
-    /// Reading or writing failed.
-    #[error("cannot write the boot loader")]
-    Io(#[from] io::Error),
-}
+/// The context of errors of reading and writing.
+pub(super) const CANNOT_WRITE: &str = "cannot write the boot loader";
 
 /// The files of the boot loader.
 #[derive(Debug)]
@@ -52,20 +45,14 @@ pub(super) struct Loader {
 
 impl Loader {
     /// Reads the files from `directory`.
-    pub(super) fn read(directory: &Path) -> Result<Self, LoaderError> {
-        let part = |name: &str| std::fs::read(directory.join(name));
+    pub(super) fn read(directory: &Path) -> anyhow::Result<Self> {
+        let part = |name: &str| std::fs::read(directory.join(name)).context(CANNOT_WRITE);
         let (boot, core, efi) = (part(BOOT)?, part(CORE)?, part(EFI)?);
-        let whole = boot.len() == 512 && boot.ends_with(&[0x55, 0xaa]);
-        if !whole {
-            return Err(LoaderError::Shape(BOOT));
-        }
+        ensure!(boot.len() == 512 && boot.ends_with(&[0x55, 0xaa]), "`{BOOT}` is not a file of GRUB");
         // `grub-mkimage` writes 2 here.
-        if core.len() <= 512 || core.get(REST_BLOCK..REST_BLOCK + 8) != Some(&2_u64.to_le_bytes()) {
-            return Err(LoaderError::Shape(CORE));
-        }
-        if !efi.starts_with(b"MZ") {
-            return Err(LoaderError::Shape(EFI));
-        }
+        let is_core = core.len() > 512 && core.get(REST_BLOCK..REST_BLOCK + 8) == Some(&2_u64.to_le_bytes());
+        ensure!(is_core, "`{CORE}` is not a file of GRUB");
+        ensure!(efi.starts_with(b"MZ"), "`{EFI}` is not a file of GRUB");
         Ok(Self { boot, core, efi })
     }
 
@@ -75,14 +62,12 @@ impl Loader {
     }
 
     /// Writes the core image to `place`. Returns the code for block 0 that loads it from there.
-    pub(super) fn place_bios(&self, disk: &File, place: Extent) -> Result<Vec<u8>, LoaderError> {
-        if self.core.len() as u64 > place.length {
-            return Err(LoaderError::Shape(CORE));
-        }
+    pub(super) fn place_bios(&self, disk: &File, place: Extent) -> anyhow::Result<Vec<u8>> {
+        ensure!(self.core.len() as u64 <= place.length, "`{CORE}` is not a file of GRUB");
         let block = place.start / SECTOR;
         let mut core = self.core.clone();
         core.splice(REST_BLOCK..REST_BLOCK + 8, (block + 1).to_le_bytes());
-        disk.write_all_at(&core, place.start)?;
+        disk.write_all_at(&core, place.start).context(CANNOT_WRITE)?;
         let mut boot = self.boot.clone();
         boot.splice(CORE_BLOCK..CORE_BLOCK + 8, block.to_le_bytes());
         // Two `nop` instead of the check: some BIOSes report a wrong drive number.
@@ -100,7 +85,7 @@ impl Loader {
         kernel: &Path,
         first_stage: &Path,
         config: &str,
-    ) -> Result<(), LoaderError> {
+    ) -> io::Result<()> {
         let sector = u16::try_from(block).map_err(|_| io::Error::from(io::ErrorKind::Unsupported))?;
         let mut window = Window { disk, place, at: 0 };
         let options =
@@ -117,8 +102,7 @@ impl Loader {
             copy(&mut File::open(kernel)?, &mut own.create_file("vmlinuz")?)?;
             copy(&mut File::open(first_stage)?, &mut own.create_file("initrd")?)?;
         }
-        volume.unmount()?;
-        Ok(())
+        volume.unmount()
     }
 }
 

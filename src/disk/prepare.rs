@@ -9,11 +9,12 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
 use super::check::check_content;
 use super::device::{Disk, DiskName};
-use super::error::InstallError;
+use super::error::{DiskError, cannot_read, cannot_write};
 use super::gpt::{Guid, Table};
 use super::layout::{Layout, Needs};
 use super::probe::{ENDS, MARK, MARK_AT, is_marked, parse_ext};
@@ -52,19 +53,18 @@ impl Prepared {
     }
 
     /// Opens the disk for writing, if nobody else has written to it since.
-    pub(super) fn open(&self) -> Result<File, InstallError> {
+    pub(super) fn open(&self) -> anyhow::Result<File> {
         let opened = OpenOptions::new().read(true).write(true).open(&self.disk);
-        let file = opened.map_err(|source| self.write_error(source))?;
-        let marked = is_marked(&file, self.size, self.block);
-        let marked = marked.map_err(|source| InstallError::Read { path: self.disk.clone(), source })?;
-        if marked { Ok(file) } else { Err(InstallError::Changed(self.disk.clone())) }
+        let file = opened.with_context(cannot_write(&self.disk))?;
+        let marked = is_marked(&file, self.size, self.block).with_context(cannot_read(&self.disk))?;
+        if marked { Ok(file) } else { Err(DiskError::Changed(self.disk.clone()).into()) }
     }
 
     /// Tells the kernel about the partitions, so that they can be mounted before the disk has a valid partition table.
-    pub(super) fn add_partitions(&self) -> Result<(), InstallError> {
+    pub(super) fn add_partitions(&self) -> anyhow::Result<()> {
         let file = self.open()?;
         for (number, place) in (1..).zip(self.layout.extents()) {
-            partitions::add(&file, number, place).map_err(|source| self.write_error(source))?;
+            partitions::add(&file, number, place).with_context(cannot_write(&self.disk))?;
         }
         Ok(())
     }
@@ -74,10 +74,6 @@ impl Prepared {
     pub(super) fn stop_booting(&self, disk: &File) -> io::Result<()> {
         clear(disk, 0..self.block)?;
         disk.sync_all()
-    }
-
-    pub(super) fn write_error(&self, source: io::Error) -> InstallError {
-        InstallError::Write { path: self.disk.clone(), source }
     }
 }
 
@@ -115,19 +111,18 @@ impl Preparation<'_> {
     /// Prepares the disk. Calls `step` with the name of each step.
     ///
     /// # Errors
-    /// [`InstallError`]. Nothing is written unless the disk may be used and is large enough.
-    pub(super) fn prepare(self, step: &dyn Fn(&str)) -> Result<Prepared, InstallError> {
-        MKE2FS.find().map_err(|source| InstallError::Make { what: "root", source })?;
+    /// Nothing is written unless the disk may be used and is large enough.
+    pub(super) fn prepare(self, step: &dyn Fn(&str)) -> anyhow::Result<Prepared> {
+        MKE2FS.find().context("cannot make the filesystem for the root")?;
         let disk = Disk::claim(self.disk)?;
         let earlier = check_content(&disk, self.wipe)?.filter(|_| self.store.is_none());
         let kept = earlier.and_then(|table| earlier_store(&disk.file, &table, self.needs));
-        let small = |source| InstallError::TooSmall { path: disk.path.clone(), source };
+        let small = || format!("{} is too small; nothing was written", disk.path.display());
         let layout = match &kept {
             Some((layout, _)) => *layout,
-            None => Layout::plan(disk.size, disk.block, self.needs).map_err(small)?,
+            None => Layout::plan(disk.size, disk.block, self.needs).with_context(small)?,
         };
-        let write_error = |source| InstallError::Write { path: disk.path.clone(), source };
-        begin(&disk, kept.is_some()).map_err(write_error)?;
+        begin(&disk, kept.is_some()).with_context(cannot_write(&disk.path))?;
         let Disk { path, file, size, block } = disk;
         // `mke2fs` opens the disk exclusively.
         drop(file);
@@ -140,12 +135,12 @@ impl Preparation<'_> {
         if kept.is_none() {
             step(&format!("store, {} MiB", self.needs.store >> 20));
             mke2fs::make(disk, layout.store, &ids.store, STORE_LABEL, self.store)
-                .map_err(|source| InstallError::Make { what: "store", source })?;
+                .context("cannot make the filesystem for the store")?;
         }
         if let (Some(place), Some(uuid)) = (layout.root, &ids.root) {
             step(&format!("root, {} MiB", self.needs.root.unwrap_or(0) >> 20));
             mke2fs::make(disk, place, uuid, ROOT_LABEL, self.root)
-                .map_err(|source| InstallError::Make { what: "root", source })?;
+                .context("cannot make the filesystem for the root")?;
         }
         Ok(prepared)
     }

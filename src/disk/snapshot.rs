@@ -5,11 +5,12 @@
 
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use anyhow::{Context, ensure};
 use fabric::content::BlobIndex;
-use fabric::id::{Hash, ObjectId};
-use fabric::store::{Store, StoreError, StoreOptions};
+use fabric::id::ObjectId;
+use fabric::store::{Store, StoreOptions};
 
 use crate::home::RELEASE_HEAD;
 
@@ -22,52 +23,30 @@ const FORMAT: &str = "format";
 /// The file with what operators say.
 const SIGNED_HEADS: &str = "signed-heads";
 
-/// The store cannot be copied.
-#[derive(Debug, thiserror::Error)]
-pub enum SnapshotError {
-    /// A file cannot be copied.
-    #[error("cannot copy `{}` of the store", path.display())]
-    Copy {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// A blob of the release is missing.
-    #[error("the store does not hold all of the image: the blob {0} is missing")]
-    Missing(String),
-    /// The copy cannot be opened as a store.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-}
-
 /// Makes a store at `to` with `release` and its `blobs` from the one at `from`.
-pub(super) fn snapshot(from: &Path, to: &Path, release: &str, blobs: &[String]) -> Result<(), SnapshotError> {
+pub(super) fn snapshot(from: &Path, to: &Path, release: &str, blobs: &[String]) -> anyhow::Result<()> {
     let indexes: Vec<String> = blobs.iter().filter_map(|blob| index_blob(from, blob)).collect();
     for name in BY_BLOB {
         make(&to.join(name))?;
         for blob in blobs.iter().chain(&indexes) {
             let source = from.join(name).join(blob);
-            if !source.exists() {
-                return Err(SnapshotError::Missing(blob.clone()));
-            }
+            ensure!(source.exists(), "the store does not hold all of the image: the blob {blob} is missing");
             link(&source, &to.join(name).join(blob))?;
         }
     }
     for name in WHOLE {
         make(&to.join(name))?;
         let directory = from.join(name);
-        let entries =
-            fs::read_dir(&directory).map_err(|source| SnapshotError::Copy { path: directory, source })?;
+        let entries = fs::read_dir(&directory).with_context(|| cannot_copy(&directory))?;
         for entry in entries.flatten() {
             copy(&entry.path(), &to.join(name).join(entry.file_name()))?;
         }
     }
     copy(&from.join(FORMAT), &to.join(FORMAT))?;
     copy(&from.join(SIGNED_HEADS), &to.join(SIGNED_HEADS))?;
-    let id: Hash = release.parse().map_err(|_| SnapshotError::Missing(release.to_owned()))?;
+    let id: ObjectId = release.parse()?;
     let store = Store::open(to, StoreOptions { durable: false, ..StoreOptions::default() })?;
-    store.set_head(RELEASE_HEAD, &ObjectId(id))?;
+    store.set_head(RELEASE_HEAD, &id)?;
     Ok(())
 }
 
@@ -78,25 +57,25 @@ fn index_blob(store: &Path, blob: &str) -> Option<String> {
     Some(index.blob().to_string()).filter(|id| id != blob)
 }
 
-fn make(path: &Path) -> Result<(), SnapshotError> {
-    fs::create_dir_all(path).map_err(|source| SnapshotError::Copy { path: path.to_owned(), source })
+fn make(path: &Path) -> anyhow::Result<()> {
+    fs::create_dir_all(path).with_context(|| cannot_copy(path))
 }
 
-fn link(from: &Path, to: &Path) -> Result<(), SnapshotError> {
-    match fs::hard_link(from, to) {
-        Err(_) => copy(from, to),
-        Ok(()) => Ok(()),
-    }
+fn link(from: &Path, to: &Path) -> anyhow::Result<()> {
+    fs::hard_link(from, to).or_else(|_| copy(from, to))
 }
 
 /// Copies a small file. A link would not do: the store may write to the file in place.
-fn copy(from: &Path, to: &Path) -> Result<(), SnapshotError> {
+fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     match fs::copy(from, to) {
         // The store has deleted it since the directory was read.
         Err(error) if error.kind() == io::ErrorKind::NotFound && !from.ends_with(FORMAT) => Ok(()),
-        Err(source) => Err(SnapshotError::Copy { path: from.to_owned(), source }),
-        Ok(_) => Ok(()),
+        copied => copied.map(drop).with_context(|| cannot_copy(from)),
     }
+}
+
+fn cannot_copy(path: &Path) -> String {
+    format!("cannot copy `{}` of the store", path.display())
 }
 
 #[cfg(test)]

@@ -8,11 +8,12 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, bail};
 use fabric::trust::Release;
 use serde::{Deserialize, Serialize};
 
 use super::device::DiskName;
-use super::error::InstallError;
+use super::error::cannot_write;
 use super::finish::Finish;
 use super::image::Image;
 use super::layout::Needs;
@@ -85,19 +86,17 @@ impl Step {
     /// Runs the step. Calls `say` with each thing that it does.
     ///
     /// # Errors
-    /// [`InstallError`]
-    pub fn run(&self, say: &dyn Fn(&str)) -> Result<(), InstallError> {
+    /// If the disk cannot be used or written to.
+    pub fn run(&self, say: &dyn Fn(&str)) -> anyhow::Result<()> {
         match self {
             Self::Prepare { disk, wipe, sizes, loader, answer } => {
                 let name: DiskName = disk.parse()?;
                 let needs = sizes.needs(&Loader::read(loader)?);
-                let answer_error = |source| InstallError::Write { path: answer.clone(), source };
-                let ids = Ids::new(sizes.root.is_some()).map_err(answer_error)?;
+                let ids = Ids::new(sizes.root.is_some())?;
                 let wanted = Preparation { disk: &name, wipe: *wipe, needs, ids, store: None, root: None };
                 let prepared = wanted.prepare(say)?;
                 prepared.add_partitions()?;
-                let text = serde_json::to_vec(&prepared).map_err(io::Error::from);
-                text.and_then(|text| fs::write(answer, text)).map_err(answer_error)
+                fs::write(answer, serde_json::to_vec(&prepared)?).with_context(cannot_write(answer))
             }
             Self::Finish { prepared, image, line, loader, store, root } => {
                 let loader = Loader::read(loader)?;
@@ -118,17 +117,18 @@ impl Step {
 ///
 /// The kernel reports a failed write of data only once (syncfs(2)), so a second call would not notice it. Errors of the
 /// filesystem itself it counts for good (linux/Documentation/ABI/testing/sysfs-fs-ext4).
-fn sync(path: &Path) -> Result<(), InstallError> {
-    let write_error = |source| InstallError::Write { path: path.to_owned(), source };
-    let directory = fs::File::open(path).map_err(write_error)?;
-    nix::unistd::syncfs(&directory).map_err(|error| write_error(error.into()))?;
-    let device = directory.metadata().map_err(write_error)?.dev();
+fn sync(path: &Path) -> anyhow::Result<()> {
+    let directory = fs::File::open(path).with_context(cannot_write(path))?;
+    nix::unistd::syncfs(&directory).map_err(io::Error::from).with_context(cannot_write(path))?;
+    let device = directory.metadata().with_context(cannot_write(path))?.dev();
     let (major, minor) = (nix::sys::stat::major(device), nix::sys::stat::minor(device));
     // Only ext4 counts errors.
     let Ok(node) = fs::read_link(format!("/sys/dev/block/{major}:{minor}")) else { return Ok(()) };
     let count = node.file_name().map(|name| Path::new("/sys/fs/ext4").join(name).join("errors_count"));
     match count.and_then(|count| fs::read_to_string(count).ok()).as_deref().map(str::trim) {
         None | Some("0") => Ok(()),
-        Some(_) => Err(InstallError::Damaged(path.to_owned())),
+        Some(_) => {
+            bail!("the filesystem on {} was damaged while it was filled: the disk fails", path.display())
+        }
     }
 }

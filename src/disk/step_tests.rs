@@ -80,7 +80,7 @@ fn a_disk_is_filled_between_two_steps_and_bootable_after_the_second() {
     let request = material.request(&disk.path);
     let answer = material.directory.path().join("answer");
     let error = prepare(&request, &answer, 2 << 30).run(&quiet).unwrap_err();
-    assert!(matches!(error, InstallError::TooSmall { .. }) && disk.is_zero(), "{error}");
+    assert!(error.is::<TooSmall>() && disk.is_zero(), "{error}");
 
     // After a power cut in between the disk starts nothing, and may be prepared again.
     prepare(&request, &answer, 1 << 20).run(&quiet).unwrap();
@@ -128,7 +128,7 @@ fn the_second_step_continues_wherever_another_was_killed() {
     // Another program has changed the partition table.
     filled.write(&[0; 512], 512);
     let error = finish.run(&quiet).unwrap_err();
-    assert!(matches!(error, InstallError::Changed(_)), "{error}");
+    assert!(matches!(error.downcast_ref(), Some(DiskError::Changed(_))), "{error}");
 }
 
 /// With permission to erase the disk, each new release replaces the root alone, also after power went meanwhile.
@@ -141,7 +141,7 @@ fn another_release_replaces_the_root_and_keeps_the_store() {
     drop((root, store));
     let (mut request, answer) = (material.request(&disk.path), material.directory.path().join("answer"));
     let refused = prepare(&request, &answer, 1 << 20).run(&quiet).unwrap_err();
-    assert!(matches!(refused, InstallError::Holds { .. }), "{refused}");
+    assert!(matches!(refused.downcast_ref(), Some(DiskError::Holds { .. })), "{refused}");
     for wipe in [true, false] {
         request.wipe = wipe;
         prepare(&request, &answer, 1 << 20).run(&quiet).unwrap();
@@ -163,7 +163,7 @@ fn a_disk_with_a_damaged_filesystem_is_not_made_bootable() {
     fs::write(Path::new("/sys/fs/ext4").join(device).join("trigger_fs_error"), "test").unwrap();
     for _ in 0..2 {
         let error = filled.finish.run(&quiet).unwrap_err();
-        assert!(matches!(error, InstallError::Damaged(_)), "{error}");
+        assert!(error.to_string().contains("was damaged while it was filled"), "{error}");
         assert_eq!(filled.installed(), None);
     }
 }
@@ -184,6 +184,6 @@ fn a_failed_write_in_the_background_is_noticed() {
     assert!(written.is_err(), "memory is full");
     fs::write(filled.root.0.path().join("large"), vec![7; 8 << 20]).unwrap();
     let error = filled.finish.run(&quiet).unwrap_err();
-    assert!(matches!(error, InstallError::Write { .. }), "{error}");
+    assert!(error.to_string().starts_with("cannot write to "), "{error}");
     assert_eq!(filled.installed(), None);
 }

@@ -29,7 +29,7 @@ use super::mounts::{is_mount_point, mount_on};
 use super::phase::PhaseError;
 use super::root::mounted::SYSROOT;
 use super::uevent::Uevents;
-use crate::disk::{self, DiskName, InstallError, Installed, KEY_FILE, STORE_LABEL};
+use crate::disk::{self, DiskError, DiskName, Installed, KEY_FILE, STORE_LABEL};
 use crate::event::Event;
 use options::DiskRoot;
 
@@ -101,7 +101,7 @@ pub(super) fn disk(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
 /// Returns the installation on the disk `name` if it is of the release that boots.
 /// Otherwise checks that the disk may be installed.
 fn look(boot: &mut Boot, name: &str, deadline: Duration) -> Result<Option<Installed>, PhaseError> {
-    let name: DiskName = name.parse().map_err(PhaseError::from)?;
+    let name: DiskName = name.parse()?;
     let release = boot.line.release.as_ref().map(ToString::to_string).unwrap_or_default();
     let wipe = boot.line.disk.may_wipe();
     let root = boot.line.disk.root.is_some();
@@ -114,30 +114,30 @@ fn look(boot: &mut Boot, name: &str, deadline: Duration) -> Result<Option<Instal
             Ok(_) => disk::check(&name, wipe),
             Err(error) => Err(error),
         };
-        match there {
-            Ok(()) if !Path::new(LOADER).exists() => {
+        let Err(error) = there else {
+            if !Path::new(LOADER).exists() {
                 return Err(PhaseError::message("this image cannot be installed on disks")
                     .with_remedy("build the image with `image build --disk`"));
             }
-            Ok(()) => {
-                if let Err(error) = adopt_earlier_key(boot, &name) {
-                    boot.console.say(&format!("warning: this machine becomes a new node: {}", error.chain()));
-                }
-                return Ok(None);
+            if let Err(error) = adopt_earlier_key(boot, &name) {
+                boot.console.say(&format!("warning: this machine becomes a new node: {}", error.chain()));
             }
+            return Ok(None);
+        };
+        match error.downcast_ref() {
             // Drivers may still be looking for it.
-            Err(InstallError::Device(disk::DeviceError::Absent { .. })) if began.elapsed() < deadline => {
+            Some(DiskError::Absent { .. }) if began.elapsed() < deadline => {
                 boot.show_waiting("disk", began.elapsed(), "the disk");
                 uevents.wait(LOOK);
             }
-            Err(error @ InstallError::Holds { .. }) => {
+            Some(DiskError::Holds { .. }) => {
                 return Err(PhaseError::from(error).with_remedy(format!(
                     "if it is the right disk, add bootfabric.disk-wipe=yes to the kernel line to erase it, and name it by serial number or \
                      PCI address: /dev names can mean another disk at the next start. This machine has {}",
                     disk::present()
                 )));
             }
-            Err(error) => return Err(error.into()),
+            _ => return Err(error.into()),
         }
     }
 }
@@ -193,7 +193,7 @@ fn mount_store(boot: &mut Boot, device: &Path) -> Result<(), PhaseError> {
     if own.exists() && !kept.exists() {
         fs::copy(&own, &kept)?;
     }
-    NodeKey::load_or_create(&kept).map_err(PhaseError::from)?;
+    NodeKey::load_or_create(&kept)?;
     fs::copy(&kept, &own)?;
     Ok(())
 }

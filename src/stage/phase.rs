@@ -15,7 +15,6 @@
 //! What later phases need goes into a field of [`Boot`](super::boot::Boot).
 
 use std::any::Any;
-use std::error::Error;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
@@ -54,14 +53,14 @@ impl Retry {
 /// Why a phase failed, with a remedy if the error knows a better one than the phase.
 #[derive(Debug)]
 pub(super) struct PhaseError {
-    cause: Box<dyn Error + Send + Sync>,
+    cause: anyhow::Error,
     remedy: Option<String>,
 }
 
 impl PhaseError {
     /// Makes an error from a text.
     pub(super) fn message(text: impl Into<String>) -> Self {
-        Self { cause: text.into().into(), remedy: None }
+        Self { cause: anyhow::Error::msg(text.into()), remedy: None }
     }
 
     /// Sets the remedy.
@@ -78,21 +77,14 @@ impl PhaseError {
 
     /// Formats the error and its causes on one line, outermost first.
     pub(super) fn chain(&self) -> String {
-        let mut text = self.cause.to_string();
-        let mut next = self.cause.source();
-        while let Some(error) = next {
-            text.push_str(": ");
-            text.push_str(&error.to_string());
-            next = error.source();
-        }
-        text
+        format!("{:#}", self.cause)
     }
 }
 
-/// Converts any error, as `anyhow` does. For that this type must not itself implement [`Error`].
-impl<E: Error + Send + Sync + 'static> From<E> for PhaseError {
+/// Converts any error, as `anyhow` does. For that this type must not itself implement `Error`.
+impl<E: Into<anyhow::Error>> From<E> for PhaseError {
     fn from(error: E) -> Self {
-        Self { cause: Box::new(error), remedy: None }
+        Self { cause: error.into(), remedy: None }
     }
 }
 
