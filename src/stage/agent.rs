@@ -15,6 +15,7 @@ use std::path::Path;
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
+use anyhow::Context;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, kill};
@@ -48,20 +49,6 @@ const MAX_LOG: u64 = 1 << 20;
 
 /// Number of lines of [`LOG`] that are shown if the agent dies.
 const LAST_LINES: usize = 3;
-
-/// The agent cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum AgentError {
-    /// The agent does not start.
-    #[error("cannot start the agent")]
-    Start(#[source] std::io::Error),
-    /// The agent does not run at the moment.
-    #[error("the agent is not running")]
-    NotRunning,
-    /// The agent does not accept a command.
-    #[error("cannot send a command to the agent")]
-    Send(#[source] std::io::Error),
-}
 
 /// The agent, running or not.
 #[derive(Default)]
@@ -105,19 +92,11 @@ impl Agent {
     }
 
     /// Starts it.
-    pub(super) fn start(&mut self, now: Duration) -> Result<(), AgentError> {
-        let outcome = spawn(now);
-        match outcome {
-            Ok(running) => {
-                self.running = Some(running);
-                self.due = None;
-                Ok(())
-            }
-            Err(error) => {
-                self.plan_restart(now);
-                Err(AgentError::Start(error))
-            }
-        }
+    pub(super) fn start(&mut self, now: Duration) -> anyhow::Result<()> {
+        self.running =
+            Some(spawn(now).inspect_err(|_| self.plan_restart(now)).context("cannot start the agent")?);
+        self.due = None;
+        Ok(())
     }
 
     /// Waits until it has written something, at most `timeout`.
@@ -151,8 +130,8 @@ impl Agent {
     }
 
     /// Tells it to change its root to `root`. Sent only once, because the path means something else afterwards.
-    pub(super) fn enter(&mut self, root: &str) -> Result<(), AgentError> {
-        let running = self.running.as_mut().ok_or(AgentError::NotRunning)?;
+    pub(super) fn enter(&mut self, root: &str) -> anyhow::Result<()> {
+        let running = self.running()?;
         if !running.entering {
             running.send(&format!("enter {root}"))?;
             running.entering = true;
@@ -161,28 +140,28 @@ impl Agent {
     }
 
     /// Tells it to apply the configuration to the system below `root`.
-    pub(super) fn configure(&mut self, root: &str) -> Result<(), AgentError> {
-        self.running.as_mut().ok_or(AgentError::NotRunning)?.send(&format!("configure {root}"))
+    pub(super) fn configure(&mut self, root: &str) -> anyhow::Result<()> {
+        self.running()?.send(&format!("configure {root}"))
     }
 
     /// Asks it for the size of the arriving root.
-    pub(super) fn list_root(&mut self) -> Result<(), AgentError> {
-        self.running.as_mut().ok_or(AgentError::NotRunning)?.send("list root")
+    pub(super) fn list_root(&mut self) -> anyhow::Result<()> {
+        self.running()?.send("list root")
     }
 
     /// Tells it to unpack the arriving root into the empty directory `target`.
-    pub(super) fn fill(&mut self, target: &str) -> Result<(), AgentError> {
-        self.running.as_mut().ok_or(AgentError::NotRunning)?.send(&format!("fill {target}"))
+    pub(super) fn fill(&mut self, target: &str) -> anyhow::Result<()> {
+        self.running()?.send(&format!("fill {target}"))
     }
 
     /// Tells it to delete the root's blob. Safe to repeat.
-    pub(super) fn drop_root(&mut self) -> Result<(), AgentError> {
-        self.running.as_mut().ok_or(AgentError::NotRunning)?.send("drop root")
+    pub(super) fn drop_root(&mut self) -> anyhow::Result<()> {
+        self.running()?.send("drop root")
     }
 
     /// Tells it to keep a share of the root's blob, and to delete the rest once other nodes have it. Safe to repeat.
-    pub(super) fn share_root(&mut self) -> Result<(), AgentError> {
-        self.running.as_mut().ok_or(AgentError::NotRunning)?.send("share root")
+    pub(super) fn share_root(&mut self) -> anyhow::Result<()> {
+        self.running()?.send("share root")
     }
 
     /// Kills it. It starts again like any agent that died.
@@ -223,6 +202,10 @@ impl Agent {
         })
     }
 
+    fn running(&mut self) -> anyhow::Result<&mut Running> {
+        self.running.as_mut().context("the agent is not running")
+    }
+
     fn plan_restart(&mut self, now: Duration) {
         self.deaths = self.deaths.saturating_add(1);
         self.due = Some(now + RESTART.delay(self.deaths));
@@ -230,8 +213,8 @@ impl Agent {
 }
 
 impl Running {
-    fn send(&mut self, command: &str) -> Result<(), AgentError> {
-        self.stdin.write_all(format!("{command}\n").as_bytes()).map_err(AgentError::Send)
+    fn send(&mut self, command: &str) -> anyhow::Result<()> {
+        self.stdin.write_all(format!("{command}\n").as_bytes()).context("cannot send a command to the agent")
     }
 }
 

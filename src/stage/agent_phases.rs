@@ -4,6 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::{Context, bail};
+
 use super::agent_view::Configured;
 use super::agent_wait::until;
 use super::boot::{Boot, FROM_DISK};
@@ -23,26 +25,13 @@ const PRIVATE: &str = "/etc/bootfabric/private";
 /// How long a system that starts from its disk waits for its configuration.
 const LOCAL_PATIENCE: Duration = Duration::from_secs(10);
 
-/// The agent cannot be configured.
-#[derive(Debug, thiserror::Error)]
-enum ConfigError {
-    #[error("the kernel line names no release")]
-    NoRelease,
-    #[error("cannot read the trust root {TRUST_ROOT}")]
-    TrustRoot(#[source] std::io::Error),
-    #[error("the trust root {TRUST_ROOT} is not a key of 64 hexadecimal digits")]
-    NotAKey,
-    #[error("cannot write {CONFIG}")]
-    Write(#[source] std::io::Error),
-}
-
 /// Writes the configuration of the agent and starts it.
 pub(super) fn agent(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
     if boot.nic.is_none() {
         return Ok("not started without a network interface".to_owned());
     }
     let config = config(boot)?;
-    config.write(Path::new(CONFIG)).map_err(ConfigError::Write)?;
+    config.write(Path::new(CONFIG)).with_context(|| format!("cannot write {CONFIG}"))?;
     if !boot.agent.is_running() {
         boot.view.restart();
         boot.agent.start(boot.now())?;
@@ -60,14 +49,14 @@ fn config(boot: &Boot) -> Result<StageConfig, PhaseError> {
     let stored = boot.disks.store;
     let release = line.release.as_ref().map(ToString::to_string).or(stored.then(String::new));
     let release = release.ok_or_else(|| {
-        PhaseError::from(ConfigError::NoRelease).with_remedy(
+        PhaseError::message("the kernel line names no release").with_remedy(
             "boot through the fabric's boot script, or add bootfabric.release=ID to the kernel line",
         )
     })?;
     let trust_root = trust_root()?;
     let nic = boot.nic()?;
     let address = line.address.map(|address| address.to_string()).or(stored.then(String::new));
-    let address = address.ok_or_else(|| PhaseError::message("the kernel line names no address"))?;
+    let address = address.context("the kernel line names no address")?;
     Ok(StageConfig {
         interface: nic.name.clone(),
         mac: nic.mac.to_string(),
@@ -92,10 +81,15 @@ fn config(boot: &Boot) -> Result<StageConfig, PhaseError> {
 }
 
 /// Reads the trust root of the image, in hexadecimal.
-pub(super) fn trust_root() -> Result<String, PhaseError> {
-    let text = fs::read_to_string(TRUST_ROOT).map_err(ConfigError::TrustRoot)?;
+pub(super) fn trust_root() -> anyhow::Result<String> {
+    let text =
+        fs::read_to_string(TRUST_ROOT).with_context(|| format!("cannot read the trust root {TRUST_ROOT}"))?;
     let text = text.trim();
-    if is_hash(text) { Ok(text.to_owned()) } else { Err(ConfigError::NotAKey.into()) }
+    if is_hash(text) {
+        Ok(text.to_owned())
+    } else {
+        bail!("the trust root {TRUST_ROOT} is not a key of 64 hexadecimal digits")
+    }
 }
 
 /// Waits until the agent has found the release and verified its signature.

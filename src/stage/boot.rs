@@ -187,7 +187,7 @@ impl Boot {
         if self.agent.is_due(self.now())
             && let Err(error) = self.agent.start(self.now())
         {
-            self.view.fail("agent", PhaseError::from(error).chain(), "the agent starts again");
+            self.view.fail("agent", format!("{error:#}"), "the agent starts again");
         }
         exits
     }

@@ -7,10 +7,11 @@
 use std::fs;
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use anyhow::Context;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::reboot::{RebootMode, reboot};
 use nix::unistd::{chdir, chroot};
@@ -37,31 +38,15 @@ const DRAIN: Duration = Duration::from_secs(2);
 /// How long the console shows the reason before the machine reboots.
 const REBOOT_DELAY: Duration = Duration::from_secs(60);
 
-/// The hand-over cannot begin.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum HandOverError {
-    #[error("cannot copy this program to {PROGRAM}")]
-    Program(#[source] io::Error),
-    #[error("cannot write units for systemd")]
-    Units(#[source] io::Error),
-    #[error("cannot make {path} in the root")]
-    Directory {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
-    #[error("cannot mount {0} in the root")]
-    Bind(&'static str, #[source] nix::Error),
-}
-
 /// Hands over. Returns only if that cannot begin.
 pub(super) fn hand_over(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
     let init = boot.init()?;
-    keep_program().map_err(HandOverError::Program)?;
+    keep_program().with_context(|| format!("cannot copy this program to {PROGRAM}"))?;
     if init.is_systemd {
         // Without an interface there is no node.
         if let Some(nic) = &boot.nic {
-            systemd::write_units(Path::new("/run"), Path::new(STATE), nic).map_err(HandOverError::Units)?;
+            systemd::write_units(Path::new("/run"), Path::new(STATE), nic)
+                .context("cannot write units for systemd")?;
         }
     }
     MOVED.into_iter().try_for_each(bind)?;
@@ -121,15 +106,14 @@ fn link_program(program: &Path, directory: &Path) -> io::Result<()> {
 }
 
 /// Mounts one of the kernel's filesystems in the new root as well. Does nothing if it is mounted there.
-pub(super) fn bind(source: &'static str) -> Result<(), HandOverError> {
+pub(super) fn bind(source: &str) -> anyhow::Result<()> {
     let target = Path::new(SYSROOT).join(source.trim_start_matches('/'));
     if is_mount_point(&target) {
         return Ok(());
     }
-    fs::create_dir_all(&target)
-        .map_err(|error| HandOverError::Directory { path: target.clone(), source: error })?;
+    fs::create_dir_all(&target).with_context(|| format!("cannot make {} in the root", target.display()))?;
     mount(Some(source), &target, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)
-        .map_err(|error| HandOverError::Bind(source, error))
+        .with_context(|| format!("cannot mount {source} in the root"))
 }
 
 /// Leaves the initramfs: unmounts its filesystems, deletes its files to free memory, and makes the new root `/`.

@@ -9,6 +9,8 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+use anyhow::{Context, ensure};
+
 use super::boot::{Boot, FROM_DISK};
 use super::config::STORE;
 use super::phase::{Host, PhaseError};
@@ -17,17 +19,6 @@ use crate::event::Event;
 
 /// How often PID 1 looks whether the hash is done.
 const LOOK: Duration = Duration::from_millis(20);
-
-/// The root is damaged, or cannot be read.
-#[derive(Debug, thiserror::Error)]
-enum HashError {
-    #[error("cannot read the root")]
-    Read(#[from] io::Error),
-    #[error("the root ends before its {total} bytes")]
-    Short { total: u64 },
-    #[error("the root has the hash {computed} instead of {expected}")]
-    Differs { computed: String, expected: String },
-}
 
 /// Hashes the root and compares the result with the release.
 pub(super) fn hash(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
@@ -39,7 +30,7 @@ pub(super) fn hash(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
     }
     let mounted = boot.root.as_ref().map(|root| &root.blob);
     let blob = mounted.or(boot.view.root.as_ref());
-    let blob = blob.ok_or_else(|| PhaseError::message("the root is not complete"))?.clone();
+    let blob = blob.context("the root is not complete")?.clone();
     let (expected, total) = (blob.id, blob.bytes);
     let computed = compute(boot, &expected, total)?;
     let matches = computed == expected;
@@ -47,14 +38,14 @@ pub(super) fn hash(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
     if matches {
         Ok(format!("{:.1} MiB, as in the release", mebibytes(total)))
     } else {
-        Err(HashError::Differs { computed, expected }.into())
+        Err(PhaseError::message(format!("the root has the hash {computed} instead of {expected}")))
     }
 }
 
 /// Hashes the blob in the store while PID 1 continues its duties.
-fn compute(boot: &mut Boot, id: &str, total: u64) -> Result<String, PhaseError> {
+fn compute(boot: &mut Boot, id: &str, total: u64) -> anyhow::Result<String> {
     // Not the loop device over it, which ends with the last whole block of 512 bytes.
-    let blob = File::open(Path::new(STORE).join("blobs").join(id)).map_err(HashError::Read)?;
+    let blob = File::open(Path::new(STORE).join("blobs").join(id)).context("cannot read the root")?;
     let began = boot.now();
     let hash = thread::scope(|scope| {
         let worker = scope.spawn(|| {
@@ -68,9 +59,7 @@ fn compute(boot: &mut Boot, id: &str, total: u64) -> Result<String, PhaseError> 
         }
         worker.join().unwrap_or_else(|_| Err(io::Error::other("the hashing thread panicked")))
     });
-    let hasher = hash.map_err(HashError::Read)?;
-    if hasher.count() < total {
-        return Err(HashError::Short { total }.into());
-    }
+    let hasher = hash.context("cannot read the root")?;
+    ensure!(hasher.count() >= total, "the root ends before its {total} bytes");
     Ok(hasher.finalize().to_hex().to_string())
 }

@@ -5,44 +5,13 @@ use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, bail, ensure};
+
 use crate::elf;
 use crate::in_root::{RootDir, real_path};
 
 /// Paths of an init, in this order.
 const CANDIDATES: [&str; 4] = ["/sbin/init", "/usr/lib/systemd/systemd", "/lib/systemd/systemd", "/init"];
-
-/// The root has no usable init.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum InitError {
-    /// No init was found.
-    #[error("the root has no init; tried {}", .0.join(", "))]
-    None(Vec<String>),
-    /// The init is a program for another processor.
-    #[error("{path} of the root is a program for {theirs}, and this machine is {ours}")]
-    OtherMachine {
-        /// The init.
-        path: PathBuf,
-        /// Its processor.
-        theirs: String,
-        /// The processor of this machine.
-        ours: String,
-    },
-    /// The init is no program.
-    #[error("{path} of the root is no program: neither ELF nor a script")]
-    NoProgram {
-        /// The file.
-        path: PathBuf,
-    },
-    /// The init cannot be read.
-    #[error("cannot read {path}")]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        #[source]
-        source: std::io::Error,
-    },
-}
 
 /// The init of a root.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,14 +23,14 @@ pub(super) struct Init {
 }
 
 /// Finds the init of the root at `root`: `named` if the kernel line names one, else the first of [`CANDIDATES`].
-pub(super) fn find(root: &Path, named: Option<&Path>) -> Result<Init, InitError> {
+pub(super) fn find(root: &Path, named: Option<&Path>) -> anyhow::Result<Init> {
     let usual = CANDIDATES.map(Path::new);
     let candidates = named.as_ref().map_or(usual.as_slice(), std::slice::from_ref);
-    let opened = RootDir::open(root).map_err(|source| InitError::Read { path: root.to_owned(), source })?;
+    let opened = RootDir::open(root).with_context(|| format!("cannot read {}", root.display()))?;
     for path in candidates {
         let Ok(file) = opened.file(path) else { continue };
-        let read_error = |source| InitError::Read { path: path.to_path_buf(), source };
-        if file.metadata().map_err(read_error)?.mode() & 0o111 == 0 {
+        let context = || format!("cannot read {}", path.display());
+        if file.metadata().with_context(context)?.mode() & 0o111 == 0 {
             continue;
         }
         let is_systemd =
@@ -69,24 +38,28 @@ pub(super) fn find(root: &Path, named: Option<&Path>) -> Result<Init, InitError>
         check(path, file)?;
         return Ok(Init { path: path.to_path_buf(), is_systemd });
     }
-    Err(InitError::None(candidates.iter().map(|path| path.display().to_string()).collect()))
+    let tried: Vec<_> = candidates.iter().map(|path| path.display().to_string()).collect();
+    bail!("the root has no init; tried {}", tried.join(", "))
 }
 
 /// Checks that the kernel can execute a file: a script, or an ELF program for this machine.
-fn check(path: &Path, file: File) -> Result<(), InitError> {
-    let read_error = |source| InitError::Read { path: path.to_owned(), source };
-    let head = head_of(file).map_err(read_error)?;
+fn check(path: &Path, file: File) -> anyhow::Result<()> {
+    let context = || format!("cannot read {}", path.display());
+    let head = head_of(file).with_context(context)?;
     let Some(theirs) = elf::machine(&head) else {
-        let script = head.starts_with(b"#!");
-        return if script { Ok(()) } else { Err(InitError::NoProgram { path: path.to_owned() }) };
+        ensure!(
+            head.starts_with(b"#!"),
+            "{} of the root is no program: neither ELF nor a script",
+            path.display()
+        );
+        return Ok(());
     };
-    let own = File::open("/proc/self/exe").and_then(head_of).map_err(read_error)?;
+    let own = File::open("/proc/self/exe").and_then(head_of).with_context(context)?;
     match elf::machine(&own) {
-        Some(ours) if !elf::runs(ours, theirs) => Err(InitError::OtherMachine {
-            path: path.to_owned(),
-            theirs: elf::machine_name(theirs),
-            ours: elf::machine_name(ours),
-        }),
+        Some(ours) if !elf::runs(ours, theirs) => {
+            let (theirs, ours) = (elf::machine_name(theirs), elf::machine_name(ours));
+            bail!("{} of the root is a program for {theirs}, and this machine is {ours}", path.display())
+        }
         _ => Ok(()),
     }
 }
@@ -146,10 +119,8 @@ mod tests {
         let error = find(root.path(), None).unwrap_err().to_string();
         assert!(error.contains("/sbin/init, /usr/lib/systemd/systemd"), "{error}");
         let root = root_with(&[("init", b"MZ", 0o755)]);
-        assert!(matches!(find(root.path(), None), Err(InitError::NoProgram { .. })));
+        assert!(find(root.path(), None).unwrap_err().to_string().contains("is no program"));
         let root = root_with(&[("init", &elf(8), 0o755)]);
-        assert!(
-            matches!(find(root.path(), None), Err(InitError::OtherMachine { theirs, .. }) if theirs == "MIPS")
-        );
+        assert!(find(root.path(), None).unwrap_err().to_string().contains("is a program for MIPS,"));
     }
 }

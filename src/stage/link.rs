@@ -1,16 +1,17 @@
 //! The phases `link` and `address`: set up the interface that this machine boots over.
 
-use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, anyhow};
+
 use super::boot::Boot;
-use super::modules::{LoadError, Modules, orphan_nics};
+use super::modules::{Modules, orphan_nics};
 use super::nic::{Nic, candidates, choose, nics};
 use super::phase::PhaseError;
 use super::uevent::Uevents;
 use super::value::Mac;
 use crate::network::links::Route;
-use crate::network::netlink::{self, LinkIndex, NetlinkError};
+use crate::network::netlink::{self, LinkIndex};
 
 /// The loopback interface, which the kernel makes first.
 const LOOPBACK: LinkIndex = LinkIndex(1);
@@ -20,27 +21,6 @@ const LOOK: Duration = Duration::from_millis(100);
 
 /// How long a machine with its root on a disk waits for a link, over which the agent checks that its address is free.
 const LOCAL_PATIENCE: Duration = Duration::from_secs(3);
-
-/// There is no interface to boot over.
-#[derive(Debug, thiserror::Error)]
-enum LinkError {
-    #[error("no network interface has a driver ({0})")]
-    NoDriver(String),
-    #[error("no network interface was found")]
-    NoInterface,
-    #[error("the interface {wanted}, over which the firmware booted, is missing; this machine has {present}")]
-    NotThatOne { wanted: Mac, present: String },
-    #[error("no link on {0}")]
-    NoCarrier(String),
-    #[error("bootfabric.gateway is this machine's own address, {0}")]
-    OwnGateway(Ipv4Addr),
-    #[error("cannot set up {name}")]
-    Refused {
-        name: String,
-        #[source]
-        source: NetlinkError,
-    },
-}
 
 /// Waits for the interface, sets it up and waits for its link.
 pub(super) fn link(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
@@ -94,8 +74,8 @@ fn without_link(boot: &mut Boot, present: &[Nic]) -> String {
     note
 }
 
-fn up(nic: &Nic, up: bool) -> Result<(), LinkError> {
-    netlink::set_up(nic.index, up).map_err(|source| LinkError::Refused { name: nic.name.clone(), source })
+fn up(nic: &Nic, up: bool) -> anyhow::Result<()> {
+    netlink::set_up(nic.index, up).with_context(|| format!("cannot set up {}", nic.name))
 }
 
 /// Explains why there is no interface, and which driver the image lacks.
@@ -104,7 +84,7 @@ fn explain(present: &[Nic], wanted: Option<Mac>, modules: &Modules) -> PhaseErro
         nics.map(|nic| format!("{} ({})", nic.name, nic.mac)).collect::<Vec<_>>().join(", ")
     };
     if candidates(present, wanted).next().is_some() {
-        let error = LinkError::NoCarrier(names(&mut candidates(present, wanted)));
+        let error = anyhow!("no link on {}", names(&mut candidates(present, wanted)));
         return PhaseError::from(error).with_remedy("check the cable and the switch port");
     }
     let orphans = orphan_nics();
@@ -118,7 +98,7 @@ fn explain(present: &[Nic], wanted: Option<Mac>, modules: &Modules) -> PhaseErro
                 }
             })
             .collect();
-        let failed: Vec<String> = modules.failures().iter().map(describe).collect();
+        let failed: Vec<String> = modules.failures().iter().map(|error| format!("{error:#}")).collect();
         let remedy = if failed.is_empty() {
             "build the image again with the module for this card (`image build --modules`); `modprobe --resolve-alias` with the text \
              above names it on any Linux that supports the card"
@@ -126,22 +106,17 @@ fn explain(present: &[Nic], wanted: Option<Mac>, modules: &Modules) -> PhaseErro
         } else {
             format!("modules that could not be loaded: {}", failed.join("; "))
         };
-        return PhaseError::from(LinkError::NoDriver(listed.join("; "))).with_remedy(remedy);
+        let error = anyhow!("no network interface has a driver ({})", listed.join("; "));
+        return PhaseError::from(error).with_remedy(remedy);
     }
     match wanted {
         Some(wanted) if !present.is_empty() => {
-            PhaseError::from(LinkError::NotThatOne { wanted, present: names(&mut present.iter()) })
+            let present = names(&mut present.iter());
+            PhaseError::message(format!("the interface {wanted}, over which the firmware booted, is missing; this machine has {present}"))
                 .with_remedy("boot the machine again over the network")
         }
-        _ => PhaseError::from(LinkError::NoInterface)
+        _ => PhaseError::message("no network interface was found")
             .with_remedy("connect a wired network card; a USB card may need its module in the image"),
-    }
-}
-
-fn describe(error: &LoadError) -> String {
-    match std::error::Error::source(error) {
-        Some(cause) => format!("{error}: {cause}"),
-        None => error.to_string(),
     }
 }
 
@@ -156,14 +131,14 @@ pub(super) fn address(boot: &mut Boot, _: Duration) -> Result<String, PhaseError
         )
     })?;
     let nic = boot.nic()?.clone();
-    let refused = |source| LinkError::Refused { name: nic.name.clone(), source };
-    netlink::add_address(nic.index, address.into()).map_err(refused)?;
+    let context = || format!("cannot set up {}", nic.name);
+    netlink::add_address(nic.index, address.into()).with_context(context)?;
     let mut note = address.to_string();
     if let Some(gateway) = boot.line.gateway {
         if gateway == address.ip {
-            return Err(LinkError::OwnGateway(gateway).into());
+            return Err(anyhow!("bootfabric.gateway is this machine's own address, {gateway}").into());
         }
-        netlink::set_route(nic.index, &Route::default_by(gateway.into())).map_err(refused)?;
+        netlink::set_route(nic.index, &Route::default_by(gateway.into())).with_context(context)?;
         note.push_str(&format!(" via {gateway}"));
     }
     let name = set_name(boot, &nic)?;

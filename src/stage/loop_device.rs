@@ -8,43 +8,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// No loop device can be set up.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum LoopError {
-    /// The blob cannot be opened.
-    #[error("cannot open {path}")]
-    Blob {
-        /// Its path.
-        path: PathBuf,
-        /// Why.
-        #[source]
-        source: io::Error,
-    },
-    /// The kernel has no loop driver.
-    #[error("the kernel has no loop driver: the image must contain the module `loop`")]
-    NoDriver(#[source] io::Error),
-    /// No device is free.
-    #[error("no free loop device")]
-    NoneFree(#[source] io::Error),
-    /// The device file does not appear.
-    #[error("{path} does not appear")]
-    NoNode {
-        /// The device file.
-        path: PathBuf,
-        /// Why it cannot be opened.
-        #[source]
-        source: io::Error,
-    },
-    /// The driver refuses the blob.
-    #[error("cannot set up {path} over the blob (this needs Linux 5.8 or newer)")]
-    Configure {
-        /// The device.
-        path: PathBuf,
-        /// Why.
-        #[source]
-        source: io::Error,
-    },
-}
+use anyhow::{Context, bail};
 
 /// A read-only block device over a file. The kernel removes it when it is neither open nor mounted.
 #[derive(Debug)]
@@ -106,39 +70,40 @@ const NODE_DEADLINE: Duration = Duration::from_secs(5);
 
 impl LoopDevice {
     /// Sets up a device over the file `blob`. Calls `pause` while it waits for the device file.
-    pub(super) fn attach(blob: &Path, mut pause: impl FnMut(Duration)) -> Result<Self, LoopError> {
-        let file = File::open(blob).map_err(|source| LoopError::Blob { path: blob.to_owned(), source })?;
+    pub(super) fn attach(blob: &Path, mut pause: impl FnMut(Duration)) -> anyhow::Result<Self> {
+        let file = File::open(blob).with_context(|| format!("cannot open {}", blob.display()))?;
         let control = OpenOptions::new().read(true).write(true).open("/dev/loop-control");
-        let control = control.map_err(LoopError::NoDriver)?;
+        let control =
+            control.context("the kernel has no loop driver: the image must contain the module `loop`")?;
         for attempt in 1_u32.. {
-            let number = get_free(control.as_raw_fd()).map_err(LoopError::NoneFree)?;
+            let number = get_free(control.as_raw_fd()).context("no free loop device")?;
             let path = PathBuf::from(format!("/dev/loop{number}"));
             let device = open_node(&path, &mut pause)?;
             match configure(device.as_raw_fd(), &file, blob) {
                 Ok(()) => return Ok(Self { path, _file: device }),
                 Err(error) if error.kind() == io::ErrorKind::ResourceBusy && attempt < ATTEMPTS => {}
-                Err(source) => return Err(LoopError::Configure { path, source }),
+                Err(error) => {
+                    return Err(error).context(format!(
+                        "cannot set up {} over the blob (this needs Linux 5.8 or newer)",
+                        path.display()
+                    ));
+                }
             }
         }
-        Err(LoopError::NoneFree(io::ErrorKind::ResourceBusy.into()))
+        bail!("no free loop device")
     }
 }
 
-fn open_node(path: &Path, pause: &mut impl FnMut(Duration)) -> Result<File, LoopError> {
+fn open_node(path: &Path, pause: &mut impl FnMut(Duration)) -> anyhow::Result<File> {
     /// Pause between attempts.
     const LOOK: Duration = Duration::from_millis(20);
     let mut waited = Duration::ZERO;
     loop {
         match File::open(path) {
-            Ok(device) => return Ok(device),
-            Err(source) if waited >= NODE_DEADLINE => {
-                return Err(LoopError::NoNode { path: path.to_owned(), source });
-            }
-            Err(_) => {
-                pause(LOOK);
-                waited += LOOK;
-            }
+            Err(_) if waited < NODE_DEADLINE => pause(LOOK),
+            opened => return opened.with_context(|| format!("{} does not appear", path.display())),
         }
+        waited += LOOK;
     }
 }
 

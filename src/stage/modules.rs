@@ -9,5 +9,5 @@ mod sysfs;
 
 pub use modprobe::modprobe_main;
 
-pub(super) use load::{LoadError, Modules};
+pub(super) use load::Modules;
 pub(super) use sysfs::orphan_nics;

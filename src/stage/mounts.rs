@@ -2,10 +2,10 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use nix::errno::Errno;
+use anyhow::Context;
 use nix::mount::{MsFlags, mount};
 
 use super::boot::Boot;
@@ -22,7 +22,7 @@ struct Mount {
 }
 
 const NOSUID: MsFlags = MsFlags::MS_NOSUID;
-const PLAIN: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV).union(MsFlags::MS_NOEXEC);
+const PLAIN: MsFlags = NOSUID.union(MsFlags::MS_NODEV).union(MsFlags::MS_NOEXEC);
 
 /// In this order. All of them move into the booted system.
 const MOUNTS: &[Mount] = &[
@@ -36,46 +36,16 @@ const MOUNTS: &[Mount] = &[
     },
     Mount { kind: "proc", target: "/proc", flags: PLAIN, options: "" },
     Mount { kind: "sysfs", target: "/sys", flags: PLAIN, options: "" },
-    Mount {
-        kind: "tmpfs",
-        target: "/run",
-        flags: MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV),
-        options: "mode=0755",
-    },
+    Mount { kind: "tmpfs", target: "/run", flags: NOSUID.union(MsFlags::MS_NODEV), options: "mode=0755" },
     // The store and the program for the booted system. As the store holds the root, it may fill nearly all memory.
     // Unused inodes cost nothing, so their number is not limited.
     Mount {
         kind: "tmpfs",
         target: STATE,
-        flags: MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV),
+        flags: NOSUID.union(MsFlags::MS_NODEV),
         options: "mode=0755,size=90%,nr_inodes=0",
     },
 ];
-
-/// A filesystem cannot be mounted.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum MountError {
-    /// The mount point cannot be made.
-    #[error("cannot make the directory {target}")]
-    Directory {
-        /// The mount point.
-        target: PathBuf,
-        /// Why.
-        #[source]
-        source: std::io::Error,
-    },
-    /// The kernel refused.
-    #[error("cannot mount {kind} on {target}")]
-    Mount {
-        /// The type.
-        kind: String,
-        /// The mount point.
-        target: PathBuf,
-        /// Why.
-        #[source]
-        source: Errno,
-    },
-}
 
 /// Mounts what is not mounted yet, and opens the console.
 pub(super) fn mounts(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
@@ -99,14 +69,10 @@ pub(super) fn mount_on(
     target: &Path,
     flags: MsFlags,
     options: &str,
-) -> Result<(), MountError> {
-    fs::create_dir_all(target)
-        .map_err(|source| MountError::Directory { target: target.to_owned(), source })?;
-    mount(Some(source), target, Some(kind), flags, Some(options)).map_err(|source| MountError::Mount {
-        kind: kind.to_owned(),
-        target: target.to_owned(),
-        source,
-    })
+) -> anyhow::Result<()> {
+    fs::create_dir_all(target).with_context(|| format!("cannot make the directory {}", target.display()))?;
+    mount(Some(source), target, Some(kind), flags, Some(options))
+        .with_context(|| format!("cannot mount {kind} on {}", target.display()))
 }
 
 /// Whether `path` is a mount point.

@@ -211,7 +211,7 @@ fn modules(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
     for name in always.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
         // The driver may be built into the kernel without being listed. If not, the phase that needs it fails.
         if let Err(error) = modules.load(name) {
-            boot.console.say(&format!("warning: {}", PhaseError::from(error).chain()));
+            boot.console.say(&format!("warning: {error:#}"));
         }
     }
     modules.load_for_devices();

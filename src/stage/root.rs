@@ -10,7 +10,6 @@
 
 mod arriving;
 mod empty;
-mod error;
 pub(super) mod leave;
 pub(super) mod mounted;
 pub(crate) mod options;
@@ -23,6 +22,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::{Context, anyhow};
 use nix::mount::MsFlags;
 
 use super::agent_view::AgentView;
@@ -39,7 +39,6 @@ use crate::event::Event;
 use crate::memory;
 pub(super) use arriving::empty_root;
 use empty::Empty;
-use error::RootError;
 use leave::leave;
 use mounted::{LOWER, MountedRoot, RootKind, SYSROOT};
 use options::Seed;
@@ -54,18 +53,23 @@ pub(super) fn mount(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
         return Ok("the agent unpacks the root".to_owned());
     }
     let blob = boot.view.root.clone().or_else(|| boot.root.as_ref().map(|root| root.blob.clone()));
-    let blob = blob.ok_or_else(|| PhaseError::message("the root is not complete"))?;
+    let blob = blob.context("the root is not complete")?;
     let path = Path::new(STORE).join("blobs").join(&blob.id);
-    let found = fs::metadata(&path).map_err(|source| RootError::NoBlob { path: path.clone(), source })?.len();
+    let found = fs::metadata(&path)
+        .with_context(|| format!("the root's blob {} is missing in the store", path.display()))?
+        .len();
     if found != blob.bytes {
-        return Err(RootError::Size { found, expected: blob.bytes }.into());
+        return Err(
+            anyhow!("the root's blob has {found} bytes in the store instead of {}", blob.bytes).into()
+        );
     }
     leave(boot)?;
 
     let device = LoopDevice::attach(&path, |pause| boot.idle(pause))?;
     let node = device.path.display().to_string();
-    mount_on("squashfs", &node, Path::new(LOWER), MsFlags::MS_RDONLY, "").map_err(RootError::Squashfs)?;
-    let memory = memory::available().map_err(RootError::Memory)?;
+    mount_on("squashfs", &node, Path::new(LOWER), MsFlags::MS_RDONLY, "")
+        .context("this kernel cannot read the root's squashfs")?;
+    let memory = memory::available().context("cannot read how much memory is available")?;
     let written = overlay::mount(boot, memory)?;
     let init = init::find(Path::new(SYSROOT), boot.line.init.as_deref()).map_err(|error| {
         PhaseError::from(error).with_remedy(

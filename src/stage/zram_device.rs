@@ -4,10 +4,10 @@
 //! space left" before the machine runs out of memory.
 
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 
-use super::modules::{LoadError, Modules};
+use anyhow::Context;
+
 use super::root::options::Compression;
 
 /// Files that make and remove devices.
@@ -20,34 +20,6 @@ const COMPRESSIONS: [Compression; 3] = [Compression::Zstd, Compression::Lz4, Com
 /// Its memory limit is larger than the device by one part in this many, so that writers never reach it.
 const OVERHEAD: u64 = 16;
 
-/// There is no compressed memory.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum ZramError {
-    /// The kernel has no such driver.
-    #[error("no zram driver")]
-    NoDriver(#[source] LoadError),
-    /// The driver refuses a setting.
-    #[error("cannot write `{value}` to {path}")]
-    Set {
-        /// The driver's file.
-        path: PathBuf,
-        /// The value.
-        value: String,
-        /// Why.
-        #[source]
-        source: io::Error,
-    },
-    /// A file of the driver cannot be read.
-    #[error("cannot read {path}")]
-    Read {
-        /// The driver's file.
-        path: PathBuf,
-        /// Why.
-        #[source]
-        source: io::Error,
-    },
-}
-
 /// A zram device. Removed on drop, unless it is mounted.
 #[derive(Debug)]
 pub(super) struct Zram {
@@ -55,23 +27,9 @@ pub(super) struct Zram {
     compression: String,
 }
 
-/// How much a device holds, in bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Usage {
-    /// Uncompressed.
-    pub(super) original: u64,
-    /// The memory that it takes in all.
-    pub(super) used: u64,
-}
-
 impl Zram {
-    /// Makes a device of `size` bytes.
-    pub(super) fn new(
-        modules: Option<&mut Modules>,
-        compression: Option<Compression>,
-        size: u64,
-    ) -> Result<Self, ZramError> {
-        modules.map_or(Ok(()), |modules| modules.load("zram")).map_err(ZramError::NoDriver)?;
+    /// Makes a device of `size` bytes. The driver must be loaded.
+    pub(super) fn new(compression: Option<Compression>, size: u64) -> anyhow::Result<Self> {
         let number = read(&Path::new(CONTROL).join("hot_add"))?;
         let number = number.trim().parse().unwrap_or(0);
         let mut device = Self { number, compression: String::new() };
@@ -82,7 +40,7 @@ impl Zram {
     }
 
     /// Sets the compressor: `wanted`, or the densest that the kernel has.
-    fn compress(&mut self, wanted: Option<Compression>) -> Result<(), ZramError> {
+    fn compress(&mut self, wanted: Option<Compression>) -> anyhow::Result<()> {
         let known = read(&self.file("comp_algorithm"))?;
         let known = names(&known);
         let chosen = match wanted {
@@ -107,20 +65,19 @@ impl Zram {
         self.compression.clone()
     }
 
-    /// Returns how much it holds.
-    pub(super) fn usage(&self) -> Result<Usage, ZramError> {
+    /// Returns the bytes of memory that it takes.
+    pub(super) fn usage(&self) -> anyhow::Result<u64> {
         let path = self.file("mm_stat");
-        let text = read(&path)?;
-        usage(&text).ok_or_else(|| ZramError::Read { path, source: io::ErrorKind::InvalidData.into() })
+        usage(&read(&path)?).with_context(|| format!("cannot read {}: invalid data", path.display()))
     }
 
     fn file(&self, name: &str) -> PathBuf {
         Path::new("/sys/block").join(format!("zram{}", self.number)).join(name)
     }
 
-    fn set(&self, name: &str, value: &str) -> Result<(), ZramError> {
+    fn set(&self, name: &str, value: &str) -> anyhow::Result<()> {
         let path = self.file(name);
-        fs::write(&path, value).map_err(|source| ZramError::Set { path, value: value.to_owned(), source })
+        fs::write(&path, value).with_context(|| format!("cannot write `{value}` to {}", path.display()))
     }
 }
 
@@ -131,8 +88,8 @@ impl Drop for Zram {
     }
 }
 
-fn read(path: &Path) -> Result<String, ZramError> {
-    fs::read_to_string(path).map_err(|source| ZramError::Read { path: path.to_owned(), source })
+fn read(path: &Path) -> anyhow::Result<String> {
+    fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
 /// Parses the names in `lzo [lzo-rle] zstd`.
@@ -146,10 +103,8 @@ fn current(text: &str) -> Option<&str> {
 }
 
 /// Parses `mm_stat`, which begins with the bytes of the data, of the compressed data, and of all memory in use.
-fn usage(text: &str) -> Option<Usage> {
-    let mut numbers = text.split_whitespace().map(str::parse);
-    let (original, _, used) = (numbers.next()?.ok()?, numbers.next()?.ok()?, numbers.next()?.ok()?);
-    Some(Usage { original, used })
+fn usage(text: &str) -> Option<u64> {
+    text.split_whitespace().map_while(|number| number.parse().ok()).nth(2)
 }
 
 #[cfg(test)]
@@ -163,7 +118,7 @@ mod tests {
         assert_eq!(current(text), Some("lzo-rle"));
         assert_eq!(current("lzo"), None);
         let stat = " 12288     3504    16384        0    20480        1        0        0        0\n";
-        assert_eq!(usage(stat), Some(Usage { original: 12288, used: 16384 }));
+        assert_eq!(usage(stat), Some(16384));
         assert_eq!(usage("1 x 3"), None);
         assert_eq!(usage(""), None);
     }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use fabric::id::{Hash, ObjectId};
+use anyhow::Context;
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{Release, SignedRelease, TrustRoot};
 use nix::mount::MsFlags;
@@ -82,14 +82,14 @@ fn end_agent(boot: &mut Boot) {
     }
 }
 
-fn target(boot: &mut Boot) -> Result<&mut Target, PhaseError> {
-    boot.disks.target.as_mut().ok_or_else(|| PhaseError::message("the phase partition has not run"))
+fn target(boot: &mut Boot) -> anyhow::Result<&mut Target> {
+    boot.disks.target.as_mut().context("the phase partition has not run")
 }
 
 /// Finds the device with one of the new filesystems.
 fn device(boot: &mut Boot, which: impl FnOnce(&Prepared) -> Option<&str>) -> Result<PathBuf, PhaseError> {
     let id = which(&target(boot)?.prepared).map(str::to_owned);
-    let id = id.ok_or_else(|| PhaseError::message("the disk has no root"))?;
+    let id = id.context("the disk has no root")?;
     find(boot, STORE_PATIENCE, |_, ext| ext.uuid == id)
         .ok_or_else(|| PhaseError::message(format!("the new filesystem {id} does not appear")))
 }
@@ -102,7 +102,7 @@ fn prepare(boot: &mut Boot, disk: String) -> Result<Target, PhaseError> {
     let wipe = boot.line.disk.may_wipe();
     let (sizes, loader, answer) = (Sizes::of(&release, root), LOADER.into(), ANSWER.into());
     run(boot, &Step::Prepare { disk, wipe, sizes, loader, answer })?.map_err(PhaseError::message)?;
-    let prepared = serde_json::from_slice(&fs::read(ANSWER)?).map_err(io::Error::from)?;
+    let prepared = serde_json::from_slice(&fs::read(ANSWER)?)?;
     Ok(Target {
         prepared,
         image,
@@ -208,7 +208,7 @@ fn finish(boot: &mut Boot) -> Result<(), PhaseError> {
 /// Runs a step in a process of its own.
 /// The inner result is the step's own error; the outer one means that the step did not run to its end.
 fn run(boot: &mut Boot, step: &Step) -> Result<Result<(), String>, PhaseError> {
-    fs::write(STEP, serde_json::to_vec(step).map_err(io::Error::from)?)?;
+    fs::write(STEP, serde_json::to_vec(step)?)?;
     let child = Command::new(PROGRAM)
         .args(["disk-install", STEP])
         .stdin(Stdio::null())
@@ -235,14 +235,11 @@ fn run(boot: &mut Boot, step: &Step) -> Result<Result<(), String>, PhaseError> {
 
 /// Reads the release that boots from the store.
 fn release(boot: &Boot) -> Result<(Image, Release), PhaseError> {
-    let trust_root: TrustRoot = agent_phases::trust_root()?.parse().map_err(PhaseError::from)?;
+    let trust_root: TrustRoot = agent_phases::trust_root()?.parse()?;
     let id = boot.view.release_id.clone().or_else(|| boot.line.release.as_ref().map(ToString::to_string));
-    let id = id.ok_or_else(|| PhaseError::message("the release is unknown"))?;
+    let id = id.context("the release is unknown")?;
     let store = Store::open_reader(Path::new(STORE), StoreOptions::default())?;
-    let hash: Hash = id.parse().map_err(PhaseError::from)?;
-    let bytes = store
-        .object(&ObjectId(hash))
-        .ok_or_else(|| PhaseError::message("the release is missing in the store"))?;
+    let bytes = store.object(&id.parse()?).context("the release is missing in the store")?;
     let release = SignedRelease::decode(&bytes)?.verify(&trust_root)?;
     Ok((Image::of(&id, &release), release))
 }

@@ -5,6 +5,7 @@ use std::ffi::CString;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, bail};
 use nix::errno::Errno;
 use nix::kmod::{ModuleInitFlags, finit_module};
 
@@ -22,41 +23,6 @@ const COMPRESSED: ModuleInitFlags = ModuleInitFlags::from_bits_retain(4);
 /// Each round is a bus behind a bus; real machines need three or four.
 const MAX_ROUNDS: usize = 32;
 
-/// A module cannot be loaded.
-#[derive(Debug, thiserror::Error)]
-pub(in crate::stage) enum LoadError {
-    /// The module is neither in the image nor built into the kernel.
-    #[error("the image has no module `{0}`, and the kernel does not contain it")]
-    Missing(String),
-    /// The module's file cannot be opened.
-    #[error("cannot open the module {path}")]
-    Open {
-        /// The module's file.
-        path: PathBuf,
-        /// Why.
-        #[source]
-        source: std::io::Error,
-    },
-    /// The kernel cannot unpack the module's file.
-    #[error("this kernel cannot unpack {path}; build the image again with unpacked modules")]
-    Compressed {
-        /// The module's file.
-        path: PathBuf,
-        /// The kernel's error.
-        #[source]
-        source: Errno,
-    },
-    /// The kernel refused the module.
-    #[error("the kernel refused the module {path}")]
-    Refused {
-        /// The module's file.
-        path: PathBuf,
-        /// The kernel's error.
-        #[source]
-        source: Errno,
-    },
-}
-
 /// The modules of the running kernel.
 pub(in crate::stage) struct Modules {
     directory: PathBuf,
@@ -67,7 +33,7 @@ pub(in crate::stage) struct Modules {
     loaded: BTreeSet<ModuleName>,
     /// The modaliases whose modules are loaded.
     seen: BTreeSet<String>,
-    failures: Vec<LoadError>,
+    failures: Vec<anyhow::Error>,
 }
 
 impl Modules {
@@ -98,18 +64,18 @@ impl Modules {
     }
 
     /// Returns errors with modules for devices. Most of them do not matter for the boot.
-    pub(in crate::stage) fn failures(&self) -> &[LoadError] {
+    pub(in crate::stage) fn failures(&self) -> &[anyhow::Error] {
         &self.failures
     }
 
     /// Loads the module `name` and its dependencies.
-    pub(in crate::stage) fn load(&mut self, name: &str) -> Result<(), LoadError> {
+    pub(in crate::stage) fn load(&mut self, name: &str) -> anyhow::Result<()> {
         let name = ModuleName::new(name);
         if self.loaded.contains(&name) || self.index.builtin.contains(&name) || is_live(&name) {
             return Ok(());
         }
         let Some(order) = self.index.load_order(&name) else {
-            return Err(LoadError::Missing(name.as_str().to_owned()));
+            bail!("the image has no module `{name}`, and the kernel does not contain it");
         };
         for (step, module) in order {
             if self.loaded.contains(step) {
@@ -122,7 +88,7 @@ impl Modules {
     }
 
     /// Loads the modules for `alias`, like `modprobe ALIAS`. Returns false if there are none.
-    pub(super) fn load_alias(&mut self, alias: &str) -> Result<bool, LoadError> {
+    pub(super) fn load_alias(&mut self, alias: &str) -> anyhow::Result<bool> {
         let wanted = self.index.matching(alias);
         // Tries all before it returns an error: one of them may be enough for the device.
         let outcomes: Vec<_> = wanted.iter().map(|name| self.load(name.as_str())).collect();
@@ -157,18 +123,19 @@ fn is_live(name: &ModuleName) -> bool {
     Path::new("/sys/module").join(name.as_str()).join("initstate").exists()
 }
 
-fn insert(directory: &Path, module: &Module, parameters: &str) -> Result<(), LoadError> {
+fn insert(directory: &Path, module: &Module, parameters: &str) -> anyhow::Result<()> {
     let path = directory.join(&module.path);
-    let file = File::open(&path).map_err(|source| LoadError::Open { path: path.clone(), source })?;
+    let file = File::open(&path).with_context(|| format!("cannot open the module {}", path.display()))?;
     let packed = path.extension().is_some_and(|extension| extension != "ko");
     let flags = if packed { COMPRESSED } else { ModuleInitFlags::empty() };
     // The line contains no NUL.
     let parameters = CString::new(parameters).unwrap_or_default();
+    let path = path.display();
     match finit_module(&file, &parameters, flags) {
         Ok(()) | Err(Errno::EEXIST) => Ok(()),
-        Err(source @ (Errno::EOPNOTSUPP | Errno::EINVAL | Errno::ENOEXEC)) if packed => {
-            Err(LoadError::Compressed { path, source })
-        }
-        Err(source) => Err(LoadError::Refused { path, source }),
+        Err(source @ (Errno::EOPNOTSUPP | Errno::EINVAL | Errno::ENOEXEC)) if packed => Err(source).context(
+            format!("this kernel cannot unpack {path}; build the image again with unpacked modules"),
+        ),
+        Err(source) => Err(source).context(format!("the kernel refused the module {path}")),
     }
 }

@@ -6,7 +6,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::error::RootError;
+use anyhow::Context;
+
 use super::leave::unmount;
 use super::mounted::{MountedRoot, RootKind, SYSROOT};
 use super::room::{make, unpacked};
@@ -40,7 +41,7 @@ pub(in crate::stage) fn empty_root(boot: &mut Boot, deadline: Duration) -> Resul
     let listed = answer(boot, deadline, |view| view.listed)?;
     // The part of the blob that is still to come takes memory as well.
     let coming = if boot.disks.store { 0 } else { boot.view.missing(ROOT) };
-    let available = memory::available().map_err(RootError::Memory)?;
+    let available = memory::available().context("cannot read how much memory is available")?;
     make(boot, kind, available.saturating_sub(coming), content(listed))?;
     boot.agent.fill(SYSROOT)?;
     boot.filling = Some(boot.now());
@@ -73,8 +74,8 @@ pub(super) fn wait(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
         }
         return Err(error);
     }
-    let blob = boot.view.root.clone().ok_or_else(|| PhaseError::message("the root is not complete"))?;
-    let listed = boot.view.listed.ok_or_else(|| PhaseError::message("the root is not listed"))?;
+    let blob = boot.view.root.clone().context("the root is not complete")?;
+    let listed = boot.view.listed.context("the root is not listed")?;
     let kind = boot.root_kind();
     let init = init::find(Path::new(SYSROOT), boot.line.init.as_deref())?;
     let bytes = blob.bytes;

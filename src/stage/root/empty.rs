@@ -36,11 +36,6 @@ impl Empty {
         }
     }
 
-    /// Returns its mount options: `discard` frees the memory of deleted files.
-    pub(super) fn options(self) -> &'static str {
-        "discard"
-    }
-
     /// Returns the size of the smallest device for it.
     pub(super) fn least(self) -> u64 {
         match self {

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
+use anyhow::Context;
 use nix::mount::{MntFlags, umount2};
 
-use super::error::RootError;
 use super::mounted::{LOWER, SYSROOT, UPPER};
 use crate::stage::boot::Boot;
 use crate::stage::mounts::is_mount_point;
@@ -19,10 +19,11 @@ pub(in crate::stage) fn leave(boot: &mut Boot) -> Result<(), PhaseError> {
 }
 
 /// Unmounts `paths`, where something is mounted.
-pub(super) fn unmount(paths: &[&'static str]) -> Result<(), RootError> {
+pub(super) fn unmount(paths: &[&str]) -> anyhow::Result<()> {
     for path in paths {
         if is_mount_point(Path::new(path)) {
-            umount2(*path, MntFlags::MNT_DETACH).map_err(|source| RootError::Leftover { path, source })?;
+            umount2(*path, MntFlags::MNT_DETACH)
+                .with_context(|| format!("cannot unmount {path} after the last attempt"))?;
         }
     }
     Ok(())

@@ -8,14 +8,14 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
+use anyhow::{Context, ensure};
 use nix::mount::MsFlags;
 use nix::unistd::{Gid, Uid, chown};
 
 use super::empty::Empty;
-use super::error::RootError;
 use super::mounted::{LOWER, SYSROOT, UPPER};
 use super::options::RootSize;
-use super::zram;
+use super::{tmpfs, zram};
 use crate::stage::boot::Boot;
 use crate::stage::mounts::mount_on;
 use crate::stage::zram_device::Zram;
@@ -24,36 +24,29 @@ use crate::stage::zram_device::Zram;
 const SIZE: RootSize = RootSize::Percent(50);
 
 /// Mounts the overlay over [`LOWER`]. Returns a description of the writable layer.
-pub(super) fn mount(boot: &mut Boot, memory: u64) -> Result<String, RootError> {
+pub(super) fn mount(boot: &mut Boot, memory: u64) -> anyhow::Result<String> {
     let size = boot.line.root.size.unwrap_or(SIZE).of(memory);
-    let note = match on_zram(boot, size) {
-        Ok(note) => note,
-        Err(error) if error.is_optional() => {
-            boot.console.say(&format!(
-                "warning: files that the machine writes are not compressed in memory: {}",
-                error.chain()
-            ));
-            let options = format!("mode=0755,size={}k,nr_inodes=0", size.div_ceil(1024));
-            mount_on("tmpfs", "bootfabric", Path::new(UPPER), MsFlags::empty(), &options)?;
-            "tmpfs".to_owned()
-        }
-        Err(error) => return Err(error),
+    let note = if let Err(error) = check_zram(boot, size) {
+        boot.console
+            .say(&format!("warning: files that the machine writes are not compressed in memory: {error:#}"));
+        tmpfs::mount_at(UPPER, size)?;
+        "tmpfs".to_owned()
+    } else {
+        zram::mount(boot, Empty::Xfs, size, Path::new(UPPER))?;
+        let compression = boot.zram.as_ref().map(Zram::compression).unwrap_or_default();
+        format!("zram ({compression}, {})", Empty::Xfs.name())
     };
     let (data, work) = (Path::new(UPPER).join("data"), Path::new(UPPER).join("work"));
-    make_upper(&data, &work).map_err(RootError::Upper)?;
+    make_upper(&data, &work).context("cannot prepare the writable layer of the root")?;
     let options = format!("lowerdir={LOWER},upperdir={},workdir={}", data.display(), work.display());
     mount_on("overlay", "bootfabric", Path::new(SYSROOT), MsFlags::empty(), &options)?;
     Ok(format!("up to {} MiB writable on {note}", size >> 20))
 }
 
-/// Mounts the writable layer on compressed memory.
-fn on_zram(boot: &mut Boot, size: u64) -> Result<String, RootError> {
-    if size < Empty::Xfs.least() {
-        return Err(RootError::Small { size_mib: size >> 20, kind: Empty::Xfs.name() });
-    }
-    zram::mount(boot, Empty::Xfs, size, Path::new(UPPER))?;
-    let compression = boot.zram.as_ref().map(Zram::compression).unwrap_or_default();
-    Ok(format!("zram ({compression}, {})", Empty::Xfs.name()))
+/// Checks that the writable layer can be on compressed memory.
+fn check_zram(boot: &mut Boot, size: u64) -> anyhow::Result<()> {
+    ensure!(size >= Empty::Xfs.least(), "{} MiB are too small for {}", size >> 20, Empty::Xfs.name());
+    zram::load_drivers(boot, Empty::Xfs)
 }
 
 /// Makes the directories of the writable layer. The first becomes `/`, so it gets owner and mode of the blob's.

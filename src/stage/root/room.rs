@@ -4,8 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::Context;
+
 use super::empty::Empty;
-use super::error::RootError;
 use super::mounted::{RootKind, SYSROOT};
 use super::options::RootSize;
 use super::{tmpfs, zram};
@@ -29,7 +30,10 @@ pub(super) fn make(boot: &mut Boot, kind: RootKind, available: u64, content: u64
     }
     let wanted = boot.line.root.size;
     if let Some(size) = wanted.map(|size| size.of(available)).filter(|size| *size < content) {
-        return Err(RootError::TooSmall { content_mib: content >> 20, size_mib: size >> 20 }.into());
+        let (content_mib, size_mib) = (content >> 20, size >> 20);
+        return Err(PhaseError::message(format!(
+            "the unpacked root needs {content_mib} MiB, and bootfabric.root-size allows {size_mib} MiB"
+        )));
     }
     if kind == RootKind::Tmpfs {
         return Ok(tmpfs::mount(wanted, available, content)?);
@@ -53,9 +57,8 @@ pub(super) fn unpacked(
     let used = match &boot.zram {
         Some(zram) => {
             // Data in the page cache is not compressed yet.
-            sync(Path::new(SYSROOT)).map_err(RootError::Upper)?;
-            let usage = zram.usage()?;
-            usage.used
+            sync(Path::new(SYSROOT)).context("cannot prepare the writable layer of the root")?;
+            zram.usage()?
         }
         None if kind == RootKind::Disk => 0,
         None => content,

@@ -4,7 +4,6 @@ use std::path::Path;
 
 use nix::mount::MsFlags;
 
-use super::error::RootError;
 use super::mounted::SYSROOT;
 use super::options::RootSize;
 use crate::stage::mounts::mount_on;
@@ -13,12 +12,13 @@ use crate::stage::mounts::mount_on;
 const SIZE: RootSize = RootSize::Percent(50);
 
 /// Mounts an empty root of `size`, by default half of `memory` and at least `content` bytes.
-pub(super) fn mount(size: Option<RootSize>, memory: u64, content: u64) -> Result<(), RootError> {
-    let bytes = match size {
-        Some(size) => size.of(memory),
-        None => SIZE.of(memory).max(content),
-    };
+pub(super) fn mount(size: Option<RootSize>, memory: u64, content: u64) -> anyhow::Result<()> {
+    mount_at(SYSROOT, size.map_or(SIZE.of(memory).max(content), |size| size.of(memory)))
+}
+
+/// Mounts a tmpfs of `bytes` on `target`.
+pub(super) fn mount_at(target: &str, bytes: u64) -> anyhow::Result<()> {
     // Inodes count as memory, so they need no limit of their own.
     let options = format!("mode=0755,size={}k,nr_inodes=0", bytes.div_ceil(1024));
-    Ok(mount_on("tmpfs", "bootfabric", Path::new(SYSROOT), MsFlags::empty(), &options)?)
+    mount_on("tmpfs", "bootfabric", Path::new(target), MsFlags::empty(), &options)
 }

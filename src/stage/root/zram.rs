@@ -2,25 +2,31 @@
 
 use std::path::Path;
 
+use anyhow::Context;
 use nix::mount::MsFlags;
 
 use super::empty::Empty;
-use super::error::RootError;
 use crate::stage::boot::Boot;
 use crate::stage::mounts::mount_on;
 use crate::stage::zram_device::Zram;
 
 /// Mounts an empty filesystem of `size` bytes on `target`, and stores its device in `boot`.
-pub(super) fn mount(boot: &mut Boot, kind: Empty, size: u64, target: &Path) -> Result<(), RootError> {
-    if let Some(modules) = boot.modules.as_mut() {
-        modules.load(kind.name()).map_err(RootError::NoFileSystem)?;
-    }
+pub(super) fn mount(boot: &mut Boot, kind: Empty, size: u64, target: &Path) -> anyhow::Result<()> {
+    load_drivers(boot, kind)?;
     boot.zram = None;
     // A whole number of blocks.
     let size = size.max(kind.least()) >> 12 << 12;
-    let device = Zram::new(boot.modules.as_mut(), boot.line.root.compression, size)?;
+    let device = Zram::new(boot.line.root.compression, size)?;
     let node = boot.zram.insert(device).node();
-    kind.write(&node).map_err(RootError::Empty)?;
-    mount_on(kind.name(), &node.display().to_string(), target, MsFlags::MS_NOATIME, kind.options())?;
-    kind.grow(target, size).map_err(RootError::Grow)
+    kind.write(&node).context("cannot write an empty filesystem")?;
+    // `discard` frees the memory of deleted files.
+    mount_on(kind.name(), &node.display().to_string(), target, MsFlags::MS_NOATIME, "discard")?;
+    kind.grow(target, size).context("cannot grow the filesystem")
+}
+
+/// Loads the modules for the filesystem and for zram, unless they are loaded.
+pub(super) fn load_drivers(boot: &mut Boot, kind: Empty) -> anyhow::Result<()> {
+    let Some(modules) = &mut boot.modules else { return Ok(()) };
+    modules.load(kind.name()).context("the kernel has no filesystem for compressed memory")?;
+    modules.load("zram").context("no zram driver")
 }
