@@ -46,17 +46,7 @@ pub mod uki;
 pub mod update;
 pub mod versions;
 
-pub use archive::ArchiveError;
-pub use closure::ClosureError;
-pub use cpio::CpioError;
 pub use first_stage::{FirstStageError, Part, parts};
-pub use grub::GrubError;
-pub use kernel::{KernelError, KernelImageError, KernelSource};
-pub use modules::{Absent, ModuleSet, PackError, SETS, SelectError};
-pub use root::{RootError, RootSource, SQUASHFS_OPTIONS, Secret};
-pub use space::TemporaryError;
-pub use tar::TarError;
-pub use tool::ToolError;
-
-pub use crate::elf::ElfError;
-pub use crate::module_index::IndexError;
+pub use kernel::KernelSource;
+pub use modules::{Absent, ModuleSet, SETS};
+pub use root::{RootSource, SQUASHFS_OPTIONS, Secret};

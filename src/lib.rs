@@ -12,6 +12,7 @@
 //! | [`disk`] | images installed on disks |
 //! | `elf` | ELF files: machine, linkage, sections |
 //! | [`event`] | events of a node, for programs |
+//! | `file_head` | reading files with a limit on their size |
 //! | [`home`] | an operator's directory: keys, settings, store |
 //! | `human` | formatting numbers for people |
 //! | [`image`] | building images |
@@ -43,6 +44,7 @@ mod convert;
 pub mod disk;
 mod elf;
 pub mod event;
+mod file_head;
 pub mod home;
 mod human;
 pub mod image;

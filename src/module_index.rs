@@ -7,8 +7,9 @@ mod alias;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
-use std::io::Read;
 use std::path::{Path, PathBuf};
+
+use crate::file_head;
 
 /// Largest index file that is read, in bytes; `modules.alias` of a distribution's kernel has about 2 MB.
 const MAX_FILE: u64 = 32 << 20;
@@ -206,9 +207,8 @@ impl<'a> LoadOrder<'a> {
 }
 
 fn read(path: &Path) -> Result<String, IndexError> {
-    let mut bytes = Vec::new();
-    match std::fs::File::open(path).and_then(|file| file.take(MAX_FILE).read_to_end(&mut bytes)) {
-        Ok(_) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+    match file_head::read(path, MAX_FILE) {
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
         Err(source) => Err(IndexError::Read { path: path.to_owned(), source }),
     }

@@ -13,12 +13,12 @@ use serde::Serialize;
 
 use super::build_store::BuildStore;
 use super::firmware::{FirmwareReport, FirmwareSource};
-use super::first_stage::{self, FirstStage, FirstStageError, Part};
-use super::kernel::{Kernel, KernelError, KernelSource};
-use super::loaders::{self, LoaderError, LoaderFile};
+use super::first_stage::{self, FirstStage, Part};
+use super::kernel::{Kernel, KernelSource};
+use super::loaders::{self, LoaderFile};
 use super::modules::Absent;
 use super::progress::{Progress, Step};
-use super::root::{Content, Root, RootError, RootSource, Secret};
+use super::root::{Content, Root, RootSource, Secret};
 use crate::memory;
 
 /// Whether to add the kernel's modules to a root that has none for it.
@@ -86,34 +86,11 @@ pub struct Built {
     pub secrets: Vec<Secret>,
 }
 
-/// Why an image cannot be built.
-#[derive(Debug, thiserror::Error)]
-pub enum BuildError {
-    /// The root.
-    #[error(transparent)]
-    Root(#[from] RootError),
-    /// The kernel.
-    #[error(transparent)]
-    Kernel(#[from] KernelError),
-    /// The first stage.
-    #[error(transparent)]
-    FirstStage(#[from] FirstStageError),
-    /// A boot loader.
-    #[error(transparent)]
-    Loader(#[from] LoaderError),
-    /// The release.
-    #[error(transparent)]
-    Trust(#[from] TrustError),
-    /// The store.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-}
-
 /// Checks the parts of `request` that need no root: name, version, kernel arguments, loaders.
 ///
 /// # Errors
-/// [`BuildError::Trust`], [`BuildError::Loader`].
-pub fn check(request: &BuildRequest) -> Result<(), BuildError> {
+/// If one of them is invalid.
+pub fn check(request: &BuildRequest) -> anyhow::Result<()> {
     check_words(request)?;
     loaders::read(&request.loaders)?;
     Ok(())
@@ -123,13 +100,13 @@ pub fn check(request: &BuildRequest) -> Result<(), BuildError> {
 /// fabric's store has the same. Blocks for seconds to minutes.
 ///
 /// # Errors
-/// [`BuildError`].
+/// If a part is missing or invalid, or the store cannot be written.
 pub fn build(
     request: &BuildRequest,
     trust_root: &TrustRoot,
     place: &BuildStore,
     progress: &dyn Progress,
-) -> Result<Built, BuildError> {
+) -> anyhow::Result<Built> {
     check_words(request)?;
     let loaders = loaders::read(&request.loaders)?;
     // A kernel from elsewhere first: it is read quickly, and is the most frequent mistake.
@@ -185,7 +162,7 @@ pub(super) fn pack_root(
     root: &Root,
     add_modules: Option<&Kernel>,
     progress: &dyn Progress,
-) -> Result<(BlobRef, Content), BuildError> {
+) -> anyhow::Result<(BlobRef, Content)> {
     let BuildStore { store, known, .. } = place;
     let paths: Vec<PathBuf> = known.iter().map(|root| root.path.clone()).collect();
     let squashfs = place.directory()?.join("root.squashfs");

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::process::{Command, Stdio};
 
-use fabric::store::StoreOptions;
+use fabric::store::{Store, StoreOptions};
 use fabric::trust::{KeyDir, Operator, Settings};
 use tempfile::TempDir;
 
@@ -10,6 +10,7 @@ use super::super::kernel::sample_kernel;
 use super::super::progress::Silent;
 use super::super::versions;
 use super::*;
+use crate::image::FirstStageError;
 use crate::publish::{Fabric, Publication, Signer, publish};
 
 const KERNEL: &str = "6.1.0-1-amd64";
@@ -76,7 +77,7 @@ impl Bench {
         BuildStore::create(&self.fabric()).unwrap()
     }
 
-    fn build(&self, request: &BuildRequest, place: &BuildStore) -> Result<Built, BuildError> {
+    fn build(&self, request: &BuildRequest, place: &BuildStore) -> anyhow::Result<Built> {
         build(request, &self.operator.trust_root(), place, &Silent)
     }
 }
@@ -174,7 +175,7 @@ fn invalid_requests_are_refused() {
     let refused = |request: BuildRequest| {
         let error = bench.build(&request, &place).unwrap_err();
         assert!(place.store.blobs().is_empty());
-        format!("{:#}", anyhow::Error::from(error))
+        format!("{error:#}")
     };
     let cases: [(&str, BuildRequest); 6] = [
         ("there is no kernel in the root", BuildRequest { kernel: None, ..bench.request() }),
@@ -202,7 +203,8 @@ fn a_dynamic_program_is_refused() {
     let shell = fs::canonicalize("/bin/sh").unwrap();
     let request = BuildRequest { program: shell, ..bench.request() };
     match bench.build(&request, &bench.place()) {
-        Err(BuildError::FirstStage(FirstStageError::Dynamic(_))) | Ok(_) => {}
+        Ok(_) => {}
+        Err(error) if matches!(error.downcast_ref(), Some(FirstStageError::Dynamic(_))) => {}
         Err(other) => panic!("{other}"),
     }
 }

@@ -1,5 +1,6 @@
 //! Computes the download size of an update from one image to another. Reads indexes only.
 
+use anyhow::Context;
 use fabric::content::{BlobIndex, BlobRef, Difference};
 use fabric::id::BlobId;
 use fabric::store::Store;
@@ -41,24 +42,17 @@ pub struct Moves {
     pub shared_percent: f64,
 }
 
-/// The index of a blob is missing in the store.
-#[derive(Debug, thiserror::Error)]
-#[error("the store has lost the index of blob {blob} ({role}): build the image again")]
-pub struct IndexLost {
-    /// Role of the blob.
-    role: String,
-    /// Which blob.
-    blob: BlobId,
-}
-
 /// Computes what a node with the image `from` downloads to get `to`.
 /// Blobs of `to` count for later blobs, as they do in a node.
 ///
 /// # Errors
-/// [`IndexLost`].
-pub fn diff(store: &Store, from: &Release, to: &Release) -> Result<ImageDiff, IndexLost> {
+/// If the store has lost an index.
+pub fn diff(store: &Store, from: &Release, to: &Release) -> anyhow::Result<ImageDiff> {
     let index = |(role, reference): (&str, &BlobRef)| {
-        store.index(reference).ok_or_else(|| IndexLost { role: role.to_owned(), blob: reference.blob })
+        let blob = reference.blob;
+        store.index(reference).with_context(|| {
+            format!("the store has lost the index of blob {blob} ({role}): build the image again")
+        })
     };
     let mut held = from.roles().map(index).collect::<Result<Vec<_>, _>>()?;
     let (mut blobs, mut total) = (Vec::new(), Difference::default());

@@ -10,6 +10,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use anyhow::{Context, anyhow, bail, ensure};
 use nix::fcntl::{AT_FDCWD, AtFlags};
 use nix::unistd::linkat;
 
@@ -19,11 +20,13 @@ use fabric::trust::Release;
 
 use super::progress::{Progress, Step};
 use super::space;
-use super::tool::{SQFS2TAR, ToolError};
+use super::tool::SQFS2TAR;
 use crate::memory;
 
 /// Bytes read at a time.
 const PIECE: usize = 1 << 18;
+/// The context of errors of `sqfs2tar`.
+const NO_TAR: &str = "cannot make a tar of the root";
 
 /// Suffixes of tars, and the names of their compressions for `sqfs2tar`.
 const ENDINGS: [(&str, Option<&str>); 6] = [
@@ -35,72 +38,25 @@ const ENDINGS: [(&str, Option<&str>); 6] = [
     (".txz", Some("xz")),
 ];
 
-/// Why an image cannot be exported.
-#[derive(Debug, thiserror::Error)]
-pub enum ExportError {
-    /// The output file has an unknown suffix.
-    #[error("the name `{}` must end in .tar, .tar.zst, .tar.gz or .tar.xz (--blob root writes the squashfs)", .0.display())]
-    Ending(PathBuf),
-    /// No blob by that name.
-    #[error("the image has no blob `{name}`: it has {}", known.join(", "))]
-    Unknown {
-        /// The name as typed.
-        name: String,
-        /// The blobs there are.
-        known: Vec<String>,
-    },
-    /// The store does not have all of it.
-    #[error("{0} is incomplete in the store: fetch the image first")]
-    Incomplete(String),
-    /// The store's file is damaged.
-    #[error("{what} is damaged in the store (`{}`): `bootfabric store verify` shows what can be repaired", path.display())]
-    Damaged {
-        /// The blob.
-        what: String,
-        /// Its file.
-        path: PathBuf,
-    },
-    /// The store's file cannot be read.
-    #[error("cannot read `{}`", path.display())]
-    Read {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// There is a file of that name.
-    #[error("`{}` exists already: remove it, or use another name", .0.display())]
-    Exists(PathBuf),
-    /// The file cannot be written.
-    #[error("cannot write `{}`{}", path.display(), space::needed(source, *size))]
-    Write {
-        /// Which.
-        path: PathBuf,
-        /// Bytes that it needs at most.
-        size: u64,
-        /// Why.
-        source: io::Error,
-    },
-    /// The tar cannot be made.
-    #[error("cannot make a tar of the root")]
-    Tar(#[from] ToolError),
-}
-
 /// Writes the root of `release` to the tar `out`, compressed according to its suffix, with owners, permissions, times,
 /// attributes, devices and hard links. Returns its size.
 ///
 /// # Errors
-/// [`ExportError`]; `out` then does not exist.
+/// If the root is incomplete or damaged, or `out` exists or cannot be written. No new file is left then.
 pub fn export_root(
     store: &Store,
     release: &Release,
     out: &Path,
     progress: &dyn Progress,
-) -> Result<u64, ExportError> {
+) -> anyhow::Result<u64> {
     let name = out.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-    let ending = ENDINGS.iter().rfind(|(ending, _)| name.ends_with(ending));
-    let (_, compressor) = ending.ok_or_else(|| ExportError::Ending(out.to_owned()))?;
-    let mut command = SQFS2TAR.command()?;
+    let Some((_, compressor)) = ENDINGS.iter().rfind(|(ending, _)| name.ends_with(ending)) else {
+        bail!(
+            "the name `{}` must end in .tar, .tar.zst, .tar.gz or .tar.xz (--blob root writes the squashfs)",
+            out.display()
+        );
+    };
+    let mut command = SQFS2TAR.command().context(NO_TAR)?;
     command.args(["--root-becomes", ".", "--no-skip"]);
     if let Some(compressor) = compressor {
         command.args(["--compressor", compressor]);
@@ -110,11 +66,11 @@ pub fn export_root(
     progress.begin(Step::Export, None);
     // The program ends with the pipe if this one is killed.
     command.arg(&path).stdout(Stdio::piped());
-    let mut running = SQFS2TAR.start(command)?;
+    let mut running = SQFS2TAR.start(command).context(NO_TAR)?;
     if let Some(mut stdout) = running.child.stdout.take() {
         io::copy(&mut stdout, &mut target.file()).map_err(|source| target.error(source))?;
     }
-    running.finish()?;
+    running.finish().context(NO_TAR)?;
     progress.end();
     target.finish()
 }
@@ -130,13 +86,13 @@ pub fn export_blob(
     name: &str,
     out: &Path,
     progress: &dyn Progress,
-) -> Result<u64, ExportError> {
+) -> anyhow::Result<u64> {
     let loaders = release.loaders.iter().map(|loader| (loader.name.as_str(), &loader.blob));
     let own = [("root", &release.root), ("kernel", &release.kernel), ("first-stage", &release.first_stage)];
     let all: Vec<_> = own.into_iter().chain(loaders).collect();
     let Some((_, blob)) = all.iter().find(|(one, _)| *one == name) else {
-        let known = all.iter().map(|(name, _)| (*name).to_owned()).collect();
-        return Err(ExportError::Unknown { name: name.to_owned(), known });
+        let known: Vec<_> = all.iter().map(|(name, _)| *name).collect();
+        bail!("the image has no blob `{name}`: it has {}", known.join(", "));
     };
     let target = Target::new(out, blob.size)?;
     copy_verified(store, blob, name, &mut target.file(), &target, progress)?;
@@ -151,16 +107,16 @@ fn copy_verified(
     copy: &mut impl Write,
     target: &Target,
     progress: &dyn Progress,
-) -> Result<PathBuf, ExportError> {
+) -> anyhow::Result<PathBuf> {
     let held = store.blob(&blob.blob).filter(|held| held.is_complete());
-    let held = held.ok_or_else(|| ExportError::Incomplete(what.to_owned()))?;
+    let held = held.with_context(|| format!("{what} is incomplete in the store: fetch the image first"))?;
     let path = held.path();
-    let read = |source| ExportError::Read { path: path.clone(), source };
-    let mut file = File::open(&path).map_err(read)?;
+    let context = || format!("cannot read `{}`", path.display());
+    let mut file = File::open(&path).with_context(context)?;
     let (mut hash, mut buffer) = (blake3::Hasher::new(), vec![0; PIECE]);
     progress.begin(Step::Export, Some(blob.size));
     loop {
-        let length = file.read(&mut buffer).map_err(read)?;
+        let length = file.read(&mut buffer).with_context(context)?;
         let piece = buffer.get(..length).unwrap_or_default();
         if piece.is_empty() {
             break;
@@ -170,9 +126,11 @@ fn copy_verified(
         progress.advance(length as u64);
     }
     progress.end();
-    if fabric::id::Hash::from(hash.finalize()) != blob.blob.0 {
-        return Err(ExportError::Damaged { what: what.to_owned(), path });
-    }
+    ensure!(
+        fabric::id::Hash::from(hash.finalize()) == blob.blob.0,
+        "{what} is damaged in the store (`{}`): `bootfabric store verify` shows what can be repaired",
+        path.display()
+    );
     Ok(path)
 }
 
@@ -194,9 +152,9 @@ enum Output {
 }
 
 impl Target {
-    fn new(path: &Path, size: u64) -> Result<Self, ExportError> {
+    fn new(path: &Path, size: u64) -> anyhow::Result<Self> {
         if path.symlink_metadata().is_ok() {
-            return Err(ExportError::Exists(path.to_owned()));
+            return Err(exists(path));
         }
         let directory =
             path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -211,11 +169,8 @@ impl Target {
                 .tempfile_in(directory)
                 .map(Output::Temporary)
         });
-        let path = path.to_owned();
-        match file {
-            Ok(file) => Ok(Self { file, path, size }),
-            Err(source) => Err(ExportError::Write { path, size, source }),
-        }
+        let file = file.map_err(|source| space::cannot_write(path, size, source))?;
+        Ok(Self { file, path: path.to_owned(), size })
     }
 
     fn file(&self) -> &File {
@@ -225,11 +180,11 @@ impl Target {
         }
     }
 
-    fn error(&self, source: io::Error) -> ExportError {
-        ExportError::Write { path: self.path.clone(), size: self.size, source }
+    fn error(&self, source: io::Error) -> anyhow::Error {
+        space::cannot_write(&self.path, self.size, source)
     }
 
-    fn finish(self) -> Result<u64, ExportError> {
+    fn finish(self) -> anyhow::Result<u64> {
         let synced = self.file().sync_all().and_then(|()| self.file().metadata());
         let bytes = synced.map_err(|source| self.error(source))?.len();
         let Self { file, path, size } = self;
@@ -243,8 +198,12 @@ impl Target {
         };
         match named {
             Ok(()) => Ok(bytes),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(ExportError::Exists(path)),
-            Err(source) => Err(ExportError::Write { path, size, source }),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(exists(&path)),
+            Err(source) => Err(space::cannot_write(&path, size, source)),
         }
     }
+}
+
+fn exists(path: &Path) -> anyhow::Error {
+    anyhow!("`{}` exists already: remove it, or use another name", path.display())
 }

@@ -7,19 +7,19 @@ mod bzimage;
 mod find;
 
 use std::fs;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, anyhow, bail};
 use tempfile::TempDir;
 
-pub use bzimage::KernelImageError;
 #[cfg(test)]
 pub(super) use bzimage::tests::sample as sample_kernel;
 pub(super) use find::is_part as is_part_of_kernel;
 
 use super::space::TemporaryError;
-use super::tool::{DEPMOD, DPKG_DEB, ToolError};
-use crate::in_root;
+use super::tool::{DEPMOD, DPKG_DEB};
+use crate::{file_head, in_root};
 
 /// First bytes of a Debian package.
 const PACKAGE_MAGIC: &[u8] = b"!<arch>\n";
@@ -47,67 +47,22 @@ impl KernelSource {
     /// Looks at `path` to tell what it is; a kernel file needs its `modules`.
     ///
     /// # Errors
-    /// [`KernelError::Read`] if `path` cannot be read, [`KernelError::NoModuleDirectory`] for a kernel file alone.
-    pub fn detect(path: &Path, modules: Option<&Path>) -> Result<Self, KernelError> {
-        let error = |source| KernelError::Read { path: path.to_owned(), source };
-        if fs::metadata(path).map_err(error)?.is_dir() {
+    /// If `path` cannot be read, or is a kernel file alone.
+    pub fn detect(path: &Path, modules: Option<&Path>) -> anyhow::Result<Self> {
+        if fs::metadata(path).with_context(|| format!("cannot read `{}`", path.display()))?.is_dir() {
             return Ok(Self::Directory(path.to_owned()));
         }
-        let mut magic = [0; PACKAGE_MAGIC.len()];
-        if fs::File::open(path).map_err(error)?.read_exact(&mut magic).is_ok() && magic == PACKAGE_MAGIC {
+        if read(path, PACKAGE_MAGIC.len() as u64)? == PACKAGE_MAGIC {
             return Ok(Self::Package(path.to_owned()));
         }
-        let modules = modules.ok_or_else(|| KernelError::NoModuleDirectory(path.to_owned()))?;
+        let Some(modules) = modules else {
+            bail!(
+                "`{}` is a kernel without modules: name their directory (lib/modules/VERSION) with --module-dir",
+                path.display()
+            );
+        };
         Ok(Self::Files { vmlinuz: path.to_owned(), modules: modules.to_owned() })
     }
-}
-
-/// Why there is no usable kernel.
-#[derive(Debug, thiserror::Error)]
-pub enum KernelError {
-    /// A file or directory cannot be read.
-    #[error("cannot read `{}`", path.display())]
-    Read {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// A kernel file without modules.
-    #[error("`{}` is a kernel without modules: name their directory (lib/modules/VERSION) with --module-dir", .0.display())]
-    NoModuleDirectory(PathBuf),
-    /// No kernel found.
-    #[error(
-        "there is no kernel in {place} (looked for boot/vmlinuz* and lib/modules/VERSION/vmlinuz): name a kernel package with --kernel (Debian: `apt-get download` the package that linux-image-amd64 depends on)"
-    )]
-    NoKernel {
-        /// Where it was looked for.
-        place: String,
-    },
-    /// A kernel without its modules.
-    #[error(
-        "there are no modules for kernel {version} in {place} (lib/modules/{version}): take kernel and modules from one package"
-    )]
-    NoModules {
-        /// Version of the kernel.
-        version: String,
-        /// Where they were looked for.
-        place: String,
-    },
-    /// Not a kernel that can be booted.
-    #[error("`{}` cannot be booted", path.display())]
-    Image {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong.
-        source: KernelImageError,
-    },
-    /// An external program failed.
-    #[error(transparent)]
-    Tool(#[from] ToolError),
-    /// A temporary directory cannot be used.
-    #[error(transparent)]
-    Temporary(#[from] TemporaryError),
 }
 
 /// A kernel with its modules.
@@ -133,7 +88,7 @@ pub(super) struct Kernel {
 
 impl Kernel {
     /// Finds the kernel of `source` and checks it.
-    pub(super) fn open(source: &KernelSource) -> Result<Self, KernelError> {
+    pub(super) fn open(source: &KernelSource) -> anyhow::Result<Self> {
         match source {
             KernelSource::Package(path) => {
                 let dir = TempDir::new().map_err(TemporaryError::from)?;
@@ -145,10 +100,8 @@ impl Kernel {
             KernelSource::Directory(path) => Self::in_directory(path, &path.display().to_string()),
             KernelSource::Files { vmlinuz, modules } => {
                 let version = version_of(vmlinuz)?;
-                let found = find::modules_of(modules, &version).ok_or_else(|| KernelError::NoModules {
-                    version: version.clone(),
-                    place: modules.display().to_string(),
-                })?;
+                let found = find::modules_of(modules, &version)
+                    .ok_or_else(|| no_modules(&version, &modules.display().to_string()))?;
                 Self::complete(version, vmlinuz, found, Path::new("/"))
             }
         }
@@ -156,12 +109,12 @@ impl Kernel {
 
     /// Finds the newest kernel in `root`, a directory laid out like `/`; `place` names it in errors.
     /// A kernel's file says its version, its name may not.
-    pub(super) fn in_directory(root: &Path, place: &str) -> Result<Self, KernelError> {
+    pub(super) fn in_directory(root: &Path, place: &str) -> anyhow::Result<Self> {
         let (mut found, mut problem) = (Vec::new(), None);
         for path in find::candidates(root) {
             let usable = version_of(&path).and_then(|version| match find::modules_below(root, &version) {
                 Some(modules) => Ok((version, path, modules)),
-                None => Err(KernelError::NoModules { version, place: place.to_owned() }),
+                None => Err(no_modules(&version, place)),
             });
             match usable {
                 Ok(kernel) => found.push(kernel),
@@ -171,21 +124,23 @@ impl Kernel {
         found.sort_by(|(a, ..), (b, ..)| find::compare(a, b));
         found.dedup_by(|(a, ..), (b, ..)| a == b);
         let Some((version, path, modules)) = found.pop() else {
-            return Err(problem.unwrap_or_else(|| KernelError::NoKernel { place: place.to_owned() }));
+            return Err(problem.unwrap_or_else(|| {
+                anyhow!(
+                    "there is no kernel in {place} (looked for boot/vmlinuz* and lib/modules/VERSION/vmlinuz): \
+                     name a kernel package with --kernel (Debian: `apt-get download` the package that \
+                     linux-image-amd64 depends on)"
+                )
+            }));
         };
         let others = found.into_iter().map(|(version, ..)| version).collect();
         Ok(Self { others, ..Self::complete(version, &path, modules, root)? })
     }
 
-    fn complete(version: String, vmlinuz: &Path, modules: PathBuf, root: &Path) -> Result<Self, KernelError> {
-        let read = |source| KernelError::Read { path: vmlinuz.to_owned(), source };
-        let mut bytes = Vec::new();
-        fs::File::open(vmlinuz)
-            .and_then(|file| file.take(MAX_KERNEL).read_to_end(&mut bytes))
-            .map_err(read)?;
+    fn complete(version: String, vmlinuz: &Path, modules: PathBuf, root: &Path) -> anyhow::Result<Self> {
+        let bytes = read(vmlinuz, MAX_KERNEL)?;
         let config = find::config(root, &modules, &version);
         let unpacks_zstd = config.map(|text| text.lines().any(|line| line == "CONFIG_RD_ZSTD=y"));
-        let root = fs::canonicalize(root).map_err(read)?;
+        let root = fs::canonicalize(root).with_context(|| format!("cannot read `{}`", root.display()))?;
         let (mut index, mut kept) = (modules.clone(), Vec::new());
         if !modules.join("modules.dep").exists() {
             let (made, dir) = make_index(&modules, &version)?;
@@ -206,15 +161,23 @@ impl Kernel {
 }
 
 /// Reads the version of the kernel in the file `path`.
-fn version_of(path: &Path) -> Result<String, KernelError> {
-    let mut head = Vec::new();
-    let read = fs::File::open(path).and_then(|file| file.take(bzimage::HEAD).read_to_end(&mut head));
-    read.map_err(|source| KernelError::Read { path: path.to_owned(), source })?;
-    bzimage::version(&head).map_err(|source| KernelError::Image { path: path.to_owned(), source })
+fn version_of(path: &Path) -> anyhow::Result<String> {
+    bzimage::version(&read(path, bzimage::HEAD)?)
+        .with_context(|| format!("`{}` cannot be booted", path.display()))
+}
+
+fn read(path: &Path, limit: u64) -> anyhow::Result<Vec<u8>> {
+    file_head::read(path, limit).with_context(|| format!("cannot read `{}`", path.display()))
+}
+
+fn no_modules(version: &str, place: &str) -> anyhow::Error {
+    anyhow!(
+        "there are no modules for kernel {version} in {place} (lib/modules/{version}): take kernel and modules from one package"
+    )
 }
 
 /// Runs `depmod` for the modules in `modules`. It writes beside them, so it gets a directory of links to them.
-fn make_index(modules: &Path, version: &str) -> Result<(PathBuf, TempDir), KernelError> {
+fn make_index(modules: &Path, version: &str) -> anyhow::Result<(PathBuf, TempDir)> {
     let base = TempDir::new().map_err(TemporaryError::from)?;
     let index = base.path().join("lib/modules").join(version);
     let link = || -> io::Result<()> {

@@ -35,13 +35,13 @@ fn the_configuration_shows_whether_zstd_is_supported() {
 fn a_bare_kernel_needs_its_modules() {
     let root = tree(&["6.1"]);
     let vmlinuz = root.path().join("boot/vmlinuz-6.1");
-    assert!(matches!(KernelSource::detect(&vmlinuz, None), Err(KernelError::NoModuleDirectory(_))));
+    assert!(KernelSource::detect(&vmlinuz, None).unwrap_err().to_string().contains("--module-dir"));
     for modules in ["usr/lib/modules/6.1", "usr/lib/modules", ""] {
         let source = KernelSource::detect(&vmlinuz, Some(&root.path().join(modules))).unwrap();
         assert_eq!(Kernel::open(&source).unwrap().version, "6.1");
     }
     let source = KernelSource::detect(&vmlinuz, Some(&root.path().join("boot"))).unwrap();
-    assert!(matches!(Kernel::open(&source), Err(KernelError::NoModules { .. })));
+    assert!(Kernel::open(&source).unwrap_err().to_string().contains("no modules for kernel"));
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn errors_name_what_is_missing() {
     // The modules are for another version.
     fs::write(root.path().join("boot/vmlinuz-6.1"), sample("6.2")).unwrap();
     let error = Kernel::in_directory(root.path(), "").unwrap_err();
-    assert!(matches!(error, KernelError::NoModules { version, .. } if version == "6.2"));
+    assert!(error.to_string().contains("no modules for kernel 6.2 "), "{error}");
     fs::write(root.path().join("boot/vmlinuz-6.1"), "text").unwrap();
-    assert!(matches!(Kernel::in_directory(root.path(), ""), Err(KernelError::Image { .. })));
+    assert!(Kernel::in_directory(root.path(), "").unwrap_err().is::<bzimage::KernelImageError>());
 }

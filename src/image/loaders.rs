@@ -1,9 +1,11 @@
 //! Boot loaders, which firmware loads first: by default iPXE as Debian builds it.
 
-use std::fs::File;
-use std::io::Read;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
+
+use anyhow::{Context, bail, ensure};
+
+use crate::file_head;
 
 /// The default loaders: for BIOS and for UEFI.
 const DEFAULTS: [(&str, &str); 2] =
@@ -22,78 +24,46 @@ pub struct LoaderFile {
 }
 
 impl FromStr for LoaderFile {
-    type Err = LoaderError;
+    type Err = anyhow::Error;
 
-    fn from_str(text: &str) -> Result<Self, LoaderError> {
+    fn from_str(text: &str) -> anyhow::Result<Self> {
         match text.split_once('=') {
             Some((name, path)) if !name.is_empty() && !path.is_empty() => {
                 Ok(Self { name: name.to_owned(), path: path.into() })
             }
-            _ => Err(LoaderError::Form(text.to_owned())),
+            _ => bail!("`{text}` is not NAME=PATH, such as snponly.efi=/usr/lib/ipxe/snponly.efi"),
         }
     }
-}
-
-/// Why a loader cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum LoaderError {
-    /// Not `NAME=PATH`.
-    #[error("`{0}` is not NAME=PATH, such as snponly.efi=/usr/lib/ipxe/snponly.efi")]
-    Form(String),
-    /// A default loader is not installed.
-    #[error("the boot loader `{}` is missing: install iPXE (Debian: apt install ipxe), or name another with --loader {name}=PATH", path.display())]
-    Missing {
-        /// Its name.
-        name: String,
-        /// Its expected place.
-        path: PathBuf,
-    },
-    /// A loader cannot be read.
-    #[error("cannot read the boot loader `{}`", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// Empty or too large.
-    #[error("`{}` cannot be a boot loader: it has {size} bytes, and 1 to {MAX_LOADER} are allowed", path.display())]
-    Size {
-        /// The file.
-        path: PathBuf,
-        /// Its length, as far as it was read.
-        size: u64,
-    },
 }
 
 /// Reads the loaders of an image, by name: the default ones and `named`, which can replace them.
-pub(super) fn read(named: &[LoaderFile]) -> Result<Vec<(String, Vec<u8>)>, LoaderError> {
+pub(super) fn read(named: &[LoaderFile]) -> anyhow::Result<Vec<(String, Vec<u8>)>> {
     let mut loaders = Vec::new();
     for (name, path) in DEFAULTS {
         if named.iter().all(|loader| loader.name != name) {
-            let path = PathBuf::from(path);
-            if !path.exists() {
-                return Err(LoaderError::Missing { name: name.to_owned(), path });
-            }
-            loaders.push((name.to_owned(), content(path)?));
+            ensure!(
+                Path::new(path).exists(),
+                "the boot loader `{path}` is missing: install iPXE (Debian: apt install ipxe), or name another with --loader {name}=PATH"
+            );
+            loaders.push((name.to_owned(), content(Path::new(path))?));
         }
     }
     for loader in named {
-        loaders.push((loader.name.clone(), content(loader.path.clone())?));
+        loaders.push((loader.name.clone(), content(&loader.path)?));
     }
     Ok(loaders)
 }
 
-fn content(path: PathBuf) -> Result<Vec<u8>, LoaderError> {
-    let mut bytes = Vec::new();
-    let read = File::open(&path).and_then(|file| file.take(MAX_LOADER + 1).read_to_end(&mut bytes));
-    match read {
-        Err(source) => Err(LoaderError::Read { path, source }),
-        Ok(_) if bytes.is_empty() || bytes.len() as u64 > MAX_LOADER => {
-            Err(LoaderError::Size { path, size: bytes.len() as u64 })
-        }
-        Ok(_) => Ok(bytes),
-    }
+fn content(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let bytes = file_head::read(path, MAX_LOADER + 1)
+        .with_context(|| format!("cannot read the boot loader `{}`", path.display()))?;
+    let size = bytes.len() as u64;
+    ensure!(
+        (1..=MAX_LOADER).contains(&size),
+        "`{}` cannot be a boot loader: it has {size} bytes, and 1 to {MAX_LOADER} are allowed",
+        path.display()
+    );
+    Ok(bytes)
 }
 
 #[cfg(test)]
@@ -112,15 +82,15 @@ mod tests {
         let names: Vec<_> = read(&named).unwrap().into_iter().map(|(name, _)| name).collect();
         assert_eq!(names, ["undionly.kpxe", "snponly.efi", "ipxe.efi"]);
         std::fs::write(&path, "").unwrap();
-        assert!(matches!(read(&named), Err(LoaderError::Size { .. })));
+        assert!(read(&named).unwrap_err().to_string().contains("it has 0 bytes"));
         std::fs::remove_file(&path).unwrap();
-        assert!(matches!(read(&named), Err(LoaderError::Read { .. })));
+        assert!(read(&named).unwrap_err().to_string().contains("cannot read the boot loader"));
     }
 
     #[test]
     fn loader_arguments_are_checked() {
         for bad in ["", "x", "=x", "x="] {
-            assert!(matches!(bad.parse::<LoaderFile>(), Err(LoaderError::Form(_))), "{bad}");
+            assert!(bad.parse::<LoaderFile>().unwrap_err().to_string().contains("not NAME=PATH"), "{bad}");
         }
     }
 }

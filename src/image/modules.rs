@@ -7,8 +7,7 @@ mod pack;
 mod select;
 mod sets;
 
-pub use pack::PackError;
-pub(super) use pack::{Packed, add_to};
-pub(super) use select::select;
-pub use select::{Absent, SelectError};
+pub(super) use pack::{PackError, Packed, add_to};
+pub use select::Absent;
+pub(super) use select::{SelectError, select};
 pub use sets::{ModuleSet, SETS};

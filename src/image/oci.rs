@@ -18,18 +18,15 @@ mod layout;
 mod source;
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 pub use digest::Digest;
 use layout::Layout;
 pub use source::{ImageSource, SourceError};
 
-use super::archive::ArchiveError;
 use super::progress::{Progress, Step};
-use super::root::{RootError, RootSource};
-use super::space;
-use super::tar::TarError;
+use super::root::RootSource;
 use super::tool::{SKOPEO, ToolError};
 
 /// Largest index, manifest or configuration, in bytes: the limit of registries (OCI distribution specification,
@@ -44,103 +41,6 @@ const MAX_INDEXES: usize = 4;
 
 /// Where the signature policy of container tools is (containers-policy.json(5)).
 const POLICIES: [&str; 2] = ["/etc/containers/policy.json", ".config/containers/policy.json"];
-
-/// Why a container image cannot become a root.
-#[derive(Debug, thiserror::Error)]
-pub enum ImportError {
-    /// The directory or tar.
-    #[error(transparent)]
-    Root(#[from] RootError),
-    /// A file of an image layout cannot be read.
-    #[error("cannot read `{}` of the image", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// An archive cannot be unpacked.
-    #[error("cannot unpack the archive `{}`", path.display())]
-    Archive {
-        /// The archive.
-        path: PathBuf,
-        /// Why.
-        source: ArchiveError,
-    },
-    /// An archive is not a valid tar.
-    #[error("cannot use the archive `{}`", path.display())]
-    Tar {
-        /// The archive.
-        path: PathBuf,
-        /// Why.
-        source: TarError,
-    },
-    /// A temporary file cannot be written.
-    #[error("cannot write `{}`{}", path.display(), space::needed(source, *size))]
-    Write {
-        /// The file.
-        path: PathBuf,
-        /// Bytes that the image needs there.
-        size: u64,
-        /// Why.
-        source: io::Error,
-    },
-    /// The registry.
-    #[error("cannot copy `{image}` from its registry{}", hint(source))]
-    Registry {
-        /// The image.
-        image: String,
-        /// The messages of `skopeo`.
-        source: ToolError,
-    },
-    /// Content does not match its digest.
-    #[error(
-        "the image is refused: {what} should be {expected}, but is {found}: it was damaged or replaced, get it again"
-    )]
-    Digest {
-        /// Layer, manifest or configuration.
-        what: String,
-        /// The digest in the image.
-        expected: Digest,
-        /// The digest of the content.
-        found: Digest,
-    },
-    /// Malformed JSON.
-    #[error("the image is refused: its {what} is malformed")]
-    Document {
-        /// Which.
-        what: &'static str,
-        /// Why.
-        source: serde_json::Error,
-    },
-    /// JSON that describes no image.
-    #[error("`{0}` is not a container image for Linux: it has neither layers nor a list of manifests")]
-    NoImage(String),
-    /// Too much of something.
-    #[error("the image is refused: it has more than {limit} {what}")]
-    TooMany {
-        /// Of what.
-        what: &'static str,
-        /// The limit.
-        limit: usize,
-    },
-    /// None for x86-64.
-    #[error("`{image}` has no variant for linux/amd64, which images need; it has {there}")]
-    Platform {
-        /// The image.
-        image: String,
-        /// The platforms that it has.
-        there: String,
-    },
-    /// A layout with several images.
-    #[error("`{image}` contains {there}: name one as {image}:TAG")]
-    Which {
-        /// The layout.
-        image: String,
-        /// The tags in it.
-        there: String,
-    },
-}
 
 /// Says what to do where the messages of `skopeo` do not.
 fn hint(error: &ToolError) -> &'static str {
@@ -160,32 +60,36 @@ fn hint(error: &ToolError) -> &'static str {
 /// is packed. `plain_http` allows registries without TLS. Blocks for seconds to minutes.
 ///
 /// # Errors
-/// [`ImportError`]; `scratch` may then contain parts.
+/// If the image is unreadable, damaged or for another platform; `scratch` may then contain parts.
 pub fn open(
     source: &ImageSource,
     scratch: &Path,
     plain_http: bool,
     progress: &dyn Progress,
-) -> Result<RootSource, ImportError> {
+) -> anyhow::Result<RootSource> {
     let name = source.to_string();
     let layout = match source {
         ImageSource::Root(path) => return Ok(RootSource::detect(path)?),
-        ImageSource::Layout { directory, tag } => Layout::new(directory.clone(), tag.clone(), name),
+        ImageSource::Layout { directory, tag } => {
+            Layout { directory: directory.clone(), tag: tag.clone(), name }
+        }
         ImageSource::Archive { file, tag } => {
             let directory = scratch.join("archive");
             layout::unpack(file, &directory, progress)?;
             if !directory.join("index.json").exists() {
                 return layout::docker_archive(&directory, &name, tag.as_deref(), progress);
             }
-            Layout::new(directory, tag.clone(), name)
+            Layout { directory, tag: tag.clone(), name }
         }
         ImageSource::Registry(image) => {
             let directory = scratch.join("registry");
             progress.begin(Step::Download, None);
-            copy(image, &directory, plain_http)
-                .map_err(|source| ImportError::Registry { image: image.clone(), source })?;
+            copy(image, &directory, plain_http).map_err(|source| {
+                let context = format!("cannot copy `{image}` from its registry{}", hint(&source));
+                anyhow::Error::new(source).context(context)
+            })?;
             progress.end();
-            Layout::new(directory, None, name)
+            Layout { directory, tag: None, name }
         }
     };
     layout.open(progress)

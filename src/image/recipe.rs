@@ -14,7 +14,6 @@ mod file;
 mod make;
 mod sources;
 
-use std::fmt;
 use std::path::PathBuf;
 
 pub use make::{Made, make};
@@ -72,86 +71,36 @@ pub struct Problem {
     pub why: String,
 }
 
-/// Why a recipe cannot be built.
-#[derive(Debug, thiserror::Error)]
-pub enum RecipeError {
-    /// A file cannot be read.
-    #[error("cannot read `{}`", path.display())]
-    Read {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// The recipe has mistakes.
-    #[error("{} has mistakes:{}", path.display(), Lines(problems))]
-    Wrong {
-        /// The recipe.
-        path: PathBuf,
-        /// All of them.
-        problems: Vec<Problem>,
-    },
-    /// `mmdebstrap` is missing or failed.
-    #[error("cannot make the system that the recipe describes{}", .0.hint())]
-    Mmdebstrap(#[source] MakeError),
-    /// The kernel's packages cannot be unpacked.
-    #[error("cannot unpack the packages of the kernel")]
-    Kernel(#[source] ToolError),
-    /// A temporary file cannot be written.
-    #[error("cannot write to the temporary directory `{}`", path.display())]
-    Temporary {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-}
-
-/// The messages of `mmdebstrap`, with a remedy.
-#[derive(Debug, thiserror::Error)]
-#[error(transparent)]
-pub struct MakeError(#[from] ToolError);
-
-impl MakeError {
-    /// Says what to do where the messages do not.
-    fn hint(&self) -> String {
-        let ToolError::Failed { words, .. } = &self.0 else { return String::new() };
-        let has = |known: &[&str]| known.iter().any(|known| words.contains(known));
-        let hint = match () {
-            () if has(&["No space left on device"]) => {
-                return format!(
-                    " (no space left: installing needs about 2 GB in `{}`, which TMPDIR can change, and 1 GB in the store)",
-                    std::env::temp_dir().display()
-                );
-            }
-            () if has(&["NO_PUBKEY", "EXPKEYSIG"]) => {
-                " (the keys of the archive are missing: install debian-archive-keyring or ubuntu-keyring, or name a file with them in `keyring`)"
-            }
-            () if has(&[
-                "Temporary failure resolving",
-                "Could not resolve",
-                "Could not connect",
-                "Connection failed",
-            ]) =>
-            {
-                " (the archive cannot be reached: check the network, http_proxy, and `mirror`)"
-            }
-            () if has(&["does not have a Release file", "404  Not Found"]) => {
-                " (the archive has no such suite: check `suite` and `mirror`)"
-            }
-            () if has(&["subuid", "newuidmap", "unshare"]) => {
-                " (without root this needs user namespaces: the Debian package uidmap, and lines for this user in /etc/subuid and /etc/subgid)"
-            }
-            () => "",
-        };
-        hint.to_owned()
-    }
-}
-
-struct Lines<'a>(&'a [Problem]);
-
-impl fmt::Display for Lines<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|problem| write!(f, "\n  line {}: {}", problem.line, problem.why))
-    }
+/// Says what to do where the messages of `mmdebstrap` do not.
+fn hint(error: &ToolError) -> String {
+    let ToolError::Failed { words, .. } = error else { return String::new() };
+    let has = |known: &[&str]| known.iter().any(|known| words.contains(known));
+    let hint = match () {
+        () if has(&["No space left on device"]) => {
+            return format!(
+                " (no space left: installing needs about 2 GB in `{}`, which TMPDIR can change, and 1 GB in the store)",
+                std::env::temp_dir().display()
+            );
+        }
+        () if has(&["NO_PUBKEY", "EXPKEYSIG"]) => {
+            " (the keys of the archive are missing: install debian-archive-keyring or ubuntu-keyring, or name a file with them in `keyring`)"
+        }
+        () if has(&[
+            "Temporary failure resolving",
+            "Could not resolve",
+            "Could not connect",
+            "Connection failed",
+        ]) =>
+        {
+            " (the archive cannot be reached: check the network, http_proxy, and `mirror`)"
+        }
+        () if has(&["does not have a Release file", "404  Not Found"]) => {
+            " (the archive has no such suite: check `suite` and `mirror`)"
+        }
+        () if has(&["subuid", "newuidmap", "unshare"]) => {
+            " (without root this needs user namespaces: the Debian package uidmap, and lines for this user in /etc/subuid and /etc/subgid)"
+        }
+        () => "",
+    };
+    hint.to_owned()
 }

@@ -5,8 +5,14 @@ use std::path::Path;
 
 use crate::human::human_bytes;
 
+/// Returns the error of writing the file `path`, which needs `bytes`.
+pub(super) fn cannot_write(path: &Path, bytes: u64, source: io::Error) -> anyhow::Error {
+    let context = format!("cannot write `{}`{}", path.display(), needed(&source, bytes));
+    anyhow::Error::new(source).context(context)
+}
+
 /// Says how many bytes were needed if `error` means that a filesystem is full.
-pub(super) fn needed(error: &io::Error, bytes: u64) -> String {
+fn needed(error: &io::Error, bytes: u64) -> String {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded if bytes > 0 => {
             format!(" ({} are needed there)", human_bytes(bytes))

@@ -17,8 +17,7 @@ mod reader;
 mod sparse;
 
 pub(super) use member::{END, Kind, Member, attribute, padding};
-pub use reader::TarError;
-pub(super) use reader::{TarReader, inside};
+pub(super) use reader::{TarError, TarReader, inside};
 
 /// Everything in a tar comes in blocks of this many bytes.
 const BLOCK: usize = 512;

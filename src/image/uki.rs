@@ -4,10 +4,11 @@
 //! The program is systemd's stub (`linuxx64.efi.stub`) with a section for each part, in the format PE/COFF ("Microsoft
 //! PE and COFF specification", sections 3 and 4; UAPI group specification UKI.1). It is not signed.
 
-use std::io::Read;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use crate::little_endian;
+use anyhow::{Context, bail, ensure};
+
+use crate::{file_head, little_endian};
 
 /// Offset of the PE header's offset in the DOS header.
 const LFANEW: usize = 0x3c;
@@ -25,35 +26,9 @@ const MAX_PART: u64 = 1 << 30;
 /// Where systemd's stub is on Debian.
 pub const STUB: &str = "/usr/lib/systemd/boot/efi/linuxx64.efi.stub";
 
-/// Why a unified kernel image cannot be made.
-#[derive(Debug, thiserror::Error)]
-pub enum UkiError {
-    /// The stub is not a UEFI program for 64-bit x86.
-    #[error("the stub is not a 64-bit UEFI program: use systemd's (Debian: apt install systemd-boot-efi)")]
-    Stub,
-    /// The stub has no room for the headers of more sections.
-    #[error("the stub has no room for {0} more sections")]
-    Room(usize),
-    /// The result would be larger than the format allows.
-    #[error("the parts are too large for one UEFI program")]
-    Size,
-    /// A part cannot be read.
-    #[error("cannot read `{}`", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// A part is empty or too large.
-    #[error("`{}` has {size} bytes; 1 to {MAX_PART} are allowed", path.display())]
-    Part {
-        /// The file.
-        path: PathBuf,
-        /// Its length, as far as it was read.
-        size: u64,
-    },
-}
+const WRONG_STUB: &str =
+    "the stub is not a 64-bit UEFI program: use systemd's (Debian: apt install systemd-boot-efi)";
+const TOO_LARGE: &str = "the parts are too large for one UEFI program";
 
 /// The parts of a unified kernel image.
 #[derive(Debug, Clone)]
@@ -72,8 +47,8 @@ impl Uki {
     /// Makes the program. The same parts give the same bytes.
     ///
     /// # Errors
-    /// [`UkiError`]
-    pub fn build(&self) -> Result<Vec<u8>, UkiError> {
+    /// If a part is unreadable, empty or too large, or the stub is unsuitable.
+    pub fn build(&self) -> anyhow::Result<Vec<u8>> {
         let (stub, kernel, initrd) = (part(&self.stub)?, part(&self.kernel)?, part(&self.initrd)?);
         // The kernel last: it may use the memory behind it while it unpacks itself.
         with_sections(
@@ -83,24 +58,24 @@ impl Uki {
     }
 }
 
-fn part(path: &PathBuf) -> Result<Vec<u8>, UkiError> {
-    let mut bytes = Vec::new();
-    let read = std::fs::File::open(path).and_then(|file| file.take(MAX_PART + 1).read_to_end(&mut bytes));
-    match read {
-        Err(source) => Err(UkiError::Read { path: path.clone(), source }),
-        Ok(_) if bytes.is_empty() || bytes.len() as u64 > MAX_PART => {
-            Err(UkiError::Part { path: path.clone(), size: bytes.len() as u64 })
-        }
-        Ok(_) => Ok(bytes),
-    }
+fn part(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let bytes =
+        file_head::read(path, MAX_PART + 1).with_context(|| format!("cannot read `{}`", path.display()))?;
+    let size = bytes.len() as u64;
+    ensure!(
+        (1..=MAX_PART).contains(&size),
+        "`{}` has {size} bytes; 1 to {MAX_PART} are allowed",
+        path.display()
+    );
+    Ok(bytes)
 }
 
 /// Appends sections to `program`.
-fn with_sections(program: &[u8], sections: &[(&str, &[u8])]) -> Result<Vec<u8>, UkiError> {
-    let header = Header::of(program).ok_or(UkiError::Stub)?;
+fn with_sections(program: &[u8], sections: &[(&str, &[u8])]) -> anyhow::Result<Vec<u8>> {
+    let header = Header::of(program).context(WRONG_STUB)?;
     let table = header.table + SECTION * header.sections;
     if header.size_of_headers < table + SECTION * sections.len() {
-        return Err(UkiError::Room(sections.len()));
+        bail!("the stub has no room for {} more sections", sections.len());
     }
     let mut file = program.to_vec();
     let mut address = header.end_in_memory;
@@ -119,17 +94,15 @@ fn with_sections(program: &[u8], sections: &[(&str, &[u8])]) -> Result<Vec<u8>, 
         put(&mut row, 20, offset)?;
         put(&mut row, 36, DATA as usize)?;
         let at = table + SECTION * number;
-        file.get_mut(at..at + SECTION).ok_or(UkiError::Stub)?.copy_from_slice(&row);
+        file.get_mut(at..at + SECTION).context(WRONG_STUB)?.copy_from_slice(&row);
         file.extend_from_slice(content);
         file.resize(offset + raw, 0);
         address += content.len();
         initialized += raw;
     }
-    let count = u16::try_from(header.sections + sections.len()).map_err(|_| UkiError::Size)?;
-    file.get_mut(header.coff + 6..header.coff + 8)
-        .ok_or(UkiError::Stub)?
-        .copy_from_slice(&count.to_le_bytes());
-    let before = u32_at(&file, header.optional + 8).ok_or(UkiError::Stub)?;
+    let count = u16::try_from(header.sections + sections.len()).ok().context(TOO_LARGE)?;
+    file.get_mut(header.coff + 6..header.coff + 8).context(WRONG_STUB)?.copy_from_slice(&count.to_le_bytes());
+    let before = u32_at(&file, header.optional + 8).context(WRONG_STUB)?;
     put(&mut file, header.optional + 8, before + initialized)?;
     put(&mut file, header.optional + 56, address.next_multiple_of(header.section_alignment))?;
     // No checksum: UEFI does not look at it.
@@ -195,9 +168,9 @@ fn u32_at(bytes: &[u8], at: usize) -> Option<usize> {
     little_endian::u32_at(bytes, at)?.try_into().ok()
 }
 
-fn put(bytes: &mut [u8], at: usize, value: usize) -> Result<(), UkiError> {
-    let value = u32::try_from(value).map_err(|_| UkiError::Size)?;
-    bytes.get_mut(at..at + 4).ok_or(UkiError::Stub)?.copy_from_slice(&value.to_le_bytes());
+fn put(bytes: &mut [u8], at: usize, value: usize) -> anyhow::Result<()> {
+    let value = u32::try_from(value).ok().context(TOO_LARGE)?;
+    bytes.get_mut(at..at + 4).context(WRONG_STUB)?.copy_from_slice(&value.to_le_bytes());
     Ok(())
 }
 
@@ -257,11 +230,11 @@ mod tests {
     #[test]
     fn other_files_are_refused() {
         let many: Vec<(&str, &[u8])> = (0..30).map(|_| (".x", &b"x"[..])).collect();
-        assert!(matches!(with_sections(&stub(), &many), Err(UkiError::Room(30))));
+        assert!(with_sections(&stub(), &many).unwrap_err().to_string().contains("no room for 30 more"));
         for end in 0..0x198 {
             assert!(with_sections(&stub()[..end], &[(".x", b"x")]).is_err(), "{end}");
         }
-        assert!(matches!(with_sections(b"MZ", &[]), Err(UkiError::Stub)));
+        assert_eq!(with_sections(b"MZ", &[]).unwrap_err().to_string(), WRONG_STUB);
         let missing = Uki {
             stub: "/none".into(),
             kernel: "/none".into(),

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use fabric::trust::{Release, RootMode, Statement};
 
-use super::build::{BuildError, pack_root, set_memory_needed};
+use super::build::{pack_root, set_memory_needed};
 use super::build_store::BuildStore;
 use super::progress::Progress;
 use super::root::{Root, RootSource};
@@ -27,13 +27,13 @@ pub struct Update {
 /// has the same.
 ///
 /// # Errors
-/// [`BuildError`].
+/// If the result is invalid, or the new root cannot be packed.
 pub fn update(
     mut release: Release,
     update: Update,
     place: &BuildStore,
     progress: &dyn Progress,
-) -> Result<Release, BuildError> {
+) -> anyhow::Result<Release> {
     let mut unpacked = memory::unpacked_word_of(&release).map(str::to_owned);
     let words = release.cmdline.split_whitespace().filter(|word| Some(*word) != unpacked.as_deref());
     let cmdline = update.cmdline.unwrap_or_else(|| words.collect::<Vec<_>>().join(" "));

@@ -1,7 +1,5 @@
 //! All phases of the first stage, in order.
 
-use std::fs::File;
-use std::io::Read;
 use std::time::Duration;
 
 use super::boot::Boot;
@@ -9,6 +7,7 @@ use super::kernel_line::{self, Parsed};
 use super::modules::Modules;
 use super::phase::{Phase, PhaseError, Retry};
 use super::{adapt, agent_phases, disk, hand_over, hash, link, mounts, root};
+use crate::file_head;
 use crate::module_index::IndexError;
 
 /// For work on the machine itself, where a failure seldom goes away by itself.
@@ -177,8 +176,7 @@ pub(super) const PHASES: &[Phase<Boot>] = &[
 
 /// Reads the kernel line and opens the event device.
 fn kernel_line(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
-    let mut bytes = Vec::new();
-    File::open("/proc/cmdline")?.take(kernel_line::MAX_LINE as u64).read_to_end(&mut bytes)?;
+    let bytes = file_head::read("/proc/cmdline", kernel_line::MAX_LINE as u64)?;
     boot.raw_line = String::from_utf8_lossy(&bytes).into_owned();
     let Parsed { line, errors, unknown } = Parsed::read(&boot.raw_line);
     boot.line = line;

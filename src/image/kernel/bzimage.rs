@@ -4,7 +4,7 @@ use crate::little_endian::u16_at;
 
 /// Why a file is not a kernel that an image can have.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum KernelImageError {
+pub(super) enum KernelImageError {
     /// For another architecture.
     #[error("it is a kernel for {0}: images are for 64-bit x86")]
     OtherMachine(&'static str),

@@ -3,10 +3,9 @@
 use std::fmt;
 use std::str::FromStr;
 
+use anyhow::{bail, ensure};
 use ring::digest::{Algorithm, Context, SHA256, SHA512};
 use serde::Deserialize;
-
-use super::ImportError;
 
 /// `sha256:…` or `sha512:…`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -21,11 +20,6 @@ enum Hash {
     Sha256,
     Sha512,
 }
-
-/// The text is not a digest.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a digest: expected sha256: and 64 hexadecimal digits, or sha512: and 128")]
-pub struct NoDigest(String);
 
 impl Hash {
     fn name(self) -> &'static str {
@@ -50,7 +44,7 @@ impl Digest {
     }
 
     /// Checks small content; `what` names it in the error.
-    pub(super) fn check(&self, content: &[u8], what: &str) -> Result<(), ImportError> {
+    pub(super) fn check(&self, content: &[u8], what: &str) -> anyhow::Result<()> {
         let mut checker = self.checker();
         checker.update(content);
         checker.finish(what)
@@ -63,24 +57,26 @@ impl Digest {
 }
 
 impl FromStr for Digest {
-    type Err = NoDigest;
+    type Err = anyhow::Error;
 
-    fn from_str(text: &str) -> Result<Self, NoDigest> {
+    fn from_str(text: &str) -> anyhow::Result<Self> {
         let (name, hex) = text.split_once(':').unwrap_or_default();
         let algorithm = [Hash::Sha256, Hash::Sha512].into_iter().find(|hash| hash.name() == name);
         let algorithm = algorithm.filter(|hash| hash.algorithm().output_len() * 2 == hex.len());
         let lower = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
         match algorithm {
             Some(algorithm) if hex.bytes().all(lower) => Ok(Self { algorithm, hex: hex.to_owned() }),
-            _ => Err(NoDigest(text.to_owned())),
+            _ => bail!(
+                "`{text}` is not a digest: expected sha256: and 64 hexadecimal digits, or sha512: and 128"
+            ),
         }
     }
 }
 
 impl TryFrom<String> for Digest {
-    type Error = NoDigest;
+    type Error = anyhow::Error;
 
-    fn try_from(text: String) -> Result<Self, NoDigest> {
+    fn try_from(text: String) -> anyhow::Result<Self> {
         text.parse()
     }
 }
@@ -102,12 +98,14 @@ impl Checker {
         self.context.update(bytes);
     }
 
-    pub(super) fn finish(self, what: &str) -> Result<(), ImportError> {
+    pub(super) fn finish(self, what: &str) -> anyhow::Result<()> {
         let hex = hex::encode(self.context.finish());
         let found = Digest { algorithm: self.expected.algorithm, hex };
-        if found == self.expected {
-            return Ok(());
-        }
-        Err(ImportError::Digest { what: what.to_owned(), expected: self.expected, found })
+        let expected = self.expected;
+        ensure!(
+            found == expected,
+            "the image is refused: {what} should be {expected}, but is {found}: it was damaged or replaced, get it again"
+        );
+        Ok(())
     }
 }

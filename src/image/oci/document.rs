@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::anyhow;
 use serde::Deserialize;
 
-use super::ImportError;
 use super::digest::Digest;
 
 /// Annotation with the name of an image in a layout (OCI image specification, "Annotations").
@@ -90,7 +90,7 @@ impl Descriptor {
 
 impl Index {
     /// Returns the manifest for 64-bit x86 from an index with variants of the image `name`.
-    pub(super) fn for_this_platform(mut self, name: &str) -> Result<Descriptor, ImportError> {
+    pub(super) fn for_this_platform(mut self, name: &str) -> anyhow::Result<Descriptor> {
         if let [_] = self.manifests.as_slice()
             && let Some(only) = self.manifests.pop()
         {
@@ -100,20 +100,16 @@ impl Index {
         let there: Vec<_> =
             platforms().map(Platform::text).filter(|text| text != "unknown/unknown").collect();
         let ours = self.manifests.iter().find(|one| one.platform.as_ref().is_some_and(Platform::is_ours));
-        ours.cloned().ok_or_else(|| ImportError::Platform {
-            image: name.to_owned(),
-            there: if there.is_empty() { "none".into() } else { there.join(", ") },
-        })
+        let there = if there.is_empty() { "none".into() } else { there.join(", ") };
+        ours.cloned().ok_or_else(|| other_platform(name, &there))
     }
 }
 
 impl ImageConfig {
     /// Refuses an image for another platform.
-    pub(super) fn check(&self, name: &str) -> Result<(), ImportError> {
+    pub(super) fn check(&self, name: &str) -> anyhow::Result<()> {
         match &self.platform {
-            Some(platform) if !platform.is_ours() => {
-                Err(ImportError::Platform { image: name.to_owned(), there: platform.text() })
-            }
+            Some(platform) if !platform.is_ours() => Err(other_platform(name, &platform.text())),
             _ => Ok(()),
         }
     }
@@ -122,4 +118,8 @@ impl ImageConfig {
     pub(super) fn layers(self) -> Vec<Digest> {
         self.rootfs.diff_ids
     }
+}
+
+fn other_platform(image: &str, there: &str) -> anyhow::Error {
+    anyhow!("`{image}` has no variant for linux/amd64, which images need; it has {there}")
 }

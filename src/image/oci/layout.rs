@@ -6,13 +6,16 @@ use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, anyhow, bail, ensure};
 use serde::Deserialize;
 
 use super::document::{Descriptor, Document, ImageConfig, Index, Manifest};
-use super::{Digest, ImportError, MAX_DOCUMENT, MAX_INDEXES, MAX_LAYERS};
+use super::{Digest, MAX_DOCUMENT, MAX_INDEXES, MAX_LAYERS};
+use crate::file_head;
 use crate::image::archive::Unpacked;
 use crate::image::progress::{Progress, Step};
 use crate::image::root::RootSource;
+use crate::image::space;
 use crate::image::tar::{Kind, Member, TarError, TarReader, inside};
 
 /// Bytes hashed at a time.
@@ -20,19 +23,15 @@ const PIECE: usize = 1 << 18;
 
 /// An OCI image layout (OCI image specification, "Image Layout").
 pub(super) struct Layout {
-    directory: PathBuf,
-    tag: Option<String>,
+    pub(super) directory: PathBuf,
+    pub(super) tag: Option<String>,
     /// Its name for errors.
-    name: String,
+    pub(super) name: String,
 }
 
 impl Layout {
-    pub(super) fn new(directory: PathBuf, tag: Option<String>, name: String) -> Self {
-        Self { directory, tag, name }
-    }
-
     /// Checks the image and returns its layers.
-    pub(super) fn open(&self, progress: &dyn Progress) -> Result<RootSource, ImportError> {
+    pub(super) fn open(&self, progress: &dyn Progress) -> anyhow::Result<RootSource> {
         let manifest = self.manifest()?;
         let config = self.document(&manifest.config, "configuration")?;
         parse::<ImageConfig>(&config, "configuration")?.check(&self.name)?;
@@ -40,18 +39,17 @@ impl Layout {
         progress.begin(Step::Layers, Some(manifest.layers.iter().map(|layer| layer.size).sum()));
         let layer = |descriptor: &Descriptor| {
             let path = self.blob(descriptor);
-            let file =
-                File::open(&path).map_err(|source| ImportError::Read { path: path.clone(), source })?;
+            let file = File::open(&path).with_context(|| cannot_read(&path))?;
             check_layer(file, &path, &descriptor.digest, progress)?;
             Ok(path)
         };
-        let layers = manifest.layers.iter().map(layer).collect::<Result<Vec<_>, ImportError>>()?;
+        let layers = manifest.layers.iter().map(layer).collect::<anyhow::Result<Vec<_>>>()?;
         progress.end();
         Ok(RootSource::Layers { name: self.name.clone(), layers })
     }
 
     /// Follows indexes to the manifest for this platform.
-    fn manifest(&self) -> Result<Manifest, ImportError> {
+    fn manifest(&self) -> anyhow::Result<Manifest> {
         let index = parse(&read(&self.directory.join("index.json"))?, "index.json")?;
         let mut bytes = self.document(&self.choose(index)?, "manifest")?;
         for _ in 0..MAX_INDEXES {
@@ -60,10 +58,10 @@ impl Layout {
                 Document::Index(index) => {
                     bytes = self.document(&index.for_this_platform(&self.name)?, "manifest")?;
                 }
-                Document::Other {} => return Err(ImportError::NoImage(self.name.clone())),
+                Document::Other {} => return Err(no_image(&self.name)),
             }
         }
-        Err(ImportError::TooMany { what: "indexes above its manifest", limit: MAX_INDEXES })
+        bail!("the image is refused: it has more than {MAX_INDEXES} indexes above its manifest")
     }
 
     fn blob(&self, descriptor: &Descriptor) -> PathBuf {
@@ -71,14 +69,14 @@ impl Layout {
     }
 
     /// Reads a document and checks its digest.
-    fn document(&self, descriptor: &Descriptor, what: &'static str) -> Result<Vec<u8>, ImportError> {
+    fn document(&self, descriptor: &Descriptor, what: &'static str) -> anyhow::Result<Vec<u8>> {
         let bytes = read(&self.blob(descriptor))?;
         descriptor.digest.check(&bytes, &format!("its {what}"))?;
         Ok(bytes)
     }
 
     /// Returns the image with the right tag.
-    fn choose(&self, index: Index) -> Result<Descriptor, ImportError> {
+    fn choose(&self, index: Index) -> anyhow::Result<Descriptor> {
         let names = |all: &[Descriptor]| {
             let names: Vec<_> = all.iter().map(|one| one.name().unwrap_or("one without a name")).collect();
             if names.is_empty() { "no image".into() } else { names.join(", ") }
@@ -88,22 +86,23 @@ impl Layout {
         fitting.retain(|one| self.tag.as_deref().is_none_or(|tag| one.is_called(tag)));
         let several = fitting.iter().any(|one| one.name() != fitting.first().and_then(Descriptor::name));
         if fitting.is_empty() || several {
-            return Err(ImportError::Which { image: format!("oci:{}", self.directory.display()), there });
+            bail!("`oci:{0}` contains {there}: name one as oci:{0}:TAG", self.directory.display());
         }
         Index { manifests: fitting }.for_this_platform(&self.name)
     }
 }
 
 /// Unpacks the archive `file` into the new directory `directory`.
-pub(super) fn unpack(file: &Path, directory: &Path, progress: &dyn Progress) -> Result<(), ImportError> {
-    let archive = |source| ImportError::Archive { path: file.to_owned(), source };
-    let tar = |source| ImportError::Tar { path: file.to_owned(), source };
+pub(super) fn unpack(file: &Path, directory: &Path, progress: &dyn Progress) -> anyhow::Result<()> {
+    let archive = || format!("cannot unpack the archive `{}`", file.display());
+    let tar =
+        |source| anyhow::Error::new(source).context(format!("cannot use the archive `{}`", file.display()));
     let total = fs::metadata(file).map_or(0, |metadata| metadata.len());
     progress.begin(Step::Archive, Some(total));
     let place = |path: &[u8]| directory.join(OsStr::from_bytes(path));
-    let write = |path: &Path, source| ImportError::Write { path: path.to_owned(), size: total, source };
+    let write = |path: &Path, source| space::cannot_write(path, total, source);
     let mut links = Vec::new();
-    let mut reader = TarReader::new(Unpacked::open(file).map_err(archive)?);
+    let mut reader = TarReader::new(Unpacked::open(file).with_context(archive)?);
     while let Some(member) = reader.next().map_err(tar)? {
         let path = place(&member.path);
         path.parent().map_or(Ok(()), fs::create_dir_all).map_err(|source| write(&path, source))?;
@@ -130,7 +129,7 @@ pub(super) fn unpack(file: &Path, directory: &Path, progress: &dyn Progress) -> 
             drop(fs::hard_link(place(&target), place(&path)));
         }
     }
-    reader.into_inner().finish().map_err(archive)?;
+    reader.into_inner().finish().with_context(archive)?;
     progress.end();
     Ok(())
 }
@@ -152,10 +151,10 @@ pub(super) fn docker_archive(
     name: &str,
     tag: Option<&str>,
     progress: &dyn Progress,
-) -> Result<RootSource, ImportError> {
+) -> anyhow::Result<RootSource> {
     let list = directory.join("manifest.json");
     if !list.exists() {
-        return Err(ImportError::NoImage(name.to_owned()));
+        return Err(no_image(name));
     }
     let mut images: Vec<Saved> = parse(&read(&list)?, "manifest.json")?;
     let tags = |image: &Saved| image.repo_tags.clone().unwrap_or_default();
@@ -166,34 +165,35 @@ pub(super) fn docker_archive(
         tag.is_none() || tags(image).iter().any(is_tag)
     });
     let (Some(image), true) = (images.pop(), images.is_empty()) else {
-        return Err(ImportError::Which { image: name.to_owned(), there });
+        bail!("`{name}` contains {there}: name one as {name}:TAG");
     };
     let place = |path: &Path| match inside(path.as_os_str().as_bytes()) {
         Some(path) => Ok(directory.join(OsStr::from_bytes(&path))),
-        None => Err(ImportError::NoImage(name.to_owned())),
+        None => Err(no_image(name)),
     };
     let config: ImageConfig = parse(&read(&place(&image.config)?)?, "configuration")?;
     config.check(name)?;
     let digests = config.layers();
     if digests.len() != image.layers.len() {
-        return Err(ImportError::NoImage(name.to_owned()));
+        return Err(no_image(name));
     }
     check_count(digests.len())?;
     progress.begin(Step::Layers, None);
     let layer = |(path, digest): (&PathBuf, Digest)| {
         let path = place(path)?;
-        let unpacked =
-            Unpacked::open(&path).map_err(|source| ImportError::Archive { path: path.clone(), source })?;
+        let unpacked = Unpacked::open(&path)
+            .with_context(|| format!("cannot unpack the archive `{}`", path.display()))?;
         check_layer(unpacked, &path, &digest, progress)?;
         Ok(path)
     };
-    let layers = image.layers.iter().zip(digests).map(layer).collect::<Result<Vec<_>, ImportError>>()?;
+    let layers = image.layers.iter().zip(digests).map(layer).collect::<anyhow::Result<Vec<_>>>()?;
     progress.end();
     Ok(RootSource::Layers { name: name.to_owned(), layers })
 }
 
-fn check_count(layers: usize) -> Result<(), ImportError> {
-    if layers > MAX_LAYERS { Err(ImportError::TooMany { what: "layers", limit: MAX_LAYERS }) } else { Ok(()) }
+fn check_count(layers: usize) -> anyhow::Result<()> {
+    ensure!(layers <= MAX_LAYERS, "the image is refused: it has more than {MAX_LAYERS} layers");
+    Ok(())
 }
 
 /// Compares `content`, that of the layer `path`, with its digest.
@@ -202,12 +202,12 @@ fn check_layer(
     path: &Path,
     digest: &Digest,
     progress: &dyn Progress,
-) -> Result<(), ImportError> {
+) -> anyhow::Result<()> {
     let (mut checker, mut buffer) = (digest.checker(), vec![0; PIECE]);
     loop {
         let length = match content.read(&mut buffer) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            read => read.map_err(|source| ImportError::Read { path: path.to_owned(), source })?,
+            read => read.with_context(|| cannot_read(path))?,
         };
         if length == 0 {
             return checker.finish(&format!("the layer {digest}"));
@@ -218,13 +218,18 @@ fn check_layer(
 }
 
 /// Reads a document.
-fn read(path: &Path) -> Result<Vec<u8>, ImportError> {
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(MAX_DOCUMENT).read_to_end(&mut bytes));
-    read.map_err(|source| ImportError::Read { path: path.to_owned(), source })?;
-    Ok(bytes)
+fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
+    file_head::read(path, MAX_DOCUMENT).with_context(|| cannot_read(path))
 }
 
-fn parse<T: serde::de::DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, ImportError> {
-    serde_json::from_slice(bytes).map_err(|source| ImportError::Document { what, source })
+fn parse<T: serde::de::DeserializeOwned>(bytes: &[u8], what: &'static str) -> anyhow::Result<T> {
+    serde_json::from_slice(bytes).with_context(|| format!("the image is refused: its {what} is malformed"))
+}
+
+fn cannot_read(path: &Path) -> String {
+    format!("cannot read `{}` of the image", path.display())
+}
+
+fn no_image(name: &str) -> anyhow::Error {
+    anyhow!("`{name}` is not a container image for Linux: it has neither layers nor a list of manifests")
 }

@@ -5,12 +5,13 @@ use std::fs;
 use std::ops::Range;
 use std::path::Path;
 
+use anyhow::{Context, anyhow};
 use serde::Deserialize;
 use toml::Spanned;
 use toml::value::Datetime;
 
 use super::date;
-use super::{Content, PlacedFile, Problem, Recipe, RecipeError};
+use super::{Content, PlacedFile, Problem, Recipe};
 
 /// Largest recipe that is read, in bytes.
 const MAX_RECIPE: u64 = 1 << 20;
@@ -66,17 +67,19 @@ impl Recipe {
     /// Reads the recipe `path`. The paths in it are relative to its directory.
     ///
     /// # Errors
-    /// [`RecipeError::Read`], and [`RecipeError::Wrong`] with all mistakes and their lines.
-    pub fn open(path: &Path) -> Result<Self, RecipeError> {
-        let error = |source| RecipeError::Read { path: path.to_owned(), source };
-        if fs::metadata(path).map_err(error)?.len() > MAX_RECIPE {
-            let problems = vec![Problem { line: 1, why: "this is too large to be a recipe".into() }];
-            return Err(RecipeError::Wrong { path: path.to_owned(), problems });
-        }
-        let text = fs::read(path).map_err(error)?;
-        let text = String::from_utf8_lossy(&text);
-        Self::parse(&text, path.parent().unwrap_or(Path::new("")))
-            .map_err(|problems| RecipeError::Wrong { path: path.to_owned(), problems })
+    /// If it cannot be read; else all its mistakes with their lines.
+    pub fn open(path: &Path) -> anyhow::Result<Self> {
+        let context = || format!("cannot read `{}`", path.display());
+        let recipe = if fs::metadata(path).with_context(context)?.len() > MAX_RECIPE {
+            Err(vec![Problem { line: 1, why: "this is too large to be a recipe".into() }])
+        } else {
+            let text = fs::read(path).with_context(context)?;
+            Self::parse(&String::from_utf8_lossy(&text), path.parent().unwrap_or(Path::new("")))
+        };
+        recipe.map_err(|problems| {
+            let lines = problems.iter().map(|Problem { line, why }| format!("\n  line {line}: {why}"));
+            anyhow!("{} has mistakes:{}", path.display(), lines.collect::<String>())
+        })
     }
 
     /// Reads the `text` of a recipe in the directory `base`.
@@ -106,24 +109,10 @@ impl Checker<'_> {
     }
 
     fn recipe(&mut self, written: Written) -> Recipe {
-        let Written {
-            name,
-            version,
-            suite,
-            mirror,
-            components,
-            keyring,
-            variant,
-            date,
-            packages,
-            kernel,
-            files,
-            commands,
-        } = written;
-        let mirrors = mirror.map_or_else(Vec::new, |mirror| self.mirrors(mirror));
+        let mirrors = written.mirror.map_or_else(Vec::new, |mirror| self.mirrors(mirror));
         let word = |text: &str| is_word(text, "+-./");
         let package = |text: &str| is_word(text, "+-.:=~/");
-        let variant = variant.map(|variant| {
+        let variant = written.variant.map(|variant| {
             if !VARIANTS.contains(&variant.get_ref().as_str()) {
                 let why = format!("`{}` is not a variant: {}", variant.get_ref(), VARIANTS.join(", "));
                 self.problem(variant.span(), why);
@@ -131,19 +120,19 @@ impl Checker<'_> {
             variant.into_inner()
         });
         Recipe {
-            name,
-            version,
-            suite: self.word(suite, "a suite such as bookworm", word),
+            name: written.name,
+            version: written.version,
+            suite: self.word(written.suite, "a suite such as bookworm", word),
             mirrors,
-            components: self.words(components, "a component such as main", word),
-            keyring: keyring.and_then(|keyring| self.existing(&keyring)),
+            components: self.words(written.components, "a component such as main", word),
+            keyring: written.keyring.and_then(|keyring| self.existing(&keyring)),
             variant: variant.unwrap_or_else(|| DEFAULT_VARIANT.to_owned()),
-            date: date.and_then(|date| self.date(&date)),
-            packages: self.words(packages, "the name of a package", package),
-            kernel: kernel.map(|kernel| self.word(kernel, "the name of a package", package)),
-            files: self.files(files),
+            date: written.date.and_then(|date| self.date(&date)),
+            packages: self.words(written.packages, "the name of a package", package),
+            kernel: written.kernel.map(|kernel| self.word(kernel, "the name of a package", package)),
+            files: self.files(written.files),
             commands: self
-                .words(commands, "a command", |text| !text.trim().is_empty() && !text.contains('\0')),
+                .words(written.commands, "a command", |text| !text.trim().is_empty() && !text.contains('\0')),
         }
     }
 

@@ -9,8 +9,10 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use anyhow::Context;
+
 use super::sources;
-use super::{Content, MakeError, PlacedFile, Recipe, RecipeError};
+use super::{Content, PlacedFile, Recipe, hint};
 use crate::image::progress::{Progress, Step};
 use crate::image::tar::{END, Kind, Member, padding};
 use crate::image::tool::{DPKG_DEB, MMDEBSTRAP, ToolError};
@@ -77,9 +79,12 @@ pub struct Made {
 /// Blocks for a minute or two. As root, packages are installed in a chroot, otherwise in a user namespace.
 ///
 /// # Errors
-/// [`RecipeError`]; the contents of `scratch` are then useless.
-pub fn make(recipe: &Recipe, scratch: &Path, progress: &dyn Progress) -> Result<Made, RecipeError> {
-    let tool = |error: ToolError| RecipeError::Mmdebstrap(MakeError::from(error));
+/// If `mmdebstrap` or a file fails; the contents of `scratch` are then useless.
+pub fn make(recipe: &Recipe, scratch: &Path, progress: &dyn Progress) -> anyhow::Result<Made> {
+    let tool = |error: ToolError| {
+        let context = format!("cannot make the system that the recipe describes{}", hint(&error));
+        anyhow::Error::new(error).context(context)
+    };
     let made = Made {
         root: scratch.join("root.tar"),
         kernel: recipe.kernel.is_some().then(|| scratch.join("kernel")),
@@ -150,7 +155,7 @@ fn option(name: &str, value: &Path) -> std::ffi::OsString {
 }
 
 /// Returns the mirrors for `mmdebstrap`; none: its default for the suite.
-fn mirrors(recipe: &Recipe, scratch: &Path) -> Result<Vec<String>, RecipeError> {
+fn mirrors(recipe: &Recipe, scratch: &Path) -> anyhow::Result<Vec<String>> {
     if !recipe.mirrors.is_empty() {
         return Ok(recipe.mirrors.clone());
     }
@@ -158,11 +163,11 @@ fn mirrors(recipe: &Recipe, scratch: &Path) -> Result<Vec<String>, RecipeError> 
         return Ok(Vec::new());
     };
     let path = scratch.join("machine.sources");
-    fs::write(&path, sources).map_err(|source| RecipeError::Temporary { path: path.clone(), source })?;
+    fs::write(&path, sources).with_context(|| cannot_write(&path))?;
     Ok(vec![path.display().to_string()])
 }
 
-fn hooks(recipe: &Recipe, scratch: &Path) -> Result<Vec<String>, RecipeError> {
+fn hooks(recipe: &Recipe, scratch: &Path) -> anyhow::Result<Vec<String>> {
     let mut hooks = Vec::new();
     if let Some(kernel) = &recipe.kernel {
         hooks.push(format!("sh -c {} fetch-kernel \"$1\" {}", quoted(FETCH_KERNEL), quoted(kernel)));
@@ -206,23 +211,23 @@ fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-fn write_files(files: &[PlacedFile], archive: &Path) -> Result<(), RecipeError> {
-    let temporary = |source| RecipeError::Temporary { path: archive.to_owned(), source };
-    let mut out = io::BufWriter::new(File::create(archive).map_err(temporary)?);
+fn write_files(files: &[PlacedFile], archive: &Path) -> anyhow::Result<()> {
+    let temporary = || cannot_write(archive);
+    let mut out = io::BufWriter::new(File::create(archive).with_context(temporary)?);
     for file in files {
         let bytes = match &file.content {
             Content::Text(text) => text.as_bytes().to_vec(),
             Content::File(path) => {
-                fs::read(path).map_err(|source| RecipeError::Read { path: path.clone(), source })?
+                fs::read(path).with_context(|| format!("cannot read `{}`", path.display()))?
             }
         };
         let size = bytes.len() as u64;
         let path = file.path.trim_start_matches('/').as_bytes();
         let header = Member { size, mtime: now(), ..Member::new(path, Kind::File, file.mode) }.header();
         let write = |part: &[u8]| out.write_all(part);
-        [header.as_slice(), &bytes, padding(size)].into_iter().try_for_each(write).map_err(temporary)?;
+        [header.as_slice(), &bytes, padding(size)].into_iter().try_for_each(write).with_context(temporary)?;
     }
-    out.write_all(&END).and_then(|()| out.flush()).map_err(temporary)
+    out.write_all(&END).and_then(|()| out.flush()).with_context(temporary)
 }
 
 /// Returns the seconds since 1970. `mmdebstrap` replaces times after `SOURCE_DATE_EPOCH`.
@@ -231,12 +236,12 @@ fn now() -> i64 {
     i64::try_from(now.as_secs()).unwrap_or(0)
 }
 
-fn unpack_kernel(packages: &Path, target: &Path) -> Result<(), RecipeError> {
-    let temporary = |source| RecipeError::Temporary { path: packages.to_owned(), source };
-    for package in fs::read_dir(packages).map_err(temporary)? {
+fn unpack_kernel(packages: &Path, target: &Path) -> anyhow::Result<()> {
+    let temporary = || cannot_write(packages);
+    for package in fs::read_dir(packages).with_context(temporary)? {
         DPKG_DEB
-            .run([Path::new("-x"), &package.map_err(temporary)?.path(), target])
-            .map_err(RecipeError::Kernel)?;
+            .run([Path::new("-x"), &package.with_context(temporary)?.path(), target])
+            .context("cannot unpack the packages of the kernel")?;
     }
     Ok(())
 }
@@ -290,6 +295,10 @@ fn step_of(line: &str) -> Option<Step> {
         ("creating tarball", Step::PackUp),
     ];
     steps.iter().find(|(words, _)| line.starts_with(words)).map(|(_, step)| *step)
+}
+
+fn cannot_write(path: &Path) -> String {
+    format!("cannot write to the temporary directory `{}`", path.display())
 }
 
 #[cfg(test)]

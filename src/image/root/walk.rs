@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use super::pack::Stream;
 use super::{RootError, rules};
+use crate::file_head;
 use crate::image::progress::Progress;
 use crate::image::tar::{Kind, Member, attribute};
 
@@ -93,10 +94,8 @@ fn kind(metadata: &Metadata) -> Option<Kind> {
 
 /// Reads the first bytes of the regular file `path` below `root`, at most `length`.
 pub(super) fn head(root: &Path, path: &[u8], length: u64) -> Result<Vec<u8>, RootError> {
-    let (path, mut head) = (below(root, path), Vec::new());
-    let read = File::open(&path).and_then(|file| file.take(length).read_to_end(&mut head));
-    read.map_err(|source| RootError::Read { path, source })?;
-    Ok(head)
+    let path = below(root, path);
+    file_head::read(&path, length).map_err(|source| RootError::Read { path, source })
 }
 
 /// Writes the members that [`walk`] found below `root`, with their contents and attributes.
