@@ -26,47 +26,25 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long writing to the disks may take before a forced reboot.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Why the kernel does not load another one.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum KexecError {
-    /// The kernel line is invalid.
-    #[error("the kernel line contains a NUL")]
-    Line,
-    /// The kernel was built without kexec.
-    #[error("this kernel cannot load another one (it lacks CONFIG_KEXEC_FILE)")]
-    Unable,
-    /// Not permitted.
-    #[error(
-        "the kernel does not permit it: it needs root, kernel.kexec_load_disabled=0, and no lockdown (Secure Boot)"
-    )]
-    Forbidden,
-    /// Another process is loading one.
-    #[error("another process is loading a kernel")]
-    Busy,
-    /// Only signed kernels are permitted.
-    #[error("this kernel loads only signed kernels, and does not trust the signature of the new one")]
-    Unsigned(#[source] Errno),
-    /// Anything else.
-    #[error("the kernel refuses the new one")]
-    Refused(#[source] Errno),
-}
-
 /// Loads `kernel` with the initramfs `initrd` and the kernel line `line`; [`Restart::Kexec`] boots it.
 /// Both files may be removed afterwards.
 ///
 /// # Errors
-/// [`KexecError`]; a kernel that was loaded before stays loaded.
-pub(crate) fn load(kernel: &File, initrd: &File, line: &str) -> Result<(), KexecError> {
-    let line = CString::new(line).map_err(|_| KexecError::Line)?;
+/// If the kernel refuses; a kernel that was loaded before stays loaded.
+pub(crate) fn load(kernel: &File, initrd: &File, line: &str) -> anyhow::Result<()> {
+    let line = CString::new(line).ok().context("the kernel line contains a NUL")?;
     match kexec_file_load(kernel, initrd, &line) {
         Ok(()) => Ok(()),
-        Err(Errno::ENOSYS) => Err(KexecError::Unable),
-        Err(Errno::EPERM | Errno::EACCES) => Err(KexecError::Forbidden),
-        Err(Errno::EBUSY) => Err(KexecError::Busy),
-        Err(error @ (Errno::EKEYREJECTED | Errno::ENOKEY | Errno::ENODATA | Errno::EBADMSG)) => {
-            Err(KexecError::Unsigned(error))
-        }
-        Err(error) => Err(KexecError::Refused(error)),
+        Err(Errno::ENOSYS) => bail!("this kernel cannot load another one (it lacks CONFIG_KEXEC_FILE)"),
+        Err(Errno::EPERM | Errno::EACCES) => bail!(
+            "the kernel does not permit it: it needs root, kernel.kexec_load_disabled=0, and no lockdown (Secure Boot)"
+        ),
+        Err(Errno::EBUSY) => bail!("another process is loading a kernel"),
+        Err(error @ (Errno::EKEYREJECTED | Errno::ENOKEY | Errno::ENODATA | Errno::EBADMSG)) => Err(error)
+            .context(
+                "this kernel loads only signed kernels, and does not trust the signature of the new one",
+            ),
+        Err(error) => Err(error).context("the kernel refuses the new one"),
     }
 }
 
@@ -109,14 +87,11 @@ pub(crate) fn restart_at_once(how: Restart) -> anyhow::Result<()> {
             SYNC_TIMEOUT.as_secs()
         );
     }
-    let refused = match how {
+    let Err(error) = match how {
         Restart::Firmware => reboot(RebootMode::RB_AUTOBOOT),
         Restart::Kexec => reboot(RebootMode::RB_KEXEC),
     };
-    match refused {
-        Err(error) => bail!("the kernel refuses to reboot: {error}"),
-        Ok(never) => match never {},
-    }
+    bail!("the kernel refuses to reboot: {error}")
 }
 
 /// Runs `work` on a thread; false if it does not end within `timeout`. The thread continues then.

@@ -2,8 +2,9 @@
 
 use std::net::Ipv4Addr;
 
+use anyhow::{Context, anyhow, bail};
 use ipnet::{Ipv4Net, PrefixLenError};
-use nix::ifaddrs::getifaddrs;
+use nix::ifaddrs::{InterfaceAddress, InterfaceAddressIterator, getifaddrs};
 use serde::{Deserialize, Serialize};
 
 /// An IPv4 address with the length of its subnet prefix.
@@ -16,25 +17,6 @@ pub struct Cidr {
     pub prefix: u8,
 }
 
-/// Why an interface or an address cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum LinkError {
-    /// No such interface.
-    #[error("there is no interface `{name}`; this machine has: {known}")]
-    Unknown {
-        /// The missing name.
-        name: String,
-        /// The existing names.
-        known: String,
-    },
-    /// The text is not `A.B.C.D/N`.
-    #[error("`{0}` is not an address with a prefix length, like 10.77.0.1/24")]
-    Cidr(String),
-    /// The kernel did not list the interfaces.
-    #[error("cannot read the addresses of the interfaces")]
-    Addresses(#[source] nix::Error),
-}
-
 impl Cidr {
     /// Converts it for other libraries.
     pub(crate) fn net(self) -> Result<Ipv4Net, PrefixLenError> {
@@ -44,8 +26,7 @@ impl Cidr {
     /// Whether `other` lies in the same subnet.
     #[must_use]
     pub fn is_neighbour(&self, other: Ipv4Addr) -> bool {
-        let mask = u32::MAX.checked_shl(32 - u32::from(self.prefix)).unwrap_or(0);
-        (u32::from(self.address) ^ u32::from(other)) & mask == 0
+        self.net().is_ok_and(|net| net.contains(&other))
     }
 }
 
@@ -56,10 +37,10 @@ impl std::fmt::Display for Cidr {
 }
 
 impl std::str::FromStr for Cidr {
-    type Err = LinkError;
+    type Err = anyhow::Error;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let error = || LinkError::Cidr(text.chars().take(60).collect());
+        let error = || anyhow!("`{text:.60}` is not an address with a prefix length, like 10.77.0.1/24");
         let (address, prefix) = text.split_once('/').ok_or_else(error)?;
         let cidr = Self {
             address: address.parse().map_err(|_| error())?,
@@ -70,7 +51,7 @@ impl std::str::FromStr for Cidr {
 }
 
 impl TryFrom<String> for Cidr {
-    type Error = LinkError;
+    type Error = anyhow::Error;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         text.parse()
@@ -88,34 +69,35 @@ impl From<Cidr> for String {
 /// Uses netlink, because `/sys` shows the interfaces of the namespace in which it was mounted.
 ///
 /// # Errors
-/// [`LinkError::Unknown`]; it lists the existing interfaces.
-pub fn hardware_address(interface: &str) -> Result<String, LinkError> {
-    let entries: Vec<_> = getifaddrs().map_err(LinkError::Addresses)?.collect();
-    let found = entries
-        .iter()
-        .filter(|entry| entry.interface_name == interface)
-        .find_map(|entry| entry.address.as_ref()?.as_link_addr()?.addr());
-    if let Some(bytes) = found {
-        return Ok(bytes.map(|byte| format!("{byte:02x}")).join(":"));
+/// If there is no such interface; the message lists the existing interfaces.
+pub fn hardware_address(interface: &str) -> anyhow::Result<String> {
+    let entries: Vec<_> = addresses()?.collect();
+    if let Some(mac) = entries.iter().filter(|entry| entry.interface_name == interface).find_map(mac_of) {
+        return Ok(mac);
     }
     let mut known: Vec<_> =
         entries.into_iter().map(|entry| entry.interface_name).filter(|name| name != "lo").collect();
     known.sort();
     known.dedup();
-    Err(LinkError::Unknown { name: interface.chars().take(40).collect(), known: known.join(", ") })
+    bail!("there is no interface `{interface:.40}`; this machine has: {}", known.join(", "))
 }
 
 /// Returns the name of the interface with the hardware address `mac`.
 ///
 /// # Errors
-/// [`LinkError::Addresses`].
-pub fn by_hardware_address(mac: &str) -> Result<Option<String>, LinkError> {
-    let mut entries = getifaddrs().map_err(LinkError::Addresses)?;
-    Ok(entries.find_map(|entry| {
-        let bytes = entry.address.as_ref()?.as_link_addr()?.addr()?;
-        let text = bytes.map(|byte| format!("{byte:02x}")).join(":");
-        (text == mac).then_some(entry.interface_name)
-    }))
+/// If the kernel does not list the interfaces.
+pub fn by_hardware_address(mac: &str) -> anyhow::Result<Option<String>> {
+    let found = addresses()?.find(|entry| mac_of(entry).as_deref() == Some(mac));
+    Ok(found.map(|entry| entry.interface_name))
+}
+
+/// Lists the addresses of all interfaces.
+pub(crate) fn addresses() -> anyhow::Result<InterfaceAddressIterator> {
+    getifaddrs().context("cannot read the addresses of the interfaces")
+}
+
+fn mac_of(entry: &InterfaceAddress) -> Option<String> {
+    Some(entry.address?.as_link_addr()?.addr()?.map(|byte| format!("{byte:02x}")).join(":"))
 }
 
 #[cfg(test)]

@@ -53,9 +53,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let home = Home::at(args.fabric.as_deref())?;
     let mut settings = Settings::default_for_bare_switch(&args.name);
     if let (Some(subnet), Some((first, last))) = (args.subnet, args.pool) {
-        let mask = u32::MAX.checked_shl(32 - u32::from(subnet.prefix)).unwrap_or(0);
-        let network = Ipv4Addr::from(u32::from(subnet.address) & mask);
-        settings.subnet = Subnet { network, prefix: subnet.prefix };
+        settings.subnet = Subnet { network: subnet.net()?.network(), prefix: subnet.prefix };
         (settings.pool_first, settings.pool_last) = (first, last);
     }
     settings.private = args.private;

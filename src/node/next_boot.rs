@@ -92,7 +92,7 @@ impl NextBoot {
         let key = self.keeps_key.then(|| state.join(KEY_FILE));
         let initramfs = carry::archive(state, &mut first_stage, root, key.as_deref());
         let initramfs = initramfs.context("cannot put the root beside the first stage")?;
-        Ok(kexec::load(&kernel, &initramfs, &self.line)?)
+        kexec::load(&kernel, &initramfs, &self.line)
     }
 }
 

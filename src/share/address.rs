@@ -4,12 +4,11 @@ use std::fmt;
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::str::FromStr;
 
-use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrIn;
 
 use super::ticket::MAX_PEERS;
-use crate::link::LinkError;
+use crate::link;
 
 /// The value of `--listen`: an address, a port, or both.
 /// The swarm uses the port, the HTTP service the next one; without a port both use any.
@@ -77,7 +76,7 @@ impl ListenAt {
     ///
     /// # Errors
     /// If the interfaces cannot be listed.
-    pub fn reachable(self, port: u16) -> Result<Vec<SocketAddrV4>, LinkError> {
+    pub fn reachable(self, port: u16) -> anyhow::Result<Vec<SocketAddrV4>> {
         let addresses = if self.address.is_unspecified() { own_addresses()? } else { vec![self.address] };
         Ok(addresses.into_iter().take(MAX_PEERS).map(|address| SocketAddrV4::new(address, port)).collect())
     }
@@ -93,10 +92,8 @@ fn source_towards(peer: &SocketAddrV4) -> Option<Ipv4Addr> {
     }
 }
 
-fn own_addresses() -> Result<Vec<Ipv4Addr>, LinkError> {
-    let up = getifaddrs()
-        .map_err(LinkError::Addresses)?
-        .filter(|entry| entry.flags.contains(InterfaceFlags::IFF_UP));
+fn own_addresses() -> anyhow::Result<Vec<Ipv4Addr>> {
+    let up = link::addresses()?.filter(|entry| entry.flags.contains(InterfaceFlags::IFF_UP));
     let addresses = up.filter_map(|entry| entry.address.as_ref()?.as_sockaddr_in().map(SockaddrIn::ip));
     let (loopback, others): (Vec<_>, Vec<_>) = addresses.partition(Ipv4Addr::is_loopback);
     Ok(if others.is_empty() { loopback } else { others })
