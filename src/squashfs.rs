@@ -7,13 +7,13 @@
 //! | module | owns |
 //! |---|---|
 //! | [`metadata`] | blocks of metadata, and numbers in them |
-//! | [`copied`] | owner, mode, attributes, times and holes of a copied file |
+//! | [`holes`] | the holes of a file |
 //! | [`inode`] | the attributes of a file and the place of its content |
 //! | [`xattr`] | extended attributes |
 //! | [`tree`] | all names, and all blocks of content in the order of their bytes |
 //! | [`unpack`] | unpacking on all processors while the bytes arrive |
 
-mod copied;
+mod holes;
 mod inode;
 mod metadata;
 mod tree;

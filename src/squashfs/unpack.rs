@@ -11,22 +11,22 @@ use std::io;
 use std::num::NonZero;
 use std::ops::Range;
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt, symlink};
+use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use nix::fcntl::{AT_FDCWD, PosixFadviseAdvice, posix_fadvise};
 use nix::libc::O_NOFOLLOW;
 use nix::sys::resource::{UsageWho, getrusage};
-use nix::sys::stat::{Mode, SFlag, mknod};
+use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mknod, utimensat};
 use nix::sys::time::{TimeSpec, TimeVal, TimeValLike};
 use zstd::bulk::Decompressor;
 
-use super::copied::{Properties, data_runs};
+use super::holes::data_runs;
 use super::tree::{Entry, Node, Part, Piece, Tree};
 use super::{Source, SquashfsError};
 
@@ -97,16 +97,19 @@ fn of(path: &Path) -> impl Fn(io::Error) -> UnpackError {
     move |source| UnpackError::Make { path: path.to_owned(), source }
 }
 
-/// Sets owner, mode, attributes and time of a file.
+/// Sets owner, mode, attributes and time of a file whose content is complete.
 fn finish(entry: &Entry, full: &Path) -> io::Result<()> {
-    let properties = Properties {
-        owner: entry.owner,
-        group: entry.group,
-        mode: (!matches!(entry.node, Node::Symlink(_))).then_some(entry.mode.into()),
-        attributes: &entry.attributes,
-        modified: TimeSpec::new(entry.modified.into(), 0),
-    };
-    properties.apply(full)
+    lchown(full, Some(entry.owner), Some(entry.group))?;
+    if !matches!(entry.node, Node::Symlink(_)) {
+        // After the owner: changing it clears the setuid bit.
+        fs::set_permissions(full, fs::Permissions::from_mode(entry.mode.into()))?;
+    }
+    // Also after the owner: changing it removes capabilities.
+    for (name, value) in &entry.attributes {
+        xattr::set(full, name, value)?;
+    }
+    let modified = TimeSpec::new(entry.modified.into(), 0);
+    Ok(utimensat(AT_FDCWD, full, &modified, &modified, UtimensatFlags::NoFollowSymlink)?)
 }
 
 /// State shared by the threads.
@@ -119,8 +122,8 @@ struct Work<'a, S> {
     left: Vec<AtomicU32>,
     /// Processor time in microseconds.
     worked: AtomicU64,
-    failed: AtomicBool,
-    failure: Mutex<Option<UnpackError>>,
+    /// The first error.
+    failure: OnceLock<UnpackError>,
 }
 
 impl<'a, S: Source> Work<'a, S> {
@@ -136,8 +139,7 @@ impl<'a, S: Source> Work<'a, S> {
             done,
             left: tree.entries.iter().map(|entry| AtomicU32::new(pieces(entry))).collect(),
             worked: AtomicU64::new(0),
-            failed: AtomicBool::new(false),
-            failure: Mutex::new(None),
+            failure: OnceLock::new(),
         }
     }
 
@@ -154,7 +156,7 @@ impl<'a, S: Source> Work<'a, S> {
             drop(sender);
             queued
         });
-        match self.failure.into_inner().unwrap_or_else(PoisonError::into_inner) {
+        match self.failure.into_inner() {
             Some(failure) => Err(failure),
             None => queued.map(|()| Duration::from_micros(self.worked.into_inner())),
         }
@@ -167,7 +169,7 @@ impl<'a, S: Source> Work<'a, S> {
             let _ = portions.send(Portion::Empty(first..self.tree.entries.len().min(first + EMPTY)));
         }
         let mut waiting = split(&self.tree.pieces);
-        while !waiting.is_empty() && !self.failed.load(Ordering::Relaxed) {
+        while !waiting.is_empty() && self.failure.get().is_none() {
             waiting.retain(|(bytes, pieces)| {
                 let ready = self.source.holds(bytes.clone());
                 if ready {
@@ -180,11 +182,6 @@ impl<'a, S: Source> Work<'a, S> {
             }
         }
         Ok(())
-    }
-
-    fn fail(&self, error: UnpackError) {
-        self.failed.store(true, Ordering::Relaxed);
-        self.failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error);
     }
 }
 
@@ -240,10 +237,10 @@ impl<'a, S: Source> Worker<'a, S> {
             let portion = portions.lock().unwrap_or_else(PoisonError::into_inner).recv();
             let Ok(portion) = portion else { break };
             // After a failure the queue is only emptied.
-            if !self.work.failed.load(Ordering::Relaxed)
+            if self.work.failure.get().is_none()
                 && let Err(error) = self.unpack(portion)
             {
-                self.work.fail(error);
+                self.work.failure.get_or_init(|| error);
             }
         }
         self.work.worked.fetch_add(processor_time(), Ordering::Relaxed);

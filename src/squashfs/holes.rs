@@ -1,47 +1,7 @@
-//! Sets the attributes of copied files, and finds their holes.
-
-use std::ffi::OsString;
-use std::fs;
-use std::io;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-
-use nix::fcntl::AT_FDCWD;
-use nix::sys::stat::{UtimensatFlags, utimensat};
-use nix::sys::time::TimeSpec;
-use nix::unistd::{Gid, Uid, fchownat};
+//! Finds the holes of files.
 
 /// Smallest hole: a page of memory.
 pub(super) const PAGE: usize = 4096;
-
-/// Attributes of a file.
-pub(super) struct Properties<'a> {
-    pub(super) owner: u32,
-    pub(super) group: u32,
-    /// Permissions, with the setuid, setgid and sticky bits; symbolic links have none.
-    pub(super) mode: Option<u32>,
-    /// Extended attributes, which include capabilities.
-    pub(super) attributes: &'a [(OsString, Vec<u8>)],
-    pub(super) modified: TimeSpec,
-}
-
-impl Properties<'_> {
-    /// Applies them to the file at `path`, whose content must be complete.
-    pub(super) fn apply(&self, path: &Path) -> io::Result<()> {
-        let (user, group) = (Uid::from_raw(self.owner), Gid::from_raw(self.group));
-        fchownat(AT_FDCWD, path, Some(user), Some(group), nix::fcntl::AtFlags::AT_SYMLINK_NOFOLLOW)?;
-        if let Some(mode) = self.mode {
-            // After the owner: changing it clears the setuid bit.
-            fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
-        }
-        // Also after the owner: changing it removes capabilities.
-        for (name, value) in self.attributes {
-            xattr::set(path, name, value)?;
-        }
-        utimensat(AT_FDCWD, path, &self.modified, &self.modified, UtimensatFlags::NoFollowSymlink)?;
-        Ok(())
-    }
-}
 
 /// Returns the parts of `piece` without its holes, in whole pages, with their offsets.
 pub(super) fn data_runs(piece: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
