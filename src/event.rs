@@ -10,6 +10,7 @@ use fabric::exchange::Route;
 use serde::{Deserialize, Serialize};
 
 pub use events::{Events, Record};
+pub(crate) use events::{millis, next};
 
 /// Prefix of the paths by which machines report their first stage over HTTP: `report/PHASE/ERROR`.
 /// Without an error the phase continues; the phase `hand-over` means that the machine's own init starts.

@@ -79,8 +79,7 @@ async fn run_async(args: Args) -> anyhow::Result<()> {
         output: args.output,
         timeout: Duration::from_secs(args.timeout.max(1)),
     };
-    let watch = |progress| bar.update(progress);
-    let arrived = fetch(&plan, &events, &watch).await?;
+    let arrived = fetch(&plan, &events, &|progress| bar.update(progress)).await?;
     drop(bar);
     eprintln!("{name}: {}, complete and verified", human_bytes(total));
     if args.seed_after {

@@ -12,7 +12,7 @@ use tokio::sync::broadcast::error::RecvError;
 
 use super::output::print_line;
 use super::transfer_bar::TransferBar;
-use crate::event::{Event, Events, Record};
+use crate::event::{self, Event, Events, Record};
 use crate::human::human_bytes;
 use crate::limits::{Rate, raise_open_files};
 use crate::share::Ticket;
@@ -75,13 +75,9 @@ async fn seed(args: &Args) -> anyhow::Result<()> {
         serve(args, &node, file, indexed, &peers, &events).await?;
     }
     super::until_stopped(async {
-        loop {
-            match first_copies.recv().await {
-                Ok(Record { event: Event::FirstCopyOut { .. }, .. }) if !args.json => {
-                    eprintln!("the other machines have a complete copy: you may stop this command");
-                }
-                Ok(_) | Err(RecvError::Lagged(_)) => {}
-                Err(RecvError::Closed) => return,
+        while let Some(record) = event::next(&mut first_copies).await {
+            if matches!(record.event, Event::FirstCopyOut { .. }) && !args.json {
+                eprintln!("the other machines have a complete copy: you may stop this command");
             }
         }
     })
@@ -104,8 +100,7 @@ async fn index(store: &Store, file: &Path) -> anyhow::Result<Indexed> {
     let (store, path) = (store.clone(), file.to_owned());
     let reference =
         tokio::task::spawn_blocking(move || store.lend_file(&path, &|bytes| bar.set(bytes))).await??;
-    let millis = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
-    Ok(Indexed { reference, millis })
+    Ok(Indexed { reference, millis: event::millis(begun.elapsed()) })
 }
 
 async fn serve(

@@ -3,10 +3,10 @@
 use std::cell::Cell;
 use std::io::IsTerminal;
 
+use fabric::exchange::Progress;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::human::human_bytes;
-use crate::share::fetch::Progress;
 
 /// Number of lines without a terminal.
 const STEPS: u64 = 10;
@@ -42,7 +42,7 @@ impl TransferBar {
     }
 
     /// Shows the progress of a download.
-    pub(super) fn update(&self, progress: Progress) {
+    pub(super) fn update(&self, progress: &Progress) {
         let rate = progress.rate.map_or_else(String::new, |rate| format!("{}/s", human_bytes(rate)));
         let words = match progress.peers {
             1 => format!("{rate} from 1 peer"),

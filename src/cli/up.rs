@@ -7,11 +7,10 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::Context;
-use tokio::sync::broadcast::error::RecvError;
 
 use super::place::NodeArgs;
 use crate::convert::convert_old;
-use crate::event::Events;
+use crate::event::{self, Events};
 use crate::home::Home;
 use crate::limits::{Limits, raise_open_files};
 use crate::link::{self, Cidr};
@@ -131,16 +130,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
 /// Prints what happens, for the operator.
 async fn print_events(mut events: tokio::sync::broadcast::Receiver<crate::event::Record>) {
     let mut report = Report::default();
-    loop {
-        match events.recv().await {
-            Ok(record) => {
-                if let Some(line) = report.line(&record.from, &record.event) {
-                    // A closed terminal does not stop the node.
-                    let _ = writeln!(std::io::stderr(), "{:>6} s  {line}", record.at / 1000);
-                }
-            }
-            Err(RecvError::Lagged(_)) => {}
-            Err(RecvError::Closed) => return,
+    while let Some(record) = event::next(&mut events).await {
+        if let Some(line) = report.line(&record.from, &record.event) {
+            // A closed terminal does not stop the node.
+            let _ = writeln!(std::io::stderr(), "{:>6} s  {line}", record.at / 1000);
         }
     }
 }

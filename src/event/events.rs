@@ -5,10 +5,11 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
+use tokio::sync::broadcast::error::RecvError;
 
 use super::Event;
 
@@ -125,7 +126,7 @@ impl Events {
     }
 
     fn write(&self, state: &mut State, event: Event) -> Record {
-        let at = u64::try_from(self.inner.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let at = millis(self.inner.started.elapsed());
         let record = Record { at, from: state.from.clone(), event };
         // There may be thousands of events a second: without a sink they are not encoded.
         if !state.sinks.is_empty()
@@ -146,6 +147,21 @@ fn open(path: &Path) -> anyhow::Result<File> {
     // A terminal must not become the process's controlling terminal: closing it would end the node.
     let file = File::options().create(true).append(true).custom_flags(nix::libc::O_NOCTTY).open(path);
     file.with_context(|| format!("cannot write events to {}", path.display()))
+}
+
+/// Returns a subscriber's next event, skipping those that it has lost; `None` at the end.
+pub(crate) async fn next<T: Clone>(events: &mut tokio::sync::broadcast::Receiver<T>) -> Option<T> {
+    loop {
+        match events.recv().await {
+            Err(RecvError::Lagged(_)) => {}
+            received => return received.ok(),
+        }
+    }
+}
+
+/// Converts a time to the unit of events.
+pub(crate) fn millis(time: Duration) -> u64 {
+    time.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

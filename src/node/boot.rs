@@ -125,13 +125,9 @@ fn new_record(lease: &LeaseRecord) -> Option<NewRecord> {
 }
 
 async fn forward(mut stages: tokio::sync::broadcast::Receiver<pxe::dhcp::BootEvent>, events: Events) {
-    use tokio::sync::broadcast::error::{RecvError, TryRecvError};
-    loop {
-        match stages.recv().await {
-            Ok(stage) => events.emit(event(&stage)),
-            Err(RecvError::Lagged(_)) => {}
-            Err(RecvError::Closed) => return,
-        }
+    use tokio::sync::broadcast::error::TryRecvError;
+    while let Some(stage) = crate::event::next(&mut stages).await {
+        events.emit(event(&stage));
         loop {
             match stages.try_recv() {
                 Ok(stage) => events.emit(event(&stage)),

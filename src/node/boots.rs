@@ -14,7 +14,7 @@ use fabric::id::ObjectId;
 use tokio::sync::Notify;
 
 use super::status::BootStatus;
-use crate::event::{Event, REPORT};
+use crate::event::{self, Event, REPORT};
 
 /// Most machines in the status: the latest ones.
 const MAX_BOOTS: usize = 1024;
@@ -263,8 +263,7 @@ fn step(
         stage: boot.stage.clone(),
         bytes,
         millis,
-        since_millis: u64::try_from(now.saturating_duration_since(boot.began).as_millis())
-            .unwrap_or(u64::MAX),
+        since_millis: event::millis(now.saturating_duration_since(boot.began)),
     })
 }
 

@@ -7,14 +7,13 @@ use std::io::BufRead;
 use std::path::{Path, PathBuf};
 
 use tokio::net::UnixStream;
-use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 
 use super::control::{NodeFabric, Pending, Request, answer, outcome};
 use super::join::Join;
 use super::rollout::SERVICE;
 use super::{Node, follow_system, members, unpack};
-use crate::event::Event;
+use crate::event::{self, Event};
 use crate::maintain;
 
 impl Node {
@@ -91,13 +90,10 @@ async fn carry_out(join: Join, request: Request, mut stream: UnixStream) -> std:
         Request::Publish(publication) => answer(stream, &outcome(join.publish(publication).await)).await,
         Request::Events => {
             let mut events = join.events.subscribe();
-            loop {
-                match events.recv().await {
-                    Ok(record) => answer(stream, &record).await?,
-                    Err(RecvError::Lagged(_)) => {}
-                    Err(RecvError::Closed) => return Ok(()),
-                }
+            while let Some(record) = event::next(&mut events).await {
+                answer(stream, &record).await?;
             }
+            Ok(())
         }
         // Answered by the node itself.
         Request::HandOver { .. } => Ok(()),
@@ -106,10 +102,7 @@ async fn carry_out(join: Join, request: Request, mut stream: UnixStream) -> std:
 
 /// Returns the next of `commands`; waits for ever if there are none.
 pub(super) async fn next_command(commands: &mut Option<mpsc::Receiver<String>>) -> Option<String> {
-    match commands {
-        Some(commands) => commands.recv().await,
-        None => None,
-    }
+    commands.as_mut()?.recv().await
 }
 
 /// Returns the lines on standard input: commands of PID 1 in the first stage.

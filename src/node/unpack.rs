@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
 
 use super::join::Join;
-use crate::event::Event;
+use crate::event::{Event, millis};
 use crate::squashfs::unpack::unpack;
 use crate::squashfs::{Source, Superblock, Tree};
 
@@ -61,22 +61,18 @@ pub(super) async fn fill(join: Join, to: PathBuf) {
         let arriving = Arriving::new(join.arriving.blob().await?);
         let (total, done) = (tree.content(), Arc::new(AtomicU64::new(0)));
         let counted = Arc::clone(&done);
-        let mut work = tokio::task::spawn_blocking(move || {
-            let result = unpack(&tree, &arriving, &to, &counted);
-            result.map(|worked| u64::try_from(worked.as_millis()).unwrap_or(u64::MAX))
-        });
+        let mut work = tokio::task::spawn_blocking(move || unpack(&tree, &arriving, &to, &counted));
         let mut pace = tokio::time::interval(PROGRESS_PACE);
         let worked_millis = loop {
             tokio::select! {
-                result = &mut work => break result??,
+                result = &mut work => break millis(result??),
                 _ = pace.tick() => {
                     let bytes = done.load(Ordering::Relaxed);
                     join.events.emit(Event::Progress { role: PHASE.to_owned(), bytes, total, peers: 0 });
                 }
             }
         };
-        let millis = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        anyhow::Ok(Event::RootFilled { millis, worked_millis })
+        anyhow::Ok(Event::RootFilled { millis: millis(began.elapsed()), worked_millis })
     };
     let event = filled.await.unwrap_or_else(|error| failed(&error, REMEDY));
     join.events.emit(event);

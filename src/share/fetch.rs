@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use fabric::content::{BlobIndex, IndexObject};
-use fabric::exchange::{self, Priority};
+use fabric::exchange::{Priority, Progress};
 use fabric::store::{Blob, LockMode, Store, StoreOptions};
 use fabric::swarm::ObjectError;
 
 use super::output::{Output, Work};
 use super::station::{Setup, ShareNode};
 use super::ticket::Ticket;
-use crate::event::{Event, Events};
+use crate::event::{Event, Events, millis};
 use crate::objects;
 
 /// Time between two reports of the progress.
@@ -29,19 +29,6 @@ pub(crate) struct Plan {
     pub(crate) setup: Setup,
     /// Timeout without data.
     pub(crate) timeout: Duration,
-}
-
-/// The progress of a fetch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Progress {
-    /// Verified bytes.
-    pub(crate) bytes: u64,
-    /// Size of the file in bytes.
-    pub(crate) total: u64,
-    /// Peers that hold a part.
-    pub(crate) peers: usize,
-    /// Bytes per second, once measured.
-    pub(crate) rate: Option<u64>,
 }
 
 /// A file that is complete and served to others.
@@ -59,7 +46,11 @@ impl Arrived {
 }
 
 /// Fetches a file and returns when it is in its place. Calls `watch` with the progress.
-pub(crate) async fn fetch(plan: &Plan, events: &Events, watch: &dyn Fn(Progress)) -> anyhow::Result<Arrived> {
+pub(crate) async fn fetch(
+    plan: &Plan,
+    events: &Events,
+    watch: &dyn Fn(&Progress),
+) -> anyhow::Result<Arrived> {
     let begun = Instant::now();
     let output = Output::open(&plan.output, plan.ticket.blob.size)?;
     let work = output.work()?;
@@ -67,16 +58,15 @@ pub(crate) async fn fetch(plan: &Plan, events: &Events, watch: &dyn Fn(Progress)
     output.prepare(&store, plan.ticket.blob.blob)?;
     let node = ShareNode::start(&plan.setup, store.clone(), events).await?;
     let index = index(plan, &node).await?;
-    let report = |now: &exchange::Progress| {
-        watch(Progress { bytes: now.bytes, total: now.total, peers: now.peers, rate: now.rate });
+    let report = |now: &Progress| {
+        watch(now);
         let (bytes, total, peers) = (now.bytes, now.total, now.peers);
         events.emit(Event::Progress { role: "file".into(), bytes, total, peers });
     };
     let blob = download(plan, &node, index, &report).await?;
     tokio::task::spawn_blocking(move || output.finish(&store, blob.id())).await??;
     let file = plan.output.display().to_string();
-    let millis = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
-    events.emit(Event::Done { file, bytes: plan.ticket.blob.size, millis });
+    events.emit(Event::Done { file, bytes: plan.ticket.blob.size, millis: millis(begun.elapsed()) });
     Ok(Arrived { node, work })
 }
 
@@ -127,7 +117,7 @@ async fn download(
     plan: &Plan,
     node: &ShareNode,
     index: BlobIndex,
-    watch: &dyn Fn(&exchange::Progress),
+    watch: &dyn Fn(&Progress),
 ) -> anyhow::Result<Arc<Blob>> {
     let fetch = node.exchange.fetch(index, Priority::Root).await?;
     let progress = fetch.progress();

@@ -21,7 +21,7 @@ use super::report::Reporter;
 use super::root::leave::leave;
 use super::root::mounted::{MountedRoot, RootKind};
 use super::zram_device::Zram;
-use crate::event::{Event, Record};
+use crate::event::{Event, Record, millis};
 
 /// The result of phases that have nothing to do because the root is on a disk.
 pub(super) const FROM_DISK: &str = "nothing to do: the root is on a disk";
@@ -159,7 +159,7 @@ impl Boot {
 
     /// Writes an event.
     pub(super) fn emit(&mut self, event: Event) {
-        let at = u64::try_from(self.now().as_millis()).unwrap_or(u64::MAX);
+        let at = millis(self.now());
         self.events.emit(&Record { at, from: self.name.clone(), event });
     }
 
@@ -273,9 +273,7 @@ impl Host for Boot {
         let phase = phase.to_owned();
         self.emit(match report {
             Report::Started => Event::PhaseStarted { phase },
-            Report::Done { took, .. } => {
-                Event::PhaseDone { phase, millis: u64::try_from(took.as_millis()).unwrap_or(u64::MAX) }
-            }
+            Report::Done { took, .. } => Event::PhaseDone { phase, millis: millis(took) },
             Report::Failed { error, remedy, .. } => {
                 Event::PhaseFailed { phase, error: error.to_owned(), remedy: remedy.to_owned() }
             }

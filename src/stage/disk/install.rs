@@ -17,7 +17,7 @@ use nix::mount::MsFlags;
 use super::found::Target;
 use super::{LOADER, STORE_PATIENCE, find, mount_ext4, mount_store};
 use crate::disk::{self, Image, Prepared, Sizes, Step};
-use crate::event::Event;
+use crate::event::{Event, millis};
 use crate::memory;
 use crate::stage::agent_phases;
 use crate::stage::agent_view::ROOT;
@@ -198,7 +198,7 @@ fn finish(boot: &mut Boot) -> Result<(), PhaseError> {
         disk: disk.display().to_string(),
         root: root.unwrap_or_default().to_owned(),
         store: store.to_owned(),
-        millis: u64::try_from((target.took + took).as_millis()).unwrap_or(u64::MAX),
+        millis: millis(target.took + took),
     };
     target.done = true;
     boot.emit(event);

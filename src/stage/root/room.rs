@@ -10,7 +10,7 @@ use super::empty::Empty;
 use super::mounted::{RootKind, SYSROOT};
 use super::options::RootSize;
 use super::{tmpfs, zram};
-use crate::event::Event;
+use crate::event::{Event, millis};
 use crate::stage::boot::Boot;
 use crate::stage::disk;
 use crate::stage::phase::{Host, PhaseError};
@@ -63,7 +63,7 @@ pub(super) fn unpacked(
         None if kind == RootKind::Disk => 0,
         None => content,
     };
-    let millis = u64::try_from(boot.now().saturating_sub(began).as_millis()).unwrap_or(u64::MAX);
+    let millis = millis(boot.now().saturating_sub(began));
     let compression = boot.zram.as_ref().map(Zram::compression);
     boot.emit(Event::RootUnpacked {
         mode: kind.to_string(),
