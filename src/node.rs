@@ -293,7 +293,7 @@ impl Node {
             moved: Arc::default(),
             sharing: Arc::default(),
         };
-        neighbours::spawn(peering, &join);
+        tokio::spawn(neighbours::run(peering, join.clone()));
         tokio::spawn(join.clone().follow_settings());
         tokio::spawn(join.clone().follow_images());
         tokio::spawn(join.clone().follow_rollouts());
@@ -518,11 +518,7 @@ fn is_first_stage() -> bool {
     file("1").is_some_and(|first| Some(first) == file("self"))
 }
 
-fn mac_bytes(text: &str) -> Option<[u8; 6]> {
-    let mut bytes = [0; 6];
-    let mut parts = text.split(':');
-    for byte in &mut bytes {
-        *byte = u8::from_str_radix(parts.next()?, 16).ok()?;
-    }
-    parts.next().is_none().then_some(bytes)
+/// Parses an Ethernet address.
+pub(crate) fn mac_bytes(text: &str) -> Option<[u8; 6]> {
+    text.parse::<ClientKey>().ok()?.mac()
 }

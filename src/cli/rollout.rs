@@ -18,11 +18,12 @@ use super::target::TargetArgs;
 use crate::configuration::Configuration;
 use crate::image::versions;
 use crate::node::control::{Request, ask_node};
+use crate::node::mac_bytes;
 use crate::node::rollout::RolloutStatus;
 use crate::node::status::{MachineStatus, Status};
 use crate::publish::{Fabric, Signer};
 use crate::release_for::{find_release, split};
-use crate::rollout::{ALL, Action, HEAD, Mac, RestartBy, Rollout, signed};
+use crate::rollout::{ALL, Action, HEAD, RestartBy, Rollout, signed};
 
 /// How often `--follow` looks.
 const LOOK: Duration = Duration::from_secs(1);
@@ -251,7 +252,7 @@ fn back(args: &GroupArgs) -> anyhow::Result<()> {
     find_release(&fabric.heads, &format!("{}@{}", rollout.image, rollout.to), None)?;
     let status = node_status(&args.target)?;
     let machines = chosen(&status, &fabric.configuration(&fabric.settings()?)?, &rollout.image, &group)?;
-    rollout.machines = machines.iter().filter_map(|machine| mac(&machine.mac)).collect();
+    rollout.machines = machines.iter().filter_map(|machine| mac_bytes(&machine.mac)).collect();
     rollout.skipped.clear();
     renew(&mut rollout, &fabric, &group);
     sign(&args.target, &fabric, &group, &rollout)?;
@@ -341,7 +342,7 @@ fn start(args: &StartArgs) -> anyhow::Result<()> {
         }
         (drain, resume) => (drain.to_owned(), resume.to_owned()),
     };
-    let macs = machines.iter().filter_map(|machine| mac(&machine.mac));
+    let macs = machines.iter().filter_map(|machine| mac_bytes(&machine.mac));
     let mut rollout = Rollout {
         id: 0,
         number: 0,
@@ -379,11 +380,6 @@ fn start(args: &StartArgs) -> anyhow::Result<()> {
     sign(&args.target, &fabric, &args.group, &rollout)?;
     let said = "signed; `bootfabric rollout status --follow` shows the progress on any node";
     tell(&args.target, &args.group, &rollout, said)
-}
-
-fn mac(text: &str) -> Option<Mac> {
-    let bytes: Vec<u8> = text.split(':').filter_map(|byte| u8::from_str_radix(byte, 16).ok()).collect();
-    bytes.try_into().ok()
 }
 
 /// Returns the running machines of the group that run the image.

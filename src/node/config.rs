@@ -154,20 +154,14 @@ pub(crate) fn from_first_stage(path: &Path) -> anyhow::Result<NodeConfig> {
     Ok(NodeConfig {
         interface: written.interface,
         mac: written.mac,
-        address: Some(&written.address)
-            .filter(|text| !text.is_empty())
-            .map(|text| text.parse())
-            .transpose()?,
+        address: parse_unless_empty(&written.address)?,
         added_address: None,
         name: written.name,
         trust_root: written.trust_root.parse()?,
         state: written.state,
         store: written.store,
         first_peers: written.peers,
-        release: Some(&written.release)
-            .filter(|text| !text.is_empty())
-            .map(|text| text.parse())
-            .transpose()?,
+        release: parse_unless_empty(&written.release)?,
         epoch: written.epoch,
         rack: written.rack,
         dhcp: DhcpMode::Auto,
@@ -182,6 +176,10 @@ pub(crate) fn from_first_stage(path: &Path) -> anyhow::Result<NodeConfig> {
         volatile: !written.store_on_disk,
         awaits_disk: written.awaits_disk,
     })
+}
+
+fn parse_unless_empty<T: std::str::FromStr>(text: &str) -> Result<Option<T>, T::Err> {
+    (!text.is_empty()).then(|| text.parse()).transpose()
 }
 
 #[cfg(test)]

@@ -38,7 +38,11 @@ impl Family<'_> {
     }
 }
 
-fn counter<'a>(name: &'a str, help: &'a str, label: &'a str, samples: &[(&'a str, u64)]) -> Family<'a> {
+fn counter<'a>(name: &'a str, help: &'a str, value: u64) -> Family<'a> {
+    Family { kind: "counter", ..gauge(name, help, value) }
+}
+
+fn counter_by<'a>(name: &'a str, help: &'a str, label: &'a str, samples: &[(&'a str, u64)]) -> Family<'a> {
     Family { name, kind: "counter", help, label, samples: samples.to_vec() }
 }
 
@@ -95,16 +99,15 @@ fn http_families(stats: HttpStats) -> Vec<Family<'static>> {
     let outcomes =
         [("complete", stats.complete), ("client_left", stats.client_left), ("failed", stats.failed)];
     vec![
-        counter("http_connections_total", "HTTP connections accepted.", "", &[("", stats.connections)]),
+        counter("http_connections_total", "HTTP connections accepted.", stats.connections),
         counter(
             "http_connections_refused_total",
             "HTTP connections above a bound.",
-            "",
-            &[("", stats.connections_refused)],
+            stats.connections_refused,
         ),
-        counter("http_answers_total", "HTTP answers by status.", "status", &answers),
-        counter("http_outcomes_total", "HTTP answers by how they ended.", "outcome", &outcomes),
-        counter("http_sent_bytes_total", "Content bytes of files sent over HTTP.", "", &[("", stats.bytes)]),
+        counter_by("http_answers_total", "HTTP answers by status.", "status", &answers),
+        counter_by("http_outcomes_total", "HTTP answers by how they ended.", "outcome", &outcomes),
+        counter("http_sent_bytes_total", "Content bytes of files sent over HTTP.", stats.bytes),
         gauge("http_connections", "HTTP connections open.", stats.connections_open),
         gauge("http_downloads", "Large downloads under way.", stats.downloads),
         gauge("http_waiting", "Clients waiting for their turn to download.", stats.waiting),
@@ -122,15 +125,10 @@ fn tftp_families(stats: TftpStats) -> Vec<Family<'static>> {
     let unserved =
         [("repeated", stats.repeated), ("over_bound", stats.over_bound), ("malformed", stats.malformed)];
     vec![
-        counter("tftp_requests_total", "TFTP requests received.", "", &[("", stats.requests)]),
-        counter("tftp_transfers_total", "TFTP transfers by how they ended.", "outcome", &outcomes),
-        counter("tftp_unserved_total", "TFTP datagrams that began no transfer.", "reason", &unserved),
-        counter(
-            "tftp_sent_bytes_total",
-            "Bytes of files that TFTP clients acknowledged.",
-            "",
-            &[("", stats.bytes)],
-        ),
+        counter("tftp_requests_total", "TFTP requests received.", stats.requests),
+        counter_by("tftp_transfers_total", "TFTP transfers by how they ended.", "outcome", &outcomes),
+        counter_by("tftp_unserved_total", "TFTP datagrams that began no transfer.", "reason", &unserved),
+        counter("tftp_sent_bytes_total", "Bytes of files that TFTP clients acknowledged.", stats.bytes),
         gauge("tftp_transfers", "TFTP transfers under way.", stats.active),
     ]
 }
@@ -146,29 +144,25 @@ fn dhcp_families(state: ServiceState) -> Vec<Family<'static>> {
         ("malformed", counters.malformed),
     ];
     let sent = [("offer", counters.offers), ("ack", counters.acks), ("nak", counters.naks)];
-    let one = |count| [("", count)];
     vec![
-        counter("dhcp_received_total", "DHCP packets received by type.", "type", &received),
-        counter("dhcp_sent_total", "DHCP packets sent by type.", "type", &sent),
+        counter_by("dhcp_received_total", "DHCP packets received by type.", "type", &received),
+        counter_by("dhcp_sent_total", "DHCP packets sent by type.", "type", &sent),
         counter(
             "dhcp_standby_answers_total",
             "Answers given for a node that was silent.",
-            "",
-            &one(counters.standby_answers),
+            counters.standby_answers,
         ),
         counter(
             "dhcp_unanswered_total",
             "Clients left without an answer by their own node.",
-            "",
-            &one(counters.unanswered),
+            counters.unanswered,
         ),
         counter(
             "dhcp_pool_full_total",
             "DHCP requests without an answer because every address was held.",
-            "",
-            &one(counters.pool_full),
+            counters.pool_full,
         ),
-        counter("dhcp_conflicts_total", "Addresses found with two holders.", "", &one(counters.conflicts)),
+        counter("dhcp_conflicts_total", "Addresses found with two holders.", counters.conflicts),
         gauge("dhcp_pool_addresses", "Addresses in the pool.", state.pool_size.into()),
         gauge("dhcp_pool_held", "Addresses of the pool that are held.", state.pool_held.into()),
     ]

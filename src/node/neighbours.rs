@@ -18,12 +18,8 @@ use super::members;
 use super::view::Member;
 use crate::event::Event;
 
-/// Starts the task.
-pub(crate) fn spawn(peering: Peering, node: &Join) {
-    tokio::spawn(run(peering, node.clone()));
-}
-
-async fn run(mut peering: Peering, node: Join) {
+/// Handles events until the swarm ends.
+pub(super) async fn run(mut peering: Peering, node: Join) {
     let mut connected = BTreeSet::new();
     let keeper = members::spawn_keeper(&node);
     let address = |peer: NodeId| {

@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 use super::join::Join;
 use super::machine_states::{self, KnownState};
 use super::view::{Heard, KnownRelease, View};
-use super::{mac_bytes, next_boot};
+use super::{boot, mac_bytes, next_boot};
 use crate::carry;
 use crate::event::Event;
 use crate::kexec::{self, Restart};
@@ -388,12 +388,7 @@ impl Join {
             }
             facts.rollout_note.clone_from(&why);
         });
-        let state = serde_json::to_value(state).ok().and_then(|state| state.as_str().map(str::to_owned));
-        self.events.emit(Event::RolloutStep {
-            group: part.group.clone(),
-            state: state.unwrap_or_default(),
-            why,
-        });
+        self.events.emit(Event::RolloutStep { group: part.group.clone(), state: boot::name(&state), why });
     }
 
     /// Returns why this machine failed, as it or another node has signed it.

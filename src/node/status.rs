@@ -5,8 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Instant;
 
 use fabric::exchange::{BadChunk, Route, ShareReport};
-use fabric::id::{BlobId, Hash, NodeId, ObjectId};
-use fabric::trust::Release;
+use fabric::id::{Hash, NodeId, ObjectId};
 use pxe::dhcp::event::ServiceState;
 use pxe::dhcp::lease::{Holder, LeaseState};
 use pxe::dhcp::{ClientKey, LeaseRecord, Mode};
@@ -14,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use super::config::{DhcpMode, NodeConfig};
 use super::images::{self, KEEPERS};
-use super::mac_bytes;
 use super::machine_states::{self, Mac};
 use super::view::{Facts, View};
 
@@ -303,9 +301,7 @@ async fn machines(view: &View) -> Vec<MachineStatus> {
         None => BTreeMap::new(),
     };
     let facts = view.facts();
-    let online =
-        facts.members.iter().filter_map(|member| member.info.mac).chain(mac_bytes(&facts.config.mac));
-    let online: BTreeSet<Mac> = online.collect();
+    let online = facts.online();
     let named = facts.configuration.iter().flat_map(|configuration| configuration.by_hardware());
     let named: BTreeMap<Mac, &str> = named.filter_map(|(key, name)| Some((key.mac()?, name))).collect();
     let macs: BTreeSet<Mac> = states.keys().chain(named.keys()).copied().collect();
@@ -364,10 +360,7 @@ fn images(facts: &Facts) -> Vec<ImageStatus> {
 /// Returns the state of the node that `view` describes.
 pub(super) async fn of(view: &View) -> Status {
     let machines = machines(view).await;
-    let (exchange, dhcp) = {
-        let facts = view.facts();
-        (facts.exchange.clone(), facts.dhcp.as_ref().map(|(dhcp, _)| dhcp.clone()))
-    };
+    let (exchange, dhcp) = (view.exchange(), view.dhcp());
     let report = match exchange {
         Some(exchange) => exchange.report().await,
         None => None,
@@ -404,9 +397,9 @@ pub(super) async fn of(view: &View) -> Status {
     });
     let blobs = view.store.blobs().into_iter().map(|info| {
         let blob = info.reference.blob;
-        let role = release.and_then(|known| role(&known.release, blob)).unwrap_or("other");
+        let role = release.and_then(|known| known.release.roles().find(|(_, part)| part.blob == blob));
         BlobStatus {
-            role: role.to_owned(),
+            role: role.map_or("other", |(role, _)| role).to_owned(),
             blob: blob.0,
             size: info.reference.size,
             held: info.held_bytes,
@@ -439,15 +432,6 @@ pub(super) async fn of(view: &View) -> Status {
         machines,
         images: images(&facts),
     }
-}
-
-/// Returns the role of a blob in `release`.
-fn role(release: &Release, blob: BlobId) -> Option<&str> {
-    let fixed = [(&release.kernel, "kernel"), (&release.first_stage, "first-stage"), (&release.root, "root")];
-    let fixed = fixed.into_iter().find(|(reference, _)| reference.blob == blob).map(|(_, role)| role);
-    fixed.or_else(|| {
-        release.loaders.iter().find(|loader| loader.blob.blob == blob).map(|loader| loader.name.as_str())
-    })
 }
 
 #[cfg(test)]

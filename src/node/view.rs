@@ -94,8 +94,6 @@ pub(crate) struct Facts {
     /// The signed settings that were applied or refused last.
     settings_id: Option<ObjectId>,
     pub(super) configuration: Option<Arc<Configuration>>,
-    /// How often the signed heads have changed.
-    head_changes: u64,
     /// How far this machine's own system is configured.
     pub(super) configured: Option<Configured>,
     /// The first package that could not be installed; empty if there is none.
@@ -217,12 +215,11 @@ impl Facts {
         let left: BTreeSet<usize> =
             (0..).zip(&rollout.machines).filter(|(_, mac)| has_left(mac)).map(|(number, _)| number).collect();
         let step = |(number, mac): (usize, &Mac)| {
-            let state = if left.contains(&number) {
-                rollout::State::Unable
+            if left.contains(&number) {
+                Step { rollout: rollout.id, state: rollout::State::Unable, round: 0 }
             } else {
-                return rollout.step_of(mac, &self.steps);
-            };
-            Step { rollout: rollout.id, state, round: 0 }
+                rollout.step_of(mac, &self.steps)
+            }
         };
         let steps: Vec<Step> = rollout.machines.iter().enumerate().map(step).collect();
         let is_missing = |(number, (mac, step)): &(usize, (&Mac, &Step))| {
@@ -265,11 +262,6 @@ impl Facts {
             releases.flatten().collect()
         }))
     }
-
-    fn keeps_root(&self, release: ObjectId, bytes: u64) -> bool {
-        let Some(swarm) = &self.swarm else { return false };
-        images::keepers(swarm.members().iter(), release, bytes).contains(&swarm.node())
-    }
 }
 
 impl View {
@@ -291,7 +283,6 @@ impl View {
             rollout_note: String::new(),
             staged: None,
             network_problems: Vec::new(),
-            head_changes: 0,
             members: Vec::new(),
             refused: None,
             serves_boot: false,
@@ -459,7 +450,8 @@ impl View {
 
     /// Whether this node keeps the root of a release that it does not run.
     pub(super) fn keeps_root(&self, release: ObjectId, bytes: u64) -> bool {
-        self.facts().keeps_root(release, bytes)
+        let Some(swarm) = &self.facts().swarm else { return false };
+        images::keepers(swarm.members().iter(), release, bytes).contains(&swarm.node())
     }
 
     /// Whether the root that this machine runs is complete here, or was unpacked.
@@ -588,9 +580,9 @@ impl View {
         Some(client.key.to_string())
     }
 
-    /// Notes that the signed heads have changed.
+    /// Wakes the tasks that watch the facts, because the signed heads have changed.
     pub(super) fn heads_changed(&self) {
-        self.update(|facts| facts.head_changes += 1);
+        self.update(|_| ());
     }
 
     /// Returns the exchange, once it has started.
