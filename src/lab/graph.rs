@@ -35,8 +35,8 @@ fn rows(topology: &Topology) -> Vec<Row> {
 }
 
 fn add_switch(topology: &Topology, name: &str, above: Option<usize>, depth: usize, rows: &mut Vec<Row>) {
-    let own = topology.switch.iter().find(|(known, _)| known.get_ref() == name);
-    let rate = own.and_then(|(_, switch)| switch.rate).map_or(String::new(), |rate| rate.to_string());
+    let own = topology.switch.get(name);
+    let rate = own.and_then(|switch| switch.rate).map_or(String::new(), |rate| rate.to_string());
     let at = rows.len();
     rows.push(Row { depth, above, kind: "switch", name: name.to_owned(), details: rate });
     let mut add = |kind, name: &str, details: String| {

@@ -15,7 +15,7 @@ pub(crate) mod request;
 pub(super) mod shell;
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,7 +34,7 @@ use super::topology::{FirmwareKind, HostText, Topology, matches};
 use super::{damage, spawn_up};
 use crate::home::Home;
 use cables::{Cable, block, shape};
-use request::{Answer, Executed, Power, Request, Service, State};
+use request::{Answer, Executed, Power, Request, Service, State, send};
 
 /// A lab.
 pub(crate) struct Keeper {
@@ -161,12 +161,16 @@ impl Keeper {
         self.nodes().get(name).cloned().with_context(|| format!("there is no node `{name}`"))
     }
 
+    fn switch(&self, name: &str) -> anyhow::Result<&Switch> {
+        self.switches.get(name).with_context(|| format!("there is no switch `{name}`"))
+    }
+
     fn on(&self, name: &str) -> anyhow::Result<On> {
         self.node(name)?.on.with_context(|| format!("{name} is off: `bootfabric lab power on {name}`"))
     }
 
     fn host(&self, name: &str) -> Option<&HostText> {
-        self.topology.host.iter().find(|(known, _)| known.get_ref() == name).map(|(_, host)| host)
+        self.topology.host.get(name)
     }
 
     /// Returns a machine that is on.
@@ -236,12 +240,11 @@ impl Keeper {
     }
 
     fn start_host(&self, name: &str, text: &HostText) -> anyhow::Result<On> {
-        let switch = |name: &String| self.switches.get(name).context("there is no such switch");
         let switches = &text.switch.get_ref().0;
         let addresses = text.address.as_ref().map_or(&[][..], |addresses| &addresses.get_ref().0);
         let host = self
             .lab
-            .host_with(&HostSpec::new(name), switch(switches.first().context("no switch is given")?)?)?;
+            .host_with(&HostSpec::new(name), self.switch(switches.first().context("no switch is given")?)?)?;
         let furnished = self.furnish_host(&host, name, text, addresses);
         // Its name would stay taken.
         let processes = furnished.inspect_err(|_| drop(host.delete()))?;
@@ -259,7 +262,7 @@ impl Keeper {
         for (number, above) in text.switch.get_ref().0.iter().enumerate() {
             let interface = format!("eth{number}");
             if number > 0 {
-                host.connect(self.switches.get(above).context("there is no such switch")?, &interface)?;
+                host.connect(self.switch(above)?, &interface)?;
             }
             if let Some(address) = addresses.get(number) {
                 host.namespace().ip(&["address", "add", address, "dev", &interface])?;
@@ -351,7 +354,7 @@ impl Keeper {
             }
             spec = spec.disk(&disk);
         }
-        let switch = self.switches.get(text.switch.get_ref()).context("there is no such switch")?;
+        let switch = self.switch(text.switch.get_ref())?;
         let on = self.lab.machine(&spec, switch)?;
         if let Some(rate) = text.link.or(self.topology.defaults.link) {
             on.port().shape(shape(rate))?;
@@ -551,12 +554,7 @@ impl Keeper {
                 cable.faults = change.apply_to(cable.faults);
             })?,
             Request::Split(switch, away) => self.split(switch, away)?,
-            Request::Heal(switch) => {
-                self.switches
-                    .get(switch)
-                    .with_context(|| format!("there is no switch `{switch}`"))?
-                    .heal()?;
-            }
+            Request::Heal(switch) => self.switch(switch)?.heal()?,
             Request::Silence(names, services) => {
                 let ports = services.iter().flat_map(|service: &Service| service.ports()).copied();
                 let ports: Vec<u16> = ports.collect();
@@ -595,33 +593,23 @@ impl Keeper {
         let mut line = String::new();
         BufReader::new(stream).read_line(&mut line)?;
         let request: Request = serde_json::from_str(&line)?;
-        let send = |answer: &Answer| {
-            let mut line = serde_json::to_vec(answer).unwrap_or_default();
-            line.push(b'\n');
-            let mut stream = stream;
-            stream.write_all(&line)
-        };
         if matches!(request, Request::Wait(..)) {
             let nodes = self.inspect().unwrap_or_default();
             for node in nodes.iter().filter(|node| node.kind == "host" && node.state == "failed") {
-                send(&Answer::Say(format!("{} does not work: {}", node.name, node.problem)))?;
+                send(stream, &Answer::Say(format!("{} does not work: {}", node.name, node.problem)))?;
             }
         }
         let show = matches!(request, Request::Wait(..)).then(|| {
             let stream = stream.try_clone();
             Show::since(self.lab.timeline(), self.lab.timeline().next_index(), move |line| {
-                let mut text = serde_json::to_vec(&Answer::Say(line.to_owned())).unwrap_or_default();
-                text.push(b'\n');
                 // The request goes on without its reader.
-                let _ = stream.as_ref().map(|mut stream| stream.write_all(&text));
+                let _ = stream.as_ref().map(|stream| send(stream, &Answer::Say(line.to_owned())));
             })
         });
         let answer = self.obey(&request);
         drop(show);
-        send(&match answer {
-            Ok(value) => Answer::Done(value),
-            Err(error) => Answer::Failed(format!("{error:#}")),
-        })?;
+        let answer = answer.map_or_else(|error| Answer::Failed(format!("{error:#}")), Answer::Done);
+        send(stream, &answer)?;
         if request == Request::Destroy {
             // The kernel ends everything else in the namespaces.
             std::process::exit(status);

@@ -2,6 +2,8 @@
 
 use std::fmt::Write;
 
+use super::page::escape;
+
 const WIDTH: f64 = 760.0;
 const HEIGHT: f64 = 440.0;
 const LEFT: f64 = 58.0;
@@ -177,10 +179,6 @@ fn vertical(part: f64) -> f64 {
 fn tick(least: f64) -> f64 {
     let decade = 10_f64.powf(least.log10().floor());
     [1.0, 2.0, 5.0, 10.0].into_iter().map(|step| step * decade).find(|&step| step >= least).unwrap_or(decade)
-}
-
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
 #[cfg(test)]

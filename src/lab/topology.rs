@@ -107,7 +107,6 @@ pub(crate) struct HostText {
     /// Its switch; several for a router, whose interfaces are `eth0`, `eth1` and so on.
     pub(crate) switch: Spanned<OneOrMany<String>>,
     /// Its addresses, one for each switch.
-    #[serde(default)]
     pub(crate) address: Option<Spanned<OneOrMany<String>>>,
     /// Whether it runs `bootfabric up` with the lab's images.
     #[serde(default)]
@@ -116,10 +115,8 @@ pub(crate) struct HostText {
     #[serde(default)]
     pub(crate) options: Vec<String>,
     /// A shell command that runs as long as the host.
-    #[serde(default)]
     pub(crate) run: Option<String>,
     /// The rate of its first cable.
-    #[serde(default)]
     pub(crate) link: Option<Rate>,
     /// Whether it is on from the start.
     #[serde(default = "yes")]
@@ -133,13 +130,10 @@ pub(crate) struct MachineText {
     /// Its switch.
     pub(crate) switch: Spanned<String>,
     /// How many there are; their names then end with a number.
-    #[serde(default)]
     pub(crate) count: Option<u16>,
     /// Its firmware.
-    #[serde(default)]
     pub(crate) firmware: Option<FirmwareKind>,
     /// Its memory.
-    #[serde(default)]
     pub(crate) memory: Option<Mebibytes>,
     /// Its processors.
     #[serde(default = "one")]
@@ -148,28 +142,20 @@ pub(crate) struct MachineText {
     #[serde(default = "one")]
     pub(crate) cards: u8,
     /// The rate of its cable.
-    #[serde(default)]
     pub(crate) link: Option<Rate>,
     /// Hardware address of the first of them.
-    #[serde(default)]
     pub(crate) mac: Option<Spanned<String>>,
     /// UUID of its mainboard.
-    #[serde(default)]
     pub(crate) uuid: Option<Spanned<String>>,
     /// Size of its disk.
-    #[serde(default)]
     pub(crate) disk: Option<Mebibytes>,
     /// Time of its clock when it is powered on, like `2020-01-01T00:00:00`.
-    #[serde(default)]
     pub(crate) clock: Option<String>,
     /// How long its switch blocks its port after it is powered on, as with spanning tree.
-    #[serde(default)]
     pub(crate) blocked: Option<Time>,
     /// The image that it boots: `NAME` or `NAME@VERSION`.
-    #[serde(default)]
     pub(crate) image: Option<Spanned<String>>,
     /// Its group in the configuration.
-    #[serde(default)]
     pub(crate) group: Option<String>,
     /// Whether it is on from the start.
     #[serde(default = "yes")]
@@ -426,7 +412,7 @@ impl Topology {
 
     /// Returns whether there is a switch of that name.
     fn check_switch(&self, field: &str, at: Range<usize>, name: &str, mistakes: &mut Mistakes) -> bool {
-        let is_known = self.switch.keys().any(|known| known.get_ref() == name);
+        let is_known = self.switch.contains_key(name);
         if !is_known {
             let switches = known(self.switch.keys().map(Spanned::get_ref));
             mistakes.add(at, field, format!("there is no [switch.{name}]{switches}"));
@@ -435,19 +421,17 @@ impl Topology {
     }
 
     fn is_above_itself(&self, name: &str) -> bool {
-        let above = |name: &str| {
-            let (_, switch) = self.switch.iter().find(|(known, _)| known.get_ref() == name)?;
-            Some(switch.uplink.as_ref()?.get_ref().as_str())
-        };
-        let mut at = above(name);
-        for _ in 0..self.switch.len() {
-            match at {
-                Some(switch) if switch == name => return true,
-                Some(switch) => at = above(switch),
-                None => return false,
-            }
-        }
-        false
+        self.switches_from(name).skip(1).take(self.switch.len()).any(|above| above == name)
+    }
+
+    /// Returns the switch above the switch `name`.
+    pub(crate) fn uplink(&self, name: &str) -> Option<&str> {
+        Some(self.switch.get(name)?.uplink.as_ref()?.get_ref())
+    }
+
+    /// Returns the switch `name` and those above it. Endless only in a topology that was not checked.
+    pub(crate) fn switches_from<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        std::iter::successors(Some(name), |name| self.uplink(name))
     }
 }
 

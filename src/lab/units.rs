@@ -1,6 +1,5 @@
 //! Sizes, times and parts as people write them: `640M`, `30s`, `1%`.
 
-use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -80,12 +79,6 @@ unit!(
     "a part like 1% or 0.5%",
     |number, unit| (unit == "%" && number <= 100.0).then_some(number / 100.0)
 );
-
-impl fmt::Display for Time {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&crate::human::human_seconds(self.0.as_secs()))
-    }
-}
 
 #[cfg(test)]
 mod tests {

@@ -76,7 +76,7 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
     };
     let named_kernel = args.parts.names_kernel();
     let place = BuildStore::create(&fabric)?;
-    let (work, bars) = (place.directory()?, Bars::new());
+    let (work, bars) = (place.directory()?, Bars::default());
     // Checked before the source, which can take minutes.
     let pending = RootSource::Tar(work.join("root.tar"));
     let private = fabric.settings()?.private;

@@ -34,7 +34,7 @@ pub(super) fn run(args: &ExportArgs) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let (_, release) = versions::find(&fabric, &args.name)?;
     let store = &fabric.store;
-    let bars = Bars::new();
+    let bars = Bars::default();
     let bytes = match &args.blob {
         Some(blob) => export_blob(store, &release, blob, &args.output, &bars)?,
         None => export_root(store, &release, &args.output, &bars)?,

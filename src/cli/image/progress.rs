@@ -17,12 +17,6 @@ pub(super) struct Bars {
     bar: RefCell<Option<ProgressBar>>,
 }
 
-impl Bars {
-    pub(super) fn new() -> Self {
-        Self::default()
-    }
-}
-
 impl Progress for Bars {
     fn begin(&self, step: Step, total: Option<u64>) {
         self.end();

@@ -34,7 +34,7 @@ pub(super) fn run(args: SetArgs) -> anyhow::Result<()> {
     let operator = args.target.home()?.operator()?;
     let fabric = args.target.open()?;
     let (found, release) = versions::find(&fabric, &args.name)?;
-    let (place, bars) = (BuildStore::create(&fabric)?, Bars::new());
+    let (place, bars) = (BuildStore::create(&fabric)?, Bars::default());
     let changes = Update {
         version: versions::next_version(&fabric, &found.name, &found.version),
         root_mode: args.root_mode,

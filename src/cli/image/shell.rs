@@ -52,7 +52,7 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
     };
     versions::check_new(&fabric, &found.name, &version, release.arch)?;
     let blob = fabric.store.blob(&release.root.blob).context("the root is missing in the store")?;
-    let (place, bars) = (BuildStore::create(&fabric)?, Bars::new());
+    let (place, bars) = (BuildStore::create(&fabric)?, Bars::default());
     // Unmounted before `place` is removed.
     let tree = Tree::on_disk(&blob.path(), &place.directory()?.join("tree"))?;
     let root = tree.root();

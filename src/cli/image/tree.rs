@@ -36,18 +36,14 @@ impl Tree {
         std::fs::create_dir(directory)?;
         mount(Some("bootfabric"), directory, Some("tmpfs"), MsFlags::empty(), NONE)
             .context("cannot mount a tmpfs")?;
-        let tree = Self { directory: directory.to_owned(), in_memory: true };
-        tree.fill(blob)?;
-        Ok(tree)
+        Self { directory: directory.to_owned(), in_memory: true }.fill(blob)
     }
 
     /// Mounts the squashfs `blob` below the new directory `directory`, which also stores the changes.
     pub(super) fn on_disk(blob: &Path, directory: &Path) -> anyhow::Result<Self> {
         own_mounts()?;
         std::fs::create_dir(directory)?;
-        let tree = Self { directory: directory.to_owned(), in_memory: false };
-        tree.fill(blob)?;
-        Ok(tree)
+        Self { directory: directory.to_owned(), in_memory: false }.fill(blob)
     }
 
     /// Returns the root with the changes.
@@ -65,7 +61,7 @@ impl Tree {
         self.directory.join("upper")
     }
 
-    fn fill(&self, blob: &Path) -> anyhow::Result<()> {
+    fn fill(self, blob: &Path) -> anyhow::Result<Self> {
         let [lower, upper, scratch, root] =
             [self.lower(), self.upper(), self.directory.join("work"), self.root()];
         for path in [&lower, &upper, &scratch, &root] {
@@ -83,7 +79,8 @@ impl Tree {
             scratch.display()
         );
         mount(Some("bootfabric"), &root, Some("overlay"), MsFlags::empty(), Some(options.as_str()))
-            .context("cannot mount an overlay")
+            .context("cannot mount an overlay")?;
+        Ok(self)
     }
 }
 

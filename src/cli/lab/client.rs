@@ -1,6 +1,6 @@
 //! Finds a running lab and talks to its keeper.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use nix::sys::socket::{getsockopt, sockopt};
 use serde::de::DeserializeOwned;
 
 use super::sandbox::{PREFIX, search_path};
-use crate::lab::keeper::request::{Answer, NodeStatus, Request};
+use crate::lab::keeper::request::{Answer, NodeStatus, Request, send};
 
 /// The keeper's socket in the lab's directory.
 pub(super) const SOCKET: &str = "lab.sock";
@@ -61,10 +61,8 @@ impl Client {
 
     /// Returns the keeper's answer. Prints what it says meanwhile.
     pub(super) fn ask<T: DeserializeOwned>(&self, request: &Request) -> anyhow::Result<T> {
-        let mut stream = self.connect()?;
-        let mut line = serde_json::to_vec(request)?;
-        line.push(b'\n');
-        stream.write_all(&line)?;
+        let stream = self.connect()?;
+        send(&stream, request)?;
         for line in BufReader::new(stream).lines() {
             match serde_json::from_str(&line?)? {
                 Answer::Say(line) => eprintln!("{line}"),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use netlab::{Impairment, LinkShape, Port};
 
 use super::Keeper;
@@ -72,7 +72,7 @@ impl Keeper {
     }
 
     pub(super) fn split(&self, switch: &str, away: &[String]) -> anyhow::Result<()> {
-        let halves = self.switches.get(switch).with_context(|| format!("there is no switch `{switch}`"))?;
+        let halves = self.switch(switch)?;
         let ports =
             self.select(away, true)?.iter().map(|name| self.port(name)).collect::<Result<Vec<_>, _>>()?;
         halves.split(&ports.iter().collect::<Vec<_>>())?;

@@ -56,22 +56,15 @@ impl Keeper {
 
     /// Whether a machine is behind the uplink of a switch.
     fn is_below(&self, machine: &MachineText, switch: &str) -> bool {
-        let mut at = Some(machine.switch.get_ref());
-        while let Some(name) = at.filter(|name| *name != switch) {
-            let text = self.topology.switch.iter().find(|(known, _)| known.get_ref() == name);
-            at = text.and_then(|(_, text)| Some(text.uplink.as_ref()?.get_ref()));
-        }
-        at.is_some()
+        self.topology.switches_from(machine.switch.get_ref()).any(|name| name == switch)
     }
 
     pub(super) fn inspect(&self) -> anyhow::Result<Vec<NodeStatus>> {
         let switches = self.switches.iter().map(|(name, switch)| {
-            let text = self.topology.switch.iter().find(|(known, _)| known.get_ref() == name);
-            let above = text.and_then(|(_, text)| Some(text.uplink.as_ref()?.get_ref().clone()));
             Ok(NodeStatus {
                 name: name.clone(),
                 kind: "switch".into(),
-                switches: above.into_iter().collect(),
+                switches: self.topology.uplink(name).into_iter().map(str::to_owned).collect(),
                 state: "on".into(),
                 namespace: switch.namespace().name().to_owned(),
                 interface: "br0".into(),

@@ -1,6 +1,7 @@
 //! What commands ask of a lab's keeper, and what it answers: one JSON document a line, over a Unix socket.
 
 use std::collections::BTreeMap;
+use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -188,4 +189,9 @@ pub(crate) struct Executed {
     pub(crate) status: i32,
     /// What it printed.
     pub(crate) output: String,
+}
+
+/// Sends a request or an answer.
+pub(crate) fn send(mut stream: impl Write, message: &impl Serialize) -> io::Result<()> {
+    stream.write_all((serde_json::to_string(message)? + "\n").as_bytes())
 }

@@ -40,11 +40,7 @@ impl Topology {
                 let _ = writeln!(own, "[node.{}]\nmac = \"{}\"", machine.name, machine.mac);
                 let image = machine.text.image.as_ref().map(toml::Spanned::get_ref);
                 let switch = machine.text.switch.get_ref();
-                let has_uplink = |name: &&str| {
-                    let switch = self.switch.iter().find(|(known, _)| known.get_ref() == name);
-                    switch.is_some_and(|(_, switch)| switch.uplink.is_some())
-                };
-                let rack = Some(switch.as_str()).filter(has_uplink);
+                let rack = Some(switch.as_str()).filter(|switch| self.uplink(switch).is_some());
                 for (field, value) in [
                     ("image", image.map(String::as_str)),
                     ("group", machine.text.group.as_deref()),
