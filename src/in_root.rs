@@ -7,7 +7,7 @@
 //! A directory that belongs to somebody else than root is opened by [`RootDir::foreign`]: its owner could make links at
 //! any moment, so none is followed there.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -140,9 +140,7 @@ impl RootDir {
 
     /// Opens the directory of `path`, and returns the last part of the path.
     fn parent(&self, path: &Path) -> io::Result<(OwnedFd, PathBuf)> {
-        let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
-            return Err(ErrorKind::InvalidInput.into());
-        };
+        let (parent, name) = split(path)?;
         Ok((self.directory(parent)?, name.into()))
     }
 
@@ -186,29 +184,21 @@ impl RootDir {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             found => return found.map(drop),
         }
-        let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
-            return Err(ErrorKind::InvalidInput.into());
-        };
+        let (parent, name) = split(path)?;
         self.create_dir_all(parent)?;
         Ok(mkdirat(self.directory(parent)?, name, Mode::from_bits_truncate(0o755))?)
     }
 
     /// Makes the symbolic link `path` to `target`, and missing directories above it. Fails if the name exists.
     pub(crate) fn symlink(&self, target: &str, path: impl AsRef<Path>) -> io::Result<()> {
-        let path = path.as_ref();
-        let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
-            return Err(ErrorKind::InvalidInput.into());
-        };
+        let (parent, name) = split(path.as_ref())?;
         self.create_dir_all(parent)?;
         Ok(symlinkat(target, self.directory(parent)?, name)?)
     }
 
     /// Deletes a file or a symbolic link.
     pub(crate) fn remove(&self, path: impl AsRef<Path>) -> io::Result<()> {
-        let path = path.as_ref();
-        let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
-            return Err(ErrorKind::InvalidInput.into());
-        };
+        let (parent, name) = split(path.as_ref())?;
         Ok(unlinkat(self.directory(parent)?, name, UnlinkatFlags::NoRemoveDir)?)
     }
 
@@ -263,6 +253,11 @@ pub(crate) fn real_path(root: &Path, path: impl AsRef<Path>) -> io::Result<PathB
 
 fn link(fd: i32) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{fd}"))
+}
+
+/// Splits a path into its directory and its last part.
+fn split(path: &Path) -> io::Result<(&Path, &OsStr)> {
+    path.parent().zip(path.file_name()).ok_or_else(|| ErrorKind::InvalidInput.into())
 }
 
 #[cfg(test)]

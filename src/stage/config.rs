@@ -76,10 +76,7 @@ impl StageConfig {
     /// # Errors
     /// Those of writing and renaming.
     pub fn write(&self, path: &Path) -> std::io::Result<()> {
-        let text = serde_json::to_vec_pretty(self)?;
-        let next = path.with_extension("new");
-        std::fs::write(&next, text)?;
-        std::fs::rename(next, path)
+        fabric::whole_file::replace(path, &serde_json::to_vec_pretty(self)?, 0o644)
     }
 
     /// Reads the file.

@@ -147,7 +147,7 @@ fn adopt_earlier_key(boot: &mut Boot, name: &DiskName) -> Result<(), PhaseError>
     let (own, directory) = (Path::new(STATE).join(KEY_FILE), Path::new(STATE).join("earlier-store"));
     let Some(id) = disk::earlier_store(name)?.filter(|_| !own.exists()) else { return Ok(()) };
     let Some(device) = find(boot, STORE_PATIENCE, |_, ext| ext.uuid == id) else { return Ok(()) };
-    mount_ext4(boot, &device.display().to_string(), &directory, MsFlags::MS_RDONLY, "")?;
+    mount_ext4(boot, &device, &directory, MsFlags::MS_RDONLY, "")?;
     let copied = fs::copy(directory.join(KEY_FILE), &own);
     umount2(&directory, MntFlags::MNT_DETACH)?;
     copied?;
@@ -186,7 +186,7 @@ fn find(
 fn mount_store(boot: &mut Boot, device: &Path) -> Result<(), PhaseError> {
     if !is_mount_point(Path::new(STORE)) {
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC | MsFlags::MS_NOATIME;
-        mount_ext4(boot, &device.display().to_string(), Path::new(STORE), flags, "")?;
+        mount_ext4(boot, device, Path::new(STORE), flags, "")?;
     }
     let (kept, own) = (Path::new(STORE).join(KEY_FILE), Path::new(STATE).join(KEY_FILE));
     // `copy` preserves the mode.
@@ -200,7 +200,7 @@ fn mount_store(boot: &mut Boot, device: &Path) -> Result<(), PhaseError> {
 
 fn mount_ext4(
     boot: &mut Boot,
-    device: &str,
+    device: &Path,
     target: &Path,
     flags: MsFlags,
     options: &str,
@@ -209,18 +209,24 @@ fn mount_ext4(
         // The driver may be built into the kernel. If it is missing, mounting fails.
         let _ = modules.load("ext4");
     }
-    Ok(mount_on("ext4", device, target, flags, options)?)
+    Ok(mount_on("ext4", &device.to_string_lossy(), target, flags, options)?)
 }
 
 /// Mounts a root that is on a disk.
 pub(super) fn mount(boot: &mut Boot, device: &Path) -> Result<String, PhaseError> {
     let node = device.display().to_string();
-    if !is_mount_point(Path::new(SYSROOT)) {
-        mount_ext4(boot, &node, Path::new(SYSROOT), MsFlags::empty(), "errors=remount-ro")?;
-    }
+    mount_root(boot, device)?;
     let init = init::find(Path::new(SYSROOT), boot.line.init.as_deref())?;
     boot.emit(Event::RootMounted { device: node.clone(), mode: "disk".to_owned() });
     let note = format!("{node}, {}", init.path.display());
     boot.disks.init = Some(init);
     Ok(note)
+}
+
+/// Mounts `device` on [`SYSROOT`], unless a root is mounted there.
+fn mount_root(boot: &mut Boot, device: &Path) -> Result<(), PhaseError> {
+    if is_mount_point(Path::new(SYSROOT)) {
+        return Ok(());
+    }
+    mount_ext4(boot, device, Path::new(SYSROOT), MsFlags::empty(), "errors=remount-ro")
 }

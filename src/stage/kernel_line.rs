@@ -6,14 +6,16 @@
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
+use fabric::id::ObjectId;
 use fabric::trust::RootMode;
+use ipnet::Ipv4Net;
 
 use crate::disk::DiskName;
 use crate::limits::Limits;
 
 use super::disk::options::{DiskOptions, DiskRoot, uuid};
 use super::root::options::{RootOptions, Seed};
-use super::value::{Address, Mac, NodeName, ReleaseId, ValueError, gateway};
+use super::value::{Mac, NodeName, ValueError, address, gateway};
 
 /// Longest line that is read. x86 kernels accept 2048 bytes, others up to 4096.
 pub(super) const MAX_LINE: usize = 16 * 1024;
@@ -34,11 +36,11 @@ const SWARM_PORT: u16 = 7744;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct KernelLine {
     /// `bootfabric.release`: the signed release to boot.
-    pub(super) release: Option<ReleaseId>,
+    pub(super) release: Option<ObjectId>,
     /// `bootfabric.epoch`: how far the signed heads had come.
     pub(super) epoch: u64,
     /// `bootfabric.address`: address and prefix of this machine.
-    pub(super) address: Option<Address>,
+    pub(super) address: Option<Ipv4Net>,
     /// `bootfabric.gateway`: the default router.
     pub(super) gateway: Option<Ipv4Addr>,
     /// `bootfabric.mac`: the interface that the firmware booted over.
@@ -137,9 +139,9 @@ impl Parsed {
         }
         let Some(name) = key.strip_prefix("bootfabric.") else { return Ok(()) };
         match name.replace('_', "-").as_str() {
-            "release" => line.release = Some(required(value)?.parse()?),
+            "release" => line.release = Some(required(value)?.parse().map_err(|_| ValueError::Release)?),
             "epoch" => line.epoch = required(value)?.parse().map_err(|_| ValueError::Count)?,
-            "address" => line.address = Some(required(value)?.parse()?),
+            "address" => line.address = Some(address(required(value)?)?),
             "gateway" => line.gateway = gateway(required(value)?)?,
             "mac" => line.mac = Some(required(value)?.parse()?),
             "peers" => line.peers = peers(required(value)?)?,

@@ -112,8 +112,10 @@ fn explain(present: &[Nic], wanted: Option<Mac>, modules: &Modules) -> PhaseErro
     match wanted {
         Some(wanted) if !present.is_empty() => {
             let present = names(&mut present.iter());
-            PhaseError::message(format!("the interface {wanted}, over which the firmware booted, is missing; this machine has {present}"))
-                .with_remedy("boot the machine again over the network")
+            let error = anyhow!(
+                "the interface {wanted}, over which the firmware booted, is missing; this machine has {present}"
+            );
+            PhaseError::from(error).with_remedy("boot the machine again over the network")
         }
         _ => PhaseError::message("no network interface was found")
             .with_remedy("connect a wired network card; a USB card may need its module in the image"),
@@ -135,7 +137,7 @@ pub(super) fn address(boot: &mut Boot, _: Duration) -> Result<String, PhaseError
     netlink::add_address(nic.index, address.into()).with_context(context)?;
     let mut note = address.to_string();
     if let Some(gateway) = boot.line.gateway {
-        if gateway == address.ip {
+        if gateway == address.addr() {
             return Err(anyhow!("bootfabric.gateway is this machine's own address, {gateway}").into());
         }
         netlink::set_route(nic.index, &Route::default_by(gateway.into())).with_context(context)?;

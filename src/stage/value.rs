@@ -4,7 +4,9 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::Ipv4Net;
+
+use crate::link::Cidr;
 
 /// A value cannot be used. Each text says what is expected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -71,24 +73,6 @@ pub enum ValueError {
     Flag,
 }
 
-/// Object id of a signed release: 64 lower-case hexadecimal digits.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct ReleaseId(String);
-
-impl FromStr for ReleaseId {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
-        if is_hash(text) { Ok(Self(text.to_ascii_lowercase())) } else { Err(ValueError::Release) }
-    }
-}
-
-impl fmt::Display for ReleaseId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
 /// Whether `text` has the form of a hash: 64 hexadecimal digits.
 pub(crate) fn is_hash(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
@@ -108,57 +92,13 @@ pub(super) fn gateway(text: &str) -> Result<Option<Ipv4Addr>, ValueError> {
     if is_of_a_machine(ip) { Ok(Some(ip)) } else { Err(ValueError::Gateway) }
 }
 
-/// The address of an interface with its prefix length.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Address {
-    /// The machine's address.
-    pub(crate) ip: Ipv4Addr,
-    /// Bits of the network part: 1 to 32.
-    pub(crate) prefix: u8,
-}
-
-impl Address {
-    fn mask(self) -> u32 {
-        u32::MAX.checked_shl(32 - u32::from(self.prefix)).unwrap_or(0)
-    }
-
-    /// Returns the broadcast address; networks with prefix 31 or 32 have none (RFC 3021).
-    pub(crate) fn broadcast(self) -> Option<Ipv4Addr> {
-        (self.prefix < 31).then(|| Ipv4Addr::from_bits(self.ip.to_bits() | !self.mask()))
-    }
-
-    fn is_network(self) -> bool {
-        self.prefix < 31 && self.ip.to_bits() & !self.mask() == 0
-    }
-}
-
-impl FromStr for Address {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
-        let (ip, prefix) = text.split_once('/').ok_or(ValueError::Address)?;
-        let ip: Ipv4Addr = ip.parse().map_err(|_| ValueError::Address)?;
-        let prefix: u8 = prefix.parse().map_err(|_| ValueError::Address)?;
-        let address = Self { ip, prefix };
-        let odd = !(1..=32).contains(&prefix)
-            || !is_of_a_machine(ip)
-            || address.is_network()
-            || address.broadcast() == Some(ip);
-        if odd { Err(ValueError::Address) } else { Ok(address) }
-    }
-}
-
-impl From<Address> for IpNet {
-    fn from(Address { ip, prefix }: Address) -> Self {
-        // The prefix was checked.
-        Ipv4Net::new_assert(ip, prefix).into()
-    }
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.ip, self.prefix)
-    }
+/// Parses the address of an interface with its prefix length.
+pub(super) fn address(text: &str) -> Result<Ipv4Net, ValueError> {
+    let net = text.parse::<Cidr>().ok().and_then(|cidr| cidr.net().ok()).ok_or(ValueError::Address)?;
+    // Networks with prefix 31 or 32 have neither a network nor a broadcast address (RFC 3021).
+    let reserved = net.prefix_len() < 31 && [net.network(), net.broadcast()].contains(&net.addr());
+    let usable = net.prefix_len() > 0 && is_of_a_machine(net.addr()) && !reserved;
+    if usable { Ok(net) } else { Err(ValueError::Address) }
 }
 
 /// An Ethernet address.
@@ -168,7 +108,7 @@ pub(super) struct Mac([u8; 6]);
 impl Mac {
     /// Returns the default name of a node: `node-` and the digits of the address.
     pub(super) fn node_name(self) -> String {
-        self.0.iter().fold("node-".to_owned(), |name, byte| format!("{name}{byte:02x}"))
+        format!("node-{}", hex::encode(self.0))
     }
 }
 
@@ -244,17 +184,18 @@ mod tests {
             "::1/64",
             "10.0.0.1/24/1",
         ] {
-            assert_eq!(text.parse::<Address>(), Err(ValueError::Address), "{text}");
+            assert_eq!(address(text), Err(ValueError::Address), "{text}");
         }
     }
 
     #[test]
     fn broadcast_addresses_follow_the_prefix() {
-        let broadcast = |text: &str| text.parse::<Address>().unwrap().broadcast().map(|ip| ip.to_string());
-        assert_eq!(broadcast("10.77.0.23/24").as_deref(), Some("10.77.0.255"));
-        assert_eq!(broadcast("10.77.0.23/1").as_deref(), Some("127.255.255.255"));
-        assert_eq!(broadcast("10.77.0.23/31"), None);
-        assert_eq!(broadcast("10.77.0.23/32"), None);
+        for text in ["10.77.0.255/24", "10.77.0.23/30", "191.255.255.255/2"] {
+            assert_eq!(address(text), Err(ValueError::Address), "{text}");
+        }
+        for text in ["10.77.0.23/24", "10.77.0.255/1", "10.77.0.22/31", "10.77.0.23/31", "10.77.0.23/32"] {
+            assert_eq!(address(text).unwrap().to_string(), text);
+        }
     }
 
     #[test]

@@ -12,10 +12,9 @@ use std::time::Duration;
 use anyhow::Context;
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{Release, SignedRelease, TrustRoot};
-use nix::mount::MsFlags;
 
 use super::found::Target;
-use super::{LOADER, STORE_PATIENCE, find, mount_ext4, mount_store};
+use super::{LOADER, STORE_PATIENCE, find, mount_root, mount_store};
 use crate::disk::{self, Image, Prepared, Sizes, Step};
 use crate::event::{Event, millis};
 use crate::memory;
@@ -24,7 +23,6 @@ use crate::stage::agent_view::ROOT;
 use crate::stage::agent_wait::until;
 use crate::stage::boot::Boot;
 use crate::stage::config::STORE;
-use crate::stage::mounts::is_mount_point;
 use crate::stage::phase::{Host, PhaseError};
 use crate::stage::root::mounted::SYSROOT;
 
@@ -122,10 +120,7 @@ pub(in crate::stage) fn empty_root(boot: &mut Boot, content: u64) -> Result<(), 
         Some(device) => device.clone(),
         None => device(boot, Prepared::root)?,
     };
-    if !is_mount_point(Path::new(SYSROOT)) {
-        let options = "errors=remount-ro";
-        mount_ext4(boot, &device.display().to_string(), Path::new(SYSROOT), MsFlags::empty(), options)?;
-    }
+    mount_root(boot, &device)?;
     target(boot)?.root = Some(device);
     clear(Path::new(SYSROOT)).map_err(|error| {
         let text = format!("cannot delete the root of an earlier attempt: {error}");

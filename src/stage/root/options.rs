@@ -1,6 +1,5 @@
 //! Options for the root on the kernel line.
 
-use std::fmt;
 use std::str::FromStr;
 
 use fabric::trust::RootMode;
@@ -98,12 +97,6 @@ impl FromStr for Compression {
             .into_iter()
             .find(|known| known.name() == text)
             .ok_or(ValueError::Compression)
-    }
-}
-
-impl fmt::Display for Compression {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
     }
 }
 
