@@ -2,12 +2,14 @@
 //!
 //! zstd is unpacked by its library, gzip and xz by their programs, which every system has.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::path::Path;
 use std::process::{ChildStdout, Stdio};
 
 use super::tool::{GZIP, Running, Tool, ToolError, XZ};
+use crate::file_head;
 
 /// Largest window of a zstd archive (log2 of bytes): that of `zstd --ultra --long=31`.
 const MAX_ZSTD_WINDOW: u32 = 31;
@@ -71,6 +73,20 @@ impl Unpacked {
             Self::Plain(_) | Self::Zstd(_) => Ok(()),
         }
     }
+}
+
+/// Reads the file `path` and unpacks it as `suffix` says. Of a plain or zstd file it returns at most `limit` bytes.
+pub(super) fn read(path: &Path, suffix: Option<&OsStr>, limit: u64) -> Result<Vec<u8>, ArchiveError> {
+    Ok(match suffix.and_then(OsStr::to_str) {
+        Some("xz") => XZ.filter(&["-dc"], path)?,
+        Some("gz") => GZIP.filter(&["-dc"], path)?,
+        Some("zst") => {
+            let mut bytes = Vec::new();
+            zstd::Decoder::new(File::open(path)?)?.take(limit).read_to_end(&mut bytes)?;
+            bytes
+        }
+        _ => file_head::read(path, limit)?,
+    })
 }
 
 impl Read for Unpacked {

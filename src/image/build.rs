@@ -7,13 +7,12 @@ use std::path::PathBuf;
 use std::thread;
 
 use fabric::content::BlobRef;
-use fabric::store::{Store, StoreError};
 use fabric::trust::{Arch, Loader, Release, RootFormat, RootMode, Statement, TrustError, TrustRoot};
 use serde::Serialize;
 
 use super::build_store::BuildStore;
 use super::firmware::{FirmwareReport, FirmwareSource};
-use super::first_stage::{self, FirstStage, Part};
+use super::first_stage::{self, Part};
 use super::kernel::{Kernel, KernelSource};
 use super::loaders::{self, LoaderFile};
 use super::modules::Absent;
@@ -141,7 +140,14 @@ pub fn build(
     let (root_blob, content) = packed?;
     let first_stage = first_stage.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
 
-    let blobs = add_blobs(&place.store, &kernel, &first_stage, root_blob, loaders)?;
+    let store = &place.store;
+    let loader = |(name, bytes): (String, Vec<u8>)| Ok(Loader { name, blob: store.add_bytes(&bytes)? });
+    let blobs = Blobs {
+        loaders: loaders.into_iter().map(loader).collect::<anyhow::Result<_>>()?,
+        kernel: store.add_bytes(&kernel.bytes)?,
+        first_stage: store.add_bytes(&first_stage.bytes)?,
+        root: root_blob,
+    };
     Ok(Built {
         release: release(request, &kernel.version, content, blobs),
         first_stage: first_stage.parts,
@@ -194,23 +200,6 @@ struct Blobs {
     first_stage: BlobRef,
     root: BlobRef,
     loaders: Vec<Loader>,
-}
-
-fn add_blobs(
-    store: &Store,
-    kernel: &Kernel,
-    first_stage: &FirstStage,
-    root: BlobRef,
-    loaders: Vec<(String, Vec<u8>)>,
-) -> Result<Blobs, StoreError> {
-    let loaders =
-        loaders.into_iter().map(|(name, bytes)| Ok(Loader { name, blob: store.add_bytes(&bytes)? }));
-    Ok(Blobs {
-        loaders: loaders.collect::<Result<Vec<_>, StoreError>>()?,
-        kernel: store.add_bytes(&kernel.bytes)?,
-        first_stage: store.add_bytes(&first_stage.bytes)?,
-        root,
-    })
 }
 
 fn release(request: &BuildRequest, kernel_version: &str, content: Content, blobs: Blobs) -> Release {

@@ -65,12 +65,9 @@ impl Archive {
         let ends = name.char_indices().filter(|&(_, c)| c == '/').map(|(at, _)| at).chain([name.len()]);
         for end in ends {
             let part = name.get(..end).unwrap_or(name);
-            match self.nodes.entry(part.to_owned()) {
-                Entry::Vacant(free) => {
-                    free.insert(Node { mode: DIRECTORY | 0o755, device: (0, 0), content: Vec::new() });
-                }
-                Entry::Occupied(node) if node.get().is_directory() => {}
-                Entry::Occupied(_) => return Err(CpioError::NotADirectory(part.to_owned())),
+            let new = Node { mode: DIRECTORY | 0o755, device: (0, 0), content: Vec::new() };
+            if !self.nodes.entry(part.to_owned()).or_insert(new).is_directory() {
+                return Err(CpioError::NotADirectory(part.to_owned()));
             }
         }
         Ok(())
@@ -103,8 +100,7 @@ impl Archive {
 
     /// Returns the number of entries that are not directories, and the bytes of their contents.
     pub(super) fn content(&self) -> (usize, u64) {
-        let files = || self.nodes.values().filter(|node| !node.is_directory());
-        (files().count(), files().map(|node| node.content.len() as u64).sum())
+        self.content_below("")
     }
 
     /// Returns the same for the entries whose names begin with `prefix`.

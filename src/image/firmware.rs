@@ -4,12 +4,11 @@
 //! `MODULE_FIRMWARE`). They are stored unpacked, as not every kernel unpacks firmware.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use super::tool::{ToolError, XZ};
+use super::archive::{self, ArchiveError};
 use crate::{elf, in_root};
 
 /// Most bytes of firmware in a first stage, unpacked: it is held in memory twice while the machine starts.
@@ -47,23 +46,10 @@ pub struct FirmwareReport {
 
 /// Why firmware cannot be read.
 #[derive(Debug, thiserror::Error)]
-pub enum FirmwareError {
-    /// A file is damaged.
-    #[error("cannot read the firmware file `{}`", path.display())]
-    Read {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// A compressed file is damaged.
-    #[error("cannot unpack the firmware file `{}`", path.display())]
-    Unpack {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: ToolError,
-    },
+#[error("cannot read the firmware file `{}`", path.display())]
+pub struct FirmwareError {
+    path: PathBuf,
+    source: ArchiveError,
 }
 
 /// Returns the files that a module with the content `module` may request, without invalid names.
@@ -117,25 +103,16 @@ fn locate(place: &Path, name: &str) -> Option<PathBuf> {
 }
 
 fn unpacked(path: &Path) -> Result<Vec<u8>, FirmwareError> {
-    let read = |source| FirmwareError::Read { path: path.to_owned(), source };
-    match path.extension().and_then(|ending| ending.to_str()) {
-        Some("xz") => XZ
-            .filter(&["-dc"], path)
-            .map_err(|source| FirmwareError::Unpack { path: path.to_owned(), source }),
-        Some("zst") => {
-            use std::io::Read;
-            let mut bytes = Vec::new();
-            let decoder = fs::File::open(path).and_then(zstd::Decoder::new).map_err(read)?;
-            // One byte more than fits shows that it is too large.
-            decoder.take(MAX_FIRMWARE + 1).read_to_end(&mut bytes).map_err(read)?;
-            Ok(bytes)
-        }
-        _ => fs::read(path).map_err(read),
-    }
+    // The kernel does not unpack gzip: such a file is what the driver asks for.
+    let suffix = path.extension().filter(|suffix| *suffix != "gz");
+    // One byte more than fits shows that it is too large.
+    let read = archive::read(path, suffix, MAX_FIRMWARE + 1);
+    read.map_err(|source| FirmwareError { path: path.to_owned(), source })
 }
 
 #[cfg(test)]
 pub(super) mod tests {
+    use std::fs;
     use std::os::unix::fs::symlink;
     use std::process::Command;
 

@@ -1,15 +1,13 @@
 //! Copies the chosen modules and their part of the index into the first stage.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::select::{Selection, unpacked_path};
+use crate::image::archive::{self, ArchiveError};
 use crate::image::cpio::{Archive, CpioError};
 use crate::image::firmware;
 use crate::image::kernel::Kernel;
-use crate::image::tool::{GZIP, Tool, ToolError, XZ};
 use crate::module_index::ModuleIndex;
 
 /// Largest module, unpacked, in bytes; the largest of a distribution has 12 MB.
@@ -19,20 +17,12 @@ const MAX_MODULE: u64 = 256 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum PackError {
     /// A module's file cannot be read or unpacked.
-    #[error("cannot read the module `{}`: the kernel package is incomplete or damaged", path.display())]
+    #[error("cannot read the module `{}` of the kernel package", path.display())]
     Read {
         /// The file.
         path: PathBuf,
         /// Why.
-        source: std::io::Error,
-    },
-    /// A program that unpacks modules failed.
-    #[error("cannot unpack the module `{}`", path.display())]
-    Unpack {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: ToolError,
+        source: ArchiveError,
     },
     /// A file cannot go into the archive.
     #[error(transparent)]
@@ -83,8 +73,11 @@ pub(in crate::image) fn add_to(
     for name in &selection.modules {
         let Some(module) = index.modules.get(name) else { continue };
         let path = kernel.modules.join(&module.path);
-        let real = kernel.real_path(&path).map_err(|source| PackError::Read { path, source })?;
-        let bytes = unpacked(&real)?;
+        let read = || {
+            let real = kernel.real_path(&path)?;
+            archive::read(&real, real.extension(), MAX_MODULE)
+        };
+        let bytes = read().map_err(|source| PackError::Read { path, source })?;
         let class = packed.classes.entry(class(&module.path)).or_default();
         *class = (class.0 + 1, class.1 + bytes.len() as u64);
         packed.firmware.extend(firmware::wanted_by(&bytes));
@@ -94,24 +87,4 @@ pub(in crate::image) fn add_to(
         archive.file(&format!("{target}/{name}"), 0o644, text.into_bytes())?;
     }
     Ok(packed)
-}
-
-fn unpacked(path: &Path) -> Result<Vec<u8>, PackError> {
-    let tool = |tool: Tool| {
-        tool.filter(&["-dc"], path).map_err(|source| PackError::Unpack { path: path.to_owned(), source })
-    };
-    match path.extension().and_then(|suffix| suffix.to_str()) {
-        Some("xz") => tool(XZ),
-        Some("gz") => tool(GZIP),
-        Some("zst") => read(path, zstd::Decoder::new),
-        _ => read(path, Ok),
-    }
-}
-
-fn read<R: Read>(path: &Path, decode: impl FnOnce(File) -> io::Result<R>) -> Result<Vec<u8>, PackError> {
-    let mut bytes = Vec::new();
-    let read =
-        File::open(path).and_then(decode).and_then(|from| from.take(MAX_MODULE).read_to_end(&mut bytes));
-    read.map_err(|source| PackError::Read { path: path.to_owned(), source })?;
-    Ok(bytes)
 }

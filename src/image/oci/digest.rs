@@ -11,36 +11,15 @@ use serde::Deserialize;
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Digest {
-    algorithm: Hash,
+    name: String,
+    algorithm: &'static Algorithm,
     hex: String,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Hash {
-    Sha256,
-    Sha512,
-}
-
-impl Hash {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Sha256 => "sha256",
-            Self::Sha512 => "sha512",
-        }
-    }
-
-    fn algorithm(self) -> &'static Algorithm {
-        match self {
-            Self::Sha256 => &SHA256,
-            Self::Sha512 => &SHA512,
-        }
-    }
 }
 
 impl Digest {
     /// Returns the path of the content below `blobs` in an image layout.
     pub(super) fn path(&self) -> String {
-        format!("{}/{}", self.algorithm.name(), self.hex)
+        format!("{}/{}", self.name, self.hex)
     }
 
     /// Checks small content; `what` names it in the error.
@@ -52,7 +31,7 @@ impl Digest {
 
     /// Starts to check content that is read in pieces.
     pub(super) fn checker(&self) -> Checker {
-        Checker { context: Context::new(self.algorithm.algorithm()), expected: self.clone() }
+        Checker { context: Context::new(self.algorithm), expected: self.clone() }
     }
 }
 
@@ -61,11 +40,16 @@ impl FromStr for Digest {
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
         let (name, hex) = text.split_once(':').unwrap_or_default();
-        let algorithm = [Hash::Sha256, Hash::Sha512].into_iter().find(|hash| hash.name() == name);
-        let algorithm = algorithm.filter(|hash| hash.algorithm().output_len() * 2 == hex.len());
+        let algorithm = match (name, hex.len()) {
+            ("sha256", 64) => Some(&SHA256),
+            ("sha512", 128) => Some(&SHA512),
+            _ => None,
+        };
         let lower = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
         match algorithm {
-            Some(algorithm) if hex.bytes().all(lower) => Ok(Self { algorithm, hex: hex.to_owned() }),
+            Some(algorithm) if hex.bytes().all(lower) => {
+                Ok(Self { name: name.to_owned(), algorithm, hex: hex.to_owned() })
+            }
             _ => bail!(
                 "`{text}` is not a digest: expected sha256: and 64 hexadecimal digits, or sha512: and 128"
             ),
@@ -83,7 +67,7 @@ impl TryFrom<String> for Digest {
 
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.algorithm.name(), self.hex)
+        write!(f, "{}:{}", self.name, self.hex)
     }
 }
 
@@ -100,7 +84,7 @@ impl Checker {
 
     pub(super) fn finish(self, what: &str) -> anyhow::Result<()> {
         let hex = hex::encode(self.context.finish());
-        let found = Digest { algorithm: self.expected.algorithm, hex };
+        let found = Digest { hex, ..self.expected.clone() };
         let expected = self.expected;
         ensure!(
             found == expected,

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 
 use super::pack::Stream;
@@ -58,21 +57,18 @@ fn module_files(kernel: &Kernel, target: &str) -> Result<Vec<Added>, RootError> 
     // Sorted by path: parents come first, and the index has its place among the rest wherever it is.
     let mut entries = BTreeMap::new();
     for directory in [&kernel.modules, &kernel.index] {
-        collect(kernel, directory, target, &mut entries)
-            .map_err(|(path, source)| RootError::Read { path, source })?;
+        collect(kernel, directory, target, &mut entries)?;
     }
     Ok(entries.into_values().collect())
 }
-
-type At = (PathBuf, io::Error);
 
 fn collect(
     kernel: &Kernel,
     from: &Path,
     target: &str,
     entries: &mut BTreeMap<String, Added>,
-) -> Result<(), At> {
-    let at = |source| (from.to_owned(), source);
+) -> Result<(), RootError> {
+    let at = |source| RootError::Read { path: from.to_owned(), source };
     entries.insert(target.to_owned(), Added::Directory { path: target.to_owned(), mode: 0o755 });
     for entry in fs::read_dir(from).map_err(at)? {
         let entry = entry.map_err(at)?;

@@ -2,7 +2,7 @@
 //! needed.
 
 use std::collections::{BTreeSet, HashMap};
-use std::fs::{self, File};
+use std::fs;
 
 use tempfile::TempDir;
 
@@ -57,10 +57,7 @@ impl Root {
                 for name in names {
                     let target = dir.path().join(name);
                     let parent = target.parent().map_or(Ok(()), fs::create_dir_all);
-                    let write = parent.and_then(|()| {
-                        use std::io::Write;
-                        File::create(&target)?.write_all(&bytes)
-                    });
+                    let write = parent.and_then(|()| fs::write(&target, &bytes));
                     write.map_err(|source| TemporaryError::of(source, member.size))?;
                 }
             }

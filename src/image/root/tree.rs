@@ -89,11 +89,9 @@ impl Tree {
             let Some(entry) =
                 self.entries.get(&target).filter(|_| self.kind(&target) != Some(Kind::Directory))
             else {
-                let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-                return Err(TarError::LinkToNothing {
-                    member: text(&member.path),
-                    target: text(&member.link),
-                });
+                let target = String::from_utf8_lossy(&member.link);
+                let why = format!("is a hard link to `{target}`, which does not exist");
+                return Err(TarError::refused(&member.path, &why));
             };
             if target == path {
                 return Ok(None);
@@ -139,10 +137,8 @@ impl Tree {
         let mut open: Vec<&[u8]> = parts(path).collect();
         open.reverse();
         let (mut at, mut links) = (Vec::new(), 0);
-        let refused = |through: &[u8], why| TarError::Through {
-            member: String::from_utf8_lossy(member).into_owned(),
-            through: String::from_utf8_lossy(through).into_owned(),
-            why,
+        let refused = |through: &[u8], why: &str| {
+            TarError::refused(member, &format!("is below `{}`, {why}", String::from_utf8_lossy(through)))
         };
         while let Some(part) = open.pop() {
             if part == b".." {

@@ -42,37 +42,23 @@ pub enum TarError {
         /// The member, with its target if it is a hard link.
         member: String,
     },
-    /// A kind of member that no root has.
-    #[error("the archive is refused: its member `{member}` has the unknown type `{kind}`")]
-    Kind {
+    /// A member that cannot be part of a root.
+    #[error("the archive is refused: its member `{member}` {why}")]
+    Refused {
         /// The member.
         member: String,
-        /// The type flag.
-        kind: char,
-    },
-    /// A member below something that is no directory.
-    #[error("the archive is refused: its member `{member}` is below `{through}`, {why}")]
-    Through {
-        /// The member.
-        member: String,
-        /// The link or file above it.
-        through: String,
-        /// What is wrong with that.
-        why: &'static str,
-    },
-    /// A hard link without a target.
-    #[error(
-        "the archive is refused: its member `{member}` is a hard link to `{target}`, which does not exist"
-    )]
-    LinkToNothing {
-        /// The member.
-        member: String,
-        /// Its target.
-        target: String,
+        /// What is wrong with it.
+        why: String,
     },
     /// Reading failed.
     #[error("cannot read the archive")]
     Io(#[from] io::Error),
+}
+
+impl TarError {
+    pub(in crate::image) fn refused(member: &[u8], why: &str) -> Self {
+        Self::Refused { member: String::from_utf8_lossy(member).into_owned(), why: why.to_owned() }
+    }
 }
 
 /// An archive being read.
@@ -185,7 +171,9 @@ impl<R: Read> TarReader<R> {
             // `D`: a directory with a list of its files, as GNU tar's incremental archives have it.
             b'5' | b'D' => Kind::Directory,
             b'6' => Kind::Fifo,
-            other => return Err(TarError::Kind { member: name, kind: char::from(other) }),
+            other => {
+                return Err(TarError::refused(&raw, &format!("has the unknown type `{}`", char::from(other))));
+            }
         };
         let path = inside(&raw).ok_or_else(|| TarError::Outside { member: name.clone() })?;
         let link = extended.link.take();
