@@ -10,7 +10,7 @@
 //! | [`begin`], [`handover`] | the start, and taking over from a running node |
 //! | [`view`] | what the node knows at the moment |
 //! | [`join`] | downloading a release |
-//! | [`arriving_root`], [`unpack`], [`given_back`] | the root during its download; unpacking it meanwhile; deleting its blob |
+//! | [`arriving_root`], [`unpack`], [`root_dropped`] | the root during its download; unpacking it meanwhile; deleting its blob |
 //! | [`files`], [`own_files`], [`script`], [`boot_blob`] | the files that it serves |
 //! | [`boots`], [`boot_steps`] | the progress of each machine |
 //! | [`metrics`], [`exporters`] | counters of this node, and what other programs of the machine measure |
@@ -45,7 +45,6 @@ pub(crate) mod configure;
 pub(crate) mod control;
 mod exporters;
 pub(crate) mod files;
-mod given_back;
 mod handover;
 mod hosts;
 mod identity;
@@ -64,6 +63,7 @@ mod own_files;
 mod publish;
 mod requests;
 pub(crate) mod rollout;
+mod root_dropped;
 mod script;
 mod services;
 mod sharing;

@@ -7,13 +7,13 @@
 //! |---|---|
 //! | [`ticket`] | the file's hash and the first addresses, as one word of text |
 //! | [`address`] | the addresses to listen on and to tell peers |
-//! | `station` | the running swarm, exchange and HTTP service |
+//! | `node` | the running swarm, exchange and HTTP service |
 //! | `fetch`, `output` | downloading a file; writing it to a file or a disk |
 
 pub mod address;
 pub(crate) mod fetch;
+pub(crate) mod node;
 mod output;
-pub(crate) mod station;
 pub mod ticket;
 
 pub use ticket::Ticket;

@@ -12,7 +12,7 @@ use crate::limits::{Rate, raise_open_files};
 use crate::share::Ticket;
 use crate::share::address::ListenAt;
 use crate::share::fetch::{Plan, fetch};
-use crate::share::station::Setup;
+use crate::share::node::Setup;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

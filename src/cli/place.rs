@@ -11,7 +11,7 @@ use crate::node::control::{Outcome, Request, ask_node};
 
 /// The fabric and the store of a command.
 #[derive(Debug, Clone, clap::Args)]
-pub(super) struct Place {
+pub(super) struct FabricArgs {
     /// The fabric's directory [default: see `init --help`]
     #[arg(long, value_name = "DIR")]
     pub(super) fabric: Option<PathBuf>,
@@ -23,7 +23,7 @@ pub(super) struct Place {
     pub(super) json: bool,
 }
 
-impl Place {
+impl FabricArgs {
     pub(super) fn home(&self) -> anyhow::Result<Home> {
         Home::at(self.fabric.as_deref())
     }

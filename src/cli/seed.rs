@@ -8,16 +8,14 @@ use anyhow::{Context, ensure};
 use fabric::content::BlobRef;
 use fabric::store::{LockMode, Store, StoreOptions};
 
-use tokio::sync::broadcast::error::RecvError;
-
 use super::output::print_line;
 use super::transfer_bar::TransferBar;
-use crate::event::{self, Event, Events, Record};
+use crate::event::{self, Event, Events};
 use crate::human::human_bytes;
 use crate::limits::{Rate, raise_open_files};
 use crate::share::Ticket;
 use crate::share::address::ListenAt;
-use crate::share::station::{Setup, ShareNode};
+use crate::share::node::{Setup, ShareNode};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

@@ -4,7 +4,7 @@ use clap::Subcommand;
 use fabric::store::{Item, StoreError};
 
 use super::output::{print_json, print_line};
-use super::place::{NodeArgs, Place};
+use super::place::{FabricArgs, NodeArgs};
 
 mod change;
 mod list;
@@ -46,7 +46,7 @@ enum Command {
 #[derive(Debug, clap::Args)]
 struct ListArgs {
     #[command(flatten)]
-    place: Place,
+    place: FabricArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -58,7 +58,7 @@ repairs it at its next start.
 Exit status: 0 no damage; 1 damage, or something could not be read.")]
 struct VerifyArgs {
     #[command(flatten)]
-    place: Place,
+    place: FabricArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -69,7 +69,7 @@ struct GcArgs {
     #[command(flatten)]
     node: NodeArgs,
     #[command(flatten)]
-    place: Place,
+    place: FabricArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -88,7 +88,7 @@ struct PinArgs {
     #[command(flatten)]
     node: NodeArgs,
     #[command(flatten)]
-    place: Place,
+    place: FabricArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -98,7 +98,7 @@ struct UnpinArgs {
     #[command(flatten)]
     node: NodeArgs,
     #[command(flatten)]
-    place: Place,
+    place: FabricArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -111,7 +111,7 @@ struct LimitArgs {
     #[command(flatten)]
     node: NodeArgs,
     #[command(flatten)]
-    place: Place,
+    place: FabricArgs,
 }
 
 /// Runs the command.

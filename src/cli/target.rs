@@ -8,7 +8,7 @@ use fabric::store::{LockMode, Store, StoreError, StoreOptions};
 use fabric::trust::TrustRoot;
 use serde::de::DeserializeOwned;
 
-use super::place::{NodeArgs, Place};
+use super::place::{FabricArgs, NodeArgs};
 use crate::convert::convert_old;
 use crate::home::Home;
 use crate::node::control::{NodeFabric, Request, is_served, socket_path};
@@ -23,7 +23,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct TargetArgs {
     #[command(flatten)]
-    pub(super) place: Place,
+    pub(super) place: FabricArgs,
     #[command(flatten)]
     pub(super) node: NodeArgs,
 }

@@ -20,8 +20,8 @@ use tokio::sync::mpsc;
 
 use super::arriving_root::ArrivingRoot;
 use super::config::NodeConfig;
-use super::given_back::{is_given_back, note_given_back};
 use super::not_admitted::NotAdmitted;
+use super::root_dropped::{is_dropped, note_dropped};
 use super::view::{KnownRelease, View};
 use crate::event::{Event, Events, Source};
 use crate::home::RELEASE_HEAD;
@@ -102,9 +102,9 @@ impl Join {
         // An unpacked root needs no more memory, and its deleted blob is not fetched again.
         let (mode, root) = (release.release.root_mode, release.release.root);
         let (drops, shares) = (config.drops_root(mode), config.shares_root(mode).is_some());
-        let died = !is_successor && is_given_back(&config.state, &root.blob);
-        let given_back = died || is_successor && (drops || shares && self.store.blob(&root.blob).is_some());
-        if config.volatile && !given_back {
+        let died = !is_successor && is_dropped(&config.state, &root.blob);
+        let root_dropped = died || is_successor && (drops || shares && self.store.blob(&root.blob).is_some());
+        if config.volatile && !root_dropped {
             self.memory(&release.release, config.root_mode(mode)).await;
         }
         self.boot_blobs(&release.release).await;
@@ -122,7 +122,7 @@ impl Join {
                 reused: bytes,
             });
         }
-        if !given_back {
+        if !root_dropped {
             self.root(&release.release).await;
         }
         if is_successor {
@@ -232,7 +232,7 @@ impl Join {
     pub(crate) async fn drop_root(&self) -> anyhow::Result<()> {
         let release = self.view.release().context("no release is known")?;
         let root = release.release.root;
-        note_given_back(&self.view.config().state, &root.blob)?;
+        note_dropped(&self.view.config().state, &root.blob)?;
         self.forget(root.blob).await?;
         self.events.emit(Event::RootDropped { blob: root.blob.to_string(), bytes: root.size });
         Ok(())

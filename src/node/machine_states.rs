@@ -178,7 +178,7 @@ pub(super) async fn write(node: Join) {
     let mut facts = node.view.watch();
     let boots = node.view.boots();
     let mut written = None;
-    let past = hear_of_past(&node);
+    let past = wait_for_earlier_state(&node);
     tokio::pin!(past);
     let mut knows_past = false;
     loop {
@@ -223,17 +223,17 @@ pub(super) async fn write(node: Join) {
 
 /// Waits until others have said what this machine wrote before it restarted with the same key, at most [`PAST`]. That tells
 /// what it was doing in a rollout, and its next state replaces it.
-async fn hear_of_past(node: &Join) {
+async fn wait_for_earlier_state(node: &Join) {
     // An operator's node takes no part in rollouts.
     if node.view.config().release.is_none() {
         return;
     }
-    let heard = async {
+    let known = async {
         while !all(&node.swarm).await.values().any(|known| known.author == node.view.node) {
             tokio::time::sleep(COLLECT).await;
         }
     };
-    let _ = tokio::time::timeout(PAST, heard).await;
+    let _ = tokio::time::timeout(PAST, known).await;
 }
 
 /// Returns the next state of a machine, if `new` differs from the old one.

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use super::join::Join;
 use super::machine_states::{self, KnownState};
-use super::view::{Heard, KnownRelease, View};
+use super::view::{KnownRelease, RolloutProgress, View};
 use super::{boot, mac_bytes, next_boot};
 use crate::carry;
 use crate::event::Event;
@@ -40,7 +40,7 @@ const PACE: Duration = Duration::from_millis(100);
 /// How often a machine looks at its turn if nothing changes.
 const LOOK: Duration = Duration::from_secs(5);
 /// How long a machine that has just started waits to hear what it did before.
-const HEARSAY: Duration = Duration::from_secs(10);
+const LAST_STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a machine stays up after its last step was signed, so that others have it.
 const SPREAD: Duration = Duration::from_millis(700);
 /// Pause between two checks of a machine's health, and the longest time of one.
@@ -245,14 +245,14 @@ impl Join {
         let is_brief = || !is_successor && Path::new(SERVICE).exists();
         let mut changes = self.view.watch();
         // It may have gone down in the middle of a rollout, and only the others know.
-        let heard = async {
+        let known = async {
             while self.part().is_none_or(|part| part.step.state == State::Waiting) {
                 if changes.changed().await.is_err() {
                     return;
                 }
             }
         };
-        let _ = timeout(HEARSAY, heard).await;
+        let _ = timeout(LAST_STEP_TIMEOUT, known).await;
         loop {
             changes.mark_unchanged();
             if let Some(part) = self.part().filter(|_| !is_brief()) {
@@ -331,11 +331,11 @@ impl Join {
                 let turn = {
                     let facts = self.view.facts();
                     facts.rollouts.get(&part.group).map(|known| {
-                        let mut heard = facts.heard(known);
-                        if let Some(own) = heard.steps.get_mut(part.number) {
+                        let mut progress = facts.progress(known);
+                        if let Some(own) = progress.steps.get_mut(part.number) {
                             *own = part.step;
                         }
-                        heard.turn(&part.rollout, part.number)
+                        progress.turn(&part.rollout, part.number)
                     })
                 };
                 if turn == Some(Turn::Go) {
@@ -348,7 +348,7 @@ impl Join {
             State::Returned => {}
             state => {
                 let why = match state {
-                    State::Failed => self.heard_why().await,
+                    State::Failed => self.failure_reason().await,
                     _ => format!("the machine came back with {}", part.runs.release.version),
                 };
                 self.resume(&part).await;
@@ -392,7 +392,7 @@ impl Join {
     }
 
     /// Returns why this machine failed, as it or another node has signed it.
-    async fn heard_why(&self) -> String {
+    async fn failure_reason(&self) -> String {
         let mac = mac_bytes(&self.view.config().mac).unwrap_or_default();
         let known = machine_states::all(&self.swarm).await.remove(&mac);
         let why = known.map(|known| why_of(&known.state.failure)).unwrap_or_default();
@@ -590,20 +590,21 @@ impl Join {
         let states = machine_states::all(&self.swarm).await;
         let (rollouts, online) = {
             let facts = self.view.facts();
-            let heard = facts
+            let progress = facts
                 .rollouts
                 .iter()
-                .map(|(group, known)| (group.clone(), known.rollout.clone(), facts.heard(known)));
-            (heard.collect::<Vec<_>>(), facts.online())
+                .map(|(group, known)| (group.clone(), known.rollout.clone(), facts.progress(known)));
+            (progress.collect::<Vec<_>>(), facts.online())
         };
-        let status = |(group, rollout, heard): (String, Rollout, Heard)| {
+        let status = |(group, rollout, progress): (String, Rollout, RolloutProgress)| {
             let mut explained = 0;
             let machine = |(number, mac): (usize, &Mac)| {
-                let (step, known) = (heard.steps.get(number).copied().unwrap_or_default(), states.get(mac));
+                let (step, known) =
+                    (progress.steps.get(number).copied().unwrap_or_default(), states.get(mac));
                 let why = match step.state {
                     State::Staged if explained < MAX_EXPLAINED => {
                         explained += 1;
-                        match heard.turn(&rollout, number) {
+                        match progress.turn(&rollout, number) {
                             Turn::Wait(why) => why.to_string(),
                             Turn::Go => "for a moment".to_owned(),
                         }
@@ -617,7 +618,7 @@ impl Join {
                     state: step.state,
                     round: step.round,
                     online: online.contains(mac),
-                    skipped: rollout.is_skipped(number) || heard.left.contains(&number),
+                    skipped: rollout.is_skipped(number) || progress.left.contains(&number),
                     why,
                     seconds: known.map_or(0, |known| known.age.as_secs()),
                 }

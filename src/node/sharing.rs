@@ -10,8 +10,8 @@ use fabric::exchange::{FetchError, ShareReport};
 use fabric::id::BlobId;
 use tokio::time::MissedTickBehavior;
 
-use super::given_back::note_given_back;
 use super::join::Join;
+use super::root_dropped::note_dropped;
 use super::unpack;
 use crate::event::Event;
 use crate::memory;
@@ -34,7 +34,7 @@ impl Join {
         let release = self.view.release().context("no release is known")?;
         let (root, mode) = (release.release.root, release.release.root_mode);
         let copies = self.view.config().shares_root(mode).context("this node keeps the whole blob")?;
-        note_given_back(&self.view.config().state, &root.blob)?;
+        note_dropped(&self.view.config().state, &root.blob)?;
         if !self.exchange.share(&root.blob, copies).await? {
             anyhow::bail!("the store does not hold the blob");
         }

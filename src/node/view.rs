@@ -62,7 +62,7 @@ pub(crate) struct Machine<'a> {
 }
 
 /// What a node has heard of the machines of a rollout.
-pub(super) struct Heard {
+pub(super) struct RolloutProgress {
     /// One for each machine, in the order of the list.
     pub(super) steps: Vec<Step>,
     /// Machines that a newer rollout has taken over.
@@ -73,7 +73,7 @@ pub(super) struct Heard {
     is_held: bool,
 }
 
-impl Heard {
+impl RolloutProgress {
     /// Whether it is the turn of machine `number`.
     pub(super) fn turn(&self, rollout: &Rollout, number: usize) -> Turn {
         if self.is_held {
@@ -202,7 +202,7 @@ impl Facts {
     }
 
     /// Returns what this node has heard of the machines of a rollout.
-    pub(super) fn heard(&self, known: &KnownRollout) -> Heard {
+    pub(super) fn progress(&self, known: &KnownRollout) -> RolloutProgress {
         let (rollout, online) = (&known.rollout, self.online());
         let newer: BTreeSet<u32> = self
             .rollouts
@@ -229,7 +229,7 @@ impl Facts {
             !rollout.is_skipped(*number) && (is_busy || !online.contains(*mac) && !step.state.is_down())
         };
         let missing = rollout.machines.iter().zip(&steps).enumerate().filter(is_missing).count();
-        Heard { steps, left, missing, is_held: known.is_held }
+        RolloutProgress { steps, left, missing, is_held: known.is_held }
     }
 
     fn statements(&self) -> Option<(&Settings, &Configuration, &SwarmHandle)> {

@@ -12,8 +12,8 @@ use fabric::exchange::{Priority, Progress};
 use fabric::store::{Blob, LockMode, Store, StoreOptions};
 use fabric::swarm::ObjectError;
 
+use super::node::{Setup, ShareNode};
 use super::output::{Output, Work};
-use super::station::{Setup, ShareNode};
 use super::ticket::Ticket;
 use crate::event::{Event, Events, millis};
 use crate::objects;

@@ -3,14 +3,14 @@
 use anyhow::{Context, bail, ensure};
 use fabric::store::{GcReport, LockMode, Pin, Store, StoreOptions};
 
-use super::{LimitArgs, NodeArgs, PinArgs, Place, StoreError, UnpinArgs, what};
+use super::{FabricArgs, LimitArgs, NodeArgs, PinArgs, StoreError, UnpinArgs, what};
 use super::{print_json, print_line, words};
 use crate::human::human_bytes;
 use crate::maintain::{Change, Done, StoreRequest, apply};
 use crate::node::control::Request;
 
 /// `store gc`.
-pub(super) fn collect(place: &Place, node: &NodeArgs, dry_run: bool) -> anyhow::Result<()> {
+pub(super) fn collect(place: &FabricArgs, node: &NodeArgs, dry_run: bool) -> anyhow::Result<()> {
     let report = if dry_run {
         place.read()?.garbage()?
     } else {
@@ -72,7 +72,7 @@ pub(super) fn limit(args: &LimitArgs) -> anyhow::Result<()> {
 }
 
 /// Makes a change, through the node if it has the store open.
-fn change(place: &Place, node: &NodeArgs, change: Change) -> anyhow::Result<Done> {
+fn change(place: &FabricArgs, node: &NodeArgs, change: Change) -> anyhow::Result<Done> {
     let path = place.path()?;
     ensure!(Store::exists(&path), StoreError::NoStore { dir: path });
     let options = StoreOptions { lock: LockMode::Fail, ..StoreOptions::default() };

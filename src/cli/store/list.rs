@@ -7,7 +7,7 @@ use fabric::id::ObjectId;
 use fabric::store::{BlobInfo, Item, Pin, Root, Store};
 use serde::Serialize;
 
-use super::{Place, print_json, print_line};
+use super::{FabricArgs, print_json, print_line};
 use crate::human::human_bytes;
 
 /// The content of a store.
@@ -38,7 +38,7 @@ struct Head {
     object: ObjectId,
 }
 
-pub(super) fn run(place: &Place) -> anyhow::Result<()> {
+pub(super) fn run(place: &FabricArgs) -> anyhow::Result<()> {
     let listing = list(&place.read()?)?;
     if place.json { print_json(&listing) } else { show(&listing) }
 }

@@ -5,11 +5,11 @@ use std::io;
 use anyhow::bail;
 use fabric::store::{LockMode, Store, StoreOptions, VerifyReport};
 
-use super::{Place, StoreError, print_json, print_line};
+use super::{FabricArgs, StoreError, print_json, print_line};
 use crate::cli::transfer_bar::TransferBar;
 use crate::human::human_bytes;
 
-pub(super) fn run(place: &Place) -> anyhow::Result<()> {
+pub(super) fn run(place: &FabricArgs) -> anyhow::Result<()> {
     let store = open(place)?;
     let total = store.blobs().iter().map(|info| info.held_bytes).sum();
     let bar = TransferBar::new("checking blobs", total);
@@ -40,7 +40,7 @@ pub(super) fn run(place: &Place) -> anyhow::Result<()> {
 }
 
 /// Opens the store for writing if possible, so that damage can be removed.
-fn open(place: &Place) -> anyhow::Result<Store> {
+fn open(place: &FabricArgs) -> anyhow::Result<Store> {
     // First as a reader, which does not create a store.
     let reader = place.read()?;
     let options = StoreOptions { lock: LockMode::Fail, ..StoreOptions::default() };

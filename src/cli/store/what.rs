@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, bail};
 use fabric::store::{Item, Store};
 
-use super::Place;
+use super::FabricArgs;
 use crate::image::versions;
 use crate::publish::Fabric;
 
@@ -15,7 +15,7 @@ const MIN_DIGITS: usize = 6;
 const NAME_DIGITS: usize = 16;
 
 /// Finds the item that `word` names in the store, and a name for its pin.
-pub(super) fn find(place: &Place, word: &str) -> anyhow::Result<(Item, String)> {
+pub(super) fn find(place: &FabricArgs, word: &str) -> anyhow::Result<(Item, String)> {
     let store = &place.read()?;
     // Images have names only where the fabric's key is known.
     if let Ok(trust_root) = place.home().and_then(|home| home.trust_root())

@@ -172,7 +172,10 @@ impl<R: Read> TarReader<R> {
             b'5' | b'D' => Kind::Directory,
             b'6' => Kind::Fifo,
             other => {
-                return Err(TarError::refused(&raw, &format!("has the unknown type `{}`", char::from(other))));
+                return Err(TarError::refused(
+                    &raw,
+                    &format!("has the unknown type `{}`", char::from(other)),
+                ));
             }
         };
         let path = inside(&raw).ok_or_else(|| TarError::Outside { member: name.clone() })?;

@@ -7,14 +7,14 @@ use fabric::id::BlobId;
 use crate::home;
 
 /// File in the state directory with the id of the root's blob, once it was deleted in whole or in part.
-const GIVEN_BACK_FILE: &str = "root-given-back";
+const FILE: &str = "root-given-back";
 
 /// Notes that the root is unpacked, so that what is missing of its `blob` is not fetched again.
-pub(super) fn note_given_back(state: &Path, blob: &BlobId) -> anyhow::Result<()> {
-    home::replace_file(&state.join(GIVEN_BACK_FILE), blob.to_string().as_bytes())
+pub(super) fn note_dropped(state: &Path, blob: &BlobId) -> anyhow::Result<()> {
+    home::replace_file(&state.join(FILE), blob.to_string().as_bytes())
 }
 
 /// Whether a previous process noted so of `blob`.
-pub(super) fn is_given_back(state: &Path, blob: &BlobId) -> bool {
-    std::fs::read_to_string(state.join(GIVEN_BACK_FILE)).is_ok_and(|text| text == blob.to_string())
+pub(super) fn is_dropped(state: &Path, blob: &BlobId) -> bool {
+    std::fs::read_to_string(state.join(FILE)).is_ok_and(|text| text == blob.to_string())
 }
