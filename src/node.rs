@@ -10,7 +10,7 @@
 //! | [`begin`], [`handover`] | the start, and taking over from a running node |
 //! | [`view`] | what the node knows at the moment |
 //! | [`join`] | downloading a release |
-//! | [`arriving_root`], [`unpack`], [`given_back`] | the root during its download; unpacking it meanwhile; deleting its blob |
+//! | [`arriving_root`], [`unpack`], [`root_dropped`] | the root during its download; unpacking it meanwhile; deleting its blob |
 //! | [`files`], [`own_files`], [`script`], [`boot_blob`] | the files that it serves |
 //! | [`boots`], [`boot_steps`] | the progress of each machine |
 //! | [`metrics`], [`exporters`] | counters of this node, and what other programs of the machine measure |
@@ -45,7 +45,6 @@ pub(crate) mod configure;
 pub(crate) mod control;
 mod exporters;
 pub(crate) mod files;
-mod given_back;
 mod handover;
 mod hosts;
 mod identity;
@@ -64,6 +63,7 @@ mod own_files;
 mod publish;
 mod requests;
 pub(crate) mod rollout;
+mod root_dropped;
 mod script;
 mod services;
 mod sharing;
@@ -293,7 +293,7 @@ impl Node {
             moved: Arc::default(),
             sharing: Arc::default(),
         };
-        neighbours::spawn(peering, &join);
+        tokio::spawn(neighbours::run(peering, join.clone()));
         tokio::spawn(join.clone().follow_settings());
         tokio::spawn(join.clone().follow_images());
         tokio::spawn(join.clone().follow_rollouts());
@@ -518,11 +518,7 @@ fn is_first_stage() -> bool {
     file("1").is_some_and(|first| Some(first) == file("self"))
 }
 
-fn mac_bytes(text: &str) -> Option<[u8; 6]> {
-    let mut bytes = [0; 6];
-    let mut parts = text.split(':');
-    for byte in &mut bytes {
-        *byte = u8::from_str_radix(parts.next()?, 16).ok()?;
-    }
-    parts.next().is_none().then_some(bytes)
+/// Parses an Ethernet address.
+pub(crate) fn mac_bytes(text: &str) -> Option<[u8; 6]> {
+    text.parse::<ClientKey>().ok()?.mac()
 }

@@ -12,7 +12,7 @@ use crate::limits::{Rate, raise_open_files};
 use crate::share::Ticket;
 use crate::share::address::ListenAt;
 use crate::share::fetch::{Plan, fetch};
-use crate::share::station::Setup;
+use crate::share::node::Setup;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -79,8 +79,7 @@ async fn run_async(args: Args) -> anyhow::Result<()> {
         output: args.output,
         timeout: Duration::from_secs(args.timeout.max(1)),
     };
-    let watch = |progress| bar.update(progress);
-    let arrived = fetch(&plan, &events, &watch).await?;
+    let arrived = fetch(&plan, &events, &|progress| bar.update(progress)).await?;
     drop(bar);
     eprintln!("{name}: {}, complete and verified", human_bytes(total));
     if args.seed_after {

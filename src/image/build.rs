@@ -7,18 +7,17 @@ use std::path::PathBuf;
 use std::thread;
 
 use fabric::content::BlobRef;
-use fabric::store::{Store, StoreError};
 use fabric::trust::{Arch, Loader, Release, RootFormat, RootMode, Statement, TrustError, TrustRoot};
 use serde::Serialize;
 
 use super::build_store::BuildStore;
 use super::firmware::{FirmwareReport, FirmwareSource};
-use super::first_stage::{self, FirstStage, FirstStageError, Part};
-use super::kernel::{Kernel, KernelError, KernelSource};
-use super::loaders::{self, LoaderError, LoaderFile};
+use super::first_stage::{self, Part};
+use super::kernel::{Kernel, KernelSource};
+use super::loaders::{self, LoaderFile};
 use super::modules::Absent;
 use super::progress::{Progress, Step};
-use super::root::{Content, Root, RootError, RootSource, Secret};
+use super::root::{Content, Root, RootSource, Secret};
 use crate::memory;
 
 /// Whether to add the kernel's modules to a root that has none for it.
@@ -86,34 +85,11 @@ pub struct Built {
     pub secrets: Vec<Secret>,
 }
 
-/// Why an image cannot be built.
-#[derive(Debug, thiserror::Error)]
-pub enum BuildError {
-    /// The root.
-    #[error(transparent)]
-    Root(#[from] RootError),
-    /// The kernel.
-    #[error(transparent)]
-    Kernel(#[from] KernelError),
-    /// The first stage.
-    #[error(transparent)]
-    FirstStage(#[from] FirstStageError),
-    /// A boot loader.
-    #[error(transparent)]
-    Loader(#[from] LoaderError),
-    /// The release.
-    #[error(transparent)]
-    Trust(#[from] TrustError),
-    /// The store.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-}
-
 /// Checks the parts of `request` that need no root: name, version, kernel arguments, loaders.
 ///
 /// # Errors
-/// [`BuildError::Trust`], [`BuildError::Loader`].
-pub fn check(request: &BuildRequest) -> Result<(), BuildError> {
+/// If one of them is invalid.
+pub fn check(request: &BuildRequest) -> anyhow::Result<()> {
     check_words(request)?;
     loaders::read(&request.loaders)?;
     Ok(())
@@ -123,13 +99,13 @@ pub fn check(request: &BuildRequest) -> Result<(), BuildError> {
 /// fabric's store has the same. Blocks for seconds to minutes.
 ///
 /// # Errors
-/// [`BuildError`].
+/// If a part is missing or invalid, or the store cannot be written.
 pub fn build(
     request: &BuildRequest,
     trust_root: &TrustRoot,
     place: &BuildStore,
     progress: &dyn Progress,
-) -> Result<Built, BuildError> {
+) -> anyhow::Result<Built> {
     check_words(request)?;
     let loaders = loaders::read(&request.loaders)?;
     // A kernel from elsewhere first: it is read quickly, and is the most frequent mistake.
@@ -164,7 +140,14 @@ pub fn build(
     let (root_blob, content) = packed?;
     let first_stage = first_stage.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
 
-    let blobs = add_blobs(&place.store, &kernel, &first_stage, root_blob, loaders)?;
+    let store = &place.store;
+    let loader = |(name, bytes): (String, Vec<u8>)| Ok(Loader { name, blob: store.add_bytes(&bytes)? });
+    let blobs = Blobs {
+        loaders: loaders.into_iter().map(loader).collect::<anyhow::Result<_>>()?,
+        kernel: store.add_bytes(&kernel.bytes)?,
+        first_stage: store.add_bytes(&first_stage.bytes)?,
+        root: root_blob,
+    };
     Ok(Built {
         release: release(request, &kernel.version, content, blobs),
         first_stage: first_stage.parts,
@@ -185,7 +168,7 @@ pub(super) fn pack_root(
     root: &Root,
     add_modules: Option<&Kernel>,
     progress: &dyn Progress,
-) -> Result<(BlobRef, Content), BuildError> {
+) -> anyhow::Result<(BlobRef, Content)> {
     let BuildStore { store, known, .. } = place;
     let paths: Vec<PathBuf> = known.iter().map(|root| root.path.clone()).collect();
     let squashfs = place.directory()?.join("root.squashfs");
@@ -217,23 +200,6 @@ struct Blobs {
     first_stage: BlobRef,
     root: BlobRef,
     loaders: Vec<Loader>,
-}
-
-fn add_blobs(
-    store: &Store,
-    kernel: &Kernel,
-    first_stage: &FirstStage,
-    root: BlobRef,
-    loaders: Vec<(String, Vec<u8>)>,
-) -> Result<Blobs, StoreError> {
-    let loaders =
-        loaders.into_iter().map(|(name, bytes)| Ok(Loader { name, blob: store.add_bytes(&bytes)? }));
-    Ok(Blobs {
-        loaders: loaders.collect::<Result<Vec<_>, StoreError>>()?,
-        kernel: store.add_bytes(&kernel.bytes)?,
-        first_stage: store.add_bytes(&first_stage.bytes)?,
-        root,
-    })
 }
 
 fn release(request: &BuildRequest, kernel_version: &str, content: Content, blobs: Blobs) -> Release {

@@ -29,7 +29,7 @@ use super::mounts::{is_mount_point, mount_on};
 use super::phase::PhaseError;
 use super::root::mounted::SYSROOT;
 use super::uevent::Uevents;
-use crate::disk::{self, DiskName, InstallError, Installed, KEY_FILE, STORE_LABEL};
+use crate::disk::{self, DiskError, DiskName, Installed, KEY_FILE, STORE_LABEL};
 use crate::event::Event;
 use options::DiskRoot;
 
@@ -101,7 +101,7 @@ pub(super) fn disk(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
 /// Returns the installation on the disk `name` if it is of the release that boots.
 /// Otherwise checks that the disk may be installed.
 fn look(boot: &mut Boot, name: &str, deadline: Duration) -> Result<Option<Installed>, PhaseError> {
-    let name: DiskName = name.parse().map_err(PhaseError::from)?;
+    let name: DiskName = name.parse()?;
     let release = boot.line.release.as_ref().map(ToString::to_string).unwrap_or_default();
     let wipe = boot.line.disk.may_wipe();
     let root = boot.line.disk.root.is_some();
@@ -114,30 +114,30 @@ fn look(boot: &mut Boot, name: &str, deadline: Duration) -> Result<Option<Instal
             Ok(_) => disk::check(&name, wipe),
             Err(error) => Err(error),
         };
-        match there {
-            Ok(()) if !Path::new(LOADER).exists() => {
+        let Err(error) = there else {
+            if !Path::new(LOADER).exists() {
                 return Err(PhaseError::message("this image cannot be installed on disks")
                     .with_remedy("build the image with `image build --disk`"));
             }
-            Ok(()) => {
-                if let Err(error) = adopt_earlier_key(boot, &name) {
-                    boot.console.say(&format!("warning: this machine becomes a new node: {}", error.chain()));
-                }
-                return Ok(None);
+            if let Err(error) = adopt_earlier_key(boot, &name) {
+                boot.console.say(&format!("warning: this machine becomes a new node: {}", error.chain()));
             }
+            return Ok(None);
+        };
+        match error.downcast_ref() {
             // Drivers may still be looking for it.
-            Err(InstallError::Device(disk::DeviceError::Absent { .. })) if began.elapsed() < deadline => {
+            Some(DiskError::Absent { .. }) if began.elapsed() < deadline => {
                 boot.show_waiting("disk", began.elapsed(), "the disk");
                 uevents.wait(LOOK);
             }
-            Err(error @ InstallError::Holds { .. }) => {
+            Some(DiskError::Holds { .. }) => {
                 return Err(PhaseError::from(error).with_remedy(format!(
                     "if it is the right disk, add bootfabric.disk-wipe=yes to the kernel line to erase it, and name it by serial number or \
                      PCI address: /dev names can mean another disk at the next start. This machine has {}",
                     disk::present()
                 )));
             }
-            Err(error) => return Err(error.into()),
+            _ => return Err(error.into()),
         }
     }
 }
@@ -147,7 +147,7 @@ fn adopt_earlier_key(boot: &mut Boot, name: &DiskName) -> Result<(), PhaseError>
     let (own, directory) = (Path::new(STATE).join(KEY_FILE), Path::new(STATE).join("earlier-store"));
     let Some(id) = disk::earlier_store(name)?.filter(|_| !own.exists()) else { return Ok(()) };
     let Some(device) = find(boot, STORE_PATIENCE, |_, ext| ext.uuid == id) else { return Ok(()) };
-    mount_ext4(boot, &device.display().to_string(), &directory, MsFlags::MS_RDONLY, "")?;
+    mount_ext4(boot, &device, &directory, MsFlags::MS_RDONLY, "")?;
     let copied = fs::copy(directory.join(KEY_FILE), &own);
     umount2(&directory, MntFlags::MNT_DETACH)?;
     copied?;
@@ -186,21 +186,21 @@ fn find(
 fn mount_store(boot: &mut Boot, device: &Path) -> Result<(), PhaseError> {
     if !is_mount_point(Path::new(STORE)) {
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC | MsFlags::MS_NOATIME;
-        mount_ext4(boot, &device.display().to_string(), Path::new(STORE), flags, "")?;
+        mount_ext4(boot, device, Path::new(STORE), flags, "")?;
     }
     let (kept, own) = (Path::new(STORE).join(KEY_FILE), Path::new(STATE).join(KEY_FILE));
     // `copy` preserves the mode.
     if own.exists() && !kept.exists() {
         fs::copy(&own, &kept)?;
     }
-    NodeKey::load_or_create(&kept).map_err(PhaseError::from)?;
+    NodeKey::load_or_create(&kept)?;
     fs::copy(&kept, &own)?;
     Ok(())
 }
 
 fn mount_ext4(
     boot: &mut Boot,
-    device: &str,
+    device: &Path,
     target: &Path,
     flags: MsFlags,
     options: &str,
@@ -209,18 +209,24 @@ fn mount_ext4(
         // The driver may be built into the kernel. If it is missing, mounting fails.
         let _ = modules.load("ext4");
     }
-    Ok(mount_on("ext4", device, target, flags, options)?)
+    Ok(mount_on("ext4", &device.to_string_lossy(), target, flags, options)?)
 }
 
 /// Mounts a root that is on a disk.
 pub(super) fn mount(boot: &mut Boot, device: &Path) -> Result<String, PhaseError> {
     let node = device.display().to_string();
-    if !is_mount_point(Path::new(SYSROOT)) {
-        mount_ext4(boot, &node, Path::new(SYSROOT), MsFlags::empty(), "errors=remount-ro")?;
-    }
+    mount_root(boot, device)?;
     let init = init::find(Path::new(SYSROOT), boot.line.init.as_deref())?;
     boot.emit(Event::RootMounted { device: node.clone(), mode: "disk".to_owned() });
     let note = format!("{node}, {}", init.path.display());
     boot.disks.init = Some(init);
     Ok(note)
+}
+
+/// Mounts `device` on [`SYSROOT`], unless a root is mounted there.
+fn mount_root(boot: &mut Boot, device: &Path) -> Result<(), PhaseError> {
+    if is_mount_point(Path::new(SYSROOT)) {
+        return Ok(());
+    }
+    mount_ext4(boot, device, Path::new(SYSROOT), MsFlags::empty(), "errors=remount-ro")
 }

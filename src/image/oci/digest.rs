@@ -3,54 +3,27 @@
 use std::fmt;
 use std::str::FromStr;
 
+use anyhow::{bail, ensure};
 use ring::digest::{Algorithm, Context, SHA256, SHA512};
 use serde::Deserialize;
-
-use super::ImportError;
 
 /// `sha256:…` or `sha512:…`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Digest {
-    algorithm: Hash,
+    name: String,
+    algorithm: &'static Algorithm,
     hex: String,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Hash {
-    Sha256,
-    Sha512,
-}
-
-/// The text is not a digest.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a digest: expected sha256: and 64 hexadecimal digits, or sha512: and 128")]
-pub struct NoDigest(String);
-
-impl Hash {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Sha256 => "sha256",
-            Self::Sha512 => "sha512",
-        }
-    }
-
-    fn algorithm(self) -> &'static Algorithm {
-        match self {
-            Self::Sha256 => &SHA256,
-            Self::Sha512 => &SHA512,
-        }
-    }
 }
 
 impl Digest {
     /// Returns the path of the content below `blobs` in an image layout.
     pub(super) fn path(&self) -> String {
-        format!("{}/{}", self.algorithm.name(), self.hex)
+        format!("{}/{}", self.name, self.hex)
     }
 
     /// Checks small content; `what` names it in the error.
-    pub(super) fn check(&self, content: &[u8], what: &str) -> Result<(), ImportError> {
+    pub(super) fn check(&self, content: &[u8], what: &str) -> anyhow::Result<()> {
         let mut checker = self.checker();
         checker.update(content);
         checker.finish(what)
@@ -58,36 +31,43 @@ impl Digest {
 
     /// Starts to check content that is read in pieces.
     pub(super) fn checker(&self) -> Checker {
-        Checker { context: Context::new(self.algorithm.algorithm()), expected: self.clone() }
+        Checker { context: Context::new(self.algorithm), expected: self.clone() }
     }
 }
 
 impl FromStr for Digest {
-    type Err = NoDigest;
+    type Err = anyhow::Error;
 
-    fn from_str(text: &str) -> Result<Self, NoDigest> {
+    fn from_str(text: &str) -> anyhow::Result<Self> {
         let (name, hex) = text.split_once(':').unwrap_or_default();
-        let algorithm = [Hash::Sha256, Hash::Sha512].into_iter().find(|hash| hash.name() == name);
-        let algorithm = algorithm.filter(|hash| hash.algorithm().output_len() * 2 == hex.len());
+        let algorithm = match (name, hex.len()) {
+            ("sha256", 64) => Some(&SHA256),
+            ("sha512", 128) => Some(&SHA512),
+            _ => None,
+        };
         let lower = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
         match algorithm {
-            Some(algorithm) if hex.bytes().all(lower) => Ok(Self { algorithm, hex: hex.to_owned() }),
-            _ => Err(NoDigest(text.to_owned())),
+            Some(algorithm) if hex.bytes().all(lower) => {
+                Ok(Self { name: name.to_owned(), algorithm, hex: hex.to_owned() })
+            }
+            _ => bail!(
+                "`{text}` is not a digest: expected sha256: and 64 hexadecimal digits, or sha512: and 128"
+            ),
         }
     }
 }
 
 impl TryFrom<String> for Digest {
-    type Error = NoDigest;
+    type Error = anyhow::Error;
 
-    fn try_from(text: String) -> Result<Self, NoDigest> {
+    fn try_from(text: String) -> anyhow::Result<Self> {
         text.parse()
     }
 }
 
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.algorithm.name(), self.hex)
+        write!(f, "{}:{}", self.name, self.hex)
     }
 }
 
@@ -102,12 +82,14 @@ impl Checker {
         self.context.update(bytes);
     }
 
-    pub(super) fn finish(self, what: &str) -> Result<(), ImportError> {
+    pub(super) fn finish(self, what: &str) -> anyhow::Result<()> {
         let hex = hex::encode(self.context.finish());
-        let found = Digest { algorithm: self.expected.algorithm, hex };
-        if found == self.expected {
-            return Ok(());
-        }
-        Err(ImportError::Digest { what: what.to_owned(), expected: self.expected, found })
+        let found = Digest { hex, ..self.expected.clone() };
+        let expected = self.expected;
+        ensure!(
+            found == expected,
+            "the image is refused: {what} should be {expected}, but is {found}: it was damaged or replaced, get it again"
+        );
+        Ok(())
     }
 }
