@@ -64,8 +64,8 @@ mod verify;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 pub use blob::Blob;
@@ -83,6 +83,7 @@ use crate::id::BlobId;
 use blocking::blocking;
 use dir::Dir;
 use gc::Recent;
+use parking_lot::Mutex;
 
 /// Most blobs in a store: enough for a hundred images, and below the usual limit of 1024 open files.
 pub const MAX_BLOBS: usize = 512;
@@ -207,7 +208,7 @@ impl Store {
     /// later change through this store fails with [`StoreError::HandedOver`].
     pub fn release_lock(&self) {
         self.change(|| {
-            let blobs: Vec<_> = self.blobs_locked().values().cloned().collect();
+            let blobs: Vec<_> = self.shared.blobs.lock().values().cloned().collect();
             for blob in blobs {
                 blob.hand_over();
             }
@@ -240,13 +241,13 @@ impl Store {
     /// A partial blob counts as being fetched, and is not garbage, for as long as the caller keeps it.
     #[must_use]
     pub fn blob(&self, id: &BlobId) -> Option<Arc<Blob>> {
-        self.blobs_locked().get(id).cloned()
+        self.shared.blobs.lock().get(id).cloned()
     }
 
     /// Lists all blobs by id.
     #[must_use]
     pub fn blobs(&self) -> Vec<BlobInfo> {
-        let blobs: Vec<_> = self.blobs_locked().values().cloned().collect();
+        let blobs: Vec<_> = self.shared.blobs.lock().values().cloned().collect();
         blobs.iter().map(|blob| blob.info()).collect()
     }
 
@@ -300,7 +301,7 @@ impl Store {
             let Some(blob) = self.blob(id) else { return Ok(false) };
             let index_blob = blob.index().index_blob().and_then(|id| self.blob(&id));
             for blob in [Some(&blob), index_blob.as_ref()].into_iter().flatten() {
-                self.blobs_locked().remove(&blob.id());
+                self.shared.blobs.lock().remove(&blob.id());
                 blob.retire();
                 dir.remove_blob(&blob.id())?;
                 self.recent().remove(&Item::Blob(blob.id()));
@@ -314,27 +315,23 @@ impl Store {
         &self.shared.dir
     }
 
-    fn blobs_locked(&self) -> MutexGuard<'_, BTreeMap<BlobId, Arc<Blob>>> {
-        self.shared.blobs.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Runs `work` while no other change is made. Every method that changes the store goes through here.
     fn change<T>(&self, work: impl FnOnce() -> T) -> T {
         blocking(|| {
-            let _changes = self.shared.changes.lock().unwrap_or_else(PoisonError::into_inner);
+            let _changes = self.shared.changes.lock();
             work()
         })
     }
 
     fn check_count(&self) -> Result<(), StoreError> {
-        if self.blobs_locked().len() < MAX_BLOBS {
+        if self.shared.blobs.lock().len() < MAX_BLOBS {
             return Ok(());
         }
         Err(StoreError::TooManyBlobs { dir: self.path().into() })
     }
 
     fn register(&self, blob: &Arc<Blob>) {
-        self.blobs_locked().insert(blob.id(), blob.clone());
+        self.shared.blobs.lock().insert(blob.id(), blob.clone());
     }
 }
 

@@ -1,10 +1,11 @@
 //! Packet captures: tcpdump writes a file, and [`crate::pcap`] reads it while it grows.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::netns::Namespace;
@@ -114,7 +115,7 @@ impl Capture {
     /// # Errors
     /// When the file cannot be read, or tcpdump does not write.
     pub fn trace(&self) -> Result<Trace> {
-        let mut follower = self.0.follower.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut follower = self.0.follower.lock();
         let passed = self.0.passed()?;
         wait_progress(&format!("{passed} frames in the capture {}", self.0.name), TCPDUMP_WAIT, || {
             let running = self.is_running();
@@ -141,7 +142,7 @@ impl Capture {
         wait_progress(&format!("{what} in the capture {}", self.0.name), within, || {
             // Checked before reading the file, so that the last frames still count.
             let running = self.is_running();
-            let mut follower = self.0.follower.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut follower = self.0.follower.lock();
             follower.read_on()?;
             Ok(match look(follower.trace()) {
                 Some(found) => Progress::Done(found),

@@ -3,8 +3,9 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::events::EventLog;
@@ -161,7 +162,7 @@ impl Host {
     /// # Errors
     /// When the program cannot be started.
     pub fn spawn(&self, name: &str, command: &mut Command) -> Result<Process> {
-        let mut processes = self.0.processes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut processes = self.0.processes.lock();
         let earlier = processes.iter().filter(|process| process.name() == name).count();
         let number = if earlier == 0 { String::new() } else { format!("-{}", earlier + 1) };
         let log = self.0.shared.directory().join(format!("{}.{name}{number}.log", self.0.stem));
@@ -199,7 +200,7 @@ impl Host {
 
 impl Owned for Inner {
     fn shut_down(&self) -> Result<()> {
-        for process in self.processes.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        for process in self.processes.lock().iter() {
             process.kill()?;
         }
         self.port.unplug()?;

@@ -5,11 +5,12 @@
 //! ```
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::frames::{Frames, MAX_FRAME, OFFLOAD_HEADER};
@@ -72,7 +73,7 @@ impl Relay {
 
     /// Changes what happens to the frames from now on.
     pub(crate) fn set(&self, impairment: Impairment) {
-        *self.impairment.lock().unwrap_or_else(PoisonError::into_inner) = impairment;
+        *self.impairment.lock() = impairment;
     }
 }
 
@@ -96,7 +97,7 @@ fn carry(from: &Frames, to: &Frames, impairment: &Mutex<Impairment>, stop: &Atom
         }
         match from.receive(&mut buffer) {
             Ok(Some(length)) => {
-                let impairment = *impairment.lock().unwrap_or_else(PoisonError::into_inner);
+                let impairment = *impairment.lock();
                 queue.put(buffer.get(..length).unwrap_or_default(), &impairment, now);
             }
             Ok(None) => {

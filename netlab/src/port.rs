@@ -3,8 +3,9 @@
 //! Machines are behind a veth pair too, because a token bucket limits only what leaves an interface: a tap alone could
 //! be shaped in one direction.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -112,7 +113,7 @@ impl Port {
     /// # Errors
     /// When the port is gone or the kernel refuses the values.
     pub fn shape_each(&self, to_node: Option<LinkShape>, from_node: Option<LinkShape>) -> Result<()> {
-        let mut shaped = self.0.shaped.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shaped = self.0.shaped.lock();
         set_shape(self.switch_namespace(), self.interface(), shaped.0, to_node)?;
         shaped.0 = to_node;
         set_shape(&self.0.far, &self.0.far_interface, shaped.1, from_node)?;
@@ -129,7 +130,7 @@ impl Port {
     /// # Errors
     /// When the port is gone.
     pub fn impair(&self, impairment: Impairment) -> Result<()> {
-        let mut relay = self.0.relay.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut relay = self.0.relay.lock();
         if impairment == Impairment::default() {
             if relay.take().is_some() {
                 self.bypass()?;
@@ -191,7 +192,7 @@ impl Port {
 
     /// Returns the interface that is in the switch's bridge.
     pub(crate) fn bridged(&self) -> String {
-        let relay = self.0.relay.lock().unwrap_or_else(PoisonError::into_inner);
+        let relay = self.0.relay.lock();
         let [_, far] = self.detour_interfaces();
         if relay.is_some() { far } else { self.interface().to_owned() }
     }
@@ -254,7 +255,7 @@ impl Port {
     /// Deletes the cable, unless it is gone.
     pub(crate) fn unplug(&self) -> Result<()> {
         // Its sockets would keep the namespace.
-        let relay = self.0.relay.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let relay = self.0.relay.lock().take();
         if relay.is_some() && self.switch_namespace().exists() {
             let [near, _] = self.detour_interfaces();
             self.switch_namespace().ip(&["link", "del", &near])?;

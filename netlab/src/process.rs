@@ -8,12 +8,13 @@ use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 
 use crate::wait::{Progress, wait_progress};
 use crate::{Error, Result, tool};
@@ -80,7 +81,7 @@ impl Process {
     /// # Errors
     /// When the system call fails.
     pub fn exit_status(&self) -> Result<Option<ExitStatus>> {
-        self.child().try_wait().map_err(Error::system(format!("get the state of {}", self.name())))
+        self.0.child.lock().try_wait().map_err(Error::system(format!("get the state of {}", self.name())))
     }
 
     /// Checks whether it is running.
@@ -102,7 +103,7 @@ impl Process {
     /// # Errors
     /// When the signal cannot be sent.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        let mut child = self.child();
+        let mut child = self.0.child.lock();
         // The lock keeps others from reaping the child before the signal is sent.
         if child.try_wait().map_err(Error::system(format!("get the state of {}", self.name())))?.is_some() {
             return Ok(());
@@ -166,10 +167,6 @@ impl Process {
             Err(error) => error.to_string(),
         };
         format!("{state}; the end of {}:\n{}", self.log_path().display(), self.log_tail())
-    }
-
-    fn child(&self) -> MutexGuard<'_, Child> {
-        self.0.child.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

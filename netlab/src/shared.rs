@@ -8,9 +8,10 @@ use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::events::tail::Tailer;
@@ -116,7 +117,7 @@ impl Shared {
     /// Returns the stem of its files: the name, with a number if an earlier owner was deleted.
     pub(crate) fn claim_name(&self, name: &str) -> Result<String> {
         check_name(name)?;
-        let mut names = lock(&self.names);
+        let mut names = self.names.lock();
         let (uses, in_use) = names.entry(name.into()).or_default();
         if *in_use {
             return Err(Error::Name {
@@ -130,7 +131,7 @@ impl Shared {
     }
 
     pub(crate) fn release_name(&self, name: &str) {
-        if let Some((_, in_use)) = lock(&self.names).get_mut(name) {
+        if let Some((_, in_use)) = self.names.lock().get_mut(name) {
             *in_use = false;
         }
     }
@@ -139,7 +140,7 @@ impl Shared {
     pub(crate) fn create_namespace(&self, stem: &str) -> Result<Namespace> {
         let name = format!("{}-{stem}", self.id);
         {
-            let mut manifest = lock(&self.manifest);
+            let mut manifest = self.manifest.lock();
             manifest.namespaces.push(name.clone());
             manifest.save()?;
         }
@@ -148,7 +149,7 @@ impl Shared {
 
     pub(crate) fn delete_namespace(&self, namespace: &Namespace) -> Result<()> {
         namespace.delete()?;
-        let mut manifest = lock(&self.manifest);
+        let mut manifest = self.manifest.lock();
         manifest.namespaces.retain(|name| name != namespace.name());
         manifest.save()
     }
@@ -163,7 +164,7 @@ impl Shared {
 
     /// Registers a part that must be shut down with the lab.
     pub(crate) fn own(&self, stage: Stage, part: Arc<dyn Owned>) {
-        lock(&self.owned).push((stage, part));
+        self.owned.lock().push((stage, part));
     }
 
     /// Creates the event file of a node and starts to read it.
@@ -173,7 +174,7 @@ impl Shared {
         path: &Path,
         health: Option<Arc<dyn Health>>,
     ) -> Result<EventLog> {
-        let tailer = lock(&self.tailer).clone().ok_or_else(|| self.gone())?;
+        let tailer = self.tailer.lock().clone().ok_or_else(|| self.gone())?;
         tailer.follow(node, path)?;
         Ok(EventLog::new(&self.timeline, &tailer, node, health))
     }
@@ -184,20 +185,20 @@ impl Shared {
 
     /// Removes everything. Does nothing when called again.
     pub(crate) fn tear_down(&self) -> Result<()> {
-        let Some(tailer) = lock(&self.tailer).take() else { return Ok(()) };
+        let Some(tailer) = self.tailer.lock().take() else { return Ok(()) };
         self.timeline.note("lab", json!({"event": "tear-down"}));
         let mut errors = Vec::new();
-        let mut owned = std::mem::take(&mut *lock(&self.owned));
+        let mut owned = std::mem::take(&mut *self.owned.lock());
         owned.reverse();
         owned.sort_by_key(|&(stage, _)| stage);
         errors.extend(owned.iter().filter_map(|(_, part)| part.shut_down().err()));
         // The rest: switches, and nodes whose creation failed.
-        let namespaces: Vec<_> = lock(&self.manifest).namespaces.iter().rev().cloned().collect();
+        let namespaces: Vec<_> = self.manifest.lock().namespaces.iter().rev().cloned().collect();
         errors.extend(
             namespaces.iter().filter_map(|name| self.delete_namespace(&Namespace::named(name)).err()),
         );
         drop(tailer);
-        let manifest = lock(&self.manifest);
+        let manifest = self.manifest.lock();
         errors.extend(manifest.directories.iter().filter_map(|directory| remove_directory(directory).err()));
         let mut errors = errors.into_iter();
         match errors.next() {
@@ -209,11 +210,6 @@ impl Shared {
             }
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // The data is consistent after each statement, so a panic elsewhere does not matter.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Checks a name, which becomes a part of file and namespace names.

@@ -1,7 +1,8 @@
 //! A switch: a network namespace that holds a Linux bridge, and a second one while the switch is split.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::netns::Namespace;
@@ -55,7 +56,7 @@ impl Switch {
     /// When the switch is split already, or a port is gone or belongs to another switch.
     pub fn split(&self, away: &[&Port]) -> Result<()> {
         let bad = |problem| Error::Name { name: self.0.name.clone(), problem };
-        let mut is_split = self.0.is_split.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut is_split = self.0.is_split.lock();
         if *is_split {
             return Err(bad("the switch is split already: heal it first"));
         }
@@ -79,7 +80,7 @@ impl Switch {
     /// # Errors
     /// When the switch is gone.
     pub fn heal(&self) -> Result<()> {
-        let mut is_split = self.0.is_split.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut is_split = self.0.is_split.lock();
         if !*is_split {
             return Ok(());
         }

@@ -6,7 +6,9 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// A place that is taken.
 #[derive(Debug, Clone, Copy)]
@@ -52,16 +54,12 @@ impl Shares {
 
     /// Takes one more for `client`; `None` if it has its share already.
     pub(crate) fn take(self: &Arc<Self>, client: IpAddr) -> Option<Share> {
-        let mut used = self.used();
+        let mut used = self.used.lock();
         let count = used.entry(client).or_default();
         (*count < self.max).then(|| {
             *count += 1;
             Share { shares: Arc::clone(self), client, before: *count - 1 }
         })
-    }
-
-    fn used(&self) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -76,7 +74,7 @@ pub(crate) struct Share {
 
 impl Drop for Share {
     fn drop(&mut self) {
-        let mut used = self.shares.used();
+        let mut used = self.shares.used.lock();
         if let Some(count) = used.get_mut(&self.client) {
             *count -= 1;
             if *count == 0 {
@@ -126,7 +124,7 @@ mod tests {
         let share = shares.take(one).unwrap();
         assert!(shares.take(one).is_none() && shares.take(other).is_some());
         drop(share);
-        assert!(shares.used().is_empty() && shares.take(one).is_some());
+        assert!(shares.used.lock().is_empty() && shares.take(one).is_some());
     }
 
     proptest! {

@@ -11,7 +11,7 @@
 mod choice;
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use tokio::task::AbortHandle;
@@ -22,6 +22,7 @@ use super::event::ExchangeEvent;
 use super::source::{ChunkSource, Route, SourceError};
 use crate::id::BlobId;
 use choice::{Ask, Choice, Ending, Way};
+use parking_lot::Mutex;
 
 /// Fetches from one peer over a first route, or over a second one while the first does not work.
 pub struct FallbackSource {
@@ -65,7 +66,7 @@ impl FallbackSource {
     /// Probes the first route if that is due, with the first byte of the current request.
     fn probe_first(&self, blob: &BlobId, at: u64) {
         let shared = Arc::clone(&self.shared);
-        if !shared.choice().probe(shared.now()) {
+        if !shared.choice.lock().probe(shared.now()) {
             return;
         }
         let blob = *blob;
@@ -73,13 +74,13 @@ impl FallbackSource {
             let result = shared.first.fetch(&blob, at..at.saturating_add(1), &mut Vec::new()).await;
             shared.update(|choice| choice.probed(shared.now(), ending(&result)));
         });
-        *self.probe.lock().unwrap_or_else(PoisonError::into_inner) = Some(probe.abort_handle());
+        *self.probe.lock() = Some(probe.abort_handle());
     }
 }
 
 impl Drop for FallbackSource {
     fn drop(&mut self) {
-        let probe = self.probe.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let probe = self.probe.get_mut();
         if let Some(probe) = probe.take() {
             probe.abort();
         }
@@ -102,7 +103,7 @@ impl ChunkSource for FallbackSource {
         self.probe_first(blob, bytes.start);
         // If this future is dropped, the sink is empty.
         let mut buffer = std::mem::take(sink);
-        let mut waiting = Waiting { shared, ask: shared.choice().begin(shared.now()), over: false };
+        let mut waiting = Waiting { shared, ask: shared.choice.lock().begin(shared.now()), over: false };
         loop {
             let came = buffer.len() as u64;
             let rest = bytes.start.saturating_add(came)..bytes.end;
@@ -126,7 +127,7 @@ impl ChunkSource for FallbackSource {
     }
 
     fn route(&self) -> Route {
-        let way = self.shared.choice().way();
+        let way = self.shared.choice.lock().way();
         self.shared.source(way).route()
     }
 }
@@ -137,10 +138,6 @@ impl Shared {
             Way::First => &self.first,
             Way::Second => &self.second,
         }
-    }
-
-    fn choice(&self) -> MutexGuard<'_, Choice> {
-        self.choice.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn now(&self) -> Time {
@@ -156,20 +153,20 @@ impl Shared {
     }
 
     fn set_failure(&self, words: String) {
-        *self.failure.lock().unwrap_or_else(PoisonError::into_inner) = words;
+        *self.failure.lock() = words;
     }
 
     /// Updates the choice, and publishes a change of the route.
     fn update<T>(&self, step: impl FnOnce(&mut Choice) -> T) -> T {
         let (outcome, change) = {
-            let mut choice = self.choice();
+            let mut choice = self.choice.lock();
             (step(&mut choice), choice.take_change())
         };
         if let Some(way) = change {
             let (peer, route) = (self.peer, self.source(way).route());
             let why = match way {
                 Way::First => "it answers there again".to_owned(),
-                Way::Second => self.failure.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+                Way::Second => self.failure.lock().clone(),
             };
             (self.publish)(ExchangeEvent::RouteChanged { peer, route, why });
         }
@@ -186,7 +183,7 @@ struct Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        if !self.over && self.shared.choice().cancelled(self.shared.now(), &self.ask) {
+        if !self.over && self.shared.choice.lock().cancelled(self.shared.now(), &self.ask) {
             self.shared.set_failure("requests timed out".to_owned());
         }
     }

@@ -9,8 +9,9 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use super::BlobInfo;
@@ -70,17 +71,18 @@ enum Phase {
 struct Writer {
     file: File,
     /// Held while data is written. Linux lets one thread at a time write to a file, and the others would spin.
-    turn: Mutex<()>,
+    /// This mutex lets them sleep without yielding first.
+    turn: std::sync::Mutex<()>,
     journal: Mutex<Journal>,
 }
 
 impl Writer {
     fn new(file: File, journal: Journal) -> Writer {
-        Writer { file, turn: Mutex::default(), journal: Mutex::new(journal) }
+        Writer { file, turn: std::sync::Mutex::default(), journal: Mutex::new(journal) }
     }
 
     fn write(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.turn.lock();
         self.file.write_all_at(data, offset)
     }
 }
@@ -171,46 +173,46 @@ impl Blob {
     /// Returns the chunks held at this moment.
     #[must_use]
     pub fn have(&self) -> Bitfield {
-        self.state().have.clone()
+        self.state.lock().have.clone()
     }
 
     /// Whether all bytes of `range` are held; an empty range within the blob is.
     #[must_use]
     pub fn holds(&self, range: Range<u64>) -> bool {
-        self.state().holds(&self.index, range)
+        self.state.lock().holds(&self.index, range)
     }
 
     /// Returns the file if all bytes of `range` are held. They stay readable through it even if the blob removes them.
     #[must_use]
     pub fn held_file(&self, range: Range<u64>) -> Option<Arc<File>> {
-        let state = self.state();
+        let state = self.state.lock();
         state.holds(&self.index, range).then(|| state.file.clone())
     }
 
     /// Whether everything is held and the file has its final name.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        self.state().is_complete()
+        self.state.lock().is_complete()
     }
 
     /// Returns the number of bytes held.
     #[must_use]
     pub fn held_bytes(&self) -> u64 {
-        self.state().held_bytes
+        self.state.lock().held_bytes
     }
 
     /// Returns the file, for reading ranges that are [held](Self::holds).
     /// It stays valid when the blob becomes complete or is forgotten.
     #[must_use]
     pub fn file(&self) -> Arc<File> {
-        self.state().file.clone()
+        self.state.lock().file.clone()
     }
 
     /// Returns where the file is now.
     /// The path of a complete blob is final, unless it is [released](super::Store::release_file).
     #[must_use]
     pub fn path(&self) -> PathBuf {
-        match &self.state().phase {
+        match &self.state.lock().phase {
             Phase::Lent(path) => path.clone(),
             Phase::Complete | Phase::Forgotten { complete: true } => self.dir.blob(&self.id()),
             _ => self.dir.partial(&self.id()),
@@ -221,13 +223,13 @@ impl Blob {
     /// [released](super::Store::release_file). The next process that opens the store does not have this blob.
     #[must_use]
     pub fn is_lent(&self) -> bool {
-        matches!(self.state().phase, Phase::Lent(_))
+        matches!(self.state.lock().phase, Phase::Lent(_))
     }
 
     /// Whether the blob was removed from the store. What is held stays readable through [`Blob::file`].
     #[must_use]
     pub fn is_forgotten(&self) -> bool {
-        matches!(self.state().phase, Phase::Forgotten { .. })
+        matches!(self.state.lock().phase, Phase::Forgotten { .. })
     }
 
     /// Reports the number of chunks held whenever it changes. The number of all chunks is reported only once the blob
@@ -241,7 +243,7 @@ impl Blob {
     #[must_use]
     pub fn info(&self) -> BlobInfo {
         let path = self.path();
-        let state = self.state();
+        let state = self.state.lock();
         BlobInfo {
             reference: self.reference(),
             chunks: self.index.count(),
@@ -264,7 +266,7 @@ impl Blob {
     pub fn write_run(&self, first: u32, bytes: &[u8]) -> Result<Run, WriteError> {
         let (run, rest) = self.whole_chunks(first, bytes);
         let mut bad = Vec::new();
-        let _writing = self.writing.read().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.writing.read();
         if let Some(writer) = self.writer()? {
             for segment in self.verify_missing(run, bytes, &mut bad) {
                 let data = bytes.get(segment.at).unwrap_or_default();
@@ -298,7 +300,7 @@ impl Blob {
 
     /// Returns what to write with; `None` if the blob is complete.
     fn writer(&self) -> Result<Option<Arc<Writer>>, StoreError> {
-        match &self.state().phase {
+        match &self.state.lock().phase {
             Phase::Partial(writer) => Ok(Some(writer.clone())),
             Phase::Complete | Phase::Lent(_) => Ok(None),
             phase => Err(self.not_writable(phase)),
@@ -335,12 +337,12 @@ impl Blob {
     /// Records a run whose bytes are written: in the journal first, without the lock that readers take.
     fn commit(&self, writer: &Writer, run: Run) -> Result<(), StoreError> {
         let chunks = run.first..run.first.saturating_add(run.count);
-        if self.state().have.has_all(chunks.clone()) {
+        if self.state.lock().have.has_all(chunks.clone()) {
             return Ok(());
         }
-        let journaled = writer.journal.lock().unwrap_or_else(PoisonError::into_inner).append(run);
+        let journaled = writer.journal.lock().append(run);
         journaled.map_err(|error| self.write_error(error))?;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let State { have, held_bytes, phase, .. } = &mut *state;
         if !matches!(phase, Phase::Partial(_) | Phase::Complete) {
             return Err(self.not_writable(phase));
@@ -358,12 +360,12 @@ impl Blob {
 
     /// Flushes a blob that has all its chunks and gives it its final name.
     fn finish_if_full(&self) -> Result<(), StoreError> {
-        if self.state().have.is_full() { blocking(|| self.finish()) } else { Ok(()) }
+        if self.state.lock().have.is_full() { blocking(|| self.finish()) } else { Ok(()) }
     }
 
     fn finish(&self) -> Result<(), StoreError> {
-        let _transition = self.transition();
-        let writer = match &self.state().phase {
+        let _transition = self.transition.lock();
+        let writer = match &self.state.lock().phase {
             Phase::Partial(writer) => writer.clone(),
             _ => return Ok(()),
         };
@@ -377,22 +379,22 @@ impl Blob {
         if let Err(error) = dir.remove(&journal) {
             tracing::warn!(path = %journal.display(), %error, "cannot remove the journal of a complete blob");
         }
-        self.state().phase = Phase::Complete;
+        self.state.lock().phase = Phase::Complete;
         self.held.send_replace(self.index.count());
         Ok(())
     }
 
     /// Ends all writing because the blob leaves the store.
     pub(super) fn retire(&self) {
-        let _transition = self.transition();
-        let mut state = self.state();
+        let _transition = self.transition.lock();
+        let mut state = self.state.lock();
         state.phase = Phase::Forgotten { complete: state.is_complete() };
     }
 
     /// Ends all writing because another process takes the store over. A complete blob stays as it is.
     pub(super) fn hand_over(&self) {
-        let _transition = self.transition();
-        let mut state = self.state();
+        let _transition = self.transition.lock();
+        let mut state = self.state.lock();
         if matches!(state.phase, Phase::Partial(_)) {
             state.phase = Phase::ReadOnly;
         }
@@ -414,14 +416,6 @@ impl Blob {
 
     fn write_error(&self, error: std::io::Error) -> StoreError {
         self.dir.error_for("write", &self.dir.partial(&self.id()), error, self.missing_bytes())
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn transition(&self) -> MutexGuard<'_, ()> {
-        self.transition.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -454,6 +448,6 @@ fn bytes_of(index: &BlobIndex, have: &Bitfield) -> u64 {
 
 impl std::fmt::Debug for Blob {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Blob({:?}, {:?})", self.id(), self.state().have)
+        write!(f, "Blob({:?}, {:?})", self.id(), self.state.lock().have)
     }
 }

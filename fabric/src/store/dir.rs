@@ -4,8 +4,8 @@ use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use tempfile::NamedTempFile;
 
 use super::StoreOptions;
@@ -93,7 +93,7 @@ impl Dir {
 
     /// Releases the lock; every later change fails.
     pub(super) fn release_lock(&self) {
-        *self.lock() = None;
+        *self.lock.lock() = None;
     }
 
     /// Fails unless this process may change the directory.
@@ -101,11 +101,11 @@ impl Dir {
         if self.reader {
             return Err(StoreError::ReadOnly { dir: self.root.clone() });
         }
-        if self.lock().is_some() { Ok(()) } else { Err(StoreError::HandedOver { dir: self.root.clone() }) }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<DirLock>> {
-        self.lock.lock().unwrap_or_else(PoisonError::into_inner)
+        if self.lock.lock().is_some() {
+            Ok(())
+        } else {
+            Err(StoreError::HandedOver { dir: self.root.clone() })
+        }
     }
 
     pub(super) fn format_file(root: &Path) -> PathBuf {

@@ -139,7 +139,7 @@ impl Store {
 
     /// Takes the garbage's blobs out of use; false, without any change, if one of them is being fetched now.
     fn claim(&self, plan: &Plan) -> bool {
-        let mut blobs = self.blobs_locked();
+        let mut blobs = self.shared.blobs.lock();
         let garbage: Vec<BlobId> = plan.garbage_blobs().filter(|id| blobs.contains_key(id)).collect();
         if garbage.iter().any(|id| blobs.get(id).is_some_and(is_fetched)) {
             return false;

@@ -4,8 +4,6 @@
 //! from the start, so that no fetch stops halfway. An addition that would exceed the limit removes garbage first if
 //! that helps.
 
-use std::sync::{MutexGuard, PoisonError};
-
 use super::Store;
 use super::dir::Dir;
 use super::error::StoreError;
@@ -20,7 +18,7 @@ impl Store {
     /// [`StoreOptions::limit`](super::StoreOptions::limit) set.
     #[must_use]
     pub fn limit(&self) -> Option<u64> {
-        let kept = *self.kept_limit();
+        let kept = *self.shared.limit.lock();
         [kept, self.shared.limit_here].into_iter().flatten().min()
     }
 
@@ -35,7 +33,7 @@ impl Store {
                 Some(bytes) => self.dir().write_whole(&path, format!("{bytes}\n").as_bytes())?,
                 None => self.dir().remove(&path)?,
             }
-            *self.kept_limit() = limit;
+            *self.shared.limit.lock() = limit;
             Ok(())
         })
     }
@@ -66,7 +64,7 @@ impl Store {
     /// A blob of the same size in the store may be that very file, which then needs no space.
     pub(super) fn check_limit(&self, bytes: u64) -> Result<(), StoreError> {
         self.change(|| {
-            let known = self.blobs_locked().values().any(|blob| blob.index().size() == bytes);
+            let known = self.shared.blobs.lock().values().any(|blob| blob.index().size() == bytes);
             if known { Ok(()) } else { self.make_room_for(bytes) }
         })
     }
@@ -104,10 +102,6 @@ impl Store {
                 self.recent().remove(&item);
             }
         })
-    }
-
-    fn kept_limit(&self) -> MutexGuard<'_, Option<u64>> {
-        self.shared.limit.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -37,7 +37,7 @@ impl Store {
 
     /// Returns the index of a lent blob, which is only in memory.
     fn lent_index(&self, id: &ObjectId) -> Option<Bytes> {
-        let blobs = self.blobs_locked();
+        let blobs = self.shared.blobs.lock();
         let is_wanted = |blob: &&Arc<Blob>| {
             blob.is_lent() && blob.index().object_id() == *id && blob.index().index_blob().is_none()
         };

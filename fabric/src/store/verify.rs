@@ -68,7 +68,7 @@ impl Store {
                 report.damaged_objects.push(id);
             }
         }
-        let blobs: Vec<Arc<Blob>> = self.blobs_locked().values().cloned().collect();
+        let blobs: Vec<Arc<Blob>> = self.shared.blobs.lock().values().cloned().collect();
         for blob in &blobs {
             let damage = verify_blob(blob, &mut |bytes| {
                 report.bytes += u64::from(bytes);
@@ -88,7 +88,7 @@ impl Store {
 
     /// Removes a blob from the list, unless another has taken its place.
     fn deregister(&self, blob: &Arc<Blob>) {
-        self.change(|| self.blobs_locked().retain(|_, other| !Arc::ptr_eq(other, blob)));
+        self.change(|| self.shared.blobs.lock().retain(|_, other| !Arc::ptr_eq(other, blob)));
     }
 
     /// Writes a damaged index again, which is still in memory.

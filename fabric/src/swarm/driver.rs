@@ -227,7 +227,7 @@ impl Driver {
         }
         self.links.tasks.shutdown().await;
         self.serving.tasks.shutdown().await;
-        self.shared.peers.write().unwrap_or_else(std::sync::PoisonError::into_inner).clear();
+        self.shared.peers.write().clear();
         self.shared.fetching.close();
     }
 

@@ -6,8 +6,9 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Chooses the entry that is removed from a full table for an entry of `newcomer`: the highest entry of the owner that
@@ -42,7 +43,7 @@ impl Places {
 
     /// Takes a place for `address`, unless it has as many as are free.
     pub(crate) fn take(&self, address: IpAddr) -> Option<Place> {
-        let mut taken = self.shared.taken();
+        let mut taken = self.shared.taken.lock();
         let free = self.max.saturating_sub(taken.values().sum());
         let own = taken.get(&address).copied().unwrap_or(0);
         if own >= free {
@@ -65,12 +66,6 @@ impl Places {
     }
 }
 
-impl Shared {
-    fn taken(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// A taken place.
 #[derive(Debug)]
 pub(crate) struct Place {
@@ -80,7 +75,7 @@ pub(crate) struct Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut taken = self.shared.taken();
+        let mut taken = self.shared.taken.lock();
         match taken.get_mut(&self.address) {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(taken.remove(&self.address)),
@@ -109,7 +104,7 @@ mod tests {
             taken.push(places.take(address(n)).unwrap());
         }
         drop(taken);
-        assert!(places.shared.taken().is_empty());
+        assert!(places.shared.taken.lock().is_empty());
         assert!(Places::new(0).take(address(1)).is_none());
     }
 

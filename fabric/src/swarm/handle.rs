@@ -6,10 +6,11 @@
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::iter;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio_util::task::TaskTracker;
 
@@ -108,13 +109,6 @@ pub(super) struct Shared {
     pub(super) tasks: TaskTracker,
 }
 
-impl Shared {
-    /// Locks the list of banned nodes.
-    pub(super) fn bans(&self) -> MutexGuard<'_, Bans<Ban>> {
-        self.bans.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// A handle of a running swarm; cheap to clone.
 #[derive(Clone)]
 pub struct SwarmHandle {
@@ -154,7 +148,7 @@ impl SwarmHandle {
     /// Returns the connected peers.
     #[must_use]
     pub fn peers(&self) -> Vec<PeerInfo> {
-        let peers = self.shared.peers.read().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.shared.peers.read();
         peers.values().map(|peer| peer.info.clone()).collect()
     }
 
@@ -334,11 +328,11 @@ impl SwarmHandle {
     }
 
     fn nodes(&self) -> Vec<NodeId> {
-        self.shared.peers.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
+        self.shared.peers.read().keys().copied().collect()
     }
 
     fn link(&self, to: NodeId) -> Option<Arc<Link>> {
-        let peers = self.shared.peers.read().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.shared.peers.read();
         peers.get(&to).map(|peer| peer.link.clone())
     }
 }
@@ -354,13 +348,13 @@ impl Messenger for SwarmHandle {
     }
 
     fn ban(&self, peer: NodeId, ban: Ban) {
-        self.shared.bans().add(peer, ban, Instant::now());
+        self.shared.bans.lock().add(peer, ban, Instant::now());
         if let Some(link) = self.link(peer) {
             link.cancel();
         }
     }
 
     fn bans(&self) -> BTreeMap<NodeId, Ban> {
-        self.shared.bans().all(Instant::now())
+        self.shared.bans.lock().all(Instant::now())
     }
 }

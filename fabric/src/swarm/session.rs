@@ -12,12 +12,13 @@
 //! Aborting the task loses only the contents of the outbox. The driver decides which nodes are peers.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, SetOnce, mpsc};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -125,7 +126,7 @@ impl Link {
     }
 
     fn push(&self, push: impl FnOnce(&mut Outbox) -> Result<(), TooSlow>) -> Result<(), TooSlow> {
-        let result = push(&mut self.outbox.lock().unwrap_or_else(PoisonError::into_inner));
+        let result = push(&mut self.outbox.lock());
         match result {
             Ok(()) => self.wake.notify_one(),
             Err(TooSlow) => self.cancel.cancel(),
@@ -140,7 +141,7 @@ impl Link {
 
     /// Takes frames from the outbox, up to about [`COALESCE`] bytes.
     fn take(&self) -> Result<Vec<u8>, FrameError> {
-        let mut outbox = self.outbox.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut outbox = self.outbox.lock();
         let mut batch = Vec::new();
         while batch.len() < COALESCE {
             match outbox.pop() {

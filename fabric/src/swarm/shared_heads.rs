@@ -1,7 +1,9 @@
 //! The table of signed heads, as the driver, the admission of members and the handles share it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 use super::replicate::{Refused, Replicated};
 use crate::digests::Digests;
@@ -34,12 +36,12 @@ impl SharedHeads {
 
     /// Reads the table.
     pub(crate) fn read<T>(&self, read: impl FnOnce(&Heads) -> T) -> T {
-        read(&self.state().heads)
+        read(&self.0.lock().heads)
     }
 
     /// Merges a head of an operator, or one from an admission handshake; true if it is new.
     pub(crate) fn merge(&self, bytes: &[u8]) -> Result<bool, HeadError> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let new = state.merge(bytes)?;
         if new {
             state.news.unsent.push(bytes.to_vec());
@@ -49,11 +51,7 @@ impl SharedHeads {
 
     /// Returns what is new since the last call.
     pub(crate) fn take_news(&self) -> News {
-        std::mem::take(&mut self.state().news)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        std::mem::take(&mut self.0.lock().news)
     }
 }
 
@@ -69,7 +67,7 @@ impl Replicated for SharedHeads {
     type Item = Vec<u8>;
 
     fn merge(&mut self, bytes: &Vec<u8>, _: Instant) -> Result<Option<Vec<u8>>, Refused> {
-        match self.state().merge(bytes) {
+        match self.0.lock().merge(bytes) {
             Ok(new) => Ok(new.then(|| bytes.clone())),
             Err(error) => Err(Refused {
                 offence: error.is_offence().then_some("it sent a head that no operator signed"),

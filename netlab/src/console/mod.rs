@@ -10,9 +10,10 @@ use std::io::{ErrorKind, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use screen::{Found, Screen};
 
 use crate::events::Timeline;
@@ -77,7 +78,7 @@ impl Console {
     /// [`Error::Timeout`]; [`Error::Hopeless`] as soon as the machine has stopped or printed a failure text.
     pub fn wait_for(&self, text: &str, within: Duration) -> Result<Duration> {
         let deadline = Instant::now() + within;
-        let mut state = self.lock();
+        let mut state = self.0.state.lock();
         loop {
             // `text` comes first, so that it can itself be a failure text.
             let texts = std::iter::once(text).chain(self.0.failures.iter().map(String::as_str));
@@ -98,13 +99,13 @@ impl Console {
             if left.is_zero() {
                 return Err(Error::Timeout { what: what(), within, state: end(&state) });
             }
-            state = self.0.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            self.0.changed.wait_for(&mut state, left);
         }
     }
 
     /// Lets later waits ignore everything that was printed so far.
     pub fn skip(&self) {
-        self.lock().screen.skip();
+        self.0.state.lock().screen.skip();
     }
 
     /// Types text. Lines end with `\r` for firmware and `\n` for Linux.
@@ -121,13 +122,13 @@ impl Console {
     /// Returns the output without escape sequences: the last MiBs of it.
     #[must_use]
     pub fn text(&self) -> String {
-        self.lock().screen.text()
+        self.0.state.lock().screen.text()
     }
 
     /// Checks whether `text` was printed.
     #[must_use]
     pub fn contains(&self, text: &str) -> bool {
-        self.lock().screen.contains(text)
+        self.0.state.lock().screen.contains(text)
     }
 
     /// Returns the last lines, for error messages.
@@ -144,13 +145,13 @@ impl Console {
 
     /// Returns the failure text that was printed, if any.
     pub(crate) fn failure(&self) -> Option<String> {
-        let state = self.lock();
+        let state = self.0.state.lock();
         self.0.failures.iter().find(|failure| state.screen.contains(failure)).cloned()
     }
 
     /// Checks whether the machine is off.
     pub(crate) fn is_closed(&self) -> bool {
-        self.lock().closed
+        self.0.state.lock().closed
     }
 
     /// Ends the thread, even if the machine's side is open.
@@ -171,15 +172,11 @@ impl Console {
             if let Err(error) = transcript.write_all(read) {
                 tracing::warn!(path = %self.0.transcript.display(), %error, "a part of the console's output could not be written");
             }
-            self.lock().screen.feed(read);
+            self.0.state.lock().screen.feed(read);
             self.0.changed.notify_all();
         }
-        self.lock().closed = true;
+        self.0.state.lock().closed = true;
         self.0.changed.notify_all();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

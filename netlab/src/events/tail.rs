@@ -6,11 +6,12 @@
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::event::Source;
@@ -60,7 +61,7 @@ impl Tailer {
         File::create(path).map_err(Error::file("create", path))?;
         let file = File::open(path).map_err(Error::file("open", path))?;
         let tail = Tail { node: node.into(), path: path.into(), file, lines: Lines::default() };
-        self.files.lock().unwrap_or_else(PoisonError::into_inner).push(tail);
+        self.files.lock().push(tail);
         Ok(())
     }
 
@@ -89,7 +90,7 @@ struct Tail {
 
 fn read_all(files: &Mutex<Vec<Tail>>, timeline: &Timeline) {
     let mut buffer = vec![0; MAX_READ];
-    for tail in files.lock().unwrap_or_else(PoisonError::into_inner).iter_mut() {
+    for tail in files.lock().iter_mut() {
         match tail.file.read(&mut buffer) {
             Ok(length) => {
                 let read = buffer.get(..length).unwrap_or_default();

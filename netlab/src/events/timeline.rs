@@ -5,9 +5,10 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::Write;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use serde_json::Value;
 
 use super::event::{Event, Source};
@@ -56,13 +57,13 @@ impl Timeline {
     /// Returns the events from index `from` on.
     #[must_use]
     pub fn since(&self, from: u64) -> Vec<Arc<Event>> {
-        self.lock().since(from).cloned().collect()
+        self.0.state.lock().since(from).cloned().collect()
     }
 
     /// Returns the index of the next event.
     #[must_use]
     pub fn next_index(&self) -> u64 {
-        self.lock().next
+        self.0.state.lock().next
     }
 
     /// Subscribes to all events, those in the past first.
@@ -110,7 +111,7 @@ impl Timeline {
     }
 
     pub(crate) fn push(&self, node: &str, source: Source, value: Value) {
-        let mut state = self.lock();
+        let mut state = self.0.state.lock();
         let event =
             Arc::new(Event { index: state.next, at: self.elapsed(), node: node.into(), source, value });
         state.write(&event);
@@ -125,20 +126,20 @@ impl Timeline {
 
     /// Returns the first event from index `from` on; waits for it until `deadline`.
     pub(crate) fn wait_past(&self, from: u64, deadline: Instant) -> Option<Arc<Event>> {
-        let mut state = self.lock();
+        let mut state = self.0.state.lock();
         loop {
             if let Some(event) = state.since(from).next() {
                 return Some(event.clone());
             }
             let left = deadline.checked_duration_since(Instant::now()).filter(|left| !left.is_zero())?;
-            state = self.0.grown.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            self.0.grown.wait_for(&mut state, left);
         }
     }
 
     /// Shows the last events that `of` accepts, for error messages.
     pub(crate) fn describe_tail(&self, of: impl Fn(&Event) -> bool) -> String {
         const SHOWN: usize = 8;
-        let state = self.lock();
+        let state = self.0.state.lock();
         let mut last: Vec<_> = state.events.iter().rev().filter(|event| of(event)).take(SHOWN).collect();
         last.reverse();
         if last.is_empty() {
@@ -146,11 +147,6 @@ impl Timeline {
         }
         let lines: Vec<_> = last.iter().map(|event| format!("  {event}")).collect();
         format!("the last events are\n{}", lines.join("\n"))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // The state is consistent after each statement, so a panic elsewhere does not matter.
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

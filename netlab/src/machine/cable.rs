@@ -12,10 +12,11 @@ use std::os::fd::AsFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use parking_lot::{Mutex, MutexGuard};
 use virtio_bindings::virtio_config::VIRTIO_F_VERSION_1;
 use virtio_bindings::virtio_net::{
     VIRTIO_NET_F_CSUM, VIRTIO_NET_F_GUEST_CSUM, VIRTIO_NET_F_GUEST_ECN, VIRTIO_NET_F_GUEST_TSO4,
@@ -256,7 +257,7 @@ impl Card {
 
     fn ring(&self, index: u64) -> io::Result<MutexGuard<'_, Ring>> {
         let ring = self.shared.rings.get(number(index)).ok_or(io::ErrorKind::InvalidData)?;
-        Ok(ring.lock().unwrap_or_else(PoisonError::into_inner))
+        Ok(ring.lock())
     }
 
     /// Converts an address of QEMU to one of the machine.
@@ -290,7 +291,7 @@ impl Card {
             self.regions.push((theirs, length, own));
         }
         let memory = GuestMemoryMmap::from_regions(mapped).map_err(io::Error::other)?;
-        *self.shared.memory.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(memory);
+        *self.shared.memory.lock() = Arc::new(memory);
         Ok(())
     }
 
@@ -373,7 +374,7 @@ impl Shared {
         stop: &AtomicBool,
     ) -> std::result::Result<End, Problem> {
         let Some(ring) = self.rings.get(index) else { return Ok(End::NoRoom) };
-        let mut ring = ring.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ring = ring.lock();
         if !ring.queue.ready() {
             return Ok(End::NoRoom);
         }
@@ -390,7 +391,7 @@ impl Shared {
     }
 
     fn memory(&self) -> Arc<GuestMemoryMmap> {
-        Arc::clone(&self.memory.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.memory.lock())
     }
 
     /// Returns how many bytes are before each frame in the queues. Newer drivers also expect the number of buffers.

@@ -16,7 +16,7 @@ use std::io::Write;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
@@ -24,6 +24,7 @@ use serde_json::json;
 pub use accel::Accel;
 pub(crate) use accel::QEMU;
 use cable::Cable;
+use parking_lot::Mutex;
 pub use spec::{DirectKernel, Firmware, MachineSpec, Uefi, UefiBoot};
 
 use crate::events::{EventLog, Health};
@@ -190,7 +191,7 @@ impl Machine {
     /// When it is off.
     pub fn tell(&self, line: &str) -> Result<()> {
         let failed = || Error::system(format!("send to the second serial port of {}", self.name()));
-        let mut input = self.0.input.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut input = self.0.input.lock();
         if input.is_none() {
             let stream = UnixStream::connect(&self.0.port_socket).map_err(failed())?;
             let mut output = stream.try_clone().map_err(failed())?;
@@ -312,7 +313,7 @@ impl Owned for Inner {
     fn shut_down(&self) -> Result<()> {
         self.process.kill()?;
         // Their sockets would keep the namespace.
-        self.cables.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.cables.lock().clear();
         self.console.close();
         self.port.unplug()?;
         self.shared.delete_namespace(&self.namespace)

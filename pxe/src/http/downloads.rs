@@ -14,9 +14,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::head::Agent;
@@ -103,7 +104,7 @@ impl Downloads {
 
     /// Returns the numbers of large downloads under way and of clients that wait.
     pub(super) fn load(&self) -> (usize, usize) {
-        let (firmware, others) = (self.firmware.lock(), self.others.lock());
+        let (firmware, others) = (self.firmware.state.lock(), self.others.state.lock());
         (firmware.running.len() + others.running.len(), firmware.waiting.len() + others.waiting.len())
     }
 }
@@ -184,7 +185,7 @@ impl State {
 impl Queue {
     async fn enter(self: &Arc<Self>, max: usize, shares: usize, ask: Ask) -> Option<QueuePlace> {
         let (turn, place) = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             // The runtime's clock, which is virtual in the simulation.
             let turn = state.turn(shares, ask.client, tokio::time::Instant::now().into_std());
             // No client waits while a place is free.
@@ -202,10 +203,6 @@ impl Queue {
         let _leaves = Leaves { queue: self, turn };
         tokio::time::timeout(ask.patience, place).await.ok()?.ok()
     }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// A place in a queue's downloads. When dropped it passes to the next client, unless one has taken it over.
@@ -218,7 +215,7 @@ pub(super) struct QueuePlace {
 impl Drop for QueuePlace {
     fn drop(&mut self) {
         let next = {
-            let mut state = self.queue.lock();
+            let mut state = self.queue.state.lock();
             if !state.running.remove(&self.turn) {
                 return;
             }
@@ -243,7 +240,7 @@ struct Leaves<'a> {
 
 impl Drop for Leaves<'_> {
     fn drop(&mut self) {
-        let left = self.queue.lock().waiting.remove(&self.turn);
+        let left = self.queue.state.lock().waiting.remove(&self.turn);
         drop(left);
     }
 }

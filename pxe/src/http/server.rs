@@ -8,11 +8,12 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nix::libc;
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -101,7 +102,7 @@ struct Open {
 impl Drop for Open {
     fn drop(&mut self) {
         self.shared.counters.connections_open.fetch_sub(1, Relaxed);
-        self.shared.connections().closed(self.id);
+        self.shared.connections.lock().closed(self.id);
     }
 }
 
@@ -122,7 +123,7 @@ async fn accept(
             Err(error) => {
                 tracing::debug!(%error, "accepting an HTTP connection failed");
                 if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) {
-                    shared.connections().close_one();
+                    shared.connections.lock().close_one();
                 }
                 tokio::time::sleep(ERROR_PAUSE).await;
             }
@@ -143,7 +144,7 @@ fn begin(
 ) {
     let client = canonical(client);
     shared.counters.connections.fetch_add(1, Relaxed);
-    let opened = shared.connections().opened(client.ip());
+    let opened = shared.connections.lock().opened(client.ip());
     let Some((id, state)) = opened else {
         shared.counters.connections_refused.fetch_add(1, Relaxed);
         return;

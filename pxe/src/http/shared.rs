@@ -1,7 +1,9 @@
 //! What the connections of a service share.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::HttpConfig;
 use super::connections::Connections;
@@ -21,10 +23,6 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn connections(&self) -> MutexGuard<'_, Connections> {
-        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Counts an answer as under way until dropped.
     pub(super) fn active(&self) -> impl Drop + use<> {
         self.counters.active.fetch_add(1, Relaxed);

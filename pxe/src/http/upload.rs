@@ -5,8 +5,10 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 use super::rate::RateLimit;
 
@@ -45,7 +47,7 @@ impl UploadLimit {
         let queue = self.queue(client);
         let _first = queue.lock().await;
         let now = Instant::now();
-        let at = self.rate().book(bytes as u64, now);
+        let at = self.rate.lock().book(bytes as u64, now);
         if at > now {
             let mut booked = Booked { limit: self, bytes: bytes as u64 };
             tokio::time::sleep_until(at.into()).await;
@@ -55,13 +57,9 @@ impl UploadLimit {
     }
 
     fn queue(&self, client: IpAddr) -> Arc<tokio::sync::Mutex<()>> {
-        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = self.queues.lock();
         queues.retain(|_, queue| Arc::strong_count(queue) > 1);
         Arc::clone(queues.entry(client).or_default())
-    }
-
-    fn rate(&self) -> MutexGuard<'_, RateLimit> {
-        self.rate.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -74,7 +72,7 @@ struct Booked<'a> {
 impl Drop for Booked<'_> {
     fn drop(&mut self) {
         if self.bytes > 0 {
-            self.limit.rate().give_back(self.bytes);
+            self.limit.rate.lock().give_back(self.bytes);
         }
     }
 }
@@ -90,8 +88,8 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_leaves_while_it_waits_gives_its_turn_back() {
         let limit = UploadLimit::new(1_000_000);
-        let booked = || limit.rate().book(0, Instant::now());
-        limit.rate().book(10_000_000, Instant::now());
+        let booked = || limit.rate.lock().book(0, Instant::now());
+        limit.rate.lock().book(10_000_000, Instant::now());
         let before = booked();
         for _ in 0..100 {
             let mut turn = Box::pin(limit.turn(CLIENT, 1_000_000));

@@ -12,10 +12,11 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::net::UdpSocket;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
@@ -157,7 +158,7 @@ impl Service {
             }
         }
         self.counters.requests.fetch_add(1, Relaxed);
-        let verdict = self.table().request(arrival.client, datagram);
+        let verdict = self.table.lock().request(arrival.client, datagram);
         match verdict {
             Verdict::Begin(id, state) => self.begin(datagram.to_vec(), arrival, id, state),
             Verdict::Repeated => drop(self.counters.repeated.fetch_add(1, Relaxed)),
@@ -185,11 +186,7 @@ impl Service {
                 service.counters.finished(&report);
             }
             service.counters.active.fetch_sub(1, Relaxed);
-            service.table().finished(arrival.client, id);
+            service.table.lock().finished(arrival.client, id);
         });
-    }
-
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -96,7 +96,7 @@ impl Store {
 
 impl Blob {
     fn release(&self, to: &Path) -> Result<(), StoreError> {
-        let _transition = self.transition();
+        let _transition = self.transition.lock();
         if !self.is_complete() {
             return Err(StoreError::Incomplete { blob: self.id() });
         }
@@ -116,7 +116,7 @@ impl Blob {
         File::open(parent).and_then(|parent| parent.sync_all()).map_err(target)?;
         if !lent {
             self.dir.remove(&self.dir.blob(&self.id()))?;
-            self.state().phase = Phase::Lent(to.into());
+            self.state.lock().phase = Phase::Lent(to.into());
         }
         Ok(())
     }

@@ -6,7 +6,7 @@
 
 use std::fs::File;
 use std::ops::Range;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use nix::fcntl::{FallocateFlags, fallocate};
 
@@ -20,19 +20,19 @@ impl Blob {
     /// Removes `bad` chunks, which makes a complete blob a partial one.
     /// A lent blob cannot be repaired and ends. A reader of the store only stops trusting the chunks.
     pub(in crate::store) fn drop_chunks(&self, bad: &[Run]) -> Result<(), StoreError> {
-        let _writing = self.writing.write().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.writing.write();
         self.remove_chunks(bad)
     }
 
     /// Removes chunks; `writing` is locked, so that no chunk is added meanwhile.
     fn remove_chunks(&self, runs: &[Run]) -> Result<(), StoreError> {
-        let _transition = self.transition();
+        let _transition = self.transition.lock();
         let mut have = self.have();
         for chunk in runs.iter().flat_map(|run| run.chunks()) {
             have.remove(chunk);
         }
         let (reader, complete) = (self.dir.is_reader(), self.is_complete());
-        let phase = match &self.state().phase {
+        let phase = match &self.state.lock().phase {
             Phase::Forgotten { .. } => return Ok(()),
             Phase::Lent(_) => Some(Phase::Forgotten { complete: false }),
             Phase::Complete | Phase::ReadOnly if reader => Some(Phase::ReadOnly),
@@ -44,7 +44,7 @@ impl Blob {
             Some(phase) => phase,
             None => Phase::Partial(Arc::new(self.make_partial(&have, complete)?)),
         };
-        let mut state = self.state();
+        let mut state = self.state.lock();
         self.held.send_replace(have.count());
         (state.held_bytes, state.have, state.phase) = (bytes_of(&self.index, &have), have, phase);
         Ok(())
@@ -62,7 +62,7 @@ impl Blob {
         }
         let open = || {
             if is_new {
-                self.state().file = Arc::new(File::open(&path)?);
+                self.state.lock().file = Arc::new(File::open(&path)?);
             }
             set_mode(&self.file(), PARTIAL_MODE)?;
             let file = File::options().write(true).open(&path)?;
@@ -86,12 +86,12 @@ impl Blob {
         if self.is_lent() || runs.is_empty() {
             return Ok(());
         }
-        let _writing = self.writing.write().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.writing.write();
         self.remove_chunks(runs)?;
         let path = self.path();
         let fresh = File::open(&path).map_err(|error| self.dir.error("open", &path, error))?;
-        let before = std::mem::replace(&mut self.state().file, Arc::new(fresh));
-        let mut untrimmed = self.untrimmed.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = std::mem::replace(&mut self.state.lock().file, Arc::new(fresh));
+        let mut untrimmed = self.untrimmed.lock();
         untrimmed.get_or_insert_default().push(before);
         Ok(())
     }
@@ -104,14 +104,14 @@ impl Blob {
     /// [`StoreError::ReadOnly`].
     pub fn trim(&self) -> Result<bool, StoreError> {
         self.dir.check_lock()?;
-        let _writing = self.writing.write().unwrap_or_else(PoisonError::into_inner);
-        let mut untrimmed = self.untrimmed.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.writing.write();
+        let mut untrimmed = self.untrimmed.lock();
         let Some(before) = untrimmed.as_ref() else { return Ok(true) };
         // One count is the list's own.
         if before.iter().any(|file| Arc::strong_count(file) > 1) {
             return Ok(false);
         }
-        let state = self.state();
+        let state = self.state.lock();
         let Phase::Partial(writer) = &state.phase else { return Ok(true) };
         let (writer, have) = (writer.clone(), state.have.clone());
         drop(state);

@@ -60,7 +60,7 @@ impl Store {
     pub(in crate::store) fn inventory(&self) -> Result<Inventory, StoreError> {
         let dir = self.dir();
         let mut blobs: BTreeMap<BlobId, Held> = BTreeMap::new();
-        for (id, blob) in self.blobs_locked().iter().filter(|(_, blob)| !blob.is_lent()) {
+        for (id, blob) in self.shared.blobs.lock().iter().filter(|(_, blob)| !blob.is_lent()) {
             let held = Held {
                 bytes: blob.held_bytes(),
                 reserved: blob.index().size(),

@@ -2,7 +2,8 @@
 //! is signed.
 
 use std::collections::BTreeSet;
-use std::sync::{MutexGuard, PoisonError};
+
+use parking_lot::MutexGuard;
 
 use crate::store::Store;
 use crate::store::item::Item;
@@ -28,6 +29,6 @@ impl Recent {
 
 impl Store {
     pub(in crate::store) fn recent(&self) -> MutexGuard<'_, Recent> {
-        self.shared.recent.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.recent.lock()
     }
 }

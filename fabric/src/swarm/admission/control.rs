@@ -9,9 +9,10 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Refusal;
@@ -212,12 +213,12 @@ impl AdmissionControl {
 
     /// Sets the port of this node's swarm, once it listens.
     pub(crate) fn listens_on(&self, swarm_port: u16) {
-        self.state().applicant.swarm_port = swarm_port;
+        self.state.lock().applicant.swarm_port = swarm_port;
     }
 
     /// Returns what the dialler sends to `to`.
     pub(crate) fn credentials(&self, to: NodeId) -> Credentials {
-        self.state().credentials(to)
+        self.state.lock().credentials(to)
     }
 
     /// Returns the listener's reply, with a guard if it accepts.
@@ -228,7 +229,7 @@ impl AdmissionControl {
         now: Instant,
     ) -> Result<(Reply, Option<ConnectionGuard>), getrandom::Error> {
         let fresh = BulkToken::generate()?;
-        let reply = self.state().answer(from, credentials, fresh, now);
+        let reply = self.state.lock().answer(from, credentials, fresh, now);
         self.wake.notify_one();
         let guard = matches!(reply, Reply::Accepted(_)).then(|| self.guard(from.node));
         Ok((reply, guard))
@@ -242,7 +243,7 @@ impl AdmissionControl {
         now: Instant,
     ) -> Result<(Option<Reply>, Result<ConnectionGuard, Refusal>), getrandom::Error> {
         let fresh = BulkToken::generate()?;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let refused = matches!(answer, Reply::Refused { .. });
         let outcome = match state.receive(from, answer, now) {
             // A listener that refused waits for no reply.
@@ -261,7 +262,7 @@ impl AdmissionControl {
 
     /// Takes in the dialler's reply.
     pub(crate) fn closed(&self, from: Remote, closing: Reply, now: Instant) -> Result<(), Refusal> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let received = state.receive(from, closing, now).map(|grant| state.granted(from, grant));
         drop(state);
         self.wake.notify_one();
@@ -270,7 +271,7 @@ impl AdmissionControl {
 
     /// Handles heads that are new to this node: machines that got a membership wait no longer.
     pub(crate) fn learn(&self, heads: &[Head]) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.was_member |= state.admits(state.me);
         for node in heads.iter().filter_map(|head| head.membership()?.1) {
             if let Some(waiting) = state.waiting.remove(node) {
@@ -286,20 +287,20 @@ impl AdmissionControl {
 
     /// Returns the reports since the last call.
     pub(crate) fn take_reports(&self) -> Vec<Report> {
-        std::mem::take(&mut self.state().reports)
+        std::mem::take(&mut self.state.lock().reports)
     }
 
     pub(crate) fn admits(&self, node: NodeId) -> bool {
-        self.state().admits(node)
+        self.state.lock().admits(node)
     }
 
     pub(crate) fn waiting(&self, now: Instant) -> Vec<Waiting> {
-        self.state().waiting.list(now)
+        self.state.lock().waiting.list(now)
     }
 
     /// Returns the connected member that got this token from this node. Takes the same time for every token.
     pub(crate) fn holder(&self, token: &BulkToken) -> Option<NodeId> {
-        let state = self.state();
+        let state = self.state.lock();
         let holders = state.connected.iter().filter(|(_, member)| member.issued == *token);
         let holder = holders.map(|(node, _)| *node).last()?;
         state.admits(holder).then_some(holder)
@@ -307,15 +308,11 @@ impl AdmissionControl {
 
     /// Returns the access that a connected member granted to this node.
     pub(crate) fn access(&self, node: NodeId) -> Option<BulkAccess> {
-        self.state().connected.get(&node)?.granted.filter(|access| access.port != 0)
+        self.state.lock().connected.get(&node)?.granted.filter(|access| access.port != 0)
     }
 
     fn guard(self: &Arc<Self>, node: NodeId) -> ConnectionGuard {
         ConnectionGuard { control: Arc::clone(self), node }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -328,7 +325,7 @@ pub(crate) struct ConnectionGuard {
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        self.control.state().release(self.node);
+        self.control.state.lock().release(self.node);
     }
 }
 

@@ -89,7 +89,7 @@ impl Driver {
             ConnectedPoint::Listener { send_back_addr, .. } => socket_addr(send_back_addr),
         };
         let node = node_id(&peer);
-        let stays = !self.shared.bans().has(node, now) && self.admits(node);
+        let stays = !self.shared.bans.lock().has(node, now) && self.admits(node);
         let Some(remote) = remote.filter(|_| stays) else {
             self.swarm.close_connection(id);
             if let Some(at) = dialled {

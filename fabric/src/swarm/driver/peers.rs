@@ -9,7 +9,6 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use libp2p::swarm::ConnectionId;
@@ -72,7 +71,7 @@ impl Driver {
 
     /// Drops a node that violated the protocol, and bans it for a while.
     pub(super) fn offence(&mut self, node: NodeId, why: &'static str, now: Instant) {
-        if self.shared.bans().add(node, Ban { why: why.to_owned(), proof: None }, now) {
+        if self.shared.bans.lock().add(node, Ban { why: why.to_owned(), proof: None }, now) {
             tracing::warn!(?node, why, "a peer is dropped and banned for ten minutes");
         }
         self.drop_peer(node, false, now);
@@ -145,7 +144,7 @@ impl Driver {
         }
         let peer_info = PeerInfo { member: info.clone(), remote };
         let (shared, channel) = (Connected { info: peer_info, link: link.clone() }, Channel(link.clone()));
-        self.shared.peers.write().unwrap_or_else(PoisonError::into_inner).insert(node, shared);
+        self.shared.peers.write().insert(node, shared);
         let gossip_pace = Pace::new(GOSSIP_PER_SECOND, GOSSIP_BURST);
         let (address, dialled_by_us) = (remote.ip(), dialled.is_some());
         self.links.peers.insert(
@@ -180,7 +179,7 @@ impl Driver {
         if self.links.peers.remove(&node).is_none() {
             return;
         }
-        self.shared.peers.write().unwrap_or_else(PoisonError::into_inner).remove(&node);
+        self.shared.peers.write().remove(&node);
         self.discovery.dial.disconnected(node, turned_away, now);
         self.discovery.watch.peer_down(node);
         self.replication.heads.peer_down(node);

@@ -74,10 +74,10 @@ pub(in crate::swarm) async fn start(
     let tasks = TaskTracker::new();
     let shared = Arc::new(Shared {
         node,
-        peers: std::sync::RwLock::default(),
+        peers: parking_lot::RwLock::default(),
         members: watch::Sender::new([me.clone()].into()),
         listening,
-        bans: std::sync::Mutex::default(),
+        bans: parking_lot::Mutex::default(),
         objects,
         bulk: std::sync::OnceLock::new(),
         heads: heads.clone(),
