@@ -35,7 +35,7 @@ pub use server::HttpServer;
 pub use upload::UploadLimit;
 pub use wire::{ByteStream, Wrapper};
 
-use crate::service_event::{EventSink, NoEvents};
+use crate::service_event::EventSink;
 
 /// Connections served at once. An idle one costs about 3 KiB, one that sends has the kernel's socket buffer (up to 4
 /// MiB) besides; a thousand peers and clients are more than one link feeds.
@@ -82,7 +82,7 @@ pub struct HttpConfig {
     /// A layer between TCP and HTTP, such as TLS.
     pub wrapper: Option<Arc<dyn Wrapper>>,
     /// Receives the events.
-    pub events: Arc<dyn EventSink>,
+    pub events: EventSink,
 }
 
 impl Default for HttpConfig {
@@ -98,7 +98,7 @@ impl Default for HttpConfig {
             drain: DRAIN,
             retry_after: RETRY_AFTER,
             wrapper: None,
-            events: Arc::new(NoEvents),
+            events: Arc::new(drop),
         }
     }
 }

@@ -27,7 +27,7 @@ use std::time::Duration;
 pub use counters::{TftpCounters, TftpStats};
 pub use server::TftpServer;
 
-use crate::service_event::{EventSink, NoEvents};
+use crate::service_event::EventSink;
 
 /// Transfers at once: five switches of 48 ports powered on together.
 /// Each holds up to three pieces of 128 KiB, less than 100 MiB in all.
@@ -56,7 +56,7 @@ pub struct TftpConfig {
     /// How long transfers may continue after the service is stopped.
     pub drain: Duration,
     /// Receives the events.
-    pub events: Arc<dyn EventSink>,
+    pub events: EventSink,
 }
 
 impl Default for TftpConfig {
@@ -68,7 +68,7 @@ impl Default for TftpConfig {
             max_windowsize: MAX_WINDOWSIZE,
             segmentation_offload: true,
             drain: DRAIN,
-            events: Arc::new(NoEvents),
+            events: Arc::new(drop),
         }
     }
 }

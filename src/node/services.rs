@@ -14,7 +14,7 @@ use pxe::dhcp::driver::Sockets as DhcpSockets;
 use pxe::dhcp::interface::Interface;
 use pxe::files::{BootFiles, Service};
 use pxe::http::{HttpConfig, HttpServer, UploadLimit, Wrapper};
-use pxe::service_event::{EventSink, Finished, Outcome, ServiceEvent};
+use pxe::service_event::{EventSink, Finished, Outcome};
 use pxe::tftp::{TftpConfig, TftpServer};
 use tokio::net::{TcpListener, UdpSocket, UnixListener};
 use tokio_util::sync::CancellationToken;
@@ -165,7 +165,7 @@ impl Http {
             max_connections: bound(bounds.limits.max_connections).unwrap_or(usual.max_connections),
             max_downloads: bound(bounds.limits.max_downloads).or(usual.max_downloads),
             upload_limit: bounds.upload.clone(),
-            events: Arc::new(Served(events.clone())),
+            events: served(events.clone()),
             wrapper: self.wrapper,
             ..usual
         };
@@ -183,7 +183,7 @@ pub(crate) fn start_tftp(
 ) -> anyhow::Result<TftpServer> {
     let adopt = |socket: OwnedFd| UdpSocket::from_std(socket.into());
     let socket = sockets.obtain(SocketRole::Tftp, adopt, || bind_tftp(interface))?;
-    let config = TftpConfig { events: Arc::new(Served(events.clone())), ..TftpConfig::default() };
+    let config = TftpConfig { events: served(events.clone()), ..TftpConfig::default() };
     TftpServer::serve(socket, files, config, stop).context("cannot start the TFTP service")
 }
 
@@ -193,19 +193,10 @@ fn bind_tftp(interface: &str) -> Result<UdpSocket, BindError> {
 }
 
 /// Turns events of the services into events of the node.
-struct Served(Events);
-
-impl EventSink for Served {
-    fn listening(&self) -> bool {
-        true
-    }
-
-    fn record(&self, event: ServiceEvent) {
-        let ServiceEvent::Finished(Finished { transfer, status, bytes, micros, outcome }) = event else {
-            return;
-        };
+fn served(events: Events) -> EventSink {
+    Arc::new(move |Finished { service, client, name, status, bytes, elapsed, outcome }| {
         // Peers download chunks by the hundred: those are counted only.
-        if transfer.name.starts_with("blob/") || transfer.name == "status" {
+        if name.starts_with("blob/") || name == "status" {
             return;
         }
         let status = match (outcome, status) {
@@ -216,16 +207,16 @@ impl EventSink for Served {
             (Outcome::Refused(reason), _) => format!("refused: {reason}"),
             (Outcome::Failed(reason), _) => format!("failed: {reason}"),
         };
-        self.0.emit(Event::FileServed {
-            service: match transfer.service {
+        events.emit(Event::FileServed {
+            service: match service {
                 Service::Tftp => "tftp".into(),
                 Service::Http => "http".into(),
             },
-            name: transfer.name,
-            client: transfer.client.to_string(),
+            name,
+            client: client.to_string(),
             bytes,
             status,
-            millis: micros / 1000,
+            millis: u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
         });
-    }
+    })
 }

@@ -22,7 +22,7 @@ use super::status::Status;
 use super::turns::{self, Turn, Turns};
 use super::wire::Wire;
 use crate::files::{FileError, FileRequest, ServedFile, Service, Slice, content_type_of};
-use crate::service_event::{Finished, Outcome, ServiceEvent, Transfer, micros};
+use crate::service_event::{Finished, Outcome};
 
 /// Initial size of a connection's buffer: most heads fit, and 1,024 idle connections hold 1 MiB.
 const BUFFER: usize = 1024;
@@ -134,10 +134,10 @@ impl Connection {
         let keep_alive = head.keep_alive && !self.stop.is_cancelled();
         self.sent.store(0, Ordering::Relaxed);
         let (answer, result) = match self.shared.files.open(&request).await {
-            Ok(file) => self.send_file(head, &request, &file, keep_alive).await,
+            Ok(file) => self.send_file(head, &file, keep_alive).await,
             Err(error) => self.send_text(Answer::file_error(&head.name, &error), head, keep_alive).await,
         };
-        self.finish(&request, &answer, started, &result);
+        self.finish(request.name, &answer, started, &result);
         match result {
             Ok(()) if keep_alive => Ok(()),
             Ok(()) => Err(End::Answered),
@@ -148,7 +148,6 @@ impl Connection {
     async fn send_file(
         &mut self,
         head: &RequestHead,
-        request: &FileRequest,
         file: &ServedFile,
         keep_alive: bool,
     ) -> (Answer, Result<(), SendError>) {
@@ -173,15 +172,12 @@ impl Connection {
                 return self.send_text(Answer::file_error(&head.name, &busy), head, keep_alive).await;
             }
         };
-        let content = match file.body.slice(range.clone()).await {
+        let content = match file.body.slice(range).await {
             Ok(content) => content,
             Err(error) => {
                 return self.send_text(Answer::file_error(&head.name, &error), head, keep_alive).await;
             }
         };
-        if self.shared.config.events.listening() {
-            self.shared.config.events.record(ServiceEvent::Started(Transfer::of(request, range)));
-        }
         // Memory is small, and a stream may have to wait for its source.
         let short = matches!(content, Slice::File { .. }) && Turns::concern(length);
         self.wire.unsent(if short { turns::UNSENT } else { u32::MAX });
@@ -216,15 +212,7 @@ impl Connection {
         let started = Instant::now();
         let answer = Answer::refusal(refusal);
         let result = self.sender().head(&answer.encode(false, false, false)).await;
-        let request = FileRequest {
-            service: Service::Http,
-            name: String::new(),
-            query: String::new(),
-            bearer: None,
-            client: self.client,
-            local: self.local,
-        };
-        self.finish(&request, &answer, started, &result);
+        self.finish(String::new(), &answer, started, &result);
         Err(if result.is_ok() { End::Answered } else { End::Broken })
     }
 
@@ -233,13 +221,7 @@ impl Connection {
         BodySender::new(&mut self.wire, self.client.ip(), counters, &self.shared.config)
     }
 
-    fn finish(
-        &self,
-        request: &FileRequest,
-        answer: &Answer,
-        started: Instant,
-        result: &Result<(), SendError>,
-    ) {
+    fn finish(&self, name: String, answer: &Answer, started: Instant, result: &Result<(), SendError>) {
         let outcome = match result {
             Ok(()) if answer.status.is_success() => Outcome::Complete,
             Ok(()) if answer.status == Status::InternalServerError => Outcome::Failed(text_of(answer)),
@@ -250,20 +232,15 @@ impl Connection {
             Err(error) => Outcome::Failed(error.to_string()),
         };
         self.shared.counters.finished(answer.status, &outcome);
-        let config = &self.shared.config;
-        if config.events.listening() {
-            let range = match &answer.content {
-                Content::File { range, .. } => range.clone(),
-                Content::None | Content::Text(_) => 0..0,
-            };
-            config.events.record(ServiceEvent::Finished(Finished {
-                transfer: Transfer::of(request, range),
-                status: Some(answer.status.code()),
-                bytes: self.sent.load(Ordering::Relaxed),
-                micros: micros(started.elapsed()),
-                outcome,
-            }));
-        }
+        (self.shared.config.events)(Finished {
+            service: Service::Http,
+            client: self.client,
+            name,
+            status: Some(answer.status.code()),
+            bytes: self.sent.load(Ordering::Relaxed),
+            elapsed: started.elapsed(),
+            outcome,
+        });
     }
 
     /// Closes the sending side and reads what the client still sends, within limits.

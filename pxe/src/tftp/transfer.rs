@@ -21,7 +21,7 @@ use super::sender::{Sender, Transmit};
 use super::table::TransferState;
 use super::wire::TransferSocket;
 use crate::files::{BootFiles, FileBody, FileError, FileRequest, Service, boot_file_name};
-use crate::service_event::{Finished, Outcome, ServiceEvent, Transfer, micros};
+use crate::service_event::{Finished, Outcome};
 
 /// A request and all that is needed to answer it.
 pub(super) struct Job {
@@ -50,14 +50,8 @@ impl Job {
             client: self.client,
             local,
         };
-        let (len, report) = match self.open(&socket, datagram, &mut request).await {
-            Ok((body, agreed)) => {
-                let len = body.len();
-                if self.config.events.listening() {
-                    self.config.events.record(ServiceEvent::Started(Transfer::of(&request, 0..len)));
-                }
-                (len, self.transfer(socket, body, agreed).await)
-            }
+        let report = match self.open(&socket, datagram, &mut request).await {
+            Ok((body, agreed)) => self.transfer(socket, body, agreed).await,
             Err(Refusal { code, outcome }) => {
                 let reason = match &outcome {
                     Outcome::Refused(reason) | Outcome::Failed(reason) => reason,
@@ -67,18 +61,18 @@ impl Job {
                     // Sent once: a client that misses it repeats its request.
                     let _ = socket.send(&packet::error(code, reason)).await;
                 }
-                (0, Report { bytes: 0, outcome, error: code })
+                Report { bytes: 0, outcome, error: code }
             }
         };
-        if self.config.events.listening() {
-            self.config.events.record(ServiceEvent::Finished(Finished {
-                transfer: Transfer::of(&request, 0..len),
-                status: report.error.map(ErrorCode::number),
-                bytes: report.bytes,
-                micros: micros(started.elapsed()),
-                outcome: report.outcome.clone(),
-            }));
-        }
+        (self.config.events)(Finished {
+            service: Service::Tftp,
+            client: self.client,
+            name: request.name,
+            status: report.error.map(ErrorCode::number),
+            bytes: report.bytes,
+            elapsed: started.elapsed(),
+            outcome: report.outcome.clone(),
+        });
         report
     }
 

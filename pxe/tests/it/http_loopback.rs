@@ -11,9 +11,10 @@ use bytes::Bytes;
 use pxe::bind::{BindOptions, tcp};
 use pxe::files::{Bearer, FileBody, FileError, ServedFile, Slice};
 use pxe::http::{ByteStream, HttpConfig, HttpServer, LARGE_DOWNLOAD, UploadLimit, Wrapper};
-use pxe::service_event::{EventBroadcast, Outcome};
+use pxe::service_event::{Finished, Outcome};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 
 use crate::file_service_support::{Entry, TestFiles, finished, pattern, program, run, soon};
@@ -21,16 +22,17 @@ use crate::file_service_support::{Entry, TestFiles, finished, pattern, program, 
 struct Lab {
     server: HttpServer,
     addr: SocketAddr,
-    events: EventBroadcast,
+    events: broadcast::Sender<Finished>,
     files: Arc<TestFiles>,
     stop: CancellationToken,
 }
 
 fn serve(files: TestFiles, mut config: HttpConfig) -> Lab {
-    let events = EventBroadcast::new();
+    let events = broadcast::Sender::new(4096);
     let stop = CancellationToken::new();
     let listener = tcp("127.0.0.1:0".parse().unwrap(), &BindOptions::default()).unwrap();
-    config.events = Arc::new(events.clone());
+    let sender = events.clone();
+    config.events = Arc::new(move |event| drop(sender.send(event)));
     let files = Arc::new(files);
     let server = HttpServer::serve(listener, Arc::clone(&files) as _, config, stop.clone()).unwrap();
     Lab { addr: server.local_addr(), server, events, files, stop }
@@ -495,7 +497,7 @@ async fn answers_are_cut_short_at_the_end_of_the_drain_time() {
 }
 
 #[tokio::test]
-async fn events_have_name_range_bytes_and_status() {
+async fn events_have_name_client_bytes_and_status() {
     let lab = serve(TestFiles::default().disk("f", &pattern(1000)), HttpConfig::default());
     let mut events = lab.events.subscribe();
     let mut stream = lab.connect().await;
@@ -503,9 +505,8 @@ async fn events_have_name_range_bytes_and_status() {
     read_answer(&mut stream).await;
     let ended = finished(&mut events).await;
     assert_eq!((ended.status, ended.bytes, ended.outcome), (Some(206), 200, Outcome::Complete));
-    let transfer = ended.transfer;
-    assert_eq!((transfer.name.as_str(), transfer.offset, transfer.length), ("f", 100, 200));
-    assert_eq!((transfer.client, transfer.local), (stream.local_addr().unwrap(), lab.addr));
+    assert_eq!((ended.name.as_str(), ended.client), ("f", stream.local_addr().unwrap()));
+    assert_eq!(lab.files.requests.lock().unwrap()[0].local, lab.addr);
     assert_eq!(lab.files.requests.lock().unwrap().len(), 1);
 }
 

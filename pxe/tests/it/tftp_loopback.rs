@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use pxe::bind::{BindOptions, udp};
 use pxe::files::FileError;
-use pxe::service_event::{EventBroadcast, Outcome};
+use pxe::service_event::{Finished, Outcome};
 use pxe::tftp::{TftpConfig, TftpServer};
 use tokio::net::UdpSocket;
+use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 
 use crate::file_service_support::{Entry, TestFiles, finished, pattern, program, read, run, soon};
@@ -16,7 +17,7 @@ use crate::file_service_support::{Entry, TestFiles, finished, pattern, program, 
 struct Lab {
     server: TftpServer,
     addr: SocketAddr,
-    events: EventBroadcast,
+    events: broadcast::Sender<Finished>,
     stop: CancellationToken,
 }
 
@@ -25,10 +26,11 @@ fn serve(files: TestFiles, config: TftpConfig) -> Lab {
 }
 
 fn serve_on(addr: &str, files: TestFiles, mut config: TftpConfig) -> Lab {
-    let events = EventBroadcast::new();
+    let events = broadcast::Sender::new(4096);
     let stop = CancellationToken::new();
     let socket = udp(addr.parse().unwrap(), &BindOptions::default()).unwrap();
-    config.events = Arc::new(events.clone());
+    let sender = events.clone();
+    config.events = Arc::new(move |event| drop(sender.send(event)));
     let server = TftpServer::serve(socket, Arc::new(files), config, stop.clone()).unwrap();
     let addr = server.local_addr();
     Lab { server, addr, events, stop }
@@ -198,7 +200,7 @@ async fn t1_the_size_probe_of_edk2_is_not_an_error() {
     assert!(client.download(1468, 4).await == pattern(100_000));
     let ended = finished(&mut events).await;
     assert_eq!((ended.outcome, ended.bytes), (Outcome::Complete, 100_000));
-    assert_eq!(ended.transfer.name, "uki.efi");
+    assert_eq!(ended.name, "uki.efi");
     let stats = lab.server.counters().snapshot();
     assert_eq!((stats.probes, stats.complete, stats.failed, stats.bytes), (1, 1, 0, 100_000));
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use pxe::files::{BootFiles, DiskBody, FileError, FileRequest, MemoryBody, ServedFile};
-use pxe::service_event::{Finished, ServiceEvent};
+use pxe::service_event::Finished;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tokio::sync::broadcast;
@@ -85,12 +85,8 @@ pub(crate) async fn soon<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// The next finished answer.
-pub(crate) async fn finished(events: &mut broadcast::Receiver<Arc<ServiceEvent>>) -> Finished {
-    loop {
-        if let ServiceEvent::Finished(finished) = &*soon(events.recv()).await.unwrap() {
-            return finished.clone();
-        }
-    }
+pub(crate) async fn finished(events: &mut broadcast::Receiver<Finished>) -> Finished {
+    soon(events.recv()).await.unwrap()
 }
 
 /// A client program, or `None` with the reason printed where it is not installed.
