@@ -182,7 +182,6 @@ impl Connection {
         let short = matches!(content, Slice::File { .. }) && Turns::concern(length);
         self.wire.unsent(if short { turns::UNSENT } else { u32::MAX });
         let turn = if short { self.shared.turns.next(self.client.ip()).await } else { None };
-        let active = self.shared.active();
         let head = answer.encode(false, head.http_1_0, keep_alive);
         let waits_for_client = give_back_if_slow(turn, place, &self.sent);
         let counters = [&self.sent, &self.shared.counters.bytes];
@@ -191,7 +190,6 @@ impl Connection {
             result = sender.answer(&head, content, length) => result,
             never = waits_for_client => match never {},
         };
-        drop(active);
         (answer, result)
     }
 

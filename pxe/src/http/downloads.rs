@@ -109,12 +109,6 @@ impl Downloads {
     }
 }
 
-impl Default for Downloads {
-    fn default() -> Self {
-        Self::new(None, 0)
-    }
-}
-
 #[derive(Debug)]
 struct Queue {
     max: Option<usize>,

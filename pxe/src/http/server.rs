@@ -9,7 +9,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use nix::libc;
@@ -101,7 +101,7 @@ struct Open {
 
 impl Drop for Open {
     fn drop(&mut self) {
-        self.shared.counters.connections_open.fetch_sub(1, Relaxed);
+        self.shared.counters.stats.lock().connections_open -= 1;
         self.shared.connections.lock().closed(self.id);
     }
 }
@@ -143,13 +143,13 @@ fn begin(
     abort: &CancellationToken,
 ) {
     let client = canonical(client);
-    shared.counters.connections.fetch_add(1, Relaxed);
+    shared.counters.stats.lock().connections += 1;
     let opened = shared.connections.lock().opened(client.ip());
     let Some((id, state)) = opened else {
-        shared.counters.connections_refused.fetch_add(1, Relaxed);
+        shared.counters.stats.lock().connections_refused += 1;
         return;
     };
-    shared.counters.connections_open.fetch_add(1, Relaxed);
+    shared.counters.stats.lock().connections_open += 1;
     let open = Open { shared: Arc::clone(shared), id };
     // Both fail only if the client has gone already.
     let Ok(local) = stream.local_addr().map(canonical) else { return };
@@ -167,7 +167,7 @@ fn begin(
     tracker.spawn(async move {
         tokio::select! {
             () = serve => {}
-            () = close.cancelled() => drop(open.shared.counters.connections_refused.fetch_add(1, Relaxed)),
+            () = close.cancelled() => open.shared.counters.stats.lock().connections_refused += 1,
             () = abort.cancelled() => {}
         }
         drop(open);

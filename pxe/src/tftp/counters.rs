@@ -1,30 +1,16 @@
 //! Counters of the TFTP service.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-
-use serde::Serialize;
+use parking_lot::Mutex;
 
 use super::report::Report;
 use crate::service_event::Outcome;
 
 /// The live counters.
 #[derive(Debug, Default)]
-pub struct TftpCounters {
-    pub(super) requests: AtomicU64,
-    pub(super) repeated: AtomicU64,
-    pub(super) over_bound: AtomicU64,
-    pub(super) malformed: AtomicU64,
-    pub(super) active: AtomicU64,
-    complete: AtomicU64,
-    probes: AtomicU64,
-    client_left: AtomicU64,
-    refused: AtomicU64,
-    failed: AtomicU64,
-    bytes: AtomicU64,
-}
+pub struct TftpCounters(pub(super) Mutex<TftpStats>);
 
 /// The counters at one moment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TftpStats {
     /// Read and write requests received, repeated ones included.
     pub requests: u64,
@@ -52,33 +38,20 @@ pub struct TftpStats {
 
 impl TftpCounters {
     pub(super) fn finished(&self, report: &Report) {
-        let counter = match report.outcome {
-            Outcome::Complete => &self.complete,
-            Outcome::Probe => &self.probes,
-            Outcome::ClientLeft(_) => &self.client_left,
-            Outcome::Refused(_) => &self.refused,
-            Outcome::Failed(_) => &self.failed,
-        };
-        counter.fetch_add(1, Relaxed);
-        self.bytes.fetch_add(report.bytes, Relaxed);
+        let mut stats = self.0.lock();
+        match report.outcome {
+            Outcome::Complete => stats.complete += 1,
+            Outcome::Probe => stats.probes += 1,
+            Outcome::ClientLeft(_) => stats.client_left += 1,
+            Outcome::Refused(_) => stats.refused += 1,
+            Outcome::Failed(_) => stats.failed += 1,
+        }
+        stats.bytes += report.bytes;
     }
 
     /// Reads all counters.
     #[must_use]
     pub fn snapshot(&self) -> TftpStats {
-        let get = |counter: &AtomicU64| counter.load(Relaxed);
-        TftpStats {
-            requests: get(&self.requests),
-            repeated: get(&self.repeated),
-            over_bound: get(&self.over_bound),
-            malformed: get(&self.malformed),
-            active: get(&self.active),
-            complete: get(&self.complete),
-            probes: get(&self.probes),
-            client_left: get(&self.client_left),
-            refused: get(&self.refused),
-            failed: get(&self.failed),
-            bytes: get(&self.bytes),
-        }
+        *self.0.lock()
     }
 }

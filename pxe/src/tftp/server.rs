@@ -13,7 +13,6 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -153,16 +152,16 @@ impl Service {
         match Packet::parse(datagram) {
             Ok(Packet::Rrq(_) | Packet::Wrq) => {}
             Ok(Packet::Ack(_) | Packet::Error { .. } | Packet::Unexpected) | Err(_) => {
-                self.counters.malformed.fetch_add(1, Relaxed);
+                self.counters.0.lock().malformed += 1;
                 return;
             }
         }
-        self.counters.requests.fetch_add(1, Relaxed);
+        self.counters.0.lock().requests += 1;
         let verdict = self.table.lock().request(arrival.client, datagram);
         match verdict {
             Verdict::Begin(id, state) => self.begin(datagram.to_vec(), arrival, id, state),
-            Verdict::Repeated => drop(self.counters.repeated.fetch_add(1, Relaxed)),
-            Verdict::Full => drop(self.counters.over_bound.fetch_add(1, Relaxed)),
+            Verdict::Repeated => self.counters.0.lock().repeated += 1,
+            Verdict::Full => self.counters.0.lock().over_bound += 1,
         }
     }
 
@@ -177,7 +176,7 @@ impl Service {
             state,
         };
         self.tracker.spawn(async move {
-            service.counters.active.fetch_add(1, Relaxed);
+            service.counters.0.lock().active += 1;
             let report = tokio::select! {
                 report = job.run(&datagram) => Some(report),
                 () = service.abort.cancelled() => None,
@@ -185,7 +184,7 @@ impl Service {
             if let Some(report) = report {
                 service.counters.finished(&report);
             }
-            service.counters.active.fetch_sub(1, Relaxed);
+            service.counters.0.lock().active -= 1;
             service.table.lock().finished(arrival.client, id);
         });
     }
