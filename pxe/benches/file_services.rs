@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use pxe::bind::{BindOptions, tcp, udp};
+use pxe::bind::{tcp, udp};
 use pxe::files::{BootFiles, DiskBody, FileError, FileRequest, ServedFile};
 use pxe::http::{HttpConfig, HttpServer};
 use pxe::tftp::{TftpConfig, TftpServer};
@@ -57,17 +57,15 @@ fn serve(dir: &Path) {
         let files: Arc<dyn BootFiles> = Arc::new(Directory([open(SMALL), open(LARGE)].into()));
         let stop = CancellationToken::new();
         let any = "127.0.0.1:0".parse().unwrap();
-        let options = BindOptions::default();
         let http = HttpServer::serve(
-            tcp(any, &options).unwrap(),
+            tcp(any).unwrap(),
             Arc::clone(&files),
             // All downloads at once, like nginx.
             HttpConfig { max_downloads: None, ..HttpConfig::default() },
             stop.clone(),
         )
         .unwrap();
-        let tftp =
-            TftpServer::serve(udp(any, &options).unwrap(), files, TftpConfig::default(), stop).unwrap();
+        let tftp = TftpServer::serve(udp(any, None).unwrap(), files, TftpConfig::default(), stop).unwrap();
         println!("{} {}", http.local_addr(), tftp.local_addr());
         tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new()))
             .await

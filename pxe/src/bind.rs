@@ -95,37 +95,32 @@ impl BindError {
     }
 }
 
-/// Options of a listening socket.
-#[derive(Debug, Clone, Default)]
-pub struct BindOptions {
-    /// Receive packets of this interface only (`SO_BINDTODEVICE`).
-    pub device: Option<String>,
-}
-
 /// Opens a TCP listener with `SO_REUSEADDR`. An IPv6 address also accepts IPv4 clients. Needs a tokio runtime.
 ///
 /// # Errors
 /// [`BindError`]; it names the process that uses the port, if that is visible.
-pub fn tcp(addr: SocketAddr, options: &BindOptions) -> Result<TcpListener, BindError> {
+pub fn tcp(addr: SocketAddr) -> Result<TcpListener, BindError> {
     let open = || {
-        let socket = open(addr, options, Type::STREAM, Protocol::TCP)?;
+        let socket = open(addr, None, Type::STREAM, Protocol::TCP)?;
         // Connections of a predecessor in TIME_WAIT must not block the port. A live listener still does.
         socket.set_reuse_address(true)?;
         socket.bind(&addr.into())?;
         socket.listen(BACKLOG)?;
         TcpListener::from_std(socket.into())
     };
-    open().map_err(|source| BindError::new(Transport::Tcp, addr, options.device.as_deref(), source))
+    open().map_err(|source| BindError::new(Transport::Tcp, addr, None, source))
 }
 
 /// Opens a UDP socket that reports the local address of each datagram (`IP_PKTINFO`). An IPv6 address also accepts IPv4
 /// clients. Needs a tokio runtime.
 ///
+/// With a `device` it receives packets of that interface only (`SO_BINDTODEVICE`).
+///
 /// # Errors
 /// [`BindError`]; it names the process that uses the port, if that is visible.
-pub fn udp(addr: SocketAddr, options: &BindOptions) -> Result<UdpSocket, BindError> {
+pub fn udp(addr: SocketAddr, device: Option<&str>) -> Result<UdpSocket, BindError> {
     let open = || {
-        let socket = open(addr, options, Type::DGRAM, Protocol::UDP)?;
+        let socket = open(addr, device, Type::DGRAM, Protocol::UDP)?;
         if addr.is_ipv4() {
             setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?;
         } else {
@@ -134,16 +129,16 @@ pub fn udp(addr: SocketAddr, options: &BindOptions) -> Result<UdpSocket, BindErr
         socket.bind(&addr.into())?;
         UdpSocket::from_std(socket.into())
     };
-    open().map_err(|source| BindError::new(Transport::Udp, addr, options.device.as_deref(), source))
+    open().map_err(|source| BindError::new(Transport::Udp, addr, device, source))
 }
 
-fn open(addr: SocketAddr, options: &BindOptions, kind: Type, protocol: Protocol) -> io::Result<Socket> {
+fn open(addr: SocketAddr, device: Option<&str>, kind: Type, protocol: Protocol) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(addr), kind, Some(protocol))?;
     socket.set_nonblocking(true)?;
     if addr.is_ipv6() {
         socket.set_only_v6(false)?;
     }
-    if let Some(device) = &options.device {
+    if let Some(device) = device {
         socket.bind_device(Some(device.as_bytes()))?;
     }
     Ok(socket)
@@ -155,9 +150,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_port_in_use_names_its_owner() {
-        let first = tcp("127.0.0.1:0".parse().unwrap(), &BindOptions::default()).unwrap();
+        let first = tcp("127.0.0.1:0".parse().unwrap()).unwrap();
         let addr = first.local_addr().unwrap();
-        let error = tcp(addr, &BindOptions::default()).unwrap_err();
+        let error = tcp(addr).unwrap_err();
         let BindError::InUse { owner: Some(owner), .. } = &error else { panic!("{error:?}") };
         assert_eq!(owner.pid, std::process::id());
         assert!(error.to_string().contains(&format!("TCP {addr} is in use by ")), "{error}");
@@ -166,9 +161,9 @@ mod tests {
 
     #[tokio::test]
     async fn e6_a_udp_port_in_use_names_its_owner() {
-        let first = udp("127.0.0.1:0".parse().unwrap(), &BindOptions::default()).unwrap();
+        let first = udp("127.0.0.1:0".parse().unwrap(), None).unwrap();
         let addr = first.local_addr().unwrap();
-        let error = udp(addr, &BindOptions::default()).unwrap_err();
+        let error = udp(addr, None).unwrap_err();
         assert!(
             matches!(&error, BindError::InUse { owner: Some(owner), .. } if owner.pid == std::process::id()),
             "{error}"
@@ -177,7 +172,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_error_names_an_address_that_no_interface_has() {
-        let error = tcp("192.0.2.1:80".parse().unwrap(), &BindOptions::default()).unwrap_err();
+        let error = tcp("192.0.2.1:80".parse().unwrap()).unwrap_err();
         assert!(error.to_string().contains("192.0.2.1:80"), "{error}");
     }
 }

@@ -11,8 +11,6 @@ pub(crate) struct Ending<E> {
     pub(crate) stop: CancellationToken,
     /// Tells it to drop what is under way.
     pub(crate) abort: CancellationToken,
-    /// How long what is under way may take after `stop`.
-    pub(crate) drain: Duration,
     pub(crate) ended: E,
 }
 
@@ -20,7 +18,7 @@ impl<E: Future + Unpin> Ending<E> {
     /// Waits until the service was told to stop and has ended, `drain` after that at the latest.
     pub(crate) async fn within(mut self, drain: Duration) {
         self.stop.cancelled().await;
-        // What comes at the end does not matter: if it is an error, the service's task or thread is gone already.
+        // An error only means that the service's task or thread is gone already.
         if tokio::time::timeout(drain, &mut self.ended).await.is_err() {
             self.abort.cancel();
             let _ = self.ended.await;

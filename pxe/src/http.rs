@@ -25,7 +25,6 @@ mod turns;
 mod upload;
 mod wire;
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -73,12 +72,6 @@ pub struct HttpConfig {
     pub head_deadline: Duration,
     /// Longest time in which a client takes no byte.
     pub stall: Duration,
-    /// Longest time in which a stream yields no byte.
-    pub source_stall: Duration,
-    /// How long answers may continue after the service is stopped.
-    pub drain: Duration,
-    /// `Retry-After` of a busy node, in seconds.
-    pub retry_after: u32,
     /// A layer between TCP and HTTP, such as TLS.
     pub wrapper: Option<Arc<dyn Wrapper>>,
     /// Receives the events.
@@ -94,21 +87,8 @@ impl Default for HttpConfig {
             idle: IDLE,
             head_deadline: HEAD_DEADLINE,
             stall: STALL,
-            source_stall: SOURCE_STALL,
-            drain: DRAIN,
-            retry_after: RETRY_AFTER,
             wrapper: None,
             events: Arc::new(drop),
         }
-    }
-}
-
-impl fmt::Debug for HttpConfig {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HttpConfig")
-            .field("max_connections", &self.max_connections)
-            .field("max_downloads", &self.max_downloads)
-            .field("upload_limit", &self.upload_limit)
-            .finish_non_exhaustive()
     }
 }

@@ -20,7 +20,6 @@ mod table;
 mod transfer;
 mod wire;
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,14 +46,8 @@ pub struct TftpConfig {
     pub single_port: bool,
     /// Transfers at once. Above it, a new client takes over an unanswered transfer, or one of the client with the most.
     pub max_transfers: usize,
-    /// Largest block granted; the path's MTU caps it further.
-    pub max_blksize: u16,
-    /// Largest window granted, in blocks.
-    pub max_windowsize: u16,
     /// Pass a whole window to the kernel at once (`UDP_SEGMENT`). A capture on this machine shows it as one packet.
     pub segmentation_offload: bool,
-    /// How long transfers may continue after the service is stopped.
-    pub drain: Duration,
     /// Receives the events.
     pub events: EventSink,
 }
@@ -64,22 +57,8 @@ impl Default for TftpConfig {
         Self {
             single_port: false,
             max_transfers: MAX_TRANSFERS,
-            max_blksize: negotiate::MAX_BLKSIZE,
-            max_windowsize: MAX_WINDOWSIZE,
             segmentation_offload: true,
-            drain: DRAIN,
             events: Arc::new(drop),
         }
-    }
-}
-
-impl fmt::Debug for TftpConfig {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TftpConfig")
-            .field("single_port", &self.single_port)
-            .field("max_transfers", &self.max_transfers)
-            .field("max_blksize", &self.max_blksize)
-            .field("max_windowsize", &self.max_windowsize)
-            .finish_non_exhaustive()
     }
 }

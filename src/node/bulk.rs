@@ -65,7 +65,7 @@ async fn read_piece(file: Arc<File>, piece: Range<u64>) -> std::io::Result<Vec<u
 #[cfg(test)]
 mod tests {
     use fabric::store::StoreOptions;
-    use pxe::bind::{BindOptions, tcp};
+    use pxe::bind::tcp;
     use pxe::files::{BootFiles, FileError, FileRequest, ServedFile};
     use pxe::http::{HttpConfig, HttpServer};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -117,7 +117,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (store, blob) = store(&directory, &vec![7; 2 * PART]);
         let limit = Arc::new(UploadLimit::new(20_000_000));
-        let listener = tcp("127.0.0.1:0".parse().unwrap(), &BindOptions::default()).unwrap();
+        let listener = tcp("127.0.0.1:0".parse().unwrap()).unwrap();
         let config = HttpConfig { upload_limit: Some(Arc::clone(&limit)), ..HttpConfig::default() };
         let files = Arc::new(Blobs(store.clone()));
         let server = HttpServer::serve(listener, files, config, CancellationToken::new()).unwrap();

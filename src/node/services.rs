@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
-use pxe::bind::{self, BindError, BindOptions};
+use pxe::bind::{self, BindError};
 use pxe::dhcp::driver::Sockets as DhcpSockets;
 use pxe::dhcp::interface::Interface;
 use pxe::files::{BootFiles, Service};
@@ -157,7 +157,7 @@ impl Http {
         let listener = sockets.obtain(
             self.role,
             |socket| TcpListener::from_std(socket.into()),
-            || bind::tcp(self.at.into(), &BindOptions::default()),
+            || bind::tcp(self.at.into()),
         )?;
         let usual = HttpConfig::default();
         let bound = |limit: Option<u32>| limit.map(|limit| usize::try_from(limit).unwrap_or(usize::MAX));
@@ -188,8 +188,7 @@ pub(crate) fn start_tftp(
 }
 
 fn bind_tftp(interface: &str) -> Result<UdpSocket, BindError> {
-    let options = BindOptions { device: Some(interface.to_owned()) };
-    bind::udp(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, TFTP_PORT).into(), &options)
+    bind::udp(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, TFTP_PORT).into(), Some(interface))
 }
 
 /// Turns events of the services into events of the node.

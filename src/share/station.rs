@@ -15,7 +15,7 @@ use fabric::heads::Heads;
 use fabric::peering::{Peering, PeeringEvent};
 use fabric::store::Store;
 use fabric::swarm::{FabricTag, MemberInfo, NodeKey, Swarm, SwarmConfig, SwarmEvent, SwarmHandle};
-use pxe::bind::{self, BindOptions};
+use pxe::bind;
 use pxe::files::{BootFiles, FileError, FileRequest, ServedFile};
 use pxe::http::{HttpConfig, HttpServer, UploadLimit};
 use tokio::sync::watch;
@@ -63,9 +63,9 @@ impl ShareNode {
     /// Starts a node over `store`. It listens when this returns.
     pub(crate) async fn start(setup: &Setup, store: Store, events: &Events) -> anyhow::Result<Self> {
         let (stop_swarm, stop_http) = (CancellationToken::new(), CancellationToken::new());
-        let listener = bind::tcp(setup.listen.http().into(), &BindOptions::default())?;
+        let listener = bind::tcp(setup.listen.http().into())?;
         let upload_limit = setup.upload_limit.map(|rate| Arc::new(UploadLimit::new(rate.bytes_per_second())));
-        let config = HttpConfig { drain: DRAIN, upload_limit: upload_limit.clone(), ..HttpConfig::default() };
+        let config = HttpConfig { upload_limit: upload_limit.clone(), ..HttpConfig::default() };
         let files = Arc::new(Blobs(store.clone()));
         let http = HttpServer::serve(listener, files, config, stop_http.clone())
             .context("cannot start the HTTP service")?;
@@ -111,7 +111,7 @@ impl ShareNode {
         self.swarm.stopped().await;
         self.exchange.shutdown().await;
         self.stop_http.cancel();
-        self.http.stopped().await;
+        self.http.stopped_within(DRAIN).await;
     }
 }
 

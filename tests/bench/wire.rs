@@ -15,7 +15,7 @@ use fabric::swarm::NodeKey;
 use fabric::tls::{TlsClient, TlsServer};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
-use pxe::bind::{BindOptions, tcp};
+use pxe::bind::tcp;
 use pxe::files::{BootFiles, DiskBody, FileError, FileRequest, ServedFile};
 use pxe::http::{ByteStream, HttpConfig, HttpServer, Wrapper};
 use tokio::net::TcpStream;
@@ -49,7 +49,7 @@ async fn cost(path: &Path, size: u64, tls: bool) -> f64 {
     let key = NodeKey::generate();
     let wrapper = tls.then(|| Arc::new(OverTls(TlsServer::new(&key).unwrap())) as Arc<dyn Wrapper>);
     let stop = CancellationToken::new();
-    let listener = tcp("127.0.0.1:0".parse().unwrap(), &BindOptions::default()).unwrap();
+    let listener = tcp("127.0.0.1:0".parse().unwrap()).unwrap();
     let files = Arc::new(One(DiskBody::new(Arc::new(File::open(path).unwrap())).unwrap()));
     let config = HttpConfig { wrapper, ..HttpConfig::default() };
     let server = HttpServer::serve(listener, files, config, stop.clone()).unwrap();

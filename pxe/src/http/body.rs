@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::timeout;
 
 use super::wire::Wire;
-use super::{HttpConfig, UploadLimit};
+use super::{HttpConfig, SOURCE_STALL, UploadLimit};
 use crate::files::Slice;
 
 /// Bytes offered to the socket in one call: about the size of its buffer.
@@ -37,8 +37,8 @@ pub(super) enum SendError {
     Stalled(Duration),
     #[error("the source ended early")]
     Short,
-    #[error("the source gave nothing for {} s", .0.as_secs())]
-    SourceStalled(Duration),
+    #[error("the source gave nothing for {} s", SOURCE_STALL.as_secs())]
+    SourceStalled,
     #[error("cannot read: {0}")]
     Source(io::Error),
 }
@@ -50,8 +50,6 @@ pub(super) struct BodySender<'a> {
     client: IpAddr,
     /// Longest time in which the client takes no byte.
     stall: Duration,
-    /// Longest time in which a stream yields no byte.
-    source_stall: Duration,
     /// Bytes that the upload limit permits and that are not sent yet.
     granted: usize,
     since_yield: usize,
@@ -66,9 +64,8 @@ impl<'a> BodySender<'a> {
         counters: [&'a AtomicU64; 2],
         config: &'a HttpConfig,
     ) -> Self {
-        let (stall, source_stall) = (config.stall, config.source_stall);
         let limit = config.upload_limit.as_deref();
-        Self { wire, limit, client, stall, source_stall, granted: 0, since_yield: 0, counters }
+        Self { wire, limit, client, stall: config.stall, granted: 0, since_yield: 0, counters }
     }
 
     /// Sends a head, or an answer that is whole in memory.
@@ -155,10 +152,8 @@ impl<'a> BodySender<'a> {
         while left > 0 {
             let room = usize::try_from(left).unwrap_or(usize::MAX).min(buffer.len());
             let read =
-                match timeout(self.source_stall, stream.read(buffer.get_mut(..room).unwrap_or_default()))
-                    .await
-                {
-                    Err(_) => return Err(SendError::SourceStalled(self.source_stall)),
+                match timeout(SOURCE_STALL, stream.read(buffer.get_mut(..room).unwrap_or_default())).await {
+                    Err(_) => return Err(SendError::SourceStalled),
                     Ok(Err(error)) => return Err(SendError::Source(error)),
                     Ok(Ok(0)) => return Err(SendError::Short),
                     Ok(Ok(read)) => read,

@@ -13,6 +13,7 @@ use bytes::{Buf, BytesMut};
 use tokio::time::{timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::RETRY_AFTER;
 use super::answer::{Answer, Content, FileMeta, content_follows};
 use super::body::{BodySender, SendError};
 use super::downloads::{Ask, Place};
@@ -164,7 +165,7 @@ impl Connection {
         let ask = Ask::new(self.client.ip(), head.agent, &head.query);
         let admitted = tokio::select! {
             admitted = self.shared.downloads.admit(length, ask) => admitted,
-            () = self.stop.cancelled() => Err(FileError::Busy { retry_after: self.shared.config.retry_after }),
+            () = self.stop.cancelled() => Err(FileError::Busy { retry_after: RETRY_AFTER }),
         };
         let place = match admitted {
             Ok(place) => place,

@@ -19,7 +19,6 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::HttpConfig;
 use super::connection::Connection;
 use super::connections::{ConnectionState, Connections};
 use super::counters::HttpCounters;
@@ -27,6 +26,7 @@ use super::downloads::Downloads;
 use super::shared::Shared;
 use super::turns::Turns;
 use super::wire::Wire;
+use super::{DRAIN, HttpConfig, RETRY_AFTER};
 use crate::ending::Ending;
 use crate::files::BootFiles;
 
@@ -54,7 +54,7 @@ impl HttpServer {
         stop: CancellationToken,
     ) -> io::Result<Self> {
         let local_addr = listener.local_addr()?;
-        let downloads = Arc::new(Downloads::new(config.max_downloads, config.retry_after));
+        let downloads = Arc::new(Downloads::new(config.max_downloads, RETRY_AFTER));
         let shared = Arc::new(Shared {
             files,
             connections: Mutex::new(Connections::new(config.max_connections)),
@@ -63,10 +63,10 @@ impl HttpServer {
             turns: Turns::new(),
             config,
         });
-        let (counters, drain) = (Arc::clone(&shared.counters), shared.config.drain);
+        let counters = Arc::clone(&shared.counters);
         let abort = CancellationToken::new();
         let ended = tokio::spawn(accept(listener, shared, stop.clone(), abort.clone()));
-        Ok(Self { local_addr, counters, ending: Ending { stop, abort, drain, ended } })
+        Ok(Self { local_addr, counters, ending: Ending { stop, abort, ended } })
     }
 
     /// Returns the address of the listener.
@@ -81,10 +81,9 @@ impl HttpServer {
         &self.counters
     }
 
-    /// Waits until the service has stopped. Once the token is cancelled, answers may take the configured drain time.
+    /// Waits until the service has stopped. Once the token is cancelled, answers may take [`DRAIN`].
     pub async fn stopped(self) {
-        let drain = self.ending.drain;
-        self.ending.within(drain).await;
+        self.ending.within(DRAIN).await;
     }
 
     /// Like [`Self::stopped`], with `drain` as the drain time.

@@ -22,12 +22,12 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::TftpConfig;
 use super::counters::TftpCounters;
 use super::packet::Packet;
 use super::table::{Table, TransferState, Verdict};
 use super::transfer::Job;
 use super::wire::{self, Arrival};
+use super::{DRAIN, TftpConfig};
 use crate::ending::Ending;
 use crate::files::BootFiles;
 
@@ -65,7 +65,7 @@ impl TftpServer {
         let local_addr = socket.local_addr()?;
         let socket = socket.into_std()?;
         let counters = Arc::new(TftpCounters::default());
-        let (drain, abort) = (config.drain, CancellationToken::new());
+        let abort = CancellationToken::new();
         let runtime = Builder::new_current_thread()
             .enable_all()
             .max_blocking_threads(READERS)
@@ -91,7 +91,7 @@ impl TftpServer {
             // Fails if the server was dropped.
             let _ = end.send(());
         })?;
-        Ok(Self { local_addr, counters, ending: Ending { stop, abort, drain, ended } })
+        Ok(Self { local_addr, counters, ending: Ending { stop, abort, ended } })
     }
 
     /// Returns the address of the listening socket.
@@ -106,10 +106,9 @@ impl TftpServer {
         &self.counters
     }
 
-    /// Waits until the service has stopped. Once the token is cancelled, transfers may take the configured drain time.
+    /// Waits until the service has stopped. Once the token is cancelled, transfers may take [`DRAIN`].
     pub async fn stopped(self) {
-        let drain = self.ending.drain;
-        self.ending.within(drain).await;
+        self.ending.within(DRAIN).await;
     }
 
     /// Like [`Self::stopped`], with `drain` as the drain time.

@@ -12,7 +12,6 @@ use tokio::net::UdpSocket;
 use tokio::task::coop::consume_budget;
 use tokio::time::sleep_until;
 
-use super::TftpConfig;
 use super::negotiate::{Agreed, Limits, negotiate};
 use super::packet::{self, ErrorCode, PACKET_BUFFER, Packet, Request};
 use super::reader::Reader;
@@ -20,6 +19,7 @@ use super::report::{REPLACED, Report};
 use super::sender::{Sender, Transmit};
 use super::table::TransferState;
 use super::wire::TransferSocket;
+use super::{MAX_WINDOWSIZE, TftpConfig};
 use crate::files::{BootFiles, FileBody, FileError, FileRequest, Service, boot_file_name};
 use crate::service_event::{Finished, Outcome};
 
@@ -91,10 +91,7 @@ impl Job {
             file = self.files.open(file_request) => file?,
             () = self.state.abort.cancelled() => return Err(Refusal::replaced()),
         };
-        let limits = Limits {
-            blksize: socket.max_blksize(self.client).min(self.config.max_blksize),
-            windowsize: self.config.max_windowsize,
-        };
+        let limits = Limits { blksize: socket.max_blksize(self.client), windowsize: MAX_WINDOWSIZE };
         let agreed = negotiate(&request.options, file.body.len(), limits);
         Ok((file.body, agreed))
     }

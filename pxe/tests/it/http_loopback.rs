@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use pxe::bind::{BindOptions, tcp};
+use pxe::bind::tcp;
 use pxe::files::{Bearer, FileBody, FileError, ServedFile, Slice};
 use pxe::http::{ByteStream, HttpConfig, HttpServer, LARGE_DOWNLOAD, UploadLimit, Wrapper};
 use pxe::service_event::{Finished, Outcome};
@@ -30,7 +30,7 @@ struct Lab {
 fn serve(files: TestFiles, mut config: HttpConfig) -> Lab {
     let events = broadcast::Sender::new(4096);
     let stop = CancellationToken::new();
-    let listener = tcp("127.0.0.1:0".parse().unwrap(), &BindOptions::default()).unwrap();
+    let listener = tcp("127.0.0.1:0".parse().unwrap()).unwrap();
     let sender = events.clone();
     config.events = Arc::new(move |event| drop(sender.send(event)));
     let files = Arc::new(files);
@@ -487,13 +487,12 @@ async fn a_stop_finishes_answers_and_closes_idle_connections() {
 #[tokio::test]
 async fn answers_are_cut_short_at_the_end_of_the_drain_time() {
     let (_source, entry) = relay(6);
-    let config = HttpConfig { drain: Duration::from_millis(10), ..HttpConfig::default() };
-    let lab = serve(TestFiles::default().with("relayed", entry), config);
+    let lab = serve(TestFiles::default().with("relayed", entry), HttpConfig::default());
     let mut busy = lab.connect().await;
     busy.write_all(&get("/relayed", "")).await.unwrap();
     read_head(&mut busy).await;
     lab.stop.cancel();
-    soon(lab.server.stopped()).await;
+    soon(lab.server.stopped_within(Duration::from_millis(10))).await;
 }
 
 #[tokio::test]

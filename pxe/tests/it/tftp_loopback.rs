@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pxe::bind::{BindOptions, udp};
+use pxe::bind::udp;
 use pxe::files::FileError;
 use pxe::service_event::{Finished, Outcome};
 use pxe::tftp::{TftpConfig, TftpServer};
@@ -28,7 +28,7 @@ fn serve(files: TestFiles, config: TftpConfig) -> Lab {
 fn serve_on(addr: &str, files: TestFiles, mut config: TftpConfig) -> Lab {
     let events = broadcast::Sender::new(4096);
     let stop = CancellationToken::new();
-    let socket = udp(addr.parse().unwrap(), &BindOptions::default()).unwrap();
+    let socket = udp(addr.parse().unwrap(), None).unwrap();
     let sender = events.clone();
     config.events = Arc::new(move |event| drop(sender.send(event)));
     let server = TftpServer::serve(socket, Arc::new(files), config, stop.clone()).unwrap();

@@ -18,7 +18,7 @@ use bootfabric::lab::damage;
 use bootfabric::node::status::BootStatus;
 use netlab::pcap::DhcpKind;
 use netlab::{Cidr, Firmware, Host, HostSpec, Lab, LinkShape, MachineSpec, Uefi, UefiBoot, wait_until};
-use pxe::bind::{BindOptions, tcp};
+use pxe::bind::tcp;
 use pxe::files::{BootFiles, DiskBody, FileError, FileRequest, ServedFile};
 use pxe::http::{HttpConfig, HttpServer, MAX_DOWNLOADS};
 use tokio_util::sync::CancellationToken;
@@ -354,7 +354,7 @@ fn serve(host: &Host, file: std::fs::File) -> anyhow::Result<(tokio::runtime::Ru
         // Its threads are begun here and so belong to the namespace.
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
         let http = runtime.block_on(async {
-            let listener = tcp("10.9.0.1:80".parse()?, &BindOptions::default())?;
+            let listener = tcp("10.9.0.1:80".parse()?)?;
             let files = Arc::new(OneFile(Arc::new(file)));
             anyhow::Ok(HttpServer::serve(listener, files, HttpConfig::default(), CancellationToken::new())?)
         })?;

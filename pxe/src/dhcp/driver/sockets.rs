@@ -16,7 +16,7 @@ use super::super::core::Arrival;
 use super::super::interface::Interface;
 use super::super::packet_socket::{Frames, PacketSocket};
 use super::DriverError;
-use crate::bind::{self, BindError, BindOptions};
+use crate::bind::{self, BindError};
 
 /// Ports of DHCP servers and of PXE boot servers (RFC 2131 §4.1, PXE 2.1 §2.2.4).
 const SERVER_PORT: u16 = 67;
@@ -65,8 +65,7 @@ impl Sockets {
 
 fn bind_port(interface: &Interface, port: u16) -> Result<UdpSocket, BindError> {
     let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
-    let options = BindOptions { device: Some(interface.name.clone()) };
-    let socket = bind::udp(address, &options)?;
+    let socket = bind::udp(address, Some(&interface.name))?;
     let prepare = || {
         socket.set_broadcast(true)?;
         SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER)?;
