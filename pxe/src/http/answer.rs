@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 use std::ops::Range;
 
-use super::head::{Agent, Method, Refusal, RequestHead};
+use super::head::{Agent, Method, RequestHead};
 use super::status::Status;
 use crate::files::FileError;
 
@@ -102,12 +102,6 @@ impl Answer {
             retry_after: None,
             unsatisfied: None,
         }
-    }
-
-    /// Answers a request that cannot be parsed.
-    #[must_use]
-    pub fn refusal(refusal: &Refusal) -> Self {
-        Self::error(refusal.status, &refusal.reason)
     }
 
     /// Removes `Retry-After` for iPXE, which would wait by itself instead of letting the boot script try another node.

@@ -22,7 +22,7 @@ use super::shared::Shared;
 use super::status::Status;
 use super::turns::{self, Turn, Turns};
 use super::wire::Wire;
-use crate::files::{FileError, FileRequest, ServedFile, Service, Slice, content_type_of};
+use crate::files::{FileError, FileRequest, Service, Slice, content_type_of};
 use crate::service_event::{Finished, Outcome};
 
 /// Initial size of a connection's buffer: most heads fit, and 1,024 idle connections hold 1 MiB.
@@ -37,6 +37,9 @@ const LINGER_BYTES: usize = 64 * 1024;
 const SLOW_CHECK: Duration = Duration::from_secs(5);
 /// The progress that it must have made: eight downloads that share a link of 50 Mbit/s make more.
 const SLOW_BYTES: u64 = 3 * 1024 * 1024;
+
+/// An answer, and whether all of it was sent.
+type Sent = (Answer, Result<(), SendError>);
 
 /// Why a connection has no further request.
 enum End {
@@ -134,8 +137,8 @@ impl Connection {
         };
         let keep_alive = head.keep_alive && !self.stop.is_cancelled();
         self.sent.store(0, Ordering::Relaxed);
-        let (answer, result) = match self.shared.files.open(&request).await {
-            Ok(file) => self.send_file(head, &file, keep_alive).await,
+        let (answer, result) = match self.send_file(head, &request, keep_alive).await {
+            Ok(sent) => sent,
             Err(error) => self.send_text(Answer::file_error(&head.name, &error), head, keep_alive).await,
         };
         self.finish(request.name, &answer, started, &result);
@@ -146,12 +149,14 @@ impl Connection {
         }
     }
 
+    /// Sends the requested file. After a [`FileError`] nothing has been sent.
     async fn send_file(
         &mut self,
         head: &RequestHead,
-        file: &ServedFile,
+        request: &FileRequest,
         keep_alive: bool,
-    ) -> (Answer, Result<(), SendError>) {
+    ) -> Result<Sent, FileError> {
+        let file = self.shared.files.open(request).await?;
         let meta = FileMeta {
             len: file.body.len(),
             content_type: file.content_type.unwrap_or_else(|| content_type_of(&head.name)),
@@ -159,26 +164,15 @@ impl Connection {
         };
         let answer = Answer::file(head, meta);
         let Some(range) = content_follows(&answer, head.method) else {
-            return self.send_text(answer, head, keep_alive).await;
+            return Ok(self.send_text(answer, head, keep_alive).await);
         };
         let length = range.end - range.start;
         let ask = Ask::new(self.client.ip(), head.agent, &head.query);
-        let admitted = tokio::select! {
+        let place = tokio::select! {
             admitted = self.shared.downloads.admit(length, ask) => admitted,
             () = self.stop.cancelled() => Err(FileError::Busy { retry_after: RETRY_AFTER }),
-        };
-        let place = match admitted {
-            Ok(place) => place,
-            Err(busy) => {
-                return self.send_text(Answer::file_error(&head.name, &busy), head, keep_alive).await;
-            }
-        };
-        let content = match file.body.slice(range).await {
-            Ok(content) => content,
-            Err(error) => {
-                return self.send_text(Answer::file_error(&head.name, &error), head, keep_alive).await;
-            }
-        };
+        }?;
+        let content = file.body.slice(range).await?;
         // Memory is small, and a stream may have to wait for its source.
         let short = matches!(content, Slice::File { .. }) && Turns::concern(length);
         self.wire.unsent(if short { turns::UNSENT } else { u32::MAX });
@@ -191,15 +185,10 @@ impl Connection {
             result = sender.answer(&head, content, length) => result,
             never = waits_for_client => match never {},
         };
-        (answer, result)
+        Ok((answer, result))
     }
 
-    async fn send_text(
-        &mut self,
-        answer: Answer,
-        head: &RequestHead,
-        keep_alive: bool,
-    ) -> (Answer, Result<(), SendError>) {
+    async fn send_text(&mut self, answer: Answer, head: &RequestHead, keep_alive: bool) -> Sent {
         let answer = answer.for_agent(head.agent);
         let bytes = answer.encode(head.method == Method::Head, head.http_1_0, keep_alive);
         let result = self.sender().head(&bytes).await;
@@ -209,7 +198,7 @@ impl Connection {
     /// Answers an invalid request. The connection must be closed then.
     async fn refuse(&mut self, refusal: &Refusal) -> Result<(), End> {
         let started = Instant::now();
-        let answer = Answer::refusal(refusal);
+        let answer = Answer::error(refusal.status, &refusal.reason);
         let result = self.sender().head(&answer.encode(false, false, false)).await;
         self.finish(String::new(), &answer, started, &result);
         Err(if result.is_ok() { End::Answered } else { End::Broken })

@@ -4,59 +4,43 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Status {
     /// The whole file.
-    Ok,
+    Ok = 200,
     /// One range of it.
-    PartialContent,
+    PartialContent = 206,
     /// The client has the current content.
-    NotModified,
+    NotModified = 304,
     /// The request cannot be understood.
-    BadRequest,
+    BadRequest = 400,
     /// The file is not for this client.
-    Forbidden,
+    Forbidden = 403,
     /// No file of that name.
-    NotFound,
+    NotFound = 404,
     /// A method other than GET and HEAD.
-    MethodNotAllowed,
+    MethodNotAllowed = 405,
     /// The head did not arrive in time.
-    RequestTimeout,
+    RequestTimeout = 408,
     /// The file exists, but this node does not hold these bytes.
     /// Unlike 404 and 503 it sends the client to another node.
-    Conflict,
+    Conflict = 409,
     /// The request has a body.
-    ContentTooLarge,
+    ContentTooLarge = 413,
     /// The range lies outside the file.
-    RangeNotSatisfiable,
+    RangeNotSatisfiable = 416,
     /// The head is too large.
-    HeaderFieldsTooLarge,
+    HeaderFieldsTooLarge = 431,
     /// Reading failed.
-    InternalServerError,
+    InternalServerError = 500,
     /// The node is at a limit; `Retry-After` says when to retry.
-    ServiceUnavailable,
+    ServiceUnavailable = 503,
     /// Not HTTP/1.x.
-    VersionNotSupported,
+    VersionNotSupported = 505,
 }
 
 impl Status {
     /// Returns the number.
     #[must_use]
     pub fn code(self) -> u16 {
-        match self {
-            Self::Ok => 200,
-            Self::PartialContent => 206,
-            Self::NotModified => 304,
-            Self::BadRequest => 400,
-            Self::Forbidden => 403,
-            Self::NotFound => 404,
-            Self::MethodNotAllowed => 405,
-            Self::RequestTimeout => 408,
-            Self::Conflict => 409,
-            Self::ContentTooLarge => 413,
-            Self::RangeNotSatisfiable => 416,
-            Self::HeaderFieldsTooLarge => 431,
-            Self::InternalServerError => 500,
-            Self::ServiceUnavailable => 503,
-            Self::VersionNotSupported => 505,
-        }
+        self as u16
     }
 
     /// Returns the reason phrase.

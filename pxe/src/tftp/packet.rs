@@ -1,7 +1,5 @@
 //! Parses and builds TFTP packets (RFC 1350 section 5, RFC 2347).
 
-use std::fmt;
-
 /// Longest text of an ERROR that is sent or kept: more only fills logs.
 const MAX_ERROR_TEXT: usize = 200;
 
@@ -138,12 +136,6 @@ impl ErrorCode {
     #[must_use]
     pub fn number(self) -> u16 {
         self as u16
-    }
-}
-
-impl fmt::Display for ErrorCode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.number())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::packet::ErrorCode;
 use super::sender::Verdict;
+use crate::files::FileError;
 use crate::service_event::Outcome;
 
 /// Why the server ends a transfer that still runs.
@@ -24,7 +25,12 @@ impl Report {
         Self::new(bytes, Outcome::ClientLeft(reason.to_string()))
     }
 
-    /// We could not continue, and sent the client the reason.
+    /// Returns the result of a request that is answered with an ERROR.
+    pub(super) fn refused(code: ErrorCode, reason: &str) -> Self {
+        Self { bytes: 0, outcome: Outcome::Refused(reason.into()), error: Some(code) }
+    }
+
+    /// Returns the result of a transfer that the server ends with an ERROR.
     pub(super) fn failed(bytes: u64, reason: String) -> Self {
         Self { bytes, outcome: Outcome::Failed(reason), error: Some(ErrorCode::NotDefined) }
     }
@@ -38,5 +44,17 @@ impl Report {
             Verdict::TimedOut => Outcome::ClientLeft("no answer".into()),
         };
         Self::new(bytes, outcome)
+    }
+}
+
+impl From<FileError> for Report {
+    fn from(error: FileError) -> Self {
+        match error {
+            FileError::NotFound => Self::refused(ErrorCode::NotFound, &error.to_string()),
+            FileError::Forbidden(reason) => Self::refused(ErrorCode::AccessViolation, &reason),
+            // Firmware repeats an unanswered request for some 20 s, and drops the boot at an ERROR.
+            FileError::NotHeld | FileError::Busy { .. } => Self::new(0, Outcome::Refused(error.to_string())),
+            FileError::Io(reason) => Self::failed(0, reason),
+        }
     }
 }

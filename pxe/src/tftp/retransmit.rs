@@ -38,7 +38,7 @@ impl RetransmitTimeout {
             }
         };
         self.smoothed = Some((mean, deviation));
-        self.current = (mean + deviation * 4).clamp(MIN.min(self.max), self.max);
+        self.progressed();
     }
 
     /// Ends the back-off after an answer that measures nothing.

@@ -278,12 +278,6 @@ impl Sender {
     pub fn bytes_acked(&self) -> u64 {
         (self.acked * self.blksize).min(self.len)
     }
-
-    /// Returns the block up to which everything is acknowledged.
-    #[must_use]
-    pub fn acked(&self) -> u64 {
-        self.acked
-    }
 }
 
 #[cfg(test)]

@@ -52,16 +52,14 @@ impl Job {
         };
         let report = match self.open(&socket, datagram, &mut request).await {
             Ok((body, agreed)) => self.transfer(socket, body, agreed).await,
-            Err(Refusal { code, outcome }) => {
-                let reason = match &outcome {
-                    Outcome::Refused(reason) | Outcome::Failed(reason) => reason,
-                    _ => "",
-                };
-                if let Some(code) = code {
+            Err(report) => {
+                if let Some(code) = report.error
+                    && let Outcome::Refused(reason) | Outcome::Failed(reason) = &report.outcome
+                {
                     // Sent once: a client that misses it repeats its request.
                     let _ = socket.send(&packet::error(code, reason)).await;
                 }
-                Report { bytes: 0, outcome, error: code }
+                report
             }
         };
         (self.config.events)(Finished {
@@ -82,14 +80,14 @@ impl Job {
         socket: &TransferSocket,
         datagram: &[u8],
         file_request: &mut FileRequest,
-    ) -> Result<(Arc<dyn FileBody>, Agreed), Refusal> {
+    ) -> Result<(Arc<dyn FileBody>, Agreed), Report> {
         let Ok(Packet::Rrq(request)) = Packet::parse(datagram) else {
-            return Err(Refusal::new(ErrorCode::AccessViolation, "this server is read-only"));
+            return Err(Report::refused(ErrorCode::AccessViolation, "this server is read-only"));
         };
         file_request.name = checked_name(&request)?;
         let file = tokio::select! {
             file = self.files.open(file_request) => file?,
-            () = self.state.abort.cancelled() => return Err(Refusal::replaced()),
+            () = self.state.abort.cancelled() => return Err(Report::client_left(0, &REPLACED)),
         };
         let limits = Limits { blksize: socket.max_blksize(self.client), windowsize: MAX_WINDOWSIZE };
         let agreed = negotiate(&request.options, file.body.len(), limits);
@@ -162,45 +160,15 @@ impl Job {
     }
 }
 
-/// Why a request gets no file. Without a `code` the client gets no answer and repeats its request.
-struct Refusal {
-    code: Option<ErrorCode>,
-    outcome: Outcome,
-}
-
-impl Refusal {
-    fn new(code: ErrorCode, reason: &str) -> Self {
-        Self { code: Some(code), outcome: Outcome::Refused(reason.into()) }
-    }
-
-    fn replaced() -> Self {
-        Self { code: None, outcome: Outcome::ClientLeft(REPLACED.into()) }
-    }
-}
-
-impl From<FileError> for Refusal {
-    fn from(error: FileError) -> Self {
-        let refused = Outcome::Refused(error.to_string());
-        match error {
-            FileError::NotFound => Self { code: Some(ErrorCode::NotFound), outcome: refused },
-            FileError::Forbidden(_) => Self { code: Some(ErrorCode::AccessViolation), outcome: refused },
-            // Firmware repeats an unanswered request for some 20 s, and drops the boot at an ERROR.
-            FileError::NotHeld | FileError::Busy { .. } => Self { code: None, outcome: refused },
-            FileError::Io(reason) => {
-                Self { code: Some(ErrorCode::NotDefined), outcome: Outcome::Failed(reason) }
-            }
-        }
-    }
-}
-
-fn checked_name(request: &Request<'_>) -> Result<String, Refusal> {
+fn checked_name(request: &Request<'_>) -> Result<String, Report> {
     if !request.mode.eq_ignore_ascii_case(b"octet") {
-        return Err(Refusal::new(
+        return Err(Report::refused(
             ErrorCode::IllegalOperation,
             "only binary transfers (mode octet) are served",
         ));
     }
-    boot_file_name(request.name).map_err(|error| Refusal::new(ErrorCode::AccessViolation, &error.to_string()))
+    boot_file_name(request.name)
+        .map_err(|error| Report::refused(ErrorCode::AccessViolation, &error.to_string()))
 }
 
 async fn send_blocks(
