@@ -10,7 +10,6 @@ mod task;
 
 use std::io;
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
 use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -22,6 +21,7 @@ use super::event::{BootEvent, ServiceState};
 use super::interface::{Interface, InterfaceError};
 use super::lease::LeaseRecord;
 use super::rank::MemberId;
+use super::time::Time;
 use crate::bind::PortOwner;
 
 pub(super) use sockets::Endpoints;
@@ -33,8 +33,6 @@ const COMMANDS: usize = 64;
 const REPLICATION: usize = 64;
 /// Most events that a reader may lag behind: several thousand machines that boot at once.
 const EVENTS: usize = 4096;
-/// How long [`DhcpHandle::stop`] waits for the task before it aborts it.
-const STOP_TIME: Duration = Duration::from_secs(2);
 
 /// Why DHCP cannot run.
 #[derive(Debug, thiserror::Error)]
@@ -82,22 +80,15 @@ pub enum DriverError {
 #[error("the DHCP service has ended")]
 pub struct Stopped;
 
-enum Command {
-    SetMembers(Vec<MemberId>),
-    Merge(Vec<LeaseRecord>),
-    Leases(oneshot::Sender<Vec<LeaseRecord>>),
-    State(oneshot::Sender<ServiceState>),
-    Configure(Box<Config>, oneshot::Sender<Result<(), ConfigError>>),
-    ClientAt(Ipv4Addr, oneshot::Sender<Option<LeasedClient>>),
-}
+/// A call of the core, which the task makes with the current time.
+type Command = Box<dyn FnOnce(&mut Core, Time) + Send>;
 
 /// The running service. Dropping it stops the task without waiting.
 #[derive(Debug)]
 pub struct DhcpHandle {
     commands: mpsc::Sender<Command>,
     sockets: Option<Sockets>,
-    cancel: CancellationToken,
-    task: Option<JoinHandle<()>>,
+    task: JoinHandle<()>,
 }
 
 /// Records for all other nodes, to be sent at once.
@@ -134,10 +125,9 @@ pub fn start(
     let (commands, command_receiver) = mpsc::channel(COMMANDS);
     let (records, replication) = mpsc::channel(REPLICATION);
     let (events, boot_events) = broadcast::channel(EVENTS);
-    let cancel = cancel.child_token();
     let task = task::Task::new(core, interface, endpoints, command_receiver, records, events);
-    let task = Some(tokio::spawn(task.run(cancel.clone())));
-    Ok((DhcpHandle { commands, sockets, cancel, task }, replication, boot_events))
+    let task = tokio::spawn(task.run(cancel.clone()));
+    Ok((DhcpHandle { commands, sockets, task }, replication, boot_events))
 }
 
 impl DhcpHandle {
@@ -146,7 +136,7 @@ impl DhcpHandle {
     /// # Errors
     /// [`Stopped`].
     pub async fn set_members(&self, members: Vec<MemberId>) -> Result<(), Stopped> {
-        self.send(Command::SetMembers(members)).await
+        self.send(|core, now| core.set_members(now, members)).await
     }
 
     /// Merges lease records of other nodes.
@@ -154,7 +144,7 @@ impl DhcpHandle {
     /// # Errors
     /// [`Stopped`].
     pub async fn merge(&self, records: Vec<LeaseRecord>) -> Result<(), Stopped> {
-        self.send(Command::Merge(records)).await
+        self.send(move |core, now| core.merge(now, &records)).await
     }
 
     /// Returns all leases that have not expired.
@@ -162,7 +152,7 @@ impl DhcpHandle {
     /// # Errors
     /// [`Stopped`].
     pub async fn leases(&self) -> Result<Vec<LeaseRecord>, Stopped> {
-        self.ask(Command::Leases).await
+        self.ask(|core, now| core.leases().filter_map(|lease| lease.record(now)).collect()).await
     }
 
     /// Returns the state and the counters of the service.
@@ -170,7 +160,7 @@ impl DhcpHandle {
     /// # Errors
     /// [`Stopped`].
     pub async fn state(&self) -> Result<ServiceState, Stopped> {
-        self.ask(Command::State).await
+        self.ask(|core, now| core.state(now)).await
     }
 
     /// Applies other settings, see [`Core::configure`].
@@ -178,7 +168,7 @@ impl DhcpHandle {
     /// # Errors
     /// [`Stopped`]; [`ConfigError`] if they contradict themselves, and nothing is changed then.
     pub async fn configure(&self, config: Config) -> Result<Result<(), ConfigError>, Stopped> {
-        self.ask(|answer| Command::Configure(Box::new(config), answer)).await
+        self.ask(|core, now| core.configure(now, config)).await
     }
 
     /// Finds the client that has a lease of this address.
@@ -186,7 +176,7 @@ impl DhcpHandle {
     /// # Errors
     /// [`Stopped`].
     pub async fn client_at(&self, address: Ipv4Addr) -> Result<Option<LeasedClient>, Stopped> {
-        self.ask(|answer| Command::ClientAt(address, answer)).await
+        self.ask(move |core, now| core.client_at(now, address)).await
     }
 
     /// Returns the sockets, for a successor process; `None` in mode off.
@@ -196,28 +186,23 @@ impl DhcpHandle {
     }
 
     /// Stops the service and waits for its task.
-    pub async fn stop(mut self) {
-        self.cancel.cancel();
-        if let Some(mut task) = self.task.take()
-            && tokio::time::timeout(STOP_TIME, &mut task).await.is_err()
-        {
-            task.abort();
-        }
+    pub async fn stop(self) {
+        drop(self.commands);
+        // Fails only if the task panicked.
+        let _ = self.task.await;
     }
 
-    async fn send(&self, command: Command) -> Result<(), Stopped> {
-        self.commands.send(command).await.map_err(|_| Stopped)
+    async fn send(&self, call: impl FnOnce(&mut Core, Time) + Send + 'static) -> Result<(), Stopped> {
+        self.commands.send(Box::new(call)).await.map_err(|_| Stopped)
     }
 
-    async fn ask<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Result<T, Stopped> {
+    async fn ask<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&mut Core, Time) -> T + Send + 'static,
+    ) -> Result<T, Stopped> {
         let (answer, reply) = oneshot::channel();
-        self.send(command(answer)).await?;
+        // The caller may have stopped waiting for the answer.
+        self.send(|core, now| drop(answer.send(call(core, now)))).await?;
         reply.await.map_err(|_| Stopped)
-    }
-}
-
-impl Drop for DhcpHandle {
-    fn drop(&mut self) {
-        self.cancel.cancel();
     }
 }

@@ -14,7 +14,7 @@ use super::super::event::BootEvent;
 use super::super::interface::Interface;
 use super::super::lease::LeaseRecord;
 use super::super::packet::MAX_PACKET;
-use super::super::packet_socket::{PacketSocket, udp_payload};
+use super::super::packet_socket::{Frames, PacketSocket, udp_payload};
 use super::super::time::Time;
 use super::Command;
 use super::sockets::{Endpoint, Endpoints};
@@ -31,23 +31,9 @@ pub(super) struct Task {
     records: mpsc::Sender<Vec<LeaseRecord>>,
     events: broadcast::Sender<BootEvent>,
     start: Instant,
-    deadline: Option<Time>,
     /// Whether changes wait in the core because the replication channel is full.
     backlog: bool,
     buffer: Vec<u8>,
-}
-
-/// The reason why the task woke up.
-enum Wake {
-    Server(io::Result<()>),
-    Boot(io::Result<()>),
-    Replies(io::Result<()>),
-    Solicitations(io::Result<()>),
-    Arp(io::Result<()>),
-    Command(Option<Command>),
-    Timer,
-    Room,
-    Stop,
 }
 
 impl Task {
@@ -59,50 +45,47 @@ impl Task {
         records: mpsc::Sender<Vec<LeaseRecord>>,
         events: broadcast::Sender<BootEvent>,
     ) -> Self {
-        let (start, deadline, backlog) = (Instant::now(), None, false);
         let buffer = vec![0; MAX_PACKET + 1];
-        Self { core, interface, endpoints, commands, records, events, start, deadline, backlog, buffer }
+        Self {
+            core,
+            interface,
+            endpoints,
+            commands,
+            records,
+            events,
+            start: Instant::now(),
+            backlog: false,
+            buffer,
+        }
     }
 
     /// Runs until it is cancelled. Reads the replies of other servers before requests and deadlines: a task that is
     /// late must not answer what another node has answered.
     pub(super) async fn run(mut self, cancel: CancellationToken) {
-        self.carry_out();
         loop {
-            match self.wait(&cancel).await {
-                Wake::Stop | Wake::Command(None) => return,
-                Wake::Command(Some(command)) => self.command(command),
-                Wake::Server(ready) => {
-                    self.read_replies(Ok(()));
-                    self.read_server(ready, false);
+            self.carry_out();
+            let deadline = self.core.deadline().map(|deadline| self.start + deadline.since_start());
+            tokio::select! {
+                () = cancel.cancelled() => return,
+                _ = udp_readable(self.endpoints.server.as_ref()) => {
+                    self.read_frames(Frames::DhcpReplies);
+                    self.read_server(false);
                 }
-                Wake::Boot(ready) => self.read_server(ready, true),
-                Wake::Replies(ready) => self.read_replies(ready),
-                Wake::Solicitations(ready) => self.read_solicitations(ready),
-                Wake::Arp(ready) => self.read_arp(ready),
-                Wake::Timer => {
-                    self.read_replies(Ok(()));
+                _ = udp_readable(self.endpoints.boot.as_ref()) => self.read_server(true),
+                _ = packet_readable(self.endpoints.replies.as_ref()) => self.read_frames(Frames::DhcpReplies),
+                _ = packet_readable(self.endpoints.solicitations.as_ref()) => self.read_frames(Frames::Solicitations),
+                _ = packet_readable(self.endpoints.arp.as_ref()) => self.read_frames(Frames::Arp),
+                command = self.commands.recv() => {
+                    let Some(command) = command else { return };
+                    let now = self.now();
+                    command(&mut self.core, now);
+                }
+                () = at(deadline) => {
+                    self.read_frames(Frames::DhcpReplies);
                     self.core.handle_timeout(self.now());
                 }
-                Wake::Room => self.backlog = false,
+                () = async { drop(self.records.reserve().await) }, if self.backlog => self.backlog = false,
             }
-            self.carry_out();
-        }
-    }
-
-    /// Waits for the next input. Cancel safe: it consumes at most one command, which it returns.
-    async fn wait(&mut self, cancel: &CancellationToken) -> Wake {
-        let deadline = self.deadline.map(|deadline| self.start + deadline.since_start());
-        tokio::select! {
-            () = cancel.cancelled() => Wake::Stop,
-            ready = udp_readable(self.endpoints.server.as_ref()) => Wake::Server(ready),
-            ready = udp_readable(self.endpoints.boot.as_ref()) => Wake::Boot(ready),
-            ready = packet_readable(self.endpoints.replies.as_ref()) => Wake::Replies(ready),
-            ready = packet_readable(self.endpoints.solicitations.as_ref()) => Wake::Solicitations(ready),
-            ready = packet_readable(self.endpoints.arp.as_ref()) => Wake::Arp(ready),
-            command = self.commands.recv() => Wake::Command(command),
-            () = at(deadline) => Wake::Timer,
-            _ = self.records.reserve(), if self.backlog => Wake::Room,
         }
     }
 
@@ -110,34 +93,13 @@ impl Task {
         Time::from_start(self.start.elapsed())
     }
 
-    fn command(&mut self, command: Command) {
-        let now = self.now();
-        // A caller may have stopped waiting for its answer.
-        match command {
-            Command::SetMembers(members) => self.core.set_members(now, members),
-            Command::Merge(records) => self.core.merge(now, &records),
-            Command::Leases(answer) => {
-                let _ = answer.send(self.core.leases().filter_map(|lease| lease.record(now)).collect());
-            }
-            Command::State(answer) => {
-                let _ = answer.send(self.core.state(now));
-            }
-            Command::Configure(config, answer) => {
-                let _ = answer.send(self.core.configure(now, *config));
-            }
-            Command::ClientAt(address, answer) => {
-                let _ = answer.send(self.core.client_at(now, address));
-            }
-        }
-    }
-
-    fn read_server(&mut self, ready: io::Result<()>, boot: bool) {
+    fn read_server(&mut self, boot: bool) {
         let endpoint = if boot { &self.endpoints.boot } else { &self.endpoints.server };
-        let (Some(endpoint), Ok(())) = (endpoint, ready) else { return };
+        let Some(endpoint) = endpoint else { return };
         for _ in 0..READS_PER_WAKE {
             match endpoint.try_receive(&mut self.buffer) {
                 Ok((length, arrival)) => {
-                    let now = Time::from_start(self.start.elapsed());
+                    let now = self.now();
                     self.core.handle_packet(now, self.buffer.get(..length).unwrap_or_default(), arrival);
                 }
                 Err(error) => return log_error(&error),
@@ -145,53 +107,40 @@ impl Task {
         }
     }
 
-    fn read_replies(&mut self, ready: io::Result<()>) {
-        let (Some(socket), Ok(())) = (&self.endpoints.replies, ready) else { return };
+    fn read_frames(&mut self, kind: Frames) {
+        let socket = match kind {
+            Frames::DhcpReplies => &self.endpoints.replies,
+            Frames::Solicitations => &self.endpoints.solicitations,
+            Frames::Arp => &self.endpoints.arp,
+        };
+        let Some(socket) = socket else { return };
         for _ in 0..READS_PER_WAKE {
-            match socket.try_receive(&mut self.buffer) {
-                Ok(frame) => {
-                    let now = Time::from_start(self.start.elapsed());
-                    let packet = self.buffer.get(..frame.length).and_then(udp_payload).unwrap_or_default();
-                    if let Err(error) = self.core.observe_reply(now, packet) {
+            let frame = match socket.try_receive(&mut self.buffer) {
+                Ok(frame) => frame,
+                Err(error) => return log_error(&error),
+            };
+            let (now, packet) = (self.now(), self.buffer.get(..frame.length).unwrap_or_default());
+            match kind {
+                Frames::DhcpReplies => {
+                    let reply = udp_payload(packet).unwrap_or_default();
+                    if let Err(error) = self.core.observe_reply(now, reply) {
                         tracing::trace!(%error, "a reply on the link is malformed");
                     }
                 }
-                Err(error) => return log_error(&error),
-            }
-        }
-    }
-
-    fn read_solicitations(&mut self, ready: io::Result<()>) {
-        let (Some(socket), Ok(())) = (&self.endpoints.solicitations, ready) else { return };
-        for _ in 0..READS_PER_WAKE {
-            let frame = match socket.try_receive(&mut self.buffer) {
-                Ok(frame) => frame,
-                Err(error) => return log_error(&error),
-            };
-            let Some(solicitation) = self.buffer.get(..frame.length).and_then(Solicitation::parse) else {
-                continue;
-            };
-            let now = Time::from_start(self.start.elapsed());
-            if self.core.answers_solicitation(now, frame.source) {
-                let answer = ra::advertise(self.interface.mac, frame.source, solicitation);
-                if let Err(error) = socket.send(answer.to, &answer.packet) {
-                    tracing::debug!(%error, "a router advertisement cannot be sent");
+                Frames::Solicitations => {
+                    let Some(solicitation) = Solicitation::parse(packet) else { continue };
+                    if self.core.answers_solicitation(now, frame.source) {
+                        let answer = ra::advertise(self.interface.mac, frame.source, solicitation);
+                        if let Err(error) = socket.send(answer.to, &answer.packet) {
+                            tracing::debug!(%error, "a router advertisement cannot be sent");
+                        }
+                    }
                 }
-            }
-        }
-    }
-
-    fn read_arp(&mut self, ready: io::Result<()>) {
-        let (Some(socket), Ok(())) = (&self.endpoints.arp, ready) else { return };
-        for _ in 0..READS_PER_WAKE {
-            let frame = match socket.try_receive(&mut self.buffer) {
-                Ok(frame) => frame,
-                Err(error) => return log_error(&error),
-            };
-            let packet = self.buffer.get(..frame.length).unwrap_or_default();
-            if let Some((address, by)) = arp::user(packet, self.interface.mac) {
-                let now = Time::from_start(self.start.elapsed());
-                self.core.address_taken(now, address, Some(ClientKey::ethernet(by)));
+                Frames::Arp => {
+                    if let Some((address, by)) = arp::user(packet, self.interface.mac) {
+                        self.core.address_taken(now, address, Some(ClientKey::ethernet(by)));
+                    }
+                }
             }
         }
     }
@@ -224,7 +173,6 @@ impl Task {
                 Output::Deadline(_) => break,
             }
         }
-        self.deadline = self.core.deadline();
     }
 
     fn send(&self, packet: &[u8], to: std::net::SocketAddrV4, from_port: u16) {
