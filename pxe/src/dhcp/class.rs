@@ -6,8 +6,6 @@
 use std::fmt;
 use std::str::FromStr;
 
-use serde::{Serialize, Serializer};
-
 use super::client::ClientKey;
 use super::identity::{ClientIdentity, MachineId};
 pub use super::packet::Architecture;
@@ -126,12 +124,6 @@ impl FromStr for ClientClass {
                 _ => return Err(BadClass(text.to_owned())),
             },
         })
-    }
-}
-
-impl Serialize for ClientClass {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
     }
 }
 

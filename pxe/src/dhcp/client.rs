@@ -59,9 +59,7 @@ impl ClientKey {
     #[must_use]
     pub fn ethernet(mac: [u8; 6]) -> Self {
         let mut address = [0; MAX_HARDWARE_ADDRESS];
-        for (to, from) in address.iter_mut().zip(mac) {
-            *to = from;
-        }
+        address[..6].copy_from_slice(&mac);
         Self { hardware_type: ETHERNET, length: 6, address }
     }
 

@@ -1,10 +1,10 @@
 //! Events, counters and state of the DHCP service.
 //!
-//! Names and fields are an interface: other programs read them.
+//! The names of the stages are an interface: other programs read them.
 
 use std::net::Ipv4Addr;
 
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
 use super::class::ClientClass;
 use super::config::Mode;
@@ -59,37 +59,30 @@ pub fn yielded_reason(server: Ipv4Addr) -> String {
 }
 
 /// One stage of one client's boot.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BootEvent {
     /// The kind.
     pub stage: Stage,
     /// The client's hardware address.
-    #[serde(serialize_with = "as_text")]
     pub client: Holder,
     /// Its class, if a packet of it caused this event.
     pub class: Option<ClientClass>,
     /// The address concerned.
     pub address: Option<Ipv4Addr>,
-    /// The boot file in the reply.
-    pub boot_file: Option<String>,
     /// The cause, and what to do about it.
     pub reason: Option<String>,
 }
 
-fn as_text<S: Serializer>(holder: &Holder, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_str(holder)
-}
-
 impl BootEvent {
-    /// Returns an event without address, file and reason.
+    /// Returns an event without class, address and reason.
     #[must_use]
     pub fn new(stage: Stage, client: Holder) -> Self {
-        Self { stage, client, class: None, address: None, boot_file: None, reason: None }
+        Self { stage, client, class: None, address: None, reason: None }
     }
 }
 
 /// Counts since the start.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counters {
     /// DISCOVERs received.
     pub discovers: u64,
@@ -121,8 +114,6 @@ pub struct Counters {
     pub reclaimed_offers: u64,
     /// Clients that have another client's address.
     pub conflicts: u64,
-    /// Lease records refused.
-    pub refused_records: u64,
     /// Requests dropped because too many waited for this node's turn.
     pub dropped_standbys: u64,
 }

@@ -16,10 +16,9 @@ impl MachineId {
     /// Swaps the byte order of the first three fields.
     #[must_use]
     pub fn swapped(self) -> Self {
-        let [a, b, c, d, e, f, g, h, rest @ ..] = self.0;
-        let mut bytes = [d, c, b, a, f, e, h, g, 0, 0, 0, 0, 0, 0, 0, 0];
-        for (to, from) in bytes.iter_mut().skip(8).zip(rest) {
-            *to = from;
+        let mut bytes = self.0;
+        for field in [0..4, 4..6, 6..8] {
+            bytes[field].reverse();
         }
         Self(bytes)
     }
@@ -34,7 +33,7 @@ impl MachineId {
     /// Reads option 97: a type, which is 0, and the UUID. `None` if the UUID is missing or shared by many machines.
     #[must_use]
     pub fn from_option(bytes: &[u8]) -> Option<Self> {
-        let (0, uuid) = bytes.split_first().map(|(kind, rest)| (*kind, rest))? else { return None };
+        let uuid = bytes.strip_prefix(&[0])?;
         Some(Self(uuid.try_into().ok()?)).filter(|id| !id.is_shared())
     }
 }
@@ -63,16 +62,12 @@ impl FromStr for MachineId {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let lengths: Vec<_> = text.split('-').map(str::len).collect();
-        let digits: Vec<u8> = text.bytes().filter(|byte| *byte != b'-').collect();
-        if lengths != [8, 4, 4, 4, 12] || !digits.iter().all(u8::is_ascii_hexdigit) {
+        let digits = text.replace('-', "");
+        if lengths != [8, 4, 4, 4, 12] || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
             return Err(BadMachineId::Format);
         }
-        let mut bytes = [0; 16];
-        for (byte, pair) in bytes.iter_mut().zip(digits.chunks(2)) {
-            let pair = std::str::from_utf8(pair).map_err(|_| BadMachineId::Format)?;
-            *byte = u8::from_str_radix(pair, 16).map_err(|_| BadMachineId::Format)?;
-        }
-        Ok(Self(bytes)).and_then(|id: Self| if id.is_shared() { Err(BadMachineId::Shared) } else { Ok(id) })
+        let id = Self(u128::from_str_radix(&digits, 16).map_err(|_| BadMachineId::Format)?.to_be_bytes());
+        if id.is_shared() { Err(BadMachineId::Shared) } else { Ok(id) }
     }
 }
 

@@ -47,9 +47,7 @@ impl Interface {
         let mut mac = None;
         let mut addresses = Vec::new();
         for entry in getifaddrs().map_err(InterfaceError::List)? {
-            if present.last() != Some(&entry.interface_name) {
-                present.push(entry.interface_name.clone());
-            }
+            present.push(entry.interface_name.clone());
             if entry.interface_name != name {
                 continue;
             }

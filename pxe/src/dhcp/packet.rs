@@ -6,6 +6,7 @@
 
 use std::net::Ipv4Addr;
 
+use dhcproto::v4::MAGIC;
 use dhcproto::v4::borrowed::Message;
 pub use dhcproto::v4::{Architecture, MessageType, OptionCode};
 
@@ -20,8 +21,6 @@ pub const IPXE_OPTIONS: OptionCode = OptionCode::Unknown(175);
 /// Longest client id, machine id and relay information: replies return them whole, and a reply must fit one frame.
 pub const MAX_ECHOED_OPTION: usize = 255;
 
-/// The cookie in front of the options (RFC 2131 §3).
-pub(super) const MAGIC: [u8; 4] = [99, 130, 83, 99];
 /// `op` of packets from clients (RFC 2131 §2).
 pub const BOOT_REQUEST: u8 = 1;
 /// `op` of packets from servers.

@@ -3,6 +3,7 @@
 //! The hash of the client selects a bucket, and the bucket orders the members. Rank 0 answers, the others stand by in
 //! that order. When a member joins or leaves, only the buckets that it leads get another leader.
 
+use std::cmp::Reverse;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -89,16 +90,6 @@ impl Buckets {
         let index = client_hash(key) % u64::from(self.0);
         Bucket(u16::try_from(index).unwrap_or_default())
     }
-
-    /// Orders the members by their rank for this client, first rank first.
-    #[must_use]
-    pub fn rank(self, members: &[MemberId], key: &ClientKey) -> Vec<MemberId> {
-        let bucket = self.of(key);
-        let mut scored: Vec<_> = members.iter().map(|&member| (score(bucket, member), member)).collect();
-        scored.sort_unstable_by(|a, b| b.cmp(a));
-        scored.dedup();
-        scored.into_iter().map(|(_, member)| member).collect()
-    }
 }
 
 /// Members remembered for each bucket. Those of a higher rank are alike: they wait for as many others to fail.
@@ -163,7 +154,11 @@ impl Ranking {
 /// Orders `members` by their rank for a client of a pool with this many addresses.
 #[must_use]
 pub fn rank(members: &[MemberId], key: &ClientKey, pool_size: u32) -> Vec<MemberId> {
-    Buckets::for_pool(pool_size).rank(members, key)
+    let bucket = Buckets::for_pool(pool_size).of(key);
+    let mut ranked = members.to_vec();
+    ranked.sort_by_cached_key(|&member| Reverse((score(bucket, member), member)));
+    ranked.dedup();
+    ranked
 }
 
 /// Returns the hash of a client, which determines its bucket and the start of its address search.

@@ -6,10 +6,12 @@ use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::time::Duration;
 
+use dhcproto::v4::MAGIC;
+
 use super::class::{Client, ClientClass};
 use super::config::{ProxyStyle, Settings, Subnet};
 use super::loader::Loader;
-use super::packet::{BOOT_REPLY, HEADER, IPXE_OPTIONS, MAGIC, MessageType, OptionCode, Packet};
+use super::packet::{BOOT_REPLY, HEADER, IPXE_OPTIONS, MessageType, OptionCode, Packet};
 
 /// Shortest reply: BOOTP clients and old ROMs drop shorter ones (RFC 951 §3, RFC 1542 §2.1).
 const MIN_REPLY: usize = 300;

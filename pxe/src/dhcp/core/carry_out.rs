@@ -121,8 +121,7 @@ impl Core {
         let answer = Answer::Lease { kind, address, lifetime, subnet: &served.subnet, shared };
         let packet = reply::write(&self.settings, &request.packet, &request.client, answer);
         self.send(packet, destination(request), SERVER_PORT);
-        let boot_file = reply::boot_file(&self.settings, &request.client);
-        self.emit(BootEvent { address: Some(address), boot_file, ..event(request, stage) });
+        self.emit(BootEvent { address: Some(address), ..event(request, stage) });
     }
 
     fn inform_ack(&mut self, request: &Request) {
@@ -154,8 +153,7 @@ impl Core {
             self.counters.acks += 1;
         }
         self.send(packet, destination(request), request.arrival.port);
-        let boot_file = reply::boot_file(&self.settings, &request.client);
-        self.emit(BootEvent { boot_file, ..event(request, stage) });
+        self.emit(event(request, stage));
     }
 
     fn send(&mut self, packet: Vec<u8>, to: SocketAddrV4, from_port: u16) {

@@ -63,9 +63,10 @@ impl Core {
     pub fn merge(&mut self, now: Time, records: &[LeaseRecord]) {
         self.advance(now);
         for record in records {
-            match record.received(self.now) {
-                Some(lease) if self.settings.subnet_of(lease.address).is_some() => self.merge_one(lease),
-                _ => self.counters.refused_records += 1,
+            if let Some(lease) = record.received(self.now)
+                && self.settings.subnet_of(lease.address).is_some()
+            {
+                self.merge_one(lease);
             }
         }
     }
@@ -80,17 +81,9 @@ impl Core {
         if let Holder::Client(key) = lease.holder {
             self.compare_with_use(key, &lease);
         }
-        match self.table.merge(lease, self.now) {
-            Merge::Known => return,
-            Merge::Refused => {
-                self.counters.refused_records += 1;
-                return;
-            }
-            Merge::Applied { new_claim } => {
-                if new_claim {
-                    self.report_conflict(lease.address);
-                }
-            }
+        let Merge::Applied { new_claim } = self.table.merge(lease, self.now) else { return };
+        if new_claim {
+            self.report_conflict(lease.address);
         }
         if let Holder::Client(key) = lease.holder {
             self.seen.forget_address(&key);
