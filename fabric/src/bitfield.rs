@@ -199,6 +199,13 @@ impl Bitfield {
         true
     }
 
+    /// Returns the set of all other chunks.
+    pub(crate) fn complement(&self) -> Self {
+        let mut others = Self::full(self.len);
+        self.runs().for_each(|run| others.remove_all(run));
+        others
+    }
+
     /// Returns the chunks in the set, ascending.
     pub fn iter(&self) -> impl Iterator<Item = u32> + '_ {
         (0_u32..).zip(&self.words).flat_map(|(index, &word)| {
@@ -214,27 +221,12 @@ impl Bitfield {
 
     /// Returns the runs of consecutive chunks in the set, ascending.
     pub(crate) fn runs(&self) -> impl Iterator<Item = Range<u32>> + '_ {
-        let mut members = self.iter().peekable();
-        std::iter::from_fn(move || {
-            let first = members.next()?;
-            let mut end = first + 1;
-            while members.next_if_eq(&end).is_some() {
-                end += 1;
-            }
-            Some(first..end)
-        })
+        consecutive(self.iter())
     }
 
     /// Returns the runs of consecutive chunks in the set that lie in `range`, ascending.
     pub(crate) fn runs_in(&self, range: Range<u32>) -> Vec<Range<u32>> {
-        let mut runs: Vec<Range<u32>> = Vec::new();
-        for chunk in range.filter(|&chunk| self.has(chunk)) {
-            match runs.last_mut() {
-                Some(run) if run.end == chunk => run.end += 1,
-                _ => runs.push(chunk..chunk + 1),
-            }
-        }
-        runs
+        consecutive(range.filter(|&chunk| self.has(chunk))).collect()
     }
 
     /// Returns the words, the lowest chunk in the lowest bit.
@@ -242,6 +234,19 @@ impl Bitfield {
     pub fn words(&self) -> &[u64] {
         &self.words
     }
+}
+
+/// Joins ascending chunk numbers to runs.
+fn consecutive(chunks: impl Iterator<Item = u32>) -> impl Iterator<Item = Range<u32>> {
+    let mut chunks = chunks.peekable();
+    std::iter::from_fn(move || {
+        let first = chunks.next()?;
+        let mut end = first + 1;
+        while chunks.next_if_eq(&end).is_some() {
+            end += 1;
+        }
+        Some(first..end)
+    })
 }
 
 /// Returns the bits of word `index` that lie in `chunks`, which has chunks in that word.

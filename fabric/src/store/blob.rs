@@ -108,7 +108,7 @@ impl Blob {
     pub(super) fn open_partial(
         dir: &Arc<Dir>,
         index: BlobIndex,
-        claimed: &[Run],
+        claimed: &Bitfield,
     ) -> Result<Arc<Self>, StoreError> {
         let (id, path) = (index.blob(), dir.partial(&index.blob()));
         let open = || {
@@ -120,7 +120,7 @@ impl Blob {
         };
         let (writer, file) = open().map_err(|error| dir.error("open", &path, error))?;
         let have = check::good_chunks(&file, &index, claimed);
-        let journal = Journal::replace(dir, &dir.journal(&id), &check::runs_of(&have))?;
+        let journal = Journal::replace(dir, &dir.journal(&id), &have)?;
         let phase = Phase::Partial(Arc::new(Writer::new(writer, journal)));
         let blob = Self::new(dir, index, file, have, phase);
         blob.finish_if_full()?;
@@ -442,8 +442,7 @@ pub(super) fn set_mode(file: &File, mode: u32) -> std::io::Result<()> {
 }
 
 fn bytes_of(index: &BlobIndex, have: &Bitfield) -> u64 {
-    let held = |chunk: u32| index.entry(chunk).filter(|_| have.has(chunk));
-    (0..index.count()).filter_map(held).map(|chunk| u64::from(chunk.len)).sum()
+    have.runs().map(|run| index.offset(run.end) - index.offset(run.start)).sum()
 }
 
 impl std::fmt::Debug for Blob {

@@ -4,15 +4,14 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 
 use crate::bitfield::Bitfield;
-use crate::bitfield::Run;
 use crate::content::{BlobIndex, Chunk};
 use crate::id::Hash;
 
-/// Returns those chunks of `runs` that are undamaged in `file`.
-pub(super) fn good_chunks(file: &File, index: &BlobIndex, runs: &[Run]) -> Bitfield {
+/// Returns those chunks of `claimed` that are undamaged in `file`.
+pub(super) fn good_chunks(file: &File, index: &BlobIndex, claimed: &Bitfield) -> Bitfield {
     let mut good = Bitfield::empty(index.count());
     let mut buffer = Vec::new();
-    for chunk in runs.iter().flat_map(|run| run.chunks()) {
+    for chunk in claimed.iter() {
         let Some(entry) = index.entry(chunk) else { break };
         if read_chunk(file, &entry, &mut buffer) {
             good.insert(chunk);
@@ -25,9 +24,4 @@ pub(super) fn good_chunks(file: &File, index: &BlobIndex, runs: &[Run]) -> Bitfi
 pub(super) fn read_chunk(file: &File, chunk: &Chunk, buffer: &mut Vec<u8>) -> bool {
     buffer.resize(chunk.len as usize, 0);
     file.read_exact_at(buffer, chunk.offset).is_ok() && Hash::of(buffer) == chunk.id.0
-}
-
-/// Converts the set to runs, ascending.
-pub(super) fn runs_of(chunks: &Bitfield) -> Vec<Run> {
-    chunks.runs().map(|run| Run { first: run.start, count: run.end - run.start }).collect()
 }

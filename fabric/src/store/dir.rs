@@ -44,9 +44,8 @@ pub(super) struct Dir {
 impl Dir {
     /// Opens the directory for writing: creates what is missing, locks it, checks the format and empties `tmp`.
     pub(super) fn open(root: &Path, options: StoreOptions) -> Result<Self, StoreError> {
-        let io = |action, path: &Path, source| StoreError::Io { action, path: path.into(), source };
         let create = DirBuilder::new().recursive(true).mode(MODE).create(root);
-        create.map_err(|error| io("create", root, error))?;
+        create.map_err(|source| StoreError::Io { action: "create", path: root.into(), source })?;
         if let Err(error) = make_private(root) {
             // A filesystem without modes, or the store of another user.
             tracing::warn!(path = %root.display(), %error, "other users may read this store: `chmod 700` it");
@@ -62,12 +61,7 @@ impl Dir {
         if !dir.check_format()? {
             dir.write_format()?;
         }
-        match fs::remove_dir_all(dir.tmp()) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(io("empty", &dir.tmp(), error));
-            }
-            _ => {}
-        }
+        dir.if_exists("empty", &dir.tmp(), fs::remove_dir_all(dir.tmp()))?;
         for name in ["blobs", "partial", "indexes", "objects", "heads", "pins", "tmp"] {
             let path = dir.root.join(name);
             fs::create_dir_all(&path).map_err(|error| dir.error("create", &path, error))?;
@@ -256,10 +250,7 @@ impl Dir {
     /// Removes a file if it exists.
     pub(super) fn remove(&self, path: &Path) -> Result<(), StoreError> {
         self.check_lock()?;
-        match fs::remove_file(path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.error("remove", path, error)),
-            _ => Ok(()),
-        }
+        self.if_exists("remove", path, fs::remove_file(path)).map(drop)
     }
 
     /// Removes a blob's files, the data first: a crash in between leaves no blob that lacks its data.
@@ -295,6 +286,19 @@ impl Dir {
             return Ok(());
         }
         Err(StoreError::Full { dir: self.root.clone(), needed, available })
+    }
+
+    /// Converts the result of an operation on `path`; `None` if there is no such file.
+    pub(super) fn if_exists<T>(
+        &self,
+        action: &'static str,
+        path: &Path,
+        result: io::Result<T>,
+    ) -> Result<Option<T>, StoreError> {
+        match result {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            result => result.map(Some).map_err(|error| self.error(action, path, error)),
+        }
     }
 
     /// Converts an I/O error at `path`.

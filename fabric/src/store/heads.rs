@@ -3,7 +3,7 @@
 //! These names are the store's own. What all nodes of a fabric agree on are the [signed heads](crate::heads), which the
 //! store only keeps across restarts, in one file.
 
-use std::{fs, io};
+use std::fs;
 
 use bytes::Bytes;
 
@@ -83,9 +83,8 @@ impl Store {
         let path = self.dir().signed_heads();
         let damaged =
             || StoreError::Damaged { path: path.clone(), remedy: "remove it: other nodes have the same" };
-        let bytes = match fs::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            other => other.map_err(|error| self.dir().error("read", &path, error))?,
+        let Some(bytes) = self.dir().if_exists("read", &path, fs::read(&path))? else {
+            return Ok(Vec::new());
         };
         let heads: Vec<Vec<u8>> = codec::decode(SIGNED_HEADS, &bytes).map_err(|_| damaged())?;
         Ok(heads.into_iter().map(Bytes::from).collect())

@@ -34,11 +34,8 @@ impl Names<'_> {
             let names = names.collect::<io::Result<Vec<_>>>()?.into_iter().flatten();
             Ok(names.filter(|name| is_name(name)).collect())
         };
-        let mut names = match list() {
-            // The store of an earlier version, which a reader does not change.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            other => other.map_err(|error| self.dir.error("list", &self.path, error))?,
-        };
+        // The store of an earlier version may lack the directory, and a reader does not create it.
+        let mut names = self.dir.if_exists("list", &self.path, list())?.unwrap_or_default();
         names.sort_unstable();
         Ok(names)
     }

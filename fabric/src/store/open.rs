@@ -13,7 +13,7 @@ use super::dir::Dir;
 use super::error::StoreError;
 use super::journal::Journal;
 use super::objects;
-use crate::bitfield::Run;
+use crate::bitfield::Bitfield;
 use crate::content::BlobIndex;
 use crate::id::{BlobId, ObjectId};
 
@@ -48,9 +48,7 @@ fn load_blob(dir: &Arc<Dir>, index: BlobIndex) -> Result<Option<Arc<Blob>>, Stor
         }
         (Some(_), _) => adopt(dir, index).map(Some),
         (None, Some(_)) => {
-            let path = dir.journal(&id);
-            let claimed =
-                Journal::read(&path, index.count()).map_err(|error| dir.error("read", &path, error))?;
+            let claimed = Journal::read(dir, &dir.journal(&id), index.count())?;
             Blob::open_partial(dir, index, &claimed).map(Some)
         }
         (None, None) => {
@@ -69,7 +67,8 @@ pub(super) fn begin(dir: &Arc<Dir>, index: BlobIndex) -> Result<Arc<Blob>, Store
         dir.check_room(index.size())?;
     }
     write_index(dir, &index)?;
-    if here.is_some() { adopt(dir, index) } else { Blob::open_partial(dir, index, &[]) }
+    let none = Bitfield::empty(index.count());
+    if here.is_some() { adopt(dir, index) } else { Blob::open_partial(dir, index, &none) }
 }
 
 /// Takes over a file that may contain any of the blob's chunks, by hashing all of it.
@@ -82,13 +81,13 @@ fn adopt(dir: &Arc<Dir>, index: BlobIndex) -> Result<Arc<Blob>, StoreError> {
         dir.rename(&dir.blob(&id), &dir.partial(&id))?;
     }
     make_writable(dir, &dir.partial(&id))?;
-    let all = everything(&index);
+    let all = Bitfield::full(index.count());
     Blob::open_partial(dir, index, &all)
 }
 
 /// Puts the blob `old` under another index.
 pub(super) fn replace_index(dir: &Arc<Dir>, old: &Blob, index: BlobIndex) -> Result<Arc<Blob>, StoreError> {
-    let all = everything(&index);
+    let all = Bitfield::full(index.count());
     if old.is_complete() {
         if index.size() != old.index().size() || !check::good_chunks(&old.file(), &index, &all).is_full() {
             let (held, given) = (old.index().object_id(), index.object_id());
@@ -125,10 +124,6 @@ pub(super) fn index_name(dir: &Dir, id: &BlobId) -> Option<ObjectId> {
     text.trim_end().parse().ok()
 }
 
-pub(super) fn everything(index: &BlobIndex) -> [Run; 1] {
-    [Run { first: 0, count: index.count() }]
-}
-
 fn make_writable(dir: &Dir, path: &Path) -> Result<(), StoreError> {
     File::open(path)
         .and_then(|file| set_mode(&file, PARTIAL_MODE))
@@ -137,11 +132,7 @@ fn make_writable(dir: &Dir, path: &Path) -> Result<(), StoreError> {
 
 /// Returns the length of a file in bytes; `None` if it does not exist.
 fn length(dir: &Dir, path: &Path) -> Result<Option<u64>, StoreError> {
-    match fs::metadata(path) {
-        Ok(metadata) => Ok(Some(metadata.len())),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(dir.error("look at", path, error)),
-    }
+    Ok(dir.if_exists("look at", path, fs::metadata(path))?.map(|metadata| metadata.len()))
 }
 
 /// Lists the files in `path` that are named by an id.

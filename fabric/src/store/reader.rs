@@ -74,14 +74,9 @@ fn look(dir: &Arc<Dir>, id: &BlobId) -> Result<Option<Arc<Blob>>, StoreError> {
             return Ok(Some(Blob::open_reader(dir, index, file, have, complete)));
         }
         let Some(file) = open_file(dir, &dir.partial(id))? else { continue };
-        let path = dir.journal(id);
-        let claimed = Journal::read(&path, index.count()).map_err(|error| dir.error("read", &path, error))?;
+        let have = Journal::read(dir, &dir.journal(id), index.count())?;
         if !is_at(&file, &dir.partial(id)) || open::index_name(dir, id) != Some(index.object_id()) {
             continue;
-        }
-        let mut have = Bitfield::empty(index.count());
-        for chunk in claimed.iter().flat_map(|run| run.chunks()) {
-            have.insert(chunk);
         }
         return Ok(Some(Blob::open_reader(dir, index, file, have, false)));
     }
@@ -96,15 +91,11 @@ fn complete_chunks(dir: &Dir, index: &BlobIndex, file: &File) -> Result<Bitfield
         return Ok(Bitfield::full(index.count()));
     }
     tracing::warn!(path = %path.display(), "the file of a blob has the wrong length: only its undamaged chunks are used");
-    Ok(check::good_chunks(file, index, &open::everything(index)))
+    Ok(check::good_chunks(file, index, &Bitfield::full(index.count())))
 }
 
 fn open_file(dir: &Dir, path: &Path) -> Result<Option<File>, StoreError> {
-    match File::open(path) {
-        Ok(file) => Ok(Some(file)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(dir.error("open", path, error)),
-    }
+    dir.if_exists("open", path, File::open(path))
 }
 
 /// Whether `path` still leads to `file`.

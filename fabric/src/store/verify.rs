@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::Store;
 use super::blob::Blob;
-use super::check::{read_chunk, runs_of};
+use super::check::read_chunk;
 use super::error::StoreError;
 use super::objects;
 use crate::bitfield::Bitfield;
@@ -119,7 +119,7 @@ pub(super) fn verify_blob(
         }
         hashed(chunk.len);
     }
-    let runs: Vec<Run> = runs_of(&bad);
+    let runs: Vec<Run> = bad.runs().map(Run::from).collect();
     let lies = runs.is_empty() && whole.is_some_and(|whole| Hash::from(whole.finalize()) != blob.id().0);
     if runs.is_empty() && !lies {
         return Ok(None);

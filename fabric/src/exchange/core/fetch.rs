@@ -35,14 +35,9 @@ pub(crate) struct Fetch {
 impl Fetch {
     /// Starts to fetch all cells but `held`.
     pub(crate) fn new(now: Time, held: &Bitfield) -> Self {
-        let mut missing = Bitfield::full(held.len());
-        for cell in held.iter() {
-            missing.remove(cell);
-        }
-        let busy = Bitfield::empty(held.len());
         Self {
-            missing,
-            busy,
+            missing: held.complement(),
+            busy: Bitfield::empty(held.len()),
             racing: BTreeMap::new(),
             progress: now,
             sought: now,

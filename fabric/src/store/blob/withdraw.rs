@@ -5,14 +5,12 @@
 //! So the handle itself is the reader's guard, and also works for HTTP services that know nothing of this store.
 
 use std::fs::File;
-use std::ops::Range;
 use std::sync::Arc;
 
 use nix::fcntl::{FallocateFlags, fallocate};
 
 use super::{Blob, PARTIAL_MODE, Phase, Writer, bytes_of, set_mode};
 use crate::bitfield::{Bitfield, Run};
-use crate::store::check;
 use crate::store::error::StoreError;
 use crate::store::journal::Journal;
 
@@ -54,7 +52,7 @@ impl Blob {
     fn make_partial(&self, have: &Bitfield, complete: bool) -> Result<Writer, StoreError> {
         let (id, path) = (self.id(), self.dir.partial(&self.id()));
         // The journal first: a crash from here on leaves a partial blob, or a complete one whose damage is found again.
-        let journal = Journal::replace(&self.dir, &self.dir.journal(&id), &check::runs_of(have))?;
+        let journal = Journal::replace(&self.dir, &self.dir.journal(&id), have)?;
         let mut is_new = false;
         if complete {
             is_new = self.dir.separate(&self.dir.blob(&id))?;
@@ -113,20 +111,10 @@ impl Blob {
         }
         let state = self.state.lock();
         let Phase::Partial(writer) = &state.phase else { return Ok(true) };
-        let (writer, have) = (writer.clone(), state.have.clone());
+        let (writer, missing) = (writer.clone(), state.have.complement());
         drop(state);
-        let mut gap: Option<Range<u64>> = None;
-        let mut gaps = Vec::new();
-        for (number, chunk) in (0..).zip(self.index.chunks()) {
-            match &mut gap {
-                _ if have.has(number) => gaps.extend(gap.take()),
-                Some(gap) => gap.end = chunk.range().end,
-                None => gap = Some(chunk.range()),
-            }
-        }
-        gaps.extend(gap);
         let punch = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
-        for gap in gaps {
+        for gap in missing.runs().filter_map(|run| self.index.byte_range(run.into())) {
             let (at, len) = (gap.start.try_into().unwrap_or(i64::MAX), (gap.end - gap.start).try_into());
             fallocate(&writer.file, punch, at, len.unwrap_or(i64::MAX)).map_err(|errno| {
                 self.dir.error("make a hole in", &self.dir.partial(&self.id()), errno.into())
