@@ -62,7 +62,7 @@ mod pins;
 mod reader;
 mod verify;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -82,7 +82,6 @@ use crate::content::{BlobIndex, BlobRef, IndexObject};
 use crate::id::BlobId;
 use blocking::blocking;
 use dir::Dir;
-use gc::Recent;
 use parking_lot::Mutex;
 
 /// Most blobs in a store: enough for a hundred images, and below the usual limit of 1024 open files.
@@ -139,7 +138,9 @@ struct Shared {
     changes: Mutex<()>,
     scratch: AtomicU64,
     references: References,
-    recent: Mutex<Recent>,
+    /// Items that this process added and no head or pin has named yet. They are not garbage: an image's blobs are added
+    /// before its release is signed.
+    recent: Mutex<BTreeSet<Item>>,
     /// The limit in the file `limit`.
     limit: Mutex<Option<u64>>,
     /// The limit of this process.
@@ -304,7 +305,7 @@ impl Store {
                 self.shared.blobs.lock().remove(&blob.id());
                 blob.retire();
                 dir.remove_blob(&blob.id())?;
-                self.recent().remove(&Item::Blob(blob.id()));
+                self.shared.recent.lock().remove(&Item::Blob(blob.id()));
             }
             dir.remove(&dir.object(&blob.index().object_id()))?;
             Ok(true)

@@ -9,7 +9,6 @@
 
 mod inventory;
 mod mark;
-mod recent;
 
 use std::sync::Arc;
 
@@ -24,8 +23,7 @@ use super::objects;
 use crate::content::{BlobIndex, BlobRef, IndexError};
 use crate::id::{BlobId, ObjectId};
 use inventory::{Inventory, index_items, is_fetched};
-use mark::{Graph, Marks, Reach, Start};
-pub(super) use recent::Recent;
+use mark::{Marks, Reach, Start};
 
 /// An item that is kept, and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,7 +114,7 @@ impl Store {
 
     pub(super) fn plan(&self) -> Result<Plan, StoreError> {
         let inventory = self.inventory()?;
-        let recent = self.recent().items();
+        let recent = self.shared.recent.lock().clone();
         let mut starts: Vec<_> =
             recent.into_iter().map(|item| Start { item, root: Root::Recent, reach: Reach::Known }).collect();
         starts.extend(inventory.fetched().map(|blob| Start {
@@ -133,7 +131,7 @@ impl Store {
             root: Root::Pin(pin.name),
             reach: Reach::All,
         }));
-        let marks = mark::mark(starts, &Contents { store: self, inventory: &inventory })?;
+        let marks = mark::mark(starts, self, &inventory)?;
         Ok(Plan { inventory, marks })
     }
 
@@ -153,7 +151,7 @@ impl Store {
     fn remove(&self, plan: &Plan) -> Result<(), StoreError> {
         for blob in plan.garbage_blobs() {
             self.dir().remove_blob(&blob)?;
-            self.recent().remove(&Item::Blob(blob));
+            self.shared.recent.lock().remove(&Item::Blob(blob));
         }
         for object in plan.garbage_objects() {
             self.dir().remove(&self.dir().object(&object))?;
@@ -186,26 +184,12 @@ impl Store {
             for item in named {
                 let blob = if let Item::Blob(blob) = item { self.blob(&blob) } else { None };
                 let index = blob.iter().flat_map(|blob| index_items(blob.index()));
-                let mut recent = self.recent();
-                index.chain([item]).for_each(|item| recent.remove(&item));
+                let mut recent = self.shared.recent.lock();
+                for item in index.chain([item]) {
+                    recent.remove(&item);
+                }
             }
         }
-    }
-}
-
-/// The store as the graph that is marked.
-struct Contents<'a> {
-    store: &'a Store,
-    inventory: &'a Inventory,
-}
-
-impl Graph for Contents<'_> {
-    fn names(&self, object: &ObjectId) -> Result<Vec<BlobRef>, StoreError> {
-        self.store.references(object)
-    }
-
-    fn index(&self, blob: &BlobId) -> Vec<Item> {
-        self.inventory.blobs.get(blob).map(|held| held.index.clone()).unwrap_or_default()
     }
 }
 

@@ -96,10 +96,10 @@ impl Store {
         item: Item,
         add: impl FnOnce() -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        let new = self.recent().add(item);
+        let new = self.shared.recent.lock().insert(item);
         add().inspect_err(|_| {
             if new {
-                self.recent().remove(&item);
+                self.shared.recent.lock().remove(&item);
             }
         })
     }

@@ -80,7 +80,7 @@ impl Store {
             let incomplete = || StoreError::Incomplete { blob: *blob };
             let blob = self.blob(blob).ok_or_else(incomplete)?;
             blob.release(&absolute(dir, to)?)?;
-            self.recent().remove(&Item::Blob(blob.id()));
+            self.shared.recent.lock().remove(&Item::Blob(blob.id()));
             // An index blob stays, because others fetch the index from it.
             let object = Some(dir.object(&blob.index().object_id()));
             let object = object.filter(|_| blob.index().index_blob().is_none());

@@ -1,7 +1,6 @@
 //! Lists the contents of a store directory with their sizes.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -74,10 +73,7 @@ impl Store {
             each_file(dir, &path, |name, metadata| {
                 let Some(id) = blob_of(name).filter(|id| known.binary_search(id).is_err()) else { return };
                 let bytes = metadata.len().min(metadata.blocks().saturating_mul(BLOCK));
-                let held = match blobs.entry(id) {
-                    Entry::Occupied(entry) => entry.into_mut(),
-                    Entry::Vacant(entry) => entry.insert(Held::default()),
-                };
+                let held = blobs.entry(id).or_default();
                 held.bytes += bytes;
                 held.reserved += bytes;
             })?;

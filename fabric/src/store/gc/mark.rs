@@ -1,20 +1,11 @@
-//! Marks all items that the roots lead to. Does no I/O itself: a [`Graph`] knows what an item names.
+//! Marks all items that the roots lead to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::content::BlobRef;
-use crate::id::{BlobId, ObjectId};
+use super::inventory::Inventory;
+use crate::store::Store;
 use crate::store::error::StoreError;
 use crate::store::item::{Item, Root};
-
-/// Knows what items name.
-pub(super) trait Graph {
-    /// Returns the blobs that an object names.
-    fn names(&self, object: &ObjectId) -> Result<Vec<BlobRef>, StoreError>;
-
-    /// Returns what the index of a blob consists of.
-    fn index(&self, blob: &BlobId) -> Vec<Item>;
-}
 
 /// A root and the item that it names.
 pub(super) struct Start {
@@ -41,12 +32,12 @@ pub(super) type Marks = BTreeMap<Item, BTreeSet<Root>>;
 ///
 /// # Errors
 /// [`StoreError::CannotCollect`] if it is unknown what a root's object names.
-pub(super) fn mark(starts: Vec<Start>, graph: &dyn Graph) -> Result<Marks, StoreError> {
+pub(super) fn mark(starts: Vec<Start>, store: &Store, inventory: &Inventory) -> Result<Marks, StoreError> {
     let mut marks = Marks::new();
     for Start { item, root, reach } in starts {
         let mut reached = vec![item];
         if let (Item::Object(object), Reach::All | Reach::Known) = (item, reach) {
-            match graph.names(&object) {
+            match store.references(&object) {
                 Ok(blobs) => {
                     reached
                         .extend(blobs.iter().flat_map(|one| [Item::Blob(one.blob), Item::Object(one.index)]));
@@ -55,11 +46,11 @@ pub(super) fn mark(starts: Vec<Start>, graph: &dyn Graph) -> Result<Marks, Store
                 Err(source) => return Err(StoreError::CannotCollect { root, source: source.into() }),
             }
         }
-        let indexes = reached.iter().flat_map(|item| match item {
-            Item::Blob(blob) => graph.index(blob),
-            Item::Object(_) => Vec::new(),
+        let blobs = reached.iter().filter_map(|item| match item {
+            Item::Blob(blob) => inventory.blobs.get(blob),
+            Item::Object(_) => None,
         });
-        let indexes: Vec<Item> = indexes.collect();
+        let indexes: Vec<Item> = blobs.flat_map(|held| &held.index).copied().collect();
         for item in reached.into_iter().chain(indexes) {
             marks.entry(item).or_default().insert(root.clone());
         }
