@@ -21,7 +21,7 @@ impl Default for Digests {
 impl Digests {
     /// Returns the bucket of an entry.
     pub(crate) fn bucket(key: &[u8]) -> usize {
-        usize::try_from(first_bits(&Hash::of(key)) >> 58).unwrap_or(0)
+        usize::try_from(Hash::of(key).first_bits() >> 58).unwrap_or(0)
     }
 
     /// Adds or removes an entry, which `digest` stands for.
@@ -40,13 +40,6 @@ impl Digests {
     pub(crate) fn fold(&self) -> u64 {
         self.0.iter().zip(1u64..).fold(0, |sum, (digest, n)| sum ^ digest.wrapping_mul(2 * n + 1))
     }
-}
-
-/// Returns the first 64 bits of a hash.
-pub(crate) fn first_bits(hash: &Hash) -> u64 {
-    let mut bits = [0; 8];
-    bits.copy_from_slice(&hash.as_bytes()[..8]);
-    u64::from_be_bytes(bits)
 }
 
 impl TryFrom<Vec<u64>> for Digests {

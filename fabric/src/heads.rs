@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::digests::{Digests, first_bits};
+use crate::digests::Digests;
 use crate::id::{Hash, NodeId, ObjectId};
-use crate::trust::{Grant, Head, OperatorId, SignedHead, TrustError, TrustRoot};
+use crate::trust::{Grant, Head, SignedHead, TrustError, TrustRoot};
 
 /// Most names that begin with each word, 0.7 KiB each. Only operators can fill the table.
 fn most(kind: &str) -> usize {
@@ -75,8 +75,6 @@ impl HeadError {
 pub struct KnownHead {
     /// The statement.
     pub head: Head,
-    /// The key that signed it.
-    pub operator: OperatorId,
     /// The operator's name.
     pub operator_name: String,
     /// The signed statement.
@@ -145,7 +143,6 @@ impl Heads {
         let verified = signed.verify_by(&trust_root, &mut self.grant)?;
         let new = KnownHead {
             head: verified.statement,
-            operator: verified.operator,
             operator_name: verified.operator_name,
             bytes: signed.bytes().clone(),
             id,
@@ -160,7 +157,7 @@ impl Heads {
         }
         self.remove(&name);
         self.ids.insert(id);
-        self.digests.flip(&name, first_bits(&id.0));
+        self.digests.flip(&name, id.0.first_bits());
         if let Some((member, Some(node))) = new.head.membership() {
             self.members.insert((node, member.to_owned()));
         }
@@ -178,7 +175,7 @@ impl Heads {
     fn remove(&mut self, name: &str) {
         let Some(old) = self.names.remove(name) else { return };
         self.ids.remove(&old.id);
-        self.digests.flip(name, first_bits(&old.id.0));
+        self.digests.flip(name, old.id.0.first_bits());
         if let Some((member, Some(node))) = old.head.membership() {
             self.members.remove(&(node, member.to_owned()));
         }

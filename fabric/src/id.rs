@@ -33,6 +33,12 @@ impl Hash {
         &self.0
     }
 
+    /// Returns the first 64 bits as a big-endian number.
+    pub(crate) fn first_bits(&self) -> u64 {
+        let [a, b, c, d, e, f, g, h, ..] = self.0;
+        u64::from_be_bytes([a, b, c, d, e, f, g, h])
+    }
+
     /// Returns the first ten digits, for people.
     #[must_use]
     pub fn short(&self) -> String {

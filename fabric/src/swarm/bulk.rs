@@ -59,14 +59,8 @@ pub trait BulkReader: Send + Sync + 'static {
 #[error("the bytes are not held")]
 pub struct NotHeld;
 
-fn request(blob: &BlobId, bytes: &Range<u64>) -> [u8; REQUEST_LEN] {
-    let mut request = [0; REQUEST_LEN];
-    let (hash, range) = request.split_at_mut(32);
-    let (start, end) = range.split_at_mut(8);
-    hash.copy_from_slice(blob.0.as_bytes());
-    start.copy_from_slice(&bytes.start.to_be_bytes());
-    end.copy_from_slice(&bytes.end.to_be_bytes());
-    request
+fn request(blob: &BlobId, bytes: &Range<u64>) -> Vec<u8> {
+    [blob.0.as_bytes().as_slice(), &bytes.start.to_be_bytes(), &bytes.end.to_be_bytes()].concat()
 }
 
 fn parse(request: &[u8; REQUEST_LEN]) -> (BlobId, Range<u64>) {
@@ -126,26 +120,15 @@ pub(super) async fn ask(
     Ok(())
 }
 
-/// Why a request was not served completely.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ServeError {
-    #[error("the asker is too slow")]
-    Slow,
-    #[error("the stream broke")]
-    Io(#[from] io::Error),
-    #[error("{0}")]
-    NotHeld(#[from] NotHeld),
-}
-
 /// Serves one request from `address`, if one of the `places` is free.
 pub(crate) async fn serve(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     reader: Arc<dyn BulkReader>,
     address: IpAddr,
     places: &Places,
-) -> Result<(), ServeError> {
+) -> io::Result<()> {
     let mut bytes = [0; REQUEST_LEN];
-    timeout(STALL, stream.read_exact(&mut bytes)).await.map_err(|_| ServeError::Slow)??;
+    timeout(STALL, stream.read_exact(&mut bytes)).await??;
     let (blob, range) = parse(&bytes);
     let Some(_place) = places.take(address) else { return write(&mut stream, &[BUSY]).await };
     let sane = range.start < range.end && range.end - range.start <= MAX_BULK;
@@ -159,7 +142,7 @@ pub(crate) async fn serve(
         if at >= range.end || bytes.is_empty() {
             break;
         }
-        bytes = reader.read(&blob, piece(&range, at)).await?;
+        bytes = reader.read(&blob, piece(&range, at)).await.map_err(io::Error::other)?;
     }
     stream.close().await?;
     Ok(())
@@ -169,12 +152,12 @@ fn piece(range: &Range<u64>, at: u64) -> Range<u64> {
     at..range.end.min(at.saturating_add(PIECE))
 }
 
-async fn write(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<(), ServeError> {
+async fn write(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
     let write = async {
         stream.write_all(bytes).await?;
         stream.flush().await
     };
-    Ok(timeout(STALL, write).await.map_err(|_| ServeError::Slow)??)
+    timeout(STALL, write).await?
 }
 
 #[cfg(test)]

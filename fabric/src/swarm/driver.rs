@@ -252,12 +252,7 @@ impl Driver {
 
     /// Sends a frame to a peer. If the peer is too slow, its session ends by itself.
     fn send(&self, to: NodeId, frame: &Frame) {
-        if let Some(peer) = self.links.peers.get(&to) {
-            match frame.encode() {
-                Ok(bytes) => drop(peer.link.send_frame(bytes)),
-                Err(error) => tracing::warn!(%error, "a frame cannot be sent"),
-            }
-        }
+        self.send_all([&to], frame);
     }
 
     /// Sends one frame to many peers, encoding it once.

@@ -157,24 +157,14 @@ impl Frame {
     pub(crate) fn decode(frame: &[u8]) -> Result<Option<Self>, FrameError> {
         let Some((kind, body)) = frame.split_first() else { return Ok(None) };
         let Some(kind) = Kind::of(*kind) else { return Ok(None) };
-        Ok(Some(match kind {
+        let frame = match kind {
             Kind::Hello => return Ok(None),
             Kind::Ping => Self::Ping(codec::decode_prefix("ping", body)?),
             Kind::Pong => codec::decode_prefix("pong", body).map(|()| Self::Pong)?,
             Kind::Suspect => Self::Suspect(codec::decode_prefix("suspicion", body)?),
             Kind::Goodbye => Self::Goodbye(codec::decode_prefix("goodbye", body)?),
-            Kind::Members => Self::Members(bounded(
-                "members",
-                codec::decode_prefix("members", body)?,
-                MAX_LISTED + 1,
-                Vec::len,
-            )?),
-            Kind::Neighbours => Self::Neighbours(bounded(
-                "neighbours",
-                codec::decode_prefix("neighbours", body)?,
-                MAX_NEIGHBOURS,
-                BTreeSet::len,
-            )?),
+            Kind::Members => Self::Members(codec::decode_prefix("members", body)?),
+            Kind::Neighbours => Self::Neighbours(codec::decode_prefix("neighbours", body)?),
             Kind::Heads => Self::Heads(codec::decode_prefix("heads", body)?),
             Kind::Records => Self::Records(codec::decode_prefix("records", body)?),
             Kind::Exchange => Self::Exchange(codec::decode_prefix("exchange message", body)?),
@@ -182,12 +172,13 @@ impl Frame {
                 let (blob, rule) = codec::decode_prefix("exchange hint", body)?;
                 Self::Exchange(Message::Sharing { blob, rule })
             }
-        }))
+        };
+        match frame {
+            Self::Members(members) if members.len() > MAX_LISTED + 1 => Err(FrameError::TooMany("members")),
+            Self::Neighbours(nodes) if nodes.len() > MAX_NEIGHBOURS => Err(FrameError::TooMany("neighbours")),
+            frame => Ok(Some(frame)),
+        }
     }
-}
-
-fn bounded<T>(what: &'static str, value: T, max: usize, len: impl Fn(&T) -> usize) -> Result<T, FrameError> {
-    if len(&value) > max { Err(FrameError::TooMany(what)) } else { Ok(value) }
 }
 
 #[cfg(test)]

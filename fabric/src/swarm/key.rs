@@ -102,15 +102,11 @@ impl NodeKey {
     /// Returns the public key.
     #[must_use]
     pub fn public(&self) -> NodePublicKey {
-        NodePublicKey(self.public_bytes())
+        NodePublicKey(self.0.public().try_into_ed25519().map(|key| key.to_bytes()).unwrap_or_default())
     }
 
     pub(crate) fn keypair(&self) -> &Keypair {
         &self.0
-    }
-
-    pub(crate) fn public_bytes(&self) -> [u8; 32] {
-        self.0.public().try_into_ed25519().map(|key| key.to_bytes()).unwrap_or_default()
     }
 
     pub(crate) fn sign(&self, message: &[u8]) -> Result<Vec<u8>, identity::SigningError> {

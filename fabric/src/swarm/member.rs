@@ -81,8 +81,7 @@ impl MemberInfo {
     /// should fetch one copy. For a node that has no rack itself, nobody is far.
     #[must_use]
     pub fn hint_from(&self, rack: &str) -> PeerHint {
-        let [a, b, c, d, e, f, g, h, ..] = *crate::id::Hash::of(self.rack.as_bytes()).as_bytes();
-        let number = u64::from_be_bytes([a, b, c, d, e, f, g, h]);
+        let number = crate::id::Hash::of(self.rack.as_bytes()).first_bits();
         PeerHint { far: !rack.is_empty() && self.rack != rack, rack: number }
     }
 
@@ -173,7 +172,7 @@ impl SignedMember {
         info.check()?;
         let body = codec::encode("member", &(revision, info))?;
         let signature = key.sign(&signed_bytes(tag, &body)).map_err(|_| MemberError::Signature)?;
-        Ok(Self { key: key.public_bytes(), body, signature })
+        Ok(Self { key: *key.public().as_bytes(), body, signature })
     }
 
     /// Decodes the description without verifying it, to find out cheaply whether it is new.
@@ -238,7 +237,7 @@ mod tests {
         let (key, tag) = (NodeKey::generate(), FabricTag::of(b"a"));
         let body = codec::encode("member", &(Revision(1), member(&key), "a new field", 7u64)).unwrap();
         let signature = key.sign(&signed_bytes(tag, &body)).unwrap();
-        let signed = SignedMember { key: key.public_bytes(), body, signature };
+        let signed = SignedMember { key: *key.public().as_bytes(), body, signature };
         assert_eq!(signed.verify(tag), Ok((Revision(1), member(&key))));
     }
 

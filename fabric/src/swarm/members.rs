@@ -76,10 +76,7 @@ impl Members {
 
     /// Whether a description is newer than the known one. Called before its signature is verified.
     pub(crate) fn is_newer(&self, node: NodeId, revision: Revision) -> bool {
-        match self.entries.get(&node) {
-            Some(known) => revision > known.revision,
-            None => true,
-        }
+        self.entries.get(&node).is_none_or(|known| revision > known.revision)
     }
 
     /// Merges a verified description that came by gossip or in a peer's list.

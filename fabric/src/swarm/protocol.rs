@@ -21,15 +21,7 @@ impl FabricTag {
     /// Returns the tag of the fabric with this trust root (the 32 bytes of its public key).
     #[must_use]
     pub fn of(trust_root: &[u8]) -> Self {
-        let mut tag = [0; 8];
-        tag.copy_from_slice(&Hash::of(trust_root).as_bytes()[..8]);
-        Self(tag)
-    }
-
-    /// Creates a tag from its bytes.
-    #[must_use]
-    pub const fn from_bytes(bytes: [u8; 8]) -> Self {
-        Self(bytes)
+        Self(Hash::of(trust_root).first_bits().to_be_bytes())
     }
 
     /// Returns the bytes of the tag.

@@ -106,18 +106,13 @@ struct Neighbour {
     answer_after: Option<Instant>,
 }
 
-#[derive(Debug)]
-struct Pending<Item> {
-    item: Item,
-    from: Option<NodeId>,
-}
-
 /// One node's replica of a table.
 #[derive(Debug)]
 pub(crate) struct Replica<T: Replicated> {
     pub(crate) table: T,
     neighbours: BTreeMap<NodeId, Neighbour>,
-    pending: Vec<Pending<T::Item>>,
+    /// Items to send, by the neighbour that they came from.
+    pending: BTreeMap<Option<NodeId>, Vec<T::Item>>,
     flush_at: Option<Instant>,
     pulling: Option<(NodeId, Instant)>,
     pulled_news: bool,
@@ -129,7 +124,7 @@ impl<T: Replicated> Replica<T> {
         Self {
             table,
             neighbours: BTreeMap::new(),
-            pending: Vec::new(),
+            pending: BTreeMap::new(),
             flush_at: None,
             pulling: None,
             pulled_news: false,
@@ -260,18 +255,14 @@ impl<T: Replicated> Replica<T> {
     }
 
     fn queue(&mut self, item: T::Item, from: Option<NodeId>, now: Instant) {
-        self.pending.push(Pending { item, from });
+        self.pending.entry(from).or_default().push(item);
         self.flush_at.get_or_insert(now + BATCH);
     }
 
     /// Sends the pending items, in one batch to all neighbours that lack the same ones.
     fn flush(&mut self, actions: &mut Vec<Action<T::Item>>) {
         self.flush_at = None;
-        let mut sources: BTreeMap<Option<NodeId>, Vec<T::Item>> = BTreeMap::new();
-        for Pending { item, from } in std::mem::take(&mut self.pending) {
-            sources.entry(from).or_default().push(item);
-        }
-        for (from, items) in sources {
+        for (from, items) in std::mem::take(&mut self.pending) {
             let source = from.and_then(|from| self.neighbours.get(&from));
             let lacks = |node: &NodeId| {
                 Some(*node) != from && source.is_none_or(|source| !source.neighbours.contains(node))

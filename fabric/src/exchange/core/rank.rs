@@ -4,8 +4,7 @@ use super::PeerKey;
 
 /// Returns the number that stands for a node in [`rank`].
 pub(crate) fn name(key: PeerKey) -> u64 {
-    let [a, b, c, d, e, f, g, h, ..] = *key.0.as_bytes();
-    u64::from_be_bytes([a, b, c, d, e, f, g, h])
+    key.0.first_bits()
 }
 
 /// Returns the rank of a node for an item: a cell, a part of a blob, or another node.

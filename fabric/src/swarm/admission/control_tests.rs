@@ -253,7 +253,7 @@ proptest! {
                         prop_assert_eq!(giver.control.holder(&access.token), holder);
                     }
                 }
-                let made_up = BulkToken::from_bytes([u8::try_from(one).unwrap(); 32]);
+                let made_up = hex::encode([u8::try_from(one).unwrap(); 32]).parse::<BulkToken>().unwrap();
                 prop_assert_eq!(giver.control.holder(&made_up), None);
             }
         }

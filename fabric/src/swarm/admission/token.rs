@@ -18,12 +18,6 @@ pub struct BulkToken([u8; LEN]);
 pub struct NotAToken;
 
 impl BulkToken {
-    /// Creates a token from its bytes.
-    #[must_use]
-    pub const fn from_bytes(bytes: [u8; LEN]) -> Self {
-        Self(bytes)
-    }
-
     /// Creates a random token.
     ///
     /// # Errors

@@ -84,10 +84,7 @@ impl Driver {
 
     fn on_connected(&mut self, peer: PeerId, id: ConnectionId, endpoint: &ConnectedPoint, now: Instant) {
         let dialled = self.links.dials.remove(&id);
-        let remote = match endpoint {
-            ConnectedPoint::Dialer { address, .. } => socket_addr(address),
-            ConnectedPoint::Listener { send_back_addr, .. } => socket_addr(send_back_addr),
-        };
+        let remote = socket_addr(endpoint.get_remote_address());
         let node = node_id(&peer);
         let stays = !self.shared.bans.lock().has(node, now) && self.admits(node);
         let Some(remote) = remote.filter(|_| stays) else {

@@ -77,12 +77,10 @@ impl Driver {
             Some(self.timers.members_at).filter(|_| self.discovery.members.is_changed()),
             Some(self.timers.restate_at),
             Some(self.timers.expire_at),
-            Some(now + LONGEST_SLEEP),
         ]
         .into_iter()
         .flatten()
-        .min()
-        .unwrap_or(now + LONGEST_SLEEP)
+        .fold(now + LONGEST_SLEEP, Instant::min)
     }
 
     fn act_on_watch(&mut self, now: Instant) {
