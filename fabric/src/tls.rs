@@ -13,7 +13,6 @@
 mod key;
 mod provider;
 
-use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -113,18 +112,6 @@ impl ByteStream for client::TlsStream<TcpStream> {}
 impl Secure for TlsClient {
     async fn secure(&self, stream: TcpStream) -> io::Result<Box<dyn ByteStream>> {
         Ok(Box::new(self.connect(stream).await?))
-    }
-}
-
-impl fmt::Debug for TlsServer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("TlsServer")
-    }
-}
-
-impl fmt::Debug for TlsClient {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("TlsClient")
     }
 }
 

@@ -1,6 +1,5 @@
 //! Signs with a node's key in TLS, and accepts exactly one key from the server.
 
-use std::fmt;
 use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -30,7 +29,7 @@ fn spki(key: NodePublicKey) -> SubjectPublicKeyInfoDer<'static> {
     public_key_to_spki(&alg_id::ED25519, key.as_bytes())
 }
 
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 struct NodeSigner(NodeKey);
 
 impl SigningKey for NodeSigner {
@@ -55,12 +54,6 @@ impl Signer for NodeSigner {
 
     fn scheme(&self) -> SignatureScheme {
         SignatureScheme::ED25519
-    }
-}
-
-impl fmt::Debug for NodeSigner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}", self.0)
     }
 }
 

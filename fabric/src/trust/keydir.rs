@@ -28,34 +28,21 @@ struct Kind {
     what: &'static str,
     label: &'static str,
     secret: bool,
-    remedy: &'static str,
 }
 
 const INIT: &str =
     "`bootfabric init` creates one; on another machine copy it from where the fabric was created";
 
-const ROOT: Kind =
-    Kind { file: "root.key", what: "root key", label: "bootfabric root key 1", secret: true, remedy: INIT };
-const TRUST_ROOT: Kind = Kind {
-    file: "root.pub",
-    what: "trust root",
-    label: "bootfabric trust root 1",
-    secret: false,
-    remedy: INIT,
-};
-const OPERATOR: Kind = Kind {
-    file: "operator.key",
-    what: "operator key",
-    label: "bootfabric operator key 1",
-    secret: true,
-    remedy: INIT,
-};
+const ROOT: Kind = Kind { file: "root.key", what: "root key", label: "bootfabric root key 1", secret: true };
+const TRUST_ROOT: Kind =
+    Kind { file: "root.pub", what: "trust root", label: "bootfabric trust root 1", secret: false };
+const OPERATOR: Kind =
+    Kind { file: "operator.key", what: "operator key", label: "bootfabric operator key 1", secret: true };
 const GRANT: Kind = Kind {
     file: "operator.grant",
     what: "operator grant",
     label: "bootfabric operator grant 1",
     secret: false,
-    remedy: INIT,
 };
 
 /// A directory of key files, mode 0700.
@@ -144,7 +131,7 @@ impl KeyDir {
     fn read(&self, kind: &Kind) -> Result<Vec<u8>, TrustError> {
         let (path, what) = (self.0.join(kind.file), kind.what);
         let file = File::open(&path).map_err(|source| match source.kind() {
-            io::ErrorKind::NotFound => TrustError::NoKey { what, path: path.clone(), remedy: kind.remedy },
+            io::ErrorKind::NotFound => TrustError::NoKey { what, path: path.clone(), remedy: INIT },
             _ => self.io("open", kind.file, source),
         })?;
         let metadata = file.metadata().map_err(|source| self.io("look at", kind.file, source))?;

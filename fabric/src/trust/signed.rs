@@ -106,13 +106,10 @@ impl<S: Statement> Signed<S> {
         if bytes.len() > Self::MAX_BYTES {
             return Err(TrustError::TooLong { what: S::NAME, len: bytes.len(), max: Self::MAX_BYTES });
         }
-        let Some((magic, rest)) = bytes.split_first_chunk::<8>() else { return Err(malformed) };
+        let Some(rest) = bytes.strip_prefix(MAGIC) else { return Err(malformed) };
         let Some((&[kind, format, grant_len], rest)) = rest.split_first_chunk::<3>() else {
             return Err(malformed);
         };
-        if magic != MAGIC {
-            return Err(malformed);
-        }
         if kind != S::KIND {
             return Err(TrustError::Kind { what: S::NAME, kind });
         }
