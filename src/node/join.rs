@@ -126,11 +126,7 @@ impl Join {
             self.root(&release.release).await;
         }
         if is_successor {
-            let fetched = self
-                .exchange
-                .report()
-                .await
-                .map_or(0, |report| report.peers.iter().map(|peer| peer.bytes).sum());
+            let fetched = self.exchange.report().await.map_or(0, |report| report.peers.values().sum());
             self.events.emit(Event::TookOver { fetched });
         }
         if died && drops {

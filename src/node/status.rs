@@ -372,9 +372,8 @@ pub(super) async fn of(view: &View) -> Status {
         Some(exchange) => exchange.report().await,
         None => None,
     };
-    let (downloads, bans, routes) =
+    let (fetched, bans, routes) =
         report.map(|report| (report.peers, report.bans, report.routes)).unwrap_or_default();
-    let fetched: BTreeMap<_, _> = downloads.into_iter().map(|peer| (peer.peer, peer.bytes)).collect();
     let (records, dhcp) = match dhcp {
         Some(dhcp) => (dhcp.leases().await.unwrap_or_default(), dhcp.state().await.ok()),
         None => Default::default(),

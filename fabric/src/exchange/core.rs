@@ -64,7 +64,7 @@ use fetch::{Fetch, Flight};
 use grid::Grid;
 use peer::{Peer, Slot};
 use rate::Rate;
-pub use report::{BlobReport, PeerReport};
+pub use report::BlobReport;
 pub use requests::Failure;
 pub use review::{Review, ShareReport};
 use rng::Rng;
@@ -242,7 +242,7 @@ impl Core {
         let id = grid.blob();
         if let Some(blob) = self.blobs.get_mut(&id) {
             for run in have.runs() {
-                blob.keep(run, |announcer, cell, holders| announcer.add(now, cell, holders));
+                blob.keep(now, run);
             }
             self.spread(now, id);
             return self.schedule(now);
@@ -287,19 +287,14 @@ impl Core {
 
     /// Stops fetching a blob. The chunks held are still served.
     pub fn stop(&mut self, now: Time, id: BlobId) {
-        self.drop_flights_for(id);
-        self.fetches.retain(|_, other| *other != id);
-        if let Some(blob) = self.blobs.get_mut(&id) {
-            blob.fetch = None;
-        }
+        self.end_fetch(id);
         self.spread(now, id);
         self.schedule(now);
     }
 
     /// Stops serving and fetching a blob, and tells the neighbours.
     pub fn forget(&mut self, now: Time, id: BlobId) {
-        self.drop_flights_for(id);
-        self.fetches.retain(|_, other| *other != id);
+        self.end_fetch(id);
         if let Some(blob) = self.blobs.remove(&id) {
             for (slot, view) in &blob.views {
                 if let Some(peer) = self.peers.get_mut(slot) {
@@ -338,6 +333,15 @@ impl Core {
     #[must_use]
     pub fn complete(&self, blob: &BlobId) -> bool {
         self.blobs.get(blob).is_some_and(Blob::complete)
+    }
+
+    /// Ends the fetch of a blob and cancels its requests.
+    fn end_fetch(&mut self, id: BlobId) {
+        self.drop_flights_for(id);
+        self.fetches.retain(|_, other| *other != id);
+        if let Some(blob) = self.blobs.get_mut(&id) {
+            blob.fetch = None;
+        }
     }
 
     fn event(&mut self, event: ExchangeEvent) {

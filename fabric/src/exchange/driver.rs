@@ -46,7 +46,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::ban::Ban;
-use super::core::{BlobReport, Core, PeerKey, PeerReport};
+use super::core::{BlobReport, Core, PeerKey};
 use super::event::ExchangeEvent;
 use super::message::Message;
 use super::source::Route;
@@ -83,8 +83,8 @@ pub trait Messenger: Send + Sync + 'static {
 pub struct Report {
     /// For each blob known.
     pub blobs: Vec<BlobReport>,
-    /// For each neighbour.
-    pub peers: Vec<PeerReport>,
+    /// Verified bytes fetched from each neighbour.
+    pub peers: BTreeMap<PeerKey, u64>,
     /// The peers that are banned now, and why.
     pub bans: BTreeMap<PeerKey, Ban>,
     /// How each neighbour is reached.

@@ -14,7 +14,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use super::core::{PeerKey, Time};
@@ -23,11 +22,12 @@ use super::source::{ChunkSource, Route, SourceError};
 use crate::id::BlobId;
 use choice::{Ask, Choice, Ending, Way};
 use parking_lot::Mutex;
+use tokio_util::task::AbortOnDropHandle;
 
 /// Fetches from one peer over a first route, or over a second one while the first does not work.
 pub struct FallbackSource {
     shared: Arc<Shared>,
-    probe: Mutex<Option<AbortHandle>>,
+    probe: Mutex<Option<AbortOnDropHandle<()>>>,
 }
 
 struct Shared {
@@ -74,25 +74,7 @@ impl FallbackSource {
             let result = shared.first.fetch(&blob, at..at.saturating_add(1), &mut Vec::new()).await;
             shared.update(|choice| choice.probed(shared.now(), ending(&result)));
         });
-        *self.probe.lock() = Some(probe.abort_handle());
-    }
-}
-
-impl Drop for FallbackSource {
-    fn drop(&mut self) {
-        let probe = self.probe.get_mut();
-        if let Some(probe) = probe.take() {
-            probe.abort();
-        }
-    }
-}
-
-impl std::fmt::Debug for FallbackSource {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("FallbackSource")
-            .field("peer", &self.shared.peer)
-            .field("route", &self.route())
-            .finish()
+        *self.probe.lock() = Some(AbortOnDropHandle::new(probe));
     }
 }
 

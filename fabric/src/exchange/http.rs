@@ -27,7 +27,6 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::source::{ChunkSource, SourceError};
 use crate::id::BlobId;
-pub use head::classify_status;
 
 /// Requests in the queue of a connection. The exchange never has more under way with one peer.
 const QUEUE: usize = 64;
@@ -103,7 +102,6 @@ impl fmt::Debug for Private {
 /// Fetches ranges of `http://ADDRESS/blob/HASH` from one peer.
 #[derive(Debug)]
 pub struct HttpSource {
-    address: SocketAddr,
     requests: mpsc::Sender<connection::Request>,
     abandoned: Arc<Notify>,
 }
@@ -144,13 +142,7 @@ impl HttpSource {
         let (requests, queue) = mpsc::channel(QUEUE);
         let abandoned = Arc::new(Notify::new());
         tokio::spawn(connection::serve(address, private, timeouts, queue, Arc::clone(&abandoned)));
-        Self { address, requests, abandoned }
-    }
-
-    /// Returns the peer's HTTP address.
-    #[must_use]
-    pub fn address(&self) -> SocketAddr {
-        self.address
+        Self { requests, abandoned }
     }
 }
 

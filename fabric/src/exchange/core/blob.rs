@@ -12,6 +12,7 @@ use super::grid::Grid;
 use super::imports::Imports;
 use super::peer::Slot;
 use super::share::Share;
+use super::time::Time;
 use super::view::{Side, View};
 use crate::bitfield::Bitfield;
 
@@ -194,9 +195,8 @@ impl Blob {
         self.views.values_mut().for_each(|view| view.exhausted = false);
     }
 
-    /// Adds `chunks` to those of this node; calls `gained` for each cell that this completes, with the number of its
-    /// holders.
-    pub(crate) fn keep(&mut self, chunks: Range<u32>, mut gained: impl FnMut(&mut Announcer, u32, u16)) {
+    /// Adds `chunks` to those of this node, and queues the cells that this completes for announcement.
+    pub(crate) fn keep(&mut self, now: Time, chunks: Range<u32>) {
         for chunk in chunks.clone() {
             if self.have.insert(chunk) {
                 self.held += self.grid.length_of(chunk..chunk + 1);
@@ -216,7 +216,7 @@ impl Blob {
                 let counted = near.map(|near| if near == 0 { 0 } else { near.saturating_add(1) });
                 let holders =
                     counted.or_else(|| self.holders.get(cell as usize).copied().map(|all| all.max(1)));
-                gained(&mut self.announcer, cell, holders.unwrap_or(1));
+                self.announcer.add(now, cell, holders.unwrap_or(1));
             }
         }
     }

@@ -1,16 +1,9 @@
 //! The state of blobs and neighbours, for the status page, the metrics and the lab.
 
+use std::collections::BTreeMap;
+
 use super::{Core, PeerKey};
 use crate::id::BlobId;
-
-/// The state of one neighbour.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PeerReport {
-    /// The neighbour.
-    pub peer: PeerKey,
-    /// Verified bytes fetched from it.
-    pub bytes: u64,
-}
 
 /// The state of one blob.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,10 +19,10 @@ pub struct BlobReport {
 }
 
 impl Core {
-    /// Returns the state of each neighbour.
+    /// Returns the verified bytes fetched from each neighbour.
     #[must_use]
-    pub fn peer_reports(&self) -> Vec<PeerReport> {
-        self.peers.values().map(|peer| PeerReport { peer: peer.key, bytes: peer.fetched }).collect()
+    pub fn fetched(&self) -> BTreeMap<PeerKey, u64> {
+        self.peers.values().map(|peer| (peer.key, peer.fetched)).collect()
     }
 
     /// Returns the state of each blob.
@@ -52,7 +45,7 @@ impl Core {
 
     /// Returns the bytes that each peer sent for the last fetch of a blob.
     #[must_use]
-    pub fn sources(&self, id: &BlobId) -> std::collections::BTreeMap<PeerKey, u64> {
+    pub fn sources(&self, id: &BlobId) -> BTreeMap<PeerKey, u64> {
         self.blobs.get(id).map(|blob| blob.sources.clone()).unwrap_or_default()
     }
 }

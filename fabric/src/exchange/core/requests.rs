@@ -40,7 +40,7 @@ impl Core {
         if !blob.grid.contains(run) {
             return;
         }
-        blob.keep(run.chunks(), |announcer, cell, holders| announcer.add(now, cell, holders));
+        blob.keep(now, run.chunks());
         if let Some(fetch) = &mut blob.fetch {
             fetch.progress = now;
         }
@@ -88,11 +88,7 @@ impl Core {
         let whole = |id: &&BlobId| self.blobs.get(id).and_then(|blob| blob.fetch.as_ref()).is_none_or(done);
         let complete: Vec<BlobId> = self.fetches.values().filter(whole).copied().collect();
         for &id in &complete {
-            self.drop_flights_for(id);
-            self.fetches.retain(|_, other| *other != id);
-            if let Some(blob) = self.blobs.get_mut(&id) {
-                blob.fetch = None;
-            }
+            self.end_fetch(id);
             if self.complete(&id) {
                 self.event(ExchangeEvent::BlobComplete { blob: id });
             }

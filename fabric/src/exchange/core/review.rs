@@ -105,9 +105,8 @@ impl Core {
     fn fetch_only(&mut self, now: Time, id: BlobId, missing: Bitfield) {
         let Some(blob) = self.blobs.get_mut(&id) else { return };
         if missing.count() == 0 {
-            if blob.fetch.take().is_some() {
-                self.drop_flights_for(id);
-                self.fetches.retain(|_, other| *other != id);
+            if blob.fetch.is_some() {
+                self.end_fetch(id);
             }
         } else if let Some(fetch) = &mut blob.fetch {
             fetch.missing = missing;
@@ -140,7 +139,7 @@ impl Blob {
             let chunks = self.grid.chunks_of(cells.clone());
             let back: Vec<_> = leaving.extract_if(.., |(_, left)| chunks.contains(&left.start)).collect();
             for (_, chunks) in back {
-                self.keep(chunks, |announcer, cell, holders| announcer.add(now, cell, holders));
+                self.keep(now, chunks);
             }
         }
     }

@@ -368,7 +368,7 @@ fn a_liar_is_banned_with_proof_and_nobody_else_is() {
     // Its other requests are cancelled, those to the honest peer are not, and its messages are ignored.
     says(&mut world, 0, Message::Bitfield { blob: blob(0), have: Bitfield::full(100) });
     assert!(request_of(&world, peer(0)).is_none() && request_of(&world, peer(1)).is_some());
-    assert_eq!(world.core.peer_reports().iter().map(|report| report.peer).collect::<Vec<_>>(), [peer(1)]);
+    assert_eq!(world.core.fetched().into_keys().collect::<Vec<_>>(), [peer(1)]);
     world.finish(peer(1), blob(0));
 }
 

@@ -191,7 +191,7 @@ impl Task {
             Command::Report(reply) => {
                 let _ = reply.send(Report {
                     blobs: self.core.blob_reports(),
-                    peers: self.core.peer_reports(),
+                    peers: self.core.fetched(),
                     bans: self.messenger.bans(),
                     routes: self.sources.iter().map(|(&peer, source)| (peer, source.route())).collect(),
                 });

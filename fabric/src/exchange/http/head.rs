@@ -89,8 +89,7 @@ pub(super) fn answer(input: &[u8], wanted: &Range<u64>) -> Result<Option<Answer>
 /// Client errors mean that the peer does not hold the blob or these bytes, whatever reason a later version gives. 401
 /// and 403 come from a peer of a private fabric that has restarted and does not know the token: it gives a new one when
 /// it connects again. A server error may pass.
-#[must_use]
-pub fn classify_status(status: u16, retry_after: Option<&str>) -> SourceError {
+fn classify_status(status: u16, retry_after: Option<&str>) -> SourceError {
     match status {
         401 | 403 | 429 | 500..=599 => {
             let asked = retry_after.and_then(|text| text.parse().ok()).map(Duration::from_secs);

@@ -5,9 +5,8 @@
 //! while.
 
 use super::super::core::rng::Rng;
+use super::net::SEGMENT;
 
-/// Payload of a segment.
-const SEGMENT: u64 = 1448;
 /// Microseconds until a lost segment is sent again if others follow it: a round trip with the queues of a busy link.
 const FAST_AGAIN: u64 = 20_000;
 /// Microseconds until a lost last segment is sent again (Linux: the shortest retransmission timeout).

@@ -67,7 +67,6 @@ struct Link {
 struct Uplink {
     out_free: u64,
     in_free: u64,
-    exported: u64,
     imported: u64,
     /// Bytes of messages among those imported.
     message_bytes: u64,
@@ -153,11 +152,6 @@ impl Net {
         self.uplinks.iter().map(|uplink| uplink.message_bytes).collect()
     }
 
-    /// Returns the bytes that each rack has sent to others.
-    pub(super) fn exported(&self) -> Vec<u64> {
-        self.uplinks.iter().map(|uplink| uplink.exported).collect()
-    }
-
     /// Connects two nodes with new flows in both directions; earlier flows between them end.
     pub(super) fn connect(&mut self, one: NodeIndex, other: NodeIndex) {
         let rack = |node: NodeIndex| self.plan.racks.get(node as usize).copied().unwrap_or(0);
@@ -225,7 +219,6 @@ impl Net {
             let time = bytes * 1_000_000 / self.plan.uplink.max(1);
             if let Some(uplink) = self.uplinks.get_mut(from as usize) {
                 uplink.out_free = uplink.out_free.max(now) + time;
-                uplink.exported += bytes;
             }
             if let Some(uplink) = self.uplinks.get_mut(to as usize) {
                 uplink.in_free = uplink.in_free.max(now) + time;
@@ -286,7 +279,6 @@ impl Net {
                         let wire = on_wire(&self.plan, u64::from(quantum.bytes));
                         uplink.out_free =
                             uplink.out_free.max(now) + wire * 1_000_000 / self.plan.uplink.max(1);
-                        uplink.exported += wire;
                         self.events.push((uplink.out_free, NetEvent::Crossed(quantum)));
                     }
                     None => self.arrive(now + self.plan.latency, quantum),

@@ -28,8 +28,6 @@ pub struct Outcome {
     pub imported: Vec<u64>,
     /// Bytes of messages that each rack received from others.
     pub message_bytes: Vec<u64>,
-    /// Bytes that each rack sent to others.
-    pub exported: Vec<u64>,
     /// Nodes that died and did not restart.
     pub lost: u32,
     /// Messages between neighbours.

@@ -127,7 +127,6 @@ impl<'a> Swarm<'a> {
         self.outcome.sent = (0..=self.scenario.nodes).map(|node| self.net.sent(node)).collect();
         self.outcome.imported = self.net.imported();
         self.outcome.message_bytes = self.net.message_bytes();
-        self.outcome.exported = self.net.exported();
         self.outcome
     }
 

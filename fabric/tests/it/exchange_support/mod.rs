@@ -144,7 +144,7 @@ impl Node {
     /// Returns the bytes fetched from `other`.
     pub async fn bytes_from(&self, other: &Node) -> u64 {
         let report = self.handle.report().await.unwrap();
-        report.peers.iter().find(|peer| peer.peer == other.key).map_or(0, |peer| peer.bytes)
+        report.peers.get(&other.key).copied().unwrap_or(0)
     }
 
     /// Waits for an event.
