@@ -1,7 +1,6 @@
-//! Ethernet and IP addresses.
+//! Ethernet addresses.
 
 use std::fmt;
-use std::net::IpAddr;
 use std::str::FromStr;
 
 /// An Ethernet address.
@@ -34,8 +33,7 @@ impl FromStr for Mac {
     type Err = BadAddress;
 
     fn from_str(text: &str) -> Result<Mac, BadAddress> {
-        let bad =
-            || BadAddress { text: text.into(), wanted: "an Ethernet address such as 02:00:00:00:00:01" };
+        let bad = || BadAddress(text.into());
         let mut bytes = [0; 6];
         let mut parts = text.split(':');
         for byte in &mut bytes {
@@ -46,41 +44,10 @@ impl FromStr for Mac {
     }
 }
 
-/// An address and the length of its network's prefix, such as `10.0.0.1/24`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Cidr {
-    /// The address.
-    pub address: IpAddr,
-    /// The prefix length in bits.
-    pub prefix: u8,
-}
-
-impl fmt::Display for Cidr {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.address, self.prefix)
-    }
-}
-
-impl FromStr for Cidr {
-    type Err = BadAddress;
-
-    fn from_str(text: &str) -> Result<Cidr, BadAddress> {
-        let bad = || BadAddress { text: text.into(), wanted: "an address with a prefix such as 10.0.0.1/24" };
-        let (address, prefix) = text.split_once('/').ok_or_else(bad)?;
-        let address: IpAddr = address.parse().map_err(|_| bad())?;
-        let prefix: u8 = prefix.parse().map_err(|_| bad())?;
-        let longest = if address.is_ipv4() { 32 } else { 128 };
-        if prefix > longest { Err(bad()) } else { Ok(Cidr { address, prefix }) }
-    }
-}
-
-/// A text that cannot be parsed as an address.
+/// A text that is not an Ethernet address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not {wanted}")]
-pub struct BadAddress {
-    text: String,
-    wanted: &'static str,
-}
+#[error("{0:?} is not an Ethernet address such as 02:00:00:00:00:01")]
+pub struct BadAddress(String);
 
 #[cfg(test)]
 mod tests {
@@ -90,9 +57,6 @@ mod tests {
     fn addresses_survive_their_text() {
         for text in ["02:4e:4c:00:01:ff", "ff:ff:ff:ff:ff:ff"] {
             assert_eq!(text.parse::<Mac>().unwrap().to_string(), text);
-        }
-        for text in ["10.77.0.1/24", "fe80::1/64", "0.0.0.0/0"] {
-            assert_eq!(text.parse::<Cidr>().unwrap().to_string(), text);
         }
         assert_eq!(Mac::numbered(0x0102).to_string(), "02:4e:4c:00:01:02");
     }
@@ -108,9 +72,6 @@ mod tests {
             "+1:00:00:00:00:00:",
         ] {
             assert!(text.parse::<Mac>().is_err(), "{text}");
-        }
-        for text in ["", "10.0.0.1", "10.0.0.1/33", "10.0.0/24", "::1/129", "10.0.0.1/x"] {
-            assert!(text.parse::<Cidr>().is_err(), "{text}");
         }
     }
 }

@@ -50,7 +50,7 @@ mod switch;
 mod tool;
 mod wait;
 
-pub use addr::{BadAddress, Cidr, Mac};
+pub use addr::{BadAddress, Mac};
 pub use capture::{Capture, CaptureOptions, CaptureStats};
 pub use check::{check, missing, ready_or_skip};
 pub use console::Console;
@@ -59,6 +59,7 @@ pub use events::{Event, EventLog, Source, Subscription, Timeline};
 pub use frames::record;
 pub use host::{Host, HostSpec};
 pub use impair::Impairment;
+pub use ipnet::IpNet as Cidr;
 pub use lab::{Lab, LabOptions};
 pub use machine::{Accel, DirectKernel, Firmware, Machine, MachineSpec, Uefi, UefiBoot};
 pub use missing::Missing;

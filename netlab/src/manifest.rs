@@ -77,11 +77,7 @@ impl Manifest {
 
     pub(crate) fn load(path: &Path) -> Result<Manifest> {
         let json = fs::read(path).map_err(Error::file("read", path))?;
-        serde_json::from_slice(&json).map_err(|error| Error::File {
-            action: "parse",
-            path: path.into(),
-            source: error.into(),
-        })
+        serde_json::from_slice(&json).map_err(|error| Error::file("parse", path)(error.into()))
     }
 
     /// Removes the file. Everything that it lists must be gone.

@@ -109,11 +109,8 @@ impl Namespace {
         let path = self.path();
         let inside = move || -> Result<T> {
             let file = File::open(&path).map_err(Error::file("open", &path))?;
-            setns(&file, CloneFlags::CLONE_NEWNET).map_err(|errno| Error::File {
-                action: "enter",
-                path,
-                source: errno.into(),
-            })?;
+            setns(&file, CloneFlags::CLONE_NEWNET)
+                .map_err(|errno| Error::file("enter", path)(errno.into()))?;
             drop(file);
             Ok(closure())
         };

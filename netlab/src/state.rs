@@ -6,25 +6,17 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::{Flock, FlockArg};
-
 use crate::{Error, Result};
 
 /// The directory of all labs of this machine.
 pub(crate) const DIRECTORY: &str = "/run/netlab";
 
-/// Held during operations that two processes must not do at once. Released on drop.
-pub(crate) type Lock = Flock<File>;
-
-/// Waits for the lock. Its holders run short commands only.
-pub(crate) fn lock() -> Result<Lock> {
+/// Waits for the lock of all labs, which is held until the file is closed. Its holders run short commands only.
+pub(crate) fn lock() -> Result<File> {
     let path = directory()?.join("lock");
     let file = File::create(&path).map_err(Error::file("create", &path))?;
-    Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| Error::File {
-        action: "lock",
-        path,
-        source: errno.into(),
-    })
+    file.lock().map_err(Error::file("lock", &path))?;
+    Ok(file)
 }
 
 /// Returns the directory and makes it if needed.

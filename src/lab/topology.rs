@@ -379,8 +379,9 @@ impl Topology {
             mistakes.add(addresses.span(), &field, why.to_owned());
         }
         for address in &addresses.get_ref().0 {
-            if let Err(error) = address.parse::<Cidr>() {
-                mistakes.add(addresses.span(), &field, error.to_string());
+            if address.parse::<Cidr>().is_err() {
+                let why = format!("{address:?} is not an address with a prefix such as 10.0.0.1/24");
+                mistakes.add(addresses.span(), &field, why);
             }
         }
     }

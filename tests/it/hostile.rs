@@ -152,7 +152,7 @@ fn strangers_neither_mislead_nor_delay_nor_fill_the_nodes_of_an_open_fabric() ->
     let peers = [&one, &two].map(|node| (node.node.address, SWARM).into());
     let fabric = FabricTag::of(Home::at(Some(&one.home))?.trust_root()?.as_bytes());
     let host = |name: &str, last: u8| {
-        let address = Cidr { address: Ipv4Addr::new(10, 77, 0, last).into(), prefix: 22 };
+        let address = Cidr::new_assert(Ipv4Addr::new(10, 77, 0, last).into(), 22);
         cluster.lab().host_with(&HostSpec::new(name).address(address), cluster.switch())
     };
 

@@ -67,16 +67,7 @@ impl Screen {
 }
 
 fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {
-    let first = *needle.first()?;
-    let mut from = 0;
-    loop {
-        let rest = haystack.get(from..)?;
-        let place = from + rest.iter().position(|&byte| byte == first)?;
-        if haystack.get(place..)?.starts_with(needle) {
-            return Some(place);
-        }
-        from = place + 1;
-    }
+    if needle.is_empty() { None } else { memchr::memmem::find(haystack, needle) }
 }
 
 #[cfg(test)]

@@ -287,7 +287,7 @@ fn crowd(name: &str, bytes: u64) -> anyhow::Result<()> {
     }
     let lab = Lab::new(name)?;
     let switch = lab.switch("sw0")?;
-    let at = |last: u8| Cidr { address: Ipv4Addr::new(10, 9, 0, last).into(), prefix: 24 };
+    let at = |last: u8| Cidr::new_assert(Ipv4Addr::new(10, 9, 0, last).into(), 24);
     let server = lab.host_with(&HostSpec::new("server").address(at(1)), &switch)?;
     let clients = lab.host_with(&HostSpec::new("clients").address(at(2)), &switch)?;
     for last in 0..CROWD {

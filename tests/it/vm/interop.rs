@@ -189,7 +189,7 @@ fn d13_ipxe_asks_for_its_script_without_waiting_for_others() -> anyhow::Result<(
     let origin = cluster.start_host("origin", cluster.make_home("origin")?, &["--dhcp", "full"])?;
     let without = time_to_script(&cluster, "a")?;
     origin.process.kill()?;
-    let script = format!("--dhcp-boot=http://{}/boot.ipxe", SITE.parse::<Cidr>()?.address);
+    let script = format!("--dhcp-boot=http://{}/boot.ipxe", SITE.parse::<Cidr>()?.addr());
     let site = start_dnsmasq(&cluster, &[&script])?;
     // The request is enough: the kernel accepts the connection.
     let _listener = site.run_in(|| TcpListener::bind("0.0.0.0:80"))??;
