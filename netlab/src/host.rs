@@ -16,38 +16,6 @@ use crate::{Cidr, Mac, Port, Process, Result, Switch};
 /// The interface of each host.
 const INTERFACE: &str = "eth0";
 
-/// Name and addresses of a new host.
-#[derive(Clone, Debug)]
-pub struct HostSpec {
-    /// Its name in the lab.
-    pub name: String,
-    /// Its Ethernet address; the lab chooses one if `None`.
-    pub mac: Option<Mac>,
-    /// Its addresses on `eth0`.
-    pub addresses: Vec<Cidr>,
-}
-
-impl HostSpec {
-    /// Makes a host without IP addresses.
-    #[must_use]
-    pub fn new(name: &str) -> HostSpec {
-        HostSpec { name: name.into(), mac: None, addresses: Vec::new() }
-    }
-
-    /// Sets the Ethernet address.
-    #[must_use]
-    pub fn mac(self, mac: Mac) -> HostSpec {
-        HostSpec { mac: Some(mac), ..self }
-    }
-
-    /// Adds an IP address.
-    #[must_use]
-    pub fn address(mut self, address: Cidr) -> HostSpec {
-        self.addresses.push(address);
-        self
-    }
-}
-
 /// A host of the lab. Clones are handles to the same host.
 #[derive(Clone)]
 pub struct Host(Arc<Inner>);
@@ -65,10 +33,15 @@ struct Inner {
 }
 
 impl Host {
-    pub(crate) fn create(shared: &Arc<Shared>, spec: &HostSpec, switch: &Switch) -> Result<Host> {
-        let name = spec.name.clone();
+    pub(crate) fn create(
+        shared: &Arc<Shared>,
+        name: &str,
+        address: Option<Cidr>,
+        switch: &Switch,
+    ) -> Result<Host> {
+        let name = name.to_owned();
         let stem = shared.claim_name(&name)?;
-        let mac = spec.mac.unwrap_or_else(|| shared.next_mac());
+        let mac = shared.next_mac();
         let namespace = shared.create_namespace(&stem)?;
         let port = switch.plug(&name, &namespace, INTERFACE, Some(mac))?;
         let events_path = shared.directory().join(format!("{stem}.events"));
@@ -87,7 +60,7 @@ impl Host {
             processes,
         }));
         host.0.shared.own(Stage::Node, host.0.clone());
-        for &address in &spec.addresses {
+        if let Some(address) = address {
             host.add_address(address)?;
         }
         Ok(host)

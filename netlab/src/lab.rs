@@ -1,31 +1,13 @@
 //! A lab: the switches, hosts and machines of a test, which are removed with it.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use crate::events::Timeline;
 use crate::shared::{Shared, check_name};
 use crate::sweep::sweep_stale;
-use crate::{Error, Host, HostSpec, Machine, MachineSpec, Result, Switch};
-
-/// Options of a lab.
-#[derive(Clone, Debug, Default)]
-pub struct LabOptions {
-    /// Directory in which consoles, logs, captures and the timeline are kept, below the name of the lab.
-    /// Otherwise they are removed with the lab.
-    pub keep: Option<PathBuf>,
-}
-
-impl LabOptions {
-    /// Reads `keep` from the environment variable `NETLAB_KEEP`.
-    #[must_use]
-    pub fn from_env() -> LabOptions {
-        LabOptions {
-            keep: std::env::var_os("NETLAB_KEEP").filter(|keep| !keep.is_empty()).map(PathBuf::from),
-        }
-    }
-}
+use crate::{Cidr, Error, Host, Machine, MachineSpec, Result, Switch};
 
 /// Switches, hosts and machines. Dropping it removes them all.
 pub struct Lab {
@@ -33,26 +15,29 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// Makes an empty lab with the options of the environment.
-    /// The first lab of a process removes what crashed labs left.
+    /// Makes an empty lab that [keeps its files](Lab::keeping) if the environment variable `NETLAB_KEEP` names a directory.
     ///
     /// # Errors
     /// Without root, or when the working directory cannot be made.
     pub fn new(name: &str) -> Result<Lab> {
-        Lab::with_options(name, &LabOptions::from_env())
+        let keep = std::env::var_os("NETLAB_KEEP").filter(|keep| !keep.is_empty());
+        Lab::keeping(name, keep.as_ref().map(Path::new))
     }
 
-    /// Makes an empty lab.
+    /// Makes an empty lab. The first lab of a process removes what crashed labs left.
+    ///
+    /// Consoles, logs, captures and the timeline stay in `keep`, below the name of the lab. By default they are removed
+    /// with the lab.
     ///
     /// # Errors
     /// As [`Lab::new`].
-    pub fn with_options(name: &str, options: &LabOptions) -> Result<Lab> {
+    pub fn keeping(name: &str, keep: Option<&Path>) -> Result<Lab> {
         check_name(name)?;
         static SWEEP: Once = Once::new();
         let mut swept = Ok(());
         SWEEP.call_once(|| swept = sweep_stale().map(|_| ()));
         swept?;
-        Ok(Lab { shared: Shared::create(name, options.keep.as_deref())? })
+        Ok(Lab { shared: Shared::create(name, keep)? })
     }
 
     /// Adds a switch.
@@ -68,15 +53,15 @@ impl Lab {
     /// # Errors
     /// When the name is taken or the kernel refuses.
     pub fn host(&self, name: &str, switch: &Switch) -> Result<Host> {
-        self.host_with(&HostSpec::new(name), switch)
+        Host::create(&self.shared, name, None, switch).inspect_err(|error| self.release(name, error))
     }
 
-    /// Adds a host with all options.
+    /// Adds a host with an IP address.
     ///
     /// # Errors
     /// As [`Lab::host`].
-    pub fn host_with(&self, spec: &HostSpec, switch: &Switch) -> Result<Host> {
-        Host::create(&self.shared, spec, switch).inspect_err(|error| self.release(&spec.name, error))
+    pub fn host_at(&self, name: &str, address: Cidr, switch: &Switch) -> Result<Host> {
+        Host::create(&self.shared, name, Some(address), switch).inspect_err(|error| self.release(name, error))
     }
 
     /// Adds a machine, plugs it into the switch and powers it on.

@@ -137,28 +137,23 @@ impl Namespace {
         })?
     }
 
-    /// Kills every process inside and returns their number once none is left.
-    pub(crate) fn kill_all(&self) -> Result<usize> {
+    /// Kills every process inside and waits until none is left.
+    pub(crate) fn kill_all(&self) -> Result<()> {
         if !self.exists() {
-            return Ok(0);
+            return Ok(());
         }
-        let mut killed = Vec::new();
         wait_progress(&format!("the processes in {} to end", self.name), KILL_WAIT, || {
             let inside = self.pids()?;
             for &pid in &inside {
                 // Fails only when it has ended meanwhile.
                 let _ = kill(pid, Signal::SIGKILL);
-                if !killed.contains(&pid) {
-                    killed.push(pid);
-                }
             }
             Ok(if inside.is_empty() {
                 Progress::Done(())
             } else {
                 Progress::Pending(format!("alive: {inside:?}"))
             })
-        })?;
-        Ok(killed.len())
+        })
     }
 
     fn pids(&self) -> Result<Vec<Pid>> {
@@ -171,13 +166,13 @@ impl Namespace {
         Ok(pids.filter(|&pid| pid != own && pid.as_raw() > 1).collect())
     }
 
-    /// Kills the processes inside and deletes the namespace, unless it is gone. Returns the number of processes.
-    pub(crate) fn delete(&self) -> Result<usize> {
-        let killed = self.kill_all()?;
+    /// Kills the processes inside and deletes the namespace, unless it is gone.
+    pub(crate) fn delete(&self) -> Result<()> {
+        self.kill_all()?;
         let _lock = state::lock()?;
         if self.exists() {
             tool::run("ip", &["netns", "del", &self.name])?;
         }
-        Ok(killed)
+        Ok(())
     }
 }

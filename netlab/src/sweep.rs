@@ -6,24 +6,15 @@ use crate::manifest::Manifest;
 use crate::netns::Namespace;
 use crate::{Error, Result, state};
 
-/// What [`sweep_stale`] removed.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Swept {
-    /// Ids of the labs.
-    pub labs: Vec<String>,
-    /// Number of namespaces.
-    pub namespaces: usize,
-    /// Number of processes that were running in them.
-    pub processes: usize,
-}
-
 /// Removes the namespaces, processes and directories of labs whose owner has ended. [`crate::Lab::new`] does this too.
+///
+/// Returns the ids of these labs.
 ///
 /// # Errors
 /// When the manifests cannot be read. What cannot be removed is logged and tried again next time.
-pub fn sweep_stale() -> Result<Swept> {
+pub fn sweep_stale() -> Result<Vec<String>> {
     let directory = state::directory()?;
-    let mut swept = Swept::default();
+    let mut swept = Vec::new();
     for entry in fs::read_dir(directory).map_err(Error::file("read", directory))? {
         let path = entry.map_err(Error::file("read", directory))?.path();
         if path.extension().is_none_or(|extension| extension != "json") {
@@ -31,8 +22,8 @@ pub fn sweep_stale() -> Result<Swept> {
         }
         match Manifest::load(&path) {
             Ok(manifest) if manifest.owner.is_alive() => {}
-            Ok(manifest) => match remove(&manifest, &mut swept) {
-                Ok(()) => swept.labs.push(manifest.id),
+            Ok(manifest) => match remove(&manifest) {
+                Ok(()) => swept.push(manifest.id),
                 Err(error) => {
                     tracing::warn!(lab = manifest.id, ?error, "a part of a stale lab could not be removed");
                 }
@@ -48,13 +39,9 @@ pub fn sweep_stale() -> Result<Swept> {
     Ok(swept)
 }
 
-fn remove(manifest: &Manifest, swept: &mut Swept) -> Result<()> {
+fn remove(manifest: &Manifest) -> Result<()> {
     for name in &manifest.namespaces {
-        let namespace = Namespace::named(name);
-        if namespace.exists() {
-            swept.processes += namespace.delete()?;
-            swept.namespaces += 1;
-        }
+        Namespace::named(name).delete()?;
     }
     for directory in &manifest.directories {
         remove_directory(directory)?;

@@ -23,10 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use netlab::{
-    Firmware, Host, HostSpec, Lab, LabOptions, Machine, MachineSpec, Port, Process, Switch, Uefi, UefiBoot,
-    wait_until,
-};
+use netlab::{Firmware, Host, Lab, Machine, MachineSpec, Port, Process, Switch, Uefi, UefiBoot, wait_until};
 
 use super::boot_watch::{Failure, watch};
 use super::show::Show;
@@ -92,7 +89,7 @@ impl Keeper {
         home: &Path,
         keep: Option<&Path>,
     ) -> anyhow::Result<Self> {
-        let lab = Lab::with_options(topology.name(), &LabOptions { keep: keep.map(Into::into) })?;
+        let lab = Lab::keeping(topology.name(), keep)?;
         let mut switches = BTreeMap::new();
         for name in topology.switch.keys() {
             switches.insert(name.get_ref().clone(), lab.switch(name.get_ref())?);
@@ -239,9 +236,7 @@ impl Keeper {
         let switch = |name: &String| self.switches.get(name).context("there is no such switch");
         let switches = &text.switch.get_ref().0;
         let addresses = text.address.as_ref().map_or(&[][..], |addresses| &addresses.get_ref().0);
-        let host = self
-            .lab
-            .host_with(&HostSpec::new(name), switch(switches.first().context("no switch is given")?)?)?;
+        let host = self.lab.host(name, switch(switches.first().context("no switch is given")?)?)?;
         let furnished = self.furnish_host(&host, name, text, addresses);
         // Its name would stay taken.
         let processes = furnished.inspect_err(|_| drop(host.delete()))?;

@@ -311,7 +311,7 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
     use std::time::Duration;
 
-    use netlab::{Host, HostSpec, Lab};
+    use netlab::{Host, Lab};
 
     use super::*;
 
@@ -333,9 +333,7 @@ mod tests {
         }
         let lab = Lab::new("router").unwrap();
         let switch = lab.switch("sw0").unwrap();
-        let host = |name: &str, address: &str| {
-            lab.host_with(&HostSpec::new(name).address(address.parse().unwrap()), &switch).unwrap()
-        };
+        let host = |name: &str, address: &str| lab.host_at(name, address.parse().unwrap(), &switch).unwrap();
         let (peer, router) = (host("peer", "10.77.0.1/24"), host("router", "10.77.0.2/24"));
         router.add_address("10.88.0.1/24".parse().unwrap()).unwrap();
         run(&router, "sysctl", &["-qw", "net.ipv4.ip_forward=1"]);

@@ -6,7 +6,7 @@ use std::process::Child;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-use netlab::{Cidr, Host, HostSpec, Lab, LinkShape};
+use netlab::{Cidr, Host, Lab, LinkShape};
 use serde_json::Value;
 
 use crate::measure::{Usage, median, spread, start, usage, write_noise};
@@ -87,8 +87,7 @@ pub(crate) fn run(crowd: &Crowd) -> Run {
     let hosts: Vec<Host> = (0..=crowd.nodes)
         .map(|number| {
             let address: Cidr = format!("10.9.0.{}/24", number + 1).parse().unwrap();
-            let host =
-                lab.host_with(&HostSpec::new(&format!("n{number}")).address(address), &switch).unwrap();
+            let host = lab.host_at(&format!("n{number}"), address, &switch).unwrap();
             host.port().shape(LinkShape::rate(crowd.rate_bit)).unwrap();
             host
         })

@@ -11,7 +11,7 @@ use bootfabric::event::{Event, Record};
 use bootfabric::home::Home;
 use bootfabric::limits::Limits;
 use bootfabric::stage::{RootOptions, StageConfig};
-use netlab::{Cidr, Host, HostSpec, Lab, LinkShape};
+use netlab::{Cidr, Host, Lab, LinkShape};
 
 use crate::cluster::assets::Assets;
 use crate::crowd::{self, Crowd, When, program};
@@ -97,8 +97,7 @@ fn run(home: &Path, nodes: usize, rate_bit: u64) -> Run {
     let files = tempfile::tempdir().unwrap();
     let hosts: Vec<Host> = (0..=nodes)
         .map(|number| {
-            let spec = HostSpec::new(&format!("n{number}")).address(address(number));
-            let host = lab.host_with(&spec, &switch).unwrap();
+            let host = lab.host_at(&format!("n{number}"), address(number), &switch).unwrap();
             host.port().shape(LinkShape::rate(rate_bit)).unwrap();
             host
         })

@@ -21,8 +21,7 @@ use bootfabric::node::status::Status;
 use bootfabric::publish::Fabric;
 use fabric::store::{Store, StoreOptions};
 use netlab::{
-    Capture, DirectKernel, EventLog, Firmware, Host, Lab, LabOptions, Mac, Machine, MachineSpec, Process,
-    Switch,
+    Capture, DirectKernel, EventLog, Firmware, Host, Lab, Mac, Machine, MachineSpec, Process, Switch,
 };
 
 /// Timeout of a machine's boot, under emulation on a busy machine.
@@ -115,8 +114,7 @@ impl Cluster {
     /// # Errors
     /// If the lab cannot be made.
     pub fn new(assets: Assets, options: Options) -> anyhow::Result<Self> {
-        let lab = Lab::with_options(options.name, &LabOptions { keep: options.keep.clone() })
-            .context("cannot make the lab")?;
+        let lab = Lab::keeping(options.name, options.keep.as_deref()).context("cannot make the lab")?;
         let switch = lab.switch("sw0")?;
         let capture = switch.capture("switch", "")?;
         Ok(Self { lab, switch, capture, assets, options })

@@ -17,7 +17,7 @@ use fabric::swarm::{
     SwarmHandle,
 };
 use fabric::trust::{Head, KeyDir, SignedHead};
-use netlab::{Cidr, Host, HostSpec, Progress, wait_progress, wait_until};
+use netlab::{Cidr, Host, Progress, wait_progress, wait_until};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
@@ -153,7 +153,7 @@ fn strangers_neither_mislead_nor_delay_nor_fill_the_nodes_of_an_open_fabric() ->
     let fabric = FabricTag::of(Home::at(Some(&one.home))?.trust_root()?.as_bytes());
     let host = |name: &str, last: u8| {
         let address = Cidr::new_assert(Ipv4Addr::new(10, 77, 0, last).into(), 22);
-        cluster.lab().host_with(&HostSpec::new(name).address(address), cluster.switch())
+        cluster.lab().host_at(name, address, cluster.switch())
     };
 
     // What everybody can learn, before the operator releases version 2.

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::time::Duration;
 
-use netlab::{Host, HostSpec, Lab, LinkShape, wait_until};
+use netlab::{Host, Lab, LinkShape, wait_until};
 use serde_json::Value;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_bootfabric");
@@ -235,9 +235,9 @@ fn errors_name_the_remedy() {
 fn hosts(lab: &Lab, count: usize, rate_bit: Option<u64>) -> Vec<Host> {
     let switch = lab.switch("sw0").unwrap();
     let host = |number: usize| {
-        let spec = HostSpec::new(&format!("n{number}"))
-            .address(format!("10.9.0.{}/24", number + 1).parse().unwrap());
-        let host = lab.host_with(&spec, &switch).unwrap();
+        let host = lab
+            .host_at(&format!("n{number}"), format!("10.9.0.{}/24", number + 1).parse().unwrap(), &switch)
+            .unwrap();
         if let Some(rate_bit) = rate_bit {
             host.port().shape(LinkShape::rate(rate_bit)).unwrap();
         }

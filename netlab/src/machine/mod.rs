@@ -155,12 +155,6 @@ impl Machine {
         self.0.mac
     }
 
-    /// Returns the process id of QEMU.
-    #[must_use]
-    pub fn pid(&self) -> u32 {
-        self.0.process.pid()
-    }
-
     /// Returns what its console shows of a failed boot, if it does.
     #[must_use]
     pub fn failure(&self) -> Option<String> {

@@ -18,12 +18,8 @@ pub struct DhcpMessage {
     pub kind: DhcpKind,
     /// Transaction id: an answer has that of its request.
     pub xid: u32,
-    /// Seconds since the client began; iPXE puts other things in it.
-    pub secs: u16,
     /// 0x8000: the client wants the answer by broadcast.
     pub flags: u16,
-    /// The address that the client uses already.
-    pub ciaddr: Ipv4Addr,
     /// The address that the client gets.
     pub yiaddr: Ipv4Addr,
     /// The next server, which has the boot files.
@@ -54,9 +50,7 @@ impl DhcpMessage {
             op: message.opcode().into(),
             kind: kind.copied().unwrap_or(0).into(),
             xid: message.xid(),
-            secs: message.secs(),
             flags: message.flags().into(),
-            ciaddr: message.ciaddr(),
             yiaddr: message.yiaddr(),
             siaddr: message.siaddr(),
             // `message.chaddr()` trusts the length that the message claims.

@@ -40,7 +40,7 @@ fn leftovers_of_a_killed_process_are_swept() -> Result<()> {
     let alive = of_victim(left());
     child.kill().unwrap();
     child.wait().unwrap();
-    assert!(!swept?.labs.contains(&id.to_owned()));
+    assert!(!swept?.contains(&id.to_owned()));
     assert_eq!(alive, 3);
 
     // Another test process may sweep at the same moment, so only the result counts.

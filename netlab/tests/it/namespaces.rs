@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddrV4, TcpListener, TcpStream};
 use std::time::Duration;
 
-use netlab::{Error, Impairment, Lab, LabOptions, LinkShape, Result, ready_or_skip, wait_until};
+use netlab::{Error, Impairment, Lab, LinkShape, Result, ready_or_skip, wait_until};
 
 use nix::sys::socket::{setsockopt, sockopt};
 
@@ -207,7 +207,7 @@ fn processes_and_events_belong_to_their_host() -> Result<()> {
         return Ok(());
     }
     let keep = tempfile::tempdir().unwrap();
-    let lab = Lab::with_options("events", &LabOptions { keep: Some(keep.path().into()) })?;
+    let lab = Lab::keeping("events", Some(keep.path()))?;
     let switch = lab.switch("sw0")?;
     let host = lab.host("origin", &switch)?;
     let mut live = lab.timeline().subscribe();

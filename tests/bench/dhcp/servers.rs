@@ -9,7 +9,7 @@ use bootfabric::publish::{Fabric, Signer, publish};
 use fabric::id::ObjectId;
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{Arch, KeyDir, Release, RootFormat, RootMode};
-use netlab::{Capture, CaptureOptions, Host, HostSpec, Lab, Process, Switch};
+use netlab::{Capture, CaptureOptions, Host, Lab, Process, Switch};
 
 use crate::measure::usage;
 
@@ -67,9 +67,7 @@ impl Field {
     pub(crate) fn new() -> Self {
         let lab = Lab::new("dhcp-bench").expect("a lab: root is needed");
         let switch = lab.switch("sw0").unwrap();
-        let host = |name: &str, address: &str| {
-            lab.host_with(&HostSpec::new(name).address(address.parse().unwrap()), &switch).unwrap()
-        };
+        let host = |name: &str, address: &str| lab.host_at(name, address.parse().unwrap(), &switch).unwrap();
         let (client, server) = (host("client", "10.64.1.1/16"), host("server", "10.64.0.100/16"));
         let home = lab.directory().join("home");
         let init = Command::new(program())
@@ -154,8 +152,7 @@ impl Field {
         let hosts: Vec<Host> = (1..=count)
             .map(|n| {
                 let address = format!("10.64.0.{n}/16").parse().unwrap();
-                let spec = HostSpec::new(&format!("node{n}")).address(address);
-                self.lab.host_with(&spec, &self.switch).unwrap()
+                self.lab.host_at(&format!("node{n}"), address, &self.switch).unwrap()
             })
             .collect();
         let nodes = hosts.iter().map(|host| self.start_node(host, &["--peer", "10.64.0.1"], true)).collect();

@@ -12,7 +12,7 @@ use bootfabric::publish::{Fabric, Signer, publish};
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{Arch, KeyDir, Release, RootFormat, RootMode};
 use netlab::pcap::{DhcpKind, DhcpMessage};
-use netlab::{Capture, Host, HostSpec, Lab, Process, Switch, wait_until};
+use netlab::{Capture, Host, Lab, Process, Switch, wait_until};
 
 /// Timeout of each step.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -43,7 +43,7 @@ impl Link {
     }
 
     pub(crate) fn host(&self, name: &str, address: &str) -> anyhow::Result<Host> {
-        Ok(self.lab.host_with(&HostSpec::new(name).address(address.parse()?), &self.switch)?)
+        Ok(self.lab.host_at(name, address.parse()?, &self.switch)?)
     }
 
     /// Makes the operator's directory of a new fabric, with a small release.

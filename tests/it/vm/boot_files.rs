@@ -17,7 +17,7 @@ use async_trait::async_trait;
 use bootfabric::lab::damage;
 use bootfabric::node::status::BootStatus;
 use netlab::pcap::DhcpKind;
-use netlab::{Cidr, Firmware, Host, HostSpec, Lab, LinkShape, MachineSpec, Uefi, UefiBoot, wait_until};
+use netlab::{Cidr, Firmware, Host, Lab, LinkShape, MachineSpec, Uefi, UefiBoot, wait_until};
 use pxe::bind::tcp;
 use pxe::files::{BootFiles, DiskBody, FileError, FileRequest, ServedFile};
 use pxe::http::{HttpConfig, HttpServer, MAX_DOWNLOADS};
@@ -46,9 +46,7 @@ fn own_files_are_served_over_both_services_and_nothing_else_is() -> anyhow::Resu
     std::os::unix::fs::symlink("deep/grub.cfg", files.join("in"))?;
     let directory = files.to_str().context("an odd path")?;
     let origin = cluster.start_host("origin", cluster.make_home("origin")?, &["--files", directory])?;
-    let client = cluster
-        .lab()
-        .host_with(&HostSpec::new("client").address("10.77.3.250/22".parse::<Cidr>()?), cluster.switch())?;
+    let client = cluster.lab().host_at("client", "10.77.3.250/22".parse::<Cidr>()?, cluster.switch())?;
     let node = origin.node.address;
     let http = |path: &str| {
         output(client.command("curl").args(["-sSf", "--path-as-is", &format!("http://{node}/{path}")]))
@@ -113,9 +111,7 @@ fn a_damaged_kernel_or_loader_is_repaired_before_firmware_gets_it() -> anyhow::R
     let peer = one.node.address.to_string();
     let two = cluster.start_host("two", cluster.make_home("two")?, &["--peer", &peer])?;
     wait_for_each_other(&one, &two)?;
-    let client = cluster
-        .lab()
-        .host_with(&HostSpec::new("client").address("10.77.3.250/22".parse::<Cidr>()?), cluster.switch())?;
+    let client = cluster.lab().host_at("client", "10.77.3.250/22".parse::<Cidr>()?, cluster.switch())?;
     let status = two.status()?;
     let release = status.release.context("the node has no release")?.id;
     for (role, url) in [
@@ -288,8 +284,8 @@ fn crowd(name: &str, bytes: u64) -> anyhow::Result<()> {
     let lab = Lab::new(name)?;
     let switch = lab.switch("sw0")?;
     let at = |last: u8| Cidr::new_assert(Ipv4Addr::new(10, 9, 0, last).into(), 24);
-    let server = lab.host_with(&HostSpec::new("server").address(at(1)), &switch)?;
-    let clients = lab.host_with(&HostSpec::new("clients").address(at(2)), &switch)?;
+    let server = lab.host_at("server", at(1), &switch)?;
+    let clients = lab.host_at("clients", at(2), &switch)?;
     for last in 0..CROWD {
         clients.add_address(at(100 + last))?;
     }

@@ -11,7 +11,7 @@ use crate::cluster::assets::RootKind;
 use crate::cluster::{Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE};
 use anyhow::{Context, ensure};
 use netlab::pcap::DhcpKind;
-use netlab::{Cidr, Firmware, Host, HostSpec, Mac, MachineSpec, Uefi, UefiBoot, wait_until};
+use netlab::{Cidr, Firmware, Host, Mac, MachineSpec, Uefi, UefiBoot, wait_until};
 
 const SITE: &str = "10.77.3.254/22";
 /// The pool of the other DHCP server, outside of the fabric's pool.
@@ -23,8 +23,7 @@ const SMALL_MEMORY_MIB: u32 = 288;
 const UEFI_MEMORY_MIB: u32 = 384;
 
 fn site_host(cluster: &Cluster) -> anyhow::Result<Host> {
-    let spec = HostSpec::new("site").address(SITE.parse::<Cidr>()?);
-    Ok(cluster.lab().host_with(&spec, cluster.switch())?)
+    Ok(cluster.lab().host_at("site", SITE.parse::<Cidr>()?, cluster.switch())?)
 }
 
 fn start_dnsmasq(cluster: &Cluster, more: &[&str]) -> anyhow::Result<Host> {

@@ -17,7 +17,7 @@ use bootfabric::home::Home;
 use bootfabric::limits::Limits;
 use bootfabric::stage::{RootOptions, Seed, StageConfig};
 use fabric::trust::RootMode;
-use netlab::{Host, HostSpec};
+use netlab::Host;
 
 use super::debian::Debian;
 
@@ -80,9 +80,8 @@ impl Bench {
     fn agent(&self, number: u8, peers: &[Ipv4Addr], seed: Seed) -> anyhow::Result<Agent> {
         let name = format!("agent{number}");
         let address = format!("10.77.0.{number}/{PREFIX}");
-        let spec = HostSpec::new(&name).address(address.parse()?);
         let cluster = &self.debian.cluster;
-        let host = cluster.lab().host_with(&spec, cluster.switch())?;
+        let host = cluster.lab().host_at(&name, address.parse()?, cluster.switch())?;
         let state = cluster.lab().directory().join(format!("{name}.state"));
         std::fs::create_dir_all(&state)?;
         let config = StageConfig {

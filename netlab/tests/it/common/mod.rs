@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use netlab::{Host, HostSpec, Lab, Switch, wait_until};
+use netlab::{Host, Lab, Switch, wait_until};
 
 /// Timeout of everything that takes seconds.
 pub(crate) const LONG: Duration = Duration::from_secs(60);
@@ -24,7 +24,7 @@ pub(crate) const B: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
 pub(crate) fn two_hosts(lab: &Lab, switch: &Switch) -> netlab::Result<(Host, Host)> {
     let host = |name: &str, address: Ipv4Addr| {
         let address = format!("{address}/24").parse().unwrap();
-        lab.host_with(&HostSpec::new(name).address(address), switch)
+        lab.host_at(name, address, switch)
     };
     Ok((host("a", A)?, host("b", B)?))
 }
