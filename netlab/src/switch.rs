@@ -34,7 +34,7 @@ impl Switch {
         let switch = Switch(Arc::new(inner));
         // Else the interfaces of the switch would send router solicitations and MLD reports.
         switch.namespace().disable_ipv6()?;
-        switch.add_bridge(BRIDGE)?;
+        add_bridge(switch.namespace(), BRIDGE)?;
         Ok(switch)
     }
 
@@ -63,7 +63,7 @@ impl Switch {
         if away.iter().any(|port| !port.belongs_to(self)) {
             return Err(bad("a port to split off belongs to another switch"));
         }
-        self.add_bridge(OTHER_BRIDGE)?;
+        add_bridge(self.namespace(), OTHER_BRIDGE)?;
         *is_split = true;
         for port in away {
             self.namespace().ip(&["link", "set", &port.bridged(), "master", OTHER_BRIDGE])?;
@@ -167,10 +167,6 @@ impl Switch {
 
     pub(crate) fn is_same(&self, other: &Switch) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
-    }
-
-    fn add_bridge(&self, name: &str) -> Result<()> {
-        add_bridge(self.namespace(), name)
     }
 
     fn note(&self, value: serde_json::Value) {

@@ -90,19 +90,13 @@ impl Timeline {
     ) -> Result<Arc<Event>> {
         let deadline = Instant::now() + within;
         let mut next = 0;
-        loop {
-            match self.wait_past(next, deadline) {
-                Some(event) if wanted(&event) => return Ok(event),
-                Some(event) => next = event.index + 1,
-                None => {
-                    return Err(Error::Timeout {
-                        what: what.into(),
-                        within,
-                        state: self.describe_tail(|_| true),
-                    });
-                }
+        while let Some(event) = self.wait_past(next, deadline) {
+            if wanted(&event) {
+                return Ok(event);
             }
+            next = event.index + 1;
         }
+        Err(Error::Timeout { what: what.into(), within, state: self.describe_tail(|_| true) })
     }
 
     /// Adds something that the lab did to a node. `value` is an object whose field `event` names it.

@@ -29,10 +29,10 @@ use vm_memory::{Bytes, FileOffset, GuestAddress, GuestMemoryMmap, GuestRegionMma
 
 use super::arguments::tap;
 use super::vhost::{Kind, Request};
+use crate::Error;
 use crate::frames::{Frames, MAX_FRAME, OFFLOAD_HEADER};
 use crate::netns::Namespace;
 use crate::offloads::{Offloads, Sender};
-use crate::{Error, Result};
 
 /// The file that makes taps.
 const TUN: &str = "/dev/net/tun";
@@ -82,7 +82,7 @@ pub(super) struct Cable {
 
 impl Cable {
     /// Lays the cable of card `number`; its end in the namespace is named as the tap would be.
-    pub(super) fn lay(namespace: &Namespace, stem: &Path, number: u8) -> Result<Cable> {
+    pub(super) fn lay(namespace: &Namespace, stem: &Path, number: u8) -> crate::Result<Cable> {
         let (near, far) = (tap(number), format!("wire{number}"));
         namespace.ip(&["link", "add", &near, "type", "veth", "peer", "name", &far])?;
         namespace.ip(&["link", "set", &far, "up"])?;
@@ -126,7 +126,7 @@ impl Drop for Cable {
     }
 }
 
-/// What QEMU has said of a card.
+/// The state of a card, as QEMU has configured it.
 struct Card {
     shared: Arc<Shared>,
     /// The bridge's end of the cable.
@@ -145,7 +145,7 @@ struct Shared {
     features: AtomicU64,
 }
 
-/// A queue, and the file that tells the machine of what was done there.
+/// A queue, and the eventfd that interrupts the machine.
 struct Ring {
     queue: Queue,
     call: Option<File>,
@@ -153,8 +153,8 @@ struct Ring {
 
 impl Ring {
     /// Tells the machine that it got buffers back.
-    fn tell(&self) -> io::Result<()> {
-        // An eventfd, of which nobody cares how often it was written to.
+    fn interrupt(&self) -> io::Result<()> {
+        // Several writes to an eventfd count as one.
         self.call.as_ref().map_or(Ok(()), |mut call| call.write_all(&1_u64.to_ne_bytes()))
     }
 }
@@ -244,10 +244,10 @@ impl Card {
                 let memory = self.shared.memory();
                 let mut ring = self.ring(low & 0xff)?;
                 ring.call = request.files.first().map(File::try_clone).transpose()?;
-                // The queue may have worked before QEMU said whom to tell.
+                // The queue may have worked before QEMU passed this eventfd.
                 let before = ring.queue.next_used().wrapping_sub(ring.queue.size());
                 if ring.queue.ready() && wants_interrupt(&ring.queue, &memory, before).unwrap_or(false) {
-                    ring.tell()?;
+                    ring.interrupt()?;
                 }
             }
             Kind::Other => {}
@@ -337,7 +337,7 @@ struct Frame {
 #[derive(PartialEq, Eq)]
 enum End {
     NoFrames,
-    /// There may be more, but QEMU may want something, too.
+    /// A burst is over: more frames may wait, but a request of QEMU may need the queue.
     Pause,
     /// The machine has no room for more.
     NoRoom,
@@ -367,12 +367,7 @@ impl Shared {
         }
     }
 
-    fn move_frames(
-        &self,
-        index: usize,
-        frame: &mut Frame,
-        stop: &AtomicBool,
-    ) -> std::result::Result<End, Problem> {
+    fn move_frames(&self, index: usize, frame: &mut Frame, stop: &AtomicBool) -> Result<End, Problem> {
         let Some(ring) = self.rings.get(index) else { return Ok(End::NoRoom) };
         let mut ring = ring.lock();
         if !ring.queue.ready() {
@@ -385,7 +380,7 @@ impl Shared {
             self.to_bridge(&mut ring.queue, &memory, &mut frame.buffer, stop)
         };
         if ring.queue.next_used() != before && wants_interrupt(&ring.queue, &memory, before)? {
-            ring.tell()?;
+            ring.interrupt()?;
         }
         moved
     }
@@ -406,7 +401,7 @@ impl Shared {
         queue: &mut Queue,
         memory: &Arc<GuestMemoryMmap>,
         frame: &mut Frame,
-    ) -> std::result::Result<End, Problem> {
+    ) -> Result<End, Problem> {
         for _ in 0..BURST {
             if frame.length == 0 {
                 let length = self.frames.receive(&mut frame.buffer).map_err(io::Error::from)?;
@@ -423,12 +418,7 @@ impl Shared {
     }
 
     /// Puts a frame into buffers of the machine. Returns whether there were enough.
-    fn put(
-        &self,
-        queue: &mut Queue,
-        memory: &Arc<GuestMemoryMmap>,
-        frame: &[u8],
-    ) -> std::result::Result<bool, Problem> {
+    fn put(&self, queue: &mut Queue, memory: &Arc<GuestMemoryMmap>, frame: &[u8]) -> Result<bool, Problem> {
         let merges = self.features.load(Ordering::Relaxed) & MERGES != 0;
         let (offloads, mut rest) = frame.split_at_checked(OFFLOAD_HEADER).unwrap_or_default();
         let (mut buffers, mut room) = (Vec::new(), 0);
@@ -473,7 +463,7 @@ impl Shared {
     }
 
     /// Copies a frame that the machine has sent; returns its length.
-    fn read(&self, mut sent: Reader<'_>, buffer: &mut [u8]) -> std::result::Result<usize, Problem> {
+    fn read(&self, mut sent: Reader<'_>, buffer: &mut [u8]) -> Result<usize, Problem> {
         let mut frame = sent.split_at(self.header())?;
         let length = OFFLOAD_HEADER + frame.available_bytes();
         let buffer = buffer.get_mut(..length).ok_or(io::ErrorKind::InvalidData).map_err(io::Error::from)?;
@@ -490,7 +480,7 @@ impl Shared {
         memory: &Arc<GuestMemoryMmap>,
         buffer: &mut [u8],
         stop: &AtomicBool,
-    ) -> std::result::Result<End, Problem> {
+    ) -> Result<End, Problem> {
         queue.disable_notification(&**memory)?;
         for _ in 0..BURST {
             // Each frame may wait for a slow link.
@@ -516,11 +506,7 @@ impl Shared {
 }
 
 /// Returns buffers with their lengths to the machine, which sees them all at once (virtio 1.2, section 2.7.8).
-fn give_back(
-    queue: &mut Queue,
-    memory: &GuestMemoryMmap,
-    used: &[(u16, u32)],
-) -> std::result::Result<(), Problem> {
+fn give_back(queue: &mut Queue, memory: &GuestMemoryMmap, used: &[(u16, u32)]) -> Result<(), Problem> {
     let Some(((last, length), others)) = used.split_last() else { return Ok(()) };
     let mut place = queue.next_used();
     for (head, length) in others {
@@ -533,12 +519,8 @@ fn give_back(
     Ok(queue.add_used(memory, *last, *length)?)
 }
 
-/// Returns whether the machine wants to know of what it got back since `before` (virtio 1.2, sections 2.7.7 and 2.7.10).
-fn wants_interrupt(
-    queue: &Queue,
-    memory: &GuestMemoryMmap,
-    before: u16,
-) -> std::result::Result<bool, Problem> {
+/// Returns whether the machine wants an interrupt for the buffers used since `before` (virtio 1.2, sections 2.7.7 and 2.7.10).
+fn wants_interrupt(queue: &Queue, memory: &GuestMemoryMmap, before: u16) -> Result<bool, Problem> {
     // It may ask for an interrupt at this moment, and must see the buffers then.
     fence(Ordering::SeqCst);
     let read = |at: u64| -> io::Result<u16> {

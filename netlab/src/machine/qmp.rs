@@ -1,6 +1,6 @@
 //! Runs one command of the QEMU Machine Protocol.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
@@ -18,51 +18,33 @@ const MAX_EVENTS: usize = 1000;
 /// # Errors
 /// A message for people.
 pub(super) fn execute(socket: &Path, command: &str, arguments: &Value) -> Result<Value, String> {
-    let talk = |stream: UnixStream| -> std::io::Result<Result<Value, String>> {
+    let talk = |stream: UnixStream| {
         stream.set_read_timeout(Some(ANSWER_WAIT))?;
         stream.set_write_timeout(Some(ANSWER_WAIT))?;
-        let mut monitor = Monitor { reader: BufReader::new(stream.try_clone()?), stream };
-        monitor.read()?;
-        let negotiated = monitor.ask("qmp_capabilities", &json!({}))?;
-        match negotiated {
-            Ok(_) => monitor.ask(command, arguments),
-            Err(problem) => Ok(Err(problem)),
-        }
+        let mut monitor = BufReader::new(stream);
+        // The greeting.
+        monitor.read_line(&mut String::new())?;
+        ask(&mut monitor, "qmp_capabilities", &json!({}))?;
+        ask(&mut monitor, command, arguments)
     };
-    let result = UnixStream::connect(socket).and_then(talk);
-    result.unwrap_or_else(|error| Err(format!("no answer to {command}: {error}")))
+    UnixStream::connect(socket).and_then(talk).map_err(|error| format!("{command} failed: {error}"))
 }
 
-struct Monitor {
-    stream: UnixStream,
-    reader: BufReader<UnixStream>,
-}
-
-impl Monitor {
-    fn read(&mut self) -> std::io::Result<Value> {
-        let mut line = String::new();
-        if self.reader.read_line(&mut line)? == 0 {
-            return Err(std::io::ErrorKind::UnexpectedEof.into());
+/// Sends a command and returns its result; skips events.
+fn ask(monitor: &mut BufReader<UnixStream>, command: &str, arguments: &Value) -> io::Result<Value> {
+    let request = json!({"execute": command, "arguments": arguments});
+    monitor.get_mut().write_all(format!("{request}\n").as_bytes())?;
+    for line in monitor.lines().take(MAX_EVENTS) {
+        let message: Value = serde_json::from_str(&line?)?;
+        if let Some(result) = message.get("return") {
+            return Ok(result.clone());
         }
-        Ok(serde_json::from_str(&line)?)
-    }
-
-    fn ask(&mut self, command: &str, arguments: &Value) -> std::io::Result<Result<Value, String>> {
-        let mut question = json!({"execute": command, "arguments": arguments}).to_string();
-        question.push('\n');
-        self.stream.write_all(question.as_bytes())?;
-        for _ in 0..MAX_EVENTS {
-            let message = self.read()?;
-            if let Some(result) = message.get("return") {
-                return Ok(Ok(result.clone()));
-            }
-            if let Some(error) = message.get("error") {
-                let description = error.get("desc").and_then(Value::as_str).unwrap_or("no reason given");
-                return Ok(Err(format!("{command} was refused: {description}")));
-            }
+        if let Some(error) = message.get("error") {
+            let description = error.get("desc").and_then(Value::as_str).unwrap_or("no reason given");
+            return Err(io::Error::other(description));
         }
-        Ok(Err(format!("no answer to {command} among {MAX_EVENTS} messages")))
     }
+    Err(io::Error::other("no answer"))
 }
 
 #[cfg(test)]
