@@ -92,7 +92,7 @@ pub(crate) async fn apply_in_node(
 mod tests {
     use std::collections::BTreeMap;
 
-    use fabric::exchange::{Ban, Exchange, Message, Messenger, PeerKey};
+    use fabric::exchange::{Ban, Exchange, Message, Messenger};
     use fabric::id::{Hash, NodeId};
     use fabric::store::{Item, StoreOptions};
 
@@ -103,15 +103,15 @@ mod tests {
     struct Alone;
 
     impl Messenger for Alone {
-        fn me(&self) -> PeerKey {
+        fn me(&self) -> NodeId {
             NodeId(Hash::of(b"node"))
         }
 
-        fn send(&self, _: PeerKey, _: Message) {}
+        fn send(&self, _: NodeId, _: Message) {}
 
-        fn ban(&self, _: PeerKey, _: Ban) {}
+        fn ban(&self, _: NodeId, _: Ban) {}
 
-        fn bans(&self) -> BTreeMap<PeerKey, Ban> {
+        fn bans(&self) -> BTreeMap<NodeId, Ban> {
             BTreeMap::new()
         }
     }

@@ -478,7 +478,7 @@ impl Node {
         self.stop_swarm.cancel();
         self.join.swarm.stopped().await;
         self.join.exchange.shutdown().await;
-        self.join.store.release_lock();
+        self.join.store.unlock();
         let (roles, sockets): (Vec<SocketRole>, Vec<_>) = std::mem::take(&mut self.sockets).into_handover();
         let handover = Handover {
             config: self.join.view.config(),

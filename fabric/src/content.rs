@@ -7,13 +7,14 @@
 //! A blob is named by the hash of all its bytes. With the trusted hash of its index, which a signed release contains
 //! ([`BlobRef`]), a node can verify every chunk separately, in any order and from any peer.
 
+mod common;
 mod cut;
 mod index;
 mod indexer;
-mod share;
 
 use serde::{Deserialize, Serialize};
 
+pub use common::{Difference, MAX_SHARED_RUN, SharedRun, shared_runs};
 pub use cut::{AVERAGE_CHUNK, CutRule, MAX_CHUNK, MIN_CHUNK, MIN_FRAME_CHUNK, cut};
 use index::MAX_INDEX;
 pub use index::{
@@ -21,7 +22,6 @@ pub use index::{
 };
 pub use indexer::{index_bytes, index_reader};
 pub(crate) use indexer::{index_copy, index_of_index};
-pub use share::{Difference, MAX_SHARED_RUN, SharedRun, shared_runs};
 
 use crate::id::{BlobId, ObjectId};
 

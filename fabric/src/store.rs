@@ -207,13 +207,13 @@ impl Store {
 
     /// Releases the lock, so that another process can take the store over while this one finishes its transfers. Every
     /// later change through this store fails with [`StoreError::HandedOver`].
-    pub fn release_lock(&self) {
+    pub fn unlock(&self) {
         self.change(|| {
             let blobs: Vec<_> = self.shared.blobs.lock().values().cloned().collect();
             for blob in blobs {
                 blob.hand_over();
             }
-            self.dir().release_lock();
+            self.dir().unlock();
         });
     }
 

@@ -80,7 +80,7 @@ impl Output {
     /// Gives the complete file its name, or reads the disk again to verify it. Blocks.
     pub(super) fn finish(&self, store: &Store, blob: BlobId) -> anyhow::Result<()> {
         match self {
-            Self::File(path) => Ok(store.release_file(&blob, path)?),
+            Self::File(path) => Ok(store.move_out(&blob, path)?),
             Self::Disk(path, disk) => {
                 // Without the cache the disk itself is read.
                 disk.sync_all().with_context(|| format!("cannot write to {}", path.display()))?;

@@ -60,7 +60,7 @@ use crate::bitfield::{Bitfield, Run};
 use crate::id::{BlobId, NodeId};
 use blob::Blob;
 pub use fetch::RequestId;
-use fetch::{Fetch, Flight};
+use fetch::{FetchState, Flight};
 use grid::Grid;
 use peer::{Peer, Slot};
 use rate::Rate;
@@ -69,9 +69,6 @@ pub use requests::Failure;
 pub use review::{Review, ShareReport};
 use rng::Rng;
 pub use time::Time;
-
-/// The key of a neighbour.
-pub type PeerKey = NodeId;
 
 /// Where a neighbour stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -102,7 +99,7 @@ pub enum Output {
         /// Names the request.
         id: RequestId,
         /// The peer to ask.
-        peer: PeerKey,
+        peer: NodeId,
         /// The blob.
         blob: BlobId,
         /// The chunks.
@@ -115,12 +112,12 @@ pub enum Output {
     /// Send a message.
     Send {
         /// The receiver.
-        to: PeerKey,
+        to: NodeId,
         /// The message.
         message: Message,
     },
     /// Close the connection of this peer and refuse new ones. The core has removed it already.
-    Ban(PeerKey, Ban),
+    Ban(NodeId, Ban),
     /// Publish an event.
     Event(ExchangeEvent),
 }
@@ -130,10 +127,10 @@ pub enum Output {
 pub struct Core {
     rng: Rng,
     /// The key by which the neighbours know this node, and the number that stands for it in [`rank`].
-    me: PeerKey,
+    me: NodeId,
     name: u64,
     peers: BTreeMap<Slot, Peer>,
-    slots: BTreeMap<PeerKey, Slot>,
+    slots: BTreeMap<NodeId, Slot>,
     next_slot: Slot,
     blobs: BTreeMap<BlobId, Blob>,
     /// The running fetches: the highest priority first, then the oldest.
@@ -156,7 +153,7 @@ impl Core {
     /// Creates a core without blobs and neighbours. `me` is the key by which the neighbours know this node: nodes of
     /// one rack take turns by their keys. `seed` breaks ties.
     #[must_use]
-    pub fn new(me: PeerKey, seed: u64) -> Self {
+    pub fn new(me: NodeId, seed: u64) -> Self {
         Self {
             rng: Rng::new(seed),
             me,
@@ -183,7 +180,7 @@ impl Core {
     }
 
     /// Adds a neighbour, or changes the hint of a known one. The swarm bounds their number.
-    pub fn peer_up(&mut self, now: Time, key: PeerKey, hint: PeerHint) {
+    pub fn peer_up(&mut self, now: Time, key: NodeId, hint: PeerHint) {
         let slot = match self.slots.get(&key) {
             Some(&slot) => {
                 if let Some(peer) = self.peers.get_mut(&slot) {
@@ -209,7 +206,7 @@ impl Core {
     }
 
     /// Removes a neighbour. Its requests are made to others.
-    pub fn peer_down(&mut self, now: Time, key: PeerKey) {
+    pub fn peer_down(&mut self, now: Time, key: NodeId) {
         let Some(&slot) = self.slots.get(&key) else { return };
         self.remove_peer(now, slot);
         let ids: Vec<BlobId> = self.blobs.keys().copied().collect();
@@ -268,7 +265,7 @@ impl Core {
             return;
         }
         blob.share = None;
-        blob.fetch = Some(Fetch::new(now, &blob.cells));
+        blob.fetch = Some(FetchState::new(now, &blob.cells));
         self.drop_flights_for(id);
         self.fetches.retain(|_, other| *other != id);
         self.next_id += 1;

@@ -46,10 +46,11 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::ban::Ban;
-use super::core::{BlobReport, Core, PeerKey};
+use super::core::{BlobReport, Core};
 use super::event::ExchangeEvent;
 use super::message::Message;
 use super::source::Route;
+use crate::id::NodeId;
 use crate::store::Store;
 pub use fetch::Fetch;
 pub use handle::ExchangeHandle;
@@ -65,17 +66,17 @@ const EVENTS: usize = 1024;
 /// Carries messages to the neighbours and keeps the list of banned ones: the swarm, or a test.
 pub trait Messenger: Send + Sync + 'static {
     /// Returns the key by which the neighbours know this node.
-    fn me(&self) -> PeerKey;
+    fn me(&self) -> NodeId;
 
     /// Sends a message without waiting.
     /// The connection of a neighbour that is too slow is closed: it starts over when it is back.
-    fn send(&self, to: PeerKey, message: Message);
+    fn send(&self, to: NodeId, message: Message);
 
     /// Closes the connection of a peer that sent bad data, and refuses new ones for a while.
-    fn ban(&self, peer: PeerKey, ban: Ban);
+    fn ban(&self, peer: NodeId, ban: Ban);
 
     /// Returns the peers that are banned now.
-    fn bans(&self) -> BTreeMap<PeerKey, Ban>;
+    fn bans(&self) -> BTreeMap<NodeId, Ban>;
 }
 
 /// What the exchange has done so far.
@@ -84,11 +85,11 @@ pub struct Report {
     /// For each blob known.
     pub blobs: Vec<BlobReport>,
     /// Verified bytes fetched from each neighbour.
-    pub peers: BTreeMap<PeerKey, u64>,
+    pub peers: BTreeMap<NodeId, u64>,
     /// The peers that are banned now, and why.
-    pub bans: BTreeMap<PeerKey, Ban>,
+    pub bans: BTreeMap<NodeId, Ban>,
     /// How each neighbour is reached.
-    pub routes: BTreeMap<PeerKey, Route>,
+    pub routes: BTreeMap<NodeId, Route>,
 }
 
 /// Starts exchanges.

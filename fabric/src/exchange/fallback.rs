@@ -16,11 +16,11 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-use super::core::{PeerKey, Time};
+use super::core::Time;
 use super::event::ExchangeEvent;
 use super::source::{ChunkSource, Route, SourceError};
-use crate::id::BlobId;
-use choice::{Ask, Choice, Ending, Way};
+use crate::id::{BlobId, NodeId};
+use choice::{Ask, Ending, RouteChoice, Way};
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -31,10 +31,10 @@ pub struct FallbackSource {
 }
 
 struct Shared {
-    peer: PeerKey,
+    peer: NodeId,
     first: Arc<dyn ChunkSource>,
     second: Arc<dyn ChunkSource>,
-    choice: Mutex<Choice>,
+    choice: Mutex<RouteChoice>,
     /// The last failure of the first route.
     failure: Mutex<String>,
     start: Instant,
@@ -46,7 +46,7 @@ impl FallbackSource {
     /// [`ExchangeEvent::RouteChanged`] at each change.
     #[must_use]
     pub fn new(
-        peer: PeerKey,
+        peer: NodeId,
         first: Arc<dyn ChunkSource>,
         second: Arc<dyn ChunkSource>,
         publish: impl Fn(ExchangeEvent) + Send + Sync + 'static,
@@ -55,7 +55,7 @@ impl FallbackSource {
             peer,
             first,
             second,
-            choice: Mutex::new(Choice::new(Time::default())),
+            choice: Mutex::new(RouteChoice::new(Time::default())),
             failure: Mutex::default(),
             start: Instant::now(),
             publish: Box::new(publish),
@@ -139,7 +139,7 @@ impl Shared {
     }
 
     /// Updates the choice, and publishes a change of the route.
-    fn update<T>(&self, step: impl FnOnce(&mut Choice) -> T) -> T {
+    fn update<T>(&self, step: impl FnOnce(&mut RouteChoice) -> T) -> T {
         let (outcome, change) = {
             let mut choice = self.choice.lock();
             (step(&mut choice), choice.take_change())

@@ -209,7 +209,7 @@ impl Blob {
     }
 
     /// Returns where the file is now.
-    /// The path of a complete blob is final, unless it is [released](super::Store::release_file).
+    /// The path of a complete blob is final, unless it is [moved out](super::Store::move_out).
     #[must_use]
     pub fn path(&self) -> PathBuf {
         match &self.state.lock().phase {
@@ -220,7 +220,7 @@ impl Blob {
     }
 
     /// Whether the content is in a file outside of the store: [lent](super::Store::lend_file), or
-    /// [released](super::Store::release_file). The next process that opens the store does not have this blob.
+    /// [moved out](super::Store::move_out). The next process that opens the store does not have this blob.
     #[must_use]
     pub fn is_lent(&self) -> bool {
         matches!(self.state.lock().phase, Phase::Lent(_))

@@ -86,7 +86,7 @@ impl Dir {
     }
 
     /// Releases the lock; every later change fails.
-    pub(super) fn release_lock(&self) {
+    pub(super) fn unlock(&self) {
         *self.lock.lock() = None;
     }
 

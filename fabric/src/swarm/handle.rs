@@ -18,7 +18,7 @@ use super::admission::{AdmissionControl, BulkAccess, BulkToken, Waiting};
 use super::bans::Bans;
 use super::bulk::BulkReader;
 use super::member::{MemberError, MemberInfo};
-use super::objects::{self, FetchError, ObjectError, ObjectSource};
+use super::objects::{self, ObjectError, ObjectSource, RequestError};
 use super::records::{NewRecord, Record, RecordError};
 use super::session::Link;
 use super::shared_heads::SharedHeads;
@@ -315,15 +315,19 @@ impl SwarmHandle {
         answer.await.ok()
     }
 
-    async fn object_from(&self, to: NodeId, id: &ObjectId) -> Result<Result<Bytes, FetchError>, ObjectError> {
-        let broken = || FetchError::Io(std::io::ErrorKind::NotConnected.into());
+    async fn object_from(
+        &self,
+        to: NodeId,
+        id: &ObjectId,
+    ) -> Result<Result<Bytes, RequestError>, ObjectError> {
+        let broken = || RequestError::Io(std::io::ErrorKind::NotConnected.into());
         let Some(opened) = self.open(to, Purpose::Object).await else {
             return if self.commands.is_closed() { Err(ObjectError::Closed) } else { Ok(Err(broken())) };
         };
         match tokio::time::timeout(objects::OPEN, opened).await {
             Ok(Ok(Ok(stream))) => Ok(objects::fetch(stream, id).await),
             Ok(_) => Ok(Err(broken())),
-            Err(_) => Ok(Err(FetchError::Slow)),
+            Err(_) => Ok(Err(RequestError::Slow)),
         }
     }
 

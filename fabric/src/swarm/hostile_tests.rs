@@ -393,7 +393,7 @@ async fn incomplete_requests_do_not_block_others() {
     }
     let request = attacker.request_object().await;
     let answer = objects::fetch(request, &ObjectId(Hash::of(b"x"))).await;
-    assert!(matches!(answer, Err(objects::FetchError::NotHeld)), "{answer:?}");
+    assert!(matches!(answer, Err(objects::RequestError::NotHeld)), "{answer:?}");
     victim.end_well().await;
 }
 

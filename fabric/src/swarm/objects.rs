@@ -76,7 +76,7 @@ pub enum ObjectError {
 
 /// Why one peer did not send an object.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FetchError {
+pub(crate) enum RequestError {
     #[error("the peer does not have it")]
     NotHeld,
     #[error("the peer is busy")]
@@ -91,7 +91,7 @@ pub(crate) enum FetchError {
     Protocol,
 }
 
-impl FetchError {
+impl RequestError {
     /// Whether the same peer may send it later.
     pub(crate) fn may_pass(&self) -> bool {
         matches!(self, Self::Busy | Self::Slow | Self::Io(_))
@@ -122,26 +122,26 @@ pub(crate) fn ask_order(
 pub(crate) async fn fetch(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     id: &ObjectId,
-) -> Result<Bytes, FetchError> {
-    timeout(WHOLE, ask(stream, id)).await.unwrap_or(Err(FetchError::Slow))
+) -> Result<Bytes, RequestError> {
+    timeout(WHOLE, ask(stream, id)).await.unwrap_or(Err(RequestError::Slow))
 }
 
-async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, id: &ObjectId) -> Result<Bytes, FetchError> {
+async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, id: &ObjectId) -> Result<Bytes, RequestError> {
     stream.write_all(id.0.as_bytes()).await?;
     stream.flush().await?;
     let mut status = [0];
     read_exact(&mut stream, &mut status).await?;
     match status {
         [HELD] => {}
-        [BUSY] => return Err(FetchError::Busy),
+        [BUSY] => return Err(RequestError::Busy),
         // Later versions may have other reasons.
-        _ => return Err(FetchError::NotHeld),
+        _ => return Err(RequestError::NotHeld),
     }
     let mut length = [0; 4];
     read_exact(&mut stream, &mut length).await?;
     let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
     if length > MAX_OBJECT {
-        return Err(FetchError::Protocol);
+        return Err(RequestError::Protocol);
     }
     let mut object = Vec::new();
     while object.len() < length {
@@ -149,11 +149,11 @@ async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, id: &ObjectId) -> 
         object.resize(length.min(start + PIECE), 0);
         read_exact(&mut stream, object.get_mut(start..).unwrap_or_default()).await?;
     }
-    if Hash::of(&object) == id.0 { Ok(object.into()) } else { Err(FetchError::WrongHash) }
+    if Hash::of(&object) == id.0 { Ok(object.into()) } else { Err(RequestError::WrongHash) }
 }
 
-async fn read_exact(stream: &mut (impl AsyncRead + Unpin), buffer: &mut [u8]) -> Result<(), FetchError> {
-    Ok(timeout(STALL, stream.read_exact(buffer)).await.map_err(|_| FetchError::Slow)??)
+async fn read_exact(stream: &mut (impl AsyncRead + Unpin), buffer: &mut [u8]) -> Result<(), RequestError> {
+    Ok(timeout(STALL, stream.read_exact(buffer)).await.map_err(|_| RequestError::Slow)??)
 }
 
 /// Answers one request from `address`, once there is one of the `places`.
@@ -162,7 +162,7 @@ pub(crate) async fn serve(
     address: IpAddr,
     source: Arc<dyn ObjectSource>,
     places: &Places,
-) -> Result<(), FetchError> {
+) -> Result<(), RequestError> {
     let mut id = [0; 32];
     read_exact(&mut stream, &mut id).await?;
     let id = ObjectId(Hash::from_bytes(id));
@@ -184,7 +184,7 @@ pub(crate) async fn serve(
         }
         stream.close().await
     };
-    Ok(timeout(WHOLE, send).await.map_err(|_| FetchError::Slow)??)
+    Ok(timeout(WHOLE, send).await.map_err(|_| RequestError::Slow)??)
 }
 
 #[cfg(test)]
@@ -206,7 +206,7 @@ mod tests {
         [10, 0, 0, n].into()
     }
 
-    async fn exchange(held: One, busy: bool, ask_for: ObjectId) -> Result<Bytes, FetchError> {
+    async fn exchange(held: One, busy: bool, ask_for: ObjectId) -> Result<Bytes, RequestError> {
         let (asker, holder) = tokio::io::duplex(1000);
         let places = Places::new(usize::from(!busy));
         let serve = serve(holder.compat(), address(0), Arc::new(held), &places);
@@ -219,9 +219,9 @@ mod tests {
         let id = ObjectId(Hash::of(&object));
         let other = ObjectId(Hash::of(b"other"));
         assert_eq!(exchange(One(id, object.clone()), false, id).await.unwrap(), object);
-        assert!(matches!(exchange(One(id, object.clone()), false, other).await, Err(FetchError::NotHeld)));
-        assert!(matches!(exchange(One(id, object.clone()), true, id).await, Err(FetchError::Busy)));
-        assert!(matches!(exchange(One(other, object), false, other).await, Err(FetchError::WrongHash)));
+        assert!(matches!(exchange(One(id, object.clone()), false, other).await, Err(RequestError::NotHeld)));
+        assert!(matches!(exchange(One(id, object.clone()), true, id).await, Err(RequestError::Busy)));
+        assert!(matches!(exchange(One(other, object), false, other).await, Err(RequestError::WrongHash)));
     }
 
     #[tokio::test]
@@ -233,7 +233,7 @@ mod tests {
         };
         let id = ObjectId(Hash::of(b"any"));
         let (result, ()) = tokio::join!(fetch(asker.compat(), &id), answer);
-        assert!(matches!(&result, Err(error @ FetchError::NotHeld) if !error.is_offence()), "{result:?}");
+        assert!(matches!(&result, Err(error @ RequestError::NotHeld) if !error.is_offence()), "{result:?}");
 
         let object = Bytes::from_static(b"object");
         let id = ObjectId(Hash::of(&object));

@@ -85,7 +85,7 @@ fn after_handing_over_a_store_only_reads() {
     let complete = old.add_bytes(b"complete").unwrap();
     let partial = old.begin(index.clone()).unwrap();
     partial.write_run(0, run_bytes(&bytes, &index, 0, 3)).unwrap();
-    old.release_lock();
+    old.unlock();
 
     let new = open(dir.path());
     let taken = new.blob(&index.blob()).unwrap();

@@ -100,10 +100,10 @@ fn release(store: &Store, seed: u64, to: &Path) -> u64 {
     let (bytes, index) = blob(seed, 2 * MIB);
     let fetched = store.begin(index.clone()).unwrap();
     fetched.write_run(0, run_bytes(&bytes, &index, 0, 3)).unwrap();
-    let error = store.release_file(&index.blob(), to).unwrap_err();
+    let error = store.move_out(&index.blob(), to).unwrap_err();
     assert!(matches!(error, StoreError::Incomplete { .. }), "{error}");
     fetched.write_run(3, run_bytes(&bytes, &index, 3, index.count() - 3)).unwrap();
-    store.release_file(&index.blob(), to).unwrap();
+    store.move_out(&index.blob(), to).unwrap();
     assert_eq!(fs::read(to).unwrap(), bytes);
     // The mode is that of a new file with the umask of this process.
     let plain = to.with_extension("plain");
@@ -130,7 +130,7 @@ fn a_released_file_is_moved_and_still_served() {
     assert_eq!(fs::metadata(&to).unwrap().ino(), inode, "it was copied");
     // The second time it is copied, because the first file no longer belongs to the store.
     let again = dir.path().join("again");
-    store.release_file(&blob(4, 2 * MIB).1.blob(), &again).unwrap();
+    store.move_out(&blob(4, 2 * MIB).1.blob(), &again).unwrap();
     assert!(to.exists() && fs::metadata(&again).unwrap().ino() != inode);
     drop(store);
     assert!(open(&dir.path().join("store")).blobs().is_empty());
@@ -143,7 +143,7 @@ fn a_file_that_cannot_be_released_stays() {
     let id = store.add_bytes(&noise(5, MIB)).unwrap().blob;
     fs::create_dir_all(dir.path().join("full/of")).unwrap();
     for to in ["none/file", "full"] {
-        assert!(store.release_file(&id, &dir.path().join(to)).is_err(), "{to}");
+        assert!(store.move_out(&id, &dir.path().join(to)).is_err(), "{to}");
         let kept = store.blob(&id).unwrap();
         assert!(kept.is_complete() && !kept.is_lent() && kept.path().exists());
         assert_eq!(fs::metadata(kept.path()).unwrap().mode() & 0o777, 0o444);

@@ -96,7 +96,7 @@ fn a_reader_sees_everything_and_changes_nothing() {
         reader.add_file(&file, &|_| ()).unwrap_err(),
         reader.adopt_file(&file, &|_| ()).unwrap_err(),
         reader.lend_file(&file, &|_| ()).unwrap_err(),
-        reader.release_file(&complete.blob, &dir.path().join("out")).unwrap_err(),
+        reader.move_out(&complete.blob, &dir.path().join("out")).unwrap_err(),
         reader.scratch().unwrap_err(),
         reader.forget(&complete.blob).unwrap_err(),
         reader.gc().unwrap_err(),

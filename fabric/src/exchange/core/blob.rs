@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::PeerKey;
 use super::announce::Announcer;
-use super::fetch::Fetch;
+use super::fetch::FetchState;
 use super::governor::Governor;
 use super::grid::Grid;
 use super::imports::Imports;
@@ -15,6 +14,7 @@ use super::share::Share;
 use super::time::Time;
 use super::view::{Side, View};
 use crate::bitfield::Bitfield;
+use crate::id::NodeId;
 
 /// A blob that is held, partly held, or wanted.
 #[derive(Debug)]
@@ -34,11 +34,11 @@ pub(crate) struct Blob {
     /// Neighbours in other racks, and the cells that must come from there.
     far: BTreeSet<Slot>,
     pub(crate) imports: Option<Box<Imports>>,
-    pub(crate) fetch: Option<Fetch>,
+    pub(crate) fetch: Option<FetchState>,
     /// Cells that are fetched before all others.
     pub(crate) first: Range<u32>,
     /// Bytes that each neighbour sent for the last fetch.
-    pub(crate) sources: BTreeMap<PeerKey, u64>,
+    pub(crate) sources: BTreeMap<NodeId, u64>,
     /// The part to keep, if this node need not hold the whole blob.
     pub(crate) share: Option<Box<Share>>,
     pub(crate) governor: Governor,

@@ -16,7 +16,7 @@ pub struct RequestId(pub u64);
 
 /// The state of one fetch. The requests themselves are [`Flight`]s, kept for all blobs together.
 #[derive(Debug)]
-pub(crate) struct Fetch {
+pub(crate) struct FetchState {
     /// Cells that are not complete.
     pub(crate) missing: Bitfield,
     /// Cells requested, and for those with several requests how many more than one.
@@ -32,7 +32,7 @@ pub(crate) struct Fetch {
     pub(crate) behind: bool,
 }
 
-impl Fetch {
+impl FetchState {
     /// Starts to fetch all cells but `held`.
     pub(crate) fn new(now: Time, held: &Bitfield) -> Self {
         Self {

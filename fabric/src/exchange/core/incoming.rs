@@ -5,16 +5,16 @@ use super::super::message::Message;
 use super::peer::Slot;
 use super::share::RULE;
 use super::time::Time;
-use super::{Core, Output, PeerKey};
+use super::{Core, Output};
 use crate::bitfield::{Bitfield, Run};
-use crate::id::BlobId;
+use crate::id::{BlobId, NodeId};
 
 /// Work of handling any message, in cells: see [`Peer::charge`](super::peer::Peer::charge).
 const MESSAGE: u64 = 16;
 
 impl Core {
     /// Handles a message from `key`. Ignores unknown peers and unknown blobs, but remembers interest in the latter.
-    pub fn message(&mut self, now: Time, key: PeerKey, message: &Message) {
+    pub fn message(&mut self, now: Time, key: NodeId, message: &Message) {
         let Some(&slot) = self.slots.get(&key) else { return };
         let id = message.blob();
         if let Err(why) = self.check(now, slot, message) {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use super::PeerHint;
 use super::rate::Rate;
 use super::time::{MS, SECOND, Time};
-use super::{PeerHint, PeerKey};
-use crate::id::BlobId;
+use crate::id::{BlobId, NodeId};
 
 /// A neighbour's number in this core.
 pub(crate) type Slot = u32;
@@ -66,7 +66,7 @@ impl Work {
 /// A neighbour.
 #[derive(Debug)]
 pub(crate) struct Peer {
-    pub(crate) key: PeerKey,
+    pub(crate) key: NodeId,
     pub(crate) hint: PeerHint,
     pub(crate) rate: Rate,
     /// After a failure it is not asked before this time.
@@ -89,7 +89,7 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    pub(crate) fn new(now: Time, key: PeerKey, hint: PeerHint) -> Self {
+    pub(crate) fn new(now: Time, key: NodeId, hint: PeerHint) -> Self {
         Self {
             key,
             hint,

@@ -10,7 +10,7 @@ use crate::bitfield::Bitfield;
 
 /// The cells to choose from. All bitfields are over cells and of equal length.
 #[derive(Clone)]
-pub(crate) struct Choice<'a> {
+pub(crate) struct Picker<'a> {
     /// Cells that are not complete.
     pub(crate) missing: &'a Bitfield,
     /// Cells that have been requested.
@@ -24,7 +24,7 @@ pub(crate) struct Choice<'a> {
     pub(crate) only: Option<&'a Bitfield>,
 }
 
-impl Choice<'_> {
+impl Picker<'_> {
     /// Returns the rarest cell. Among equally rare ones it is the first at or after `start`, cyclically: a random
     /// `start` makes nodes with the same view choose differently.
     pub(crate) fn rarest(&self, start: u32) -> Option<u32> {
@@ -101,7 +101,7 @@ mod tests {
             let only = field(|cell| cell.4);
             let only = restricted.then_some(&only);
             let window = window.0..window.1;
-            let choice = Choice { missing: &missing, busy: &busy, held: &held, holders: &holders, window, only };
+            let choice = Picker { missing: &missing, busy: &busy, held: &held, holders: &holders, window, only };
             let count = u32::try_from(cells.len()).unwrap();
             let words = count.div_ceil(64).max(1);
             let start = start % (words * 64);

@@ -1,9 +1,9 @@
 //! Rendezvous hashing: orders nodes for each item, alike on all nodes and without communication.
 
-use super::PeerKey;
+use crate::id::NodeId;
 
 /// Returns the number that stands for a node in [`rank`].
-pub(crate) fn name(key: PeerKey) -> u64 {
+pub(crate) fn name(key: NodeId) -> u64 {
     key.0.first_bits()
 }
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Core, PeerKey};
-use crate::id::BlobId;
+use super::Core;
+use crate::id::{BlobId, NodeId};
 
 /// The state of one blob.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub struct BlobReport {
 impl Core {
     /// Returns the verified bytes fetched from each neighbour.
     #[must_use]
-    pub fn fetched(&self) -> BTreeMap<PeerKey, u64> {
+    pub fn fetched(&self) -> BTreeMap<NodeId, u64> {
         self.peers.values().map(|peer| (peer.key, peer.fetched)).collect()
     }
 
@@ -45,7 +45,7 @@ impl Core {
 
     /// Returns the bytes that each peer sent for the last fetch of a blob.
     #[must_use]
-    pub fn sources(&self, id: &BlobId) -> BTreeMap<PeerKey, u64> {
+    pub fn sources(&self, id: &BlobId) -> BTreeMap<NodeId, u64> {
         self.blobs.get(id).map(|blob| blob.sources.clone()).unwrap_or_default()
     }
 }

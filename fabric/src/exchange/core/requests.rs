@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::super::ban::{BadChunk, Ban};
 use super::super::event::ExchangeEvent;
-use super::fetch::{Fetch, Flight, RequestId};
+use super::fetch::{FetchState, Flight, RequestId};
 use super::peer::{Peer, Slot};
 use super::schedule::STARVING;
 use super::time::Time;
@@ -59,7 +59,7 @@ impl Core {
             Ok(()) => self.delivered(now, &flight),
             Err(failure) => self.failed(now, id, &flight, failure),
         }
-        let lacks = |fetch: &Fetch| flight.cells.clone().any(|cell| fetch.missing.has(cell));
+        let lacks = |fetch: &FetchState| flight.cells.clone().any(|cell| fetch.missing.has(cell));
         let mut again = false;
         if let Some(blob) =
             self.blobs.get_mut(&flight.blob).filter(|blob| blob.fetch.as_ref().is_some_and(lacks))
@@ -84,7 +84,7 @@ impl Core {
 
     /// Ends the fetches that lack nothing; true if there was one.
     fn end_fetches(&mut self, now: Time) -> bool {
-        let done = |fetch: &Fetch| fetch.missing.count() == 0;
+        let done = |fetch: &FetchState| fetch.missing.count() == 0;
         let whole = |id: &&BlobId| self.blobs.get(id).and_then(|blob| blob.fetch.as_ref()).is_none_or(done);
         let complete: Vec<BlobId> = self.fetches.values().filter(whole).copied().collect();
         for &id in &complete {
@@ -236,7 +236,7 @@ impl Core {
     /// Returns when the next request expires or may be raced, a rest ends, or a fetch starves.
     pub(super) fn request_deadline(&self) -> Option<Time> {
         let flights = self.expiries.first().map(|&(deadline, _)| deadline);
-        let racing = |fetch: &&Fetch| fetch.all_asked();
+        let racing = |fetch: &&FetchState| fetch.all_asked();
         let races = self
             .fetches
             .values()

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use super::super::message::Message;
 use super::blob::Blob;
-use super::fetch::Fetch;
+use super::fetch::FetchState;
 use super::peer::{Peer, Slot};
 use super::share::{RULE, Share, Sharer, Verdict};
 use super::time::Time;
@@ -36,7 +36,7 @@ pub struct ShareReport {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Review {
     /// Chunks to free now. The neighbours know that they are gone.
-    pub release: Vec<Run>,
+    pub free: Vec<Run>,
     /// The state of the share.
     pub report: ShareReport,
 }
@@ -69,7 +69,7 @@ impl Core {
         let verdicts = share.verdicts(id, sharers(&share, blob, peers));
         blob.keep_wanted(now, &mut share, &verdicts);
         let drops = !blob.governor.governing() && blob.drop_spare(now, &mut share, &verdicts);
-        let release = share.due(now, &blob.have);
+        let free = share.due(now, &blob.have);
         let mut report = ShareReport {
             sharers: u32::try_from(1 + sharers(&share, blob, peers).len()).unwrap_or(u32::MAX),
             copies: share.copies,
@@ -82,7 +82,7 @@ impl Core {
             self.send_bitfields(id);
         }
         self.fetch_only(now, id, missing);
-        Some(Review { release, report })
+        Some(Review { free, report })
     }
 
     /// Tells the interested neighbours which chunks this node holds.
@@ -111,7 +111,7 @@ impl Core {
         } else if let Some(fetch) = &mut blob.fetch {
             fetch.missing = missing;
         } else {
-            let mut fetch = Fetch::new(now, &blob.cells);
+            let mut fetch = FetchState::new(now, &blob.cells);
             fetch.missing = missing;
             blob.fetch = Some(fetch);
             blob.ask_all_again();

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use super::blob::Blob;
 use super::fetch::{Flight, RequestId, patience, span};
 use super::peer::{Slot, Work};
-use super::picker::Choice;
+use super::picker::Picker;
 use super::time::{MS, SECOND, Time};
 use super::view::View;
 use super::{Core, Output};
@@ -210,7 +210,7 @@ impl Core {
         };
         let starving = self.in_flight == 0 && now.since(fetch.progress) >= STARVING;
         let imports = blob.imports.as_ref().filter(|_| view.far && !starving);
-        let choice = Choice {
+        let choice = Picker {
             missing: &fetch.missing,
             busy: &fetch.busy,
             held: &view.cells,
@@ -220,10 +220,10 @@ impl Core {
         };
         let start = start % blob.grid.cells().max(1);
         let picked = if view.governed && !starving {
-            let choice = Choice { only: None, ..choice.clone() };
+            let choice = Picker { only: None, ..choice.clone() };
             std::iter::from_fn(|| view.offers.pop_front()).find(|&cell| choice.allows(cell))
         } else {
-            let first = Choice { window: blob.first.clone(), ..choice.clone() };
+            let first = Picker { window: blob.first.clone(), ..choice.clone() };
             let first = (!blob.first.is_empty()).then(|| first.rarest(start)).flatten();
             first.or_else(|| choice.rarest(start))
         };

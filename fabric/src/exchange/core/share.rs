@@ -19,7 +19,6 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::PeerKey;
 use super::grid::Grid;
 use super::rank::{name, rank};
 use super::time::{SECOND, Time};
@@ -43,30 +42,30 @@ const GRACE: u64 = 3 * SECOND;
 /// The share of a blob that this node keeps.
 #[derive(Debug)]
 pub(crate) struct Share {
-    me: PeerKey,
+    me: NodeId,
     pub(super) copies: u8,
     /// The cells of each part.
     pub(super) parts: Vec<Range<u32>>,
     /// Disconnected neighbours, and until when they count.
-    pub(super) absent: BTreeMap<PeerKey, Time>,
+    pub(super) absent: BTreeMap<NodeId, Time>,
     /// Chunks that were announced to be gone, and when.
     pub(super) leaving: Vec<(Time, Range<u32>)>,
 }
 
 /// A neighbour that shares, and the cells that it holds.
 pub(super) struct Sharer<'a> {
-    pub(super) key: PeerKey,
+    pub(super) key: NodeId,
     /// `None` while it is disconnected.
     pub(super) cells: Option<&'a Bitfield>,
 }
 
 impl Share {
-    pub(super) fn new(me: PeerKey, copies: u8, grid: &Grid) -> Self {
+    pub(super) fn new(me: NodeId, copies: u8, grid: &Grid) -> Self {
         Self { me, copies, parts: parts(grid), absent: BTreeMap::new(), leaving: Vec::new() }
     }
 
     /// Records that neighbour `key` has disconnected.
-    pub(crate) fn lost(&mut self, now: Time, key: PeerKey) {
+    pub(crate) fn lost(&mut self, now: Time, key: NodeId) {
         self.absent.insert(key, now.after(ABSENCE));
         if self.absent.len() > MAX_ABSENT {
             let oldest = self.absent.iter().min_by_key(|(_, until)| **until).map(|(&key, _)| key);
@@ -75,7 +74,7 @@ impl Share {
     }
 
     /// Records that neighbour `key` is connected and shares.
-    pub(crate) fn found(&mut self, key: PeerKey) {
+    pub(crate) fn found(&mut self, key: NodeId) {
         self.absent.remove(&key);
     }
 
@@ -126,7 +125,7 @@ fn parts(grid: &Grid) -> Vec<Range<u32>> {
 }
 
 /// Returns the rank of a node for a part of a blob. The nodes with the highest ranks hold it.
-fn rank_for(node: PeerKey, blob: BlobId, part: u32) -> (u64, PeerKey) {
+fn rank_for(node: NodeId, blob: BlobId, part: u32) -> (u64, NodeId) {
     (rank(name(node) ^ name(NodeId(blob.0)), part), node)
 }
 
@@ -147,7 +146,7 @@ mod tests {
     use crate::exchange::sim;
     use crate::id::Hash;
 
-    fn node(number: u32) -> PeerKey {
+    fn node(number: u32) -> NodeId {
         NodeId(Hash::of(&number.to_be_bytes()))
     }
 

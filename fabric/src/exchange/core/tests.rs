@@ -17,7 +17,7 @@ use crate::exchange::ban::BadChunk;
 use crate::exchange::sim;
 use crate::id::Hash;
 
-fn peer(number: u8) -> PeerKey {
+fn peer(number: u8) -> NodeId {
     NodeId(Hash::of(&[number]))
 }
 
@@ -95,8 +95,8 @@ fn any_step() -> impl Strategy<Value = Step> {
 struct World {
     core: Core,
     now: Time,
-    requests: BTreeMap<RequestId, (PeerKey, BlobId, Run)>,
-    bans: BTreeMap<PeerKey, Ban>,
+    requests: BTreeMap<RequestId, (NodeId, BlobId, Run)>,
+    bans: BTreeMap<NodeId, Ban>,
 }
 
 impl World {
@@ -162,7 +162,7 @@ impl World {
     }
 
     /// Answers everything honestly until nothing is left to do.
-    fn finish(&mut self, honest: PeerKey, id: BlobId) {
+    fn finish(&mut self, honest: NodeId, id: BlobId) {
         for _ in 0..10_000 {
             self.settle();
             if self.core.complete(&id) {
@@ -373,7 +373,7 @@ fn a_liar_is_banned_with_proof_and_nobody_else_is() {
 }
 
 /// Returns a request under way to `of`.
-fn request_of(world: &World, of: PeerKey) -> Option<(RequestId, Run)> {
+fn request_of(world: &World, of: NodeId) -> Option<(RequestId, Run)> {
     world.requests.iter().find(|(_, (peer, ..))| *peer == of).map(|(&id, &(.., run))| (id, run))
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::{broadcast, mpsc, oneshot};
 
-use super::super::core::{PeerHint, PeerKey, Priority, ShareReport};
+use super::super::core::{PeerHint, Priority, ShareReport};
 use super::super::event::ExchangeEvent;
 use super::super::message::Message;
 use super::super::source::ChunkSource;
@@ -15,7 +15,7 @@ use super::reuse::Reuse;
 use super::task::{Command, KnownBlob};
 use super::{Events, Report};
 use crate::content::BlobIndex;
-use crate::id::BlobId;
+use crate::id::{BlobId, NodeId};
 use crate::store::{Blob, Store};
 
 /// Sends commands to the exchange's task. Clones talk to the same task.
@@ -23,7 +23,7 @@ use crate::store::{Blob, Store};
 pub struct ExchangeHandle {
     pub(super) store: Store,
     pub(super) commands: mpsc::Sender<Command>,
-    pub(super) inbox: mpsc::Sender<(PeerKey, Message)>,
+    pub(super) inbox: mpsc::Sender<(NodeId, Message)>,
     pub(super) events: Events,
 }
 
@@ -31,7 +31,7 @@ impl ExchangeHandle {
     /// Adds a neighbour, whose chunks come from `source`. For a known neighbour it replaces source and hint.
     ///
     /// When this returns, messages of the neighbour can be delivered to the [inbox](Self::inbox).
-    pub async fn peer_up(&self, peer: PeerKey, source: Arc<dyn ChunkSource>, hint: PeerHint) {
+    pub async fn peer_up(&self, peer: NodeId, source: Arc<dyn ChunkSource>, hint: PeerHint) {
         let (reply, done) = oneshot::channel();
         self.command(Command::PeerUp(peer, source, hint, reply)).await;
         // Fails if the exchange has ended.
@@ -39,13 +39,13 @@ impl ExchangeHandle {
     }
 
     /// Removes a neighbour.
-    pub async fn peer_down(&self, peer: PeerKey) {
+    pub async fn peer_down(&self, peer: NodeId) {
         self.command(Command::PeerDown(peer)).await;
     }
 
     /// Returns the queue for messages of neighbours. Those of one neighbour must be in the order in which it sent them.
     #[must_use]
-    pub fn inbox(&self) -> mpsc::Sender<(PeerKey, Message)> {
+    pub fn inbox(&self) -> mpsc::Sender<(NodeId, Message)> {
         self.inbox.clone()
     }
 
@@ -126,7 +126,7 @@ impl ExchangeHandle {
         let Some(review) = review.await.map_err(|_| FetchError::Stopped)? else { return Ok(None) };
         if let Some(blob) = self.store.blob(blob) {
             on_pool(move || {
-                blob.withdraw(&review.release)?;
+                blob.withdraw(&review.free)?;
                 blob.trim()?;
                 Ok(())
             })

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::super::core::PeerKey;
+use crate::id::NodeId;
 use crate::store::{Blob, StoreError};
 
 /// The progress of a fetch.
@@ -20,7 +20,7 @@ pub struct Progress {
     /// Bytes per second that arrive, over all blobs, once measured.
     pub rate: Option<u64>,
     /// Bytes that each peer sent; empty until the blob is complete.
-    pub sources: BTreeMap<PeerKey, u64>,
+    pub sources: BTreeMap<NodeId, u64>,
     pub(super) end: Option<Result<(), FetchError>>,
 }
 

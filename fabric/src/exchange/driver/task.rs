@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::super::core::grid::Grid;
-use super::super::core::{Core, Failure, Output, PeerHint, PeerKey, Priority, RequestId, Review, Time};
+use super::super::core::{Core, Failure, Output, PeerHint, Priority, RequestId, Review, Time};
 use super::super::event::ExchangeEvent;
 use super::super::message::Message;
 use super::super::source::ChunkSource;
@@ -20,7 +20,7 @@ use super::reuse::{Copied, Reuse};
 use super::transfer::{Landed, Transfer};
 use super::{Events, Messenger, Report, SharedBlob};
 use crate::bitfield::Run;
-use crate::id::BlobId;
+use crate::id::{BlobId, NodeId};
 use crate::store::Blob;
 
 /// Bytes of buffers kept for reuse: a request under way for each of thirty neighbours.
@@ -31,8 +31,8 @@ const PROGRESS_PACE: Duration = Duration::from_millis(100);
 
 /// A command of a handle.
 pub(super) enum Command {
-    PeerUp(PeerKey, Arc<dyn ChunkSource>, PeerHint, oneshot::Sender<()>),
-    PeerDown(PeerKey),
+    PeerUp(NodeId, Arc<dyn ChunkSource>, PeerHint, oneshot::Sender<()>),
+    PeerDown(NodeId),
     Fetch { known: KnownBlob, reuse: Option<Reuse>, priority: Priority, reply: oneshot::Sender<Fetch> },
     First(BlobId, Run),
     Seed(KnownBlob),
@@ -70,7 +70,7 @@ impl KnownBlob {
         &self.blob
     }
 
-    fn end(&mut self, end: Result<BTreeMap<PeerKey, u64>, FetchError>) {
+    fn end(&mut self, end: Result<BTreeMap<NodeId, u64>, FetchError>) {
         let Some(fetch) = self.fetch.take() else { return };
         if let Some(copying) = fetch.copying {
             copying.cancel();
@@ -110,7 +110,7 @@ impl Buffers {
 pub(super) struct Task {
     pub(super) core: Core,
     pub(super) start: Instant,
-    pub(super) sources: BTreeMap<PeerKey, Arc<dyn ChunkSource>>,
+    pub(super) sources: BTreeMap<NodeId, Arc<dyn ChunkSource>>,
     pub(super) blobs: BTreeMap<BlobId, KnownBlob>,
     pub(super) transfers: JoinSet<Landed>,
     pub(super) cancels: BTreeMap<RequestId, CancellationToken>,
@@ -124,7 +124,7 @@ impl Task {
     pub(super) async fn run(
         mut self,
         mut commands: mpsc::Receiver<Command>,
-        mut messages: mpsc::Receiver<(PeerKey, Message)>,
+        mut messages: mpsc::Receiver<(NodeId, Message)>,
     ) {
         loop {
             let deadline = self.core.deadline().map(|at| self.start + Duration::from_micros(at.0));
@@ -297,7 +297,7 @@ impl Task {
         });
     }
 
-    fn end(&mut self, blob: &BlobId, end: Result<BTreeMap<PeerKey, u64>, FetchError>) {
+    fn end(&mut self, blob: &BlobId, end: Result<BTreeMap<NodeId, u64>, FetchError>) {
         if let Some(known) = self.blobs.get_mut(blob) {
             known.end(end);
         }
@@ -340,7 +340,7 @@ impl Task {
         }
     }
 
-    fn request(&mut self, id: RequestId, peer: PeerKey, blob: BlobId, run: Run, bytes: std::ops::Range<u64>) {
+    fn request(&mut self, id: RequestId, peer: NodeId, blob: BlobId, run: Run, bytes: std::ops::Range<u64>) {
         let (Some(source), Some(known)) = (self.sources.get(&peer), self.blobs.get(&blob)) else {
             let failure = Failure::Transport("no source for this peer".into());
             return self.core.finished(self.now(), id, Err(failure));

@@ -54,7 +54,7 @@ pub(super) struct Ask {
 
 /// The choice for one peer.
 #[derive(Debug)]
-pub(super) struct Choice {
+pub(super) struct RouteChoice {
     way: Way,
     /// Since when requests take the first route, if they do.
     since: Time,
@@ -70,7 +70,7 @@ pub(super) struct Choice {
     change: Option<Way>,
 }
 
-impl Choice {
+impl RouteChoice {
     pub(super) fn new(now: Time) -> Self {
         Self {
             way: Way::First,
@@ -96,7 +96,7 @@ impl Choice {
         Ask { way: self.way, begun: now, answers: self.answers, second_try: false }
     }
 
-    /// Whether the first route is to be probed now. The probe is under way until [`Choice::probed`].
+    /// Whether the first route is to be probed now. The probe is under way until [`RouteChoice::probed`].
     pub(super) fn probe(&mut self, now: Time) -> bool {
         let due = self.way == Way::Second && !self.probing && now >= self.retry;
         self.probing |= due;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::super::core::{Core, PeerKey, Time};
+use super::super::core::{Core, Time};
 use super::super::message::Message;
 use super::net::NodeIndex;
 use crate::bitfield::{Bitfield, Run};
@@ -21,7 +21,7 @@ pub(super) struct Life {
 }
 
 impl Life {
-    pub(super) fn key(self) -> PeerKey {
+    pub(super) fn key(self) -> NodeId {
         let mut bytes = [0; 32];
         let (node, number) = bytes.split_at_mut(4);
         node.copy_from_slice(&self.node.to_be_bytes());
@@ -31,7 +31,7 @@ impl Life {
         NodeId(Hash::from_bytes(bytes))
     }
 
-    pub(super) fn of(key: PeerKey) -> Self {
+    pub(super) fn of(key: NodeId) -> Self {
         let [a, b, c, d, e, f, g, h, ..] = *key.0.as_bytes();
         Self { node: u32::from_be_bytes([a, b, c, d]), number: u32::from_be_bytes([e, f, g, h]) }
     }

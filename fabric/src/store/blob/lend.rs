@@ -1,4 +1,4 @@
-//! Complete blobs in files outside of the store's directory: served in place for their owner, or released to a new one.
+//! Complete blobs in files outside of the store's directory: served in place for their owner, or moved to a new one.
 //!
 //! Only this process knows these blobs: the store directory has nothing of them. The store reads such a file and never
 //! writes, renames or removes it.
@@ -73,13 +73,13 @@ impl Store {
     /// # Errors
     /// [`StoreError::Incomplete`] if chunks are missing, [`StoreError::Io`] if `to` cannot be written: then the blob
     /// stays in the store.
-    pub fn release_file(&self, blob: &BlobId, to: &Path) -> Result<(), StoreError> {
+    pub fn move_out(&self, blob: &BlobId, to: &Path) -> Result<(), StoreError> {
         self.change(|| {
             let dir = self.dir();
             dir.check_lock()?;
             let incomplete = || StoreError::Incomplete { blob: *blob };
             let blob = self.blob(blob).ok_or_else(incomplete)?;
-            blob.release(&absolute(dir, to)?)?;
+            blob.move_to(&absolute(dir, to)?)?;
             self.shared.recent.lock().remove(&Item::Blob(blob.id()));
             // An index blob stays, because others fetch the index from it.
             let object = Some(dir.object(&blob.index().object_id()));
@@ -95,7 +95,7 @@ impl Store {
 }
 
 impl Blob {
-    fn release(&self, to: &Path) -> Result<(), StoreError> {
+    fn move_to(&self, to: &Path) -> Result<(), StoreError> {
         let _transition = self.transition.lock();
         if !self.is_complete() {
             return Err(StoreError::Incomplete { blob: self.id() });

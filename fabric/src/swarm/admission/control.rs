@@ -97,7 +97,7 @@ impl State {
         self.heads.read(|heads| heads.admits(node))
     }
 
-    /// Answers a dialler. If it is accepted, a connection is counted, which the caller must release.
+    /// Answers a dialler. If it is accepted, a connection is counted, for which the caller must make a guard.
     fn answer(&mut self, from: Remote, credentials: Credentials, fresh: BulkToken, now: Instant) -> Reply {
         let withdrawn = self.merge_all([&credentials.mine, &credentials.yours]);
         match self.decide(from.node, fresh) {
@@ -156,7 +156,7 @@ impl State {
         }
     }
 
-    fn release(&mut self, node: NodeId) {
+    fn disconnected(&mut self, node: NodeId) {
         if let Some(member) = self.connected.get_mut(&node) {
             member.connections = member.connections.saturating_sub(1);
             if member.connections == 0 {
@@ -325,7 +325,7 @@ pub(crate) struct ConnectionGuard {
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        self.control.state.lock().release(self.node);
+        self.control.state.lock().disconnected(self.node);
     }
 }
 

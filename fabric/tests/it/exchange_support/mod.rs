@@ -10,8 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use fabric::exchange::{
-    Ban, Exchange, ExchangeEvent, ExchangeHandle, Fetch, HttpSource, Message, Messenger, PeerHint, PeerKey,
-    Priority,
+    Ban, Exchange, ExchangeEvent, ExchangeHandle, Fetch, HttpSource, Message, Messenger, PeerHint, Priority,
 };
 use fabric::id::{BlobId, Hash, NodeId};
 use fabric::store::{Store, StoreOptions};
@@ -31,7 +30,7 @@ pub fn noise(seed: u64, len: usize) -> Vec<u8> {
     bytes
 }
 
-pub fn key(name: &str) -> PeerKey {
+pub fn key(name: &str) -> NodeId {
     NodeId(Hash::of(name.as_bytes()))
 }
 
@@ -42,7 +41,7 @@ pub async fn deserted() -> SocketAddr {
 
 /// One node.
 pub struct Node {
-    pub key: PeerKey,
+    pub key: NodeId,
     pub store: Store,
     pub handle: ExchangeHandle,
     pub server: Server,
@@ -53,38 +52,38 @@ pub struct Node {
 /// The switch that connects the nodes.
 #[derive(Clone, Default)]
 pub struct Switch {
-    handles: Arc<Mutex<BTreeMap<PeerKey, ExchangeHandle>>>,
+    handles: Arc<Mutex<BTreeMap<NodeId, ExchangeHandle>>>,
 }
 
 /// The messenger of one node: sends over the switch and only records bans.
 pub struct Wire {
-    me: PeerKey,
-    outgoing: mpsc::UnboundedSender<(PeerKey, Message)>,
-    bans: Mutex<BTreeMap<PeerKey, Ban>>,
+    me: NodeId,
+    outgoing: mpsc::UnboundedSender<(NodeId, Message)>,
+    bans: Mutex<BTreeMap<NodeId, Ban>>,
 }
 
 impl Wire {
     /// A messenger, and the messages that it is given.
-    pub fn new(me: PeerKey) -> (Self, mpsc::UnboundedReceiver<(PeerKey, Message)>) {
+    pub fn new(me: NodeId) -> (Self, mpsc::UnboundedReceiver<(NodeId, Message)>) {
         let (outgoing, messages) = mpsc::unbounded_channel();
         (Self { me, outgoing, bans: Mutex::default() }, messages)
     }
 }
 
 impl Messenger for Wire {
-    fn me(&self) -> PeerKey {
+    fn me(&self) -> NodeId {
         self.me
     }
 
-    fn send(&self, to: PeerKey, message: Message) {
+    fn send(&self, to: NodeId, message: Message) {
         let _ = self.outgoing.send((to, message));
     }
 
-    fn ban(&self, peer: PeerKey, ban: Ban) {
+    fn ban(&self, peer: NodeId, ban: Ban) {
         self.bans.lock().unwrap().insert(peer, ban);
     }
 
-    fn bans(&self) -> BTreeMap<PeerKey, Ban> {
+    fn bans(&self) -> BTreeMap<NodeId, Ban> {
         self.bans.lock().unwrap().clone()
     }
 }

@@ -56,7 +56,7 @@ impl Crowd {
         self.events.insert((at, self.posted), event);
     }
 
-    fn node(&self, key: PeerKey) -> usize {
+    fn node(&self, key: NodeId) -> usize {
         (0..)
             .zip(&self.cores)
             .find(|(number, _)| peer(*number) == key)

@@ -23,7 +23,7 @@ struct Giver {
 
 /// A request under way.
 struct Way {
-    peer: PeerKey,
+    peer: NodeId,
     blob: BlobId,
     run: Run,
     bytes: u64,
@@ -34,7 +34,7 @@ struct Way {
 struct Fetcher {
     core: Core,
     now: Time,
-    givers: BTreeMap<PeerKey, Giver>,
+    givers: BTreeMap<NodeId, Giver>,
     ways: BTreeMap<RequestId, Way>,
     /// The blobs that are complete, in that order, and when.
     complete: Vec<(BlobId, Time)>,

@@ -14,7 +14,7 @@ struct Working {
 
 /// A peer whose routes work or fail; requests and probes end at once.
 struct World {
-    choice: Choice,
+    choice: RouteChoice,
     now: Time,
     working: Working,
     probes: Vec<Time>,
@@ -24,7 +24,7 @@ struct World {
 impl World {
     fn new() -> Self {
         let working = Working { first: true, second: true };
-        Self { choice: Choice::new(Time(0)), now: Time(0), working, probes: vec![], changes: vec![] }
+        Self { choice: RouteChoice::new(Time(0)), now: Time(0), working, probes: vec![], changes: vec![] }
     }
 
     fn pass(&mut self, micros: u64) {
@@ -91,7 +91,7 @@ proptest! {
     fn no_order_of_results_breaks_the_choice(
         steps in prop::collection::vec((0_usize..4, 0_u8..6, 0_u64..3_000), 0..200),
     ) {
-        let (mut choice, mut now) = (Choice::new(Time(0)), Time(0));
+        let (mut choice, mut now) = (RouteChoice::new(Time(0)), Time(0));
         let mut asks: Vec<Option<Ask>> = vec![None; 4];
         for (slot, what, millis) in steps {
             now = now.after(millis * MS);
@@ -166,8 +166,8 @@ fn an_unstable_route_is_probed_less_and_less_often() {
 
 #[test]
 fn silence_counts_only_if_it_is_long_and_repeated() {
-    let mut choice = Choice::new(Time(0));
-    let wait = |choice: &mut Choice, from: Time, micros: u64| {
+    let mut choice = RouteChoice::new(Time(0));
+    let wait = |choice: &mut RouteChoice, from: Time, micros: u64| {
         let asks = [choice.begin(from), choice.begin(from), choice.begin(from)];
         // All are cancelled together.
         for ask in &asks {

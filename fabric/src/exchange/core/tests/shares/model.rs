@@ -32,7 +32,7 @@ pub(super) struct Swarm {
     pub(super) unnoticed: usize,
     /// Neighbours that a node connects to.
     pub(super) degree: usize,
-    pub(super) numbers: BTreeMap<PeerKey, usize>,
+    pub(super) numbers: BTreeMap<NodeId, usize>,
     /// Nodes that need more neighbours.
     pub(super) seeking: BTreeSet<usize>,
     rng: Rng,
@@ -51,7 +51,7 @@ pub(super) enum Event {
     Dies(usize),
 }
 
-fn key(node: usize) -> PeerKey {
+fn key(node: usize) -> NodeId {
     NodeId(Hash::of(&node.to_be_bytes()))
 }
 
@@ -144,7 +144,7 @@ impl Swarm {
 
     pub(super) fn act(&mut self, node: usize) {
         while let Some(output) = self.nodes[node].core.poll() {
-            let number = |swarm: &Self, peer: PeerKey| swarm.numbers[&peer];
+            let number = |swarm: &Self, peer: NodeId| swarm.numbers[&peer];
             match output {
                 Output::Request { id, peer, run, .. } => {
                     let peer = number(self, peer);
@@ -224,7 +224,7 @@ impl Swarm {
     pub(super) fn review(&mut self, node: usize) {
         let (now, blob) = (self.now, self.id());
         let Some(review) = self.nodes[node].core.review(now, blob, u64::MAX) else { return };
-        for chunk in review.release.iter().flat_map(|run| run.chunks()) {
+        for chunk in review.free.iter().flat_map(|run| run.chunks()) {
             assert!(self.nodes[node].store.remove(chunk), "freed twice");
             let left = self.holders(chunk);
             assert!(left + self.unnoticed >= usize::from(self.copies), "chunk {chunk} has {left} holders");

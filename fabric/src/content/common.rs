@@ -169,5 +169,5 @@ fn numbered(index: &BlobIndex) -> impl Iterator<Item = (u32, Chunk)> + '_ {
 }
 
 #[cfg(test)]
-#[path = "share_tests.rs"]
+#[path = "common_tests.rs"]
 mod tests;
