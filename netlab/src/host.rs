@@ -3,8 +3,9 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::events::EventLog;
@@ -14,38 +15,6 @@ use crate::{Cidr, Mac, Port, Process, Result, Switch};
 
 /// The interface of each host.
 const INTERFACE: &str = "eth0";
-
-/// Name and addresses of a new host.
-#[derive(Clone, Debug)]
-pub struct HostSpec {
-    /// Its name in the lab.
-    pub name: String,
-    /// Its Ethernet address; the lab chooses one if `None`.
-    pub mac: Option<Mac>,
-    /// Its addresses on `eth0`.
-    pub addresses: Vec<Cidr>,
-}
-
-impl HostSpec {
-    /// Makes a host without IP addresses.
-    #[must_use]
-    pub fn new(name: &str) -> HostSpec {
-        HostSpec { name: name.into(), mac: None, addresses: Vec::new() }
-    }
-
-    /// Sets the Ethernet address.
-    #[must_use]
-    pub fn mac(self, mac: Mac) -> HostSpec {
-        HostSpec { mac: Some(mac), ..self }
-    }
-
-    /// Adds an IP address.
-    #[must_use]
-    pub fn address(mut self, address: Cidr) -> HostSpec {
-        self.addresses.push(address);
-        self
-    }
-}
 
 /// A host of the lab. Clones are handles to the same host.
 #[derive(Clone)]
@@ -64,10 +33,15 @@ struct Inner {
 }
 
 impl Host {
-    pub(crate) fn create(shared: &Arc<Shared>, spec: &HostSpec, switch: &Switch) -> Result<Host> {
-        let name = spec.name.clone();
+    pub(crate) fn create(
+        shared: &Arc<Shared>,
+        name: &str,
+        address: Option<Cidr>,
+        switch: &Switch,
+    ) -> Result<Host> {
+        let name = name.to_owned();
         let stem = shared.claim_name(&name)?;
-        let mac = spec.mac.unwrap_or_else(|| shared.next_mac());
+        let mac = shared.next_mac();
         let namespace = shared.create_namespace(&stem)?;
         let port = switch.plug(&name, &namespace, INTERFACE, Some(mac))?;
         let events_path = shared.directory().join(format!("{stem}.events"));
@@ -86,7 +60,7 @@ impl Host {
             processes,
         }));
         host.0.shared.own(Stage::Node, host.0.clone());
-        for &address in &spec.addresses {
+        if let Some(address) = address {
             host.add_address(address)?;
         }
         Ok(host)
@@ -161,7 +135,7 @@ impl Host {
     /// # Errors
     /// When the program cannot be started.
     pub fn spawn(&self, name: &str, command: &mut Command) -> Result<Process> {
-        let mut processes = self.0.processes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut processes = self.0.processes.lock();
         let earlier = processes.iter().filter(|process| process.name() == name).count();
         let number = if earlier == 0 { String::new() } else { format!("-{}", earlier + 1) };
         let log = self.0.shared.directory().join(format!("{}.{name}{number}.log", self.0.stem));
@@ -199,7 +173,7 @@ impl Host {
 
 impl Owned for Inner {
     fn shut_down(&self) -> Result<()> {
-        for process in self.processes.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        for process in self.processes.lock().iter() {
             process.kill()?;
         }
         self.port.unplug()?;

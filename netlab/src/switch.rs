@@ -1,7 +1,8 @@
 //! A switch: a network namespace that holds a Linux bridge, and a second one while the switch is split.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::netns::Namespace;
@@ -33,7 +34,7 @@ impl Switch {
         let switch = Switch(Arc::new(inner));
         // Else the interfaces of the switch would send router solicitations and MLD reports.
         switch.namespace().disable_ipv6()?;
-        switch.add_bridge(BRIDGE)?;
+        add_bridge(switch.namespace(), BRIDGE)?;
         Ok(switch)
     }
 
@@ -55,14 +56,14 @@ impl Switch {
     /// When the switch is split already, or a port is gone or belongs to another switch.
     pub fn split(&self, away: &[&Port]) -> Result<()> {
         let bad = |problem| Error::Name { name: self.0.name.clone(), problem };
-        let mut is_split = self.0.is_split.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut is_split = self.0.is_split.lock();
         if *is_split {
             return Err(bad("the switch is split already: heal it first"));
         }
         if away.iter().any(|port| !port.belongs_to(self)) {
             return Err(bad("a port to split off belongs to another switch"));
         }
-        self.add_bridge(OTHER_BRIDGE)?;
+        add_bridge(self.namespace(), OTHER_BRIDGE)?;
         *is_split = true;
         for port in away {
             self.namespace().ip(&["link", "set", &port.bridged(), "master", OTHER_BRIDGE])?;
@@ -79,7 +80,7 @@ impl Switch {
     /// # Errors
     /// When the switch is gone.
     pub fn heal(&self) -> Result<()> {
-        let mut is_split = self.0.is_split.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut is_split = self.0.is_split.lock();
         if !*is_split {
             return Ok(());
         }
@@ -166,10 +167,6 @@ impl Switch {
 
     pub(crate) fn is_same(&self, other: &Switch) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
-    }
-
-    fn add_bridge(&self, name: &str) -> Result<()> {
-        add_bridge(self.namespace(), name)
     }
 
     fn note(&self, value: serde_json::Value) {

@@ -25,7 +25,6 @@ mod turns;
 mod upload;
 mod wire;
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +34,7 @@ pub use server::HttpServer;
 pub use upload::UploadLimit;
 pub use wire::{ByteStream, Wrapper};
 
-use crate::service_event::{EventSink, NoEvents};
+use crate::service_event::EventSink;
 
 /// Connections served at once. An idle one costs about 3 KiB, one that sends has the kernel's socket buffer (up to 4
 /// MiB) besides; a thousand peers and clients are more than one link feeds.
@@ -73,16 +72,10 @@ pub struct HttpConfig {
     pub head_deadline: Duration,
     /// Longest time in which a client takes no byte.
     pub stall: Duration,
-    /// Longest time in which a stream yields no byte.
-    pub source_stall: Duration,
-    /// How long answers may continue after the service is stopped.
-    pub drain: Duration,
-    /// `Retry-After` of a busy node, in seconds.
-    pub retry_after: u32,
     /// A layer between TCP and HTTP, such as TLS.
     pub wrapper: Option<Arc<dyn Wrapper>>,
     /// Receives the events.
-    pub events: Arc<dyn EventSink>,
+    pub events: EventSink,
 }
 
 impl Default for HttpConfig {
@@ -94,21 +87,8 @@ impl Default for HttpConfig {
             idle: IDLE,
             head_deadline: HEAD_DEADLINE,
             stall: STALL,
-            source_stall: SOURCE_STALL,
-            drain: DRAIN,
-            retry_after: RETRY_AFTER,
             wrapper: None,
-            events: Arc::new(NoEvents),
+            events: Arc::new(drop),
         }
-    }
-}
-
-impl fmt::Debug for HttpConfig {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HttpConfig")
-            .field("max_connections", &self.max_connections)
-            .field("max_downloads", &self.max_downloads)
-            .field("upload_limit", &self.upload_limit)
-            .finish_non_exhaustive()
     }
 }

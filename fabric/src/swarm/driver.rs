@@ -227,7 +227,7 @@ impl Driver {
         }
         self.links.tasks.shutdown().await;
         self.serving.tasks.shutdown().await;
-        self.shared.peers.write().unwrap_or_else(std::sync::PoisonError::into_inner).clear();
+        self.shared.peers.write().clear();
         self.shared.fetching.close();
     }
 
@@ -252,12 +252,7 @@ impl Driver {
 
     /// Sends a frame to a peer. If the peer is too slow, its session ends by itself.
     fn send(&self, to: NodeId, frame: &Frame) {
-        if let Some(peer) = self.links.peers.get(&to) {
-            match frame.encode() {
-                Ok(bytes) => drop(peer.link.send_frame(bytes)),
-                Err(error) => tracing::warn!(%error, "a frame cannot be sent"),
-            }
-        }
+        self.send_all([&to], frame);
     }
 
     /// Sends one frame to many peers, encoding it once.

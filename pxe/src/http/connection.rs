@@ -13,6 +13,7 @@ use bytes::{Buf, BytesMut};
 use tokio::time::{timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::RETRY_AFTER;
 use super::answer::{Answer, Content, FileMeta, content_follows};
 use super::body::{BodySender, SendError};
 use super::downloads::{Ask, Place};
@@ -21,8 +22,8 @@ use super::shared::Shared;
 use super::status::Status;
 use super::turns::{self, Turn, Turns};
 use super::wire::Wire;
-use crate::files::{FileError, FileRequest, ServedFile, Service, Slice, content_type_of};
-use crate::service_event::{Finished, Outcome, ServiceEvent, Transfer, micros};
+use crate::files::{FileError, FileRequest, Service, Slice, content_type_of};
+use crate::service_event::{Finished, Outcome};
 
 /// Initial size of a connection's buffer: most heads fit, and 1,024 idle connections hold 1 MiB.
 const BUFFER: usize = 1024;
@@ -36,6 +37,9 @@ const LINGER_BYTES: usize = 64 * 1024;
 const SLOW_CHECK: Duration = Duration::from_secs(5);
 /// The progress that it must have made: eight downloads that share a link of 50 Mbit/s make more.
 const SLOW_BYTES: u64 = 3 * 1024 * 1024;
+
+/// An answer, and whether all of it was sent.
+type Sent = (Answer, Result<(), SendError>);
 
 /// Why a connection has no further request.
 enum End {
@@ -133,11 +137,11 @@ impl Connection {
         };
         let keep_alive = head.keep_alive && !self.stop.is_cancelled();
         self.sent.store(0, Ordering::Relaxed);
-        let (answer, result) = match self.shared.files.open(&request).await {
-            Ok(file) => self.send_file(head, &request, &file, keep_alive).await,
+        let (answer, result) = match self.send_file(head, &request, keep_alive).await {
+            Ok(sent) => sent,
             Err(error) => self.send_text(Answer::file_error(&head.name, &error), head, keep_alive).await,
         };
-        self.finish(&request, &answer, started, &result);
+        self.finish(request.name, &answer, started, &result);
         match result {
             Ok(()) if keep_alive => Ok(()),
             Ok(()) => Err(End::Answered),
@@ -145,13 +149,14 @@ impl Connection {
         }
     }
 
+    /// Sends the requested file. After a [`FileError`] nothing has been sent.
     async fn send_file(
         &mut self,
         head: &RequestHead,
         request: &FileRequest,
-        file: &ServedFile,
         keep_alive: bool,
-    ) -> (Answer, Result<(), SendError>) {
+    ) -> Result<Sent, FileError> {
+        let file = self.shared.files.open(request).await?;
         let meta = FileMeta {
             len: file.body.len(),
             content_type: file.content_type.unwrap_or_else(|| content_type_of(&head.name)),
@@ -159,34 +164,19 @@ impl Connection {
         };
         let answer = Answer::file(head, meta);
         let Some(range) = content_follows(&answer, head.method) else {
-            return self.send_text(answer, head, keep_alive).await;
+            return Ok(self.send_text(answer, head, keep_alive).await);
         };
         let length = range.end - range.start;
         let ask = Ask::new(self.client.ip(), head.agent, &head.query);
-        let admitted = tokio::select! {
+        let place = tokio::select! {
             admitted = self.shared.downloads.admit(length, ask) => admitted,
-            () = self.stop.cancelled() => Err(FileError::Busy { retry_after: self.shared.config.retry_after }),
-        };
-        let place = match admitted {
-            Ok(place) => place,
-            Err(busy) => {
-                return self.send_text(Answer::file_error(&head.name, &busy), head, keep_alive).await;
-            }
-        };
-        let content = match file.body.slice(range.clone()).await {
-            Ok(content) => content,
-            Err(error) => {
-                return self.send_text(Answer::file_error(&head.name, &error), head, keep_alive).await;
-            }
-        };
-        if self.shared.config.events.listening() {
-            self.shared.config.events.record(ServiceEvent::Started(Transfer::of(request, range)));
-        }
+            () = self.stop.cancelled() => Err(FileError::Busy { retry_after: RETRY_AFTER }),
+        }?;
+        let content = file.body.slice(range).await?;
         // Memory is small, and a stream may have to wait for its source.
         let short = matches!(content, Slice::File { .. }) && Turns::concern(length);
         self.wire.unsent(if short { turns::UNSENT } else { u32::MAX });
         let turn = if short { self.shared.turns.next(self.client.ip()).await } else { None };
-        let active = self.shared.active();
         let head = answer.encode(false, head.http_1_0, keep_alive);
         let waits_for_client = give_back_if_slow(turn, place, &self.sent);
         let counters = [&self.sent, &self.shared.counters.bytes];
@@ -195,16 +185,10 @@ impl Connection {
             result = sender.answer(&head, content, length) => result,
             never = waits_for_client => match never {},
         };
-        drop(active);
-        (answer, result)
+        Ok((answer, result))
     }
 
-    async fn send_text(
-        &mut self,
-        answer: Answer,
-        head: &RequestHead,
-        keep_alive: bool,
-    ) -> (Answer, Result<(), SendError>) {
+    async fn send_text(&mut self, answer: Answer, head: &RequestHead, keep_alive: bool) -> Sent {
         let answer = answer.for_agent(head.agent);
         let bytes = answer.encode(head.method == Method::Head, head.http_1_0, keep_alive);
         let result = self.sender().head(&bytes).await;
@@ -214,17 +198,9 @@ impl Connection {
     /// Answers an invalid request. The connection must be closed then.
     async fn refuse(&mut self, refusal: &Refusal) -> Result<(), End> {
         let started = Instant::now();
-        let answer = Answer::refusal(refusal);
+        let answer = Answer::error(refusal.status, &refusal.reason);
         let result = self.sender().head(&answer.encode(false, false, false)).await;
-        let request = FileRequest {
-            service: Service::Http,
-            name: String::new(),
-            query: String::new(),
-            bearer: None,
-            client: self.client,
-            local: self.local,
-        };
-        self.finish(&request, &answer, started, &result);
+        self.finish(String::new(), &answer, started, &result);
         Err(if result.is_ok() { End::Answered } else { End::Broken })
     }
 
@@ -233,13 +209,7 @@ impl Connection {
         BodySender::new(&mut self.wire, self.client.ip(), counters, &self.shared.config)
     }
 
-    fn finish(
-        &self,
-        request: &FileRequest,
-        answer: &Answer,
-        started: Instant,
-        result: &Result<(), SendError>,
-    ) {
+    fn finish(&self, name: String, answer: &Answer, started: Instant, result: &Result<(), SendError>) {
         let outcome = match result {
             Ok(()) if answer.status.is_success() => Outcome::Complete,
             Ok(()) if answer.status == Status::InternalServerError => Outcome::Failed(text_of(answer)),
@@ -250,20 +220,15 @@ impl Connection {
             Err(error) => Outcome::Failed(error.to_string()),
         };
         self.shared.counters.finished(answer.status, &outcome);
-        let config = &self.shared.config;
-        if config.events.listening() {
-            let range = match &answer.content {
-                Content::File { range, .. } => range.clone(),
-                Content::None | Content::Text(_) => 0..0,
-            };
-            config.events.record(ServiceEvent::Finished(Finished {
-                transfer: Transfer::of(request, range),
-                status: Some(answer.status.code()),
-                bytes: self.sent.load(Ordering::Relaxed),
-                micros: micros(started.elapsed()),
-                outcome,
-            }));
-        }
+        (self.shared.config.events)(Finished {
+            service: Service::Http,
+            client: self.client,
+            name,
+            status: Some(answer.status.code()),
+            bytes: self.sent.load(Ordering::Relaxed),
+            elapsed: started.elapsed(),
+            outcome,
+        });
     }
 
     /// Closes the sending side and reads what the client still sends, within limits.

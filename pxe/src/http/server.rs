@@ -8,17 +8,17 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use nix::libc;
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::HttpConfig;
 use super::connection::Connection;
 use super::connections::{ConnectionState, Connections};
 use super::counters::HttpCounters;
@@ -26,6 +26,7 @@ use super::downloads::Downloads;
 use super::shared::Shared;
 use super::turns::Turns;
 use super::wire::Wire;
+use super::{DRAIN, HttpConfig, RETRY_AFTER};
 use crate::ending::Ending;
 use crate::files::BootFiles;
 
@@ -53,7 +54,7 @@ impl HttpServer {
         stop: CancellationToken,
     ) -> io::Result<Self> {
         let local_addr = listener.local_addr()?;
-        let downloads = Arc::new(Downloads::new(config.max_downloads, config.retry_after));
+        let downloads = Arc::new(Downloads::new(config.max_downloads, RETRY_AFTER));
         let shared = Arc::new(Shared {
             files,
             connections: Mutex::new(Connections::new(config.max_connections)),
@@ -62,10 +63,10 @@ impl HttpServer {
             turns: Turns::new(),
             config,
         });
-        let (counters, drain) = (Arc::clone(&shared.counters), shared.config.drain);
+        let counters = Arc::clone(&shared.counters);
         let abort = CancellationToken::new();
         let ended = tokio::spawn(accept(listener, shared, stop.clone(), abort.clone()));
-        Ok(Self { local_addr, counters, ending: Ending { stop, abort, drain, ended } })
+        Ok(Self { local_addr, counters, ending: Ending { stop, abort, ended } })
     }
 
     /// Returns the address of the listener.
@@ -80,10 +81,9 @@ impl HttpServer {
         &self.counters
     }
 
-    /// Waits until the service has stopped. Once the token is cancelled, answers may take the configured drain time.
+    /// Waits until the service has stopped. Once the token is cancelled, answers may take [`DRAIN`].
     pub async fn stopped(self) {
-        let drain = self.ending.drain;
-        self.ending.within(drain).await;
+        self.ending.within(DRAIN).await;
     }
 
     /// Like [`Self::stopped`], with `drain` as the drain time.
@@ -100,8 +100,8 @@ struct Open {
 
 impl Drop for Open {
     fn drop(&mut self) {
-        self.shared.counters.connections_open.fetch_sub(1, Relaxed);
-        self.shared.connections().closed(self.id);
+        self.shared.counters.stats.lock().connections_open -= 1;
+        self.shared.connections.lock().closed(self.id);
     }
 }
 
@@ -122,7 +122,7 @@ async fn accept(
             Err(error) => {
                 tracing::debug!(%error, "accepting an HTTP connection failed");
                 if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) {
-                    shared.connections().close_one();
+                    shared.connections.lock().close_one();
                 }
                 tokio::time::sleep(ERROR_PAUSE).await;
             }
@@ -142,13 +142,13 @@ fn begin(
     abort: &CancellationToken,
 ) {
     let client = canonical(client);
-    shared.counters.connections.fetch_add(1, Relaxed);
-    let opened = shared.connections().opened(client.ip());
+    shared.counters.stats.lock().connections += 1;
+    let opened = shared.connections.lock().opened(client.ip());
     let Some((id, state)) = opened else {
-        shared.counters.connections_refused.fetch_add(1, Relaxed);
+        shared.counters.stats.lock().connections_refused += 1;
         return;
     };
-    shared.counters.connections_open.fetch_add(1, Relaxed);
+    shared.counters.stats.lock().connections_open += 1;
     let open = Open { shared: Arc::clone(shared), id };
     // Both fail only if the client has gone already.
     let Ok(local) = stream.local_addr().map(canonical) else { return };
@@ -166,7 +166,7 @@ fn begin(
     tracker.spawn(async move {
         tokio::select! {
             () = serve => {}
-            () = close.cancelled() => drop(open.shared.counters.connections_refused.fetch_add(1, Relaxed)),
+            () = close.cancelled() => open.shared.counters.stats.lock().connections_refused += 1,
             () = abort.cancelled() => {}
         }
         drop(open);

@@ -1,7 +1,8 @@
 //! What the connections of a service share.
 
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::HttpConfig;
 use super::connections::Connections;
@@ -18,24 +19,4 @@ pub(super) struct Shared {
     pub(super) downloads: Arc<Downloads>,
     pub(super) turns: Turns,
     pub(super) connections: Mutex<Connections>,
-}
-
-impl Shared {
-    pub(super) fn connections(&self) -> MutexGuard<'_, Connections> {
-        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Counts an answer as under way until dropped.
-    pub(super) fn active(&self) -> impl Drop + use<> {
-        self.counters.active.fetch_add(1, Relaxed);
-        ActiveGuard(Arc::clone(&self.counters))
-    }
-}
-
-struct ActiveGuard(Arc<HttpCounters>);
-
-impl Drop for ActiveGuard {
-    fn drop(&mut self) {
-        self.0.active.fetch_sub(1, Relaxed);
-    }
 }

@@ -12,22 +12,22 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::net::UdpSocket;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::TftpConfig;
 use super::counters::TftpCounters;
 use super::packet::Packet;
 use super::table::{Table, TransferState, Verdict};
 use super::transfer::Job;
 use super::wire::{self, Arrival};
+use super::{DRAIN, TftpConfig};
 use crate::ending::Ending;
 use crate::files::BootFiles;
 
@@ -65,7 +65,7 @@ impl TftpServer {
         let local_addr = socket.local_addr()?;
         let socket = socket.into_std()?;
         let counters = Arc::new(TftpCounters::default());
-        let (drain, abort) = (config.drain, CancellationToken::new());
+        let abort = CancellationToken::new();
         let runtime = Builder::new_current_thread()
             .enable_all()
             .max_blocking_threads(READERS)
@@ -91,7 +91,7 @@ impl TftpServer {
             // Fails if the server was dropped.
             let _ = end.send(());
         })?;
-        Ok(Self { local_addr, counters, ending: Ending { stop, abort, drain, ended } })
+        Ok(Self { local_addr, counters, ending: Ending { stop, abort, ended } })
     }
 
     /// Returns the address of the listening socket.
@@ -106,10 +106,9 @@ impl TftpServer {
         &self.counters
     }
 
-    /// Waits until the service has stopped. Once the token is cancelled, transfers may take the configured drain time.
+    /// Waits until the service has stopped. Once the token is cancelled, transfers may take [`DRAIN`].
     pub async fn stopped(self) {
-        let drain = self.ending.drain;
-        self.ending.within(drain).await;
+        self.ending.within(DRAIN).await;
     }
 
     /// Like [`Self::stopped`], with `drain` as the drain time.
@@ -152,16 +151,16 @@ impl Service {
         match Packet::parse(datagram) {
             Ok(Packet::Rrq(_) | Packet::Wrq) => {}
             Ok(Packet::Ack(_) | Packet::Error { .. } | Packet::Unexpected) | Err(_) => {
-                self.counters.malformed.fetch_add(1, Relaxed);
+                self.counters.0.lock().malformed += 1;
                 return;
             }
         }
-        self.counters.requests.fetch_add(1, Relaxed);
-        let verdict = self.table().request(arrival.client, datagram);
+        self.counters.0.lock().requests += 1;
+        let verdict = self.table.lock().request(arrival.client, datagram);
         match verdict {
             Verdict::Begin(id, state) => self.begin(datagram.to_vec(), arrival, id, state),
-            Verdict::Repeated => drop(self.counters.repeated.fetch_add(1, Relaxed)),
-            Verdict::Full => drop(self.counters.over_bound.fetch_add(1, Relaxed)),
+            Verdict::Repeated => self.counters.0.lock().repeated += 1,
+            Verdict::Full => self.counters.0.lock().over_bound += 1,
         }
     }
 
@@ -176,7 +175,7 @@ impl Service {
             state,
         };
         self.tracker.spawn(async move {
-            service.counters.active.fetch_add(1, Relaxed);
+            service.counters.0.lock().active += 1;
             let report = tokio::select! {
                 report = job.run(&datagram) => Some(report),
                 () = service.abort.cancelled() => None,
@@ -184,12 +183,8 @@ impl Service {
             if let Some(report) = report {
                 service.counters.finished(&report);
             }
-            service.counters.active.fetch_sub(1, Relaxed);
-            service.table().finished(arrival.client, id);
+            service.counters.0.lock().active -= 1;
+            service.table.lock().finished(arrival.client, id);
         });
-    }
-
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

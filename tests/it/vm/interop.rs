@@ -11,7 +11,7 @@ use crate::cluster::assets::RootKind;
 use crate::cluster::{Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE};
 use anyhow::{Context, ensure};
 use netlab::pcap::DhcpKind;
-use netlab::{Cidr, Firmware, Host, HostSpec, Mac, MachineSpec, Uefi, UefiBoot, wait_until};
+use netlab::{Cidr, Firmware, Host, Mac, MachineSpec, Uefi, UefiBoot, wait_until};
 
 const SITE: &str = "10.77.3.254/22";
 /// The pool of the other DHCP server, outside of the fabric's pool.
@@ -23,8 +23,7 @@ const SMALL_MEMORY_MIB: u32 = 288;
 const UEFI_MEMORY_MIB: u32 = 384;
 
 fn site_host(cluster: &Cluster) -> anyhow::Result<Host> {
-    let spec = HostSpec::new("site").address(SITE.parse::<Cidr>()?);
-    Ok(cluster.lab().host_with(&spec, cluster.switch())?)
+    Ok(cluster.lab().host_at("site", SITE.parse::<Cidr>()?, cluster.switch())?)
 }
 
 fn start_dnsmasq(cluster: &Cluster, more: &[&str]) -> anyhow::Result<Host> {
@@ -189,7 +188,7 @@ fn d13_ipxe_asks_for_its_script_without_waiting_for_others() -> anyhow::Result<(
     let origin = cluster.start_host("origin", cluster.make_home("origin")?, &["--dhcp", "full"])?;
     let without = time_to_script(&cluster, "a")?;
     origin.process.kill()?;
-    let script = format!("--dhcp-boot=http://{}/boot.ipxe", SITE.parse::<Cidr>()?.address);
+    let script = format!("--dhcp-boot=http://{}/boot.ipxe", SITE.parse::<Cidr>()?.addr());
     let site = start_dnsmasq(&cluster, &[&script])?;
     // The request is enough: the kernel accepts the connection.
     let _listener = site.run_in(|| TcpListener::bind("0.0.0.0:80"))??;

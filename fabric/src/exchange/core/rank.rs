@@ -1,11 +1,10 @@
 //! Rendezvous hashing: orders nodes for each item, alike on all nodes and without communication.
 
-use super::PeerKey;
+use crate::id::NodeId;
 
 /// Returns the number that stands for a node in [`rank`].
-pub(crate) fn name(key: PeerKey) -> u64 {
-    let [a, b, c, d, e, f, g, h, ..] = *key.0.as_bytes();
-    u64::from_be_bytes([a, b, c, d, e, f, g, h])
+pub(crate) fn name(key: NodeId) -> u64 {
+    key.0.first_bits()
 }
 
 /// Returns the rank of a node for an item: a cell, a part of a blob, or another node.

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use super::super::message::Message;
 use super::blob::Blob;
-use super::fetch::Fetch;
+use super::fetch::FetchState;
 use super::peer::{Peer, Slot};
 use super::share::{RULE, Share, Sharer, Verdict};
 use super::time::Time;
@@ -36,7 +36,7 @@ pub struct ShareReport {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Review {
     /// Chunks to free now. The neighbours know that they are gone.
-    pub release: Vec<Run>,
+    pub free: Vec<Run>,
     /// The state of the share.
     pub report: ShareReport,
 }
@@ -69,7 +69,7 @@ impl Core {
         let verdicts = share.verdicts(id, sharers(&share, blob, peers));
         blob.keep_wanted(now, &mut share, &verdicts);
         let drops = !blob.governor.governing() && blob.drop_spare(now, &mut share, &verdicts);
-        let release = share.due(now, &blob.have);
+        let free = share.due(now, &blob.have);
         let mut report = ShareReport {
             sharers: u32::try_from(1 + sharers(&share, blob, peers).len()).unwrap_or(u32::MAX),
             copies: share.copies,
@@ -82,7 +82,7 @@ impl Core {
             self.send_bitfields(id);
         }
         self.fetch_only(now, id, missing);
-        Some(Review { release, report })
+        Some(Review { free, report })
     }
 
     /// Tells the interested neighbours which chunks this node holds.
@@ -105,14 +105,13 @@ impl Core {
     fn fetch_only(&mut self, now: Time, id: BlobId, missing: Bitfield) {
         let Some(blob) = self.blobs.get_mut(&id) else { return };
         if missing.count() == 0 {
-            if blob.fetch.take().is_some() {
-                self.drop_flights_for(id);
-                self.fetches.retain(|_, other| *other != id);
+            if blob.fetch.is_some() {
+                self.end_fetch(id);
             }
         } else if let Some(fetch) = &mut blob.fetch {
             fetch.missing = missing;
         } else {
-            let mut fetch = Fetch::new(now, &blob.cells);
+            let mut fetch = FetchState::new(now, &blob.cells);
             fetch.missing = missing;
             blob.fetch = Some(fetch);
             blob.ask_all_again();
@@ -140,7 +139,7 @@ impl Blob {
             let chunks = self.grid.chunks_of(cells.clone());
             let back: Vec<_> = leaving.extract_if(.., |(_, left)| chunks.contains(&left.start)).collect();
             for (_, chunks) in back {
-                self.keep(chunks, |announcer, cell, holders| announcer.add(now, cell, holders));
+                self.keep(now, chunks);
             }
         }
     }

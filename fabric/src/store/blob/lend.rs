@@ -1,4 +1,4 @@
-//! Complete blobs in files outside of the store's directory: served in place for their owner, or released to a new one.
+//! Complete blobs in files outside of the store's directory: served in place for their owner, or moved to a new one.
 //!
 //! Only this process knows these blobs: the store directory has nothing of them. The store reads such a file and never
 //! writes, renames or removes it.
@@ -73,14 +73,14 @@ impl Store {
     /// # Errors
     /// [`StoreError::Incomplete`] if chunks are missing, [`StoreError::Io`] if `to` cannot be written: then the blob
     /// stays in the store.
-    pub fn release_file(&self, blob: &BlobId, to: &Path) -> Result<(), StoreError> {
+    pub fn move_out(&self, blob: &BlobId, to: &Path) -> Result<(), StoreError> {
         self.change(|| {
             let dir = self.dir();
             dir.check_lock()?;
             let incomplete = || StoreError::Incomplete { blob: *blob };
             let blob = self.blob(blob).ok_or_else(incomplete)?;
-            blob.release(&absolute(dir, to)?)?;
-            self.recent().remove(&Item::Blob(blob.id()));
+            blob.move_to(&absolute(dir, to)?)?;
+            self.shared.recent.lock().remove(&Item::Blob(blob.id()));
             // An index blob stays, because others fetch the index from it.
             let object = Some(dir.object(&blob.index().object_id()));
             let object = object.filter(|_| blob.index().index_blob().is_none());
@@ -95,8 +95,8 @@ impl Store {
 }
 
 impl Blob {
-    fn release(&self, to: &Path) -> Result<(), StoreError> {
-        let _transition = self.transition();
+    fn move_to(&self, to: &Path) -> Result<(), StoreError> {
+        let _transition = self.transition.lock();
         if !self.is_complete() {
             return Err(StoreError::Incomplete { blob: self.id() });
         }
@@ -116,7 +116,7 @@ impl Blob {
         File::open(parent).and_then(|parent| parent.sync_all()).map_err(target)?;
         if !lent {
             self.dir.remove(&self.dir.blob(&self.id()))?;
-            self.state().phase = Phase::Lent(to.into());
+            self.state.lock().phase = Phase::Lent(to.into());
         }
         Ok(())
     }
