@@ -100,7 +100,7 @@ async fn carry_out(join: Join, request: Request, mut stream: UnixStream) -> std:
     }
 }
 
-/// Returns the next of `commands`; waits for ever if there are none.
+/// Returns the next of `commands`, or `None` if the node takes no commands.
 pub(super) async fn next_command(commands: &mut Option<mpsc::Receiver<String>>) -> Option<String> {
     commands.as_mut()?.recv().await
 }

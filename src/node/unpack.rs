@@ -28,9 +28,9 @@ const CHECK: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(10);
 /// Shortest time between two progress events.
 const PROGRESS_PACE: Duration = Duration::from_millis(250);
-/// Phase and remedy of failures: the first stage unpacks the root itself then.
+/// Phase and remedy of failures.
 const PHASE: &str = "unpack";
-const REMEDY: &str = "nothing: the root is unpacked after its download";
+const REMEDY: &str = "the first stage retries; if it keeps failing, check the free memory or disk space";
 /// Remedy if the root's blob cannot be deleted.
 pub(super) const STAYS: &str = "nothing: the root's blob stays in memory and serves others";
 
