@@ -42,8 +42,8 @@ check: ## check formatting and lints
 
 test: ## run all tests: core, simulation, loopback, namespaces, machines
 	@tests/setup.sh test
-	@tests/assets.sh kernel debian busybox >/dev/null
-	@$(MAKE) --no-print-directory check
+	@tests/assets.sh kernel debian busybox >/dev/null & assets=$$!; \
+	$(MAKE) --no-print-directory check || { kill $$assets 2>/dev/null; exit 1; }; wait $$assets
 	@tests/run.sh
 
 soak: ## run also the tests that take hours

@@ -37,6 +37,9 @@ if [ "$(id -u)" != 0 ]; then
     exit 1
 fi
 
+# Many tests wait for timeouts and slow links. One more test than there are processors uses that time.
+export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) + 1))}
+
 report=target/nextest/default/junit.xml
 rm -f "$report"
 code=0

@@ -21,9 +21,10 @@ const UEFI: &str = "uefi";
 const STUBBORN: Duration = Duration::from_secs(30);
 /// How long the health command may fail after the system has started, in seconds.
 const HEALTH_LIMIT: u64 = 60;
-/// The console and the event port of lab machines.
+/// The console and the event port of lab machines. Without `norandmaps` QEMU translates the same libraries again for every
+/// process.
 pub(crate) const KERNEL_ARGS: &str =
-    "console=ttyS0 systemd.log_target=kmsg printk.devkmsg=on bootfabric.events=/dev/ttyS1";
+    "console=ttyS0 systemd.log_target=kmsg printk.devkmsg=on norandmaps bootfabric.events=/dev/ttyS1";
 
 /// What to rehearse.
 #[derive(Debug)]

@@ -133,10 +133,10 @@ impl Assets {
     fn copy_cached(&self, kind: RootKind, disk: bool, home: &Path) -> anyhow::Result<()> {
         let cache = self.directory.join("images");
         fs::create_dir_all(&cache).with_context(|| format!("cannot make {}", cache.display()))?;
-        let lock = File::create(cache.join("lock")).context("cannot lock the image cache")?;
-        lock.lock().context("cannot lock the image cache")?;
         let root = self.root(kind)?;
         let name = if disk { format!("{}+disk", kind.name()) } else { kind.name().to_owned() };
+        let lock = File::create(cache.join(format!("{name}.lock"))).context("cannot lock the image cache")?;
+        lock.lock().context("cannot lock the image cache")?;
         let cached = cache.join(&name);
         // Holds the hash of the image's inputs; missing during a build.
         let marker = cache.join(format!("{name}.inputs"));
@@ -195,10 +195,13 @@ impl Assets {
 const VERSION: &str = "1";
 
 /// Kernel arguments of lab images: console on the first serial port, events on the second, systemd's messages in the
-/// kernel's log (on the console a login prompt would break them), no mitigations, which cost time and protect nothing
-/// here, and the hash of the root for the tests to check.
-const LAB_CMDLINE: &str = "console=ttyS0 mitigations=off net.ifnames=0 systemd.log_target=kmsg printk.devkmsg=on \
-     bootfabric.events=/dev/ttyS1 bootfabric.hash=yes";
+/// kernel's log (on the console a login prompt would break them), and the hash of the root for the tests to check.
+///
+/// The last line turns off hardening that is slow under emulation. Random addresses cost most: QEMU translates the same
+/// libraries again for every process.
+const LAB_CMDLINE: &str = "console=ttyS0 net.ifnames=0 systemd.log_target=kmsg printk.devkmsg=on \
+     bootfabric.events=/dev/ttyS1 bootfabric.hash=yes \
+     norandmaps mitigations=off init_on_alloc=0 cryptomgr.notests";
 
 fn run(command: &mut Command) -> anyhow::Result<()> {
     let output = command.output().with_context(|| format!("cannot run {:?}", command.get_program()))?;

@@ -9,8 +9,11 @@ use crate::Mac;
 /// QEMU's name for the network device, for its monitor.
 pub(super) const NETDEV: &str = "n0";
 
-/// TCG's cache of translated code. The default of at least 256 MiB exceeds the whole memory of a small guest.
-const TCG_CACHE_MIB: u32 = 64;
+/// TCG's cache of translated code. Only the part in use takes memory. QEMU translates everything again when it is full.
+const TCG_CACHE_MIB: u32 = 256;
+/// The emulated processor, without features that are slow to emulate: with ERMS and FSRM Linux copies memory byte by
+/// byte, and LA57 adds a level to the page tables.
+const TCG_CPU: &str = "max,erms=off,fsrm=off,la57=off";
 
 /// Files of a machine. QEMU runs in the lab's directory.
 pub(super) struct Files {
@@ -33,7 +36,7 @@ pub(super) fn arguments(spec: &MachineSpec, mac: Mac, accel: Accel, files: &File
     let mut words = Words::default();
     words.add("-name", &spec.name);
     words.add("-accel", &accelerator(accel));
-    words.add("-cpu", "max");
+    words.add("-cpu", if accel == Accel::Tcg { TCG_CPU } else { "max" });
     // Without graphics SeaBIOS and iPXE write to the first serial port. OVMF always does.
     let memory = spec.memory_mib;
     let shared = if files.wires.is_some() { ",memory-backend=ram" } else { "" };

@@ -307,10 +307,10 @@ fn crowd(name: &str, bytes: u64) -> anyhow::Result<()> {
             // One after the other, so that their order is known. The client itself reports an error.
             let _ = first_answer.recv();
         }
-        while running.iter().any(|client| !client.is_finished()) {
+        wait_until("all clients have finished", DEADLINE, || {
             most = most.max(http.counters().snapshot().downloads);
-            std::thread::yield_now();
-        }
+            running.iter().all(std::thread::ScopedJoinHandle::is_finished).then_some(())
+        })?;
         running
             .into_iter()
             .map(|client| client.join().unwrap_or_else(|_| bail!("a client panicked")))

@@ -196,7 +196,7 @@ fn members_reach_each_other_by_ssh_after_a_reboot() -> anyhow::Result<()> {
     };
     let boots = |name: &str, last: u8| -> anyhow::Result<MachineNode> {
         let spec = bench.cluster.spec(name).mac(Mac([0x52, 0x54, 0, 0, 9, last]));
-        let machine = bench.cluster.power_on_as(&spec.memory_mib(1024).cpus(2).reboots())?;
+        let machine = bench.cluster.power_on_as(&spec.memory_mib(1024).reboots())?;
         admit(machine.events())?;
         machine.booted(RootKind::Debian)?;
         Ok(machine)

@@ -87,6 +87,7 @@ impl Fabric {
             version,
             "--modules",
             "virtio",
+            "--no-root-modules",
             "--kernel",
             &kernel,
             "--program",

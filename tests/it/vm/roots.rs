@@ -31,7 +31,7 @@ const SERVICE: &str = "systemctl show -P MainPID bootfabric";
 const PATIENCE: Duration = Duration::from_secs(400);
 
 fn power_on(bench: &Debian, spec: MachineSpec) -> anyhow::Result<MachineNode> {
-    bench.cluster.power_on_as(&spec.memory_mib(MEMORY_MIB).cpus(2).reboots().failure("[fail]"))
+    bench.cluster.power_on_as(&spec.memory_mib(MEMORY_MIB).reboots().failure("[fail]"))
 }
 
 /// Runs `script`, which restarts the machine, and waits until the machine is up again. Returns the root's hash.
@@ -116,7 +116,7 @@ fn boots(bench: &Debian, machine: &MachineNode) -> anyhow::Result<String> {
 fn an_overlay_root_survives_upgrades_and_a_kexec() -> anyhow::Result<()> {
     let Some(bench) = Debian::new("overlay", Boot::Bios, &[])? else { return Ok(()) };
     let log_server = configured::prepare(&bench)?;
-    let machine = power_on(&bench, bench.cluster.spec("a"))?;
+    let machine = power_on(&bench, bench.cluster.spec("a").cpus(2))?;
     let hash = boots(&bench, &machine)?;
     configured::check(&bench, &machine, &log_server)?;
     mounted_from_the_blob(&bench, &machine)?;
@@ -260,7 +260,7 @@ fn each_mode_boots_with_the_other_firmware() -> anyhow::Result<()> {
 #[ignore = "soak: boots a Debian four times"]
 fn a_forced_kexec_works_where_nothing_is_left_of_the_root() -> anyhow::Result<()> {
     let Some(bench) = Debian::new("forced", Boot::Bios, &[])? else { return Ok(()) };
-    let machine = power_on(&bench, bench.cluster.spec("a"))?;
+    let machine = power_on(&bench, bench.cluster.spec("a").cpus(2))?;
     let hash = machine.booted(bench.cluster.root())?;
     let forced = "rm -rf /usr /etc; /run/bootfabric/bin/bootfabric node kexec --force";
     for _ in 0..3 {
