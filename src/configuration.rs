@@ -215,10 +215,15 @@ impl Configuration {
         Ok((Self { files: Arc::new(others), secrets: Arc::new(secrets), ..checked }, problems))
     }
 
-    fn named_secrets(&self) -> BTreeSet<String> {
+    /// Returns the system settings of all sections.
+    fn layers(&self) -> impl Iterator<Item = &SystemLayer> {
         let shared = self.system.iter().chain(self.groups.values()).map(Arc::as_ref);
         let own = self.machines.values().flat_map(|machine| &machine.systems).map(Arc::as_ref);
-        let files = shared.chain(own).chain(self.systems.values()).flat_map(|layer| layer.files.values());
+        shared.chain(own).chain(self.systems.values())
+    }
+
+    fn named_secrets(&self) -> BTreeSet<String> {
+        let files = self.layers().flat_map(|layer| layer.files.values());
         let secrets = files.filter_map(|entry| match entry {
             layer::Entry::Is(file) => Some(file.secret.as_ref()?.get_ref().clone()),
             layer::Entry::Removed => None,

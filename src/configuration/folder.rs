@@ -81,14 +81,14 @@ fn read_folder(
     Ok(())
 }
 
-/// Writes all files into a new or empty folder. Only their owner may read secrets.
+/// Writes all files into a new or empty folder. Only their owner may read those that could be secret.
 pub(crate) fn write(folder: &Path, files: &ConfigurationFiles) -> anyhow::Result<()> {
     fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let is_empty = fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_none());
     ensure!(is_empty, "{} is not empty: specify a new directory", folder.display());
-    let secrets = super::compare::secrets(files);
+    let public = super::compare::printable(files);
     for (name, content) in files {
-        let mode = if secrets.contains(name) { 0o600 } else { 0o666 };
+        let mode = if public.contains(name) { 0o666 } else { 0o600 };
         let path = folder.join(name);
         if let Some(parent) = path.parent() {
             fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;

@@ -265,13 +265,13 @@ impl File {
 
 impl Layered for File {
     fn cover(&mut self, above: &Self) {
+        if above.secret.is_some() && self.contents().any(|(field, _)| field != "secret") {
+            // A mode that was chosen for public content must not expose a secret.
+            self.mode = None;
+        }
         if above.contents().next().is_some() {
             let Self { text, template, source, secret, link, .. } = above.clone();
             *self = Self { text, template, source, secret, link, ..std::mem::take(self) };
-        }
-        if above.secret.is_some() {
-            // A mode that was chosen for public content must not expose a secret.
-            self.mode = None;
         }
         self.mode.cover(&above.mode);
         self.owner.cover(&above.owner);

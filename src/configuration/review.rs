@@ -16,7 +16,7 @@ use toml::de::DeTable;
 
 use super::file::{Layer, Written, field};
 use super::layer::{Entry, Interface, SystemLayer};
-use super::system::{Asked, Os, System, present};
+use super::system::{Asked, Os, System};
 use super::text::Texts;
 use super::words::InterfaceAddress;
 use super::{Configuration, Problem, Problems};
@@ -81,6 +81,7 @@ impl Configuration {
             }
         }
         problems.extend(self.try_networks(texts));
+        problems.extend(self.without_content(texts));
         problems
     }
 
@@ -91,11 +92,33 @@ impl Configuration {
         let address = self.addresses_of(name).is_empty().then(|| self.link.network.hosts().0);
         let (system, mut problems) = self.system(Asked { machine, name, address, os });
         problems.extend(clashes(&system, texts));
-        problems.extend(incomplete(self.system_layer(machine, os), &system, texts));
         for problem in &mut problems {
             problem.why.push_str(&format!(" (for {name})"));
         }
         problems
+    }
+
+    /// Finds files and packages to which no layer gives any content.
+    fn without_content(&self, texts: &Texts<'_>) -> Vec<Problem> {
+        const FILES: (&str, &str) = ("files", "`text`, `template`, `source`, `secret` or `link`");
+        const PACKAGES: (&str, &str) = ("packages", "`run`, `unpack` or `container`");
+        let mut has_content = BTreeMap::<_, bool>::new();
+        for layer in self.layers() {
+            for (path, file) in &layer.files {
+                let Entry::Is(file) = file else { continue };
+                *has_content.entry((FILES, &path.0)).or_default() |= file.contents().next().is_some();
+            }
+            for (name, package) in &layer.packages {
+                let Entry::Is(package) = package else { continue };
+                *has_content.entry((PACKAGES, &name.0)).or_default() |= package.kinds().next().is_some();
+            }
+        }
+        has_content.retain(|_, has| !*has);
+        let problems = has_content.into_keys().map(|((kind, fields), name)| {
+            let at = find(&texts.parse().0, kind, name).unwrap_or_default();
+            Problem::new(texts, &at, field(kind, name), format!("it has no content: set {fields}"))
+        });
+        problems.collect()
     }
 
     /// Resolves the network of each machine.
@@ -183,21 +206,6 @@ fn may_follow(problem: &Problem, cause: &Problem) -> bool {
     };
     // A syntax error has no field and can hide anything.
     cause.field.is_empty() || cause.field.split('.').skip(1).any(|name| inputs.contains(&name))
-}
-
-/// Finds files and packages that are missing from `system` because no layer gives them any content.
-fn incomplete(layer: SystemLayer, system: &System, texts: &Texts<'_>) -> Vec<Problem> {
-    let problem = |kind: &str, name: &str, fields: &str| {
-        let at = find(&texts.parse().0, kind, name).unwrap_or_default();
-        Problem::new(texts, &at, field(kind, name), format!("it has no content: set {fields}"))
-    };
-    let files = present(layer.files).filter(|(path, _)| !system.files.contains_key(&path.0));
-    let files =
-        files.map(|(path, _)| problem("files", &path.0, "`text`, `template`, `source`, `secret` or `link`"));
-    let packages = present(layer.packages).filter(|(name, _)| !system.packages.contains_key(&name.0));
-    files
-        .chain(packages.map(|(name, _)| problem("packages", &name.0, "`run`, `unpack` or `container`")))
-        .collect()
 }
 
 /// Finds duplicate UIDs and GIDs in one system.

@@ -209,7 +209,7 @@ impl Configuration {
         let templates = Templates::new(self, node, asked.os);
         let mut problems = Vec::new();
         let mut files = BTreeMap::new();
-        // `config check` rejects entries without content. They must not empty a file of the image.
+        // An entry may have its content in another machine's layer. It must not empty a file of the image.
         for (path, file) in present(layer.files).filter(|(_, file)| file.contents().next().is_some()) {
             let file = self.file(file, &layer.unit_names, &templates);
             files.insert(path.0, file.map_err(|problem| problems.push(problem)).ok());
@@ -393,7 +393,7 @@ impl Configuration {
 }
 
 /// Returns the entries that no layer has removed.
-pub(super) fn present<K: Ord, T>(entries: Entries<K, T>) -> impl Iterator<Item = (K, T)> {
+fn present<K: Ord, T>(entries: Entries<K, T>) -> impl Iterator<Item = (K, T)> {
     entries.into_iter().filter_map(|(name, entry)| match entry {
         Entry::Is(entry) => Some((name, entry)),
         Entry::Removed => None,

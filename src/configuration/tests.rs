@@ -270,10 +270,13 @@ fn the_documented_metrics_are_valid() {
 
 #[test]
 fn a_secret_does_not_inherit_the_mode_of_public_content() {
-    let text = "all.files.'/k' = {text = 'x', mode = '0644'}\nos.debian.files.'/k'.secret = 'key'\n";
-    let mut files = one_text(text);
-    files.insert("key".into(), b"s3cret".to_vec());
-    assert_eq!(system(&files, "node-1", DEBIAN).0.files["/k"].as_ref().unwrap().mode, None);
+    for (below, mode) in [("text", None), ("secret", Some(0o640))] {
+        let mut files = one_text(&format!(
+            "all.files.'/k' = {{{below} = 'key', mode = '0640'}}\nos.debian.files.'/k'.secret = 'key'"
+        ));
+        files.insert("key".into(), b"s3cret".to_vec());
+        assert_eq!(system(&files, "node-1", DEBIAN).0.files["/k"].as_ref().unwrap().mode, mode);
+    }
 }
 
 #[test]
@@ -555,6 +558,7 @@ fn an_operator_learns_what_single_machines_would_refuse() {
     let found = check(several, "{{ nod.name }}");
     assert_eq!(found.lines().count(), 4, "an invalid field hides nothing: {found}");
     assert_eq!(check("all.files.'/x'.template = 'none'", "").lines().count(), 1, "each is reported once");
+    assert_eq!(check("all.packages.x.timeout = 9\ngroup.gpu.packages.x.run = 't'\n", ""), "");
     let by_dhcp = "all.files.'/x'.template = 't'\nnode.n1.mac = '02:00:00:00:00:01'\n";
     assert_eq!(check(by_dhcp, "{{ node.address }} {{ {'rocky': 'b'}[os.id] }}"), "");
     assert_eq!(check("[os.own]\nadmin-group = 'staff'\n", ""), "");

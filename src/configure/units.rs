@@ -36,7 +36,7 @@ pub(super) fn plan(plan: &mut Planner<'_>) {
         let is_off = matches!(unit.state, Some(UnitState::Masked | UnitState::Disabled));
         if is_off && unit.text.is_none() && is_missing(plan, name) {
             plan.problem(format!(
-                "units.\"{name}\": the image has no such unit: correct the name, or remove the entry"
+                "units.\"{name}\": the image has no such unit: correct the name, or move it to an [os.ID] or a group"
             ));
         }
         match unit.state {
