@@ -8,7 +8,7 @@ use object::read::elf::{Dyn, FileHeader, ProgramHeader, SectionHeader};
 
 /// Why a file cannot be used as a program or library.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum ElfError {
+pub(crate) enum ElfError {
     /// Not an ELF file.
     #[error("not an ELF file")]
     NotElf,

@@ -46,7 +46,7 @@ pub mod uki;
 pub mod update;
 pub mod versions;
 
-pub use first_stage::{FirstStageError, Part, parts};
+pub use first_stage::{Part, parts};
 pub use kernel::KernelSource;
 pub use modules::{Absent, ModuleSet, SETS};
 pub use root::{RootSource, SQUASHFS_OPTIONS, Secret};

@@ -7,7 +7,9 @@ mod alias;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use anyhow::{Context, ensure};
 
 use crate::file_head;
 
@@ -16,27 +18,6 @@ const MAX_FILE: u64 = 32 << 20;
 
 /// How deep soft dependencies may refer to one another; real ones are one or two deep.
 const MAX_DEPTH: usize = 16;
-
-/// Why the module index cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum IndexError {
-    /// There are modules, but none for this kernel.
-    #[error("the first stage carries modules for {carried}, but the running kernel is {running}")]
-    OtherKernel {
-        /// Kernel versions that there are modules for.
-        carried: String,
-        /// The kernel's version.
-        running: String,
-    },
-    /// A file cannot be read.
-    #[error("cannot read the module index `{}`", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-}
 
 /// The name of a module, with `_` for `-`: the kernel and its tools treat the two alike.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -93,7 +74,7 @@ pub(crate) struct ModuleIndex {
 
 impl ModuleIndex {
     /// Reads the index in `directory` (`lib/modules/VERSION`). A file that is missing counts as empty.
-    pub(crate) fn open(directory: &Path) -> Result<Self, IndexError> {
+    pub(crate) fn open(directory: &Path) -> anyhow::Result<Self> {
         let read = |name| read(&directory.join(name));
         Ok(Self::parse(
             &read("modules.dep")?,
@@ -105,17 +86,18 @@ impl ModuleIndex {
 
     /// Reads the index of the kernel version `running` below `root` (`/lib/modules`).
     /// It is empty if there are no modules at all: such a kernel has its drivers built in.
-    pub(crate) fn of_kernel(root: &Path, running: &str) -> Result<Self, IndexError> {
+    pub(crate) fn of_kernel(root: &Path, running: &str) -> anyhow::Result<Self> {
         let directory = root.join(running);
         if !directory.is_dir() {
             let entries = std::fs::read_dir(root).into_iter().flatten().flatten();
             let mut carried: Vec<_> =
                 entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
             carried.sort();
-            if !carried.is_empty() {
-                let (carried, running) = (carried.join(", "), running.to_owned());
-                return Err(IndexError::OtherKernel { carried, running });
-            }
+            ensure!(
+                carried.is_empty(),
+                "the first stage carries modules for {}, but the running kernel is {running}",
+                carried.join(", ")
+            );
         }
         Self::open(&directory)
     }
@@ -206,11 +188,14 @@ impl<'a> LoadOrder<'a> {
     }
 }
 
-fn read(path: &Path) -> Result<String, IndexError> {
+/// Reads one file of an index. A missing file counts as empty.
+pub(crate) fn read(path: &Path) -> anyhow::Result<String> {
     match file_head::read(path, MAX_FILE) {
         Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
-        Err(source) => Err(IndexError::Read { path: path.to_owned(), source }),
+        Err(source) => {
+            Err(source).with_context(|| format!("cannot read the module index `{}`", path.display()))
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use std::io::{self, Read, Seek};
 use std::path::Path;
 use std::process::{ChildStdout, Stdio};
 
-use super::tool::{GZIP, Running, Tool, ToolError, XZ};
+use super::tool::{GZIP, Running, Tool, XZ};
 use crate::file_head;
 
 /// Largest window of a zstd archive (log2 of bytes): that of `zstd --ultra --long=31`.
@@ -24,20 +24,9 @@ pub(super) enum Unpacked {
     Program(ChildStdout, Running),
 }
 
-/// Why an archive cannot be read.
-#[derive(Debug, thiserror::Error)]
-pub enum ArchiveError {
-    /// The file itself.
-    #[error(transparent)]
-    File(#[from] io::Error),
-    /// The program that unpacks it.
-    #[error(transparent)]
-    Tool(#[from] ToolError),
-}
-
 impl Unpacked {
     /// Opens the file `path`.
-    pub(super) fn open(path: &Path) -> Result<Self, ArchiveError> {
+    pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
         let mut file = File::open(path)?;
         let mut head = Vec::new();
         file.by_ref().take(6).read_to_end(&mut head)?;
@@ -54,7 +43,7 @@ impl Unpacked {
         }
     }
 
-    fn through(tool: Tool, file: File) -> Result<Self, ArchiveError> {
+    fn through(tool: Tool, file: File) -> anyhow::Result<Self> {
         let mut command = tool.command()?;
         command.arg("-dc").stdin(file).stdout(Stdio::piped());
         let mut running = tool.start(command)?;
@@ -63,7 +52,7 @@ impl Unpacked {
     }
 
     /// Reads the rest and checks that unpacking succeeded: a damaged archive may look complete until its end.
-    pub(super) fn finish(mut self) -> Result<(), ArchiveError> {
+    pub(super) fn finish(mut self) -> anyhow::Result<()> {
         io::copy(&mut self, &mut io::sink())?;
         match self {
             Self::Program(stdout, running) => {
@@ -76,7 +65,7 @@ impl Unpacked {
 }
 
 /// Reads the file `path` and unpacks it as `suffix` says. Of a plain or zstd file it returns at most `limit` bytes.
-pub(super) fn read(path: &Path, suffix: Option<&OsStr>, limit: u64) -> Result<Vec<u8>, ArchiveError> {
+pub(super) fn read(path: &Path, suffix: Option<&OsStr>, limit: u64) -> anyhow::Result<Vec<u8>> {
     Ok(match suffix.and_then(OsStr::to_str) {
         Some("xz") => XZ.filter(&["-dc"], path)?,
         Some("gz") => GZIP.filter(&["-dc"], path)?,

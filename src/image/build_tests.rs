@@ -10,7 +10,6 @@ use super::super::kernel::sample_kernel;
 use super::super::progress::Silent;
 use super::super::versions;
 use super::*;
-use crate::image::FirstStageError;
 use crate::publish::{Fabric, Publication, Signer, publish};
 
 const KERNEL: &str = "6.1.0-1-amd64";
@@ -204,7 +203,7 @@ fn a_dynamic_program_is_refused() {
     let request = BuildRequest { program: shell, ..bench.request() };
     match bench.build(&request, &bench.place()) {
         Ok(_) => {}
-        Err(error) if matches!(error.downcast_ref(), Some(FirstStageError::Dynamic(_))) => {}
+        Err(error) if format!("{error:#}").contains("is not statically linked") => {}
         Err(other) => panic!("{other}"),
     }
 }

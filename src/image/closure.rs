@@ -7,9 +7,10 @@ use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::{Component, Path, PathBuf};
 
+use anyhow::{Context, bail, ensure};
 use object::elf::EM_X86_64;
 
-use crate::elf::{self, Elf, ElfError};
+use crate::elf::{self, Elf};
 
 /// Most libraries of one tool.
 const MAX_LIBRARIES: usize = 256;
@@ -18,59 +19,24 @@ const MAX_LIBRARIES: usize = 256;
 const LIBRARY_DIRS: [&str; 6] =
     ["/lib/x86_64-linux-gnu", "/usr/lib/x86_64-linux-gnu", "/lib64", "/usr/lib64", "/lib", "/usr/lib"];
 
-/// Why a tool cannot go into the first stage.
-#[derive(Debug, thiserror::Error)]
-pub enum ClosureError {
-    /// A file cannot be read.
-    #[error("cannot read `{}`", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// The file is not a program for this machine.
-    #[error("`{}` cannot go into the first stage (a script needs its interpreter: name that instead)", path.display())]
-    Program {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong.
-        source: ElfError,
-    },
-    /// A relative path: the tool will be at the same place in the first stage.
-    #[error("`{}` is not an absolute path without `..`: give the tool's full path", .0.display())]
-    Relative(PathBuf),
-    /// A library is not installed.
-    #[error("`{}` needs the library `{library}`, which is in none of {searched}: install its package", path.display())]
-    NoLibrary {
-        /// The file that needs it.
-        path: PathBuf,
-        /// Name of the library.
-        library: String,
-        /// The directories that were searched.
-        searched: String,
-    },
-    /// Too many libraries.
-    #[error("`{}` needs more than {MAX_LIBRARIES} libraries", .0.display())]
-    TooMany(PathBuf),
-}
-
 /// Returns the files that `tool` needs, itself first. Each must be at the same path in the first stage.
 ///
 /// # Errors
-/// [`ClosureError`]: not an absolute path, not a program, a library missing.
-pub(super) fn closure(tool: &Path) -> Result<Vec<PathBuf>, ClosureError> {
+/// If the path is not absolute, the file is not a program, or a library is missing.
+pub(super) fn closure(tool: &Path) -> anyhow::Result<Vec<PathBuf>> {
     if !tool.is_absolute() || tool.components().any(|part| part == Component::ParentDir) {
-        return Err(ClosureError::Relative(tool.to_owned()));
+        bail!("`{}` is not an absolute path without `..`: give the tool's full path", tool.display());
     }
     let mut files = vec![tool.to_owned()];
     let mut known: BTreeSet<PathBuf> = files.iter().cloned().collect();
     let mut next = 0;
     while let Some(path) = files.get(next).cloned() {
         next += 1;
-        if files.len() > MAX_LIBRARIES {
-            return Err(ClosureError::TooMany(tool.to_owned()));
-        }
+        ensure!(
+            files.len() <= MAX_LIBRARIES,
+            "`{}` needs more than {MAX_LIBRARIES} libraries",
+            tool.display()
+        );
         for found in direct(&path)? {
             if known.insert(found.clone()) {
                 files.push(found);
@@ -80,9 +46,12 @@ pub(super) fn closure(tool: &Path) -> Result<Vec<PathBuf>, ClosureError> {
     Ok(files)
 }
 
-fn direct(path: &Path) -> Result<Vec<PathBuf>, ClosureError> {
-    let file = std::fs::read(path).map_err(|source| ClosureError::Read { path: path.to_owned(), source })?;
-    let elf = Elf::parse(&file).map_err(|source| ClosureError::Program { path: path.to_owned(), source })?;
+fn direct(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let file = std::fs::read(path).with_context(|| format!("cannot read `{}`", path.display()))?;
+    let elf = Elf::parse(&file).with_context(|| {
+        let path = path.display();
+        format!("`{path}` cannot go into the first stage (a script needs its interpreter: name that instead)")
+    })?;
     let mut found: Vec<PathBuf> = elf.interpreter.iter().map(PathBuf::from).collect();
     let dirs = search_dirs(path, &elf.search);
     for library in &elf.needed {
@@ -92,10 +61,12 @@ fn direct(path: &Path) -> Result<Vec<PathBuf>, ClosureError> {
             dirs.iter().map(|dir| dir.join(library)).collect()
         };
         let hit = candidates.into_iter().find(|candidate| is_library(candidate));
-        found.push(hit.ok_or_else(|| ClosureError::NoLibrary {
-            path: path.to_owned(),
-            library: library.clone(),
-            searched: dirs.iter().map(|dir| dir.display().to_string()).collect::<Vec<_>>().join(", "),
+        found.push(hit.with_context(|| {
+            let searched = dirs.iter().map(|dir| dir.display().to_string()).collect::<Vec<_>>().join(", ");
+            format!(
+                "`{}` needs the library `{library}`, which is in none of {searched}: install its package",
+                path.display()
+            )
         })?);
     }
     Ok(found)
@@ -151,10 +122,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let script = dir.path().join("script");
         std::fs::write(&script, "#!/bin/sh\n").unwrap();
-        assert!(matches!(closure(&script), Err(ClosureError::Program { .. })));
-        assert!(matches!(closure(Path::new("bin/sh")), Err(ClosureError::Relative(_))));
-        assert!(matches!(closure(Path::new("/bin/../bin/sh")), Err(ClosureError::Relative(_))));
-        assert!(matches!(closure(Path::new("/no/such/tool")), Err(ClosureError::Read { .. })));
+        let error = |tool: &Path| closure(tool).unwrap_err().to_string();
+        assert!(error(&script).contains("cannot go into the first stage"));
+        assert!(error(Path::new("bin/sh")).contains("not an absolute path"));
+        assert!(error(Path::new("/bin/../bin/sh")).contains("not an absolute path"));
+        assert!(error(Path::new("/no/such/tool")).contains("cannot read"));
     }
 
     #[test]

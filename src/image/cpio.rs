@@ -4,9 +4,9 @@
 //! up.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::io::{self, Write};
 
+use anyhow::{bail, ensure};
 use cpio::NewcBuilder;
 
 /// Longest name, without its NUL: the kernel refuses what is longer than its `PATH_MAX` of 4096.
@@ -20,23 +20,6 @@ const DIRECTORY: u32 = 0o040_000;
 const FILE: u32 = 0o100_000;
 const SYMLINK: u32 = 0o120_000;
 const CHARACTER: u32 = 0o020_000;
-
-/// Why a file cannot go into an archive.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum CpioError {
-    /// An invalid name: empty, absolute, too long, or with `.`, `..`, empty parts or NUL.
-    #[error("`{0}` is not a valid name for a file in the first stage")]
-    Name(String),
-    /// Two entries with one name.
-    #[error("the first stage would contain `{0}` twice")]
-    Twice(String),
-    /// An entry below something that is not a directory.
-    #[error("`{0}` in the first stage is not a directory, but another file would be below it")]
-    NotADirectory(String),
-    /// The format counts in 32 bits.
-    #[error("`{0}` is too large for an initramfs: 4 GiB is the limit")]
-    TooLarge(String),
-}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Node {
@@ -60,26 +43,26 @@ pub(super) struct Archive {
 
 impl Archive {
     /// Adds a directory, mode 0755, and those above it, unless they exist.
-    pub(super) fn directory(&mut self, name: &str) -> Result<(), CpioError> {
+    pub(super) fn directory(&mut self, name: &str) -> anyhow::Result<()> {
         check(name)?;
         let ends = name.char_indices().filter(|&(_, c)| c == '/').map(|(at, _)| at).chain([name.len()]);
         for end in ends {
             let part = name.get(..end).unwrap_or(name);
             let new = Node { mode: DIRECTORY | 0o755, device: (0, 0), content: Vec::new() };
             if !self.nodes.entry(part.to_owned()).or_insert(new).is_directory() {
-                return Err(CpioError::NotADirectory(part.to_owned()));
+                bail!("`{part}` in the first stage is not a directory, but another file would be below it");
             }
         }
         Ok(())
     }
 
     /// Adds a regular file and the directories above it; `mode` are its permissions.
-    pub(super) fn file(&mut self, name: &str, mode: u32, content: Vec<u8>) -> Result<(), CpioError> {
+    pub(super) fn file(&mut self, name: &str, mode: u32, content: Vec<u8>) -> anyhow::Result<()> {
         self.add(name, Node { mode: FILE | (mode & 0o7777), device: (0, 0), content })
     }
 
     /// Adds a symbolic link.
-    pub(super) fn symlink(&mut self, name: &str, target: &str) -> Result<(), CpioError> {
+    pub(super) fn symlink(&mut self, name: &str, target: &str) -> anyhow::Result<()> {
         self.add(name, Node { mode: SYMLINK | 0o777, device: (0, 0), content: target.as_bytes().to_vec() })
     }
 
@@ -89,7 +72,7 @@ impl Archive {
         name: &str,
         mode: u32,
         device: (u32, u32),
-    ) -> Result<(), CpioError> {
+    ) -> anyhow::Result<()> {
         self.add(name, Node { mode: CHARACTER | (mode & 0o7777), device, content: Vec::new() })
     }
 
@@ -109,21 +92,17 @@ impl Archive {
         nodes.fold((0, 0), |(files, bytes), (_, node)| (files + 1, bytes + node.content.len() as u64))
     }
 
-    fn add(&mut self, name: &str, node: Node) -> Result<(), CpioError> {
+    fn add(&mut self, name: &str, node: Node) -> anyhow::Result<()> {
         check(name)?;
         if u32::try_from(node.content.len()).is_err() {
-            return Err(CpioError::TooLarge(name.to_owned()));
+            bail!("`{name}` is too large for an initramfs: 4 GiB is the limit");
         }
         if let Some((parent, _)) = name.rsplit_once('/') {
             self.directory(parent)?;
         }
-        match self.nodes.entry(name.to_owned()) {
-            Entry::Vacant(free) => {
-                free.insert(node);
-                Ok(())
-            }
-            Entry::Occupied(_) => Err(CpioError::Twice(name.to_owned())),
-        }
+        ensure!(!self.contains(name), "the first stage would contain `{name}` twice");
+        self.nodes.insert(name.to_owned(), node);
+        Ok(())
     }
 
     /// Writes the archive.
@@ -141,12 +120,13 @@ impl Archive {
     }
 }
 
-fn check(name: &str) -> Result<(), CpioError> {
+fn check(name: &str) -> anyhow::Result<()> {
     let good = name.len() <= MAX_NAME
         && !name.contains('\0')
         && name != TRAILER
         && name.split('/').all(|part| !matches!(part, "" | "." | ".."));
-    if good { Ok(()) } else { Err(CpioError::Name(name.chars().take(80).collect())) }
+    ensure!(good, "`{name:.80}` is not a valid name for a file in the first stage");
+    Ok(())
 }
 
 #[cfg(test)]

@@ -91,11 +91,14 @@ fn the_program_cpio_reads_it() {
 #[test]
 fn bad_names_and_clashes_are_refused() {
     for name in ["", "/etc", "a//b", "a/../b", "./a", "a/", "nul\0", TRAILER, &"x".repeat(5000)] {
-        assert!(matches!(Archive::default().file(name, 0, Vec::new()), Err(CpioError::Name(_))), "{name:?}");
+        let error = Archive::default().file(name, 0, Vec::new()).unwrap_err().to_string();
+        assert!(error.contains("is not a valid name"), "{name:?}");
     }
     let mut archive = sample();
-    assert_eq!(archive.file("init", 0o755, Vec::new()), Err(CpioError::Twice("init".into())));
-    assert_eq!(archive.file("init/x", 0, Vec::new()), Err(CpioError::NotADirectory("init".into())));
+    let error = archive.file("init", 0o755, Vec::new()).unwrap_err().to_string();
+    assert!(error.contains("`init` twice"), "{error}");
+    let error = archive.file("init/x", 0, Vec::new()).unwrap_err().to_string();
+    assert!(error.contains("`init` in the first stage is not a directory"), "{error}");
 }
 
 proptest! {

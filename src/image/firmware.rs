@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use anyhow::Context;
 use serde::Serialize;
 
-use super::archive::{self, ArchiveError};
+use super::archive;
 use crate::{elf, in_root};
 
 /// Most bytes of firmware in a first stage, unpacked: it is held in memory twice while the machine starts.
@@ -44,14 +45,6 @@ pub struct FirmwareReport {
     pub too_large: Vec<String>,
 }
 
-/// Why firmware cannot be read.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot read the firmware file `{}`", path.display())]
-pub struct FirmwareError {
-    path: PathBuf,
-    source: ArchiveError,
-}
-
 /// Returns the files that a module with the content `module` may request, without invalid names.
 pub(super) fn wanted_by(module: &[u8]) -> impl Iterator<Item = String> + '_ {
     let info = elf::section(module, b".modinfo").unwrap_or_default();
@@ -69,11 +62,11 @@ fn is_plain(name: &str) -> bool {
 /// firmware alone. Where there is no room for all, the largest are left out.
 ///
 /// # Errors
-/// [`FirmwareError`] for a file that exists and cannot be read.
+/// If a file exists and cannot be read.
 pub(super) fn find(
     wanted: &BTreeSet<String>,
     places: &[&Path],
-) -> Result<(BTreeMap<String, Vec<u8>>, FirmwareReport), FirmwareError> {
+) -> anyhow::Result<(BTreeMap<String, Vec<u8>>, FirmwareReport)> {
     let (mut found, mut report) = (Vec::new(), FirmwareReport::default());
     for name in wanted {
         match places.iter().find_map(|place| locate(place, name)) {
@@ -102,12 +95,12 @@ fn locate(place: &Path, name: &str) -> Option<PathBuf> {
     paths.filter_map(|path| in_root::real_path(place, path).ok()).find(|path| path.is_file())
 }
 
-fn unpacked(path: &Path) -> Result<Vec<u8>, FirmwareError> {
+fn unpacked(path: &Path) -> anyhow::Result<Vec<u8>> {
     // The kernel does not unpack gzip: such a file is what the driver asks for.
     let suffix = path.extension().filter(|suffix| *suffix != "gz");
     // One byte more than fits shows that it is too large.
     let read = archive::read(path, suffix, MAX_FIRMWARE + 1);
-    read.map_err(|source| FirmwareError { path: path.to_owned(), source })
+    read.with_context(|| format!("cannot read the firmware file `{}`", path.display()))
 }
 
 #[cfg(test)]

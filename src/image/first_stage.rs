@@ -16,24 +16,25 @@
 //! | `usr/lib/bootfabric/disk/` | the parts of GRUB for disks, in images that can be installed |
 //! | elsewhere | tools at their own paths with their libraries, and links to them in `bin` |
 
-use std::io::{self, Read, Write};
+use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, ensure};
 use fabric::trust::TrustRoot;
 use serde::{Deserialize, Serialize};
 
-use super::archive::{ArchiveError, Unpacked};
-use super::closure::{ClosureError, closure};
-use super::cpio::{Archive, CpioError};
-use super::firmware::{self, FirmwareError, FirmwareReport, FirmwareSource};
-use super::grub::{self, GrubError};
+use super::archive::Unpacked;
+use super::closure::closure;
+use super::cpio::Archive;
+use super::firmware::{self, FirmwareReport, FirmwareSource};
+use super::grub;
 use super::kernel::Kernel;
-use super::modules::{self, Absent, PackError, Packed, SelectError};
+use super::modules::{self, Absent, Packed};
 use super::progress::{Progress, Step};
-use super::root::{Root, RootError};
-use super::tool::{GZIP, MKE2FS, ToolError};
-use crate::elf::{Elf, ElfError};
-use crate::module_index::{IndexError, ModuleIndex};
+use super::root::Root;
+use super::tool::{GZIP, MKE2FS};
+use crate::elf::Elf;
+use crate::module_index::ModuleIndex;
 use crate::stage::disk::LOADER;
 
 /// Level of zstd.
@@ -53,63 +54,6 @@ const DIRECTORIES: [&str; 7] = ["bin", "dev", "etc", "proc", "run", "sys", "sysr
 
 /// Places of busybox.
 const BUSYBOX: [&str; 3] = ["/bin/busybox", "/usr/bin/busybox", "/usr/lib/busybox/busybox"];
-
-/// Why there is no first stage.
-#[derive(Debug, thiserror::Error)]
-pub enum FirstStageError {
-    /// The program cannot be read.
-    #[error("cannot read the program `{}`", path.display())]
-    Program {
-        /// The program.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// The program has the wrong format.
-    #[error("`{}` cannot be the first stage's program", path.display())]
-    ProgramKind {
-        /// The program.
-        path: PathBuf,
-        /// What is wrong.
-        source: ElfError,
-    },
-    /// The program needs libraries.
-    #[error("`{}` is not statically linked, and the first stage has no libraries: name a static build of bootfabric with --program (`make build` makes one)", .0.display())]
-    Dynamic(PathBuf),
-    /// The module index cannot be used.
-    #[error(transparent)]
-    Index(#[from] IndexError),
-    /// The modules cannot be chosen.
-    #[error(transparent)]
-    Select(#[from] SelectError),
-    /// The modules cannot be copied.
-    #[error(transparent)]
-    Pack(#[from] PackError),
-    /// Firmware cannot be copied.
-    #[error(transparent)]
-    Firmware(#[from] FirmwareError),
-    /// Firmware cannot be read from the root.
-    #[error(transparent)]
-    Root(#[from] RootError),
-    /// A tool cannot be copied.
-    #[error(transparent)]
-    Tool(#[from] ClosureError),
-    /// The boot loader for disks cannot be made.
-    #[error(transparent)]
-    Grub(#[from] GrubError),
-    /// The program that makes filesystems is missing.
-    #[error(transparent)]
-    Mke2fs(ToolError),
-    /// A file cannot go into the archive.
-    #[error(transparent)]
-    Archive(#[from] CpioError),
-    /// The archive cannot be compressed.
-    #[error("cannot compress the first stage")]
-    Compress(#[source] io::Error),
-    /// The archive cannot be compressed by a program.
-    #[error("cannot compress the first stage")]
-    CompressTool(#[from] ToolError),
-}
 
 /// What to put into a first stage.
 pub(super) struct Request<'a> {
@@ -163,10 +107,7 @@ pub(super) struct Uncompressed {
 }
 
 /// Collects the contents of a first stage. Everything that can be wrong with them is reported here.
-pub(super) fn collect(
-    request: &Request<'_>,
-    progress: &dyn Progress,
-) -> Result<Uncompressed, FirstStageError> {
+pub(super) fn collect(request: &Request<'_>, progress: &dyn Progress) -> anyhow::Result<Uncompressed> {
     progress.begin(Step::Kernel, None);
     let mut layout = Layout::default();
     layout.base(request)?;
@@ -187,7 +128,7 @@ pub(super) fn collect(
     }
     if request.disk {
         layout.part("installing on disks (mke2fs, GRUB)", |archive| {
-            add_tool(archive, &MKE2FS.find().map_err(FirstStageError::Mke2fs)?)?;
+            add_tool(archive, &MKE2FS.find()?)?;
             for (name, bytes) in grub::parts()? {
                 archive.file(&format!("{}/{name}", LOADER.trim_start_matches('/')), 0o644, bytes)?;
             }
@@ -195,16 +136,14 @@ pub(super) fn collect(
         })?;
     }
     if let Some(busybox) = request.shell.then(find_busybox).flatten() {
-        layout.part("emergency shell (busybox)", |archive| {
-            Ok(archive.file("bin/busybox", 0o755, busybox)?)
-        })?;
+        layout.part("emergency shell (busybox)", |archive| archive.file("bin/busybox", 0o755, busybox))?;
     }
     let facts =
         Facts { kernel_version: version.to_owned(), modules: request.modules.to_vec(), parts: layout.parts };
-    let text = serde_json::to_string(&facts).map_err(|error| FirstStageError::Compress(error.into()))?;
+    let text = serde_json::to_string(&facts)?;
     layout.archive.file(FACTS, 0o644, format!("{text}\n").into_bytes())?;
     let mut plain = Vec::new();
-    layout.archive.write(&mut plain).map_err(FirstStageError::Compress)?;
+    layout.archive.write(&mut plain)?;
     progress.end();
     let zstd = request.kernel.unpacks_zstd != Some(false);
     Ok(Uncompressed { plain, zstd, parts: facts.parts, absent: selection.absent, firmware })
@@ -212,8 +151,9 @@ pub(super) fn collect(
 
 impl Uncompressed {
     /// Compresses it on one processor.
-    pub(super) fn compress(self) -> Result<FirstStage, FirstStageError> {
-        let bytes = if self.zstd { compress_zstd(&self.plain) } else { compress_gzip(&self.plain) }?;
+    pub(super) fn compress(self) -> anyhow::Result<FirstStage> {
+        let bytes = if self.zstd { compress_zstd(&self.plain) } else { compress_gzip(&self.plain) };
+        let bytes = bytes.context("cannot compress the first stage")?;
         let compression = if self.zstd { "zstd" } else { "gzip" };
         let Self { parts, absent, firmware, .. } = self;
         Ok(FirstStage { bytes, parts, absent, firmware, compression })
@@ -232,8 +172,8 @@ struct Facts {
 /// Reads the list of parts in the first stage `path`; empty if it has none.
 ///
 /// # Errors
-/// [`ArchiveError`] if it cannot be unpacked or is not an initramfs.
-pub fn parts(path: &Path) -> Result<Vec<Part>, ArchiveError> {
+/// If it cannot be unpacked or is not an initramfs.
+pub fn parts(path: &Path) -> anyhow::Result<Vec<Part>> {
     let mut archive = Unpacked::open(path)?;
     loop {
         let mut entry = ::cpio::NewcReader::new(archive)?;
@@ -243,7 +183,7 @@ pub fn parts(path: &Path) -> Result<Vec<Part>, ArchiveError> {
         if entry.entry().name() == FACTS {
             let mut text = Vec::new();
             entry.by_ref().take(MAX_FACTS).read_to_end(&mut text)?;
-            return Ok(serde_json::from_slice::<Facts>(&text).map_err(io::Error::from)?.parts);
+            return Ok(serde_json::from_slice::<Facts>(&text)?.parts);
         }
         archive = entry.finish()?;
     }
@@ -257,7 +197,7 @@ struct Layout {
 }
 
 impl Layout {
-    fn base(&mut self, request: &Request<'_>) -> Result<(), FirstStageError> {
+    fn base(&mut self, request: &Request<'_>) -> anyhow::Result<()> {
         for name in DIRECTORIES {
             self.archive.directory(name)?;
         }
@@ -286,11 +226,7 @@ impl Layout {
         self.parts.push(Part { name: "index of the modules".into(), files, bytes });
     }
 
-    fn firmware(
-        &mut self,
-        request: &Request<'_>,
-        packed: &Packed,
-    ) -> Result<FirmwareReport, FirstStageError> {
+    fn firmware(&mut self, request: &Request<'_>, packed: &Packed) -> anyhow::Result<FirmwareReport> {
         if *request.firmware == FirmwareSource::None {
             return Ok(FirmwareReport::default());
         }
@@ -316,8 +252,8 @@ impl Layout {
     fn part(
         &mut self,
         name: &str,
-        add: impl FnOnce(&mut Archive) -> Result<(), FirstStageError>,
-    ) -> Result<(), FirstStageError> {
+        add: impl FnOnce(&mut Archive) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         let (files, bytes) = self.archive.content();
         add(&mut self.archive)?;
         let (files_after, bytes_after) = self.archive.content();
@@ -330,29 +266,29 @@ impl Layout {
     }
 }
 
-fn add_program(archive: &mut Archive, path: &Path) -> Result<(), FirstStageError> {
+fn add_program(archive: &mut Archive, path: &Path) -> anyhow::Result<()> {
     let file =
-        std::fs::read(path).map_err(|source| FirstStageError::Program { path: path.to_owned(), source })?;
-    let elf =
-        Elf::parse(&file).map_err(|source| FirstStageError::ProgramKind { path: path.to_owned(), source })?;
-    if !elf.is_static() {
-        return Err(FirstStageError::Dynamic(path.to_owned()));
-    }
+        std::fs::read(path).with_context(|| format!("cannot read the program `{}`", path.display()))?;
+    let elf = Elf::parse(&file)
+        .with_context(|| format!("`{}` cannot be the first stage's program", path.display()))?;
+    ensure!(
+        elf.is_static(),
+        "`{}` is not statically linked, and the first stage has no libraries: name a static build of bootfabric with --program (`make build` makes one)",
+        path.display()
+    );
     archive.file("init", 0o755, elf.loaded_part(&file))?;
-    archive.symlink("sbin/modprobe", "../init")?;
-    Ok(())
+    archive.symlink("sbin/modprobe", "../init")
 }
 
 /// Adds a tool at its own path, as it may look for its files from there, and a link to it in `bin`.
-fn add_tool(archive: &mut Archive, tool: &Path) -> Result<(), FirstStageError> {
+fn add_tool(archive: &mut Archive, tool: &Path) -> anyhow::Result<()> {
     for path in closure(tool)? {
         let name = path.display().to_string();
         let name = name.trim_start_matches('/');
         if archive.contains(name) {
             continue;
         }
-        let bytes =
-            std::fs::read(&path).map_err(|source| ClosureError::Read { path: path.clone(), source })?;
+        let bytes = std::fs::read(&path).with_context(|| format!("cannot read `{}`", path.display()))?;
         archive.file(name, 0o755, bytes)?;
     }
     if let Some(name) = tool.file_name().and_then(|name| name.to_str()) {
@@ -376,19 +312,16 @@ fn lines(names: &[String]) -> Vec<u8> {
     names.iter().flat_map(|name| [name.as_str(), "\n"]).collect::<String>().into_bytes()
 }
 
-fn compress_zstd(plain: &[u8]) -> Result<Vec<u8>, FirstStageError> {
-    let compress = || {
-        let mut encoder = zstd::Encoder::new(Vec::new(), LEVEL)?;
-        encoder.set_pledged_src_size(Some(plain.len() as u64))?;
-        encoder.write_all(plain)?;
-        encoder.finish()
-    };
-    compress().map_err(FirstStageError::Compress)
+fn compress_zstd(plain: &[u8]) -> anyhow::Result<Vec<u8>> {
+    let mut encoder = zstd::Encoder::new(Vec::new(), LEVEL)?;
+    encoder.set_pledged_src_size(Some(plain.len() as u64))?;
+    encoder.write_all(plain)?;
+    Ok(encoder.finish()?)
 }
 
 /// Compresses with gzip, for kernels that were built without zstd.
-fn compress_gzip(plain: &[u8]) -> Result<Vec<u8>, FirstStageError> {
-    let mut file = tempfile::NamedTempFile::new().map_err(FirstStageError::Compress)?;
-    file.write_all(plain).map_err(FirstStageError::Compress)?;
+fn compress_gzip(plain: &[u8]) -> anyhow::Result<Vec<u8>> {
+    let mut file = tempfile::NamedTempFile::new()?;
+    file.write_all(plain)?;
     Ok(GZIP.filter(&["-9nc"], file.path())?)
 }

@@ -2,9 +2,11 @@
 //!
 //! The same version of GRUB gives the same bytes.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use super::tool::{GRUB_MKIMAGE, ToolError};
+use anyhow::{Context, anyhow, ensure};
+
+use super::tool::GRUB_MKIMAGE;
 use crate::disk::loader::{BOOT, CORE, EFI};
 
 /// Directories of GRUB's modules, and their Debian packages.
@@ -15,33 +17,13 @@ const MODULES: [&str; 7] = ["part_gpt", "fat", "normal", "linux", "echo", "reboo
 /// Directory of its configuration: on the second partition of the disk that it was loaded from.
 const PREFIX: &str = "(,gpt2)/boot";
 
-/// Why the boot loader for disks cannot be made.
-#[derive(Debug, thiserror::Error)]
-pub enum GrubError {
-    /// GRUB is not installed.
-    #[error("`{}` is missing: install GRUB's modules to make images for disks (Debian: apt install {package})", path.display())]
-    Missing {
-        /// The directory or file.
-        path: PathBuf,
-        /// Debian package that holds it.
-        package: &'static str,
-    },
-    /// GRUB's program failed.
-    #[error("cannot make the boot loader for disks")]
-    Tool(#[from] ToolError),
-    /// Its output cannot be read.
-    #[error("cannot make the boot loader for disks")]
-    Read(#[from] std::io::Error),
-}
-
 /// Makes the parts, by name.
 ///
 /// # Errors
-/// [`GrubError`]
-pub fn parts() -> Result<Vec<(&'static str, Vec<u8>)>, GrubError> {
+/// If GRUB is not installed, or its program fails.
+pub fn parts() -> anyhow::Result<Vec<(&'static str, Vec<u8>)>> {
     let boot = Path::new(BIOS_MODULES.0).join(BOOT);
-    let boot =
-        std::fs::read(&boot).map_err(|_| GrubError::Missing { path: boot, package: BIOS_MODULES.1 })?;
+    let boot = std::fs::read(&boot).map_err(|_| missing(&boot, BIOS_MODULES.1))?;
     Ok(vec![
         (BOOT, boot),
         (CORE, make("i386-pc", BIOS_MODULES, &["biosdisk"])?),
@@ -49,14 +31,19 @@ pub fn parts() -> Result<Vec<(&'static str, Vec<u8>)>, GrubError> {
     ])
 }
 
-fn make(
-    format: &str,
-    (directory, package): (&str, &'static str),
-    more: &[&str],
-) -> Result<Vec<u8>, GrubError> {
-    if !Path::new(directory).is_dir() {
-        return Err(GrubError::Missing { path: directory.into(), package });
-    }
+fn make(format: &str, (directory, package): (&str, &str), more: &[&str]) -> anyhow::Result<Vec<u8>> {
+    ensure!(Path::new(directory).is_dir(), missing(Path::new(directory), package));
+    mkimage(format, directory, more).context("cannot make the boot loader for disks")
+}
+
+fn missing(path: &Path, package: &str) -> anyhow::Error {
+    anyhow!(
+        "`{}` is missing: install GRUB's modules to make images for disks (Debian: apt install {package})",
+        path.display()
+    )
+}
+
+fn mkimage(format: &str, directory: &str, more: &[&str]) -> anyhow::Result<Vec<u8>> {
     let output = tempfile::NamedTempFile::new()?;
     let mut command = GRUB_MKIMAGE.command()?;
     command.args(["--format", format, "--directory", directory, "--prefix", PREFIX, "--output"]);

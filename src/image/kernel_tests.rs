@@ -98,5 +98,6 @@ fn errors_name_what_is_missing() {
     let error = Kernel::in_directory(root.path(), "").unwrap_err();
     assert!(error.to_string().contains("no modules for kernel 6.2 "), "{error}");
     fs::write(root.path().join("boot/vmlinuz-6.1"), "text").unwrap();
-    assert!(Kernel::in_directory(root.path(), "").unwrap_err().is::<bzimage::KernelImageError>());
+    let error = Kernel::in_directory(root.path(), "").unwrap_err();
+    assert!(format!("{error:#}").contains("not an x86 bzImage"), "{error:#}");
 }

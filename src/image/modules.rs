@@ -7,7 +7,7 @@ mod pack;
 mod select;
 mod sets;
 
-pub(super) use pack::{PackError, Packed, add_to};
+pub(super) use pack::{Packed, add_to};
 pub use select::Absent;
-pub(super) use select::{SelectError, select};
+pub(super) use select::select;
 pub use sets::{ModuleSet, SETS};

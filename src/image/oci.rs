@@ -69,7 +69,7 @@ pub fn open(
 ) -> anyhow::Result<RootSource> {
     let name = source.to_string();
     let layout = match source {
-        ImageSource::Root(path) => return Ok(RootSource::detect(path)?),
+        ImageSource::Root(path) => return RootSource::detect(path),
         ImageSource::Layout { directory, tag } => {
             Layout { directory: directory.clone(), tag: tag.clone(), name }
         }

@@ -23,14 +23,14 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, bail};
 use tempfile::TempDir;
 
-use super::archive::{ArchiveError, Unpacked};
+use super::archive::Unpacked;
 use super::kernel::{Kernel, is_part_of_kernel};
 use super::progress::{Progress, Step};
 use super::space::TemporaryError;
 use super::tar::{Kind, Member, TarError, TarReader};
-use super::tool::ToolError;
 pub use pack::SQUASHFS_OPTIONS;
 pub(super) use rules::is_left_out;
 pub use secrets::Secret;
@@ -57,10 +57,9 @@ impl RootSource {
     /// Looks at `path` to tell whether it is a directory or a tar.
     ///
     /// # Errors
-    /// [`RootError::Read`] if it cannot be read.
-    pub fn detect(path: &Path) -> Result<Self, RootError> {
-        let metadata =
-            fs::metadata(path).map_err(|source| RootError::Read { path: path.to_owned(), source })?;
+    /// If it cannot be read.
+    pub fn detect(path: &Path) -> anyhow::Result<Self> {
+        let metadata = fs::metadata(path).map_err(|source| cannot_read(path, source))?;
         Ok(if metadata.is_dir() { Self::Directory(path.to_owned()) } else { Self::Tar(path.to_owned()) })
     }
 
@@ -82,100 +81,18 @@ impl RootSource {
     }
 }
 
-/// Why there is no root.
-#[derive(Debug, thiserror::Error)]
-pub enum RootError {
-    /// A file or directory of the source cannot be read.
-    #[error("cannot read `{}`{}", path.display(), hint(source))]
-    Read {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// The archive cannot be unpacked.
-    #[error("cannot read `{}`", path.display())]
-    Archive {
-        /// The archive.
-        path: PathBuf,
-        /// Why.
-        source: ArchiveError,
-    },
-    /// The archive is malformed.
-    #[error("cannot use `{}`", path.display())]
-    Tar {
-        /// The archive.
-        path: PathBuf,
-        /// What is wrong with it.
-        source: TarError,
-    },
-    /// The source contains no init.
-    #[error("`{}` has no init (looked for {looked_for}): is it a root filesystem? On Debian, systemd-sysv provides one{}", path.display(), container_hint(path, *container))]
-    NoInit {
-        /// The source.
-        path: PathBuf,
-        /// Where an init is expected.
-        looked_for: String,
-        /// Whether it is an archive with a container image.
-        container: bool,
-    },
-    /// The programs of the source are for another kind of machine.
-    #[error("`{}` is a root for {machine} (its `{program}` is), and images are for 64-bit x86: get it for x86-64 (amd64)", path.display())]
-    OtherMachine {
-        /// The source.
-        path: PathBuf,
-        /// A program in it.
-        program: String,
-        /// What that is for.
-        machine: String,
-    },
-    /// A file became shorter or longer while it was read.
-    #[error("`{}` changed while it was read: build from a root that is not in use", path.display())]
-    Changed {
-        /// The file.
-        path: PathBuf,
-    },
-    /// The squashfs cannot be made.
-    #[error("cannot make the squashfs{hint}{}", namespace_hint(source))]
-    Squashfs {
-        /// Which directory is full, if one is.
-        hint: String,
-        /// Why.
-        source: ToolError,
-    },
-    /// A program is missing.
-    #[error(transparent)]
-    Tool(#[from] ToolError),
-    /// The root cannot be passed to `mksquashfs`.
-    #[error("cannot pass the root to `mksquashfs`")]
-    Pipe(#[source] io::Error),
-    /// A temporary file cannot be written.
-    #[error(transparent)]
-    Temporary(#[from] TemporaryError),
-}
-
-fn hint(error: &io::Error) -> &'static str {
-    match error.kind() {
+/// Returns the error of reading the file or directory `path` of the source.
+fn cannot_read(path: &Path, source: io::Error) -> anyhow::Error {
+    let hint = match source.kind() {
         io::ErrorKind::PermissionDenied => " (run as root to read all of a root, or build from a tar)",
         _ => "",
-    }
+    };
+    anyhow::Error::new(source).context(format!("cannot read `{}`{hint}", path.display()))
 }
 
-fn container_hint(path: &Path, container: bool) -> String {
-    if container {
-        format!(". It contains a container image: name it as oci-archive:{}", path.display())
-    } else {
-        String::new()
-    }
-}
-
-fn namespace_hint(error: &ToolError) -> &'static str {
-    match error {
-        ToolError::Failed { words, .. } if words.contains("unshare: ") => {
-            " (this needs user namespaces, which this system denies: allow them, or run this as root)"
-        }
-        _ => "",
-    }
+/// Returns the error of the malformed archive `path`.
+fn bad_tar(path: &Path, source: TarError) -> anyhow::Error {
+    anyhow::Error::new(source).context(format!("cannot use `{}`", path.display()))
 }
 
 /// The size of a root when unpacked.
@@ -218,7 +135,7 @@ impl Root {
         keep_kernel: bool,
         skip: &Path,
         progress: &dyn Progress,
-    ) -> Result<Self, RootError> {
+    ) -> anyhow::Result<Self> {
         progress.begin(Step::Survey, None);
         let mut root = Self {
             source: source.clone(),
@@ -244,18 +161,28 @@ impl Root {
             root.survey_archives(progress)?;
         }
         progress.end();
+        let path = source.path().display();
         if let Some((program, machine)) = root.survey.foreign {
-            return Err(RootError::OtherMachine { path: source.path().to_owned(), program, machine });
+            bail!(
+                "`{path}` is a root for {machine} (its `{program}` is), and images are for 64-bit x86: get it for x86-64 (amd64)"
+            );
         }
         if !root.survey.has_init {
-            let (path, looked_for) = (source.path().to_owned(), rules::INITS.join(", "));
+            let looked_for = rules::INITS.join(", ");
             let container = root
                 .plan
                 .nodes()
                 .iter()
                 .flat_map(|node| &node.names)
                 .any(|name| [b"manifest.json".as_slice(), b"oci-layout"].contains(&name.as_slice()));
-            return Err(RootError::NoInit { path, looked_for, container });
+            let hint = if container {
+                format!(". It contains a container image: name it as oci-archive:{path}")
+            } else {
+                String::new()
+            };
+            bail!(
+                "`{path}` has no init (looked for {looked_for}): is it a root filesystem? On Debian, systemd-sysv provides one{hint}"
+            );
         }
         Ok(root)
     }
@@ -283,7 +210,7 @@ impl Root {
         packed: &[PathBuf],
         out: &Path,
         progress: &dyn Progress,
-    ) -> Result<(Content, Option<usize>), RootError> {
+    ) -> anyhow::Result<(Content, Option<usize>)> {
         let added = add::added(&self.survey, add_modules)?;
         let mut content = self.survey.content;
         for one in &added {
@@ -309,13 +236,13 @@ impl Root {
         Ok((content, None))
     }
 
-    fn survey_archives(&mut self, progress: &dyn Progress) -> Result<(), RootError> {
+    fn survey_archives(&mut self, progress: &dyn Progress) -> anyhow::Result<()> {
         let mut tree = Tree::default();
         // What the first bytes of files show, by layer and number of the member; and bytes of kernels.
         let (mut findings, mut kept) = (HashMap::new(), 0);
         let whiteouts = matches!(self.source, RootSource::Layers { .. });
         for (layer, path) in self.source.archives().iter().enumerate() {
-            let tar = |source| RootError::Tar { path: path.clone(), source };
+            let tar = |source| bad_tar(path, source);
             let mut archive = Archive::open(path)?;
             while let Some((number, member)) = archive.next()? {
                 progress.advance(member.size);
@@ -386,7 +313,7 @@ impl Root {
     }
 
     /// Writes the members of all archives that are still there, in their order.
-    fn write_archives(&self, stream: &mut pack::Stream, progress: &dyn Progress) -> Result<(), RootError> {
+    fn write_archives(&self, stream: &mut pack::Stream, progress: &dyn Progress) -> anyhow::Result<()> {
         for path in &self.plan.implied {
             stream.begin(&Member::new(path, Kind::Directory, 0o755))?;
         }
@@ -400,10 +327,7 @@ impl Root {
                 };
                 let (size, mtime) = (member.size, member.mtime);
                 stream.begin(&Member { path: first.clone(), ..member })?;
-                archive
-                    .reader
-                    .copy(stream)
-                    .map_err(|source| RootError::Tar { path: path.clone(), source })?;
+                archive.reader.copy(stream).map_err(|source| bad_tar(path, source))?;
                 stream.end(size)?;
                 for name in node.names.iter().filter(|name| *name != first) {
                     let link = Member::new(name, Kind::HardLink, 0o644);
@@ -431,23 +355,22 @@ struct Archive<'a> {
 }
 
 impl<'a> Archive<'a> {
-    fn open(path: &'a Path) -> Result<Self, RootError> {
-        let unpacked =
-            Unpacked::open(path).map_err(|source| RootError::Archive { path: path.to_owned(), source })?;
+    fn open(path: &'a Path) -> anyhow::Result<Self> {
+        let unpacked = Unpacked::open(path).with_context(|| format!("cannot read `{}`", path.display()))?;
         Ok(Self { path, reader: TarReader::new(unpacked), count: 0 })
     }
 
     /// Returns the next member and its number.
-    fn next(&mut self) -> Result<Option<(usize, Member)>, RootError> {
+    fn next(&mut self) -> anyhow::Result<Option<(usize, Member)>> {
         let next = self.reader.next();
-        let next = next.map_err(|source| RootError::Tar { path: self.path.to_owned(), source })?;
+        let next = next.map_err(|source| bad_tar(self.path, source))?;
         self.count += 1;
         Ok(next.map(|member| (self.count, member)))
     }
 
-    fn finish(self) -> Result<(), RootError> {
+    fn finish(self) -> anyhow::Result<()> {
         let finished = self.reader.into_inner().finish();
-        finished.map_err(|source| RootError::Archive { path: self.path.to_owned(), source })
+        finished.with_context(|| format!("cannot read `{}`", self.path.display()))
     }
 }
 

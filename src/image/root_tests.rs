@@ -44,7 +44,7 @@ fn tree(names_backwards: bool) -> TempDir {
     dir
 }
 
-pub(super) fn pack(source: &Path, out: &Path) -> Result<Vec<u8>, RootError> {
+pub(super) fn pack(source: &Path, out: &Path) -> anyhow::Result<Vec<u8>> {
     let source = RootSource::detect(source)?;
     Root::survey(&source, false, Path::new("/nowhere"), &Silent)?.pack(None, &[], out, &Silent)?;
     Ok(fs::read(out).unwrap())
@@ -143,7 +143,7 @@ fn bad_archives_are_refused_before_anything_is_made() {
         let error = pack(&tar, &squashfs).unwrap_err();
         assert!(!squashfs.exists());
         let mut words = error.to_string();
-        let mut cause = std::error::Error::source(&error);
+        let mut cause = error.source();
         while let Some(error) = cause {
             words = format!("{words}: {error}");
             cause = error.source();

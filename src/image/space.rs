@@ -33,7 +33,7 @@ pub(super) fn full(words: &str, directory: &Path, bytes: u64) -> String {
 /// The directory for temporary files cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write to `{}`{} (TMPDIR names another directory)", std::env::temp_dir().display(), needed(source, *bytes))]
-pub struct TemporaryError {
+pub(super) struct TemporaryError {
     source: io::Error,
     /// Bytes to be written there; 0 if unknown.
     bytes: u64,

@@ -35,7 +35,7 @@ pub(super) const GRUB_MKIMAGE: Tool = Tool { name: "grub-mkimage", package: "gru
 
 /// Why an external program did not do its work.
 #[derive(Debug, thiserror::Error)]
-pub enum ToolError {
+pub(crate) enum ToolError {
     /// It is not installed.
     #[error("the program `{name}` is missing: install it (Debian: apt install {package})")]
     Missing {

@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::SocketAddrV4;
 use std::str::FromStr;
 
+use anyhow::anyhow;
 use fabric::content::BlobRef;
 
 /// Most addresses in a ticket: few hosts have more.
@@ -26,14 +27,6 @@ pub struct Ticket {
     pub peers: Vec<SocketAddrV4>,
 }
 
-/// The text is not a ticket.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{shown}` is not a ticket ({why}): copy the whole line that `bootfabric seed` prints")]
-pub struct MalformedTicket {
-    shown: String,
-    why: &'static str,
-}
-
 impl fmt::Display for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{HEAD}-{}-{}-{}-", self.blob.blob, self.blob.index, self.blob.size)?;
@@ -45,10 +38,14 @@ impl fmt::Display for Ticket {
 }
 
 impl FromStr for Ticket {
-    type Err = MalformedTicket;
+    type Err = anyhow::Error;
 
-    fn from_str(text: &str) -> Result<Self, MalformedTicket> {
-        parse(text.trim()).map_err(|why| MalformedTicket { shown: text.chars().take(SHOWN).collect(), why })
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        parse(text.trim()).map_err(|why| {
+            anyhow!(
+                "`{text:.SHOWN$}` is not a ticket ({why}): copy the whole line that `bootfabric seed` prints"
+            )
+        })
     }
 }
 
@@ -100,7 +97,7 @@ mod tests {
             };
             let peers = peers.into_iter().map(|(ip, port)| SocketAddrV4::new(ip.into(), port)).collect();
             let ticket = Ticket { blob, peers };
-            prop_assert_eq!(format!(" {ticket}\n").parse(), Ok(ticket));
+            prop_assert_eq!(format!(" {ticket}\n").parse::<Ticket>().unwrap(), ticket);
         }
 
         #[test]

@@ -7,7 +7,7 @@ use std::sync::{Mutex, OnceLock};
 
 use proptest::prelude::*;
 
-use super::unpack::{UnpackError, unpack};
+use super::unpack::unpack;
 use super::*;
 
 /// Bytes that arrive at once.
@@ -83,11 +83,11 @@ impl Source for Shuffled {
 
 /// Unpacks the squashfs `image` into the empty directory `to` while its bytes arrive in an order that depends on
 /// `order`.
-pub(crate) fn unpack_shuffled(image: &Path, to: &Path, order: u64) -> Result<(), UnpackError> {
+pub(crate) fn unpack_shuffled(image: &Path, to: &Path, order: u64) -> anyhow::Result<()> {
     unpack_but(image, to, order, 0)
 }
 
-fn unpack_but(image: &Path, to: &Path, order: u64, lost: usize) -> Result<(), UnpackError> {
+fn unpack_but(image: &Path, to: &Path, order: u64, lost: usize) -> anyhow::Result<()> {
     let source = Shuffled::new(image, order, lost);
     let (superblock, tables) = source.tables()?;
     let tree = Tree::read(&superblock, &tables)?;
@@ -200,7 +200,7 @@ fn missing_bytes_and_failed_writes_are_errors() {
         })
         .collect();
     assert!(
-        errors.iter().any(|error| matches!(error, UnpackError::Source(SquashfsError::Read(_)))),
+        errors.iter().any(|error| matches!(error.downcast_ref(), Some(SquashfsError::Read(_)))),
         "{errors:?}"
     );
     fs::create_dir(to.join("large")).unwrap();

@@ -12,7 +12,7 @@ use std::num::NonZero;
 use std::ops::Range;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -39,23 +39,6 @@ const AHEAD: usize = 2;
 /// Most threads: more would wait for memory, not for processors.
 const MAX_THREADS: usize = 32;
 
-/// Why a squashfs cannot be unpacked.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum UnpackError {
-    /// The squashfs is damaged or incomplete.
-    #[error(transparent)]
-    Source(#[from] SquashfsError),
-    /// One of its files cannot be made.
-    #[error("cannot unpack {}", path.display())]
-    Make {
-        /// Its path.
-        path: PathBuf,
-        /// Why.
-        #[source]
-        source: io::Error,
-    },
-}
-
 /// Work for one thread.
 enum Portion {
     /// Entries without content.
@@ -68,13 +51,13 @@ enum Portion {
 /// `done` counts the bytes written. Returns the processor time of all threads together.
 ///
 /// # Errors
-/// [`UnpackError`], after all threads have ended.
+/// If the squashfs is damaged or a file cannot be made. All threads have ended by then.
 pub(crate) fn unpack(
     tree: &Tree,
     source: &impl Source,
     to: &Path,
     done: &AtomicU64,
-) -> Result<Duration, UnpackError> {
+) -> anyhow::Result<Duration> {
     for entry in tree.directories.iter().skip(1) {
         let full = to.join(&entry.path);
         fs::create_dir(&full).map_err(of(&full))?;
@@ -93,8 +76,8 @@ pub(crate) fn unpack(
     Ok(worked)
 }
 
-fn of(path: &Path) -> impl Fn(io::Error) -> UnpackError {
-    move |source| UnpackError::Make { path: path.to_owned(), source }
+fn of(path: &Path) -> impl Fn(io::Error) -> anyhow::Error {
+    move |source| anyhow::Error::new(source).context(format!("cannot unpack {}", path.display()))
 }
 
 /// Sets owner, mode, attributes and time of a file whose content is complete.
@@ -123,7 +106,7 @@ struct Work<'a, S> {
     /// Processor time in microseconds.
     worked: AtomicU64,
     /// The first error.
-    failure: OnceLock<UnpackError>,
+    failure: OnceLock<anyhow::Error>,
 }
 
 impl<'a, S: Source> Work<'a, S> {
@@ -143,7 +126,7 @@ impl<'a, S: Source> Work<'a, S> {
         }
     }
 
-    fn run(self) -> Result<Duration, UnpackError> {
+    fn run(self) -> anyhow::Result<Duration> {
         let threads = thread::available_parallelism().map_or(1, NonZero::get).min(MAX_THREADS);
         let (sender, receiver) = sync_channel(threads * AHEAD);
         let receiver = Mutex::new(receiver);
@@ -163,7 +146,7 @@ impl<'a, S: Source> Work<'a, S> {
     }
 
     /// Queues all portions, each when its bytes have arrived.
-    fn queue(&self, portions: &SyncSender<Portion>) -> Result<(), UnpackError> {
+    fn queue(&self, portions: &SyncSender<Portion>) -> anyhow::Result<()> {
         // The threads empty the queue even after a failure, so sending does not block.
         for first in (0..self.tree.entries.len()).step_by(EMPTY) {
             let _ = portions.send(Portion::Empty(first..self.tree.entries.len().min(first + EMPTY)));
@@ -246,7 +229,7 @@ impl<'a, S: Source> Worker<'a, S> {
         self.work.worked.fetch_add(processor_time(), Ordering::Relaxed);
     }
 
-    fn unpack(&mut self, portion: Portion) -> Result<(), UnpackError> {
+    fn unpack(&mut self, portion: Portion) -> anyhow::Result<()> {
         match portion {
             Portion::Empty(numbers) => {
                 for entry in self.work.tree.entries.get(numbers).unwrap_or_default() {
@@ -281,7 +264,7 @@ impl<'a, S: Source> Worker<'a, S> {
         Ok(())
     }
 
-    fn write(&mut self, part: &Part) -> Result<(), UnpackError> {
+    fn write(&mut self, part: &Part) -> anyhow::Result<()> {
         let work = self.work;
         let entry =
             work.tree.entries.get(part.entry).ok_or(SquashfsError::Damaged("a piece without a file"))?;

@@ -8,7 +8,7 @@ use super::modules::Modules;
 use super::phase::{Phase, PhaseError, Retry};
 use super::{adapt, agent_phases, disk, hand_over, hash, link, mounts, root};
 use crate::file_head;
-use crate::module_index::IndexError;
+use crate::module_index;
 
 /// For work on the machine itself, where a failure seldom goes away by itself.
 const LOCAL: Retry = Retry { first: Duration::from_secs(2), most: Duration::from_secs(60) };
@@ -201,11 +201,7 @@ fn kernel_line(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
 /// Loads the modules that every image needs, then those for the devices of this machine.
 fn modules(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
     let mut modules = Modules::open(&boot.raw_line)?;
-    let always = match std::fs::read_to_string(ALWAYS) {
-        Ok(text) => text,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
-        Err(source) => return Err(IndexError::Read { path: ALWAYS.into(), source }.into()),
-    };
+    let always = module_index::read(ALWAYS.as_ref())?;
     for name in always.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
         // The driver may be built into the kernel without being listed. If not, the phase that needs it fails.
         if let Err(error) = modules.load(name) {

@@ -1,20 +1,8 @@
 //! Reads the header of an x86 kernel (Linux, Documentation/arch/x86/boot.rst, "The Real-Mode Kernel Header").
 
-use crate::little_endian::u16_at;
+use anyhow::{Context, ensure};
 
-/// Why a file is not a kernel that an image can have.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum KernelImageError {
-    /// For another architecture.
-    #[error("it is a kernel for {0}: images are for 64-bit x86")]
-    OtherMachine(&'static str),
-    /// Not a bzImage.
-    #[error("it is not an x86 bzImage: take the file vmlinuz of a kernel package, not vmlinux")]
-    NotAKernel,
-    /// Without a version.
-    #[error("it contains no version: it is damaged or very old")]
-    NoVersion,
-}
+use crate::little_endian::u16_at;
 
 /// Offset of `boot_flag` and its value.
 const BOOT_FLAG: (usize, [u8; 2]) = (0x1fe, [0x55, 0xaa]);
@@ -31,28 +19,27 @@ const MAX_VERSION: usize = 256;
 pub(super) const HEAD: u64 = 0x200 + 0xffff + MAX_VERSION as u64;
 
 /// Reads the version of the kernel that begins with `bytes`, as `uname -r` will print it.
-pub(super) fn version(bytes: &[u8]) -> Result<String, KernelImageError> {
+pub(super) fn version(bytes: &[u8]) -> anyhow::Result<String> {
     let has = |at: usize, magic: &[u8]| bytes.get(at..).is_some_and(|rest| rest.starts_with(magic));
-    if has(0x38, b"ARM\x64") {
-        return Err(KernelImageError::OtherMachine("arm64"));
-    }
-    if has(0x30, b"RISCV\0\0\0") {
-        return Err(KernelImageError::OtherMachine("RISC-V"));
-    }
-    if !has(BOOT_FLAG.0, &BOOT_FLAG.1) || !has(HEADER.0, HEADER.1) {
-        return Err(KernelImageError::NotAKernel);
-    }
-    if u16_at(bytes, LOAD_FLAGS).is_none_or(|flags| flags & 1 == 0) {
-        return Err(KernelImageError::OtherMachine("32-bit x86"));
-    }
-    let at = u16_at(bytes, KERNEL_VERSION).filter(|&at| at != 0).ok_or(KernelImageError::NoVersion)?;
-    let text = bytes.get(usize::from(at) + 0x200..).ok_or(KernelImageError::NoVersion)?;
+    let other = |machine| format!("it is a kernel for {machine}: images are for 64-bit x86");
+    ensure!(!has(0x38, b"ARM\x64"), other("arm64"));
+    ensure!(!has(0x30, b"RISCV\0\0\0"), other("RISC-V"));
+    ensure!(
+        has(BOOT_FLAG.0, &BOOT_FLAG.1) && has(HEADER.0, HEADER.1),
+        "it is not an x86 bzImage: take the file vmlinuz of a kernel package, not vmlinux"
+    );
+    ensure!(u16_at(bytes, LOAD_FLAGS).is_some_and(|flags| flags & 1 != 0), other("32-bit x86"));
+    version_text(bytes).context("it contains no version: it is damaged or very old")
+}
+
+fn version_text(bytes: &[u8]) -> Option<String> {
+    let at = u16_at(bytes, KERNEL_VERSION).filter(|&at| at != 0)?;
+    let text = bytes.get(usize::from(at) + 0x200..)?;
     let text: Vec<u8> = text.iter().copied().take(MAX_VERSION).take_while(u8::is_ascii_graphic).collect();
     // It names a directory.
     String::from_utf8(text)
         .ok()
         .filter(|text| text.starts_with(|c: char| c.is_ascii_digit()) && !text.contains('/'))
-        .ok_or(KernelImageError::NoVersion)
 }
 
 #[cfg(test)]
@@ -75,21 +62,21 @@ pub(super) mod tests {
 
     #[test]
     fn the_version_is_the_first_word() {
-        assert_eq!(version(&sample("6.1.0-40-cloud-amd64")), Ok("6.1.0-40-cloud-amd64".into()));
+        assert_eq!(version(&sample("6.1.0-40-cloud-amd64")).unwrap(), "6.1.0-40-cloud-amd64");
     }
 
     #[test]
     fn other_files_are_refused() {
-        assert_eq!(version(b""), Err(KernelImageError::NotAKernel));
-        assert_eq!(version(b"\x7fELF"), Err(KernelImageError::NotAKernel));
+        assert!(version(b"").unwrap_err().to_string().contains("not an x86 bzImage"));
+        assert!(version(b"\x7fELF").unwrap_err().to_string().contains("not an x86 bzImage"));
         let mut arm = sample("6.1");
         arm[0x38..0x3c].copy_from_slice(b"ARM\x64");
-        assert_eq!(version(&arm), Err(KernelImageError::OtherMachine("arm64")));
+        assert!(version(&arm).unwrap_err().to_string().contains("kernel for arm64"));
         let mut small = sample("6.1");
         small[0x236] = 0;
-        assert_eq!(version(&small), Err(KernelImageError::OtherMachine("32-bit x86")));
-        assert_eq!(version(&sample("6/../1")), Err(KernelImageError::NoVersion));
-        assert_eq!(version(&sample("..")), Err(KernelImageError::NoVersion));
+        assert!(version(&small).unwrap_err().to_string().contains("kernel for 32-bit x86"));
+        assert!(version(&sample("6/../1")).unwrap_err().to_string().contains("no version"));
+        assert!(version(&sample("..")).unwrap_err().to_string().contains("no version"));
     }
 
     proptest! {

@@ -1,33 +1,18 @@
 //! Copies the chosen modules and their part of the index into the first stage.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+
+use anyhow::Context;
 
 use super::select::{Selection, unpacked_path};
-use crate::image::archive::{self, ArchiveError};
-use crate::image::cpio::{Archive, CpioError};
+use crate::image::archive;
+use crate::image::cpio::Archive;
 use crate::image::firmware;
 use crate::image::kernel::Kernel;
 use crate::module_index::ModuleIndex;
 
 /// Largest module, unpacked, in bytes; the largest of a distribution has 12 MB.
 const MAX_MODULE: u64 = 256 << 20;
-
-/// Why the modules cannot be copied.
-#[derive(Debug, thiserror::Error)]
-pub enum PackError {
-    /// A module's file cannot be read or unpacked.
-    #[error("cannot read the module `{}` of the kernel package", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: ArchiveError,
-    },
-    /// A file cannot go into the archive.
-    #[error(transparent)]
-    Archive(#[from] CpioError),
-}
 
 /// The copied modules.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -66,7 +51,7 @@ pub(in crate::image) fn add_to(
     selection: &Selection,
     index: &ModuleIndex,
     kernel: &Kernel,
-) -> Result<Packed, PackError> {
+) -> anyhow::Result<Packed> {
     let mut packed = Packed::default();
     let target = format!("lib/modules/{}", kernel.version);
     archive.directory(&target)?;
@@ -77,7 +62,8 @@ pub(in crate::image) fn add_to(
             let real = kernel.real_path(&path)?;
             archive::read(&real, real.extension(), MAX_MODULE)
         };
-        let bytes = read().map_err(|source| PackError::Read { path, source })?;
+        let bytes = read()
+            .with_context(|| format!("cannot read the module `{}` of the kernel package", path.display()))?;
         let class = packed.classes.entry(class(&module.path)).or_default();
         *class = (class.0 + 1, class.1 + bytes.len() as u64);
         packed.firmware.extend(firmware::wanted_by(&bytes));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::{bail, ensure};
 use serde::Serialize;
 
 use super::sets::{ALWAYS, ModuleSet, Need, SETS};
@@ -14,51 +15,6 @@ pub struct Absent {
     pub set: &'static str,
     /// Name of the module.
     pub module: String,
-}
-
-/// Why the modules cannot be chosen.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum SelectError {
-    /// Neither a set nor a module.
-    #[error("`{name}` is neither a set of modules ({sets}) nor a module of kernel {kernel}")]
-    Unknown {
-        /// The name as typed.
-        name: String,
-        /// The sets there are.
-        sets: String,
-        /// Version of the kernel.
-        kernel: String,
-    },
-    /// The root cannot be mounted with this kernel.
-    #[error(
-        "kernel {kernel} has no `{module}`, which mounting the root needs: use a distribution's kernel package"
-    )]
-    Essential {
-        /// Name of the module.
-        module: String,
-        /// Version of the kernel.
-        kernel: String,
-    },
-    /// No network interface would be found.
-    #[error(
-        "kernel {kernel} has none of the network drivers of {requested}, so machines could not fetch the root: name another set with --modules, or use another kernel"
-    )]
-    NoNetwork {
-        /// The sets as typed.
-        requested: String,
-        /// Version of the kernel.
-        kernel: String,
-    },
-    /// A module needs one that is not there.
-    #[error(
-        "module `{module}` needs `{needs}`, which is not in modules.dep: the kernel package is incomplete"
-    )]
-    Incomplete {
-        /// The module.
-        module: String,
-        /// What it needs.
-        needs: String,
-    },
 }
 
 /// The modules of a first stage.
@@ -78,7 +34,7 @@ pub(in crate::image) fn select(
     index: &ModuleIndex,
     kernel: &str,
     requested: &[String],
-) -> Result<Selection, SelectError> {
+) -> anyhow::Result<Selection> {
     let mut choice =
         Choice { index, kernel, network: false, names_modules: false, selection: Selection::default() };
     choice.add_set(&ALWAYS)?;
@@ -88,9 +44,11 @@ pub(in crate::image) fn select(
             None => choice.add_named(name)?,
         }
     }
-    if !choice.network && !choice.names_modules {
-        return Err(SelectError::NoNetwork { requested: requested.join(", "), kernel: kernel.to_owned() });
-    }
+    ensure!(
+        choice.network || choice.names_modules,
+        "kernel {kernel} has none of the network drivers of {}, so machines could not fetch the root: name another set with --modules, or use another kernel",
+        requested.join(", ")
+    );
     choice.close()?;
     Ok(choice.selection)
 }
@@ -106,7 +64,7 @@ struct Choice<'a> {
 }
 
 impl Choice<'_> {
-    fn add_set(&mut self, set: &ModuleSet) -> Result<(), SelectError> {
+    fn add_set(&mut self, set: &ModuleSet) -> anyhow::Result<()> {
         for group in set.groups {
             for member in group.members {
                 let found = self.add(member, group.load);
@@ -115,10 +73,10 @@ impl Choice<'_> {
                     continue;
                 }
                 match group.need {
-                    Need::Must => {
-                        let (module, kernel) = ((*member).to_owned(), self.kernel.to_owned());
-                        return Err(SelectError::Essential { module, kernel });
-                    }
+                    Need::Must => bail!(
+                        "kernel {} has no `{member}`, which mounting the root needs: use a distribution's kernel package",
+                        self.kernel
+                    ),
                     Need::May => {
                         self.selection.absent.push(Absent { set: set.name, module: (*member).to_owned() });
                     }
@@ -129,13 +87,13 @@ impl Choice<'_> {
         Ok(())
     }
 
-    fn add_named(&mut self, name: &str) -> Result<(), SelectError> {
+    fn add_named(&mut self, name: &str) -> anyhow::Result<()> {
         self.names_modules = true;
         if self.add(name, true) {
             return Ok(());
         }
         let sets = SETS.iter().map(|set| set.name).collect::<Vec<_>>().join(", ");
-        Err(SelectError::Unknown { name: name.to_owned(), sets, kernel: self.kernel.to_owned() })
+        bail!("`{name}` is neither a set of modules ({sets}) nor a module of kernel {}", self.kernel)
     }
 
     /// Adds the modules called `member`; false if the kernel does not have them.
@@ -157,13 +115,15 @@ impl Choice<'_> {
 
     /// Adds the dependencies of the chosen modules, which must exist, and their soft dependencies, which may be
     /// missing.
-    fn close(&mut self) -> Result<(), SelectError> {
+    fn close(&mut self) -> anyhow::Result<()> {
         let mut open: Vec<ModuleName> = self.selection.modules.iter().cloned().collect();
         while let Some(name) = open.pop() {
             let needs =
                 self.index.modules.get(&name).map(|module| module.needs.as_slice()).unwrap_or_default();
             if let Some(lost) = needs.iter().find(|needed| !self.index.modules.contains_key(needed)) {
-                return Err(SelectError::Incomplete { module: name.to_string(), needs: lost.to_string() });
+                bail!(
+                    "module `{name}` needs `{lost}`, which is not in modules.dep: the kernel package is incomplete"
+                );
             }
             let soft = self.index.soft.get(&name).into_iter();
             let soft = soft.flat_map(|soft| soft.before.iter().chain(&soft.after));
@@ -270,22 +230,19 @@ kernel/other.ko:
     #[test]
     fn selections_that_cannot_boot_are_refused() {
         let whole = index("kernel/loop.ko\n");
-        assert!(matches!(select(&whole, "6.1", &requested(&["virtoi"])), Err(SelectError::Unknown { .. })));
-        assert!(matches!(
-            select(&whole, "6.1", &requested(&["storage"])),
-            Err(SelectError::NoNetwork { .. })
-        ));
+        let error =
+            |index: &ModuleIndex, set| select(index, "6.1", &requested(&[set])).unwrap_err().to_string();
+        assert!(error(&whole, "virtoi").contains("`virtoi` is neither a set"));
+        assert!(error(&whole, "storage").contains("none of the network drivers of storage"));
         assert!(select(&whole, "6.1", &requested(&["storage", "virtio-net"])).is_ok());
-        let no_loop = select(&index(""), "6.1", &requested(&["virtio"]));
-        assert!(matches!(no_loop, Err(SelectError::Essential { module, .. }) if module == "loop"));
+        assert!(error(&index(""), "virtio").contains("has no `loop`"));
         let hole = ModuleIndex::parse(
             "kernel/loop.ko: kernel/lost.ko\nkernel/squashfs.ko:\nkernel/overlay.ko:\n",
             "",
             "",
             "kernel/virtio_net.ko\n",
         );
-        let hole = select(&hole, "6.1", &requested(&["virtio"]));
-        assert!(matches!(hole, Err(SelectError::Incomplete { needs, .. }) if needs == "lost"));
+        assert!(error(&hole, "virtio").contains("`loop` needs `lost`"));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::pack::Stream;
 use super::survey::Survey;
-use super::{RootError, rules, walk};
+use super::{cannot_read, rules, walk};
 use crate::image::kernel::Kernel;
 use crate::image::progress::Progress;
 use crate::image::tar::{Kind, Member};
@@ -29,7 +29,7 @@ impl Added {
 }
 
 /// Returns what to add to the root of `survey`, parents first.
-pub(super) fn added(survey: &Survey, modules: Option<&Kernel>) -> Result<Vec<Added>, RootError> {
+pub(super) fn added(survey: &Survey, modules: Option<&Kernel>) -> anyhow::Result<Vec<Added>> {
     let mut added = Vec::new();
     for (name, mode) in rules::NEEDED {
         if !survey.directories.contains(name) {
@@ -53,7 +53,7 @@ pub(super) fn added(survey: &Survey, modules: Option<&Kernel>) -> Result<Vec<Add
 }
 
 /// Lists the files of a kernel's module directory by their paths in `target`.
-fn module_files(kernel: &Kernel, target: &str) -> Result<Vec<Added>, RootError> {
+fn module_files(kernel: &Kernel, target: &str) -> anyhow::Result<Vec<Added>> {
     // Sorted by path: parents come first, and the index has its place among the rest wherever it is.
     let mut entries = BTreeMap::new();
     for directory in [&kernel.modules, &kernel.index] {
@@ -67,8 +67,8 @@ fn collect(
     from: &Path,
     target: &str,
     entries: &mut BTreeMap<String, Added>,
-) -> Result<(), RootError> {
-    let at = |source| RootError::Read { path: from.to_owned(), source };
+) -> anyhow::Result<()> {
+    let at = |source| cannot_read(from, source);
     entries.insert(target.to_owned(), Added::Directory { path: target.to_owned(), mode: 0o755 });
     for entry in fs::read_dir(from).map_err(at)? {
         let entry = entry.map_err(at)?;
@@ -93,7 +93,7 @@ fn collect(
 }
 
 /// Writes the added directories and files.
-pub(super) fn write(added: &[Added], stream: &mut Stream, progress: &dyn Progress) -> Result<(), RootError> {
+pub(super) fn write(added: &[Added], stream: &mut Stream, progress: &dyn Progress) -> anyhow::Result<()> {
     for entry in added {
         match entry {
             Added::Directory { path, mode } => {

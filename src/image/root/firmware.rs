@@ -7,7 +7,7 @@ use std::fs;
 use tempfile::TempDir;
 
 use super::tree::Node;
-use super::{Archive, Root, RootError, RootSource};
+use super::{Archive, Root, RootSource, bad_tar};
 use crate::image::firmware::{DIRECTORIES, ENDINGS};
 use crate::image::space::TemporaryError;
 use crate::image::tar::{Kind, TarError};
@@ -18,7 +18,7 @@ const MAX_LINKS: usize = 8;
 impl Root {
     /// Extracts the files `wanted` of the root's archives to a temporary directory.
     /// Returns `None` if the root is a directory, where they can be read, or has none of them.
-    pub(in crate::image) fn firmware(&self, wanted: &BTreeSet<String>) -> Result<Option<TempDir>, RootError> {
+    pub(in crate::image) fn firmware(&self, wanted: &BTreeSet<String>) -> anyhow::Result<Option<TempDir>> {
         if let RootSource::Directory(_) = self.source {
             return Ok(None);
         }
@@ -52,7 +52,7 @@ impl Root {
                 let mut bytes = Vec::new();
                 archive.reader.copy(&mut bytes).map_err(|error| match error {
                     TarError::Io(source) => TemporaryError::from(source).into(),
-                    source => RootError::Tar { path: path.clone(), source },
+                    source => bad_tar(path, source),
                 })?;
                 for name in names {
                     let target = dir.path().join(name);

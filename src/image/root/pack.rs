@@ -6,7 +6,9 @@ use std::path::Path;
 use std::process::{ChildStdin, Command, Stdio};
 use std::time::{Duration, SystemTime};
 
-use super::{Content, RootError};
+use anyhow::Context;
+
+use super::{Content, cannot_read};
 use crate::image::space;
 use crate::image::tar::{END, Member, padding};
 use crate::image::tool::{MKSQUASHFS, ToolError, UNSHARE};
@@ -34,6 +36,9 @@ const ROOT_OPTIONS: [&str; 6] = ["-root-mode", "0755", "-root-uid", "0", "-root-
 /// Bytes given to `mksquashfs` at a time.
 const PIPE: usize = 1 << 18;
 
+/// Context of the errors of the pipe.
+const CANNOT_PASS: &str = "cannot pass the root to `mksquashfs`";
+
 /// Prefix of the label behind the squashfs. Readers of a squashfs ignore what follows it.
 const LABEL: &[u8; 16] = b"bootfabric root\n";
 
@@ -55,18 +60,18 @@ impl Stream {
     }
 
     /// Writes the header of a member; its content follows.
-    pub(super) fn begin(&mut self, member: &Member) -> Result<(), RootError> {
-        self.write_all(&member.header()).map_err(RootError::Pipe)
+    pub(super) fn begin(&mut self, member: &Member) -> anyhow::Result<()> {
+        self.write_all(&member.header()).context(CANNOT_PASS)
     }
 
     /// Ends a member whose content had `size` bytes.
-    pub(super) fn end(&mut self, size: u64) -> Result<(), RootError> {
-        self.write_all(padding(size)).map_err(RootError::Pipe)
+    pub(super) fn end(&mut self, size: u64) -> anyhow::Result<()> {
+        self.write_all(padding(size)).context(CANNOT_PASS)
     }
 
     /// Ends the tar and returns its hash.
-    fn finish(mut self) -> Result<blake3::Hash, RootError> {
-        self.write_all(&END).and_then(|()| self.flush()).map_err(RootError::Pipe)?;
+    fn finish(mut self) -> anyhow::Result<blake3::Hash> {
+        self.write_all(&END).and_then(|()| self.flush()).context(CANNOT_PASS)?;
         Ok(self.0.get_ref().hasher.finalize())
     }
 }
@@ -135,8 +140,8 @@ pub(super) fn squashfs(
     out: &Path,
     newest: u32,
     content: Content,
-    write: impl FnOnce(&mut Stream) -> Result<(), RootError>,
-) -> Result<(), RootError> {
+    write: impl FnOnce(&mut Stream) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let mut command = mksquashfs()?;
     command.arg("-").arg(out).arg("-tar").args(SQUASHFS_OPTIONS).args(ROOT_OPTIONS);
     command.stdin(Stdio::piped());
@@ -150,14 +155,24 @@ pub(super) fn squashfs(
     let directory = out.parent().unwrap_or(out);
     running.finish().map_err(|source| {
         let hint = match &source {
-            ToolError::Failed { words, .. } => space::full(words, directory, content.bytes),
+            ToolError::Failed { words, .. } => {
+                space::full(words, directory, content.bytes) + namespace_hint(words)
+            }
             _ => String::new(),
         };
-        RootError::Squashfs { hint, source }
+        anyhow::Error::new(source).context(format!("cannot make the squashfs{hint}"))
     })?;
     let labelled =
         File::options().append(true).open(out).and_then(|mut file| file.write_all(&label(content, &hash)));
-    labelled.map_err(|source| RootError::Read { path: out.to_owned(), source })
+    labelled.map_err(|source| cannot_read(out, source))
+}
+
+fn namespace_hint(words: &str) -> &'static str {
+    if words.contains("unshare: ") {
+        " (this needs user namespaces, which this system denies: allow them, or run this as root)"
+    } else {
+        ""
+    }
 }
 
 /// Whether the squashfs `packed` was made from the members that `write` writes, `content` in all.
@@ -166,8 +181,8 @@ pub(super) fn is_made_from(
     packed: &Path,
     newest: u32,
     content: Content,
-    write: impl FnOnce(&mut Stream) -> Result<(), RootError>,
-) -> Result<bool, RootError> {
+    write: impl FnOnce(&mut Stream) -> anyhow::Result<()>,
+) -> anyhow::Result<bool> {
     let mut found = [0; 64];
     let mut read = || {
         let mut file = File::open(packed)?;

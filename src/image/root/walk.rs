@@ -8,15 +8,17 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use anyhow::ensure;
+
 use super::pack::Stream;
-use super::{RootError, rules};
+use super::{cannot_read, rules};
 use crate::file_head;
 use crate::image::progress::Progress;
 use crate::image::tar::{Kind, Member, attribute};
 
 /// Lists everything below `root` that goes into an image, parents first, sorted by name, without extended attributes.
 /// The directory `skip` is left out.
-pub(super) fn walk(root: &Path, skip: &Path) -> Result<Vec<Member>, RootError> {
+pub(super) fn walk(root: &Path, skip: &Path) -> anyhow::Result<Vec<Member>> {
     let skip = fs::metadata(skip).ok().map(|metadata| (metadata.dev(), metadata.ino()));
     let mut walk = Walk { root, skip, found: Vec::new(), linked: BTreeMap::new() };
     walk.directory(b"")?;
@@ -32,12 +34,12 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    fn directory(&mut self, path: &[u8]) -> Result<(), RootError> {
+    fn directory(&mut self, path: &[u8]) -> anyhow::Result<()> {
         let absolute = below(self.root, path);
         let names = fs::read_dir(&absolute).and_then(|entries| {
             entries.map(|entry| Ok(entry?.file_name().into_vec())).collect::<io::Result<Vec<_>>>()
         });
-        let mut names = names.map_err(|source| RootError::Read { path: absolute, source })?;
+        let mut names = names.map_err(|source| cannot_read(&absolute, source))?;
         names.sort_unstable();
         for name in names {
             let path = if path.is_empty() { name } else { [path, b"/", &name].concat() };
@@ -48,9 +50,9 @@ impl Walk<'_> {
         Ok(())
     }
 
-    fn entry(&mut self, path: &[u8]) -> Result<(), RootError> {
+    fn entry(&mut self, path: &[u8]) -> anyhow::Result<()> {
         let absolute = below(self.root, path);
-        let read = |source| RootError::Read { path: absolute.clone(), source };
+        let read = |source| cannot_read(&absolute, source);
         let metadata = fs::symlink_metadata(&absolute).map_err(read)?;
         let id = (metadata.dev(), metadata.ino());
         let Some(kind) = kind(&metadata).filter(|_| self.skip != Some(id)) else { return Ok(()) };
@@ -93,9 +95,9 @@ fn kind(metadata: &Metadata) -> Option<Kind> {
 }
 
 /// Reads the first bytes of the regular file `path` below `root`, at most `length`.
-pub(super) fn head(root: &Path, path: &[u8], length: u64) -> Result<Vec<u8>, RootError> {
+pub(super) fn head(root: &Path, path: &[u8], length: u64) -> anyhow::Result<Vec<u8>> {
     let path = below(root, path);
-    file_head::read(&path, length).map_err(|source| RootError::Read { path, source })
+    file_head::read(&path, length).map_err(|source| cannot_read(&path, source))
 }
 
 /// Writes the members that [`walk`] found below `root`, with their contents and attributes.
@@ -104,14 +106,14 @@ pub(super) fn write(
     found: &[Member],
     stream: &mut Stream,
     progress: &dyn Progress,
-) -> Result<(), RootError> {
+) -> anyhow::Result<()> {
     for member in found {
         let path = below(root, &member.path);
         if member.kind == Kind::HardLink {
             stream.begin(member)?;
             continue;
         }
-        let records = attributes(&path).map_err(|source| RootError::Read { path: path.clone(), source })?;
+        let records = attributes(&path).map_err(|source| cannot_read(&path, source))?;
         stream.begin(&Member { records, ..member.clone() })?;
         if member.kind == Kind::File {
             copy_exactly(&path, member.size, stream)?;
@@ -123,12 +125,17 @@ pub(super) fn write(
 }
 
 /// Copies a file that must have `size` bytes.
-pub(super) fn copy_exactly(path: &Path, size: u64, out: &mut impl io::Write) -> Result<(), RootError> {
-    let error = |source| RootError::Read { path: path.to_owned(), source };
+pub(super) fn copy_exactly(path: &Path, size: u64, out: &mut impl io::Write) -> anyhow::Result<()> {
+    let error = |source| cannot_read(path, source);
     let file = File::open(path).map_err(error)?;
     let copied = io::copy(&mut (&file).take(size), out).map_err(error)?;
     let length = file.metadata().map_err(error)?.len();
-    if copied == size && length == size { Ok(()) } else { Err(RootError::Changed { path: path.to_owned() }) }
+    ensure!(
+        copied == size && length == size,
+        "`{}` changed while it was read: build from a root that is not in use",
+        path.display()
+    );
+    Ok(())
 }
 
 /// Reads the extended attributes of a file as records of a tar.

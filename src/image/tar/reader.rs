@@ -18,7 +18,7 @@ const BEGINNING: &str = "its beginning";
 
 /// Why a tar is refused.
 #[derive(Debug, thiserror::Error)]
-pub enum TarError {
+pub(in crate::image) enum TarError {
     /// Not a tar at all.
     #[error("not a tar archive (plain, or compressed with gzip, xz or zstd)")]
     NotATar,

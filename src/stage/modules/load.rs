@@ -11,7 +11,7 @@ use nix::kmod::{ModuleInitFlags, finit_module};
 
 use super::super::kernel_line;
 use super::sysfs;
-use crate::module_index::{IndexError, Module, ModuleIndex, ModuleName};
+use crate::module_index::{Module, ModuleIndex, ModuleName};
 
 /// Where the kernel's modules are.
 const ROOT: &str = "/lib/modules";
@@ -38,10 +38,10 @@ pub(in crate::stage) struct Modules {
 
 impl Modules {
     /// Reads the index for the running kernel. `line` is its command line.
-    pub(in crate::stage) fn open(line: &str) -> Result<Self, IndexError> {
+    pub(in crate::stage) fn open(line: &str) -> anyhow::Result<Self> {
         let path = Path::new("/proc/sys/kernel/osrelease");
         let release = std::fs::read_to_string(path)
-            .map_err(|source| IndexError::Read { path: path.to_owned(), source })?;
+            .with_context(|| format!("cannot read the module index `{}`", path.display()))?;
         let release = release.trim();
         Ok(Self {
             directory: Path::new(ROOT).join(release),
