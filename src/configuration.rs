@@ -284,11 +284,11 @@ impl Configuration {
             self.reservations.iter().filter(|known| name.is_some() && known.name.as_deref() == name);
         let router = u8::from(OptionCode::Router);
         let own = of_node.filter_map(|known| known.overrides.options.get(&router)).next();
-        let said = own.or_else(|| subnet.options.get(&router));
+        let routers = own.or_else(|| subnet.options.get(&router));
         let first = |option: &Vec<u8>| option.first_chunk::<4>().map(|octets| Ipv4Addr::from(*octets));
         match (own, subnet.routers.first()) {
             (None, Some(router)) => Some(*router),
-            _ => said.and_then(first),
+            _ => routers.and_then(first),
         }
     }
 

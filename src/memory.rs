@@ -59,8 +59,8 @@ pub(crate) fn unpacked_word_of(release: &Release) -> Option<&str> {
 /// MiB of the unpacked root.
 /// For releases of older versions it is estimated: a squashfs is usually a third of its content.
 pub(crate) fn unpacked_mib(release: &Release) -> u64 {
-    let said = unpacked_word_of(release).and_then(|word| word.strip_prefix(UNPACKED)?.parse().ok());
-    said.unwrap_or(release.root.size.saturating_mul(3).div_ceil(1 << 20))
+    let declared = unpacked_word_of(release).and_then(|word| word.strip_prefix(UNPACKED)?.parse().ok());
+    declared.unwrap_or(release.root.size.saturating_mul(3).div_ceil(1 << 20))
 }
 
 /// MiB of memory that a machine needs to boot `release` in the root mode `mode`.
@@ -76,8 +76,8 @@ pub(crate) fn needed_mib(release: &Release, mode: RootMode) -> u64 {
         }
     };
     // The builder's value is the minimum.
-    let said = if mode == release.root_mode { u64::from(release.memory_needed_mib) } else { 0 };
-    held.saturating_add(unpacked).max(said)
+    let declared = if mode == release.root_mode { u64::from(release.memory_needed_mib) } else { 0 };
+    held.saturating_add(unpacked).max(declared)
 }
 
 #[cfg(test)]
@@ -123,13 +123,14 @@ mod tests {
     fn each_mode_needs_the_blobs_and_its_unpacked_root() {
         let word = unpacked_word(200 << 20, 10 << 10);
         assert_eq!(word, "bootfabric.unpacked=210");
-        let said = release(50, &format!("quiet {word}"));
+        let declared = release(50, &format!("quiet {word}"));
         let held = 50 + 1 + BESIDE_BLOBS_MIB;
-        let needed = [RootMode::Overlay, RootMode::Tmpfs, RootMode::Zram].map(|mode| needed_mib(&said, mode));
+        let needed =
+            [RootMode::Overlay, RootMode::Tmpfs, RootMode::Zram].map(|mode| needed_mib(&declared, mode));
         assert_eq!(needed, [held, held + 210, held + 88]);
         // Without the argument it is estimated, and never below the builder's minimum for its own mode.
         assert_eq!(needed_mib(&release(50, "quiet"), RootMode::Tmpfs), held + 150);
-        let more = Release { memory_needed_mib: 4096, ..said };
+        let more = Release { memory_needed_mib: 4096, ..declared };
         assert_eq!(needed_mib(&more, RootMode::Overlay), 4096);
         assert_eq!(needed_mib(&more, RootMode::Tmpfs), held + 210);
     }

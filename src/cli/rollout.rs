@@ -231,14 +231,14 @@ fn change(
 ) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let (group, mut rollout) = args.one(&fabric)?;
-    let said = change(&mut rollout)?;
+    let message = change(&mut rollout)?;
     // Always a new object: a member's hold applies to the old one.
     rollout.revision = rollout.revision.wrapping_add(1);
     sign(&args.target, &fabric, &group, &rollout)?;
-    tell(&args.target, &group, &rollout, &format!("{group}: {said}"))
+    print_change(&args.target, &group, &rollout, &format!("{group}: {message}"))
 }
 
-fn tell(target: &TargetArgs, group: &str, rollout: &Rollout, text: &str) -> anyhow::Result<()> {
+fn print_change(target: &TargetArgs, group: &str, rollout: &Rollout, text: &str) -> anyhow::Result<()> {
     if target.place.json {
         return print_json(&serde_json::json!({ "group": group, "rollout": rollout }));
     }
@@ -256,8 +256,8 @@ fn back(args: &GroupArgs) -> anyhow::Result<()> {
     rollout.skipped.clear();
     renew(&mut rollout, &fabric, &group);
     sign(&args.target, &fabric, &group, &rollout)?;
-    let said = format!("{group}: all machines return to {} {}", rollout.image, rollout.to);
-    tell(&args.target, &group, &rollout, &said)
+    let message = format!("{group}: all machines return to {} {}", rollout.image, rollout.to);
+    print_change(&args.target, &group, &rollout, &message)
 }
 
 /// Asks this machine's node for the list of machines.
@@ -377,8 +377,8 @@ fn start(args: &StartArgs) -> anyhow::Result<()> {
     }
     ensure!(args.yes || confirm("Start it?")?, "nothing was changed");
     sign(&args.target, &fabric, &args.group, &rollout)?;
-    let said = "signed; `bootfabric rollout status --follow` shows the progress on any node";
-    tell(&args.target, &args.group, &rollout, said)
+    let message = "signed; `bootfabric rollout status --follow` shows the progress on any node";
+    print_change(&args.target, &args.group, &rollout, message)
 }
 
 /// Returns the running machines of the group that run the image.

@@ -168,9 +168,9 @@ impl<'a> Checker<'a> {
     }
 
     pub(super) fn layer(&mut self, place: &str, written: super::file::Layer) -> Layer {
-        let super::file::Layer { boot: told, system } = written;
+        let super::file::Layer { boot, system } = written;
         self.system(place, &system);
-        let mut layer = self.boot_layer(place, told);
+        let mut layer = self.boot_layer(place, boot);
         // Time servers serve firmware and other systems as well.
         let ntp = system.ntp.iter().flat_map(|hosts| &hosts.0);
         let servers: Result<Vec<_>, _> = ntp.map(|host| options::address(host)).collect();
@@ -250,12 +250,12 @@ impl<'a> Checker<'a> {
         content
     }
 
-    fn boot_layer(&mut self, place: &str, told: BootLayer) -> Layer {
+    fn boot_layer(&mut self, place: &str, boot: BootLayer) -> Layer {
         let mut layer = Layer {
-            dhcp: Overrides { options: self.options(place, told.options), ..Overrides::default() },
+            dhcp: Overrides { options: self.options(place, boot.options), ..Overrides::default() },
             ..Layer::default()
         };
-        for (class, loader) in told.loaders {
+        for (class, loader) in boot.loaders {
             let field = field(&field(place, "loaders"), class.get_ref());
             let read = class.get_ref().parse().map_err(|error: pxe::dhcp::class::BadClass| error.to_string());
             let class = self.take(class.span(), &field, read);
@@ -276,14 +276,14 @@ impl<'a> Checker<'a> {
                 right.ok_or(format!("must be {least} to {most} seconds")),
             )
         };
-        layer.boot_lease = lease(told.boot_lease, "boot-lease");
-        layer.lease = lease(told.lease, "lease");
-        if let Some(name) = told.rack {
+        layer.boot_lease = lease(boot.boot_lease, "boot-lease");
+        layer.lease = lease(boot.lease, "lease");
+        if let Some(name) = boot.rack {
             layer.rack = self.take(name.span(), &format!("{place}.rack"), rack(name.get_ref()));
         }
         // Images come and go, so this is checked only when an operator sets the file.
-        layer.image = told.image.map(Spanned::into_inner);
-        if let Some(args) = told.kernel_args {
+        layer.image = boot.image.map(Spanned::into_inner);
+        if let Some(args) = boot.kernel_args {
             let read = kernel_args(args.get_ref());
             layer.kernel_args =
                 self.take(args.span(), &format!("{place}.kernel-args"), read).unwrap_or_default();

@@ -95,6 +95,9 @@ pub(crate) fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
         groups.into_iter().filter(|name| layers.differ(old.groups.get(*name), new.groups.get(*name)));
     let groups: BTreeSet<&String> = groups.collect();
     let names: BTreeSet<&String> = old.machines.keys().chain(new.machines.keys()).collect();
+    let boots_differ = |name: Option<&str>| {
+        old.kernel_args(name) != new.kernel_args(name) || old.image_of(name) != new.image_of(name)
+    };
     let (mut machines, mut reboot) = (Vec::new(), Vec::new());
     for name in names {
         let (before, after) = (old.machines.get(name), new.machines.get(name));
@@ -110,14 +113,10 @@ pub(crate) fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
                 && same_systems
                 && !after.groups.iter().any(|group| groups.contains(group))
         };
-        let boots = |configuration: &Configuration| {
-            let image = configuration.image_of(Some(name)).map(str::to_owned);
-            (configuration.kernel_args(Some(name)).to_owned(), image)
-        };
         let moves = before.zip(after).is_some_and(|(before, after)| {
             !after.addresses.is_empty() && before.addresses != after.addresses
         });
-        let needs_reboot = moves || after.is_some() && boots(old) != boots(new);
+        let needs_reboot = moves || after.is_some() && boots_differ(Some(name));
         let resolves = |configuration: &Configuration| configuration.resolver(Some(name));
         let stays = before.zip(after).is_some_and(|(before, after)| is_same(before, after));
         if for_all || needs_reboot || !stays || resolves(old) != resolves(new) {
@@ -127,10 +126,7 @@ pub(crate) fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
             reboot.push(name.clone());
         }
     }
-    let boots = |configuration: &Configuration| {
-        (configuration.kernel_args(None).to_owned(), configuration.image_of(None).map(str::to_owned))
-    };
-    let others = for_all || boots(old) != boots(new) || old.resolver(None) != new.resolver(None);
+    let others = for_all || boots_differ(None) || old.resolver(None) != new.resolver(None);
     let hosts = old.hosts("", None) != new.hosts("", None);
     Difference { fields, files, others, hosts, machines, reboot }
 }
@@ -155,11 +151,12 @@ fn others_change(old: &Configuration, new: &Configuration) -> bool {
             && old.addresses == new.addresses
             && vars(old.systems.iter()).eq(vars(new.systems.iter()))
     };
-    let told = |all: &Configuration| {
-        let told = |name: &String| (all.image_of(Some(name)).map(str::to_owned), all.resolver(Some(name)).0);
-        all.machines.keys().map(told).collect::<Vec<_>>()
+    let boot_settings = |all: &Configuration| {
+        let of_machine =
+            |name: &String| (all.image_of(Some(name)).map(str::to_owned), all.resolver(Some(name)).0);
+        all.machines.keys().map(of_machine).collect::<Vec<_>>()
     };
-    told(old) != told(new)
+    boot_settings(old) != boot_settings(new)
         || !vars(shared(old).iter()).eq(vars(shared(new).iter()))
         || old.machines.len() != new.machines.len()
         || !old.machines.iter().zip(&new.machines).all(is_same)

@@ -270,14 +270,14 @@ impl Lines {
             problems
                 .push(format!("users.{name}: the image already has this user with UID {uid}, which is kept"));
         }
-        if let Some(told) = &user.comment {
-            comment = told.0.replace(':', " ");
+        if let Some(configured) = &user.comment {
+            comment = configured.0.replace(':', " ");
         }
-        if let Some(told) = &user.home {
-            home.clone_from(&told.0);
+        if let Some(configured) = &user.home {
+            home.clone_from(&configured.0);
         }
-        if let Some(told) = &user.shell {
-            shell.clone_from(&told.0);
+        if let Some(configured) = &user.shell {
+            shell.clone_from(&configured.0);
         }
         let changed = format!("{name}:{password}:{uid}:{gid}:{comment}:{home}:{shell}");
         if changed != line {

@@ -169,7 +169,7 @@ mod tests {
             script.replace("/dev/ttyS1", port.to_str().unwrap()).replace("/run/systemd/system", "/none");
         std::fs::write(&file, script).unwrap();
         assert!(std::process::Command::new("sh").arg(&file).status().unwrap().success());
-        let said = std::fs::read_to_string(&port).unwrap();
-        assert_eq!(said, "{\"event\":\"health\",\"ok\":\"yes\",\"why\":\"\"}\n");
+        let written = std::fs::read_to_string(&port).unwrap();
+        assert_eq!(written, "{\"event\":\"health\",\"ok\":\"yes\",\"why\":\"\"}\n");
     }
 }

@@ -61,7 +61,7 @@ pub(crate) struct Machine<'a> {
     pub(crate) fails: bool,
 }
 
-/// What a node has heard of the machines of a rollout.
+/// What a node knows about the machines of a rollout.
 pub(super) struct RolloutProgress {
     /// One for each machine, in the order of the list.
     pub(super) steps: Vec<Step>,
@@ -201,7 +201,7 @@ impl Facts {
         others.chain(super::mac_bytes(&self.config.mac)).collect()
     }
 
-    /// Returns what this node has heard of the machines of a rollout.
+    /// Returns what this node knows about the machines of a rollout.
     pub(super) fn progress(&self, known: &KnownRollout) -> RolloutProgress {
         let (rollout, online) = (&known.rollout, self.online());
         let newer: BTreeSet<u32> = self

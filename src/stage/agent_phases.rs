@@ -127,8 +127,8 @@ pub(super) fn configure(boot: &mut Boot, deadline: Duration) -> Result<String, P
     // Perhaps no other node runs. The store on the disk has the last configuration.
     let deadline = if boot.is_local() { deadline.min(LOCAL_PATIENCE) } else { deadline };
     boot.view.configured = None;
-    let told = boot.agent.configure(SYSROOT).map_err(PhaseError::from);
-    match told.and_then(|()| until(boot, deadline, |view| view.configured.clone())) {
+    let requested = boot.agent.configure(SYSROOT).map_err(PhaseError::from);
+    match requested.and_then(|()| until(boot, deadline, |view| view.configured.clone())) {
         Ok(Configured { changed, problems }) => {
             for problem in &problems {
                 boot.console.say(&format!("warning: {problem}"));

@@ -246,8 +246,8 @@ pub(super) fn run(args: &RunArgs, name: Option<&str>) -> anyhow::Result<()> {
     if args.deploy.is_some() {
         end_when_stopped(Client::at(&lab.directory), Arc::clone(&is_stopped));
     }
-    let mut said = String::new();
-    let done = steps.iter().try_for_each(|step| run_step(step, &lab, &mut said));
+    let mut transcript = String::new();
+    let done = steps.iter().try_for_each(|step| run_step(step, &lab, &mut transcript));
     if done.is_err() && args.deploy.is_some() {
         // Ctrl-C also kills the current step's program. The other thread then stops the lab and exits.
         std::thread::sleep(5 * LOOK);
@@ -258,7 +258,7 @@ pub(super) fn run(args: &RunArgs, name: Option<&str>) -> anyhow::Result<()> {
     let reported = args.report.as_ref().map_or(Ok(()), |path| {
         let lanes: Vec<Lane> = lab.ask(&Request::Lanes)?;
         let title = args.script.display().to_string();
-        std::fs::write(path, page(&title, done.is_ok(), &said, &lanes))
+        std::fs::write(path, page(&title, done.is_ok(), &transcript, &lanes))
             .with_context(|| format!("cannot write {}", path.display()))
     });
     if args.deploy.is_some() {
@@ -287,7 +287,7 @@ fn end_when_stopped(lab: Client, is_stopped: Arc<AtomicBool>) {
     });
 }
 
-fn run_step(step: &ScriptStep, lab: &Client, said: &mut String) -> anyhow::Result<()> {
+fn run_step(step: &ScriptStep, lab: &Client, transcript: &mut String) -> anyhow::Result<()> {
     let began = Instant::now();
     eprintln!("▸ {}", step.text);
     let done = match step.step.run(lab) {
@@ -297,7 +297,7 @@ fn run_step(step: &ScriptStep, lab: &Client, said: &mut String) -> anyhow::Resul
     };
     let (mark, seconds) = (if done.is_ok() { "✔" } else { "✘" }, began.elapsed().as_secs());
     let why = done.as_ref().err().map_or(String::new(), |error| format!("\n    {error:#}"));
-    said.push_str(&format!("{mark} {}  ({seconds} s){why}\n", step.text));
+    transcript.push_str(&format!("{mark} {}  ({seconds} s){why}\n", step.text));
     print_line(&format!("{mark} {}  ({seconds} s)", step.text))?;
     done.with_context(|| format!("line {} of the script failed", step.number))
 }
