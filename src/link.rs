@@ -1,67 +1,15 @@
 //! IPv4 addresses with prefix lengths, and hardware addresses of network interfaces.
 
-use std::net::Ipv4Addr;
-
-use anyhow::{Context, anyhow, bail};
-use ipnet::{Ipv4Net, PrefixLenError};
+use anyhow::{Context, bail};
+use ipnet::Ipv4Net;
 use nix::ifaddrs::{InterfaceAddress, InterfaceAddressIterator, getifaddrs};
-use serde::{Deserialize, Serialize};
 
-/// An IPv4 address with the length of its subnet prefix.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub struct Cidr {
-    /// The address.
-    pub address: Ipv4Addr,
-    /// Prefix length, 0 to 32.
-    pub prefix: u8,
-}
-
-impl Cidr {
-    /// Converts it for other libraries.
-    pub(crate) fn net(self) -> Result<Ipv4Net, PrefixLenError> {
-        Ipv4Net::new(self.address, self.prefix)
-    }
-
-    /// Whether `other` lies in the same subnet.
-    #[must_use]
-    pub fn is_neighbour(&self, other: Ipv4Addr) -> bool {
-        self.net().is_ok_and(|net| net.contains(&other))
-    }
-}
-
-impl std::fmt::Display for Cidr {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.address, self.prefix)
-    }
-}
-
-impl std::str::FromStr for Cidr {
-    type Err = anyhow::Error;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let error = || anyhow!("`{text:.60}` is not an address with a prefix length, like 10.77.0.1/24");
-        let (address, prefix) = text.split_once('/').ok_or_else(error)?;
-        let cidr = Self {
-            address: address.parse().map_err(|_| error())?,
-            prefix: prefix.parse().map_err(|_| error())?,
-        };
-        if cidr.prefix <= 32 { Ok(cidr) } else { Err(error()) }
-    }
-}
-
-impl TryFrom<String> for Cidr {
-    type Error = anyhow::Error;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
-    }
-}
-
-impl From<Cidr> for String {
-    fn from(cidr: Cidr) -> Self {
-        cidr.to_string()
-    }
+/// Parses `ADDRESS/PREFIX`. Unlike the parser of [`Ipv4Net`], it rejects octets with leading zeros, which other
+/// programs read as octal.
+pub(crate) fn parse_cidr(text: &str) -> anyhow::Result<Ipv4Net> {
+    text.split_once('/')
+        .and_then(|(address, prefix)| Ipv4Net::new(address.parse().ok()?, prefix.parse().ok()?).ok())
+        .with_context(|| format!("`{text:.60}` is not an address with a prefix length, like 10.77.0.1/24"))
 }
 
 /// Returns the hardware address of `interface` as text, `52:54:00:…`.
@@ -106,9 +54,9 @@ mod tests {
 
     #[test]
     fn an_address_needs_a_prefix() {
-        assert_eq!("10.77.0.1/24".parse::<Cidr>().unwrap().to_string(), "10.77.0.1/24");
-        for bad in ["", "10.77.0.1", "10.77.0.1/33", "10.77.0/24", "a/b"] {
-            assert!(bad.parse::<Cidr>().is_err(), "{bad}");
+        assert_eq!(parse_cidr("10.77.0.1/24").unwrap().to_string(), "10.77.0.1/24");
+        for bad in ["", "10.77.0.1", "10.77.0.1/33", "10.77.0/24", "010.77.0.1/24", "a/b"] {
+            assert!(parse_cidr(bad).is_err(), "{bad}");
         }
     }
 

@@ -222,7 +222,7 @@ impl Node {
             config.address = Some(address);
             config.added_address = (added && by_hand).then_some(address);
         }
-        let address = config.address.context("the node has no address")?.address;
+        let address = config.address.context("the node has no address")?.addr();
         let http_port = config.http_port.or(settings.as_ref().map(|known| known.http_port)).unwrap_or(80);
         let swarm_port =
             config.swarm_port.or(settings.as_ref().map(|known| known.swarm_port)).unwrap_or(7744);

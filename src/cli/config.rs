@@ -17,7 +17,7 @@ use super::output::{confirm, print_json, print_line};
 use super::target::TargetArgs;
 use crate::configuration::compare::{Difference, compare, secrets};
 use crate::configuration::explain::explain;
-use crate::configuration::system::{Asked, Os};
+use crate::configuration::system::{Os, SystemQuery};
 use crate::configuration::{Configuration, Problems, folder};
 use crate::configure::{Root, plan};
 use crate::home;
@@ -304,8 +304,8 @@ fn render(args: &RenderArgs) -> anyhow::Result<()> {
         args.os,
         args.os
     );
-    let asked = Asked { machine: known.find(&args.node)?, name: &args.node, address: None, os: &os };
-    let (system, problems) = known.configuration.system(asked);
+    let query = SystemQuery { machine: known.find(&args.node)?, name: &args.node, address: None, os: &os };
+    let (system, problems) = known.configuration.system(query);
     // A root with little more than the names that every distribution has.
     let root = tempfile::tempdir()?;
     print::skeleton(root.path(), &system, &os)?;

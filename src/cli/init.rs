@@ -4,10 +4,11 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use fabric::trust::{Settings, Subnet};
+use ipnet::Ipv4Net;
 
 use super::output::{print_json, print_line};
 use crate::home::Home;
-use crate::link::Cidr;
+use crate::link::parse_cidr;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -30,8 +31,8 @@ pub(crate) struct Args {
     #[arg(long, default_value = "fabric")]
     name: String,
     /// Subnet of the machines
-    #[arg(long, value_name = "A.B.C.D/N", requires = "pool")]
-    subnet: Option<Cidr>,
+    #[arg(long, value_name = "A.B.C.D/N", requires = "pool", value_parser = parse_cidr)]
+    subnet: Option<Ipv4Net>,
     /// Addresses for machines
     #[arg(long, value_name = "FIRST-LAST", requires = "subnet", value_parser = parse_pool)]
     pool: Option<(Ipv4Addr, Ipv4Addr)>,
@@ -53,7 +54,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let home = Home::at(args.fabric.as_deref())?;
     let mut settings = Settings::default_for_bare_switch(&args.name);
     if let (Some(subnet), Some((first, last))) = (args.subnet, args.pool) {
-        settings.subnet = Subnet { network: subnet.net()?.network(), prefix: subnet.prefix };
+        settings.subnet = Subnet { network: subnet.network(), prefix: subnet.prefix_len() };
         (settings.pool_first, settings.pool_last) = (first, last);
     }
     settings.private = args.private;

@@ -7,13 +7,14 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::Context;
+use ipnet::Ipv4Net;
 
 use super::place::NodeArgs;
 use crate::convert::convert_old;
 use crate::event::{self, Events};
 use crate::home::Home;
 use crate::limits::{Limits, raise_open_files};
-use crate::link::{self, Cidr};
+use crate::link;
 use crate::node::config::{DhcpMode, NodeConfig};
 use crate::node::{self, Ended, Start};
 use crate::report::Report;
@@ -48,8 +49,8 @@ pub(crate) struct Args {
     #[arg(long)]
     name: Option<String>,
     /// Address of this node on the interface
-    #[arg(long, value_name = "A.B.C.D/N")]
-    address: Option<Cidr>,
+    #[arg(long, value_name = "A.B.C.D/N", value_parser = link::parse_cidr)]
+    address: Option<Ipv4Net>,
     /// Address of a running node (repeatable)
     #[arg(long = "peer", value_name = "ADDRESS")]
     peers: Vec<Ipv4Addr>,

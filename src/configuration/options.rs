@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 
 use toml::Value;
 
-use crate::link::Cidr;
+use crate::link::parse_cidr;
 
 /// Longest value of one option, in bytes: a packet has no room for more.
 const MAX_VALUE: usize = 512;
@@ -197,8 +197,8 @@ fn route(text: &str) -> Result<Vec<u8>, String> {
     let (destination, prefix): (Ipv4Addr, u8) = match network.trim() {
         "default" | "0.0.0.0/0" => (Ipv4Addr::UNSPECIFIED, 0),
         network => {
-            let network: Cidr = network.parse().map_err(|_| bad())?;
-            (network.address, network.prefix)
+            let network = parse_cidr(network).map_err(|_| bad())?;
+            (network.addr(), network.prefix_len())
         }
     };
     let covered = usize::from(prefix.div_ceil(8));

@@ -16,7 +16,7 @@ use toml::de::DeTable;
 
 use super::file::{Layer, Written, field};
 use super::layer::{Entry, Interface, SystemLayer};
-use super::system::{Asked, Os, System, present};
+use super::system::{Os, System, SystemQuery, present};
 use super::text::Texts;
 use super::words::InterfaceAddress;
 use super::{Configuration, Problem, Problems};
@@ -89,7 +89,7 @@ impl Configuration {
         let name = machine.unwrap_or("node-525400000001");
         // Machines without a fixed address get one by DHCP.
         let address = self.addresses_of(name).is_empty().then(|| self.link.network.hosts().0);
-        let (system, mut problems) = self.system(Asked { machine, name, address, os });
+        let (system, mut problems) = self.system(SystemQuery { machine, name, address, os });
         problems.extend(clashes(&system, texts));
         problems.extend(incomplete(self.system_layer(machine, os), &system, texts));
         for problem in &mut problems {

@@ -179,7 +179,7 @@ impl Os {
 
 /// Identifies the machine whose system is requested.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Asked<'a> {
+pub(crate) struct SystemQuery<'a> {
     /// Its name in the configuration.
     pub(crate) machine: Option<&'a str>,
     /// Its host name.
@@ -201,12 +201,12 @@ static BUILT_IN: LazyLock<BTreeMap<String, SystemLayer>> = LazyLock::new(|| {
 
 impl Configuration {
     /// Returns the system of a machine, with the problems of those files that it leaves out.
-    pub(crate) fn system(self: &Arc<Self>, asked: Asked<'_>) -> (System, Vec<Problem>) {
-        let layer = self.system_layer(asked.machine, asked.os);
-        let machine = asked.machine.and_then(|name| self.machines.get(name));
-        let address = asked.address.or(machine.and_then(|machine| machine.addresses.first().copied()));
-        let node = self.describe(asked.machine, asked.name, address);
-        let templates = Templates::new(self, node, asked.os);
+    pub(crate) fn system(self: &Arc<Self>, query: SystemQuery<'_>) -> (System, Vec<Problem>) {
+        let layer = self.system_layer(query.machine, query.os);
+        let machine = query.machine.and_then(|name| self.machines.get(name));
+        let address = query.address.or(machine.and_then(|machine| machine.addresses.first().copied()));
+        let node = self.describe(query.machine, query.name, address);
+        let templates = Templates::new(self, node, query.os);
         let mut problems = Vec::new();
         let mut files = BTreeMap::new();
         // `config check` rejects entries without content. They must not empty a file of the image.
@@ -215,19 +215,18 @@ impl Configuration {
             files.insert(path.0, file.map_err(|problem| problems.push(problem)).ok());
         }
         let domain = self.domain(address);
-        let text = |value: Option<_>| value.map(|value: String| value);
         let system = System {
-            name: asked.name.to_owned(),
-            hosts: self.hosts(asked.name, address),
+            name: query.name.to_owned(),
+            hosts: self.hosts(query.name, address),
             name_servers: self.name_servers(address),
             domain,
             ntp: layer
                 .ntp
                 .map(|OneOrMany(all)| all.into_iter().map(|host| host.0).collect())
                 .unwrap_or_default(),
-            time_sources: text(layer.time_sources.map(|path| path.0)),
-            timezone: text(layer.timezone.map(|zone| zone.0)),
-            admin_group: text(layer.admin_group.map(|name| name.0)),
+            time_sources: layer.time_sources.map(|path| path.0),
+            timezone: layer.timezone.map(|zone| zone.0),
+            admin_group: layer.admin_group.map(|name| name.0),
             users: present(layer.users).map(|(name, user)| (name.0, user)).collect(),
             groups: present(layer.groups).map(|(name, group)| (name.0, group)).collect(),
             files,

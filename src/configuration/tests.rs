@@ -221,7 +221,7 @@ fn system(files: &ConfigurationFiles, name: &str, os: &str) -> (system::System, 
     let configuration =
         Arc::new(Configuration::read(files, &settings()).unwrap_or_else(|error| panic!("{error}")));
     let os = system::Os::read(os);
-    configuration.system(system::Asked { machine: Some(name), name, address: None, os: &os })
+    configuration.system(system::SystemQuery { machine: Some(name), name, address: None, os: &os })
 }
 
 const DEBIAN: &str = "ID=debian\nVERSION_ID=\"12\"\n";
@@ -264,8 +264,8 @@ fn the_documented_metrics_are_valid() {
     let configuration = Configuration::read_for_operator(&one_text(text), &settings(), &no_heads());
     let configuration = configuration.unwrap_or_else(|error| panic!("{error}"));
     let os = system::Os::read(DEBIAN);
-    let asked = system::Asked { machine: None, name: "n1", address: None, os: &os };
-    assert_eq!(configuration.system(asked).0.units.len(), 3);
+    let query = system::SystemQuery { machine: None, name: "n1", address: None, os: &os };
+    assert_eq!(configuration.system(query).0.units.len(), 3);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error, Unexpected, Visitor};
 
 use super::options;
-use crate::link::Cidr;
+use crate::link::parse_cidr;
 
 /// Maximum length of a node's kernel arguments. Together with the release's (up to 1024 bytes) and the fabric's, they must
 /// fit in 2048 bytes.
@@ -89,9 +89,9 @@ pub(super) fn uuid(text: &str) -> Result<ClientMatch, String> {
 
 /// Parses a subnet, `ADDRESS/PREFIX`.
 pub(super) fn network(text: &str) -> Result<Network, String> {
-    let cidr: Cidr = text.parse().map_err(|_| format!("`{text}` is not a subnet, like 10.77.0.0/22"))?;
-    let network = Network::new(cidr.address, cidr.prefix).map_err(|error| error.to_string())?;
-    if network.address() == cidr.address {
+    let cidr = parse_cidr(text).map_err(|_| format!("`{text}` is not a subnet, like 10.77.0.0/22"))?;
+    let network = Network::new(cidr.addr(), cidr.prefix_len()).map_err(|error| error.to_string())?;
+    if network.address() == cidr.addr() {
         Ok(network)
     } else {
         Err(format!("{text} is not a subnet: {}/{} is", network.address(), network.prefix()))

@@ -6,7 +6,7 @@ use fabric::trust::Settings;
 use proptest::prelude::*;
 
 use super::*;
-use crate::configuration::system::{Asked, Os};
+use crate::configuration::system::{Os, SystemQuery};
 use crate::configuration::{Configuration, one_text};
 
 /// A small Debian.
@@ -83,7 +83,7 @@ fn system_on(text: &str, os: &str) -> System {
     let configuration = Configuration::read(&files, &Settings::default_for_bare_switch("test"));
     let configuration = Arc::new(configuration.unwrap_or_else(|error| panic!("{text}\n{error}")));
     let os = Os::read(os);
-    let (system, problems) = configuration.system(Asked {
+    let (system, problems) = configuration.system(SystemQuery {
         machine: None,
         name: "n1",
         address: Some([10, 77, 0, 9].into()),

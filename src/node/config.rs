@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use fabric::id::ObjectId;
 use fabric::trust::{RootMode, TrustRoot};
+use ipnet::Ipv4Net;
 use pxe::dhcp::Mode;
 use pxe::dhcp::config::ProxyStyle;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::Limits;
-use crate::link::Cidr;
 use crate::stage::config::StageConfig;
 use crate::stage::{RootOptions, Seed};
 
@@ -71,10 +71,10 @@ pub struct NodeConfig {
     /// Its hardware address, `52:54:00:…`.
     pub mac: String,
     /// The node's address; `None` until it has chosen one.
-    pub address: Option<Cidr>,
+    pub address: Option<Ipv4Net>,
     /// The address that the node added to the interface, and removes when it ends.
     #[serde(default)]
-    pub added_address: Option<Cidr>,
+    pub added_address: Option<Ipv4Net>,
     /// The node's name.
     pub name: String,
     /// The public key that everything is checked against.

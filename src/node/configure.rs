@@ -21,7 +21,7 @@ use super::join::Join;
 use super::{exporters, journal, mac_bytes};
 use crate::configuration::Configuration;
 use crate::configuration::layer::Interface;
-use crate::configuration::system::{Asked, Os, Package, System};
+use crate::configuration::system::{Os, Package, System, SystemQuery};
 use crate::configuration::words::InterfaceAddress;
 use crate::configure::live::Lasting;
 use crate::configure::{self, Applied, Root, apply, live, packages};
@@ -199,13 +199,13 @@ impl Join {
         let config = self.view.config();
         let done = tokio::task::spawn_blocking(move || {
             let os = distribution(&root);
-            let asked = Asked {
+            let query = SystemQuery {
                 machine: machine.as_deref(),
                 name: machine.as_deref().unwrap_or(&config.name),
-                address: config.address.map(|own| own.address),
+                address: config.address.map(|own| own.addr()),
                 os: &os,
             };
-            let (system, problems) = configuration.system(asked);
+            let (system, problems) = configuration.system(query);
             let mut applied = Root::open(&root).and_then(|root| apply(&system, &root))?;
             applied.problems.splice(0..0, problems.iter().map(ToString::to_string));
             std::io::Result::Ok((system, applied))
@@ -263,7 +263,7 @@ impl Join {
         let booted = std::fs::read_to_string(config.state.join(BOOTED_WITH));
         let reserved =
             mac_bytes(&config.mac).and_then(|mac| configuration.reserved(ClientKey::ethernet(mac)));
-        let moves = reserved.is_some_and(|address| config.address.is_some_and(|own| own.address != address));
+        let moves = reserved.is_some_and(|address| config.address.is_some_and(|own| own.addr() != address));
         let differs = stays || moves || booted.is_ok_and(|booted| booted != self.boots_with(configuration));
         let noted = std::fs::read_to_string(REBOOT_REQUIRED).unwrap_or_default();
         let done = match (differs, noted.as_str()) {

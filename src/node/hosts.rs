@@ -81,8 +81,7 @@ fn current_addresses(node: &Join, configuration: &Configuration, before: &Addres
         };
         machines.filter_map(|member| Some((name(member)?, member.address))).collect()
     });
-    let own = config.address.and_then(|own| Ipv4Net::new(own.address, own.prefix).ok());
-    accept(claims, configuration, own, before)
+    accept(claims, configuration, config.address, before)
 }
 
 /// Returns the configured machines that are not identified by a MAC address.

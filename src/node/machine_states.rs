@@ -293,7 +293,7 @@ fn own_state(view: &View) -> Option<(Mac, MachineState)> {
     let me = swarm.members().iter().find(|member| member.node == view.node).cloned();
     let mut state = MachineState {
         name: view.own_name().unwrap_or(config.name),
-        address: config.address.map(|own| own.address),
+        address: config.address.map(|own| own.addr()),
         stage: stage.to_owned(),
         spare_mib: me.map_or(0, |me| me.spare_mib),
         configured: configured.generation,

@@ -63,7 +63,7 @@ impl Join {
             Some(state) => state,
             None => {
                 let mac = super::mac_bytes(&config.mac).context("the card has no Ethernet address")?;
-                let address = config.address.context("this machine has no address yet")?.net()?;
+                let address = config.address.context("this machine has no address yet")?;
                 let port = config.interface.clone();
                 State::new(Base { gateway: gateway(&port)?, port, mac, address })
             }

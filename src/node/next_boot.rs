@@ -152,7 +152,7 @@ impl Join {
         let settings = self.view.settings().context("the fabric's settings are not known yet: try again")?;
         let name = self.view.own_name();
         let name = name.as_deref();
-        let mut peers = self.view.boot_peers(address.address);
+        let mut peers = self.view.boot_peers(address.addr());
         if peers.is_empty() {
             let port = config.http_port.unwrap_or(settings.http_port);
             peers = config.first_peers.iter().map(|peer| std::net::SocketAddrV4::new(*peer, port)).collect();
@@ -164,9 +164,9 @@ impl Join {
             cmdline: &release.cmdline,
             more_args: configuration.kernel_args(name),
             name,
-            client: address.address,
-            prefix: configuration.prefix_of(address.address),
-            gateway: configuration.gateway_of(address.address, name),
+            client: address.addr(),
+            prefix: configuration.prefix_of(address.addr()),
+            gateway: configuration.gateway_of(address.addr(), name),
             peers,
             swarm_port: settings.swarm_port,
         };

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use anyhow::Context;
+use ipnet::Ipv4Net;
 use pxe::dhcp::arp::{PROBE_TIME, probe};
 use pxe::dhcp::driver::Sockets as DhcpSockets;
 use pxe::dhcp::event::yielded_reason;
@@ -20,14 +21,13 @@ use pxe::dhcp::{ClientKey, MemberId, Network, Stage, Subnet};
 use super::boot;
 use super::config::{DhcpMode, NodeConfig};
 use crate::event::{Event, Events};
-use crate::link::Cidr;
 use crate::network::netlink::{self, LinkIndex};
 
 /// Addresses tried before giving up: on a switch with few machines the first one is free.
 const MAX_TRIES: usize = 16;
 
 /// An address for the node, and why it was added to the interface; `None` if it was there.
-type Chosen = (Cidr, Option<String>);
+type Chosen = (Ipv4Net, Option<String>);
 
 /// What the choice depends on.
 pub(crate) struct Situation<'a> {
@@ -44,11 +44,11 @@ pub(crate) struct Situation<'a> {
 impl Situation<'_> {
     /// Chooses the address, adds it to the interface if it is missing there, and reports both.
     /// Returns the address and whether it was added.
-    pub(crate) async fn choose(&self) -> anyhow::Result<(Cidr, bool)> {
+    pub(crate) async fn choose(&self) -> anyhow::Result<(Ipv4Net, bool)> {
         let (chosen, reason) = self.find().await?;
         let added = reason.is_some();
         if let Some(reason) = reason {
-            let Cidr { address, prefix } = chosen;
+            let (address, prefix) = (chosen.addr(), chosen.prefix_len());
             self.events.emit(Event::AddressTaken { address, prefix, reason });
         }
         Ok((chosen, added))
@@ -56,8 +56,11 @@ impl Situation<'_> {
 
     async fn find(&self) -> anyhow::Result<Chosen> {
         let interface = Interface::find(&self.config.interface)?;
-        let present: Vec<_> =
-            interface.addresses.iter().map(|&(address, prefix)| Cidr { address, prefix }).collect();
+        let present: Vec<_> = interface
+            .addresses
+            .iter()
+            .map(|&(address, prefix)| Ipv4Net::new(address, prefix))
+            .collect::<Result<_, _>>()?;
         let Some(subnet) = self.subnet else {
             let address = self.config.address.or_else(|| present.first().copied());
             let address =
@@ -88,26 +91,31 @@ impl Situation<'_> {
     async fn other_server(
         &self,
         interface: &Interface,
-        present: &[Cidr],
+        present: &[Ipv4Net],
         network: Network,
     ) -> anyhow::Result<Option<ServerOffer>> {
-        let outside = present.iter().find(|own| !network.contains(own.address));
+        let outside = present.iter().find(|own| !network.contains(own.addr()));
         let (DhcpMode::Auto, Some(outside), Some(sockets)) = (self.config.dhcp, outside, &self.sockets)
         else {
             return Ok(None);
         };
-        Ok(find_server(interface, sockets, self.node, self.fabric, outside.address).await?)
+        Ok(find_server(interface, sockets, self.node, self.fabric, outside.addr()).await?)
     }
 }
 
 /// Returns the address of the interface to serve from; `None` if one of the fabric's pool is needed.
-fn pick(present: &[Cidr], network: Network, dhcp: DhcpMode, offer: Option<ServerOffer>) -> Option<Cidr> {
-    let inside = || present.iter().find(|own| network.contains(own.address)).copied();
+fn pick(
+    present: &[Ipv4Net],
+    network: Network,
+    dhcp: DhcpMode,
+    offer: Option<ServerOffer>,
+) -> Option<Ipv4Net> {
+    let inside = || present.iter().find(|own| network.contains(own.addr())).copied();
     match (dhcp, offer) {
         (DhcpMode::Off | DhcpMode::Proxy | DhcpMode::Proxy4011, _) => present.first().copied(),
         (DhcpMode::Auto | DhcpMode::Full, None) => inside(),
         (DhcpMode::Auto | DhcpMode::Full, Some(offer)) => {
-            let same_network = present.iter().find(|own| own.is_neighbour(offer.address));
+            let same_network = present.iter().find(|own| own.contains(&offer.address));
             same_network.or(present.first()).copied()
         }
     }
@@ -116,16 +124,16 @@ fn pick(present: &[Cidr], network: Network, dhcp: DhcpMode, offer: Option<Server
 /// Makes sure that the interface has `address`, with a prefix that reaches all of the fabric's subnet if it lies there.
 fn configure(
     interface: &Interface,
-    present: &[Cidr],
-    address: Cidr,
+    present: &[Ipv4Net],
+    address: Ipv4Net,
     network: Option<Network>,
 ) -> anyhow::Result<Chosen> {
-    let network = network.filter(|network| network.contains(address.address));
-    let prefix = network.map_or(address.prefix, |network| network.prefix().min(address.prefix));
-    let wanted = Cidr { prefix, ..address };
-    let known = present.iter().filter(|own| own.address == wanted.address).min_by_key(|own| own.prefix);
+    let network = network.filter(|network| network.contains(address.addr()));
+    let prefix = network.map_or(address.prefix_len(), |network| network.prefix().min(address.prefix_len()));
+    let wanted = Ipv4Net::new(address.addr(), prefix)?;
+    let known = present.iter().filter(|own| own.addr() == wanted.addr()).min_by_key(|own| own.prefix_len());
     let added = match known {
-        Some(known) if known.prefix <= prefix => return Ok((*known, None)),
+        Some(known) if known.prefix_len() <= prefix => return Ok((*known, None)),
         Some(known) => format!("{known} does not reach all of the fabric's subnet"),
         None => "--address names it".to_owned(),
     };
@@ -134,7 +142,11 @@ fn configure(
 }
 
 /// Takes a free address of the fabric's pool, after asking the link whether another host uses it (RFC 5227).
-async fn take_from_pool(interface: &Interface, present: &[Cidr], subnet: &Subnet) -> anyhow::Result<Chosen> {
+async fn take_from_pool(
+    interface: &Interface,
+    present: &[Ipv4Net],
+    subnet: &Subnet,
+) -> anyhow::Result<Chosen> {
     let name = &interface.name;
     netlink::set_up(LinkIndex(interface.index), true).with_context(|| format!("cannot bring {name} up"))?;
     let own = ClientKey::ethernet(interface.mac);
@@ -146,7 +158,7 @@ async fn take_from_pool(interface: &Interface, present: &[Cidr], subnet: &Subnet
             continue;
         }
         let (network, prefix) = (subnet.network.address(), subnet.network.prefix());
-        let address = Cidr { address, prefix };
+        let address = Ipv4Net::new(address, prefix)?;
         add(interface, address)?;
         let added = match present.first() {
             None => format!("{name} had no address"),
@@ -162,15 +174,15 @@ async fn take_from_pool(interface: &Interface, present: &[Cidr], subnet: &Subnet
     )
 }
 
-fn add(interface: &Interface, address: Cidr) -> anyhow::Result<()> {
-    netlink::add_address(LinkIndex(interface.index), address.net()?.into())
+fn add(interface: &Interface, address: Ipv4Net) -> anyhow::Result<()> {
+    netlink::add_address(LinkIndex(interface.index), address.into())
         .with_context(|| format!("cannot add {address} to {}", interface.name))
 }
 
 /// Removes the address that [`Situation::choose`] added. An interface that is gone took it along.
-pub(crate) fn remove(interface: &str, address: Cidr) -> anyhow::Result<()> {
+pub(crate) fn remove(interface: &str, address: Ipv4Net) -> anyhow::Result<()> {
     let Ok(found) = Interface::find(interface) else { return Ok(()) };
-    netlink::remove_address(LinkIndex(found.index), address.net()?.into())
+    netlink::remove_address(LinkIndex(found.index), address.into())
         .with_context(|| format!("cannot remove {address} from {interface}"))
 }
 
@@ -181,13 +193,13 @@ mod tests {
     #[test]
     fn machines_can_reach_the_chosen_address() {
         let network = Network::new(Ipv4Addr::new(10, 77, 0, 0), 22).unwrap();
-        let cidr = |text: &str| text.parse::<Cidr>().unwrap();
+        let cidr = |text: &str| text.parse::<Ipv4Net>().unwrap();
         let (site, fabric) = (cidr("192.168.7.5/24"), cidr("10.77.0.1/22"));
         let offer = |text: &str| {
             let address = text.parse().unwrap();
             Some(ServerOffer { server: Ipv4Addr::new(192, 168, 7, 1), address })
         };
-        let auto = |present: &[Cidr], offer| pick(present, network, DhcpMode::Auto, offer);
+        let auto = |present: &[Ipv4Net], offer| pick(present, network, DhcpMode::Auto, offer);
         assert_eq!(auto(&[site, fabric], None), Some(fabric));
         assert_eq!(auto(&[fabric, site], offer("192.168.7.99")), Some(site));
         assert_eq!(auto(&[site], offer("10.9.9.9")), Some(site));

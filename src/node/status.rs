@@ -373,7 +373,7 @@ pub(super) async fn of(view: &View) -> Status {
     };
     let facts = view.facts();
     let (config, release) = (&facts.config, facts.release.as_deref());
-    let address = config.address.map(|cidr| cidr.address);
+    let address = config.address.map(|cidr| cidr.addr());
     let peers = facts.members.iter().map(|member| PeerStatus {
         node: member.info.node,
         name: member.info.name.clone(),

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use ipnet::Ipv4Net;
 
-use crate::link::Cidr;
+use crate::link::parse_cidr;
 
 /// A value cannot be used. Each text says what is expected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -94,7 +94,7 @@ pub(super) fn gateway(text: &str) -> Result<Option<Ipv4Addr>, ValueError> {
 
 /// Parses the address of an interface with its prefix length.
 pub(super) fn address(text: &str) -> Result<Ipv4Net, ValueError> {
-    let net = text.parse::<Cidr>().ok().and_then(|cidr| cidr.net().ok()).ok_or(ValueError::Address)?;
+    let net = parse_cidr(text).map_err(|_| ValueError::Address)?;
     // Networks with prefix 31 or 32 have neither a network nor a broadcast address (RFC 3021).
     let reserved = net.prefix_len() < 31 && [net.network(), net.broadcast()].contains(&net.addr());
     let usable = net.prefix_len() > 0 && is_of_a_machine(net.addr()) && !reserved;
