@@ -45,16 +45,8 @@ impl Written {
                 Err(mistake) => reader.mistakes.push(mistake),
             }
         }
-        written.subnets = reader.named(&mut top, "subnet", |reader, mut section| {
-            let subnet = reader.part(&mut section);
-            reader.end(section);
-            subnet
-        });
-        written.systems = reader.named(&mut top, "os", |reader, mut section| {
-            let system = reader.part(&mut section);
-            reader.end(section);
-            system
-        });
+        written.subnets = reader.named(&mut top, "subnet", Reader::whole);
+        written.systems = reader.named(&mut top, "os", Reader::whole);
         written.groups = reader.named(&mut top, "group", Reader::layer);
         written.nodes = reader.named(&mut top, "node", |reader, mut section| Node {
             identity: reader.part(&mut section),
@@ -136,9 +128,14 @@ impl Reader {
     }
 
     fn layer(&mut self, mut section: Section<'_>) -> Layer {
-        let layer = Layer { boot: self.part(&mut section), system: self.part(&mut section) };
+        Layer { boot: self.part(&mut section), system: self.whole(section) }
+    }
+
+    /// Reads `T` from a section, and reports all other fields as unknown.
+    fn whole<T: DeserializeOwned + Default>(&mut self, mut section: Section<'_>) -> T {
+        let part = self.part(&mut section);
         self.end(section);
-        layer
+        part
     }
 
     /// Takes those fields out of a section that belong to `T`.

@@ -4,6 +4,7 @@
 
 use std::net::Ipv4Addr;
 
+use ipnet::Ipv4Net;
 use toml::Value;
 
 use crate::link::parse_cidr;
@@ -194,16 +195,13 @@ fn domain(name: &str) -> Result<Vec<u8>, String> {
 fn route(text: &str) -> Result<Vec<u8>, String> {
     let bad = || format!("`{text}` is not a route, like \"10.1.0.0/16 via 10.0.0.1\"");
     let (network, router) = text.split_once(" via ").ok_or_else(bad)?;
-    let (destination, prefix): (Ipv4Addr, u8) = match network.trim() {
-        "default" | "0.0.0.0/0" => (Ipv4Addr::UNSPECIFIED, 0),
-        network => {
-            let network = parse_cidr(network).map_err(|_| bad())?;
-            (network.addr(), network.prefix_len())
-        }
+    let network = match network.trim() {
+        "default" => Ipv4Net::default(),
+        network => parse_cidr(network).map_err(|_| bad())?,
     };
-    let covered = usize::from(prefix.div_ceil(8));
-    let mut bytes = vec![prefix];
-    bytes.extend(destination.octets().into_iter().take(covered));
+    let covered = usize::from(network.prefix_len().div_ceil(8));
+    let mut bytes = vec![network.prefix_len()];
+    bytes.extend(network.addr().octets().into_iter().take(covered));
     bytes.extend(address(router.trim())?.octets());
     Ok(bytes)
 }
