@@ -4,10 +4,11 @@ use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast::error::RecvError;
 
@@ -80,7 +81,7 @@ impl Events {
     /// Adds a sink. It is dropped once its reader is gone; after other errors, such as a full disk, only lines are
     /// lost.
     pub fn add_sink(&self, sink: Box<dyn Write + Send>) {
-        self.lock().sinks.push(Sink { out: sink, torn: false });
+        self.inner.state.lock().sinks.push(Sink { out: sink, torn: false });
     }
 
     /// Adds the file or device at `path` as a sink; lines are appended.
@@ -98,7 +99,7 @@ impl Events {
     /// If that cannot be opened. The sinks stay then.
     pub fn continue_in(&self, path: &Path, last: Event) -> anyhow::Result<()> {
         let file = open(path);
-        let mut state = self.lock();
+        let mut state = self.inner.state.lock();
         let record = self.write(&mut state, last);
         let moved = file.map(|file| state.sinks = vec![Sink { out: Box::new(file), torn: false }]);
         drop(state);
@@ -109,7 +110,7 @@ impl Events {
 
     /// Sets the writer's name for later events.
     pub fn set_from(&self, name: &str) {
-        name.clone_into(&mut self.lock().from);
+        name.clone_into(&mut self.inner.state.lock().from);
     }
 
     /// Subscribes to all later events.
@@ -120,7 +121,7 @@ impl Events {
 
     /// Writes `event` to all sinks and subscribers.
     pub fn emit(&self, event: Event) {
-        let record = self.write(&mut self.lock(), event);
+        let record = self.write(&mut self.inner.state.lock(), event);
         // Without a subscriber this fails.
         let _ = self.inner.recent.send(record);
     }
@@ -136,10 +137,6 @@ impl Events {
             state.sinks.retain_mut(|sink| sink.write(&line));
         }
         record
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
-        self.inner.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }
 
@@ -173,7 +170,7 @@ mod tests {
 
     impl Write for FullOnce {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-            let mut written = self.0.lock().unwrap();
+            let mut written = self.0.lock();
             if written.len() == 5 && !std::mem::replace(&mut self.1, true) {
                 return Err(std::io::ErrorKind::StorageFull.into());
             }
@@ -194,7 +191,7 @@ mod tests {
         for phase in ["lost", "kept"] {
             events.emit(Event::PhaseStarted { phase: phase.into() });
         }
-        let written = String::from_utf8(written.lock().unwrap().clone()).unwrap();
+        let written = String::from_utf8(written.lock().clone()).unwrap();
         let (torn, line) = written.split_once('\n').unwrap();
         assert_eq!(torn.len(), 5);
         assert!(serde_json::from_str::<Record>(line).is_ok(), "{written}");

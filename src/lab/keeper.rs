@@ -18,12 +18,13 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use netlab::{Firmware, Host, Lab, Machine, MachineSpec, Port, Process, Switch, Uefi, UefiBoot, wait_until};
+use parking_lot::Mutex;
 
 use super::boot_watch::{Failure, watch};
 use super::show::Show;
@@ -145,17 +146,8 @@ impl Keeper {
         Ok(())
     }
 
-    fn nodes(&self) -> MutexGuard<'_, BTreeMap<String, Node>> {
-        // The map is consistent after each statement.
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn cables(&self) -> MutexGuard<'_, BTreeMap<String, Cable>> {
-        self.cables.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn node(&self, name: &str) -> anyhow::Result<Node> {
-        self.nodes().get(name).cloned().with_context(|| format!("there is no node `{name}`"))
+        self.nodes.lock().get(name).cloned().with_context(|| format!("there is no node `{name}`"))
     }
 
     fn switch(&self, name: &str) -> anyhow::Result<&Switch> {
@@ -183,7 +175,7 @@ impl Keeper {
 
     /// Returns the names that match `patterns`, where `*` is a wildcard.
     fn select(&self, patterns: &[String], with_switches: bool) -> anyhow::Result<Vec<String>> {
-        let mut known: Vec<String> = self.nodes().keys().cloned().collect();
+        let mut known: Vec<String> = self.nodes.lock().keys().cloned().collect();
         if with_switches {
             known.extend(self.uplinks.keys().cloned());
         }
@@ -215,7 +207,7 @@ impl Keeper {
             Some(host) => self.start_host(name, host)?,
             None => self.start_machine(name, &node)?,
         };
-        let cable = self.cables().get(name).cloned().unwrap_or_default();
+        let cable = self.cables.lock().get(name).cloned().unwrap_or_default();
         let machines = self.topology.machines();
         let machine = machines.iter().find(|machine| machine.name == name);
         let blocked = machine.and_then(|machine| machine.text.blocked);
@@ -232,7 +224,7 @@ impl Keeper {
             }
             return Err(error);
         }
-        self.nodes().insert(name.to_owned(), Node { on: Some(on), since, ..node });
+        self.nodes.lock().insert(name.to_owned(), Node { on: Some(on), since, ..node });
         Ok(())
     }
 
@@ -372,12 +364,12 @@ impl Keeper {
                 variables = Some(machine.variables().to_owned()).filter(|file| file.exists());
             }
         }
-        self.nodes().insert(name.to_owned(), Node { on: None, variables, ..node });
+        self.nodes.lock().insert(name.to_owned(), Node { on: None, variables, ..node });
         Ok(())
     }
 
     fn power(&self, action: Power, names: &[String]) -> anyhow::Result<()> {
-        let _one_at_a_time = self.powering.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.powering.lock();
         for name in self.select(names, false)? {
             match action {
                 Power::On => self.power_on(&name)?,
@@ -395,7 +387,7 @@ impl Keeper {
 
     /// Corrupts the root that a host serves. It gets a copy first: the file may belong to the real fabric, too.
     fn corrupt(&self, names: &[String]) -> anyhow::Result<()> {
-        let _one_at_a_time = self.powering.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.powering.lock();
         for name in self.select(names, false)? {
             ensure!(
                 self.host(&name).is_some_and(|host| host.node),

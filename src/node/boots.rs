@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use fabric::id::ObjectId;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::status::BootStatus;
@@ -86,10 +86,6 @@ pub(crate) struct Boots {
 }
 
 impl Boots {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Boot>> {
-        self.machines.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits until the state of a machine may have changed.
     pub(super) async fn changed(&self) {
         self.changed.notified().await;
@@ -97,7 +93,7 @@ impl Boots {
 
     /// Returns the machines whose progress has changed since the last call, and whether this boot is a new one.
     pub(super) fn take_changes(&self) -> Vec<(String, Progress, bool)> {
-        let mut boots = self.lock();
+        let mut boots = self.machines.lock();
         let changed = boots.iter_mut().filter(|(_, boot)| boot.reported.as_ref() != Some(&boot.progress));
         changed
             .map(|(mac, boot)| {
@@ -128,7 +124,7 @@ impl Boots {
     }
 
     fn step(&self, event: &Event, now: Instant) -> Option<Event> {
-        let mut boots = self.lock();
+        let mut boots = self.machines.lock();
         match event {
             Event::Dhcp { mac, class, stage, address, reason } => {
                 if class.is_empty() || class == "plain" && !boots.contains_key(mac) {
@@ -212,7 +208,7 @@ impl Boots {
 
     /// Whether the firmware of the machine with this hardware address has begun a boot, and has no kernel yet.
     pub(super) fn is_firmware(&self, mac: &str) -> bool {
-        self.lock().get(mac).is_some_and(|boot| boot.progress.is_firmware)
+        self.machines.lock().get(mac).is_some_and(|boot| boot.progress.is_firmware)
     }
 
     /// Returns the address of a client that loads boot files although this node did not give it its address: another
@@ -220,13 +216,13 @@ impl Boots {
     pub(super) fn stranger(&self, event: &Event) -> Option<Ipv4Addr> {
         let Event::FileServed { client, name, .. } = event else { return None };
         let std::net::IpAddr::V4(address) = client.parse::<SocketAddr>().ok()?.ip() else { return None };
-        let known = self.lock().values().any(|boot| boot.address == Some(address));
+        let known = self.machines.lock().values().any(|boot| boot.address == Some(address));
         (!known && stage_of(name) != FILE).then_some(address)
     }
 
     /// Returns the machines, the latest first.
     pub(crate) fn status(&self, now: Instant) -> Vec<BootStatus> {
-        let boots = self.lock();
+        let boots = self.machines.lock();
         let mut all: Vec<_> = boots.iter().collect();
         all.sort_by_key(|(_, boot)| std::cmp::Reverse(boot.last));
         let seconds = |since: Instant| now.saturating_duration_since(since).as_secs();

@@ -13,9 +13,9 @@ use std::ops::Range;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
 use std::path::Path;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -24,6 +24,7 @@ use nix::libc::O_NOFOLLOW;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mknod, utimensat};
 use nix::sys::time::{TimeSpec, TimeVal, TimeValLike};
+use parking_lot::Mutex;
 use zstd::bulk::Decompressor;
 
 use super::holes::data_runs;
@@ -217,7 +218,7 @@ impl<'a, S: Source> Worker<'a, S> {
 
     fn take(mut self, portions: &Mutex<Receiver<Portion>>) {
         loop {
-            let portion = portions.lock().unwrap_or_else(PoisonError::into_inner).recv();
+            let portion = portions.lock().recv();
             let Ok(portion) = portion else { break };
             // After a failure the queue is only emptied.
             if self.work.failure.get().is_none()

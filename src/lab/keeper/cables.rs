@@ -62,11 +62,11 @@ impl Keeper {
         change: impl Fn(&mut Cable),
     ) -> anyhow::Result<()> {
         for name in self.select(names, with_switches)? {
-            let before = self.cables().get(&name).cloned().unwrap_or_default();
+            let before = self.cables.lock().get(&name).cloned().unwrap_or_default();
             let mut cable = before.clone();
             change(&mut cable);
             cable.apply(&self.port(&name)?, &before)?;
-            self.cables().insert(name, cable);
+            self.cables.lock().insert(name, cable);
         }
         Ok(())
     }

@@ -71,7 +71,7 @@ impl Keeper {
                 ..NodeStatus::default()
             })
         });
-        let nodes = self.nodes().clone();
+        let nodes = self.nodes.lock().clone();
         let machines = self.topology.machines();
         let nodes = nodes.into_iter().map(|(name, node)| {
             let machine = machines.iter().find(|machine| machine.name == name);
