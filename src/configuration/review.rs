@@ -16,7 +16,7 @@ use toml::de::DeTable;
 
 use super::file::{Layer, Written, field};
 use super::layer::{Entry, Interface, SystemLayer};
-use super::system::{Asked, Os, System};
+use super::system::{Os, System, SystemQuery};
 use super::text::Texts;
 use super::words::InterfaceAddress;
 use super::{Configuration, Problem, Problems};
@@ -90,7 +90,7 @@ impl Configuration {
         let name = machine.unwrap_or("node-525400000001");
         // Machines without a fixed address get one by DHCP.
         let address = self.addresses_of(name).is_empty().then(|| self.link.network.hosts().0);
-        let (system, mut problems) = self.system(Asked { machine, name, address, os });
+        let (system, mut problems) = self.system(SystemQuery { machine, name, address, os });
         problems.extend(clashes(&system, texts));
         for problem in &mut problems {
             problem.why.push_str(&format!(" (for {name})"));
