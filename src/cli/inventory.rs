@@ -8,8 +8,7 @@ use serde_json::{Value, json};
 
 use super::output::{print_json, print_line};
 use super::target::TargetArgs;
-use crate::node::control::Request;
-use crate::node::status::{MachineStatus, Status};
+use crate::node::status::MachineStatus;
 
 /// The group of all machines.
 const ALL: &str = "all";
@@ -44,7 +43,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         .map(|name| (name.to_owned(), configuration.addresses_of(name).first().copied()))
         .collect();
     // Machines without a reserved address have one from the pool.
-    let status = args.target.ask_node::<Status>(&fabric, &Request::Status).ok().flatten();
+    let status = args.target.status(&fabric)?;
     // An operator's own computer runs no image of the fabric.
     let is_machine = |machine: &MachineStatus| !machine.name.is_empty() && !machine.image.is_empty();
     for machine in status.into_iter().flat_map(|status| status.machines).filter(is_machine) {

@@ -11,7 +11,8 @@ use serde::de::DeserializeOwned;
 use super::place::{FabricArgs, NodeArgs};
 use crate::convert::convert_old;
 use crate::home::Home;
-use crate::node::control::{NodeFabric, Request, is_served, socket_path};
+use crate::node::control::{NodeFabric, Request, ask_node, is_served, socket_path};
+use crate::node::status::Status;
 use crate::publish::{self, Fabric, Publication, Published};
 
 /// How long a node may take to hash and store a new image: a root of some gigabytes on a slow disk.
@@ -61,6 +62,12 @@ impl TargetArgs {
     ) -> anyhow::Result<Option<T>> {
         let node = self.node(&fabric.trust_root)?;
         node.map(|_| self.node.ask(request, None)).transpose()
+    }
+
+    /// Returns the status of this machine's node; `None` if there is no node of the `fabric`.
+    pub(super) fn status(&self, fabric: &Fabric) -> anyhow::Result<Option<Status>> {
+        let node = self.node(&fabric.trust_root)?;
+        node.map(|_| ask_node(&self.node.state, &Request::Status, None)).transpose()
     }
 
     /// Publishes what an operator signed for `fabric`.
