@@ -33,7 +33,7 @@ demo: ## boot bare machines from each other, with BIOS and UEFI
 	@tests/assets.sh kernel debian >/dev/null & assets=$$!; \
 	cargo build --profile ci --workspace --bins --examples || { kill $$assets 2>/dev/null; exit 1; }; wait $$assets
 	target/$(TARGET)/ci/bootfabric lab try $(BOOTFABRIC_ASSETS)/debian-root.tar -- \
-		--kernel $(BOOTFABRIC_ASSETS)/kernel/current --modules virtio
+		--kernel $(BOOTFABRIC_ASSETS)/kernel/current --modules virtio --fast
 
 check: ## check formatting and lints
 	@tests/setup.sh build

@@ -49,4 +49,25 @@ pub mod versions;
 pub use first_stage::{Part, parts};
 pub use kernel::KernelSource;
 pub use modules::{Absent, ModuleSet, SETS};
-pub use root::{RootSource, SQUASHFS_OPTIONS, Secret};
+pub use root::{RootSource, Secret, squashfs_options};
+
+/// How much time a build spends on compression.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Effort {
+    /// For images that many machines download and hold in memory.
+    Full,
+    /// For trying a change.
+    Fast,
+}
+
+impl Effort {
+    /// Returns the zstd level of the root. Levels above 15 make it 1 % smaller in two and a half times the time.
+    fn root_level(self) -> i32 {
+        if self == Self::Fast { 3 } else { 15 }
+    }
+
+    /// Returns the zstd level of the first stage. Level 19 makes it 8 % smaller than 16 in twice the time.
+    fn first_stage_level(self) -> i32 {
+        if self == Self::Fast { 7 } else { 16 }
+    }
+}

@@ -30,6 +30,8 @@ if [ "${1:-}" = --soak ]; then
     # `make` writes files of the source: it is a tool, not a test.
     selection=(--run-ignored all -E 'not test(stage::root::empty::tests::make)')
     machine_minutes=240
+    # Long simulations need optimised tests (.cargo/rustc.sh).
+    export RUSTC_WORKSPACE_WRAPPER=
     shift
 fi
 if [ "$(id -u)" != 0 ]; then

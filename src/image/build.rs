@@ -10,6 +10,7 @@ use fabric::content::BlobRef;
 use fabric::trust::{Arch, Loader, Release, RootFormat, RootMode, Statement, TrustError, TrustRoot};
 use serde::Serialize;
 
+use super::Effort;
 use super::build_store::BuildStore;
 use super::firmware::{FirmwareReport, FirmwareSource};
 use super::first_stage::{self, Part};
@@ -62,6 +63,8 @@ pub struct BuildRequest {
     pub disk: bool,
     /// Whether to add busybox, if it is installed, as the first stage's emergency shell.
     pub shell: bool,
+    /// How much time to spend on compression.
+    pub effort: Effort,
 }
 
 /// A new image.
@@ -130,8 +133,8 @@ pub fn build(
     let first_stage = first_stage::collect(&planned, progress)?;
     let add_modules = request.root_modules == RootModules::Add && !root.has_modules(&kernel.version);
     let (packed, first_stage) = thread::scope(|scope| {
-        let first_stage = scope.spawn(|| first_stage.compress());
-        let packed = pack_root(place, &root, add_modules.then_some(&kernel), progress);
+        let first_stage = scope.spawn(|| first_stage.compress(request.effort));
+        let packed = pack_root(place, &root, add_modules.then_some(&kernel), request.effort, progress);
         progress.begin(Step::FirstStage, None);
         let first_stage = first_stage.join();
         progress.end();
@@ -167,12 +170,13 @@ pub(super) fn pack_root(
     place: &BuildStore,
     root: &Root,
     add_modules: Option<&Kernel>,
+    effort: Effort,
     progress: &dyn Progress,
 ) -> anyhow::Result<(BlobRef, Content)> {
     let BuildStore { store, known, .. } = place;
     let paths: Vec<PathBuf> = known.iter().map(|root| root.path.clone()).collect();
     let squashfs = place.directory()?.join("root.squashfs");
-    let (content, same) = root.pack(add_modules, &paths, &squashfs, progress)?;
+    let (content, same) = root.pack(add_modules, effort, &paths, &squashfs, progress)?;
     let blob = match same.and_then(|at| known.get(at)) {
         Some(root) => root.blob,
         None => {

@@ -48,6 +48,7 @@ impl Bench {
     fn request(&self) -> BuildRequest {
         let loader = |name: &str| LoaderFile { name: name.into(), path: self.dir.path().join("loader") };
         BuildRequest {
+            effort: Effort::Fast,
             root: RootSource::detect(&self.dir.path().join("root")).unwrap(),
             kernel: Some(KernelSource::Directory(self.dir.path().join("kernel"))),
             name: "test".into(),

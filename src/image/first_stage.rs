@@ -23,6 +23,7 @@ use anyhow::{Context, ensure};
 use fabric::trust::TrustRoot;
 use serde::{Deserialize, Serialize};
 
+use super::Effort;
 use super::archive::Unpacked;
 use super::closure::closure;
 use super::cpio::Archive;
@@ -36,10 +37,6 @@ use super::tool::{GZIP, MKE2FS};
 use crate::elf::Elf;
 use crate::module_index::ModuleIndex;
 use crate::stage::disk::LOADER;
-
-/// Level of zstd.
-/// Level 19 makes the first stage 8 % smaller in twice the time, and slows down the packing of the root beside it.
-const LEVEL: i32 = 16;
 
 /// The set of modules for disks.
 const STORAGE: &str = "storage";
@@ -151,8 +148,8 @@ pub(super) fn collect(request: &Request<'_>, progress: &dyn Progress) -> anyhow:
 
 impl Uncompressed {
     /// Compresses it on one processor.
-    pub(super) fn compress(self) -> anyhow::Result<FirstStage> {
-        let bytes = if self.zstd { compress_zstd(&self.plain) } else { compress_gzip(&self.plain) };
+    pub(super) fn compress(self, effort: Effort) -> anyhow::Result<FirstStage> {
+        let bytes = if self.zstd { compress_zstd(&self.plain, effort) } else { compress_gzip(&self.plain) };
         let bytes = bytes.context("cannot compress the first stage")?;
         let compression = if self.zstd { "zstd" } else { "gzip" };
         let Self { parts, absent, firmware, .. } = self;
@@ -312,8 +309,8 @@ fn lines(names: &[String]) -> Vec<u8> {
     names.iter().flat_map(|name| [name.as_str(), "\n"]).collect::<String>().into_bytes()
 }
 
-fn compress_zstd(plain: &[u8]) -> anyhow::Result<Vec<u8>> {
-    let mut encoder = zstd::Encoder::new(Vec::new(), LEVEL)?;
+fn compress_zstd(plain: &[u8], effort: Effort) -> anyhow::Result<Vec<u8>> {
+    let mut encoder = zstd::Encoder::new(Vec::new(), effort.first_stage_level())?;
     encoder.set_pledged_src_size(Some(plain.len() as u64))?;
     encoder.write_all(plain)?;
     Ok(encoder.finish()?)

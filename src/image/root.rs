@@ -26,12 +26,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use tempfile::TempDir;
 
+use super::Effort;
 use super::archive::Unpacked;
 use super::kernel::{Kernel, is_part_of_kernel};
 use super::progress::{Progress, Step};
 use super::space::TemporaryError;
 use super::tar::{Kind, Member, TarError, TarReader};
-pub use pack::SQUASHFS_OPTIONS;
+pub use pack::squashfs_options;
 pub(super) use rules::is_left_out;
 pub use secrets::Secret;
 use survey::Survey;
@@ -207,6 +208,7 @@ impl Root {
     pub(super) fn pack(
         &self,
         add_modules: Option<&Kernel>,
+        effort: Effort,
         packed: &[PathBuf],
         out: &Path,
         progress: &dyn Progress,
@@ -225,13 +227,13 @@ impl Root {
         };
         for (number, path) in packed.iter().enumerate() {
             let compare = |stream: &mut pack::Stream| write(stream, &super::progress::Silent);
-            if pack::is_made_from(path, self.survey.newest, content, compare)? {
+            if pack::is_made_from(path, self.survey.newest, content, effort, compare)? {
                 return Ok((content, Some(number)));
             }
         }
         let total = self.survey.bytes + added.iter().map(add::Added::size).sum::<u64>();
         progress.begin(Step::Root, Some(total));
-        pack::squashfs(out, self.survey.newest, content, |stream| write(stream, progress))?;
+        pack::squashfs(out, self.survey.newest, content, effort, |stream| write(stream, progress))?;
         progress.end();
         Ok((content, None))
     }

@@ -46,7 +46,13 @@ fn tree(names_backwards: bool) -> TempDir {
 
 pub(super) fn pack(source: &Path, out: &Path) -> anyhow::Result<Vec<u8>> {
     let source = RootSource::detect(source)?;
-    Root::survey(&source, false, Path::new("/nowhere"), &Silent)?.pack(None, &[], out, &Silent)?;
+    Root::survey(&source, false, Path::new("/nowhere"), &Silent)?.pack(
+        None,
+        Effort::Full,
+        &[],
+        out,
+        &Silent,
+    )?;
     Ok(fs::read(out).unwrap())
 }
 
@@ -254,7 +260,7 @@ fn secrets_are_listed_and_keys_of_one_machine_left_out() {
         let secrets: Vec<_> = root.secrets().iter().map(|secret| secret.path.as_str()).collect();
         assert_eq!(secrets, ["root/.ssh/id_ed25519"]);
         let squashfs = dir.path().join("squashfs");
-        root.pack(None, &[], &squashfs, &Silent).unwrap();
+        root.pack(None, Effort::Full, &[], &squashfs, &Silent).unwrap();
         let listing = list(&squashfs);
         assert!(!listing.contains("ssh_host"), "{listing}");
         let id = listing.lines().find(|line| line.ends_with("/etc/machine-id")).unwrap();
@@ -268,13 +274,16 @@ fn a_root_that_was_packed_before_is_recognized() {
     let (root, out) = (tree(false), TempDir::new().unwrap());
     let (first, next) = (out.path().join("first"), out.path().join("next"));
     pack(root.path(), &first).unwrap();
-    let again = |packed: &Path| {
+    let again_with = |packed: &Path, effort| {
         let source = RootSource::detect(root.path()).unwrap();
         let surveyed = Root::survey(&source, false, Path::new("/nowhere"), &Silent).unwrap();
-        surveyed.pack(None, &[out.path().join("lost"), packed.to_owned()], &next, &Silent).unwrap().1
+        surveyed.pack(None, effort, &[out.path().join("lost"), packed.to_owned()], &next, &Silent).unwrap().1
     };
+    let again = |packed: &Path| again_with(packed, Effort::Full);
     assert_eq!(again(&first), Some(1));
     assert!(!next.exists());
+    assert_eq!(again_with(&first, Effort::Fast), None);
+    assert_eq!(again(&next.clone()), None, "a normal build does not reuse a fast root");
     // The same size and time, another content.
     let (path, time) =
         (root.path().join("etc/hostname"), SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000_000));
@@ -326,6 +335,9 @@ fn the_store_is_not_packed_into_its_own_image() {
     fs::write(store.join("blob"), "x").unwrap();
     let source = RootSource::detect(root.path()).unwrap();
     let squashfs = out.path().join("root");
-    Root::survey(&source, false, &store, &Silent).unwrap().pack(None, &[], &squashfs, &Silent).unwrap();
+    Root::survey(&source, false, &store, &Silent)
+        .unwrap()
+        .pack(None, Effort::Full, &[], &squashfs, &Silent)
+        .unwrap();
     assert!(!list(&squashfs).contains("srv"));
 }

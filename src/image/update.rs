@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use fabric::trust::{Release, RootMode, Statement};
 
+use super::Effort;
 use super::build::{pack_root, set_memory_needed};
 use super::build_store::BuildStore;
 use super::progress::Progress;
@@ -45,7 +46,7 @@ pub fn update(
     release.to_payload()?;
     if let Some(path) = update.root {
         let root = Root::survey(&RootSource::Directory(path), false, &place.target, progress)?;
-        let (blob, content) = pack_root(place, &root, None, progress)?;
+        let (blob, content) = pack_root(place, &root, None, Effort::Full, progress)?;
         release.root = blob;
         unpacked = Some(memory::unpacked_word(content.bytes, content.inodes));
     }

@@ -19,7 +19,7 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
-use bootfabric::image::SQUASHFS_OPTIONS;
+use bootfabric::image::{Effort, squashfs_options};
 use cluster::assets::Assets;
 use measure::{median, spread};
 
@@ -55,7 +55,9 @@ fn main() -> anyhow::Result<()> {
     let (mut alone, mut of_tar, mut of_tree) = (vec![], vec![], vec![]);
     for _ in 0..runs {
         let out = dir.path().join("squashfs");
-        alone.push(timed(Command::new("mksquashfs").arg(&tree).arg(&out).args(SQUASHFS_OPTIONS))?);
+        alone.push(timed(
+            Command::new("mksquashfs").arg(&tree).arg(&out).args(squashfs_options(Effort::Full).split(' ')),
+        )?);
         std::fs::remove_file(out)?;
         of_tar.push(import(&root)?);
         of_tree.push(import(&tree)?);

@@ -146,6 +146,9 @@ impl Assets {
             let build = |version| {
                 let mut more = vec!["--version", version, "--cmdline", LAB_CMDLINE];
                 more.extend(disk.then_some("--disk"));
+                // Benchmarks and the plain busybox image use the default compression.
+                let is_test = std::env::var_os("NEXTEST").is_some();
+                more.extend((is_test && (disk || kind == RootKind::Debian)).then_some("--fast"));
                 self.build(kind, &root, &cached, &more)
             };
             if built.is_empty() {

@@ -32,7 +32,7 @@ impl Bench {
     }
 
     fn build(&self, source: &str) -> Command {
-        let mut command = self.bootfabric(&["image", "build", source, "--name", "test"]);
+        let mut command = self.bootfabric(&["image", "build", source, "--fast", "--name", "test"]);
         command.args(["--modules", "virtio", "--no-root-modules", "--no-shell"]);
         command.arg("--loader").arg(format!("snponly.efi={}", self.path("loader").display()));
         // A small static program.
@@ -172,7 +172,7 @@ fn all_sources_of_a_container_image_give_the_same_root() {
     }
     // The former spellings.
     let mut import = bench.bootfabric(&["image", "import", &layout, "--name", "test"]);
-    let mut old = bench.bootfabric(&["image", "build", "--root", &layout, "--name", "test"]);
+    let mut old = bench.bootfabric(&["image", "build", "--fast", "--root", &layout, "--name", "test"]);
     for command in [&mut import, &mut old] {
         let output = command.output().unwrap();
         assert!(String::from_utf8_lossy(&output.stderr).contains("no kernel"), "{output:?}");
@@ -258,7 +258,7 @@ fn a_build_runs_no_program_of_a_container_image_or_tar() {
     let tar = bench.path("hostile.tar");
     run(Command::new("tar").arg("-cf").arg(&tar).arg("-C").arg(&root).arg("."));
     for source in [format!("oci:{image}"), tar.display().to_string()] {
-        let mut build = bench.bootfabric(&["image", "build", &source, "--name", "test"]);
+        let mut build = bench.bootfabric(&["image", "build", &source, "--fast", "--name", "test"]);
         build.arg("--loader").arg(format!("snponly.efi={}", bench.path("loader").display()));
         run(&mut build);
     }
@@ -298,7 +298,8 @@ fn an_image_is_the_same_for_any_user() {
         command
     };
     run(&mut nobody(&["init"]));
-    let mut import = nobody(&["image", "build", tar.to_str().unwrap(), "--name", "test", "--version", "1"]);
+    let mut import =
+        nobody(&["image", "build", tar.to_str().unwrap(), "--fast", "--name", "test", "--version", "1"]);
     import.args(["--modules", "virtio", "--no-root-modules", "--no-shell", "--program", "/bin/busybox"]);
     import.arg("--loader").arg(format!("snponly.efi={}", bench.path("loader").display()));
     let output = run(import.arg("--kernel").arg(bench.path("kernel")).arg("--json"));

@@ -158,7 +158,8 @@ fn a_user_breaks_services_with_a_script() {
     fs::create_dir_all(user.path("root/sbin")).unwrap();
     fs::write(user.path("root/sbin/init"), "init".repeat(100_000)).unwrap();
     done(&user.run(&["init", "--fabric", "own"]));
-    let build = ["image", "build", "root", "--name", "small", "--fabric", "own", "--modules", "virtio"];
+    let build =
+        ["image", "build", "root", "--fast", "--name", "small", "--fabric", "own", "--modules", "virtio"];
     let parts = ["--no-root-modules", "--no-shell", "--loader", "snponly.efi=loader", "--kernel", "kernel"];
     done(&user.run(&[&build[..], &parts, &["--program", "/bin/busybox"]].concat()));
     fs::write(user.path("lab.toml"), SERVICES).unwrap();

@@ -48,7 +48,7 @@ impl Bench {
 
     fn build(&self, more: &[&str]) -> Output {
         let mut command = Command::new(env!("CARGO_BIN_EXE_bootfabric"));
-        command.args(["image", "build"]).arg(self.path("small.toml")).args(more);
+        command.args(["image", "build", "--fast"]).arg(self.path("small.toml")).args(more);
         command.args([
             "--json",
             "--modules",

@@ -8,7 +8,7 @@ use fabric::trust::RootMode;
 use crate::image::build::{BuildRequest, RootModules};
 use crate::image::firmware::FirmwareSource;
 use crate::image::loaders::LoaderFile;
-use crate::image::{KernelSource, RootSource};
+use crate::image::{Effort, KernelSource, RootSource};
 use crate::stage::check_kernel_line;
 
 /// Parses `--cmdline`. A wrong value would stop all machines that boot the image.
@@ -63,6 +63,9 @@ pub(super) struct Parts {
     /// Add no emergency shell to the first stage
     #[arg(long)]
     no_shell: bool,
+    /// Compress less, for a faster build
+    #[arg(long)]
+    fast: bool,
 }
 
 impl Parts {
@@ -111,6 +114,7 @@ impl Parts {
             loaders: self.loaders,
             program,
             shell: !self.no_shell,
+            effort: if self.fast { Effort::Fast } else { Effort::Full },
         })
     }
 }

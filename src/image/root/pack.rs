@@ -9,26 +9,20 @@ use std::time::{Duration, SystemTime};
 use anyhow::Context;
 
 use super::{Content, cannot_read};
-use crate::image::space;
 use crate::image::tar::{END, Member, padding};
 use crate::image::tool::{MKSQUASHFS, ToolError, UNSHARE};
+use crate::image::{Effort, space};
 
-/// Options of `mksquashfs`. Blocks of 128 KiB, each compressed by itself, and no small files packed together
+/// Returns the options of `mksquashfs`. Blocks of 128 KiB, each compressed by itself, and no small files packed together
 /// (`-no-fragments`): what did not change between two versions of a root then has the same bytes in both (measured in
-/// docs/benchmarks.md). Levels above 15 make it 1 % smaller in two and a half times the time.
-pub const SQUASHFS_OPTIONS: [&str; 11] = [
-    "-comp",
-    "zstd",
-    "-Xcompression-level",
-    "15",
-    "-b",
-    "131072",
-    "-no-fragments",
-    "-noappend",
-    "-no-progress",
-    "-quiet",
-    "-no-recovery",
-];
+/// docs/benchmarks.md).
+#[must_use]
+pub fn squashfs_options(effort: Effort) -> String {
+    let level = effort.root_level();
+    format!(
+        "-comp zstd -Xcompression-level {level} -b 131072 -no-fragments -noappend -no-progress -quiet -no-recovery"
+    )
+}
 
 /// Options for the root directory, which a tar may not contain.
 const ROOT_OPTIONS: [&str; 6] = ["-root-mode", "0755", "-root-uid", "0", "-root-gid", "0"];
@@ -52,9 +46,9 @@ struct Pipe {
 }
 
 impl Stream {
-    fn new(stdin: Option<ChildStdin>, newest: u32) -> Self {
+    fn new(stdin: Option<ChildStdin>, newest: u32, effort: Effort) -> Self {
         let mut hasher = blake3::Hasher::new();
-        let options = SQUASHFS_OPTIONS.join(" ");
+        let options = squashfs_options(effort);
         hasher.update(options.as_bytes()).update(&newest.to_le_bytes());
         Self(BufWriter::with_capacity(PIPE, Pipe { stdin, hasher }))
     }
@@ -140,16 +134,17 @@ pub(super) fn squashfs(
     out: &Path,
     newest: u32,
     content: Content,
+    effort: Effort,
     write: impl FnOnce(&mut Stream) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let mut command = mksquashfs()?;
-    command.arg("-").arg(out).arg("-tar").args(SQUASHFS_OPTIONS).args(ROOT_OPTIONS);
+    command.arg("-").arg(out).arg("-tar").args(squashfs_options(effort).split(' ')).args(ROOT_OPTIONS);
     command.stdin(Stdio::piped());
     // Options for times do not reach the root directory of a tar; this does.
     wait_for_clock(newest);
     command.env("SOURCE_DATE_EPOCH", newest.to_string());
     let mut running = MKSQUASHFS.start(command)?;
-    let mut stream = Stream::new(running.child.stdin.take(), newest);
+    let mut stream = Stream::new(running.child.stdin.take(), newest, effort);
     write(&mut stream)?;
     let hash = stream.finish()?;
     let directory = out.parent().unwrap_or(out);
@@ -181,6 +176,7 @@ pub(super) fn is_made_from(
     packed: &Path,
     newest: u32,
     content: Content,
+    effort: Effort,
     write: impl FnOnce(&mut Stream) -> anyhow::Result<()>,
 ) -> anyhow::Result<bool> {
     let mut found = [0; 64];
@@ -193,7 +189,7 @@ pub(super) fn is_made_from(
     if read().is_err() || found.get(..32) != sizes.get(..32) {
         return Ok(false);
     }
-    let mut stream = Stream::new(None, newest);
+    let mut stream = Stream::new(None, newest, effort);
     write(&mut stream)?;
     Ok(found.get(hash) == Some(stream.finish()?.as_bytes()))
 }

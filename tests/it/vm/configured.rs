@@ -180,7 +180,7 @@ fn members_reach_each_other_by_ssh_after_a_reboot() -> anyhow::Result<()> {
     let home = cluster.lab().directory().join("origin.home");
     ensure!(Command::new(program).args(["init", "--private", "--fabric"]).arg(&home).status()?.success());
     let (assets, line) = (cluster.assets(), Assets::kernel_line(""));
-    let version = ["--version", "1", "--cmdline", &line];
+    let version = ["--version", "1", "--fast", "--cmdline", &line];
     assets.build(RootKind::Debian, &assets.root(RootKind::Debian)?, &home, &version)?;
     let origin = cluster.start_host("origin", home, &[])?;
     let bench = Debian { cluster, origin };

@@ -163,7 +163,7 @@ fn an_image_larger_than_memory_is_installed_after_a_power_cut() -> anyhow::Resul
     append.arg("--append").arg("--file").arg(&tar).arg("--directory").arg(directory).arg("noise");
     ensure!(append.status()?.success(), "tar failed");
     let line = Assets::kernel_line(line);
-    let more = ["--version", "large", "--disk", "--cmdline", &line];
+    let more = ["--version", "large", "--fast", "--disk", "--cmdline", &line];
     cluster.assets().build(RootKind::Busybox, &tar, &home, &more)?;
     cluster.assets().image(&home, &["release", "busybox@large"])?;
     let origin = cluster.start_host("origin", home, &[])?;

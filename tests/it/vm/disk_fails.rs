@@ -50,7 +50,7 @@ impl Bench {
         let mut init = Command::new(program);
         ensure!(init.args(["init", "--fabric"]).arg(&home).args(arguments).status()?.success(), "no fabric");
         let line = Assets::kernel_line(line);
-        let more = ["--version", "1", "--disk", "--no-root-modules", "--cmdline", &line];
+        let more = ["--version", "1", "--disk", "--no-root-modules", "--fast", "--cmdline", &line];
         cluster.assets().build(RootKind::Busybox, &tar, &home, &more)?;
         Ok(Some(Self { cluster, home, hash }))
     }

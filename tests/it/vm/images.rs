@@ -88,6 +88,7 @@ impl Fabric {
             "--modules",
             "virtio",
             "--no-root-modules",
+            "--fast",
             "--kernel",
             &kernel,
             "--program",

@@ -138,7 +138,7 @@ fn a_machine_that_hangs_in_a_new_version_is_reset_and_returns() -> anyhow::Resul
     };
     let home = cluster.make_home("origin")?;
     let (assets, line) = (cluster.assets(), Assets::kernel_line(""));
-    let more = ["--version", "2", "--modules", "softdog", "--cmdline", &line];
+    let more = ["--version", "2", "--fast", "--modules", "softdog", "--cmdline", &line];
     assets.build(RootKind::Busybox, &assets.root(RootKind::Busybox)?, &home, &more)?;
     let origin = cluster.start_host("origin", home, &[])?;
     let machine = cluster.power_on_as(&cluster.spec("a").reboots())?;

@@ -177,7 +177,7 @@ fn roots_copied_from_elsewhere_boot_in_the_modes_that_unpack() -> anyhow::Result
     let home = cluster.lab().directory().join("origin.home");
     ensure!(Command::new(program).args(["init", "--fabric"]).arg(&home).status()?.success(), "no fabric");
     let line = Assets::kernel_line("bootfabric.seed=none");
-    let more = ["--version", "1", "--root-mode", "zram", "--cmdline", &line];
+    let more = ["--version", "1", "--fast", "--root-mode", "zram", "--cmdline", &line];
     cluster.assets().build(cluster.root(), &copied_root(&cluster)?, &home, &more)?;
     let origin = cluster.start_host("origin", home, &[])?;
     let bench = Debian { cluster, origin };
@@ -327,7 +327,7 @@ content = "PermitRootLogin yes\nPermitEmptyPasswords yes\nUseDNS no\n"
     std::fs::write(&recipe, text)?;
     let recipe = recipe.to_str().context("a path")?;
     let line = Assets::kernel_line("");
-    cluster.assets().image(home, &["build", recipe, "--modules", "virtio", "--cmdline", &line])?;
+    cluster.assets().image(home, &["build", recipe, "--fast", "--modules", "virtio", "--cmdline", &line])?;
     cluster.assets().image(home, &["release", name])
 }
 

@@ -58,7 +58,7 @@ fn a_user_without_rights_tries_an_upgrade_and_an_image_that_does_not_fit() {
     }
     let user = user_with_parts(RootKind::Busybox);
     let path = |name: &str| user.path(name);
-    let parts = ["--kernel", "kernel", "--modules", "virtio", "--no-root-modules"];
+    let parts = ["--kernel", "kernel", "--modules", "virtio", "--no-root-modules", "--fast"];
     done(&user.run(&["init", "--fabric", "own/fabric"]));
     for version in ["1", "2"] {
         let build =
