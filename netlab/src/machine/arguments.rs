@@ -17,8 +17,7 @@ const TCG_CPU: &str = "max,erms=off,fsrm=off,la57=off";
 
 /// Files of a machine. QEMU runs in the lab's directory.
 pub(super) struct Files {
-    pub(super) events: String,
-    /// Socket of the event port, for what the machine reads there.
+    /// The event port reads from this path with `.in` appended, and writes to that with `.out`.
     pub(super) port: PathBuf,
     pub(super) variables: String,
     pub(super) monitor: PathBuf,
@@ -111,11 +110,7 @@ fn accelerator(accel: Accel) -> String {
 fn serial_ports(words: &mut Words, files: &Files) {
     words.add("-chardev", "stdio,id=console,signal=off");
     words.add("-serial", "chardev:console");
-    let (port, events) = (escaped(&files.port), escaped(Path::new(&files.events)));
-    words.add(
-        "-chardev",
-        &format!("socket,id=events,server=on,wait=off,path={port},logfile={events},logappend=on"),
-    );
+    words.add("-chardev", &format!("pipe,id=events,path={}", escaped(&files.port)));
     words.add("-serial", "chardev:events");
 }
 
@@ -193,7 +188,6 @@ mod tests {
 
     fn line(spec: &MachineSpec) -> String {
         let files = Files {
-            events: "a.events".into(),
             port: "/run/a.port".into(),
             variables: "a.vars.fd".into(),
             monitor: "/run/x,y.qmp".into(),

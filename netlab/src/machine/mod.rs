@@ -13,7 +13,7 @@ mod vhost;
 
 use std::fs;
 use std::io::Write;
-use std::os::unix::net::UnixStream;
+use std::os::unix::fs::{OpenOptionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
@@ -54,9 +54,8 @@ struct Inner {
     console: Console,
     events: EventLog,
     monitor: PathBuf,
-    port_socket: PathBuf,
-    /// Connection to the event port, once something was sent there.
-    input: Mutex<Option<UnixStream>>,
+    /// The FIFO that its second serial port reads from.
+    input: PathBuf,
     variables: PathBuf,
 }
 
@@ -83,7 +82,6 @@ impl Machine {
         namespace.ip(&["link", "set", UPLINK, "master", BRIDGE])?;
 
         let files = arguments::Files {
-            events: format!("{stem}.events"),
             port: shared.run_directory().join(format!("{stem}.port")),
             variables: format!("{stem}.vars.fd"),
             monitor: shared.run_directory().join(format!("{stem}.qmp")),
@@ -113,7 +111,9 @@ impl Machine {
             .stderr(stderr);
         // QEMU opens the event file itself, so it must exist before.
         let health = Arc::new(Alive { console: console.clone() });
-        let events = shared.follow_events(&name, &file(&files.events), Some(health))?;
+        let event_file = file(&format!("{stem}.events"));
+        let events = shared.follow_events(&name, &event_file, Some(health))?;
+        let input = prepare_port(&files.port, &event_file).map_err(Error::file("create", &files.port))?;
         let process = Process::spawn(&name, &mut command, &log)?;
         // The command holds the machine's end of the console, which must close with the machine.
         drop(command);
@@ -134,8 +134,7 @@ impl Machine {
             console,
             events,
             monitor: files.monitor,
-            port_socket: files.port,
-            input: Mutex::default(),
+            input,
             variables,
         };
         let machine = Machine(Arc::new(inner));
@@ -185,16 +184,9 @@ impl Machine {
     /// When it is off.
     pub fn tell(&self, line: &str) -> Result<()> {
         let failed = || Error::system(format!("send to the second serial port of {}", self.name()));
-        let mut input = self.0.input.lock();
-        if input.is_none() {
-            let stream = UnixStream::connect(&self.0.port_socket).map_err(failed())?;
-            let mut output = stream.try_clone().map_err(failed())?;
-            // QEMU would wait if nobody reads what the machine writes. It is in the event file, too.
-            std::thread::spawn(move || std::io::copy(&mut output, &mut std::io::sink()));
-            *input = Some(stream);
-        }
-        let Some(stream) = input.as_mut() else { return Ok(()) };
-        stream.write_all(line.as_bytes()).and_then(|()| stream.write_all(b"\n")).map_err(failed())
+        // Opening would block for ever if QEMU has exited.
+        let input = fs::File::options().write(true).custom_flags(nix::libc::O_NONBLOCK).open(&self.0.input);
+        input.and_then(|mut input| input.write_all(format!("{line}\n").as_bytes())).map_err(failed())
     }
 
     /// Returns the file with the variables of its UEFI, for the next time that it is powered on.
@@ -301,6 +293,16 @@ impl Machine {
         self.0.shared.release_name(self.name());
         Ok(())
     }
+}
+
+/// Creates the files of QEMU's `pipe` backend, and returns the input. The output goes straight into the file `events`.
+///
+/// A socket with a log file would not do: QEMU logs a byte again each time it finds the socket full.
+fn prepare_port(port: &Path, events: &Path) -> std::io::Result<PathBuf> {
+    let input = port.with_added_extension("in");
+    nix::unistd::mkfifo(&input, nix::sys::stat::Mode::S_IRWXU)?;
+    symlink(std::path::absolute(events)?, port.with_added_extension("out"))?;
+    Ok(input)
 }
 
 impl Owned for Inner {

@@ -43,6 +43,7 @@ wait healthy a --within 3m
 exec a -- sh -c 'echo \"it  works\"; cat /proc/cmdline' 
 exec a -- sh -c 'busybox date +%Y | busybox grep 2031'
 exec a -- sh -c '! dd if=/dev/zero of=/full bs=1M 2>/dev/null; busybox rm /full'
+exec a -- busybox seq 10000
 power off origin
 exec a -- sh -c '! ping -c 1 -W 1 10.99.0.1'
 power hang a
