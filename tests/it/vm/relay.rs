@@ -87,7 +87,8 @@ fn damaged_chunks_and_too_little_memory_are_found_out() -> anyhow::Result<()> {
     let peer = origin.node.address.to_string();
     let liar = cluster.start_host("liar", cluster.make_home("liar")?, &["--peer", &peer])?;
     bootfabric::lab::damage(&scenario::root_blob(&liar)?)?;
-    let machine = cluster.power_on_as(&origin.direct("a", 9, "")?)?;
+    // Other machines of `make test` have one processor, which is cheaper to emulate.
+    let machine = cluster.power_on_as(&origin.direct("a", 9, "")?.cpus(2))?;
     let bad = match machine.wait_for("bad-chunk")? {
         Event::BadChunk { address, .. } => address,
         other => anyhow::bail!("unexpected {other:?}"),

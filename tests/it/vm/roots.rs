@@ -116,7 +116,7 @@ fn boots(bench: &Debian, machine: &MachineNode) -> anyhow::Result<String> {
 fn an_overlay_root_survives_upgrades_and_a_kexec() -> anyhow::Result<()> {
     let Some(bench) = Debian::new("overlay", Boot::Bios, &[])? else { return Ok(()) };
     let log_server = configured::prepare(&bench)?;
-    let machine = power_on(&bench, bench.cluster.spec("a").cpus(2))?;
+    let machine = power_on(&bench, bench.cluster.spec("a"))?;
     let hash = boots(&bench, &machine)?;
     configured::check(&bench, &machine, &log_server)?;
     mounted_from_the_blob(&bench, &machine)?;
@@ -177,7 +177,7 @@ fn roots_copied_from_elsewhere_boot_in_the_modes_that_unpack() -> anyhow::Result
     let home = cluster.lab().directory().join("origin.home");
     ensure!(Command::new(program).args(["init", "--fabric"]).arg(&home).status()?.success(), "no fabric");
     let line = Assets::kernel_line("bootfabric.seed=none");
-    let more = ["--version", "1", "--fast", "--root-mode", "zram", "--cmdline", &line];
+    let more = ["--version", "1", "--fast", "--no-root-modules", "--root-mode", "zram", "--cmdline", &line];
     cluster.assets().build(cluster.root(), &copied_root(&cluster)?, &home, &more)?;
     let origin = cluster.start_host("origin", home, &[])?;
     let bench = Debian { cluster, origin };
