@@ -69,7 +69,8 @@ fn run(seed: u64, bad: bool) -> usize {
     let (mut sides, mut healed) = (vec![0; count], 0);
     let (mut started, mut done) = (BTreeSet::new(), 0);
     for now in 1..if bad { 300 } else { 2500 } {
-        if done == count {
+        // Nothing changes any more when each machine is healthy or has died.
+        if started.len() == count && done + lost.len() == count {
             break;
         }
         if now > healed && random.percent(1) {

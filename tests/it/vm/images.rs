@@ -11,7 +11,7 @@ use crate::cluster::{Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE, Starte
 use anyhow::{Context, ensure};
 use bootfabric::event::Event;
 use bootfabric::node::status::Status;
-use netlab::{Host, Mac, Progress, wait_progress, wait_until};
+use netlab::{Firmware, Host, Mac, MachineSpec, Progress, wait_progress, wait_until};
 use serde_json::Value;
 
 /// Image of the machines that the configuration does not name.
@@ -104,8 +104,8 @@ impl Fabric {
         self.cluster.start_host("operator", self.home.clone(), more)
     }
 
-    fn power_on(&self, name: &str, mac: Mac) -> anyhow::Result<MachineNode> {
-        self.cluster.power_on_as(&self.cluster.spec(name).mac(mac))
+    fn power_on(&self, name: &str, mac: Mac, firmware: Firmware) -> anyhow::Result<MachineNode> {
+        self.cluster.power_on_as(&MachineSpec { firmware, ..self.cluster.spec(name).mac(mac) })
     }
 
     /// Returns the id of the root's blob.
@@ -169,7 +169,10 @@ fn runs(machine: &MachineNode, image: &str) -> anyhow::Result<Started> {
 fn machines_boot_their_images_from_nodes_that_run_others() -> anyhow::Result<()> {
     let Some(fabric) = Fabric::new()? else { return Ok(()) };
     let operator = fabric.operator(&[])?;
-    let machines = [fabric.power_on("a", Mac([0x52, 0x54, 0, 0, 1, 1]))?, fabric.power_on("red", RED.1)?];
+    let machines = [
+        fabric.power_on("a", Mac([0x52, 0x54, 0, 0, 1, 1]), Firmware::Bios)?,
+        fabric.power_on("red", RED.1, Firmware::uefi())?,
+    ];
     let a = runs(&machines[0], "busybox@1")?;
     let red = runs(&machines[1], "red@1")?;
 
@@ -187,7 +190,8 @@ fn machines_boot_their_images_from_nodes_that_run_others() -> anyhow::Result<()>
     operator.process.kill()?;
     operator.host.delete()?;
     let other = mac_answered_by(&red, &[&a, &red])?;
-    let (blue, b) = (fabric.power_on("blue", BLUE.1)?, fabric.power_on("b", other)?);
+    let (blue, b) =
+        (fabric.power_on("blue", BLUE.1, Firmware::Bios)?, fabric.power_on("b", other, Firmware::uefi())?);
     let nodes = [a.address, red.address, runs(&blue, "blue@1")?.address, runs(&b, "busybox@1")?.address];
 
     // The operator returns, and releases version 2 of one image while the nodes run.
