@@ -13,7 +13,7 @@
 #    8 min   vm       firmware: HTTP boot, waiting times, a crowd at one link, a private member with a disk
 #    4 min            two builds of one recipe are equal
 #   30 min   vm       the examples of the lab's guide
-#    4 min            a rollout over 64 machines
+#    4 min            a rollout over 64 machines; a configuration for 32
 #   20 min            a million simulated rollouts
 #   13 min   vm       a root of more than 4 GiB; a file of 12 GB for two machines
 #    7 min   vm       images that fail on purpose; a machine that hangs in a new version
