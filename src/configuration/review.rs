@@ -68,10 +68,9 @@ impl Configuration {
         for machine in machines.into_iter().map(Some).chain(others) {
             let try_on = |os: &str| self.try_system(machine, &Os::named(os), texts);
             // The image's distribution is unknown here, so it is enough that one of the common ones works.
-            let common = COMMON.into_iter().map(try_on).map(|found| (!found.is_empty()).then_some(found));
-            let common =
-                common.collect::<Option<Vec<_>>>().and_then(|all| all.into_iter().min_by_key(Vec::len));
-            for problem in self.systems.keys().map(|os| try_on(os)).chain(common).flatten() {
+            let fails_on_all = COMMON.into_iter().all(|os| !try_on(os).is_empty());
+            let systems = self.systems.keys().map(String::as_str).chain(fails_on_all.then_some(COMMON[0]));
+            for problem in systems.flat_map(try_on) {
                 let is_new = |known: &Problem| {
                     (&known.file, known.line, &known.field) != (&problem.file, problem.line, &problem.field)
                 };
