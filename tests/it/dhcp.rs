@@ -44,7 +44,8 @@ fn a_client_whose_responder_dies_gets_the_same_address_from_another_node() -> an
     let mut offers = BTreeMap::new();
     for n in 0..20 {
         farm.discover(n)?;
-        let offer = farm.next(Instant::now() + PATIENCE).context("no offer")?;
+        // On a busy machine, standbys also answer earlier clients.
+        let offer = farm.within(PATIENCE).find(|offer| offer.xid == u32::from(n)).context("no offer")?;
         offers.insert(n, Offer { address: offer.yiaddr, server: offer.server_id().context("no server")? });
     }
     let dead = offers[&0].server;
@@ -57,7 +58,7 @@ fn a_client_whose_responder_dies_gets_the_same_address_from_another_node() -> an
         farm.request(n, offers[&n])?;
     }
     assert!(
-        farm.next(Instant::now() + Duration::from_millis(500)).is_none(),
+        farm.within(Duration::from_millis(500)).all(|late| late.kind == DhcpKind::Offer),
         "the requests name the dead node"
     );
     let leases = farm.lease(&orphans)?;
@@ -97,18 +98,18 @@ fn after_a_split_one_of_two_clients_with_the_same_address_is_refused() -> anyhow
     wait_until("every node finds every duplicate", Duration::from_secs(120), || {
         nodes.iter().all(|node| found(node).is_superset(&twice)).then_some(())
     })?;
+    // A standby may have answered too. Its late ACK must not pass for the answer to a renewal.
+    for farm in [&one, &other] {
+        farm.within(Duration::from_millis(200)).for_each(drop);
+    }
     // All clients renew; a refused one starts again.
     let mut refused = BTreeSet::new();
     for (&n, (offer, _)) in &leases {
         let farm = if n < 100 { &one } else { &other };
         farm.send(n, 3, offer.address, &[])?;
-        let end = Instant::now() + PATIENCE;
-        let answer = loop {
-            let answer = farm.next(end).context("a renewal is not answered")?;
-            if answer.xid == u32::from(n) {
-                break answer;
-            }
-        };
+        let mut answers = farm.within(PATIENCE).filter(|answer| answer.kind != DhcpKind::Offer);
+        let answer =
+            answers.find(|answer| answer.xid == u32::from(n)).context("a renewal is not answered")?;
         if answer.kind == DhcpKind::Nak {
             refused.insert(n);
         }

@@ -211,6 +211,12 @@ impl Farm {
         None
     }
 
+    /// Returns the messages of servers that arrive within `time`.
+    pub(crate) fn within(&self, time: Duration) -> impl Iterator<Item = DhcpMessage> {
+        let end = Instant::now() + time;
+        std::iter::from_fn(move || self.next(end))
+    }
+
     /// Gets leases for several clients at once, with retries. Returns each lease and the number of attempts.
     pub(crate) fn lease(&self, clients: &BTreeSet<u8>) -> anyhow::Result<BTreeMap<u8, (Offer, u32)>> {
         let mut begun: BTreeMap<u8, (Instant, u32)> = BTreeMap::new();
