@@ -98,13 +98,13 @@ fn after_a_split_one_of_two_clients_with_the_same_address_is_refused() -> anyhow
     wait_until("every node finds every duplicate", Duration::from_secs(120), || {
         nodes.iter().all(|node| found(node).is_superset(&twice)).then_some(())
     })?;
-    // A standby may have answered too. Its late ACK must not pass for the answer to a renewal.
-    for farm in [&one, &other] {
-        farm.within(Duration::from_millis(200)).for_each(drop);
-    }
-    // All clients renew; a refused one starts again.
+    // All clients renew twice; a refused one starts again. A node refuses its own client only after it has seen the rival
+    // use the address. These clients do not answer ARP, so the node first sees that when the rival renews.
     let mut refused = BTreeSet::new();
-    for (&n, (offer, _)) in &leases {
+    for (&n, (offer, _)) in leases.iter().chain(&leases) {
+        if refused.contains(&n) {
+            continue;
+        }
         let farm = if n < 100 { &one } else { &other };
         farm.send(n, 3, offer.address, &[])?;
         let mut answers = farm.within(PATIENCE).filter(|answer| answer.kind != DhcpKind::Offer);
