@@ -100,7 +100,7 @@ fn wait_for_the_image(
 fn came_from(node: &StartingNode, address: Ipv4Addr) -> anyhow::Result<()> {
     for (role, bytes, sources) in wait_for_the_image(node)? {
         let given = by_address(&sources).get(&address).copied().unwrap_or(0);
-        ensure!(given >= bytes, "{role}: {given} of {bytes} bytes came from {address}");
+        ensure!(given == bytes, "{role}: {given} of {bytes} bytes came from {address}");
     }
     Ok(())
 }
@@ -145,9 +145,6 @@ fn requests_leave_http_while_the_port_is_blocked_and_return_later() -> anyhow::R
     Ok(())
 }
 
-/// Longest run of chunks that is requested at once (bytes).
-const MAX_RUN: u64 = 256 << 10;
-
 #[test]
 fn a_killed_node_fetches_only_missing_chunks() -> anyhow::Result<()> {
     let Some(cluster) = cluster("resumed")? else { return Ok(()) };
@@ -167,8 +164,7 @@ fn a_killed_node_fetches_only_missing_chunks() -> anyhow::Result<()> {
     two.restart(&["--peer", &peer])?;
     let blobs = wait_for_the_image(&two)?;
     let fetched: u64 = blobs.iter().flat_map(|(.., sources)| sources).map(|source| source.bytes).sum();
-    // Of the run that was cut off, the chunks that had arrived come again.
-    ensure!(fetched <= total - held + MAX_RUN, "{fetched} bytes were fetched, {} were missing", total - held);
+    ensure!(fetched <= total - held, "{fetched} bytes were fetched, {} were missing", total - held);
     let status = two.status()?;
     ensure!(status.blobs.iter().all(|blob| blob.held == blob.size), "{:?}", status.blobs);
     let fetched: u64 = status.peers.iter().map(|peer| peer.fetched).sum();

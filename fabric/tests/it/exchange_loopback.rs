@@ -1,7 +1,10 @@
 //! Nodes over the loopback interface: several peers at once, failures, damage, resumption, priorities.
 
-use fabric::exchange::{ExchangeEvent, Priority};
-use fabric::id::Hash;
+use std::ops::Range;
+use std::sync::Arc;
+
+use fabric::exchange::{ChunkSource, ExchangeEvent, HttpSource, PeerHint, Priority, SourceError};
+use fabric::id::{BlobId, Hash};
 
 use crate::exchange_support::server::Behaviour;
 use crate::exchange_support::{Switch, arrives, connect, noise};
@@ -190,4 +193,30 @@ async fn a_second_fetch_joins_the_running_one() {
         arrives(&fetch, &bytes).await;
     }
     assert_eq!(node.bytes_from(&origin).await, bytes.len() as u64);
+}
+
+/// A peer whose connection breaks after the last byte of each answer.
+struct Breaks(HttpSource);
+
+#[async_trait::async_trait]
+impl ChunkSource for Breaks {
+    async fn fetch(&self, blob: &BlobId, range: Range<u64>, sink: &mut Vec<u8>) -> Result<(), SourceError> {
+        self.0.fetch(blob, range, sink).await?;
+        Err(SourceError::Unreachable("connection reset".into()))
+    }
+}
+
+#[tokio::test]
+async fn chunks_of_a_failed_request_count_for_their_source() {
+    let switch = Switch::default();
+    let (seeder, node) = (switch.node("seeder").await, switch.node("node").await);
+    let bytes = noise(20, 74_213);
+    let blob = seeder.seed(&bytes).await;
+    for (one, other) in [(&seeder, &node), (&node, &seeder)] {
+        let source = Arc::new(Breaks(HttpSource::new(other.server.address())));
+        one.handle.peer_up(other.key, source, PeerHint::default()).await;
+    }
+    let fetch = node.fetch(&seeder, &blob, Priority::Root).await;
+    arrives(&fetch, &bytes).await;
+    assert_eq!(fetch.progress().borrow().sources, [(seeder.key, 74_213)].into());
 }

@@ -14,7 +14,6 @@ use super::share::Share;
 use super::time::Time;
 use super::view::{Side, View};
 use crate::bitfield::Bitfield;
-use crate::id::NodeId;
 
 /// A blob that is held, partly held, or wanted.
 #[derive(Debug)]
@@ -37,8 +36,6 @@ pub(crate) struct Blob {
     pub(crate) fetch: Option<FetchState>,
     /// Cells that are fetched before all others.
     pub(crate) first: Range<u32>,
-    /// Bytes that each neighbour sent for the last fetch.
-    pub(crate) sources: BTreeMap<NodeId, u64>,
     /// The part to keep, if this node need not hold the whole blob.
     pub(crate) share: Option<Box<Share>>,
     pub(crate) governor: Governor,
@@ -66,7 +63,6 @@ impl Blob {
             imports: None,
             fetch: None,
             first: 0..0,
-            sources: BTreeMap::new(),
             share: None,
             governor: Governor::default(),
             announcer: Announcer::default(),

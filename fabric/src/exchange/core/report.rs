@@ -42,10 +42,4 @@ impl Core {
             rate: self.rate.per_second(),
         })
     }
-
-    /// Returns the bytes that each peer sent for the last fetch of a blob.
-    #[must_use]
-    pub fn sources(&self, id: &BlobId) -> BTreeMap<NodeId, u64> {
-        self.blobs.get(id).map(|blob| blob.sources.clone()).unwrap_or_default()
-    }
 }

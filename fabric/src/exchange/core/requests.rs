@@ -34,17 +34,17 @@ pub enum Failure {
 }
 
 impl Core {
-    /// Records that the store has verified and kept the chunks `run` of blob `id`.
-    pub fn stored(&mut self, now: Time, id: BlobId, run: Run) {
-        let Some(blob) = self.blobs.get_mut(&id) else { return };
-        if !blob.grid.contains(run) {
-            return;
-        }
+    /// Records that the store has verified and kept the chunks `run` of blob `id`. Returns how many bytes were new.
+    pub fn stored(&mut self, now: Time, id: BlobId, run: Run) -> u64 {
+        let Some(blob) = self.blobs.get_mut(&id).filter(|blob| blob.grid.contains(run)) else { return 0 };
+        let before = blob.held;
         blob.keep(now, run.chunks());
+        let new = blob.held - before;
         if let Some(fetch) = &mut blob.fetch {
             fetch.progress = now;
         }
         self.spread(now, id);
+        new
     }
 
     /// Records the end of request `id`. Its chunks have been reported with [`Core::stored`] before.
@@ -102,7 +102,6 @@ impl Core {
         let Some(peer) = self.peers.get_mut(&flight.slot) else { return };
         peer.delivered(now, flight.bytes);
         if let Some(blob) = self.blobs.get_mut(&flight.blob) {
-            *blob.sources.entry(peer.key).or_default() += flight.bytes;
             blob.update_view(flight.slot, |view| view.failing = false);
         }
     }

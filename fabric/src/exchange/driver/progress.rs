@@ -19,7 +19,7 @@ pub struct Progress {
     pub peers: usize,
     /// Bytes per second that arrive, over all blobs, once measured.
     pub rate: Option<u64>,
-    /// Bytes that each peer sent; empty until the blob is complete.
+    /// Bytes that each peer supplied, without duplicates; empty until the blob is complete.
     pub sources: BTreeMap<NodeId, u64>,
     pub(super) end: Option<Result<(), FetchError>>,
 }

@@ -19,7 +19,7 @@ use super::progress::{FetchError, Progress};
 use super::reuse::{Copied, Reuse};
 use super::transfer::{Landed, Transfer};
 use super::{Events, Messenger, Report, SharedBlob};
-use crate::bitfield::Run;
+use crate::bitfield::{Bitfield, Run};
 use crate::id::{BlobId, NodeId};
 use crate::store::Blob;
 
@@ -48,6 +48,8 @@ pub(super) struct KnownBlob {
     blob: SharedBlob,
     grid: Arc<Grid>,
     fetch: Option<Running>,
+    /// Bytes of the blob that each peer has supplied.
+    supplied: BTreeMap<NodeId, u64>,
 }
 
 /// A running fetch.
@@ -63,22 +65,22 @@ struct Running {
 impl KnownBlob {
     pub(super) fn new(blob: SharedBlob) -> Self {
         let grid = Arc::new(Grid::new(Arc::clone(blob.index())));
-        Self { blob, grid, fetch: None }
+        Self { blob, grid, fetch: None, supplied: BTreeMap::new() }
     }
 
     pub(super) fn blob(&self) -> &Blob {
         &self.blob
     }
 
-    fn end(&mut self, end: Result<BTreeMap<NodeId, u64>, FetchError>) {
+    fn end(&mut self, end: Result<(), FetchError>) {
         let Some(fetch) = self.fetch.take() else { return };
         if let Some(copying) = fetch.copying {
             copying.cancel();
         }
         fetch.progress.send_modify(|progress| {
-            progress.end = Some(end.map(|sources| {
+            progress.end = Some(end.map(|()| {
                 progress.bytes = progress.total;
-                progress.sources = sources;
+                progress.sources.clone_from(&self.supplied);
             }));
         });
     }
@@ -210,7 +212,8 @@ impl Task {
             if priority > running.priority {
                 running.priority = priority;
                 if running.copying.is_none() {
-                    self.core.fetch(now, &known.grid, &blob.have(), priority);
+                    // The store may be ahead of the core. The transfers that wrote those chunks will report them.
+                    self.core.fetch(now, &known.grid, &Bitfield::empty(known.grid.chunks()), priority);
                 }
             }
             return Fetch { blob, progress: running.progress.subscribe() };
@@ -220,9 +223,11 @@ impl Task {
         let copying = reuse.is_some().then(|| cancel.clone());
         known.fetch = Some(Running { priority, progress: progress.clone(), updated: self.start, copying });
         let grid = Arc::clone(&known.grid);
-        if let Some(mut old) = self.blobs.insert(id, known) {
+        if let Some(mut old) = self.blobs.remove(&id) {
             old.end(Err(FetchError::Stopped));
+            known.supplied = old.supplied;
         }
+        self.blobs.insert(id, known);
         match reuse {
             Some(reuse) => {
                 self.core.seed(now, &grid, &blob.have());
@@ -253,8 +258,10 @@ impl Task {
     fn landed(&mut self, landed: Landed) {
         let now = self.now();
         self.cancels.remove(&landed.id);
-        for run in landed.kept {
-            self.core.stored(now, landed.blob, run);
+        // A request that failed, expired or was cancelled can have brought chunks too.
+        let new: u64 = landed.kept.into_iter().map(|run| self.core.stored(now, landed.blob, run)).sum();
+        if let Some(known) = self.blobs.get_mut(&landed.blob).filter(|_| new > 0) {
+            *known.supplied.entry(landed.peer).or_default() += new;
         }
         self.core.finished(now, landed.id, landed.result);
         self.update_progress(&landed.blob);
@@ -297,7 +304,7 @@ impl Task {
         });
     }
 
-    fn end(&mut self, blob: &BlobId, end: Result<BTreeMap<NodeId, u64>, FetchError>) {
+    fn end(&mut self, blob: &BlobId, end: Result<(), FetchError>) {
         if let Some(known) = self.blobs.get_mut(blob) {
             known.end(end);
         }
@@ -332,7 +339,7 @@ impl Task {
                 Output::Event(ExchangeEvent::FirstCopyOut { blob }) if self.is_index_blob(&blob) => {}
                 Output::Event(event) => {
                     if let ExchangeEvent::BlobComplete { blob } = event {
-                        self.end(&blob, Ok(self.core.sources(&blob)));
+                        self.end(&blob, Ok(()));
                     }
                     self.publish(event);
                 }
@@ -349,6 +356,7 @@ impl Task {
         self.cancels.insert(id, cancel.clone());
         let transfer = Transfer {
             id,
+            peer,
             source: Arc::clone(source),
             blob: Arc::clone(&known.blob),
             run,

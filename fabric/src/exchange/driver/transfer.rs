@@ -10,7 +10,7 @@ use super::super::source::{ChunkSource, SourceError};
 use super::SharedBlob;
 use super::progress::FetchError;
 use crate::bitfield::Run;
-use crate::id::{BlobId, Hash};
+use crate::id::{BlobId, Hash, NodeId};
 use crate::store::{StoreError, WriteError};
 
 /// Runs of at most this many bytes are hashed and written by the task that fetched them.
@@ -21,6 +21,7 @@ const SHORT: u64 = 256 * 1024;
 /// A request to carry out.
 pub(super) struct Transfer {
     pub(super) id: RequestId,
+    pub(super) peer: NodeId,
     pub(super) source: std::sync::Arc<dyn ChunkSource>,
     pub(super) blob: SharedBlob,
     pub(super) run: Run,
@@ -32,6 +33,7 @@ pub(super) struct Transfer {
 /// The result of a request.
 pub(super) struct Landed {
     pub(super) id: RequestId,
+    pub(super) peer: NodeId,
     pub(super) blob: BlobId,
     /// Chunks that the store holds now.
     pub(super) kept: Vec<Run>,
@@ -44,9 +46,10 @@ pub(super) struct Landed {
 impl Transfer {
     /// Carries the request out. Never fails and never panics; cancelling shortens it.
     pub(super) async fn run(mut self) -> Landed {
-        let (id, blob) = (self.id, self.blob.id());
+        let (id, peer, blob) = (self.id, self.peer, self.blob.id());
         let failed = |failure| Landed {
             id,
+            peer,
             blob,
             kept: Vec::new(),
             result: Err(failure),
@@ -88,7 +91,7 @@ impl Transfer {
                 Err(Failure::Local(words))
             }
         };
-        Landed { id: self.id, blob: self.blob.id(), kept, result, fatal, buffer }
+        Landed { id: self.id, peer: self.peer, blob: self.blob.id(), kept, result, fatal, buffer }
     }
 
     /// Returns the failure for `chunk`, which the store refused. Blames the sender only if the wrong hash can be shown.
