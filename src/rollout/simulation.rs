@@ -69,10 +69,6 @@ fn run(seed: u64, bad: bool) -> usize {
     let (mut sides, mut healed) = (vec![0; count], 0);
     let (mut started, mut done) = (BTreeSet::new(), 0);
     for now in 1..if bad { 300 } else { 2500 } {
-        // Nothing changes any more when each machine is healthy or has died.
-        if started.len() == count && done + lost.len() == count {
-            break;
-        }
         if now > healed && random.percent(1) {
             sides = (0..count).map(|_| random.from(0, 1)).collect();
             healed = now + u32::try_from(random.from(10, 200)).unwrap();
@@ -94,6 +90,8 @@ fn run(seed: u64, bad: bool) -> usize {
                 }
             }
         }
+        let returns = |me: usize| matches!(phases[me], Phase::Down { .. }) && !bad && !lost.contains(&me);
+        let mut idle = !(0..count).any(returns);
         for me in 0..count {
             if let Phase::Down { until } = phases[me]
                 && now >= until
@@ -113,6 +111,7 @@ fn run(seed: u64, bad: bool) -> usize {
             if phases[me] != Phase::Old || rollout.turn(me, |other| views[me][other], 0) != Turn::Go {
                 continue;
             }
+            idle = false;
             if busy[me] && random.percent(70) {
                 own[me].round += 1;
                 continue;
@@ -126,6 +125,10 @@ fn run(seed: u64, bad: bool) -> usize {
             started.len() <= rollout.horizon(done),
             "seed {seed}: {started:?} have started, {done} are healthy"
         );
+        // Nothing can change when no machine acts and all know the same.
+        if idle && up.windows(2).all(|pair| views[pair[0]] == views[pair[1]]) {
+            break;
+        }
     }
     let dead = lost.intersection(&started).count();
     if !bad && dead < max_down && done >= rollout.canary as usize {
@@ -158,8 +161,8 @@ fn never_more_machines_are_down_than_the_operator_allows() {
 }
 
 #[test]
-#[ignore = "soak: a million rollouts take twenty minutes"]
-fn a_million_rollouts() {
+#[ignore = "soak: takes minutes on all processors"]
+fn soak_a_million_rollouts() {
     run_all(0..1_000_000);
 }
 
