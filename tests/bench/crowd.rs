@@ -251,7 +251,7 @@ fn same(one: &Path, other: &Path) -> bool {
     std::fs::read(one).unwrap() == std::fs::read(other).unwrap()
 }
 
-/// Returns the program to measure: that of this build, or `PROGRAM`.
+/// Returns the program to measure: that of this build, or `BOOTFABRIC_PROGRAM`.
 pub(crate) fn program() -> String {
-    std::env::var("PROGRAM").unwrap_or_else(|_| env!("CARGO_BIN_EXE_bootfabric").to_owned())
+    std::env::var("BOOTFABRIC_PROGRAM").unwrap_or_else(|_| env!("CARGO_BIN_EXE_bootfabric").to_owned())
 }

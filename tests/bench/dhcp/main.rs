@@ -1,7 +1,7 @@
 //! Measures DHCP under load: one node, Kea and dnsmasq in turn with `perfdhcp`, then five nodes that replicate.
 //!
 //! `cargo bench --bench dhcp` runs all scenarios; arguments after `--` select those whose names contain one of them.
-//! `PROGRAM` is the path of another build. Needs root, perfdhcp, Kea and dnsmasq. Compare only figures of the same run.
+//! `BOOTFABRIC_PROGRAM` is the path of another build. Needs root, perfdhcp, Kea and dnsmasq. Compare only figures of the same run.
 //!
 //! | scenario | measures |
 //! |---|---|

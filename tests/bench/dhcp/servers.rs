@@ -60,7 +60,8 @@ impl Drop for Running {
 }
 
 fn program() -> PathBuf {
-    std::env::var_os("PROGRAM").map_or_else(|| env!("CARGO_BIN_EXE_bootfabric").into(), PathBuf::from)
+    std::env::var_os("BOOTFABRIC_PROGRAM")
+        .map_or_else(|| env!("CARGO_BIN_EXE_bootfabric").into(), PathBuf::from)
 }
 
 impl Field {
