@@ -46,7 +46,7 @@ test: ## run all tests: core, simulation, loopback, namespaces, machines
 	$(MAKE) --no-print-directory check || { kill $$assets 2>/dev/null; exit 1; }; wait $$assets
 	@tests/run.sh
 
-soak: ## run also the tests that take hours
+soak: ## run the tests that take too long for `make test`
 	@tests/setup.sh test
 	@tests/assets.sh kernel debian busybox >/dev/null
 	@tests/run.sh --soak
@@ -54,7 +54,7 @@ soak: ## run also the tests that take hours
 bench: ## measure, as ratios within one run
 	@tests/setup.sh bench
 	@tests/assets.sh kernel debian busybox >/dev/null
-	cargo bench --workspace
+	cargo bench --workspace --bench '*'
 
 clean: ## remove what was built here (not ~/.cache/bootfabric)
 	cargo clean

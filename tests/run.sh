@@ -25,13 +25,12 @@ PATH=$PATH:/usr/sbin:/sbin:${BOOTFABRIC_ASSETS:-${XDG_CACHE_HOME:-$HOME/.cache}/
 # The tests with virtual machines together. A new one has to replace or join another, or to become a soak test.
 machine_minutes=30
 
+profile=default
 selection=()
 if [ "${1:-}" = --soak ]; then
-    # `make` writes files of the source: it is a tool, not a test.
-    selection=(--run-ignored all -E 'not test(stage::root::empty::tests::make)')
+    profile=soak
+    selection=(--run-ignored only)
     machine_minutes=240
-    # Long simulations need optimised tests (.cargo/rustc.sh).
-    export RUSTC_WORKSPACE_WRAPPER=
     shift
 fi
 if [ "$(id -u)" != 0 ]; then
@@ -42,10 +41,10 @@ fi
 # Many tests wait for timeouts and slow links. One more test than there are processors uses that time.
 export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) + 1))}
 
-report=target/nextest/default/junit.xml
+report=target/nextest/$profile/junit.xml
 rm -f "$report"
 code=0
-cargo nextest run --cargo-profile ci --workspace "${selection[@]}" "$@" || code=$?
+cargo nextest run --profile "$profile" --cargo-profile ci --workspace "${selection[@]}" "$@" || code=$?
 [ -e "$report" ] || exit "$code"
 
 # One line for each test: its seconds, whether it passed (`passed`, `retried`, `failed`), and its name.
