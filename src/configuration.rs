@@ -48,7 +48,7 @@ pub(crate) use file::OneOrMany;
 use layer::SystemLayer;
 use text::Texts;
 
-/// A mistake in the configuration.
+/// An error in the configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Problem {
     /// Name of the file.
@@ -85,7 +85,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// All mistakes of a configuration.
+/// All errors of a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Problems(pub(crate) Vec<Problem>);
 

@@ -84,7 +84,7 @@ pub enum Event {
     MachinesRefused {
         /// Generation of the settings.
         generation: u64,
-        /// The mistakes with their lines.
+        /// The errors with their lines.
         error: String,
     },
     /// Settings that counted here lost against others that were made without knowledge of them, in a split network.

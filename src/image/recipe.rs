@@ -62,7 +62,7 @@ enum Content {
     File(PathBuf),
 }
 
-/// A mistake in a recipe.
+/// An error in a recipe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// Line in the file, from 1.

@@ -78,7 +78,7 @@ impl Bench {
 
 #[test]
 fn a_recipe_is_built() {
-    // Without root it takes a range of user ids, which not every machine that builds has.
+    // Building without root needs a range of user ids, which not every build host has.
     if !netlab::ready_or_skip().unwrap() {
         return;
     }
@@ -118,7 +118,7 @@ fn mistakes_are_reported_before_anything_is_fetched() {
         errors
     };
     let unknown = refused("suite = 'bookworm'\npakages = []", &[]);
-    assert!(unknown.contains("small.toml has mistakes:\n  line 2: unknown field `pakages`"), "{unknown}");
+    assert!(unknown.contains("small.toml has errors:\n  line 2: unknown field `pakages`"), "{unknown}");
     let unnamed = refused("suite = 'bookworm'", &[]);
     assert!(unnamed.contains("--name"), "{unnamed}");
     let name = refused("suite = 'bookworm'\nname = 'NO!'\nversion = '1'", &[]);

@@ -1,4 +1,4 @@
-//! Reads a recipe and reports all its mistakes at once.
+//! Reads a recipe and reports all its errors at once.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -67,7 +67,7 @@ impl Recipe {
     /// Reads the recipe `path`. The paths in it are relative to its directory.
     ///
     /// # Errors
-    /// If it cannot be read; else all its mistakes with their lines.
+    /// If it cannot be read; else all its errors with their lines.
     pub fn open(path: &Path) -> anyhow::Result<Self> {
         let context = || format!("cannot read `{}`", path.display());
         let recipe = if fs::metadata(path).with_context(context)?.len() > MAX_RECIPE {
@@ -78,7 +78,7 @@ impl Recipe {
         };
         recipe.map_err(|problems| {
             let lines = problems.iter().map(|Problem { line, why }| format!("\n  line {line}: {why}"));
-            anyhow!("{} has mistakes:{}", path.display(), lines.collect::<String>())
+            anyhow!("{} has errors:{}", path.display(), lines.collect::<String>())
         })
     }
 
