@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs what is missing here, and says what it is for. Only the Rust toolchain must be there before.
+# Installs missing dependencies and prints why each is needed. The Rust toolchain must already be installed.
 #
 #   tests/setup.sh [build|demo|test|bench]     each includes those before it; the default is build
 set -euo pipefail
@@ -62,7 +62,7 @@ test_servers='
 kea-dhcp4                              kea-dhcp4-server  a DHCP server
 rsyslogd                               rsyslog           a log server
 prometheus                             prometheus        a server that collects metrics
-prometheus-node-exporter               prometheus-node-exporter what it collects of a machine
+prometheus-node-exporter               prometheus-node-exporter machine metrics for Prometheus
 slurmctld                              slurmctld         a workload manager
 scontrol                               slurmctld         its commands
 sinfo                                  slurmctld         the same
@@ -127,7 +127,7 @@ if [ ${#missing[@]} -gt 0 ]; then
     as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "${missing[@]}" >&2
 fi
 
-# Unpacks the package $2 with the libraries that are missing here, and makes bin/$1, which starts its program $1 with them.
+# Unpacks the package $2 and its missing libraries, and writes the wrapper bin/$1 that runs the program $1.
 unpack() {
     local root=$cache/servers/$2 program packages lib
     if [ ! -e "$root/complete" ]; then

@@ -1,6 +1,6 @@
 //! Measures the first stage: from power-on to the hand-over, compared with the same kernel and a trivial init.
 //!
-//! `cargo bench --bench first_stage`. Needs root, QEMU and `make assets`. Environment variables:
+//! `cargo bench --bench first_stage`. Needs root, QEMU and `tests/assets.sh`. Environment variables:
 //!
 //! | variable | meaning |
 //! |---|---|

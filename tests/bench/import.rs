@@ -2,7 +2,7 @@
 //!
 //! `cargo bench --bench import`. `RUNS` is the number of runs (default 3; prints the medians of the ratios),
 //! `BOOTFABRIC_PROGRAM` another program, `ROOT=FILE.tar` another root. The default root is a Debian with compilers, 1.1
-//! GB, which is made once beside the other assets. Needs root, mmdebstrap and `make assets`. Files are in the page
+//! GB, which is made once beside the other assets. Needs root, mmdebstrap and `tests/assets.sh`. Files are in the page
 //! cache. The kernel's modules are not added, as `mksquashfs` does not get them.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a benchmark stops where it cannot go on")]

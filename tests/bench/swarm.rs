@@ -3,7 +3,7 @@
 //! `cargo bench --bench swarm` runs all scenarios, or those whose names contain a word given after `--`. Environment:
 //! `RUNS`, the number of runs (default 3; medians are printed); `BOOTFABRIC_PROGRAM`, another program to measure; `KEEP`, a
 //! directory for logs and events; `PAIR_GIB`, the size of the file in `pair` (default 1; three times as much disk is
-//! needed). Needs root; `pair` also nginx, curl and b3sum, `stages-8` also `make assets`. Only
+//! needed). Needs root; `pair` also nginx, curl and b3sum, `stages-8` also `tests/assets.sh`. Only
 //! figures of the same run are comparable.
 //!
 //! | scenario | content |

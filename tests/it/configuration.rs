@@ -123,7 +123,7 @@ fn all_nodes_apply_the_machines_file_that_one_node_got() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Each machine is answered by one of the nodes, and `config name` runs beside another.
+/// Different nodes answer the machines, while `config name` runs on only one of them.
 #[test]
 fn machines_get_names_in_the_order_in_which_they_are_powered_on() -> anyhow::Result<()> {
     let Some(link) = Link::new("names")? else { return Ok(()) };
@@ -191,7 +191,7 @@ fn after_a_split_all_nodes_agree_and_the_change_that_lost_comes_back() -> anyhow
     })?;
     let lost = texts.iter().position(|text| *text != agreed).context("neither text lost")?;
 
-    // The nodes that had the one that lost show it, and can set it again.
+    // A node on the losing side lists the lost configuration and can set it again.
     let node = nodes.get(1 + 2 * lost).context("a node")?;
     let log = machines(&link, node, &["log"])?;
     let entry = log.as_array().and_then(|log| log.iter().find(|entry| entry["lost"] == true));
@@ -205,7 +205,7 @@ fn after_a_split_all_nodes_agree_and_the_change_that_lost_comes_back() -> anyhow
     Ok(())
 }
 
-/// Changes the systems of `count` running machines from another node than the origin, and prints how long each change takes.
+/// Reconfigures `count` running machines from a node other than the origin, and times each change.
 fn change_systems(name: &'static str, count: u8) -> anyhow::Result<()> {
     let Some(cluster) = Cluster::new(name, count, |_| Vec::new())? else { return Ok(()) };
     let Cluster { link, home, origin, machines: running, .. } = &cluster;

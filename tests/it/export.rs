@@ -97,7 +97,7 @@ impl Bench {
     }
 }
 
-/// Describes all files below `root` by name, with the number of their names.
+/// Describes all files below `root` by name, with their hard link counts.
 fn tree(root: &Path) -> BTreeMap<PathBuf, String> {
     let mut found = BTreeMap::new();
     let mut open = vec![root.to_owned()];
@@ -185,7 +185,7 @@ fn changes_in_a_shell_become_a_new_version() {
         assert!(output.status.success(), "{output:?}");
         serde_json::from_slice(&output.stdout).unwrap()
     };
-    // A failure, discarded changes and no changes make no version.
+    // No version is created if the command fails, changes nothing, or its changes are discarded.
     let failed = bench.shell(&[], "rm /etc/one; exit 3");
     assert_eq!(failed.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&failed.stderr).contains("its changes are discarded"));

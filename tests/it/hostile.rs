@@ -1,4 +1,4 @@
-//! Strangers on the switch, who know the fabric's public key and what its nodes tell everybody, against real nodes.
+//! Attacks on real nodes by strangers on the switch, who know only the fabric's public key and public messages.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -112,7 +112,7 @@ impl Stranger {
     }
 }
 
-/// Signs heads with the names in `heads` for a fabric of his own.
+/// Signs heads with the names in `heads` for the stranger's own fabric.
 fn forged(heads: &Heads) -> anyhow::Result<Heads> {
     let keys = tempfile::tempdir()?;
     let operator = KeyDir::new(keys.path().join("keys")).init("stranger")?;

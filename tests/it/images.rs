@@ -1,4 +1,4 @@
-//! Images while a node runs: built beside it, released and removed through it.
+//! Building, releasing and removing images while a node runs.
 
 use std::process::Output;
 

@@ -143,7 +143,7 @@ fn answer(mut stream: &TcpStream, layout: &Path, manifest: &str) {
         "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n\r\n",
         content.len()
     );
-    // The client may have enough.
+    // The client may have closed the connection.
     drop(stream.write_all(head.as_bytes()).and_then(|()| stream.write_all(&content)));
 }
 
@@ -266,7 +266,7 @@ fn a_build_runs_no_program_of_a_container_image_or_tar() {
 
 #[test]
 fn an_image_is_the_same_for_any_user() {
-    // Making devices and becoming somebody else takes root, which the lab needs too.
+    // Creating devices and switching users requires root, which the lab needs too.
     if !netlab::ready_or_skip().unwrap() {
         return;
     }

@@ -1,4 +1,4 @@
-//! `bootfabric lab deploy` and its commands, as a user without any rights. No machine boots here: `vm::trial` does that.
+//! `bootfabric lab deploy` and its commands, as an unprivileged user. No machine boots here: `vm::trial` does that.
 
 use std::fs;
 use std::path::Path;
@@ -79,7 +79,7 @@ fn a_user_breaks_cables_with_a_script_and_nothing_outlives_a_killed_lab() {
     assert!(fs::read_to_string(user.path("report.html")).unwrap().contains("✔ power on c"));
     assert_eq!(left(&user.path(".")), [""; 0]);
 
-    // Mistakes are found before anything starts.
+    // Errors are found before anything starts.
     fs::write(user.path("wrong.steps"), "power on d\nfault heal rck\nwat\n").unwrap();
     let why = refused(&user.run(&["lab", "run", "wrong.steps", "--deploy", "lab.toml"]));
     for expected in ["wrong.steps:1: the lab has no `d`", "wrong.steps:2: ", "wrong.steps:3: "] {
@@ -88,7 +88,7 @@ fn a_user_breaks_cables_with_a_script_and_nothing_outlives_a_killed_lab() {
     fs::write(user.path("large.toml"), "[switch.s]\n[machine.a]\nswitch = 's'\nmemory = '900T'\n").unwrap();
     assert!(refused(&user.run(&["lab", "deploy", "large.toml"])).contains("MiB of memory"));
 
-    // Its first processes are killed when everything runs, and while it starts: by then there are these files.
+    // Kill a `lab keep` process after startup, then at each stage of startup. A file marks each stage.
     let directory = user.path(".").canonicalize().unwrap();
     let keeper = format!("lab keep {}", directory.display());
     for (moment, file) in
@@ -103,7 +103,7 @@ fn a_user_breaks_cables_with_a_script_and_nothing_outlives_a_killed_lab() {
             let is_there = file.is_none_or(|file| directory.join(work).join(file).exists());
             Some(processes(&keeper)).filter(|pids| is_there && !pids.is_empty())
         });
-        // The first has made the namespaces, and the second is the first inside. What follows are programs that it starts.
+        // The first process created the namespaces, the second runs inside them, and the rest are its children.
         let pids = pids.unwrap();
         let killed = pids.get(moment % 2).unwrap_or(&pids[0]);
         kill(Pid::from_raw(*killed), Signal::SIGKILL).unwrap();

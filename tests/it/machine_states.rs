@@ -54,7 +54,7 @@ fn machines(node: &Node) -> anyhow::Result<Vec<Value>> {
     Ok(machines)
 }
 
-/// Waits until all nodes show a machine for which `is` holds, and the same of all others.
+/// Waits until all nodes show the same machines, one of which satisfies `is`.
 fn all_show(nodes: &[Node], what: &str, is: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
     let shown = || -> anyhow::Result<Option<Value>> {
         let lists = nodes.iter().map(machines).collect::<anyhow::Result<Vec<_>>>()?;

@@ -178,7 +178,7 @@ fn key_of(state: &Path) -> anyhow::Result<NodeKey> {
     Ok(NodeKey::load_or_create(&state.join("node.key"))?)
 }
 
-/// The fabric's directory as somebody outside may have it: who the fabric is, and nothing else.
+/// The fabric's directory as an outsider may have it, with only the fabric's public identity.
 fn outsider_home(from: &Path, to: &Path) -> anyhow::Result<()> {
     for directory in ["keys", "store/objects", "store/heads", "store/indexes"] {
         std::fs::create_dir_all(to.join(directory))?;
@@ -334,7 +334,7 @@ fn only_admitted_machines_are_given_anything_and_nobody_on_the_wire_reads_it() -
                     "{target}: {answer}"
                 );
             }
-            // What boots a machine stays open.
+            // Boot files stay public.
             for target in ["/boot.ipxe".to_owned(), format!("/boot/{release}/kernel")] {
                 let answer = get(public, &target)?;
                 ensure!(answer.starts_with("HTTP/1.1 206"), "{target}: {answer}");
@@ -351,14 +351,14 @@ fn only_admitted_machines_are_given_anything_and_nobody_on_the_wire_reads_it() -
         })??;
     }
     assert_eq!(blobs_in(&home.join("store")), 0);
-    // What travels in the open is found, so the root would have been.
+    // The search finds unencrypted content, so it would have found an unencrypted root.
     let open = fabric.kernel.get(500..500 + SAMPLE).context("no kernel")?;
     wait_until("the kernel's first bytes on the wire", STEP_DEADLINE, || {
         found(fabric.capture.path(), &BTreeSet::from([open])).ok().filter(|found| *found == 1)
     })?;
     assert_eq!(peers(&fabric), std::slice::from_ref(&bare_id));
 
-    // Withdrawn, the machine is dropped; with an empty store it gets nothing, until it is admitted again.
+    // A revoked machine is disconnected. With an empty store it gets nothing until it is admitted again.
     fabric.member(&["revoke", "node-bare"])?;
     agent.wait_for_log(r#""event":"not-admitted""#, STEP_DEADLINE)?;
     wait_until("the machine is gone", STEP_DEADLINE, || peers(&fabric).is_empty().then_some(()))?;

@@ -1,4 +1,4 @@
-//! Rollouts over many real nodes in namespaces: through splits of their switch, with the operator's computer gone, and with
+//! Rollouts over many real nodes in namespaces: with network partitions, with the operator's computer offline, and with
 //! the jobs of a workload manager.
 
 use std::collections::BTreeSet;
@@ -48,7 +48,7 @@ pub(crate) struct Cluster {
     pub(crate) home: PathBuf,
     pub(crate) origin: Node,
     pub(crate) machines: Vec<Machine>,
-    /// What commands on the machines find in their environment.
+    /// Environment variables for commands on the machines.
     environment: Vec<(&'static str, PathBuf)>,
 }
 
@@ -75,7 +75,7 @@ impl Cluster {
         let listed = || -> anyhow::Result<usize> {
             let status = status(&cluster.origin)?;
             let machines = status["machines"].as_array().context("no machines")?;
-            // A rollout leaves out those that are silent at its start.
+            // A rollout excludes machines that are offline when it starts.
             let runs = |machine: &&serde_json::Value| {
                 machine["version"] == "1" && machine["stage"] == "running" && machine["online"] == true
             };
@@ -98,7 +98,7 @@ impl Cluster {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// Starts a rollout of version 2 and returns what the machines tell from now on.
+    /// Starts a rollout of version 2 and returns a tracker of its progress.
     pub(crate) fn start_rollout(&self, max_down: usize, more: &[&str]) -> anyhow::Result<Progress> {
         let timeline = self.link.lab.timeline();
         let events = timeline.subscribe_from(timeline.next_index());
@@ -162,11 +162,11 @@ impl Cluster {
         let number =
             self.machines.iter().position(|machine| machine.host.name() == name).context("no machine")?;
         let machine = &self.machines[number];
-        // Some are on the same side of a split.
+        // Choose peers so that some are on this machine's side of either split.
         let near = |step: usize| self.machines[(number + step) % self.machines.len()].address;
         let peers = vec![near(2), near(self.machines.len() - 2), near(self.machines.len() / 2), near(1)];
         let (host, address) = (machine.host.clone(), machine.address);
-        // It goes down slowly enough that others hear of it.
+        // Keep the machine running until a peer knows that it is rebooting.
         let release = wait_until("others know that it restarts", PATIENCE, || {
             let neighbours = self.machines.iter().filter(|other| peers.contains(&other.address));
             let told = neighbours.filter(|other| self.knows_as_restarting(&other.host, name));
@@ -174,7 +174,7 @@ impl Cluster {
             known.find(|release| *release != machine.release)
         })?;
         machine.agent.kill()?;
-        // Its socket answers as long as it is there.
+        // The control socket accepts connections until the process exits.
         let socket = self.link.lab.directory().join(format!("{name}.state/control.sock"));
         wait_until("the old node to be gone", PATIENCE, || {
             UnixStream::connect(&socket).is_err().then_some(())
@@ -185,7 +185,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether the node on `host` has heard that a machine restarts.
+    /// Whether the node on `host` knows that the machine `name` is rebooting.
     fn knows_as_restarting(&self, host: &Host, name: &str) -> bool {
         let state = self.link.lab.directory().join(format!("{}.state", host.name()));
         let mut ask = host.command(env!("CARGO_BIN_EXE_bootfabric"));
@@ -202,7 +202,7 @@ impl Cluster {
     }
 }
 
-/// What the machines have signed about themselves.
+/// The rollout states that the machines have reported.
 pub(crate) struct Progress {
     max_down: usize,
     events: Subscription,
@@ -211,8 +211,8 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Restarts the machines whose turn it is until `count` are healthy, or none goes for `silence`. Never are more down than
-    /// allowed.
+    /// Reboots machines in turn until `count` are healthy or there is no progress for `silence`.
+    /// Fails if more machines are down than allowed.
     pub(crate) fn follow(
         &mut self,
         cluster: &mut Cluster,
@@ -258,13 +258,13 @@ fn next_node(steps: &mut Subscription, state: &str) -> anyhow::Result<String> {
     }
 }
 
-/// Takes `count` machines through a rollout and two splits. Each side of a split misses more machines than may be down, so
-/// none goes.
+/// Takes `count` machines through a rollout and two splits.
+/// The rollout pauses during a split, because each side sees too many machines as down.
 fn through_two_splits(name: &'static str, count: u8) -> anyhow::Result<()> {
     let Some(mut cluster) = Cluster::new(name, count, |_| Vec::new())? else { return Ok(()) };
     let count = usize::from(count);
     let timeline = cluster.link.lab.timeline().clone();
-    // All fetch the version, and then are too busy to restart.
+    // All machines fetch the version, but the drain command postpones their reboot.
     let mut steps = timeline.subscribe_from(timeline.next_index());
     cluster.start_rollout(1, &["--drain", "exit 75"])?;
     let mut staged = BTreeSet::new();
@@ -272,7 +272,7 @@ fn through_two_splits(name: &'static str, count: u8) -> anyhow::Result<()> {
         staged.insert(next_node(&mut steps, "staged")?);
     }
     let (began, mut steps) = (Instant::now(), timeline.subscribe_from(timeline.next_index()));
-    // So few that the rollout takes longer than the nodes need to notice a split.
+    // Allow few machines down at once, so that the nodes detect a split before the rollout ends.
     let mut progress = cluster.start_rollout(count / 16, &["--wave", "50%", "--patience", "60"])?;
     let first = next_node(&mut steps, "restarting")?;
     println!("{first} restarts {:.2} s after `rollout start`", began.elapsed().as_secs_f64());

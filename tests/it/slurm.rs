@@ -42,7 +42,7 @@ fn installed(program: &str) -> anyhow::Result<(PathBuf, PathBuf)> {
     Ok((wrapper, libraries.unwrap_or(&usual).into()))
 }
 
-/// Starts a daemon that believes to be on the computer `name`.
+/// Starts a daemon with the host name `name`.
 fn start(host: &Host, name: &str, config: &Path, words: &[&str]) -> anyhow::Result<Process> {
     let mut daemon = host.command("unshare");
     daemon.args(["--uts", "sh", "-c", "hostname \"$1\"; shift; exec \"$@\"", "sh", name]).args(words);

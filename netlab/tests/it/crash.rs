@@ -1,4 +1,4 @@
-//! What a killed lab leaves behind is taken away by the next one.
+//! The next lab removes what a killed lab left behind.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};

@@ -183,7 +183,7 @@ fn a_capture_counts_who_sent_what() -> Result<()> {
     };
     capture.wait_for("the datagram", LONG, seen)?;
     cable.wait_for("the datagram", LONG, seen)?;
-    // What has passed is in a trace at once.
+    // Captured frames appear in a trace immediately.
     let (from, before) = (socket(&a), capture.trace()?.frames);
     for sent in 1..=500 {
         from.send_to(b"more", SocketAddrV4::new(B, 4000)).unwrap();

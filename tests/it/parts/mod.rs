@@ -1,4 +1,4 @@
-//! The parts of an image beside its root, small and good enough to build from; and a user without rights.
+//! Test helpers: a minimal kernel and loader for building images, and an unprivileged user.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -43,7 +43,7 @@ pub(crate) fn make(dir: &Path) {
 /// The user and group `nobody`.
 const NOBODY: u32 = 65534;
 
-/// A user without any rights, who has the program in a directory.
+/// An unprivileged user with the program in a directory.
 pub(crate) struct User(tempfile::TempDir);
 
 impl User {

@@ -12,7 +12,7 @@ use netlab::{EventLog, Mac, Process, wait_until};
 
 use super::debian::Debian;
 
-/// The text of the first boot. The machine has no name in it.
+/// The configuration for the first boot. It does not name the machine.
 const FIRST: &str = r#"
 [all]
 timezone = "Etc/UTC"
@@ -33,7 +33,7 @@ units."getty@tty1.service" = "masked"
 packages.10-tool = {run = "tool.sh"}
 syslog = "tcp:ORIGIN:5140"
 mounts."/srv/data" = {what = "tmpfs", type = "tmpfs", options = "size=1M"}
-# Mistakes that only the machine can find. It must boot all the same.
+# Errors that only the machine can find. It must still boot.
 units.crno = "enabled"
 users.bob.uid = 1
 "#;
@@ -53,7 +53,7 @@ WantedBy=multi-user.target
 """
 "#;
 
-/// Signs a text with a template on the origin.
+/// Signs a configuration with a template on the origin.
 fn set(bench: &Debian, text: &str) -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let text = text.replace("ORIGIN", &bench.origin.node.address.to_string());
@@ -65,7 +65,7 @@ fn set(bench: &Debian, text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sets the text that machines get when they boot, and starts the server for their journals.
+/// Sets the configuration for the first boot, and starts the log server.
 pub(super) fn prepare(bench: &Debian) -> anyhow::Result<Process> {
     set(bench, FIRST)?;
     start_log_server(bench)
@@ -107,7 +107,7 @@ fn wait_for_lines(bench: &Debian, words: &[String]) -> anyhow::Result<()> {
     })
 }
 
-/// Checks a machine that booted with that text.
+/// Checks a machine that booted with the first configuration.
 pub(super) fn check(bench: &Debian, machine: &MachineNode, server: &Process) -> anyhow::Result<()> {
     let event = machine.wait_for("configured")?;
     let Event::Configured { changed, ref problems, .. } = event else { bail!("{event:?}") };
@@ -133,7 +133,7 @@ pub(super) fn check(bench: &Debian, machine: &MachineNode, server: &Process) -> 
 
     wait_for_lines(bench, &["bootfabric adapt done in".into(), "tool is there".into()])?;
     ensure!(bench.ssh(machine, "cat /run/tool")? == "root", "the package ran as somebody else");
-    // What is written while the server is away comes later.
+    // Messages logged while the server is offline arrive later.
     let log = |first: u32, last: u32| {
         bench.ssh(
             machine,
@@ -150,10 +150,10 @@ pub(super) fn check(bench: &Debian, machine: &MachineNode, server: &Process) -> 
     Ok(())
 }
 
-/// Changes the text while the machine runs.
+/// Changes the configuration while the machine runs.
 pub(super) fn change(bench: &Debian, machine: &MachineNode) -> anyhow::Result<()> {
     set(bench, SECOND)?;
-    // The kernel parameter stays until the next start; what was mounted does not.
+    // The kernel parameter stays until the next reboot; the mount is removed now.
     let wait = "for n in $(seq 120); do grep -sq second /run/second && test -e /run/reboot-required && break; sleep 1; done; \
                 test -e /run/reboot-required && ! mountpoint -q /srv/data || exit 9";
     let answers = bench.ssh(
@@ -168,8 +168,8 @@ pub(super) fn change(bench: &Debian, machine: &MachineNode) -> anyhow::Result<()
     Ok(())
 }
 
-/// Machines without an address in the text reach each other by name, and `ssh` has no doubts about their keys, although a
-/// machine that reboots makes new ones.
+/// Machines without a fixed address reach each other by name. `ssh` trusts their host keys, even after a
+/// reboot generates new ones.
 #[test]
 #[ignore = "soak: three boots of a Debian"]
 fn members_reach_each_other_by_ssh_after_a_reboot() -> anyhow::Result<()> {

@@ -20,7 +20,7 @@ const DEFAULT: &str = "busybox";
 const RED: (&str, Mac) = ("red", Mac([0x52, 0x54, 0, 0, 2, 1]));
 const BLUE: (&str, Mac) = ("blue", Mac([0x52, 0x54, 0, 0, 2, 2]));
 
-/// A fabric with three images, and an operator who changes it through his node.
+/// A fabric with three images, managed through the operator's node.
 struct Fabric {
     cluster: Cluster,
     home: PathBuf,
@@ -134,7 +134,7 @@ impl Fabric {
         Ok(title.split(' ').take(2).collect::<Vec<_>>().join("@"))
     }
 
-    /// Waits until all of `nodes` hand out the same: `default`, and version 1 of the other images.
+    /// Waits until all `nodes` serve the same releases: `default`, and version 1 of the other images.
     fn all_hand_out(&self, nodes: &[Ipv4Addr], default: &str) -> anyhow::Result<()> {
         let expected = [(Mac([2; 6]), default), (RED.1, "red@1"), (BLUE.1, "blue@1")];
         wait_progress(&format!("{default} at every node"), STEP_DEADLINE, || {
@@ -176,7 +176,7 @@ fn machines_boot_their_images_from_nodes_that_run_others() -> anyhow::Result<()>
     let a = runs(&machines[0], "busybox@1")?;
     let red = runs(&machines[1], "red@1")?;
 
-    // Blue runs nowhere: two nodes keep its root, and all boot its machines.
+    // No machine runs blue. Two nodes keep its root, and every node can boot a machine into it.
     for (node, others) in [(&machines[0], ["red", "blue"]), (&machines[1], [DEFAULT, "blue"])] {
         for image in others {
             let held = |event: &netlab::Event| event.is("image-held") && event.text("name") == Some(image);

@@ -1,5 +1,5 @@
 //! Two machines with two network cards each: a bond over the card that they boot over, and a VLAN on it. Another machine
-//! boots over the bond. A wrong VLAN takes itself back.
+//! boots over the bond. A wrong VLAN is reverted automatically.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! A version whose kernel panics stops after one machine, which returns to the old one. A good version reaches all, although
-//! the operator's computer is gone, and also a machine that was off.
+//! A rollout of a kernel that panics stops at the first machine, which rolls back. A good version reaches all
+//! machines, including one that was powered off, while the operator's computer is offline.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use netlab::{EventLog, Mac, wait_until};
 /// Longest time for one machine to restart, with its neighbours emulated beside it.
 const PATIENCE: Duration = Duration::from_secs(200);
 
-/// Waits until a machine is in this state of the rollout, and returns why.
+/// Waits until a machine reaches this rollout state, and returns the reported reason.
 fn reaches(machine: &MachineNode, events: &EventLog, wanted: &str) -> anyhow::Result<String> {
     let is_there = |event: &netlab::Event| event.is("rollout-step") && event.text("state") == Some(wanted);
     let event = events.wait_for(&format!("{} {wanted}", machine.name), PATIENCE, is_there);
@@ -54,7 +54,7 @@ fn a_rollout_stops_at_a_bad_version_and_finishes_a_good_one_by_itself() -> anyho
     let power_on = |number: u8| {
         let mac = Mac([0x52, 0x54, 0, 0, 9, number]);
         let mut spec = cluster.spec(&format!("m{number}")).mac(mac).reboots();
-        // One of them panics.
+        // A kernel panic is expected and must not fail the test.
         spec.failures.clear();
         cluster.power_on_as(&spec)
     };
@@ -99,7 +99,7 @@ fn a_rollout_stops_at_a_bad_version_and_finishes_a_good_one_by_itself() -> anyho
     let events: Vec<EventLog> = machines.iter().map(MachineNode::later_events).collect();
     start(&origin, "busybox@2")?;
     for (machine, log) in machines.iter().zip(&events) {
-        // All know it.
+        // Every machine must have staged the version before the origin goes offline.
         reaches(machine, log, "staged")?;
     }
     origin.process.kill()?;
@@ -126,7 +126,7 @@ fn a_rollout_stops_at_a_bad_version_and_finishes_a_good_one_by_itself() -> anyho
     Ok(())
 }
 
-/// The new version stops the program that feeds the watchdog, and so the machine, as far as anybody can see.
+/// The new version simulates a hang by stopping the program that feeds the watchdog.
 #[test]
 #[ignore = "soak: waits a minute for a watchdog"]
 fn a_machine_that_hangs_in_a_new_version_is_reset_and_returns() -> anyhow::Result<()> {

@@ -1,4 +1,4 @@
-//! Roots in memory: Debian with systemd in each mode, examined over ssh; damage, and what a reboot makes of it.
+//! Roots in memory: Debian with systemd in each mode, examined over ssh; recovery from damage by a reboot.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -331,7 +331,7 @@ content = "PermitRootLogin yes\nPermitEmptyPasswords yes\nUseDNS no\n"
     cluster.assets().image(home, &["release", name])
 }
 
-/// Debian 12 with and without systemd, and Debian 13, become what one text says.
+/// Debian 12 with and without systemd, and Debian 13, apply the same configuration.
 #[test]
 #[ignore = "soak: installs three Debians and boots them, several minutes"]
 fn one_text_serves_debians_with_and_without_systemd() -> anyhow::Result<()> {

@@ -1,4 +1,4 @@
-//! `bootfabric lab try`, as a user without any rights.
+//! `bootfabric lab try`, as an unprivileged user.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -14,7 +14,7 @@ fn verdict(output: &Output) -> serde_json::Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {shown}"))
 }
 
-/// Makes a user without rights, with a kernel and `root.tar` in the home directory.
+/// Makes an unprivileged user, with a kernel and `root.tar` in the home directory.
 fn user_with_parts(root: RootKind) -> User {
     let assets = Assets::find(Path::new(env!("CARGO_BIN_EXE_bootfabric"))).unwrap();
     let user = User::new();
@@ -95,7 +95,7 @@ fn a_user_without_rights_tries_an_upgrade_and_an_image_that_does_not_fit() {
     assert_eq!((left("."), left("own")), (0, 0));
 }
 
-/// Too little memory is tried in each run.
+/// The regular test run already covers a machine with too little memory.
 #[test]
 #[ignore = "soak: two more trials, one with a Debian"]
 fn a_verdict_names_why_an_image_fails() {
