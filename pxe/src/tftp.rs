@@ -42,8 +42,6 @@ pub const DRAIN: Duration = Duration::from_secs(10);
 /// Settings of the service.
 #[derive(Clone)]
 pub struct TftpConfig {
-    /// Answer from the listening port instead of a new one for each transfer: for networks that translate addresses.
-    pub single_port: bool,
     /// Transfers at once. Above it, a new client takes over an unanswered transfer, or one of the client with the most.
     pub max_transfers: usize,
     /// Pass a whole window to the kernel at once (`UDP_SEGMENT`). A capture on this machine shows it as one packet.
@@ -54,11 +52,6 @@ pub struct TftpConfig {
 
 impl Default for TftpConfig {
     fn default() -> Self {
-        Self {
-            single_port: false,
-            max_transfers: MAX_TRANSFERS,
-            segmentation_offload: true,
-            events: Arc::new(drop),
-        }
+        Self { max_transfers: MAX_TRANSFERS, segmentation_offload: true, events: Arc::new(drop) }
     }
 }

@@ -41,6 +41,7 @@ pub struct Reservation {
     pub overrides: Overrides,
 }
 
+#[cfg(test)]
 impl Reservation {
     /// Reserves an address, without a name or settings.
     #[must_use]

@@ -116,7 +116,7 @@ impl Sender {
         match Packet::parse(datagram) {
             Ok(Packet::Ack(number)) => self.on_ack(number, now),
             Ok(Packet::Error { code, message }) => self.on_error(code, message),
-            // Noise, or a request repeated in single-port mode: the timer answers it.
+            // Noise, or a request sent to the transfer's port: the timer answers it.
             Ok(Packet::Rrq(_) | Packet::Wrq | Packet::Unexpected) | Err(_) => {}
         }
     }

@@ -97,9 +97,6 @@ pub(super) struct TransferSocket {
 
 impl TransferSocket {
     /// Opens a socket that answers `client` from `local`, on the interface of `listener` if that is bound to one.
-    ///
-    /// In single-port mode it shares the listener's port: the kernel delivers a peer's datagrams to the connected
-    /// socket.
     pub(super) fn open(
         listener: &UdpSocket,
         client: SocketAddr,
@@ -111,15 +108,7 @@ impl TransferSocket {
         if let Some(device) = SockRef::from(listener).device()? {
             socket.bind_device(Some(&device))?;
         }
-        let port = if config.single_port {
-            // After the listener's bind, so that another server on the port was still noticed.
-            SockRef::from(listener).set_reuse_address(true)?;
-            socket.set_reuse_address(true)?;
-            listener.local_addr()?.port()
-        } else {
-            0
-        };
-        socket.bind(&bind_address(client, local, port).into())?;
+        socket.bind(&bind_address(client, local).into())?;
         socket.connect(&client.into())?;
         Ok(Self {
             socket: UdpSocket::from_std(socket.into())?,
@@ -231,16 +220,17 @@ fn is_segmentation_refusal(error: &io::Error) -> bool {
         .any(|refusal| error.raw_os_error() == Some(*refusal as i32))
 }
 
-fn bind_address(client: SocketAddr, local: IpAddr, port: u16) -> SocketAddr {
+/// Returns the address to answer from. The kernel chooses the port.
+fn bind_address(client: SocketAddr, local: IpAddr) -> SocketAddr {
     match (client, local) {
         (SocketAddr::V4(_), IpAddr::V4(local)) if !local.is_broadcast() && !local.is_multicast() => {
-            SocketAddr::new(local.into(), port)
+            SocketAddr::new(local.into(), 0)
         }
         // A link-local address needs the interface it belongs to.
         (SocketAddr::V6(client), IpAddr::V6(local)) if !local.is_multicast() => {
-            SocketAddr::V6(SocketAddrV6::new(local, port, 0, client.scope_id()))
+            SocketAddr::V6(SocketAddrV6::new(local, 0, 0, client.scope_id()))
         }
-        (SocketAddr::V4(_), _) => SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port),
-        (SocketAddr::V6(_), _) => SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), port),
+        (SocketAddr::V4(_), _) => SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0),
+        (SocketAddr::V6(_), _) => SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), 0),
     }
 }

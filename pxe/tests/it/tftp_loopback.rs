@@ -259,22 +259,6 @@ async fn t5_an_empty_file_is_one_empty_block() {
 }
 
 #[tokio::test]
-async fn t7_single_port_mode_answers_from_the_listening_port() {
-    let config = TftpConfig { single_port: true, ..TftpConfig::default() };
-    let lab = serve_on("0.0.0.0:0", TestFiles::default().memory("f", pattern(5000)), config);
-    let server = SocketAddr::from(([127, 0, 0, 1], lab.addr.port()));
-    let (mut first, mut second) = (Client::new(server).await, Client::new(server).await);
-    first.ask(&rrq("f", &[])).await;
-    assert_eq!(first.answer().await[..4], [0, 3, 0, 1]);
-    second.ask(&rrq("f", &[("windowsize", "4")])).await;
-    assert!(second.download(512, 4).await == pattern(5000));
-    assert_eq!((first.peer, second.peer), (Some(server), Some(server)));
-    first.ack(0).await;
-    first.ack(1).await;
-    assert_eq!(first.answer().await[..4], [0, 3, 0, 2]);
-}
-
-#[tokio::test]
 async fn d31_the_answer_comes_from_the_address_that_was_asked() {
     let lab = serve_on("0.0.0.0:0", TestFiles::default().memory("f", pattern(10)), TftpConfig::default());
     for ip in [[127, 0, 0, 1], [127, 0, 0, 9]] {
