@@ -27,7 +27,7 @@ use tokio_rustls::rustls::{ClientConfig, Error, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
 use crate::exchange::HttpSource;
-use crate::exchange::http::{ByteStream, Private, Secure};
+use crate::exchange::http::{ByteStream, Secure, TlsAccess};
 use crate::swarm::{BulkAccess, NodeKey, NodePublicKey};
 
 /// TLS cannot be set up.
@@ -71,7 +71,7 @@ impl TlsServer {
 /// [`TlsError`]: an error in this program.
 pub fn source(address: IpAddr, access: &BulkAccess) -> Result<HttpSource, TlsError> {
     let secure = Arc::new(TlsClient::new(access.key)?);
-    Ok(HttpSource::private((address, access.port).into(), Private { secure, token: access.token.reveal() }))
+    Ok(HttpSource::private((address, access.port).into(), TlsAccess { secure, token: access.token.reveal() }))
 }
 
 /// A TLS client for one peer.

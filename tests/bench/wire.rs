@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use async_trait::async_trait;
-use fabric::exchange::http::Private;
+use fabric::exchange::http::TlsAccess;
 use fabric::exchange::{ChunkSource, HttpSource};
 use fabric::id::{BlobId, Hash};
 use fabric::swarm::NodeKey;
@@ -86,7 +86,7 @@ fn source(address: SocketAddr, key: Option<&NodeKey>) -> Arc<HttpSource> {
         None => HttpSource::new(address),
         Some(key) => {
             let secure = Arc::new(TlsClient::new(key.public()).unwrap());
-            HttpSource::private(address, Private { secure, token: "bench".into() })
+            HttpSource::private(address, TlsAccess { secure, token: "bench".into() })
         }
     })
 }

@@ -38,7 +38,9 @@ pub fn shared_runs<'a>(
 ) -> Vec<SharedRun> {
     let missing = |at: &u32| !have.has(*at);
     let held = (0..).zip(others).flat_map(|(source, (index, held))| {
-        numbered(index).filter(|(at, _)| held.has(*at)).map(move |(at, chunk)| (Place { source, at }, chunk))
+        numbered(index)
+            .filter(|(at, _)| held.has(*at))
+            .map(move |(at, chunk)| (ChunkLocation { source, at }, chunk))
     });
     let mut runs: Vec<SharedRun> = Vec::new();
     let mut bytes = 0;
@@ -89,7 +91,7 @@ impl Difference {
         let mut known = false;
         let chunks = (0..).zip(held).flat_map(|(source, index)| {
             known |= index.object_id() == wanted.object_id();
-            numbered(index).map(move |(at, chunk)| (Place { source, at }, chunk))
+            numbered(index).map(move |(at, chunk)| (ChunkLocation { source, at }, chunk))
         });
         let places = search(wanted, |_| true, chunks);
         let mut difference = Self {
@@ -130,7 +132,7 @@ impl std::ops::AddAssign for Difference {
 
 /// The place of a chunk: its number in one of the other blobs.
 #[derive(Debug, Clone, Copy)]
-struct Place {
+struct ChunkLocation {
     source: u32,
     at: u32,
 }
@@ -139,8 +141,8 @@ struct Place {
 fn search(
     wanted: &BlobIndex,
     missing: impl Fn(&u32) -> bool,
-    held: impl Iterator<Item = (Place, Chunk)>,
-) -> Vec<Option<Place>> {
+    held: impl Iterator<Item = (ChunkLocation, Chunk)>,
+) -> Vec<Option<ChunkLocation>> {
     let key = |at: u32| wanted.entry(at).as_ref().map(key);
     let mut sorted: Vec<u32> = (0..wanted.count()).filter(missing).collect();
     sorted.sort_unstable_by_key(|&at| key(at));

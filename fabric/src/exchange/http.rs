@@ -86,16 +86,16 @@ pub trait Secure: Send + Sync + 'static {
 }
 
 /// Access to a peer of a private fabric.
-pub struct Private {
+pub struct TlsAccess {
     /// Encrypts the connection.
     pub secure: Arc<dyn Secure>,
     /// The bearer token of each request (RFC 6750 section 2.1). Never logged.
     pub token: String,
 }
 
-impl fmt::Debug for Private {
+impl fmt::Debug for TlsAccess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Private")
+        f.write_str("TlsAccess")
     }
 }
 
@@ -132,13 +132,13 @@ impl HttpSource {
 
     /// Creates a source for a service of a private fabric.
     #[must_use]
-    pub fn private(address: SocketAddr, private: Private) -> Self {
+    pub fn private(address: SocketAddr, private: TlsAccess) -> Self {
         Self::with_timeouts(address, Some(private), HttpTimeouts::default())
     }
 
     /// Creates a source with other timeouts.
     #[must_use]
-    pub fn with_timeouts(address: SocketAddr, private: Option<Private>, timeouts: HttpTimeouts) -> Self {
+    pub fn with_timeouts(address: SocketAddr, private: Option<TlsAccess>, timeouts: HttpTimeouts) -> Self {
         let (requests, queue) = mpsc::channel(QUEUE);
         let abandoned = Arc::new(Notify::new());
         tokio::spawn(connection::serve(address, private, timeouts, queue, Arc::clone(&abandoned)));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use fabric::exchange::http::{HttpTimeouts, Private};
+use fabric::exchange::http::{HttpTimeouts, TlsAccess};
 use fabric::exchange::{ChunkSource, HttpSource, SourceError};
 use fabric::store::{Store, StoreOptions};
 use fabric::swarm::{NodeKey, NodePublicKey};
@@ -24,7 +24,7 @@ fn source(address: SocketAddr, key: NodePublicKey, token: &str) -> HttpSource {
 }
 
 fn patient_source(address: SocketAddr, key: NodePublicKey, token: &str, stall: Duration) -> HttpSource {
-    let private = Private { secure: Arc::new(TlsClient::new(key).unwrap()), token: token.into() };
+    let private = TlsAccess { secure: Arc::new(TlsClient::new(key).unwrap()), token: token.into() };
     HttpSource::with_timeouts(address, Some(private), HttpTimeouts { stall, ..HttpTimeouts::default() })
 }
 

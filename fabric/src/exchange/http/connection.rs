@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::head::{self, Answer, MAX_HEAD, RequestHead};
 use super::watermark::Watermark;
-use super::{ByteStream, HttpTimeouts, PIPELINE, Private};
+use super::{ByteStream, HttpTimeouts, PIPELINE, TlsAccess};
 use crate::exchange::source::SourceError;
 use crate::id::BlobId;
 
@@ -70,7 +70,7 @@ struct Broken {
 /// Carries out requests until the source is dropped. `abandoned` notifies of a cancelled request.
 pub(super) async fn serve(
     address: SocketAddr,
-    private: Option<Private>,
+    private: Option<TlsAccess>,
     timeouts: HttpTimeouts,
     mut queue: mpsc::Receiver<Request>,
     abandoned: Arc<Notify>,
@@ -118,7 +118,7 @@ pub(super) async fn serve(
 
 async fn connect(
     address: SocketAddr,
-    private: Option<&Private>,
+    private: Option<&TlsAccess>,
     timeouts: &HttpTimeouts,
 ) -> Result<Box<dyn ByteStream>, SourceError> {
     let unreachable = |cause: String| SourceError::Unreachable(format!("{address}: {cause}"));
