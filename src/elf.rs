@@ -2,32 +2,12 @@
 //!
 //! The crate `object` checks every offset, so a hostile file gives an error and never a panic. Opens no files.
 
+use anyhow::{Context, ensure};
 use object::LittleEndian;
 use object::elf::{self, FileHeader64, Machine};
 use object::read::elf::{Dyn, FileHeader, ProgramHeader, SectionHeader};
 
-/// Why a file cannot be used as a program or library.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ElfError {
-    /// Not an ELF file.
-    #[error("not an ELF file")]
-    NotElf,
-    /// For another machine.
-    #[error("not for 64-bit x86")]
-    OtherMachine,
-    /// Damaged.
-    #[error("damaged ELF file: {0}")]
-    Damaged(object::read::Error),
-    /// Has a name that is no text, or none where there should be one.
-    #[error("damaged ELF file: a library has no valid name")]
-    Name,
-}
-
-impl From<object::read::Error> for ElfError {
-    fn from(error: object::read::Error) -> Self {
-        Self::Damaged(error)
-    }
-}
+const INVALID_NAME: &str = "a library has no valid name";
 
 /// How many bytes of a file [`machine`] needs.
 pub(crate) const MACHINE_HEAD: usize = 20;
@@ -86,13 +66,13 @@ pub(crate) struct Elf {
 
 impl Elf {
     /// Reads the headers of `file`.
-    pub(crate) fn parse(file: &[u8]) -> Result<Self, ElfError> {
-        match machine(file) {
-            None if file.starts_with(&elf::ELFMAG) => return Err(ElfError::OtherMachine),
-            None => return Err(ElfError::NotElf),
-            Some(elf::EM_X86_64) => {}
-            Some(_) => return Err(ElfError::OtherMachine),
-        }
+    pub(crate) fn parse(file: &[u8]) -> anyhow::Result<Self> {
+        ensure!(file.starts_with(&elf::ELFMAG), "not an ELF file");
+        ensure!(machine(file) == Some(elf::EM_X86_64), "not for 64-bit x86");
+        Self::read_segments(file).context("damaged ELF file")
+    }
+
+    fn read_segments(file: &[u8]) -> anyhow::Result<Self> {
         let header = FileHeader64::<LittleEndian>::parse(file)?;
         let endian = header.endian()?;
         let segments = header.program_headers(endian, file)?;
@@ -116,11 +96,11 @@ impl Elf {
             let strings = strings
                 .filter_map(|segment| segment.data_range(endian, file, address, length).ok()?)
                 .next()
-                .ok_or(ElfError::Name)?;
+                .context(INVALID_NAME)?;
             for (tag, value) in entries {
                 let name = || {
                     let rest = usize::try_from(value).ok().and_then(|at| strings.get(at..));
-                    text(rest.and_then(|rest| rest.split(|byte| *byte == 0).next()).ok_or(ElfError::Name)?)
+                    text(rest.and_then(|rest| rest.split(|byte| *byte == 0).next()).context(INVALID_NAME)?)
                 };
                 match tag {
                     elf::DT_NEEDED => elf.needed.push(name()?),
@@ -154,8 +134,8 @@ impl Elf {
     }
 }
 
-fn text(name: &[u8]) -> Result<String, ElfError> {
-    String::from_utf8(name.to_vec()).map_err(|_| ElfError::Name)
+fn text(name: &[u8]) -> anyhow::Result<String> {
+    String::from_utf8(name.to_vec()).context(INVALID_NAME)
 }
 
 #[cfg(test)]
@@ -192,11 +172,11 @@ mod tests {
 
     #[test]
     fn other_files_are_refused() {
-        assert_eq!(Elf::parse(b"#!/bin/sh\n"), Err(ElfError::NotElf));
-        assert_eq!(Elf::parse(b"\x7fELF"), Err(ElfError::OtherMachine));
+        assert_eq!(Elf::parse(b"#!/bin/sh\n").unwrap_err().to_string(), "not an ELF file");
+        assert_eq!(Elf::parse(b"\x7fELF").unwrap_err().to_string(), "not for 64-bit x86");
         let mut arm = std::fs::read("/proc/self/exe").unwrap();
         arm[0x12] = 183;
-        assert_eq!(Elf::parse(&arm), Err(ElfError::OtherMachine));
+        assert_eq!(Elf::parse(&arm).unwrap_err().to_string(), "not for 64-bit x86");
     }
 
     #[test]

@@ -5,6 +5,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use anyhow::{anyhow, ensure};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 
@@ -33,19 +34,6 @@ const LEAST_RATE: u64 = 125_000;
 #[serde(try_from = "String", into = "String")]
 pub struct Rate(u64);
 
-/// Why a rate cannot be used.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RateError {
-    /// Not a number with a unit.
-    #[error(
-        "`{0}` is not a rate like 400mbit or 50MB: the units are kbit, mbit and gbit, or kB, MB and GB per second"
-    )]
-    Form(String),
-    /// Too low to be of use.
-    #[error("a rate of at least 1mbit is needed: below it the requests of peers time out")]
-    TooLow,
-}
-
 impl Rate {
     /// Returns the bytes in a second.
     #[must_use]
@@ -65,10 +53,15 @@ const UNITS: [(&str, u64); 6] = [
 ];
 
 impl FromStr for Rate {
-    type Err = RateError;
+    type Err = anyhow::Error;
 
-    fn from_str(text: &str) -> Result<Self, RateError> {
-        let error = || RateError::Form(text.chars().take(40).collect());
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        let error = || {
+            anyhow!(
+                "`{text:.40}` is not a rate like 400mbit or 50MB: the units are kbit, mbit and gbit, \
+                 or kB, MB and GB per second"
+            )
+        };
         let bare = text.strip_suffix("/s").unwrap_or(text);
         let digits = bare.bytes().take_while(u8::is_ascii_digit).count();
         let (number, unit) = bare.split_at(digits);
@@ -79,7 +72,11 @@ impl FromStr for Rate {
             .ok_or_else(error)?;
         let bytes =
             number.parse::<u64>().ok().and_then(|number| number.checked_mul(factor)).ok_or_else(error)?;
-        if bytes < LEAST_RATE { Err(RateError::TooLow) } else { Ok(Self(bytes)) }
+        ensure!(
+            bytes >= LEAST_RATE,
+            "a rate of at least 1mbit is needed: below it the requests of peers time out"
+        );
+        Ok(Self(bytes))
     }
 }
 
@@ -94,9 +91,9 @@ impl fmt::Display for Rate {
 }
 
 impl TryFrom<String> for Rate {
-    type Error = RateError;
+    type Error = anyhow::Error;
 
-    fn try_from(text: String) -> Result<Self, RateError> {
+    fn try_from(text: String) -> anyhow::Result<Self> {
         text.parse()
     }
 }
@@ -144,7 +141,7 @@ mod tests {
             ("125kB", 125_000),
             ("2GB", 2_000_000_000),
         ] {
-            assert_eq!(text.parse::<Rate>().map(Rate::bytes_per_second), Ok(bytes), "{text}");
+            assert_eq!(text.parse::<Rate>().unwrap().bytes_per_second(), bytes, "{text}");
         }
     }
 
@@ -153,10 +150,10 @@ mod tests {
         for text in
             ["", "50", "50Mb", "50mb", "MB", "-1MB", "+1MB", "1.5gbit", "5 MB", "99999999999GB", "9MBit/h"]
         {
-            assert!(matches!(text.parse::<Rate>(), Err(RateError::Form(_))), "{text}");
+            assert!(text.parse::<Rate>().unwrap_err().to_string().contains("is not a rate"), "{text}");
         }
         for text in ["0MB", "999kbit", "124kB"] {
-            assert_eq!(text.parse::<Rate>(), Err(RateError::TooLow), "{text}");
+            assert!(text.parse::<Rate>().unwrap_err().to_string().contains("at least 1mbit"), "{text}");
         }
     }
 
@@ -165,7 +162,7 @@ mod tests {
         fn a_printed_rate_can_be_parsed(number in 1_u64..100_000, unit in 0_usize..6) {
             let text = format!("{number}{}", UNITS[unit].0);
             if let Ok(rate) = text.parse::<Rate>() {
-                prop_assert_eq!(rate.to_string().parse::<Rate>(), Ok(rate));
+                prop_assert_eq!(rate.to_string().parse::<Rate>().unwrap(), rate);
             }
         }
 

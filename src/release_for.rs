@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::{Context, anyhow};
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::trust::{Arch, Head, Settings};
@@ -14,49 +15,20 @@ use crate::configuration::Configuration;
 /// Most images that an error lists.
 const MAX_LISTED: usize = 10;
 
-/// Why there is no release for a machine.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NoRelease {
-    /// No image was built yet.
-    #[error("the fabric has no image: `bootfabric image build` makes one")]
-    NoImage,
-    /// The image does not exist.
-    #[error("there is no image `{image}` (there are: {})", known.join(", "))]
-    Unknown {
-        /// `NAME` or `NAME@VERSION`.
-        image: String,
-        /// Images that exist, in the same form.
-        known: Vec<String>,
-    },
-    /// The image has versions, but none is released.
-    #[error("no version of the image `{image}` is released: use `bootfabric image release {image}@VERSION`")]
-    NotReleased {
-        /// Name of the image.
-        image: String,
-    },
-    /// The image is for other processors.
-    #[error("the image `{image}` does not exist for {arch}")]
-    OtherArch {
-        /// `NAME` or `NAME@VERSION`.
-        image: String,
-        /// The machine's architecture.
-        arch: Arch,
-    },
-}
-
 /// Returns the release that a machine boots: that of its image in the configuration, else that of the default image.
 /// `machine` is its name in the configuration, if it has one.
 ///
 /// # Errors
-/// [`NoRelease`].
+/// If the image does not exist, has no released version, or is for another architecture.
 pub(crate) fn release_for(
     heads: &Heads,
     settings: &Settings,
     configuration: &Configuration,
     machine: Option<&str>,
     arch: Arch,
-) -> Result<ObjectId, NoRelease> {
-    let image = configuration.image_of(machine).or(settings.image.as_deref()).ok_or(NoRelease::NoImage)?;
+) -> anyhow::Result<ObjectId> {
+    let image = configuration.image_of(machine).or(settings.image.as_deref());
+    let image = image.context("the fabric has no image: `bootfabric image build` makes one")?;
     find_release(heads, image, Some(arch))
 }
 
@@ -64,8 +36,8 @@ pub(crate) fn release_for(
 /// for any architecture.
 ///
 /// # Errors
-/// [`NoRelease`].
-pub(crate) fn find_release(heads: &Heads, image: &str, arch: Option<Arch>) -> Result<ObjectId, NoRelease> {
+/// If the image does not exist, has no released version, or is for another architecture.
+pub(crate) fn find_release(heads: &Heads, image: &str, arch: Option<Arch>) -> anyhow::Result<ObjectId> {
     let is_live = |prefix: &str| heads.below(prefix).find_map(|known| known.head.object());
     let (name, version) = split(image);
     let prefix = match version {
@@ -76,14 +48,16 @@ pub(crate) fn find_release(heads: &Heads, image: &str, arch: Option<Arch>) -> Re
         Some(arch) => heads.object(&format!("{prefix}{arch}")),
         None => is_live(&prefix),
     };
-    found.ok_or_else(|| {
-        let image = image.to_owned();
-        match arch {
-            Some(arch) if is_live(&prefix).is_some() => NoRelease::OtherArch { image, arch },
-            _ if version.is_none() && is_live(&format!("version/{name}/")).is_some() => {
-                NoRelease::NotReleased { image }
-            }
-            _ => NoRelease::Unknown { image, known: known(heads, version.is_some()) },
+    found.ok_or_else(|| match arch {
+        Some(arch) if is_live(&prefix).is_some() => anyhow!("the image `{image}` does not exist for {arch}"),
+        _ if version.is_none() && is_live(&format!("version/{name}/")).is_some() => {
+            anyhow!(
+                "no version of the image `{image}` is released: \
+             use `bootfabric image release {image}@VERSION`"
+            )
+        }
+        _ => {
+            anyhow!("there is no image `{image}` (there are: {})", known(heads, version.is_some()).join(", "))
         }
     })
 }
@@ -172,18 +146,19 @@ mod tests {
             (Some("nobody"), "debian 1"),
         ];
         for (machine, release) in expected {
-            assert_eq!(of(machine), Ok(object(release)), "{machine:?}");
+            assert_eq!(of(machine).unwrap(), object(release), "{machine:?}");
         }
         let arm = |name| release_for(&example(), &settings, &configuration, name, Arch::Aarch64);
-        assert_eq!(arm(Some("n2")), Ok(object("debian 2 for arm")));
-        assert!(matches!(arm(None), Err(NoRelease::OtherArch { .. })));
-        assert_eq!(release_for(&example(), &bare, &configuration, None, X86), Err(NoRelease::NoImage));
+        assert_eq!(arm(Some("n2")).unwrap(), object("debian 2 for arm"));
+        assert!(arm(None).unwrap_err().to_string().contains("does not exist for"));
+        let error = release_for(&example(), &bare, &configuration, None, X86).unwrap_err();
+        assert!(error.to_string().contains("the fabric has no image"), "{error}");
 
         let configuration =
             Configuration::read(&one_text(&format!("all.image = 'web'\n{file}")), &settings).unwrap();
         for (machine, release) in [(None, "web 1"), (Some("n3"), "debian 1"), (Some("n4"), "web 1")] {
             let found = release_for(&example(), &settings, &configuration, machine, X86);
-            assert_eq!(found, Ok(object(release)), "{machine:?}");
+            assert_eq!(found.unwrap(), object(release), "{machine:?}");
         }
     }
 

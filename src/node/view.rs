@@ -182,7 +182,7 @@ impl Facts {
             if let Some(found) = version.and_then(|version| find_release(heads, &version, Some(arch)).ok()) {
                 return Ok(found);
             }
-            Ok(release_for(heads, settings, configuration, machine.name, arch)?)
+            release_for(heads, settings, configuration, machine.name, arch)
         })
     }
 
@@ -402,7 +402,7 @@ impl View {
     pub(crate) fn release_of(&self, image: &str, arch: Arch) -> anyhow::Result<ObjectId> {
         let facts = self.facts();
         let swarm = facts.swarm.as_ref().context(NOT_KNOWN)?;
-        Ok(swarm.heads(|heads| find_release(heads, image, Some(arch)))?)
+        swarm.heads(|heads| find_release(heads, image, Some(arch)))
     }
 
     /// Whether the firmware of a machine asks for a boot script although the machine had the new kernel of a rollout already.
