@@ -33,6 +33,8 @@ impl Build {
     pub(super) fn new(kind: u8, mac: [u8; 6]) -> Self {
         let (none, xid) = (Ipv4Addr::UNSPECIFIED, u32::from_be_bytes([1, mac[3], mac[4], mac[5]]));
         let mut message = Message::new_with_id(xid, none, none, none, none, &mac);
+        // dhcproto pads short names byte by byte, which is slow in the simulations.
+        message.set_sname(&[0; 64]).set_fname(&[0; 128]);
         message.opts_mut().insert(DhcpOption::MessageType(kind.into()));
         let mut bytes = message.to_vec().unwrap();
         assert_eq!(bytes.pop(), Some(255), "the end is added later");
