@@ -97,7 +97,7 @@ fn main() -> anyhow::Result<()> {
 fn trivial_initramfs(cluster: &Cluster) -> anyhow::Result<PathBuf> {
     let tree = cluster.lab().directory().join("trivial");
     std::fs::create_dir_all(tree.join("dev"))?;
-    let busybox = which("busybox").context("busybox is missing: `make setup` installs it")?;
+    let busybox = which("busybox").context("busybox is missing: `tests/setup.sh bench` installs it")?;
     std::fs::copy(busybox, tree.join("busybox"))?;
     let init = tree.join("init");
     std::fs::write(
