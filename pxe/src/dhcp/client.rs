@@ -4,6 +4,7 @@
 //! shared by a whole series of boards. Only the hardware address stays the same in all stages, so it is the key of the
 //! lease.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
@@ -17,7 +18,7 @@ pub const ETHERNET: u8 = 1;
 pub const MAX_HARDWARE_ADDRESS: usize = 16;
 
 /// Hardware type and address of a client: the key of its lease, its bucket and its rank list.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "Wire", into = "Wire")]
 pub struct ClientKey {
     hardware_type: u8,
@@ -89,6 +90,20 @@ impl ClientKey {
     #[must_use]
     pub fn mac(&self) -> Option<[u8; 6]> {
         if self.hardware_type == ETHERNET { self.address().try_into().ok() } else { None }
+    }
+}
+
+/// Orders by type, length and address. A derived order would call `memcmp`, which musl runs byte by byte.
+impl Ord for ClientKey {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let numbers = |key: &Self| (key.hardware_type, key.length, u128::from_be_bytes(key.address));
+        numbers(self).cmp(&numbers(other))
+    }
+}
+
+impl PartialOrd for ClientKey {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
     }
 }
 

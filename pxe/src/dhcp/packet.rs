@@ -212,16 +212,18 @@ impl Options {
     fn new(bytes: &[u8], mut parts: Vec<Span>) -> Self {
         parts.sort_by_key(|part| part.code);
         let mut values = Vec::with_capacity(parts.iter().map(|part| usize::from(part.length)).sum());
-        let mut spans: Vec<Span> = Vec::with_capacity(parts.len());
-        for part in parts {
+        for part in &mut parts {
             let start = u16::try_from(values.len()).unwrap_or(u16::MAX);
             values.extend_from_slice(part.of(bytes).unwrap_or_default());
-            match spans.last_mut() {
-                Some(last) if last.code == part.code => last.length += part.length,
-                _ => spans.push(Span { start, ..part }),
-            }
+            part.start = start;
         }
-        Self { values, spans }
+        parts.dedup_by(|next, first| {
+            if first.code == next.code {
+                first.length += next.length;
+            }
+            first.code == next.code
+        });
+        Self { values, spans: parts }
     }
 }
 

@@ -56,14 +56,14 @@ pub(super) fn write(settings: &Settings, packet: &Packet, client: &Client, answe
     if let Some(relay) = packet.option(OptionCode::RelayAgentInformation) {
         write_option(&mut last, OptionCode::RelayAgentInformation.into(), relay);
     }
-    last.push(END);
-    let limit = size_limit(packet);
+    let limit = size_limit(packet) - size_of_val(&END);
     while HEADER + options.bytes.len() + last.len() > limit && options.drop_optional() {}
 
-    let mut bytes = Vec::with_capacity(MIN_REPLY.max(HEADER + options.bytes.len() + last.len()));
+    let mut bytes = Vec::with_capacity(MIN_REPLY.max(HEADER + options.bytes.len() + last.len() + 1));
     header(&mut bytes, settings, packet, client, answer, boot_file.as_deref());
     bytes.extend_from_slice(&options.bytes);
     bytes.extend_from_slice(&last);
+    bytes.push(END);
     bytes.resize(bytes.len().max(MIN_REPLY), 0);
     bytes
 }

@@ -106,9 +106,19 @@ impl Table {
 
     /// Returns all leases of an address.
     pub fn at(&self, address: Ipv4Addr) -> impl Iterator<Item = &Lease> {
-        let all =
-            (address, Holder::Client(ClientKey::LOWEST))..=(address, Holder::Foreign(Ipv4Addr::BROADCAST));
-        self.by_address.range(all).filter_map(|(_, holder)| self.leases.get(holder))
+        self.holders(address).filter_map(|holder| self.leases.get(holder))
+    }
+
+    /// Returns the leases of an address, except that of `holder`. Usually there are none.
+    pub fn rivals(&self, address: Ipv4Addr, holder: Holder) -> impl Iterator<Item = &Lease> {
+        self.holders(address)
+            .filter(move |other| **other != holder)
+            .filter_map(|other| self.leases.get(other))
+    }
+
+    fn holders(&self, address: Ipv4Addr) -> impl Iterator<Item = &Holder> {
+        let from = (address, Holder::Client(ClientKey::LOWEST));
+        self.by_address.range(from..).map_while(move |(at, holder)| (*at == address).then_some(holder))
     }
 
     /// Returns the addresses that unknown hosts use.
@@ -122,11 +132,18 @@ impl Table {
         self.at(address).filter(|lease| lease.is_live(now)).min_by_key(|lease| lease.claim())
     }
 
+    /// Whether another holder has a stronger live claim to an address.
+    #[must_use]
+    pub fn is_disputed(&self, address: Ipv4Addr, holder: Holder, now: Time) -> bool {
+        self.rivals(address, holder).next().is_some()
+            && self.keeper(address, now).is_some_and(|lease| lease.holder != holder)
+    }
+
     /// Returns how clients other than `holder` use `address`.
     #[must_use]
     pub fn occupancy(&self, address: Ipv4Addr, holder: &Holder, now: Time) -> Occupancy {
         let mut result = Occupancy::Free;
-        for lease in self.at(address).filter(|lease| lease.holder != *holder) {
+        for lease in self.rivals(address, *holder) {
             if lease.is_live(now) {
                 return Occupancy::Held(lease.holder);
             }

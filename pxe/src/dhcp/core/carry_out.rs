@@ -96,7 +96,7 @@ impl Core {
         let lifetime = self.lifetime(request);
         self.write(request.holder(), address, LeaseState::Bound, lifetime);
         self.confirmed.acked(request.key(), address, self.now + lifetime, self.server());
-        if self.table.keeper(address, self.now).is_some_and(|lease| lease.holder != request.holder()) {
+        if self.table.is_disputed(address, request.holder(), self.now) {
             // Another lease has the stronger claim: it counts as soon as its holder answers.
             self.ask(address);
         }

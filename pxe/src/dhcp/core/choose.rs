@@ -29,26 +29,23 @@ impl Core {
         let allowed = |address: Ipv4Addr| {
             served.subnet.network.contains(address) && self.settings.allows(&client, address)
         };
-        let occupancy = |address: Ipv4Addr| {
-            if self.seen.is_offered_to_another(self.now, &key, address)
+        let in_use = |address: Ipv4Addr| {
+            self.seen.is_offered_to_another(self.now, &key, address)
                 || self.confirmed.is_used_by_another(address, &key)
-            {
-                return None;
-            }
-            Some(self.table.occupancy(address, &holder, self.now))
         };
+        let occupancy =
+            |address| (!in_use(address)).then(|| self.table.occupancy(address, &holder, self.now));
         let free = |address: Ipv4Addr| occupancy(address) == Some(Occupancy::Free);
         let not_held =
             |address: Ipv4Addr| matches!(occupancy(address), Some(Occupancy::Free | Occupancy::Stale));
-        let unconfirmed =
-            |address: Ipv4Addr| occupancy(address).is_some() && !self.has_own_lease(address, &holder);
+        let unconfirmed = |address: Ipv4Addr| !in_use(address) && !self.has_own_lease(address, &holder);
 
         let reserved = self.settings.reservation(&client).and_then(|reservation| reservation.address);
         let used = self.confirmed.address_of(&key);
         let own = [reserved, used].into_iter().flatten().find(|&a| allowed(a) && unconfirmed(a));
-        let last = self.table.get(&holder).map(|lease| lease.address);
-        let seen = self.seen.address_of(self.now, &key);
-        let known = || [last, seen].into_iter().flatten().find(|&a| allowed(a) && not_held(a));
+        let last = || self.table.get(&holder).map(|lease| lease.address);
+        let seen = || self.seen.address_of(self.now, &key);
+        let known = || [last(), seen()].into_iter().flatten().find(|&a| allowed(a) && not_held(a));
         let requested = || {
             let address = request.packet.address_option(OptionCode::RequestedIpAddress);
             address.filter(|&a| allowed(a) && free(a))
@@ -82,16 +79,16 @@ impl Core {
 
     /// Whether this node itself wrote a live lease of this address for another holder.
     fn has_own_lease(&self, address: Ipv4Addr, holder: &Holder) -> bool {
-        let others =
-            self.table.at(address).filter(|lease| lease.holder != *holder && lease.is_live(self.now));
-        others.into_iter().any(|lease| lease.version.author == self.me)
+        self.table
+            .rivals(address, *holder)
+            .any(|lease| lease.is_live(self.now) && lease.version.author == self.me)
     }
 
     fn reclaim(&self, holder: &Holder, allowed: impl Fn(Ipv4Addr) -> bool) -> Option<Choice> {
         let only_offered = |address: Ipv4Addr| {
             self.table
-                .at(address)
-                .filter(|lease| lease.holder != *holder && lease.is_live(self.now))
+                .rivals(address, *holder)
+                .filter(|lease| lease.is_live(self.now))
                 .all(|lease| lease.state == LeaseState::Offered)
         };
         let offer = self.table.oldest_offer(self.now, |address| allowed(address) && only_offered(address))?;
@@ -128,8 +125,8 @@ impl Core {
     }
 
     fn has_lease(&self, request: &Request, address: Ipv4Addr) -> bool {
-        let lease = self.table.get(&request.holder());
-        lease.is_some_and(|lease| lease.address == address && lease.is_live(self.now))
-            || self.confirmed.address_of(&request.key()) == Some(address)
+        let leased = |lease: &Lease| lease.address == address && lease.is_live(self.now);
+        self.confirmed.address_of(&request.key()) == Some(address)
+            || self.table.get(&request.holder()).is_some_and(leased)
     }
 }

@@ -4,7 +4,7 @@
 //! Lease records come from other nodes, and anybody can write them. They decide which addresses a client is offered, but
 //! they never take an address from a client whose use of it is confirmed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 
 use super::super::client::ClientKey;
@@ -31,7 +31,7 @@ struct Use {
 /// The confirmed address of each client.
 #[derive(Debug, Default)]
 pub(super) struct Confirmed {
-    clients: BTreeMap<ClientKey, Use>,
+    clients: HashMap<ClientKey, Use>,
     by_address: BTreeSet<(Ipv4Addr, ClientKey)>,
     by_end: BTreeSet<(Time, ClientKey)>,
     /// Clients that were refused an address because of a lease that this node cannot confirm.
@@ -55,6 +55,13 @@ impl Confirmed {
     }
 
     fn put(&mut self, key: ClientKey, new: Use) {
+        // A renewal changes only the end.
+        if let Some(old) = self.clients.get_mut(&key).filter(|old| old.address == new.address) {
+            self.by_end.remove(&(old.until, key));
+            self.by_end.insert((new.until, key));
+            *old = new;
+            return;
+        }
         self.remove(&key);
         if self.clients.len() >= MAX_CONFIRMED
             && let Some(&(_, first)) = self.by_end.first()
@@ -143,10 +150,9 @@ impl Core {
     /// Confirms the address of an offer if another lease names it too, or if such a lease kept the client from its
     /// last offer. The other lease counts again if its holder answers ARP.
     pub(super) fn hold_offer(&mut self, key: ClientKey, address: Ipv4Addr, until: Time) {
-        let keeper = self.table.keeper(address, self.now);
-        let disputed = keeper.is_some_and(|lease| lease.holder != Holder::Client(key));
         let again = self.confirmed.refused.remove(&key);
-        if (disputed || again) && self.confirmed.address_of(&key) != Some(address) {
+        let disputed = || self.table.is_disputed(address, Holder::Client(key), self.now);
+        if self.confirmed.address_of(&key) != Some(address) && (again || disputed()) {
             self.confirmed.acked(key, address, until, self.server());
         }
     }
@@ -158,7 +164,7 @@ impl Core {
             let lease = self.table.get(&Holder::Client(*key)).filter(|lease| lease.address == address);
             (lease.is_none(), lease.map(Lease::claim), *key)
         };
-        let confirmed = self.confirmed.at(address).chain(user).min_by_key(claim);
+        let confirmed = self.confirmed.at(address).chain(user).min_by(|a, b| claim(a).cmp(&claim(b)));
         let leased = || self.table.keeper(address, now).map(|lease| lease.holder);
         confirmed.map(Holder::Client).or_else(leased)
     }
