@@ -9,6 +9,7 @@
 //! that they did not request breaks them. Names have leading slashes and trailing `0xff`.
 
 mod counters;
+mod lockstep;
 pub mod negotiate;
 pub mod packet;
 mod reader;

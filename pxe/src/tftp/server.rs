@@ -5,7 +5,7 @@
 //!
 //! Tasks, all on that thread: one receives requests on the listening socket; one for each transfer
 //! ([`super::transfer`]), at most as many as [`super::TftpConfig`] allows. They share the table of transfers behind a
-//! lock that is never held across an await.
+//! lock that is never held across an await. A transfer without windows moves to a thread if one is free ([`lockstep`]).
 //!
 //! Shutdown: once the token is cancelled the service takes no more requests, and transfers may continue for the drain
 //! time.
@@ -18,7 +18,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::net::UdpSocket;
 use tokio::runtime::Builder;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -27,7 +27,7 @@ use super::packet::Packet;
 use super::table::{Table, TransferState, Verdict};
 use super::transfer::Job;
 use super::wire::{self, Arrival};
-use super::{DRAIN, TftpConfig};
+use super::{DRAIN, TftpConfig, lockstep};
 use crate::ending::Ending;
 use crate::files::BootFiles;
 
@@ -68,7 +68,7 @@ impl TftpServer {
         let abort = CancellationToken::new();
         let runtime = Builder::new_current_thread()
             .enable_all()
-            .max_blocking_threads(READERS)
+            .max_blocking_threads(READERS + lockstep::THREADS)
             .thread_name("tftp-work")
             .build()?;
         let listener = {
@@ -81,6 +81,7 @@ impl TftpServer {
             table: Mutex::new(Table::new(config.max_transfers)),
             config: Arc::new(config),
             counters: Arc::clone(&counters),
+            threads: Arc::new(Semaphore::new(lockstep::THREADS)),
             tracker: TaskTracker::new(),
             abort: abort.clone(),
         });
@@ -123,6 +124,7 @@ struct Service {
     config: Arc<TftpConfig>,
     table: Mutex<Table>,
     counters: Arc<TftpCounters>,
+    threads: Arc<Semaphore>,
     tracker: TaskTracker,
     abort: CancellationToken,
 }
@@ -173,6 +175,7 @@ impl Service {
             client: arrival.client,
             local: arrival.local,
             state,
+            threads: Arc::clone(&self.threads),
         };
         self.tracker.spawn(async move {
             service.counters.0.lock().active += 1;

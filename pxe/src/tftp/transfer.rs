@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use tokio::net::UdpSocket;
+use tokio::sync::Semaphore;
 use tokio::task::coop::consume_budget;
 use tokio::time::sleep_until;
 
@@ -19,7 +20,7 @@ use super::report::{REPLACED, Report};
 use super::sender::{Sender, Transmit};
 use super::table::TransferState;
 use super::wire::TransferSocket;
-use super::{MAX_WINDOWSIZE, TftpConfig};
+use super::{MAX_WINDOWSIZE, TftpConfig, lockstep};
 use crate::files::{BootFiles, FileBody, FileError, FileRequest, Service, boot_file_name};
 use crate::service_event::{Finished, Outcome};
 
@@ -31,6 +32,8 @@ pub(super) struct Job {
     pub(super) client: SocketAddr,
     pub(super) local: IpAddr,
     pub(super) state: TransferState,
+    /// Free threads for transfers without windows.
+    pub(super) threads: Arc<Semaphore>,
 }
 
 impl Job {
@@ -96,6 +99,12 @@ impl Job {
 
     async fn transfer(&self, socket: TransferSocket, body: Arc<dyn FileBody>, agreed: Agreed) -> Report {
         let mut reader = Reader::new(Arc::clone(&body), agreed.blksize);
+        if agreed.windowsize == 1
+            && let Ok(thread) = Arc::clone(&self.threads).try_acquire_owned()
+        {
+            let sender = Sender::new(agreed, body.len());
+            return lockstep::run(socket, sender, reader, self.state.clone(), thread).await;
+        }
         let mut sender = Sender::new(agreed, body.len());
         tokio::select! {
             report = self.send(&socket, &mut sender, &mut reader) => report,

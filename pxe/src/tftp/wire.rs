@@ -4,6 +4,7 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6};
 use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::sys::socket::{
@@ -116,6 +117,14 @@ impl TransferSocket {
         })
     }
 
+    /// Returns a socket whose `recv` blocks for at most `timeout`.
+    pub(super) fn into_blocking(self, timeout: Duration) -> io::Result<std::net::UdpSocket> {
+        let socket = self.socket.into_std()?;
+        socket.set_nonblocking(false)?;
+        socket.set_read_timeout(Some(timeout))?;
+        Ok(socket)
+    }
+
     pub(super) fn local_addr(&self) -> io::Result<SocketAddr> {
         self.socket.local_addr()
     }
@@ -205,11 +214,15 @@ impl TransferSocket {
             Err(Errno::EAGAIN) => self.socket.async_io(Interest::WRITABLE, || Ok(send()?)).await,
             sent => sent.map_err(Into::into),
         };
-        match sent {
-            // A full device queue is a loss like any other: the retransmission timer knows what to do.
-            Err(error) if error.raw_os_error() == Some(Errno::ENOBUFS as i32) => Ok(()),
-            result => result.map(drop),
-        }
+        sent_or_lost(sent)
+    }
+}
+
+/// Treats a full device queue as a lost packet, which the retransmission timer repairs.
+pub(super) fn sent_or_lost(sent: io::Result<usize>) -> io::Result<()> {
+    match sent {
+        Err(error) if error.raw_os_error() == Some(Errno::ENOBUFS as i32) => Ok(()),
+        result => result.map(drop),
     }
 }
 
