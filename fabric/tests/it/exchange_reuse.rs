@@ -71,6 +71,7 @@ async fn chunks_of_a_partial_blob_count() {
     let fetch = node.fetch(&seeder, &blob, Priority::Root).await;
     arrives(&fetch, &new).await;
     assert_eq!(moved(&fetch), (difference.fetched_bytes, difference.shared_bytes()));
+    assert_eq!(node.bytes_from(&seeder).await, difference.fetched_bytes);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -112,7 +112,7 @@ async fn a_peer_that_sends_bad_chunks_is_disconnected_and_others_are_not() {
     honest.store.add_bytes(&bytes).unwrap();
     assert!(honest.exchange.seed(&blob).await.unwrap());
     arrives(&fetch, &bytes).await;
-    // The store keeps the liar's good chunks that came before the bad one.
+    // The store keeps the liar's good chunks.
     let sources = fetch.progress().borrow().sources.clone();
     assert_eq!(sources.values().sum::<u64>(), 3_000_000);
     assert!(sources[&honest.swarm.node()] > 2_700_000, "{sources:?}");
