@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::packet::{self, ErrorCode, PACKET_BUFFER};
 use super::reader::Reader;
@@ -32,12 +32,17 @@ pub(super) async fn run(
     thread: OwnedSemaphorePermit,
 ) -> Report {
     let _abort = state.abort.clone().drop_guard();
-    let transfer = move || {
-        let _thread = thread;
+    let (runtime, (done, report)) = (Handle::current(), oneshot::channel());
+    // Not on the blocking pool, where it could wait behind reads from a slow disk.
+    let spawned = std::thread::Builder::new().name("tftp-transfer".into()).spawn(move || {
+        let (_thread, _runtime) = (thread, runtime.enter());
         let sent = socket.into_blocking(TICK).and_then(|socket| send(&socket, &mut sender, reader, &state));
-        sent.unwrap_or_else(|error| Report::client_left(sender.bytes_acked(), &error))
-    };
-    tokio::task::spawn_blocking(transfer).await.unwrap_or_else(|error| Report::failed(0, error.to_string()))
+        let _ = done.send(sent.unwrap_or_else(|error| Report::client_left(sender.bytes_acked(), &error)));
+    });
+    match spawned {
+        Ok(_) => report.await.unwrap_or_else(|error| Report::failed(0, error.to_string())),
+        Err(error) => Report::failed(0, format!("cannot start a thread: {error}")),
+    }
 }
 
 fn send(

@@ -68,7 +68,7 @@ impl TftpServer {
         let abort = CancellationToken::new();
         let runtime = Builder::new_current_thread()
             .enable_all()
-            .max_blocking_threads(READERS + lockstep::THREADS)
+            .max_blocking_threads(READERS)
             .thread_name("tftp-work")
             .build()?;
         let listener = {

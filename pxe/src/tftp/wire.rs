@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use nix::errno::Errno;
+use nix::libc::{EAGAIN, EINTR, ENOBUFS};
 use nix::sys::socket::{
     ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, getsockopt, recv, recvmsg, send, sendmsg,
     sockopt,
@@ -117,10 +118,11 @@ impl TransferSocket {
         })
     }
 
-    /// Returns a socket whose `recv` blocks for at most `timeout`.
+    /// Returns a socket whose calls block for at most `timeout`.
     pub(super) fn into_blocking(self, timeout: Duration) -> io::Result<std::net::UdpSocket> {
         let socket = self.socket.into_std()?;
         socket.set_nonblocking(false)?;
+        socket.set_write_timeout(Some(timeout))?;
         socket.set_read_timeout(Some(timeout))?;
         Ok(socket)
     }
@@ -218,10 +220,10 @@ impl TransferSocket {
     }
 }
 
-/// Treats a full device queue as a lost packet, which the retransmission timer repairs.
+/// Treats a full queue as a lost packet, which the retransmission timer repairs.
 pub(super) fn sent_or_lost(sent: io::Result<usize>) -> io::Result<()> {
     match sent {
-        Err(error) if error.raw_os_error() == Some(Errno::ENOBUFS as i32) => Ok(()),
+        Err(error) if matches!(error.raw_os_error(), Some(ENOBUFS | EAGAIN | EINTR)) => Ok(()),
         result => result.map(drop),
     }
 }

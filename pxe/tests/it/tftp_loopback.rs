@@ -7,18 +7,32 @@ use std::time::Duration;
 use pxe::bind::udp;
 use pxe::files::FileError;
 use pxe::service_event::{Finished, Outcome};
-use pxe::tftp::{TftpConfig, TftpServer};
+use pxe::tftp::{TftpConfig, TftpServer, TftpStats};
 use tokio::net::UdpSocket;
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 
 use crate::file_service_support::{Entry, TestFiles, finished, pattern, program, read, run, soon};
 
+/// Transfers without windows that get a thread of their own.
+const THREADS: u64 = 16;
+
 struct Lab {
     server: TftpServer,
     addr: SocketAddr,
     events: broadcast::Sender<Finished>,
     stop: CancellationToken,
+}
+
+impl Lab {
+    async fn until(&self, reached: impl Fn(TftpStats) -> bool) {
+        soon(async {
+            while !reached(self.server.counters().snapshot()) {
+                tokio::task::yield_now().await;
+            }
+        })
+        .await;
+    }
 }
 
 fn serve(files: TestFiles, config: TftpConfig) -> Lab {
@@ -324,19 +338,13 @@ async fn a_request_above_the_limit_is_served_later() {
     first.ask(&rrq("f", &[("tsize", "0")])).await;
     first.answer().await;
     second.ask(&rrq("f", &[])).await;
-    // The ERROR of the first goes to its transfer's socket; the second asks again once that is over.
+    lab.until(|stats| stats.over_bound >= 1).await;
     first.reply(b"\0\x05\0\0\0").await;
     assert_eq!(finished(&mut events).await.outcome, Outcome::Probe);
     // The place is given back just after the event.
-    soon(async {
-        while lab.server.counters().snapshot().active > 0 {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    lab.until(|stats| stats.active == 0).await;
     second.ask(&rrq("f", &[])).await;
     assert!(second.download(512, 1).await == pattern(10));
-    assert!(lab.server.counters().snapshot().over_bound >= 1);
 }
 
 #[tokio::test]
@@ -482,5 +490,39 @@ async fn requests_with_false_senders_do_not_delay_a_client() {
         client.ack(block.into()).await;
     }
     let stats = lab.server.counters().snapshot();
-    assert!(stats.active <= TftpConfig::default().max_transfers as u64, "{stats:?}");
+    // A transfer on a thread counts until it notices that it was replaced.
+    assert!(stats.active <= TftpConfig::default().max_transfers as u64 + THREADS, "{stats:?}");
+}
+
+#[tokio::test]
+async fn transfers_work_as_tasks_when_all_threads_are_taken() {
+    let lab = serve(TestFiles::default().memory("f", pattern(2000)), TftpConfig::default());
+    let mut silent = Vec::new();
+    for _ in 0..=THREADS {
+        let mut client = Client::new(lab.addr).await;
+        client.ask(&rrq("f", &[("timeout", "255")])).await;
+        client.answer().await;
+        client.ack(0).await;
+        while client.answer().await[..4] != [0, 3, 0, 1] {}
+        silent.push(client);
+    }
+    // The last client replaces its transfer, sends garbage, and loses a block.
+    let mut client = silent.pop().unwrap();
+    let replaced = client.peer;
+    client.ask(&rrq("f", &[])).await;
+    while client.peer == replaced {
+        client.answer().await;
+    }
+    client.reply(b"\xff\xff").await;
+    assert!(client.download(512, 1).await == pattern(2000));
+
+    // A stop ends the threads, which frees their ports.
+    lab.stop.cancel();
+    soon(lab.server.stopped_within(Duration::ZERO)).await;
+    soon(async {
+        while UdpSocket::bind(silent[0].peer.unwrap()).await.is_err() {
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
 }
