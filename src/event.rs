@@ -249,7 +249,7 @@ pub enum Event {
     },
     /// The progress of a download.
     Progress {
-        /// Role of the blob: `kernel`, `first-stage`, `root`, a loader's name.
+        /// Role of the blob: `kernel`, `first-stage`, `root`, a loader's name. `store` while a machine checks its disk's store.
         role: String,
         /// Bytes verified so far.
         bytes: u64,

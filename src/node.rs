@@ -181,7 +181,7 @@ impl Node {
         let own_files = config.files.as_deref().map(OwnFiles::below).transpose()?;
         let store = open_store(&config, is_successor)?;
         if !config.volatile && !is_successor {
-            check_store(&store, &config, by_hand).await?;
+            check_store(&store, &config, by_hand, &events).await?;
         }
         if !by_hand && !is_successor {
             let store = store.clone();

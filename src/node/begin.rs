@@ -3,8 +3,9 @@
 //! Owns the files in the state directory that a later start reads, and the checks whose result an operator should see
 //! at once. Starts no service.
 
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use fabric::codec;
@@ -14,8 +15,10 @@ use fabric::trust::Operator;
 use pxe::dhcp::LeaseRecord;
 
 use super::config::NodeConfig;
+use super::join::PROGRESS_PACE;
 use super::services::Sockets;
 use super::{control, handover};
+use crate::event::{Event, Events};
 use crate::{carry, home, link, network};
 
 /// How a node starts.
@@ -132,9 +135,23 @@ pub(super) fn open_store(config: &NodeConfig, is_successor: bool) -> anyhow::Res
 
 /// Hashes the content of the store.
 /// Peers replace what is damaged; an operator without a peer gets an error now, not when the first machine boots.
-pub(super) async fn check_store(store: &Store, config: &NodeConfig, by_hand: bool) -> anyhow::Result<()> {
-    let checked = store.clone();
-    let report = tokio::task::spawn_blocking(move || checked.verify(&|_| ())).await??;
+pub(super) async fn check_store(
+    store: &Store,
+    config: &NodeConfig,
+    by_hand: bool,
+    events: &Events,
+) -> anyhow::Result<()> {
+    let (checked, events) = (store.clone(), events.clone());
+    let total = store.blobs().iter().map(|blob| blob.held_bytes).sum();
+    let due = Cell::new(Instant::now());
+    // The first stage stops waiting for an agent that reports no progress.
+    let progress = move |bytes| {
+        if !by_hand && Instant::now() >= due.get() {
+            due.set(Instant::now() + PROGRESS_PACE);
+            events.emit(Event::Progress { role: "store".into(), bytes, total, peers: 0 });
+        }
+    };
+    let report = tokio::task::spawn_blocking(move || checked.verify(&progress)).await??;
     let damage: Vec<_> = report.damaged.iter().map(ToString::to_string).collect();
     ensure!(
         report.is_clean() || !config.first_peers.is_empty() || !by_hand,

@@ -48,7 +48,7 @@ const ROOT: &str = "root";
 /// Pause between two reminders that this machine waits to be admitted.
 const REMIND: Duration = Duration::from_secs(30);
 /// Shortest time between two progress events of one download.
-const PROGRESS_PACE: Duration = Duration::from_millis(500);
+pub(super) const PROGRESS_PACE: Duration = Duration::from_millis(500);
 
 /// The parts of a node that downloads need. Cheap to clone.
 #[derive(Clone)]

@@ -22,9 +22,6 @@ const TRUST_ROOT: &str = "/etc/bootfabric/trust-root";
 /// Exists if the fabric is private. Part of the image as well.
 const PRIVATE: &str = "/etc/bootfabric/private";
 
-/// How long a system that starts from its disk waits for its configuration.
-const LOCAL_PATIENCE: Duration = Duration::from_secs(10);
-
 /// Writes the configuration of the agent and starts it.
 pub(super) fn agent(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
     if boot.nic.is_none() {
@@ -124,8 +121,6 @@ pub(super) fn boot_blobs(boot: &mut Boot, deadline: Duration) -> Result<String, 
 
 /// Lets the agent make the root what the configuration says. A machine starts also if that fails.
 pub(super) fn configure(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
-    // Perhaps no other node runs. The store on the disk has the last configuration.
-    let deadline = if boot.is_local() { deadline.min(LOCAL_PATIENCE) } else { deadline };
     boot.view.configured = None;
     let requested = boot.agent.configure(SYSROOT).map_err(PhaseError::from);
     match requested.and_then(|()| until(boot, deadline, |view| view.configured.clone())) {

@@ -244,6 +244,7 @@ impl Boot {
     fn show_progress(&mut self, now: Duration, role: &str) {
         let Some(download) = self.view.download_text(role) else { return };
         let text = match self.phase {
+            _ if role == "store" => format!("{download}  checking the store"),
             "root" if role == ROOT => download,
             "unpack" if role == UNPACK => download,
             "boot-blobs" if role != ROOT => format!("{download}  {role}"),

@@ -64,6 +64,11 @@ fn installed_and_unplugged(name: &'static str, root: RootKind, boot: Boot) -> an
     // Before its firmware checks the link. QEMU's monitor needs a moment.
     wait_until("the cable to be unplugged", STEP_DEADLINE, || again.machine.set_carrier(false).ok())?;
     runs_from_disk(&again, root)?;
+    let checks = |event: &netlab::Event| event.is("progress") && event.text("role") == Some("store");
+    ensure!(
+        again.events().all().iter().any(|event| checks(event)),
+        "the check of the store showed no progress"
+    );
     say("A starts from its disk, unplugged");
     let node = again.started()?;
     ensure!(node.node == key, "it is another node now");
