@@ -3,21 +3,12 @@
 #
 #   tests/run.sh [--soak] [ARGUMENT...]     arguments go to `cargo nextest run`, for example the name of a test
 #
-# --soak adds the tests that are marked `ignored` because they take long, about three hours on two processors:
+# --soak runs only the tests that are marked `ignored` because they take long, about two hours on two processors:
 #
-#   25 min   pxe      simulated DHCP clients in a nearly full pool
-#   10 min   fabric   simulated swarms of 1,000 and 10,000 nodes; fifty real nodes at rest
-#   15 min   vm       ten reboots of a Debian with a damaged root
-#   30 min   vm       Debian: installed on disks with both firmwares, booted from each other
-#   15 min   vm       Debian: root modes under UEFI, forced kexec, a full overlay, a recipe for Debian 13, memory of a share
-#    8 min   vm       firmware: HTTP boot, waiting times, a crowd at one link, a private member with a disk
-#    4 min            two builds of one recipe are equal
-#   30 min   vm       the examples of the lab's guide
-#    4 min            a rollout over 64 machines; a configuration for 32
-#   20 min            a million simulated rollouts
-#   13 min   vm       a root of more than 4 GiB; a file of 12 GB for two machines
-#    7 min   vm       images that fail on purpose; a machine that hangs in a new version
-#    4 min   vm       ssh between members of a private fabric
+#   70 min   virtual machines (Debians, disks, reboots, the examples of the lab's guide), large files, large simulated swarms
+#   15 min   a million simulated rollouts
+#   20 min   simulated DHCP clients in a nearly full pool
+#    7 min   a rollout over 64 machines, and tests that compare times
 set -euo pipefail
 cd "$(dirname "$0")/.."
 PATH=$PATH:/usr/sbin:/sbin:${BOOTFABRIC_ASSETS:-${XDG_CACHE_HOME:-$HOME/.cache}/bootfabric}/servers/bin
