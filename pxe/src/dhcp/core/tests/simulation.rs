@@ -163,12 +163,12 @@ proptest! {
     }
 }
 
-/// Cases of `make soak`: 25 minutes of one processor.
+/// Cases of `make soak`: up to 45 minutes of one processor.
 const SOAK: u32 = 100_000;
 
 /// Runs on all processors. A failure prints its input.
 #[test]
-#[ignore = "soak: 25 minutes of one processor"]
+#[ignore = "soak: up to 45 minutes of one processor"]
 fn soak_clients_keep_distinct_addresses_in_a_nearly_full_pool() {
     let threads = u32::try_from(std::thread::available_parallelism().map_or(1, usize::from)).unwrap();
     let config = ProptestConfig { cases: SOAK.div_ceil(threads), ..ProptestConfig::default() };
