@@ -11,6 +11,7 @@ use anyhow::{Context, ensure};
 use netlab::pcap::{DhcpKind, DhcpMessage};
 use netlab::{Host, Process, wait_until};
 use nix::sys::signal::Signal;
+use pxe::dhcp::core::LISTEN_TIME;
 
 use crate::dhcp_lab::*;
 
@@ -19,6 +20,8 @@ fn d7_five_nodes_send_one_offer_to_each_client() -> anyhow::Result<()> {
     let Some(link) = Link::new("five")? else { return Ok(()) };
     let nodes = link.nodes(&link.make_home("five", POOL)?, 5)?;
     let farm = Farm::new(&link.host("clients", CLIENTS)?)?;
+    // A new node holds requests back for this long, and might then answer at the same moment as its standby.
+    assert!(farm.next(Instant::now() + LISTEN_TIME).is_none(), "a node answered the probe of another");
     for n in 100..110 {
         farm.lease(&BTreeSet::from([n]))?;
     }

@@ -113,7 +113,8 @@ pub struct Core {
     site: Site,
     sweep: Sweep,
     changed: BTreeSet<Holder>,
-    outputs: VecDeque<Output>,
+    packets: VecDeque<Output>,
+    events: VecDeque<BootEvent>,
     counters: Counters,
     /// When a full pool was last reported.
     reported_full: Option<Time>,
@@ -173,7 +174,8 @@ impl Core {
             site,
             sweep,
             changed: BTreeSet::new(),
-            outputs: VecDeque::new(),
+            packets: VecDeque::new(),
+            events: VecDeque::new(),
             counters: Counters::default(),
             reported_full: None,
             now: Time::ZERO,
@@ -314,19 +316,25 @@ impl Core {
     /// Does what is due at `now`.
     pub fn handle_timeout(&mut self, now: Time) {
         self.advance(now);
-        self.probe_if_due();
-        self.sweep_if_due();
         while let Some(request) = self.standby.pop_due(self.now) {
             let plan = self.decide_without_rank(&request).unwrap_or_else(|| self.decide(&request));
             self.carry_out(&request, &plan, true);
         }
+        self.probe_if_due();
+        self.sweep_if_due();
         self.table.purge(self.now);
         self.seen.purge(self.now);
     }
 
+    /// Returns the next packet to send. Events and lease records wait for [`Core::poll_output`], so that they delay no
+    /// reply.
+    pub(super) fn poll_packet(&mut self) -> Option<Output> {
+        self.packets.pop_front()
+    }
+
     /// Returns the next thing to do; [`Output::Deadline`] when there is nothing more.
     pub fn poll_output(&mut self) -> Output {
-        if let Some(output) = self.outputs.pop_front() {
+        if let Some(output) = self.poll_packet().or_else(|| self.events.pop_front().map(Output::Event)) {
             return output;
         }
         let batch = self.next_batch();
@@ -380,7 +388,7 @@ impl Core {
     }
 
     fn emit(&mut self, event: BootEvent) {
-        self.outputs.push_back(Output::Event(event));
+        self.events.push_back(event);
     }
 }
 

@@ -7,12 +7,17 @@ use std::io;
 use std::mem::size_of;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
+use nix::errno::Errno;
 use nix::libc;
 use nix::sys::socket::{LinkAddr, MsgFlags, SockaddrLike, bind, recvfrom, sendto};
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
+use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use super::interface::Interface;
+
+/// Size of the kernel's receive buffers for requests and for replies: each holds several thousand.
+pub(super) const RECEIVE_BUFFER: usize = 4 << 20;
 
 /// The frames that a socket receives.
 #[derive(Debug, Clone, Copy)]
@@ -48,6 +53,9 @@ impl PacketSocket {
         let socket =
             Socket::new(Domain::PACKET, Type::DGRAM.nonblocking().cloexec(), Some(Protocol::from(0)))?;
         socket.attach_filter(frames.filter())?;
+        if matches!(frames, Frames::DhcpReplies) {
+            socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
+        }
         bind(socket.as_raw_fd(), &link_address(interface.index, protocol, [0; 6])?)?;
         if let Some(group) = frames.group() {
             join(&socket, interface.index, group)?;
@@ -60,12 +68,14 @@ impl PacketSocket {
         self.socket.readable().await.map(|mut guard| guard.retain_ready())
     }
 
-    /// Reads a frame; `WouldBlock` if there is none.
+    /// Reads a frame, even one that the runtime has not noticed yet; `WouldBlock` if there is none.
     pub(crate) fn try_receive(&self, buffer: &mut [u8]) -> io::Result<Frame> {
-        let received = self.socket.try_io(tokio::io::Interest::READABLE, |socket| {
-            recvfrom::<LinkAddr>(socket.as_raw_fd(), buffer).map_err(io::Error::from)
-        });
-        let (length, source) = received?;
+        let mut receive = || recvfrom::<LinkAddr>(self.socket.as_raw_fd(), buffer);
+        let (length, source) = match receive() {
+            // The runtime must learn that the socket is empty.
+            Err(Errno::EAGAIN) => self.socket.try_io(Interest::READABLE, |_| Ok(receive()?))?,
+            received => received?,
+        };
         let source = source.and_then(|source| source.addr()).unwrap_or_default();
         Ok(Frame { length, source })
     }
@@ -200,7 +210,7 @@ fn join(socket: &Socket, index: u32, [a, b, c, d, e, f]: [u8; 6]) -> io::Result<
             length,
         )
     };
-    nix::errno::Errno::result(result).map(|_| ()).map_err(Into::into)
+    Errno::result(result).map(|_| ()).map_err(Into::into)
 }
 
 /// Returns the UDP payload of an IPv4 packet without link header; `None` if the packet is truncated.
@@ -215,7 +225,22 @@ pub(crate) fn udp_payload(packet: &[u8]) -> Option<&[u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use nix::poll::{PollFd, PollFlags, poll};
     use proptest::prelude::*;
+
+    #[tokio::test]
+    async fn a_frame_is_read_before_the_runtime_has_noticed_it() {
+        if !nix::unistd::geteuid().is_root() {
+            return eprintln!("SKIPPED: packet sockets need root");
+        }
+        let loopback = Interface { name: "lo".into(), index: 1, mac: [0; 6], addresses: Vec::new() };
+        let socket = PacketSocket::open(&loopback, Frames::DhcpReplies).unwrap();
+        std::net::UdpSocket::bind("127.0.0.1:0").unwrap().send_to(b"reply", "127.0.0.1:68").unwrap();
+        assert_eq!(poll(&mut [PollFd::new(socket.socket.as_fd(), PollFlags::POLLIN)], 20_000_u16), Ok(1));
+        let mut buffer = [0; 100];
+        let frame = socket.try_receive(&mut buffer).unwrap();
+        assert_eq!(udp_payload(&buffer[..frame.length]), Some(&b"reply"[..]));
+    }
 
     #[test]
     fn payload_of_a_packet_with_trailing_padding() {

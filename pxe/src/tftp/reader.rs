@@ -153,6 +153,8 @@ async fn read(body: &dyn FileBody, range: Range<u64>) -> Result<Bytes, FileError
 
 #[cfg(test)]
 mod tests {
+    use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+
     use super::*;
     use crate::files::{DiskBody, MemoryBody};
 
@@ -199,5 +201,25 @@ mod tests {
                 assert!(joined == content, "{len} bytes in blocks of {blksize}, windows of {window}");
             }
         }
+    }
+
+    #[tokio::test]
+    async fn a_file_that_is_not_cached_is_read_from_the_disk() {
+        let content: Vec<u8> = (0..PIECE).map(|at| (at % 251) as u8).collect();
+        let file = tempfile::tempfile().unwrap();
+        file.write_all_at(&content, 0).unwrap();
+        file.sync_all().unwrap();
+        posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
+        let body = DiskBody::new(Arc::new(file)).unwrap();
+        assert!(read(&body, 0..PIECE).await.unwrap() == content);
+    }
+
+    #[tokio::test]
+    async fn a_file_that_has_shrunk_is_an_error() {
+        let file = Arc::new(tempfile::tempfile().unwrap());
+        file.write_all_at(&[7; 1000], 0).unwrap();
+        let body = DiskBody::new(Arc::clone(&file)).unwrap();
+        file.set_len(600).unwrap();
+        assert!(matches!(read(&body, 0..1000).await, Err(FileError::Io(_))));
     }
 }

@@ -1,10 +1,12 @@
 //! The DHCP service with real clients, `dhclient` and `busybox udhcpc`, in network namespaces.
 
 use std::io::Read;
-use std::net::{Ipv4Addr, SocketAddrV6};
+use std::net::{Ipv4Addr, SocketAddrV6, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dhcproto::v4::{DhcpOption, Flags, Message, MessageType};
+use dhcproto::{Decodable, Encodable};
 use pxe::dhcp::driver::{self, DhcpHandle, DriverError, Replication};
 use pxe::dhcp::event::Counters;
 use pxe::dhcp::{LeaseRecord, LeaseState, MemberId, Stage, arp, interface::Interface};
@@ -31,6 +33,8 @@ enum Call {
     Counters(oneshot::Sender<Counters>),
     Leases(oneshot::Sender<Vec<LeaseRecord>>),
     Event(Stage, oneshot::Sender<Option<Ipv4Addr>>),
+    /// Answers, then blocks the node's thread until the sender of the second channel is dropped.
+    Pause(oneshot::Sender<()>, std::sync::mpsc::Receiver<()>),
     Stop,
 }
 
@@ -40,7 +44,7 @@ type Peers = Arc<std::sync::Mutex<Vec<mpsc::Sender<Call>>>>;
 impl Node {
     fn start(host: Host, address: Ipv4Addr, peers: Peers) -> Self {
         host.add_address(address);
-        let (calls, mut inbox) = mpsc::channel(64);
+        let (calls, mut inbox) = mpsc::channel(256);
         let (ready, started) = std::sync::mpsc::channel();
         let inside = host.clone();
         let thread = host.run(move || async move {
@@ -72,6 +76,10 @@ impl Node {
                         answer
                             .send(tokio::time::timeout(PATIENCE, found).await.expect("no such event"))
                             .unwrap();
+                    }
+                    Call::Pause(paused, resume) => {
+                        paused.send(()).unwrap();
+                        resume.recv().unwrap_err();
                     }
                     Call::Stop => break,
                 }
@@ -202,6 +210,49 @@ fn several_nodes_send_one_offer() {
     addresses.sort_unstable();
     addresses.dedup();
     assert_eq!(addresses.len(), clients.len());
+    nodes.into_iter().for_each(Node::stop);
+}
+
+#[test]
+fn a_late_node_does_not_repeat_the_offers_of_its_standby() {
+    const CLIENTS: u8 = 60;
+    let Some(mut lab) = Lab::new() else { return };
+    let nodes = nodes(&mut lab, 2);
+    let (late, standby) = (&nodes[0], &nodes[1]);
+    // The record of its own address makes the standby known as a node.
+    late.calls.blocking_send(Call::Merge(standby.ask(Call::Leases))).unwrap();
+    assert_eq!(late.counters().discovers, 0);
+    let host = lab.add_host("clients", 50);
+    host.add_address(Ipv4Addr::new(10, 9, 0, 50));
+    let socket = host.run(|| async { UdpSocket::bind("0.0.0.0:68").unwrap() }).join().unwrap();
+    socket.set_broadcast(true).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+
+    let (resume, resumed) = std::sync::mpsc::channel();
+    late.ask(|paused| Call::Pause(paused, resumed));
+    // The standby's offers queue up behind these packets.
+    for _ in 0..150 {
+        socket.send_to(b"noise", (late.address, 68)).unwrap();
+    }
+    for n in 0..CLIENTS {
+        let mut discover = Message::default();
+        discover.set_chaddr(&[2, 0, 0, 0, 1, n]).set_flags(Flags::default().set_broadcast());
+        discover.opts_mut().insert(DhcpOption::MessageType(MessageType::Discover));
+        socket.send_to(&discover.to_vec().unwrap(), "10.9.0.255:67").unwrap();
+    }
+    let mut buffer = [0; 1500];
+    for _ in 0..CLIENTS {
+        let length = socket.recv(&mut buffer).unwrap();
+        assert!(Message::from_bytes(&buffer[..length]).unwrap().opts().has_msg_type(MessageType::Offer));
+    }
+    assert!(standby.counters().standby_answers > 0);
+    drop(resume);
+
+    let end = Instant::now() + PATIENCE;
+    while late.counters().discovers < CLIENTS.into() {
+        assert!(Instant::now() < end, "{:?}", late.counters());
+    }
+    assert_eq!(late.counters().offers, 0);
     nodes.into_iter().for_each(Node::stop);
 }
 

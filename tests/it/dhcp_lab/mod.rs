@@ -91,6 +91,13 @@ impl Link {
                 .all(|node| responders(node).is_ok_and(|count| count + 1 == nodes.len()))
                 .then_some(())
         })?;
+        wait_until("the nodes have the leases of each other's addresses", PATIENCE, || {
+            let members = |node| {
+                let status = status(node).ok()?;
+                Some(status["leases"].as_array()?.iter().filter(|lease| lease["state"] == "member").count())
+            };
+            nodes.iter().all(|node| members(node) == Some(nodes.len())).then_some(())
+        })?;
         Ok(nodes)
     }
 

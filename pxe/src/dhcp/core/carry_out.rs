@@ -158,7 +158,7 @@ impl Core {
     }
 
     fn send(&mut self, packet: Vec<u8>, to: SocketAddrV4, from_port: u16) {
-        self.outputs.push_back(Output::Send { packet, to, from_port });
+        self.packets.push_back(Output::Send { packet, to, from_port });
     }
 
     /// Frees the address that this node offered, because the client took another server's offer.

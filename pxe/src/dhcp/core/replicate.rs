@@ -14,7 +14,7 @@ use super::super::rank::{MemberId, Ranking};
 use super::super::table::Merge;
 use super::super::time::Time;
 use super::standby::Server;
-use super::{Core, MAX_BATCH, MAX_MEMBERS, MEMBER_GRACE, Output};
+use super::{Core, MAX_BATCH, MAX_MEMBERS, MEMBER_GRACE};
 
 impl Core {
     /// Sets the live members; this node always counts.
@@ -155,7 +155,7 @@ impl Core {
             let stage = if own { Stage::OwnAddressLost } else { Stage::Conflict };
             let reason = Some(format!("{} has the stronger claim", keeper.holder));
             let event = BootEvent { address: Some(address), reason, ..BootEvent::new(stage, lease.holder) };
-            self.outputs.push_back(Output::Event(event));
+            self.events.push_back(event);
         }
     }
 

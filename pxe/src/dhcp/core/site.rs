@@ -133,7 +133,7 @@ impl Core {
         self.site.probes.push_back(xid);
         let packet = probe::discover(mac, xid, self.settings.config.fabric, self.settings.config.server);
         let to = SocketAddrV4::new(Ipv4Addr::BROADCAST, 67);
-        self.outputs.push_back(Output::Send { packet, to, from_port: 67 });
+        self.packets.push_back(Output::Send { packet, to, from_port: 67 });
     }
 
     /// Handles a probe; false if the packet is none. Nodes of the same fabric stay silent. Of another fabric the node
@@ -151,7 +151,7 @@ impl Core {
         if ClientKey::of(packet).is_some_and(|key| self.rank_in(link, &key) == 0) {
             let packet = probe::answer(packet, config.server, config.fabric);
             let to = SocketAddrV4::new(Ipv4Addr::BROADCAST, 68);
-            self.outputs.push_back(Output::Send { packet, to, from_port: 67 });
+            self.packets.push_back(Output::Send { packet, to, from_port: 67 });
         }
         self.note_fabric(server);
         true

@@ -70,7 +70,7 @@ impl Core {
             .filter_map(|index| served.pool.nth(index))
             .filter(|&address| !self.has_known_user(address))
             .collect();
-        self.outputs.extend(asked.into_iter().map(Output::Ask));
+        self.packets.extend(asked.into_iter().map(Output::Ask));
         let done = end >= size;
         self.sweep.cursor = if done { 0 } else { end };
         self.sweep.first_round = first && !done;
@@ -100,7 +100,7 @@ impl Core {
         }
         *count += 1;
         if *count <= MAX_ASKED {
-            self.outputs.push_back(Output::Ask(address));
+            self.packets.push_back(Output::Ask(address));
         }
     }
 

@@ -14,15 +14,13 @@ use tokio::io::Interest;
 use super::super::config::Mode;
 use super::super::core::Arrival;
 use super::super::interface::Interface;
-use super::super::packet_socket::{Frames, PacketSocket};
+use super::super::packet_socket::{Frames, PacketSocket, RECEIVE_BUFFER};
 use super::DriverError;
 use crate::bind::{self, BindError};
 
 /// Ports of DHCP servers and of PXE boot servers (RFC 2131 §4.1, PXE 2.1 §2.2.4).
 const SERVER_PORT: u16 = 67;
 const BOOT_SERVER_PORT: u16 = 4011;
-/// Size of the kernel's receive buffer: holds several thousand DISCOVERs.
-const RECEIVE_BUFFER: usize = 4 << 20;
 
 /// The bound UDP sockets. A process hands them over to its successor.
 #[derive(Debug)]

@@ -22,6 +22,8 @@ use crate::ra::{self, Solicitation};
 
 /// Most packets read from one socket at a time, so that a flood on one does not delay the others and the timer.
 const READS_PER_WAKE: usize = 32;
+/// Most replies of other servers read at a time to catch up with the link: a full receive buffer.
+const REPLY_BACKLOG: usize = 8192;
 
 pub(super) struct Task {
     core: Core,
@@ -33,7 +35,8 @@ pub(super) struct Task {
     start: Instant,
     /// Whether changes wait in the core because the replication channel is full.
     backlog: bool,
-    buffer: Vec<u8>,
+    request: Vec<u8>,
+    frame: Vec<u8>,
 }
 
 impl Task {
@@ -45,7 +48,6 @@ impl Task {
         records: mpsc::Sender<Vec<LeaseRecord>>,
         events: broadcast::Sender<BootEvent>,
     ) -> Self {
-        let buffer = vec![0; MAX_PACKET + 1];
         Self {
             core,
             interface,
@@ -55,7 +57,8 @@ impl Task {
             events,
             start: Instant::now(),
             backlog: false,
-            buffer,
+            request: vec![0; MAX_PACKET + 1],
+            frame: vec![0; MAX_PACKET + 1],
         }
     }
 
@@ -63,14 +66,11 @@ impl Task {
     /// late must not answer what another node has answered.
     pub(super) async fn run(mut self, cancel: CancellationToken) {
         loop {
-            self.carry_out();
+            self.carry_out(|core| Some(core.poll_output()));
             let deadline = self.core.deadline().map(|deadline| self.start + deadline.since_start());
             tokio::select! {
                 () = cancel.cancelled() => return,
-                _ = udp_readable(self.endpoints.server.as_ref()) => {
-                    self.read_frames(Frames::DhcpReplies);
-                    self.read_server(false);
-                }
+                _ = udp_readable(self.endpoints.server.as_ref()) => self.read_server(false),
                 _ = udp_readable(self.endpoints.boot.as_ref()) => self.read_server(true),
                 _ = packet_readable(self.endpoints.replies.as_ref()) => self.read_frames(Frames::DhcpReplies),
                 _ = packet_readable(self.endpoints.solicitations.as_ref()) => self.read_frames(Frames::Solicitations),
@@ -81,8 +81,9 @@ impl Task {
                     command(&mut self.core, now);
                 }
                 () = at(deadline) => {
-                    self.read_frames(Frames::DhcpReplies);
-                    self.core.handle_timeout(self.now());
+                    let now = self.now();
+                    self.read_replies(REPLY_BACKLOG);
+                    self.core.handle_timeout(now);
                 }
                 () = async { drop(self.records.reserve().await) }, if self.backlog => self.backlog = false,
             }
@@ -93,56 +94,64 @@ impl Task {
         Time::from_start(self.start.elapsed())
     }
 
+    /// Answers requests one by one. Sending may give the processor away for longer than a standby waits, so each
+    /// decision needs a new look at the replies.
     fn read_server(&mut self, boot: bool) {
-        let endpoint = if boot { &self.endpoints.boot } else { &self.endpoints.server };
-        let Some(endpoint) = endpoint else { return };
+        let mut budget = REPLY_BACKLOG;
         for _ in 0..READS_PER_WAKE {
-            match endpoint.try_receive(&mut self.buffer) {
-                Ok((length, arrival)) => {
-                    let now = self.now();
-                    self.core.handle_packet(now, self.buffer.get(..length).unwrap_or_default(), arrival);
-                }
-                Err(error) => return log_error(&error),
-            }
+            let endpoint = if boot { &self.endpoints.boot } else { &self.endpoints.server };
+            let Some(endpoint) = endpoint else { return };
+            let Ok((length, arrival)) = endpoint.try_receive(&mut self.request).inspect_err(log_error) else {
+                return;
+            };
+            budget -= self.read_replies(budget);
+            self.core.handle_packet(self.now(), self.request.get(..length).unwrap_or_default(), arrival);
+            self.carry_out(Core::poll_packet);
         }
     }
 
+    /// Reads up to `limit` replies of other servers. Returns how many there were.
+    fn read_replies(&mut self, limit: usize) -> usize {
+        (0..limit).map_while(|_| self.read_frame(Frames::DhcpReplies)).count()
+    }
+
     fn read_frames(&mut self, kind: Frames) {
+        (0..READS_PER_WAKE).try_for_each(|_| self.read_frame(kind));
+    }
+
+    /// Handles one frame; `None` if there is none.
+    fn read_frame(&mut self, kind: Frames) -> Option<()> {
         let socket = match kind {
-            Frames::DhcpReplies => &self.endpoints.replies,
-            Frames::Solicitations => &self.endpoints.solicitations,
-            Frames::Arp => &self.endpoints.arp,
+            Frames::DhcpReplies => self.endpoints.replies.as_ref()?,
+            Frames::Solicitations => self.endpoints.solicitations.as_ref()?,
+            Frames::Arp => self.endpoints.arp.as_ref()?,
         };
-        let Some(socket) = socket else { return };
-        for _ in 0..READS_PER_WAKE {
-            let frame = match socket.try_receive(&mut self.buffer) {
-                Ok(frame) => frame,
-                Err(error) => return log_error(&error),
-            };
-            let (now, packet) = (self.now(), self.buffer.get(..frame.length).unwrap_or_default());
-            match kind {
-                Frames::DhcpReplies => {
-                    let reply = udp_payload(packet).unwrap_or_default();
-                    if let Err(error) = self.core.observe_reply(now, reply) {
-                        tracing::trace!(%error, "a reply on the link is malformed");
-                    }
+        let frame = socket.try_receive(&mut self.frame).inspect_err(log_error).ok()?;
+        let (now, packet) = (self.now(), self.frame.get(..frame.length).unwrap_or_default());
+        match kind {
+            Frames::DhcpReplies => {
+                let reply = udp_payload(packet).unwrap_or_default();
+                if let Err(error) = self.core.observe_reply(now, reply) {
+                    tracing::trace!(%error, "a reply on the link is malformed");
                 }
-                Frames::Solicitations => {
-                    let Some(solicitation) = Solicitation::parse(packet) else { continue };
-                    if self.core.answers_solicitation(now, frame.source) {
-                        let answer = ra::advertise(self.interface.mac, frame.source, solicitation);
-                        if let Err(error) = socket.send(answer.to, &answer.packet) {
-                            tracing::debug!(%error, "a router advertisement cannot be sent");
-                        }
-                    }
-                }
-                Frames::Arp => {
-                    if let Some((address, by)) = arp::user(packet, self.interface.mac) {
-                        self.core.address_taken(now, address, Some(ClientKey::ethernet(by)));
+            }
+            Frames::Solicitations => {
+                if let Some(solicitation) = Solicitation::parse(packet)
+                    && self.core.answers_solicitation(now, frame.source)
+                {
+                    let answer = ra::advertise(self.interface.mac, frame.source, solicitation);
+                    if let Err(error) = socket.send(answer.to, &answer.packet) {
+                        tracing::debug!(%error, "a router advertisement cannot be sent");
                     }
                 }
             }
+            Frames::Arp => {
+                if let Some((address, by)) = arp::user(packet, self.interface.mac) {
+                    self.core.address_taken(now, address, Some(ClientKey::ethernet(by)));
+                }
+            }
         }
+        Some(())
     }
 
     fn ask(&self, address: std::net::Ipv4Addr) {
@@ -152,10 +161,10 @@ impl Task {
         }
     }
 
-    /// Carries out the output of the core until it only waits.
-    fn carry_out(&mut self) {
-        loop {
-            match self.core.poll_output() {
+    /// Carries out what `poll` returns, until the core only waits.
+    fn carry_out(&mut self, poll: impl Fn(&mut Core) -> Option<Output>) {
+        while let Some(output) = poll(&mut self.core) {
+            match output {
                 Output::Send { packet, to, from_port } => self.send(&packet, to, from_port),
                 Output::Ask(address) => self.ask(address),
                 Output::Event(event) => {

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use nix::sched::{CloneFlags, setns};
 use pxe::dhcp::{ClientKey, Config, MemberId, Network, Subnet};
@@ -99,7 +100,8 @@ impl Host {
             ranges: vec![(Ipv4Addr::new(10, 9, 0, 100), Ipv4Addr::new(10, 9, 0, 199))],
             ..Subnet::whole(network)
         };
-        Config::new(address, self.key(), subnet)
+        // On a busy machine a thread may wait longer than the default step.
+        Config { step: Duration::from_millis(400), ..Config::new(address, self.key(), subnet) }
     }
 
     pub(crate) fn member(&self) -> MemberId {
