@@ -117,21 +117,21 @@ fn header(
     for address in [ciaddr, yiaddr, siaddr, packet.giaddr] {
         bytes.extend_from_slice(&address.octets());
     }
-    put_text(bytes, packet.chaddr(), 16);
-    put_text(bytes, if serves { settings.server_name.as_bytes() } else { &[] }, 64);
+    put_text::<16>(bytes, packet.chaddr());
+    put_text::<64>(bytes, if serves { settings.server_name.as_bytes() } else { &[] });
     let file = boot_file.filter(|file| file.len() <= MAX_FILE_FIELD).unwrap_or_default();
-    put_text(bytes, file.as_bytes(), 128);
+    put_text::<128>(bytes, file.as_bytes());
     bytes.extend_from_slice(&MAGIC);
 }
 
-/// Appends a field of `width` bytes, padded with zeros.
-fn put_text(bytes: &mut Vec<u8>, text: &[u8], width: usize) {
-    let end = bytes.len() + width;
-    bytes.extend_from_slice(text.get(..width).unwrap_or(text));
-    bytes.resize(end, 0);
+/// Appends a field of `WIDTH` bytes, padded with zeros.
+fn put_text<const WIDTH: usize>(bytes: &mut Vec<u8>, text: &[u8]) {
+    let mut field = [0; WIDTH];
+    field.iter_mut().zip(text).for_each(|(to, from)| *to = *from);
+    bytes.extend_from_slice(&field);
 }
 
-/// Appends options to a reply.
+/// Appends options to a reply. Inlining saves calls of `memcpy`, which musl runs slowly for a few bytes.
 struct Options<'a> {
     bytes: &'a mut Vec<u8>,
     /// The places of options that are left out if the reply gets too long.
@@ -139,10 +139,12 @@ struct Options<'a> {
 }
 
 impl Options<'_> {
+    #[inline]
     fn needed(&mut self, code: OptionCode, value: &[u8]) {
         write_option(self.bytes, code.into(), value);
     }
 
+    #[inline]
     fn optional(&mut self, code: impl Into<u8>, value: &[u8]) {
         let start = self.bytes.len();
         write_option(self.bytes, code.into(), value);
@@ -161,16 +163,19 @@ impl Options<'_> {
 }
 
 /// Appends an option; splits values of more than 255 bytes (RFC 3396).
-fn write_option(bytes: &mut Vec<u8>, code: u8, value: &[u8]) {
-    let (mut part, mut rest) = value.split_at(value.len().min(MAX_PART));
-    loop {
-        bytes.extend_from_slice(&[code, u8::try_from(part.len()).unwrap_or(u8::MAX)]);
-        bytes.extend_from_slice(part);
-        if rest.is_empty() {
-            return;
-        }
-        (part, rest) = rest.split_at(rest.len().min(MAX_PART));
+#[inline]
+fn write_option(bytes: &mut Vec<u8>, code: u8, mut value: &[u8]) {
+    while let Some((part, rest @ [_, ..])) = value.split_at_checked(MAX_PART) {
+        write_part(bytes, code, part);
+        value = rest;
     }
+    write_part(bytes, code, value);
+}
+
+#[inline]
+fn write_part(bytes: &mut Vec<u8>, code: u8, part: &[u8]) {
+    bytes.extend_from_slice(&[code, u8::try_from(part.len()).unwrap_or(u8::MAX)]);
+    bytes.extend_from_slice(part);
 }
 
 /// Adds all options except the relay's.

@@ -86,8 +86,8 @@ impl Core {
 
     /// Probes an address that is about to be offered, if it may be in use.
     pub(super) fn probe_if_in_doubt(&mut self, address: Ipv4Addr, holder: &Holder) {
-        let stale = self.table.occupancy(address, holder, self.now) != Occupancy::Free;
-        if self.sweep.next.is_some() && (stale || self.sweep.first_round) {
+        let stale = || self.table.occupancy(address, holder, self.now) != Occupancy::Free;
+        if self.sweep.next.is_some() && (self.sweep.first_round || stale()) {
             self.ask(address);
         }
     }
