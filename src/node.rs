@@ -400,10 +400,12 @@ impl Node {
                 swarm: self.join.swarm.clone(),
                 events: self.join.events.clone(),
             };
-            let handle = dhcp.start(&mut self.sockets, &self.stop_dhcp).await?;
+            let handle = dhcp.start(&mut self.sockets, &self.stop_dhcp)?;
             handle.merge(std::mem::take(&mut self.leases)).await?;
             self.join.view.update(|facts| facts.dhcp = Some((Arc::clone(&handle), identity)));
             drop(changes);
+            // From now on the service gets new records. If the table were read earlier, those in between would be lost.
+            handle.merge(boot::leases(&self.join.swarm.records(boot::LEASES).await)).await?;
             self.join.describe(|me| me.boots = true).await;
             handle.set_members(boot::responders(&self.join.view.members())).await?;
             self.dhcp = Some(handle);

@@ -40,8 +40,8 @@ pub(crate) struct Dhcp<'a> {
 }
 
 impl Dhcp<'_> {
-    /// Starts the service with the leases that the swarm knows.
-    pub(crate) async fn start(
+    /// Starts the service, without leases.
+    pub(crate) fn start(
         self,
         sockets: &mut Sockets,
         stop: &CancellationToken,
@@ -53,11 +53,8 @@ impl Dhcp<'_> {
             keep(sockets, bound).context("cannot duplicate a socket")?;
         }
         tokio::spawn(forward(stages, self.events));
-        let handle = Arc::new(handle);
-        let known = leases(&self.swarm.records(LEASES).await);
-        handle.merge(known).await?;
-        tokio::spawn(replicate(replication, self.swarm.clone()));
-        Ok(handle)
+        tokio::spawn(replicate(replication, self.swarm));
+        Ok(Arc::new(handle))
     }
 }
 
