@@ -200,11 +200,12 @@ const VERSION: &str = "1";
 /// Kernel arguments of lab images: console on the first serial port, events on the second, systemd's messages in the
 /// kernel's log (on the console a login prompt would break them), and the hash of the root for the tests to check.
 ///
-/// The last line turns off hardening that is slow under emulation. Random addresses cost most: QEMU translates the same
-/// libraries again for every process.
+/// The last two lines turn off hardening and accounting that are slow under emulation. Random addresses cost most: QEMU
+/// translates the same libraries again for every process.
 const LAB_CMDLINE: &str = "console=ttyS0 net.ifnames=0 systemd.log_target=kmsg printk.devkmsg=on \
      bootfabric.events=/dev/ttyS1 bootfabric.hash=yes \
-     norandmaps mitigations=off init_on_alloc=0 cryptomgr.notests";
+     norandmaps mitigations=off init_on_alloc=0 cryptomgr.notests randomize_kstack_offset=off hardened_usercopy=off \
+     tsc=reliable psi=0 audit=0 cgroup.memory=nokmem,nosocket systemd.mask=e2scrub_reap.service";
 
 fn run(command: &mut Command) -> anyhow::Result<()> {
     let output = command.output().with_context(|| format!("cannot run {:?}", command.get_program()))?;
