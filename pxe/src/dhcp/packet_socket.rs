@@ -9,7 +9,7 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
 use nix::errno::Errno;
 use nix::libc;
-use nix::sys::socket::{LinkAddr, MsgFlags, SockaddrLike, bind, recvfrom, sendto};
+use nix::sys::socket::{LinkAddr, MsgFlags, SockaddrLike, bind, recvfrom, sendto, setsockopt, sockopt};
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -17,7 +17,7 @@ use tokio::io::unix::AsyncFd;
 use super::interface::Interface;
 
 /// Size of the kernel's receive buffers for requests and for replies: each holds several thousand.
-pub(super) const RECEIVE_BUFFER: usize = 4 << 20;
+const RECEIVE_BUFFER: usize = 4 << 20;
 
 /// The frames that a socket receives.
 #[derive(Debug, Clone, Copy)]
@@ -54,7 +54,7 @@ impl PacketSocket {
             Socket::new(Domain::PACKET, Type::DGRAM.nonblocking().cloexec(), Some(Protocol::from(0)))?;
         socket.attach_filter(frames.filter())?;
         if matches!(frames, Frames::DhcpReplies) {
-            socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
+            enlarge_buffer(&socket)?;
         }
         bind(socket.as_raw_fd(), &link_address(interface.index, protocol, [0; 6])?)?;
         if let Some(group) = frames.group() {
@@ -167,6 +167,12 @@ const ARP: &[SockFilter] =
 fn register(socket: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: an OwnedFd is open and stays the same descriptor for as long as it lives, and the AsyncFd owns it.
     unsafe { AsyncFd::register(socket) }.map_err(Into::into)
+}
+
+/// Sets the receive buffer to [`RECEIVE_BUFFER`]. Without `CAP_NET_ADMIN`, `net.core.rmem_max` limits it.
+pub(super) fn enlarge_buffer(socket: &impl AsFd) -> nix::Result<()> {
+    setsockopt(socket, sockopt::RcvBufForce, &RECEIVE_BUFFER)
+        .or_else(|_| setsockopt(socket, sockopt::RcvBuf, &RECEIVE_BUFFER))
 }
 
 /// Makes a link-layer socket address.

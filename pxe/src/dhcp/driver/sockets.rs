@@ -8,13 +8,12 @@ use nix::libc;
 use nix::sys::socket::{
     ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, sendmsg, setsockopt, sockopt,
 };
-use socket2::SockRef;
 use tokio::io::Interest;
 
 use super::super::config::Mode;
 use super::super::core::Arrival;
 use super::super::interface::Interface;
-use super::super::packet_socket::{Frames, PacketSocket, RECEIVE_BUFFER};
+use super::super::packet_socket::{Frames, PacketSocket, enlarge_buffer};
 use super::DriverError;
 use crate::bind::{self, BindError};
 
@@ -66,7 +65,7 @@ fn bind_port(interface: &Interface, port: u16) -> Result<UdpSocket, BindError> {
     let socket = bind::udp(address, Some(&interface.name))?;
     let prepare = || {
         socket.set_broadcast(true)?;
-        SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER)?;
+        enlarge_buffer(&socket)?;
         socket.into_std()
     };
     prepare().map_err(|source| BindError::new(bind::Transport::Udp, address, Some(&interface.name), source))

@@ -4,6 +4,7 @@ use std::future::pending;
 use std::io;
 
 use tokio::sync::{broadcast, mpsc};
+use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -67,6 +68,8 @@ impl Task {
     pub(super) async fn run(mut self, cancel: CancellationToken) {
         loop {
             self.carry_out(|core| Some(core.poll_output()));
+            // Under a flood a socket is always readable, and other tasks must still run.
+            consume_budget().await;
             let deadline = self.core.deadline().map(|deadline| self.start + deadline.since_start());
             tokio::select! {
                 () = cancel.cancelled() => return,
