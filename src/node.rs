@@ -406,8 +406,9 @@ impl Node {
             drop(changes);
             // From now on the service gets new records. If the table were read earlier, those in between would be lost.
             handle.merge(boot::leases(&self.join.swarm.records(boot::LEASES).await)).await?;
-            self.join.describe(|me| me.boots = true).await;
             handle.set_members(boot::responders(&self.join.view.members())).await?;
+            // This changes the members, so the service gets the list again, even if the one above was out of date.
+            self.join.describe(|me| me.boots = true).await;
             self.dhcp = Some(handle);
         }
         self.join.view.update(|facts| facts.serves_boot = true);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use fabric::id::ObjectId;
-use fabric::trust::{ConfigurationFiles, Settings, SignedSettings, decode_configuration};
+use fabric::trust::{ConfigurationFiles, Head, Settings, SignedSettings, decode_configuration};
 
 use super::join::Join;
 use crate::configuration::Configuration;
@@ -68,7 +68,7 @@ impl Join {
         Ok(())
     }
 
-    /// Fetches, checks, stores and applies the signed settings `id`.
+    /// Fetches, checks, stores and applies the signed settings `id`, unless newer ones arrive meanwhile.
     pub(super) async fn apply_settings(&self, id: ObjectId) -> anyhow::Result<()> {
         let settings = SignedSettings::decode(&self.object(id).await?)?.verify(&self.trust_root)?;
         let files = match settings.configuration {
@@ -80,7 +80,8 @@ impl Join {
             "whether a fabric is private never changes: make another fabric"
         );
         let _changes = self.view.changing_settings().await;
-        if self.view.settings_id() == Some(id) {
+        let is_replaced = self.swarm.heads(|heads| heads.object(Head::CONFIG)) != Some(id);
+        if is_replaced || self.view.settings_id() == Some(id) {
             return Ok(());
         }
         let generation = settings.generation;

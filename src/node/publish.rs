@@ -28,11 +28,14 @@ impl Join {
         let added = adding.await??;
         self.swarm.put_heads(&signed).await?;
 
+        // So that an older table never replaces a newer one.
+        let changes = self.view.changing_settings().await;
         let (store, heads) = (self.store.clone(), self.swarm.heads(Heads::clone));
         let config = heads.object(Head::CONFIG);
         let own = self.view.release().map(|known| known.id);
         let in_use: Vec<ObjectId> = self.view.images_in_use().into_iter().flatten().chain(own).collect();
         let kept = tokio::task::spawn_blocking(move || keep(&store, trust_root, &heads, &in_use)).await??;
+        drop(changes);
         for blob in &kept.removed {
             self.exchange.forget(*blob).await;
         }
