@@ -15,6 +15,7 @@ use super::hosts::HOST_KEYS;
 use super::join::Join;
 use super::machine_states::{self, STATES};
 use super::members;
+use super::rollout::HOLDS;
 use super::view::Member;
 use crate::event::Event;
 
@@ -45,7 +46,7 @@ pub(super) async fn run(mut peering: Peering, node: Join) {
                 if records.iter().any(|record| record.topic == HOST_KEYS) {
                     node.host_keys.notify_one();
                 }
-                if records.iter().any(|record| record.topic == STATES) {
+                if records.iter().any(|record| matches!(record.topic, STATES | HOLDS)) {
                     node.steps.notify_one();
                 }
                 if machine_states::contradict(&records, &node.view) {

@@ -23,6 +23,8 @@ use crate::rollout::{HEAD, KnownRollout, Mac, Rollout, State, Steps};
 pub(super) const HOLDS: u8 = 4;
 /// How long a member's hold lasts unless an operator intervenes.
 const HOLD: Duration = Duration::from_secs(3600);
+/// Interval between checks whether a hold has expired, which no event reports.
+const HOLD_CHECK: Duration = Duration::from_secs(10);
 /// Prefix of the store's own heads that keep the objects of rollouts.
 const KEPT: &str = "rollout.";
 /// Minimum interval between scans of all machine states: thousands may change at once.
@@ -75,7 +77,9 @@ impl Join {
                 let states = machine_states::all(&self.swarm).await;
                 self.view.set_steps(self.believable(&states));
             }
+            let is_held = self.view.facts().rollouts.values().any(|known| known.is_held);
             tokio::select! {
+                () = sleep(HOLD_CHECK), if is_held => {}
                 () = self.steps.notified() => {}
                 changed = changes.changed() => if changed.is_err() { return },
             }

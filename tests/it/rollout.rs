@@ -6,6 +6,7 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::process::Output;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -50,6 +51,7 @@ pub(crate) struct Cluster {
     pub(crate) machines: Vec<Machine>,
     /// Environment variables for commands on the machines.
     environment: Vec<(&'static str, PathBuf)>,
+    private: bool,
 }
 
 impl Cluster {
@@ -59,17 +61,36 @@ impl Cluster {
         environment: impl FnOnce(&Link) -> Vec<(&'static str, PathBuf)>,
     ) -> anyhow::Result<Option<Self>> {
         let Some(link) = Link::new(name)? else { return Ok(None) };
-        let home = link.make_home(name, POOL)?;
+        let environment = environment(&link);
+        Self::start(link, count, environment, false).map(Some)
+    }
+
+    fn start(
+        link: Link,
+        count: u8,
+        environment: Vec<(&'static str, PathBuf)>,
+        private: bool,
+    ) -> anyhow::Result<Self> {
+        let mut init = vec!["--pool", POOL];
+        init.extend(private.then_some("--private"));
+        let home = link.make_home_with("cluster", &init)?;
         put_version(&home, "2")?;
         let origin = link.start("origin", 250, &home, &[])?;
-        let environment = environment(&link);
-        let mut cluster = Self { link, home, origin, machines: Vec::new(), environment };
+        let mut cluster = Self { link, home, origin, machines: Vec::new(), environment, private };
         cluster.operate(&["image", "release", "test@1"])?;
         for number in 1..=count {
             let address = Ipv4Addr::new(10, 77, 0, number);
             let host = cluster.link.host(&format!("m{number:02}"), &format!("{address}/22"))?;
             let release = cluster.booted_by(cluster.origin.address, &host)?;
             let agent = cluster.boot(&host, address, &release, vec![cluster.origin.address])?;
+            if private {
+                wait_until("the machine to be admitted", PATIENCE, || {
+                    cluster
+                        .operate(&["member", "admit", "--waiting"])
+                        .ok()
+                        .filter(|admitted| admitted.contains(host.name()))
+                })?;
+            }
             cluster.machines.push(Machine { host, address, agent, release });
         }
         let listed = || -> anyhow::Result<usize> {
@@ -85,7 +106,7 @@ impl Cluster {
             listed().is_ok_and(|running| running == usize::from(count)).then_some(())
         })
         .with_context(|| format!("{:?} of {count}", listed()))?;
-        Ok(Some(cluster))
+        Ok(cluster)
     }
 
     /// Runs a command of the operator.
@@ -137,6 +158,7 @@ impl Cluster {
             store: file("store"),
             state: file("state"),
             events: Some(host.events_path().into()),
+            private: self.private,
             ..NodeConfig::booted(host.name(), host.interface(), host.mac().to_string(), trust_root)
         };
         stage.write(&file("stage"))?;
@@ -178,13 +200,21 @@ impl Cluster {
 
     /// Whether the node on `host` knows that the machine `name` is rebooting.
     fn knows_as_restarting(&self, host: &Host, name: &str) -> bool {
+        self.shown_by(host).iter().any(|machine| machine["name"] == name && machine["state"] == "restarting")
+    }
+
+    /// Runs a command on a machine, which has no operator's key.
+    fn run_on(&self, host: &Host, arguments: &[&str]) -> std::io::Result<Output> {
         let state = self.link.lab.directory().join(format!("{}.state", host.name()));
-        let mut ask = host.command(env!("CARGO_BIN_EXE_bootfabric"));
-        let output = ask.args(["rollout", "status", "--json", "--state"]).arg(state).output();
+        host.command(env!("CARGO_BIN_EXE_bootfabric")).args(arguments).arg("--state").arg(state).output()
+    }
+
+    /// Returns the machines that `rollout status` shows on `host`.
+    fn shown_by(&self, host: &Host) -> Vec<serde_json::Value> {
+        let output = self.run_on(host, &["rollout", "status", "--json"]);
         let text = output.map(|output| output.stdout).unwrap_or_default();
         let rollouts: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
-        let machines = rollouts[0]["machines"].as_array().into_iter().flatten();
-        machines.into_iter().any(|machine| machine["name"] == name && machine["state"] == "restarting")
+        rollouts[0]["machines"].as_array().cloned().unwrap_or_default()
     }
 
     fn half(&self, of: impl Fn(usize) -> bool) -> Vec<&Port> {
@@ -294,4 +324,25 @@ fn machines_take_their_turns_through_two_splits() -> anyhow::Result<()> {
 #[ignore = "soak: the same with 64 machines takes more than two minutes of both processors"]
 fn soak_sixty_four_machines_take_their_turns_through_two_splits() -> anyhow::Result<()> {
     through_two_splits("rollout64", 64)
+}
+
+#[test]
+fn other_nodes_learn_that_a_member_has_paused_a_rollout() -> anyhow::Result<()> {
+    let Some(link) = Link::new("paused")? else { return Ok(()) };
+    let cluster = Cluster::start(link, 2, Vec::new(), true)?;
+    let (one, other) = (&cluster.machines[0].host, &cluster.machines[1].host);
+    let shows = |host: &Host, field: &str, text: &str| {
+        let has = |machine: &serde_json::Value| machine[field].as_str().is_some_and(|all| all.contains(text));
+        wait_until(text, PATIENCE, || cluster.shown_by(host).iter().any(has).then_some(()))
+            .with_context(|| format!("{:?}", cluster.shown_by(host)))
+    };
+    // Nobody restarts the first machine, so no later step wakes the nodes.
+    cluster.start_rollout(1, &[])?;
+    for host in [one, other] {
+        shows(host, "state", "restarting")?;
+        shows(host, "state", "staged")?;
+    }
+    let hold = cluster.run_on(one, &["rollout", "hold"])?;
+    ensure!(hold.status.success(), "{hold:?}");
+    shows(other, "why", "until the rollout is resumed")
 }

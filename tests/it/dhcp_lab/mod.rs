@@ -48,10 +48,14 @@ impl Link {
 
     /// Makes the operator's directory of a new fabric, with a small release.
     pub(crate) fn make_home(&self, name: &str, pool: &str) -> anyhow::Result<PathBuf> {
+        self.make_home_with(name, &["--pool", pool])
+    }
+
+    /// The same with these arguments of `bootfabric init`.
+    pub(crate) fn make_home_with(&self, name: &str, more: &[&str]) -> anyhow::Result<PathBuf> {
         let home = self.lab.directory().join(format!("{name}.home"));
         let mut init = Command::new(env!("CARGO_BIN_EXE_bootfabric"));
-        init.args(["init", "--name", name, "--subnet", "10.77.0.0/22", "--pool", pool, "--fabric"])
-            .arg(&home);
+        init.args(["init", "--name", name, "--subnet", "10.77.0.0/22", "--fabric"]).arg(&home).args(more);
         let output = init.output()?;
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         put_image(&home)?;
