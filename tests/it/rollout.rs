@@ -342,6 +342,9 @@ fn other_nodes_learn_that_a_member_has_paused_a_rollout() -> anyhow::Result<()> 
         shows(host, "state", "restarting")?;
         shows(host, "state", "staged")?;
     }
+    let timeline = cluster.link.lab.timeline();
+    let mut events = timeline.subscribe_from(timeline.next_index());
+    wait_until("the nodes to be idle", PATIENCE, || events.next_within(RETRY).is_none().then_some(()))?;
     let hold = cluster.run_on(one, &["rollout", "hold"])?;
     ensure!(hold.status.success(), "{hold:?}");
     shows(other, "why", "until the rollout is resumed")
