@@ -72,7 +72,7 @@ impl std::fmt::Debug for Bitfield {
 }
 
 impl Bitfield {
-    /// Returns a set without any of `len` chunks.
+    /// Returns an empty set for a blob of `len` chunks.
     #[must_use]
     pub fn empty(len: u32) -> Self {
         Self { len, ones: 0, words: vec![0; (len as usize).div_ceil(64)] }
@@ -155,7 +155,7 @@ impl Bitfield {
         self.ones -= self.change(chunks, |word, mask| word & !mask);
     }
 
-    /// Changes the bits of `chunks` word by word and returns how many are different now.
+    /// Changes the bits of `chunks` word by word and returns how many bits changed.
     fn change(&mut self, chunks: Range<u32>, change: impl Fn(u64, u64) -> u64) -> u32 {
         let chunks = chunks.start..chunks.end.min(self.len);
         if chunks.is_empty() {
@@ -196,7 +196,7 @@ impl Bitfield {
             let mut rest = word;
             std::iter::from_fn(move || {
                 let bit = rest.trailing_zeros();
-                // The lowest bit that is set, cleared; none is left of zero.
+                // Clears the lowest set bit; the iteration ends when no bit is set.
                 rest &= rest.checked_sub(1)?;
                 Some(index * 64 + bit)
             })
@@ -220,7 +220,7 @@ impl Bitfield {
     }
 }
 
-/// Joins ascending chunk numbers to runs.
+/// Joins ascending chunk numbers into runs.
 fn consecutive(chunks: impl Iterator<Item = u32>) -> impl Iterator<Item = Range<u32>> {
     let mut chunks = chunks.peekable();
     std::iter::from_fn(move || {
@@ -233,7 +233,7 @@ fn consecutive(chunks: impl Iterator<Item = u32>) -> impl Iterator<Item = Range<
     })
 }
 
-/// Returns the bits of word `index` that lie in `chunks`, which has chunks in that word.
+/// Returns the bits of word `index` that lie in `chunks`. The range must overlap that word.
 fn mask(index: u32, chunks: &Range<u32>) -> u64 {
     let first = index.saturating_mul(64);
     let low = chunks.start.saturating_sub(first);

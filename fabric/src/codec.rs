@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 /// Why a value cannot be encoded or decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// The bytes are not such a value.
+    /// The bytes do not encode the expected value.
     #[error("malformed {what}")]
     Malformed {
         /// The expected value.

@@ -32,7 +32,7 @@ pub struct BlobRef {
     pub blob: BlobId,
     /// Length in bytes.
     pub size: u64,
-    /// The object from which the [`BlobIndex`] comes.
+    /// The object that contains the [`BlobIndex`], or the index of its index blob.
     pub index: ObjectId,
 }
 

@@ -1,4 +1,4 @@
-//! Digests of a table that is divided into buckets: two replicas find their differences cheaply.
+//! Per-bucket digests of a table, with which two replicas find their differences cheaply.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +24,7 @@ impl Digests {
         usize::try_from(Hash::of(key).first_bits() >> 58).unwrap_or(0)
     }
 
-    /// Adds or removes an entry, which `digest` stands for.
+    /// Adds or removes an entry by XORing its `digest` into the bucket of `key`.
     pub(crate) fn flip(&mut self, key: &(impl AsRef<[u8]> + ?Sized), digest: u64) {
         if let Some(bucket) = self.0.get_mut(Self::bucket(key.as_ref())) {
             *bucket ^= digest;
@@ -36,7 +36,7 @@ impl Digests {
         self.0.iter().zip(theirs.0).map(|(ours, theirs)| *ours != theirs).collect()
     }
 
-    /// Combines them to one number for the whole table.
+    /// Combines the digests into one number for the whole table.
     pub(crate) fn fold(&self) -> u64 {
         self.0.iter().zip(1u64..).fold(0, |sum, (digest, n)| sum ^ digest.wrapping_mul(2 * n + 1))
     }

@@ -1,19 +1,19 @@
 //! Fetches blobs in chunks from many peers at once, and serves them meanwhile.
 //!
-//! Owns the plan of every transfer between nodes and the transports that carry it. Never stores a byte: that is the
-//! [`store`](crate::store)'s part, which verifies each chunk before it keeps it. [`driver`] describes the path of a
-//! chunk from a peer to the disk.
+//! Owns the plan of every transfer between nodes and the transports that carry it. It stores nothing itself: the
+//! [`store`](crate::store) verifies and writes each chunk. [`driver`] describes the path of a chunk from a peer to the
+//! disk.
 //!
 //! | module | owns |
 //! |---|---|
 //! | [`message`] | the messages between neighbours |
-//! | [`core`] | the pure state machine: availability, choice, pace, offers |
+//! | [`core`] | the pure state machine: availability, scheduling, rates, offers |
 //! | [`source`], [`http`] | the trait that fetches bytes, and its HTTP client |
 //! | [`fallback`] | the choice between two routes to one peer |
 //! | [`ban`] | the reasons for a ban, and its proof |
 //! | [`driver`] | the task around the core, and the handle to it |
 //! | [`sim`] | many cores in virtual time |
-//! | [`event`] | events for programs and people |
+//! | [`event`] | the events of the exchange |
 
 pub mod ban;
 pub mod core;

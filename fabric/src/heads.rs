@@ -1,7 +1,7 @@
 //! Core: the table of signed [heads](crate::trust::Head), which all nodes of a fabric have in common.
 //!
-//! Of several heads with one name the one with the highest generation counts. If two operators sign the same generation
-//! at once, a withdrawal counts, else the higher hash. So all nodes end with the same table, whatever the order,
+//! Of several heads with one name the one with the highest generation wins. If two operators sign the same generation
+//! at once, a withdrawal wins, else the higher hash. So all nodes end with the same table, whatever the order,
 //! repetition or loss of messages, and a node never returns to an older generation. Only operators can add to it.
 //!
 //! Owns no objects, sockets or files. The store keeps the table across restarts, and the swarm replicates it.
@@ -14,33 +14,33 @@ use crate::digests::Digests;
 use crate::id::{Hash, NodeId, ObjectId};
 use crate::trust::{Grant, Head, SignedHead, TrustError, TrustRoot};
 
-/// Most names that begin with each word, 0.7 KiB each. Only operators can fill the table.
-fn most(kind: &str) -> usize {
+/// Returns the maximum number of names of one kind. Each takes 0.7 KiB, and only operators can fill the table.
+fn max_names(kind: &str) -> usize {
     match kind {
         "config" => 1,
         "image" => 1024,
         "version" => 4096,
         "member" => MAX_MEMBERS,
-        // Of a later version of the program.
+        // A kind from a later version of the program.
         _ => 4096,
     }
 }
 
-/// Most members of a private fabric: the machines of a large cluster, and names that were withdrawn.
+/// Maximum number of members of a private fabric: enough for a large cluster plus withdrawn names.
 pub const MAX_MEMBERS: usize = 16_384;
 
 /// Why a head is not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum HeadError {
     /// The swarm belongs to no fabric, so nobody may sign.
-    #[error("there is no fabric here whose operators could sign")]
+    #[error("cannot accept a signed head: this node belongs to no fabric")]
     NoFabric,
     /// No operator of the fabric signed it, or it cannot be read.
     #[error(transparent)]
     Trust(#[from] TrustError),
     /// A newer head with this name is known.
     #[error(
-        "generation {newest} of `{name}` is known: another operator was quicker, so look at it and try again"
+        "generation {newest} of `{name}` already exists: another operator was quicker. Review that change and try again"
     )]
     Superseded {
         /// The name.
@@ -49,12 +49,12 @@ pub enum HeadError {
         newest: u64,
     },
     /// There are too many names.
-    #[error("there are {most} names of the kind `{kind}`, which is the most: use a withdrawn one again")]
+    #[error("the limit of {max} names of the kind `{kind}` is reached: reuse a withdrawn name")]
     Full {
         /// The first word of the name.
         kind: String,
         /// The bound.
-        most: usize,
+        max: usize,
     },
     /// The swarm has shut down.
     #[error("the node has shut down")]
@@ -62,7 +62,7 @@ pub enum HeadError {
 }
 
 impl HeadError {
-    /// Whether only a hostile peer passes such a head on. One that cannot be read may have a later format.
+    /// Whether only a hostile peer would forward such a head. An unreadable head may just have a later format.
     #[must_use]
     pub fn is_offence(&self) -> bool {
         use TrustError::{BadGrant, BadSignature, OtherFabric};
@@ -110,7 +110,7 @@ impl Heads {
         Self { trust_root: Some(trust_root), ..Self::default() }
     }
 
-    /// Returns a table with the valid ones among `signed`, such as those that a store kept.
+    /// Returns a table with the valid heads among `signed`, for example those saved in a store.
     #[must_use]
     pub fn of(trust_root: TrustRoot, signed: &[Bytes]) -> Self {
         let mut heads = Self::new(trust_root);
@@ -128,7 +128,7 @@ impl Heads {
     /// [`HeadError`].
     pub fn merge(&mut self, bytes: &[u8]) -> Result<Option<&KnownHead>, HeadError> {
         let id = ObjectId(Hash::of(bytes));
-        // Most are known already, and verifying signatures is expensive.
+        // Most heads are known already, and verifying signatures is expensive.
         if self.ids.contains(&id) {
             return Ok(None);
         }
@@ -140,7 +140,7 @@ impl Heads {
         {
             return Err(HeadError::Superseded { name: claimed.name, newest: known.head.generation });
         }
-        let verified = signed.verify_by(&trust_root, &mut self.grant)?;
+        let verified = signed.verify_cached(&trust_root, &mut self.grant)?;
         let new = KnownHead {
             head: verified.statement,
             operator_name: verified.operator_name,
@@ -165,11 +165,11 @@ impl Heads {
     }
 
     fn check_room(&self, kind: &str) -> Result<(), HeadError> {
-        let most = most(kind);
-        if self.names.len() < most || self.below(&format!("{kind}/")).count() < most {
+        let max = max_names(kind);
+        if self.names.len() < max || self.below(&format!("{kind}/")).count() < max {
             return Ok(());
         }
-        Err(HeadError::Full { kind: kind.to_owned(), most })
+        Err(HeadError::Full { kind: kind.to_owned(), max })
     }
 
     fn remove(&mut self, name: &str) {
@@ -187,7 +187,7 @@ impl Heads {
         self.names.get(name)
     }
 
-    /// Returns the object that the name means now.
+    /// Returns the object that the name currently points to.
     #[must_use]
     pub fn object(&self, name: &str) -> Option<ObjectId> {
         self.get(name)?.head.object()
@@ -199,15 +199,15 @@ impl Heads {
         self.get(name).map_or(1, |known| known.head.generation.saturating_add(1))
     }
 
-    /// Returns how far the table has come: the sum of all generations, memberships aside. A table with a lower epoch lacks
-    /// something that one with a higher epoch has.
+    /// Returns the sum of the generations of all heads except memberships.
+    /// A table with a lower epoch lacks a head that a table with a higher epoch has.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         let others = self.names.values().filter(|known| known.head.membership().is_none());
         others.fold(0, |sum, known| sum.saturating_add(known.head.generation))
     }
 
-    /// Returns all heads whose names begin with `prefix`, by name.
+    /// Returns all heads whose names begin with `prefix`, sorted by name.
     pub fn below(&self, prefix: &str) -> impl Iterator<Item = &KnownHead> {
         self.names
             .range(prefix.to_owned()..)
@@ -215,7 +215,7 @@ impl Heads {
             .map(|(_, known)| known)
     }
 
-    /// Returns all signed heads by name.
+    /// Returns all signed heads, sorted by name.
     pub fn signed(&self) -> impl Iterator<Item = &Bytes> {
         self.names.values().map(|known| &known.bytes)
     }
@@ -249,7 +249,7 @@ impl Heads {
         let heads = self.names.iter().map(|(name, known)| (Digests::bucket(name.as_bytes()), &known.bytes));
         let mut heads: Vec<_> =
             heads.filter(|(bucket, _)| differs.get(*bucket).copied().unwrap_or(false)).collect();
-        // Bucket by bucket: a large table travels in parts, and each part must make some buckets equal.
+        // Sorted by bucket: a large table is sent in parts, and each part must make some buckets equal.
         heads.sort_by_key(|(bucket, _)| *bucket);
         heads.into_iter().map(|(_, bytes)| bytes)
     }
@@ -324,7 +324,7 @@ pub(crate) mod tests {
         let forged = heads.merge(&head(&eve, "config", Some(hash(1)), 9)).unwrap_err();
         assert!(forged.is_offence(), "{forged}");
         assert!(!heads.merge(b"BFSIGNED").unwrap_err().is_offence());
-        for n in 0..most("image") {
+        for n in 0..max_names("image") {
             heads.merge(&head(&ann, &format!("image/{n}/x"), Some(hash(1)), 1)).unwrap();
         }
         let full = heads.merge(&head(&ann, "image/one-more/x", Some(hash(1)), 1));

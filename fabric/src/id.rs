@@ -39,7 +39,7 @@ impl Hash {
         u64::from_be_bytes([a, b, c, d, e, f, g, h])
     }
 
-    /// Returns the first ten digits, for people.
+    /// Returns the first ten hexadecimal digits, for display.
     #[must_use]
     pub fn short(&self) -> String {
         hex::encode(&self.0[..5])

@@ -8,12 +8,12 @@
 //! | [`whole_file`] | writing files that a crash cannot leave half-written |
 //! | [`content`] | cutting blobs into chunks, the index of a blob |
 //! | [`trust`] | keys, signatures, releases |
-//! | [`heads`] | the table of signed heads: what operators say |
+//! | [`heads`] | the table of heads that operators have signed |
 //! | [`store`] | verified bytes on disk or in RAM |
 //! | [`exchange`] | fetching blobs from many peers at once |
 //! | [`swarm`] | peers, messages, members, replicated records, over libp2p |
 //! | [`tls`] | encrypted transfers between nodes of a private fabric |
-//! | [`peering`] | the connection of swarm and exchange |
+//! | [`peering`] | the glue between swarm and exchange |
 
 pub mod bitfield;
 pub mod codec;

@@ -1,7 +1,7 @@
 //! Connects the swarm and the exchange of a node: each peer of the swarm is a neighbour of the exchange.
 //!
 //! Owns the routes to a peer's chunks: HTTP, or TLS in a private fabric, and the swarm's own streams where that does
-//! not work. Messages take no detour: each session of the swarm delivers them to the exchange, which sends its own
+//! not work. Messages bypass this module: each session of the swarm delivers them to the exchange, which sends its own
 //! directly.
 //!
 //! Has no task: the caller of [`Peering::next`] drives it.
@@ -54,9 +54,10 @@ impl Peering {
         (exchange.clone(), Self { swarm, swarm_events, exchange, exchange_events, rack })
     }
 
-    /// Waits for the next event and does what it means for the other side; `None` when the swarm has ended.
+    /// Waits for the next event of the swarm or the exchange and applies it to the other; `None` when the swarm has
+    /// ended.
     ///
-    /// **Must be called again promptly**: everything of the swarm waits behind its events. Cancel safe until an event
+    /// **Must be called again promptly**: the swarm stalls while its events are not read. Cancel safe until an event
     /// arrives.
     pub async fn next(&mut self) -> Option<PeeringEvent> {
         loop {

@@ -10,7 +10,7 @@
 //! | `blobs/BLOB` | a complete blob, read-only |
 //! | `partial/BLOB.data` | an incomplete blob: a sparse file of the full length |
 //! | `partial/BLOB.have` | journal of the chunks in it, appended after they were written |
-//! | `indexes/BLOB` | the id of the object from which the blob's index comes: the index, or that of its index blob |
+//! | `indexes/BLOB` | the id of the object with the blob's index, or with the index of its index blob |
 //! | `objects/OBJECT` | small files named by their hash: indexes, signed releases and settings |
 //! | `heads/NAME` | the id of the object that has this name |
 //! | `signed-heads` | the signed heads of the fabric ([`crate::heads`]) |
@@ -20,8 +20,8 @@
 //! | `builds/` | stores of images that are being built, each with its own lock |
 //!
 //! **Crashes.** A chunk is verified before it is written, and recorded in the journal after. If the program is killed,
-//! no chunk is lost whose `write_run` returned: the kernel still writes the page cache. After a power loss bytes may be
-//! missing that the journal lists, so every chunk in the journal of a partial blob is hashed again when the store is
+//! no chunk is lost once `write_run` has returned: the kernel still writes the page cache. After a power loss, chunks
+//! in the journal may be missing, so every chunk in the journal of a partial blob is hashed again when the store is
 //! opened. A blob gets its final name when all its bytes are on the device ([`StoreOptions::durable`]). Complete blobs
 //! are not hashed at every start; [`Store::verify`] does that, and makes a damaged blob a partial one that keeps its
 //! good chunks. Small files are written under another name, flushed and renamed.
@@ -71,7 +71,7 @@ use std::time::Duration;
 pub use blob::Blob;
 pub use dir::Space;
 pub use error::{StoreError, WriteError};
-pub use gc::{Freed, GcReport, Kept};
+pub use gc::{FreedItem, GcReport, KeptItem};
 pub use heads::REMOVED;
 pub use item::{Item, Root};
 pub use objects::MAX_OBJECT;
@@ -84,7 +84,7 @@ use blocking::blocking;
 use dir::Dir;
 use parking_lot::Mutex;
 
-/// Most blobs in a store: enough for a hundred images, and below the usual limit of 1024 open files.
+/// Maximum number of blobs in a store: enough for a hundred images, and below the usual limit of 1024 open files.
 pub const MAX_BLOBS: usize = 512;
 
 /// What to do when another process has the store open.
@@ -97,7 +97,7 @@ pub enum LockMode {
 }
 
 /// Lists the blobs that an object names; objects that are indexes are never passed.
-/// After an error nothing is removed as garbage.
+/// If it fails, no garbage is removed.
 pub type References = fn(&[u8]) -> Result<Vec<BlobRef>, Box<dyn std::error::Error + Send + Sync>>;
 
 /// How to open a store.
@@ -144,7 +144,7 @@ struct Shared {
     /// The limit in the file `limit`.
     limit: Mutex<Option<u64>>,
     /// The limit of this process.
-    limit_here: Option<u64>,
+    process_limit: Option<u64>,
 }
 
 /// Describes one blob in a listing.
@@ -176,11 +176,11 @@ impl Store {
         blocking(|| {
             let dir = Arc::new(Dir::open(path, options)?);
             let blobs = open::load_blobs(&dir)?;
-            Self::over(dir, blobs, options)
+            Self::from_parts(dir, blobs, options)
         })
     }
 
-    fn over(
+    fn from_parts(
         dir: Arc<Dir>,
         blobs: BTreeMap<BlobId, Arc<Blob>>,
         options: StoreOptions,
@@ -194,7 +194,7 @@ impl Store {
             references: options.references,
             recent: Mutex::default(),
             limit,
-            limit_here: options.limit,
+            process_limit: options.limit,
         };
         Ok(Self { shared: Arc::new(shared) })
     }
@@ -245,7 +245,7 @@ impl Store {
         self.shared.blobs.lock().get(id).cloned()
     }
 
-    /// Lists all blobs by id.
+    /// Lists all blobs, sorted by id.
     #[must_use]
     pub fn blobs(&self) -> Vec<BlobInfo> {
         let blobs: Vec<_> = self.shared.blobs.lock().values().cloned().collect();

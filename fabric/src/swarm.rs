@@ -30,7 +30,7 @@
 //!
 //! # Fairness
 //! Every bounded table and queue that others can fill gives each IP address a share (`fair`), so that one machine with
-//! many keys does not keep the others out. Replicated records are the exception: they are not signed yet.
+//! many keys does not keep the others out. The table of replicated records gives each author a share instead.
 //!
 //! # Cost
 //! Measured with fifty nodes at rest, 38 neighbours each (`tests/it/swarm_rest.rs`): 1.75 kB/s per node, both
@@ -135,7 +135,7 @@ pub enum SwarmEvent {
     Records(Vec<Record>),
     /// The live members changed; including this node, sorted by id.
     Members(Arc<[MemberInfo]>),
-    /// Signed heads that are new to this node: keep [`SwarmHandle::heads`].
+    /// Signed heads that are new to this node. The reader should save [`SwarmHandle::heads`].
     Heads(Vec<Head>),
     /// An event of a private fabric's admission.
     Admission(AdmissionEvent),
@@ -153,7 +153,7 @@ pub enum SwarmEvent {
 /// Why the swarm cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// A library refuses its settings.
+    /// A library rejects its settings.
     #[error(transparent)]
     Build(#[from] BuildError),
     /// The address cannot be listened on.
@@ -171,7 +171,7 @@ pub enum StartError {
     #[error("the description of this node is not valid")]
     Me(#[from] MemberError),
     /// Too many first peers.
-    #[error("{given} first peers are given, at most {max} are allowed")]
+    #[error("too many first peers: {given}, at most {max} are allowed")]
     FirstPeers {
         /// The number given.
         given: usize,
@@ -193,8 +193,8 @@ impl Swarm {
         driver::start(config, None).await
     }
 
-    /// Starts the swarm of a private fabric, which only members can join: nodes with a `member/…` head. `bulk_port` is the
-    /// port of this node's bulk service, 0 if it has none.
+    /// Starts the swarm of a private fabric, which only members can join: nodes with a `member/…` head. `bulk_port` is
+    /// the port of this node's bulk service, 0 if it has none.
     ///
     /// # Errors
     /// [`StartError`] if the node cannot listen or the configuration is refused.

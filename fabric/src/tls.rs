@@ -43,7 +43,7 @@ impl TlsServer {
     /// Creates the server of the node with `key`.
     ///
     /// # Errors
-    /// [`TlsError`]: an error in this program.
+    /// [`TlsError`], which indicates a bug in this program.
     pub fn new(key: &NodeKey) -> Result<Self, TlsError> {
         let resolver = AlwaysResolvesServerRawPublicKeys::new(Arc::new(key::certified(key)));
         let mut config =
@@ -68,7 +68,7 @@ impl TlsServer {
 /// Creates a source that fetches from the bulk service at `address`, with a peer's `access`. Needs a tokio runtime.
 ///
 /// # Errors
-/// [`TlsError`]: an error in this program.
+/// [`TlsError`], which indicates a bug in this program.
 pub fn source(address: IpAddr, access: &BulkAccess) -> Result<HttpSource, TlsError> {
     let secure = Arc::new(TlsClient::new(access.key)?);
     Ok(HttpSource::private((address, access.port).into(), TlsAccess { secure, token: access.token.reveal() }))
@@ -82,7 +82,7 @@ impl TlsClient {
     /// Creates a client that connects only to the node with this key.
     ///
     /// # Errors
-    /// [`TlsError`]: an error in this program.
+    /// [`TlsError`], which indicates a bug in this program.
     pub fn new(peer: NodePublicKey) -> Result<Self, TlsError> {
         let mut config =
             ClientConfig::builder_with_details(provider::provider(), Arc::new(provider::NoClock))
@@ -155,7 +155,8 @@ mod tests {
     #[tokio::test]
     async fn a_server_without_the_secret_key_is_refused() {
         let (key, other) = (NodeKey::generate(), NodeKey::generate());
-        let resolver = AlwaysResolvesServerRawPublicKeys::new(Arc::new(key::shown_as(&other, key.public())));
+        let resolver =
+            AlwaysResolvesServerRawPublicKeys::new(Arc::new(key::presenting(&other, key.public())));
         let config = ServerConfig::builder_with_details(provider::provider(), Arc::new(provider::NoClock))
             .with_protocol_versions(&[&TLS13])
             .unwrap()

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use tempfile::{Builder, NamedTempFile};
 
-/// Writes `bytes` to the file `path` in place of what is there; `mode` is subject to the umask.
+/// Writes `bytes` to the file `path`, replacing any existing file; `mode` is subject to the umask.
 ///
 /// # Errors
 /// If the file cannot be written: then the old one is unchanged.
@@ -19,7 +19,7 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
 /// Writes `bytes` to the new file `path`; `mode` is subject to the umask.
 ///
 /// # Errors
-/// [`io::ErrorKind::AlreadyExists`] if there is such a file, or any other error of writing.
+/// [`io::ErrorKind::AlreadyExists`] if there is such a file, or any other I/O error.
 pub fn create(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     write_beside(path, bytes, mode)?.persist_noclobber(path)?;
     sync_parent(path)

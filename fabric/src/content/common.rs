@@ -3,7 +3,7 @@
 //! One search answers two questions: which chunks to copy instead of fetching them ([`shared_runs`]), and how large the
 //! download of a blob is if others are in the store ([`Difference`]). It sorts the numbers of the wanted chunks by hash
 //! and looks up the chunks of the others. That takes 16 bytes for each wanted chunk, however large the store is. Equal
-//! chunks are found together, so an index that repeats one chunk a million times costs no more than another.
+//! chunks are found together, so an index that repeats one chunk a million times costs no more than any other.
 
 use serde::Serialize;
 
@@ -13,13 +13,13 @@ use crate::bitfield::Run;
 use crate::id::ChunkId;
 
 /// The longest run of chunks copied at a time, in bytes.
-/// Like the longest request to a peer: copying can be stopped soon and needs little memory.
+/// As long as the longest request to a peer, so that a copy can be cancelled quickly and needs little memory.
 pub const MAX_SHARED_RUN: u64 = 1 << 20;
 
 /// Consecutive chunks of a blob that are also consecutive in another blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SharedRun {
-    /// The number of the other blob, in the given order.
+    /// The position of the other blob in the list given to [`shared_runs`].
     pub source: usize,
     /// Number of the first chunk in the other blob.
     pub first: u32,
@@ -130,14 +130,14 @@ impl std::ops::AddAssign for Difference {
     }
 }
 
-/// The place of a chunk: its number in one of the other blobs.
+/// The location of a chunk: its number in one of the other blobs.
 #[derive(Debug, Clone, Copy)]
 struct ChunkLocation {
     source: u32,
     at: u32,
 }
 
-/// Returns for each chunk of `wanted` its first place in `held`; `None` for those that are not `missing`.
+/// Returns for each chunk of `wanted` its first location in `held`; `None` for those that are not `missing`.
 fn search(
     wanted: &BlobIndex,
     missing: impl Fn(&u32) -> bool,
@@ -153,7 +153,7 @@ fn search(
         for &at in sorted.iter().skip(start).take_while(|&&at| key(at) == searched) {
             match places.get_mut(at as usize) {
                 Some(unfound @ None) => *unfound = Some(place),
-                // Equal chunks are found together: if the first has a place, all have.
+                // Equal chunks are found together: if the first has a location, so do the rest.
                 Some(Some(_)) | None => break,
             }
         }
@@ -161,7 +161,7 @@ fn search(
     places
 }
 
-/// Returns the key by which two chunks are equal.
+/// Returns the key by which chunks are compared.
 fn key(chunk: &Chunk) -> (ChunkId, u32) {
     (chunk.id, chunk.len)
 }

@@ -6,8 +6,8 @@
 //! as a whole, so cuts between frames separate changed from unchanged bytes. Four bytes that only look like the
 //! beginning of a frame do no harm.
 //!
-//! The sizes are part of the content format: with others the same bytes have another index, and two such indexes share
-//! few chunks. `docs/benchmarks.md` has the measurements behind them.
+//! The sizes are part of the content format: other sizes give the same bytes a different index, which shares few chunks
+//! with this one. `docs/benchmarks.md` has the measurements behind them.
 
 use fastcdc::v2020::FastCDC;
 use memchr::memmem;
@@ -19,7 +19,7 @@ pub const MIN_CHUNK: usize = 8 * 1024;
 /// With smaller chunks versions share more, but each chunk costs 36 bytes of index.
 pub const AVERAGE_CHUNK: usize = 32 * 1024;
 
-/// Longest chunk in bytes: what a peer can waste with one bad chunk.
+/// Longest chunk in bytes: the most traffic that one bad chunk can waste.
 pub const MAX_CHUNK: usize = 128 * 1024;
 
 /// Shortest chunk before a frame in bytes: smaller frames stay together.
@@ -55,7 +55,7 @@ impl CutRule {
     pub const FORMAT: Self =
         Self { min: MIN_CHUNK, average: AVERAGE_CHUNK, max: MAX_CHUNK, min_frame: Some(MIN_FRAME_CHUNK) };
 
-    /// Like [`cut`], by this rule.
+    /// Like [`cut`], but uses this rule.
     pub fn cut(&self, bytes: &[u8], end: bool, lengths: &mut Vec<u32>) -> usize {
         let gear = FastCDC::new(bytes, self.min, self.average, self.max);
         let searched = if self.min_frame.is_some() { bytes } else { &[] };

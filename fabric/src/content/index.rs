@@ -30,15 +30,15 @@ const ENTRY: usize = 32 + 4;
 /// The largest blob in bytes: far above any root filesystem, and far below any overflow.
 pub const MAX_BLOB: u64 = 64 << 30;
 
-/// Most chunks of a blob. Its index then has 72 MiB. Enough for [`MAX_BLOB`] at the mean size of FastCDC's chunks, or a
-/// root filesystem of some 25 GiB.
+/// Maximum number of chunks in a blob, which makes an index of 72 MiB. Enough for [`MAX_BLOB`] at the mean size of
+/// FastCDC's chunks, or for a root filesystem of about 25 GiB.
 pub const MAX_CHUNKS: u32 = 2 << 20;
 
 /// Length of the longest encoded index in bytes.
 pub(super) const MAX_INDEX: u64 = HEADER as u64 + MAX_CHUNKS as u64 * ENTRY as u64;
 
-/// Length of the longest index that is an object, in bytes: that of a file of 18 MB. When many machines begin a blob at
-/// once, each gets the object from the one node that has it, so a longer one would delay them all.
+/// Length of the longest index that is an object, in bytes: enough for a file of 18 MB. When many machines start a
+/// download at once, all get the object from the one node that has it, so a longer one would delay them all.
 pub const MAX_INDEX_OBJECT: usize = 16 * 1024;
 
 /// An entry of an index.
@@ -62,7 +62,7 @@ pub struct Chunk {
 }
 
 impl Chunk {
-    /// Returns the chunk's bytes in the blob.
+    /// Returns the chunk's byte range in the blob.
     #[must_use]
     pub fn range(&self) -> Range<u64> {
         self.offset..self.offset + u64::from(self.len)
@@ -82,11 +82,11 @@ pub enum IndexError {
         version: u8,
     },
     /// The encoding is too short or too long.
-    #[error("the index has {actual} bytes instead of the {promised} that its header gives")]
+    #[error("the index has {actual} bytes instead of the {expected} that its header declares")]
     Length {
         /// Length according to the header.
-        promised: u64,
-        /// Real length.
+        expected: u64,
+        /// Actual length.
         actual: usize,
     },
     /// The blob is too large.
@@ -109,7 +109,7 @@ pub enum IndexError {
         /// Its length in bytes.
         len: u32,
     },
-    /// The index is valid, but of another blob.
+    /// The index is valid, but describes another blob.
     #[error(
         "expected the index of blob {wanted}, got that of {found}: ask another peer, or sign the release again"
     )]
@@ -124,7 +124,7 @@ pub enum IndexError {
     Sum {
         /// The sum of the lengths.
         sum: u64,
-        /// The size that the index gives.
+        /// The size that the index declares.
         size: u64,
     },
 }
@@ -143,12 +143,12 @@ pub struct BlobIndex {
     index_blob: Option<BlobId>,
 }
 
-/// What the object that [`BlobRef::index`] names contains.
+/// The content of the object [`BlobRef::index`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IndexObject {
     /// The index.
     Index(BlobIndex),
-    /// The index of the index blob: fetch that, then [decode](BlobRef::index_in) the index in it.
+    /// The index of the index blob: fetch that blob, then [decode](BlobRef::index_in) the index in it.
     IndexBlob(BlobIndex),
 }
 
@@ -212,8 +212,8 @@ impl BlobIndex {
         let (count, entries) = rest.split_first_chunk::<4>().ok_or(IndexError::NotAnIndex)?;
         let (size, count) = (u64::from_le_bytes(*size), u32::from_le_bytes(*count) as usize);
         if entries.len() != count * ENTRY {
-            let promised = HEADER as u64 + count as u64 * ENTRY as u64;
-            return Err(IndexError::Length { promised, actual: bytes.len() });
+            let expected = HEADER as u64 + count as u64 * ENTRY as u64;
+            return Err(IndexError::Length { expected, actual: bytes.len() });
         }
         let entries = entries.chunks_exact(ENTRY).filter_map(|entry| {
             let (id, rest) = entry.split_first_chunk::<32>()?;
@@ -228,10 +228,10 @@ impl BlobIndex {
         Ok(index)
     }
 
-    /// Decodes the index that the blob of this index contains, whose content should be `bytes`.
+    /// Decodes the index in `bytes`, the content of the index blob that `self` describes.
     ///
     /// # Errors
-    /// [`IndexError`] if they are not its content, or not a valid index.
+    /// [`IndexError`] if `bytes` are not the content of that blob, or not a valid index.
     pub(crate) fn decode_inner(&self, bytes: &[u8]) -> Result<Self, IndexError> {
         let inner = Self::decode(bytes)?;
         if inner.object.0 != self.blob.0 {
@@ -306,7 +306,7 @@ impl BlobIndex {
         Some(Chunk { id, offset, len: u32::try_from(end - offset).unwrap_or(u32::MAX) })
     }
 
-    /// Returns where chunk number `chunk` begins; the size of the blob beyond the end.
+    /// Returns the offset of chunk number `chunk`, or the size of the blob if there is no such chunk.
     pub(crate) fn offset(&self, chunk: u32) -> u64 {
         match chunk.checked_sub(1) {
             Some(before) => self.ends.get(before as usize).copied().unwrap_or(self.size()),
@@ -319,7 +319,7 @@ impl BlobIndex {
         (0..self.count()).filter_map(|chunk| self.entry(chunk))
     }
 
-    /// Returns the bytes of the chunks of `run`; `None` if the run is empty or not within the blob.
+    /// Returns the byte range of the chunks of `run`; `None` if the run is empty or not within the blob.
     #[must_use]
     pub fn byte_range(&self, run: Run) -> Option<Range<u64>> {
         let last = run.first.checked_add(run.count.checked_sub(1)?)?;

@@ -47,7 +47,7 @@ fn each_kind_of_damage_has_its_error() {
     assert_eq!(with(0, b"ELF"), IndexError::NotAnIndex);
     assert_eq!(with(7, b"2"), IndexError::Version { version: b'2' });
     assert_eq!(with(40, &[31]), IndexError::Sum { sum: 30, size: 31 });
-    assert_eq!(with(48, &[3]), IndexError::Length { promised: 160, actual: 124 });
+    assert_eq!(with(48, &[3]), IndexError::Length { expected: 160, actual: 124 });
     assert!(matches!(with(48, &[0xff; 4]), IndexError::Length { .. }));
     assert_eq!(with(HEADER + 32, &[0]), IndexError::ChunkLength { chunk: 0, len: 0 });
     assert_eq!(with(HEADER + 34, &[2]), IndexError::ChunkLength { chunk: 0, len: 0x2_000a });

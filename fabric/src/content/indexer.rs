@@ -1,8 +1,8 @@
 //! Computes the index of a blob in one pass over its bytes.
 //!
-//! Large blobs take three threads, which end before the call returns: the caller's reads and cuts, one hashes chunks,
-//! one hashes the whole blob. Blocks wait in channels of [`QUEUE`] entries, so that ten blocks of memory suffice for
-//! any blob.
+//! Large blobs take three threads, which end before the call returns: the calling thread reads and cuts, one hashes
+//! the chunks, and one hashes the whole blob. Blocks wait in channels of [`QUEUE`] entries, so that ten blocks of
+//! memory suffice for any blob.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ const BLOCK: usize = 1 << 20;
 const _: () =
     assert!(BLOCK >= 2 * MAX_CHUNK, "a block must hold a chunk and the bytes that its cut depends on");
 
-/// Blocks in the queue of each hashing thread: enough to bridge delays of the disk.
+/// Blocks in the queue of each hashing thread: enough to absorb disk latency.
 const QUEUE: usize = 3;
 
 /// Bytes of a blob and their cuts, for the hashing threads.
@@ -34,7 +34,7 @@ pub fn index_bytes(bytes: &[u8]) -> Result<BlobIndex, IndexError> {
     BlobIndex::new(BlobId(Hash::of(bytes)), &entries_of(bytes))
 }
 
-/// Computes the index of an index blob, which is always one object: a thousandth of an index is short.
+/// Computes the index of an index blob, which is always one object: it is about a thousandth of that blob.
 pub(crate) fn index_of_index(bytes: &[u8]) -> Result<BlobIndex, IndexError> {
     BlobIndex::one_object(BlobId(Hash::of(bytes)), &entries_of(bytes))
 }

@@ -11,7 +11,7 @@ pub struct BadChunk {
     pub blob: BlobId,
     /// The chunk's number.
     pub chunk: u32,
-    /// The hash that the blob's index gives.
+    /// The hash in the blob's index.
     pub expected: Hash,
     /// The hash of the bytes received.
     pub got: Hash,
@@ -20,7 +20,7 @@ pub struct BadChunk {
 /// The reason for a ban.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ban {
-    /// The reason, in words.
+    /// A human-readable reason.
     pub why: String,
     /// The proof, if the peer sent a bad chunk.
     pub proof: Option<BadChunk>,

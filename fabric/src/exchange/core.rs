@@ -1,20 +1,20 @@
 //! The exchange's core: a pure state machine that decides which peer to ask for which chunks.
 //!
-//! Owns what the neighbours hold, what is missing, which requests are under way, and what to tell whom. Never touches a
-//! socket, a clock, a runtime or a byte of content: inputs are method calls that carry `now`, outputs are drained with
-//! [`Core::poll`] after each input until it returns `None`; then [`Core::deadline`] says when to call [`Core::tick`]. A
-//! core with the same seed and inputs gives the same outputs.
+//! Tracks the neighbours' chunks, the missing chunks, the requests under way and the pending announcements. Never
+//! touches a socket, a clock, a runtime or a byte of content: inputs are method calls that carry `now`, outputs are
+//! drained with [`Core::poll`] after each input until it returns `None`; then [`Core::deadline`] says when to call
+//! [`Core::tick`]. A core with the same seed and inputs gives the same outputs.
 //!
 //! It trusts no message: lengths and numbers are checked against the blob's index, each neighbour's messages have a
-//! bounded share of the CPU time, and what does not fit is counted as an offence. A neighbour that sends a bad chunk or
+//! bounded share of the CPU time, and an invalid message counts as an offence. A neighbour that sends a bad chunk or
 //! commits too many offences is removed and reported to be banned.
 //!
 //! | file | concept |
 //! |---|---|
 //! | [`grid`] | cells: the unit in which chunks are requested and counted |
-//! | `view`, `blob` | the chunks that one neighbour holds; those that this node and all neighbours hold |
+//! | `view`, `blob` | the chunks of one neighbour; the chunks of this node and of all neighbours |
 //! | `peer`, `rate` | the speed of a neighbour, and whether it may be asked |
-//! | `picker`, `fetch`, `schedule` | which cell, which requests are under way, which neighbour |
+//! | `picker`, `fetch`, `schedule` | the choice of a cell, the requests under way, the choice of a neighbour |
 //! | `imports`, `importing` | which cells must come from other racks, and which node of this rack fetches them |
 //! | `rank` | rendezvous hashing |
 //! | `governor`, `announce` | how a seeder serves a flash crowd; when to announce new cells |
@@ -70,10 +70,10 @@ pub use review::{Review, ShareReport};
 use rng::Rng;
 pub use time::Time;
 
-/// Where a neighbour stands.
+/// The location of a neighbour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PeerHint {
-    /// It stands in another rack: asked only for chunks that nobody in our rack holds or is fetching already.
+    /// Whether it is in another rack. Then it is asked only for chunks that no node of our rack holds or is fetching.
     pub far: bool,
     /// A number that all neighbours of one rack have in common. A seeder gives each rack an equal part of its first
     /// copy, so that no rack has to give the others more than its links carry.
@@ -96,7 +96,7 @@ pub enum Priority {
 pub enum Output {
     /// Fetch these bytes from the peer, then report with [`Core::stored`] and [`Core::finished`].
     Request {
-        /// Names the request.
+        /// The request's id.
         id: RequestId,
         /// The peer to ask.
         peer: NodeId,
@@ -126,7 +126,7 @@ pub enum Output {
 #[derive(Debug)]
 pub struct Core {
     rng: Rng,
-    /// The key by which the neighbours know this node, and the number that stands for it in [`rank`].
+    /// The key by which the neighbours know this node, and the number that represents it in [`rank`].
     me: NodeId,
     name: u64,
     peers: BTreeMap<Slot, Peer>,
@@ -142,10 +142,10 @@ pub struct Core {
     /// Bytes under way, over all peers, and how fast they come.
     in_flight: u64,
     rate: Rate,
-    /// The latest time given.
+    /// The latest time passed in.
     seen: Time,
-    /// When the last neighbour has finished its rest.
-    resting: Time,
+    /// When the last backoff of a neighbour ends.
+    backoff_until: Time,
     outputs: VecDeque<Output>,
 }
 
@@ -169,7 +169,7 @@ impl Core {
             in_flight: 0,
             rate: Rate::default(),
             seen: Time::default(),
-            resting: Time::default(),
+            backoff_until: Time::default(),
             outputs: VecDeque::new(),
         }
     }
@@ -185,7 +185,7 @@ impl Core {
             Some(&slot) => {
                 if let Some(peer) = self.peers.get_mut(&slot) {
                     peer.hint = hint;
-                    peer.rests_until = Time::default();
+                    peer.backoff_until = Time::default();
                 }
                 slot
             }
@@ -205,7 +205,7 @@ impl Core {
         self.schedule(now);
     }
 
-    /// Removes a neighbour. Its requests are made to others.
+    /// Removes a neighbour. Its pending requests go to other neighbours.
     pub fn peer_down(&mut self, now: Time, key: NodeId) {
         let Some(&slot) = self.slots.get(&key) else { return };
         self.remove_peer(now, slot);
@@ -317,7 +317,7 @@ impl Core {
         self.schedule(now);
     }
 
-    /// Returns when [`Core::tick`] is due; `None` while nothing waits for time.
+    /// Returns when [`Core::tick`] is due; `None` if no timer is pending.
     #[must_use]
     pub fn deadline(&self) -> Option<Time> {
         let blobs =

@@ -9,13 +9,13 @@
 //! 6. `driver/transfer.rs` gives the bytes to the store (`Transfer::store`).
 //! 7. `store/blob.rs` hashes each chunk and writes those that match the index (`Blob::write_run`). **Chunks are
 //!    verified here.**
-//! 8. `driver/task.rs` reports the chunks kept and how the request ended (`Task::landed`).
-//! 9. `core/requests.rs` books the result (`Core::stored`, `Core::finished`); `core/spread.rs` announces the chunks to
-//!    the peers.
+//! 8. `driver/task.rs` reports the chunks kept and how the request ended (`Task::transfer_ended`).
+//! 9. `core/requests.rs` records the result (`Core::stored`, `Core::finished`); `core/spread.rs` announces the chunks
+//!    to the peers.
 //!
 //! # Tasks
-//! - *exchange*, one, spawned by [`Exchange::start`]: owns the core, feeds it and does what it says. Ends when the last
-//!   [`ExchangeHandle`] is gone or after [`ExchangeHandle::shutdown`].
+//! - *exchange*, one, spawned by [`Exchange::start`]: owns the core, feeds it and carries out its outputs. Ends when
+//!   the last [`ExchangeHandle`] is gone or after [`ExchangeHandle::shutdown`].
 //! - *transfer*, one for each request under way, owned by the exchange task. The core bounds their number. Cancelling
 //!   one stops the download; a write that has begun is finished and reported, so the core never misses chunks that were
 //!   kept.
@@ -56,9 +56,9 @@ pub use fetch::Fetch;
 pub use handle::ExchangeHandle;
 pub use progress::{FetchError, Progress};
 
-/// Commands in the queue.
+/// Capacity of the command queue.
 const COMMANDS: usize = 64;
-/// Messages of neighbours in the queue: a few for each.
+/// Capacity of the queue for messages of neighbours: a few per neighbour.
 const MESSAGES: usize = 256;
 /// Events that a slow reader may lag behind.
 const EVENTS: usize = 1024;
@@ -82,7 +82,7 @@ pub trait Messenger: Send + Sync + 'static {
 /// What the exchange has done so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
-    /// For each blob known.
+    /// The state of each known blob.
     pub blobs: Vec<BlobReport>,
     /// Verified bytes fetched from each neighbour.
     pub peers: BTreeMap<NodeId, u64>,

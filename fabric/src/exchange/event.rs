@@ -6,20 +6,20 @@ use crate::id::{BlobId, Hash, NodeId};
 /// An event of the exchange.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ExchangeEvent {
-    /// Chunks that other blobs of the store had were verified and copied; they are not fetched.
+    /// Chunks were verified and copied from other blobs of the store instead of being fetched.
     Reused {
         /// The blob.
         blob: BlobId,
         /// Bytes copied.
         bytes: u64,
     },
-    /// A request failed or was cancelled; another peer will be asked.
+    /// A request failed or timed out; another peer will be asked.
     RequestFailed {
         /// The blob.
         blob: BlobId,
         /// The peer that failed.
         peer: NodeId,
-        /// The reason, in words.
+        /// A human-readable reason.
         why: String,
     },
     /// A peer sent a chunk whose hash is wrong.
@@ -30,7 +30,7 @@ pub enum ExchangeEvent {
         peer: NodeId,
         /// The chunk's number.
         chunk: u32,
-        /// The hash that the blob's index gives.
+        /// The hash in the blob's index.
         expected: Hash,
         /// The hash of the bytes received.
         got: Hash,
@@ -39,16 +39,16 @@ pub enum ExchangeEvent {
     PeerBanned {
         /// The peer.
         peer: NodeId,
-        /// The reason, in words.
+        /// A human-readable reason.
         why: String,
     },
-    /// Requests to a peer take another route than before, and it answers them.
+    /// The route to a peer has changed, and the peer answers on the new route.
     RouteChanged {
         /// The peer.
         peer: NodeId,
         /// The new route.
         route: Route,
-        /// The reason, in words.
+        /// A human-readable reason.
         why: String,
     },
     /// A fetch has stalled because no neighbour holds some missing chunks: more peers are needed. Repeated every 2 s.

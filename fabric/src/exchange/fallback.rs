@@ -20,7 +20,7 @@ use super::core::Time;
 use super::event::ExchangeEvent;
 use super::source::{ChunkSource, Route, SourceError};
 use crate::id::{BlobId, NodeId};
-use choice::{Ask, Ending, RouteChoice, Way};
+use choice::{Attempt, Outcome, RouteChoice, RouteId};
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -85,11 +85,11 @@ impl ChunkSource for FallbackSource {
         self.probe_first(blob, bytes.start);
         // If this future is dropped, the sink is empty.
         let mut buffer = std::mem::take(sink);
-        let mut waiting = Waiting { shared, ask: shared.choice.lock().begin(shared.now()), over: false };
+        let mut waiting = Waiting { shared, attempt: shared.choice.lock().begin(shared.now()), over: false };
         loop {
             let came = buffer.len() as u64;
             let rest = bytes.start.saturating_add(came)..bytes.end;
-            let source = shared.source(waiting.ask.way);
+            let source = shared.source(waiting.attempt.route_id);
             let result = if came == 0 {
                 source.fetch(blob, rest, &mut buffer).await
             } else {
@@ -98,9 +98,9 @@ impl ChunkSource for FallbackSource {
                 buffer.append(&mut more);
                 result
             };
-            shared.note(waiting.ask.way, &result);
-            let ask = &mut waiting.ask;
-            if !shared.update(|choice| choice.ended(shared.now(), ask, ending(&result))) {
+            shared.note(waiting.attempt.route_id, &result);
+            let attempt = &mut waiting.attempt;
+            if !shared.update(|choice| choice.ended(shared.now(), attempt, ending(&result))) {
                 waiting.over = true;
                 *sink = buffer;
                 return result;
@@ -109,16 +109,16 @@ impl ChunkSource for FallbackSource {
     }
 
     fn route(&self) -> Route {
-        let way = self.shared.choice.lock().way();
-        self.shared.source(way).route()
+        let route_id = self.shared.choice.lock().route_id();
+        self.shared.source(route_id).route()
     }
 }
 
 impl Shared {
-    fn source(&self, way: Way) -> &Arc<dyn ChunkSource> {
-        match way {
-            Way::First => &self.first,
-            Way::Second => &self.second,
+    fn source(&self, route_id: RouteId) -> &Arc<dyn ChunkSource> {
+        match route_id {
+            RouteId::First => &self.first,
+            RouteId::Second => &self.second,
         }
     }
 
@@ -126,9 +126,9 @@ impl Shared {
         self.start.elapsed().into()
     }
 
-    fn note(&self, way: Way, result: &Result<(), SourceError>) {
-        if let (Way::First, Err(error)) = (way, result)
-            && ending(result) != Ending::Answered
+    fn note(&self, route_id: RouteId, result: &Result<(), SourceError>) {
+        if let (RouteId::First, Err(error)) = (route_id, result)
+            && ending(result) != Outcome::Answered
         {
             self.set_failure(error.to_string());
         }
@@ -144,11 +144,11 @@ impl Shared {
             let mut choice = self.choice.lock();
             (step(&mut choice), choice.take_change())
         };
-        if let Some(way) = change {
-            let (peer, route) = (self.peer, self.source(way).route());
-            let why = match way {
-                Way::First => "it answers there again".to_owned(),
-                Way::Second => self.failure.lock().clone(),
+        if let Some(route_id) = change {
+            let (peer, route) = (self.peer, self.source(route_id).route());
+            let why = match route_id {
+                RouteId::First => "the preferred route works again".to_owned(),
+                RouteId::Second => self.failure.lock().clone(),
             };
             (self.publish)(ExchangeEvent::RouteChanged { peer, route, why });
         }
@@ -159,25 +159,25 @@ impl Shared {
 /// A request under way. It was cancelled if this is dropped before its end.
 struct Waiting<'a> {
     shared: &'a Shared,
-    ask: Ask,
+    attempt: Attempt,
     over: bool,
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        if !self.over && self.shared.choice.lock().cancelled(self.shared.now(), &self.ask) {
+        if !self.over && self.shared.choice.lock().cancelled(self.shared.now(), &self.attempt) {
             self.shared.set_failure("requests timed out".to_owned());
         }
     }
 }
 
 /// Classifies a result: whether the route works.
-fn ending(result: &Result<(), SourceError>) -> Ending {
+fn ending(result: &Result<(), SourceError>) -> Outcome {
     match result {
-        Err(SourceError::Unreachable(_)) => Ending::Unreachable,
-        Err(SourceError::Stalled { .. }) => Ending::Stalled,
+        Err(SourceError::Unreachable(_)) => Outcome::Unreachable,
+        Err(SourceError::Stalled { .. }) => Outcome::Stalled,
         Ok(()) | Err(SourceError::NotHeld | SourceError::Refused { .. } | SourceError::Protocol(_)) => {
-            Ending::Answered
+            Outcome::Answered
         }
     }
 }

@@ -106,7 +106,7 @@ pub struct HttpSource {
     abandoned: Arc<Notify>,
 }
 
-/// Waits for an answer; notifies the connection if dropped before.
+/// Waits for an answer; notifies the connection if it is dropped first.
 struct Waiting<'a> {
     answer: oneshot::Receiver<connection::Answered>,
     abandoned: &'a Notify,

@@ -1,7 +1,7 @@
 //! The trait through which bytes of a blob are fetched from a peer.
 //!
-//! Two transports implement it (HTTP range requests, a libp2p stream), and the choice between them
-//! ([`fallback`](super::fallback)); one suite tests all. A transport verifies no content: the store hashes the bytes.
+//! It is implemented by two transports (HTTP range requests, a libp2p stream) and by [`fallback`](super::fallback),
+//! which chooses between them; one suite tests all three. A transport verifies no content: the store hashes the bytes.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -61,7 +61,7 @@ pub enum SourceError {
         /// When to ask it again.
         retry_after: Duration,
     },
-    /// There is no connection, or it broke; the cause in words.
+    /// There is no connection, or it broke. Contains the cause.
     #[error("cannot reach the peer: {0}")]
     Unreachable(String),
     /// The peer is connected but sends too slowly.
@@ -72,7 +72,7 @@ pub enum SourceError {
         /// The window in which more were expected.
         window: Duration,
     },
-    /// The peer broke the transport's protocol; in words.
+    /// The peer broke the transport's protocol. Contains the reason.
     #[error("the peer broke the protocol: {0}")]
     Protocol(String),
 }

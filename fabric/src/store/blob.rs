@@ -40,7 +40,7 @@ pub struct Blob {
     writing: RwLock<()>,
     /// Held while the phase changes, which needs I/O. Readers do not wait for it.
     transition: Mutex<()>,
-    /// Earlier handles of the file through which removed chunks may still be read; `None` if no space is to be freed.
+    /// Earlier handles of the file, through which removed chunks may still be read; `None` if no space is to be freed.
     untrimmed: Mutex<Option<Vec<Arc<File>>>>,
     state: Mutex<State>,
     held: watch::Sender<u32>,
@@ -72,22 +72,22 @@ struct Writer {
     file: File,
     /// Held while data is written. Linux lets one thread at a time write to a file, and the others would spin.
     /// This mutex lets them sleep without yielding first.
-    turn: std::sync::Mutex<()>,
+    write_lock: std::sync::Mutex<()>,
     journal: Mutex<Journal>,
 }
 
 impl Writer {
     fn new(file: File, journal: Journal) -> Writer {
-        Writer { file, turn: std::sync::Mutex::default(), journal: Mutex::new(journal) }
+        Writer { file, write_lock: std::sync::Mutex::default(), journal: Mutex::new(journal) }
     }
 
     fn write(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        let _turn = self.turn.lock();
+        let _write_lock = self.write_lock.lock();
         self.file.write_all_at(data, offset)
     }
 }
 
-/// Consecutive good chunks: `at` is their place in the given bytes, `offset` their place in the blob.
+/// Consecutive good chunks: `at` is their range in the received bytes, `offset` their position in the blob.
 struct Segment {
     run: Run,
     at: Range<usize>,
@@ -176,7 +176,7 @@ impl Blob {
         self.state.lock().have.clone()
     }
 
-    /// Whether all bytes of `range` are held; an empty range within the blob is.
+    /// Whether all bytes of `range` are held; true for an empty range within the blob.
     #[must_use]
     pub fn holds(&self, range: Range<u64>) -> bool {
         self.state.lock().holds(&self.index, range)
@@ -208,7 +208,7 @@ impl Blob {
         self.state.lock().file.clone()
     }
 
-    /// Returns where the file is now.
+    /// Returns the current path of the file.
     /// The path of a complete blob is final, unless it is [moved out](super::Store::move_out).
     #[must_use]
     pub fn path(&self) -> PathBuf {
@@ -232,7 +232,7 @@ impl Blob {
         matches!(self.state.lock().phase, Phase::Forgotten { .. })
     }
 
-    /// Reports the number of chunks held whenever it changes. The number of all chunks is reported only once the blob
+    /// Reports the number of chunks held whenever it changes. The total number of chunks is reported only once the blob
     /// [is complete](Self::is_complete); the number falls if damage is found.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<u32> {
@@ -262,7 +262,7 @@ impl Blob {
     /// Blocks while it hashes and writes. Flushing does not hold up other tasks of a multi-thread runtime.
     ///
     /// # Errors
-    /// [`WriteError`]; the good chunks in `bytes` are kept nevertheless, as far as the store can.
+    /// [`WriteError`]; the good chunks in `bytes` are still kept, unless writing fails.
     pub fn write_run(&self, first: u32, bytes: &[u8]) -> Result<Run, WriteError> {
         let (run, rest) = self.whole_chunks(first, bytes);
         let mut bad = Vec::new();
@@ -298,7 +298,7 @@ impl Blob {
         (run, rest)
     }
 
-    /// Returns what to write with; `None` if the blob is complete.
+    /// Returns the writer; `None` if the blob is complete.
     fn writer(&self) -> Result<Option<Arc<Writer>>, StoreError> {
         match &self.state.lock().phase {
             Phase::Partial(writer) => Ok(Some(writer.clone())),
@@ -307,7 +307,7 @@ impl Blob {
         }
     }
 
-    /// Hashes those chunks of `run` that are not held; `bad` gets the numbers of the wrong ones.
+    /// Hashes those chunks of `run` that are not held; appends the numbers of corrupt chunks to `bad`.
     fn verify_missing(&self, run: Run, bytes: &[u8], bad: &mut Vec<u32>) -> Vec<Segment> {
         let have = self.have();
         let mut segments: Vec<Segment> = Vec::new();
@@ -400,7 +400,7 @@ impl Blob {
         }
     }
 
-    /// Explains why nothing can be written in `phase`.
+    /// Returns the error for a write in a `phase` that allows none.
     fn not_writable(&self, phase: &Phase) -> StoreError {
         let dir = self.dir.root().into();
         match phase {
@@ -436,7 +436,7 @@ impl State {
     }
 }
 
-/// Sets the mode of a blob's file. A device keeps its own.
+/// Sets the mode of a blob's file. The mode of a device is not changed.
 pub(super) fn set_mode(file: &File, mode: u32) -> std::io::Result<()> {
     if file.metadata()?.is_file() { file.set_permissions(Permissions::from_mode(mode)) } else { Ok(()) }
 }

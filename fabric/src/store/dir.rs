@@ -21,7 +21,7 @@ const MAX_FORMAT: u64 = 80;
 /// Mode of the store directory: images contain password hashes and keys, so only the store's owner may read it.
 const MODE: u32 = 0o700;
 
-/// Room on a filesystem (bytes).
+/// The size and the free space of a filesystem (bytes).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Space {
     /// Total size.
@@ -264,14 +264,14 @@ impl Dir {
         if self.durable { file.sync_all() } else { Ok(()) }
     }
 
-    /// Flushes the names in a directory to the device if the store is durable.
+    /// Flushes the entries of a directory to the device if the store is durable.
     pub(super) fn sync_directory(&self, path: &Path) -> io::Result<()> {
         if self.durable { File::open(path)?.sync_all() } else { Ok(()) }
     }
 
     pub(super) fn space(&self) -> Result<Space, StoreError> {
         let stat = nix::sys::statvfs::statvfs(&self.root)
-            .map_err(|errno| self.error("look at", &self.root, errno.into()))?;
+            .map_err(|errno| self.error("stat", &self.root, errno.into()))?;
         let unit = stat.fragment_size();
         Ok(Space {
             total: stat.blocks().saturating_mul(unit),
@@ -279,7 +279,7 @@ impl Dir {
         })
     }
 
-    /// Fails if `needed` bytes do not fit, unless a part of a blob is useful too.
+    /// Fails if `needed` bytes do not fit, unless [`StoreOptions::whole`] is off.
     pub(super) fn check_room(&self, needed: u64) -> Result<(), StoreError> {
         let available = self.space()?.available;
         if needed <= available || !self.whole {

@@ -29,9 +29,9 @@ pub enum StoreError {
     Format {
         /// The store.
         dir: PathBuf,
-        /// What its format file says.
+        /// The content of its format file.
         found: String,
-        /// What this program writes.
+        /// The format that this program writes.
         known: &'static str,
     },
     /// The filesystem has too little free space.
@@ -75,7 +75,7 @@ pub enum StoreError {
         max: usize,
     },
     /// The name of a head or a pin is not valid.
-    #[error("`{}` cannot name a {what}: 1 to {max} of a-z 0-9 . _ - are allowed, a letter or digit first", name.escape_default())]
+    #[error("invalid {what} name `{}`: use 1 to {max} of a-z 0-9 . _ - and begin with a letter or digit", name.escape_default())]
     Name {
         /// `head` or `pin`.
         what: &'static str,
@@ -100,7 +100,7 @@ pub enum StoreError {
         /// The bound in bytes.
         max: usize,
     },
-    /// There is a pin of that name for something else.
+    /// A pin with that name keeps another item.
     #[error("the pin `{name}` exists and keeps the {item}: remove it first, or use another name")]
     PinExists {
         /// Its name.
@@ -121,13 +121,13 @@ pub enum StoreError {
     Unreadable {
         /// The object.
         object: ObjectId,
-        /// Why not.
+        /// The cause.
         #[source]
         why: Box<dyn std::error::Error + Send + Sync>,
     },
     /// Garbage collection is impossible, because a kept object cannot be read.
     #[error(
-        "no garbage was removed: the {root} names an object that cannot be read, so it is unknown what it keeps. Fetch or build \
+        "no garbage was removed: the {root} names an object that cannot be read, so the blobs it needs are unknown. Fetch or build \
          that object again, or remove the {root}"
     )]
     CannotCollect {
@@ -151,7 +151,7 @@ pub enum StoreError {
         used: u64,
         /// Bytes to be added.
         needed: u64,
-        /// Why garbage could not be removed, if so.
+        /// The error that prevented garbage collection, if any.
         #[source]
         blocked: Option<Box<StoreError>>,
     },
@@ -192,7 +192,7 @@ pub enum StoreError {
         blob: BlobId,
     },
     /// This process handed the store over to another one.
-    #[error("the store {} was taken over by another process, which alone can change it", dir.display())]
+    #[error("the store {} was taken over by another process: this one can no longer change it", dir.display())]
     HandedOver {
         /// The store.
         dir: PathBuf,
@@ -214,7 +214,7 @@ pub enum StoreError {
     NotABlob {
         /// The file.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         source: IndexError,
     },
 }
@@ -227,7 +227,7 @@ impl StoreError {
     }
 }
 
-/// Why a run was not written completely. All good chunks in it are kept nevertheless.
+/// Why a run was not written completely. All good chunks in it are still kept.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
     /// A chunk does not have the hash in the index: its sender is at fault.

@@ -22,12 +22,12 @@ use super::item::{Item, Root};
 use super::objects;
 use crate::content::{BlobIndex, BlobRef, IndexError};
 use crate::id::{BlobId, ObjectId};
-use inventory::{Inventory, index_items, is_fetched};
+use inventory::{Inventory, index_items, is_being_fetched};
 use mark::{Marks, Reach, Start};
 
 /// An item that is kept, and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
+pub struct KeptItem {
     /// The item.
     #[serde(flatten)]
     pub item: Item,
@@ -39,7 +39,7 @@ pub struct Kept {
 
 /// An item that is garbage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Freed {
+pub struct FreedItem {
     /// The item.
     #[serde(flatten)]
     pub item: Item,
@@ -51,10 +51,10 @@ pub struct Freed {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GcReport {
     /// The items that are kept.
-    pub kept: Vec<Kept>,
+    pub kept: Vec<KeptItem>,
     /// The garbage.
-    pub freed: Vec<Freed>,
-    /// Their total size in bytes.
+    pub freed: Vec<FreedItem>,
+    /// Total size of the kept items in bytes.
     pub kept_bytes: u64,
     /// Total size of the garbage in bytes.
     pub freed_bytes: u64,
@@ -104,7 +104,7 @@ impl Store {
     pub(super) fn sweep(&self) -> Result<GcReport, StoreError> {
         loop {
             let plan = self.plan()?;
-            // A fetch of a blob among the garbage may have begun since: then the plan is outdated.
+            // The plan is outdated if a fetch of one of its garbage blobs has begun meanwhile.
             if self.claim(&plan) {
                 self.remove(&plan)?;
                 return Ok(plan.report());
@@ -135,11 +135,11 @@ impl Store {
         Ok(Plan { inventory, marks })
     }
 
-    /// Takes the garbage's blobs out of use; false, without any change, if one of them is being fetched now.
+    /// Retires the blobs that are garbage; false, without any change, if one of them is being fetched now.
     fn claim(&self, plan: &Plan) -> bool {
         let mut blobs = self.shared.blobs.lock();
         let garbage: Vec<BlobId> = plan.garbage_blobs().filter(|id| blobs.contains_key(id)).collect();
-        if garbage.iter().any(|id| blobs.get(id).is_some_and(is_fetched)) {
+        if garbage.iter().any(|id| blobs.get(id).is_some_and(is_being_fetched)) {
             return false;
         }
         let claimed: Vec<Arc<Blob>> = garbage.iter().filter_map(|id| blobs.remove(id)).collect();
@@ -172,7 +172,7 @@ impl Store {
     }
 
     /// Ends the protection of recently added items, because a head or a pin names them, or did until now.
-    pub(super) fn was_named(&self, items: impl IntoIterator<Item = Item>) {
+    pub(super) fn clear_recent(&self, items: impl IntoIterator<Item = Item>) {
         for item in items {
             let mut named = vec![item];
             if let Item::Object(object) = item {
@@ -216,11 +216,11 @@ impl Plan {
             match self.marks.get(&item) {
                 Some(why) => {
                     report.kept_bytes += bytes;
-                    report.kept.push(Kept { item, bytes, why: why.iter().cloned().collect() });
+                    report.kept.push(KeptItem { item, bytes, why: why.iter().cloned().collect() });
                 }
                 None => {
                     report.freed_bytes += bytes;
-                    report.freed.push(Freed { item, bytes });
+                    report.freed.push(FreedItem { item, bytes });
                 }
             }
         }

@@ -1,7 +1,7 @@
 //! Heads: names for objects. The store keeps the object that a head names, and everything that this object names.
 //!
-//! These names are the store's own. What all nodes of a fabric agree on are the [signed heads](crate::heads), which the
-//! store only keeps across restarts, in one file.
+//! These names are local to the store. The [signed heads](crate::heads) are different: all nodes of a fabric share
+//! them, and the store only saves them across restarts, in one file.
 
 use std::fs;
 
@@ -17,10 +17,10 @@ use crate::id::ObjectId;
 /// Prefix of heads that keep only their object, not what it names: they record that something was removed.
 pub const REMOVED: &str = "removed.";
 
-/// Most heads of a store: one for each image and a few for the fabric.
+/// Maximum number of heads in a store: one for each image and a few for the fabric.
 const MAX_HEADS: usize = 1024;
 
-/// Name of the file with the signed heads in errors.
+/// What errors call the file with the signed heads.
 const SIGNED_HEADS: &str = "signed heads";
 
 /// A hash in hexadecimal and its newline (bytes).
@@ -36,9 +36,9 @@ impl Store {
         self.change(|| {
             let before = self.head(name).ok().flatten();
             self.heads_dir().write(name, &format!("{object}\n"))?;
-            // Such a head does not keep what the object names, which may still be in the process of being added.
+            // A `REMOVED` head does not keep the blobs that its object names, and they may still be being added.
             if !name.starts_with(REMOVED) {
-                self.was_named(before.iter().chain([object]).map(|&object| Item::Object(object)));
+                self.clear_recent(before.iter().chain([object]).map(|&object| Item::Object(object)));
             }
             Ok(())
         })
@@ -52,7 +52,7 @@ impl Store {
         self.heads_dir().read(name, |text| text.trim_end().parse().ok())
     }
 
-    /// Lists all heads by name.
+    /// Lists all heads, sorted by name.
     ///
     /// # Errors
     /// [`StoreError::Damaged`], [`StoreError::Io`].
@@ -70,19 +70,19 @@ impl Store {
         self.change(|| {
             let before = self.head(name).ok().flatten();
             let existed = self.heads_dir().remove(name)?;
-            self.was_named(before.map(Item::Object));
+            self.clear_recent(before.map(Item::Object));
             Ok(existed)
         })
     }
 
-    /// Returns the signed heads that were kept last; they are not verified.
+    /// Returns the signed heads that were saved last, without verifying them.
     ///
     /// # Errors
     /// [`StoreError::Damaged`], [`StoreError::Io`].
     pub fn signed_heads(&self) -> Result<Vec<Bytes>, StoreError> {
         let path = self.dir().signed_heads();
         let damaged =
-            || StoreError::Damaged { path: path.clone(), remedy: "remove it: other nodes have the same" };
+            || StoreError::Damaged { path: path.clone(), remedy: "try again: other nodes have a copy" };
         let Some(bytes) = self.dir().if_exists("read", &path, fs::read(&path))? else {
             return Ok(Vec::new());
         };
@@ -90,7 +90,7 @@ impl Store {
         Ok(heads.into_iter().map(Bytes::from).collect())
     }
 
-    /// Keeps these signed heads instead of the ones before.
+    /// Saves these signed heads, replacing the previous ones.
     ///
     /// # Errors
     /// [`StoreError::Full`], [`StoreError::Io`].

@@ -26,7 +26,7 @@ impl Store {
     /// large, [`StoreError::TooManyBlobs`].
     pub fn add_file(&self, path: &Path, progress: &dyn Fn(u64)) -> Result<BlobRef, StoreError> {
         let source = File::open(path).map_err(|error| self.dir().error("open", path, error))?;
-        let size = source.metadata().map_err(|error| self.dir().error("look at", path, error))?.len();
+        let size = source.metadata().map_err(|error| self.dir().error("stat", path, error))?.len();
         self.dir().check_room(size)?;
         self.check_limit(size)?;
         let mut copy = self.dir().temporary_file()?;
@@ -58,7 +58,7 @@ impl Store {
         };
         let indexed = index().map_err(|error| self.import_error(path, error, 0));
         indexed.and_then(|(index, file)| self.install(&aside, &file, index)).inspect_err(|_| {
-            // Back to where it was: it is the caller's only copy.
+            // Moves the file back: it is the caller's only copy.
             let _ = fs::rename(&aside, path);
         })
     }
@@ -78,7 +78,7 @@ impl Store {
     }
 
     /// Creates an empty directory in the store for files that are to be [adopted](Store::adopt_file).
-    /// It is removed with all that is in it when the store is opened next.
+    /// It is removed with its content the next time the store is opened.
     ///
     /// # Errors
     /// [`StoreError::Io`].
@@ -95,7 +95,7 @@ impl Store {
         self.change(|| self.adding(Item::Blob(index.blob()), || self.install_recent(aside, file, index)))
     }
 
-    /// Adds the index blob of `index`, if it has one and the store lacks a part of it. Called during a
+    /// Adds the index blob of `index`, if it has one that is missing or partial. Called during a
     /// [`change`](Store::change).
     pub(super) fn add_index_blob(&self, index: &BlobIndex) -> Result<(), StoreError> {
         let Some(id) = index.index_blob() else { return Ok(()) };

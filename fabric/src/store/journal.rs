@@ -21,12 +21,12 @@ const MAX_JOURNAL: u64 = RECORD * MAX_CHUNKS as u64;
 
 pub(super) struct Journal {
     file: File,
-    /// Where the next record goes, which overwrites a partly written one.
+    /// The offset of the next record, which overwrites any partly written one.
     end: u64,
 }
 
 impl Journal {
-    /// Writes a new journal of the chunks `have` in place of the one at `path`.
+    /// Writes a new journal of the chunks `have` that replaces the one at `path`.
     pub(super) fn replace(dir: &Dir, path: &Path, have: &Bitfield) -> Result<Self, StoreError> {
         let bytes: Vec<u8> = have.runs().flat_map(|run| record(&run.into())).collect();
         dir.write_whole(path, &bytes)?;
@@ -53,7 +53,7 @@ fn record(run: &Run) -> [u8; RECORD as usize] {
     (u64::from(run.count) << 32 | u64::from(run.first)).to_le_bytes()
 }
 
-/// Returns the chunks that the complete records in `bytes` list, as far as they are below `chunks`.
+/// Returns the chunks that the complete records in `bytes` list, ignoring numbers from `chunks` on.
 fn parse(bytes: &[u8], chunks: u32) -> Bitfield {
     let mut listed = Bitfield::empty(chunks);
     for &[a, b, c, d, count @ ..] in bytes.as_chunks::<8>().0 {

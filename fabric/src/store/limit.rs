@@ -19,7 +19,7 @@ impl Store {
     #[must_use]
     pub fn limit(&self) -> Option<u64> {
         let kept = *self.shared.limit.lock();
-        [kept, self.shared.limit_here].into_iter().flatten().min()
+        [kept, self.shared.process_limit].into_iter().flatten().min()
     }
 
     /// Sets the size limit for this process and all later ones. Nothing is removed until something new needs space.
@@ -61,7 +61,7 @@ impl Store {
     }
 
     /// Fails if a file of this size would exceed the limit, before it is copied.
-    /// A blob of the same size in the store may be that very file, which then needs no space.
+    /// A blob of the same size in the store may be the same file, which then needs no space.
     pub(super) fn check_limit(&self, bytes: u64) -> Result<(), StoreError> {
         self.change(|| {
             let known = self.shared.blobs.lock().values().any(|blob| blob.index().size() == bytes);
@@ -90,7 +90,7 @@ impl Store {
         }
     }
 
-    /// Runs `add` while `item` counts as recently added, which it stays if `add` succeeds.
+    /// Marks `item` as recently added and runs `add`. If that fails, the mark is undone.
     pub(super) fn adding<T>(
         &self,
         item: Item,

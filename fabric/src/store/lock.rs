@@ -1,4 +1,4 @@
-//! Allows one writer at a time: flock(2) on the file `lock`, which holds the writer's process id for error messages.
+//! Allows one writer at a time: flock(2) on the file `lock`, which contains the writer's process id for error messages.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::LockMode;
 use super::error::StoreError;
 
-/// How often a waiting process tries again: a hand-over waits half of it on average.
+/// Interval between attempts to take the lock. A handover loses half of it on average.
 const RETRY: Duration = Duration::from_millis(10);
 
 /// Longest process id with its newline (bytes).

@@ -1,4 +1,4 @@
-//! Directories of small named files, as heads and pins are.
+//! Directories of small named files, for heads and pins.
 
 use std::fs;
 use std::io;
@@ -17,7 +17,7 @@ pub(super) struct Names<'a> {
     pub(super) path: PathBuf,
     /// What an entry is called in errors.
     pub(super) what: &'static str,
-    /// Most entries.
+    /// Maximum number of entries.
     pub(super) max: usize,
     /// Longest content (bytes).
     pub(super) max_len: u64,
@@ -59,7 +59,7 @@ impl Names<'_> {
         self.dir.write_whole(&path, text.as_bytes())
     }
 
-    /// Removes the entry `name` and flushes that, before anything that it kept is removed; false if there is none.
+    /// Removes the entry `name`; false if there is none. Flushes the removal, so that no entry outlives its item.
     pub(super) fn remove(&self, name: &str) -> Result<bool, StoreError> {
         let path = self.file(name)?;
         let existed = path.exists();

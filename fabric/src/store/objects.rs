@@ -14,8 +14,8 @@ use super::item::Item;
 use super::{Store, open};
 use crate::id::{Hash, ObjectId};
 
-/// The largest object (bytes): several times the longest index of an index blob. Earlier versions made such indexes of
-/// roots.
+/// The largest object (bytes): several times the longest index of an index blob.
+/// Earlier versions stored the whole index of a root filesystem as one object.
 pub const MAX_OBJECT: usize = 8 << 20;
 
 impl Store {

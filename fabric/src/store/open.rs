@@ -1,4 +1,4 @@
-//! Loads the blobs of earlier processes, and begins new ones.
+//! Loads the blobs that earlier processes left, and begins new ones.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -59,7 +59,7 @@ fn load_blob(dir: &Arc<Dir>, index: BlobIndex) -> Result<Option<Arc<Blob>>, Stor
     }
 }
 
-/// Begins a blob that the store does not know. It may have a file all the same, whose index was lost.
+/// Begins a blob that the store does not know. Its file may still exist, if the index was lost.
 pub(super) fn begin(dir: &Arc<Dir>, index: BlobIndex) -> Result<Arc<Blob>, StoreError> {
     let id = index.blob();
     let here = length(dir, &dir.blob(&id))?.or(length(dir, &dir.partial(&id))?);
@@ -85,7 +85,7 @@ fn adopt(dir: &Arc<Dir>, index: BlobIndex) -> Result<Arc<Blob>, StoreError> {
     Blob::open_partial(dir, index, &all)
 }
 
-/// Puts the blob `old` under another index.
+/// Replaces the index of the blob `old`.
 pub(super) fn replace_index(dir: &Arc<Dir>, old: &Blob, index: BlobIndex) -> Result<Arc<Blob>, StoreError> {
     let all = Bitfield::full(index.count());
     if old.is_complete() {
@@ -102,7 +102,7 @@ pub(super) fn replace_index(dir: &Arc<Dir>, old: &Blob, index: BlobIndex) -> Res
     Blob::open_partial(dir, index, &all)
 }
 
-/// Writes the index, unless it is in an index blob, which the store has; then which blob it belongs to.
+/// Writes the index as an object, unless the store has it as an index blob. Then records the id of the index object.
 pub(super) fn write_index(dir: &Dir, index: &BlobIndex) -> Result<(), StoreError> {
     if index.index_blob().is_none() {
         objects::put(dir, &index.encode())?;
@@ -132,7 +132,7 @@ fn make_writable(dir: &Dir, path: &Path) -> Result<(), StoreError> {
 
 /// Returns the length of a file in bytes; `None` if it does not exist.
 fn length(dir: &Dir, path: &Path) -> Result<Option<u64>, StoreError> {
-    Ok(dir.if_exists("look at", path, fs::metadata(path))?.map(|metadata| metadata.len()))
+    Ok(dir.if_exists("stat", path, fs::metadata(path))?.map(|metadata| metadata.len()))
 }
 
 /// Lists the files in `path` that are named by an id.

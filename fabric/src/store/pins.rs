@@ -9,10 +9,10 @@ use super::error::StoreError;
 use super::item::Item;
 use super::named::Names;
 
-/// Most pins of a store: as many as heads, and each is set by hand.
+/// Maximum number of pins in a store: as many as heads, and each is set by hand.
 const MAX_PINS: usize = 1024;
 
-/// Longest reason (bytes): a line of a listing or two.
+/// Longest reason (bytes): one or two lines of a listing.
 const MAX_REASON: usize = 200;
 
 /// Longest file of a pin (bytes): a kind, a hash, a reason, two newlines.
@@ -23,9 +23,9 @@ const MAX_LEN: u64 = 80 + MAX_REASON as u64;
 pub struct Pin {
     /// Its name.
     pub name: String,
-    /// What it keeps, with everything that this names.
+    /// The item that it keeps, together with everything that the item names.
     pub item: Item,
-    /// A reason for people, one line; may be empty.
+    /// A human-readable reason of one line; may be empty.
     pub reason: String,
 }
 
@@ -47,7 +47,7 @@ impl Store {
             self.check_pinnable(pin)?;
             // An item is displayed as `blob HASH` or `object HASH`.
             self.pins_dir().write(&pin.name, &format!("{}\n{}\n", pin.item, pin.reason))?;
-            self.was_named([pin.item]);
+            self.clear_recent([pin.item]);
             Ok(())
         })
     }
@@ -60,12 +60,12 @@ impl Store {
         self.change(|| {
             let before = self.read_pin(name).ok().flatten();
             let existed = self.pins_dir().remove(name)?;
-            self.was_named(before.map(|pin| pin.item));
+            self.clear_recent(before.map(|pin| pin.item));
             Ok(existed)
         })
     }
 
-    /// Lists all pins by name.
+    /// Lists all pins, sorted by name.
     ///
     /// # Errors
     /// [`StoreError::Damaged`], [`StoreError::Io`].

@@ -1,8 +1,8 @@
 //! Opens a store for reading beside its writer, without a lock.
 //!
 //! Meanwhile the writer may complete a blob (which renames its file), remove it, or begin it again in a new file. So
-//! the journal of a partial blob counts only if, after it was read, the path still leads to the file that was opened
-//! before. The same holds for the index, which the writer changes before the journal.
+//! the journal of a partial blob is valid only if, after it was read, the path still leads to the file that was opened
+//! before. The same applies to the index, which the writer changes before the journal.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -21,11 +21,11 @@ use crate::bitfield::Bitfield;
 use crate::content::BlobIndex;
 use crate::id::BlobId;
 
-/// Attempts to read a blob that changes meanwhile, which each time takes the writer only a few system calls.
+/// Number of attempts to open a blob that the writer is changing. Each change takes only a few system calls.
 const ATTEMPTS: usize = 16;
 
 impl Store {
-    /// Opens the store in the directory `path` for reading, also beside its writer. Every change through it fails with
+    /// Opens the store in the directory `path` for reading, even while a writer has it. Every change fails with
     /// [`StoreError::ReadOnly`].
     ///
     /// The list of blobs never changes: open the store again to see new ones. Chunks of partial blobs are not hashed,
@@ -41,10 +41,10 @@ impl Store {
                 blobs.insert(id, blob);
             }
         }
-        Self::over(dir, blobs, options)
+        Self::from_parts(dir, blobs, options)
     }
 
-    /// Whether there is a store, of any version, in the directory `path`; also if only another user may read it.
+    /// Whether there is a store, of any version, in the directory `path`; true also if access is denied.
     #[must_use]
     pub fn exists(path: &Path) -> bool {
         let format = fs::metadata(Dir::format_file(path));
@@ -86,7 +86,7 @@ fn open_blob(dir: &Arc<Dir>, id: &BlobId) -> Result<Option<Arc<Blob>>, StoreErro
 /// Returns the chunks in a file with a final name: all, unless its length is wrong.
 fn complete_chunks(dir: &Dir, index: &BlobIndex, file: &File) -> Result<Bitfield, StoreError> {
     let path = dir.blob(&index.blob());
-    let len = file.metadata().map_err(|error| dir.error("look at", &path, error))?.len();
+    let len = file.metadata().map_err(|error| dir.error("stat", &path, error))?.len();
     if len == index.size() {
         return Ok(Bitfield::full(index.count()));
     }

@@ -29,7 +29,7 @@ pub struct VerifyReport {
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, thiserror::Error)]
 #[error(
     "{}: {bad} of {held} chunks of blob {blob} are damaged{}. {}", path.display(),
-    if *bad == 0 { ", but the whole is not this blob, so its index is wrong: remove the blob" } else { "" },
+    if *bad == 0 { ", but the file has the wrong hash, so its index is wrong: remove the blob" } else { "" },
     if *lent { "The file was changed and is no longer served: serve it again" } else {
         "The undamaged chunks are kept: fetch the blob again to repair it, and check the device for errors"
     }
@@ -43,7 +43,7 @@ pub struct BlobDamage {
     pub lent: bool,
     /// Number of chunks held.
     pub held: u32,
-    /// Number of damaged chunks; 0 if every chunk matches the index but the whole is not the blob.
+    /// Number of damaged chunks; 0 if every chunk matches the index but the file has the wrong hash.
     pub bad: u32,
 }
 
@@ -81,7 +81,7 @@ impl Store {
             report.blobs += 1;
         }
         if !self.dir().is_reader() {
-            blobs.iter().try_for_each(|blob| self.keep_index(blob))?;
+            blobs.iter().try_for_each(|blob| self.restore_index(blob))?;
         }
         Ok(report)
     }
@@ -91,8 +91,8 @@ impl Store {
         self.change(|| self.shared.blobs.lock().retain(|_, other| !Arc::ptr_eq(other, blob)));
     }
 
-    /// Writes a damaged index again, which is still in memory.
-    fn keep_index(&self, blob: &Blob) -> Result<(), StoreError> {
+    /// Rewrites the index of `blob` from memory if it is damaged on disk.
+    fn restore_index(&self, blob: &Blob) -> Result<(), StoreError> {
         self.change(|| match blob.index().index_blob() {
             Some(_) => self.add_index_blob(blob.index()),
             None if blob.is_lent() => Ok(()),
@@ -120,8 +120,9 @@ pub(super) fn verify_blob(
         hashed(chunk.len);
     }
     let runs: Vec<Run> = bad.runs().map(Run::from).collect();
-    let lies = runs.is_empty() && whole.is_some_and(|whole| Hash::from(whole.finalize()) != blob.id().0);
-    if runs.is_empty() && !lies {
+    let wrong_index =
+        runs.is_empty() && whole.is_some_and(|whole| Hash::from(whole.finalize()) != blob.id().0);
+    if runs.is_empty() && !wrong_index {
         return Ok(None);
     }
     let damage = BlobDamage {

@@ -1,8 +1,8 @@
 //! Admission to a private fabric.
 //!
 //! In a private fabric a machine that no operator has admitted cannot connect. After Noise has proved the keys, and
-//! before Yamux carries anything else, both ends exchange their memberships, which are signed [heads](crate::heads), and
-//! check the other's. Before that there is no `identify`, no gossip and no stream. A stranger is told to wait, and
+//! before Yamux carries anything else, both ends exchange their memberships, which are signed [heads](crate::heads),
+//! and check the other's. Before that there is no `identify`, no gossip and no stream. A stranger is told to wait, and
 //! listed for an operator.
 //!
 //! | part | owns |
@@ -13,9 +13,9 @@
 //! | [`upgrade`] | the handshake as a step of libp2p's connection set-up |
 //! | [`token`] | bulk tokens |
 //!
-//! Memberships do not expire. The highest generation of a name counts. Peers compare their heads when they connect, so a
-//! node soon knows every withdrawal that its peers know. Each end gives the other a random token for its blobs, which is
-//! valid while they are connected.
+//! Memberships do not expire. The highest generation of a name counts. Peers compare their heads when they connect, so
+//! a node soon knows every withdrawal that its peers know. Each end gives the other a random token for its blobs, which
+//! is valid while they are connected.
 //!
 //! Never owns: connections, the operator's key, the table of heads.
 
@@ -40,9 +40,9 @@ pub enum AdmissionEvent {
     Requested(Waiting),
     /// A member refused this node.
     Refused {
-        /// The member, as it claims without proof.
+        /// The node that refused. Its claim to be a member is not verified.
         by: NodeId,
-        /// Why.
+        /// The reason.
         why: Refusal,
     },
 }

@@ -1,16 +1,16 @@
-//! Core: nodes that are remembered for a while, each with a value: why it is banned, or that it was reported.
+//! Core: a bounded map of nodes whose entries expire. Used for bans, and for nodes that were already reported.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use crate::id::NodeId;
 
-/// Most nodes in the list. Beyond, the oldest entry is removed.
+/// Most nodes in the list. When it is full, the oldest entry is removed.
 const MAX_NODES: usize = 256;
 /// How long a node stays in the list.
 const HOLD: Duration = Duration::from_secs(600);
 
-/// The nodes, and until when they stay.
+/// The nodes, each with its expiry time and value.
 #[derive(Debug)]
 pub(super) struct Bans<T>(HashMap<NodeId, (Instant, T)>);
 

@@ -29,7 +29,7 @@ use super::streams;
 const MAX_STREAMS: usize = 64;
 /// Most inbound streams that are negotiated at once on one connection.
 const MAX_NEGOTIATING: usize = 16;
-/// How long a connection without streams stays open. Connections of peers have the channel.
+/// How long a connection without streams stays open. A peer's connection always has one: the channel.
 const IDLE: Duration = Duration::from_secs(10);
 /// Timeout of a connection's handshake, on a machine that is busy booting.
 const HANDSHAKE: Duration = Duration::from_secs(10);
@@ -54,7 +54,7 @@ pub(crate) struct Behaviour {
 /// Why the swarm cannot be built.
 #[derive(Debug, thiserror::Error)]
 pub enum BuildError {
-    /// A library refuses a setting: an error in this program.
+    /// A library rejects a setting: a bug in this program.
     #[error("cannot set up the swarm: {0}")]
     Setup(String),
     /// The Noise handshake cannot be prepared from the key.
@@ -62,7 +62,7 @@ pub enum BuildError {
     Noise(#[from] noise::Error),
 }
 
-/// Builds the swarm; with `admission` that of a private fabric.
+/// Builds the swarm; `admission` is `Some` in a private fabric.
 pub(crate) fn build(
     key: &NodeKey,
     names: &Names,

@@ -1,8 +1,8 @@
 //! Requests for byte ranges of blobs over the swarm, for peers whose HTTP service cannot be reached.
 //!
 //! This costs several times the CPU time of HTTP (Noise and Yamux), so it is the second choice. Each request has a
-//! stream of its own: the asker sends the blob's hash and the first and past-the-last byte (64 bit each, big endian);
-//! the holder answers with one byte of status and then the bytes. The receiver's store verifies them.
+//! stream of its own: the client sends the blob's hash and the start and exclusive end of the range (64 bit each, big
+//! endian); the server answers with one byte of status and then the bytes. The receiver's store verifies them.
 //!
 //! [`BulkSource`](super::bulk_source) is the client; the server reads through a [`BulkReader`], piece by piece.
 
@@ -29,9 +29,9 @@ pub(crate) const MAX_SERVING_BULK: usize = 32;
 const PIECE: u64 = 256 * 1024;
 /// Bytes read from the stream at once: a few Noise messages.
 const READ: usize = 256 * 1024;
-/// Time for the asker to send its request, and to take a piece.
+/// Timeout for the client to send its request, and to read a piece.
 const STALL: Duration = Duration::from_secs(5);
-/// The asker gives up if fewer than [`MIN_PROGRESS`] bytes arrive in this time.
+/// The client gives up if fewer than [`MIN_PROGRESS`] bytes arrive in this time.
 pub(super) const WINDOW: Duration = Duration::from_secs(3);
 /// Fewest bytes in that time: a tenth of the rate on the slowest machine over a loaded gigabit link shared by hundreds.
 const MIN_PROGRESS: usize = 16 * 1024;
@@ -46,11 +46,11 @@ const BUSY: u8 = 2;
 /// Reads the blobs that this node holds.
 #[async_trait]
 pub trait BulkReader: Send + Sync + 'static {
-    /// Reads the first of these bytes, of which there are at most 256 KiB: at least one, at most all.
-    /// A reader limits the rate by returning few, because the next are requested when these are sent.
+    /// Reads a non-empty prefix of the range `bytes`, which is at most 256 KiB long.
+    /// A reader can limit the rate with short reads, because the next read starts only when these bytes are sent.
     ///
     /// # Errors
-    /// [`NotHeld`] if any of them is not held or cannot be read.
+    /// [`NotHeld`] if any byte of the range is not held or cannot be read.
     async fn read(&self, blob: &BlobId, bytes: Range<u64>) -> Result<Bytes, NotHeld>;
 }
 
@@ -84,7 +84,7 @@ pub(super) async fn ask(
         return Ok(());
     }
     if wanted > MAX_BULK {
-        return Err(SourceError::Protocol(format!("{wanted} bytes in one request, {MAX_BULK} are the most")));
+        return Err(SourceError::Protocol(format!("a request for {wanted} bytes exceeds {MAX_BULK}")));
     }
     let unreachable = |error: io::Error| SourceError::Unreachable(error.to_string());
     let asked = async {

@@ -6,8 +6,8 @@
 //! member list of a peer that it dialled. The other one learns of the newcomer by gossip and waits for [`YIELD`], or
 //! twice as long if its id is higher. After failures the pauses grow for each address.
 //!
-//! Peers that dialled this node do not fill all places: some peers it [always chooses itself](MIN_DIALLED_PART), from
-//! as many IP addresses as possible. So one machine with many keys cannot surround it.
+//! Inbound peers cannot take all slots: the node [always dials some peers itself](MIN_DIALLED_PART), from
+//! as many IP addresses as possible. So one machine with many keys cannot eclipse it.
 //!
 //! Never owns: sockets, timers, peer ids of libp2p, the list of members.
 
@@ -15,7 +15,7 @@ use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use super::fair::gives_way;
+use super::fair::eviction_victim;
 use crate::id::{Hash, NodeId};
 
 /// Peers wanted.
@@ -63,7 +63,7 @@ pub(crate) enum Source {
     Listed(NodeId),
     /// Gossip, or the member list of a peer that dialled this node: the member may be newer than this node.
     Gossip(NodeId),
-    /// mDNS, and the node is no known member: it may belong to the other half of a split fabric, so it is dialled
+    /// mDNS, and the node is not a known member: it may belong to the other half of a split fabric, so it is dialled
     /// however many peers there are, or to another fabric.
     Stranger(NodeId),
 }
@@ -138,14 +138,15 @@ impl DialPolicy {
         );
     }
 
-    /// Removes an address if the table is full, of an IP address that has more than `newcomer`; false if there is none.
+    /// If the table is full, evicts an entry of an IP address with more entries than `newcomer`; false if there is
+    /// none.
     fn make_room(&mut self, newcomer: IpAddr) -> bool {
         if self.addresses.len() < MAX_ADDRESSES {
             return true;
         }
         let removable = self.addresses.iter().filter(|(_, address)| !address.first && !address.dialing);
         let entries = removable.map(|(at, address)| (at.ip(), (address.failures, *at)));
-        gives_way(entries, &newcomer).is_some_and(|(_, at)| self.addresses.remove(&at).is_some())
+        eviction_victim(entries, &newcomer).is_some_and(|(_, at)| self.addresses.remove(&at).is_some())
     }
 
     /// Notes that a node has dialled this one and is about to greet it: it is not dialled meanwhile.
@@ -192,7 +193,7 @@ impl DialPolicy {
         }
     }
 
-    /// Notes that the node at this address has not admitted this one yet: it is dialled again soon, however often.
+    /// Notes that the node at this address has not admitted this one yet: it is dialled again soon, without backoff.
     pub(crate) fn waits(&mut self, at: SocketAddr, now: Instant) {
         if let Some(address) = self.addresses.get_mut(&at) {
             address.failures = 0;
@@ -201,7 +202,7 @@ impl DialPolicy {
     }
 
     /// Makes an address due at once, in spite of earlier failures.
-    pub(crate) fn hurry(&mut self, at: SocketAddr, node: NodeId, now: Instant) {
+    pub(crate) fn dial_now(&mut self, at: SocketAddr, node: NodeId, now: Instant) {
         self.learn(at, Source::Listed(node), now);
         if let Some(address) = self.addresses.get_mut(&at) {
             address.failures = 0;
@@ -225,7 +226,7 @@ impl DialPolicy {
         }
     }
 
-    /// Raises the number of peers wanted for a while. Peers that come meanwhile stay.
+    /// Raises the number of peers wanted for a while. Peers that connect meanwhile are kept.
     pub(crate) fn seek(&mut self, now: Instant) {
         self.sought = Some(((self.connected.len() + SOUGHT).min(MOST_SOUGHT), now + SEEKING));
     }
@@ -311,12 +312,12 @@ impl DialPolicy {
     }
 }
 
-/// Orders the addresses to dial: strangers first, then addresses that have not failed, then first peers.
+/// Returns the sort key for dialling. It prefers, in this order: strangers, addresses without failures, first peers.
 fn rank(address: &Address) -> (bool, bool, bool) {
     (!address.stranger, address.failures > 0, !address.first)
 }
 
-/// Numbers of dials that may begin.
+/// How many more dials of each kind may start.
 #[derive(Debug, Clone, Copy)]
 struct Room {
     any: usize,

@@ -40,7 +40,7 @@ use super::handle::{Command, Shared};
 use super::key::NodeKey;
 use super::member::{MemberInfo, Revision, SignedMember};
 use super::members::Members;
-use super::pace::Pace;
+use super::pace::TokenBucket;
 use super::protocol::{FabricTag, Names};
 use super::records::table::Table;
 use super::replicate::Replica;
@@ -70,7 +70,7 @@ struct Connection {
     greet_by: Instant,
 }
 
-/// A session, also one without a greeting yet.
+/// A session, which may not have received a greeting yet.
 struct SessionState {
     node: NodeId,
     connection: ConnectionId,
@@ -87,11 +87,11 @@ struct Peer {
     link: Arc<Link>,
     since: Instant,
     dialled_by_us: bool,
-    gossip_pace: Pace,
+    gossip_pace: TokenBucket,
 }
 
 /// This node's description of itself.
-struct Me {
+struct LocalMember {
     info: MemberInfo,
     revision: Revision,
     signed: SignedMember,
@@ -103,7 +103,7 @@ struct Driver {
     tag: FabricTag,
     names: Names,
     topic: IdentTopic,
-    me: Me,
+    me: LocalMember,
     shared: Arc<Shared>,
     /// `None` in an open fabric.
     admission: Option<Arc<AdmissionControl>>,
@@ -163,7 +163,7 @@ struct Replication {
 /// Deadlines of the driver itself; the cores have their own.
 struct Timers {
     publish_at: Option<Instant>,
-    restate_at: Instant,
+    republish_at: Instant,
     expire_at: Instant,
     neighbours_at: Option<Instant>,
     /// When the list of members may be published again.
@@ -231,13 +231,13 @@ impl Driver {
         self.shared.fetching.close();
     }
 
-    /// Queues an event for the user. The newest list of members replaces an older one, and records and heads are joined.
-    /// While too many events wait, those are dropped that strangers can cause without limit.
+    /// Queues an event for the user. The newest list of members replaces an older one, and records and heads are
+    /// joined. While the backlog is full, it drops the events that strangers can cause without limit.
     fn emit(&mut self, event: SwarmEvent) {
         let full = self.backlog.len() >= EVENTS;
         match (self.backlog.back_mut(), event) {
             (_, SwarmEvent::Incompatible { .. }) if full => {
-                tracing::debug!("a report of another fabric is dropped: too many events wait");
+                tracing::debug!("event queue is full: dropping a report of another fabric");
             }
             (Some(SwarmEvent::Heads(last)), SwarmEvent::Heads(mut more)) => last.append(&mut more),
             (Some(SwarmEvent::Records(last)), SwarmEvent::Records(mut more)) => last.append(&mut more),
@@ -263,7 +263,7 @@ impl Driver {
                     let _ = peer.link.send_frame(bytes.clone());
                 }
             }
-            Err(error) => tracing::warn!(%error, "a frame cannot be sent"),
+            Err(error) => tracing::warn!(%error, "cannot encode a frame"),
         }
     }
 }

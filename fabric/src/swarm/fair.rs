@@ -1,8 +1,8 @@
 //! Core: shares bounded tables among addresses, so that one machine with many keys cannot keep the others out.
 //!
 //! Two rules. Slots that become free within seconds (handshakes, requests) are [`Slots`]: an address may take as many
-//! as are still free, so half of them at most, and others always find some. Entries that last (peers, known addresses)
-//! are replaced: a newcomer takes the place of an entry whose address [has more](gives_way) than its own.
+//! as are still free, so half of them at most, and others always find some. Long-lived entries (peers, known addresses)
+//! are replaced: a newcomer takes the place of an entry whose address [has more](eviction_victim) than its own.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,9 +11,12 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Chooses the entry that is removed from a full table for an entry of `newcomer`: the highest entry of the owner that
-/// has most of them. `None` if that owner would then have fewer than the newcomer's.
-pub(crate) fn gives_way<O: Ord, K: Ord>(entries: impl Iterator<Item = (O, K)>, newcomer: &O) -> Option<K> {
+/// Chooses the entry to evict from a full table for an entry of the owner `newcomer`: the highest entry of the owner
+/// with the most entries. `None` if that owner would then have fewer entries than `newcomer`.
+pub(crate) fn eviction_victim<O: Ord, K: Ord>(
+    entries: impl Iterator<Item = (O, K)>,
+    newcomer: &O,
+) -> Option<K> {
     let mut owners: BTreeMap<O, Vec<K>> = BTreeMap::new();
     for (owner, key) in entries {
         owners.entry(owner).or_default().push(key);
@@ -126,7 +129,7 @@ mod tests {
             let count = |owner: u8| entries.iter().filter(|entry| **entry == owner).count();
             let most = (0..6).map(count).max().unwrap();
             let table = entries.iter().copied().zip(0usize..);
-            match gives_way(table, &newcomer) {
+            match eviction_victim(table, &newcomer) {
                 Some(key) => {
                     prop_assert_eq!(count(entries[key]), most);
                     prop_assert!(most > count(newcomer) + 1 && !entries[key + 1..].contains(&entries[key]));

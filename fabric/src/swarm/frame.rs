@@ -1,6 +1,7 @@
 //! The frames on the channel between two peers.
 //!
-//! A frame is its length (32 bit, big endian; of what follows), its kind (8 bit) and its body in the crate's encoding.
+//! A frame is its length (32 bit, big endian, excluding this field), its kind (8 bit) and its body in the crate's
+//! encoding.
 //! The first frame in each direction is [`Hello`].
 //!
 //! Later versions may add kinds of frames, variants and fields: a node skips frames and ignores fields that it does not

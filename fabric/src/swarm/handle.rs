@@ -135,8 +135,8 @@ impl SwarmHandle {
         &self.shared.listening
     }
 
-    /// Queues a message of the exchange for a peer. Waiting runs of the same blob are merged. If 4 MiB wait for a peer
-    /// nevertheless, it is dropped and can connect again.
+    /// Queues a message of the exchange for a peer. Queued runs of the same blob are merged. If the queue still exceeds
+    /// 4 MiB, the peer is dropped and can reconnect.
     ///
     /// # Errors
     /// [`SendError`] if the node is not a peer or too slow; its `PeerDown` follows or has come.
@@ -192,7 +192,7 @@ impl SwarmHandle {
                     Ok(object) => return Ok(object),
                     Err(error) => {
                         tracing::debug!(?node, %id, %error, "a peer did not send an object");
-                        if error.may_pass() {
+                        if error.is_transient() {
                             again.push_back(node);
                         }
                         if error.is_offence() {
@@ -223,15 +223,15 @@ impl SwarmHandle {
     /// Merges signed heads of an operator and sends them to all nodes.
     ///
     /// # Errors
-    /// The first [`HeadError`]: a head is not signed by an operator of this fabric, or a newer one is known. Those before it
-    /// are merged.
+    /// The first [`HeadError`]: a head is not signed by an operator of this fabric, or a newer one is known. Those
+    /// before it are merged.
     pub async fn put_heads(&self, signed: &[Bytes]) -> Result<(), HeadError> {
         let merged = signed.iter().try_for_each(|head| self.shared.heads.merge(head).map(drop));
         self.ask(Command::HeadsChanged).await.ok_or(HeadError::Closed)?;
         merged
     }
 
-    /// Reads the table of signed heads. Others wait meanwhile.
+    /// Reads the table of signed heads. The table is locked while `read` runs.
     pub fn heads<T>(&self, read: impl FnOnce(&Heads) -> T) -> T {
         self.shared.heads.read(read)
     }
@@ -240,7 +240,7 @@ impl SwarmHandle {
     /// Returns when they are in this node's table; they are sent within milliseconds.
     ///
     /// # Errors
-    /// The first [`RecordError`], if a record is too long or outdated, or the table is full. The other records are
+    /// The first [`RecordError`], if a record is too long or the table is full. The other records are
     /// replicated.
     pub async fn put_records(&self, records: Vec<NewRecord>) -> Result<(), RecordError> {
         self.ask(|reply| Command::PutRecords { records, reply }).await.unwrap_or(Err(RecordError::Closed))
@@ -264,7 +264,7 @@ impl SwarmHandle {
     /// Starts to serve blobs to peers over the swarm. Only the first reader counts.
     pub fn serve_bulk(&self, reader: Arc<dyn BulkReader>) {
         if self.shared.bulk.set(reader).is_err() {
-            tracing::debug!("blobs are served already");
+            tracing::debug!("a bulk reader is already set; ignoring the new one");
         }
     }
 

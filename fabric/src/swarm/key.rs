@@ -136,7 +136,7 @@ impl NodePublicKey {
         &self.0
     }
 
-    /// Returns the key in a peer id, which contains short keys completely; `None` if it is not an Ed25519 key.
+    /// Extracts the key from a peer id, which embeds short keys; `None` if it is not an Ed25519 key.
     pub(crate) fn of_peer(peer: &PeerId) -> Option<Self> {
         let key = PublicKey::try_decode_protobuf(peer.as_ref().digest()).ok()?;
         key.try_into_ed25519().ok().map(|key| Self(key.to_bytes()))

@@ -18,10 +18,10 @@ use super::fair::{Slot, Slots};
 
 /// Most connections that others dialled: two for each peer accepted, and those of nodes that are refused.
 const MAX_CONNECTIONS: usize = 160;
-/// Most handshakes of them under way at once: each costs some 3 ms of CPU.
+/// Most inbound handshakes under way at once: each costs some 3 ms of CPU.
 const MAX_HANDSHAKES: usize = 64;
 
-/// An address has as many connections as it may have.
+/// An address has reached its connection limit.
 #[derive(Debug, thiserror::Error)]
 #[error("too many connections from {0}")]
 struct TooMany(IpAddr);

@@ -75,7 +75,7 @@ impl MemberInfo {
         }
     }
 
-    /// Returns what the exchange should know of it, seen from a node in `rack`.
+    /// Returns its location for the exchange, as seen from a node in `rack`.
     ///
     /// Nodes without a rack count as outside of every rack: mostly they are operators' computers, from which each rack
     /// should fetch one copy. For a node that has no rack itself, nobody is far.
@@ -93,7 +93,7 @@ impl MemberInfo {
     }
 
     /// Returns the address of its HTTP service.
-    /// A node that does not know its own address has the one that it connects from: `remote`.
+    /// If the node does not know its own IP address, this uses `remote`, the address that it connects from.
     #[must_use]
     pub fn http_address(&self, remote: SocketAddr) -> SocketAddr {
         let own = Some(self.address).filter(|address| !address.is_unspecified());
@@ -120,7 +120,7 @@ pub enum MemberError {
     /// A text is too long.
     #[error("the {what} of a node is at most {max} bytes")]
     TooLong {
-        /// The text's name.
+        /// The name of the field.
         what: &'static str,
         /// The bound in bytes.
         max: usize,

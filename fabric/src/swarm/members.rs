@@ -1,7 +1,7 @@
 //! Core: the list of live nodes.
 //!
-//! A member is live while it is connected, or while the description that it signed is younger than [`max_age`]. After a
-//! connection broke without a goodbye, only a *newer* description makes the member live again: a dead peer disappears
+//! A member is live while it is connected, or while the description that it signed is younger than [`max_age`]. After
+//! its connection broke or it shut down, only a *newer* description makes the member live again: a dead peer disappears
 //! at once, and old gossip does not bring it back. Members publish their description again every [`refresh_after`].
 //!
 //! Ages are measured with the local monotonic clock; the order comes from the revision in each description.
@@ -10,15 +10,15 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::fair::gives_way;
+use super::fair::eviction_victim;
 use super::member::{MemberInfo, Revision, SignedMember};
 use crate::id::NodeId;
 
 /// Most members known, 0.5 KiB each: a cluster of 10,000 machines.
 pub(crate) const MAX_MEMBERS: usize = 16_384;
 
-/// Interval between the descriptions that reach each node at rest. Each costs about 3 kB on a node's links (a mesh of
-/// six, some duplicates), and a node at rest shall use less than 2 kB/s in all.
+/// Target interval between two descriptions that an idle node receives. Each costs about 3 kB on a node's links (a mesh
+/// of six, some duplicates), and an idle node should use less than 2 kB/s in total.
 const REFRESH_EVERY: Duration = Duration::from_secs(4);
 const SHORTEST_REFRESH: Duration = Duration::from_secs(30);
 const LONGEST_REFRESH: Duration = Duration::from_secs(600);
@@ -29,9 +29,9 @@ pub(crate) fn refresh_after(members: usize) -> Duration {
     REFRESH_EVERY.saturating_mul(members).clamp(SHORTEST_REFRESH, LONGEST_REFRESH)
 }
 
-/// Returns how long a member waits with its description after a split has ended. All publish theirs then, so that they take
-/// longer in a larger fabric.
-pub(crate) fn restate_after_split(members: usize) -> Duration {
+/// Returns how long a member waits before it republishes its description after a network split has healed. All members
+/// do so then, so the delay grows with the fabric.
+pub(crate) fn republish_after_split(members: usize) -> Duration {
     Duration::from_secs(1) + Duration::from_millis(20) * u32::try_from(members).unwrap_or(u32::MAX)
 }
 
@@ -101,8 +101,8 @@ impl Members {
     /// Notes a new peer. Its description replaces the known one whatever its revision, because it came over the peer's
     /// own authenticated connection.
     ///
-    /// Returns whether other members may take this node for dead: the peer is back after its connection broke, and others
-    /// are not. The network was split then, and only a new description convinces those that do not connect again.
+    /// Returns whether other members may consider this node dead: this peer has reconnected after its connection broke,
+    /// and others have not. That indicates a network split, and members that do not reconnect need a new description.
     pub(crate) fn connected(
         &mut self,
         info: MemberInfo,
@@ -122,7 +122,7 @@ impl Members {
         is_back && self.entries.values().any(|entry| entry.doubted && !entry.connected)
     }
 
-    /// Notes that a connection ended; `alive` if one of the two ends said goodbye.
+    /// Notes that a connection ended; `alive` if the member is believed to be still running.
     pub(crate) fn disconnected(&mut self, node: NodeId, alive: bool, now: Instant) {
         if let Some(entry) = self.entries.get_mut(&node) {
             entry.connected = false;
@@ -140,7 +140,7 @@ impl Members {
         self.changed |= self.entries.len() != before;
     }
 
-    /// Notes another change of what the list shows.
+    /// Marks the list as changed for an external reason, such as a change of memberships.
     pub(crate) fn mark_changed(&mut self) {
         self.changed = true;
     }
@@ -180,14 +180,14 @@ impl Members {
         self.entries.insert(entry.info.node, entry);
     }
 
-    /// Removes a member if the list is full, of an address that more members claim; false if there is none.
+    /// If the list is full, evicts a member whose address has more entries than the newcomer's; false if there is none.
     fn make_room(&mut self, newcomer: &MemberInfo) -> bool {
         if self.entries.len() < MAX_MEMBERS || self.entries.contains_key(&newcomer.node) {
             return true;
         }
         let unconnected = self.entries.values().filter(|entry| !entry.connected);
         let entries = unconnected.map(|entry| (entry.info.address, (entry.updated, entry.info.node)));
-        let removed = gives_way(entries, &newcomer.address);
+        let removed = eviction_victim(entries, &newcomer.address);
         removed.is_some_and(|(_, node)| self.entries.remove(&node).is_some())
     }
 

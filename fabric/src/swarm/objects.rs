@@ -1,7 +1,7 @@
 //! Requests for objects (signed statements, indexes) by hash.
 //!
-//! Each request has a stream of its own. The asker sends the 32 bytes of the hash. The holder answers with one byte of
-//! status and, if it has the object, its length (32 bit, big endian) and its bytes. The asker verifies the hash. Every
+//! Each request has a stream of its own. The client sends the 32 bytes of the hash. The server answers with one byte of
+//! status and, if it has the object, its length (32 bit, big endian) and its bytes. The client verifies the hash. Every
 //! step has a deadline. If a peer is slow or lies, another one is asked; a busy peer is asked again after a pause.
 
 use std::collections::VecDeque;
@@ -22,7 +22,7 @@ use crate::store::{MAX_OBJECT, Store};
 pub(crate) const MAX_SERVING: usize = 8;
 /// Requests under way at once; further ones are refused.
 pub(crate) const MAX_REQUESTS: usize = 64;
-/// How long a request waits until it is served; the asker waits longer.
+/// How long a request waits for a free slot; the client's timeout is longer.
 const TURN: Duration = Duration::from_secs(3);
 /// Pauses before busy or failed peers are asked again. The first is short: when two nodes dial each other at once,
 /// requests over the connection that they give up fail, and the other connection works.
@@ -32,11 +32,11 @@ pub(crate) const PAUSES: [Duration; 3] =
 pub(crate) const MAX_FETCHING: usize = 8;
 /// Time for the next byte of a request or an answer.
 const STALL: Duration = Duration::from_secs(5);
-/// Time for a whole object: 8 MiB at 1 MiB/s and some.
+/// Timeout for a whole object: 8 MiB at 1 MiB/s, plus a margin.
 const WHOLE: Duration = Duration::from_secs(20);
 /// Time to open a stream for a request.
 pub(crate) const OPEN: Duration = STALL;
-/// Read at once.
+/// Bytes per read.
 const PIECE: usize = 64 * 1024;
 
 const HELD: u8 = 0;
@@ -93,7 +93,7 @@ pub(crate) enum RequestError {
 
 impl RequestError {
     /// Whether the same peer may send it later.
-    pub(crate) fn may_pass(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         matches!(self, Self::Busy | Self::Slow | Self::Io(_))
     }
 
@@ -156,7 +156,7 @@ async fn read_exact(stream: &mut (impl AsyncRead + Unpin), buffer: &mut [u8]) ->
     Ok(timeout(STALL, stream.read_exact(buffer)).await.map_err(|_| RequestError::Slow)??)
 }
 
-/// Answers one request from `address`, once there is one of the `places`.
+/// Answers one request from `address`, as soon as one of the `places` is free.
 pub(crate) async fn serve(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     address: IpAddr,

@@ -3,8 +3,8 @@
 //! There are two queues. *Control* frames (pings, heads, records) are encoded and go first. *Exchange* messages
 //! wait as values, so that they can be merged while a peer is slow: runs join the last message of the same kind about
 //! the same blob, and a bitfield replaces all earlier messages about the blob's chunks. The order of messages about one
-//! blob stays the same, which is all that the exchange needs. If too much waits nevertheless, the peer is too slow and
-//! its connection must be closed; it can connect again.
+//! blob stays the same, which is all that the exchange needs. If the queues still exceed their limit, the peer is too
+//! slow and its connection must be closed; it can connect again.
 
 use std::collections::VecDeque;
 
@@ -17,7 +17,7 @@ use crate::id::BlobId;
 /// Most bytes that wait for one peer: the answer to a pull (1 MiB) and the bitfields of a few large blobs. Only a peer
 /// that reads nothing exceeds it.
 pub(crate) const MAX_WAITING: usize = 4 * 1024 * 1024;
-/// Number of last messages that a new one may be merged with.
+/// Number of most recent messages that a new one may be merged with.
 const MERGE_WINDOW: usize = 64;
 
 /// The next thing to send.
@@ -29,7 +29,7 @@ pub(crate) enum Outgoing {
     Exchange(Message),
 }
 
-/// Too much waits for the peer.
+/// The queues for the peer exceed their limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TooSlow;
 
@@ -113,7 +113,7 @@ impl Outbox {
 
 /// Length of a message without its runs or words (bytes).
 const HEAD: usize = 40;
-/// Longest run (bytes).
+/// Longest encoding of a run (bytes).
 const RUN: usize = 10;
 
 fn cost(message: &Message) -> usize {

@@ -4,14 +4,14 @@ use std::time::{Duration, Instant};
 
 /// Allows `burst` messages at once and `per_second` in the long run.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct TokenBucket {
     per_second: u32,
     burst: u32,
     /// When the bucket is full again.
     full_at: Option<Instant>,
 }
 
-impl Pace {
+impl TokenBucket {
     pub(crate) const fn new(per_second: u32, burst: u32) -> Self {
         Self { per_second, burst, full_at: None }
     }
@@ -32,7 +32,7 @@ mod tests {
     #[test]
     fn a_burst_passes_at_once_and_the_rest_waits() {
         let mut now = Instant::now();
-        let mut pace = Pace::new(10, 3);
+        let mut pace = TokenBucket::new(10, 3);
         assert!((0..3).all(|_| pace.take(now).is_zero()));
         assert_eq!(pace.take(now), Duration::from_millis(100));
         now += Duration::from_secs(10);

@@ -1,8 +1,8 @@
 //! Small replicated soft state, such as leases and the states of machines.
 //!
 //! Each node writes records of its own, which map (topic, key) to a value. The record that a node wrote last replaces
-//! its earlier one with the same topic and key on all nodes, whatever the order, repetition or loss of messages. No node
-//! can replace the record of another one. The readers of records decide which author to believe.
+//! its earlier one with the same topic and key on all nodes, whatever the order, repetition or loss of messages. No
+//! node can replace the record of another one. The readers of records decide which authors to trust.
 //!
 //! Authors sign their records in batches ([`batch`]). Ages are not signed. Nodes have no common clock, so records carry
 //! their age, as OSPF's advertisements do (RFC 2328 section 12.1.1), and each node removes those that have reached the
@@ -21,8 +21,8 @@ use crate::id::NodeId;
 pub const MAX_KEY: usize = 64;
 /// Longest value of a record (bytes): the state of a machine with its details.
 pub const MAX_VALUE: usize = 256;
-/// Most records, at most 1 KiB each: 10,000 machines with their states, leases and addresses, and some of both by the
-/// nodes that booted them.
+/// Most records, at most 1 KiB each: 10,000 machines with their states, leases and addresses, plus the records that the
+/// nodes which booted them wrote about some of them.
 pub const MAX_RECORDS: usize = 49_152;
 /// Longest lifetime of a record: three times the longest useful lease (a day).
 pub const MAX_AGE: Duration = Duration::from_secs(3 * 24 * 3600);
@@ -51,8 +51,8 @@ pub struct NewRecord {
     pub key: Vec<u8>,
     /// At most [`MAX_VALUE`] bytes.
     pub value: Vec<u8>,
-    /// When the other nodes remove it. If `None`, the swarm renews it while this node runs, and the others remove it
-    /// [`MAX_AGE`] later.
+    /// The time after which the other nodes remove it. If `None`, the swarm renews it while this node runs, and the
+    /// others remove it [`MAX_AGE`] later.
     pub lifetime: Option<Duration>,
 }
 

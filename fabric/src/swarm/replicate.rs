@@ -1,7 +1,7 @@
 //! Core: replicates a table to all nodes.
 //!
-//! There are two such [tables](Replicated): signed heads, and the records that machines write. A node sends a new item to
-//! all its neighbours within [`BATCH`]. They pass it on to those of their neighbours that
+//! There are two such [tables](Replicated): signed heads, and the records that machines write. A node sends a new item
+//! to all its neighbours within [`BATCH`]. They pass it on to those of their neighbours that
 //! are not neighbours of the sender, since each node knows the neighbours of its neighbours. So in a full mesh nothing
 //! is sent twice, and in a sparse one everything floods. Lost items are found by digests, which every greeting and
 //! every ping carries: a node whose digest differs *pulls* the differing buckets, from one neighbour at a time, and
@@ -37,7 +37,7 @@ const EXPIRE_EVERY: Duration = Duration::from_secs(60);
 
 /// A table that all nodes have in common.
 pub(crate) trait Replicated {
-    /// What travels between nodes.
+    /// The unit of replication.
     type Item: Clone;
 
     /// Merges an item that came from another node. Returns the part of it that is new.
@@ -83,13 +83,13 @@ pub(crate) enum Message<Item> {
     Digest(u64),
 }
 
-/// What the caller must do.
+/// An action for the caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Action<Item> {
     /// Send the message to these neighbours.
     Send(Vec<NodeId>, Message<Item>),
     /// Report these new items.
-    News(Vec<Item>),
+    NewItems(Vec<Item>),
     /// Drop a neighbour that violated the protocol.
     Offence(NodeId, &'static str),
 }
@@ -249,7 +249,7 @@ impl<T: Replicated> Replica<T> {
             }
         }
         if !news.is_empty() {
-            actions.push(Action::News(news));
+            actions.push(Action::NewItems(news));
         }
         actions
     }
@@ -313,8 +313,8 @@ impl<T: Replicated> Replica<T> {
         vec![Action::Send(to, Message::Digest(self.digest()))]
     }
 
-    /// Returns the neighbours that may have missing items, and when to pull from them: their table is not empty, and
-    /// their digest differs from ours.
+    /// Returns the neighbours that may have items which this node lacks, and when to pull from them: their table is not
+    /// empty, and their digest differs from ours.
     fn wanted(&self) -> impl Iterator<Item = (NodeId, Option<Instant>)> {
         let ours = self.digest();
         self.neighbours.iter().filter(move |(_, n)| n.digest != 0 && n.digest != ours).map(|(node, n)| {

@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use super::frame::{Frame, FrameError, Goodbye, Hello, LENGTH_LEN, MAX_FRAME, MAX_HELLO};
 use super::member::{MemberError, MemberInfo, Revision};
 use super::outbox::{Outbox, Outgoing, TooSlow};
-use super::pace::Pace;
+use super::pace::TokenBucket;
 use super::protocol::{FabricTag, ProtocolRange};
 use super::streams::{OpenError, Opened, Stream};
 use crate::exchange::message::Message;
@@ -106,13 +106,13 @@ impl Link {
         self.push(|outbox| outbox.push_exchange(message))
     }
 
-    /// Sends what waits, then ends.
+    /// Ends the session after the queued frames are sent.
     pub(crate) fn finish(&self) {
         self.finishing.store(true, Ordering::Release);
         self.wake.notify_one();
     }
 
-    /// Ends at once.
+    /// Ends the session at once.
     pub(crate) fn cancel(&self) {
         self.cancel.cancel();
     }
@@ -184,7 +184,7 @@ pub(crate) enum Ended {
     Cancelled,
     #[error(transparent)]
     Open(#[from] OpenError),
-    #[error("no greeting in time")]
+    #[error("timeout waiting for the greeting")]
     NoGreeting,
     #[error("no common protocol version: the peer supports {0}")]
     Version(ProtocolRange),
@@ -224,7 +224,7 @@ pub(crate) struct Session {
     pub(crate) to_driver: mpsc::Sender<(SessionId, FromSession)>,
 }
 
-/// Where its stream comes from.
+/// The origin of a session's stream.
 pub(crate) enum Origin {
     /// The peer opened it.
     Accepted(Stream),
@@ -273,7 +273,7 @@ impl Session {
         let greeting = self.greeting(&first)?;
         self.pass(FromSession::Greeted(Box::new(greeting))).await?;
         let pong = Frame::Pong.encode()?;
-        let mut pace = Pace::new(FRAMES_PER_SECOND, FRAME_BURST);
+        let mut pace = TokenBucket::new(FRAMES_PER_SECOND, FRAME_BURST);
         while let Some(frame) = read_frame(&mut reader, MAX_FRAME).await? {
             self.link.note_received();
             let wait = pace.take(Instant::now());
@@ -333,7 +333,7 @@ impl Session {
         }
     }
 
-    /// Waits for this node, not for the peer, which counts as alive meanwhile.
+    /// Awaits another task of this node. The peer counts as alive meanwhile.
     async fn blocked<T>(&self, wait: impl Future<Output = T>) -> T {
         self.link.blocked.store(true, Ordering::Relaxed);
         let done = wait.await;

@@ -12,17 +12,17 @@ use crate::trust::Head;
 
 /// Heads that are new to this node.
 #[derive(Debug, Default)]
-pub(crate) struct News {
+pub(crate) struct NewHeads {
     /// All of them.
     pub(crate) heads: Vec<Head>,
-    /// Those that did not come by replication, signed: they must be sent to the peers.
+    /// The signed form of those that did not arrive by replication: they must be sent to the peers.
     pub(crate) unsent: Vec<Vec<u8>>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     heads: Heads,
-    news: News,
+    news: NewHeads,
 }
 
 /// The shared table. Its lock is never held across an await.
@@ -31,7 +31,7 @@ pub(crate) struct SharedHeads(Arc<Mutex<State>>);
 
 impl SharedHeads {
     pub(crate) fn new(heads: Heads) -> Self {
-        Self(Arc::new(Mutex::new(State { heads, news: News::default() })))
+        Self(Arc::new(Mutex::new(State { heads, news: NewHeads::default() })))
     }
 
     /// Reads the table.
@@ -49,8 +49,8 @@ impl SharedHeads {
         Ok(new)
     }
 
-    /// Returns what is new since the last call.
-    pub(crate) fn take_news(&self) -> News {
+    /// Takes the heads that are new since the last call.
+    pub(crate) fn take_new_heads(&self) -> NewHeads {
         std::mem::take(&mut self.0.lock().news)
     }
 }

@@ -17,14 +17,14 @@ use crate::id::NodeId;
 /// In a full mesh each node then has two watchers; if both die together with it, [`PING_EVERY`] applies.
 const WATCHED: usize = 2;
 const WATCH_EVERY: Duration = Duration::from_millis(1500);
-/// How late an answer is when the watcher reports a suspect.
+/// Time without an answer after which the watcher reports a suspect.
 const SUSPECT_AFTER: Duration = Duration::from_millis(1500);
 /// Timeout of a ping: virtual machines on a busy host pause for a second or two.
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
 /// Interval of pings to all other peers: a ping and its answer are about 270 bytes with all headers.
 const PING_EVERY: Duration = Duration::from_secs(30);
 
-/// What the caller must do.
+/// An action for the caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
     /// Ping this peer.
@@ -75,7 +75,7 @@ impl Watch {
         }
     }
 
-    /// Notes that a peer suspects `node`; true if that must be pinged now.
+    /// Notes that a peer suspects `node`; true if `node` must be pinged now.
     pub(crate) fn suspect(&mut self, node: NodeId, now: Instant) -> bool {
         match self.peers.get_mut(&node) {
             Some(peer) if peer.pinged.is_none() && now.duration_since(peer.last) >= WATCH_EVERY => {

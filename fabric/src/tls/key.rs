@@ -15,11 +15,11 @@ use crate::swarm::{NodeKey, NodePublicKey};
 
 /// Returns the key with its public key as a `SubjectPublicKeyInfo` in place of a certificate (RFC 7250 section 3).
 pub(super) fn certified(key: &NodeKey) -> CertifiedKey {
-    shown_as(key, key.public())
+    presenting(key, key.public())
 }
 
-/// Returns a key that presents `shown` as its public key; another one than its own is for tests.
-pub(super) fn shown_as(key: &NodeKey, shown: NodePublicKey) -> CertifiedKey {
+/// Returns a key that presents `shown` as its public key; only tests pass a key other than its own.
+pub(super) fn presenting(key: &NodeKey, shown: NodePublicKey) -> CertifiedKey {
     let shown = CertificateDer::from(spki(shown).as_ref().to_vec());
     CertifiedKey::new(vec![shown], Arc::new(NodeSigner(key.clone())))
 }

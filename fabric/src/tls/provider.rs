@@ -22,7 +22,7 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     })
 }
 
-/// Orders the ciphers, of which the client's first is used.
+/// Returns the ciphers in order of preference; the client's first choice is used.
 /// Without special instructions AES is several times slower than ChaCha20.
 fn cipher_suites(aes: bool) -> Vec<SupportedCipherSuite> {
     let mut suites =

@@ -1,6 +1,6 @@
-//! The configuration as an object, which the signed [`Settings`](super::Settings) name by its hash: an operator's files.
+//! The configuration: an operator's files in one object, which the signed [`Settings`](super::Settings) name by hash.
 //!
-//! The program interprets them; here they are only wrapped, behind a first line that identifies the object.
+//! The program interprets them; this module only wraps them, after a first line that identifies the object.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ const NAME_1: &str = "machines.toml";
 
 /// Longest object (bytes): about ten thousand machines with every setting.
 pub const MAX_CONFIGURATION: usize = 4 * 1024 * 1024;
-/// Most files.
+/// Maximum number of files.
 const MAX_FILES: usize = 1024;
 /// Longest name of a file (bytes).
 const MAX_FILE_NAME: usize = 200;
@@ -30,7 +30,7 @@ pub type ConfigurationFiles = BTreeMap<String, Vec<u8>>;
 /// Wraps `files` in an object.
 ///
 /// # Errors
-/// [`TrustError::TooLong`], [`TrustError::Invalid`] for a name that is not possible.
+/// [`TrustError::TooLong`], [`TrustError::Invalid`] for an invalid file name or too many files.
 pub fn encode_configuration(files: &ConfigurationFiles) -> Result<Bytes, TrustError> {
     check(files)?;
     let files = codec::encode(WHAT, files).map_err(|_| TrustError::Malformed { what: WHAT })?;
@@ -64,14 +64,14 @@ fn check_length(len: usize) -> Result<(), TrustError> {
 fn check(files: &ConfigurationFiles) -> Result<(), TrustError> {
     let invalid = |why| Err(TrustError::Invalid { what: WHAT, why });
     if files.len() > MAX_FILES {
-        return invalid(format!("it has {} files, at most {MAX_FILES} are possible", files.len()));
+        return invalid(format!("it has {} files, at most {MAX_FILES} are allowed", files.len()));
     }
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._@+-".contains(&byte);
     let is_part = |part: &str| !part.is_empty() && !part.starts_with('.') && part.bytes().all(is_plain);
     match files.keys().find(|name| name.len() > MAX_FILE_NAME || !name.split('/').all(is_part)) {
         Some(name) => invalid(format!(
-            "`{}` is not possible as the name of a file: use letters, digits and `.` `_` `-` `+` `@`, at most \
-             {MAX_FILE_NAME} together",
+            "`{}` is not a valid file name: use letters, digits and `.` `_` `-` `+` `@`, at most \
+             {MAX_FILE_NAME} in total",
             name.escape_default()
         )),
         None => Ok(()),

@@ -1,4 +1,4 @@
-//! What can be wrong with keys and signed statements.
+//! Errors of keys and signed statements.
 
 use std::io;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ pub enum TrustError {
         /// What was expected.
         what: &'static str,
     },
-    /// The statement has another kind than expected.
+    /// The statement is not of the expected kind.
     #[error("this is a signed statement of kind {kind}, not a {what}")]
     Kind {
         /// What was expected.

@@ -18,7 +18,7 @@ const HEAD: usize = KEY + KEY + 1;
 /// The longest encoded grant (bytes).
 pub(super) const MAX_GRANT: usize = HEAD + text::MAX_NAME + SIGNATURE;
 
-/// The trust root's statement that an operator key may sign releases, settings and documents.
+/// The trust root's statement that an operator key may sign releases, settings and heads.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Grant {
     bytes: Vec<u8>,
@@ -69,7 +69,7 @@ impl Grant {
         })
     }
 
-    /// Checks that `root` signed this grant; `what` names what relies on it in errors.
+    /// Checks that `root` signed this grant; `what` names the signed item in errors.
     ///
     /// # Errors
     /// [`TrustError::OtherFabric`] or [`TrustError::BadGrant`].
@@ -78,9 +78,9 @@ impl Grant {
             return Err(TrustError::OtherFabric { what, theirs: self.root, ours: *root });
         }
         let signed = self.bytes.split_last_chunk::<SIGNATURE>();
-        let holds =
+        let valid =
             signed.is_some_and(|(body, signature)| root.verifies(&[DOMAIN, body].concat(), signature));
-        if holds { Ok(()) } else { Err(TrustError::BadGrant { what, operator: self.operator }) }
+        if valid { Ok(()) } else { Err(TrustError::BadGrant { what, operator: self.operator }) }
     }
 
     /// Returns the encoded grant.
@@ -109,7 +109,7 @@ impl Grant {
 }
 
 impl RootKey {
-    /// Allows `operator` to sign for this fabric; `name` says whose key it is.
+    /// Allows `operator` to sign for this fabric; `name` identifies the key's owner.
     ///
     /// # Errors
     /// [`TrustError::Invalid`] if `name` is not 1 to 64 printable ASCII characters.

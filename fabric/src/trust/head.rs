@@ -1,6 +1,6 @@
-//! Heads: an operator's statement that a name now means something.
+//! Heads: an operator's statement that a name now points to an object or a node.
 //!
-//! Everything that operators say travels as heads. Their names are paths:
+//! Operators publish every change as a head. Their names are paths:
 //!
 //! | name | target |
 //! |---|---|
@@ -20,7 +20,7 @@ use super::text::{check_name, shorten};
 use crate::codec;
 use crate::id::{Hash, NodeId, ObjectId};
 
-/// Longest name (bytes): an image, a version, an architecture and what separates them.
+/// Longest name (bytes): an image, a version, an architecture and the separators.
 const MAX_HEAD_NAME: usize = 192;
 
 /// The statement that a name now means `target`.
@@ -56,7 +56,7 @@ impl Head {
         format!("member/{name}")
     }
 
-    /// Returns the first word of the name, which says what the head is about.
+    /// Returns the first word of the name, such as `image` or `member`.
     #[must_use]
     pub fn kind(&self) -> &str {
         self.name.split('/').next().unwrap_or_default()

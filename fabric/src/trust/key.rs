@@ -41,7 +41,7 @@ macro_rules! public_key {
                 &self.0
             }
 
-            /// Returns a short name for people and protocols: 16 hexadecimal digits of the key's hash.
+            /// Returns a short name for display and protocols: 16 hexadecimal digits of the key's hash.
             #[must_use]
             pub fn fingerprint(&self) -> String {
                 hex::encode(blake3::hash(&self.0).as_bytes().first_chunk::<8>().unwrap_or(&[0; 8]))

@@ -50,7 +50,7 @@ const GRANT: Kind = Kind {
 pub struct KeyDir(PathBuf);
 
 impl KeyDir {
-    /// Names the directory `path`, which need not exist yet.
+    /// Refers to the directory `path`, which need not exist yet.
     #[must_use]
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self(path.into())
@@ -109,7 +109,7 @@ impl KeyDir {
         match path.symlink_metadata() {
             Ok(_) => Err(TrustError::KeyExists { what: kind.what, path }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(source) => Err(TrustError::Io { action: "look at", path, source }),
+            Err(source) => Err(TrustError::Io { action: "stat", path, source }),
         }
     }
 
@@ -126,7 +126,7 @@ impl KeyDir {
             io::ErrorKind::NotFound => TrustError::NoKey { what, path: path.clone(), remedy: INIT },
             _ => self.io("open", kind.file, source),
         })?;
-        let metadata = file.metadata().map_err(|source| self.io("look at", kind.file, source))?;
+        let metadata = file.metadata().map_err(|source| self.io("stat", kind.file, source))?;
         let mode = metadata.mode() & 0o7777;
         if kind.secret && mode & 0o077 != 0 {
             return Err(TrustError::Exposed { what, path, mode });

@@ -1,7 +1,7 @@
 //! Lists the blobs that signed statements name, for garbage collection.
 //!
 //! The payload of every kind from 5 on, and of every new format of an older kind, begins with this list, a
-//! `Vec<BlobRef>`. So a program can collect garbage beside the statements of later versions.
+//! `Vec<BlobRef>`. So a program can collect garbage even in a store with statements of later versions.
 
 use super::error::TrustError;
 use super::release::SignedRelease;

@@ -18,7 +18,7 @@ use crate::content::{BlobRef, MAX_BLOB};
 /// arguments.
 const MAX_CMDLINE: usize = 1024;
 
-/// Most loaders of a release: two for each architecture and kind of firmware, and some to spare.
+/// Maximum number of loaders in a release: two for each architecture and kind of firmware, and some to spare.
 const MAX_LOADERS: usize = 16;
 
 /// The processor architecture of an image.
@@ -95,7 +95,7 @@ pub struct Loader {
 pub struct Release {
     /// Name of the image: 1 to 64 of `a-z 0-9 . _ -`.
     pub name: String,
-    /// Version for people: one printable ASCII word. Only the generation orders releases.
+    /// Human-readable version: one printable ASCII word. Only the generation orders releases.
     pub version: String,
     /// Orders the releases of this name; at least 1.
     pub generation: u64,
@@ -111,7 +111,7 @@ pub struct Release {
     pub root: BlobRef,
     /// How the root filesystem is packed.
     pub root_format: RootFormat,
-    /// The boot loaders, each name once.
+    /// The boot loaders, with unique names.
     pub loaders: Vec<Loader>,
     /// The image's kernel arguments: printable ASCII, at most 1024 characters.
     pub cmdline: String,

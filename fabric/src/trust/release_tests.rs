@@ -32,8 +32,8 @@ fn payload_round_trips_with_boot_blobs_first() {
 
 #[test]
 fn an_invalid_release_is_not_signed() {
-    type Spoil = fn(&mut Release);
-    let spoiled: [(&str, Spoil); 9] = [
+    type Mutation = fn(&mut Release);
+    let cases: [(&str, Mutation); 9] = [
         ("name", |r| r.name = "../etc".into()),
         ("version", |r| r.version = "1 2".into()),
         ("kernel version", |r| r.kernel_version = String::new()),
@@ -44,9 +44,9 @@ fn an_invalid_release_is_not_signed() {
         ("loaders", |r| r.loaders = vec![r.loaders[0].clone(); 17]),
         ("bytes", |r| r.root.size = 0),
     ];
-    for (word, spoil) in spoiled {
+    for (word, mutate) in cases {
         let mut release = release();
-        spoil(&mut release);
+        mutate(&mut release);
         let error = release.to_payload().unwrap_err().to_string();
         assert!(error.contains(word), "{error}");
     }

@@ -85,7 +85,7 @@ pub struct Settings {
     pub configuration: Option<ObjectId>,
     /// The image of machines for which the configuration names none. `None` until the first image is built.
     pub image: Option<String>,
-    /// The settings from which these were made. `None` for the first.
+    /// The previous settings, from which these were derived. `None` for the first.
     pub previous: Option<ObjectId>,
 }
 
@@ -119,7 +119,7 @@ impl Settings {
         self.pool_last.to_bits().saturating_sub(self.pool_first.to_bits()).saturating_add(1)
     }
 
-    /// Checks the settings; an error says what would be valid.
+    /// Checks the settings; an error describes the valid values.
     ///
     /// # Errors
     /// [`TrustError::Invalid`].
@@ -271,8 +271,8 @@ mod tests {
 
     #[test]
     fn each_mistake_is_named() {
-        type Spoil = fn(&mut Settings);
-        let spoiled: [(&str, Spoil); 12] = [
+        type Mutation = fn(&mut Settings);
+        let cases: [(&str, Mutation); 12] = [
             ("name", |s| s.name = "Lab 1".into()),
             ("image", |s| s.image = Some("../x".into())),
             ("generation", |s| s.generation = 0),
@@ -286,9 +286,9 @@ mod tests {
             ("lease is", |s| s.lease_s = u32::MAX),
             ("port", |s| s.http_port = s.swarm_port),
         ];
-        for (word, spoil) in spoiled {
+        for (word, mutate) in cases {
             let mut settings = Settings::default_for_bare_switch("lab");
-            spoil(&mut settings);
+            mutate(&mut settings);
             let error = settings.to_payload().unwrap_err().to_string();
             assert!(error.contains(word), "{error}");
         }

@@ -19,12 +19,12 @@ const DOMAIN: &[u8] = b"bootfabric statement 1\0";
 
 /// Magic, kind, format and the length of the grant.
 const HEAD: usize = 8 + 3;
-/// Where the format of the payload is.
+/// Offset of the payload's format.
 const FORMAT_AT: usize = 8 + 1;
 
 /// Something that an operator signs.
 pub trait Statement: Sized {
-    /// The kind's number on the wire, which no other kind ever gets.
+    /// The kind's number on the wire, which is never reused.
     const KIND: u8;
     /// The kind's name, in signatures and errors.
     const NAME: &'static str;
@@ -139,12 +139,12 @@ impl<S: Statement> Signed<S> {
     /// # Errors
     /// [`TrustError`] if a signature is wrong or the content is not valid.
     pub fn verify_signer(&self, root: &TrustRoot) -> Result<Verified<S>, TrustError> {
-        self.verify_by(root, &mut None)
+        self.verify_cached(root, &mut None)
     }
 
-    /// As [`verify_signer`](Self::verify_signer), for many statements with the same root: `known` is the last valid grant,
-    /// which is not verified again.
-    pub(crate) fn verify_by(
+    /// Like [`verify_signer`](Self::verify_signer), but skips verifying the grant if it equals `known`.
+    /// `known` caches the last valid grant, and must always be used with the same `root`.
+    pub(crate) fn verify_cached(
         &self,
         root: &TrustRoot,
         known: &mut Option<Grant>,
@@ -189,7 +189,7 @@ impl<S: Statement> Signed<S> {
 }
 
 /// Returns kind, format and payload of the envelope `bytes`, whatever its kind; the signature follows the payload.
-/// `None` if they are something else.
+/// `None` if `bytes` are not an envelope.
 pub(super) fn parts(bytes: &[u8]) -> Option<(u8, u8, &[u8])> {
     let (&[kind, format, grant_len], rest) = bytes.strip_prefix(MAGIC)?.split_first_chunk::<3>()?;
     Some((kind, format, rest.get(grant_len.into()..)?))

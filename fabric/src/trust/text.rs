@@ -51,7 +51,7 @@ pub(super) fn check_line(field: &str, line: &str, max: usize) -> Result<(), Stri
 /// The part that iPXE would interpret.
 pub fn check_kernel_args(args: &str) -> Result<(), String> {
     if args.contains("${") {
-        return Err("iPXE would replace the setting behind `${`".into());
+        return Err("iPXE would expand `${` as a setting".into());
     }
     let special = |word: &&str| matches!(*word, "||" | "&&" | ";") || word.starts_with('#');
     match args.split_whitespace().find(special) {

@@ -29,7 +29,7 @@ pub(crate) struct Announcer {
 }
 
 impl Announcer {
-    /// Adds a new cell that `holders` neighbours hold too: a seeder included, or 0 if none does in our rack.
+    /// Adds a new cell that `holders` neighbours, including seeders, also hold; 0 if none of them is in our rack.
     pub(crate) fn add(&mut self, now: Time, cell: u32, holders: u16) {
         let due = now.after(match holders {
             0 => SOLE_WAIT,
@@ -45,8 +45,8 @@ impl Announcer {
         self.due
     }
 
-    /// Takes the cells to announce, ascending, if the announcement is due, or if they are the `last` ones: a node may leave
-    /// when it has the whole blob, and the seeder reports that a copy is out.
+    /// Takes the cells to announce, ascending, if the announcement is due, or if they are the `last` ones: a node may
+    /// leave when it has the whole blob, and the seeder reports that a copy is out.
     pub(crate) fn take(&mut self, now: Time, last: bool) -> Option<Vec<u32>> {
         if self.due.is_none_or(|due| due > now && !last) {
             return None;

@@ -21,7 +21,7 @@ pub(crate) struct Blob {
     pub(crate) grid: Arc<Grid>,
     /// Verified chunks held by this node.
     pub(crate) have: Bitfield,
-    /// Their bytes.
+    /// Total size of these chunks in bytes.
     pub(crate) held: u64,
     /// Cells all of whose chunks this node holds.
     pub(crate) cells: Bitfield,
@@ -40,7 +40,7 @@ pub(crate) struct Blob {
     pub(crate) share: Option<Box<Share>>,
     pub(crate) governor: Governor,
     pub(crate) announcer: Announcer,
-    /// The neighbours were told that we are interested.
+    /// Whether this node has announced its interest to the neighbours.
     pub(crate) interested: bool,
     /// [`FirstCopyOut`](super::super::event::ExchangeEvent::FirstCopyOut) was published.
     pub(crate) copied: bool,
@@ -90,7 +90,7 @@ impl Blob {
         self.views.entry(slot).or_insert_with(|| View::new(&self.grid, self.far.contains(&slot)))
     }
 
-    /// Adds `chunks` to those of neighbour `slot`. `crowd`: it fetched them, so they have left the seeders.
+    /// Adds `chunks` to those of neighbour `slot`. `crowd` is true if it fetched them and is not a seeder.
     pub(crate) fn add(&mut self, slot: Slot, chunks: Range<u32>, crowd: bool) {
         let Self { grid, views, holders, unheld, governor, far, imports, .. } = self;
         let view = views.entry(slot).or_insert_with(|| View::new(grid, far.contains(&slot)));
@@ -149,7 +149,7 @@ impl Blob {
         }
     }
 
-    /// Records whether neighbour `slot` stands in another rack.
+    /// Records whether neighbour `slot` is in another rack.
     pub(crate) fn place(&mut self, slot: Slot, far: bool) {
         if far {
             self.far.insert(slot);
@@ -207,7 +207,7 @@ impl Blob {
                 if let Some(fetch) = &mut self.fetch {
                     fetch.missing.remove(cell);
                 }
-                // Where there are other racks, holders in our rack count, and one for all others.
+                // With several racks, count the holders in our rack, plus one for all other racks.
                 let near = self.imports.as_ref().map(|imports| imports.near(cell));
                 let counted = near.map(|near| if near == 0 { 0 } else { near.saturating_add(1) });
                 let holders =

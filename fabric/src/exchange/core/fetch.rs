@@ -10,7 +10,7 @@ use super::view::View;
 use crate::bitfield::{Bitfield, Run};
 use crate::id::BlobId;
 
-/// Names a request; its answer carries the same id.
+/// Identifies a request; its answer carries the same id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
@@ -19,16 +19,16 @@ pub struct RequestId(pub u64);
 pub(crate) struct FetchState {
     /// Cells that are not complete.
     pub(crate) missing: Bitfield,
-    /// Cells requested, and for those with several requests how many more than one.
+    /// The requested cells, and the number of duplicate requests for each cell that has any.
     pub(crate) busy: Bitfield,
     racing: BTreeMap<u32, u32>,
-    /// When bytes last came.
+    /// When bytes last arrived.
     pub(crate) progress: Time,
     /// When more neighbours were last requested: see [`seek`](super::seek).
     pub(crate) sought: Time,
     /// How many neighbours hold chunks and may be asked; `None` if they must be counted again.
-    pub(crate) givers: Option<u32>,
-    /// Whether the other nodes that fetch the blob held more of it at the last look at all neighbours.
+    pub(crate) suppliers: Option<u32>,
+    /// Whether the other nodes that fetch the blob held more of it at the last full scheduling pass.
     pub(crate) behind: bool,
 }
 
@@ -41,7 +41,7 @@ impl FetchState {
             racing: BTreeMap::new(),
             progress: now,
             sought: now,
-            givers: None,
+            suppliers: None,
             behind: false,
         }
     }

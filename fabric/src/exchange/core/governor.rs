@@ -6,11 +6,11 @@
 //!
 //! If only the first neighbour still holds a cell when others should have fetched it, the cell is stuck and the seeder
 //! offers it to another neighbour too. A neighbour with several stuck cells gets no more offers until one of its cells
-//! reaches somebody: it may lie, and the seeder, which never fetches from it, cannot check. Nor does one that leaves
-//! several offers in a row.
+//! reaches somebody: it may lie, and the seeder, which never fetches from it, cannot check. A neighbour that ignores
+//! several offers in a row gets no more either.
 //!
-//! This only pays while the crowd passes its cells on. If nobody is left to make offers to, governing ends: all may
-//! request any cell.
+//! This only pays while the crowd passes its cells on. If no neighbour is left that may get offers, governing ends: all
+//! may request any cell.
 //!
 //! The offers under way take about [`AHEAD`] to send. More would delay each cell, because all share the uplink; with
 //! fewer the uplink would idle.
@@ -35,14 +35,14 @@ const MIN_OFFERS: u32 = 12;
 const MIN_PER_PEER: u32 = 1;
 /// Most offers under way for each neighbour.
 const MAX_PER_PEER: u32 = 8;
-/// Shortest time after which an offer that was not taken is made to another neighbour. Governing ends when there has been
-/// nobody to make an offer to for this time.
+/// Shortest time after which an offer that was not taken is made to another neighbour. Governing ends when there has
+/// been nobody to make an offer to for this time.
 const MIN_PATIENCE: u64 = SECOND;
 /// Shortest time after which a cell that only one neighbour holds is stuck.
 const MIN_HOP: u64 = 500 * MS;
-/// Stuck cells, or offers that it left, after which a neighbour gets no more offers.
+/// Number of stuck cells or ignored offers after which a neighbour gets no more offers.
 const MAX_FAULTS: u32 = 4;
-/// An offer or a cell also waits for at least this many times the usual time.
+/// The timeouts of offers and of stuck cells are also at least this multiple of the average delay.
 const PATIENCE: u64 = 6;
 
 /// A neighbour in the crowd: its cells and its rack.
@@ -62,7 +62,7 @@ pub(crate) struct Governor {
 
 #[derive(Debug)]
 struct Active {
-    /// Cells to offer, in random order; those taken back come first.
+    /// Cells to offer, in random order; lost and stuck cells come first.
     fresh: VecDeque<u32>,
     /// Cells offered and not announced yet: to which neighbour and when.
     given: BTreeMap<u32, (Slot, Time)>,
@@ -74,7 +74,7 @@ struct Active {
     single: BTreeMap<u32, (Slot, Time)>,
     /// Cells offered to each rack so far.
     racks: BTreeMap<u64, u32>,
-    /// Neighbours with stuck cells, or with offers that they left.
+    /// Neighbours with stuck cells or ignored offers.
     faults: BTreeMap<Slot, Faults>,
     /// Since when there are cells to offer and nobody to offer them to.
     blocked: Option<Time>,
@@ -87,13 +87,13 @@ struct Active {
     sample: (Time, u32),
 }
 
-/// What a neighbour did not do.
+/// The failures of one neighbour.
 #[derive(Debug, Default)]
 struct Faults {
-    /// Its cells that nobody fetched from it in time, since one was.
+    /// Consecutive cells that no other node fetched from it in time.
     stuck: u32,
-    /// Offers that it left, since it took one.
-    left: u32,
+    /// Consecutive offers that it ignored.
+    ignored: u32,
 }
 
 impl Governor {
@@ -136,7 +136,7 @@ impl Governor {
         self.done = false;
     }
 
-    /// Ends governing and returns the neighbours that knew of it.
+    /// Ends governing and returns the neighbours that were governed.
     pub(crate) fn stop(&mut self) -> Vec<Slot> {
         self.active.take().map(|active| active.load.into_keys().collect()).unwrap_or_default()
     }
@@ -225,7 +225,7 @@ impl Governor {
         offers
     }
 
-    /// Returns when the oldest offer must be made to another neighbour, or governing ends for lack of one.
+    /// Returns when the oldest offer expires, or governing ends because no neighbour may get offers.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let active = self.active.as_ref()?;
         let oldest = active.given.values().map(|given| given.1.after(active.patience())).min();
@@ -242,7 +242,7 @@ impl Active {
 
     /// Returns how many offers `slot` may have under way.
     fn most(&self, slot: Slot) -> u32 {
-        let faults = self.faults.get(&slot).map_or(0, |faults| faults.stuck.max(faults.left));
+        let faults = self.faults.get(&slot).map_or(0, |faults| faults.stuck.max(faults.ignored));
         if faults < MAX_FAULTS { MAX_PER_PEER } else { 0 }
     }
 
@@ -296,11 +296,11 @@ impl Active {
             let faults = self.faults.entry(slot).or_default();
             match delay {
                 Some(delay) => {
-                    faults.left = 0;
+                    faults.ignored = 0;
                     self.delay = smooth(self.delay, delay);
                 }
                 None => {
-                    faults.left += 1;
+                    faults.ignored += 1;
                     self.fresh.push_back(cell);
                 }
             }

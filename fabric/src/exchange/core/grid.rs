@@ -13,7 +13,7 @@ use crate::bitfield::{Bitfield, Run};
 use crate::content::BlobIndex;
 use crate::id::BlobId;
 
-/// Cells of a blob, about, between the two bounds below.
+/// Target number of cells in a blob, subject to the two size limits below.
 const CELLS: u64 = 2048;
 /// Smallest cell in bytes: a smaller one costs more in requests and announcements than it gains in spreading.
 const MIN_CELL: u64 = 32 * 1024;
@@ -98,7 +98,7 @@ impl Grid {
         self.index.offset(chunks.start)..self.index.offset(chunks.end.max(chunks.start))
     }
 
-    /// Returns how many bytes `chunks` have.
+    /// Returns the total size of `chunks` in bytes.
     pub(crate) fn length_of(&self, chunks: Range<u32>) -> u64 {
         let bytes = self.bytes_of(chunks);
         bytes.end - bytes.start

@@ -18,31 +18,31 @@ use crate::id::BlobId;
 /// A claim that arrives so soon after our own request has crossed ours: both nodes began at once.
 const CROSSING: u64 = 150 * MS;
 
-/// Requests to other racks that come before all others: the rack waits for cells that only this node was to fetch.
+/// Number of requests to other racks that have priority: the rack waits for cells that only this node was to fetch.
 const URGENT: u32 = 2;
 
 impl Blob {
-    /// Whether neighbour `slot` stands in another rack.
+    /// Whether neighbour `slot` is in another rack.
     pub(crate) fn is_far(&self, slot: Slot) -> bool {
         self.views.get(&slot).is_some_and(|view| view.far)
     }
 
     /// Whether cells may be imported and few requests for such cells are under way.
-    pub(crate) fn imports_wait(&self) -> bool {
-        let wait = |imports: &Imports| imports.under_way < URGENT && imports.ripe().count() > 0;
+    pub(crate) fn imports_urgent(&self) -> bool {
+        let wait = |imports: &Imports| imports.under_way < URGENT && imports.eligible().count() > 0;
         self.imports.as_deref().is_some_and(wait)
     }
 
-    pub(crate) fn imports_ripe(&self) -> bool {
-        self.imports.as_deref().is_none_or(|imports| imports.ripe().count() > 0)
+    pub(crate) fn imports_eligible(&self) -> bool {
+        self.imports.as_deref().is_none_or(|imports| imports.eligible().count() > 0)
     }
 
-    pub(crate) fn imports_restless(&self, now: Time) -> bool {
-        self.imports.as_deref().is_some_and(|imports| imports.restless(now))
+    pub(crate) fn imports_need_update(&self, now: Time) -> bool {
+        self.imports.as_deref().is_some_and(|imports| imports.needs_update(now))
     }
 
     /// Handles the claim of neighbour `slot` that it fetches `cells`.
-    /// Counts only if it stands in our rack and is reliable.
+    /// The claim counts only if the neighbour is in our rack and is reliable.
     pub(crate) fn claimed(&mut self, now: Time, slot: Slot, cells: Range<u32>) {
         let near = self.views.get(&slot).is_some_and(|view| view.side() == Side::Near);
         let Some(imports) = self.imports.as_mut().filter(|_| near) else { return };
@@ -65,25 +65,25 @@ impl Blob {
 
 impl Core {
     /// Allows requests to other racks for the cells of `id` whose turn has come.
-    pub(super) fn ripen(&mut self, now: Time, id: BlobId) {
+    pub(super) fn update_eligible(&mut self, now: Time, id: BlobId) {
         let Self { blobs, peers, name, .. } = self;
-        let Some(blob) = blobs.get_mut(&id).filter(|blob| blob.imports_restless(now)) else { return };
+        let Some(blob) = blobs.get_mut(&id).filter(|blob| blob.imports_need_update(now)) else { return };
         let (Some(imports), Some(fetch)) = (&mut blob.imports, &blob.fetch) else { return };
         let fetches = |view: &View| view.side() == Side::Near && view.fetching();
         let mates = blob.views.iter().filter(|(_, view)| fetches(view));
         let mates: Vec<u64> =
             mates.filter_map(|(slot, _)| peers.get(slot)).map(|peer| rank::name(peer.key)).collect();
-        let ripened = imports.ripen(now, |cell| {
+        let any_eligible = imports.update_eligible(now, |cell| {
             let wanted = fetch.missing.has(cell) && !fetch.busy.has(cell);
             let ours = rank(*name, cell);
             wanted.then(|| mates.iter().filter(|&&mate| rank(mate, cell) < ours).count() as u64)
         });
-        if ripened {
+        if any_eligible {
             blob.views.values_mut().filter(|view| view.far).for_each(|view| view.exhausted = false);
         }
     }
 
-    /// Tells our rack that this node fetches `run`, if neighbour `slot` stands in another rack.
+    /// Tells our rack that this node fetches `run`, if neighbour `slot` is in another rack.
     pub(super) fn announce_import(&mut self, id: BlobId, slot: Slot, run: Run) {
         let Some(blob) = self.blobs.get_mut(&id).filter(|blob| blob.is_far(slot)) else { return };
         let cells = blob.grid.cells_of(run.chunks());
@@ -101,8 +101,8 @@ impl Core {
 
     /// Cancels imports that neighbour `slot` began at the same moment, if it ranks before this node.
     ///
-    /// Little of the answer has come, as the neighbours' uplinks are busy.
-    pub(super) fn give_way(&mut self, now: Time, id: BlobId, slot: Slot, claimed: &Bitfield) {
+    /// Little of the answer has arrived by then, because the neighbours' uplinks are busy.
+    pub(super) fn cancel_crossed_imports(&mut self, now: Time, id: BlobId, slot: Slot, claimed: &Bitfield) {
         let (Some(blob), Some(mate)) = (self.blobs.get(&id), self.peers.get(&slot)) else { return };
         if blob.fetch.is_none() || blob.is_far(slot) {
             return;

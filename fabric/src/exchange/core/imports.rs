@@ -1,13 +1,12 @@
 //! Decides which cells of a blob a rack must still import, and which of its nodes fetches each.
 //!
-//! Racks share their uplinks, so each cell should come in about once. A node asks a neighbour in another rack only for
-//! cells that no neighbour in its own rack holds or is importing already. When a cell becomes available in another
+//! Racks share their uplinks, so each cell should enter a rack about once. A node asks a neighbour in another rack only
+//! for cells that no neighbour in its own rack holds or is importing already. When a cell becomes available in another
 //! rack, the nodes of this rack take turns, in an order that all of them compute from the cell's number and their keys:
 //! the first may import the cell at once, each further one a step later, and the node that begins tells the rack. If
-//! two nodes begin before their messages arrive, one of them cancels. A node that has enough to import lets its turns
-//! pass.
+//! two nodes begin before their messages arrive, one of them cancels. A node that has enough to import skips its turns.
 //!
-//! No message counts for long: a claim ends after [`CLAIM`], and a neighbour that fails does not count as a holder
+//! No message has a lasting effect: a claim ends after [`CLAIM`], and a neighbour that fails does not count as a holder
 //! until it delivers again. Memory is bounded by the number of cells, whatever neighbours send.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,9 +16,9 @@ use super::time::{MS, SECOND, Time};
 use super::view::Side;
 use crate::bitfield::Bitfield;
 
-/// Time of a node's turn. A claim takes longer than that where ports queue; a node that began at once then cancels
-/// ([`Core::give_way`](super::Core::give_way)). Waiting for the claims instead, 30 ms for each turn, still imports a
-/// tenth of the cells twice, and the last node finishes 4 per cent later.
+/// Length of a node's turn. A claim takes longer than that where ports queue; a node that began at once then cancels
+/// ([`Core::cancel_crossed_imports`](super::Core::cancel_crossed_imports)). Waiting for the claims instead, 30 ms for
+/// each turn, still imports a tenth of the cells twice, and the last node finishes 4 per cent later.
 const STEP: u64 = 5 * MS;
 /// Turns after which every node may import: most nodes see only some of the other racks, perhaps not those with the
 /// first turns.
@@ -27,20 +26,20 @@ const MAX_TURNS: u64 = 10;
 /// Time after which a claim ends if the cell has not arrived.
 const CLAIM: u64 = 3 * SECOND;
 
-/// The imports of one blob. Exists only if a neighbour stands in another rack.
+/// The imports of one blob. Exists only if a neighbour is in another rack.
 #[derive(Debug)]
 pub(crate) struct Imports {
     /// For each cell, how many neighbours in our rack and in others hold it.
     near: Vec<u16>,
     far: Vec<u16>,
     /// Cells that may be imported now.
-    ripe: Bitfield,
-    /// Cells that wait for this node's turn: in the order of time, and when.
+    eligible: Bitfield,
+    /// Cells that wait for this node's turn, indexed by time and by cell.
     due: BTreeSet<(Time, u32)>,
     waiting: BTreeMap<u32, Time>,
     /// Cells that neighbours in our rack are importing: which neighbour, and until when the claim counts.
     claims: BTreeMap<u32, (Slot, Time)>,
-    /// The ends of these claims, in the order of time.
+    /// The expiry times of these claims, sorted.
     ends: BTreeSet<(Time, u32)>,
     /// Cells that did not arrive before their claim ended.
     /// Claims for them do not count any more, or a neighbour could keep the rack from importing.
@@ -56,7 +55,7 @@ impl Imports {
         Self {
             near: vec![0; cells as usize],
             far: vec![0; cells as usize],
-            ripe: Bitfield::empty(cells),
+            eligible: Bitfield::empty(cells),
             due: BTreeSet::new(),
             waiting: BTreeMap::new(),
             claims: BTreeMap::new(),
@@ -68,8 +67,8 @@ impl Imports {
     }
 
     /// Returns the cells that may be imported now.
-    pub(crate) fn ripe(&self) -> &Bitfield {
-        &self.ripe
+    pub(crate) fn eligible(&self) -> &Bitfield {
+        &self.eligible
     }
 
     /// Returns how many neighbours in our rack hold `cell`.
@@ -105,7 +104,7 @@ impl Imports {
         }
         match side {
             Side::Near => self.reconsider(cell..cell + 1),
-            Side::Far => self.unripen(cell),
+            Side::Far => self.make_ineligible(cell),
             Side::Nowhere => {}
         }
     }
@@ -119,8 +118,8 @@ impl Imports {
     }
 
     /// Records that `cell` cannot or need not be imported now.
-    fn unripen(&mut self, cell: u32) {
-        self.ripe.remove(cell);
+    fn make_ineligible(&mut self, cell: u32) {
+        self.eligible.remove(cell);
         if let Some(due) = self.waiting.remove(&cell) {
             self.due.remove(&(due, cell));
         }
@@ -131,7 +130,7 @@ impl Imports {
         if self.failed.has(cell) {
             return;
         }
-        self.unripen(cell);
+        self.make_ineligible(cell);
         let until = self.claims.get(&cell).map_or(now.after(CLAIM), |&(_, until)| until);
         self.claims.insert(cell, (slot, until));
         self.ends.insert((until, cell));
@@ -155,19 +154,19 @@ impl Imports {
 
     /// Records that `cell` need not be imported: a node of our rack holds it or this node fetches it.
     pub(crate) fn settled(&mut self, cell: u32) {
-        self.unripen(cell);
+        self.make_ineligible(cell);
         self.end_claim(cell);
     }
 
-    /// Examines `cells` again at the next call of [`Imports::ripen`].
+    /// Marks `cells` to be examined again by the next call of [`Imports::update_eligible`].
     pub(crate) fn reconsider(&mut self, cells: impl IntoIterator<Item = u32>) {
         for cell in cells {
             self.changed.insert(cell);
         }
     }
 
-    /// Whether [`Imports::ripen`] has something to do at `now`.
-    pub(crate) fn restless(&self, now: Time) -> bool {
+    /// Whether [`Imports::update_eligible`] has something to do at `now`.
+    pub(crate) fn needs_update(&self, now: Time) -> bool {
         self.changed.count() > 0 || self.deadline().is_some_and(|at| at <= now)
     }
 
@@ -177,8 +176,8 @@ impl Imports {
     }
 
     /// Allows the import of cells whose turn has come; true if there are any.
-    /// `turn` gives the number of turns to wait for a cell, `None` if this node does not need it.
-    pub(crate) fn ripen(&mut self, now: Time, turn: impl Fn(u32) -> Option<u64>) -> bool {
+    /// `turn` returns the number of turns to wait for a cell, `None` if this node does not need it.
+    pub(crate) fn update_eligible(&mut self, now: Time, turn: impl Fn(u32) -> Option<u64>) -> bool {
         while let Some(&(_, cell)) = self.ends.first().filter(|&&(at, _)| at <= now) {
             self.end_claim(cell);
             self.failed.insert(cell);
@@ -190,7 +189,7 @@ impl Imports {
                 let open = self.far.get(cell as usize).is_some_and(|&count| count > 0)
                     && !self.is_near(cell)
                     && !self.claims.contains_key(&cell)
-                    && !self.ripe.has(cell)
+                    && !self.eligible.has(cell)
                     && !self.waiting.contains_key(&cell);
                 if let Some(turns) = open.then(|| turn(cell)).flatten() {
                     let at = now.after(turns.min(MAX_TURNS) * STEP);
@@ -199,13 +198,13 @@ impl Imports {
                 }
             }
         }
-        let mut ripened = false;
+        let mut any_eligible = false;
         while let Some(&(at, cell)) = self.due.first().filter(|&&(at, _)| at <= now) {
             self.due.remove(&(at, cell));
             self.waiting.remove(&cell);
-            ripened |= self.ripe.insert(cell);
+            any_eligible |= self.eligible.insert(cell);
         }
-        ripened
+        any_eligible
     }
 }
 
@@ -224,11 +223,11 @@ mod tests {
     fn a_neighbour_cannot_keep_a_cell_from_being_imported() {
         let mut imports = Imports::new(1);
         imports.gained(0, Side::Far);
-        let ripe = (0..).step_by(1000).map(Time).find(|&now| {
+        let eligible = (0..).step_by(1000).map(Time).find(|&now| {
             imports.claim(now, 1, 0);
-            imports.ripen(now, |_| Some(0))
+            imports.update_eligible(now, |_| Some(0))
         });
-        assert_eq!(ripe, Some(Time(CLAIM)));
+        assert_eq!(eligible, Some(Time(CLAIM)));
     }
 
     /// A neighbour can repeat its claims and drop its chunks as often as it likes.

@@ -1,4 +1,4 @@
-//! Messages of neighbours: checked against the index of the blob, then taken into the views.
+//! Checks the messages of neighbours against the blob's index, and applies them to the views.
 
 use super::super::ban::Ban;
 use super::super::message::Message;
@@ -9,7 +9,7 @@ use super::{Core, Output};
 use crate::bitfield::{Bitfield, Run};
 use crate::id::{BlobId, NodeId};
 
-/// Work of handling any message, in cells: see [`Peer::charge`](super::peer::Peer::charge).
+/// Base cost of handling a message, in cells: see [`Peer::charge`](super::peer::Peer::charge).
 const MESSAGE: u64 = 16;
 
 impl Core {
@@ -20,14 +20,14 @@ impl Core {
         if let Err(why) = self.check(now, slot, message) {
             return self.offence(now, slot, why);
         }
-        let gave = self.gives(slot, id);
+        let had_chunks = self.has_chunks(slot, id);
         match message {
             Message::Interested { .. } => self.interest(slot, id, true),
             Message::NotInterested { .. } => self.interest(slot, id, false),
-            _ => self.take_in(now, slot, message),
+            _ => self.apply(now, slot, message),
         }
         self.spread(now, id);
-        if gave && self.gives(slot, id) {
+        if had_chunks && self.has_chunks(slot, id) {
             self.schedule_one(now, id, slot);
         } else {
             self.schedule(now);
@@ -56,7 +56,7 @@ impl Core {
     }
 
     /// Updates the view of `slot` according to a message that was checked.
-    fn take_in(&mut self, now: Time, slot: Slot, message: &Message) {
+    fn apply(&mut self, now: Time, slot: Slot, message: &Message) {
         let (id, runs) = (message.blob(), runs(message));
         if let Message::Fetching { .. } = message
             && let Some(blob) = self.blobs.get(&id)
@@ -65,7 +65,7 @@ impl Core {
             for run in runs {
                 claimed.insert_all(blob.grid.cells_of(run.chunks()));
             }
-            self.give_way(now, id, slot, &claimed);
+            self.cancel_crossed_imports(now, id, slot, &claimed);
         }
         let (Some(blob), Some(peer)) = (self.blobs.get_mut(&id), self.peers.get(&slot)) else { return };
         match message {
@@ -104,7 +104,7 @@ impl Core {
     }
 
     /// Whether `slot` holds chunks of `id`.
-    fn gives(&self, slot: Slot, id: BlobId) -> bool {
+    fn has_chunks(&self, slot: Slot, id: BlobId) -> bool {
         self.blobs.get(&id).and_then(|blob| blob.views.get(&slot)).is_some_and(|view| view.have.count() > 0)
     }
 
@@ -115,7 +115,7 @@ impl Core {
         }
     }
 
-    /// Removes `slot` and has it banned.
+    /// Removes `slot` and tells the driver to ban it.
     pub(super) fn ban(&mut self, now: Time, slot: Slot, ban: Ban) {
         let Some(peer) = self.peers.get(&slot).map(|peer| peer.key) else { return };
         self.remove_peer(now, slot);

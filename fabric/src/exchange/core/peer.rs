@@ -10,29 +10,29 @@ use crate::id::{BlobId, NodeId};
 /// A neighbour's number in this core.
 pub(crate) type Slot = u32;
 
-/// Requests that a fetch spreads over its neighbours at least, before any speed is known. In a swarm other nodes keep a
+/// Fewest requests that a fetch spreads over its neighbours, before any speed is known. In a swarm other nodes keep a
 /// neighbour's uplink busy between two requests of ours; a lone seeder must never wait for our next one.
 const MIN_SPREAD: u32 = 4;
-/// Requests for cells that a seeder offered. It offers no more than it can send soon, and every node waits for them, so
-/// its uplink must not idle for the round trip between two requests.
+/// Pipeline depth for cells that a seeder offered. It offers no more than it can send soon, and every node waits for
+/// them, so its uplink must not idle for the round trip between two requests.
 const OFFERED_DEPTH: u32 = 3;
-/// Requests with one peer at most: further ones would only wait in its queue.
+/// Most requests under way to one peer: further ones would only wait in its queue.
 const MAX_DEPTH: u32 = 16;
 /// How far ahead of a peer's answers bytes are requested, in sending time.
 /// Covers the round trip and our own delays on a fast link.
 const LEAD: u64 = 10 * MS;
 /// Sending time of the bytes in one request: a fast peer gets longer requests.
 const REQUEST_TIME: u64 = 10 * MS;
-/// First rest of a peer that failed; doubles with each failure in a row.
-const FIRST_REST: u64 = 250 * MS;
-/// Longest rest: a machine that reboots is back in about this time.
-const MAX_REST: u64 = 10 * SECOND;
+/// First backoff of a peer that failed; doubles with each failure in a row.
+const FIRST_BACKOFF: u64 = 250 * MS;
+/// Longest backoff: a machine that reboots is back in about this time.
+const MAX_BACKOFF: u64 = 10 * SECOND;
 /// Broken promises or invalid messages that lead to a ban.
 /// Honest mistakes (two messages that crossed) are rare and do not add up to this many.
 const MAX_OFFENCES: u32 = 32;
-/// Unknown blobs for which a peer's interest is remembered.
+/// Most unknown blobs for which a peer's interest is remembered.
 const MAX_INTERESTS: usize = 64;
-/// Bytes per second assumed of a peer that has not been measured: few, to give it time.
+/// Bytes per second assumed of a peer that has not been measured: low, so that its timeouts are long.
 pub(crate) const UNKNOWN_RATE: u64 = 64 * 1024;
 /// Cells that the messages of one peer may make this node examine, per second and at once.
 /// A node that receives at 10 Gbit/s completes 40,000 cells per second at most; the largest blob has 65,536. Examining
@@ -50,7 +50,7 @@ pub(crate) struct Work {
     /// Bytes per second received from all neighbours.
     pub(crate) rate: u64,
     /// Neighbours that hold chunks and may be asked.
-    pub(crate) givers: u32,
+    pub(crate) suppliers: u32,
     /// Whether the neighbours hold more of the blob than this node.
     pub(crate) behind: bool,
 }
@@ -59,7 +59,7 @@ impl Work {
     /// Returns the bytes that each neighbour would send if all were equal.
     /// None gets requests for more at once, so that the last bytes do not all depend on one neighbour.
     fn fair_part(&self) -> u64 {
-        self.missing / u64::from(self.givers.max(1))
+        self.missing / u64::from(self.suppliers.max(1))
     }
 }
 
@@ -70,17 +70,16 @@ pub(crate) struct Peer {
     pub(crate) hint: PeerHint,
     pub(crate) rate: Rate,
     /// After a failure it is not asked before this time.
-    pub(crate) rests_until: Time,
+    pub(crate) backoff_until: Time,
     /// Requests and bytes under way.
     pub(crate) requests: u32,
     pub(crate) bytes: u64,
     failures: u32,
     pub(crate) offences: u32,
-    /// Cells examined for its messages, less those allowed for the time that has passed; and when that was computed.
+    /// A leaky bucket of the cells examined for its messages: the level, and when it was last updated.
     work: u64,
     charged: Time,
-    /// Requests numbered below this were made before the last chunk that it denied: they may be denied for the same
-    /// reason.
+    /// Requests with a lower id were made before it last denied having a chunk: they may fail for the same reason.
     pub(crate) denied: u64,
     /// Blobs unknown to this node in which it is interested.
     pub(crate) interests: BTreeSet<BlobId>,
@@ -94,7 +93,7 @@ impl Peer {
             key,
             hint,
             rate: Rate::default(),
-            rests_until: Time::default(),
+            backoff_until: Time::default(),
             requests: 0,
             bytes: 0,
             failures: 0,
@@ -120,7 +119,7 @@ impl Peer {
 
     /// Whether it may be asked at all.
     pub(crate) fn ready(&self, now: Time) -> bool {
-        self.rests_until <= now
+        self.backoff_until <= now
     }
 
     fn depth(&self, work: &Work) -> u32 {
@@ -130,11 +129,11 @@ impl Peer {
         let ahead = self.worth(work, LEAD) / work.cell.max(1);
         // In a swarm all nodes have as many requests under way, and one that was slower once would stay behind to the
         // end.
-        let floor = (MIN_SPREAD / work.givers.max(1)).max(1 + u32::from(work.behind));
+        let floor = (MIN_SPREAD / work.suppliers.max(1)).max(1 + u32::from(work.behind));
         floor.saturating_add(u32::try_from(ahead).unwrap_or(MAX_DEPTH)).min(MAX_DEPTH)
     }
 
-    /// Returns the bytes that one request to it may have.
+    /// Returns the maximum size in bytes of one request to it.
     pub(crate) fn request_size(&self, work: &Work) -> u64 {
         self.worth(work, REQUEST_TIME).min(work.fair_part() / 2).min(super::grid::MAX_CELL).max(work.cell)
     }
@@ -142,7 +141,7 @@ impl Peer {
     /// Returns the bytes that it can send in `time` microseconds: at its own speed, or at its part of the speed of all,
     /// because a peer that gets few requests seems slow.
     fn worth(&self, work: &Work, time: u64) -> u64 {
-        let part = work.rate / u64::from(work.givers.max(1));
+        let part = work.rate / u64::from(work.suppliers.max(1));
         let worth = self.rate.per_second().unwrap_or(0).max(part).saturating_mul(time) / SECOND;
         // As in `takes_more`.
         worth.min(self.fetched)
@@ -175,14 +174,15 @@ impl Peer {
         self.failures = 0;
     }
 
-    /// Records a failure: the peer is not asked for `rest`, or for a time that grows with its failures in a row.
-    pub(crate) fn failed(&mut self, now: Time, rest: Option<u64>) {
-        let grown = FIRST_REST.saturating_mul(1 << self.failures.min(16)).min(MAX_REST);
+    /// Records a failure: the peer is not asked for `backoff`, or for a time that grows with its failures in a row.
+    pub(crate) fn failed(&mut self, now: Time, backoff: Option<u64>) {
+        let grown = FIRST_BACKOFF.saturating_mul(1 << self.failures.min(16)).min(MAX_BACKOFF);
         self.failures = self.failures.saturating_add(1);
-        self.rests_until = now.after(rest.unwrap_or(grown));
+        self.backoff_until = now.after(backoff.unwrap_or(grown));
     }
 
-    /// Charges it for a message that makes this node examine `cells`. False, and nothing charged, if that is too much.
+    /// Charges it for a message that makes this node examine `cells`. Returns false and charges nothing if that exceeds
+    /// its budget.
     pub(crate) fn charge(&mut self, now: Time, cells: u64) -> bool {
         let allowed = now.since(self.charged).saturating_mul(WORK_PER_SECOND) / SECOND;
         if allowed > 0 {

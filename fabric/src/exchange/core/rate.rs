@@ -28,7 +28,7 @@ impl Rate {
             return;
         }
         let sample = self.bytes.saturating_mul(SECOND) / elapsed.max(1);
-        // A quarter of the new sample: four samples follow a change, one outlier does not.
+        // Moving average with weight 1/4: it follows a change within four samples, but damps a single outlier.
         self.per_second = Some(self.per_second.map_or(sample, |old| old - old / 4 + sample / 4));
         self.since = now;
         self.bytes = 0;

@@ -23,13 +23,13 @@ pub enum Failure {
         /// When to ask it again.
         retry_after: Duration,
     },
-    /// There is no connection, or it broke or stalled; in words.
+    /// There is no connection, or it broke or stalled. Contains the reason.
     Transport(String),
-    /// The peer broke the transport's protocol; in words.
+    /// The peer broke the transport's protocol. Contains the reason.
     Protocol(String),
     /// A chunk of the run has the wrong hash.
     BadChunk(BadChunk),
-    /// This node failed, not the peer: a full disk. In words.
+    /// This node failed, not the peer, for example because its disk is full. Contains the reason.
     Local(String),
 }
 
@@ -49,8 +49,8 @@ impl Core {
 
     /// Records the end of request `id`. Its chunks have been reported with [`Core::stored`] before.
     pub fn finished(&mut self, now: Time, id: RequestId, result: Result<(), Failure>) {
-        let held_up = self.held_up(id);
-        let Some(flight) = self.land(id) else {
+        let at_budget = self.at_budget(id);
+        let Some(flight) = self.remove_flight(id) else {
             self.end_fetches(now);
             return self.schedule(now);
         };
@@ -69,20 +69,20 @@ impl Core {
         }
         let raced = self.cancel_losers(&flight);
         let ended = self.end_fetches(now);
-        if whole && !held_up && !again && !raced && !ended {
+        if whole && !at_budget && !again && !raced && !ended {
             self.schedule_one(now, flight.blob, flight.slot);
         } else {
             self.schedule(now);
         }
     }
 
-    /// Whether too many bytes are under way to ask a peer with room, request `id` included.
-    fn held_up(&self, id: RequestId) -> bool {
+    /// Whether the bytes under way, including those of request `id`, have reached the budget.
+    fn at_budget(&self, id: RequestId) -> bool {
         let blob = self.flights.get(&id).and_then(|flight| self.blobs.get(&flight.blob));
         blob.is_none_or(|blob| self.in_flight >= self.budget(blob.cell_bytes()))
     }
 
-    /// Ends the fetches that lack nothing; true if there was one.
+    /// Ends the fetches that have no missing cells; true if there was one.
     fn end_fetches(&mut self, now: Time) -> bool {
         let done = |fetch: &FetchState| fetch.missing.count() == 0;
         let whole = |id: &&BlobId| self.blobs.get(id).and_then(|blob| blob.fetch.as_ref()).is_none_or(done);
@@ -122,18 +122,18 @@ impl Core {
                 if first {
                     self.offence(now, slot, "it did not have chunks that it had announced");
                 }
-                "it does not hold the run".to_owned()
+                "it does not have the requested chunks".to_owned()
             }
             Failure::Refused { retry_after } => {
-                self.rest(now, slot, Some(u64::try_from(retry_after.as_micros()).unwrap_or(u64::MAX)));
+                self.back_off(now, slot, Some(u64::try_from(retry_after.as_micros()).unwrap_or(u64::MAX)));
                 "it is busy".to_owned()
             }
             Failure::Transport(why) => {
-                self.rest(now, slot, None);
+                self.back_off(now, slot, None);
                 why
             }
             Failure::Protocol(why) => {
-                self.rest(now, slot, None);
+                self.back_off(now, slot, None);
                 self.offence(now, slot, &why);
                 why
             }
@@ -150,16 +150,16 @@ impl Core {
     }
 
     /// Stops asking `slot`, which has failed, for a while.
-    fn rest(&mut self, now: Time, slot: Slot, rest: Option<u64>) {
+    fn back_off(&mut self, now: Time, slot: Slot, backoff: Option<u64>) {
         let Some(peer) = self.peers.get_mut(&slot) else { return };
-        peer.failed(now, rest);
-        self.resting = self.resting.max(peer.rests_until);
+        peer.failed(now, backoff);
+        self.backoff_until = self.backoff_until.max(peer.backoff_until);
         // Other nodes of its rack must not wait for the cells that it announced.
         self.blobs.values_mut().for_each(|blob| blob.update_view(slot, |view| view.failing = true));
     }
 
     /// Removes a request from all counts.
-    fn land(&mut self, id: RequestId) -> Option<Flight> {
+    fn remove_flight(&mut self, id: RequestId) -> Option<Flight> {
         let flight = self.flights.remove(&id)?;
         self.expiries.remove(&(flight.deadline, id));
         self.in_flight = self.in_flight.saturating_sub(flight.bytes);
@@ -207,7 +207,7 @@ impl Core {
 
     pub(super) fn cancel(&mut self, ids: Vec<RequestId>) {
         for id in ids {
-            if let Some(flight) = self.land(id) {
+            if let Some(flight) = self.remove_flight(id) {
                 self.outputs.push_back(Output::Cancel(id));
                 if let Some(blob) = self.blobs.get_mut(&flight.blob) {
                     blob.ask_all_again();
@@ -216,14 +216,14 @@ impl Core {
         }
     }
 
-    /// Cancels expired requests; their peers rest.
+    /// Cancels expired requests; their peers get a backoff.
     pub(super) fn expire(&mut self, now: Time) {
         let late: BTreeSet<RequestId> =
             self.expiries.iter().take_while(|(deadline, _)| *deadline <= now).map(|&(_, id)| id).collect();
         for id in late {
             let Some(flight) = self.flights.get(&id) else { continue };
             let (blob, slot) = (flight.blob, flight.slot);
-            self.rest(now, slot, None);
+            self.back_off(now, slot, None);
             if let Some(peer) = self.peers.get(&slot) {
                 let (peer, why) = (peer.key, "no answer within the expected time".to_owned());
                 self.event(ExchangeEvent::RequestFailed { blob, peer, why });
@@ -232,7 +232,7 @@ impl Core {
         }
     }
 
-    /// Returns when the next request expires or may be raced, a rest ends, or a fetch starves.
+    /// Returns when the next request expires or may be raced, a backoff ends, or a fetch starves.
     pub(super) fn request_deadline(&self) -> Option<Time> {
         let flights = self.expiries.first().map(|&(deadline, _)| deadline);
         let racing = |fetch: &&FetchState| fetch.all_asked();
@@ -243,15 +243,15 @@ impl Core {
             .any(|fetch| racing(&fetch))
             .then(|| self.flights.values().map(|flight| flight.expected).filter(|&at| at > self.seen).min())
             .flatten();
-        let rest = |peer: &Peer| Some(peer.rests_until).filter(|&until| until > self.seen);
-        let some_rest = self.resting > self.seen;
-        let rests = some_rest.then(|| self.peers.values().filter_map(rest).min()).flatten();
+        let backoff = |peer: &Peer| Some(peer.backoff_until).filter(|&until| until > self.seen);
+        let any_backoff = self.backoff_until > self.seen;
+        let backoffs = any_backoff.then(|| self.peers.values().filter_map(backoff).min()).flatten();
         let starving = self
             .fetches
             .values()
             .filter_map(|id| self.blobs.get(id)?.fetch.as_ref())
             .map(|fetch| fetch.progress.after(STARVING))
             .filter(|&at| at > self.seen);
-        [flights, races, rests, starving.min()].into_iter().flatten().min()
+        [flights, races, backoffs, starving.min()].into_iter().flatten().min()
     }
 }

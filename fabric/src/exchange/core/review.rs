@@ -18,7 +18,7 @@ use crate::id::BlobId;
 /// The state of a share.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ShareReport {
-    /// Nodes that share the blob, this one included, as far as it sees.
+    /// Nodes that share the blob, this one included, as far as it knows.
     pub sharers: u32,
     /// How many of them must hold each chunk.
     pub copies: u8,

@@ -39,7 +39,7 @@ const PARTS: u64 = 8;
 struct Candidate {
     /// Whether it offers no cells. Offers come first: the swarm waits for cells that only this node was offered.
     offers_nothing: bool,
-    /// False if it stands in another rack and has cells that our rack waits for.
+    /// False if it is in another rack and has cells that our rack waits for.
     imports_nothing: bool,
     far: bool,
     part: u64,
@@ -62,7 +62,7 @@ impl Core {
         let mut fetches = fetches.into_iter().peekable();
         let mut reserved = BTreeSet::new();
         while let Some(id) = fetches.next() {
-            self.ripen(now, id);
+            self.update_eligible(now, id);
             self.fill(now, id, &reserved);
             self.race(now, id);
             if fetches.peek().is_some() {
@@ -78,12 +78,12 @@ impl Core {
     pub(super) fn schedule_one(&mut self, now: Time, id: BlobId, slot: Slot) {
         let Some(blob) = self.blobs.get(&id) else { return };
         let shifted = blob.fetch.as_ref().is_some_and(|fetch| fetch.behind != behind(blob));
-        if self.fetches.len() != 1 || shifted || self.starving(now, id) || blob.imports_restless(now) {
+        if self.fetches.len() != 1 || shifted || self.starving(now, id) || blob.imports_need_update(now) {
             return self.schedule(now);
         }
         self.seen = self.seen.max(now);
         let Some(fetch) = &blob.fetch else { return };
-        let work = self.work(blob, fetch.givers.unwrap_or_else(|| self.givers(now, blob)));
+        let work = self.work(blob, fetch.suppliers.unwrap_or_else(|| self.suppliers(now, blob)));
         let candidates = self.candidate(now, blob, slot, &work).into_iter().collect();
         self.ask_in_order(now, id, &work, candidates);
         self.race(now, id);
@@ -112,41 +112,42 @@ impl Core {
         }
         let behind = behind(blob);
         if let Some(fetch) = &mut blob.fetch {
-            fetch.givers = None;
+            fetch.suppliers = None;
             fetch.behind = behind;
         }
         let Some(blob) = self.blobs.get(&id) else { return };
         let offered = |view: &View| view.governed && !view.offers.is_empty();
-        let urgent = blob.imports_wait() || blob.views.values().any(offered);
+        let urgent = blob.imports_urgent() || blob.views.values().any(offered);
         if !urgent && self.busy(self.budget(blob.cell_bytes())) {
             return;
         }
-        let work = self.work(blob, self.givers(now, blob));
+        let work = self.work(blob, self.suppliers(now, blob));
         let free = blob.views.keys().filter(|slot| !reserved.contains(slot));
         let candidates = free.filter_map(|&slot| self.candidate(now, blob, slot, &work)).collect();
         self.ask_in_order(now, id, &work, candidates);
         if let Some(fetch) = self.blobs.get_mut(&id).and_then(|blob| blob.fetch.as_mut()) {
-            fetch.givers = Some(work.givers);
+            fetch.suppliers = Some(work.suppliers);
         }
     }
 
-    fn givers(&self, now: Time, blob: &Blob) -> u32 {
+    fn suppliers(&self, now: Time, blob: &Blob) -> u32 {
         let usable = |slot: &Slot| self.peers.get(slot).is_some_and(|peer| peer.ready(now));
-        let givers = blob.views.iter().filter(|(slot, view)| view.have.count() > 0 && usable(slot)).count();
-        u32::try_from(givers).unwrap_or(u32::MAX)
+        let suppliers =
+            blob.views.iter().filter(|(slot, view)| view.have.count() > 0 && usable(slot)).count();
+        u32::try_from(suppliers).unwrap_or(u32::MAX)
     }
 
-    fn work(&self, blob: &Blob, givers: u32) -> Work {
+    fn work(&self, blob: &Blob, suppliers: u32) -> Work {
         Work {
             cell: blob.cell_bytes(),
             missing: blob.missing_bytes(),
             rate: self.rate.per_second().unwrap_or(0),
-            givers,
+            suppliers,
             behind: blob.fetch.as_ref().is_some_and(|fetch| fetch.behind),
         }
     }
 
-    /// Asks the first candidate again and again until none is left or enough bytes are under way.
+    /// Repeatedly asks the first candidate until none is left or enough bytes are under way.
     fn ask_in_order(&mut self, now: Time, id: BlobId, work: &Work, mut candidates: BTreeSet<Candidate>) {
         let budget = self.budget(work.cell);
         while self.in_flight < MAX_IN_FLIGHT {
@@ -180,8 +181,13 @@ impl Core {
         let view = blob.views.get(&slot).filter(|view| !view.exhausted && view.have.count() > 0)?;
         let offers = view.governed && !view.offers.is_empty();
         let peer = self.peers.get(&slot).filter(|peer| peer.takes_more(now, work, offers))?;
-        let imports = view.far && blob.imports_wait();
-        if view.far && !offers && !imports && !self.starving(now, blob.grid.blob()) && !blob.imports_ripe() {
+        let imports = view.far && blob.imports_urgent();
+        if view.far
+            && !offers
+            && !imports
+            && !self.starving(now, blob.grid.blob())
+            && !blob.imports_eligible()
+        {
             return None;
         }
         Some(Candidate {
@@ -216,7 +222,7 @@ impl Core {
             held: &view.cells,
             holders,
             window: 0..blob.grid.cells(),
-            only: imports.map(|imports| imports.ripe()),
+            only: imports.map(|imports| imports.eligible()),
         };
         let start = start % blob.grid.cells().max(1);
         let picked = if view.governed && !starving {
@@ -231,7 +237,7 @@ impl Core {
             Some(cell) => cell..cell + 1,
             None => {
                 // Cells that no neighbour holds whole can still be fetched in parts.
-                let stray = (view.strays() && imports.is_none()).then(|| {
+                let stray = (view.has_partial_cells() && imports.is_none()).then(|| {
                     fetch.missing.iter().find(|&cell| {
                         !fetch.busy.has(cell)
                             && blob.holders.get(cell as usize) == Some(&0)

@@ -27,14 +27,14 @@ use crate::id::{BlobId, NodeId};
 
 /// The version of the rule: how parts are cut and nodes ranked. Only nodes with the same rule count each other.
 pub(crate) const RULE: u8 = 1;
-/// Size of a part in bytes, about. The store frees whole pages, so short parts would keep a page at each end.
+/// Approximate size of a part in bytes. The store frees whole pages, so short parts would keep a page at each end.
 const PART: u64 = 256 * 1024;
 /// Most neighbours that count. A node with more neighbours would keep less, and then a node with few neighbours might
 /// not find k copies of each chunk among them.
 const COUNTED: usize = 32;
 /// Time for which a disconnected neighbour counts as one that keeps its share.
 const ABSENCE: u64 = 30 * SECOND;
-/// Disconnected neighbours that count at most: as many as the swarm connects. A hostile node could invent any number.
+/// Most disconnected neighbours that count: as many as the swarm connects. A hostile node could invent any number.
 const MAX_ABSENT: usize = 64;
 /// Time from the announcement that chunks are gone to freeing them.
 const GRACE: u64 = 3 * SECOND;

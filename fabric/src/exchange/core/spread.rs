@@ -14,10 +14,10 @@ use super::{Core, Output};
 use crate::bitfield::Run;
 use crate::id::BlobId;
 
-/// Runs in one message: with its framing about 20 KiB, well below the limit of a message.
+/// Most runs in one message: with its framing about 20 KiB, well below the limit of a message.
 const MAX_RUNS: usize = 4096;
 
-/// Fetching neighbours for each seeder that make a crowd. A single one may request any chunk.
+/// Fetching neighbours per seeder from which they count as a crowd. A single one may request any chunk.
 const CROWD: usize = 2;
 
 impl Core {

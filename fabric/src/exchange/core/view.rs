@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::grid::Grid;
 use crate::bitfield::Bitfield;
 
-/// Offers of one seeder that are kept. It offers only what it can send within part of a second.
+/// Most offers kept for one seeder. It offers only what it can send in a fraction of a second.
 const MAX_OFFERS: usize = 4096;
 
 /// Where a neighbour's cells count: see [`imports`](super::imports).
@@ -44,13 +44,13 @@ pub(crate) struct View {
     pub(crate) sharing: bool,
     /// It answers only requests for what it offers.
     pub(crate) governed: bool,
-    /// It has governed, until a copy of all that it holds was out, or nobody took its offers.
+    /// It has stopped governing, because one full copy was out or nobody took its offers.
     pub(crate) opened: bool,
     /// Cells that it offered, in its order.
     pub(crate) offers: VecDeque<u32>,
     /// There is nothing to ask of it until something changes.
     pub(crate) exhausted: bool,
-    /// It stands in another rack.
+    /// It is in another rack.
     pub(crate) far: bool,
     /// Its last request failed.
     pub(crate) failing: bool,
@@ -101,7 +101,7 @@ impl View {
     }
 
     /// Whether it holds chunks of cells that it does not hold whole.
-    pub(crate) fn strays(&self) -> bool {
+    pub(crate) fn has_partial_cells(&self) -> bool {
         self.have.count() > self.whole
     }
 

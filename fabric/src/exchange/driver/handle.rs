@@ -55,7 +55,7 @@ impl ExchangeHandle {
     /// this joins it; the higher priority counts.
     ///
     /// # Errors
-    /// [`FetchError`] if the store cannot begin the blob.
+    /// [`FetchError`] if the store cannot create the blob or the exchange has ended.
     pub async fn fetch(&self, index: BlobIndex, priority: Priority) -> Result<Fetch, FetchError> {
         let store = self.store.clone();
         let (known, reuse) = on_pool(move || {
@@ -135,7 +135,8 @@ impl ExchangeHandle {
         Ok(Some(review.report))
     }
 
-    /// Stops fetching and serving a blob and its index, and tells the neighbours. Call it before the store drops the blob.
+    /// Stops fetching and serving a blob and its index, and tells the neighbours. Call it before the store drops the
+    /// blob.
     pub async fn forget(&self, blob: BlobId) {
         self.command(Command::Forget(blob)).await;
     }

@@ -13,7 +13,7 @@ pub struct Progress {
     pub bytes: u64,
     /// Of these, the bytes that this fetch copied from other blobs of the store.
     pub reused: u64,
-    /// Bytes of the blob.
+    /// Size of the blob in bytes.
     pub total: u64,
     /// Neighbours that hold a part of it.
     pub peers: usize,
@@ -42,7 +42,7 @@ impl Progress {
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum FetchError {
     /// The store failed.
-    #[error("cannot store what was fetched")]
+    #[error("cannot store the fetched data")]
     Store(#[source] Arc<StoreError>),
     /// The exchange or this fetch was stopped.
     #[error("the fetch was stopped; start it again to resume")]

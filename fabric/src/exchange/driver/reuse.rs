@@ -25,7 +25,7 @@ pub(super) struct Reuse {
     runs: Vec<SharedRun>,
 }
 
-/// The end of the copying for one fetch.
+/// The result of the copying for one fetch.
 pub(super) struct Copied {
     pub(super) blob: BlobId,
     /// If cancelled, the fetch has ended.
@@ -50,7 +50,7 @@ impl Reuse {
         (!runs.is_empty()).then(|| Self { blob: SharedBlob::clone(blob), sources, runs })
     }
 
-    /// Copies on the blocking pool. Never fails and never panics; cancelling shortens it.
+    /// Copies on the blocking pool. Never fails and never panics; returns early if cancelled.
     pub(super) async fn run(self, progress: watch::Sender<Progress>, cancel: CancellationToken) -> Copied {
         let (blob, stop) = (self.blob.id(), cancel.clone());
         let result = tokio::task::spawn_blocking(move || self.copy(&progress, &stop)).await;

@@ -17,7 +17,7 @@ use super::super::source::ChunkSource;
 use super::fetch::Fetch;
 use super::progress::{FetchError, Progress};
 use super::reuse::{Copied, Reuse};
-use super::transfer::{Landed, Transfer};
+use super::transfer::{Transfer, TransferResult};
 use super::{Events, Messenger, Report, SharedBlob};
 use crate::bitfield::{Bitfield, Run};
 use crate::id::{BlobId, NodeId};
@@ -86,7 +86,7 @@ impl KnownBlob {
     }
 }
 
-/// Buffers for answers, used again and again.
+/// A pool of buffers for answers.
 #[derive(Debug, Default)]
 pub(super) struct Buffers {
     spare: Vec<Vec<u8>>,
@@ -114,7 +114,7 @@ pub(super) struct Task {
     pub(super) start: Instant,
     pub(super) sources: BTreeMap<NodeId, Arc<dyn ChunkSource>>,
     pub(super) blobs: BTreeMap<BlobId, KnownBlob>,
-    pub(super) transfers: JoinSet<Landed>,
+    pub(super) transfers: JoinSet<TransferResult>,
     pub(super) cancels: BTreeMap<RequestId, CancellationToken>,
     pub(super) copies: JoinSet<Copied>,
     pub(super) buffers: Buffers,
@@ -136,10 +136,10 @@ impl Task {
                     Some(command) => self.command(command),
                 },
                 Some((peer, message)) = messages.recv() => self.core.message(self.now(), peer, &message),
-                Some(landed) = self.transfers.join_next() => {
+                Some(ended) = self.transfers.join_next() => {
                     // A transfer neither panics nor is aborted; if it did, its request would expire.
-                    if let Ok(landed) = landed {
-                        self.landed(landed);
+                    if let Ok(ended) = ended {
+                        self.transfer_ended(ended);
                     }
                 }
                 Some(copied) = self.copies.join_next() => {
@@ -255,21 +255,21 @@ impl Task {
         forgotten.into_iter().for_each(|blob| self.forget(blob));
     }
 
-    fn landed(&mut self, landed: Landed) {
+    fn transfer_ended(&mut self, ended: TransferResult) {
         let now = self.now();
-        self.cancels.remove(&landed.id);
+        self.cancels.remove(&ended.id);
         // A request that failed, expired or was cancelled can have brought chunks too.
-        let new: u64 = landed.kept.into_iter().map(|run| self.core.stored(now, landed.blob, run)).sum();
-        if let Some(known) = self.blobs.get_mut(&landed.blob).filter(|_| new > 0) {
-            *known.supplied.entry(landed.peer).or_default() += new;
+        let new: u64 = ended.kept.into_iter().map(|run| self.core.stored(now, ended.blob, run)).sum();
+        if let Some(known) = self.blobs.get_mut(&ended.blob).filter(|_| new > 0) {
+            *known.supplied.entry(ended.peer).or_default() += new;
         }
-        self.core.finished(now, landed.id, landed.result);
-        self.update_progress(&landed.blob);
-        if let Some(error) = landed.fatal {
-            self.core.stop(now, landed.blob);
-            self.end(&landed.blob, Err(error));
+        self.core.finished(now, ended.id, ended.result);
+        self.update_progress(&ended.blob);
+        if let Some(error) = ended.fatal {
+            self.core.stop(now, ended.blob);
+            self.end(&ended.blob, Err(error));
         }
-        self.buffers.put(landed.buffer);
+        self.buffers.put(ended.buffer);
     }
 
     /// Asks peers for the chunks that the store did not have.
@@ -288,7 +288,7 @@ impl Task {
         }
     }
 
-    /// Updates the progress of a fetch: seldom while more is coming, at once otherwise.
+    /// Updates the progress of a fetch: rate-limited while transfers are under way, at once otherwise.
     fn update_progress(&mut self, blob: &BlobId) {
         let Some(fetch) = self.blobs.get_mut(blob).and_then(|known| known.fetch.as_mut()) else { return };
         let now = Instant::now();
@@ -335,7 +335,7 @@ impl Task {
                     self.publish(ExchangeEvent::PeerBanned { peer, why: ban.why.clone() });
                     self.messenger.ban(peer, ban);
                 }
-                // Its copies matter only together with the blob's.
+                // A copy of an index blob is useless without a copy of the blob itself.
                 Output::Event(ExchangeEvent::FirstCopyOut { blob }) if self.is_index_blob(&blob) => {}
                 Output::Event(event) => {
                     if let ExchangeEvent::BlobComplete { blob } = event {

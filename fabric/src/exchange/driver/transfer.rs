@@ -31,7 +31,7 @@ pub(super) struct Transfer {
 }
 
 /// The result of a request.
-pub(super) struct Landed {
+pub(super) struct TransferResult {
     pub(super) id: RequestId,
     pub(super) peer: NodeId,
     pub(super) blob: BlobId,
@@ -44,10 +44,10 @@ pub(super) struct Landed {
 }
 
 impl Transfer {
-    /// Carries the request out. Never fails and never panics; cancelling shortens it.
-    pub(super) async fn run(mut self) -> Landed {
+    /// Carries the request out. Never fails and never panics; returns early if cancelled.
+    pub(super) async fn run(mut self) -> TransferResult {
         let (id, peer, blob) = (self.id, self.peer, self.blob.id());
-        let failed = |failure| Landed {
+        let failed = |failure| TransferResult {
             id,
             peer,
             blob,
@@ -70,7 +70,7 @@ impl Transfer {
     }
 
     /// Gives the complete chunks of the answer to the store, which verifies them.
-    fn store(&self, mut buffer: Vec<u8>, fetched: Result<(), SourceError>) -> Landed {
+    fn store(&self, mut buffer: Vec<u8>, fetched: Result<(), SourceError>) -> TransferResult {
         let run = self.whole_chunks(&mut buffer);
         let written =
             if run.count == 0 { Ok(()) } else { self.blob.write_run(run.first, &buffer).map(|_| ()) };
@@ -81,7 +81,9 @@ impl Transfer {
         let mut fatal = None;
         let result = match (written, fetched) {
             (Ok(()), Ok(())) if run == self.run => Ok(()),
-            (Ok(()), Ok(())) => Err(Failure::Protocol("fewer bytes than the run has".into())),
+            (Ok(()), Ok(())) => {
+                Err(Failure::Protocol("the answer is shorter than the requested range".into()))
+            }
             (Ok(()), Err(error)) => Err(failure(error)),
             (Err(WriteError::BadChunk { chunk, .. }), _) => Err(self.blame(&buffer, chunk)),
             (Err(error @ WriteError::Length { .. }), _) => Err(Failure::Protocol(error.to_string())),
@@ -91,7 +93,7 @@ impl Transfer {
                 Err(Failure::Local(words))
             }
         };
-        Landed { id: self.id, peer: self.peer, blob: self.blob.id(), kept, result, fatal, buffer }
+        TransferResult { id: self.id, peer: self.peer, blob: self.blob.id(), kept, result, fatal, buffer }
     }
 
     /// Returns the failure for `chunk`, which the store refused. Blames the sender only if the wrong hash can be shown.

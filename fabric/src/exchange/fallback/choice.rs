@@ -17,21 +17,21 @@ const FIRST_PAUSE: u64 = SECOND;
 const LONGEST_PAUSE: u64 = 60 * SECOND;
 /// If the first route worked for this long, the next pause is the shortest one again.
 const STABLE: u64 = LONGEST_PAUSE;
-/// A request that was cancelled earlier than this says nothing about the route.
+/// A request that is cancelled sooner than this is no evidence that the route has failed.
 const SILENCE: u64 = SECOND;
 /// Silent requests in a row that count as a failure of the route. A single one may have met a busy peer.
 const MAX_SILENCES: u32 = 2;
 
 /// One of the two routes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum RouteId {
     First,
     Second,
 }
 
 /// How a request ended on one route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(super) enum Outcome {
     /// The peer answered, with bytes or an error.
     Answered,
     /// There is no connection, or it broke.
@@ -40,11 +40,11 @@ pub(super) enum Ending {
     Stalled,
 }
 
-/// A request while it runs.
+/// A request under way on one route.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Ask {
+pub(super) struct Attempt {
     /// Its current route.
-    pub(super) way: Way,
+    pub(super) route_id: RouteId,
     begun: Time,
     /// How many requests the first route had answered before.
     answers: u64,
@@ -55,10 +55,10 @@ pub(super) struct Ask {
 /// The choice for one peer.
 #[derive(Debug)]
 pub(super) struct RouteChoice {
-    way: Way,
-    /// Since when requests take the first route, if they do.
+    route_id: RouteId,
+    /// When requests last switched to the first route.
     since: Time,
-    /// When the first route is to be probed, if they do not.
+    /// When to probe the first route, while requests take the second.
     retry: Time,
     pause: u64,
     probing: bool,
@@ -67,13 +67,13 @@ pub(super) struct RouteChoice {
     silent_at: Time,
     /// The last change reported was the one to the second route.
     reported_second: bool,
-    change: Option<Way>,
+    change: Option<RouteId>,
 }
 
 impl RouteChoice {
     pub(super) fn new(now: Time) -> Self {
         Self {
-            way: Way::First,
+            route_id: RouteId::First,
             since: now,
             retry: now,
             pause: 0,
@@ -87,87 +87,87 @@ impl RouteChoice {
     }
 
     /// Returns the route that new requests take.
-    pub(super) fn way(&self) -> Way {
-        self.way
+    pub(super) fn route_id(&self) -> RouteId {
+        self.route_id
     }
 
     /// Begins a request.
-    pub(super) fn begin(&self, now: Time) -> Ask {
-        Ask { way: self.way, begun: now, answers: self.answers, second_try: false }
+    pub(super) fn begin(&self, now: Time) -> Attempt {
+        Attempt { route_id: self.route_id, begun: now, answers: self.answers, second_try: false }
     }
 
     /// Whether the first route is to be probed now. The probe is under way until [`RouteChoice::probed`].
     pub(super) fn probe(&mut self, now: Time) -> bool {
-        let due = self.way == Way::Second && !self.probing && now >= self.retry;
+        let due = self.route_id == RouteId::Second && !self.probing && now >= self.retry;
         self.probing |= due;
         due
     }
 
-    /// Records how `ask` ended on its route. True if it continues over the other route.
-    pub(super) fn ended(&mut self, now: Time, ask: &mut Ask, ending: Ending) -> bool {
-        let continues = match (ask.way, ending) {
-            (Way::First, Ending::Answered) => {
+    /// Records how `attempt` ended on its route. True if it continues over the other route.
+    pub(super) fn ended(&mut self, now: Time, attempt: &mut Attempt, ending: Outcome) -> bool {
+        let continues = match (attempt.route_id, ending) {
+            (RouteId::First, Outcome::Answered) => {
                 self.first_answered(now);
                 false
             }
-            (Way::First, Ending::Unreachable | Ending::Stalled) => {
-                self.leave_first(now, ask.begun);
+            (RouteId::First, Outcome::Unreachable | Outcome::Stalled) => {
+                self.leave_first(now, attempt.begun);
                 true
             }
-            (Way::Second, Ending::Answered) => {
+            (RouteId::Second, Outcome::Answered) => {
                 self.second_answered();
                 false
             }
-            (Way::Second, Ending::Unreachable) => {
+            (RouteId::Second, Outcome::Unreachable) => {
                 // Neither route is known to work, and the first is the cheaper one.
                 self.return_to_first(now);
                 true
             }
             // The peer is connected and does not answer: neither would it over the first route.
-            (Way::Second, Ending::Stalled) => false,
+            (RouteId::Second, Outcome::Stalled) => false,
         };
-        if !continues || ask.second_try {
+        if !continues || attempt.second_try {
             return false;
         }
-        let way = match ask.way {
-            Way::First => Way::Second,
-            Way::Second => Way::First,
+        let route_id = match attempt.route_id {
+            RouteId::First => RouteId::Second,
+            RouteId::Second => RouteId::First,
         };
-        *ask = Ask { way, begun: now, answers: self.answers, second_try: true };
+        *attempt = Attempt { route_id, begun: now, answers: self.answers, second_try: true };
         true
     }
 
-    /// Records that the caller cancelled `ask`. True if requests leave the first route because of it.
-    pub(super) fn cancelled(&mut self, now: Time, ask: &Ask) -> bool {
-        let silent = ask.way == Way::First
-            && now.since(ask.begun) >= SILENCE
-            && ask.answers == self.answers
+    /// Records that the caller cancelled `attempt`. True if requests leave the first route because of it.
+    pub(super) fn cancelled(&mut self, now: Time, attempt: &Attempt) -> bool {
+        let silent = attempt.route_id == RouteId::First
+            && now.since(attempt.begun) >= SILENCE
+            && attempt.answers == self.answers
             // Requests that were cancelled together count once.
-            && ask.begun >= self.silent_at;
-        if !silent || self.way == Way::Second {
+            && attempt.begun >= self.silent_at;
+        if !silent || self.route_id == RouteId::Second {
             return false;
         }
         self.silences += 1;
         self.silent_at = now;
         if self.silences >= MAX_SILENCES {
-            self.leave_first(now, ask.begun);
+            self.leave_first(now, attempt.begun);
         }
-        self.way == Way::Second
+        self.route_id == RouteId::Second
     }
 
     /// Records the result of a probe.
-    pub(super) fn probed(&mut self, now: Time, ending: Ending) {
+    pub(super) fn probed(&mut self, now: Time, ending: Outcome) {
         self.probing = false;
-        if ending == Ending::Answered {
+        if ending == Outcome::Answered {
             self.first_answered(now);
-        } else if self.way == Way::Second {
+        } else if self.route_id == RouteId::Second {
             self.pause = self.pause.saturating_mul(2).min(LONGEST_PAUSE);
             self.retry = now.after(self.pause);
         }
     }
 
     /// Takes the new route if it has changed since the last call.
-    pub(super) fn take_change(&mut self) -> Option<Way> {
+    pub(super) fn take_change(&mut self) -> Option<RouteId> {
         self.change.take()
     }
 
@@ -176,33 +176,33 @@ impl RouteChoice {
         self.silences = 0;
         self.return_to_first(now);
         if std::mem::take(&mut self.reported_second) {
-            self.change = Some(Way::First);
+            self.change = Some(RouteId::First);
         }
     }
 
     fn second_answered(&mut self) {
-        if self.way == Way::Second && !std::mem::replace(&mut self.reported_second, true) {
-            self.change = Some(Way::Second);
+        if self.route_id == RouteId::Second && !std::mem::replace(&mut self.reported_second, true) {
+            self.change = Some(RouteId::Second);
         }
     }
 
     fn return_to_first(&mut self, now: Time) {
-        if self.way == Way::Second {
-            self.way = Way::First;
+        if self.route_id == RouteId::Second {
+            self.route_id = RouteId::First;
             self.since = now;
         }
     }
 
     /// Records a failure of the first route, in a request that began at `begun`.
     fn leave_first(&mut self, now: Time, begun: Time) {
-        // A request from before the route worked again says nothing about it.
-        if self.way == Way::Second || begun < self.since {
+        // Ignore requests that began before the switch back to the first route.
+        if self.route_id == RouteId::Second || begun < self.since {
             return;
         }
         let stable = now.since(self.since) >= STABLE;
         let pause = if stable { 0 } else { self.pause.saturating_mul(2) };
         self.pause = pause.clamp(FIRST_PAUSE, LONGEST_PAUSE);
-        self.way = Way::Second;
+        self.route_id = RouteId::Second;
         self.retry = now.after(self.pause);
         self.silences = 0;
     }

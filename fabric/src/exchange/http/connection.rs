@@ -90,7 +90,7 @@ pub(super) async fn serve(
         let stream = match connect(address, private.as_ref(), &timeouts).await {
             Ok(stream) => stream,
             Err(error) => {
-                // All requests made meanwhile fail too: one attempt for each would add up.
+                // All requests made meanwhile fail too: with one attempt for each, the timeouts would add up.
                 waiting.extend(std::iter::from_fn(|| queue.try_recv().ok()));
                 waiting.drain(..).for_each(|request| request.finish(Err(error.clone())));
                 continue;
@@ -199,7 +199,7 @@ impl<'a> Connection<'a> {
                 self.window = (Instant::now() + self.timeouts.stall, 0);
                 continue;
             }
-            self.watermark.expect(self.stream.plain(), self.in_one_piece(waiting));
+            self.watermark.expect(self.stream.plain(), self.bytes_due(waiting));
             let lower = self.watermark.deadline().filter(|&at| at < self.window.0);
             tokio::select! {
                 request = queue.recv(), if waiting.len() < PIPELINE => match request {
@@ -220,7 +220,7 @@ impl<'a> Connection<'a> {
     }
 
     /// Returns how many bytes of the current answer are still to come; 1 if its head is incomplete.
-    fn in_one_piece(&self, waiting: &VecDeque<Request>) -> usize {
+    fn bytes_due(&self, waiting: &VecDeque<Request>) -> usize {
         match (&self.current, waiting.front()) {
             (Some(current), Some(request)) if self.ahead.is_empty() => current.due(request),
             _ => 1,

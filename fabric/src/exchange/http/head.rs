@@ -61,15 +61,15 @@ pub(super) fn answer(input: &[u8], wanted: &Range<u64>) -> Result<Option<Answer>
     let head = match response.parse(input) {
         Ok(httparse::Status::Complete(head)) => head,
         Ok(httparse::Status::Partial) if input.len() < MAX_HEAD => return Ok(None),
-        Ok(httparse::Status::Partial) => return Err(protocol("a head without an end")),
-        Err(error) => return Err(protocol(&format!("no HTTP answer ({error})"))),
+        Ok(httparse::Status::Partial) => return Err(protocol("the response headers are too long")),
+        Err(error) => return Err(protocol(&format!("invalid HTTP response ({error})"))),
     };
     let field = |name: &str| -> Option<&str> {
         let header = response.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?;
         std::str::from_utf8(header.value).ok().map(str::trim)
     };
     if field("transfer-encoding").is_some() {
-        return Err(protocol("a body without a length"));
+        return Err(protocol("the response has an unsupported Transfer-Encoding"));
     }
     let status = response.code.unwrap_or_default();
     let Some(body) = field("content-length").and_then(|text| text.parse().ok()) else {
@@ -86,9 +86,9 @@ pub(super) fn answer(input: &[u8], wanted: &Range<u64>) -> Result<Option<Answer>
 
 /// Converts a status other than 206 into an error (RFC 9110 §15; `retry_after` is that header's value).
 ///
-/// Client errors mean that the peer does not hold the blob or these bytes, whatever reason a later version gives. 401
-/// and 403 come from a peer of a private fabric that has restarted and does not know the token: it gives a new one when
-/// it connects again. A server error may pass.
+/// Client errors mean that the peer does not hold the blob or these bytes, including status codes that a later version
+/// may add. 401 and 403 come from a peer of a private fabric that has restarted and does not know the token: it gives a
+/// new one when it connects again. A server error may be transient.
 fn classify_status(status: u16, retry_after: Option<&str>) -> SourceError {
     match status {
         401 | 403 | 429 | 500..=599 => {

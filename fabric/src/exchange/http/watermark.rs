@@ -38,7 +38,7 @@ impl Watermark {
     }
 
     /// Sets the mark to `bytes`, which are still to come; 1 or less to wake at any byte.
-    /// Does nothing for TLS, whose bytes are not those of the answer.
+    /// Does nothing for TLS, where the bytes on the socket do not match those of the answer.
     pub(super) fn expect(&mut self, stream: Option<&TcpStream>, bytes: usize) {
         let Some(stream) = stream else { return };
         let mark = if self.suspended { 1 } else { bytes.clamp(1, HIGHEST) };

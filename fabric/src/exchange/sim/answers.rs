@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::net::NodeIndex;
-use super::node::{Life, PendingRequest};
+use super::node::{Incarnation, PendingRequest};
 use super::swarm::{Event, Swarm};
 use crate::bitfield::Run;
 use crate::exchange::ban::BadChunk;
@@ -15,7 +15,7 @@ const HEADS: u64 = 320;
 
 impl Swarm<'_> {
     /// Sends a request for `run` from `client` to `server`.
-    pub(super) fn request(&mut self, client: Life, id: RequestId, server: Life, run: Run) {
+    pub(super) fn request(&mut self, client: Incarnation, id: RequestId, server: Incarnation, run: Run) {
         self.outcome.requests += 1;
         if let Some(node) = self.nodes.get_mut(client.node as usize) {
             node.requests.insert(id.0, PendingRequest { server, run });
@@ -25,7 +25,7 @@ impl Swarm<'_> {
     }
 
     /// Answers a request that has reached `server`.
-    pub(super) fn serve(&mut self, server: Life, client: Life, id: u64) {
+    pub(super) fn serve(&mut self, server: Incarnation, client: Incarnation, id: u64) {
         let now = self.now;
         let asked = self.nodes.get(client.node as usize).and_then(|node| node.requests.get(&id)).copied();
         let Some(PendingRequest { run, .. }) = asked else { return };
@@ -65,7 +65,7 @@ impl Swarm<'_> {
     }
 
     /// Handles an answer whose first chunk is wrong: the node keeps the others, as a real one does.
-    fn refuse(&mut self, life: Life, id: u64, run: Run) {
+    fn refuse(&mut self, life: Incarnation, id: u64, run: Run) {
         self.outcome.offences += 1;
         self.outcome.wasted += self.grid.length_of(run.first..run.first + 1);
         let rest = Run { first: run.first + 1, count: run.count - 1 };
@@ -75,7 +75,7 @@ impl Swarm<'_> {
     }
 
     /// Stores the chunks `kept` and reports the end of a request to the core of `life`.
-    fn end(&mut self, life: Life, id: u64, kept: Option<Run>, result: Result<(), Failure>) {
+    fn end(&mut self, life: Incarnation, id: u64, kept: Option<Run>, result: Result<(), Failure>) {
         let (now, grid) = (self.now, Arc::clone(&self.grid));
         let mut new = 0;
         self.with(life, |node| {

@@ -18,7 +18,7 @@ const MILLION: u32 = 1_000_000;
 /// Probabilities of losses, in parts per million.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Loss {
-    /// Segments.
+    /// Lost segments.
     pub segments: u32,
     /// Answers whose connection breaks before their end.
     pub resets: u32,
@@ -26,7 +26,7 @@ pub struct Loss {
 
 /// The outcome of sending an answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum AnswerOutcome {
     Whole,
     /// The connection breaks after this many 256ths of the answer.
     Breaks(u32),
@@ -59,8 +59,12 @@ impl Losses {
         if self.rng.below(LAST) == 0 { TIMEOUT } else { FAST_AGAIN }
     }
 
-    pub(super) fn answer(&mut self) -> Fate {
-        if self.happens(self.loss.resets) { Fate::Breaks(self.rng.below(256)) } else { Fate::Whole }
+    pub(super) fn answer(&mut self) -> AnswerOutcome {
+        if self.happens(self.loss.resets) {
+            AnswerOutcome::Breaks(self.rng.below(256))
+        } else {
+            AnswerOutcome::Whole
+        }
     }
 
     /// Returns true `parts` times in a million. Draws no number if that is 0.

@@ -1,7 +1,7 @@
 //! The network model: full-duplex links around switches, and racks with shared uplinks.
 //!
 //! A node's uplink serves its flows in turn, a quantum at a time. A quantum to another rack then waits for the uplinks
-//! of both racks; at last every quantum waits for the receiver's downlink. A flow has a bounded window of quanta under
+//! of both racks; finally every quantum waits for the receiver's downlink. A flow has a bounded window of quanta under
 //! way, so that a busy receiver slows its senders down and they serve others meanwhile, like TCP flows that share
 //! links. Between two nodes there is one flow in each direction, with the answers in the order of the requests.
 //!
@@ -9,14 +9,14 @@
 
 use std::collections::VecDeque;
 
-use super::loss::{Fate, Losses};
+use super::loss::{AnswerOutcome, Losses};
 
 /// Quanta of one flow under way.
 const WINDOW: u32 = 6;
 
-/// Names a node.
+/// Identifies a node.
 pub(super) type NodeIndex = u32;
-/// Names a flow.
+/// Identifies a flow.
 type FlowIndex = u32;
 
 /// An answer under way: the request's number, its bytes, and those still to send and to deliver.
@@ -235,8 +235,8 @@ impl Net {
     pub(super) fn answer(&mut self, now: u64, from: NodeIndex, to: NodeIndex, id: u64, bytes: u64) {
         let Some(index) = self.flow(from, to) else { return };
         let (bytes, breaks) = match self.losses.answer() {
-            Fate::Whole => (bytes, false),
-            Fate::Breaks(part) => ((bytes * u64::from(part) / 256).max(1), true),
+            AnswerOutcome::Whole => (bytes, false),
+            AnswerOutcome::Breaks(part) => ((bytes * u64::from(part) / 256).max(1), true),
         };
         if let Some(flow) = self.flows.get_mut(index as usize) {
             flow.answers.push_back(Answer { id, bytes, unsent: bytes, undelivered: bytes, breaks });

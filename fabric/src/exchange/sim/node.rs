@@ -15,12 +15,12 @@ const RUN: u64 = 4;
 
 /// A node and how often it has restarted: for its neighbours, a restarted node is a new one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Life {
+pub(super) struct Incarnation {
     pub(super) node: NodeIndex,
     pub(super) number: u32,
 }
 
-impl Life {
+impl Incarnation {
     pub(super) fn key(self) -> NodeId {
         let mut bytes = [0; 32];
         let (node, number) = bytes.split_at_mut(4);
@@ -39,13 +39,13 @@ impl Life {
 
 /// A message under way.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Letter {
-    pub(super) from: Life,
-    pub(super) to: Life,
+pub(super) struct Envelope {
+    pub(super) from: Incarnation,
+    pub(super) to: Incarnation,
     pub(super) message: Message,
 }
 
-impl Letter {
+impl Envelope {
     /// Returns its length in bytes, with all headers.
     pub(super) fn bytes(&self) -> u64 {
         MESSAGE
@@ -62,14 +62,14 @@ impl Letter {
 /// A request under way.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PendingRequest {
-    pub(super) server: Life,
+    pub(super) server: Incarnation,
     pub(super) run: Run,
 }
 
 /// The node.
 pub(super) struct Node {
     pub(super) core: Core,
-    pub(super) life: Life,
+    pub(super) life: Incarnation,
     pub(super) neighbours: Vec<NodeIndex>,
     pub(super) joined: Option<Time>,
     pub(super) complete: bool,
@@ -84,7 +84,7 @@ pub(super) struct Node {
 
 impl Node {
     pub(super) fn new(node: NodeIndex, seed: u64, neighbours: Vec<NodeIndex>) -> Self {
-        let life = Life { node, number: 0 };
+        let life = Incarnation { node, number: 0 };
         Self {
             core: Core::new(life.key(), seed),
             life,

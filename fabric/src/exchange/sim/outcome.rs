@@ -46,7 +46,7 @@ pub struct Outcome {
     pub offences: u64,
     /// Wasted bytes: wrong chunks and the received parts of cancelled answers.
     pub wasted: u64,
-    /// Events of the simulation.
+    /// Number of simulation events processed.
     pub steps: u64,
     /// Progress samples, about 200 in the time that one copy takes.
     pub progress: Vec<Sample>,

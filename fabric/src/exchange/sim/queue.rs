@@ -1,8 +1,8 @@
 //! The event queue: sorted by time, events of the same time in the order in which they were added.
 //!
-//! A radix heap (Ahuja, Mehlhorn, Orlin, Tarjan, JACM 1990): simulated time only increases, so an item needs no place
-//! among all others, only one in the bucket of the highest bit in which its time differs from now. Ten thousand nodes
-//! have a million events in the queue; a binary heap would miss the cache at every level.
+//! A radix heap (Ahuja, Mehlhorn, Orlin, Tarjan, JACM 1990): simulated time only increases, so items need not be fully
+//! sorted. Each goes into the bucket of the highest bit in which its time differs from now. Ten thousand nodes have a
+//! million events in the queue; a binary heap would miss the cache at every level.
 
 use std::collections::VecDeque;
 

@@ -12,7 +12,7 @@ use super::swarm::Swarm;
 pub struct Scenario {
     /// Fetching nodes, without the origin.
     pub nodes: u32,
-    /// Neighbours of a node; all other nodes if there are not more.
+    /// Neighbours of a node; in a smaller swarm, all other nodes.
     pub degree: u32,
     /// Bytes of the blob.
     pub size: u64,
@@ -40,7 +40,7 @@ pub struct Scenario {
     pub notice: u64,
     /// When each node starts, in the order of their numbers; the others start at once.
     pub joins: Vec<Time>,
-    /// Faults.
+    /// The faults to inject.
     pub faults: Vec<Fault>,
     /// The seed of all random numbers.
     pub seed: u64,
@@ -51,7 +51,7 @@ pub struct Scenario {
 /// Racks of about equal size, which hold the nodes in the order of their numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Racks {
-    /// How many; with fewer than two there is one switch.
+    /// The number of racks; with fewer than two there is one switch.
     pub count: u32,
     /// Bytes per second of a rack's uplink, each way.
     pub uplink: u64,
@@ -63,7 +63,7 @@ pub struct Racks {
     pub origin_apart: bool,
 }
 
-/// A fault.
+/// A fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// The origin dies as soon as its neighbours hold a copy.

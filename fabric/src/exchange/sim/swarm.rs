@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::loss::Losses;
 use super::net::{Net, NetEvent, NodeIndex, Plan};
-use super::node::{Letter, Life, Node, PendingRequest};
+use super::node::{Envelope, Incarnation, Node, PendingRequest};
 use super::outcome::{Outcome, Sample};
 use super::queue::Queue;
 use super::{Fault, Scenario, topology};
@@ -26,20 +26,20 @@ const SAMPLES: u64 = 200;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Event {
     Net(NetEvent),
-    Message(Box<Letter>),
+    Message(Box<Envelope>),
     /// A request reaches its server.
     Request {
-        server: Life,
-        client: Life,
+        server: Incarnation,
+        client: Incarnation,
         id: u64,
     },
-    Wake(Life),
+    Wake(Incarnation),
     Join(NodeIndex),
     Die(NodeIndex),
     /// A node that died restarts.
     Return(NodeIndex),
     /// The neighbours of a node notice that it is gone.
-    Notice(Life),
+    Notice(Incarnation),
     Sample,
 }
 
@@ -173,9 +173,9 @@ impl<'a> Swarm<'a> {
         let now = self.now;
         match event {
             Event::Net(event) => self.net.handle(now.0, event),
-            Event::Message(letter) => {
-                let from = letter.from.key();
-                self.with(letter.to, |node| node.core.message(now, from, &letter.message));
+            Event::Message(envelope) => {
+                let from = envelope.from.key();
+                self.with(envelope.to, |node| node.core.message(now, from, &envelope.message));
             }
             Event::Request { server, client, id } => self.serve(server, client, id),
             // An outdated wake-up: the core has had an earlier one since.
@@ -193,12 +193,12 @@ impl<'a> Swarm<'a> {
         }
     }
 
-    pub(super) fn life(&self, index: NodeIndex) -> Option<Life> {
+    pub(super) fn life(&self, index: NodeIndex) -> Option<Incarnation> {
         self.nodes.get(index as usize).filter(|node| node.lives()).map(|node| node.life)
     }
 
     /// Changes a node if it has not restarted since, then carries out the outputs of its core.
-    pub(super) fn with(&mut self, life: Life, change: impl FnOnce(&mut Node)) {
+    pub(super) fn with(&mut self, life: Incarnation, change: impl FnOnce(&mut Node)) {
         if let Some(node) =
             self.nodes.get_mut(life.node as usize).filter(|node| node.lives() && node.life == life)
         {
@@ -242,7 +242,7 @@ impl<'a> Swarm<'a> {
     }
 
     /// Makes two nodes neighbours.
-    fn meet(&mut self, one: Life, other: Life) {
+    fn meet(&mut self, one: Incarnation, other: Incarnation) {
         let now = self.now;
         let (hint, hint_of_one) = (self.hint(one.node, other.node), self.hint(other.node, one.node));
         self.net.connect(one.node, other.node);
@@ -288,7 +288,7 @@ impl<'a> Swarm<'a> {
     }
 
     /// Removes a dead node from its neighbours; those with few left get others.
-    fn noticed(&mut self, gone: Life) {
+    fn noticed(&mut self, gone: Incarnation) {
         let now = self.now;
         let Some(node) = self.nodes.get(gone.node as usize) else { return };
         let (neighbours, stays_away) = (node.neighbours.clone(), node.dead);
@@ -305,7 +305,7 @@ impl<'a> Swarm<'a> {
     }
 
     /// Gives `life` another neighbour if it has too few left.
-    fn replace(&mut self, life: Life) {
+    fn replace(&mut self, life: Incarnation) {
         let Some(node) = self.nodes.get(life.node as usize) else { return };
         let left = node.neighbours.iter().filter(|&&other| self.life(other).is_some()).count();
         if left as u64 * 4 >= u64::from(self.scenario.degree.min(self.scenario.nodes)) * 3 {
@@ -342,12 +342,12 @@ impl<'a> Swarm<'a> {
     }
 
     /// Carries out the outputs of the core of `life`.
-    fn drain(&mut self, life: Life) {
+    fn drain(&mut self, life: Incarnation) {
         let index = life.node as usize;
         let mut dies = false;
         while let Some(output) = self.nodes.get_mut(index).and_then(|node| node.core.poll()) {
             match output {
-                Output::Request { id, peer, run, .. } => self.request(life, id, Life::of(peer), run),
+                Output::Request { id, peer, run, .. } => self.request(life, id, Incarnation::of(peer), run),
                 Output::Cancel(id) => {
                     let asked = self.nodes.get_mut(index).and_then(|node| node.requests.remove(&id.0));
                     if let Some(PendingRequest { server, .. }) = asked {
@@ -355,7 +355,7 @@ impl<'a> Swarm<'a> {
                     }
                 }
                 Output::Send { to, message } => {
-                    self.post(Letter { from: life, to: Life::of(to), message });
+                    self.post(Envelope { from: life, to: Incarnation::of(to), message });
                 }
                 Output::Ban(..) => self.outcome.bans += 1,
                 Output::Event(event) => dies |= self.event(life.node, &event),
@@ -374,12 +374,12 @@ impl<'a> Swarm<'a> {
         }
     }
 
-    fn post(&mut self, letter: Letter) {
+    fn post(&mut self, envelope: Envelope) {
         self.outcome.messages += 1;
-        let (from, to) = (letter.from.node, letter.to.node);
-        let at = self.net.message(self.now.0, from, to, letter.bytes(), self.scenario.control);
+        let (from, to) = (envelope.from.node, envelope.to.node);
+        let at = self.net.message(self.now.0, from, to, envelope.bytes(), self.scenario.control);
         if let Some(at) = at {
-            self.at(Time(at), Event::Message(Box::new(letter)));
+            self.at(Time(at), Event::Message(Box::new(envelope)));
         }
     }
 

@@ -1,7 +1,7 @@
-//! Complete blobs in files outside of the store's directory: served in place for their owner, or moved to a new one.
+//! Complete blobs in files outside of the store's directory: lent files served in place, and files moved out.
 //!
-//! Only this process knows these blobs: the store directory has nothing of them. The store reads such a file and never
-//! writes, renames or removes it.
+//! Only this process knows these blobs: the store directory has no record of them. The store reads such a file and
+//! never writes, renames or removes it.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
@@ -23,7 +23,7 @@ const COPY: usize = 1 << 20;
 
 impl Store {
     /// Makes the file `path` a complete blob without copying it.
-    /// The file is read once for its index and then served from its place until this process ends; nothing may write to
+    /// The file is read once for its index and then served in place until this process ends; nothing may write to
     /// it meanwhile. Calls `progress` with the number of bytes read so far.
     ///
     /// A blob that is in the store already stays there; a partial one is completed from the file, because it may be
@@ -36,7 +36,7 @@ impl Store {
         let (dir, path) = (self.dir(), absolute(self.dir(), path)?);
         dir.check_lock()?;
         let file = File::open(&path).map_err(|error| dir.error("open", &path, error))?;
-        let metadata = file.metadata().map_err(|error| dir.error("look at", &path, error))?;
+        let metadata = file.metadata().map_err(|error| dir.error("stat", &path, error))?;
         if !metadata.is_file() {
             return Err(StoreError::NotAFile { path });
         }
@@ -55,7 +55,7 @@ impl Store {
         })
     }
 
-    /// Makes the blob `blob` begin on the block device `device`, which nothing else may use meanwhile.
+    /// Stores the data of `blob` at the start of the block device `device`, which nothing else may use meanwhile.
     /// The device must be large enough. Chunks that it has already are kept.
     ///
     /// # Errors
@@ -65,9 +65,9 @@ impl Store {
         std::os::unix::fs::symlink(device, &link).map_err(|error| self.dir().error("create", &link, error))
     }
 
-    /// Moves the file of the complete blob `blob` out of the store to `to`, in place of what is there.
+    /// Moves the file of the complete blob `blob` out of the store to `to`, replacing any file there.
     /// The file is renamed, or copied if `to` is on another filesystem, and is on the device when this returns. It gets
-    /// mode 0644 as far as the umask allows. This process can still read and serve the blob; the store keeps nothing of
+    /// mode 0644, subject to the umask. This process can still read and serve the blob; the store keeps nothing of
     /// it on disk. A blob that was lent is copied.
     ///
     /// # Errors
@@ -81,7 +81,7 @@ impl Store {
             let blob = self.blob(blob).ok_or_else(incomplete)?;
             blob.move_to(&absolute(dir, to)?)?;
             self.shared.recent.lock().remove(&Item::Blob(blob.id()));
-            // An index blob stays, because others fetch the index from it.
+            // An index blob stays, because peers fetch the index from it.
             let object = Some(dir.object(&blob.index().object_id()));
             let object = object.filter(|_| blob.index().index_blob().is_none());
             for path in [Some(dir.index(&blob.id())), object].into_iter().flatten() {
@@ -100,7 +100,7 @@ impl Blob {
         if !self.is_complete() {
             return Err(StoreError::Incomplete { blob: self.id() });
         }
-        // Created first: it takes the mode that the umask leaves, and shows that the directory can be written to.
+        // Created first, to learn the mode after the umask and to check that the directory is writable.
         let parent = to.parent().unwrap_or(to);
         let target = |error| self.dir.error_for("write", to, error, self.index.size());
         let mut copy = tempfile::Builder::new()
@@ -121,7 +121,7 @@ impl Blob {
         Ok(())
     }
 
-    /// Gives the file the mode of `like` and its new name; false if that is on another filesystem.
+    /// Gives the file the mode of `like` and renames it; false if `to` is on another filesystem.
     fn rename_to(&self, to: &Path, like: &File) -> io::Result<bool> {
         let (file, mode) = (self.file(), like.metadata()?.permissions().mode());
         // The store may not have flushed it, and nothing verifies it after it has left.

@@ -1,4 +1,4 @@
-//! Reading for clients that cannot verify what they get, such as firmware.
+//! Verified reads, for clients that cannot verify what they receive, such as firmware.
 
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -10,7 +10,7 @@ use crate::store::error::StoreError;
 use crate::store::verify::verify_blob;
 
 impl Blob {
-    /// Decodes the index of the blob `reference` from this blob, which is its index blob and complete.
+    /// Decodes the index of the blob `reference` from this blob, which must be its complete index blob.
     ///
     /// # Errors
     /// [`StoreError::NotABlob`] if it contains something else. After damage, fetch this blob again.
@@ -20,8 +20,8 @@ impl Blob {
         index.map_err(|source| StoreError::NotABlob { path: self.path(), source })
     }
 
-    /// Reads the bytes `range`, which are [held](Self::holds), and verifies the chunks that they lie in. `None` if the
-    /// disk has damaged one: then no damaged chunk of the blob is held any longer, and a fetch brings them back.
+    /// Reads the bytes `range`, which are [held](Self::holds), and verifies the chunks that they lie in. Returns `None`
+    /// if one is damaged; all damaged chunks of the blob are then dropped, so that a fetch can restore them.
     ///
     /// Blocks while it reads and hashes.
     ///

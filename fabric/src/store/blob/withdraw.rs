@@ -1,6 +1,6 @@
 //! Removes chunks from a blob, and frees their space once no reader needs it.
 //!
-//! A reader gets the file together with the answer that its bytes are [held](Blob::held_file). After a removal new
+//! [`Blob::held_file`] checks that a range is held and returns the file in one step. After a removal, new
 //! readers get another handle of the file. Once the earlier handles are closed, no reader can reach the removed bytes.
 //! So the handle itself is the reader's guard, and also works for HTTP services that know nothing of this store.
 
@@ -16,7 +16,7 @@ use crate::store::journal::Journal;
 
 impl Blob {
     /// Removes `bad` chunks, which makes a complete blob a partial one.
-    /// A lent blob cannot be repaired and ends. A reader of the store only stops trusting the chunks.
+    /// A lent blob cannot be repaired and is forgotten. A reader of the store only stops trusting the chunks.
     pub(in crate::store) fn drop_chunks(&self, bad: &[Run]) -> Result<(), StoreError> {
         let _writing = self.writing.write();
         self.remove_chunks(bad)
@@ -48,7 +48,7 @@ impl Blob {
         Ok(())
     }
 
-    /// Writes down what the partial blob holds from now on, and opens it for writing.
+    /// Records `have` in a new journal, and opens the blob for writing as a partial one.
     fn make_partial(&self, have: &Bitfield, complete: bool) -> Result<Writer, StoreError> {
         let (id, path) = (self.id(), self.dir.partial(&self.id()));
         // The journal first: a crash from here on leaves a partial blob, or a complete one whose damage is found again.
@@ -64,7 +64,7 @@ impl Blob {
             }
             set_mode(&self.file(), PARTIAL_MODE)?;
             let file = File::options().write(true).open(&path)?;
-            // A device has its size.
+            // A device cannot be resized.
             if file.metadata()?.is_file() {
                 file.set_len(self.index.size())?;
             }
@@ -105,7 +105,7 @@ impl Blob {
         let _writing = self.writing.write();
         let mut untrimmed = self.untrimmed.lock();
         let Some(before) = untrimmed.as_ref() else { return Ok(true) };
-        // One count is the list's own.
+        // The list itself owns one reference.
         if before.iter().any(|file| Arc::strong_count(file) > 1) {
             return Ok(false);
         }
@@ -117,7 +117,7 @@ impl Blob {
         for gap in missing.runs().filter_map(|run| self.index.byte_range(run.into())) {
             let (at, len) = (gap.start.try_into().unwrap_or(i64::MAX), (gap.end - gap.start).try_into());
             fallocate(&writer.file, punch, at, len.unwrap_or(i64::MAX)).map_err(|errno| {
-                self.dir.error("make a hole in", &self.dir.partial(&self.id()), errno.into())
+                self.dir.error("punch a hole in", &self.dir.partial(&self.id()), errno.into())
             })?;
         }
         *untrimmed = None;

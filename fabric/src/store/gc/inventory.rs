@@ -20,18 +20,18 @@ const BLOCK: u64 = 512;
 
 /// All blobs and objects in the directory; lent blobs are not in it.
 pub(in crate::store) struct Inventory {
-    pub(in crate::store) blobs: BTreeMap<BlobId, Held>,
+    pub(in crate::store) blobs: BTreeMap<BlobId, BlobUsage>,
     pub(in crate::store) objects: BTreeMap<ObjectId, u64>,
 }
 
-/// One blob.
+/// The disk usage of one blob.
 #[derive(Default)]
-pub(in crate::store) struct Held {
+pub(in crate::store) struct BlobUsage {
     /// Bytes held now.
     pub(in crate::store) bytes: u64,
     /// Bytes once it is complete.
     pub(in crate::store) reserved: u64,
-    /// What its index consists of; nothing for files whose index is lost.
+    /// The items that make up its index; empty for files whose index is lost.
     pub(super) index: Vec<Item>,
     fetched: bool,
 }
@@ -58,13 +58,13 @@ impl Store {
     /// Reads the directory.
     pub(in crate::store) fn inventory(&self) -> Result<Inventory, StoreError> {
         let dir = self.dir();
-        let mut blobs: BTreeMap<BlobId, Held> = BTreeMap::new();
+        let mut blobs: BTreeMap<BlobId, BlobUsage> = BTreeMap::new();
         for (id, blob) in self.shared.blobs.lock().iter().filter(|(_, blob)| !blob.is_lent()) {
-            let held = Held {
+            let held = BlobUsage {
                 bytes: blob.held_bytes(),
                 reserved: blob.index().size(),
                 index: index_items(blob.index()),
-                fetched: is_fetched(blob),
+                fetched: is_being_fetched(blob),
             };
             blobs.insert(*id, held);
         }
@@ -86,14 +86,14 @@ impl Store {
     }
 }
 
-/// Returns what an index consists of: an object, and the index blob if there is one.
+/// Returns the items that make up an index: an object, and the index blob if there is one.
 pub(super) fn index_items(index: &BlobIndex) -> Vec<Item> {
     let index_blob = index.index_blob().map(Item::Blob);
     [Item::Object(index.object_id())].into_iter().chain(index_blob).collect()
 }
 
-/// Whether a partial blob is being fetched: a fetch keeps the [`Blob`], of which the store itself has one reference.
-pub(super) fn is_fetched(blob: &Arc<Blob>) -> bool {
+/// Whether a partial blob is being fetched: a fetch holds a reference to the [`Blob`] besides the store's own.
+pub(super) fn is_being_fetched(blob: &Arc<Blob>) -> bool {
     !blob.is_complete() && Arc::strong_count(blob) > 1
 }
 

@@ -17,7 +17,7 @@ pub(super) struct Start {
 /// Which items a root keeps.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reach {
-    /// The item and everything that it names; an error if that is unknown.
+    /// The item and everything that it names; an error if the item cannot be read.
     All,
     /// The item and, if it can be read, everything that it names.
     Known,
@@ -31,7 +31,7 @@ pub(super) type Marks = BTreeMap<Item, BTreeSet<Root>>;
 /// Marks what `starts` lead to.
 ///
 /// # Errors
-/// [`StoreError::CannotCollect`] if it is unknown what a root's object names.
+/// [`StoreError::CannotCollect`] if the object of a root cannot be read.
 pub(super) fn mark(starts: Vec<Start>, store: &Store, inventory: &Inventory) -> Result<Marks, StoreError> {
     let mut marks = Marks::new();
     for Start { item, root, reach } in starts {

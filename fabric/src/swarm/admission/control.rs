@@ -25,7 +25,7 @@ use crate::swarm::key::NodePublicKey;
 use crate::swarm::shared_heads::SharedHeads;
 use crate::trust::Head;
 
-/// Reports kept for the driver, which takes them at once unless it is busy; each costs its sender a handshake.
+/// Most reports kept for the driver, which takes them at once unless it is busy; each costs its sender a handshake.
 const MAX_REPORTS: usize = 1024;
 
 /// The other end of a connection that is being set up, whose key Noise proved.
@@ -41,7 +41,7 @@ pub(crate) struct Remote {
 pub struct BulkAccess {
     /// Port of the service.
     pub port: u16,
-    /// The token to show.
+    /// The token to send with each request.
     pub token: BulkToken,
     /// The key that the service must have.
     pub key: NodePublicKey,
@@ -62,7 +62,7 @@ pub(crate) enum Report {
 #[derive(Debug)]
 struct ConnectedMember {
     connections: usize,
-    /// The token that it got.
+    /// The token that this node issued to it.
     issued: BulkToken,
     /// Its bulk service, once it granted access.
     granted: Option<BulkAccess>,
@@ -112,7 +112,7 @@ impl State {
         }
     }
 
-    /// Takes in the other end's reply; an error if there is no connection.
+    /// Handles the other end's reply; an error if either end refuses.
     /// Its grant counts only if this node accepts it too.
     fn receive(&mut self, from: Remote, reply: Reply, now: Instant) -> Result<BulkGrant, Refusal> {
         match reply {
@@ -235,7 +235,7 @@ impl AdmissionControl {
         Ok((reply, guard))
     }
 
-    /// Takes in the listener's reply and returns the dialler's.
+    /// Handles the listener's reply and returns the dialler's.
     pub(crate) fn close(
         self: &Arc<Self>,
         from: Remote,
@@ -260,7 +260,7 @@ impl AdmissionControl {
         Ok(outcome)
     }
 
-    /// Takes in the dialler's reply.
+    /// Handles the dialler's reply.
     pub(crate) fn closed(&self, from: Remote, closing: Reply, now: Instant) -> Result<(), Refusal> {
         let mut state = self.state.lock();
         let received = state.receive(from, closing, now).map(|grant| state.granted(from, grant));
@@ -269,7 +269,7 @@ impl AdmissionControl {
         received
     }
 
-    /// Handles heads that are new to this node: machines that got a membership wait no longer.
+    /// Handles heads that are new to this node: removes admitted machines from the waiting list.
     pub(crate) fn learn(&self, heads: &[Head]) {
         let mut state = self.state.lock();
         state.was_member |= state.admits(state.me);

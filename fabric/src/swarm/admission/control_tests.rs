@@ -38,7 +38,7 @@ impl Node {
     /// Merges a membership, as the driver does.
     fn merge(&self, membership: &[u8]) {
         self.heads.merge(membership).unwrap();
-        self.control.learn(&self.heads.take_news().heads);
+        self.control.learn(&self.heads.take_new_heads().heads);
     }
 
     fn memberships(&self) -> Vec<Bytes> {
@@ -95,7 +95,7 @@ async fn tokens_between_members_end_with_the_last_connection() {
     assert_eq!(two.control.holder(&access.token), Some(one.id()));
     assert_eq!(one.control.holder(&access.token), None, "each direction has its own token");
     assert_eq!(one.memberships(), two.memberships());
-    assert_eq!(one.heads.take_news().unsent, [memberships[1].to_vec()]);
+    assert_eq!(one.heads.take_new_heads().unsent, [memberships[1].to_vec()]);
 
     // A second connection beside the first has the same token, and the token outlives the first.
     let (third, fourth) = connect(&two, &one).await;

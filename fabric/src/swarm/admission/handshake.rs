@@ -39,7 +39,7 @@ pub(crate) enum HandshakeError {
     Refused(Refusal),
     #[error("the peer is not a member of this fabric ({0:?})")]
     NotMember(Refusal),
-    #[error("the system returns no random bytes for a token")]
+    #[error("cannot get random bytes for a token")]
     Random(#[from] getrandom::Error),
 }
 

@@ -6,18 +6,18 @@ use super::Refusal;
 use super::token::BulkToken;
 use super::waiting::Applicant;
 
-/// What the dialler sends first.
+/// The dialler's first message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Credentials {
     /// Its own signed membership, if it has one.
     pub(crate) mine: Option<Vec<u8>>,
     /// The listener's signed membership, if it knows it: the listener may have been admitted a moment ago.
     pub(crate) yours: Option<Vec<u8>>,
-    /// Who it is, if it has no membership.
+    /// Its description, if it has no membership.
     pub(crate) applicant: Option<Applicant>,
 }
 
-/// What each end answers the other.
+/// Each end's decision about the other.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Reply {
     /// The other end is a member.
@@ -25,12 +25,12 @@ pub(crate) enum Reply {
     /// The other end is not a member.
     Refused {
         why: Refusal,
-        /// Who the sender is, if it is not a member itself.
+        /// The sender's description, if it is not a member itself.
         applicant: Option<Applicant>,
     },
 }
 
-/// What a member is sent.
+/// The reply to a member: the sender's and the receiver's signed memberships, and access to the sender's blobs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Acceptance {
     pub(crate) mine: Option<Vec<u8>>,

@@ -45,7 +45,7 @@ impl FromStr for BulkToken {
     }
 }
 
-/// Compares in constant time, so that the time does not tell how many bytes are right.
+/// Compares in constant time, so that timing does not reveal how many bytes match.
 impl PartialEq for BulkToken {
     fn eq(&self, other: &Self) -> bool {
         blake3::Hash::from_bytes(self.0) == blake3::Hash::from_bytes(other.0)

@@ -1,6 +1,6 @@
 //! Core: lists the machines that ask to be admitted, for an operator.
 //!
-//! The list is bounded in all and for each address, so that one machine with many keys does not hide the others. A
+//! The list is bounded in total and per address, so that one machine with many keys does not hide the others. A
 //! machine that has not asked for [`HOLD`] is removed. Only the key and the IP address of an entry are proven.
 
 use std::collections::HashMap;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
-use crate::swarm::fair::gives_way;
+use crate::swarm::fair::eviction_victim;
 use crate::swarm::member::MAX_NAME;
 
 /// Most machines listed, 200 bytes each: those of a large switch that is powered on at once.
@@ -34,16 +34,16 @@ pub(crate) struct Applicant {
 pub struct Waiting {
     /// Its id, proven by its key.
     pub node: NodeId,
-    /// Its name, as it claims.
+    /// Its name (not verified).
     pub name: String,
-    /// Its hardware address, as it claims.
+    /// Its hardware address (not verified).
     pub mac: Option<[u8; 6]>,
-    /// Its IP address, and the port of its swarm as it claims.
+    /// Its IP address, and the port of its swarm (the port is not verified).
     pub address: SocketAddr,
 }
 
 impl Applicant {
-    /// Makes an entry of it; `None` if the name is not allowed.
+    /// Converts it to a list entry; `None` if the name is not allowed.
     pub(crate) fn at(self, node: NodeId, remote: IpAddr) -> Option<Waiting> {
         let fits = self.name.len() <= MAX_NAME && !self.name.chars().any(char::is_control);
         let Self { name, mac, swarm_port } = self;
@@ -68,7 +68,7 @@ impl WaitingList {
         }
         if !known && self.0.len() >= MAX_WAITING {
             let entries = self.0.values().map(|(other, asked)| (other.address.ip(), (*asked, other.node)));
-            let Some((_, node)) = gives_way(entries, &waiting.address.ip()) else { return false };
+            let Some((_, node)) = eviction_victim(entries, &waiting.address.ip()) else { return false };
             self.0.remove(&node);
         }
         self.0.insert(waiting.node, (waiting, now));
@@ -93,7 +93,7 @@ impl WaitingList {
     }
 }
 
-/// Returns the IP address of the other end; an IPv4 address also where IPv6 wraps it.
+/// Returns the IP address of the other end; an IPv4-mapped IPv6 address is converted to IPv4.
 pub(crate) fn remote_ip(remote: Option<SocketAddr>) -> IpAddr {
     remote.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |remote| remote.ip().to_canonical())
 }

@@ -126,8 +126,8 @@ fn a_waiting_node_dials_again_and_an_admitted_machine_is_dialled_at_once() {
         policy.failed(at(1), time);
         time += WAIT;
     }
-    policy.hurry(at(1), node(1), time);
-    policy.hurry(at(2), node(2), time);
+    policy.dial_now(at(1), node(1), time);
+    policy.dial_now(at(2), node(2), time);
     assert_eq!(policy.poll(time).len(), 2);
 }
 

@@ -8,7 +8,7 @@ use super::Driver;
 use crate::id::NodeId;
 use crate::swarm::SwarmEvent;
 use crate::swarm::admission::{AdmissionControl, AdmissionEvent, Report};
-use crate::swarm::shared_heads::News;
+use crate::swarm::shared_heads::NewHeads;
 
 /// Waits until admission has changes; for ever in an open fabric. Cancel safe.
 pub(super) async fn changed(admission: Option<&AdmissionControl>) {
@@ -26,7 +26,7 @@ impl Driver {
 
     /// Handles signed heads that came from peers, from handshakes or from an operator.
     pub(super) fn on_heads(&mut self, now: Instant) {
-        let News { heads, unsent } = self.shared.heads.take_news();
+        let NewHeads { heads, unsent } = self.shared.heads.take_new_heads();
         for head in unsent {
             self.replication.heads.send(head, now);
         }
@@ -53,7 +53,7 @@ impl Driver {
                     tracing::info!(node = ?waiting.node, name = waiting.name, "a machine asks to be admitted");
                     self.emit(SwarmEvent::Admission(AdmissionEvent::Requested(waiting)));
                 }
-                Report::Admitted(waiting) => self.discovery.dial.hurry(waiting.address, waiting.node, now),
+                Report::Admitted(waiting) => self.discovery.dial.dial_now(waiting.address, waiting.node, now),
                 Report::Refused { by, at, why, member } => {
                     if let Some(at) = at {
                         self.discovery.dial.waits(at, now);

@@ -10,7 +10,7 @@ use crate::swarm::member::{MemberError, MemberInfo};
 use crate::swarm::protocol::ProtocolRange;
 
 impl Driver {
-    /// Handles a command. The answer may come too late for its receiver.
+    /// Handles a command. Sending the reply fails if the caller has given up, which is ignored.
     pub(super) fn on_command(&mut self, command: Command, now: Instant) {
         match command {
             Command::Open { to, purpose, reply } => {
@@ -61,7 +61,7 @@ impl Driver {
         if me == self.me.info {
             return Ok(());
         }
-        self.restate(me, now)?;
+        self.republish(me, now)?;
         self.send_all(self.links.peers.keys(), &Frame::Members(vec![self.me.signed.clone()]));
         self.discovery.members.mark_changed();
         Ok(())

@@ -22,7 +22,7 @@ use crate::swarm::session::{GREETING, Link, Origin, Session, SessionId};
 use crate::swarm::streams::{Inbound, Stream};
 use crate::swarm::{Incompatibility, SwarmEvent};
 
-/// How long a connection to a node of another fabric stays open, so that this node can find out too.
+/// How long a connection to a node of another fabric stays open, so that the other node can detect the mismatch too.
 const LINGER: Duration = Duration::from_secs(1);
 
 impl Driver {

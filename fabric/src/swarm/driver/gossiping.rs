@@ -1,6 +1,6 @@
 //! Publishes this node's description by gossip, and handles those of others.
 //!
-//! A description that no peer accepts yet, because its subscription comes after the connection, is published again a
+//! A peer subscribes only after it has connected. If no peer has subscribed yet, the description is published again a
 //! moment later.
 
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use crate::swarm::key::node_id;
 use crate::swarm::member::{MemberError, MemberInfo, Revision, SignedMember};
 use crate::swarm::members::refresh_after;
 
-/// Pause before a description is published again that no peer accepted.
+/// Delay before republishing a description that no peer accepted.
 const RETRY: Duration = Duration::from_secs(1);
 /// Pause before this node publishes a higher revision than another process with its key.
 const OUTBID: Duration = Duration::from_secs(1);
@@ -60,7 +60,7 @@ impl Driver {
             Err(error) => {
                 tracing::debug!(%error, "no peer accepts this node's description yet");
                 self.replication.me_unpublished = true;
-                // Without a peer, the next one sets the timer again.
+                // If there is no peer, the timer is set when the next one connects.
                 self.timers.publish_at = (!self.links.peers.is_empty()).then_some(now + RETRY);
             }
         }
@@ -74,27 +74,27 @@ impl Driver {
     }
 
     /// Publishes this node's description, changed or not, with a new revision.
-    pub(super) fn restate(&mut self, info: MemberInfo, now: Instant) -> Result<(), MemberError> {
+    pub(super) fn republish(&mut self, info: MemberInfo, now: Instant) -> Result<(), MemberError> {
         let revision = Revision(self.me.revision.0.saturating_add(1));
         let signed = SignedMember::sign(&self.key, self.tag, &info, revision)?;
-        self.me = super::Me { info, revision, signed };
-        self.timers.restate_at = now + self.jittered(refresh_after(self.discovery.members.count()));
+        self.me = super::LocalMember { info, revision, signed };
+        self.timers.republish_at = now + self.jittered(refresh_after(self.discovery.members.count()));
         self.publish(now);
         Ok(())
     }
 
     /// Publishes this node's description again.
-    pub(super) fn restate_now(&mut self, now: Instant) {
-        if let Err(error) = self.restate(self.me.info.clone(), now) {
+    pub(super) fn republish_now(&mut self, now: Instant) {
+        if let Err(error) = self.republish(self.me.info.clone(), now) {
             tracing::warn!(%error, "this node's description cannot be signed");
         }
     }
 
     /// Publishes a revision beyond that of another process with this node's key. Not at once: the first stage and its
     /// successor have the same key for a moment, and would outbid each other as fast as they can.
-    pub(super) fn restate_soon(&mut self, beyond: Revision, now: Instant) {
+    pub(super) fn republish_soon(&mut self, beyond: Revision, now: Instant) {
         self.me.revision = self.me.revision.max(beyond);
-        self.timers.restate_at = self.timers.restate_at.min(now + OUTBID);
+        self.timers.republish_at = self.timers.republish_at.min(now + OUTBID);
     }
 
     /// Varies a pause by up to 20 %, depending on this node and its revision.

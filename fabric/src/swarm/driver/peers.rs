@@ -18,18 +18,18 @@ use crate::exchange::Ban;
 use crate::id::NodeId;
 use crate::swarm::SwarmEvent;
 use crate::swarm::dial::Source;
-use crate::swarm::fair::gives_way;
+use crate::swarm::fair::eviction_victim;
 use crate::swarm::frame::{Frame, Goodbye, MAX_LISTED, TableDigests};
 use crate::swarm::handle::{Connected, PeerInfo};
 use crate::swarm::member::{MemberError, MemberInfo, SignedMember};
-use crate::swarm::members::{Merged, restate_after_split};
-use crate::swarm::pace::Pace;
+use crate::swarm::members::{Merged, republish_after_split};
+use crate::swarm::pace::TokenBucket;
 use crate::swarm::records::batch::Batch;
 use crate::swarm::replicate::{self, Action};
 use crate::swarm::session::{Channel, Ended, FromSession, Greeting, SessionId};
 use crate::swarm::streams::OpenError;
 
-/// Age from which a connection was not dialled at the same moment as another.
+/// Two connections to one node count as dialled simultaneously if the first is younger than this.
 const SAME_MOMENT: Duration = Duration::from_secs(5);
 /// Delay before peers are sent the new set of neighbours, which may change again.
 const SEND_NEIGHBOURS: Duration = Duration::from_millis(200);
@@ -63,7 +63,8 @@ impl Driver {
             let turned_away = matches!(why, Ended::Goodbye(Goodbye::Full));
             self.peer_down(node, why.peer_lives(), turned_away, now);
         }
-        // A peer without our protocol explains itself in `identify`, so its connection stays until its deadline.
+        // A node without our protocol reports its fabric and version in `identify`, so keep its connection until the
+        // deadline.
         if !matches!(why, Ended::Open(OpenError::Unsupported)) {
             self.swarm.close_connection(session.connection);
         }
@@ -126,7 +127,7 @@ impl Driver {
         for frame in [Some(members), full.then_some(Frame::Goodbye(Goodbye::Full))].into_iter().flatten() {
             match frame.encode() {
                 Ok(frame) => drop(link.send_frame(frame)),
-                Err(error) => tracing::warn!(%error, "a frame cannot be sent"),
+                Err(error) => tracing::warn!(%error, "cannot encode a frame"),
             }
         }
         if full {
@@ -139,13 +140,13 @@ impl Driver {
         self.replication.heads.peer_up(node, hello.digests.heads);
         self.replication.records.peer_up(node, hello.digests.records);
         if self.discovery.members.connected(info.clone(), revision, hello.member, now) {
-            let soon = now + self.jittered(restate_after_split(self.discovery.members.count()));
-            self.timers.restate_at = self.timers.restate_at.min(soon);
+            let soon = now + self.jittered(republish_after_split(self.discovery.members.count()));
+            self.timers.republish_at = self.timers.republish_at.min(soon);
         }
         let peer_info = PeerInfo { member: info.clone(), remote };
         let (shared, channel) = (Connected { info: peer_info, link: link.clone() }, Channel(link.clone()));
         self.shared.peers.write().insert(node, shared);
-        let gossip_pace = Pace::new(GOSSIP_PER_SECOND, GOSSIP_BURST);
+        let gossip_pace = TokenBucket::new(GOSSIP_PER_SECOND, GOSSIP_BURST);
         let (address, dialled_by_us) = (remote.ip(), dialled.is_some());
         self.links.peers.insert(
             node,
@@ -165,12 +166,12 @@ impl Driver {
             return true;
         }
         let entries = accepted().map(|(node, peer)| (peer.address, (peer.since, *node)));
-        let Some((_, node)) = gives_way(entries, &address) else { return false };
+        let Some((_, node)) = eviction_victim(entries, &address) else { return false };
         self.send(node, &Frame::Goodbye(Goodbye::Full));
         if let Some(peer) = self.links.peers.get(&node) {
             peer.link.finish();
         }
-        tracing::debug!(?node, %address, "a peer gives way to one from another address");
+        tracing::debug!(?node, %address, "evicting a peer to make room for one from another address");
         self.peer_down(node, true, true, now);
         true
     }
@@ -233,7 +234,7 @@ impl Driver {
     }
 
     pub(super) fn replicate_heads(&mut self, actions: Vec<Action<Vec<u8>>>, now: Instant) {
-        // What is new is in the shared table.
+        // The shared table collects the new heads.
         self.replicate(actions, Frame::Heads, now);
         self.on_heads(now);
     }
@@ -245,7 +246,7 @@ impl Driver {
         }
     }
 
-    /// Carries out the actions of a replica; returns what is new.
+    /// Carries out the actions of a replica; returns the new items.
     fn replicate<Item>(
         &mut self,
         actions: Vec<Action<Item>>,
@@ -256,7 +257,7 @@ impl Driver {
         for action in actions {
             match action {
                 Action::Send(to, message) => self.send_all(&to, &frame(message)),
-                Action::News(mut items) => news.append(&mut items),
+                Action::NewItems(mut items) => news.append(&mut items),
                 Action::Offence(node, why) => self.offence(node, why, now),
             }
         }
@@ -296,7 +297,7 @@ impl Driver {
                 // An earlier run of this node, or another process with its key, published this.
                 let outdated = revision == self.me.revision && node_info != self.me.info;
                 if revision > self.me.revision || outdated {
-                    self.restate_soon(revision, now);
+                    self.republish_soon(revision, now);
                 }
                 false
             }

@@ -13,7 +13,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::task::TaskTracker;
 
-use super::{Discovery, Driver, FRAMES, Links, Me, Replication, Serving, Timers};
+use super::{Discovery, Driver, FRAMES, Links, LocalMember, Replication, Serving, Timers};
 use crate::swarm::address::{multiaddr, socket_addr};
 use crate::swarm::admission::AdmissionControl;
 use crate::swarm::admission::waiting::Applicant;
@@ -94,7 +94,7 @@ pub(in crate::swarm) async fn start(
         key,
         tag,
         names,
-        me: Me { info: me, revision: Revision(0), signed },
+        me: LocalMember { info: me, revision: Revision(0), signed },
         shared: shared.clone(),
         admission,
         commands,
@@ -126,7 +126,7 @@ pub(in crate::swarm) async fn start(
         },
         timers: Timers {
             publish_at: None,
-            restate_at: now + refresh_after(1),
+            republish_at: now + refresh_after(1),
             expire_at: now,
             neighbours_at: None,
             members_at: now,

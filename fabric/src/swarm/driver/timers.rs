@@ -20,8 +20,8 @@ const EXPIRE_EVERY: Duration = Duration::from_secs(5);
 /// Delay before mDNS changes its mode after peers came or went, which may be for a moment only.
 const MDNS_SETTLE: Duration = Duration::from_secs(3);
 
-/// Shortest time between two lists of the members, for each member in them. Of 10,000 machines that start together,
-/// every one changes the list.
+/// Minimum interval between two updates of the member list, per member. When 10,000 machines start together, each of
+/// them changes the list.
 const LISTING: Duration = Duration::from_micros(50);
 
 impl Driver {
@@ -47,8 +47,8 @@ impl Driver {
         if self.timers.publish_at.is_some_and(|at| at <= now) {
             self.publish(now);
         }
-        if self.timers.restate_at <= now {
-            self.restate_now(now);
+        if self.timers.republish_at <= now {
+            self.republish_now(now);
         }
         self.close_silent(now);
         self.settle_mdns(now);
@@ -75,7 +75,7 @@ impl Driver {
             self.timers.mdns_at,
             silent,
             Some(self.timers.members_at).filter(|_| self.discovery.members.is_changed()),
-            Some(self.timers.restate_at),
+            Some(self.timers.republish_at),
             Some(self.timers.expire_at),
         ]
         .into_iter()

@@ -1,8 +1,8 @@
 //! Batches of records that their author signed together.
 //!
 //! One signature for each record would cost more than answering a DHCP request. So an author signs the list of the
-//! hashes of up to [`MAX_LEAVES`] records, the leaves. Others can pass any part of the batch on: of a leaf that was
-//! superseded, or that the receiver has, only the hash travels.
+//! hashes of up to [`MAX_LEAVES`] records, the leaves. Others can pass any part of the batch on: a leaf that was
+//! superseded, or that the receiver already has, is replaced by its hash.
 
 use std::time::Duration;
 
@@ -50,18 +50,18 @@ pub(super) struct Body {
     pub(super) key: Vec<u8>,
     /// Orders the records of this author with the same topic and key.
     pub(super) revision: u64,
-    /// Seconds.
+    /// The lifetime in seconds.
     pub(super) lifetime: u32,
     pub(super) value: Vec<u8>,
 }
 
-/// A record of a batch, or what is left of it.
+/// A record of a batch, or only its hash.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Leaf {
     Record {
         /// The encoded [`Body`].
         body: Vec<u8>,
-        /// Milliseconds.
+        /// The age in milliseconds.
         age: u32,
     },
     Hash(LeafHash),
@@ -109,7 +109,7 @@ impl Batch {
         self.leaves.iter().map(hash).collect()
     }
 
-    /// Returns what identifies the batch, however many of its leaves are hashes.
+    /// Returns the id of the batch, which does not depend on how many of its leaves are hashes.
     pub(super) fn id(hashes: &[LeafHash]) -> LeafHash {
         LeafHash::of(&hashes.iter().map(|hash| hash.0.as_slice()).collect::<Vec<_>>())
     }

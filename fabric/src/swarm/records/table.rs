@@ -1,8 +1,8 @@
 //! Core: the table of records, a state-based CRDT with a bound.
 //!
-//! Of each author's records with one topic and key, the one with the highest revision counts. Each author has a share
-//! of the table: if it is full, the author with the most records loses the last of them. So the table depends on the set
-//! of records received, not on their order, and full tables converge too.
+//! For each author, topic and key, the record with the highest revision is the current one. Each author has a share
+//! of the table: if it is full, the author with the most records loses the last of them. So the table depends on the
+//! set of records received, not on their order, and full tables converge too.
 //!
 //! The table keeps records in the batches in which they were signed, because only a whole batch can be verified. The
 //! digests divide the batches into buckets.
@@ -33,14 +33,14 @@ impl BatchId {
     }
 }
 
-/// A batch of which at least one record counts.
+/// A batch with at least one current record.
 #[derive(Debug)]
-struct Held {
+struct StoredBatch {
     author: NodeId,
     key: [u8; 32],
     signature: Box<[u8]>,
     hashes: Box<[LeafHash]>,
-    /// The records that count, by their place in the batch.
+    /// The current records, with their positions in the batch.
     records: Vec<(usize, Stored)>,
 }
 
@@ -57,8 +57,8 @@ impl Stored {
     }
 }
 
-impl Held {
-    /// Returns what counts of it; the other leaves are hashes.
+impl StoredBatch {
+    /// Returns the batch with its current records; the other leaves are hashes.
     fn batch(&self, now: Instant) -> Batch {
         let mut leaves: Vec<Leaf> = self.hashes.iter().copied().map(Leaf::Hash).collect();
         for (place, stored) in &self.records {
@@ -78,15 +78,15 @@ struct Newest {
     hash: LeafHash,
     batch: BatchId,
     place: usize,
-    ours: Ours,
+    authorship: Authorship,
 }
 
 /// Whether this node wrote a record since it started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Ours {
-    No,
-    Yes,
-    /// It also renews it.
+enum Authorship {
+    NotWritten,
+    Written,
+    /// This node wrote the record and also renews it.
     Renewed,
 }
 
@@ -101,7 +101,7 @@ pub(crate) struct Table {
     newest: BTreeMap<(NodeId, Key), Newest>,
     /// How many records each author has.
     counts: BTreeMap<NodeId, usize>,
-    batches: BTreeMap<BatchId, Held>,
+    batches: BTreeMap<BatchId, StoredBatch>,
     capacity: usize,
     digests: Digests,
     /// Records of this node that others refuse, because it used higher revisions before it restarted.
@@ -130,7 +130,7 @@ impl Table {
         }
     }
 
-    /// Signs and adds records of this node. Of several with one key the last counts.
+    /// Signs and adds records of this node. If several have the same key, the last one wins.
     /// Returns the batches for the other nodes, and the first error.
     pub(crate) fn put(
         &mut self,
@@ -140,11 +140,12 @@ impl Table {
         let mut result = Ok(());
         let mut news = BTreeMap::new();
         for record in records {
-            let ours = if record.lifetime.is_none() { Ours::Renewed } else { Ours::Yes };
+            let authorship =
+                if record.lifetime.is_none() { Authorship::Renewed } else { Authorship::Written };
             match Body::new(record, self.revision.saturating_add(1)) {
                 Ok(body) => {
                     self.revision = body.revision;
-                    news.insert((body.topic, body.key.clone()), (body, ours));
+                    news.insert((body.topic, body.key.clone()), (body, authorship));
                 }
                 Err(error) => result = result.and(Err(error)),
             }
@@ -180,9 +181,9 @@ impl Table {
             if let Leaf::Record { body, age } = leaf
                 && let Some(body) = Body::decode(body)
                 && Duration::from_millis((*age).into()) < body.lifetime()
-                && self.is_news(author, &body, *hash)
+                && self.is_newer(author, &body, *hash)
             {
-                news.push((place, (body, Ours::No)));
+                news.push((place, (body, Authorship::NotWritten)));
             }
         }
         // Most are known already, and verifying signatures is expensive.
@@ -190,7 +191,7 @@ impl Table {
             return Ok(None);
         }
         let signature = match self.batches.get(&BatchId::of(&hashes)) {
-            // Nobody has verified the one that came with this part.
+            // Use the stored signature: the one that came with this part is not verified.
             Some(held) => held.signature.to_vec(),
             None if batch.is_signed(self.signer.tag, &hashes) => batch.signature.clone(),
             None => return Err(FORGED),
@@ -212,17 +213,18 @@ impl Table {
         self.newest.range(range).map(|((_, key), newest)| (key, newest))
     }
 
-    fn is_news(&self, author: NodeId, body: &Body, hash: LeafHash) -> bool {
+    fn is_newer(&self, author: NodeId, body: &Body, hash: LeafHash) -> bool {
         let known = self.newest(author, body.full_key());
         known.is_none_or(|known| (known.revision, known.hash) < (body.revision, hash))
     }
 
-    /// Whether a record of this node that came back from others counts. If this node has written the key since it
-    /// started, its record must get a higher revision instead.
+    /// Whether to accept one of this node's own records from a peer. If this node has written the key since it started,
+    /// that newer record must get a higher revision instead.
     fn is_of_an_earlier_run(&mut self, body: &Body) -> bool {
         self.revision = self.revision.max(body.revision);
         let key = body.full_key();
-        let replaced = self.newest(self.me, key.clone()).is_some_and(|known| known.ours != Ours::No);
+        let replaced =
+            self.newest(self.me, key.clone()).is_some_and(|known| known.authorship != Authorship::NotWritten);
         if replaced {
             self.refused.push(key);
         }
@@ -235,26 +237,26 @@ impl Table {
         batch: &Batch,
         hashes: &[LeafHash],
         author: NodeId,
-        news: Vec<(usize, (Body, Ours))>,
+        news: Vec<(usize, (Body, Authorship))>,
         now: Instant,
     ) -> Option<Batch> {
         let id = BatchId::of(hashes);
         let mut added = Vec::new();
-        for (place, (body, ours)) in news {
+        for (place, (body, authorship)) in news {
             let (Some(Leaf::Record { body: bytes, age }), Some(&hash)) =
                 (batch.leaves.get(place), hashes.get(place))
             else {
                 continue;
             };
             // A batch may have several records with one key.
-            if !self.is_news(author, &body, hash) {
+            if !self.is_newer(author, &body, hash) {
                 continue;
             }
             let (key, lifetime) = (body.full_key(), body.lifetime());
             self.remove(author, key.clone());
             let left = lifetime.saturating_sub(Duration::from_millis((*age).into()));
             let stored = Stored { body: bytes.as_slice().into(), lifetime, expires: now + left };
-            let held = self.batches.entry(id).or_insert_with(|| Held {
+            let held = self.batches.entry(id).or_insert_with(|| StoredBatch {
                 author,
                 key: batch.author,
                 signature: batch.signature.as_slice().into(),
@@ -262,7 +264,7 @@ impl Table {
                 records: Vec::with_capacity(1),
             });
             held.records.push((place, stored));
-            let newest = Newest { revision: body.revision, hash, batch: id, place, ours };
+            let newest = Newest { revision: body.revision, hash, batch: id, place, authorship };
             self.newest.insert((author, key.clone()), newest);
             *self.counts.entry(author).or_default() += 1;
             self.flip(id, hash);
@@ -317,8 +319,8 @@ impl Table {
         }
     }
 
-    /// Writes the records of this node again that others refuse, and those that it renews when half of their lifetime
-    /// is over. Returns the batches for the other nodes.
+    /// Rewrites this node's records that others refuse, and its renewed records that are past half of their lifetime.
+    /// Returns the batches for the other nodes.
     pub(crate) fn renew(&mut self, now: Instant) -> Vec<Batch> {
         if self.refused.is_empty() && self.renew_at.is_some_and(|at| now < at) {
             return Vec::new();
@@ -328,13 +330,13 @@ impl Table {
         let due = self.of(self.me).filter_map(|(key, newest)| {
             let (_, stored) =
                 self.batches.get(&newest.batch)?.records.iter().find(|it| it.0 == newest.place)?;
-            let old = newest.ours == Ours::Renewed && stored.age(now) >= MAX_AGE / 2;
+            let old = newest.authorship == Authorship::Renewed && stored.age(now) >= MAX_AGE / 2;
             if !old && !refused.contains(key) {
                 return None;
             }
             let left = stored.expires.saturating_duration_since(now);
             let Body { topic, key, value, .. } = Body::decode(&stored.body)?;
-            let lifetime = (newest.ours != Ours::Renewed).then_some(left);
+            let lifetime = (newest.authorship != Authorship::Renewed).then_some(left);
             Some(NewRecord { topic, key, value, lifetime })
         });
         let due: Vec<_> = due.collect();

@@ -13,7 +13,7 @@ const FAST: u64 = 10_000_000;
 const LATENCY: u64 = MS / 2;
 
 /// A peer: answers requests one after the other.
-struct Giver {
+struct Supplier {
     /// Bytes per second; a stalled one takes requests and never answers.
     rate: Option<u64>,
     free_at: Time,
@@ -22,7 +22,7 @@ struct Giver {
 }
 
 /// A request under way.
-struct Way {
+struct PendingRequest {
     peer: NodeId,
     blob: BlobId,
     run: Run,
@@ -34,8 +34,8 @@ struct Way {
 struct Fetcher {
     core: Core,
     now: Time,
-    givers: BTreeMap<NodeId, Giver>,
-    ways: BTreeMap<RequestId, Way>,
+    suppliers: BTreeMap<NodeId, Supplier>,
+    pending: BTreeMap<RequestId, PendingRequest>,
     /// The blobs that are complete, in that order, and when.
     complete: Vec<(BlobId, Time)>,
 }
@@ -47,13 +47,13 @@ fn blob_of(number: u8, megabytes: u64) -> Arc<Grid> {
 
 impl Fetcher {
     fn new(rates: &[Option<u64>]) -> Self {
-        let (mut core, mut givers) = (Core::new(peer(100), 3), BTreeMap::new());
+        let (mut core, mut suppliers) = (Core::new(peer(100), 3), BTreeMap::new());
         for (number, &rate) in (0..).zip(rates) {
             core.peer_up(Time(0), peer(number), PeerHint::default());
-            let giver = Giver { rate, free_at: Time(0), asked: 0, gave: BTreeMap::new() };
-            givers.insert(peer(number), giver);
+            let supplier = Supplier { rate, free_at: Time(0), asked: 0, gave: BTreeMap::new() };
+            suppliers.insert(peer(number), supplier);
         }
-        Self { core, now: Time(0), givers, ways: BTreeMap::new(), complete: Vec::new() }
+        Self { core, now: Time(0), suppliers, pending: BTreeMap::new(), complete: Vec::new() }
     }
 
     fn fetch(&mut self, grid: &Arc<Grid>, priority: Priority, held_by: &[u8]) {
@@ -69,16 +69,16 @@ impl Fetcher {
         match output {
             Output::Request { id, peer, blob, run, bytes } => {
                 let bytes = bytes.end - bytes.start;
-                let giver = self.givers.get_mut(&peer).unwrap();
-                giver.asked += 1;
-                let comes = giver.rate.map(|rate| {
-                    let begins = giver.free_at.max(self.now.after(LATENCY));
-                    giver.free_at = begins.after(bytes * SECOND / rate);
-                    giver.free_at
+                let supplier = self.suppliers.get_mut(&peer).unwrap();
+                supplier.asked += 1;
+                let comes = supplier.rate.map(|rate| {
+                    let begins = supplier.free_at.max(self.now.after(LATENCY));
+                    supplier.free_at = begins.after(bytes * SECOND / rate);
+                    supplier.free_at
                 });
-                self.ways.insert(id, Way { peer, blob, run, bytes, comes });
+                self.pending.insert(id, PendingRequest { peer, blob, run, bytes, comes });
             }
-            Output::Cancel(id) => drop(self.ways.remove(&id)),
+            Output::Cancel(id) => drop(self.pending.remove(&id)),
             Output::Event(ExchangeEvent::BlobComplete { blob }) => self.complete.push((blob, self.now)),
             Output::Send { .. } | Output::Ban(..) | Output::Event(_) => {}
         }
@@ -97,13 +97,13 @@ impl Fetcher {
             if end(self) {
                 return self.now.0;
             }
-            let next = self.ways.iter().filter_map(|(&id, way)| Some((way.comes?, id))).min();
+            let next = self.pending.iter().filter_map(|(&id, request)| Some((request.comes?, id))).min();
             let due = self.core.deadline().unwrap_or(Time(u64::MAX));
             match next.filter(|(at, _)| *at <= due) {
                 Some((at, id)) => {
                     self.now = self.now.max(at);
-                    let Way { peer, blob, run, bytes, .. } = self.ways.remove(&id).unwrap();
-                    *self.givers.get_mut(&peer).unwrap().gave.entry(blob).or_default() += bytes;
+                    let PendingRequest { peer, blob, run, bytes, .. } = self.pending.remove(&id).unwrap();
+                    *self.suppliers.get_mut(&peer).unwrap().gave.entry(blob).or_default() += bytes;
                     self.core.stored(self.now, blob, run);
                     self.core.finished(self.now, id, Ok(()));
                 }
@@ -119,20 +119,20 @@ impl Fetcher {
     /// Changes the speed of peer `number`, also for its current requests.
     fn slow_down(&mut self, number: u8, rate: u64) {
         let mut free_at = self.now;
-        for way in self.ways.values_mut().filter(|way| way.peer == peer(number)) {
-            free_at = free_at.after(way.bytes * SECOND / rate);
-            way.comes = Some(free_at);
+        for request in self.pending.values_mut().filter(|request| request.peer == peer(number)) {
+            free_at = free_at.after(request.bytes * SECOND / rate);
+            request.comes = Some(free_at);
         }
-        let giver = self.givers.get_mut(&peer(number)).unwrap();
-        (giver.rate, giver.free_at) = (Some(rate), free_at);
+        let supplier = self.suppliers.get_mut(&peer(number)).unwrap();
+        (supplier.rate, supplier.free_at) = (Some(rate), free_at);
     }
 
     fn gave(&self, number: u8) -> u64 {
-        self.giver(number).gave.values().sum()
+        self.supplier(number).gave.values().sum()
     }
 
-    fn giver(&self, number: u8) -> &Giver {
-        &self.givers[&peer(number)]
+    fn supplier(&self, number: u8) -> &Supplier {
+        &self.suppliers[&peer(number)]
     }
 
     fn order(&self) -> Vec<BlobId> {
@@ -156,9 +156,9 @@ fn a_stalled_peer_gets_few_requests_and_delays_nothing() {
     fetcher.fetch(&blob_of(0, 400), Priority::Root, &[0, 1, 2]);
     let took = fetcher.run(1);
     assert_about(took, ideal(400, &[FAST, FAST]));
-    let asked = fetcher.giver(1).asked;
+    let asked = fetcher.supplier(1).asked;
     assert!(asked <= 6, "a peer that never answers was asked {asked} times");
-    assert!(fetcher.giver(0).asked > 100);
+    assert!(fetcher.supplier(0).asked > 100);
 }
 
 #[test]
@@ -168,12 +168,16 @@ fn a_peer_that_stalls_during_a_fetch_gets_few_requests() {
     fetcher.fetch(&blob_of(1, 400), Priority::Prefetch, &[0, 1]);
     fetcher.run(1);
     let before = fetcher.now;
-    let stalled = fetcher.givers.get_mut(&peer(1)).unwrap();
+    let stalled = fetcher.suppliers.get_mut(&peer(1)).unwrap();
     (stalled.rate, stalled.asked) = (None, 0);
-    fetcher.ways.values_mut().filter(|way| way.peer == peer(1)).for_each(|way| way.comes = None);
+    fetcher
+        .pending
+        .values_mut()
+        .filter(|request| request.peer == peer(1))
+        .for_each(|request| request.comes = None);
     fetcher.run(2);
     assert_about(fetcher.now.since(before), ideal(400, &[FAST]));
-    let asked = fetcher.giver(1).asked;
+    let asked = fetcher.supplier(1).asked;
     assert!(asked <= 16, "a peer that never answers was asked {asked} times");
 }
 
@@ -184,7 +188,7 @@ fn a_peer_twenty_times_slower_is_used_at_its_speed() {
     fetcher.fetch(&blob_of(0, 200), Priority::Root, &[0, 1, 2]);
     let took = fetcher.run(1);
     assert_about(took, ideal(200, &[slow, FAST, FAST]));
-    let gave = fetcher.giver(0).gave[&blob(0)];
+    let gave = fetcher.supplier(0).gave[&blob(0)];
     assert!(gave * SECOND / took >= slow / 2, "it was idle: {gave} bytes");
 }
 
@@ -196,7 +200,7 @@ fn a_peer_that_seemed_fast_delays_nothing() {
         fetcher.run_until(|fetcher| fetcher.gave(0) >= burst);
         let before = fetcher.now;
         fetcher.slow_down(0, FAST / 40);
-        let under_way: u64 = fetcher.ways.values().map(|way| way.bytes).sum();
+        let under_way: u64 = fetcher.pending.values().map(|request| request.bytes).sum();
         let gave = fetcher.gave(0);
         assert!(under_way <= 2 * gave, "{under_way} bytes requested from a peer that has sent {gave}");
         for number in [1, 2] {
@@ -218,7 +222,7 @@ fn blobs_of_different_priority_finish_in_that_order_and_use_all_peers() {
     assert_eq!(fetcher.order(), [blob(2), blob(1), blob(0)]);
     assert_about(took, ideal(90, &[FAST; 3]));
     for number in 0..3 {
-        let gave: u64 = fetcher.giver(number).gave.values().sum();
+        let gave: u64 = fetcher.supplier(number).gave.values().sum();
         assert!(gave >= 90_000_000 / 5, "peer {number} gave {gave} bytes");
     }
 }
@@ -232,7 +236,7 @@ fn blobs_of_equal_priority_all_finish_and_use_all_peers() {
     assert_about(fetcher.run(3), ideal(90, &[FAST; 3]));
     assert_eq!(fetcher.order().into_iter().collect::<BTreeSet<_>>().len(), 3);
     for number in 0..3 {
-        let gave: u64 = fetcher.giver(number).gave.values().sum();
+        let gave: u64 = fetcher.supplier(number).gave.values().sum();
         assert!(gave >= 90_000_000 / 5, "peer {number} gave {gave} bytes");
     }
 }

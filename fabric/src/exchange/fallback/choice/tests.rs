@@ -18,7 +18,7 @@ struct World {
     now: Time,
     working: Working,
     probes: Vec<Time>,
-    changes: Vec<Way>,
+    changes: Vec<RouteId>,
 }
 
 impl World {
@@ -31,29 +31,29 @@ impl World {
         self.now = self.now.after(micros);
     }
 
-    fn ending(&self, way: Way) -> Ending {
-        let works = match way {
-            Way::First => self.working.first,
-            Way::Second => self.working.second,
+    fn ending(&self, route_id: RouteId) -> Outcome {
+        let works = match route_id {
+            RouteId::First => self.working.first,
+            RouteId::Second => self.working.second,
         };
-        if works { Ending::Answered } else { Ending::Unreachable }
+        if works { Outcome::Answered } else { Outcome::Unreachable }
     }
 
     /// Makes one request; returns its routes and whether it was answered.
-    fn request(&mut self) -> (Vec<Way>, bool) {
-        let mut ask = self.choice.begin(self.now);
+    fn request(&mut self) -> (Vec<RouteId>, bool) {
+        let mut attempt = self.choice.begin(self.now);
         if self.choice.probe(self.now) {
             self.probes.push(self.now);
-            self.choice.probed(self.now, self.ending(Way::First));
+            self.choice.probed(self.now, self.ending(RouteId::First));
         }
         let mut took = vec![];
         loop {
-            took.push(ask.way);
-            let ending = self.ending(ask.way);
-            let continues = self.choice.ended(self.now, &mut ask, ending);
+            took.push(attempt.route_id);
+            let ending = self.ending(attempt.route_id);
+            let continues = self.choice.ended(self.now, &mut attempt, ending);
             self.changes.extend(self.choice.take_change());
             if !continues {
-                return (took, ending == Ending::Answered);
+                return (took, ending == Outcome::Answered);
             }
         }
     }
@@ -79,7 +79,7 @@ proptest! {
             outage = if first { outage } else { Some(world.now) };
             let stable = outage.is_none_or(|at| world.now.since(at) > LONGEST_PAUSE);
             if first && stable {
-                prop_assert_eq!(world.choice.way(), Way::First);
+                prop_assert_eq!(world.choice.route_id(), RouteId::First);
             }
         }
         for pair in world.changes.windows(2) {
@@ -92,21 +92,21 @@ proptest! {
         steps in prop::collection::vec((0_usize..4, 0_u8..6, 0_u64..3_000), 0..200),
     ) {
         let (mut choice, mut now) = (RouteChoice::new(Time(0)), Time(0));
-        let mut asks: Vec<Option<Ask>> = vec![None; 4];
+        let mut attempts: Vec<Option<Attempt>> = vec![None; 4];
         for (slot, what, millis) in steps {
             now = now.after(millis * MS);
-            let mut ask = asks[slot].take().unwrap_or_else(|| choice.begin(now));
-            let ending = [Ending::Answered, Ending::Unreachable, Ending::Stalled][usize::from(what % 3)];
+            let mut attempt = attempts[slot].take().unwrap_or_else(|| choice.begin(now));
+            let ending = [Outcome::Answered, Outcome::Unreachable, Outcome::Stalled][usize::from(what % 3)];
             match what {
-                0..3 => asks[slot] = choice.ended(now, &mut ask, ending).then_some(ask),
+                0..3 => attempts[slot] = choice.ended(now, &mut attempt, ending).then_some(attempt),
                 3 => {
-                    choice.cancelled(now, &ask);
+                    choice.cancelled(now, &attempt);
                 }
                 4 if choice.probe(now) => choice.probed(now, ending),
-                _ => asks[slot] = Some(ask),
+                _ => attempts[slot] = Some(attempt),
             }
             prop_assert!(choice.pause <= LONGEST_PAUSE);
-            if choice.way() == Way::Second {
+            if choice.route_id() == RouteId::Second {
                 prop_assert!(choice.retry <= now.after(LONGEST_PAUSE));
             }
         }
@@ -116,20 +116,20 @@ proptest! {
 #[test]
 fn an_outage_costs_one_repeated_request_and_few_probes() {
     let mut world = World::new();
-    assert_eq!(world.request(), (vec![Way::First], true));
+    assert_eq!(world.request(), (vec![RouteId::First], true));
     world.working.first = false;
-    assert_eq!(world.request(), (vec![Way::First, Way::Second], true));
+    assert_eq!(world.request(), (vec![RouteId::First, RouteId::Second], true));
     for _ in 0..600 {
         world.pass(SECOND);
-        assert_eq!(world.request(), (vec![Way::Second], true));
+        assert_eq!(world.request(), (vec![RouteId::Second], true));
     }
     let pauses: Vec<u64> = world.probes.windows(2).map(|pair| pair[1].since(pair[0]) / SECOND).collect();
     assert_eq!(pauses, [2, 4, 8, 16, 32, 60, 60, 60, 60, 60, 60, 60, 60]);
     world.working.first = true;
     world.pass(LONGEST_PAUSE);
     assert!(world.request().1);
-    assert_eq!(world.request().0, [Way::First]);
-    assert_eq!(world.changes, [Way::Second, Way::First]);
+    assert_eq!(world.request().0, [RouteId::First]);
+    assert_eq!(world.changes, [RouteId::Second, RouteId::First]);
 }
 
 #[test]
@@ -137,11 +137,11 @@ fn an_offline_peer_is_not_reported_and_returns_on_the_first_route() {
     let mut world = World::new();
     world.working = Working { first: false, second: false };
     for _ in 0..5 {
-        assert_eq!(world.request(), (vec![Way::First, Way::Second], false));
+        assert_eq!(world.request(), (vec![RouteId::First, RouteId::Second], false));
         world.pass(SECOND);
     }
     world.working = Working { first: true, second: true };
-    assert_eq!(world.request(), (vec![Way::First], true));
+    assert_eq!(world.request(), (vec![RouteId::First], true));
     assert!(world.changes.is_empty());
 }
 
@@ -155,7 +155,7 @@ fn an_unstable_route_is_probed_less_and_less_often() {
         world.working.first = true;
         world.pass(LONGEST_PAUSE);
         assert!(world.request().1);
-        assert_eq!(world.request().0, [Way::First]);
+        assert_eq!(world.request().0, [RouteId::First]);
     }
     // It works for long enough.
     world.pass(STABLE);
@@ -168,19 +168,19 @@ fn an_unstable_route_is_probed_less_and_less_often() {
 fn only_long_and_repeated_stalls_change_the_route() {
     let mut choice = RouteChoice::new(Time(0));
     let wait = |choice: &mut RouteChoice, from: Time, micros: u64| {
-        let asks = [choice.begin(from), choice.begin(from), choice.begin(from)];
+        let attempts = [choice.begin(from), choice.begin(from), choice.begin(from)];
         // All are cancelled together.
-        for ask in &asks {
-            choice.cancelled(from.after(micros), ask);
+        for attempt in &attempts {
+            choice.cancelled(from.after(micros), attempt);
         }
-        choice.way()
+        choice.route_id()
     };
     for at in 0..9 {
-        assert_eq!(wait(&mut choice, Time(at * SECOND), SECOND / 2), Way::First, "too short");
+        assert_eq!(wait(&mut choice, Time(at * SECOND), SECOND / 2), RouteId::First, "too short");
     }
-    assert_eq!(wait(&mut choice, Time(10 * SECOND), 2 * SECOND), Way::First, "the first time");
+    assert_eq!(wait(&mut choice, Time(10 * SECOND), 2 * SECOND), RouteId::First, "the first time");
     let mut answered = choice.begin(Time(13 * SECOND));
-    assert!(!choice.ended(Time(13 * SECOND), &mut answered, Ending::Answered));
-    assert_eq!(wait(&mut choice, Time(14 * SECOND), 2 * SECOND), Way::First, "it answered in between");
-    assert_eq!(wait(&mut choice, Time(17 * SECOND), 2 * SECOND), Way::Second);
+    assert!(!choice.ended(Time(13 * SECOND), &mut answered, Outcome::Answered));
+    assert_eq!(wait(&mut choice, Time(14 * SECOND), 2 * SECOND), RouteId::First, "it answered in between");
+    assert_eq!(wait(&mut choice, Time(17 * SECOND), 2 * SECOND), RouteId::Second);
 }
