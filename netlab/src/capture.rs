@@ -20,7 +20,7 @@ const TCPDUMP_WAIT: Duration = Duration::from_secs(20);
 /// Default number of bytes kept of each frame: the headers, a whole DHCP message or the head of an HTTP request.
 const DEFAULT_SNAP_LENGTH: u32 = 1024;
 
-/// Size of the kernel's buffer, which holds bursts while tcpdump has no processor time.
+/// Size of the kernel's buffer, which absorbs bursts while tcpdump has no processor time.
 const KERNEL_BUFFER_KIB: u32 = 32 * 1024;
 
 /// Options of a capture.
@@ -28,7 +28,7 @@ const KERNEL_BUFFER_KIB: u32 = 32 * 1024;
 pub struct CaptureOptions {
     /// A pcap-filter(7) expression; empty means everything.
     pub filter: String,
-    /// Bytes kept of each frame. A [`Trace`] counts whole frames all the same.
+    /// Bytes kept of each frame. A [`Trace`] still counts whole frames.
     pub snap_length: u32,
 }
 
@@ -69,8 +69,7 @@ impl Capture {
         let stem = shared.claim_name(name)?;
         let path = shared.directory().join(format!("{stem}.pcap"));
         let mut command = namespace.command("tcpdump");
-        // Without buffering, so that the file is up to date. `-Z root` keeps tcpdump from changing to a user of its
-        // own.
+        // Without buffering, so that the file is up to date. `-Z root` keeps tcpdump from dropping its privileges.
         command
             .args(["-n", "-U", "--immediate-mode", "-Z", "root", "-i", interface])
             .args(["-s", &options.snap_length.to_string(), "-B", &KERNEL_BUFFER_KIB.to_string()])
@@ -110,7 +109,7 @@ impl Capture {
         self.0.stop()
     }
 
-    /// Returns everything that has passed until now; waits until tcpdump has written it.
+    /// Returns all traffic so far; waits until tcpdump has written it.
     ///
     /// # Errors
     /// When the file cannot be read, or tcpdump does not write.
@@ -119,7 +118,7 @@ impl Capture {
         let passed = self.0.passed()?;
         wait_progress(&format!("{passed} frames in the capture {}", self.0.name), TCPDUMP_WAIT, || {
             let running = self.is_running();
-            follower.read_on()?;
+            follower.read_new()?;
             Ok(if follower.trace().frames >= passed || !running {
                 Progress::Done(())
             } else {
@@ -143,7 +142,7 @@ impl Capture {
             // Checked before reading the file, so that the last frames still count.
             let running = self.is_running();
             let mut follower = self.0.follower.lock();
-            follower.read_on()?;
+            follower.read_new()?;
             Ok(match find(follower.trace()) {
                 Some(found) => Progress::Done(found),
                 None if running => Progress::Pending(follower.trace().to_string()),

@@ -15,7 +15,7 @@ const SKIP: &str = "BOOTFABRIC_SKIP_LAB";
 const CAP_NET_ADMIN: u64 = 12;
 const CAP_SYS_ADMIN: u64 = 21;
 
-/// Programs of the path: name, use, Debian package.
+/// Required programs in `PATH`: name, purpose, Debian package.
 const PROGRAMS: [(&str, &str, &str); 5] = [
     ("ip", "namespaces, bridges and cables", "iproute2"),
     ("tc", "shaped links", "iproute2"),
@@ -24,7 +24,7 @@ const PROGRAMS: [(&str, &str, &str); 5] = [
     (QEMU, "machines", "qemu-system-x86"),
 ];
 
-/// Files: any one of the first list, use, Debian package.
+/// Required files: alternative paths, purpose, Debian package.
 const FILES: [(&[&str], &str, &str); 4] = [
     (&["/usr/share/seabios/bios-256k.bin", "/usr/share/qemu/bios-256k.bin"], "machines with BIOS", "seabios"),
     (
@@ -56,7 +56,7 @@ pub fn check() -> std::result::Result<(), Vec<Missing>> {
     if missing.is_empty() { Ok(()) } else { Err(missing) }
 }
 
-/// Returns which of these programs are not in the path. Each has a use and a Debian package.
+/// Returns which of these programs are not in `PATH`. Each entry is a name, a purpose and a Debian package.
 #[must_use]
 pub fn missing(programs: &[(&str, &str, &str)]) -> Vec<Missing> {
     let missing = programs.iter().filter(|(program, ..)| find_program(program).is_none());
@@ -68,7 +68,7 @@ pub fn missing(programs: &[(&str, &str, &str)]) -> Vec<Missing> {
     missing.map(describe).collect()
 }
 
-/// Returns whether a test that needs a lab should run: `false` only when the environment says so.
+/// Returns whether a test that needs a lab should run: `false` only with `BOOTFABRIC_SKIP_LAB=1`.
 ///
 /// # Errors
 /// [`Error::NotReady`] with everything that is missing: a test that cannot run fails.

@@ -31,7 +31,7 @@ pub enum Error {
     Start {
         /// The command line.
         command: String,
-        /// Why.
+        /// The cause.
         #[source]
         source: io::Error,
     },
@@ -50,16 +50,16 @@ pub enum Error {
         action: &'static str,
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         #[source]
         source: io::Error,
     },
     /// A system call without a file failed.
     #[error("cannot {action}")]
     System {
-        /// What was tried.
+        /// The operation that failed.
         action: String,
-        /// Why.
+        /// The cause.
         #[source]
         source: io::Error,
     },
@@ -78,7 +78,7 @@ pub enum Error {
     Hopeless {
         /// The condition.
         what: String,
-        /// Why.
+        /// The cause.
         state: String,
     },
     /// A name that cannot be used for a switch, a node or a capture.

@@ -1,6 +1,6 @@
 //! Raw frames of a network interface: packet sockets (packet(7)).
 //!
-//! VLAN tags do not pass: the kernel takes them off the frames that packet sockets get.
+//! VLAN tags do not pass: the kernel strips them from the frames that packet sockets receive.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -20,13 +20,13 @@ use crate::tool;
 pub(crate) const MAX_FRAME: usize = 65_563;
 /// How long a capture waits for a frame.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Room for frames that wait for their reader.
+/// Size of the socket's receive buffer (bytes).
 const BUFFER: usize = 4 << 20;
-/// Bytes before each frame that say what its sender [left to the receiver](crate::offloads): `struct virtio_net_hdr`
+/// Length of the header that describes the [offloads](crate::offloads) of each frame: `struct virtio_net_hdr`
 /// (linux/virtio_net.h, native byte order).
 pub(crate) const OFFLOAD_HEADER: usize = 10;
 
-/// The option of packet sockets that `nix` does not know.
+/// A packet socket option that `nix` lacks.
 mod option {
     use nix::{libc, setsockopt_impl, sockopt_impl};
 
@@ -37,19 +37,19 @@ mod option {
 }
 
 /// Receives the frames that arrive at an interface, and sends others from it.
-pub(crate) struct Frames(OwnedFd);
+pub(crate) struct PacketSocket(OwnedFd);
 
-impl Frames {
-    /// Opens the `interface` of this thread's namespace, with an [`OFFLOAD_HEADER`] before each frame. Its peer may
-    /// leave no more to the receiver than [`Offloads::Tcp`](crate::offloads::Offloads).
-    pub(crate) fn with_headers(interface: &str) -> io::Result<Frames> {
-        let frames = Frames::open(interface)?;
+impl PacketSocket {
+    /// Opens the `interface` of this thread's namespace, with an [`OFFLOAD_HEADER`] before each frame. Its peer must
+    /// use no offloads beyond [`Offloads::Tcp`](crate::offloads::Offloads).
+    pub(crate) fn with_headers(interface: &str) -> io::Result<PacketSocket> {
+        let frames = PacketSocket::open(interface)?;
         setsockopt(&frames.0, option::OffloadHeaders, &true)?;
         Ok(frames)
     }
 
     /// Opens the `interface` of this thread's namespace.
-    pub(crate) fn open(interface: &str) -> io::Result<Frames> {
+    pub(crate) fn open(interface: &str) -> io::Result<PacketSocket> {
         let socket =
             socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::EthAll)?;
         let address = nix::ifaddrs::getifaddrs()?
@@ -59,8 +59,8 @@ impl Frames {
         setsockopt(&socket, sockopt::SendTimeout, &TimeVal::new(0, 200_000))?;
         // The kernel's limit may be lower, which only costs speed.
         let _ = setsockopt(&socket, sockopt::RcvBuf, &BUFFER);
-        let frames = Frames(socket);
-        // Until it was bound it got those of all interfaces.
+        let frames = PacketSocket(socket);
+        // Discards the frames of all interfaces that arrived before `bind`.
         while frames.receive(&mut [0]).is_ok_and(|length| length.is_some()) {}
         Ok(frames)
     }
@@ -92,21 +92,21 @@ impl Frames {
     }
 }
 
-impl AsFd for Frames {
+impl AsFd for PacketSocket {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }
 }
 
-/// Writes all frames of an `interface` of this thread's namespace to `out`, as a pcap file, until that is closed.
+/// Writes all frames of an `interface` of this thread's namespace to `out` in pcap format, until `out` is closed.
 /// Unlike tcpdump it works for users that are root in a namespace only.
 ///
 /// # Errors
 /// When there is no such interface, or `out` cannot be written.
 pub fn record(interface: &str, out: impl io::Write) -> io::Result<()> {
-    // Otherwise a bridge shows only what is sent to all.
+    // Without promiscuous mode, a bridge does not show the unicast frames that it forwards.
     tool::run("ip", &["link", "set", interface, "promisc", "on"]).map_err(io::Error::other)?;
-    let frames = Frames::open(interface)?;
+    let frames = PacketSocket::open(interface)?;
     let header =
         PcapHeader { snaplen: u32::try_from(MAX_FRAME).unwrap_or(u32::MAX), ..PcapHeader::default() };
     let mut file = PcapWriter::with_header(out, header).map_err(failed)?;

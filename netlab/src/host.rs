@@ -157,7 +157,7 @@ impl Host {
         self.namespace().run(closure)
     }
 
-    /// Kills its processes and deletes it, unless it is gone. Its files stay.
+    /// Kills its processes and deletes it, if it still exists. Its files stay.
     ///
     /// # Errors
     /// When something cannot be removed.

@@ -13,44 +13,44 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::frames::{Frames, MAX_FRAME, OFFLOAD_HEADER};
+use crate::frames::{MAX_FRAME, OFFLOAD_HEADER, PacketSocket};
 use crate::offloads::Offloads;
 use crate::{Error, Result};
 
-/// How often the threads look whether they should end.
+/// Interval at which the threads check whether they should stop.
 const POLL: Duration = Duration::from_millis(200);
-/// Most bytes that wait in each direction. More are lost, as in a switch.
-const MAX_WAITING: usize = 64 << 20;
-/// Bytes before the content of a frame, with its Ethernet header. Faults leave them whole: the frame must arrive.
+/// Maximum number of queued bytes in each direction. Further frames are dropped, as in a switch.
+const MAX_QUEUED: usize = 64 << 20;
+/// Length of the offload and Ethernet headers. They are never corrupted, so that the frame still arrives.
 const HEADER: usize = OFFLOAD_HEADER + 14;
 
 /// What happens to the frames of a cable, in each direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Impairment {
-    /// Part of the frames that gets lost, from 0 to 1.
+    /// Fraction of frames that are lost, from 0 to 1.
     pub loss: f64,
-    /// Part of the frames that arrives twice.
+    /// Fraction of frames that are duplicated.
     pub duplicate: f64,
-    /// Part of the frames that arrives with a wrong bit.
+    /// Fraction of frames that arrive with a flipped bit.
     pub corrupt: f64,
-    /// Part of the frames that is not delayed, so that it overtakes others.
+    /// Fraction of frames that are not delayed, so that they overtake others.
     pub reorder: f64,
-    /// Time that each frame takes longer.
+    /// Delay added to each frame.
     pub delay: Duration,
-    /// Largest difference from that time. Frames keep their order.
+    /// Largest deviation from the delay. Frames keep their order.
     pub jitter: Duration,
 }
 
 impl Impairment {
-    /// Returns what senders may leave to the receiver. Faults of single frames need frames of normal size.
+    /// Returns the offloads that senders may use. Per-frame faults need frames that are already segmented.
     pub(crate) fn offloads(&self) -> Offloads {
         let single = [self.loss, self.duplicate, self.corrupt, self.reorder];
         if single.iter().any(|part| *part > 0.0) { Offloads::None } else { Offloads::Tcp }
     }
 }
 
-/// Threads that carry the frames of a cable. They end with it.
+/// Threads that forward the frames of a cable. Dropping this stops them.
 pub(crate) struct Relay {
     impairment: Arc<Mutex<Impairment>>,
     stop: Arc<AtomicBool>,
@@ -58,8 +58,8 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    /// Starts to carry frames between two interfaces.
-    pub(crate) fn start(one: Frames, other: Frames) -> Result<Relay> {
+    /// Starts to forward frames between two interfaces.
+    pub(crate) fn start(one: PacketSocket, other: PacketSocket) -> Result<Relay> {
         let mut relay = Relay { impairment: Arc::default(), stop: Arc::default(), threads: Vec::new() };
         let (one, other) = (Arc::new(one), Arc::new(other));
         for (from, to) in [(Arc::clone(&one), Arc::clone(&other)), (other, one)] {
@@ -87,7 +87,7 @@ impl Drop for Relay {
     }
 }
 
-fn carry(from: &Frames, to: &Frames, impairment: &Mutex<Impairment>, stop: &AtomicBool) {
+fn carry(from: &PacketSocket, to: &PacketSocket, impairment: &Mutex<Impairment>, stop: &AtomicBool) {
     let mut queue = Queue::default();
     let mut buffer = vec![0; MAX_FRAME];
     while !stop.load(Ordering::Relaxed) {
@@ -110,19 +110,19 @@ fn carry(from: &Frames, to: &Frames, impairment: &Mutex<Impairment>, stop: &Atom
     }
 }
 
-/// Frames on their way, by the time at which they arrive.
+/// Frames in transit, ordered by arrival time.
 #[derive(Default)]
 struct Queue {
     frames: BTreeMap<(Instant, u64), Vec<u8>>,
     bytes: usize,
     /// Counts the frames, so that those with the same time keep their order.
     next: u64,
-    /// When the last frame arrives that did not overtake others.
+    /// Arrival time of the last frame that was not reordered.
     last: Option<Instant>,
 }
 
 impl Queue {
-    /// Takes a frame from its sender.
+    /// Applies the impairment to a frame and queues it.
     fn put(&mut self, frame: &[u8], impairment: &Impairment, now: Instant) {
         let happens = |part: f64| part > 0.0 && fastrand::f64() < part;
         if happens(impairment.loss) {
@@ -150,14 +150,14 @@ impl Queue {
     }
 
     fn add(&mut self, due: Instant, frame: Vec<u8>) {
-        if self.bytes + frame.len() <= MAX_WAITING {
+        if self.bytes + frame.len() <= MAX_QUEUED {
             self.bytes += frame.len();
             self.frames.insert((due, self.next), frame);
             self.next += 1;
         }
     }
 
-    /// Returns a frame that arrives now.
+    /// Removes and returns a frame that is due.
     fn take(&mut self, now: Instant) -> Option<Vec<u8>> {
         let first = self.frames.first_entry().filter(|entry| entry.key().0 <= now)?;
         let frame = first.remove();

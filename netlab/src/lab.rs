@@ -72,9 +72,9 @@ impl Lab {
         Machine::power_on(&self.shared, spec, switch).inspect_err(|error| self.release(&spec.name, error))
     }
 
-    /// Lets the name of a node that could not be made be used again.
+    /// Frees the name of a node whose creation failed.
     fn release(&self, name: &str, error: &Error) {
-        // Then it belongs to another node.
+        // After a name error, the name may belong to another node.
         if !matches!(error, Error::Name { .. }) {
             self.shared.release_name(name);
         }

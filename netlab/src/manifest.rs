@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Error, Result, state};
 
-/// A process, told apart from a later one with the same number by its start time.
+/// A process, distinguished by its start time from a later one with the same id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Owner {
     pid: u32,
@@ -50,7 +50,7 @@ fn is_dead(stat: &str) -> bool {
     fields(stat).and_then(|mut fields| fields.next()).is_none_or(|state| matches!(state, "Z" | "X"))
 }
 
-/// What one lab made.
+/// The resources that one lab created.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     /// The lab's unique name, also the name of the manifest's file.

@@ -5,7 +5,7 @@ use std::fmt;
 /// Something that this machine lacks for a lab.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Missing {
-    /// A name for people.
+    /// A human-readable name.
     pub what: String,
     /// What the lab does with it.
     pub needed_for: String,

@@ -30,7 +30,7 @@ impl Namespace {
     /// Makes a namespace and enables its loopback interface.
     pub(crate) fn create(name: &str) -> Result<Namespace> {
         {
-            // The first `ip netns add` after a boot makes mounts, which fails when two do it at once.
+            // The first `ip netns add` after a boot creates mounts, which fails if two run at once.
             let _lock = state::lock()?;
             tool::run("ip", &["netns", "add", name])?;
         }
@@ -166,7 +166,7 @@ impl Namespace {
         Ok(pids.filter(|&pid| pid != own && pid.as_raw() > 1).collect())
     }
 
-    /// Kills the processes inside and deletes the namespace, unless it is gone.
+    /// Kills the processes inside and deletes the namespace, if it exists.
     pub(crate) fn delete(&self) -> Result<()> {
         self.kill_all()?;
         let _lock = state::lock()?;

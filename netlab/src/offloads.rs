@@ -1,5 +1,5 @@
-//! Work that the sender of a frame leaves to its receiver: checksums, and cutting long frames into frames of normal size.
-//! Interfaces in one kernel do so by default, which is what makes them fast (ethtool(8), `--features`).
+//! Checksum and segmentation offloads: work that the sender of a frame leaves to its receiver.
+//! Virtual interfaces use them by default, which is what makes them fast (ethtool(8), `--features`).
 
 use std::ffi::CString;
 use std::io;
@@ -10,7 +10,7 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 
 /// Names of the features of an interface (`ETH_SS_FEATURES`, linux/ethtool.h).
 const FEATURES: u32 = 4;
-/// Longest name of a feature, with zeros to its end (`ETH_GSTRING_LEN`).
+/// Length of a feature's name, padded with zeros (`ETH_GSTRING_LEN`).
 const NAME: usize = 32;
 /// `ETHTOOL_GSSET_INFO`.
 const GET_COUNT: u32 = 0x37;
@@ -26,19 +26,19 @@ nix::ioctl_readwrite_bad!(
     libc::ifreq
 );
 
-/// What the sender leaves to the receiver.
+/// The offloads that a sender uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Offloads {
-    /// All that the kernel can, as new interfaces do.
+    /// All that the kernel supports: the default of new interfaces.
     All,
-    /// What a [header](crate::frames::OFFLOAD_HEADER) can say on all kernels: checksums and the segments of TCP.
+    /// Checksums and TCP segmentation, which the [header](crate::frames::OFFLOAD_HEADER) can describe on all kernels.
     Tcp,
-    /// Nothing: each frame is whole.
+    /// None: frames are segmented and have their checksums.
     None,
 }
 
 impl Offloads {
-    /// Returns whether the feature `name` is on; `None` if it has nothing to do with this.
+    /// Returns whether the feature `name` should be on; `None` to leave it unchanged.
     fn wants(self, name: &str) -> Option<bool> {
         match name {
             "tx-checksum-ip-generic"
@@ -53,28 +53,28 @@ impl Offloads {
     }
 }
 
-/// An interface that sends.
-pub(crate) struct Sender {
+/// An interface whose transmit offloads can be set.
+pub(crate) struct Interface {
     name: CString,
     socket: OwnedFd,
 }
 
-impl Sender {
+impl Interface {
     /// Finds an interface of this thread's namespace. Its offloads can be set from any thread.
-    pub(crate) fn open(interface: &str) -> io::Result<Sender> {
+    pub(crate) fn open(interface: &str) -> io::Result<Interface> {
         let socket = socket(AddressFamily::Inet, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)?;
-        Ok(Sender { name: CString::new(interface)?, socket })
+        Ok(Interface { name: CString::new(interface)?, socket })
     }
 
-    /// Sets what the interface leaves to the receiver.
-    pub(crate) fn leave(&self, offloads: Offloads) -> io::Result<()> {
+    /// Sets the transmit offloads of the interface.
+    pub(crate) fn set_offloads(&self, offloads: Offloads) -> io::Result<()> {
         let mut count = words(&[GET_COUNT, 0, 1 << FEATURES, 0, 0]);
-        self.ask(&mut count)?;
+        self.ioctl(&mut count)?;
         let count = count.last_chunk().map_or(0, |bytes| u32::from_ne_bytes(*bytes));
         let mut names = words(&[GET_NAMES, FEATURES, count]);
         let header = names.len();
         names.resize(header + count as usize * NAME, 0);
-        self.ask(&mut names)?;
+        self.ioctl(&mut names)?;
         // Blocks of 32 features: which of them are to change, and their new values.
         let mut blocks = vec![[0_u32; 2]; (count as usize).div_ceil(32)];
         for (number, name) in names.split_off(header).chunks_exact(NAME).enumerate() {
@@ -89,12 +89,12 @@ impl Sender {
         let size = u32::try_from(blocks.len()).unwrap_or_default();
         let mut request = words(&[SET_FEATURES, size]);
         request.extend(words(blocks.as_flattened()));
-        self.ask(&mut request)
+        self.ioctl(&mut request)
     }
 
-    /// Makes a request. The kernel reads `data` and writes the answer there, which is never longer.
-    #[expect(unsafe_code, reason = "there is no safe way to this request")]
-    fn ask(&self, data: &mut [u8]) -> io::Result<()> {
+    /// Makes an ethtool request. The kernel reads `data` and writes the answer there, which is never longer.
+    #[expect(unsafe_code, reason = "there is no safe wrapper for this ioctl")]
+    fn ioctl(&self, data: &mut [u8]) -> io::Result<()> {
         // SAFETY: all bytes zero is a valid `ifreq`, which has integers, arrays and pointers only.
         let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
         for (to, from) in request.ifr_name.iter_mut().zip(self.name.as_bytes()).take(libc::IFNAMSIZ - 1) {

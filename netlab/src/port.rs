@@ -10,10 +10,10 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::events::Timeline;
-use crate::frames::Frames;
+use crate::frames::PacketSocket;
 use crate::impair::{Impairment, Relay};
 use crate::netns::Namespace;
-use crate::offloads::{Offloads, Sender};
+use crate::offloads::{Interface, Offloads};
 use crate::shared::Owned;
 use crate::{Capture, CaptureOptions, Error, LinkShape, Result, tool};
 
@@ -36,7 +36,7 @@ pub(crate) struct Inner {
     pub(crate) far_interface: String,
     /// The limits in force: to the node, from the node.
     pub(crate) shaped: Mutex<(Option<LinkShape>, Option<LinkShape>)>,
-    /// Carries the frames while the cable has faults.
+    /// Forwards the frames while the cable has faults.
     pub(crate) relay: Mutex<Option<Relay>>,
 }
 
@@ -125,7 +125,7 @@ impl Port {
         Ok(())
     }
 
-    /// Gives the cable faults, in place of those that it had; the default has none.
+    /// Sets the faults of the cable, replacing earlier ones. The default [`Impairment`] removes them.
     ///
     /// # Errors
     /// When the port is gone.
@@ -133,16 +133,16 @@ impl Port {
         let mut relay = self.0.relay.lock();
         if impairment == Impairment::default() {
             if relay.take().is_some() {
-                self.bypass()?;
+                self.remove_relay()?;
             }
         } else {
             if relay.is_none() {
-                // Without the cable the node would be cut off for good.
-                *relay = Some(self.detour().inspect_err(|_| drop(self.bypass()))?);
+                // A half-inserted relay would cut the node off for good.
+                *relay = Some(self.insert_relay().inspect_err(|_| drop(self.remove_relay()))?);
             }
             if let Some(relay) = relay.as_ref() {
                 relay.set(impairment);
-                self.leave(impairment.offloads())?;
+                self.set_offloads(impairment.offloads())?;
             }
         }
         drop(relay);
@@ -150,55 +150,56 @@ impl Port {
         Ok(())
     }
 
-    /// Leads the frames through this process.
-    fn detour(&self) -> Result<Relay> {
+    /// Redirects the frames through a relay in this process.
+    fn insert_relay(&self) -> Result<Relay> {
         let (namespace, own) = (self.switch_namespace(), self.interface());
-        let [near, far] = self.detour_interfaces();
+        let [near, far] = self.relay_interfaces();
         let bridge = self.0.switch.bridge_of(own)?;
         namespace.ip(&["link", "add", &near, "type", "veth", "peer", "name", &far])?;
         namespace.ip(&["link", "set", own, "nomaster"])?;
         namespace.ip(&["link", "set", &far, "master", &bridge, "up"])?;
         namespace.ip(&["link", "set", &near, "up"])?;
-        self.leave(Offloads::None)?;
-        let open = || Ok((Frames::with_headers(own)?, Frames::with_headers(&near)?));
+        self.set_offloads(Offloads::None)?;
+        let open = || Ok((PacketSocket::with_headers(own)?, PacketSocket::with_headers(&near)?));
         let (node, switch) = namespace.run(open)?.map_err(Error::system("open a cable in user space"))?;
         Relay::start(node, switch)
     }
 
-    /// Sets what both ends of a detour leave to the receiver.
-    fn leave(&self, offloads: Offloads) -> Result<()> {
-        let [_, far] = self.detour_interfaces();
+    /// Sets the offloads of the two interfaces that send to the relay.
+    fn set_offloads(&self, offloads: Offloads) -> Result<()> {
+        let [_, far] = self.relay_interfaces();
         for (namespace, interface) in [(&self.0.far, &self.0.far_interface), (self.switch_namespace(), &far)]
         {
-            let set = namespace.run(|| Sender::open(interface)?.leave(offloads))?;
+            let set = namespace.run(|| Interface::open(interface)?.set_offloads(offloads))?;
             set.map_err(Error::system("change a cable in user space"))?;
         }
         Ok(())
     }
 
-    /// Undoes [`Port::detour`].
-    fn bypass(&self) -> Result<()> {
-        let [near, far] = self.detour_interfaces();
+    /// Undoes [`Port::insert_relay`].
+    fn remove_relay(&self) -> Result<()> {
+        let [near, far] = self.relay_interfaces();
         let bridge = self.0.switch.bridge_of(&far)?;
         self.switch_namespace().ip(&["link", "del", &near])?;
         self.switch_namespace().ip(&["link", "set", self.interface(), "master", &bridge])?;
-        let restored = self.0.far.run(|| Sender::open(&self.0.far_interface)?.leave(Offloads::All))?;
+        let restored =
+            self.0.far.run(|| Interface::open(&self.0.far_interface)?.set_offloads(Offloads::All))?;
         restored.map_err(Error::system("restore a cable"))
     }
 
-    fn detour_interfaces(&self) -> [String; 2] {
+    fn relay_interfaces(&self) -> [String; 2] {
         ["a", "b"].map(|end| format!("{}{end}", self.interface()))
     }
 
     /// Returns the interface that is in the switch's bridge.
     pub(crate) fn bridged(&self) -> String {
         let relay = self.0.relay.lock();
-        let [_, far] = self.detour_interfaces();
+        let [_, far] = self.relay_interfaces();
         if relay.is_some() { far } else { self.interface().to_owned() }
     }
 
-    /// Drops what reaches the node at these UDP and TCP ports, and what it sends from them, in place of those before: its
-    /// services are silent.
+    /// Drops all packets to and from these UDP and TCP ports of the node, so that its services are silent.
+    /// Replaces the ports of an earlier call.
     ///
     /// # Errors
     /// When the node is gone, or the kernel refuses the rules.
@@ -252,12 +253,12 @@ impl Port {
         Capture::start(self.0.switch.shared(), self.switch_namespace(), self.interface(), name, &options)
     }
 
-    /// Deletes the cable, unless it is gone.
+    /// Deletes the cable, if it still exists.
     pub(crate) fn unplug(&self) -> Result<()> {
-        // Its sockets would keep the namespace.
+        // Its sockets would keep the namespace alive.
         let relay = self.0.relay.lock().take();
         if relay.is_some() && self.switch_namespace().exists() {
-            let [near, _] = self.detour_interfaces();
+            let [near, _] = self.relay_interfaces();
             self.switch_namespace().ip(&["link", "del", &near])?;
         }
         drop(relay);

@@ -1,7 +1,7 @@
 //! A program that the lab started and ends.
 //!
 //! Signals go to its process group, and only until it has been reaped: they can never reach a later process with the
-//! same number.
+//! same id.
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
@@ -23,11 +23,11 @@ use crate::{Error, Result, tool};
 /// It ends at once unless the kernel holds it in a call that cannot be interrupted.
 pub(crate) const KILL_WAIT: Duration = Duration::from_secs(10);
 
-/// Part of a log that error messages show.
+/// Lines and bytes at the end of a log that error messages show.
 const TAIL_LINES: usize = 15;
 const TAIL_BYTES: u64 = 16 * 1024;
 
-/// A program that runs or has ended. Clones are handles to the same one. The lab ends it when it is dropped.
+/// A program that runs or has ended. Clones are handles to the same one. Dropping the lab kills it.
 #[derive(Clone)]
 pub struct Process(Arc<Inner>);
 
@@ -137,7 +137,7 @@ impl Process {
     /// Waits until its log contains `text`.
     ///
     /// # Errors
-    /// [`Error::Timeout`], or [`Error::Hopeless`] when it ends before, both with the end of the log.
+    /// [`Error::Timeout`], or [`Error::Hopeless`] if it exits first, both with the end of the log.
     pub fn wait_for_log(&self, text: &str, within: Duration) -> Result<()> {
         wait_progress(&format!("{text:?} in the log of {}", self.name()), within, || {
             let running = self.is_running();

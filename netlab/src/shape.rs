@@ -15,7 +15,7 @@ pub struct LinkShape {
 const MIN_BURST: u64 = 16 * 1024;
 /// Largest bucket: a larger one would let short transfers pass without a limit.
 const MAX_BURST: u64 = 256 * 1024;
-/// Smallest queue: slow links too have room for a few dozen full frames.
+/// Smallest queue: even slow links can buffer a few dozen full frames.
 const MIN_QUEUE: u64 = 64 * 1024;
 
 impl LinkShape {

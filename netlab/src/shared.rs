@@ -1,6 +1,6 @@
 //! The parts of a lab, and the order in which they are removed.
 //!
-//! Machines and hosts are killed (newest first); captures are stopped, which have then seen the last frame; the
+//! Machines and hosts are killed (newest first); captures are stopped, after the last frame; the
 //! namespaces are deleted (newest first, so switches last); the event reader ends; directories and manifest are
 //! removed.
 
@@ -40,7 +40,7 @@ pub(crate) trait Owned: Send + Sync {
     fn shut_down(&self) -> Result<()>;
 }
 
-/// State that the handles of a lab share. After the end of the lab it refuses all work.
+/// State that the handles of a lab share. Handles may outlive the lab.
 pub(crate) struct Shared {
     id: String,
     directory: PathBuf,

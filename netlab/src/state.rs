@@ -11,7 +11,7 @@ use crate::{Error, Result};
 /// The directory of all labs of this machine.
 pub(crate) const DIRECTORY: &str = "/run/netlab";
 
-/// Waits for the lock of all labs, which is held until the file is closed. Its holders run short commands only.
+/// Takes the lock that all labs share, which is held until the file is closed. Its holders run short commands only.
 pub(crate) fn lock() -> Result<File> {
     let path = directory()?.join("lock");
     let file = File::create(&path).map_err(Error::file("create", &path))?;

@@ -49,7 +49,7 @@ fn remove(manifest: &Manifest) -> Result<()> {
     manifest.remove()
 }
 
-/// Removes a directory with its content, unless it is gone.
+/// Removes a directory with its content, if it exists.
 pub(crate) fn remove_directory(directory: &std::path::Path) -> Result<()> {
     match fs::remove_dir_all(directory) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

@@ -95,7 +95,7 @@ impl Switch {
         Ok(())
     }
 
-    /// Connects it with the switch `lower`, whose uplink the cable is. It is a port of this switch.
+    /// Connects the switch `lower` to this one with an uplink cable. Returns the port on this switch.
     ///
     /// # Errors
     /// When a switch is gone.

@@ -1,4 +1,4 @@
-//! Waiting for a condition with a deadline: the only place of the crate that polls.
+//! Polls a condition until it is true or a deadline passes.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ pub enum Progress<T> {
     Done(T),
     /// Not yet. The text describes the state, for the error after a timeout.
     Pending(String),
-    /// It cannot become true any more. The text says why.
+    /// It cannot become true any more. The text gives the reason.
     Hopeless(String),
 }
 

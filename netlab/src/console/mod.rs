@@ -43,7 +43,7 @@ struct State {
 }
 
 impl Console {
-    /// Makes a console. Returns also the socket that becomes the machine's serial port.
+    /// Creates a console. Also returns the socket that becomes the machine's serial port.
     pub(crate) fn open(
         machine: &str,
         transcript: &Path,
@@ -103,7 +103,7 @@ impl Console {
         }
     }
 
-    /// Lets later waits ignore everything that was printed so far.
+    /// Makes later waits ignore everything that was printed so far.
     pub fn skip(&self) {
         self.0.state.lock().screen.skip();
     }
@@ -119,7 +119,7 @@ impl Console {
             .map_err(Error::system(format!("type on the console of {}", self.0.machine)))
     }
 
-    /// Returns the output without escape sequences: the last MiBs of it.
+    /// Returns the last few MiB of the output, without escape sequences.
     #[must_use]
     pub fn text(&self) -> String {
         self.0.state.lock().screen.text()

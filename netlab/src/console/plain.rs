@@ -2,7 +2,7 @@
 
 /// Position within a sequence.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum At {
+enum State {
     #[default]
     Text,
     /// After ESC.
@@ -15,43 +15,43 @@ enum At {
     StringEscape,
 }
 
-/// The state between two pieces of the output.
+/// Removes escape sequences; keeps its state from one piece of output to the next.
 #[derive(Debug, Default)]
-pub(super) struct Plain {
-    at: At,
+pub(super) struct EscapeFilter {
+    state: State,
     /// The last byte of the text.
     last: u8,
     /// Whether the cursor is back at the start of the line, which the next text overwrites.
     returned: bool,
 }
 
-impl Plain {
+impl EscapeFilter {
     /// Appends printable characters, tabs and line ends to `out`.
     /// A sequence that positions the cursor becomes a line end, because firmware draws its screen that way. So does a
     /// return to the start of the line before more text: progress is shown that way.
     pub(super) fn feed(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
         for &byte in bytes {
-            self.at = match (self.at, byte) {
-                (At::Text | At::Escape | At::Control, 0x1b) => At::Escape,
-                (At::Text, _) => {
+            self.state = match (self.state, byte) {
+                (State::Text | State::Escape | State::Control, 0x1b) => State::Escape,
+                (State::Text, _) => {
                     self.text(byte, out);
-                    At::Text
+                    State::Text
                 }
-                (At::Escape, b'[') => At::Control,
-                (At::Escape, b']' | b'P' | b'X' | b'^' | b'_') => At::String,
+                (State::Escape, b'[') => State::Control,
+                (State::Escape, b']' | b'P' | b'X' | b'^' | b'_') => State::String,
                 // Intermediate bytes, as in `ESC ( B`, come before a final byte.
-                (At::Escape, 0x20..=0x2f) => At::Escape,
-                (At::Escape, _) => At::Text,
-                (At::Control, 0x40..=0x7e) => {
+                (State::Escape, 0x20..=0x2f) => State::Escape,
+                (State::Escape, _) => State::Text,
+                (State::Control, 0x40..=0x7e) => {
                     if matches!(byte, b'H' | b'f') && !matches!(self.last, 0 | b'\n') {
                         self.text(b'\n', out);
                     }
-                    At::Text
+                    State::Text
                 }
-                (At::Control, _) => At::Control,
-                (At::String, 0x07) | (At::StringEscape, b'\\') => At::Text,
-                (At::String, 0x1b) => At::StringEscape,
-                (At::String | At::StringEscape, _) => At::String,
+                (State::Control, _) => State::Control,
+                (State::String, 0x07) | (State::StringEscape, b'\\') => State::Text,
+                (State::String, 0x1b) => State::StringEscape,
+                (State::String | State::StringEscape, _) => State::String,
             };
         }
     }
@@ -78,7 +78,7 @@ mod tests {
 
     fn plain(bytes: &[u8]) -> String {
         let mut out = Vec::new();
-        Plain::default().feed(bytes, &mut out);
+        EscapeFilter::default().feed(bytes, &mut out);
         String::from_utf8_lossy(&out).into_owned()
     }
 
@@ -98,7 +98,7 @@ mod tests {
     fn sequences_in_pieces_are_removed_too() {
         let bytes = b"a\x1b[31mred\x1b[0m\x1b]2;t\x1b\\\r\nb\x1b[4;1Hc\xff\x1b[";
         let mut out = Vec::new();
-        let mut filter = Plain::default();
+        let mut filter = EscapeFilter::default();
         for byte in bytes {
             filter.feed(&[*byte], &mut out);
         }

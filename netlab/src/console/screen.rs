@@ -1,11 +1,11 @@
 //! The text that a machine printed, and the position of the search in it.
 
-use super::plain::Plain;
+use super::plain::EscapeFilter;
 
-/// Text kept in memory. A Debian boot prints about 100 KiB.
-const KEPT: usize = 4 << 20;
+/// Bytes of text kept in memory. A Debian boot prints about 100 KiB.
+const MAX_TEXT: usize = 4 << 20;
 
-/// One of several texts that was found.
+/// A match: the index of the text that was found, and the line that contains it.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Found {
     pub(super) index: usize,
@@ -14,7 +14,7 @@ pub(super) struct Found {
 
 #[derive(Default)]
 pub(super) struct Screen {
-    filter: Plain,
+    filter: EscapeFilter,
     text: Vec<u8>,
     /// The next search starts here.
     position: usize,
@@ -24,8 +24,8 @@ impl Screen {
     /// Adds output of the machine.
     pub(super) fn feed(&mut self, bytes: &[u8]) {
         self.filter.feed(bytes, &mut self.text);
-        if self.text.len() > KEPT {
-            let gone = self.text.len() - KEPT / 2;
+        if self.text.len() > MAX_TEXT {
+            let gone = self.text.len() - MAX_TEXT / 2;
             self.text.drain(..gone);
             self.position = self.position.saturating_sub(gone);
         }
@@ -41,8 +41,8 @@ impl Screen {
         find(&self.text, text.as_bytes()).is_some()
     }
 
-    /// Finds the one of `texts` that comes first after the position, and moves the position behind it.
-    /// If two begin at the same place, the first in the list counts.
+    /// Finds the one of `texts` that comes first after the position, and moves the position past it.
+    /// If two begin at the same place, the first in the list wins.
     pub(super) fn find_next<'a>(&mut self, texts: impl Iterator<Item = &'a str>) -> Option<Found> {
         let unseen = self.text.get(self.position..).unwrap_or_default();
         let places =
@@ -95,9 +95,9 @@ mod tests {
     fn memory_is_bounded() {
         let mut screen = Screen::default();
         for _ in 0..10 {
-            screen.feed(&vec![b'x'; KEPT / 4]);
+            screen.feed(&vec![b'x'; MAX_TEXT / 4]);
         }
-        assert!(screen.text.len() <= KEPT);
+        assert!(screen.text.len() <= MAX_TEXT);
         screen.feed(b"needle");
         assert!(screen.find_next(["needle"].into_iter()).is_some());
         assert!(screen.find_next(["x"].into_iter()).is_none());

@@ -26,7 +26,7 @@ pub struct Event {
     pub at: Duration,
     /// The node it is about.
     pub node: String,
-    /// The author of an event.
+    /// Whether the node or the lab wrote it.
     pub source: Source,
     /// The JSON object.
     pub value: Value,
@@ -64,7 +64,7 @@ impl Event {
     }
 }
 
-/// One line for people: `   3.120 s  a  power-on  firmware="bios"`.
+/// Formats one human-readable line: `   3.120 s  a  power-on  firmware="bios"`.
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:8.3} s  {:<8}  {}", self.at.as_secs_f64(), self.node, self.name().unwrap_or("-"))?;

@@ -14,7 +14,7 @@ const HEALTH_POLL: Duration = Duration::from_millis(100);
 /// Checks whether a node can still write events, so that waiting for a dead machine ends at once.
 pub(crate) trait Health: Send + Sync {
     /// # Errors
-    /// Why it cannot write events any more.
+    /// The reason why the node can no longer write events.
     fn check(&self) -> std::result::Result<(), String>;
 }
 

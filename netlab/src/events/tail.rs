@@ -1,7 +1,7 @@
 //! Reads growing files of JSON lines into a timeline.
 //!
 //! One thread per lab reads all files. It belongs to the [`Tailer`] and ends with it. [`Tailer::poll`] reads at once,
-//! so that nothing written so far is missing.
+//! for callers that need the latest events.
 
 use std::fs::File;
 use std::io::Read;
@@ -24,7 +24,7 @@ const POLL: Duration = Duration::from_millis(20);
 /// Longest line. Events are below 1 KiB; a node that writes no line ends must not fill the memory.
 const MAX_LINE: usize = 64 * 1024;
 
-/// Braces in a line that may begin an event. Firmware prints few, and a hostile line must not take long.
+/// Braces per line that are tried as the start of an event. Firmware prints few, and a hostile line must not take long.
 const MAX_STARTS: usize = 8;
 
 /// Bytes read from one file at a time, so that a noisy node does not delay the others.
@@ -97,7 +97,7 @@ fn read_all(files: &Mutex<Vec<Tail>>, timeline: &Timeline) {
                 let Tail { node, lines, .. } = tail;
                 lines.feed(read, |line| keep(timeline, node, line));
             }
-            Err(error) => tracing::warn!(path = %tail.path.display(), %error, "events cannot be read"),
+            Err(error) => tracing::warn!(path = %tail.path.display(), %error, "cannot read events"),
         }
     }
 }

@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::event::{Event, Source};
 use crate::{Error, Result};
 
-/// Events kept in memory. A long demo has some thousands. Older ones are in the file only.
+/// Events kept in memory. A long demo has a few thousand. Older ones are in the file only.
 const KEPT_EVENTS: usize = 1 << 16;
 
 /// The events of a lab. Clones are handles to the same timeline.
@@ -130,7 +130,7 @@ impl Timeline {
         }
     }
 
-    /// Shows the last events that `of` accepts, for error messages.
+    /// Formats the last events that `of` accepts, for error messages.
     pub(crate) fn describe_tail(&self, of: impl Fn(&Event) -> bool) -> String {
         const SHOWN: usize = 8;
         let state = self.0.state.lock();
@@ -158,7 +158,7 @@ impl State {
             file.write_all(&line)
         });
         if let Err(error) = written {
-            tracing::warn!(%error, "the file of the timeline cannot be written");
+            tracing::warn!(%error, "cannot write the timeline file");
             self.file = None;
         }
     }

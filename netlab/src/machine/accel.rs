@@ -23,7 +23,7 @@ const DEVICE: &str = "/dev/kvm";
 const PROBE_WAIT: Duration = Duration::from_secs(10);
 
 /// What OVMF's boot manager prints.
-const PROOF: &[u8] = b"BdsDxe";
+const BOOT_MANAGER: &[u8] = b"BdsDxe";
 
 /// Limit of the output that is searched.
 const MAX_OUTPUT: usize = 1 << 20;
@@ -41,7 +41,7 @@ impl Accel {
     /// Returns `NETLAB_ACCEL`, or finds out whether KVM works. The first check after a boot takes up to ten seconds.
     ///
     /// # Errors
-    /// When `NETLAB_ACCEL` is neither, or `/run/netlab` cannot be written.
+    /// When `NETLAB_ACCEL` is neither `tcg` nor `kvm`, or `/run/netlab` cannot be written.
     pub fn detect() -> Result<Accel> {
         static KNOWN: OnceLock<Accel> = OnceLock::new();
         if let Some(&known) = KNOWN.get() {
@@ -50,7 +50,7 @@ impl Accel {
         let found = match std::env::var("NETLAB_ACCEL").as_deref() {
             Ok("tcg") => Accel::Tcg,
             Ok("kvm") => Accel::Kvm,
-            Ok("") | Err(_) => remembered_or_probed()?,
+            Ok("") | Err(_) => cached_or_probed()?,
             Ok(other) => {
                 return Err(Error::Name { name: other.into(), problem: "NETLAB_ACCEL must be tcg or kvm" });
             }
@@ -69,9 +69,9 @@ impl Accel {
 }
 
 /// Returns the result of an earlier process since the last boot, or tests KVM.
-fn remembered_or_probed() -> Result<Accel> {
+fn cached_or_probed() -> Result<Accel> {
     let Ok(device) = fs::metadata(DEVICE) else { return Ok(Accel::Tcg) };
-    // The time of the device changes when the module is loaded again.
+    // The device's ctime changes when the module is loaded again.
     let known = |accel: Accel| format!("{} {}.{}\n", accel.label(), device.ctime(), device.ctime_nsec());
     let path = state::directory()?.join("accel");
     let _lock = state::lock()?;
@@ -118,7 +118,7 @@ fn kvm_runs_a_guest() -> bool {
     }
     let proven = wait_until("OVMF to run under KVM", PROBE_WAIT, || {
         let output = output.lock().unwrap_or_else(PoisonError::into_inner);
-        let proven = output.bytes.windows(PROOF.len()).any(|window| window == PROOF);
+        let proven = output.bytes.windows(BOOT_MANAGER.len()).any(|window| window == BOOT_MANAGER);
         (proven || output.ended).then_some(proven)
     });
     end(child);
@@ -144,7 +144,7 @@ fn collect(mut stdout: impl Read, output: &Mutex<Output>) {
     }
 }
 
-/// Ends QEMU. A thread reaps it, because the kernel may hold it for long.
+/// Ends QEMU. A thread reaps it, because it may be stuck in the kernel for a long time.
 fn end(mut child: Child) {
     // Fails only when it has ended already.
     let _ = child.kill();

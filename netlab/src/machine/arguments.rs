@@ -17,11 +17,11 @@ const TCG_CPU: &str = "max,erms=off,fsrm=off,la57=off";
 
 /// Files of a machine. QEMU runs in the lab's directory.
 pub(super) struct Files {
-    /// The event port reads from this path with `.in` appended, and writes to that with `.out`.
+    /// Path prefix of the event port, which reads from `PORT.in` and writes to `PORT.out`.
     pub(super) port: PathBuf,
     pub(super) variables: String,
     pub(super) monitor: PathBuf,
-    /// Beginning of the paths of its cables' sockets, if those are in user space.
+    /// Path prefix of the vhost-user sockets, if the machine's cables are in user space.
     pub(super) wires: Option<PathBuf>,
 }
 
@@ -85,7 +85,7 @@ fn card(files: &Files, id: &str, mac: Mac) -> String {
     format!("virtio-net-pci,netdev={id},mac={mac}{interrupts}")
 }
 
-/// Adds what card `number` is connected to.
+/// Adds the backend of card `number`: a tap or a vhost-user socket.
 fn network(args: &mut Arguments, files: &Files, number: u8, id: &str) {
     match &files.wires {
         None => {
@@ -106,7 +106,7 @@ fn accelerator(accel: Accel) -> String {
     }
 }
 
-/// Describes the processors. QEMU 7.2 emulates no memory barriers if a machine has room for only one. Virtio devices
+/// Describes the processors. QEMU 7.2 emulates no memory barriers if `maxcpus` is 1. Virtio devices
 /// run on other threads and need them: a lost notification can stop a disk or a network card for good.
 fn processors(count: u8, accel: Accel) -> String {
     match accel {
@@ -133,7 +133,7 @@ fn disk(args: &mut Arguments, number: usize, path: &Path, place: &str) {
     args.add("-device", &format!("virtio-blk-pci,drive=disk{number},serial={serial}{place}"));
 }
 
-/// Keeps the card's option ROM, iPXE, from UEFI machines: it would replace OVMF's own drivers.
+/// Disables the card's option ROM (iPXE) except with BIOS: it would replace OVMF's own drivers.
 fn rom(firmware: &Firmware) -> &'static str {
     match firmware {
         Firmware::Bios => "",

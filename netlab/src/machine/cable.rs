@@ -1,4 +1,4 @@
-//! A network card for places where this process may not make taps. QEMU shares the memory of the machine
+//! A network card for systems where this process may not create taps. QEMU shares the memory of the machine
 //! ([`vhost`](super::vhost)), and threads of this process copy frames between the queues of its card and its bridge.
 //!
 //! ```text
@@ -30,37 +30,42 @@ use vm_memory::{Bytes, FileOffset, GuestAddress, GuestMemoryMmap, GuestRegionMma
 use super::arguments::tap;
 use super::vhost::{Kind, Request};
 use crate::Error;
-use crate::frames::{Frames, MAX_FRAME, OFFLOAD_HEADER};
+use crate::frames::{MAX_FRAME, OFFLOAD_HEADER, PacketSocket};
 use crate::netns::Namespace;
-use crate::offloads::{Offloads, Sender};
+use crate::offloads::{Interface, Offloads};
 
-/// The file that makes taps.
+/// The device that creates taps.
 const TUN: &str = "/dev/net/tun";
-/// The queue to the machine is the first; the other one is for what it sends.
+/// Index of the machine's receive queue; the other one is its transmit queue.
 const TO_MACHINE: usize = 0;
 const QUEUES: usize = 2;
-/// Most frames of a queue (virtio 1.2, section 2.7).
+/// Maximum size of a queue (virtio 1.2, section 2.7).
 const QUEUE_SIZE: u16 = 1024;
-/// Most frames that a thread moves before it looks whether it should stop.
+/// Maximum number of frames that a thread moves before it checks whether it should stop.
 const BURST: usize = 256;
-/// What the machine's driver must accept from its card before senders may leave work to it.
-const RECEIVES: u64 = 1 << VIRTIO_NET_F_GUEST_CSUM
+/// Receive offloads. Senders may use offloads only if the machine's driver accepts all of these.
+const RX_OFFLOADS: u64 = 1 << VIRTIO_NET_F_GUEST_CSUM
     | 1 << VIRTIO_NET_F_GUEST_TSO4
     | 1 << VIRTIO_NET_F_GUEST_TSO6
     | 1 << VIRTIO_NET_F_GUEST_ECN;
-/// What it may leave to the card.
-const SENDS: u64 = 1 << VIRTIO_NET_F_CSUM
+/// Transmit offloads that the driver may use.
+const TX_OFFLOADS: u64 = 1 << VIRTIO_NET_F_CSUM
     | 1 << VIRTIO_NET_F_HOST_TSO4
     | 1 << VIRTIO_NET_F_HOST_TSO6
     | 1 << VIRTIO_NET_F_HOST_ECN;
 /// A frame may fill several buffers of the machine.
-const MERGES: u64 = 1 << VIRTIO_NET_F_MRG_RXBUF;
+const MERGE_BUFFERS: u64 = 1 << VIRTIO_NET_F_MRG_RXBUF;
 const EVENT_IDX: u64 = 1 << VIRTIO_RING_F_EVENT_IDX;
 const MODERN: u64 = 1 << VIRTIO_F_VERSION_1;
 /// `VHOST_USER_F_PROTOCOL_FEATURES`: QEMU starts no network card without it.
 const PROTOCOL: u64 = 1 << 30;
-const FEATURES: u64 =
-    RECEIVES | SENDS | MERGES | EVENT_IDX | 1 << VIRTIO_RING_F_INDIRECT_DESC | MODERN | PROTOCOL;
+const FEATURES: u64 = RX_OFFLOADS
+    | TX_OFFLOADS
+    | MERGE_BUFFERS
+    | EVENT_IDX
+    | 1 << VIRTIO_RING_F_INDIRECT_DESC
+    | MODERN
+    | PROTOCOL;
 
 /// Whether machines need such cards here.
 pub(super) fn is_needed() -> bool {
@@ -72,7 +77,7 @@ pub(super) fn socket(stem: &Path, number: u8) -> PathBuf {
     stem.with_extension(format!("card{number}"))
 }
 
-/// The cable of one network card. Its threads end with QEMU, or with it.
+/// The cable of one network card. Its threads stop when QEMU exits or this is dropped.
 pub(super) struct Cable {
     listener: UnixListener,
     /// The connection to QEMU, once there is one.
@@ -81,15 +86,15 @@ pub(super) struct Cable {
 }
 
 impl Cable {
-    /// Lays the cable of card `number`; its end in the namespace is named as the tap would be.
-    pub(super) fn lay(namespace: &Namespace, stem: &Path, number: u8) -> crate::Result<Cable> {
+    /// Creates the cable of card `number`; its end at the bridge gets the name that the tap would have.
+    pub(super) fn create(namespace: &Namespace, stem: &Path, number: u8) -> crate::Result<Cable> {
         let (near, far) = (tap(number), format!("wire{number}"));
         namespace.ip(&["link", "add", &near, "type", "veth", "peer", "name", &far])?;
         namespace.ip(&["link", "set", &far, "up"])?;
         let failed = || Error::system("make a network card without a tap");
-        let open = || Ok((Sender::open(&near)?, Frames::with_headers(&far)?));
+        let open = || Ok((Interface::open(&near)?, PacketSocket::with_headers(&far)?));
         let (bridge, frames) = namespace.run(open)?.map_err(failed())?;
-        bridge.leave(Offloads::None).map_err(failed())?;
+        bridge.set_offloads(Offloads::None).map_err(failed())?;
         let listener = UnixListener::bind(socket(stem, number)).map_err(failed())?;
         let waits = listener.try_clone().map_err(failed())?;
         let connection = Arc::new(OnceLock::new());
@@ -116,7 +121,7 @@ impl Drop for Cable {
         // Ends the wait for a QEMU that never started.
         let _ = rustix::net::shutdown(&self.listener, rustix::net::Shutdown::Both);
         if let Some(qemu) = self.qemu.get() {
-            // Fails if QEMU has ended, which is as good.
+            // Fails only if QEMU has already exited.
             let _ = qemu.shutdown(Shutdown::Both);
         }
         if let Some(server) = self.server.take() {
@@ -130,18 +135,18 @@ impl Drop for Cable {
 struct Card {
     shared: Arc<Shared>,
     /// The bridge's end of the cable.
-    bridge: Sender,
-    /// Where the machine's memory is: QEMU's address, length, and the machine's own address.
+    bridge: Interface,
+    /// The regions of the machine's memory: address in QEMU, length, and guest physical address.
     regions: Vec<(u64, u64, u64)>,
-    carriers: [Option<Carrier>; QUEUES],
+    workers: [Option<Worker>; QUEUES],
 }
 
 /// What the threads of a card share.
 struct Shared {
-    frames: Frames,
+    frames: PacketSocket,
     memory: Mutex<Arc<GuestMemoryMmap>>,
     rings: [Mutex<Ring>; QUEUES],
-    /// What the machine's driver understands.
+    /// The features that the machine's driver has accepted.
     features: AtomicU64,
 }
 
@@ -152,7 +157,7 @@ struct Ring {
 }
 
 impl Ring {
-    /// Tells the machine that it got buffers back.
+    /// Notifies the machine of used buffers.
     fn interrupt(&self) -> io::Result<()> {
         // Several writes to an eventfd count as one.
         self.call.as_ref().map_or(Ok(()), |mut call| call.write_all(&1_u64.to_ne_bytes()))
@@ -160,16 +165,16 @@ impl Ring {
 }
 
 /// A thread that moves the frames of a queue. Dropping this ends it.
-struct Carrier {
+struct Worker {
     kick: File,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Drop for Carrier {
+impl Drop for Worker {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
-        // An eventfd: the thread waits for it.
+        // Wakes the thread, which polls this eventfd.
         let _ = self.kick.write_all(&1_u64.to_ne_bytes());
         if let Some(thread) = self.thread.take() {
             // A panic of the thread was printed already.
@@ -179,7 +184,7 @@ impl Drop for Carrier {
 }
 
 impl Card {
-    fn new(bridge: Sender, frames: Frames) -> Card {
+    fn new(bridge: Interface, frames: PacketSocket) -> Card {
         // The size is a power of two, as it must be.
         let ring = || Mutex::new(Ring { queue: Queue::new(QUEUE_SIZE).unwrap_or_default(), call: None });
         let shared = Shared {
@@ -188,7 +193,7 @@ impl Card {
             rings: [ring(), ring()],
             features: AtomicU64::default(),
         };
-        Card { shared: Arc::new(shared), bridge, regions: Vec::new(), carriers: [None, None] }
+        Card { shared: Arc::new(shared), bridge, regions: Vec::new(), workers: [None, None] }
     }
 
     /// Answers QEMU until it ends.
@@ -216,7 +221,7 @@ impl Card {
             Kind::SetQueueAddresses => {
                 // After the flags come the addresses of the descriptors, of the used ring and of the available ring.
                 let [descriptors, used, available] =
-                    [1, 2, 3].map(|at| GuestAddress(self.own_address(request.word(at))));
+                    [1, 2, 3].map(|at| GuestAddress(self.guest_address(request.word(at))));
                 let queue = &mut self.ring(low)?.queue;
                 let set = queue
                     .try_set_desc_table_address(descriptors)
@@ -232,8 +237,8 @@ impl Card {
             }
             Kind::GetQueueBase => {
                 // This also stops the queue.
-                if let Some(carrier) = self.carriers.get_mut(number(low)) {
-                    *carrier = None;
+                if let Some(worker) = self.workers.get_mut(to_usize(low)) {
+                    *worker = None;
                 }
                 let queue = &mut self.ring(low)?.queue;
                 queue.set_ready(false);
@@ -256,37 +261,41 @@ impl Card {
     }
 
     fn ring(&self, index: u64) -> io::Result<MutexGuard<'_, Ring>> {
-        let ring = self.shared.rings.get(number(index)).ok_or(io::ErrorKind::InvalidData)?;
+        let ring = self.shared.rings.get(to_usize(index)).ok_or(io::ErrorKind::InvalidData)?;
         Ok(ring.lock())
     }
 
-    /// Converts an address of QEMU to one of the machine.
-    fn own_address(&self, address: u64) -> u64 {
+    /// Converts an address in QEMU to a guest physical address.
+    fn guest_address(&self, address: u64) -> u64 {
         let region = self.regions.iter().find(|(from, length, _)| (*from..from + length).contains(&address));
         region.map_or(0, |(from, _, own)| address - from + own)
     }
 
-    /// A driver starts: each firmware has its own, and so has the system.
+    /// Handles the start of a driver. Each firmware has its own driver, and so does the operating system.
     fn start_driver(&mut self, features: u64) -> io::Result<()> {
         self.shared.features.store(features, Ordering::Relaxed);
         for index in 0..QUEUES {
             self.ring(index as u64)?.queue.set_event_idx(features & EVENT_IDX != 0);
         }
-        self.bridge.leave(if features & RECEIVES == RECEIVES { Offloads::Tcp } else { Offloads::None })?;
-        // Frames for the driver before this one are lost.
+        self.bridge.set_offloads(if features & RX_OFFLOADS == RX_OFFLOADS {
+            Offloads::Tcp
+        } else {
+            Offloads::None
+        })?;
+        // Discards the frames that were meant for the previous driver.
         while self.shared.frames.receive(&mut [0; OFFLOAD_HEADER])?.is_some() {}
         Ok(())
     }
 
-    /// Maps the memory of the machine. The request has the number of regions, then for each its address, its length,
-    /// QEMU's address for it, and its place in the file.
+    /// Maps the memory of the machine. The request has the number of regions, then for each its guest address,
+    /// its length, its address in QEMU, and its offset in the file.
     fn map(&mut self, request: &Request) -> io::Result<()> {
         let mut mapped = Vec::new();
         self.regions.clear();
         let (regions, _) = request.words.get(1..).unwrap_or_default().as_chunks();
         for (&[own, length, theirs, place], file) in regions.iter().zip(&request.files) {
             let file = FileOffset::new(file.try_clone()?, place);
-            let region = MmapRegion::from_file(file, number(length)).map_err(io::Error::other)?;
+            let region = MmapRegion::from_file(file, to_usize(length)).map_err(io::Error::other)?;
             mapped.extend(GuestRegionMmap::new(region, GuestAddress(own)));
             self.regions.push((theirs, length, own));
         }
@@ -299,28 +308,28 @@ impl Card {
         let memory = self.shared.memory();
         let mut ring = self.ring(index)?;
         ring.queue.set_ready(true);
-        // Otherwise a queue behind the end of the memory would never end.
+        // A queue beyond the end of the memory would make its thread loop forever.
         if !ring.queue.is_valid(&*memory) {
             return Err(io::ErrorKind::InvalidData.into());
         }
         drop(ring);
-        let (Some(carrier), Some(kick)) = (self.carriers.get_mut(number(index)), request.files.first())
+        let (Some(worker), Some(kick)) = (self.workers.get_mut(to_usize(index)), request.files.first())
         else {
             return Err(io::ErrorKind::InvalidData.into());
         };
-        *carrier = None;
+        *worker = None;
         let (stop, shared) = (Arc::new(AtomicBool::new(false)), Arc::clone(&self.shared));
         let (kick, stopped, waits) = (kick.try_clone()?, Arc::clone(&stop), kick.try_clone()?);
-        let carry = move || shared.carry(number(index), &waits, &stopped);
+        let carry = move || shared.carry(to_usize(index), &waits, &stopped);
         let thread = std::thread::Builder::new().name("netlab-card".into()).spawn(carry)?;
-        *carrier = Some(Carrier { kick, stop, thread: Some(thread) });
+        *worker = Some(Worker { kick, stop, thread: Some(thread) });
         Ok(())
     }
 }
 
-/// Why a queue does not work: the machine's driver may have written anything there.
+/// An error of a queue, into which the machine's driver may have written anything.
 #[derive(Debug, thiserror::Error)]
-enum Problem {
+enum QueueError {
     #[error(transparent)]
     Queue(#[from] virtio_queue::Error),
     #[error(transparent)]
@@ -333,26 +342,26 @@ struct Frame {
     length: usize,
 }
 
-/// What ended a move of frames.
+/// Why a thread stopped moving frames.
 #[derive(PartialEq, Eq)]
-enum End {
+enum Outcome {
     NoFrames,
     /// A burst is over: more frames may wait, but a request of QEMU may need the queue.
     Pause,
-    /// The machine has no room for more.
-    NoRoom,
+    /// The machine has no free buffers.
+    NoBuffers,
 }
 
 impl Shared {
     /// Moves the frames of a queue whenever there are some.
     fn carry(&self, index: usize, mut kick: &File, stop: &AtomicBool) {
         let mut frame = Frame { buffer: vec![0; MAX_FRAME], length: 0 };
-        let mut end = End::NoFrames;
+        let mut end = Outcome::NoFrames;
         while !stop.load(Ordering::Relaxed) {
             let wait = |file| PollFd::new(file, PollFlags::POLLIN);
             let mut files = [wait(kick.as_fd()), wait(self.frames.as_fd())];
-            let from_bridge = index == TO_MACHINE && end == End::NoFrames;
-            if end != End::Pause {
+            let from_bridge = index == TO_MACHINE && end == Outcome::NoFrames;
+            if end != Outcome::Pause {
                 let files = files.get_mut(..1 + usize::from(from_bridge)).unwrap_or_default();
                 // A signal only ends the wait early.
                 let _ = poll(files, PollTimeout::NONE);
@@ -362,16 +371,16 @@ impl Shared {
             let moved = self.move_frames(index, &mut frame, stop);
             end = moved.unwrap_or_else(|error| {
                 tracing::debug!(%error, "a machine's network card waits for its driver");
-                End::NoRoom
+                Outcome::NoBuffers
             });
         }
     }
 
-    fn move_frames(&self, index: usize, frame: &mut Frame, stop: &AtomicBool) -> Result<End, Problem> {
-        let Some(ring) = self.rings.get(index) else { return Ok(End::NoRoom) };
+    fn move_frames(&self, index: usize, frame: &mut Frame, stop: &AtomicBool) -> Result<Outcome, QueueError> {
+        let Some(ring) = self.rings.get(index) else { return Ok(Outcome::NoBuffers) };
         let mut ring = ring.lock();
         if !ring.queue.ready() {
-            return Ok(End::NoRoom);
+            return Ok(Outcome::NoBuffers);
         }
         let (memory, before) = (self.memory(), ring.queue.next_used());
         let moved = if index == TO_MACHINE {
@@ -389,42 +398,47 @@ impl Shared {
         Arc::clone(&self.memory.lock())
     }
 
-    /// Returns how many bytes are before each frame in the queues. Newer drivers also expect the number of buffers.
+    /// Returns the length of the header of each frame in the queues. For newer drivers it includes a buffer count.
     fn header(&self) -> usize {
         let features = self.features.load(Ordering::Relaxed);
-        OFFLOAD_HEADER + if features & (MODERN | MERGES) == 0 { 0 } else { 2 }
+        OFFLOAD_HEADER + if features & (MODERN | MERGE_BUFFERS) == 0 { 0 } else { 2 }
     }
 
-    /// Moves frames from the bridge to the machine, as many as it has room for.
+    /// Moves frames from the bridge to the machine, until its buffers are full.
     fn to_machine(
         &self,
         queue: &mut Queue,
         memory: &Arc<GuestMemoryMmap>,
         frame: &mut Frame,
-    ) -> Result<End, Problem> {
+    ) -> Result<Outcome, QueueError> {
         for _ in 0..BURST {
             if frame.length == 0 {
                 let length = self.frames.receive(&mut frame.buffer).map_err(io::Error::from)?;
-                let Some(length) = length else { return Ok(End::NoFrames) };
+                let Some(length) = length else { return Ok(Outcome::NoFrames) };
                 frame.length = length;
             }
             let bytes = frame.buffer.get(..frame.length).unwrap_or_default();
             if !self.put(queue, memory, bytes)? {
-                return Ok(End::NoRoom);
+                return Ok(Outcome::NoBuffers);
             }
             frame.length = 0;
         }
-        Ok(End::Pause)
+        Ok(Outcome::Pause)
     }
 
     /// Puts a frame into buffers of the machine. Returns whether there were enough.
-    fn put(&self, queue: &mut Queue, memory: &Arc<GuestMemoryMmap>, frame: &[u8]) -> Result<bool, Problem> {
-        let merges = self.features.load(Ordering::Relaxed) & MERGES != 0;
+    fn put(
+        &self,
+        queue: &mut Queue,
+        memory: &Arc<GuestMemoryMmap>,
+        frame: &[u8],
+    ) -> Result<bool, QueueError> {
+        let merges = self.features.load(Ordering::Relaxed) & MERGE_BUFFERS != 0;
         let (offloads, mut rest) = frame.split_at_checked(OFFLOAD_HEADER).unwrap_or_default();
         let (mut buffers, mut room) = (Vec::new(), 0);
         while room < self.header() + rest.len() {
             let Some(buffer) = queue.iter(Arc::clone(memory))?.next() else {
-                // The machine tells when it has made room.
+                // The machine sends a notification when it adds buffers.
                 if queue.enable_notification(&**memory)? {
                     continue;
                 }
@@ -432,7 +446,7 @@ impl Shared {
                 return Ok(false);
             };
             if !merges && !buffers.is_empty() {
-                // Its driver takes no frames of this size, so this one is lost.
+                // The driver accepts no frames of this size, so this one is dropped.
                 buffers.iter().for_each(|_| queue.go_to_previous_position());
                 queue.go_to_previous_position();
                 return Ok(true);
@@ -440,9 +454,9 @@ impl Shared {
             let head = buffer.head_index();
             let buffer = buffer.writer(memory).ok().filter(|buffer| buffer.available_bytes() > 0);
             let Some(buffer) = buffer else {
-                // No frame fits there, so this one is lost, and the machine gets back what it offered.
+                // The buffer is unusable, so the frame is dropped and the buffers go back to the machine.
                 let offered: Vec<_> = buffers.iter().map(|(head, _)| (*head, 0)).chain([(head, 0)]).collect();
-                give_back(queue, memory, &offered)?;
+                add_used_all(queue, memory, &offered)?;
                 return Ok(true);
             };
             room += buffer.available_bytes();
@@ -458,12 +472,12 @@ impl Shared {
             buffer.write_all(part)?;
             used.push((head, u32::try_from(buffer.bytes_written()).unwrap_or(u32::MAX)));
         }
-        give_back(queue, memory, &used)?;
+        add_used_all(queue, memory, &used)?;
         Ok(true)
     }
 
     /// Copies a frame that the machine has sent; returns its length.
-    fn read(&self, mut sent: Reader<'_>, buffer: &mut [u8]) -> Result<usize, Problem> {
+    fn read(&self, mut sent: Reader<'_>, buffer: &mut [u8]) -> Result<usize, QueueError> {
         let mut frame = sent.split_at(self.header())?;
         let length = OFFLOAD_HEADER + frame.available_bytes();
         let buffer = buffer.get_mut(..length).ok_or(io::ErrorKind::InvalidData).map_err(io::Error::from)?;
@@ -480,7 +494,7 @@ impl Shared {
         memory: &Arc<GuestMemoryMmap>,
         buffer: &mut [u8],
         stop: &AtomicBool,
-    ) -> Result<End, Problem> {
+    ) -> Result<Outcome, QueueError> {
         queue.disable_notification(&**memory)?;
         for _ in 0..BURST {
             // Each frame may wait for a slow link.
@@ -491,22 +505,23 @@ impl Shared {
                 if queue.enable_notification(&**memory)? {
                     continue;
                 }
-                return Ok(End::NoFrames);
+                return Ok(Outcome::NoFrames);
             };
             let head = sent.head_index();
-            let length = sent.reader(memory).map_err(Problem::from).and_then(|sent| self.read(sent, buffer));
+            let length =
+                sent.reader(memory).map_err(QueueError::from).and_then(|sent| self.read(sent, buffer));
             match length {
                 Ok(length) => self.frames.send(buffer.get(..length).unwrap_or_default()),
-                Err(error) => tracing::debug!(%error, "a machine has sent something that is no frame"),
+                Err(error) => tracing::debug!(%error, "a machine has sent an invalid frame"),
             }
             queue.add_used(&**memory, head, 0)?;
         }
-        Ok(End::Pause)
+        Ok(Outcome::Pause)
     }
 }
 
 /// Returns buffers with their lengths to the machine, which sees them all at once (virtio 1.2, section 2.7.8).
-fn give_back(queue: &mut Queue, memory: &GuestMemoryMmap, used: &[(u16, u32)]) -> Result<(), Problem> {
+fn add_used_all(queue: &mut Queue, memory: &GuestMemoryMmap, used: &[(u16, u32)]) -> Result<(), QueueError> {
     let Some(((last, length), others)) = used.split_last() else { return Ok(()) };
     let mut place = queue.next_used();
     for (head, length) in others {
@@ -519,9 +534,9 @@ fn give_back(queue: &mut Queue, memory: &GuestMemoryMmap, used: &[(u16, u32)]) -
     Ok(queue.add_used(memory, *last, *length)?)
 }
 
-/// Returns whether the machine wants an interrupt for the buffers used since `before` (virtio 1.2, sections 2.7.7 and 2.7.10).
-fn wants_interrupt(queue: &Queue, memory: &GuestMemoryMmap, before: u16) -> Result<bool, Problem> {
-    // It may ask for an interrupt at this moment, and must see the buffers then.
+/// Whether the machine wants an interrupt for the buffers used since `before` (virtio 1.2, sections 2.7.7 and 2.7.10).
+fn wants_interrupt(queue: &Queue, memory: &GuestMemoryMmap, before: u16) -> Result<bool, QueueError> {
+    // The machine may be enabling interrupts right now, and must then see the used buffers.
     fence(Ordering::SeqCst);
     let read = |at: u64| -> io::Result<u16> {
         let word = memory.load(GuestAddress(queue.avail_ring() + at), Ordering::Relaxed);
@@ -534,7 +549,7 @@ fn wants_interrupt(queue: &Queue, memory: &GuestMemoryMmap, before: u16) -> Resu
     Ok(now.wrapping_sub(event).wrapping_sub(1) < now.wrapping_sub(before))
 }
 
-/// Converts a number of QEMU; one that is too large is never valid.
-fn number(value: u64) -> usize {
+/// Converts a number from QEMU. One that is too large becomes `usize::MAX`, which is never valid.
+fn to_usize(value: u64) -> usize {
     usize::try_from(value).unwrap_or(usize::MAX)
 }

@@ -49,7 +49,7 @@ struct Inner {
     namespace: Namespace,
     port: Port,
     process: Process,
-    /// Those in user space, if there are any.
+    /// The user-space cables; empty if the machine uses taps.
     cables: Mutex<Vec<Cable>>,
     console: Console,
     events: EventLog,
@@ -73,7 +73,7 @@ impl Machine {
         for number in 0..spec.cards {
             let tap = arguments::tap(number);
             match &wires {
-                Some(wires) => cables.push(Cable::lay(&namespace, wires, number)?),
+                Some(wires) => cables.push(Cable::create(&namespace, wires, number)?),
                 None => drop(namespace.ip(&["tuntap", "add", "dev", &tap, "mode", "tap"])?),
             }
             namespace.ip(&["link", "set", &tap, "master", BRIDGE, "up"])?;
@@ -154,7 +154,7 @@ impl Machine {
         self.0.mac
     }
 
-    /// Returns what its console shows of a failed boot, if it does.
+    /// Returns the failure text that its console has printed, if any.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         self.0.console.failure()
@@ -189,7 +189,7 @@ impl Machine {
         input.and_then(|mut input| input.write_all(format!("{line}\n").as_bytes())).map_err(failed())
     }
 
-    /// Returns the file with the variables of its UEFI, for the next time that it is powered on.
+    /// Returns the file with its UEFI variables, for reuse at the next power-on.
     #[must_use]
     pub fn variables(&self) -> &Path {
         &self.0.variables
@@ -205,7 +205,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Lets it continue.
+    /// Resumes it after [`Machine::pause`].
     ///
     /// # Errors
     /// When the monitor does not answer.
@@ -283,7 +283,7 @@ impl Machine {
         format!("{}: {state}; the end of {transcript}:\n{}", self.name(), self.console().tail())
     }
 
-    /// Cuts its power and deletes it, unless it is gone. Its files stay.
+    /// Cuts its power and deletes it, if it still exists. Its files stay.
     ///
     /// # Errors
     /// When something cannot be removed.
@@ -308,7 +308,7 @@ fn prepare_port(port: &Path, events: &Path) -> std::io::Result<PathBuf> {
 impl Owned for Inner {
     fn shut_down(&self) -> Result<()> {
         self.process.kill()?;
-        // Their sockets would keep the namespace.
+        // Their sockets would keep the namespace alive.
         self.cables.lock().clear();
         self.console.close();
         self.port.unplug()?;

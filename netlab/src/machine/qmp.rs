@@ -10,13 +10,13 @@ use serde_json::{Value, json};
 /// Timeout for an answer: QEMU answers at once, unless this machine is busy.
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
 
-/// Limit of event messages before the answer.
+/// Maximum number of event messages before the answer.
 const MAX_EVENTS: usize = 1000;
 
 /// Connects, runs one command and returns its result.
 ///
 /// # Errors
-/// A message for people.
+/// A human-readable message.
 pub(super) fn execute(socket: &Path, command: &str, arguments: &Value) -> Result<Value, String> {
     let talk = |stream: UnixStream| {
         stream.set_read_timeout(Some(ANSWER_WAIT))?;

@@ -99,7 +99,7 @@ pub struct MachineSpec {
     pub memory_mib: u32,
     /// Its processors.
     pub cpus: u8,
-    /// Its network cards, all on the same switch. It boots over the first; the others are at the PCI places
+    /// Its network cards, all on the same switch. It boots over the first; the others are at the PCI addresses
     /// `0000:00:11.0` and so on.
     pub cards: u8,
     /// Its Ethernet address; the lab chooses one if `None`.
@@ -112,9 +112,9 @@ pub struct MachineSpec {
     pub failures: Vec<String>,
     /// Image files of its virtio disks. Firmware tries them before the network.
     pub disks: Vec<PathBuf>,
-    /// The time of its clock when it is powered on, such as `2020-01-01T00:00:00`; the right time if `None`.
+    /// The time of its clock when it is powered on, such as `2020-01-01T00:00:00`; the current time if `None`.
     pub clock: Option<String>,
-    /// Whether taps connect its network cards. If not, this process does, as where `/dev/net/tun` is closed.
+    /// Whether taps connect its network cards. If not, or without access to `/dev/net/tun`, vhost-user does.
     pub taps: bool,
 }
 

@@ -11,10 +11,10 @@ use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg}
 const HEADER: usize = 12;
 /// Longest content: a table of [`MAX_FILES`] regions has 264 bytes.
 const MAX_CONTENT: usize = 4096;
-/// Most files of a request.
+/// Maximum number of file descriptors in a request.
 const MAX_FILES: usize = 8;
-/// Flags of an answer: version 1, and the bit for answers.
-const ANSWER: u32 = 0b101;
+/// Flags of a reply: version 1, and the reply bit.
+const REPLY_FLAGS: u32 = 0b101;
 
 /// A request.
 pub(super) struct Request {
@@ -24,7 +24,7 @@ pub(super) struct Request {
     pub(super) files: Vec<File>,
 }
 
-/// What QEMU wants.
+/// The type of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     GetFeatures,
@@ -37,7 +37,7 @@ pub(super) enum Kind {
     SetQueueKick,
     SetQueueCall,
     GetProtocolFeatures,
-    /// Something that needs no answer.
+    /// Any other request; it is ignored and gets no reply.
     Other,
 }
 
@@ -83,14 +83,14 @@ impl Request {
         }
     }
 
-    /// Returns a word of the content; 0 if it is shorter.
+    /// Returns a word of the content; 0 beyond its end.
     pub(super) fn word(&self, at: usize) -> u64 {
         self.words.get(at).copied().unwrap_or_default()
     }
 
     /// Answers with one word.
     pub(super) fn answer(&self, mut stream: &UnixStream, word: u64) -> io::Result<()> {
-        let header = [self.number, ANSWER, 8].map(u32::to_ne_bytes);
+        let header = [self.number, REPLY_FLAGS, 8].map(u32::to_ne_bytes);
         stream.write_all(&[header.as_flattened(), &word.to_ne_bytes()].concat())
     }
 }

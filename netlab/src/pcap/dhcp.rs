@@ -1,4 +1,4 @@
-//! A DHCP message as tests look at it (RFC 2131, options of RFC 2132).
+//! The fields of a DHCP message that tests check (RFC 2131, options of RFC 2132).
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -33,7 +33,7 @@ pub struct DhcpMessage {
 }
 
 impl DhcpMessage {
-    /// Reads the payload of a datagram of port 67, 68 or 4011. Options behind a damaged one are left out.
+    /// Reads the payload of a datagram of port 67, 68 or 4011. Options after a damaged one are left out.
     #[must_use]
     pub fn parse(payload: &[u8]) -> Option<DhcpMessage> {
         let message = Message::new(payload).ok()?;

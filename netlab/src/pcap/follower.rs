@@ -12,7 +12,7 @@ use crate::{Error, Result};
 /// Bytes read at once.
 const PIECE: u64 = 256 * 1024;
 
-/// Longest record of a sound file: libpcap keeps at most this much of a frame.
+/// Longest record of a valid file: libpcap keeps at most this much of a frame.
 const MAX_RECORD: usize = 256 * 1024;
 
 /// A capture file and what was found in it so far.
@@ -39,8 +39,8 @@ impl Follower {
     /// Reads what has been added to the file.
     ///
     /// # Errors
-    /// When the file cannot be read, or is no capture.
-    pub(crate) fn read_on(&mut self) -> Result<()> {
+    /// When the file cannot be read, or is not a capture.
+    pub(crate) fn read_new(&mut self) -> Result<()> {
         loop {
             let file = match &mut self.file {
                 Some(file) => file,
@@ -105,12 +105,12 @@ mod tests {
         let (first, second) = whole.split_at(whole.len() - 50);
         let mut written = tempfile::NamedTempFile::new().unwrap();
         let mut follower = Follower::new(written.path());
-        follower.read_on().unwrap();
+        follower.read_new().unwrap();
         written.write_all(first).unwrap();
-        follower.read_on().unwrap();
+        follower.read_new().unwrap();
         assert_eq!(follower.trace().tcp_payload(A, B), 100);
         written.write_all(second).unwrap();
-        follower.read_on().unwrap();
+        follower.read_new().unwrap();
         assert_eq!(follower.trace().tcp_payload(A, B), 200);
     }
 
@@ -122,9 +122,9 @@ mod tests {
         for bytes in [vec![b'x'; 100], damaged] {
             let mut written = tempfile::NamedTempFile::new().unwrap();
             written.write_all(&bytes).unwrap();
-            let error = Follower::new(written.path()).read_on().unwrap_err();
+            let error = Follower::new(written.path()).read_new().unwrap_err();
             assert!(matches!(error, Error::Capture { .. }), "{error:?}");
         }
-        assert!(Follower::new(Path::new("/nowhere")).read_on().is_err());
+        assert!(Follower::new(Path::new("/nowhere")).read_new().is_err());
     }
 }

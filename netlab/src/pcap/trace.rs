@@ -1,4 +1,4 @@
-//! Sums up a capture: bytes of each flow, DHCP messages, requests for files.
+//! Summarizes a capture: bytes of each flow, DHCP messages, requests for files.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,10 +9,10 @@ use super::dhcp::DhcpMessage;
 use super::packet::Packet;
 use crate::Mac;
 
-/// Most flows counted separately; a lab run has some thousands. Further ones are counted together.
+/// Maximum number of flows counted separately; a lab run has a few thousand. Further ones are counted together.
 const MAX_FLOWS: usize = 1 << 16;
 
-/// Most DHCP messages, and most requests for files, that are kept. Further ones are only counted.
+/// Maximum number of DHCP messages, and of file requests, that are kept. Further ones are only counted.
 const MAX_SEEN: usize = 1 << 16;
 
 /// RFC 2131, and the PXE specification's boot server port.
@@ -27,7 +27,7 @@ pub enum Protocol {
     Udp,
     /// TCP.
     Tcp,
-    /// Another, by IPv4's number.
+    /// Any other, by its IP protocol number.
     Other(u8),
 }
 
@@ -46,14 +46,14 @@ pub struct Flow {
     pub destination_port: u16,
 }
 
-/// How much was sent.
+/// Packet and byte counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bytes {
     /// Packets.
     pub packets: u64,
-    /// IP packets with their headers.
+    /// Bytes of IP packets, headers included.
     pub ip: u64,
-    /// Payload of UDP and TCP.
+    /// Bytes of UDP and TCP payload.
     pub payload: u64,
 }
 
@@ -70,13 +70,13 @@ impl std::ops::AddAssign for Bytes {
 pub struct DhcpSeen {
     /// Time since 1970.
     pub time: Duration,
-    /// The sender on the link, which tells responders with one address apart.
+    /// The sender on the link, which distinguishes responders that share an IP address.
     pub source_mac: Mac,
     /// The sender.
     pub source: Ipv4Addr,
     /// The receiver.
     pub destination: Ipv4Addr,
-    /// Port of the receiver: 67 and 4011 are servers', 68 clients'.
+    /// Port of the receiver: 67 or 4011 for a server, 68 for a client.
     pub destination_port: u16,
     /// The message.
     pub message: DhcpMessage,
@@ -137,7 +137,7 @@ impl Trace {
         self.sum(wanted).payload
     }
 
-    /// Adds up the flows for which `wanted` holds.
+    /// Adds up the flows that `wanted` accepts.
     #[must_use]
     pub fn sum(&self, wanted: impl Fn(&Flow) -> bool) -> Bytes {
         let mut sum = Bytes::default();
@@ -191,7 +191,7 @@ impl Trace {
     }
 }
 
-/// Method and path, if the packet requests a file.
+/// Returns method and path, if the packet requests a file.
 fn file_request(flow: &Flow, payload: &[u8]) -> Option<(&'static str, String)> {
     match flow.protocol {
         Protocol::Udp if flow.destination_port == TFTP_PORT => Some(("RRQ", tftp_request(payload)?)),
