@@ -52,7 +52,7 @@ fn drain(core: &mut Core) -> Done {
         match core.poll_output() {
             Output::Send { packet, .. } => done.reply = Some(packet),
             Output::Replicate(records) => done.records.extend(records),
-            Output::Event(_) | Output::Ask(_) => {}
+            Output::Event(_) | Output::ArpProbe(_) => {}
             Output::Deadline(_) => return done,
         }
     }

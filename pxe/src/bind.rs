@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, UdpSocket};
 
 pub use owner::PortOwner;
 
-/// Most connections that wait for `accept`: all machines of a switch that are powered on together.
+/// Listen backlog: enough for all machines of a switch that are powered on together.
 /// The kernel limits it to `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
 

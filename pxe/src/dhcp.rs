@@ -13,7 +13,7 @@
 //!
 //! All nodes act as one server: the hash of a client orders the live nodes and selects a slice of the pool, and leases
 //! are replicated and merged by logical counters ([`lease`]). Nodes with the same members and leases therefore decide
-//! alike, and only the first one answers at once. The program carries the records between the nodes.
+//! alike, and only the first in rank answers at once. The caller transports the records between the nodes.
 
 pub mod arp;
 pub mod class;

@@ -22,7 +22,7 @@ pub enum Service {
 /// Why a name is refused. Such names never reach [`BootFiles`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// The name could lead out of the boot files, or into a terminal or log that shows it.
+    /// The name could escape from the boot files, or inject control characters into a terminal or log.
     #[error("names with `..` components, backslashes or control characters are not served")]
     Unsafe,
     /// The bytes are not text.
@@ -58,7 +58,7 @@ pub fn content_type_of(name: &str) -> &'static str {
     }
 }
 
-/// A token that gives a client access to closed files. It never appears in a log.
+/// A token that gives a client access to restricted files. It never appears in a log.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Bearer(String);
 
@@ -106,7 +106,7 @@ pub enum FileError {
     /// No file of that name is served here.
     #[error("no such file")]
     NotFound,
-    /// The file is closed to this client; the reason, and what to do.
+    /// This client may not read the file. Contains the reason and the remedy.
     #[error("{0}")]
     Forbidden(String),
     /// The file exists, but this node does not hold these bytes; other nodes may.
@@ -134,7 +134,7 @@ pub enum Slice {
         /// Byte range within the file.
         range: Range<u64>,
     },
-    /// Bytes that arrive while they are served: all of the range, or the answer is cut short.
+    /// Bytes that arrive while they are served. If the stream ends before the range does, the answer is cut short.
     Stream(Box<dyn AsyncRead + Send + Unpin>),
 }
 

@@ -5,7 +5,7 @@
 //! [`BootFiles::open`](crate::files::BootFiles::open) (find the file or generate the page), [`answer`] (status and
 //! head), `downloads.rs` and `turns.rs` (when it may be sent), `body.rs` and `wire.rs` (send).
 //!
-//! Statuses that peers distinguish: 403 closed to this client, 404 no such file, 409 this node does not hold these
+//! Statuses that peers distinguish: 403 access denied, 404 no such file, 409 this node does not hold these
 //! bytes (ask another node), 503 this node is at a limit.
 
 pub mod answer;
@@ -36,20 +36,20 @@ pub use wire::{ByteStream, Wrapper};
 
 use crate::service_event::EventSink;
 
-/// Connections served at once. An idle one costs about 3 KiB, one that sends has the kernel's socket buffer (up to 4
-/// MiB) besides; a thousand peers and clients are more than one link feeds.
+/// Connections served at once. An idle one costs about 3 KiB; an active one also has a kernel socket buffer of up to
+/// 4 MiB. A thousand peers and clients are more than one link can feed.
 pub const MAX_CONNECTIONS: usize = 1024;
 /// Longest time between two requests. Firmware keeps its connection for all files of a boot, a peer for all runs.
 pub const IDLE: Duration = Duration::from_secs(75);
 /// Longest time from a head's first byte to its last: heads fit in one packet.
 pub const HEAD_DEADLINE: Duration = Duration::from_secs(10);
-/// Longest time in which a client takes no byte at all: firmware that writes to slow memory pauses for some seconds.
+/// Timeout for a client that accepts no data: firmware that writes to slow memory pauses for some seconds.
 pub const STALL: Duration = Duration::from_secs(30);
-/// Longest time in which a stream yields no byte.
+/// Timeout for a stream that yields no data.
 pub const SOURCE_STALL: Duration = Duration::from_secs(20);
 /// How long answers may continue after the service is stopped: a 30 MB initramfs at 10 Mbit/s.
 pub const DRAIN: Duration = Duration::from_secs(30);
-/// `Retry-After` of a busy node, in seconds: about what a kernel takes on a gigabit link.
+/// `Retry-After` of a busy node, in seconds: about the download time of a kernel on a gigabit link.
 pub const RETRY_AFTER: u32 = 2;
 
 /// Large downloads at once: on a gigabit link each of eight is still as fast as firmware can take it, and the first
@@ -62,7 +62,7 @@ pub struct HttpConfig {
     /// Connections at once. Above it, the client with the most connections loses one to a new client.
     pub max_connections: usize,
     /// Answers of at least [`LARGE_DOWNLOAD`] bytes at once; `None` for no limit.
-    /// Further clients wait as long as their query says (`?wait=SECONDS`, at most [`LONGEST_WAIT`]), then get a 503.
+    /// Further clients wait as long as they request (`?wait=SECONDS`, at most [`LONGEST_WAIT`]), then get a 503.
     pub max_downloads: Option<usize>,
     /// Limits the bytes sent in all answers together, and in other services that share it; `None` for no limit.
     pub upload_limit: Option<Arc<UploadLimit>>,
@@ -70,7 +70,7 @@ pub struct HttpConfig {
     pub idle: Duration,
     /// Longest time for a head to arrive.
     pub head_deadline: Duration,
-    /// Longest time in which a client takes no byte.
+    /// Timeout for a client that accepts no data.
     pub stall: Duration,
     /// A layer between TCP and HTTP, such as TLS.
     pub wrapper: Option<Arc<dyn Wrapper>>,

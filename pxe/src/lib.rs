@@ -7,10 +7,10 @@ pub mod bind;
 #[cfg(test)]
 mod damage;
 pub mod dhcp;
-mod ending;
 pub mod files;
 pub mod http;
-mod places;
 pub mod ra;
 pub mod service_event;
+mod shutdown;
+mod slots;
 pub mod tftp;

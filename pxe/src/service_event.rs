@@ -33,7 +33,7 @@ pub struct Finished {
 pub enum Outcome {
     /// The whole range was sent.
     Complete,
-    /// The client wanted the size only (TFTP: ERROR after the OACK). Every boot of EDK2 begins so.
+    /// The client wanted only the size (TFTP: ERROR after the OACK). EDK2 does this at every boot.
     Probe,
     /// The client left before the end.
     ClientLeft(String),

@@ -4,7 +4,7 @@
 //! [`BootFiles::open`](crate::files::BootFiles::open) (find the file), [`negotiate`] (options), `reader.rs` (make
 //! packets), [`sender`] (which block when) and `wire.rs` (send).
 //!
-//! Real firmware behaves in these ways: EDK2 requests the size and aborts with ERROR 8, then reads the file. Most
+//! Quirks of real firmware: EDK2 requests the size and aborts with ERROR 8, then reads the file. Most
 //! clients use a new port for each file, some old ROMs a fixed one. Some never acknowledge the last block. An option
 //! that they did not request breaks them. Names have leading slashes and trailing `0xff`.
 
@@ -37,13 +37,13 @@ pub const MAX_TRANSFERS: usize = 256;
 /// receive buffer of a small client.
 pub const MAX_WINDOWSIZE: u16 = 64;
 
-/// How long transfers may continue after the service is stopped: a loader takes less.
+/// How long transfers may continue after the service is stopped: enough to finish sending a loader.
 pub const DRAIN: Duration = Duration::from_secs(10);
 
 /// Settings of the service.
 #[derive(Clone)]
 pub struct TftpConfig {
-    /// Transfers at once. Above it, a new client takes over an unanswered transfer, or one of the client with the most.
+    /// Transfers at once. Above it, a new request evicts an unanswered transfer, or one of the client with the most.
     pub max_transfers: usize,
     /// Pass a whole window to the kernel at once (`UDP_SEGMENT`). A capture on this machine shows it as one packet.
     pub segmentation_offload: bool,

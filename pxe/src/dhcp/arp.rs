@@ -1,7 +1,7 @@
 //! Finds out by ARP whether an address is in use on the link (RFC 5227).
 //!
-//! A node that chooses its own address waits for the answer ([`probe`]). Offers do not wait: the node asks for the
-//! addresses of the pool in the background ([`ask`]).
+//! A node that chooses its own address waits for the answer ([`probe`]). Offers do not wait: the node probes the
+//! addresses of the pool in the background ([`send_probe`]).
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -17,7 +17,7 @@ pub const PROBES: u32 = 3;
 /// Total time of [`probe`]. On one switch an answer takes less than a millisecond.
 pub const PROBE_TIME: Duration = Duration::from_millis(600);
 
-/// An ARP packet for IPv4 over Ethernet (RFC 826).
+/// Length of an ARP packet for IPv4 over Ethernet (RFC 826).
 const LENGTH: usize = 28;
 const REQUEST: u16 = 1;
 const BROADCAST_MAC: [u8; 6] = [0xff; 6];
@@ -60,13 +60,13 @@ pub async fn probe(interface: &Interface, address: Ipv4Addr, within: Duration) -
 }
 
 /// Sends one ARP probe for `address`. Answers arrive at the same socket.
-pub(super) fn ask(socket: &PacketSocket, own: [u8; 6], address: Ipv4Addr) -> io::Result<()> {
+pub(super) fn send_probe(socket: &PacketSocket, own: [u8; 6], address: Ipv4Addr) -> io::Result<()> {
     socket.send(BROADCAST_MAC, &Arp::probe(own, address))
 }
 
 /// Returns the IPv4 and Ethernet address of the sender of an ARP packet; `None` for probes, whose sender has no IPv4
 /// address yet, and for this host's own packets.
-pub(super) fn user(packet: &[u8], own: [u8; 6]) -> Option<(Ipv4Addr, [u8; 6])> {
+pub(super) fn sender(packet: &[u8], own: [u8; 6]) -> Option<(Ipv4Addr, [u8; 6])> {
     let arp = Arp::parse(packet)?;
     (!arp.sender.is_unspecified() && arp.sender_mac != own).then_some((arp.sender, arp.sender_mac))
 }
@@ -129,10 +129,10 @@ mod tests {
     #[test]
     fn a_probe_does_not_mark_an_address_as_used() {
         let mut reply = Arp::probe([2, 0, 0, 0, 0, 7], Ipv4Addr::new(10, 0, 0, 1));
-        assert_eq!(user(&reply, OWN), None);
+        assert_eq!(sender(&reply, OWN), None);
         reply[14..18].copy_from_slice(&ADDRESS.octets());
-        assert_eq!(user(&reply, OWN), Some((ADDRESS, [2, 0, 0, 0, 0, 7])));
-        assert_eq!(user(&reply, [2, 0, 0, 0, 0, 7]), None);
+        assert_eq!(sender(&reply, OWN), Some((ADDRESS, [2, 0, 0, 0, 0, 7])));
+        assert_eq!(sender(&reply, [2, 0, 0, 0, 0, 7]), None);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Classifies the sender of a packet: firmware, iPXE, Raspberry Pi, or operating system.
 //!
-//! Reads vendor class, user class, architecture and iPXE options. What each class is answered is decided by
-//! [`super::loader`]'s table and the core.
+//! Reads vendor class, user class, architecture and iPXE options. The table in [`super::loader`] and the core decide
+//! which reply each class gets.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,7 +11,7 @@ use super::identity::{ClientIdentity, MachineId};
 pub use super::packet::Architecture;
 use super::packet::{IPXE_OPTIONS, OptionCode, Packet, sub_option};
 
-/// What an architecture (option 93, RFC 4578 §2.1) says of the firmware.
+/// The type of firmware that an architecture code implies (option 93, RFC 4578 §2.1).
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Firmware {
     Bios,
@@ -64,7 +64,7 @@ pub enum ClientClass {
         /// The architecture that it sends.
         arch: Architecture,
     },
-    /// An operating system or an appliance, which does not boot.
+    /// An operating system or an appliance: a client that needs no boot file.
     Plain,
 }
 
@@ -134,7 +134,7 @@ pub struct Client {
     pub key: ClientKey,
     /// The client id that it sends; empty if none.
     pub id: Vec<u8>,
-    /// The UUID of its machine, if it sends one of its own.
+    /// The UUID of its machine, unless that is missing or a placeholder.
     pub machine: Option<MachineId>,
     /// Its kind.
     pub class: ClientClass,
@@ -162,7 +162,7 @@ fn classify(packet: &Packet, key: &ClientKey) -> ClientClass {
     let http_client = vendor_class.starts_with(b"HTTPClient");
     let archs = packet.option(OptionCode::ClientSystemArchitecture).unwrap_or_default().as_chunks::<2>().0;
     let boots = http_client || vendor_class.starts_with(b"PXEClient") || !archs.is_empty();
-    // Firmware may list several architectures; the first known one counts.
+    // Firmware may list several architectures; use the first known one.
     let mut archs = archs.iter().map(|&pair| Architecture(u16::from_be_bytes(pair)));
     let first = archs.next();
     let known = first.into_iter().chain(archs).find(|arch| Firmware::of(*arch) != Firmware::Other);
@@ -197,7 +197,7 @@ fn arch_of_vendor_class(vendor_class: &[u8]) -> Option<Architecture> {
     parts.nth(1)?.parse().ok().map(Architecture)
 }
 
-/// Whether iPXE says that it runs under UEFI (option 175, sub-option 36); `None` for clients other than iPXE. User
+/// Whether iPXE runs under UEFI (option 175, sub-option 36); `None` for clients other than iPXE. User
 /// class and option 175 identify iPXE; its vendor class is that of the firmware.
 fn ipxe_under_uefi(packet: &Packet) -> Option<bool> {
     match packet.option(IPXE_OPTIONS) {

@@ -37,7 +37,8 @@ impl ClientKey {
 
     /// Identifies the client of a packet; `None` if the packet has neither a hardware address nor a client id.
     ///
-    /// An address of zeros or ones is none: all cards whose memory is blank send it, and they must not share a lease.
+    /// Ignores an address of all zeros or all ones: every card with a blank EEPROM sends it, and they must not share a
+    /// lease.
     #[must_use]
     pub fn of(packet: &Packet) -> Option<Self> {
         let address = packet.chaddr();
@@ -108,7 +109,7 @@ impl PartialOrd for ClientKey {
     }
 }
 
-/// Hashes in one step. A derived hash would take four, and each packet needs several lookups.
+/// Hashes with one `write`. A derived hash would need four, and each packet causes several lookups.
 impl Hash for ClientKey {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let mut bytes = [self.length; 2 + MAX_HARDWARE_ADDRESS];

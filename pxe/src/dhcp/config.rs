@@ -20,13 +20,13 @@ pub use super::subnet::{Network, Subnet};
 /// How this node takes part in DHCP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mode {
-    /// Gives addresses and boot files. No other DHCP server may be on the link.
+    /// Serves addresses and boot files. No other DHCP server may be on the link.
     #[default]
     Full,
     /// Full until another DHCP server is found on the link, at the start or later; from then on a proxy.
     /// A proxy from the start if this node's address lies outside of the link's subnet.
     Auto,
-    /// Gives boot files only, next to another DHCP server (PXE 2.1 §2.2, ports 67 and 4011).
+    /// Serves only boot files, next to another DHCP server (PXE 2.1 §2.2, ports 67 and 4011).
     Proxy,
     /// Answers no client, but keeps the replicated leases.
     Off,
@@ -53,7 +53,7 @@ pub struct Config {
     pub mode: Mode,
     /// This node's address on the link: the server id, and the address of TFTP and HTTP.
     pub server: Ipv4Addr,
-    /// Hardware address of the interface that holds it.
+    /// Hardware address of this node's interface on the link.
     pub own: ClientKey,
     /// Port of this node's HTTP service.
     pub http_port: u16,
@@ -67,13 +67,13 @@ pub struct Config {
     pub times: LeaseTimes,
     /// How long each rank waits for the one before it.
     pub step: Duration,
-    /// How proxy offers are written.
+    /// How proxy offers name the boot file.
     pub proxy_style: ProxyStyle,
     /// The fabric of this node.
     pub fabric: FabricId,
     /// Whether clients without a reservation or lease are answered. Of two fabrics on one link, one should answer them.
     pub answer_unknown: bool,
-    /// Whether ARP requests look for addresses in foreign use.
+    /// Whether to probe the pool by ARP for addresses that unknown hosts use.
     pub sweep: bool,
 }
 
@@ -101,7 +101,7 @@ impl Config {
 
 /// A subnet with its pool.
 #[derive(Debug, Clone)]
-pub struct Served {
+pub struct ServedSubnet {
     /// The operator's values.
     pub subnet: Subnet,
     /// The addresses for clients.
@@ -112,7 +112,7 @@ pub struct Served {
 #[derive(Debug, Clone)]
 pub struct Settings {
     pub(super) config: Config,
-    pub(super) subnets: Vec<Served>,
+    pub(super) subnets: Vec<ServedSubnet>,
     /// This node's address as text, for `sname` and option 66.
     pub(super) server_name: String,
     reservations: Reservations,
@@ -122,10 +122,10 @@ impl Settings {
     /// Checks a configuration.
     ///
     /// # Errors
-    /// [`ConfigError`] says what to change.
+    /// [`ConfigError`] if the configuration is inconsistent.
     pub fn new(config: Config) -> Result<Self, ConfigError> {
         let subnets: Vec<_> =
-            config.subnets.iter().map(|s| Served { subnet: s.clone(), pool: Pool::new(s) }).collect();
+            config.subnets.iter().map(|s| ServedSubnet { subnet: s.clone(), pool: Pool::new(s) }).collect();
         let link = config.subnets.first().ok_or(ConfigError::NoSubnet)?;
         if config.mode == Mode::Full && !link.network.contains(config.server) {
             let (address, prefix) = (link.network.address(), link.network.prefix());
@@ -140,10 +140,10 @@ impl Settings {
         Ok(Self { config, subnets, server_name, reservations })
     }
 
-    /// Finds the subnet of the client that sent a packet: the link's own, or behind a relay the one that the relay
-    /// selects, else the one that names the relay, else the one that holds the relay's address.
+    /// Finds the subnet of the client that sent a packet. Without a relay it is the link's own. Otherwise it is the one
+    /// in the relay's link selection, else the one that lists the relay, else the one with the relay's address.
     #[must_use]
-    pub fn subnet_for(&self, packet: &Packet) -> Option<&Served> {
+    pub fn subnet_for(&self, packet: &Packet) -> Option<&ServedSubnet> {
         let relay = packet.giaddr;
         if relay.is_unspecified() {
             return self.subnets.first();
@@ -155,13 +155,13 @@ impl Settings {
         named.or_else(|| self.subnet_of(relay))
     }
 
-    /// Finds the subnet that holds an address.
+    /// Finds the subnet that contains an address.
     #[must_use]
-    pub fn subnet_of(&self, address: Ipv4Addr) -> Option<&Served> {
+    pub fn subnet_of(&self, address: Ipv4Addr) -> Option<&ServedSubnet> {
         self.subnets.iter().find(|served| served.subnet.network.contains(address))
     }
 
-    /// Whether this node's address lies in the link's subnet. Otherwise it cannot give addresses there.
+    /// Whether this node's address lies in the link's subnet. Otherwise it cannot assign addresses there.
     #[must_use]
     pub fn is_on_its_subnet(&self) -> bool {
         self.subnets.first().is_some_and(|served| served.subnet.network.contains(self.config.server))
@@ -180,8 +180,8 @@ impl Settings {
             && self.reservation(client).is_none_or(|own| own.address != Some(address))
     }
 
-    /// Whether a client may get `address`: it is in a pool or reserved for this client, and belongs to no router, no
-    /// DNS server, no other client's reservation and not to this node.
+    /// Whether a client may get `address`: it must be in a pool or reserved for this client, and must not belong to a
+    /// router, a DNS server, another client's reservation or this node.
     #[must_use]
     pub fn allows(&self, client: &ClientIdentity<'_>, address: Ipv4Addr) -> bool {
         let Some(served) = self.subnet_of(address) else { return false };

@@ -11,7 +11,7 @@ pub enum ConfigError {
     #[error("a prefix of {0} bits cannot be served: use 8 to 30")]
     Prefix(u8),
     /// There is no subnet.
-    #[error("no subnet is configured: name at least the one of the interface")]
+    #[error("no subnet is configured: configure at least the interface's subnet")]
     NoSubnet,
     /// The server's address is outside of the link's subnet.
     #[error(
@@ -28,8 +28,8 @@ pub enum ConfigError {
     /// Two subnets overlap.
     #[error("the subnets {0} and {1} overlap")]
     Overlap(Ipv4Addr, Ipv4Addr),
-    /// A subnet's ranges hold no host address.
-    #[error("the pool of {0} holds no address: widen its ranges")]
+    /// A subnet's ranges contain no host address.
+    #[error("the pool of {0} is empty: widen its ranges")]
     EmptyPool(Ipv4Addr),
     /// A reservation cannot be used.
     #[error("the address {address} reserved for {client} {why}")]

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use super::class::Client;
 use super::client::ClientKey;
-use super::config::{Config, ConfigError, Mode, Network, Served, Settings};
+use super::config::{Config, ConfigError, Mode, Network, ServedSubnet, Settings};
 use super::event::{BootEvent, Counters, ServiceState};
 use super::lease::{Holder, Lease, LeaseRecord};
 use super::packet::{BOOT_REQUEST, MessageType, OptionCode, Packet, PacketError};
@@ -41,9 +41,9 @@ use sweep::Sweep;
 pub use configure::LeasedClient;
 pub use site::LISTEN_TIME;
 
-/// Records in one [`Output::Replicate`]: a record has at most 100 bytes, and a message of the swarm 32 KiB.
+/// Most records in one [`Output::Replicate`]: a record has at most 100 bytes, and a message of the swarm 32 KiB.
 pub const MAX_BATCH: usize = 256;
-/// How long an address in foreign use is not offered, unless its use is reported again.
+/// How long an address that an unknown host uses is not offered, unless its use is reported again.
 pub const TAKEN_HOLD: Duration = Duration::from_secs(600);
 /// How long the address of a node that left stays reserved for it: it may be restarting, or have lost its link.
 pub const MEMBER_GRACE: Duration = Duration::from_secs(120);
@@ -84,7 +84,7 @@ pub enum Output {
         from_port: u16,
     },
     /// Send an ARP request for this address. Pass an answer to [`Core::address_taken`].
-    Ask(Ipv4Addr),
+    ArpProbe(Ipv4Addr),
     /// Send these leases to all other nodes at once.
     Replicate(Vec<LeaseRecord>),
     /// Report this to the operator.
@@ -103,7 +103,7 @@ pub struct Core {
     counter: u64,
     /// Live members in order, this node included.
     members: Vec<MemberId>,
-    /// The first members of each bucket, by the network of the subnet.
+    /// The top-ranked members of each bucket, for each subnet.
     rankings: BTreeMap<Network, Ranking>,
     standby: Standby,
     seen: SeenReplies,
@@ -239,8 +239,8 @@ impl Core {
         let rank = self.rank(&request);
         let answered = self.answered_just_now(&request);
         if rank == 0 {
-            // Another node stood in, because this one was too busy to be first. A server outside of the fabric is no
-            // reason to stay silent.
+            // A standby has answered already, because this node was too slow. A reply from a server outside of the
+            // fabric is no reason to stay silent.
             if answered == Some(Server::Node) && request.packet.message_type == MessageType::Discover {
                 return;
             }
@@ -260,7 +260,7 @@ impl Core {
     }
 
     /// Holds a request until it is known whether the link has another DHCP server.
-    /// Requests that name this node are answered.
+    /// Requests that name this node as their server are answered at once.
     fn hold(&mut self, until: Time, request: Request) {
         if request.names_server(self.settings.config.server) {
             let plan = self.decide_without_rank(&request).unwrap_or(decide::Plan::Silent);
@@ -291,18 +291,18 @@ impl Core {
         self.rank_in(self.settings.subnet_for(&request.packet), &request.key())
     }
 
-    fn rank_in(&self, served: Option<&Served>, key: &ClientKey) -> usize {
+    fn rank_in(&self, served: Option<&ServedSubnet>, key: &ClientKey) -> usize {
         let Some(served) = served else { return 0 };
         self.ranking(served).rank_of(served.pool.buckets().of(key), self.me)
     }
 
-    fn ranking(&self, served: &Served) -> &Ranking {
+    fn ranking(&self, served: &ServedSubnet) -> &Ranking {
         static NONE: Ranking = Ranking::none();
         self.rankings.get(&served.subnet.network).unwrap_or(&NONE)
     }
 
-    /// Handles a reply that another server sent on the link: the client is answered, and holds the address that it
-    /// names.
+    /// Handles a reply that another server sent on the link: records that the client has been answered, and which
+    /// address it got.
     ///
     /// # Errors
     /// [`PacketError`] if the bytes are not a DHCP packet; they are ignored then.
@@ -362,7 +362,7 @@ impl Core {
     #[must_use]
     pub fn state(&self, now: Time) -> ServiceState {
         let link = self.settings.subnets.first();
-        let held = |served: &Served| {
+        let held = |served: &ServedSubnet| {
             let live = self.table.iter().filter(|lease| lease.is_live(now));
             let addresses: BTreeSet<_> =
                 live.map(|lease| lease.address).filter(|address| served.pool.contains(*address)).collect();

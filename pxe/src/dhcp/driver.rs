@@ -80,7 +80,7 @@ pub enum DriverError {
 #[error("the DHCP service has ended")]
 pub struct Stopped;
 
-/// A call of the core, which the task makes with the current time.
+/// A closure that the task calls with the core and the current time.
 type Command = Box<dyn FnOnce(&mut Core, Time) + Send>;
 
 /// The running service. Dropping it stops the task without waiting.
@@ -104,7 +104,7 @@ pub type BootEvents = broadcast::Receiver<BootEvent>;
 /// than [`EVENTS`] behind loses the oldest events.
 ///
 /// # Errors
-/// [`DriverError`] says what to change.
+/// [`DriverError`] if the interface, the configuration or a socket cannot be used.
 pub fn start(
     interface: &str,
     config: Config,
@@ -131,7 +131,7 @@ pub fn start(
 }
 
 impl DhcpHandle {
-    /// Sets the live members; this node always counts.
+    /// Sets the live members; this node is always included.
     ///
     /// # Errors
     /// [`Stopped`].
@@ -163,7 +163,7 @@ impl DhcpHandle {
         self.ask(|core, now| core.state(now)).await
     }
 
-    /// Applies other settings, see [`Core::configure`].
+    /// Applies new settings, see [`Core::configure`].
     ///
     /// # Errors
     /// [`Stopped`]; [`ConfigError`] if they contradict themselves, and nothing is changed then.

@@ -30,7 +30,7 @@ pub enum Stage {
     Release,
     /// A client that has an address asked for options.
     Inform,
-    /// This node offered a boot file next to another server's address.
+    /// This node offered a boot file; another server provides the address.
     ProxyOffer,
     /// This node named a boot file on port 4011.
     ProxyAck,
@@ -46,7 +46,7 @@ pub enum Stage {
     OtherServer,
     /// Another fabric is on the link.
     OtherFabric,
-    /// Another DHCP server was found, and this node gives only boot files from now on.
+    /// Another DHCP server was found, and this node serves only boot files from now on.
     Yielded,
     /// An unknown host uses an address of the pool.
     Foreign,
@@ -55,7 +55,7 @@ pub enum Stage {
 /// Explains [`Stage::Yielded`].
 #[must_use]
 pub fn yielded_reason(server: Ipv4Addr) -> String {
-    format!("the DHCP server {server} gives the addresses, this node only boot files")
+    format!("the DHCP server {server} assigns the addresses; this node serves only boot files")
 }
 
 /// One stage of one client's boot.
@@ -121,13 +121,13 @@ pub struct Counters {
 /// The state of the service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ServiceState {
-    /// Full, proxy or off.
+    /// The effective mode: full, proxy or off.
     pub acting: Mode,
-    /// The other DHCP server because of which a node in mode auto became a proxy.
+    /// The DHCP server that made this node, in mode auto, switch to proxy.
     pub yielded_to: Option<Ipv4Addr>,
     /// Addresses in the pool of the link's subnet.
     pub pool_size: u32,
-    /// Those that are offered, leased, or in use by unknown hosts.
+    /// Addresses in that pool that are offered, leased, or in use by unknown hosts.
     pub pool_held: u32,
     /// Counts since the start.
     pub counters: Counters,

@@ -64,7 +64,7 @@ pub async fn find_server(
     }
 }
 
-/// Reads the replies that wait; returns the first that offers an address in transaction `xid`.
+/// Reads the queued replies; returns the first that offers an address in transaction `xid`.
 fn next_offer(replies: &PacketSocket, xid: u32) -> Option<ServerOffer> {
     let mut buffer = [0; 1500];
     while let Ok(frame) = replies.try_receive(&mut buffer) {

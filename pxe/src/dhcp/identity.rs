@@ -51,9 +51,7 @@ pub enum BadMachineId {
     #[error("not a UUID: write it as `dmidecode -s system-uuid` does, 4c4c4544-0042-4d10-8056-b4c04f4d3732")]
     Format,
     /// The firmware has a placeholder in place of a UUID.
-    #[error(
-        "the UUID of many machines, whose makers never set one: name this machine by its hardware address"
-    )]
+    #[error("a placeholder UUID that many machines share: identify this machine by its hardware address")]
     Shared,
 }
 
@@ -117,7 +115,7 @@ impl fmt::Display for ClientMatch {
     }
 }
 
-/// Everything that a client says of its identity.
+/// The identifiers that a client sends.
 #[derive(Debug, Clone, Copy)]
 pub struct ClientIdentity<'a> {
     /// The hardware address.

@@ -1,9 +1,9 @@
-//! Leases, their records for other nodes, and the order that decides which record counts.
+//! Leases, their records for other nodes, and the order that decides which record wins.
 //!
 //! Each node keeps one lease per holder. Every change has a [`Version`]: a logical counter later than all counters that
-//! its author has seen, and the author. Of two leases of one holder the later version counts, so that merging is
+//! its author has seen, and the author. Of two leases of one holder the later version wins, so that merging is
 //! commutative, associative and idempotent, and needs no wall clock. If two holders have one address, both leases stay,
-//! and [`Lease::claim`] decides on every node alike who keeps the address.
+//! and [`Lease::claim`] decides who keeps the address, with the same result on every node.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -27,7 +27,7 @@ pub struct LeaseTimes {
     pub boot: Duration,
     /// Lease time of an operating system.
     pub plain: Duration,
-    /// How long an offer is held: EDK2 collects offers for 4 s before it asks.
+    /// How long an offer is held: EDK2 collects offers for 4 s before it sends a REQUEST.
     pub offer: Duration,
 }
 
@@ -89,8 +89,8 @@ pub struct Version {
     pub author: MemberId,
 }
 
-/// Compares two logical counters as serial numbers (RFC 1982): the later one is less than half of all numbers ahead. So
-/// there is always a later one, and no false record can end the changes of a lease.
+/// Compares two logical counters as serial numbers (RFC 1982): the later one is ahead by less than half the range.
+/// Every counter therefore has a later one, and a forged record cannot block further changes of a lease.
 #[must_use]
 pub fn compare_counters(one: u64, other: u64) -> Ordering {
     one.wrapping_sub(other).cast_signed().cmp(&0)
@@ -141,7 +141,7 @@ impl Lease {
         (state, self.since, self.holder)
     }
 
-    /// Orders leases of one holder; the greatest counts. State and address decide only between records with the same
+    /// Orders leases of one holder; the greatest wins. State and address decide only between records with the same
     /// version: a node that restarts may use a counter twice.
     #[must_use]
     pub fn compare(&self, other: &Self) -> Ordering {

@@ -18,7 +18,7 @@ pub const MAX_PACKET: usize = 9000;
 pub const HEADER: usize = 240;
 /// Option 175: iPXE's encapsulated options. It has no name in the registry.
 pub const IPXE_OPTIONS: OptionCode = OptionCode::Unknown(175);
-/// Longest client id, machine id and relay information: replies return them whole, and a reply must fit one frame.
+/// Longest client id, machine id and relay information: replies echo them in full, and a reply must fit one frame.
 pub const MAX_ECHOED_OPTION: usize = 255;
 
 /// `op` of packets from clients (RFC 2131 §2).
@@ -44,7 +44,7 @@ pub enum PacketError {
     /// Option 53 is missing or empty: BOOTP.
     #[error("the message type (option 53) is missing")]
     NoMessageType,
-    /// An option that replies return is longer than [`MAX_ECHOED_OPTION`].
+    /// An option that replies echo is longer than [`MAX_ECHOED_OPTION`].
     #[error("option {0} is longer than 255 bytes")]
     LongOption(u8),
 }
@@ -187,7 +187,7 @@ struct Options {
     spans: Vec<Span>,
 }
 
-/// The place of a value: in the packet while it is decoded, then in [`Options::values`].
+/// The position of a value: in the packet while it is decoded, then in [`Options::values`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Span {
     code: u8,

@@ -126,10 +126,10 @@ const IF_ANY_BIT: u32 = libc::BPF_JMP | libc::BPF_JSET | libc::BPF_K;
 const RETURN: u32 = libc::BPF_RET | libc::BPF_K;
 const WHOLE_FRAME: u32 = 0xffff;
 const IF_GREATER: u32 = libc::BPF_JMP | libc::BPF_JGT | libc::BPF_K;
-/// Loads whom a frame is for: 0 this host, 1 all hosts, 2 a group, 3 another host, 4 a frame that this host sent.
+/// Loads the packet type: 0 this host, 1 broadcast, 2 multicast, 3 another host, 4 outgoing.
 ///
 /// On a trunk port the kernel marks frames of VLANs that this host is not in as type 3. They must be dropped: DHCP
-/// servers and addresses of another VLAN are none of this link.
+/// servers and addresses of another VLAN do not belong to this link.
 const LOAD_PACKET_TYPE: SockFilter = op(LOAD_WORD, 0, 0, (libc::SKF_AD_OFF + libc::SKF_AD_PKTTYPE) as u32);
 const GROUP: u32 = libc::PACKET_MULTICAST as u32;
 
@@ -195,7 +195,7 @@ fn link_address(index: u32, protocol: u16, mac: [u8; 6]) -> io::Result<LinkAddr>
     address.ok_or_else(|| io::Error::other("no link-layer address"))
 }
 
-/// Receives frames to an Ethernet multicast address.
+/// Joins an Ethernet multicast group.
 #[expect(unsafe_code, reason = "neither nix nor socket2 sets PACKET_ADD_MEMBERSHIP")]
 fn join(socket: &Socket, index: u32, [a, b, c, d, e, f]: [u8; 6]) -> io::Result<()> {
     let request = libc::packet_mreq {

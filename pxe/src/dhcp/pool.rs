@@ -1,7 +1,7 @@
 //! The addresses of a subnet, and the order in which they are tried for a client.
 //!
-//! The pool is divided into one slice per bucket. The search for a client starts in the slice of its bucket, at a place
-//! that its hash determines, goes round that slice and then through the others. It visits each address once, so it
+//! The pool is divided into one slice per bucket. The search for a client starts in the slice of its bucket, at an
+//! offset given by its hash, wraps around that slice and then visits the others. It visits each address once, so it
 //! fails only when no address is free. The lease table knows which addresses are taken.
 
 use std::collections::BTreeSet;

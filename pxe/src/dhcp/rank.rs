@@ -83,7 +83,7 @@ impl Buckets {
         Self(u16::try_from(wanted).unwrap_or(MAX_BUCKETS).clamp(1, MAX_BUCKETS))
     }
 
-    /// Their number: 1 to [`MAX_BUCKETS`].
+    /// Returns the number of buckets: 1 to [`MAX_BUCKETS`].
     #[must_use]
     pub const fn count(self) -> u16 {
         self.0
@@ -97,15 +97,15 @@ impl Buckets {
     }
 }
 
-/// Members remembered for each bucket. Those of a higher rank are alike: they wait for as many others to fail.
+/// Number of members ranked in each bucket. All further members share the last rank, and wait equally long.
 pub const MAX_RANKED: usize = 13;
 
-/// The members of the first ranks in each bucket.
+/// The top-ranked members of each bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ranking(Vec<Vec<(u64, MemberId)>>);
 
 impl Ranking {
-    /// No members.
+    /// Returns a ranking without members.
     #[must_use]
     pub const fn none() -> Self {
         Self(Vec::new())
@@ -119,8 +119,8 @@ impl Ranking {
         ranking
     }
 
-    /// Applies a change of the members; both lists are in order. A member that joins costs one hash for each bucket, one
-    /// that leaves a search in the few buckets where it had one of the first ranks.
+    /// Applies a change of the members; both lists must be sorted. A member that joins costs one hash per bucket.
+    /// One that leaves causes a new ranking of the few buckets in which it was ranked.
     pub fn update(&mut self, old: &[MemberId], new: &[MemberId]) {
         let without = |list: &[MemberId], other: &[MemberId]| -> Vec<MemberId> {
             list.iter().filter(|member| other.binary_search(member).is_err()).copied().collect()

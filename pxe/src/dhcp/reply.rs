@@ -17,7 +17,7 @@ use super::packet::{BOOT_REPLY, IPXE_OPTIONS, MessageType, OptionCode, Packet};
 const MIN_REPLY: usize = 300;
 /// Longest reply to a client that names no limit: a datagram of 576 bytes without IP and UDP headers (RFC 2131 §2).
 const DEFAULT_LIMIT: usize = 576 - IP_UDP_HEADERS;
-/// Longest reply to any client: one Ethernet frame. EDK2 says that it takes 65280 bytes.
+/// Longest reply to any client: one Ethernet frame, although EDK2 announces a limit of 65280 bytes.
 const MAX_LIMIT: usize = 1500 - IP_UDP_HEADERS;
 const IP_UDP_HEADERS: usize = 28;
 /// Marks the end of the options.
@@ -134,7 +134,7 @@ fn put_text<const WIDTH: usize>(bytes: &mut Vec<u8>, text: &[u8]) {
 /// Appends options to a reply. Inlining saves calls of `memcpy`, which musl runs slowly for a few bytes.
 struct Options<'a> {
     bytes: &'a mut Vec<u8>,
-    /// The places of options that are left out if the reply gets too long.
+    /// The byte ranges of options that are left out if the reply gets too long.
     optional: Vec<Range<usize>>,
 }
 
@@ -206,7 +206,7 @@ fn push_all(
             push_proxy(options, settings, client);
         }
     }
-    // The machine id (RFC 4578 §2.3) and the client id (RFC 6842) are returned.
+    // Echo the machine id (RFC 4578 §2.3) and the client id (RFC 6842).
     let machine = packet.option(OptionCode::ClientMachineIdentifier).filter(|_| client.class.boots());
     let client_id = packet.option(OptionCode::ClientIdentifier);
     for (code, value) in

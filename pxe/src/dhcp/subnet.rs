@@ -13,7 +13,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Returns the network of `prefix` bits that holds `address`.
+    /// Returns the network of `prefix` bits that contains `address`.
     ///
     /// # Errors
     /// [`ConfigError::Prefix`] unless the prefix is 8 to 30.

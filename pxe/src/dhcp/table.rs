@@ -61,7 +61,7 @@ pub struct Table {
     offers: Schedule,
     /// Leases whose addresses become stale when they expire, in that order.
     given: Schedule,
-    /// The lease of each node's own address. A node has one, so that it cannot take the pool.
+    /// The lease of each node's own address. Each node has only one, so that it cannot exhaust the pool.
     nodes: BTreeMap<MemberId, Holder>,
     usage: Vec<Usage>,
 }
@@ -158,7 +158,7 @@ impl Table {
     }
 
     /// Finds the offer that expires first and whose address `usable` accepts.
-    /// A full pool withdraws it, so that DISCOVERs alone cannot use up the pool.
+    /// It is withdrawn when the pool is full, so that DISCOVERs alone cannot use up the pool.
     #[must_use]
     pub fn oldest_offer(&self, now: Time, usable: impl Fn(Ipv4Addr) -> bool) -> Option<Lease> {
         let offers =
@@ -173,9 +173,9 @@ impl Table {
         expired.filter_map(|(_, holder)| self.leases.get(holder)).find(|lease| usable(lease.address)).copied()
     }
 
-    /// Merges a lease; the newer version of a holder's lease stays, and of a node's own addresses the newest. Of equal
-    /// versions the earlier expiry stays, because each record arrives late: otherwise records that nodes pass on would
-    /// prolong the lease.
+    /// Merges a lease. Keeps the newer version of a holder's lease, and only the newest of a node's own addresses.
+    /// For equal versions it keeps the earlier expiry: each record arrives with a delay, so records that nodes pass on
+    /// would otherwise prolong the lease.
     pub fn merge(&mut self, lease: Lease, now: Time) -> Merge {
         let known = self.leases.get(&lease.holder).copied();
         if let Some(known) = known {
@@ -321,7 +321,7 @@ impl Table {
         self.next_removal().map(|(at, _)| at)
     }
 
-    /// Returns the next lease to remove, and when. Only given addresses are remembered after they expire.
+    /// Returns the next lease to remove, and when. Only bound and member leases are kept after they expire.
     fn next_removal(&self) -> Option<(Time, &Holder)> {
         [(&self.offers, Duration::ZERO), (&self.ended, Duration::ZERO), (&self.given, STALE_KEEP)]
             .into_iter()

@@ -5,7 +5,7 @@
 use std::ops::Add;
 use std::time::Duration;
 
-/// A moment, as the time since the core's start. Two nodes cannot compare theirs.
+/// A moment, as the time since the core's start. Times of different nodes are not comparable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Time(Duration);
 

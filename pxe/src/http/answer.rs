@@ -1,7 +1,7 @@
 //! Chooses the answer to a request and encodes its head.
 //!
 //! Answers with content have a `Content-Length` and are never chunked, which several kinds of firmware cannot read. No
-//! header is ever empty, which makes OVMF hang.
+//! header is ever empty, because an empty one makes OVMF hang.
 
 use std::fmt::Write as _;
 use std::ops::Range;
@@ -91,7 +91,7 @@ impl Answer {
         }
     }
 
-    /// Answers with an error, which says what to do.
+    /// Answers with an error; `text` explains what to do.
     #[must_use]
     pub fn error(status: Status, text: &str) -> Self {
         Self {

@@ -1,8 +1,8 @@
 //! Sends an answer: its head, and its content in the cheapest way.
 //!
-//! Memory leaves in one vectored write with the head. A file leaves by `sendfile(2)` behind a head that waits for it
-//! (`MSG_MORE`, `TCP_CORK`), without a copy in this process. A stream passes through one buffer. Each wait for the
-//! client has a deadline. If the future is dropped, the connection must be closed.
+//! Content in memory is sent in one vectored write with the head. A file is sent by `sendfile(2)`, without a copy in
+//! this process, and the kernel holds the head back for it (`MSG_MORE`, `TCP_CORK`). A stream passes through one
+//! buffer. Each wait for the client has a deadline. If the future is dropped, the connection must be closed.
 
 use std::fs::File;
 use std::io;
@@ -22,8 +22,8 @@ use crate::files::Slice;
 /// Bytes offered to the socket in one call: about the size of its buffer.
 /// It also limits how long a call may wait for the disk.
 const STEP: usize = 2048 * 1024;
-/// Bytes after which the task yields, even if its client takes everything at once: some milliseconds.
-/// Each time, the runtime wakes another thread.
+/// Bytes after which the task yields, even if the socket never blocks: some milliseconds of sending.
+/// Each yield makes the runtime wake another thread.
 const YIELD_EVERY: usize = 16 * STEP;
 /// Buffer of a stream.
 const STREAM_BUFFER: usize = 64 * 1024;
@@ -33,11 +33,11 @@ const STREAM_BUFFER: usize = 64 * 1024;
 pub(super) enum SendError {
     #[error("{0}")]
     ClientLeft(io::Error),
-    #[error("took nothing for {} s", .0.as_secs())]
+    #[error("the client accepted no data for {} s", .0.as_secs())]
     Stalled(Duration),
     #[error("the source ended early")]
     Short,
-    #[error("the source gave nothing for {} s", SOURCE_STALL.as_secs())]
+    #[error("the source delivered no data for {} s", SOURCE_STALL.as_secs())]
     SourceStalled,
     #[error("cannot read: {0}")]
     Source(io::Error),
@@ -48,12 +48,12 @@ pub(super) struct BodySender<'a> {
     wire: &'a mut Wire,
     limit: Option<&'a UploadLimit>,
     client: IpAddr,
-    /// Longest time in which the client takes no byte.
+    /// Timeout for a client that accepts no data.
     stall: Duration,
     /// Bytes that the upload limit permits and that are not sent yet.
     granted: usize,
     since_yield: usize,
-    /// Count the content bytes that the socket took.
+    /// Counters of the content bytes that the socket accepted.
     counters: [&'a AtomicU64; 2],
 }
 
@@ -118,7 +118,7 @@ impl<'a> BodySender<'a> {
         Ok(())
     }
 
-    /// Sends a head that leaves together with the content that follows at once.
+    /// Sends a head that the kernel holds back, to transmit it together with the content.
     async fn head_before_content(&mut self, mut head: &[u8], length: u64) -> Result<(), SendError> {
         while !head.is_empty() {
             let wrote = within(self.stall, self.wire.write_before_content(head, length)).await?;
@@ -197,7 +197,7 @@ impl<'a> BodySender<'a> {
     }
 }
 
-/// Runs a step of the connection, unless the client takes nothing for too long.
+/// Runs a write on the connection, with `stall` as its timeout.
 async fn within<T>(stall: Duration, step: impl Future<Output = io::Result<T>>) -> Result<T, SendError> {
     match timeout(stall, step).await {
         Ok(result) => result.map_err(SendError::ClientLeft),

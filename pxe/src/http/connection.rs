@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::RETRY_AFTER;
 use super::answer::{Answer, Content, FileMeta, content_follows};
 use super::body::{BodySender, SendError};
-use super::downloads::{Ask, DownloadPermit};
+use super::downloads::{DownloadPermit, DownloadRequest};
 use super::head::{MAX_HEAD, Method, Parsed, Refusal, RequestHead, parse};
 use super::shared::Shared;
 use super::status::Status;
@@ -33,9 +33,9 @@ const LINGER: Duration = Duration::from_secs(2);
 /// Most bytes read in that time.
 const LINGER_BYTES: usize = 64 * 1024;
 
-/// How often a large download must have made progress to keep its place.
+/// Interval at which a large download must show progress to keep its slot.
 const SLOW_CHECK: Duration = Duration::from_secs(5);
-/// The progress that it must have made: eight downloads that share a link of 50 Mbit/s make more.
+/// Bytes that it must send per interval. Each of eight downloads that share a link of 50 Mbit/s sends more.
 const SLOW_BYTES: u64 = 3 * 1024 * 1024;
 
 /// An answer, and whether all of it was sent.
@@ -59,7 +59,7 @@ pub(super) struct Connection {
     pub(super) local: SocketAddr,
     /// Set while a request is answered.
     pub(super) answering: Arc<AtomicBool>,
-    /// Content bytes of the answer under way that the socket took.
+    /// Content bytes of the current answer that the socket accepted.
     pub(super) sent: AtomicU64,
     /// Set when the service stops: an idle connection closes, a busy one after its answer.
     pub(super) stop: CancellationToken,
@@ -167,18 +167,18 @@ impl Connection {
             return Ok(self.send_text(answer, head, keep_alive).await);
         };
         let length = range.end - range.start;
-        let ask = Ask::new(self.client.ip(), head.agent, &head.query);
-        let place = tokio::select! {
+        let ask = DownloadRequest::new(self.client.ip(), head.agent, &head.query);
+        let slot = tokio::select! {
             admitted = self.shared.downloads.admit(length, ask) => admitted,
             () = self.stop.cancelled() => Err(FileError::Busy { retry_after: RETRY_AFTER }),
         }?;
         let content = file.body.slice(range).await?;
-        // Memory is small, and a stream may have to wait for its source.
-        let short = matches!(content, Slice::File { .. }) && SendQueue::concern(length);
-        self.wire.unsent(if short { turns::UNSENT } else { u32::MAX });
+        // Only files take turns: content in memory is small, and a stream may have to wait for its source.
+        let short = matches!(content, Slice::File { .. }) && SendQueue::applies_to(length);
+        self.wire.limit_unsent(if short { turns::UNSENT } else { u32::MAX });
         let turn = if short { self.shared.turns.next(self.client.ip()).await } else { None };
         let head = answer.encode(false, head.http_1_0, keep_alive);
-        let waits_for_client = give_back_if_slow(turn, place, &self.sent);
+        let waits_for_client = give_back_if_slow(turn, slot, &self.sent);
         let counters = [&self.sent, &self.shared.counters.bytes];
         let mut sender = BodySender::new(&mut self.wire, self.client.ip(), counters, &self.shared.config);
         let result = tokio::select! {
@@ -263,18 +263,18 @@ async fn read_some(wire: &mut Wire, buffer: &mut BytesMut) -> io::Result<usize> 
     wire.read(buffer).await
 }
 
-/// Gives back an answer's turn after a while, and its place as soon as the client is slow: others begin then, and the
-/// answer continues without them. Never returns.
+/// Releases an answer's turn after [`turns::HOLD`], and its slot as soon as the client is slow. Other answers can
+/// then start, while this one continues. Never returns.
 async fn give_back_if_slow(
     turn: Option<SendPermit>,
-    place: Option<DownloadPermit>,
+    slot: Option<DownloadPermit>,
     sent: &AtomicU64,
 ) -> Infallible {
     if turn.is_some() {
         tokio::time::sleep(turns::HOLD).await;
         drop(turn);
     }
-    let Some((place, _guard)) = place else { return std::future::pending().await };
+    let Some((slot, _guard)) = slot else { return std::future::pending().await };
     let mut before = 0;
     loop {
         tokio::time::sleep(SLOW_CHECK).await;
@@ -284,8 +284,8 @@ async fn give_back_if_slow(
         }
         before = now;
     }
-    drop(place);
-    // The share stays taken until the download ends: an address cannot begin one slow download after the other.
+    drop(slot);
+    // Keep the quota guard until the download ends, so that one address cannot pile up slow downloads.
     std::future::pending().await
 }
 
@@ -312,10 +312,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slow_download_gives_its_place_back() {
         let downloads = Downloads::new(Some(1), 5);
-        let ask = Ask { client: [192, 0, 2, 1].into(), agent: Agent::Other, patience: Duration::ZERO };
-        let place = downloads.admit(u64::MAX, ask).await.unwrap();
+        let ask =
+            DownloadRequest { client: [192, 0, 2, 1].into(), agent: Agent::Other, max_wait: Duration::ZERO };
+        let slot = downloads.admit(u64::MAX, ask).await.unwrap();
         let sent = AtomicU64::new(0);
-        let mut holds = std::pin::pin!(give_back_if_slow(None, place, &sent));
+        let mut holds = std::pin::pin!(give_back_if_slow(None, slot, &sent));
         for _ in 0..3 {
             sent.fetch_add(SLOW_BYTES, Ordering::Relaxed);
             assert!(timeout(SLOW_CHECK, &mut holds).await.is_err());
@@ -323,8 +324,8 @@ mod tests {
         }
         assert!(timeout(SLOW_CHECK * 2, &mut holds).await.is_err());
         assert_eq!(downloads.load().0, 0);
-        let (place, _guard) = downloads.admit(u64::MAX, ask).await.unwrap().unwrap();
-        drop(place);
+        let (slot, _guard) = downloads.admit(u64::MAX, ask).await.unwrap().unwrap();
+        drop(slot);
         assert!(downloads.admit(u64::MAX, ask).await.is_err(), "slow downloads count for their address");
     }
 }

@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio_util::sync::CancellationToken;
 
-use crate::places::{Taken, gives_way};
+use crate::slots::{Slot, select_victim};
 
 /// What the table and a connection share.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ConnectionState {
-    /// Set while a request is answered. Before and between requests a connection is closed first.
+    /// Set while a request is answered. Connections without it are idle, and are evicted first.
     pub(super) answering: Arc<AtomicBool>,
     /// Closes the connection.
     pub(super) close: CancellationToken,
@@ -31,7 +31,7 @@ impl Connections {
         Self { open: BTreeMap::new(), max, next: 0 }
     }
 
-    /// Takes in a connection of `client`, if need be for another one; `None` if it is to be closed at once.
+    /// Registers a connection of `client`, evicting another one if necessary; `None` if it must be closed at once.
     pub(super) fn opened(&mut self, client: IpAddr) -> Option<(u64, ConnectionState)> {
         if self.open.len() >= self.max && !self.make_room(client) {
             return None;
@@ -42,18 +42,18 @@ impl Connections {
         Some((self.next, state))
     }
 
-    /// Closes one connection where the system has no descriptors left for another.
+    /// Closes one connection, for when the system has run out of file descriptors.
     pub(super) fn close_one(&mut self) {
         self.make_room(Ipv4Addr::UNSPECIFIED.into());
     }
 
     fn make_room(&mut self, newcomer: IpAddr) -> bool {
-        let taken = self.open.iter().map(|(&key, (client, state))| Taken {
+        let taken = self.open.iter().map(|(&key, (client, state))| Slot {
             key,
             client: *client,
             idle: !state.answering.load(Ordering::Relaxed),
         });
-        let given_up = gives_way(taken, newcomer).and_then(|key| self.open.remove(&key));
+        let given_up = select_victim(taken, newcomer).and_then(|key| self.open.remove(&key));
         given_up.is_some_and(|(_, state)| {
             state.close.cancel();
             true

@@ -28,13 +28,13 @@ pub struct HttpStats {
     pub connections_open: u64,
     /// Connections closed because there were too many.
     pub connections_refused: u64,
-    /// Large downloads that have a place now.
+    /// Large downloads that have a slot now.
     pub downloads: u64,
-    /// Clients that wait for a place.
+    /// Clients that wait for a slot.
     pub waiting: u64,
     /// Content bytes sent.
     pub bytes: u64,
-    /// Answers sent to their end.
+    /// Answers sent completely.
     pub complete: u64,
     /// Answers cut short by the client.
     pub client_left: u64,

@@ -1,16 +1,16 @@
 //! Limits the number of large downloads, and chooses the client that is next.
 //!
 //! Firmware cannot serve others: sending to few machines fast turns them into servers sooner than sending to all of
-//! them slowly. So there is a number of places. A client that finds none gets a 503 at once and tries another node, or
-//! waits here if its query says so (`?wait=SECONDS`). UEFI HTTP boot, which gives up soon, has as many places of its
-//! own.
+//! them slowly. So each download needs one of a few slots. A client that finds none free gets a 503 at once and tries
+//! another node, or waits here if it requests that (`?wait=SECONDS`). UEFI HTTP boot, which gives up soon, has a
+//! separate set of slots of the same size.
 //!
-//! Clients are served in the order of their first request, also if they tried other nodes in between, and for the two
+//! Clients are served in the order of their first request, even if they tried other nodes in between, and for both
 //! files of a boot. First come, first served without this memory took a simulated crowd twice as long
 //! (`downloads/crowd.rs`: 82.5 s instead of 41.5 s), because machines lost their turn between kernel and first stage.
 //!
-//! One address may be a greedy machine, or many machines behind a router (NAT). It may use all places while nobody else
-//! wants them. A client at another address takes over a place of it, and the download continues without.
+//! One address may be a greedy machine, or many machines behind a router (NAT). It may use all slots while nobody else
+//! needs them. A client at another address takes over one of them, and the displaced download continues without a slot.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -22,53 +22,53 @@ use tokio::sync::oneshot;
 
 use super::head::Agent;
 use crate::files::FileError;
-use crate::places::{Quota, QuotaGuard};
+use crate::slots::{Quota, QuotaGuard};
 
-/// Answers of this many bytes are large downloads: kernels and images.
+/// Answers of at least this many bytes are large downloads: kernels and images.
 /// Loaders, scripts and the runs that peers fetch (about 1 MiB) are smaller.
 pub const LARGE_DOWNLOAD: u64 = 4 * 1024 * 1024;
-/// Longest wait for a place, shorter than [`NO_PROGRESS`].
+/// Longest wait for a slot, shorter than [`NO_PROGRESS`].
 pub const LONGEST_WAIT: Duration = Duration::from_secs(25);
-/// How long a client that waits for a place should wait for the first byte before it gives the node up.
+/// The timeout for the first byte that a client should use when it waits for a slot.
 pub const NO_PROGRESS: Duration = Duration::from_secs(40);
 /// Longest wait of UEFI HTTP boot, which gives up after 5 s (EDK2 `PcdHttpIoTimeout`).
 const FIRMWARE_WAIT: Duration = Duration::from_secs(3);
-/// Large downloads of one address that have the same right to a place as those of others: a machine loads one file after
-/// the other, and may leave a dead connection behind.
+/// Number of large downloads that one address may have at full priority: a machine loads one file after the other,
+/// and may leave a dead connection behind.
 const QUOTA: usize = 2;
-/// Large downloads of one address for each place, waiting ones included. Bounds those that continue without a place.
-const MOST_FOR_EACH_PLACE: usize = 2;
+/// Most large downloads of one address per slot, waiting ones included. Bounds those that continue without a slot.
+const MAX_PER_SLOT: usize = 2;
 /// Clients that may wait at once: five switches of 48 ports.
 const MAX_WAITING: usize = 256;
 /// Clients whose first request is remembered.
 const MAX_REMEMBERED: usize = 4096;
-/// How long it is remembered after the last request: longer than the longest pause of a boot script.
+/// How long a client is remembered after its last request: longer than the longest pause of a boot script.
 const REMEMBERED: Duration = Duration::from_secs(60);
 /// Large files of a boot: kernel and first stage. After them a client has to queue up again.
 const FILES: u8 = 2;
 
 /// A request for a large download.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Ask {
+pub(super) struct DownloadRequest {
     pub(super) client: IpAddr,
     pub(super) agent: Agent,
-    /// How long the client waits for a place.
-    pub(super) patience: Duration,
+    /// How long the client waits for a slot.
+    pub(super) max_wait: Duration,
 }
 
-impl Ask {
+impl DownloadRequest {
     /// Reads from the `query` how long the client waits.
     pub(super) fn new(client: IpAddr, agent: Agent, query: &str) -> Self {
         let asked = query.split('&').find_map(|field| field.strip_prefix("wait=")?.parse().ok());
-        let patience = match agent {
+        let max_wait = match agent {
             Agent::Firmware => FIRMWARE_WAIT,
             Agent::Ipxe | Agent::Other => Duration::from_secs(asked.unwrap_or(0)).min(LONGEST_WAIT),
         };
-        Self { client, agent, patience }
+        Self { client, agent, max_wait }
     }
 }
 
-/// The place of a large download. Given back when dropped.
+/// The slot and the quota of a large download. Released when dropped.
 pub(super) type DownloadPermit = (DownloadSlot, QuotaGuard);
 
 /// Admits large downloads up to a limit.
@@ -86,18 +86,22 @@ impl Downloads {
     pub(super) fn new(max: Option<usize>, retry_after: u32) -> Self {
         let max = max.map(|max| max.max(1));
         let queue = || Arc::new(Queue { max, state: Mutex::default() });
-        let quota = Quota::new(MOST_FOR_EACH_PLACE * max.unwrap_or(0));
+        let quota = Quota::new(MAX_PER_SLOT * max.unwrap_or(0));
         Self { firmware: queue(), others: queue(), quota, retry_after }
     }
 
-    /// Waits for a place for an answer of `length` bytes; `None` if it needs none.
-    pub(super) async fn admit(&self, length: u64, ask: Ask) -> Result<Option<DownloadPermit>, FileError> {
+    /// Waits for a slot for an answer of `length` bytes; `None` if it needs none.
+    pub(super) async fn admit(
+        &self,
+        length: u64,
+        ask: DownloadRequest,
+    ) -> Result<Option<DownloadPermit>, FileError> {
         let queue = if ask.agent == Agent::Firmware { &self.firmware } else { &self.others };
         let Some(max) = queue.max.filter(|_| length >= LARGE_DOWNLOAD) else { return Ok(None) };
         let busy = FileError::Busy { retry_after: self.retry_after };
         let Some(guard) = self.quota.take(ask.client) else { return Err(busy) };
         match queue.enter(max, guard.before / QUOTA, ask).await {
-            Some(place) => Ok(Some((place, guard))),
+            Some(slot) => Ok(Some((slot, guard))),
             None => Err(busy),
         }
     }
@@ -117,7 +121,7 @@ struct Queue {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The downloads that have a place.
+    /// The downloads that have a slot.
     running: BTreeSet<Priority>,
     /// In the order in which they are served.
     waiting: BTreeMap<Priority, (IpAddr, oneshot::Sender<DownloadSlot>)>,
@@ -125,7 +129,8 @@ struct State {
     requests: u64,
 }
 
-/// How many [quotas](QUOTA) the address uses already, and the numbers of its first and of this request.
+/// Sort key: the number of [quotas](QUOTA) that the address has used up, then the sequence numbers of its first request
+/// and of this one.
 type Priority = (usize, u64, u64);
 
 #[derive(Debug)]
@@ -153,18 +158,18 @@ impl State {
         (quotas, number, number)
     }
 
-    /// Frees the place of an address that uses more quota. Its download continues.
+    /// Frees a slot of an address that has used up more quotas. Its download continues.
     fn take_over(&mut self, priority: Priority) -> bool {
         self.running.last().is_some_and(|last| last.0 > priority.0) && self.running.pop_last().is_some()
     }
 
-    /// Turns away a waiting client whose address uses more quota.
-    fn shorten(&mut self, priority: Priority) -> bool {
+    /// Evicts a waiting client whose address has used up more quotas.
+    fn evict_waiter(&mut self, priority: Priority) -> bool {
         let last = self.waiting.last_key_value();
         last.is_some_and(|(last, _)| last.0 > priority.0) && self.waiting.pop_last().is_some()
     }
 
-    /// Gives a place to a download.
+    /// Gives a slot to a download.
     fn begin(&mut self, priority: Priority, client: IpAddr) {
         self.running.insert(priority);
         if let Some(first) = self.first_requests.get_mut(&client) {
@@ -177,29 +182,34 @@ impl State {
 }
 
 impl Queue {
-    async fn enter(self: &Arc<Self>, max: usize, quotas: usize, ask: Ask) -> Option<DownloadSlot> {
-        let (priority, place) = {
+    async fn enter(
+        self: &Arc<Self>,
+        max: usize,
+        quotas: usize,
+        ask: DownloadRequest,
+    ) -> Option<DownloadSlot> {
+        let (priority, slot) = {
             let mut state = self.state.lock();
             // The runtime's clock, which is virtual in the simulation.
             let priority = state.priority(quotas, ask.client, tokio::time::Instant::now().into_std());
-            // No client waits while a place is free.
+            // No client waits while a slot is free.
             if state.running.len() < max || state.take_over(priority) {
                 state.begin(priority, ask.client);
                 return Some(DownloadSlot { queue: Arc::clone(self), priority });
             }
-            if ask.patience.is_zero() || state.waiting.len() >= MAX_WAITING && !state.shorten(priority) {
+            if ask.max_wait.is_zero() || state.waiting.len() >= MAX_WAITING && !state.evict_waiter(priority) {
                 return None;
             }
-            let (sender, place) = oneshot::channel();
+            let (sender, slot) = oneshot::channel();
             state.waiting.insert(priority, (ask.client, sender));
-            (priority, place)
+            (priority, slot)
         };
-        let _leaves = Leaves { queue: self, priority };
-        tokio::time::timeout(ask.patience, place).await.ok()?.ok()
+        let _wait_guard = WaitGuard { queue: self, priority };
+        tokio::time::timeout(ask.max_wait, slot).await.ok()?.ok()
     }
 }
 
-/// A place in a queue's downloads. When dropped it passes to the next client, unless one has taken it over.
+/// A download slot of a queue. When dropped it passes to the next client, unless it has been taken over.
 #[derive(Debug)]
 pub(super) struct DownloadSlot {
     queue: Arc<Queue>,
@@ -220,19 +230,19 @@ impl Drop for DownloadSlot {
             })
         };
         if let Some((priority, sender)) = next {
-            // If the client has just left, the place is dropped and passes on.
+            // If the client has just left, the slot is dropped and passes on.
             let _ = sender.send(Self { queue: Arc::clone(&self.queue), priority });
         }
     }
 }
 
 /// Removes a client from the queue, however its wait ends.
-struct Leaves<'a> {
+struct WaitGuard<'a> {
     queue: &'a Queue,
     priority: Priority,
 }
 
-impl Drop for Leaves<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         let left = self.queue.state.lock().waiting.remove(&self.priority);
         drop(left);
@@ -250,23 +260,26 @@ mod tests {
 
     const BUSY: FileError = FileError::Busy { retry_after: 5 };
 
-    fn ask(client: u8, patience: u64) -> Ask {
-        Ask {
+    fn ask(client: u8, max_wait: u64) -> DownloadRequest {
+        DownloadRequest {
             client: [192, 0, 2, client].into(),
             agent: Agent::Ipxe,
-            patience: Duration::from_secs(patience),
+            max_wait: Duration::from_secs(max_wait),
         }
     }
 
-    fn firmware(client: u8) -> Ask {
-        Ask { agent: Agent::Firmware, ..ask(client, 3) }
+    fn firmware(client: u8) -> DownloadRequest {
+        DownloadRequest { agent: Agent::Firmware, ..ask(client, 3) }
     }
 
-    async fn admit(downloads: &Downloads, ask: Ask) -> Result<Option<DownloadPermit>, FileError> {
+    async fn admit(downloads: &Downloads, ask: DownloadRequest) -> Result<Option<DownloadPermit>, FileError> {
         downloads.admit(LARGE_DOWNLOAD, ask).await
     }
 
-    fn waits(downloads: &Arc<Downloads>, ask: Ask) -> JoinHandle<Result<Option<DownloadPermit>, FileError>> {
+    fn waits(
+        downloads: &Arc<Downloads>,
+        ask: DownloadRequest,
+    ) -> JoinHandle<Result<Option<DownloadPermit>, FileError>> {
         let downloads = Arc::clone(downloads);
         tokio::spawn(async move { admit(&downloads, ask).await })
     }
@@ -280,11 +293,11 @@ mod tests {
     #[tokio::test]
     async fn only_large_downloads_need_a_place() {
         let downloads = Downloads::new(Some(1), 5);
-        let place = admit(&downloads, ask(1, 0)).await.unwrap();
-        assert!(place.is_some());
+        let slot = admit(&downloads, ask(1, 0)).await.unwrap();
+        assert!(slot.is_some());
         assert_eq!(admit(&downloads, ask(2, 0)).await.unwrap_err(), BUSY);
         assert!(downloads.admit(LARGE_DOWNLOAD - 1, ask(2, 0)).await.unwrap().is_none());
-        drop(place);
+        drop(slot);
         assert!(downloads.admit(u64::MAX, ask(3, 0)).await.unwrap().is_some());
         assert!(Downloads::new(None, 5).admit(u64::MAX, ask(1, 0)).await.unwrap().is_none());
     }
@@ -307,9 +320,9 @@ mod tests {
         waiting(&downloads, 4).await;
         drop(first);
         for next in [again, second, third, fourth] {
-            let place = next.await.unwrap().unwrap();
+            let slot = next.await.unwrap().unwrap();
             assert_eq!(downloads.load().0, 1);
-            drop(place);
+            drop(slot);
         }
         assert_eq!(downloads.load(), (0, 0));
     }
@@ -342,7 +355,7 @@ mod tests {
         assert_eq!(admit(&downloads, ask(6, 0)).await.unwrap_err(), BUSY, "each address has its quota now");
         let others = held.split_off(6);
         drop(held);
-        assert_eq!(downloads.load().0, 4, "the places that were taken over are still in use");
+        assert_eq!(downloads.load().0, 4, "the slots that were taken over are still in use");
         drop(others);
         assert_eq!(downloads.load().0, 0);
     }
@@ -372,7 +385,9 @@ mod tests {
         for priority in [(0, 1, 1), (1, 1, 2)] {
             state.waiting.insert(priority, ([192, 0, 2, 1].into(), oneshot::channel().0));
         }
-        assert!(!state.shorten((1, 3, 3)) && state.shorten((0, 3, 3)) && !state.shorten((0, 4, 4)));
+        assert!(
+            !state.evict_waiter((1, 3, 3)) && state.evict_waiter((0, 3, 3)) && !state.evict_waiter((0, 4, 4))
+        );
         assert_eq!(state.waiting.len(), 1);
     }
 
@@ -382,7 +397,7 @@ mod tests {
         let first = admit(&downloads, ask(1, 0)).await.unwrap();
         let patient = waits(&downloads, ask(3, 20));
         waiting(&downloads, 1).await;
-        let impatient = Ask { patience: Duration::from_millis(10), ..ask(2, 0) };
+        let impatient = DownloadRequest { max_wait: Duration::from_millis(10), ..ask(2, 0) };
         assert_eq!(admit(&downloads, impatient).await.unwrap_err(), BUSY);
         assert_eq!(downloads.load(), (1, 1));
         patient.abort();
@@ -399,14 +414,14 @@ mod tests {
         let _firmware = admit(&downloads, firmware(2)).await.unwrap();
         assert_eq!(downloads.load(), (2, 0));
         assert_eq!(
-            admit(&downloads, Ask { patience: Duration::ZERO, ..firmware(3) }).await.unwrap_err(),
+            admit(&downloads, DownloadRequest { max_wait: Duration::ZERO, ..firmware(3) }).await.unwrap_err(),
             BUSY
         );
     }
 
     #[test]
     fn the_wait_in_the_query_is_limited() {
-        let of = |agent, query| Ask::new([192, 0, 2, 1].into(), agent, query).patience.as_secs();
+        let of = |agent, query| DownloadRequest::new([192, 0, 2, 1].into(), agent, query).max_wait.as_secs();
         assert_eq!(of(Agent::Ipxe, ""), 0);
         assert_eq!(of(Agent::Ipxe, "x=1&wait=7"), 7);
         assert_eq!(of(Agent::Other, "wait=99999999999"), LONGEST_WAIT.as_secs());

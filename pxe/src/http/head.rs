@@ -168,10 +168,10 @@ fn interpret(request: &httparse::Request<'_, '_>) -> Result<RequestHead, Refusal
             }
         } else if is("content-length") {
             if field.value != b"0" {
-                return Err(Refusal::new(Status::ContentTooLarge, "requests with content are not taken"));
+                return Err(Refusal::new(Status::ContentTooLarge, "a request body is not allowed"));
             }
         } else if is("transfer-encoding") {
-            return Err(bad("requests with content are not taken"));
+            return Err(bad("a request body is not allowed"));
         } else if is("range") && method == Method::Get {
             head.range = RangeSpec::parse(field.value);
         } else if is("if-range") {

@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-/// Time whose bytes may leave at once after a pause: it keeps the link busy between timer ticks.
+/// Burst allowance after a pause, as sending time: it keeps the link busy between timer ticks.
 const BURST: Duration = Duration::from_millis(50);
 
 /// Books bytes at a fixed rate.
 #[derive(Debug, Clone)]
 pub struct RateLimit {
     bytes_per_second: u64,
-    /// When everything booked so far has left.
+    /// When all bytes booked so far will have been sent.
     booked_until: Option<Instant>,
 }
 
@@ -20,7 +20,7 @@ impl RateLimit {
         Self { bytes_per_second: bytes_per_second.max(1), booked_until: None }
     }
 
-    /// Books `bytes` and returns when they may leave: `now` or later.
+    /// Books `bytes` and returns when they may be sent: `now` or later.
     pub fn book(&mut self, bytes: u64, now: Instant) -> Instant {
         let earliest = now.checked_sub(BURST).unwrap_or(now);
         let start = self.booked_until.map_or(earliest, |booked| booked.max(earliest));
@@ -29,7 +29,7 @@ impl RateLimit {
         end.max(now)
     }
 
-    /// Gives back `bytes` that were booked and will not leave. Later bookings keep their times.
+    /// Refunds `bytes` that were booked and will not be sent. Later bookings keep their times.
     pub fn give_back(&mut self, bytes: u64) {
         self.booked_until = self.booked_until.and_then(|booked| booked.checked_sub(self.time_for(bytes)));
     }

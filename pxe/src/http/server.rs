@@ -1,6 +1,6 @@
 //! The HTTP driver.
 //!
-//! Tasks: one accepts connections and owns one for each of them ([`super::connection`]). They share counters and the
+//! Tasks: one accepts connections and spawns a task for each ([`super::connection`]). They share counters and the
 //! table of connections behind a lock that is never held across an await.
 //!
 //! Shutdown: when the token is cancelled the listener and idle connections close. Answers under way may take the drain
@@ -27,10 +27,10 @@ use super::shared::Shared;
 use super::turns::SendQueue;
 use super::wire::Wire;
 use super::{DRAIN, HttpConfig, RETRY_AFTER};
-use crate::ending::Ending;
 use crate::files::BootFiles;
+use crate::shutdown::Shutdown;
 
-/// Pause after a failed `accept`, so that a lasting error does not keep the processor busy.
+/// Pause after a failed `accept`, so that a persistent error does not cause a busy loop.
 const ERROR_PAUSE: Duration = Duration::from_millis(50);
 
 /// A running HTTP service. Dropping it leaves the service running: the token given to [`HttpServer::serve`] ends it.
@@ -38,7 +38,7 @@ const ERROR_PAUSE: Duration = Duration::from_millis(50);
 pub struct HttpServer {
     local_addr: SocketAddr,
     counters: Arc<HttpCounters>,
-    ending: Ending<JoinHandle<()>>,
+    shutdown: Shutdown<JoinHandle<()>>,
 }
 
 impl HttpServer {
@@ -66,7 +66,7 @@ impl HttpServer {
         let counters = Arc::clone(&shared.counters);
         let abort = CancellationToken::new();
         let ended = tokio::spawn(accept(listener, shared, stop.clone(), abort.clone()));
-        Ok(Self { local_addr, counters, ending: Ending { stop, abort, ended } })
+        Ok(Self { local_addr, counters, shutdown: Shutdown { stop, abort, ended } })
     }
 
     /// Returns the address of the listener.
@@ -83,22 +83,22 @@ impl HttpServer {
 
     /// Waits until the service has stopped. Once the token is cancelled, answers may take [`DRAIN`].
     pub async fn stopped(self) {
-        self.ending.within(DRAIN).await;
+        self.shutdown.within(DRAIN).await;
     }
 
     /// Like [`Self::stopped`], with `drain` as the drain time.
     pub async fn stopped_within(self, drain: Duration) {
-        self.ending.within(drain).await;
+        self.shutdown.within(drain).await;
     }
 }
 
 /// Removes a connection from the table when it ends.
-struct Open {
+struct ConnectionGuard {
     shared: Arc<Shared>,
     id: u64,
 }
 
-impl Drop for Open {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.shared.counters.stats.lock().connections_open -= 1;
         self.shared.connections.lock().closed(self.id);
@@ -149,7 +149,7 @@ fn begin(
         return;
     };
     shared.counters.stats.lock().connections_open += 1;
-    let open = Open { shared: Arc::clone(shared), id };
+    let open = ConnectionGuard { shared: Arc::clone(shared), id };
     // Both fail only if the client has gone already.
     let Ok(local) = stream.local_addr().map(canonical) else { return };
     if stream.set_nodelay(true).is_err() {

@@ -6,7 +6,7 @@ use crate::files::{NameError, boot_file_name};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TargetError {
     /// Neither `/path` nor `http://host/path`.
-    #[error("the request target is no path")]
+    #[error("the request target is not a path")]
     NotAPath,
     /// A `%` without two hexadecimal digits behind it.
     #[error("the request target has a bad percent escape")]

@@ -1,8 +1,8 @@
 //! Sends short pieces of files a few at a time.
 //!
 //! Thirty neighbours that each fetch a short run at once would share the uplink evenly: all runs arrive late, each in
-//! many small bursts, and thirty congestion windows at their minimum are more than the queue of a slow link holds. One
-//! after the other the runs arrive earlier on average, in long bursts, and nothing is lost.
+//! many small bursts, and even thirty minimal congestion windows overflow the queue of a slow link. Sent one after the
+//! other, the runs arrive earlier on average, in long bursts, and without packet loss.
 //!
 //! An answer waits [`WAIT`] for its turn at most, and holds it for [`HOLD`] at most, whatever its client does.
 
@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::places::{Quota, QuotaGuard};
+use crate::slots::{Quota, QuotaGuard};
 
-/// Answers that leave at once: with windows of ten segments each, more than a switch port needs to be busy.
+/// Answers sent concurrently. With windows of ten segments each, they more than saturate a switch port.
 const AT_ONCE: usize = 8;
 /// Answers to one address that have a turn or wait for one.
-/// Further ones leave without, so that nobody fills the queue. A peer fetches over two or three connections.
+/// Further ones are sent without a turn, so that nobody fills the queue. A peer fetches over two or three connections.
 const QUOTA: usize = AT_ONCE / 2;
 /// Longest answer that takes turns (bytes): a run of a few cells. A longer one would keep all others waiting.
 const SHORT: u64 = 256 * 1024;
@@ -25,7 +25,7 @@ const SHORT: u64 = 256 * 1024;
 const WAIT: Duration = Duration::from_millis(500);
 /// Longest time that a turn is held.
 pub(super) const HOLD: Duration = Duration::from_millis(250);
-/// Bytes of a short answer that may wait in the socket's buffer: an answer counts as sent when no more than this waits.
+/// Unsent bytes of a short answer allowed in the socket buffer. The answer counts as sent once at most this remains.
 pub(super) const UNSENT: u32 = 16 * 1024;
 
 /// The turns of a service.
@@ -44,11 +44,11 @@ impl SendQueue {
     }
 
     /// Whether an answer of `length` bytes takes turns.
-    pub(super) fn concern(length: u64) -> bool {
+    pub(super) fn applies_to(length: u64) -> bool {
         length <= SHORT
     }
 
-    /// Waits for the turn of an answer to `client`, first come, first served; `None` if it leaves without one.
+    /// Waits for the turn of an answer to `client`, first come, first served; `None` if it is to be sent without one.
     pub(super) async fn next(&self, client: IpAddr) -> Option<SendPermit> {
         let guard = self.quota.take(client)?;
         let free = Arc::clone(&self.free).acquire_owned();

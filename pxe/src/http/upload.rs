@@ -16,22 +16,22 @@ use super::rate::RateLimit;
 const MAX_STEP: u64 = 64 * 1024;
 /// Smallest step: below it each packet would wait for its turn.
 const MIN_STEP: u64 = 4 * 1024;
-/// Steps in a second, where the bounds allow: few, because each is a timer; and enough that a hundred connections under
-/// a low limit all have one within the time that their clients wait.
+/// Steps per second, within the bounds above. Few, because each needs a timer; but enough that each of a hundred
+/// connections under a low limit gets a step before its client times out.
 const STEPS_PER_SECOND: u64 = 50;
 
-/// A limit on what leaves this node, shared by its services.
+/// A limit on the upload rate of this node, shared by its services.
 #[derive(Debug)]
 pub struct UploadLimit {
     rate: Mutex<RateLimit>,
     step: u64,
-    /// One queue for each client, of which only the first is in the common one: clients share the limit evenly, however
+    /// One queue per client. Only the first sender in each books bytes, so that clients share the limit evenly, however
     /// many connections they have.
     queues: Mutex<HashMap<IpAddr, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 impl UploadLimit {
-    /// At most so many bytes per second, at least 1.
+    /// Creates a limit of `bytes_per_second`, at least 1.
     #[must_use]
     pub fn new(bytes_per_second: u64) -> Self {
         let step = (bytes_per_second / STEPS_PER_SECOND).clamp(MIN_STEP, MAX_STEP);
@@ -49,7 +49,7 @@ impl UploadLimit {
         let now = Instant::now();
         let at = self.rate.lock().book(bytes as u64, now);
         if at > now {
-            let mut booked = Booked { limit: self, bytes: bytes as u64 };
+            let mut booked = RefundGuard { limit: self, bytes: bytes as u64 };
             tokio::time::sleep_until(at.into()).await;
             booked.bytes = 0;
         }
@@ -63,13 +63,13 @@ impl UploadLimit {
     }
 }
 
-/// Bytes booked by a sender that waits for its turn.
-struct Booked<'a> {
+/// Refunds the bytes that a sender has booked if its wait is cancelled.
+struct RefundGuard<'a> {
     limit: &'a UploadLimit,
     bytes: u64,
 }
 
-impl Drop for Booked<'_> {
+impl Drop for RefundGuard<'_> {
     fn drop(&mut self) {
         if self.bytes > 0 {
             self.limit.rate.lock().give_back(self.bytes);

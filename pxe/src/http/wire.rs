@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 /// Bytes of a file read at once for a wrapped connection: four TLS records, which rustls takes in one write.
 const PIECE: usize = 64 * 1024;
 
-/// Content of more bytes takes several calls to send.
+/// Content longer than this needs several system calls to send.
 const LONG_ANSWER: u64 = 2 * 1024 * 1024;
 
 /// A connection that is not plain TCP.
@@ -30,7 +30,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 /// A layer between TCP and HTTP, such as TLS.
 #[async_trait]
 pub trait Wrapper: Send + Sync + 'static {
-    /// Performs the handshake with a client. It may take as long as a request head.
+    /// Performs the handshake with a client. It has the same deadline as a request head.
     ///
     /// # Errors
     /// If the handshake fails.
@@ -41,7 +41,7 @@ pub trait Wrapper: Send + Sync + 'static {
 pub(super) enum Wire {
     Plain {
         stream: TcpStream,
-        /// Part of a segment may wait for what follows it (`TCP_CORK`).
+        /// Whether the kernel holds back partial segments (`TCP_CORK`).
         corked: bool,
         /// Bytes that may wait unsent (`TCP_NOTSENT_LOWAT`).
         unsent: u32,
@@ -62,17 +62,17 @@ impl Wire {
     }
 
     /// Limits the unsent bytes in the socket's buffer of a plain connection.
-    pub(super) fn unsent(&mut self, bytes: u32) {
+    pub(super) fn limit_unsent(&mut self, bytes: u32) {
         if let Self::Plain { stream, unsent, .. } = self
             && *unsent != bytes
         {
             let socket = SockRef::from(&*stream);
             if *unsent == u32::MAX {
-                // BBR takes a burst that an idle link's queue swallows for the speed of the link: with 31 neighbours at
-                // 25 Mbit/s 13 % of what leaves a node is sent twice, with CUBIC 4 %.
+                // BBR mistakes a burst that an idle link's queue absorbs for the speed of the link. With 31 neighbours
+                // at 25 Mbit/s, a node retransmits 13 % of its data with BBR, and 4 % with CUBIC.
                 let _ = socket.set_tcp_congestion(b"cubic");
             }
-            // If a kernel refuses either, the answer only leaves less evenly.
+            // If the kernel refuses either option, the answer is only sent less evenly.
             let _ = socket.set_tcp_notsent_lowat(bytes);
             *unsent = bytes;
         }
@@ -108,12 +108,12 @@ impl Wire {
         }
     }
 
-    /// Writes some of `head`, which leaves together with the `length` bytes of content that follow at once.
+    /// Writes some of `head`, to be transmitted together with the `length` bytes of content that follow at once.
     pub(super) async fn write_before_content(&mut self, head: &[u8], length: u64) -> io::Result<usize> {
         match self {
             Self::Plain { stream, corked, .. } => {
-                // In a long answer only full segments leave until the flush: a push after each `sendfile` has both ends
-                // at work on the same connection and costs twice as much. A short one is pushed once anyway.
+                // Cork a long answer until the flush: a push after each `sendfile` makes both ends work on the same
+                // connection at once, which costs twice as much. A short answer is pushed only once anyway.
                 if length > LONG_ANSWER && !*corked {
                     SockRef::from(&*stream).set_tcp_cork(true)?;
                     *corked = true;

@@ -1,7 +1,7 @@
 //! Drives a transfer without windows on a thread of its own.
 //!
 //! Each block of such a transfer waits for an ACK, and a thread that blocks in `recv(2)` answers sooner than a task.
-//! A transfer gets its thread after the first ACK, so that forged requests take none.
+//! A transfer gets its thread after the first ACK, so that forged requests do not occupy threads.
 
 use std::io::{self, ErrorKind};
 use std::net::UdpSocket;
@@ -21,10 +21,10 @@ use super::wire::{TransferSocket, sent_or_lost};
 /// Threads at once. Further transfers run as tasks.
 pub(super) const THREADS: usize = 16;
 
-/// How late a thread notices a deadline or an abort.
+/// Longest delay until a thread notices a deadline or an abort.
 const TICK: Duration = Duration::from_millis(20);
 
-/// A thread that waits for its transfer. On the blocking pool, slow disk reads could delay the transfer.
+/// A dedicated thread for one transfer. On the blocking pool, slow disk reads could delay the transfer.
 pub(super) struct Thread(oneshot::Sender<Box<dyn FnOnce() + Send>>);
 
 impl Thread {

@@ -1,6 +1,6 @@
 //! Negotiates the options of a transfer (RFC 2347, 2348, 2349, 7440).
 //!
-//! The OACK never holds an option that the client did not request, which breaks UEFI clients.
+//! The OACK never contains an option that the client did not request, because that breaks UEFI clients.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub struct Limits {
 
 /// The options of one transfer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Agreed {
+pub struct Negotiated {
     /// Payload bytes of a full block.
     pub blksize: u16,
     /// Blocks sent before the server waits for an ACK.
@@ -37,10 +37,10 @@ pub struct Agreed {
 
 /// Decides on the `options` of a request for a file of `len` bytes.
 ///
-/// The OACK leaves out options that are unknown or out of range (RFC 2347). The first of a repeated option counts.
+/// The OACK leaves out options that are unknown or out of range (RFC 2347). If an option is repeated, the first wins.
 #[must_use]
-pub fn negotiate(options: &[(&[u8], &[u8])], len: u64, limits: Limits) -> Agreed {
-    let mut agreed = Agreed { blksize: DEFAULT_BLKSIZE, windowsize: 1, timeout: None, oack: None };
+pub fn negotiate(options: &[(&[u8], &[u8])], len: u64, limits: Limits) -> Negotiated {
+    let mut agreed = Negotiated { blksize: DEFAULT_BLKSIZE, windowsize: 1, timeout: None, oack: None };
     let mut granted: Vec<(&str, u64)> = Vec::new();
     for (name, value) in options {
         let Some((name, value)) = known(name).zip(number(value)) else { continue };
@@ -92,7 +92,7 @@ mod tests {
 
     const LIMITS: Limits = Limits { blksize: 1468, windowsize: 64 };
 
-    fn grant(options: &[(&str, &str)]) -> Agreed {
+    fn grant(options: &[(&str, &str)]) -> Negotiated {
         let options: Vec<_> =
             options.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
         negotiate(&options, 5_000_000_000, LIMITS)
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn t2_answers_only_requested_options() {
-        assert_eq!(grant(&[]), Agreed { blksize: 512, windowsize: 1, timeout: None, oack: None });
+        assert_eq!(grant(&[]), Negotiated { blksize: 512, windowsize: 1, timeout: None, oack: None });
         assert_eq!(grant(&[("tsize", "0")]).oack.unwrap(), b"\0\x06tsize\x005000000000\0");
         let edk2 = grant(&[("blksize", "1468"), ("windowsize", "4")]);
         assert_eq!((edk2.blksize, edk2.windowsize), (1468, 4));

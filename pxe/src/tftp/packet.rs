@@ -32,14 +32,14 @@ pub enum Packet<'a> {
         /// The client's message, shortened and without control characters.
         message: String,
     },
-    /// A well-formed packet that no reader sends: DATA or OACK.
+    /// A well-formed packet that a downloading client never sends: DATA or OACK.
     Unexpected,
 }
 
 /// The fields of a read request, as sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request<'a> {
-    /// File name, without the `0xff` bytes that some boot ROMs leave behind it.
+    /// File name, without the `0xff` bytes that some boot ROMs append.
     pub name: &'a [u8],
     /// Transfer mode.
     pub mode: &'a [u8],
@@ -65,7 +65,7 @@ impl<'a> Packet<'a> {
     /// Parses one datagram. Bytes after the last field, which some ROMs send, are ignored.
     ///
     /// # Errors
-    /// [`PacketError`] for bytes that are no packet.
+    /// [`PacketError`] if the bytes are not a TFTP packet.
     pub fn parse(datagram: &'a [u8]) -> Result<Self, PacketError> {
         let (operation, rest) = take_u16(datagram)?;
         match operation {

@@ -1,4 +1,4 @@
-//! Reads the file of one transfer in pieces and lays each out as the DATA packets in which it leaves.
+//! Reads the file of one transfer in pieces, and formats each piece as DATA packets.
 //!
 //! Holds the pieces that the window touches, and reads one more ahead. Reads that miss the page cache go to the blocking
 //! pool, so that a slow disk delays only the transfers that need it.
@@ -50,7 +50,7 @@ impl Reader {
         }
     }
 
-    /// Returns the bytes of a full packet.
+    /// Returns the length of a full packet in bytes.
     pub(super) fn packet_len(&self) -> usize {
         self.blksize as usize + DATA_HEADER
     }
@@ -78,7 +78,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Returns the packets of `blocks`, which were loaded last, in runs that lie together in memory.
+    /// Returns the packets of `blocks`, which must have been loaded last, as contiguous slices.
     /// All packets but the file's last have [`Self::packet_len`] bytes.
     pub(super) fn packets(&self, blocks: RangeInclusive<u64>) -> impl Iterator<Item = &[u8]> {
         let stride = self.packet_len();

@@ -41,7 +41,7 @@ impl RetransmitTimeout {
         self.progressed();
     }
 
-    /// Ends the back-off after an answer that measures nothing.
+    /// Ends the back-off after an answer that yields no round-trip sample.
     pub(super) fn progressed(&mut self) {
         if let Some((mean, deviation)) = self.smoothed {
             self.current = (mean + deviation * 4).clamp(MIN.min(self.max), self.max);

@@ -7,15 +7,15 @@
 use std::ops::RangeInclusive;
 use std::time::Instant;
 
-use super::negotiate::Agreed;
+use super::negotiate::Negotiated;
 use super::packet::Packet;
 use super::retransmit::RetransmitTimeout;
 
 /// Retransmissions of the same window before the client counts as gone. With the back-off of 1, 2, 4, 8, 8 … s that is
 /// 47 s without an answer, longer than any firmware keeps trying.
 const MAX_RETRIES: u32 = 8;
-/// The same before the first answer. The sender of the request may be forged, and its owner must not be flooded. A
-/// client that misses both packets repeats its request.
+/// Retransmissions before the client's first answer. The source address may be forged, and its owner must not be
+/// flooded. A client that misses both packets repeats its request.
 const MAX_UNANSWERED_RETRIES: u32 = 1;
 
 /// What to send.
@@ -33,7 +33,7 @@ pub enum Transmit {
 pub enum Verdict {
     /// The last block was acknowledged.
     Complete,
-    /// The last block was sent but never acknowledged: some boot ROMs do not.
+    /// The last block was sent but never acknowledged: some boot ROMs omit that ACK.
     Unacknowledged,
     /// The client answered the OACK with an ERROR: it wanted the size only, or refuses the options.
     Probe,
@@ -87,7 +87,7 @@ pub struct Sender {
 impl Sender {
     /// Starts the transfer of a file of `len` bytes with the agreed options.
     #[must_use]
-    pub fn new(agreed: Agreed, len: u64) -> Self {
+    pub fn new(agreed: Negotiated, len: u64) -> Self {
         let blksize = u64::from(agreed.blksize).max(1);
         let oack_due = agreed.oack.is_some();
         Self {
@@ -116,7 +116,7 @@ impl Sender {
         match Packet::parse(datagram) {
             Ok(Packet::Ack(number)) => self.on_ack(number, now),
             Ok(Packet::Error { code, message }) => self.on_error(code, message),
-            // Noise, or a request sent to the transfer's port: the timer answers it.
+            // Noise, or a request sent to the transfer's port: the retransmission timer handles that.
             Ok(Packet::Rrq(_) | Packet::Wrq | Packet::Unexpected) | Err(_) => {}
         }
     }
@@ -202,8 +202,8 @@ impl Sender {
         self.answered = true;
     }
 
-    /// Handles a duplicate ACK, which hints that a block was lost: once, it brings the deadline forward to when the ACK
-    /// was due.
+    /// Handles a duplicate ACK, which hints that a block was lost. The first one brings the deadline forward to when
+    /// the next ACK was expected.
     ///
     /// It never causes a transmission by itself: that is the Sorcerer's Apprentice bug (RFC 1123 section 4.2.3.1).
     fn duplicate_ack(&mut self) {

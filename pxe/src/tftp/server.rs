@@ -28,13 +28,13 @@ use super::table::{Table, TransferState, Verdict};
 use super::transfer::Job;
 use super::wire::{self, Arrival};
 use super::{DRAIN, TftpConfig, lockstep};
-use crate::ending::Ending;
 use crate::files::BootFiles;
+use crate::shutdown::Shutdown;
 
 /// Longest request: RFC 2347 allows 512 bytes.
 const REQUEST_BUFFER: usize = 1500;
 
-/// Pause after an error of the listening socket, so that a lasting error does not keep the processor busy.
+/// Pause after an error of the listening socket, so that a persistent error does not cause a busy loop.
 const ERROR_PAUSE: Duration = Duration::from_millis(20);
 
 /// Threads that read files for all transfers, which are in the page cache or on one disk.
@@ -45,7 +45,7 @@ const READERS: usize = 4;
 pub struct TftpServer {
     local_addr: SocketAddr,
     counters: Arc<TftpCounters>,
-    ending: Ending<oneshot::Receiver<()>>,
+    shutdown: Shutdown<oneshot::Receiver<()>>,
 }
 
 impl TftpServer {
@@ -92,7 +92,7 @@ impl TftpServer {
             // Fails if the server was dropped.
             let _ = end.send(());
         })?;
-        Ok(Self { local_addr, counters, ending: Ending { stop, abort, ended } })
+        Ok(Self { local_addr, counters, shutdown: Shutdown { stop, abort, ended } })
     }
 
     /// Returns the address of the listening socket.
@@ -109,12 +109,12 @@ impl TftpServer {
 
     /// Waits until the service has stopped. Once the token is cancelled, transfers may take [`DRAIN`].
     pub async fn stopped(self) {
-        self.ending.within(DRAIN).await;
+        self.shutdown.within(DRAIN).await;
     }
 
     /// Like [`Self::stopped`], with `drain` as the drain time.
     pub async fn stopped_within(self, drain: Duration) {
-        self.ending.within(drain).await;
+        self.shutdown.within(drain).await;
     }
 }
 

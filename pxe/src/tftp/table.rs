@@ -8,16 +8,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 
-use crate::places::{Taken, gives_way};
+use crate::slots::{Slot, select_victim};
 
-/// Transfers of one address that may wait for their first answer. Anybody can send requests with a false sender: this
-/// bounds what the owner of that address is sent, some 12 kB/s. A machine that boots has one such transfer at a time.
+/// Most unanswered transfers per address. Anybody can forge the source address of a request: this limits the traffic to
+/// the victim to about 12 kB/s. A machine that boots has one such transfer at a time.
 const MAX_UNANSWERED: usize = 32;
 
 /// What the table and a running transfer share.
 #[derive(Debug, Clone, Default)]
 pub(super) struct TransferState {
-    /// Set once the client answered: from then on the same request asks for the file once more.
+    /// Set once the client has answered. From then on, an identical request starts a new transfer.
     pub(super) answered: Arc<AtomicBool>,
     /// Ends the transfer.
     pub(super) abort: CancellationToken,
@@ -43,7 +43,7 @@ pub(super) enum Verdict {
     Begin(u64, TransferState),
     /// The client repeated its request; the transfer under way answers it.
     Repeated,
-    /// Above a bound. Nothing is answered: firmware asks again after some seconds, while an ERROR would end its boot.
+    /// A limit is reached. Send no answer: firmware retries after some seconds, while an ERROR would end its boot.
     Full,
 }
 
@@ -65,7 +65,7 @@ impl Table {
             if entry.request == request && !entry.answered() {
                 return Verdict::Repeated;
             }
-            // Boot ROMs with a fixed port begin their next file so.
+            // Boot ROMs with a fixed port request their next file this way.
             self.abort(client);
         }
         let unanswered = |(of, entry): &(&SocketAddr, &Entry)| of.ip() == client.ip() && !entry.answered();
@@ -73,12 +73,12 @@ impl Table {
             return Verdict::Full;
         }
         if self.entries.len() >= self.max {
-            let taken = self.entries.iter().map(|(of, entry)| Taken {
+            let taken = self.entries.iter().map(|(of, entry)| Slot {
                 key: (entry.id, *of),
                 client: of.ip(),
                 idle: !entry.answered(),
             });
-            match gives_way(taken, client.ip()) {
+            match select_victim(taken, client.ip()) {
                 Some((_, other)) => self.abort(other),
                 None => return Verdict::Full,
             }

@@ -15,7 +15,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::sleep_until;
 
 use super::lockstep::Thread;
-use super::negotiate::{Agreed, Limits, negotiate};
+use super::negotiate::{Limits, Negotiated, negotiate};
 use super::packet::{self, ErrorCode, PACKET_BUFFER, Packet, Request};
 use super::reader::Reader;
 use super::report::{REPLACED, Report};
@@ -85,7 +85,7 @@ impl Job {
         socket: &TransferSocket,
         datagram: &[u8],
         file_request: &mut FileRequest,
-    ) -> Result<(Arc<dyn FileBody>, Agreed), Report> {
+    ) -> Result<(Arc<dyn FileBody>, Negotiated), Report> {
         let Ok(Packet::Rrq(request)) = Packet::parse(datagram) else {
             return Err(Report::refused(ErrorCode::AccessViolation, "this server is read-only"));
         };
@@ -99,7 +99,7 @@ impl Job {
         Ok((file.body, agreed))
     }
 
-    async fn transfer(&self, socket: TransferSocket, body: Arc<dyn FileBody>, agreed: Agreed) -> Report {
+    async fn transfer(&self, socket: TransferSocket, body: Arc<dyn FileBody>, agreed: Negotiated) -> Report {
         let mut reader = Reader::new(Arc::clone(&body), agreed.blksize);
         let lockstep = agreed.windowsize == 1;
         let mut sender = Sender::new(agreed, body.len());
@@ -161,7 +161,7 @@ impl Job {
             match received {
                 Ok(Some(len)) => sender.on_packet(buffer.get(..len).unwrap_or_default(), now),
                 Ok(None) => {}
-                // The client's port is closed: ICMP says so.
+                // An ICMP error reports that the client's port is closed.
                 Err(error) => return Break(Report::client_left(sender.bytes_acked(), &error)),
             }
             sender.on_timeout(now);

@@ -146,14 +146,14 @@ impl TransferSocket {
 
     /// Waits for a datagram.
     ///
-    /// A further datagram that is here already does not wake the caller again: call [`Self::try_receive`] unless a
+    /// A further datagram that is already queued does not wake the caller again: call [`Self::try_receive`] unless a
     /// block was sent since. This saves one system call for each block.
     pub(super) async fn receive(&self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             self.socket.readable().await?;
             let mut received = Ok(None);
-            // Reported as empty in any case: the runtime then waits for the next arrival, and misses none since
-            // `readable`.
+            // Always report the socket as empty: the runtime then waits for the next datagram, and does not miss one
+            // that arrived since `readable`.
             let _ = self.socket.try_io(Interest::READABLE, || {
                 received = self.try_receive(buffer);
                 Err::<(), _>(io::ErrorKind::WouldBlock.into())
@@ -211,7 +211,7 @@ impl TransferSocket {
 
     /// Calls `send`, and waits if the socket's buffer is full.
     async fn write(&self, send: impl Fn() -> nix::Result<usize>) -> io::Result<()> {
-        // Without waiting first: there almost always is room.
+        // Try without waiting first: the buffer almost always has room.
         let sent = match send() {
             Err(Errno::EAGAIN) => self.socket.async_io(Interest::WRITABLE, || Ok(send()?)).await,
             sent => sent.map_err(Into::into),

@@ -309,7 +309,7 @@ async fn silent_and_stalled_clients_are_closed() {
     stream.write_all(&get("/big", "")).await.unwrap();
     let ended = finished(&mut events).await;
     assert!(
-        matches!(&ended.outcome, Outcome::ClientLeft(reason) if reason.contains("took nothing")),
+        matches!(&ended.outcome, Outcome::ClientLeft(reason) if reason.contains("accepted no data")),
         "{ended:?}"
     );
     assert!(ended.bytes > 0 && ended.bytes < 30_000_000 && ended.status == Some(200));
@@ -417,7 +417,7 @@ async fn large_downloads_above_the_limit_get_a_503() {
     second.write_all(&get("/script", "")).await.unwrap();
     assert_eq!(read_answer(&mut second).await.1, b"#!ipxe");
     soon(first.read_exact(&mut vec![0; large])).await.unwrap();
-    // The server frees the place just after the last byte.
+    // The server frees the slot just after the last byte.
     soon(async {
         loop {
             second.write_all(&get("/kernel", "")).await.unwrap();

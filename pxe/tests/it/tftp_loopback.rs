@@ -341,7 +341,7 @@ async fn a_request_above_the_limit_is_served_later() {
     lab.until(|stats| stats.over_bound >= 1).await;
     first.reply(b"\0\x05\0\0\0").await;
     assert_eq!(finished(&mut events).await.outcome, Outcome::Probe);
-    // The server frees the place just after the event.
+    // The server frees the slot just after the event.
     lab.until(|stats| stats.active == 0).await;
     second.ask(&rrq("f", &[])).await;
     assert!(second.download(512, 1).await == pattern(10));

@@ -14,15 +14,15 @@ use super::{Core, Output, REPORT_FULL_AGAIN, Request, TAKEN_HOLD};
 /// Ports of DHCP clients and servers (RFC 2131 §4.1).
 const CLIENT_PORT: u16 = 68;
 const SERVER_PORT: u16 = 67;
-/// Shortest lease, whatever the client asks for: with a shorter one it would only renew.
+/// Shortest lease, whatever the client asks for: with a shorter one it would renew constantly.
 const MIN_LIFETIME: Duration = Duration::from_secs(60);
-/// Declined and foreign addresses block at most one of this many addresses of a pool: a hostile client could decline
-/// all of them.
+/// Declined addresses and those of unknown hosts may block at most 1/N of a pool: a hostile client could otherwise
+/// decline all of it.
 const MAX_TAKEN_SHARE: u32 = 4;
 
 impl Core {
     pub(super) fn carry_out(&mut self, request: &Request, plan: &Plan, as_standby: bool) {
-        if !matches!(plan, Plan::Silent | Plan::Declined | Plan::Unanswered(_) | Plan::PoolFull) {
+        if !matches!(plan, Plan::Silent | Plan::OtherServerChosen | Plan::Unanswered(_) | Plan::PoolFull) {
             self.standby.remove(&request.key());
             self.counters.standby_answers += u64::from(as_standby);
             let stage = match request.packet.message_type {
@@ -34,7 +34,7 @@ impl Core {
         }
         match *plan {
             Plan::Silent => {}
-            Plan::Declined => self.free_own_offer(request),
+            Plan::OtherServerChosen => self.free_own_offer(request),
             Plan::Unanswered(why) => self.leave_unanswered(request, why),
             Plan::PoolFull => {
                 self.counters.pool_full += 1;
@@ -98,8 +98,8 @@ impl Core {
         self.write(request.holder(), address, LeaseState::Bound, lifetime);
         self.confirmed.acked(request.key(), address, self.now + lifetime, self.server());
         if self.table.is_disputed(address, request.holder(), self.now) {
-            // Another lease has the stronger claim: it counts as soon as its holder answers.
-            self.ask(address);
+            // Another lease has the stronger claim. It takes effect as soon as its holder answers ARP.
+            self.send_arp_probe(address);
         }
         self.counters.acks += 1;
         self.send_lease(request, MessageType::Ack, address, Stage::Ack);
@@ -201,7 +201,7 @@ impl Core {
         lease.filter(|lease| request.names_server(self.server()) && lease.is_live(self.now))
     }
 
-    /// Marks an address as used by a host that is no client.
+    /// Marks an address as used by a host that is not a DHCP client.
     pub(super) fn block(&mut self, address: Ipv4Addr) {
         let Some(served) = self.settings.subnet_of(address) else { return };
         let network = served.subnet.network;
@@ -231,7 +231,7 @@ impl Core {
         self.write_until(holder, address, state, Some(self.now + lifetime));
     }
 
-    /// Like [`Self::write`], with the time at which the lease expires, if it does.
+    /// Like [`Self::write`], but with an absolute expiry time; `None` never expires.
     pub(super) fn write_until(
         &mut self,
         holder: Holder,
@@ -250,7 +250,7 @@ impl Core {
     fn next_version(&mut self, known: Option<Lease>) -> Version {
         self.counter = self.counter.wrapping_add(1);
         let known = known.map(|lease| lease.version.counter);
-        // A false record may have a counter so far ahead that this node's own is not later.
+        // A forged record may have a counter so far ahead that this node's own counter is not later.
         let ahead = known.filter(|known| compare_counters(self.counter, *known).is_le());
         Version { counter: ahead.map_or(self.counter, |known| known.wrapping_add(1)), author: self.me }
     }
@@ -261,8 +261,8 @@ fn event(request: &Request, stage: Stage) -> BootEvent {
 }
 
 /// Returns where a reply goes (RFC 2131 §4.1): to the relay, to the client that renews by unicast, to the sender on
-/// port 4011, else to all hosts of the link, so that the standbys see it. Firmware accepts broadcasts whatever its flag
-/// says.
+/// port 4011, else by broadcast, so that the standbys see it. Firmware accepts broadcasts even if it did not set the
+/// broadcast flag.
 fn destination(request: &Request) -> SocketAddrV4 {
     let packet = &request.packet;
     if let Some(relay) = relay(packet) {

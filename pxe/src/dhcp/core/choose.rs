@@ -2,13 +2,13 @@
 
 use std::net::Ipv4Addr;
 
-use super::super::config::Served;
+use super::super::config::ServedSubnet;
 use super::super::lease::{Holder, Lease, LeaseState};
 use super::super::packet::OptionCode;
 use super::super::table::Occupancy;
 use super::{Core, Request};
 
-/// Most addresses looked at for one that only the records of other nodes say is leased: 0.2 ms.
+/// Most addresses searched for one whose lease this node cannot confirm. The search takes 0.2 ms.
 const CLAIM_SEARCH: usize = 1024;
 
 /// An address for a client.
@@ -20,11 +20,16 @@ pub(super) struct Choice {
 }
 
 impl Core {
-    /// Chooses the address to offer; `None` if every address is held. In order of preference: the reserved address, the
-    /// one that the client is known to use, its last one, the one that another node just offered, the one that the client
-    /// asks for, the first free one of its probe sequence, the one unused for longest, one that only the records of other
-    /// nodes say is leased, the one of the oldest unanswered offer.
-    pub(super) fn choose(&self, request: &Request, served: &Served) -> Option<Choice> {
+    /// Chooses the address to offer; `None` if every address is held. In order of preference:
+    ///
+    /// 1. the reserved address, or the one that the client is confirmed to use
+    /// 2. the client's last address, or the one that another node just offered to it
+    /// 3. the address that the client requests
+    /// 4. the first free address of its probe sequence
+    /// 5. the address whose lease expired first
+    /// 6. an address that is leased only according to the records of other nodes
+    /// 7. the address of the oldest unanswered offer
+    pub(super) fn choose(&self, request: &Request, served: &ServedSubnet) -> Option<Choice> {
         let (key, client, holder) = (request.key(), request.client.identity(), request.holder());
         let allowed = |address: Ipv4Addr| {
             served.subnet.network.contains(address) && self.settings.allows(&client, address)
@@ -109,14 +114,14 @@ impl Core {
         }
     }
 
-    /// Whether another client has this address, or a reservation of it.
+    /// Whether this address is leased to or reserved for another client.
     pub(super) fn is_held_by_another(&self, request: &Request, address: Ipv4Addr) -> bool {
         self.keeper_for(request, address).is_some_and(|holder| holder != request.holder())
             || self.settings.is_reserved_for_another(&request.client.identity(), address)
     }
 
-    /// Returns who keeps the address, as far as this client is concerned. Leases that this node cannot confirm take no
-    /// address from the client that has it reserved, or that renews its lease of it.
+    /// Returns who keeps the address, for the purpose of this request. If the client has reserved the address or is
+    /// renewing it, leases that this node cannot confirm do not displace it.
     fn keeper_for(&self, request: &Request, address: Ipv4Addr) -> Option<Holder> {
         let reservation = self.settings.reservation(&request.client.identity());
         let reserved = reservation.is_some_and(|reservation| reservation.address == Some(address));

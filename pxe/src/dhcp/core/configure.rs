@@ -14,8 +14,8 @@ use super::Core;
 /// A forgotten client loses its reservation until its firmware sends the UUID again.
 const MAX_IDENTIFIED: usize = 8192;
 
-/// How clients were identified whose reservation names a client id or a UUID.
-/// Firmware sends them, the operating system may not.
+/// The client id or UUID that matched each client's reservation.
+/// Firmware sends these identifiers, but the operating system may not.
 #[derive(Debug, Default)]
 pub(super) struct Identified {
     by_key: BTreeMap<ClientKey, ClientMatch>,
@@ -73,7 +73,7 @@ impl Core {
         Ok(())
     }
 
-    /// Remembers how a client was identified, and completes the identity of one that sends less now.
+    /// Remembers which identifier matched a client's reservation, and fills in the UUID if a later packet omits it.
     pub(super) fn identify(&mut self, client: &mut Client) {
         let identity = client.identity();
         match self.settings.reservation(&identity).map(|reservation| &reservation.client) {

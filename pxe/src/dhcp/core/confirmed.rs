@@ -13,15 +13,15 @@ use super::super::rank::MemberId;
 use super::super::time::Time;
 use super::{Core, TAKEN_HOLD};
 
-/// Most clients remembered: all of a large network. The lease that ends first is forgotten first.
+/// Most clients remembered: enough for a large network. The entry that expires first is evicted first.
 const MAX_CONFIRMED: usize = 16_384;
 
 /// Most refused clients remembered; they ask again within seconds.
 const MAX_REFUSED: usize = 1024;
 
-/// A client's address.
+/// A client's confirmed use of an address.
 #[derive(Debug, Clone, Copy)]
-struct Use {
+struct ConfirmedUse {
     address: Ipv4Addr,
     until: Time,
     /// The server that sent the ACK; `None` if ARP showed the use.
@@ -31,7 +31,7 @@ struct Use {
 /// The confirmed address of each client.
 #[derive(Debug, Default)]
 pub(super) struct Confirmed {
-    clients: HashMap<ClientKey, Use>,
+    clients: HashMap<ClientKey, ConfirmedUse>,
     by_address: BTreeSet<(Ipv4Addr, ClientKey)>,
     by_end: BTreeSet<(Time, ClientKey)>,
     /// Clients that were refused an address because of a lease that this node cannot confirm.
@@ -49,13 +49,13 @@ impl Confirmed {
         }
     }
 
-    /// Notes that `server` gave `address` to a client until then.
+    /// Notes that `server` gave `address` to a client, valid until `until`.
     pub(super) fn acked(&mut self, key: ClientKey, address: Ipv4Addr, until: Time, server: Ipv4Addr) {
-        self.put(key, Use { address, until, server: Some(server) });
+        self.put(key, ConfirmedUse { address, until, server: Some(server) });
     }
 
-    fn put(&mut self, key: ClientKey, new: Use) {
-        // A renewal changes only the end.
+    fn put(&mut self, key: ClientKey, new: ConfirmedUse) {
+        // A renewal keeps the address, so only the expiry index changes.
         if let Some(old) = self.clients.get_mut(&key).filter(|old| old.address == new.address) {
             self.by_end.remove(&(old.until, key));
             self.by_end.insert((new.until, key));
@@ -113,12 +113,12 @@ impl Confirmed {
 
 impl Core {
     /// Confirms the address of a client that answered ARP, if its lease names the address.
-    /// An ACK that names another address is the better proof.
+    /// An earlier confirmation, such as an ACK of another address, takes precedence.
     pub(super) fn confirm_by_arp(&mut self, key: ClientKey, address: Ipv4Addr) {
         if self.confirmed.address_of(&key).is_none() {
             let lease = self.table.get(&Holder::Client(key)).filter(|lease| lease.is_live(self.now));
             let until = lease.and_then(|lease| lease.expires).unwrap_or(self.now + TAKEN_HOLD);
-            self.confirmed.put(key, Use { address, until, server: None });
+            self.confirmed.put(key, ConfirmedUse { address, until, server: None });
         }
     }
 
@@ -136,19 +136,19 @@ impl Core {
         let from_server = used.server.is_some_and(|server| self.is_address_of(server, lease.version.author));
         match bound.filter(|_| lease.address == used.address) {
             _ if !from_server || lease.state == LeaseState::Offered => {}
-            Some(until) => self.confirmed.put(key, Use { until: until.max(used.until), ..used }),
+            Some(until) => self.confirmed.put(key, ConfirmedUse { until: until.max(used.until), ..used }),
             None => self.confirmed.remove(&key),
         }
     }
 
-    /// Whether `server` is the address of this node, and of no other.
+    /// Whether the address `server` belongs to `node`, and no other node claims it.
     fn is_address_of(&self, server: Ipv4Addr, node: MemberId) -> bool {
         let mut nodes = self.table.at(server).filter(|lease| lease.state == LeaseState::Member).peekable();
         nodes.peek().is_some() && nodes.all(|lease| lease.version.author == node)
     }
 
-    /// Confirms the address of an offer if another lease names it too, or if such a lease kept the client from its
-    /// last offer. The other lease counts again if its holder answers ARP.
+    /// Treats an offered address as confirmed if another lease disputes it, or if such a lease made this node refuse
+    /// the client's last request. The other lease takes effect again if its holder answers ARP.
     pub(super) fn hold_offer(&mut self, key: ClientKey, address: Ipv4Addr, until: Time) {
         let again = self.confirmed.refused.remove(&key);
         let disputed = || self.table.is_disputed(address, Holder::Client(key), self.now);
@@ -157,8 +157,8 @@ impl Core {
         }
     }
 
-    /// Returns who keeps an address: of the clients whose use is confirmed the one with the strongest claim, else the
-    /// holder of the strongest lease. `user` is a client whose use counts as confirmed.
+    /// Returns who keeps an address: the confirmed client with the strongest claim, else the holder of the strongest
+    /// lease. `user` is a further client to treat as confirmed.
     pub(super) fn keeper(&self, now: Time, address: Ipv4Addr, user: Option<ClientKey>) -> Option<Holder> {
         let claim = |key: &ClientKey| {
             let lease = self.table.get(&Holder::Client(*key)).filter(|lease| lease.address == address);

@@ -18,7 +18,7 @@ use super::{Core, Request};
 pub(super) enum Plan {
     /// No answer: another server's client, or the standard demands silence.
     Silent,
-    /// No answer, although the client is this node's: the operator gets the reason.
+    /// No answer, although this node is responsible for the client. The reason is reported to the operator.
     Unanswered(&'static str),
     /// No answer, because no address is free.
     PoolFull,
@@ -34,8 +34,8 @@ pub(super) enum Plan {
     InformAck,
     /// Refuse an address.
     Nak(&'static str),
-    /// The client took another server's offer: free this node's one.
-    Declined,
+    /// The client took another server's offer: withdraw this node's offer.
+    OtherServerChosen,
 }
 
 /// The kinds of REQUEST (RFC 2131 §4.3.2, table 4).
@@ -82,7 +82,7 @@ impl Core {
         }
     }
 
-    /// Decides about a request whose turn it is.
+    /// Decides about a request once it is this node's turn to answer.
     pub(super) fn decide(&self, request: &Request) -> Plan {
         match (self.acting(), request.packet.message_type) {
             (Mode::Full, MessageType::Discover) => self.decide_discover(request),
@@ -103,7 +103,7 @@ impl Core {
     fn decide_request(&self, request: &Request) -> Plan {
         match RequestKind::of(&request.packet) {
             None => Plan::Silent,
-            Some(RequestKind::Selecting { server, .. }) if server != self.server() => Plan::Declined,
+            Some(RequestKind::Selecting { server, .. }) if server != self.server() => Plan::OtherServerChosen,
             Some(RequestKind::Selecting { address, .. }) => self.decide_selecting(request, address),
             Some(RequestKind::InitReboot(address)) => self.decide_init_reboot(request, address),
             Some(RequestKind::Extending(address)) => self.decide_extending(request, address),
@@ -162,7 +162,7 @@ impl Core {
     }
 
     fn is_on_its_network(&self, request: &Request, address: Ipv4Addr) -> bool {
-        // A unicast renewal does not pass the relay, so that its subnet is unknown: any served one will do.
+        // A unicast renewal bypasses the relay, so the client's subnet is unknown: accept any served subnet.
         let served = if request.came_to_this_node_alone() {
             self.settings.subnet_of(address)
         } else {

@@ -1,4 +1,4 @@
-//! Keeps this node in line with the others: live members, lease records in both directions, replies seen on the link,
+//! Synchronises this node with the others: live members, lease records in both directions, replies seen on the link,
 //! and this node's own address.
 
 use std::collections::BTreeSet;
@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use super::super::client::ClientKey;
-use super::super::config::{ClientIdentity, MachineId, Mode, Network, Served};
+use super::super::config::{ClientIdentity, MachineId, Mode, Network, ServedSubnet};
 use super::super::event::{BootEvent, Stage};
 use super::super::lease::{Holder, Lease, LeaseRecord, LeaseState, MAX_REMAINING, compare_counters};
 use super::super::packet::{BOOT_REPLY, MessageType, OptionCode, Packet};
@@ -17,7 +17,7 @@ use super::standby::Server;
 use super::{Core, MAX_BATCH, MAX_MEMBERS, MEMBER_GRACE};
 
 impl Core {
-    /// Sets the live members; this node always counts.
+    /// Sets the live members; this node is always included.
     /// The addresses of nodes that left stay theirs for [`MEMBER_GRACE`].
     pub fn set_members(&mut self, now: Time, members: impl IntoIterator<Item = MemberId>) {
         self.advance(now);
@@ -54,7 +54,7 @@ impl Core {
         self.rankings = self.settings.subnets.iter().map(|served| self.ranking_of(served)).collect();
     }
 
-    fn ranking_of(&self, served: &Served) -> (Network, Ranking) {
+    fn ranking_of(&self, served: &ServedSubnet) -> (Network, Ranking) {
         (served.subnet.network, Ranking::new(served.pool.buckets(), &self.members))
     }
 
@@ -124,7 +124,7 @@ impl Core {
         }
     }
 
-    /// Takes back a batch that could not be sent. Its leases are replicated later, in their state of that time.
+    /// Requeues a batch that could not be sent. Its leases are replicated later, in the state that they have then.
     pub fn replicate_again(&mut self, batch: &[LeaseRecord]) {
         self.changed.extend(batch.iter().map(|record| record.holder));
     }
@@ -147,7 +147,7 @@ impl Core {
         let Some((keeper, losers)) = live.split_first() else { return };
         if losers.iter().any(|lease| lease.version.author == self.me) {
             // This node's client keeps the address unless the other one answers.
-            self.ask(address);
+            self.send_arp_probe(address);
         }
         for lease in losers {
             self.counters.conflicts += 1;
@@ -159,7 +159,7 @@ impl Core {
         }
     }
 
-    /// Learns from a reply on the link that its client is answered, and which address it holds.
+    /// Records from a reply on the link that its client has been answered, and which address it got.
     pub(super) fn learn_reply(&mut self, packet: &Packet) {
         let server = packet.address_option(OptionCode::ServerIdentifier);
         if packet.op != BOOT_REPLY || server == Some(self.settings.config.server) {

@@ -19,21 +19,21 @@ use super::super::probe;
 use super::super::time::Time;
 use super::{Core, Output, Request};
 
-/// How long the clients' requests are held at the start.
-/// Most servers offer within milliseconds; the node yields to one that pings the address first when its OFFER arrives.
+/// How long the clients' requests are held at the start. Most servers offer within milliseconds.
+/// A server that pings the address first takes longer; the node then yields when that OFFER arrives.
 pub const LISTEN_TIME: Duration = Duration::from_millis(500);
-/// Time until the second probe of the start: the first may be lost.
+/// Time between the first two probes: the first may be lost.
 const SECOND_PROBE: Duration = Duration::from_millis(200);
 /// Time between two probes of a node that gives addresses.
 const PROBE_EVERY: Duration = Duration::from_secs(300);
 /// Shortest time between two probes that are sent because an unknown server was named.
 const PROBE_AGAIN: Duration = Duration::from_secs(2);
-/// Most probes whose answers are accepted: those of at least 16 s.
+/// Number of recent probes whose answers are accepted. They cover at least 16 s.
 const MAX_PROBES: usize = 8;
 /// Number of clients that must choose a server that answers no probe before this node yields to it.
 const CONVINCING_CLIENTS: usize = 3;
-/// Least time between the first and the last of these choices: by then a node of this fabric that has just joined is
-/// known.
+/// Shortest time from first seeing such a server to yielding to it. Within this time, a node that has just joined this
+/// fabric is recognised as one.
 const CONVINCING_TIME: Duration = Duration::from_secs(30);
 /// Time until another server is reported again.
 const REPORT_AGAIN: Duration = Duration::from_secs(300);
@@ -55,7 +55,7 @@ struct OtherServer {
 pub(super) struct Site {
     acting: Mode,
     yielded_to: Option<Ipv4Addr>,
-    /// Until then the clients' requests are held.
+    /// End of the initial period in which the clients' requests are held.
     listening: Option<Time>,
     /// When the latest probe was sent.
     probed: Option<Time>,
@@ -84,7 +84,7 @@ impl Site {
         }
     }
 
-    /// Returns the mode that mode auto has chosen: full, proxy or off.
+    /// Returns the effective mode: full, proxy or off.
     pub(super) fn acting(&self) -> Mode {
         self.acting
     }
@@ -94,7 +94,7 @@ impl Site {
         self.yielded_to
     }
 
-    /// Until when the clients' requests are held.
+    /// Returns when this node stops holding the clients' requests; `None` if it does not hold them.
     pub(super) fn listening(&self, now: Time) -> Option<Time> {
         self.listening.filter(|&until| now < until)
     }
@@ -136,8 +136,8 @@ impl Core {
         self.packets.push_back(Output::Send { packet, to, from_port: 67 });
     }
 
-    /// Handles a probe; false if the packet is none. Nodes of the same fabric stay silent. Of another fabric the node
-    /// with the first rank answers, so that both sides know of each other.
+    /// Handles a probe; returns false for other packets. Nodes of the sender's fabric stay silent. In another fabric
+    /// the node with the first rank answers, so that both fabrics know of each other.
     pub(super) fn handle_probe(&mut self, packet: &Packet) -> bool {
         let Some((fabric, server)) = probe::sender(packet) else { return false };
         let config = &self.settings.config;
@@ -157,7 +157,7 @@ impl Core {
         true
     }
 
-    /// Handles a reply to this node's own probe; false if the packet is none.
+    /// Handles a reply to this node's own probe; returns false for other packets.
     pub(super) fn handle_probe_answer(&mut self, packet: &Packet, server: Ipv4Addr) -> bool {
         let own = self.settings.config.own.mac();
         if !self.site.probes.contains(&packet.xid) || own.is_none_or(|mac| packet.chaddr() != mac) {

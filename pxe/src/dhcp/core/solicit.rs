@@ -1,7 +1,7 @@
 //! Decides which router solicitations this node answers: those of machines that it boots.
 //!
 //! iPXE waits 13 s for IPv6 autoconfiguration unless a router advertisement ends the wait. Only booting clients get
-//! one, and none do next to another DHCP server.
+//! one, and only while this node acts as a full DHCP server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

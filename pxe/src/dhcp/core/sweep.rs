@@ -1,8 +1,8 @@
-//! Finds addresses of the pool that unknown hosts use, by ARP requests beside the offers.
+//! Finds addresses of the pool that unknown hosts use, by ARP probes in the background.
 //!
-//! Each address is probed by one node, the leader of its bucket: quickly after the start, later as often as a finding
-//! expires. An address is also probed when it is offered although its last holder may still use it, or before the first
-//! round has reached it. The offer does not wait for an answer; if one comes, the client is refused and starts again.
+//! Each address is probed by one node, the leader of its bucket: soon after the start, then often enough to renew a
+//! block before it expires. An offered address is also probed if its last holder may still use it, or if the first
+//! round is not complete. The offer does not wait for an answer; if one comes, the client is refused and starts again.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -21,8 +21,8 @@ const FIRST_ADDRESSES: u32 = 25;
 /// Later rounds take half of [`TAKEN_HOLD`].
 const STEP: Duration = Duration::from_secs(1);
 const ROUND_STEPS: u32 = 300;
-/// Most ARP requests a second beside the sweep: many clients at once must not cause as many broadcasts.
-const MAX_ASKED: u32 = 200;
+/// Most ARP probes per second outside of the sweep: a burst of clients must not cause a burst of broadcasts.
+const MAX_EXTRA_PROBES: u32 = 200;
 
 /// The progress of the sweep.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(super) struct Sweep {
     /// Index of the next address in the link's pool.
     cursor: u32,
     first_round: bool,
-    /// ARP requests beside it in the second that began then.
+    /// Start of the current one-second window, and the number of probes outside of the sweep in it.
     asked: (Time, u32),
 }
 
@@ -70,14 +70,14 @@ impl Core {
             .filter_map(|index| served.pool.nth(index))
             .filter(|&address| !self.has_known_user(address))
             .collect();
-        self.packets.extend(asked.into_iter().map(Output::Ask));
+        self.packets.extend(asked.into_iter().map(Output::ArpProbe));
         let done = end >= size;
         self.sweep.cursor = if done { 0 } else { end };
         self.sweep.first_round = first && !done;
         self.sweep.next = Some(self.now + if first { FIRST_STEP } else { STEP });
     }
 
-    /// Whether a client or node has the address. Addresses in foreign use are probed again.
+    /// Whether a client or node has the address. Addresses of unknown hosts are probed again.
     fn has_known_user(&self, address: Ipv4Addr) -> bool {
         self.table
             .keeper(address, self.now)
@@ -88,19 +88,19 @@ impl Core {
     pub(super) fn probe_if_in_doubt(&mut self, address: Ipv4Addr, holder: &Holder) {
         let stale = || self.table.occupancy(address, holder, self.now) != Occupancy::Free;
         if self.sweep.next.is_some() && (self.sweep.first_round || stale()) {
-            self.ask(address);
+            self.send_arp_probe(address);
         }
     }
 
     /// Sends an ARP request, unless there were too many in this second.
-    pub(super) fn ask(&mut self, address: Ipv4Addr) {
+    pub(super) fn send_arp_probe(&mut self, address: Ipv4Addr) {
         let (since, count) = &mut self.sweep.asked;
         if self.now.since(*since) >= Duration::from_secs(1) {
             (*since, *count) = (self.now, 0);
         }
         *count += 1;
-        if *count <= MAX_ASKED {
-            self.packets.push_back(Output::Ask(address));
+        if *count <= MAX_EXTRA_PROBES {
+            self.packets.push_back(Output::ArpProbe(address));
         }
     }
 

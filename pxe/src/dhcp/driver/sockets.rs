@@ -133,7 +133,7 @@ fn open_packet_socket(interface: &Interface, frames: Frames) -> Result<PacketSoc
     })
 }
 
-/// A UDP socket in the runtime.
+/// A UDP socket that is registered with the tokio runtime.
 #[derive(Debug)]
 pub(in super::super) struct Endpoint {
     socket: tokio::net::UdpSocket,
@@ -171,7 +171,7 @@ impl Endpoint {
         })
     }
 
-    /// Sends a packet from the address `from`, or from any other one while the interface lacks it.
+    /// Sends a packet from the address `from`. While the interface lacks that address, the kernel chooses the source.
     pub(in super::super) fn send(&self, packet: &[u8], to: SocketAddrV4, from: Ipv4Addr) -> io::Result<()> {
         match self.send_from(packet, to, from) {
             Err(nix::Error::EINVAL | nix::Error::EADDRNOTAVAIL | nix::Error::ENETUNREACH) => {

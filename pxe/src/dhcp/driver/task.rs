@@ -97,8 +97,8 @@ impl Task {
         Time::from_start(self.start.elapsed())
     }
 
-    /// Answers requests one by one. Sending may give the processor away for longer than a standby waits, so each
-    /// decision needs a new look at the replies.
+    /// Answers requests one by one. While sending, the thread may be descheduled for longer than a standby waits, so
+    /// the replies of other servers are read again before each decision.
     fn read_server(&mut self, boot: bool) {
         let mut budget = REPLY_BACKLOG;
         for _ in 0..READS_PER_WAKE {
@@ -149,7 +149,7 @@ impl Task {
                 }
             }
             Frames::Arp => {
-                if let Some((address, by)) = arp::user(packet, self.interface.mac) {
+                if let Some((address, by)) = arp::sender(packet, self.interface.mac) {
                     self.core.address_taken(now, address, Some(ClientKey::ethernet(by)));
                 }
             }
@@ -157,19 +157,19 @@ impl Task {
         Some(())
     }
 
-    fn ask(&self, address: std::net::Ipv4Addr) {
+    fn send_arp_probe(&self, address: std::net::Ipv4Addr) {
         let Some(socket) = &self.endpoints.arp else { return };
-        if let Err(error) = arp::ask(socket, self.interface.mac, address) {
+        if let Err(error) = arp::send_probe(socket, self.interface.mac, address) {
             tracing::debug!(%error, %address, "an ARP probe cannot be sent");
         }
     }
 
-    /// Carries out what `poll` returns, until the core only waits.
+    /// Carries out what `poll` returns, until the core has no more output.
     fn carry_out(&mut self, poll: impl Fn(&mut Core) -> Option<Output>) {
         while let Some(output) = poll(&mut self.core) {
             match output {
                 Output::Send { packet, to, from_port } => self.send(&packet, to, from_port),
-                Output::Ask(address) => self.ask(address),
+                Output::ArpProbe(address) => self.send_arp_probe(address),
                 Output::Event(event) => {
                     tracing::debug!(?event, "dhcp");
                     // There may be no subscriber.
@@ -217,7 +217,7 @@ async fn at(deadline: Option<Instant>) {
     }
 }
 
-/// Logs an error of reading. Such errors pass, for example when an interface comes up again.
+/// Logs a read error. Such errors are transient: they end when an interface comes up again, for example.
 fn log_error(error: &io::Error) {
     if error.kind() != io::ErrorKind::WouldBlock {
         tracing::debug!(%error, "reading a DHCP socket failed");

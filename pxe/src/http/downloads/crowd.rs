@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::super::MAX_DOWNLOADS;
-use super::{Ask, Downloads, LONGEST_WAIT};
+use super::{DownloadRequest, Downloads, LONGEST_WAIT};
 use crate::http::head::Agent;
 
 /// 1 Gbit/s.
@@ -35,10 +35,11 @@ impl Server {
         Arc::new(Self { downloads: Downloads::new(Some(MAX_DOWNLOADS), 5), link: Mutex::default() })
     }
 
-    /// Downloads a file after a wait of at most `patience`; false if the server is busy.
-    async fn download(&self, client: u32, length: u64, patience: Duration) -> bool {
-        let ask = Ask { client: std::net::Ipv4Addr::from(client).into(), agent: Agent::Ipxe, patience };
-        let Ok(_place) = self.downloads.admit(length, ask).await else { return false };
+    /// Downloads a file after a wait of at most `max_wait`; false if the server is busy.
+    async fn download(&self, client: u32, length: u64, max_wait: Duration) -> bool {
+        let ask =
+            DownloadRequest { client: std::net::Ipv4Addr::from(client).into(), agent: Agent::Ipxe, max_wait };
+        let Ok(_slot) = self.downloads.admit(length, ask).await else { return false };
         for _ in 0..length / PIECE {
             let _turn = self.link.lock().await;
             sleep(Duration::from_secs(1) * u32::try_from(PIECE).unwrap() / u32::try_from(LINK).unwrap())
@@ -77,9 +78,9 @@ async fn boot(servers: Servers, client: u32) {
     loop {
         let peers = script(&servers, &maker, &mut state).await;
         for round in 0..ROUNDS {
-            let patience = if round == 0 { Duration::ZERO } else { LONGEST_WAIT };
+            let max_wait = if round == 0 { Duration::ZERO } else { LONGEST_WAIT };
             for peer in &peers {
-                if peer.download(client, KERNEL, patience).await
+                if peer.download(client, KERNEL, max_wait).await
                     && peer.download(client, FIRST_STAGE, LONGEST_WAIT).await
                 {
                     sleep(BOOT).await;
@@ -92,7 +93,7 @@ async fn boot(servers: Servers, client: u32) {
     }
 }
 
-/// Computes the time of all generations. Each multiplies the number of servers by (places per server + 1).
+/// Computes the time of all generations. Each multiplies the number of servers by (slots per server + 1).
 fn bound(machines: u32) -> Duration {
     let generations = (f64::from(machines).ln() / (1.0 + MAX_DOWNLOADS as f64).ln()).ceil();
     let download = (MAX_DOWNLOADS as u64 * (KERNEL + FIRST_STAGE)) as f64 / LINK as f64;

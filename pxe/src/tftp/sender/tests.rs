@@ -11,8 +11,8 @@ use super::*;
 
 const MS: Duration = Duration::from_millis(1);
 
-fn agreed(windowsize: u16, oack: bool) -> Agreed {
-    Agreed { blksize: 10, windowsize, timeout: None, oack: oack.then(|| b"oack".to_vec()) }
+fn agreed(windowsize: u16, oack: bool) -> Negotiated {
+    Negotiated { blksize: 10, windowsize, timeout: None, oack: oack.then(|| b"oack".to_vec()) }
 }
 
 /// Takes all transmissions as blocks, marked as sent at `now`.

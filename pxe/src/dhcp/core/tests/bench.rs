@@ -103,7 +103,7 @@ pub(super) fn drain(core: &mut Core) -> Done {
             Output::Send { packet, to, .. } => done.sent.push((check_reply(&packet), to, packet)),
             Output::Replicate(records) => done.records.extend(records),
             Output::Event(event) => done.events.push(event),
-            Output::Ask(address) => done.asked.push(address),
+            Output::ArpProbe(address) => done.asked.push(address),
             Output::Deadline(deadline) => {
                 done.deadline = deadline;
                 return done;

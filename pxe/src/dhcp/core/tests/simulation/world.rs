@@ -274,7 +274,7 @@ impl World {
                 Output::Event(event) if matches!(event.stage, Stage::Conflict) => {
                     self.conflicts.extend(event.address);
                 }
-                Output::Ask(address) => {
+                Output::ArpProbe(address) => {
                     let users = (0..self.clients.len()).filter(|&client| {
                         self.clients[client].address() == Some(address)
                             && self.side(client) == self.side(node)

@@ -1,21 +1,21 @@
-//! Ends a service: it stops accepting, finishes requests under way until a deadline, and then closes their connections.
+//! Graceful shutdown of a service: stop accepting, drain requests until a deadline, then close their connections.
 
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-/// The end of a running service; `E` resolves when it has ended. Dropping this leaves the service running.
+/// The shutdown handle of a service; `E` resolves when it has ended. Dropping this leaves the service running.
 #[derive(Debug)]
-pub(crate) struct Ending<E> {
+pub(crate) struct Shutdown<E> {
     /// Tells the service to stop.
     pub(crate) stop: CancellationToken,
-    /// Tells it to drop what is under way.
+    /// Tells it to abort the requests in progress.
     pub(crate) abort: CancellationToken,
     pub(crate) ended: E,
 }
 
-impl<E: Future + Unpin> Ending<E> {
-    /// Waits until the service was told to stop and has ended, `drain` after that at the latest.
+impl<E: Future + Unpin> Shutdown<E> {
+    /// Waits for the stop signal, then for the service to end. Aborts it if that takes longer than `drain`.
     pub(crate) async fn within(mut self, drain: Duration) {
         self.stop.cancelled().await;
         // An error only means that the service's task or thread is gone already.

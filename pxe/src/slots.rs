@@ -1,7 +1,7 @@
-//! Decides which client gives up a place when all places of a service are taken.
+//! Decides which client loses a slot when all slots of a service are in use.
 //!
-//! Each service bounds how much it does at once. One machine could take all of it and keep the others out, so a
-//! newcomer takes over a place from the machine that has the most.
+//! Each service has a limited number of slots. One machine could take all of them and lock the others out, so a
+//! newcomer takes over a slot from the machine that has the most.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -10,37 +10,37 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// A place that is taken.
+/// A slot that is in use.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Taken<K> {
-    /// Names the place; the oldest place has the lowest key.
+pub(crate) struct Slot<K> {
+    /// Identifies the slot; the oldest slot has the lowest key.
     pub(crate) key: K,
     pub(crate) client: IpAddr,
-    /// The client waits, or has not yet proved that the address is its own: it loses little.
+    /// The client is idle, or has not yet proved that the address is its own. Evicting it costs little.
     pub(crate) idle: bool,
 }
 
-/// Picks the place that `newcomer` takes over; `None` if all others have a better right to theirs.
+/// Picks the slot that `newcomer` takes over; `None` if no slot can be evicted.
 ///
-/// Idle places go first, then those of the client with the most places, then the oldest. A client never loses a busy
-/// place to one that would then have as many.
-pub(crate) fn gives_way<K: Copy + Ord>(
-    taken: impl Iterator<Item = Taken<K>> + Clone,
+/// Prefers idle slots, then those of the client with the most slots, then the oldest. A busy slot is evicted only if
+/// its client keeps at least as many slots as the newcomer then has.
+pub(crate) fn select_victim<K: Copy + Ord>(
+    taken: impl Iterator<Item = Slot<K>> + Clone,
     newcomer: IpAddr,
 ) -> Option<K> {
     let mut counts: HashMap<IpAddr, usize> = HashMap::new();
-    for place in taken.clone() {
-        *counts.entry(place.client).or_default() += 1;
+    for slot in taken.clone() {
+        *counts.entry(slot.client).or_default() += 1;
     }
     let count = |client: IpAddr| counts.get(&client).copied().unwrap_or(0);
     let wanted = count(newcomer) + 1;
     taken
-        .filter(|place| count(place.client) >= wanted + usize::from(!place.idle))
-        .min_by_key(|place| (!place.idle, Reverse(count(place.client)), place.key))
-        .map(|place| place.key)
+        .filter(|slot| count(slot.client) >= wanted + usize::from(!slot.idle))
+        .min_by_key(|slot| (!slot.idle, Reverse(count(slot.client)), slot.key))
+        .map(|slot| slot.key)
 }
 
-/// Counts what each client has at once, up to a quota that is the same for all.
+/// Counts the slots that each client uses, up to a quota that is the same for all.
 #[derive(Debug)]
 pub(crate) struct Quota {
     max: usize,
@@ -52,7 +52,7 @@ impl Quota {
         Arc::new(Self { max, used: Mutex::default() })
     }
 
-    /// Takes one more for `client`; `None` if it has its quota already.
+    /// Takes one unit of the quota of `client`; `None` if the quota is used up.
     pub(crate) fn take(self: &Arc<Self>, client: IpAddr) -> Option<QuotaGuard> {
         let mut used = self.used.lock();
         let count = used.entry(client).or_default();
@@ -63,12 +63,12 @@ impl Quota {
     }
 }
 
-/// One of what a client has. Given back when dropped.
+/// One unit of a client's quota. Released when dropped.
 #[derive(Debug)]
 pub(crate) struct QuotaGuard {
     quota: Arc<Quota>,
     client: IpAddr,
-    /// How many the client had already.
+    /// How many units the client had taken before this one.
     pub(crate) before: usize,
 }
 
@@ -90,17 +90,17 @@ mod tests {
 
     use super::*;
 
-    fn places(taken: &[(u8, bool)]) -> Vec<Taken<usize>> {
-        let place = |(key, &(client, idle)): (usize, &(u8, bool))| Taken {
+    fn slots(taken: &[(u8, bool)]) -> Vec<Slot<usize>> {
+        let slot = |(key, &(client, idle)): (usize, &(u8, bool))| Slot {
             key,
             client: [10, 0, 0, client].into(),
             idle,
         };
-        taken.iter().enumerate().map(place).collect()
+        taken.iter().enumerate().map(slot).collect()
     }
 
     fn displaced(taken: &[(u8, bool)], newcomer: u8) -> Option<usize> {
-        gives_way(places(taken).into_iter(), [10, 0, 0, newcomer].into())
+        select_victim(slots(taken).into_iter(), [10, 0, 0, newcomer].into())
     }
 
     #[test]
@@ -128,7 +128,7 @@ mod tests {
     }
 
     proptest! {
-        /// However many places one client asks for, the others get theirs.
+        /// However many slots one client asks for, the others get theirs.
         #[test]
         fn shares_become_even(busy in any::<bool>(), clients in 2_u8..8) {
             let mut taken = vec![(1, !busy); 16];
@@ -140,7 +140,7 @@ mod tests {
                     }
                 }
             }
-            let count = |client| taken.iter().filter(|place| place.0 == client).count();
+            let count = |client| taken.iter().filter(|slot| slot.0 == client).count();
             let counts: Vec<_> = (1..=clients).map(count).collect();
             prop_assert!(counts.iter().max().unwrap() - counts.iter().min().unwrap() <= 1, "{counts:?}");
         }
