@@ -1,7 +1,7 @@
-//! What a kernel that is started by kexec finds beside its first stage: the root, so that nothing is downloaded again, and
-//! the node's key, so that it stays the same member of a private fabric.
+//! Passes two files to a kernel started by kexec: the root, so that nothing is downloaded again, and the node's key, so
+//! that the node keeps its identity in a private fabric.
 //!
-//! Both are in a second archive behind the first stage. The kernel unpacks it into [`DIRECTORY`].
+//! Both are in a second archive appended to the first stage. The kernel unpacks it into [`DIRECTORY`].
 
 use std::fs::{self, File};
 use std::io::{self, Seek, Write};
@@ -14,10 +14,10 @@ use fabric::store::Store;
 const DIRECTORY: &str = "/carried";
 const ROOT: &str = "root";
 const KEY: &str = "node.key";
-/// The kernel reads files of at most 2 GiB (kernel_read_file in fs/kernel_read_file.c), with the first stage.
+/// The kernel reads at most 2 GiB (kernel_read_file in fs/kernel_read_file.c), which includes the first stage.
 const MAX_SIZE: u64 = (2 << 30) - (256 << 20);
-/// How often the root is in memory while the kernel loads it: as a blob, in the file that the kernel reads, in the
-/// kernel's buffer, and where the new kernel finds it.
+/// Copies of the root in memory during the load: the blob, the file that the kernel reads, the kernel's buffer, and the
+/// segment for the new kernel.
 const COPIES: u64 = 4;
 
 /// Whether a root of `bytes` can be carried, if `available` bytes are free before it is downloaded.
@@ -25,7 +25,7 @@ pub(crate) fn has_room(bytes: u64, available: u64) -> bool {
     bytes <= MAX_SIZE && available / COPIES >= bytes
 }
 
-/// Returns a file in `directory` with the first stage, the root and the node's key. It has no name.
+/// Returns an unlinked file in `directory` that contains the first stage, the root and the node's key.
 pub(crate) fn archive(
     directory: &Path,
     first_stage: &mut File,
@@ -45,7 +45,7 @@ fn write(mut file: &File, first_stage: &mut File, root: Option<&Path>, key: Opti
     if root.is_none() && key.is_none() {
         return Ok(());
     }
-    // Archives begin at multiples of four.
+    // Archives are aligned to four bytes.
     let length = file.stream_position()?;
     file.write_all(&[0; 4][..usize::try_from(length.next_multiple_of(4) - length).unwrap_or(0)])?;
     let name = DIRECTORY.trim_start_matches('/');
@@ -62,7 +62,7 @@ fn write(mut file: &File, first_stage: &mut File, root: Option<&Path>, key: Opti
     Ok(())
 }
 
-/// Moves the node's key that the last kernel left to `path`, if there is one.
+/// Moves the node's key to `path`, if the previous kernel passed one.
 pub(crate) fn take_key(path: &Path) -> io::Result<()> {
     take_key_from(Path::new(DIRECTORY), path)
 }
@@ -76,7 +76,7 @@ fn take_key_from(directory: &Path, path: &Path) -> io::Result<()> {
     }
 }
 
-/// Moves the root that the last kernel left into the store, if there is one.
+/// Moves the root into the store, if the previous kernel passed one.
 pub(crate) fn take_root(store: &Store) -> anyhow::Result<()> {
     let root = Path::new(DIRECTORY).join(ROOT);
     if root.is_file() {

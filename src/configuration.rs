@@ -6,8 +6,8 @@
 //! | [`file`], [`layer`] | the sections and fields as they are written; how layers override each other |
 //! | [`words`], [`options`], [`names`] | the values: names, addresses, DHCP options, `n[01-32]` |
 //! | [`check`], [`nodes`] | validation, which reports all errors at once |
-//! | [`review`] | what only the operator's command checks |
-//! | [`system`], [`template`] | what one machine's system gets |
+//! | [`review`] | additional checks when an operator sets a configuration |
+//! | [`system`], [`template`] | the resolved system settings of one machine |
 //! | [`compare`] | what changes from one configuration to the next |
 //! | [`folder`] | the files on an operator's disk |
 //! | [`explain`] | the values of one machine, and where each is defined |
@@ -62,7 +62,7 @@ pub(crate) struct Problem {
 }
 
 impl Problem {
-    /// Describes an error in `field`, located `at` this position.
+    /// Describes an error in `field` at the byte range `at`.
     fn new(texts: &Texts<'_>, at: &Range<usize>, field: String, why: String) -> Self {
         let (file, line) = texts.place(at.start);
         Self { file: file.to_owned(), line, field, why }
@@ -115,7 +115,7 @@ pub(crate) struct Configuration {
     times: LeaseTimes,
     /// Kernel arguments of unlisted machines.
     kernel_args: String,
-    /// `NAME` or `NAME@VERSION`: the image of these machines.
+    /// `NAME` or `NAME@VERSION`: the image of unlisted machines.
     image: Option<String>,
     /// System settings for all machines.
     system: Option<Arc<SystemLayer>>,
@@ -125,11 +125,11 @@ pub(crate) struct Configuration {
     groups: BTreeMap<String, Arc<SystemLayer>>,
     /// The machines by name.
     machines: BTreeMap<String, Machine>,
-    /// Their names by their identifiers.
+    /// Machine names by client identifier.
     names: BTreeMap<ClientMatch, String>,
     /// All files, for templates and contents.
     files: Arc<ConfigurationFiles>,
-    /// The names of those that are secret.
+    /// The names of the secret files.
     secrets: Arc<BTreeSet<String>>,
 }
 
@@ -140,7 +140,7 @@ struct Machine {
     image: Option<String>,
     /// The groups that it belongs to, lowest precedence first.
     groups: Vec<String>,
-    /// One for each interface that boots.
+    /// One address for each interface that boots.
     addresses: Vec<Ipv4Addr>,
     /// System settings from its own sections, lowest precedence first.
     systems: Vec<Arc<SystemLayer>>,
@@ -186,7 +186,7 @@ impl Configuration {
         })
     }
 
-    /// For a node that does not understand the configuration: it answers only machines that it knows already.
+    /// Returns the fallback for an unparsable configuration: the node answers only machines that it already knows.
     ///
     /// # Errors
     /// If the settings have an invalid subnet.
@@ -231,7 +231,7 @@ impl Configuration {
         secrets.collect()
     }
 
-    /// Whether the names of a distribution are built in, or written here.
+    /// Whether a distribution has settings, either built in or in an `[os.NAME]` section.
     pub(crate) fn knows(&self, os: &system::Os) -> bool {
         os.is_known() || os.layers().iter().any(|name| self.systems.contains_key(name))
     }
@@ -257,7 +257,7 @@ impl Configuration {
         config
     }
 
-    /// Returns the nodes whose hardware addresses it names, with their names.
+    /// Returns all configured hardware addresses, each with the name of its node.
     pub(crate) fn by_hardware(&self) -> impl Iterator<Item = (ClientKey, &str)> {
         self.names.iter().filter_map(|(client, name)| match client {
             ClientMatch::Hardware(key) => Some((*key, name.as_str())),
@@ -281,8 +281,8 @@ impl Configuration {
         self.subnet_of(address).unwrap_or(&self.link).network.prefix()
     }
 
-    /// Returns the first router in the DHCP lease of the machine at `address`, with the node name `name`: its own, else
-    /// that of its subnet.
+    /// Returns the first router in the DHCP lease of the machine `name` at `address`. A router set for the node
+    /// overrides that of its subnet.
     pub(crate) fn gateway_of(&self, address: Ipv4Addr, name: Option<&str>) -> Option<Ipv4Addr> {
         let subnet = self.subnet_of(address)?;
         let of_node =
@@ -316,7 +316,7 @@ impl Configuration {
     }
 
     /// Returns the kernel arguments of a node, or of unlisted machines.
-    /// Those of the release are not among them.
+    /// The release's own arguments are not included.
     pub(crate) fn kernel_args(&self, name: Option<&str>) -> &str {
         let machine = name.and_then(|name| self.machines.get(name));
         machine.map_or(&self.kernel_args, |machine| &machine.kernel_args)
@@ -329,12 +329,12 @@ impl Configuration {
         own.or(self.image.as_ref()).map(String::as_str)
     }
 
-    /// Returns the names of all nodes in it.
+    /// Returns the names of all listed nodes.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.machines.keys().map(String::as_str)
     }
 
-    /// Returns the number of nodes in it.
+    /// Returns the number of listed nodes.
     pub(crate) fn len(&self) -> usize {
         self.machines.len()
     }

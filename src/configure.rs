@@ -6,7 +6,7 @@
 //! | [`accounts`], [`units`] | users and groups; units of systemd |
 //! | [`lines`] | single lines of files that others write, too |
 //! | [`present`] | names of machines whose address is not in the configuration |
-//! | [`live`] | what a running system must do after a change |
+//! | [`live`] | the commands that a running system needs after a change |
 //! | [`packages`] | packages installed after each boot |
 //!
 //! [`apply`] compares the plan with the root and writes only the difference. It saves the original of each path, and
@@ -38,30 +38,30 @@ use lines::Changed;
 use plan::{Plan, Wanted};
 use present::HOSTS;
 
-/// Where a system keeps what [`apply`] has replaced in it.
+/// The file in which [`apply`] saves the originals.
 /// Not below `/var`, where a disk may be mounted later.
-const MEMORY: &str = "/etc/bootfabric/configured";
+const BACKUP: &str = "/etc/bootfabric/configured";
 /// Locked while files change: a node and its successor may work at the same time.
 const LOCK: &str = "/etc/bootfabric/configured.lock";
-/// First byte of the record.
+/// Format version, the first byte of the backup.
 const FORMAT: u8 = 1;
 /// Held by programs that change users (lckpwdf(3)).
 const USERS_LOCK: &str = "/etc/.pwd.lock";
 /// Timeout and polling interval for that lock.
 const USERS_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(100);
-/// Name of the record in errors.
+/// Name of the backup in errors.
 const WHAT: &str = "record of configured files";
-/// A directory of the system.
+/// Owner and mode of new system directories.
 const DIRECTORY: Owner = Owner { mode: 0o755, uid: 0, gid: 0 };
 
-/// A root filesystem, and the `/run` that its system has.
+/// A root filesystem, and the `/run` of its system.
 #[derive(Debug)]
 pub(crate) struct Root {
     root: RootDir,
     /// The directory that contains `run`.
     run: RootDir,
-    /// What is mounted in a running system.
+    /// The mount points, if the system is running.
     mounted: BTreeSet<String>,
 }
 
@@ -74,8 +74,8 @@ pub(crate) fn mounted() -> io::Result<BTreeSet<String>> {
     Ok(points.map(|point| point.replace("\\040", " ")).collect())
 }
 
-/// Returns all mount points of this machine, and those of `points` that are links to one. Never looks at what is mounted: its
-/// server may be gone.
+/// Returns all mount points of this machine, and those of `points` that are links to one. Never accesses a mounted
+/// filesystem: its server may be offline.
 pub(crate) fn mounted_at(points: &BTreeSet<String>) -> io::Result<BTreeSet<String>> {
     let mut mounted = mounted()?;
     let leads_there = |point: &&String| {
@@ -89,7 +89,7 @@ pub(crate) fn mounted_at(points: &BTreeSet<String>) -> io::Result<BTreeSet<Strin
     Ok(mounted)
 }
 
-/// What [`apply`] has done.
+/// The result of [`apply`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Applied {
     /// The paths that changed, and whether each exists now.
@@ -100,11 +100,11 @@ pub(crate) struct Applied {
     pub(crate) problems: Vec<String>,
 }
 
-/// What the configuration has replaced in a system.
+/// The originals of everything that the configuration has replaced in a system.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Memory {
-    nodes: BTreeMap<String, Before>,
-    /// Directories that were made for files, if they were missing.
+struct Backup {
+    nodes: BTreeMap<String, Original>,
+    /// Parent directories that were created for configured files.
     directories: BTreeSet<String>,
     /// Changed lines by file.
     lines: BTreeMap<String, Changed>,
@@ -112,7 +112,7 @@ struct Memory {
 
 /// The original state of a path.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Before {
+struct Original {
     node: Node,
     /// The home directory that contains it. Its owner is not trusted.
     home: Option<String>,
@@ -128,11 +128,11 @@ impl Root {
     }
 
     /// Opens a root with a `/run` of its own.
-    pub(crate) fn whole(path: &Path) -> io::Result<Self> {
+    pub(crate) fn with_own_run(path: &Path) -> io::Result<Self> {
         Ok(Self { root: RootDir::open(path)?, run: RootDir::open(path)?, mounted: BTreeSet::new() })
     }
 
-    /// Returns the directory in which `path` is.
+    /// Returns the root directory that `path` is resolved in.
     fn at(&self, path: &str) -> &RootDir {
         if path.starts_with("/run/") { &self.run } else { &self.root }
     }
@@ -175,29 +175,29 @@ impl Root {
         })
     }
 
-    /// Excludes other changes while the file is open.
+    /// Locks out other changes until the returned file is closed.
     fn lock(&self) -> io::Result<std::fs::File> {
         let lock = self.root.create(LOCK, 0o600)?;
         lock.lock()?;
         Ok(lock)
     }
 
-    fn memory(&self) -> io::Result<Memory> {
-        let Node::File { content, .. } = self.root.node(MEMORY)? else { return Ok(Memory::default()) };
+    fn backup(&self) -> io::Result<Backup> {
+        let Node::File { content, .. } = self.root.node(BACKUP)? else { return Ok(Backup::default()) };
         let read = content.strip_prefix(&[FORMAT]).and_then(|content| codec::decode(WHAT, content).ok());
         read.ok_or_else(|| {
             io::Error::other(format!(
-                "{MEMORY} was written by another version of this program: use that version, or delete the file and keep what was configured"
+                "{BACKUP} was written by another version of this program: use that version, or delete the file and keep what was configured"
             ))
         })
     }
 
-    fn remember(&self, memory: &Memory) -> io::Result<()> {
-        let content = [vec![FORMAT], codec::encode(WHAT, memory).map_err(io::Error::other)?].concat();
-        if let Some(directory) = Path::new(MEMORY).parent() {
+    fn save_backup(&self, backup: &Backup) -> io::Result<()> {
+        let content = [vec![FORMAT], codec::encode(WHAT, backup).map_err(io::Error::other)?].concat();
+        if let Some(directory) = Path::new(BACKUP).parent() {
             self.root.create_dir_all(directory)?;
         }
-        self.root.set_node(MEMORY, &Node::File { content, owner: Owner { mode: 0o600, uid: 0, gid: 0 } })
+        self.root.set_node(BACKUP, &Node::File { content, owner: Owner { mode: 0o600, uid: 0, gid: 0 } })
     }
 }
 
@@ -210,26 +210,26 @@ pub(crate) fn apply(system: &System, root: &Root) -> io::Result<Applied> {
     // Lock only on systems that have such programs.
     let users = root.root.change(USERS_LOCK).ok();
     users.as_ref().map(lock_users).transpose()?;
-    let memory = root.memory()?;
-    let Plan { texts, nodes, mut problems, lacks_users } = plan::plan(system, root, &memory);
+    let backup = root.backup()?;
+    let Plan { texts, nodes, mut problems, lacks_users } = plan::plan(system, root, &backup);
     if lacks_users {
         return Err(io::Error::other(problems.join("; ")));
     }
-    let mut next = Memory::default();
+    let mut next = Backup::default();
     for (path, wanted) in &nodes {
         if wanted.stays {
             next.nodes.extend(
-                memory.nodes.get_key_value(path).map(|(path, before)| (path.clone(), before.clone())),
+                backup.nodes.get_key_value(path).map(|(path, before)| (path.clone(), before.clone())),
             );
             continue;
         }
-        let before = match memory.nodes.get(path) {
+        let before = match backup.nodes.get(path) {
             Some(known) => known.clone(),
             None => match root.node(path, wanted.home.as_deref()) {
                 Ok(found) if wanted.only_at_first && found != Node::Nothing => continue,
                 Ok(node) => {
                     let only_if = wanted.only_at_first.then(|| wanted.node.clone());
-                    Before { node, home: wanted.home.clone(), only_if }
+                    Original { node, home: wanted.home.clone(), only_if }
                 }
                 Err(error) => {
                     problems.push(format!("{path}: {error}"));
@@ -238,34 +238,34 @@ pub(crate) fn apply(system: &System, root: &Root) -> io::Result<Applied> {
             },
         };
         next.nodes.insert(path.clone(), before);
-        next.directories.extend(missing_above(root, path, wanted, &memory));
+        next.directories.extend(missing_above(root, path, wanted, &backup));
     }
     // Accessing a mount can block if its server is offline.
-    let mounted = memory.nodes.iter().filter(|(path, _)| root.mounted.contains(*path));
+    let mounted = backup.nodes.iter().filter(|(path, _)| root.mounted.contains(*path));
     let mounted = mounted.map(|(path, before)| (path.clone(), before.clone())).collect::<Vec<_>>();
     for (path, before) in mounted {
         next.nodes.entry(path).or_insert(before);
     }
     // Keep the saved originals of files that are currently unreadable.
-    next.lines.clone_from(&memory.lines);
+    next.lines.clone_from(&backup.lines);
     for text in &texts {
         next.lines.insert(text.path.to_owned(), text.changed.clone());
     }
     next.lines.retain(|_, changed| !changed.is_empty());
-    // Save both old and new records, in case the machine crashes in between.
-    let mut both = memory.clone();
+    // Save both the old and the new entries, in case the machine crashes in between.
+    let mut both = backup.clone();
     both.nodes.extend(next.nodes.clone());
     both.directories.extend(next.directories.clone());
     for (path, changed) in &next.lines {
-        let old = memory.lines.get(path).cloned().unwrap_or_default();
+        let old = backup.lines.get(path).cloned().unwrap_or_default();
         both.lines.insert(path.clone(), changed.during(&old));
     }
-    if both != memory {
-        root.remember(&both)?;
+    if both != backup {
+        root.save_backup(&both)?;
     }
 
     let mut applied = Applied { problems, ..Applied::default() };
-    let dropped = memory.nodes.iter().filter(|(path, _)| !next.nodes.contains_key(*path));
+    let dropped = backup.nodes.iter().filter(|(path, _)| !next.nodes.contains_key(*path));
     for (path, before) in dropped.collect::<Vec<_>>().into_iter().rev() {
         let home = before.home.as_deref();
         if before.only_if.as_ref().is_some_and(|node| root.node(path, home).ok().as_ref() != Some(node)) {
@@ -274,7 +274,7 @@ pub(crate) fn apply(system: &System, root: &Root) -> io::Result<Applied> {
         if before.node == Node::Nothing && matches!(root.node(path, home), Ok(Node::File { .. })) {
             applied.removed.insert(path.clone());
         }
-        // A home directory with somebody's files stays.
+        // A home directory that is not empty is kept.
         match root.set(path, home, &before.node) {
             Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
             done => {
@@ -286,7 +286,7 @@ pub(crate) fn apply(system: &System, root: &Root) -> io::Result<Applied> {
             }
         }
     }
-    // After the originals are back, because `/etc/hosts` may be one of them.
+    // Write these after restoring the originals, because `/etc/hosts` may be one of them.
     for text in texts.iter().filter(|text| text.now != text.found) {
         let node = if text.now.is_empty() && text.changed.is_new {
             Node::Nothing
@@ -301,7 +301,7 @@ pub(crate) fn apply(system: &System, root: &Root) -> io::Result<Applied> {
         }
         applied.note(text.path, &node, done);
     }
-    for path in memory.directories.iter().rev().filter(|path| !next.directories.contains(*path)) {
+    for path in backup.directories.iter().rev().filter(|path| !next.directories.contains(*path)) {
         // Somebody else may use it by now.
         let _ = root.set(path, None, &Node::Nothing);
     }
@@ -324,7 +324,7 @@ pub(crate) fn apply(system: &System, root: &Root) -> io::Result<Applied> {
         }
     }
     if next != both {
-        root.remember(&next)?;
+        root.save_backup(&next)?;
     }
     Ok(applied)
 }
@@ -335,7 +335,7 @@ pub(crate) fn apply(system: &System, root: &Root) -> io::Result<Applied> {
 /// If the file cannot be changed.
 pub(crate) fn name_others(root: &Root, now: &BTreeMap<Ipv4Addr, Vec<String>>) -> io::Result<()> {
     let _lock = root.lock()?;
-    let is_written_whole = root.memory()?.nodes.contains_key(HOSTS);
+    let is_written_whole = root.backup()?.nodes.contains_key(HOSTS);
     let Node::File { content, owner } = root.node(HOSTS, None)? else { return Ok(()) };
     let text = lines::decode(&content);
     let renewed = present::renew(&text, now);
@@ -371,13 +371,13 @@ impl Applied {
 }
 
 /// Returns the directories above `path` that exist only for the configuration.
-fn missing_above(root: &Root, path: &str, wanted: &Wanted, memory: &Memory) -> Vec<String> {
+fn missing_above(root: &Root, path: &str, wanted: &Wanted, backup: &Backup) -> Vec<String> {
     if wanted.home.is_some() || wanted.node == Node::Nothing {
         return Vec::new();
     }
     let above = Path::new(path).ancestors().skip(1).filter_map(Path::to_str).filter(|path| *path != "/");
     let is_made = |path: &&str| {
-        memory.directories.contains(*path) || matches!(root.node(path, None), Ok(Node::Nothing))
+        backup.directories.contains(*path) || matches!(root.node(path, None), Ok(Node::Nothing))
     };
     above.take_while(is_made).map(str::to_owned).collect()
 }

@@ -1,6 +1,6 @@
-//! Converts the store of a fabric that the last version of the program made.
+//! Converts the store of a fabric that the previous version of the program created.
 //!
-//! That version signed no heads: names in the store said which images and settings there are. Now the operator's key
+//! That version signed no heads: unsigned names in the store listed the images and settings. Now the operator's key
 //! signs heads for them. Releases and blobs stay as they are.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ const OLD_IMAGES: [&str; 2] = ["release.", "earlier."];
 /// Other former heads, or their prefixes.
 const OLD_REST: [&str; 4] = [OLD_SETTINGS, "members", "removed.", "earlier."];
 
-/// Converts the store at `path`, if the last version made it.
+/// Converts the store at `path`, if the previous version created it.
 ///
 /// # Errors
 /// If that needs the operator's key, and it is not in `home`; or if a node has the store open.
@@ -34,12 +34,12 @@ pub(crate) fn convert_old(home: &Home, path: &Path) -> anyhow::Result<()> {
     }
     let operator = home.operator().with_context(|| {
         format!(
-            "the last version of bootfabric made the fabric in {}: run `bootfabric image ls` once where the operator's key is",
+            "the previous version of bootfabric created the fabric in {}: run `bootfabric image ls` once where the operator's key is",
             path.display()
         )
     })?;
     let store =
-        Store::open(path, StoreOptions::default()).context("stop the node of the last version first")?;
+        Store::open(path, StoreOptions::default()).context("stop the node of the previous version first")?;
     let fabric = Fabric::of(store, operator.trust_root())?;
     let mut signer = Signer::new(&fabric, &operator);
     let settings = sign(&mut signer)?;
@@ -51,7 +51,7 @@ pub(crate) fn convert_old(home: &Home, path: &Path) -> anyhow::Result<()> {
     }
     let members = if settings.private { " Admit its machines again." } else { "" };
     eprintln!(
-        "Converted the fabric `{}` of the last version. Build its images again: those there contain the old program, \
+        "Converted the fabric `{}` of the previous version. Rebuild its images: they contain the old program, \
          which cannot join this one.{members}",
         settings.name
     );
@@ -74,7 +74,7 @@ fn sign(signer: &mut Signer<'_>) -> anyhow::Result<Settings> {
             releases.insert((Some(id) == booted, release.generation, id), release);
         }
     }
-    // The one that machines boot first, then the newest.
+    // First the release that machines boot, then the others from newest to oldest.
     let (mut versions, mut images, mut image) = (BTreeSet::new(), BTreeSet::new(), None);
     for ((is_booted, generation, mut id), release) in releases.into_iter().rev() {
         let mut release = Release { version: release.version.replace(['/', '@'], "-"), ..release };

@@ -2,7 +2,7 @@
 //!
 //! Owns partition table, filesystems, boot loader, the files of the root, and a store from which the machine seeds.
 //! Everything is checked before the first byte is written. The block that makes a disk bootable is written last, so
-//! that an interrupted installation starts nothing.
+//! that an interrupted installation does not boot.
 //!
 //! Writes only to the disk that the caller names, never to one in use, and erases data only with permission.
 //!

@@ -6,7 +6,7 @@
 //! | part | owns |
 //! |---|---|
 //! | [`ticket`] | the file's hash and the first addresses, as one word of text |
-//! | [`address`] | the addresses to listen on and to tell peers |
+//! | [`address`] | the addresses to listen on and to announce to peers |
 //! | `node` | the running swarm, exchange and HTTP service |
 //! | `fetch`, `output` | downloading a file; writing it to a file or a disk |
 

@@ -12,16 +12,16 @@ const INVALID_NAME: &str = "a library has no valid name";
 /// How many bytes of a file [`machine`] needs.
 pub(crate) const MACHINE_HEAD: usize = 20;
 
-/// Returns the machine that the program beginning with `head` is for; `None` if it is no ELF file.
+/// Returns the machine that the program beginning with `head` is for; `None` if it is not an ELF file.
 pub(crate) fn machine(head: &[u8]) -> Option<Machine> {
     let field = <[u8; 2]>::try_from(head.get(18..MACHINE_HEAD)?).ok()?;
-    // Byte 5 says the order of bytes; 2 is big-endian (System V ABI, chapter 4, "ELF Identification").
+    // Byte 5 is the byte order; 2 is big-endian (System V ABI, chapter 4, "ELF Identification").
     let big_endian = head.get(5) == Some(&2);
     let machine = if big_endian { u16::from_be_bytes(field) } else { u16::from_le_bytes(field) };
     head.starts_with(&elf::ELFMAG).then_some(Machine(machine))
 }
 
-/// Names a machine for people.
+/// Returns a human-readable name for a machine.
 pub(crate) fn machine_name(machine: Machine) -> String {
     let name = match machine {
         elf::EM_386 => "32-bit x86",

@@ -1,4 +1,4 @@
-//! Events of a node, for programs: one JSON object a line, with fixed names and fields.
+//! Events of a node, for programs: one JSON object per line, with fixed names and fields.
 //!
 //! The lab, the tests and `bootfabric events` read these, never log text. [`Events`] writes them.
 
@@ -51,11 +51,11 @@ pub enum Event {
         address: Ipv4Addr,
         /// Port of its HTTP service.
         http_port: u16,
-        /// What it gives to DHCP clients, and why.
+        /// What its DHCP service offers to clients, and why.
         #[serde(default)]
         dhcp: String,
     },
-    /// The node added an address to its interface; it removes it when it ends.
+    /// The node added an address to its interface, and will remove it on exit.
     AddressTaken {
         /// The address.
         address: Ipv4Addr,
@@ -87,7 +87,7 @@ pub enum Event {
         /// The errors with their lines.
         error: String,
     },
-    /// Settings that counted here lost against others that were made without knowledge of them, in a split network.
+    /// Settings that were in force here were superseded by others signed concurrently, during a network partition.
     /// `bootfabric config log` lists them.
     SettingsNotInForce {
         /// Their generation.
@@ -95,7 +95,7 @@ pub enum Event {
         /// Who signed them.
         operator: String,
     },
-    /// This machine's system is what the configuration says, apart from the problems.
+    /// This machine's system matches the configuration, apart from the listed problems.
     Configured {
         /// Generation of the settings.
         generation: u64,
@@ -103,14 +103,14 @@ pub enum Event {
         changed: usize,
         /// What could not be done, with the remedy.
         problems: Vec<String>,
-        /// Whether something waits for a reboot.
+        /// Whether a change takes effect only after a reboot.
         needs_reboot: bool,
     },
-    /// This machine's network changed, as the configuration says.
+    /// This machine applied a new network configuration.
     NetworkSet {
         /// Its interfaces.
         links: Vec<String>,
-        /// Whether the old state is back, because no other node answered.
+        /// Whether the change was reverted, because no other node answered.
         undone: bool,
     },
     /// This machine has made a step in a rollout.
@@ -120,7 +120,7 @@ pub enum Event {
         /// `waiting`, `staged`, `draining`, `restarting`, `starting`, `checking`, `healthy`, `settled`, `failed`,
         /// `returned` or `unable`.
         state: String,
-        /// Why, if something went wrong.
+        /// The reason, if something went wrong.
         why: String,
     },
     /// A peer is connected.
@@ -139,7 +139,7 @@ pub enum Event {
     Incompatible {
         /// Its id and address.
         peer: String,
-        /// Why.
+        /// The reason.
         reason: String,
     },
     /// A machine waits to be admitted to the private fabric. Sent once for each.
@@ -157,7 +157,7 @@ pub enum Event {
     NotAdmitted {
         /// This node's id.
         node: String,
-        /// Why, and what to do.
+        /// The reason and the remedy.
         reason: String,
     },
     /// A step of a DHCP exchange.
@@ -171,7 +171,7 @@ pub enum Event {
         /// The address in question.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         address: Option<Ipv4Addr>,
-        /// Why, and what to do about it.
+        /// The reason and the remedy.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
     },
@@ -184,7 +184,7 @@ pub enum Event {
         /// Its address.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         address: Option<Ipv4Addr>,
-        /// `loader`, `script`, `kernel`, `first-stage`, `file`, with the reason behind a colon where it failed; `node`
+        /// `loader`, `script`, `kernel`, `first-stage`, `file`, followed by a colon and the reason if it failed; `node`
         /// once it takes part in the swarm; `running` once its own init starts.
         stage: String,
         /// Bytes sent in this step.
@@ -194,7 +194,7 @@ pub enum Event {
         /// Time since its first DHCP packet.
         since_millis: u64,
     },
-    /// A machine that boots from this node says that a phase of its first stage failed. It tries again.
+    /// A machine that boots from this node reports that a phase of its first stage failed. It tries again.
     MachineFailed {
         /// Its hardware address.
         mac: String,
@@ -249,11 +249,12 @@ pub enum Event {
     },
     /// The progress of a download.
     Progress {
-        /// Role of the blob: `kernel`, `first-stage`, `root`, a loader's name. `store` while a machine checks its disk's store.
+        /// Role of the blob: `kernel`, `first-stage`, `root`, a loader's name. `store` while a machine checks its
+        /// disk's store.
         role: String,
         /// Bytes verified so far.
         bytes: u64,
-        /// Bytes in all.
+        /// Total bytes.
         total: u64,
         /// Peers that are sending.
         peers: usize,
@@ -266,13 +267,13 @@ pub enum Event {
         blob: String,
         /// Its size in bytes.
         bytes: u64,
-        /// The bytes of each peer.
+        /// The bytes received from each peer.
         sources: Vec<Source>,
         /// Bytes copied from other blobs in the store, such as an earlier version.
         #[serde(default)]
         reused: u64,
     },
-    /// A peer did not answer a request for chunks; another peer gets it.
+    /// A peer did not answer a request for chunks; the request goes to another peer.
     RequestFailed {
         /// The peer's id.
         node: String,
@@ -340,7 +341,7 @@ pub enum Event {
         address: String,
         /// `http`, or `swarm` while its HTTP service cannot be reached.
         route: Route,
-        /// Why.
+        /// The reason for the change.
         why: String,
     },
     /// The root is mounted.
@@ -409,7 +410,7 @@ pub enum Event {
         copies: u8,
         /// Bytes that this node ought to hold and lacks.
         lacking: u64,
-        /// Bytes of these for which it has no memory.
+        /// The part of `lacking` for which it has no memory.
         no_room: u64,
     },
     /// An image was installed on a disk; the machine can boot from it without a network.

@@ -31,7 +31,7 @@ pub const CONFIGURATION_HEAD: &str = "machines";
 const EARLIER: &str = "settings.";
 /// Suffix of the heads that keep their configurations.
 const FILES: &str = ".files";
-/// Most settings that are kept for the log.
+/// Maximum number of settings kept for the log.
 pub(crate) const MAX_EARLIER: usize = 16;
 
 /// Returns the settings in `store`, verified.
@@ -54,7 +54,7 @@ pub(crate) fn configuration_files(store: &Store, settings: &Settings) -> anyhow:
     Ok(decode_configuration(&object)?)
 }
 
-/// Makes the signed settings `id` the current ones. The store has them and their configuration already.
+/// Makes the signed settings `id` current. The store must already contain them and their configuration.
 ///
 /// # Errors
 /// If the store cannot be written.
@@ -79,7 +79,7 @@ pub(crate) fn remember_settings(store: &Store, id: ObjectId, settings: &Settings
     if store.head(&name)?.is_some() {
         return Ok(());
     }
-    // The name ends with the configuration, so that it sorts behind its settings.
+    // The configuration's head has the same name plus a suffix, so it sorts after its settings.
     if let Some(configuration) = settings.configuration {
         store.set_head(&format!("{name}{FILES}"), &configuration)?;
     }

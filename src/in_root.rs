@@ -1,10 +1,10 @@
 //! Files of a mounted or unpacked root, opened as the system in it would open them.
 //!
-//! An image may hold `/etc -> /etc` or a device node in place of a file. Read and write its files only through
+//! An image may contain `/etc -> /etc` or a device node in place of a file. Read and write its files only through
 //! [`RootDir`]: links and `..` stay inside the root (`openat2(2)`, `RESOLVE_IN_ROOT`), and only regular files are
 //! opened. Paths may begin with `/`.
 //!
-//! A directory that belongs to somebody else than root is opened by [`RootDir::foreign`]: its owner could make links at
+//! A directory that belongs to a user other than root is opened by [`RootDir::foreign`]: its owner could make links at
 //! any moment, so none is followed there.
 
 use std::ffi::{OsStr, OsString};
@@ -60,13 +60,13 @@ impl RootDir {
         Ok(Self { directory, resolve: ResolveFlag::RESOLVE_IN_ROOT })
     }
 
-    /// Opens a directory in which nobody can be trusted, such as a home directory. Links in it are not followed.
+    /// Opens a directory with an untrusted owner, such as a home directory. Links in it are not followed.
     pub(crate) fn foreign(&self, path: impl AsRef<Path>) -> io::Result<Self> {
         let resolve = ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_SYMLINKS;
         Ok(Self { directory: self.directory(path.as_ref())?, resolve })
     }
 
-    /// Returns what is at `path`. Follows no link there.
+    /// Returns what is at `path`. Does not follow a final symlink.
     pub(crate) fn node(&self, path: impl AsRef<Path>) -> io::Result<Node> {
         let (parent, name) = match self.parent(path.as_ref()) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Node::Nothing),
@@ -88,7 +88,7 @@ impl RootDir {
                 if found.len() > MAX_FILE
                     || (&file).take(MAX_FILE).read_to_end(&mut content)? as u64 != found.len()
                 {
-                    return Err(io::Error::other("the file is too large, or somebody writes to it"));
+                    return Err(io::Error::other("the file is too large, or changed while it was read"));
                 }
                 Node::File {
                     content,
@@ -99,8 +99,8 @@ impl RootDir {
         })
     }
 
-    /// Makes `node` what is at `path`, whose directory exists. A file or link is replaced at once: there is no moment
-    /// without it. An existing directory keeps its content, and one that shall go away must be empty.
+    /// Creates, replaces or removes `path` to match `node`. The parent directory must exist. A file or link is replaced
+    /// atomically. An existing directory keeps its content, and must be empty to be removed.
     pub(crate) fn set_node(&self, path: impl AsRef<Path>, node: &Node) -> io::Result<()> {
         let (parent, name) = self.parent(path.as_ref())?;
         let fresh = PathBuf::from(format!(".{}.bootfabric", name.display()));
@@ -120,7 +120,7 @@ impl RootDir {
                 let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
                 return owner.apply(&File::from(openat(&parent, &name, flags, Mode::empty())?));
             }
-            Node::Special => return Err(io::Error::other("devices, sockets and pipes are not made")),
+            Node::Special => return Err(io::Error::other("cannot create a device, socket or pipe")),
             Node::Link(target) => {
                 let _ = unlinkat(&parent, &fresh, UnlinkatFlags::NoRemoveDir);
                 symlinkat(target.as_str(), &parent, &fresh)?;
@@ -218,7 +218,7 @@ impl RootDir {
         self.resolve(path, OFlag::O_PATH | OFlag::O_DIRECTORY, 0)
     }
 
-    /// Opens what is a regular file. A device or pipe is opened at most without blocking, never read or written.
+    /// Opens `path` if it is a regular file. A device or pipe is opened without blocking, and never read or written.
     fn regular(&self, path: &Path, flags: OFlag, mode: u32) -> io::Result<File> {
         let file = File::from(self.resolve(path, flags | OFlag::O_NONBLOCK | OFlag::O_NOCTTY, mode)?);
         if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("not a regular file")) }

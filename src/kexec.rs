@@ -20,7 +20,7 @@ use nix::unistd::Pid;
 /// Number of `kexec_file_load(2)`; the C library does not define it for every architecture.
 const KEXEC_FILE_LOAD: c_long = if cfg!(target_arch = "x86_64") { 320 } else { 294 };
 
-/// How long programs may take to end where there is no systemd.
+/// How long programs may take to exit on a system without systemd.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long writing to the disks may take before a forced reboot.
@@ -108,7 +108,7 @@ fn done_within(timeout: Duration, work: impl FnOnce() + Send + 'static) -> bool 
 /// Asks the machine's init for a reboot; returns when the shutdown has started.
 ///
 /// # Errors
-/// If there is no program for it.
+/// If the reboot command is missing or fails.
 pub(crate) fn restart(how: Restart) -> anyhow::Result<()> {
     if Path::new("/run/systemd/system").is_dir() {
         return run("systemctl", &[if how == Restart::Firmware { "reboot" } else { "kexec" }]);
@@ -132,7 +132,7 @@ fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
     let mut command = Command::new(&found);
     let status = command.args(arguments).stdin(Stdio::null()).status();
     let status = status.with_context(|| format!("cannot run {}", found.display()))?;
-    ensure!(status.success(), "`{program} {}` ends with {status}", arguments.join(" "));
+    ensure!(status.success(), "`{program} {}` failed with {status}", arguments.join(" "));
     Ok(())
 }
 

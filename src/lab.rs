@@ -7,7 +7,7 @@
 //! | [`graph`] | a picture of it |
 //! | [`keeper`] | runs the lab and handles commands |
 //! | [`boot_watch`] | whether a machine is healthy, or why not |
-//! | [`rehearsal`] | boots any image on BIOS and UEFI, and says why it fails |
+//! | [`rehearsal`] | boots any image on BIOS and UEFI, and reports why it fails |
 //! | [`page`] | a report: what each machine did when |
 //! | [`show`] | the live timeline on the terminal |
 //!

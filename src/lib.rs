@@ -5,10 +5,10 @@
 //! | module | owns |
 //! |---|---|
 //! | [`cli`] | the command line |
-//! | `carry` | what a kernel that is started by kexec finds: the root, and the node's key |
-//! | `configuration` | what operators say of all machines: subnets, groups, nodes, their systems |
-//! | `configure` | making a system what the configuration says |
-//! | `convert` | fabrics that the last version of the program made |
+//! | `carry` | passing the root and the node's key to a kernel started by kexec |
+//! | `configuration` | the operators' description of all machines: subnets, groups, nodes, their systems |
+//! | `configure` | applying the configuration to a system |
+//! | `convert` | converting fabrics that the previous version of the program created |
 //! | [`disk`] | images installed on disks |
 //! | [`distribute`] | `seed` and `fetch`: files for many machines, without a fabric |
 //! | `elf` | ELF files: machine, linkage, sections |

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// Open files that a node may need: each connection is one, and each download opens its blob.
 const OPEN_FILES: u64 = 65_536;
 
-/// Raises this process's limit of open files as far as it may.
+/// Raises this process's limit of open files as far as permitted.
 /// The default of 1024 is less than the connections that a node accepts.
 pub(crate) fn raise_open_files() {
     let files = Resource::RLIMIT_NOFILE;
@@ -27,7 +27,7 @@ pub(crate) fn raise_open_files() {
 }
 
 /// Lowest upload limit: below it the requests of peers time out.
-const LEAST_RATE: u64 = 125_000;
+const MIN_RATE: u64 = 125_000;
 
 /// A rate, written as `400mbit` or `50MB`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ const LEAST_RATE: u64 = 125_000;
 pub struct Rate(u64);
 
 impl Rate {
-    /// Returns the bytes in a second.
+    /// Returns the rate in bytes per second.
     #[must_use]
     pub fn bytes_per_second(self) -> u64 {
         self.0
@@ -73,7 +73,7 @@ impl FromStr for Rate {
         let bytes =
             number.parse::<u64>().ok().and_then(|number| number.checked_mul(factor)).ok_or_else(error)?;
         ensure!(
-            bytes >= LEAST_RATE,
+            bytes >= MIN_RATE,
             "a rate of at least 1mbit is needed: below it the requests of peers time out"
         );
         Ok(Self(bytes))

@@ -1,4 +1,4 @@
-//! Little-endian numbers in the headers of files; `None` where the bytes end before.
+//! Little-endian numbers in the headers of files; `None` if the input is too short.
 
 pub(crate) fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
     Some(u16::from_le_bytes(*bytes.get(at..)?.first_chunk()?))

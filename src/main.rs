@@ -1,6 +1,7 @@
 //! The `bootfabric` program.
 //!
-//! One file with three uses, chosen by the name that it is called by: the command line, `/init` of the first stage, and
+//! One binary with three roles, chosen by the name it is invoked with: the command line, `/init` of the first stage,
+//! and
 //! `modprobe` there.
 
 use std::process::ExitCode;

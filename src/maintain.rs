@@ -1,6 +1,6 @@
 //! Changes of a store by an operator: made by the command itself, or by the node that has the store open.
 //!
-//! Owns the change and its result in the form in which they travel over the node's control socket.
+//! Defines the request and its result as they are sent over the node's control socket.
 
 use std::path::PathBuf;
 
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum Change {
     /// Remove garbage.
     Collect,
-    /// Keep something.
+    /// Add a pin.
     Pin(Pin),
     /// Remove a pin.
     Unpin {
@@ -23,7 +23,7 @@ pub(crate) enum Change {
     },
     /// Set the size limit.
     Limit {
-        /// The most bytes that the store may hold.
+        /// Maximum size of the store in bytes.
         bytes: Option<u64>,
     },
 }
@@ -34,9 +34,9 @@ pub(crate) enum Change {
 pub(crate) enum Done {
     /// What was removed and what is kept.
     Collected(GcReport),
-    /// The pin is there.
+    /// The pin was added.
     Pinned,
-    /// The pin is gone; false if there was none of that name.
+    /// The pin was removed; false if there was none of that name.
     Unpinned(bool),
     /// The limit is set.
     Limited,
@@ -54,7 +54,7 @@ pub(crate) struct StoreRequest {
 /// Makes the change. Blocks.
 ///
 /// # Errors
-/// [`StoreError`] of what was to be done.
+/// If the store operation fails.
 pub(crate) fn apply(store: &Store, change: Change) -> Result<Done, StoreError> {
     match change {
         Change::Collect => store.gc().map(Done::Collected),

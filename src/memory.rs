@@ -29,7 +29,7 @@ pub(crate) fn available() -> io::Result<u64> {
 /// The machine's memory in bytes (`MemTotal`), as far as the kernel leaves it to programs.
 ///
 /// # Errors
-/// As [`available`].
+/// The same as for [`available`].
 pub(crate) fn total() -> io::Result<u64> {
     read("MemTotal:")
 }
@@ -47,19 +47,19 @@ fn parse(text: &str, field: &str) -> Option<u64> {
 
 /// Returns the kernel argument with the memory that an unpacked root takes: `bytes` of files, in whole pages, and
 /// `inodes`.
-pub(crate) fn unpacked_word(bytes: u64, inodes: u64) -> String {
+pub(crate) fn unpacked_arg(bytes: u64, inodes: u64) -> String {
     format!("{UNPACKED}{}", (bytes + inodes * PER_INODE).div_ceil(1 << 20))
 }
 
-/// That argument in a release, if it has one.
-pub(crate) fn unpacked_word_of(release: &Release) -> Option<&str> {
+/// Returns a release's `bootfabric.unpacked` argument, if it has one.
+pub(crate) fn unpacked_arg_of(release: &Release) -> Option<&str> {
     release.cmdline.split_whitespace().rfind(|word| word.starts_with(UNPACKED))
 }
 
-/// MiB of the unpacked root.
+/// Returns the size of the unpacked root in MiB.
 /// For releases of older versions it is estimated: a squashfs is usually a third of its content.
 pub(crate) fn unpacked_mib(release: &Release) -> u64 {
-    let declared = unpacked_word_of(release).and_then(|word| word.strip_prefix(UNPACKED)?.parse().ok());
+    let declared = unpacked_arg_of(release).and_then(|word| word.strip_prefix(UNPACKED)?.parse().ok());
     declared.unwrap_or(release.root.size.saturating_mul(3).div_ceil(1 << 20))
 }
 
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn each_mode_needs_the_blobs_and_its_unpacked_root() {
-        let word = unpacked_word(200 << 20, 10 << 10);
+        let word = unpacked_arg(200 << 20, 10 << 10);
         assert_eq!(word, "bootfabric.unpacked=210");
         let declared = release(50, &format!("quiet {word}"));
         let held = 50 + 1 + BESIDE_BLOBS_MIB;

@@ -1,7 +1,7 @@
 //! The index of a kernel's modules, as `depmod` writes it (modules.dep(5)).
 //!
 //! The image builder chooses modules by it, the first stage loads them by it. Lines that cannot be read are skipped: a
-//! module that is missed is reported by name where it is needed. No path leads out of the directory of the index.
+//! missing module is reported by name when it is needed. No path leads out of the directory of the index.
 
 mod alias;
 
@@ -45,7 +45,7 @@ impl fmt::Display for ModuleName {
     }
 }
 
-/// A module that is a file.
+/// A loadable module.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Module {
     /// Its file, relative to the directory of the index.
@@ -54,7 +54,7 @@ pub(crate) struct Module {
     pub(crate) needs: Vec<ModuleName>,
 }
 
-/// Modules or aliases to load before and after a module, if there are such.
+/// Modules or aliases to load before and after a module, if they exist.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct SoftDependencies {
     pub(crate) before: Vec<ModuleName>,

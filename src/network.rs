@@ -52,14 +52,14 @@ impl Base {
     /// Returns the network without any configuration.
     pub(crate) fn links(&self) -> Links {
         let mut link = Link::port();
-        self.settle(&mut link);
+        self.assign_fabric_address(&mut link);
         BTreeMap::from([(self.port.clone(), link)])
     }
 
     /// Gives `link` the machine's address in the fabric, and the default route.
-    fn settle(&self, link: &mut Link) {
+    fn assign_fabric_address(&self, link: &mut Link) {
         link.addresses.insert(self.address.into());
-        link.routes.extend(self.gateway.map(|gateway| Route::default_by(gateway.into())));
+        link.routes.extend(self.gateway.map(|gateway| Route::default_via(gateway.into())));
     }
 }
 
@@ -78,7 +78,7 @@ pub(crate) struct State {
 /// A change of the network that is undone if no other node answers afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Trial {
-    /// Generation of the settings that ask for it.
+    /// Generation of the settings that request the change.
     pub(crate) generation: u64,
     pub(crate) before: Links,
     pub(crate) next: Links,
@@ -99,7 +99,7 @@ impl State {
         serde_json::from_slice(&std::fs::read(directory.join(FILE)).ok()?).ok()
     }
 
-    /// Writes it there.
+    /// Writes the state to the node's state directory.
     pub(crate) fn write(&self, directory: &Path) -> anyhow::Result<()> {
         home::replace_file(&directory.join(FILE), &serde_json::to_vec_pretty(self)?)
     }
@@ -110,8 +110,8 @@ impl State {
         self.links.iter().find(|(_, link)| has_it(link)).map_or(&self.base.port, |(name, _)| name)
     }
 
-    /// Applies `next`, and reverts the earlier steps if one fails. Returns the ring sizes and offloads that cards rejected;
-    /// these errors are not fatal.
+    /// Applies `next`, and reverts the earlier steps if one fails. Returns the ring sizes and offloads that cards
+    /// rejected; these errors are not fatal.
     ///
     /// # Errors
     /// The step that failed.
@@ -119,7 +119,7 @@ impl State {
         for (name, link) in next.iter_mut().filter(|(_, link)| link.tuning != Tuning::default()) {
             let known = self.links.get(name).map(|link| link.original.clone()).unwrap_or_default();
             let current = LinkIndex::of(name).and_then(|index| ethtool::current(index, &link.tuning));
-            link.original = current.map_or(known.clone(), |current| current.covered(&known));
+            link.original = current.map_or(known.clone(), |current| current.overridden_by(&known));
         }
         let mut refused = Vec::new();
         for step in steps(&self.links, &next) {
@@ -150,7 +150,7 @@ impl State {
     }
 }
 
-/// Returns the default router behind `interface`.
+/// Returns the default router on `interface`.
 pub(crate) fn gateway(interface: &str) -> io::Result<Option<Ipv4Addr>> {
     Ok(gateway_in(&std::fs::read_to_string(ROUTES)?, interface))
 }

@@ -10,15 +10,15 @@
 //! | [`begin`], [`handover`] | the start, and taking over from a running node |
 //! | [`view`] | what the node knows at the moment |
 //! | [`join`] | downloading a release |
-//! | [`arriving_root`], [`unpack`], [`root_dropped`] | the root during its download; unpacking it meanwhile; deleting its blob |
+//! | [`arriving_root`], [`unpack`], [`root_dropped`] | the root's download, unpacking and deletion |
 //! | [`files`], [`own_files`], [`script`], [`boot_blob`] | the files that it serves |
 //! | [`boots`], [`boot_steps`] | the progress of each machine |
-//! | [`metrics`], [`exporters`] | counters of this node, and what other programs of the machine measure |
+//! | [`metrics`], [`exporters`] | counters of this node, and metrics of other local programs |
 //! | [`machine_states`] | the state of every machine, on all nodes |
 //! | [`configuration`], [`images`] | new settings of the fabric; the images that other machines boot |
 //! | [`configure`], [`network`], [`journal`] | this machine's own system and network; its journal for a log server |
-//! | [`next_boot`], [`rollout`] | what this machine boots by kexec; its turn in a rollout |
-//! | [`members`], [`not_admitted`], [`hosts`] | membership in a private fabric; what a machine's system knows of the others |
+//! | [`next_boot`], [`rollout`], [`watchdog`] | what this machine boots by kexec; its turn in a rollout; hang recovery |
+//! | [`members`], [`not_admitted`], [`hosts`] | membership in a private fabric; `/etc/hosts` and SSH host keys |
 //! | [`services`], [`boot`], [`identity`] | HTTP, TFTP and DHCP |
 //! | [`sharing`] | the share of the root's blob that a node with an unpacked root keeps |
 //! | [`bulk`] | chunks from and for peers: over HTTP, or over the swarm where HTTP is blocked |
@@ -28,9 +28,9 @@
 //!
 //! # Tasks and shutdown
 //! [`run`] owns everything. On a signal it stops DHCP first, so that no machine starts to boot from this node, then the
-//! swarm, which tells the peers, then HTTP and TFTP, which finish their transfers within their own deadlines. For a
-//! handover the order is the same, but the sockets stay open in the successor. What was verified is in the store
-//! already.
+//! swarm, which notifies the peers, then HTTP and TFTP, which finish their transfers within their own deadlines. For a
+//! handover the order is the same, but the sockets stay open in the successor. Verified data is already in the
+//! store.
 
 mod arriving_root;
 mod begin;
@@ -97,7 +97,7 @@ use crate::event::{Event, Events};
 use crate::home::{self, RELEASE_HEAD, SETTINGS_HEAD};
 use crate::network::netlink::LinkIndex;
 pub use begin::Start;
-use begin::{Beginning, LEASES, begin, check_store, open_store, write_config};
+use begin::{LEASES, Startup, begin, check_store, open_store, write_config};
 use bulk::StoredRuns;
 use config::DhcpMode;
 use control::Pending;
@@ -113,15 +113,15 @@ use view::View;
 /// How long the running transfers may take after a handover: a root of a gigabyte at 10 Mbit/s.
 /// Clients that stall are disconnected long before.
 const LAST_TRANSFERS: Duration = Duration::from_secs(15 * 60);
-/// How often a node of the first stage looks whether the root's init runs.
+/// How often a node in the first stage checks whether the root's init has started.
 const INIT_POLL: Duration = Duration::from_millis(500);
 
-/// What the process does after the node's end.
+/// What the process does after the node has stopped.
 #[derive(Debug)]
 pub enum Ended {
     /// It exits.
     Exit,
-    /// It executes `program`, which takes over again from the process that serves meanwhile.
+    /// It executes `program`, which takes the node back from the temporary successor.
     Execute {
         /// The program.
         program: PathBuf,
@@ -136,14 +136,14 @@ pub enum Ended {
 /// If the node cannot start; the message says what to do.
 pub async fn run(start: Start, events: Events) -> anyhow::Result<Ended> {
     let commands = matches!(start, Start::FirstStage(_)).then(commands);
-    let beginning = begin(start).await?;
-    events.set_from(&beginning.config.name);
-    if let Some(path) = &beginning.config.events
+    let startup = begin(start).await?;
+    events.set_from(&startup.config.name);
+    if let Some(path) = &startup.config.events
         && commands.is_none()
     {
         events.add_file(path)?;
     }
-    let mut node = Node::assemble(beginning, events).await?;
+    let mut node = Node::assemble(startup, events).await?;
     node.serve(commands).await
 }
 
@@ -163,7 +163,7 @@ struct Node {
     sockets: Sockets,
     leases: Vec<LeaseRecord>,
     is_successor: bool,
-    /// Apply the configuration to this machine, and take it through rollouts.
+    /// Tasks that change this machine: they apply the configuration and run rollouts.
     changing: Vec<AbortOnDropHandle<()>>,
     requests: mpsc::Receiver<Pending>,
     stop_swarm: CancellationToken,
@@ -173,9 +173,9 @@ struct Node {
 }
 
 impl Node {
-    async fn assemble(beginning: Beginning, events: Events) -> anyhow::Result<Self> {
-        let Beginning { mut config, key, leases, mut sockets, operator, by_hand, is_successor, is_brief } =
-            beginning;
+    async fn assemble(startup: Startup, events: Events) -> anyhow::Result<Self> {
+        let Startup { mut config, key, leases, mut sockets, operator, by_hand, is_successor, is_temporary } =
+            startup;
         let socket = control::socket_path(&config.state);
         let control = sockets.control(&socket, is_successor)?;
         let own_files = config.files.as_deref().map(OwnFiles::below).transpose()?;
@@ -210,7 +210,7 @@ impl Node {
             sockets.bind_boot(&config)?;
         }
         if config.address.is_none() || by_hand {
-            let situation = own_address::Situation {
+            let chooser = own_address::AddressChooser {
                 config: &config,
                 subnet: configuration.as_ref().map(|configuration| configuration.link()),
                 sockets: sockets.copy_dhcp().context("cannot duplicate a socket")?,
@@ -218,7 +218,7 @@ impl Node {
                 fabric: *FabricTag::of(config.trust_root.as_bytes()).as_bytes(),
                 events: &events,
             };
-            let (address, added) = situation.choose().await?;
+            let (address, added) = chooser.choose().await?;
             config.address = Some(address);
             config.added_address = (added && by_hand).then_some(address);
         }
@@ -299,7 +299,7 @@ impl Node {
         tokio::spawn(join.clone().follow_rollouts());
         tokio::spawn(machine_states::write(join.clone()));
         let mut changing = Vec::new();
-        if !is_brief && join.view.config().configures {
+        if !is_temporary && join.view.config().configures {
             changing.push(AbortOnDropHandle::new(tokio::spawn(join.clone().take_part(is_successor))));
             changing.push(AbortOnDropHandle::new(tokio::spawn(join.clone().watch_trial(is_successor))));
             if is_successor {
@@ -333,8 +333,11 @@ impl Node {
         let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
         let mut interrupt = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt())?;
         let (booting, mut boot) = mpsc::channel(1);
-        let holding =
-            tokio::spawn(self.join.clone().hold(self.join.view.config(), self.is_successor, booting));
+        let download = tokio::spawn(self.join.clone().download_release(
+            self.join.view.config(),
+            self.is_successor,
+            booting,
+        ));
         let ended = loop {
             tokio::select! {
                 _ = terminate.recv() => break Ok(Ended::Exit),
@@ -351,7 +354,7 @@ impl Node {
                 }
                 Some(pending) = self.requests.recv() => {
                     if let Some((successor, then)) = self.answer(pending) {
-                        holding.abort();
+                        download.abort();
                         tokio::select! {
                             done = self.hand_over(successor) => done?,
                             // A signal does not wait for slow clients.
@@ -365,7 +368,7 @@ impl Node {
                 Some(line) = next_command(&mut commands) => self.handle_command(&line),
             }
         };
-        holding.abort();
+        download.abort();
         self.end().await;
         ended
     }
@@ -425,9 +428,9 @@ impl Node {
         Ok(())
     }
 
-    /// Starts the services that boot others again, on the interface that has the node's address now.
+    /// Restarts the boot services on the interface that now has the node's address.
     async fn follow_interface(&mut self) -> anyhow::Result<()> {
-        // An interface that was made again has the same name, but sockets of the old one hear nothing.
+        // A recreated interface has the same name, but sockets bound to the old one receive nothing.
         if self.boots_on == LinkIndex::of(&self.join.view.config().interface).ok() {
             return Ok(());
         }
@@ -500,7 +503,7 @@ impl Node {
     }
 }
 
-/// Starts the task that keeps the running system as the configuration says.
+/// Starts the task that applies the configuration to the running system.
 fn follow_system(join: &Join) -> AbortOnDropHandle<()> {
     let join = join.clone();
     let follow = async move {

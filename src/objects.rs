@@ -8,7 +8,7 @@ use fabric::swarm::{ObjectError, SwarmHandle};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-/// Timeout without any peer that has the object, counted from the last change of the peers.
+/// How long to retry while no peer has the object, counted from the last change in the set of peers.
 /// The first peers to answer may be downloading it themselves, while the one that has it is busy with them.
 const NOT_FOUND_TIMEOUT: Duration = Duration::from_secs(5);
 

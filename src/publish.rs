@@ -24,14 +24,14 @@ use crate::release_for::release_for;
 /// Prefix of the store's own heads for releases: `release.ID` keeps the release ID and its blobs.
 const KEPT_RELEASE: &str = "release.";
 
-/// A fabric as one store has it.
+/// A fabric's state in one store.
 #[derive(Debug)]
 pub struct Fabric {
     /// The store.
     pub store: Store,
     /// The fabric's public key.
     pub trust_root: TrustRoot,
-    /// What its operators say.
+    /// The heads that its operators signed.
     pub heads: Heads,
 }
 
@@ -112,9 +112,9 @@ pub struct Published {
 /// Signs heads and objects for a [`Publication`].
 #[derive(Debug)]
 pub struct Signer<'a> {
-    /// What is known before.
+    /// The fabric's state before this publication.
     pub fabric: &'a Fabric,
-    /// Who signs.
+    /// The operator who signs.
     pub operator: &'a Operator,
     /// What was signed so far.
     pub publication: Publication,
@@ -127,7 +127,7 @@ impl<'a> Signer<'a> {
         Self { fabric, operator, publication: Publication::default() }
     }
 
-    /// Signs that `name` means `target` from now on, or nothing any more.
+    /// Signs a head that points `name` to `target`. `None` withdraws the name.
     ///
     /// # Errors
     /// If the name is invalid.
@@ -153,10 +153,10 @@ impl<'a> Signer<'a> {
         self.head(Head::CONFIG.into(), Some(id.0))
     }
 
-    /// Signs the next settings: the known ones with a change.
+    /// Applies `change` to the current settings, and signs the result as the next generation.
     ///
     /// # Errors
-    /// If the known ones are missing, or the new ones invalid.
+    /// If the current settings are missing, or the new ones are invalid.
     pub fn change_settings(&mut self, change: impl FnOnce(&mut Settings)) -> anyhow::Result<Settings> {
         let previous = self.fabric.settings_id()?;
         let mut settings = self.fabric.settings()?;
@@ -171,7 +171,7 @@ impl<'a> Signer<'a> {
 /// Publishes in a store that no node uses. Blocks.
 ///
 /// # Errors
-/// If another operator was quicker, something is missing, or the store cannot be written.
+/// If another operator published a conflicting head first, something is missing, or the store cannot be written.
 pub fn publish(store: &Store, trust_root: TrustRoot, publication: &Publication) -> anyhow::Result<Published> {
     let mut heads = Heads::of(trust_root, &store.signed_heads()?);
     let added = add_content(store, &mut heads, &trust_root, publication)?;
@@ -182,14 +182,14 @@ pub fn publish(store: &Store, trust_root: TrustRoot, publication: &Publication) 
 /// which stay in the store until the next start if [`keep`] does not follow.
 ///
 /// # Errors
-/// As [`publish`].
+/// The same as for [`publish`].
 pub(crate) fn add_content(
     store: &Store,
     heads: &mut Heads,
     trust_root: &TrustRoot,
     publication: &Publication,
 ) -> anyhow::Result<Vec<BlobId>> {
-    // First, so that no file moves if another operator was quicker.
+    // Merge first, so that no file moves if another operator's head conflicts.
     for head in &publication.heads {
         heads.merge(head)?;
     }
@@ -204,7 +204,7 @@ pub(crate) fn add_content(
             let blob = store.adopt_file(&info.path, &|_| ())?;
             ensure!(
                 blob == info.reference,
-                "the node is of another version than this command: upgrade it first"
+                "the node and this command have different versions: upgrade it first"
             );
             added.push(blob.blob);
         }
@@ -287,7 +287,7 @@ fn keep_config(fabric: &Fabric) -> anyhow::Result<()> {
     let store = &fabric.store;
     let settings = fabric.settings_at(id)?;
     home::keep_settings(store, id, &settings)?;
-    // What a node boots others with when it starts.
+    // The release that a node serves to other machines when it starts.
     let Ok(configuration) = fabric.configuration(&settings) else { return Ok(()) };
     match release_for(&fabric.heads, &settings, &configuration, None, Arch::X86_64) {
         Ok(release) => store.set_head(RELEASE_HEAD, &release)?,

@@ -1,7 +1,7 @@
 //! Decides which release a machine boots.
 //!
-//! The decision depends only on what operators signed, on the machine's name in the configuration, and on its processor.
-//! So all nodes decide the same, whatever they run themselves.
+//! The decision depends only on what operators signed, on the machine's name in the configuration, and on its
+//! processor. All nodes therefore make the same decision, whichever release they run.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use fabric::trust::{Arch, Head, Settings};
 
 use crate::configuration::Configuration;
 
-/// Most images that an error lists.
+/// Maximum number of images that an error lists.
 const MAX_LISTED: usize = 10;
 
 /// Returns the release that a machine boots: that of its image in the configuration, else that of the default image.
@@ -32,8 +32,8 @@ pub(crate) fn release_for(
     find_release(heads, image, Some(arch))
 }
 
-/// Returns the release of `image`: the released version of `NAME`, or the version in `NAME@VERSION`. Without `arch` one
-/// for any architecture.
+/// Returns the release of `image`: the released version of `NAME`, or the version in `NAME@VERSION`. Without `arch`,
+/// any architecture matches.
 ///
 /// # Errors
 /// If the image does not exist, has no released version, or is for another architecture.

@@ -1,6 +1,6 @@
 //! Events as lines for people: the progress of nodes and machines, for `bootfabric up` and the lab.
 //!
-//! Chooses the events worth a line, and writes it. The caller prints it.
+//! Selects the events worth reporting, and formats a line for each. The caller prints it.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,8 @@ use crate::human::human_bytes;
 
 /// Percent between two progress lines of one download.
 const PROGRESS_STEP: u64 = 25;
-/// Subjects whose latest line is remembered, so that it is not repeated.
-/// More of them at once are rare, and only repeat lines.
+/// Maximum number of subjects whose latest line is remembered to suppress duplicates. Exceeding it is rare, and only
+/// causes repeated lines.
 const MAX_SUBJECTS: usize = 1024;
 
 /// Turns the events of some nodes into lines.
@@ -37,7 +37,7 @@ impl Report {
     }
 }
 
-/// Returns what an event is about, and the line that tells it.
+/// Returns the subject of an event, and its line.
 fn describe(event: &Event) -> Option<(String, String)> {
     let about = |subject: &str, line: String| Some((subject.to_owned(), line));
     let machine = |mac: &str, line: String| Some((mac.to_owned(), format!("{mac}  {line}")));
@@ -63,7 +63,7 @@ fn describe(event: &Event) -> Option<(String, String)> {
         Event::SettingsNotInForce { generation, operator } => about(
             "settings",
             format!(
-                "WARNING: configuration {generation} by {operator} lost against another one that was made without knowledge of it: see `bootfabric config log`"
+                "WARNING: configuration {generation} by {operator} was superseded by a concurrent change: see `bootfabric config log`"
             ),
         ),
         Event::Dhcp { mac, class, stage, address: Some(address), .. }

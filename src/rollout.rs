@@ -47,7 +47,7 @@ pub(crate) struct Rollout {
     pub(crate) to: String,
     /// The machines in the order of their turns.
     pub(crate) machines: Vec<Mac>,
-    /// Machines that the others skip, by their index in that list.
+    /// Indexes into `machines` of those that an operator has skipped.
     pub(crate) skipped: BTreeSet<u32>,
     /// How many machines go first. The others follow when these are healthy.
     pub(crate) canary: u32,
@@ -147,10 +147,10 @@ impl State {
 impl std::fmt::Display for State {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::Waiting => "downloads",
-            Self::Staged => "waits",
-            Self::Draining => "drains",
-            Self::Restarting => "restarts",
+            Self::Waiting => "downloading",
+            Self::Staged => "waiting",
+            Self::Draining => "draining",
+            Self::Restarting => "restarting",
             Self::Starting => "booting the new version",
             Self::Checking => "checking health",
             Self::Failed => "FAILED, rolling back",
@@ -201,7 +201,7 @@ impl Rollout {
         if is_new { &self.to } else { &self.from }
     }
 
-    /// Returns both versions as an operator types them, as long as machines may need them.
+    /// Returns the versions that machines may still need, as `NAME@VERSION`.
     pub(crate) fn versions(&self) -> impl Iterator<Item = String> {
         let from = (self.action != Action::Finished).then_some(&self.from);
         from.into_iter().chain([&self.to]).map(|version| format!("{}@{version}", self.image))

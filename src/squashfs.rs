@@ -1,16 +1,16 @@
 //! Reads a squashfs while it is still being downloaded.
 //!
 //! Owns the format, as far as images use it: version 4.0 with zstd (linux/Documentation/filesystems/squashfs.rst,
-//! linux/fs/squashfs/squashfs_fs.h). All numbers are checked: one that leads out of the file, or to too much memory, is
-//! an error and never a panic. Only [`unpack`] writes.
+//! linux/fs/squashfs/squashfs_fs.h). All numbers are checked: one that points outside the file, or needs too much
+//! memory, is an error and never a panic. Only [`unpack`] writes.
 //!
 //! | module | owns |
 //! |---|---|
 //! | [`metadata`] | blocks of metadata, and numbers in them |
 //! | [`holes`] | the holes of a file |
-//! | [`inode`] | the attributes of a file and the place of its content |
+//! | [`inode`] | the attributes of a file and the location of its content |
 //! | [`xattr`] | extended attributes |
-//! | [`tree`] | all names, and all blocks of content in the order of their bytes |
+//! | [`tree`] | all names, and all blocks of content, sorted by offset |
 //! | [`unpack`] | unpacking on all processors while the bytes arrive |
 
 mod holes;
@@ -29,9 +29,9 @@ pub(crate) use tree::Tree;
 const SUPERBLOCK: u64 = 96;
 /// `hsqs`.
 const MAGIC: u32 = 0x7371_7368;
-/// Number of zstd in the superblock.
+/// Compression ID of zstd in the superblock.
 const ZSTD: u16 = 6;
-/// Largest tables that are read, in bytes as stored. A root of 10 GB has about 20 MB.
+/// Maximum size of the tables, in bytes as stored. A root of 10 GB has about 20 MB.
 const MAX_TABLES: u64 = 128 << 20;
 /// Marks a missing table.
 const NONE: u64 = u64::MAX;
@@ -50,7 +50,7 @@ pub(crate) enum SquashfsError {
     Damaged(&'static str),
 }
 
-/// Bytes that have arrived, or will.
+/// The bytes of a squashfs that may still be downloading.
 pub(crate) trait Source: Sync {
     /// Whether all bytes of `range` have arrived.
     fn holds(&self, range: Range<u64>) -> bool;
@@ -83,7 +83,7 @@ pub(crate) struct Superblock {
 }
 
 impl Superblock {
-    /// Its place in the squashfs.
+    /// Its byte range in the squashfs.
     pub(crate) const RANGE: Range<u64> = 0..SUPERBLOCK;
 
     /// Reads it from `source`, where [`Superblock::RANGE`] must have arrived.
@@ -134,7 +134,7 @@ impl Superblock {
         Ok(this)
     }
 
-    /// Returns the place of the tables, which are behind the content.
+    /// Returns the byte range of the tables, which follow the content.
     pub(crate) fn tables(&self) -> Range<u64> {
         self.inode_table..self.bytes
     }

@@ -51,13 +51,13 @@ pub use root::options::{Compression, RootOptions, RootSize, Seed};
 
 use boot::Boot;
 
-/// Pause before all phases run again, should the runner itself panic.
-const AGAIN: Duration = Duration::from_secs(10);
+/// Pause before all phases run again after a panic in the runner itself.
+const RESTART_DELAY: Duration = Duration::from_secs(10);
 
 /// Runs as PID 1 until the root's init takes over. For `/init` of the initramfs only.
 pub fn main() -> ! {
     std::panic::set_hook(Box::new(|info| {
-        // The failed phase prints the message; this adds the place.
+        // The failed phase prints the message; this adds the source location.
         let place = info.location().map(ToString::to_string).unwrap_or_default();
         eprint_quietly(&format!("bootfabric: panic at {place}\n"));
     }));
@@ -66,14 +66,14 @@ pub fn main() -> ! {
             let mut boot = Boot::new(shell::run);
             boot.console.print(&format!("bootfabric {}: first stage", env!("CARGO_PKG_VERSION")));
             phase::run_all(phases::PHASES, &mut boot);
-            boot.idle(AGAIN);
+            boot.idle(RESTART_DELAY);
         }));
         if let Err(payload) = outcome {
             let text = phase::panic_text(&*payload);
             eprint_quietly(&format!(
                 "bootfabric: the first stage restarts after a fault in the program: {text}\n"
             ));
-            std::thread::sleep(AGAIN);
+            std::thread::sleep(RESTART_DELAY);
         }
     }
 }

@@ -36,7 +36,7 @@ impl FabricArgs {
         })
     }
 
-    /// Opens the store for reading, also while another process has it open.
+    /// Opens the store for reading, even while another process has it open.
     pub(super) fn read(&self) -> anyhow::Result<Store> {
         Ok(Store::open_reader(&self.path()?, StoreOptions::default())?)
     }

@@ -153,7 +153,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 /// A configuration with its files.
-struct Known {
+struct LoadedConfig {
     files: ConfigurationFiles,
     configuration: Arc<Configuration>,
 }
@@ -169,7 +169,7 @@ fn listed(error: anyhow::Error) -> anyhow::Error {
     }
 }
 
-impl Known {
+impl LoadedConfig {
     /// Reads the operator's files and reports all errors in them.
     fn read(path: &Path, fabric: &Fabric, settings: &Settings) -> anyhow::Result<Self> {
         let files = folder::read(path)?;
@@ -204,7 +204,7 @@ fn set(args: &SetArgs) -> anyhow::Result<()> {
     let target = &args.files.target;
     let fabric = target.open()?;
     let settings = fabric.settings()?;
-    let next = Known::read(&args.files.path, &fabric, &settings)?;
+    let next = LoadedConfig::read(&args.files.path, &fabric, &settings)?;
     sign(target, &fabric, &settings, &next, args.yes)
 }
 
@@ -213,12 +213,12 @@ fn sign(
     target: &TargetArgs,
     fabric: &Fabric,
     settings: &Settings,
-    next: &Known,
+    next: &LoadedConfig,
     yes: bool,
 ) -> anyhow::Result<()> {
     let operator = target.home()?.operator()?;
-    // An older program may have made the active one.
-    if let Ok(now) = Known::of(fabric, settings) {
+    // This version may be unable to read the active configuration; then no changes are shown.
+    if let Ok(now) = LoadedConfig::of(fabric, settings) {
         if now.files == next.files {
             return report(target, settings.generation, false, next.configuration.len());
         }
@@ -274,7 +274,7 @@ fn show(args: &ShowArgs) -> anyhow::Result<()> {
     print::explained(&args.target, &explained, args.why)
 }
 
-impl Known {
+impl LoadedConfig {
     /// Returns the name of a machine, if the configuration has it.
     fn find<'a>(&self, node: &'a str) -> anyhow::Result<Option<&'a str>> {
         if self.configuration.names().any(|name| name == node) {
@@ -294,8 +294,8 @@ fn render(args: &RenderArgs) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let settings = fabric.settings()?;
     let known = match &args.from {
-        Some(path) => Known::read(path, &fabric, &settings)?,
-        None => Known::of(&fabric, &settings)?,
+        Some(path) => LoadedConfig::read(path, &fabric, &settings)?,
+        None => LoadedConfig::of(&fabric, &settings)?,
     };
     let os = Os::named(&args.os);
     ensure!(
@@ -306,10 +306,10 @@ fn render(args: &RenderArgs) -> anyhow::Result<()> {
     );
     let query = SystemQuery { machine: known.find(&args.node)?, name: &args.node, address: None, os: &os };
     let (system, problems) = known.configuration.system(query);
-    // A root with little more than the names that every distribution has.
+    // A minimal root with the files that every distribution has.
     let root = tempfile::tempdir()?;
     print::skeleton(root.path(), &system, &os)?;
-    let (files, more) = plan::preview(&system, &Root::whole(root.path())?);
+    let (files, more) = plan::preview(&system, &Root::with_own_run(root.path())?);
     let problems: Vec<String> = problems.iter().map(ToString::to_string).chain(more).collect();
     let secrets: Vec<&Vec<u8>> =
         secrets(&known.files).iter().filter_map(|name| known.files.get(name)).collect();
@@ -319,12 +319,12 @@ fn render(args: &RenderArgs) -> anyhow::Result<()> {
 fn diff(args: &DiffArgs) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let settings = fabric.settings()?;
-    let now = Known::of(&fabric, &settings)?;
+    let now = LoadedConfig::of(&fabric, &settings)?;
     let difference = if Path::new(&args.other).exists() {
-        now.changes_to(&Known::read(Path::new(&args.other), &fabric, &settings)?)
+        now.changes_to(&LoadedConfig::read(Path::new(&args.other), &fabric, &settings)?)
     } else {
         let (_, earlier) = find_earlier(&fabric, &args.other)?;
-        Known::of(&fabric, &earlier)?.changes_to(&now)
+        LoadedConfig::of(&fabric, &earlier)?.changes_to(&now)
     };
     if args.target.place.json {
         return print_json(&difference);

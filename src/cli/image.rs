@@ -27,7 +27,7 @@ mod shell;
 mod tree;
 mod uki;
 
-/// Most secrets that are listed one by one.
+/// Maximum number of secrets to list.
 const MAX_SECRETS: usize = 10;
 
 #[derive(Debug, clap::Args)]
@@ -130,7 +130,7 @@ fn add(
     published.map(|_| id)
 }
 
-/// Says which machines boot the new version `id`, and how to change that.
+/// Prints which machines boot the new version `id`, and how to change that.
 fn print_what_boots(target: &TargetArgs, id: ObjectId) -> anyhow::Result<()> {
     if target.place.json {
         return Ok(());
@@ -206,7 +206,7 @@ fn report(id: ObjectId, built: &Built, request: &BuildRequest, json: bool) -> an
     Ok(())
 }
 
-/// Says how many more there are.
+/// Formats the suffix " and N more"; empty if `count` is 0.
 fn others(count: usize) -> String {
     if count == 0 { String::new() } else { format!(" and {count} more (--json lists all)") }
 }

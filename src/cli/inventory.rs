@@ -1,4 +1,4 @@
-//! `bootfabric inventory`: all machines for other tools of administrators.
+//! `bootfabric inventory`: lists all machines for tools such as Ansible.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -27,7 +27,7 @@ pub(crate) struct Args {
     /// Print entries for /etc/hosts
     #[arg(long, conflicts_with_all = ["group", "groups"])]
     hosts: bool,
-    // What Ansible passes to an inventory that is a program.
+    // Ansible passes this flag to dynamic inventories.
     #[arg(long, hide = true)]
     list: bool,
     #[command(flatten)]
@@ -80,7 +80,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     lines(&machines, &groups).iter().try_for_each(|line| print_line(line))
 }
 
-/// Returns an inventory as Ansible wants it from a program.
+/// Returns the JSON of an Ansible dynamic inventory.
 fn ansible(machines: &BTreeMap<String, Option<Ipv4Addr>>, groups: &BTreeMap<&str, Vec<&str>>) -> Value {
     let hosts = machines.iter().filter_map(|(name, address)| {
         Some((name.clone(), json!({ "ansible_host": (*address)?.to_string() })))
@@ -93,7 +93,7 @@ fn ansible(machines: &BTreeMap<String, Option<Ipv4Addr>>, groups: &BTreeMap<&str
     all
 }
 
-/// Returns an inventory as a text file.
+/// Returns the lines of an Ansible inventory in INI format.
 fn lines(machines: &BTreeMap<String, Option<Ipv4Addr>>, groups: &BTreeMap<&str, Vec<&str>>) -> Vec<String> {
     let mut lines: Vec<String> = machines
         .iter()

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 use super::output::print_line;
 use client::Client;
-use sandbox::Equipment;
+use sandbox::Prerequisites;
 use step::Step;
 
 #[derive(Debug, clap::Args)]
@@ -119,24 +119,24 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
         Command::Keep(args) => deploy::keep(&args),
         Command::Record { interface } => deploy::record(&interface),
         Command::Sim(sim) => super::sim::run(&sim),
-        Command::Check { inside: true, .. } => super::output::print_json(&Equipment::here()?),
+        Command::Check { inside: true, .. } => super::output::print_json(&Prerequisites::here()?),
         Command::Check { json, inside: false } => check(json),
     }
 }
 
 fn check(json: bool) -> anyhow::Result<()> {
-    let equipment = Equipment::in_sandbox()?;
+    let prerequisites = Prerequisites::in_sandbox()?;
     if json {
-        return super::output::print_json(&equipment);
+        return super::output::print_json(&prerequisites);
     }
-    equipment.require()?;
-    if !equipment.missing_for_recipes.is_empty() {
+    prerequisites.require()?;
+    if !prerequisites.missing_for_recipes.is_empty() {
         let missing: Vec<String> =
-            equipment.missing_for_recipes.iter().map(|missing| format!("\n  {missing}")).collect();
+            prerequisites.missing_for_recipes.iter().map(|missing| format!("\n  {missing}")).collect();
         print_line(&format!("a lab works here; to build images this computer lacks:{}", missing.concat()))?;
         return Ok(());
     }
-    print_line(match equipment.accelerator.as_str() {
+    print_line(match prerequisites.accelerator.as_str() {
         "kvm" => "nothing is missing; KVM works, so a small Debian boots in seconds",
         _ => "nothing is missing; without KVM a small Debian takes one to two minutes to boot",
     })

@@ -1,6 +1,6 @@
 //! `bootfabric member`: the members of a private fabric.
 //!
-//! The operator's key signs memberships here, and all nodes obey them.
+//! The operator's key signs memberships here, and all nodes enforce them.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use fabric::trust::{Head, Operator};
 use super::output::{print_json, print_line};
 use super::target::TargetArgs;
 use crate::node::control::Request;
-use crate::node::members::{Seen, WaitingStatus, plain_name};
+use crate::node::members::{MemberPresence, WaitingStatus, plain_name};
 use crate::publish::{Fabric, Signer};
 
 #[derive(Debug, clap::Args)]
@@ -109,7 +109,7 @@ struct MemberStatus {
 fn open(target: &TargetArgs) -> anyhow::Result<(Fabric, Members)> {
     let fabric = target.open()?;
     ensure!(fabric.settings()?.private, "the fabric is not private: it has no members");
-    let Seen { online, waiting } = target.ask_node(&fabric, &Request::Members)?.unwrap_or_default();
+    let MemberPresence { online, waiting } = target.ask_node(&fabric, &Request::Members)?.unwrap_or_default();
     let member = |known: &KnownHead| {
         let (name, node) = known.head.membership()?;
         Some(MemberStatus {
@@ -161,7 +161,7 @@ fn lines(members: &Members, waiting_only: bool) -> Vec<String> {
 
 /// A membership that was changed.
 #[derive(Debug, serde::Serialize)]
-struct Done {
+struct MembershipChange {
     name: String,
     node: Option<NodeId>,
 }
@@ -177,7 +177,7 @@ fn admit(args: &AdmitArgs) -> anyhow::Result<()> {
     if !args.replace {
         chosen.iter().try_for_each(|(name, node)| refuse_running(name, *node, &members))?;
     }
-    let admitted = chosen.into_iter().map(|(name, node)| Done { name, node: Some(node) });
+    let admitted = chosen.into_iter().map(|(name, node)| MembershipChange { name, node: Some(node) });
     change(&args.target, &operator, &fabric, &admitted.collect::<Vec<_>>(), "admitted")
 }
 
@@ -188,7 +188,7 @@ fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
         member.node.is_some_and(|node| member.name == args.member || node.to_string() == args.member)
     };
     let revoked = members.members.into_iter().filter(is_meant);
-    let revoked: Vec<_> = revoked.map(|member| Done { name: member.name, node: None }).collect();
+    let revoked: Vec<_> = revoked.map(|member| MembershipChange { name: member.name, node: None }).collect();
     ensure!(
         !revoked.is_empty(),
         "no member is called `{}`: `bootfabric member ls` shows the members",
@@ -197,16 +197,16 @@ fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
     change(&args.target, &operator, &fabric, &revoked, "revoked")
 }
 
-/// Signs to which machines the names belong from now on, and says `what` was done.
+/// Signs and publishes `changes`, then prints them with the verb `what`.
 fn change(
     target: &TargetArgs,
     operator: &Operator,
     fabric: &Fabric,
-    changes: &[Done],
+    changes: &[MembershipChange],
     what: &str,
 ) -> anyhow::Result<()> {
     let mut signer = Signer::new(fabric, operator);
-    for Done { name, node } in changes {
+    for MembershipChange { name, node } in changes {
         signer.head(Head::member(name), node.map(|node| node.0))?;
     }
     target.publish(fabric, signer.publication)?;
@@ -262,11 +262,11 @@ fn refuse_running(name: &str, node: NodeId, members: &Members) -> anyhow::Result
     }
 }
 
-fn report(done: &[Done], json: bool, what: &str) -> anyhow::Result<()> {
+fn report(done: &[MembershipChange], json: bool, what: &str) -> anyhow::Result<()> {
     if json {
         return print_json(&done);
     }
-    for Done { name, node } in done {
+    for MembershipChange { name, node } in done {
         match node {
             Some(node) => print_line(&format!("{what} {name}  {node}"))?,
             None => print_line(&format!("{what} {name}"))?,

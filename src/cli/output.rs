@@ -44,7 +44,7 @@ pub(crate) fn print_json(value: &impl Serialize) -> anyhow::Result<()> {
     print_line(&text)
 }
 
-/// Prints a line on standard output; a closed pipe is the reader's choice, not an error.
+/// Prints a line on standard output. A closed pipe is not an error.
 pub(crate) fn print_line(line: &str) -> anyhow::Result<()> {
     match writeln!(std::io::stdout().lock(), "{line}") {
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),

@@ -205,7 +205,7 @@ impl GroupArgs {
     }
 }
 
-/// Makes this the newest rollout, whose machines have done nothing yet.
+/// Gives the rollout the next number and a new id, so that earlier steps of its machines do not count.
 fn renew(rollout: &mut Rollout, fabric: &Fabric, group: &str) {
     let last = signed(fabric).iter().map(|(_, known)| known.number).max().unwrap_or(0);
     (rollout.number, rollout.revision, rollout.action) = (last.saturating_add(1), 0, Action::Go);

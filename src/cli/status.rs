@@ -145,11 +145,11 @@ fn machine_line(machine: &MachineStatus) -> String {
     let image = format!("{} {}", machine.image, machine.version);
     let ago = human_seconds(machine.seconds.unwrap_or_default());
     let mut state = match machine.stage.as_str() {
-        "" => "was not seen yet".to_owned(),
+        "" => "not seen yet".to_owned(),
         _ if !machine.failure.is_empty() => format!("FAILED {ago} ago: {}", machine.failure),
         "running" | "node" if !machine.online => "offline".to_owned(),
         "running" => "running".to_owned(),
-        "node" => format!("loads its root, for {ago}"),
+        "node" => format!("downloading its root, for {ago}"),
         stage => format!("{stage}, for {ago}"),
     };
     if machine.behind {
@@ -158,7 +158,7 @@ fn machine_line(machine: &MachineStatus) -> String {
     format!("  {name:<18} {address:<15} {:<20} {state}", image.trim())
 }
 
-/// Says whether the node gives addresses, and how many are left.
+/// Describes whether the node gives addresses, and how many are in use.
 fn dhcp_line(dhcp: &DhcpStatus) -> String {
     let DhcpStatus { gives_addresses, reason, pool_size, pool_held, pool_full } = dhcp;
     if !gives_addresses {
@@ -166,9 +166,9 @@ fn dhcp_line(dhcp: &DhcpStatus) -> String {
     }
     let refused = match pool_full {
         0 => String::new(),
-        count => format!("; {count} requests got none, because all were held"),
+        count => format!("; {count} requests went unanswered because the pool was full"),
     };
-    format!("DHCP: {pool_held} of {pool_size} addresses are held{refused}")
+    format!("DHCP: {pool_held} of {pool_size} addresses are in use{refused}")
 }
 
 /// Describes the share that the node keeps of a blob.

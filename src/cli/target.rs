@@ -48,7 +48,7 @@ impl TargetArgs {
         Fabric::of(Store::open_reader(&path, StoreOptions::default())?, trust_root)
     }
 
-    /// Reads the fabric of this machine's node, for machines that are no operator's.
+    /// Reads the fabric of this machine's node, for machines without a fabric directory.
     fn open_node(&self) -> Option<Fabric> {
         let NodeFabric { trust_root, store } = self.node.ask(&Request::Fabric, None).ok()?;
         Fabric::of(Store::open_reader(&store, StoreOptions::default()).ok()?, trust_root).ok()

@@ -128,7 +128,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     run_node_on(&runtime, Start::Operator(config, operator.map(Box::new)), events)
 }
 
-/// Prints what happens, for the operator.
+/// Prints the node's events for the operator.
 async fn print_events(mut events: tokio::sync::broadcast::Receiver<crate::event::Record>) {
     let mut report = Report::default();
     while let Some(record) = event::next(&mut events).await {

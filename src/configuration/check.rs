@@ -22,7 +22,7 @@ use super::{Configuration, Problem, Problems, options, template};
 const LEASES: std::ops::RangeInclusive<u32> = 30..=7 * 24 * 3600;
 
 /// Files that are only edited line by line, each with the field to use instead.
-const OTHERWISE: [(&str, &str); 5] = [
+const SHARED_FILES: [(&str, &str); 5] = [
     ("/etc/passwd", "users"),
     ("/etc/shadow", "users"),
     ("/etc/group", "groups"),
@@ -53,19 +53,19 @@ pub(super) struct Layer {
 }
 
 impl Layer {
-    /// Puts `above` on top: its values replace these, its kernel arguments are appended. Leaves the system out.
-    pub(super) fn cover(&mut self, above: &Self) {
+    /// Overrides these values with those of `above`, and appends its kernel arguments. Ignores `system`.
+    pub(super) fn override_with(&mut self, above: &Self) {
         self.dhcp.loaders.extend(&above.dhcp.loaders);
         self.dhcp.options.extend(above.dhcp.options.clone());
-        self.boot_lease.cover(&above.boot_lease);
-        self.lease.cover(&above.lease);
-        self.rack.cover(&above.rack);
-        self.image.cover(&above.image);
+        self.boot_lease.override_with(&above.boot_lease);
+        self.lease.override_with(&above.lease);
+        self.rack.override_with(&above.rack);
+        self.image.override_with(&above.image);
         let args = [self.kernel_args.as_str(), above.kernel_args.as_str()];
         self.kernel_args = args.iter().filter(|args| !args.is_empty()).copied().collect::<Vec<_>>().join(" ");
     }
 
-    /// Returns the arguments for the kernel line, the one with the rack included.
+    /// Returns the arguments for the kernel line, including `bootfabric.rack`.
     pub(super) fn kernel_line(&self) -> String {
         let rack = self.rack.as_ref().map(|rack| format!("bootfabric.rack={rack}"));
         let args = Some(self.kernel_args.clone()).filter(|args| !args.is_empty());
@@ -171,7 +171,7 @@ impl<'a> Checker<'a> {
         let super::file::Layer { boot, system } = written;
         self.system(place, &system);
         let mut layer = self.boot_layer(place, boot);
-        // Time servers serve firmware and other systems as well.
+        // Also announce the time servers by DHCP, for firmware and other systems.
         let ntp = system.ntp.iter().flat_map(|hosts| &hosts.0);
         let servers: Result<Vec<_>, _> = ntp.map(|host| options::address(host)).collect();
         if let Ok(servers) = servers.map_err(drop)
@@ -190,7 +190,7 @@ impl<'a> Checker<'a> {
             let Entry::Is(file) = file else { continue };
             let place = field(&field(place, "files"), path);
             let at = file.contents().next().map(|(_, at)| at).unwrap_or_default();
-            if let Some((_, instead)) = OTHERWISE.iter().find(|(file, _)| **path == **file) {
+            if let Some((_, instead)) = SHARED_FILES.iter().find(|(file, _)| **path == **file) {
                 let why = format!("other programs write this file as well: use `{instead}`");
                 self.problem(at, place, why);
                 continue;
@@ -281,7 +281,7 @@ impl<'a> Checker<'a> {
         if let Some(name) = boot.rack {
             layer.rack = self.take(name.span(), &format!("{place}.rack"), rack(name.get_ref()));
         }
-        // Images come and go, so this is checked only when an operator sets the file.
+        // Images come and go, so the name is checked only when an operator sets the configuration.
         layer.image = boot.image.map(Spanned::into_inner);
         if let Some(args) = boot.kernel_args {
             let read = kernel_args(args.get_ref());

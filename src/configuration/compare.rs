@@ -25,7 +25,7 @@ pub(crate) struct Difference {
     pub(crate) hosts: bool,
     /// The listed machines that are affected.
     pub(crate) machines: Vec<String>,
-    /// Those of them that need a reboot for it.
+    /// The affected machines that need a reboot.
     pub(crate) reboot: Vec<String>,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct FieldChange {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct FileChange {
     pub(crate) name: String,
-    /// Whether it was there before, and is there now.
+    /// Whether the file exists in the old and in the new configuration.
     pub(crate) old: bool,
     pub(crate) new: bool,
 }

@@ -13,7 +13,7 @@ use super::system::{DISTRIBUTIONS, Os};
 use super::text::Texts;
 use super::{Problem, names};
 
-/// Tables whose entries `false` removes.
+/// Tables in which `false` removes an entry.
 const ENTRIES: [&str; 9] =
     ["users", "groups", "files", "units", "mounts", "sysctl", "modules", "network", "packages"];
 /// Mutually exclusive fields of a file; the highest layer wins.
@@ -94,7 +94,7 @@ pub(crate) fn explain(
     for name in &sections {
         explained.layer(section(&whole, "node", name), &field("node", name), place);
     }
-    // A range gives each machine its own.
+    // Replace an address range with this machine's address in it.
     for (pattern, number, count) in ranges {
         let own = section(&whole, "node", machine).and_then(|own| own.get("address"));
         let address = section(&whole, "node", pattern).and_then(|range| range.get("address"));
@@ -120,12 +120,12 @@ fn section<'a, 'i>(whole: &'a DeTable<'i>, kind: &str, name: &str) -> Option<&'a
     whole.get(kind)?.get_ref().as_table()?.get(name)?.get_ref().as_table()
 }
 
-/// Values by their fields, with their places.
+/// Values by field, with their locations.
 #[derive(Default)]
 struct Values(BTreeMap<String, (toml::Value, Vec<Location>)>);
 
 impl Values {
-    /// Puts a layer on top.
+    /// Overrides the values with those of `layer`.
     fn layer(
         &mut self,
         layer: Option<&DeTable<'_>>,

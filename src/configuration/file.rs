@@ -18,7 +18,7 @@ use super::text::{Mistake, Texts};
 /// Maximum number of errors to list.
 const MAX_MISTAKES: usize = 100;
 
-/// A section by its name.
+/// Sections with their names.
 pub(super) type Named<T> = Vec<(Spanned<String>, T)>;
 
 /// The whole configuration.
@@ -65,7 +65,7 @@ struct Top {
     strangers: Option<YesNo>,
 }
 
-/// A table of the text whose fields belong to several parts.
+/// A TOML table whose fields are deserialized into several structs.
 #[derive(Default)]
 struct Section<'a> {
     path: String,
@@ -138,7 +138,7 @@ impl Reader {
         part
     }
 
-    /// Takes those fields out of a section that belong to `T`.
+    /// Removes the fields of `T` from a section, and deserializes them.
     fn part<T: DeserializeOwned + Default>(&mut self, section: &mut Section<'_>) -> T {
         let names = fields_of::<T>();
         section.known.extend(names);
@@ -176,7 +176,7 @@ impl Reader {
     }
 }
 
-/// Removes the innermost field of `table` to which the text `at` belongs, and returns its path.
+/// Removes the innermost field of `table` that contains the span `at`, and returns its path.
 fn remove(table: &mut DeTable<'_>, at: &Range<usize>, path: &str) -> Option<String> {
     for (name, value) in table.iter_mut() {
         if let DeValue::Table(inner) = value.get_mut()
@@ -196,8 +196,8 @@ fn remove(table: &mut DeTable<'_>, at: &Range<usize>, path: &str) -> Option<Stri
 
 /// Returns the names of the fields of the struct `T`, as they are written.
 pub(super) fn fields_of<'de, T: Deserialize<'de>>() -> &'static [&'static str] {
-    struct Asks<'a>(&'a mut &'static [&'static str]);
-    impl<'de> Deserializer<'de> for Asks<'_> {
+    struct FieldProbe<'a>(&'a mut &'static [&'static str]);
+    impl<'de> Deserializer<'de> for FieldProbe<'_> {
         type Error = serde::de::value::Error;
         fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Self::Error> {
             Err(Error::custom("only a struct has fields"))
@@ -218,20 +218,20 @@ pub(super) fn fields_of<'de, T: Deserialize<'de>>() -> &'static [&'static str] {
     }
     let mut fields: &[&str] = &[];
     // Always an error: there is nothing to read.
-    let _ = T::deserialize(Asks(&mut fields));
+    let _ = T::deserialize(FieldProbe(&mut fields));
     fields
 }
 
 pub(super) type Options = BTreeMap<Spanned<String>, Spanned<toml::Value>>;
 
-/// What all machines, a group, or a node have in common.
+/// The settings that `[all]`, a group and a node can each have.
 #[derive(Debug, Default)]
 pub(super) struct Layer {
     pub(super) boot: BootLayer,
     pub(super) system: SystemLayer,
 }
 
-/// What a machine needs to boot.
+/// The settings that DHCP and the boot script use.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub(super) struct BootLayer {
@@ -262,7 +262,7 @@ pub(super) struct Node {
     pub(super) layer: Layer,
 }
 
-/// How a node is recognised, and what it belongs to.
+/// The identifiers, addresses and groups of a node.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub(super) struct Identity {

@@ -23,12 +23,12 @@ use crate::network::links::BondMode;
 
 /// A value that a higher layer can override.
 pub(crate) trait Layered {
-    /// Puts `above` on top.
-    fn cover(&mut self, above: &Self);
+    /// Overrides this value with `above`, the value of a higher layer.
+    fn override_with(&mut self, above: &Self);
 }
 
 impl<T: Clone> Layered for Option<T> {
-    fn cover(&mut self, above: &Self) {
+    fn override_with(&mut self, above: &Self) {
         if above.is_some() {
             self.clone_from(above);
         }
@@ -36,10 +36,10 @@ impl<T: Clone> Layered for Option<T> {
 }
 
 impl<K: Ord + Clone, T: Layered + Clone> Layered for BTreeMap<K, T> {
-    fn cover(&mut self, above: &Self) {
+    fn override_with(&mut self, above: &Self) {
         for (key, above) in above {
             match self.get_mut(key) {
-                Some(known) => known.cover(above),
+                Some(known) => known.override_with(above),
                 None => drop(self.insert(key.clone(), above.clone())),
             }
         }
@@ -47,10 +47,10 @@ impl<K: Ord + Clone, T: Layered + Clone> Layered for BTreeMap<K, T> {
 }
 
 impl Layered for toml::Table {
-    fn cover(&mut self, above: &Self) {
+    fn override_with(&mut self, above: &Self) {
         for (key, above) in above {
             match (self.get_mut(key), above) {
-                (Some(toml::Value::Table(known)), toml::Value::Table(above)) => known.cover(above),
+                (Some(toml::Value::Table(known)), toml::Value::Table(above)) => known.override_with(above),
                 _ => drop(self.insert(key.clone(), above.clone())),
             }
         }
@@ -61,7 +61,7 @@ impl Layered for toml::Table {
 macro_rules! replaced {
     ($($type:ident)*) => {
         $(impl Layered for $type {
-            fn cover(&mut self, above: &Self) {
+            fn override_with(&mut self, above: &Self) {
                 self.clone_from(above);
             }
         })*
@@ -74,8 +74,8 @@ replaced!(UnitName Setting Module Router bool);
 macro_rules! layered {
     ($type:ident: $($field:ident)*) => {
         impl Layered for $type {
-            fn cover(&mut self, above: &Self) {
-                $(self.$field.cover(&above.$field);)*
+            fn override_with(&mut self, above: &Self) {
+                $(self.$field.override_with(&above.$field);)*
             }
         }
     };
@@ -94,16 +94,16 @@ pub(crate) enum Entry<T> {
 pub(crate) type Entries<K, T> = BTreeMap<K, Entry<T>>;
 
 impl<T: Layered + Clone> Layered for Entry<T> {
-    fn cover(&mut self, above: &Self) {
+    fn override_with(&mut self, above: &Self) {
         match (self, above) {
-            (Self::Is(known), Self::Is(above)) => known.cover(above),
+            (Self::Is(known), Self::Is(above)) => known.override_with(above),
             (known, above) => known.clone_from(above),
         }
     }
 }
 
 /// An entry that can be written in a short form, without a table.
-pub(crate) trait Short: Sized {
+pub(crate) trait Shorthand: Sized {
     /// Describes the expected syntax, for error messages.
     const FORM: &'static str;
     /// Whether it can be a table.
@@ -114,16 +114,16 @@ pub(crate) trait Short: Sized {
         None
     }
 
-    /// What `true` means.
+    /// Returns the entry that `true` stands for.
     fn plain() -> Option<Self> {
         None
     }
 }
 
-impl<'de, T: Deserialize<'de> + Short> Deserialize<'de> for Entry<T> {
+impl<'de, T: Deserialize<'de> + Shorthand> Deserialize<'de> for Entry<T> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         struct Reader<T>(PhantomData<T>);
-        impl<'de, T: Deserialize<'de> + Short> Visitor<'de> for Reader<T> {
+        impl<'de, T: Deserialize<'de> + Shorthand> Visitor<'de> for Reader<T> {
             type Value = Entry<T>;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 write!(f, "{}, or false to remove it", T::FORM)
@@ -177,7 +177,7 @@ pub(crate) struct SystemLayer {
     pub(crate) network: Entries<InterfaceName, Interface>,
     /// Packages to install after each boot, in name order.
     pub(crate) packages: Entries<PackageName, Package>,
-    /// Where the journal is sent.
+    /// The log server that receives the journal.
     pub(crate) syslog: Option<Collector>,
     /// Name of a file of the configuration for cloud-init.
     pub(crate) user_data: Option<Spanned<String>>,
@@ -207,7 +207,7 @@ pub(crate) struct User {
     pub(crate) shell: Option<AccountPath>,
     /// The full name.
     pub(crate) comment: Option<Line>,
-    /// As `mkpasswd` prints it (crypt(5)).
+    /// The password hash, as `mkpasswd` prints it (crypt(5)).
     pub(crate) password_hash: Option<PasswordHash>,
     /// Lines of `~/.ssh/authorized_keys`.
     pub(crate) ssh_keys: Option<OneOrMany<Line>>,
@@ -215,7 +215,7 @@ pub(crate) struct User {
 
 layered!(User: uid admin groups home shell comment password_hash ssh_keys);
 
-impl Short for User {
+impl Shorthand for User {
     const FORM: &'static str = "a table, like {uid = 1001}";
 }
 
@@ -228,11 +228,11 @@ pub(crate) struct Group {
 
 layered!(Group: gid);
 
-impl Short for Group {
+impl Shorthand for Group {
     const FORM: &'static str = "a table, like {gid = 2001}";
 }
 
-/// A file. One of the first five fields says what it contains.
+/// A file. One of the first five fields defines its content.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub(crate) struct File {
@@ -242,7 +242,7 @@ pub(crate) struct File {
     pub(crate) template: Option<Spanned<String>>,
     /// Name of a file of the configuration that is copied as it is.
     pub(crate) source: Option<Spanned<String>>,
-    /// The same, for content that only members of a private fabric may have.
+    /// Like `source`, but for content that only members of a private fabric may read.
     pub(crate) secret: Option<Spanned<String>>,
     /// Target of a symbolic link.
     pub(crate) link: Option<Spanned<Line>>,
@@ -264,7 +264,7 @@ impl File {
 }
 
 impl Layered for File {
-    fn cover(&mut self, above: &Self) {
+    fn override_with(&mut self, above: &Self) {
         if above.secret.is_some() && self.contents().any(|(field, _)| field != "secret") {
             // A mode that was chosen for public content must not expose a secret.
             self.mode = None;
@@ -273,14 +273,14 @@ impl Layered for File {
             let Self { text, template, source, secret, link, .. } = above.clone();
             *self = Self { text, template, source, secret, link, ..std::mem::take(self) };
         }
-        self.mode.cover(&above.mode);
-        self.owner.cover(&above.owner);
-        self.group.cover(&above.group);
-        self.restart.cover(&above.restart);
+        self.mode.override_with(&above.mode);
+        self.owner.override_with(&above.owner);
+        self.group.override_with(&above.group);
+        self.restart.override_with(&above.restart);
     }
 }
 
-impl Short for File {
+impl Shorthand for File {
     const FORM: &'static str = "a table, like {text = \"hello\"}";
 }
 
@@ -304,7 +304,7 @@ pub(crate) enum UnitState {
     Masked,
 }
 
-impl Short for Unit {
+impl Shorthand for Unit {
     const FORM: &'static str = "\"enabled\", \"disabled\", \"masked\", a table with `text` and `state`";
 
     fn short(text: &str) -> Option<Self> {
@@ -333,11 +333,11 @@ pub(crate) struct Mount {
 
 layered!(Mount: what kind options);
 
-impl Short for Mount {
+impl Shorthand for Mount {
     const FORM: &'static str = "a table, like {what = \"10.77.0.21:/home\", type = \"nfs\"}";
 }
 
-/// A network interface. `ports` alone is a network card.
+/// A network interface. With only `ports` set, it is a physical network card.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub(crate) struct Interface {
@@ -363,7 +363,7 @@ pub(crate) struct Interface {
 
 layered!(Interface: ports bond bridge on vlan mtu address routes table rings offloads);
 
-impl Short for Interface {
+impl Shorthand for Interface {
     const FORM: &'static str = "a table, like {ports = \"boot\", mtu = 9000}";
 }
 
@@ -377,7 +377,7 @@ pub(crate) struct Rings {
 
 layered!(Rings: rx tx);
 
-impl Short for Router {
+impl Shorthand for Router {
     const FORM: &'static str = "the address of a router";
     const IS_TABLE: bool = false;
 
@@ -411,16 +411,16 @@ impl Package {
 }
 
 impl Layered for Package {
-    fn cover(&mut self, above: &Self) {
+    fn override_with(&mut self, above: &Self) {
         if above.kinds().next().is_some() {
             let Self { run, unpack, container, .. } = above.clone();
             *self = Self { run, unpack, container, timeout: self.timeout };
         }
-        self.timeout.cover(&above.timeout);
+        self.timeout.override_with(&above.timeout);
     }
 }
 
-impl Short for Package {
+impl Shorthand for Package {
     const FORM: &'static str = "a table, like {run = \"install.sh\"}";
 }
 
@@ -429,7 +429,7 @@ impl Short for Package {
 #[serde(transparent)]
 pub(crate) struct Setting(pub(crate) Line);
 
-impl Short for Setting {
+impl Shorthand for Setting {
     const FORM: &'static str = "a number or a string";
     const IS_TABLE: bool = false;
 
@@ -443,7 +443,7 @@ impl Short for Setting {
 #[serde(transparent)]
 pub(crate) struct Module(pub(crate) Line);
 
-impl Short for Module {
+impl Shorthand for Module {
     const FORM: &'static str = "true, or the module's parameters as a string";
     const IS_TABLE: bool = false;
 

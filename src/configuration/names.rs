@@ -10,7 +10,7 @@ const MAX_NAMES: usize = 65_536;
 /// Expands `pattern` into names, in order. A name without brackets expands to itself.
 ///
 /// # Errors
-/// Says what is wrong, and what a pattern looks like.
+/// If the pattern is malformed or expands to too many names.
 pub(crate) fn expand(pattern: &str) -> Result<Vec<String>, String> {
     let bad = || format!("`{pattern}` is not a list of names, like n[01-32] or n[1-4,7]");
     let Some((before, rest)) = pattern.split_once('[') else { return Ok(vec![pattern.to_owned()]) };
@@ -57,7 +57,10 @@ pub(super) fn addresses(written: &[String], count: usize) -> Result<Vec<Ipv4Addr
     if all.len() == count {
         return Ok(all);
     }
-    Err(format!("{} for {count} machines: write FIRST-LAST, or a list with one for each", all.len()))
+    Err(format!(
+        "{} address(es) for {count} machines: write FIRST-LAST, or a list with one for each",
+        all.len()
+    ))
 }
 
 #[cfg(test)]

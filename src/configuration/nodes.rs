@@ -34,7 +34,7 @@ struct Section {
     groups: Option<Vec<String>>,
     /// The address of each of several nodes.
     addresses: Vec<Ipv4Addr>,
-    /// What identifies a single node, and its address.
+    /// The identifiers and addresses of a single node.
     identity: Identity,
 }
 
@@ -134,12 +134,12 @@ impl<'a, 'b> Nodes<'a, 'b> {
         let Some(last) = sections().last() else { return };
         let groups =
             sections().rev().find_map(|section| section.groups.as_ref()).cloned().unwrap_or_default();
-        // Without the settings of all machines, which are in the subnets and the class table already.
+        // Excludes `[all]`, whose settings are already in the subnets and the loader table.
         let mut own = Layer::default();
         let layers = groups.iter().filter_map(|group| self.groups.get(group));
-        layers.chain(sections().map(|section| &section.layer)).for_each(|layer| own.cover(layer));
+        layers.chain(sections().map(|section| &section.layer)).for_each(|layer| own.override_with(layer));
         let mut whole = self.all.clone();
-        whole.cover(&own);
+        whole.override_with(&own);
         let kernel_args = whole.kernel_line();
         if kernel_args.len() > MAX_KERNEL_ARGS {
             let why = format!(
@@ -221,7 +221,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
             && (addresses.len() > 1 && addresses.len() != clients || addresses.len() == 1 && clients > 1)
         {
             let why = format!(
-                "{} for {clients} interfaces: write a list with one for each, in the same order",
+                "{} address(es) for {clients} interfaces: write a list with one for each, in the same order",
                 addresses.len()
             );
             self.checker.problem(at.clone(), place.clone(), why);

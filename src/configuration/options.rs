@@ -25,7 +25,7 @@ enum Kind {
     Domains,
     /// `10.1.0.0/16 via 10.0.0.1` (RFC 3442).
     Routes,
-    /// Unknown: text, `hex:…`, or a list of addresses.
+    /// Unknown type: text, `hex:…`, or a list of addresses.
     Any,
 }
 
@@ -68,7 +68,7 @@ fn reserved_reason(code: u8) -> Option<&'static str> {
         12 => Some("it is the name of the node"),
         51 | 58 | 59 => Some("use `lease` and `boot-lease`"),
         50 | 52..=57 | 60 | 61 | 82 | 93 | 94 | 97 | 175 => Some("it is part of the protocol"),
-        66 | 67 => Some("write `loaders`"),
+        66 | 67 => Some("use `loaders`"),
         _ => None,
     }
 }

@@ -1,7 +1,7 @@
 //! Checks that only concern the operator who sets a configuration: images that do not exist, kernel arguments without
 //! effect, secrets that everybody could read, templates that cannot be rendered.
 //!
-//! Nodes accept such a configuration, because images come and go, and a later version of the program knows more.
+//! Nodes accept such a configuration, because images come and go, and a later version may support more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -21,7 +21,7 @@ use super::text::Texts;
 use super::words::InterfaceAddress;
 use super::{Configuration, Problem, Problems};
 use crate::network::Base;
-use crate::network::resolve::{Interfaces, Mistake, is_whole, own, resolve};
+use crate::network::resolve::{Interfaces, Mistake, is_complete, own, resolve};
 use crate::release_for::find_release;
 use crate::stage::check_kernel_line;
 
@@ -97,7 +97,7 @@ impl Configuration {
         problems
     }
 
-    /// Finds files and packages to which no layer gives any content.
+    /// Finds files and packages that have no content in any layer.
     fn without_content(&self, texts: &Texts<'_>) -> Vec<Problem> {
         const FILES: (&str, &str) = ("files", "`text`, `template`, `source`, `secret` or `link`");
         const PACKAGES: (&str, &str) = ("packages", "`run`, `unpack` or `container`");
@@ -136,7 +136,7 @@ impl Configuration {
             let wanted = self.network(machine);
             let machine_name = machine.unwrap_or("other machines");
             for (name, interface) in &wanted {
-                if is_whole(interface) { &mut whole } else { &mut parts }.insert(name.clone());
+                if is_complete(interface) { &mut whole } else { &mut parts }.insert(name.clone());
                 for address in self.own_addresses(machine, interface) {
                     let owner = *owners.entry(address.addr()).or_insert(machine_name);
                     if owner != machine_name {
@@ -163,8 +163,8 @@ impl Configuration {
         nowhere.chain(mistakes.into_iter().map(|(name, why)| problem(&name, why))).collect()
     }
 
-    /// Returns the addresses of an interface that must be unique across machines. A two-host network is exempt: it connects
-    /// to a component of the machine, such as a SmartNIC.
+    /// Returns the addresses of an interface that must be unique across machines. A two-host network is exempt: it
+    /// connects to a component of the machine, such as a SmartNIC.
     fn own_addresses(&self, machine: Option<&str>, interface: &Interface) -> Vec<IpNet> {
         let is_local = |address: IpAddr| match address {
             IpAddr::V4(address) => address.is_loopback() || address.is_link_local(),

@@ -50,7 +50,7 @@ pub(crate) struct System {
     pub(crate) packages: BTreeMap<String, Package>,
     /// The log server: `HOST:PORT`.
     pub(crate) syslog: Option<String>,
-    /// What cloud-init gets.
+    /// User data for cloud-init.
     pub(crate) user_data: Option<Vec<u8>>,
 }
 
@@ -160,7 +160,7 @@ impl Os {
         self.id == id || self.like.iter().any(|like| like == id)
     }
 
-    /// Whether the names of this distribution are built in.
+    /// Whether this distribution has built-in settings.
     pub(crate) fn is_known(&self) -> bool {
         self.layers().iter().any(|name| BUILT_IN.contains_key(name))
     }
@@ -189,18 +189,18 @@ pub(crate) struct SystemQuery<'a> {
     pub(crate) os: &'a Os,
 }
 
-/// The built-in text.
+/// The built-in settings by distribution.
 static BUILT_IN: LazyLock<BTreeMap<String, SystemLayer>> = LazyLock::new(|| {
     #[derive(Default, Deserialize)]
     struct Text {
         os: BTreeMap<String, SystemLayer>,
     }
-    // A test reads it.
+    // A test checks that the text parses.
     toml::from_str::<Text>(DISTRIBUTIONS).unwrap_or_default().os
 });
 
 impl Configuration {
-    /// Returns the system of a machine, with the problems of those files that it leaves out.
+    /// Returns the system of a machine, and a problem for each file that cannot be rendered.
     pub(crate) fn system(self: &Arc<Self>, query: SystemQuery<'_>) -> (System, Vec<Problem>) {
         let layer = self.system_layer(query.machine, query.os);
         let machine = query.machine.and_then(|name| self.machines.get(name));
@@ -240,7 +240,7 @@ impl Configuration {
                 .filter_map(|(name, package)| Some((name.0, self.package(package)?)))
                 .collect(),
             syslog: layer.syslog.map(|collector| collector.0.trim_start_matches("tcp:").to_owned()),
-            user_data: layer.user_data.map(|name| self.copied(name.get_ref())),
+            user_data: layer.user_data.map(|name| self.file_content(name.get_ref())),
         };
         (system, problems)
     }
@@ -255,12 +255,12 @@ impl Configuration {
     pub(super) fn system_layer(&self, machine: Option<&str>, os: &Os) -> SystemLayer {
         let mut whole = SystemLayer::default();
         let names = os.layers();
-        names.iter().filter_map(|name| BUILT_IN.get(name)).for_each(|layer| whole.cover(layer));
-        self.system.iter().for_each(|layer| whole.cover(layer));
-        names.iter().filter_map(|name| self.systems.get(name)).for_each(|layer| whole.cover(layer));
+        names.iter().filter_map(|name| BUILT_IN.get(name)).for_each(|layer| whole.override_with(layer));
+        self.system.iter().for_each(|layer| whole.override_with(layer));
+        names.iter().filter_map(|name| self.systems.get(name)).for_each(|layer| whole.override_with(layer));
         if let Some(machine) = machine.and_then(|name| self.machines.get(name)) {
             let groups = machine.groups.iter().filter_map(|group| self.groups.get(group));
-            groups.chain(&machine.systems).for_each(|layer| whole.cover(layer));
+            groups.chain(&machine.systems).for_each(|layer| whole.override_with(layer));
         }
         whole
     }
@@ -272,11 +272,11 @@ impl Configuration {
         templates: &Templates,
     ) -> Result<File, Problem> {
         let content = if let Some(name) = file.template {
-            Content::Bytes(templates.fill(name.get_ref())?)
+            Content::Bytes(templates.render(name.get_ref())?)
         } else if let Some(name) = file.source {
-            Content::Bytes(self.copied(name.get_ref()))
+            Content::Bytes(self.file_content(name.get_ref()))
         } else if let Some(name) = file.secret {
-            Content::Secret(self.copied(name.get_ref()))
+            Content::Secret(self.file_content(name.get_ref()))
         } else if let Some(target) = file.link {
             Content::Link(target.into_inner().0)
         } else {
@@ -292,14 +292,14 @@ impl Configuration {
     }
 
     /// Returns the content of a file of the configuration.
-    fn copied(&self, name: &str) -> Vec<u8> {
+    fn file_content(&self, name: &str) -> Vec<u8> {
         self.files.get(name).cloned().unwrap_or_default()
     }
 
     fn package(&self, package: layer::Package) -> Option<Package> {
         let layer::Package { run, unpack, container, timeout } = package;
-        let run = run.map(|name| Install::Run(self.copied(name.get_ref())));
-        let unpack = unpack.map(|name| Install::Unpack(self.copied(name.get_ref())));
+        let run = run.map(|name| Install::Run(self.file_content(name.get_ref())));
+        let unpack = unpack.map(|name| Install::Unpack(self.file_content(name.get_ref())));
         let what = run.or(unpack).or(container.map(|image| Install::Container(image.into_inner().0)))?;
         Some(Package { what, timeout })
     }
@@ -312,7 +312,7 @@ impl Configuration {
         let layers = self.system.iter().chain(groups.iter().filter_map(|group| self.groups.get(group)));
         layers
             .chain(known.iter().flat_map(|machine| &machine.systems))
-            .for_each(|layer| vars.cover(&layer.vars));
+            .for_each(|layer| vars.override_with(&layer.vars));
         let address = address.or(known.and_then(|machine| machine.addresses.first().copied()));
         let domain = self.domain(address);
         let mut values = BTreeMap::from([
@@ -372,14 +372,14 @@ impl Configuration {
         full.into_iter().chain([name.to_owned()]).collect()
     }
 
-    /// Returns the domain that DHCP tells a machine with this address.
+    /// Returns the domain that DHCP sends to a machine with this address.
     pub(crate) fn domain(&self, address: Option<Ipv4Addr>) -> Option<String> {
         let subnet = address.and_then(|address| self.subnet_of(address)).unwrap_or(&self.link);
         let option = || subnet.options.get(&OptionCode::DomainName.into()).cloned();
         subnet.domain.clone().or_else(|| String::from_utf8(option()?).ok())
     }
 
-    /// Returns the DNS servers that DHCP tells a machine with this address.
+    /// Returns the DNS servers that DHCP sends to a machine with this address.
     fn name_servers(&self, address: Option<Ipv4Addr>) -> Vec<Ipv4Addr> {
         let subnet = address.and_then(|address| self.subnet_of(address)).unwrap_or(&self.link);
         if !subnet.name_servers.is_empty() {

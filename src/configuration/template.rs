@@ -19,7 +19,7 @@ const MAX_STEPS: u64 = 50_000_000;
 /// Maximum output size in bytes.
 const MAX_RESULT: usize = 16 << 20;
 
-/// Checks whether `content` is a template.
+/// Checks the template syntax of `content`.
 pub(super) fn check(name: &str, content: &[u8]) -> Result<(), Problem> {
     let text = text(name, content)?;
     environment().template_from_named_str(name, text).map(drop).map_err(|error| problem(name, &error))
@@ -37,7 +37,7 @@ fn environment<'a>() -> Environment<'a> {
     environment.set_undefined_behavior(UndefinedBehavior::SemiStrict);
     environment.set_auto_escape_callback(|_| AutoEscape::None);
     environment.set_fuel(Some(MAX_STEPS));
-    // As Ansible does.
+    // Treat whitespace as Ansible does.
     if let Ok(syntax) = SyntaxConfig::builder().trim_blocks(true).keep_trailing_newline(true).build() {
         environment.set_syntax(syntax);
     }
@@ -67,7 +67,7 @@ pub(super) struct Templates {
 }
 
 impl Templates {
-    /// `node` is what the machine is called, and `os` what it runs.
+    /// Creates the context for a machine with the template variables `node` and the distribution `os`.
     pub(super) fn new(configuration: &Arc<Configuration>, node: Value, os: &Os) -> Self {
         let mut environment = environment();
         let (files, secrets) = (Arc::clone(&configuration.files), configuration.secrets.clone());
@@ -93,7 +93,7 @@ impl Templates {
     }
 
     /// Renders the file `name`.
-    pub(super) fn fill(&self, name: &str) -> Result<Vec<u8>, Problem> {
+    pub(super) fn render(&self, name: &str) -> Result<Vec<u8>, Problem> {
         let template = self.environment.get_template(name).map_err(|error| problem(name, &error))?;
         let mut output = Vec::new().limit(MAX_RESULT).writer();
         template

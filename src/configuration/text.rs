@@ -1,4 +1,4 @@
-//! The TOML files of a configuration as one table whose values know their file and line.
+//! The TOML files of a configuration as one table with the file and line of each value.
 //!
 //! Positions are byte offsets into the concatenation of all files in name order.
 
@@ -60,7 +60,7 @@ impl<'a> Texts<'a> {
         Ok(Self(texts))
     }
 
-    /// Parses all texts. What is malformed, or set in two files, is left out.
+    /// Parses all texts. Leaves out malformed fields and later duplicates.
     pub(super) fn parse(&self) -> (DeTable<'a>, Vec<Mistake>) {
         let (mut whole, mut mistakes) = (DeTable::new(), Vec::new());
         for text in &self.0 {
@@ -108,7 +108,7 @@ impl<'a> Texts<'a> {
     }
 }
 
-/// Returns the number of the line that follows `before`.
+/// Returns the line number at the end of `before`.
 fn line(before: &[u8]) -> usize {
     1 + before.iter().filter(|byte| **byte == b'\n').count()
 }

@@ -13,8 +13,8 @@ use serde::de::{Deserializer, Error, Unexpected, Visitor};
 use super::options;
 use crate::link::parse_cidr;
 
-/// Maximum length of a node's kernel arguments. Together with the release's (up to 1024 bytes) and the fabric's, they must
-/// fit in 2048 bytes.
+/// Maximum length of a node's kernel arguments. Together with the release's (up to 1024 bytes) and the fabric's, they
+/// must fit in 2048 bytes.
 pub(super) const MAX_KERNEL_ARGS: usize = 512;
 /// Kernel arguments that the boot script sets.
 const OWN_ARGS: [&str; 8] = [
@@ -156,7 +156,7 @@ macro_rules! word {
     };
 }
 
-/// Returns the error `why` unless `is_valid`.
+/// Returns the error "`text` is not `why`" unless `is_valid`.
 fn need(is_valid: bool, text: &str, why: &str) -> Result<(), String> {
     if is_valid { Ok(()) } else { Err(format!("`{}` is not {why}", text.escape_default())) }
 }

@@ -8,15 +8,15 @@ use crate::configuration::system::System;
 
 /// Lowest automatically assigned UID or GID. IDs in the image and the configuration are usually lower.
 const FIRST_ID: u32 = 10_000;
-/// Highest one (Debian Policy section 9.2.2).
+/// Highest automatically assigned ID (Debian Policy section 9.2.2).
 const LAST_ID: u32 = 59_999;
 /// The shell of a new user, if the image has it.
 pub(super) const SHELL: &str = "/bin/bash";
 
-/// Users. A line that was added stays ours, even if its user has changed the shell or the password.
+/// Format of the user files. An added line stays ours, even if its user changes the shell or the password.
 pub(super) const USERS: Format =
     Format { key, without: |found, ours| ours.before.as_ref().map(|_| found.to_owned()) };
-/// Groups. Members that somebody else has added stay.
+/// Format of the group files. Members that somebody else has added are kept.
 pub(super) const GROUPS: Format = Format { key, without: without_members };
 
 fn without_members(found: &str, ours: &Line) -> Option<String> {
@@ -41,7 +41,7 @@ pub(super) struct Texts<'a> {
     /// `None` if the image has no such file.
     pub(super) shadow: Option<&'a str>,
     pub(super) gshadow: Option<&'a str>,
-    /// Users, groups and passwords as they are now.
+    /// The current contents of `/etc/passwd`, `/etc/group` and `/etc/shadow`.
     pub(super) now: [&'a str; 3],
 }
 
@@ -81,8 +81,8 @@ pub(super) fn id(line: &str) -> Option<u32> {
 struct Ids(BTreeSet<u32>);
 
 impl Ids {
-    /// Allocates `wanted`, else the ID in `before`, else an ID derived from the name, so that a user has the same UID on all
-    /// machines regardless of which other users exist.
+    /// Allocates `wanted`, else the ID in `before`, else an ID derived from the name, so that a user has the same UID
+    /// on all machines regardless of which other users exist.
     fn take(&mut self, name: &str, wanted: Option<u32>, before: Option<u32>) -> Option<u32> {
         let free = |id: &u32| !self.0.contains(id);
         let of_name = || {
@@ -110,7 +110,7 @@ pub(super) fn lines(
     problems: &mut Vec<String>,
 ) -> Lines {
     let ids = |text: &str| text.lines().filter_map(id).collect();
-    let mut numbers = Numbers {
+    let mut allocator = Allocator {
         texts,
         earlier,
         uids: Ids(ids(texts.passwd)),
@@ -122,12 +122,12 @@ pub(super) fn lines(
     // Reserve explicit IDs before allocating any.
     for has_id in [true, false] {
         for (name, group) in system.groups.iter().filter(|(_, group)| group.gid.is_some() == has_id) {
-            numbers.group(name, group.gid, &mut lines);
+            allocator.group(name, group.gid, &mut lines);
         }
         for (name, user) in system.users.iter().filter(|(_, user)| user.uid.is_some() == has_id) {
             match find(texts.passwd, name) {
-                Some(line) => lines.change_user(name, user, line, texts, numbers.problems),
-                None => numbers.user(name, user, &mut lines),
+                Some(line) => lines.change_user(name, user, line, texts, allocator.problems),
+                None => allocator.user(name, user, &mut lines),
             }
         }
     }
@@ -157,7 +157,7 @@ pub(super) fn lines(
 }
 
 /// Allocates IDs for users and groups that the image does not have.
-struct Numbers<'a> {
+struct Allocator<'a> {
     texts: &'a Texts<'a>,
     earlier: (&'a Changed, &'a Changed),
     uids: Ids,
@@ -166,7 +166,7 @@ struct Numbers<'a> {
     problems: &'a mut Vec<String>,
 }
 
-impl Numbers<'_> {
+impl Allocator<'_> {
     fn group(&mut self, name: &str, gid: Option<u32>, lines: &mut Lines) {
         if let Some(line) = find(self.texts.group, name) {
             if gid.is_some() && id(line) != gid {
@@ -206,7 +206,7 @@ impl Numbers<'_> {
     }
 
     fn add_group(&self, name: &str, gid: u32, lines: &mut Lines) {
-        // Members that somebody else has added since stay.
+        // Keep the members that somebody else has added since.
         let written = self.earlier.1.written(name);
         let [_, groups, _] = self.texts.now;
         let ours = written.map(members).unwrap_or_default();
@@ -230,15 +230,15 @@ fn taken(kind: &str, name: &str, id: Option<u32>, text: &str) -> String {
 }
 
 impl Lines {
-    fn add_user(&mut self, name: &str, user: &User, (uid, gid): (u32, u32), numbers: &Numbers<'_>) {
-        let texts = numbers.texts;
+    fn add_user(&mut self, name: &str, user: &User, (uid, gid): (u32, u32), allocator: &Allocator<'_>) {
+        let texts = allocator.texts;
         // Preserve the user's own changes.
         let [users, _, passwords] = texts.now;
-        let is_known = numbers.earlier.0.written(name).is_some();
+        let is_known = allocator.earlier.0.written(name).is_some();
         let own = |text| if is_known { find(text, name) } else { None };
         let [_, _, _, _, own_comment, _, own_shell] = fields::<7>(own(users).unwrap_or_default());
         let home = user.home.as_ref().map_or_else(|| format!("/home/{name}"), |home| home.0.clone());
-        let usual = if numbers.has_shell { SHELL } else { "/bin/sh" };
+        let usual = if allocator.has_shell { SHELL } else { "/bin/sh" };
         let own_shell = Some(own_shell).filter(|shell| !shell.is_empty());
         let shell =
             user.shell.as_ref().map(|shell| shell.0.clone()).or(own_shell).unwrap_or(usual.to_owned());

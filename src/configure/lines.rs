@@ -20,7 +20,7 @@ pub(super) fn decode(bytes: &[u8]) -> String {
         .collect()
 }
 
-/// Returns the bytes of a text that [`decode`] has read.
+/// Converts a text from [`decode`] back to bytes.
 pub(super) fn encode(text: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len());
     for character in text.chars() {
@@ -32,7 +32,7 @@ pub(super) fn encode(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// What the lines of a file mean.
+/// How to identify and revert the lines of a file.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Format {
     /// Returns the key of a line; `None` for comments and empty lines.
@@ -41,7 +41,7 @@ pub(super) struct Format {
     pub(super) without: fn(found: &str, ours: &Line) -> Option<String>,
 }
 
-/// For files in which a line that somebody has changed is no longer ours.
+/// Keeps the line, for files in which a line that somebody has changed is no longer ours.
 pub(super) fn leave(found: &str, _: &Line) -> Option<String> {
     Some(found.to_owned())
 }
@@ -62,7 +62,7 @@ pub(super) struct Line {
     /// The original line; `None` if the line was added.
     pub(super) before: Option<String>,
     pub(super) now: String,
-    /// An older line of ours, which is there until the new one is written.
+    /// Our previous line, which the file contains until the new one is written.
     last: Option<String>,
 }
 
@@ -83,7 +83,7 @@ impl Changed {
         self.lines.get(key).map(|line| line.now.as_str())
     }
 
-    /// Remembers the line of a group without these members, whom somebody else has added.
+    /// Removes `others`, the members that somebody else has added, from the saved line of a group.
     pub(super) fn disown(&mut self, group: &str, others: &[String]) {
         if let Some(line) = self.lines.get_mut(group)
             && let Some((first, members)) = line.now.rsplit_once(':')
@@ -142,7 +142,7 @@ pub(super) fn undo(text: &str, changed: &Changed, format: Format) -> String {
     before
 }
 
-/// Returns `text` with these lines by key, and what was changed for them.
+/// Replaces or adds the `wanted` lines by key. Returns the new text and the changes.
 pub(super) fn redo(text: &str, mut wanted: BTreeMap<String, String>, format: Format) -> (String, Changed) {
     let mut changed = Changed { is_open: !text.is_empty() && !text.ends_with('\n'), ..Changed::default() };
     let mut after = String::new();

@@ -1,4 +1,4 @@
-//! What a running system must do after [`apply`](super::apply) has changed its files: reload, start, stop, mount.
+//! Updates a running system after [`apply`](super::apply) has changed its files: reload, start, stop, mount.
 //!
 //! [`steps`] decides, [`run`] executes. The system's own programs do the work.
 
@@ -29,29 +29,30 @@ pub(super) type Step = Vec<String>;
 
 /// The consequence of a failed step, besides being reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Failed {
+pub(crate) enum OnFailure {
     Nothing,
     /// The next change of the configuration tries again, as if this file had changed.
-    Again(&'static str),
-    /// This stays mounted until a reboot.
+    Retry(&'static str),
+    /// This mount point stays mounted until a reboot.
     Mounted(String),
 }
 
-/// What steps leave for later.
+/// The outcome of [`run`].
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Left {
+pub(crate) struct Outcome {
     pub(crate) problems: Vec<String>,
     /// Files that count as changed next time.
     pub(crate) again: BTreeMap<String, bool>,
-    /// Where something stays mounted.
+    /// Mount points that could not be unmounted.
     pub(crate) mounted: Vec<String>,
 }
 
-/// Settings that persist until the next boot even if removed from the configuration: by name, with the value to compare.
+/// Settings that persist until the next boot even if removed from the configuration: by name, with the value to
+/// compare.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Lasting(BTreeMap<String, String>);
+pub(crate) struct Persistent(BTreeMap<String, String>);
 
-impl Lasting {
+impl Persistent {
     fn of(system: &System) -> Self {
         let sysctl = system.sysctl.keys().map(|name| (format!("{SYSCTL}{name}"), String::new()));
         let modules =
@@ -63,7 +64,7 @@ impl Lasting {
         Self(sysctl.chain(modules).chain(packages).chain(mounts).collect())
     }
 
-    /// Adds what `system` has. The filesystems at `mounted` are still those from before.
+    /// Adds the settings of `system`. The mount points in `mounted` still have their previous filesystems.
     pub(crate) fn add(&mut self, system: &System, mounted: &[String]) {
         let stays = |point: &str| mounted.iter().any(|mounted| mounted == point);
         self.0.retain(|name, _| name.strip_prefix(MOUNT).is_none_or(stays));
@@ -72,7 +73,7 @@ impl Lasting {
         }
     }
 
-    /// Returns the mount points that it has, or `system`.
+    /// Returns the mount points of these settings and of `system`.
     pub(crate) fn mount_points(&self, system: &System) -> BTreeSet<String> {
         let own = self.0.keys().filter_map(|name| name.strip_prefix(MOUNT)).map(str::to_owned);
         own.chain(system.mounts.keys().cloned()).collect()
@@ -85,20 +86,20 @@ impl Lasting {
         gone.filter_map(|(name, _)| name.strip_prefix(MOUNT)).map(str::to_owned).collect()
     }
 
-    /// Whether the machine still has something that `system` does not have. `is_there` says so by its name.
+    /// Whether a setting that `system` removes or changes is still active. `is_there` checks a setting by name.
     pub(crate) fn differs(&self, system: &System, is_there: impl Fn(&str) -> bool) -> bool {
         let now = Self::of(system).0;
         self.0.iter().any(|(name, value)| now.get(name) != Some(value) && is_there(name))
     }
 }
 
-/// Prefixes of the names in [`Lasting`].
+/// Prefixes of the names in [`Persistent`].
 const SYSCTL: &str = "sysctl ";
 const MODULE: &str = "module ";
 const PACKAGE: &str = "package ";
 const MOUNT: &str = "mount ";
 
-/// Whether this machine has something that [`Lasting`] names. `packages` is the directory of [`packages`](super::packages).
+/// Whether a [`Persistent`] setting is active. `packages` is the state directory of [`packages`](super::packages).
 pub(crate) fn is_there(name: &str, packages: &Path, mounted: &BTreeSet<String>) -> bool {
     let at = |top: &str, name: &str| Path::new(top).join(name).exists();
     if let Some(name) = name.strip_prefix(SYSCTL) {
@@ -113,16 +114,16 @@ pub(crate) fn is_there(name: &str, packages: &Path, mounted: &BTreeSet<String>) 
     }
 }
 
-/// Returns the steps to run, in order. `past` is the system before the change, with what it keeps of earlier ones. `mounted`
-/// are all mount points, and `has_unit` says whether systemd finds a unit now.
+/// Returns the steps to run, in order. `past` is the system before the change, and `persistent` its persistent
+/// settings. `mounted` lists all mount points, and `has_unit` checks whether systemd finds a unit now.
 pub(crate) fn steps(
-    (past, lasting): (&System, &Lasting),
+    (past, persistent): (&System, &Persistent),
     system: &System,
     applied: &Applied,
     mounted: &BTreeSet<String>,
     has_systemd: bool,
     has_unit: impl Fn(&str) -> bool,
-) -> Vec<(Step, Failed)> {
+) -> Vec<(Step, OnFailure)> {
     const PARAMETERS: &str = "/etc/sysctl.d/90-bootfabric.conf";
     const MODULES: &str = "/etc/modules-load.d/bootfabric.conf";
     const FSTAB: &str = "/etc/fstab";
@@ -131,34 +132,35 @@ pub(crate) fn steps(
     let mut steps = Vec::new();
     // Some kernel parameters exist only with their module.
     if changed(MODULES) {
-        let load = |name: &String| (step(&["modprobe", name]), Failed::Again(MODULES));
+        let load = |name: &String| (step(&["modprobe", name]), OnFailure::Retry(MODULES));
         steps.extend(system.modules.keys().map(load));
     }
     if changed(PARAMETERS) && !system.sysctl.is_empty() {
-        steps.push((step(&["sysctl", "-q", "-p", PARAMETERS]), Failed::Again(PARAMETERS)));
+        steps.push((step(&["sysctl", "-q", "-p", PARAMETERS]), OnFailure::Retry(PARAMETERS)));
     }
-    let mut unmounts = lasting.unmounts(system);
+    let mut unmounts = persistent.unmounts(system);
     unmounts.retain(|point| mounted.contains(point));
-    // Before systemd forgets them.
+    // Stop units before `daemon-reload` makes systemd forget them.
     let (stopped, others): (Vec<_>, Vec<_>) =
         unit_steps(past, system, applied, has_unit).into_iter().partition(|(verb, _)| *verb == "stop");
     let systemctl =
-        |(verb, unit): (&str, String)| (step(&["systemctl", "--no-block", verb, &unit]), Failed::Nothing);
+        |(verb, unit): (&str, String)| (step(&["systemctl", "--no-block", verb, &unit]), OnFailure::Nothing);
     if has_systemd {
-        // A service may use what is unmounted then.
+        // Wait for the stop before unmounting: the service may use the filesystem.
         let waits = if unmounts.is_empty() { "--no-block" } else { "--quiet" };
-        let stop = |(verb, unit): (&str, String)| (step(&["systemctl", waits, verb, &unit]), Failed::Nothing);
+        let stop =
+            |(verb, unit): (&str, String)| (step(&["systemctl", waits, verb, &unit]), OnFailure::Nothing);
         steps.extend(stopped.into_iter().map(stop));
     }
-    let unmount = |point: &String| (step(&["umount", point]), Failed::Mounted(point.clone()));
+    let unmount = |point: &String| (step(&["umount", point]), OnFailure::Mounted(point.clone()));
     steps.extend(unmounts.iter().map(unmount));
     if has_systemd && (changed(FSTAB) || applied.changed.keys().any(|path| path.starts_with(UNITS))) {
-        steps.push((step(&["systemctl", "daemon-reload"]), Failed::Nothing));
+        steps.push((step(&["systemctl", "daemon-reload"]), OnFailure::Nothing));
     }
     let is_missing =
         |point: &&String| unmounts.contains(point) || changed(FSTAB) && !mounted.contains(*point);
     let missing = system.mounts.keys().filter(is_missing);
-    steps.extend(missing.map(|point| (step(&["mount", point]), Failed::Again(FSTAB))));
+    steps.extend(missing.map(|point| (step(&["mount", point]), OnFailure::Retry(FSTAB))));
     if has_systemd {
         steps.extend(others.into_iter().map(systemctl));
         for (name, unit) in past.units.iter().filter(|(name, _)| !system.units.contains_key(*name)) {
@@ -172,7 +174,7 @@ pub(crate) fn steps(
                 }
                 Unit { text: Some(_), .. } => continue,
             };
-            steps.push((step(&["sh", "-c", script, name]), Failed::Nothing));
+            steps.push((step(&["sh", "-c", script, name]), OnFailure::Nothing));
         }
     }
     steps
@@ -208,11 +210,11 @@ fn unit_steps(
         steps.iter().filter(|(verb, _)| *verb == "restart").map(|(_, name)| name.clone()).collect();
     steps.retain(|(verb, name)| *verb == "restart" || !restarting.contains(name));
     let changed = |path: &str| applied.changed.contains_key(path);
-    // The image's own file may be there again.
+    // Removing a configured file may have restored the image's own.
     let removed = past.files.iter().filter(|(path, _)| !system.files.contains_key(*path));
     let named = system.files.iter().chain(removed).filter(|(path, _)| changed(path));
     let named = named.filter_map(|(_, file)| file.as_ref()?.restart.clone());
-    // A pattern, because services have two names, and one that is missing is not an error.
+    // Use patterns: a service's name varies by distribution, and a pattern without a match is not an error.
     let services = [
         ("/etc/systemd/timesyncd.conf.d/bootfabric.conf", "systemd-timesyncd.service"),
         ("/etc/systemd/resolved.conf.d/bootfabric.conf", "systemd-resolved.service"),
@@ -220,28 +222,28 @@ fn unit_steps(
     ];
     let own = services.into_iter().filter(|(path, _)| changed(path)).map(|(_, unit)| unit);
     let clock = system.time_sources.as_ref().filter(|path| changed(path)).map(|_| "chrony*.service");
-    // A service that nobody started stays as it is.
+    // `try-restart` does not start a stopped service.
     steps.extend(named.chain(own.chain(clock).map(str::to_owned)).map(|unit| ("try-restart", unit)));
     steps
 }
 
 /// Executes the steps.
-pub(crate) async fn run(steps: Vec<(Step, Failed)>) -> Left {
-    let mut left = Left::default();
+pub(crate) async fn run(steps: Vec<(Step, OnFailure)>) -> Outcome {
+    let mut outcome = Outcome::default();
     for (step, failed) in steps {
         // The old filesystem is still there.
-        if left.mounted.iter().any(|point| step == ["mount", point]) {
+        if outcome.mounted.iter().any(|point| step == ["mount", point]) {
             continue;
         }
         let Err(why) = execute(&step, TIMEOUT).await else { continue };
-        left.problems.push(format!("{}: {why}", step.join(" ")));
+        outcome.problems.push(format!("{}: {why}", step.join(" ")));
         match failed {
-            Failed::Nothing => {}
-            Failed::Again(file) => drop(left.again.insert(file.to_owned(), true)),
-            Failed::Mounted(point) => left.mounted.push(point),
+            OnFailure::Nothing => {}
+            OnFailure::Retry(file) => drop(outcome.again.insert(file.to_owned(), true)),
+            OnFailure::Mounted(point) => outcome.mounted.push(point),
         }
     }
-    left
+    outcome
 }
 
 /// Executes one step, and kills it with its child processes after `timeout`.
@@ -278,11 +280,11 @@ mod tests {
             changed.iter().map(|(path, there)| (format!("{UNITS}{path}"), *there)).collect();
         let removed = changed.keys().filter(|path| !path.ends_with("sshd.service")).cloned().collect();
         let applied = Applied { changed, removed, problems: Vec::new() };
-        let past = (&System::default(), &Lasting::default());
+        let past = (&System::default(), &Persistent::default());
         words(steps(past, &system, &applied, &BTreeSet::new(), true, |name| name == "ssh.service"))
     }
 
-    fn words(steps: Vec<(Step, Failed)>) -> Vec<String> {
+    fn words(steps: Vec<(Step, OnFailure)>) -> Vec<String> {
         steps.into_iter().map(|(step, _)| step.join(" ").replace("systemctl --no-block ", "")).collect()
     }
 
@@ -324,13 +326,13 @@ mod tests {
         };
         let changed = ["/etc/a.conf", "/etc/fstab"].map(|path| (path.to_owned(), true)).into();
         let applied = Applied { changed, ..Applied::default() };
-        let mut lasting = Lasting::default();
-        lasting.add(&past, &[]);
+        let mut persistent = Persistent::default();
+        persistent.add(&past, &[]);
         // Somebody has unmounted `/away` already.
         let mounted = ["/", "/moved", "/gone", "/gone/below", "/same"].map(str::to_owned).into();
-        let steps = steps((&past, &lasting), &now, &applied, &mounted, true, |_| true);
+        let steps = steps((&past, &persistent), &now, &applied, &mounted, true, |_| true);
         let unmounted: Vec<_> =
-            steps.iter().filter(|(_, failed)| matches!(failed, Failed::Mounted(_))).collect();
+            steps.iter().filter(|(_, failed)| matches!(failed, OnFailure::Mounted(_))).collect();
         let unmounted: Vec<_> = unmounted.iter().map(|(step, _)| step[1].as_str()).collect();
         assert_eq!(unmounted, ["/moved", "/gone/below", "/gone"]);
         let found = words(steps).join("\n");
@@ -354,16 +356,16 @@ mod tests {
         let mount = Mount { what: Some("a:/x".to_owned().try_into().unwrap()), kind: None, options: None };
         let mounts = [("/data".to_owned(), mount)].into();
         let (first, second) = (System { mounts, ..module("max_loop=8") }, module("max_loop=9"));
-        let differs = |lasting: &Lasting, system: &System| lasting.differs(system, |_| true);
-        let mut lasting = Lasting::default();
-        lasting.add(&first, &[]);
-        assert!(!differs(&lasting, &first) && differs(&lasting, &second));
-        assert!(!lasting.differs(&second, |name| name == "mount /elsewhere"), "no such setting is active");
-        assert_eq!(lasting.unmounts(&second), ["/data"]);
-        lasting.add(&second, &["/data".to_owned()]);
-        assert!(differs(&lasting, &module("max_loop=8")), "it is still mounted");
-        lasting.add(&second, &[]);
-        assert!(!differs(&lasting, &module("max_loop=8")));
+        let differs = |persistent: &Persistent, system: &System| persistent.differs(system, |_| true);
+        let mut persistent = Persistent::default();
+        persistent.add(&first, &[]);
+        assert!(!differs(&persistent, &first) && differs(&persistent, &second));
+        assert!(!persistent.differs(&second, |name| name == "mount /elsewhere"), "no such setting is active");
+        assert_eq!(persistent.unmounts(&second), ["/data"]);
+        persistent.add(&second, &["/data".to_owned()]);
+        assert!(differs(&persistent, &module("max_loop=8")), "it is still mounted");
+        persistent.add(&second, &[]);
+        assert!(!differs(&persistent, &module("max_loop=8")));
     }
 
     #[test]
@@ -381,15 +383,15 @@ mod tests {
     async fn a_step_that_fails_is_tried_again_with_the_next_change() {
         let step = |word: &str| vec![word.to_owned()];
         let steps = vec![
-            (step("false"), Failed::Again("/etc/fstab")),
-            (step("true"), Failed::Mounted("/a".to_owned())),
-            (step("false"), Failed::Mounted("/b".to_owned())),
+            (step("false"), OnFailure::Retry("/etc/fstab")),
+            (step("true"), OnFailure::Mounted("/a".to_owned())),
+            (step("false"), OnFailure::Mounted("/b".to_owned())),
             // `run` must skip this step, which would fail.
-            (vec!["mount".to_owned(), "/b".to_owned()], Failed::Nothing),
+            (vec!["mount".to_owned(), "/b".to_owned()], OnFailure::Nothing),
         ];
-        let left = run(steps).await;
-        assert_eq!((left.problems.len(), left.mounted), (2, vec!["/b".to_owned()]));
-        assert_eq!(left.again, [("/etc/fstab".to_owned(), true)].into());
+        let outcome = run(steps).await;
+        assert_eq!((outcome.problems.len(), outcome.mounted), (2, vec!["/b".to_owned()]));
+        assert_eq!(outcome.again, [("/etc/fstab".to_owned(), true)].into());
     }
 
     #[test]

@@ -66,7 +66,7 @@ pub(crate) async fn install(
     problems
 }
 
-/// Installs a package; `file` is a place for its content. Returns why it failed.
+/// Installs a package; `file` is a temporary path for its content.
 async fn install_one(name: &str, package: &Package, file: &Path, has_systemd: bool) -> Result<(), String> {
     if has_systemd {
         // A previous node process may have started it. An error only means that the unit has exited.

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use super::accounts;
 use super::lines::{Changed, Format, decode, encode, leave, redo, undo};
 use super::present::{self, HOSTS};
-use super::{Memory, Root, units};
+use super::{Backup, Root, units};
 use crate::configuration::layer::Mount;
 use crate::configuration::system::{Content, File, System};
 use crate::in_root::{Node, Owner};
 
-/// Files below `/home` and of the system belong to root unless the configuration says otherwise.
+/// Default owner and mode of a file outside of home directories.
 const ROOT: Owner = Owner { mode: 0o644, uid: 0, gid: 0 };
 /// Where time zones are.
 const ZONES: &str = "/usr/share/zoneinfo";
@@ -43,7 +43,7 @@ fn fstab_field(text: &str) -> String {
     text.replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011")
 }
 
-/// Returns the line of fstab(5) for a mount; `None` if it does not say what to mount.
+/// Returns the line of fstab(5) for a mount; `None` if `what` is not set.
 pub(super) fn mount_line(point: &str, mount: &Mount) -> Option<String> {
     let kind = mount.kind.as_ref().map_or("auto", |kind| &kind.0);
     // The machine must boot even if a server is offline.
@@ -58,17 +58,17 @@ pub(super) fn mount_line(point: &str, mount: &Mount) -> Option<String> {
 /// The desired state of a system.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
-    /// Files of which single lines change.
+    /// Files that are edited line by line.
     pub(super) texts: Vec<Text>,
     /// Everything else by path.
     pub(super) nodes: BTreeMap<String, Wanted>,
     /// What cannot be done, with the remedy.
     pub(super) problems: Vec<String>,
-    /// Whether users cannot be changed. Then nothing that belongs to them may be removed.
+    /// Whether the user database is unreadable. In that case no files of users may be removed.
     pub(super) lacks_users: bool,
 }
 
-/// A file of which single lines change.
+/// A file that is edited line by line.
 #[derive(Debug)]
 pub(super) struct Text {
     pub(super) path: &'static str,
@@ -84,7 +84,7 @@ pub(super) struct Wanted {
     pub(super) node: Node,
     /// The home directory that contains it.
     pub(super) home: Option<String>,
-    /// Whether its owner may change it later.
+    /// Whether to create it only if it is missing, so that its owner may change it later.
     pub(super) only_at_first: bool,
     /// Whether to leave both the path and its saved original untouched.
     pub(super) stays: bool,
@@ -95,25 +95,25 @@ impl Wanted {
         Self { node, home: None, only_at_first: false, stays: false }
     }
 
-    /// A file of the system.
+    /// Returns a file with this text that belongs to root.
     pub(super) fn text(text: impl Into<Vec<u8>>) -> Self {
         Self::new(Node::File { content: text.into(), owner: ROOT })
     }
 
-    /// Leaves what is there.
+    /// Returns a state that leaves the path untouched.
     fn staying() -> Self {
         Self { stays: true, ..Self::new(Node::Nothing) }
     }
 
-    /// Whether nothing is to be done if this was `found`.
+    /// Whether `found` already satisfies this state.
     pub(super) fn is_met_by(&self, found: &Node) -> bool {
         *found == self.node || self.only_at_first && *found != Node::Nothing
     }
 }
 
-/// A human-readable preview of a system: each path with its content.
+/// Returns a preview of a system: each path with its content.
 pub(crate) fn preview(system: &System, root: &Root) -> (Vec<(String, Node)>, Vec<String>) {
-    let Plan { texts, nodes, problems, .. } = plan(system, root, &Memory::default());
+    let Plan { texts, nodes, problems, .. } = plan(system, root, &Backup::default());
     let texts = texts.into_iter().filter(|text| text.now != text.found);
     let texts = texts
         .map(|text| (text.path.to_owned(), Node::File { content: encode(&text.now), owner: text.owner }));
@@ -122,11 +122,11 @@ pub(crate) fn preview(system: &System, root: &Root) -> (Vec<(String, Node)>, Vec
     (all, problems)
 }
 
-pub(super) fn plan(system: &System, root: &Root, memory: &Memory) -> Plan {
+pub(super) fn plan(system: &System, root: &Root, backup: &Backup) -> Plan {
     let mut planner = Planner {
         system,
         root,
-        memory,
+        backup,
         plan: Plan::default(),
         unreadable: Vec::new(),
         passwd: String::new(),
@@ -147,9 +147,9 @@ pub(super) fn plan(system: &System, root: &Root, memory: &Memory) -> Plan {
 pub(super) struct Planner<'a> {
     pub(super) system: &'a System,
     pub(super) root: &'a Root,
-    memory: &'a Memory,
+    backup: &'a Backup,
     plan: Plan,
-    /// Files of lines that are there and cannot be read.
+    /// Line-edited files that exist but cannot be read.
     unreadable: Vec<&'static str>,
     /// The users and groups that the system will have.
     passwd: String,
@@ -159,7 +159,7 @@ pub(super) struct Planner<'a> {
 impl Planner<'_> {
     /// Returns what is at `path` without the configuration.
     pub(super) fn before(&self, path: &str) -> Node {
-        match self.memory.nodes.get(path) {
+        match self.backup.nodes.get(path) {
             Some(before) => before.node.clone(),
             None => self.root.node(path, None).unwrap_or(Node::Special),
         }
@@ -167,7 +167,7 @@ impl Planner<'_> {
 
     /// Returns the paths that the configuration has changed.
     pub(super) fn changed(&self) -> impl Iterator<Item = &String> {
-        self.memory.nodes.keys()
+        self.backup.nodes.keys()
     }
 
     /// Whether a file exists, following symlinks.
@@ -187,13 +187,13 @@ impl Planner<'_> {
         self.plan.problems.push(why);
     }
 
-    /// Returns a file of lines as it is, and as it is without the configuration. `None` if there is none.
+    /// Returns the current text, original text and owner of a line-edited file. `None` if it is missing or unreadable.
     fn text(&mut self, path: &'static str, format: Format) -> Option<(String, String, Owner)> {
         match self.before(path) {
             Node::Nothing => return None,
             Node::File { content, owner } => {
                 let found = decode(&content);
-                let changed = self.memory.lines.get(path).cloned().unwrap_or_default();
+                let changed = self.backup.lines.get(path).cloned().unwrap_or_default();
                 let before = undo(&present::without(&found), &changed, format);
                 return Some((found, before, owner));
             }
@@ -217,7 +217,7 @@ impl Planner<'_> {
         if self.unreadable.contains(&path) {
             return String::new();
         }
-        let was_made = self.memory.lines.get(path).is_some_and(|changed| changed.is_new);
+        let was_made = self.backup.lines.get(path).is_some_and(|changed| changed.is_new);
         let is_new = was_made || text.is_none();
         let (found, before, owner) = text.unwrap_or((String::new(), String::new(), ROOT));
         let (now, mut changed) = redo(&before, lines, format);
@@ -227,7 +227,7 @@ impl Planner<'_> {
         now
     }
 
-    /// Host name and `/etc/hosts`.
+    /// Plans the host name and `/etc/hosts`.
     fn names(&mut self) {
         let System { name, hosts, files, .. } = self.system;
         self.want("/etc/hostname", Wanted::text(format!("{name}\n")));
@@ -254,7 +254,7 @@ impl Planner<'_> {
         self.lines(HOSTS, text, lines, format);
     }
 
-    /// Name servers and search domain.
+    /// Plans the name servers and the search domain.
     fn resolver(&mut self) {
         let System { domain, name_servers, .. } = self.system;
         if name_servers.is_empty() {
@@ -274,7 +274,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Time zone and time servers.
+    /// Plans the time zone and the time servers.
     fn time(&mut self) {
         let System { timezone, ntp, time_sources, .. } = self.system;
         if let Some(zone) = timezone {
@@ -316,7 +316,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Kernel parameters and modules.
+    /// Plans the kernel parameters and modules.
     fn kernel(&mut self) {
         let System { sysctl, modules, .. } = self.system;
         if !sysctl.is_empty() {
@@ -335,7 +335,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Lines of fstab(5), and the mount points.
+    /// Plans the lines of fstab(5) and the mount points.
     fn mounts(&mut self) {
         let format = Format { key: mount_point, without: leave };
         let text = self.text(FSTAB, format);
@@ -361,7 +361,7 @@ impl Planner<'_> {
         self.lines(FSTAB, text, lines, format);
     }
 
-    /// The seed of cloud-init, whose own network configuration is switched off (data source NoCloud).
+    /// Plans the seed of cloud-init (data source NoCloud), and disables its network configuration.
     fn cloud_init(&mut self) {
         const SEED: &str = "/var/lib/cloud/seed/nocloud";
         const SETTINGS: &str = "/etc/cloud/cloud.cfg.d/99-bootfabric.cfg";
@@ -395,7 +395,7 @@ impl Planner<'_> {
         self.want(SETTINGS, Wanted::text(format!("datasource_list: [NoCloud, None]\n{OWN}")));
     }
 
-    /// The files that the operator names.
+    /// Plans the entries of `files`.
     fn files(&mut self) {
         for (path, file) in &self.system.files {
             let Some(file) = file else {
@@ -413,7 +413,7 @@ impl Planner<'_> {
             let home = self.home_above(path);
             let inside = home.as_ref().map(|(home, _)| home.clone());
             let usual = home.as_ref().map_or(ROOT, |(_, owner)| *owner);
-            let before = match self.memory.nodes.get(path) {
+            let before = match self.backup.nodes.get(path) {
                 Some(before) => before.node.clone(),
                 None => self.root.node(path, inside.as_deref()).unwrap_or(Node::Special),
             };
@@ -438,7 +438,7 @@ impl Planner<'_> {
                 }
             };
             if let Some((home, owner)) = home {
-                // The directories between them belong to the user as well.
+                // The directories between the home directory and the file belong to the user as well.
                 let between =
                     std::path::Path::new(path).ancestors().skip(1).filter_map(std::path::Path::to_str);
                 for directory in between.take_while(|directory| *directory != home) {

@@ -94,7 +94,7 @@ fn system_on(text: &str, os: &str) -> System {
 }
 
 fn apply_to(root: &tempfile::TempDir, system: &System) -> Applied {
-    apply(system, &Root::whole(root.path()).unwrap()).unwrap()
+    apply(system, &Root::with_own_run(root.path()).unwrap()).unwrap()
 }
 
 const EVERYTHING: &str = "[all]\ntimezone = 'Europe/Berlin'\nntp = '10.77.0.1'\n\
@@ -157,7 +157,7 @@ fn machines_without_an_address_keep_their_names() {
     let root = debian();
     let name = |last: u8, name: &str| {
         let now = BTreeMap::from([([10, 77, 1, last].into(), vec![name.to_owned()])]);
-        name_others(&Root::whole(root.path()).unwrap(), &now).unwrap();
+        name_others(&Root::with_own_run(root.path()).unwrap(), &now).unwrap();
         fs::read_to_string(root.path().join("etc/hosts")).unwrap()
     };
     apply_to(&root, &system(EVERYTHING));
@@ -269,7 +269,7 @@ fn files_of_lines_keep_other_encodings_and_links() {
     // If `apply` cannot read the users, it removes none of their files.
     fs::rename(&passwd, root.path().join("etc/users")).unwrap();
     symlink("users", &passwd).unwrap();
-    assert!(apply(&system(""), &Root::whole(root.path()).unwrap()).is_err());
+    assert!(apply(&system(""), &Root::with_own_run(root.path()).unwrap()).is_err());
     assert!(root.path().join("etc/ssh/authorized_keys.d/ann").exists());
 }
 
@@ -376,16 +376,16 @@ fn missing_parts_of_an_image_are_reported_and_the_rest_is_applied() {
 #[test]
 fn an_interrupted_apply_loses_nothing() {
     let root = debian();
-    let opened = Root::whole(root.path()).unwrap();
+    let opened = Root::with_own_run(root.path()).unwrap();
     let before = tree(root.path());
     // The machine stopped after it saved the original state and before it wrote any file.
     let system = system("all.files.'/etc/motd'.text = 'new'");
     let node = opened.node("/etc/motd", None).unwrap();
-    let memory = Memory {
-        nodes: [("/etc/motd".into(), Before { node, home: None, only_if: None })].into(),
-        ..Memory::default()
+    let backup = Backup {
+        nodes: [("/etc/motd".into(), Original { node, home: None, only_if: None })].into(),
+        ..Backup::default()
     };
-    opened.remember(&memory).unwrap();
+    opened.save_backup(&backup).unwrap();
     apply(&system, &opened).unwrap();
     assert_eq!(fs::read_to_string(root.path().join("etc/motd")).unwrap(), "new");
     assert_ne!(tree(root.path()), before);

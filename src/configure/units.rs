@@ -11,7 +11,7 @@ const OTHERS: [&str; 3] = ["/usr/local/lib/systemd/system", "/usr/lib/systemd/sy
 /// Programs that only images with systemd have.
 const SYSTEMD: [&str; 2] = ["/usr/lib/systemd/systemd", "/lib/systemd/systemd"];
 /// Symlink target of a masked unit.
-const NOWHERE: &str = "/dev/null";
+const MASK_TARGET: &str = "/dev/null";
 /// Maximum number of units enabled through `Also=`.
 const MAX_ALSO: usize = 16;
 
@@ -41,7 +41,7 @@ pub(super) fn plan(plan: &mut Planner<'_>) {
         }
         match unit.state {
             Some(UnitState::Masked) => {
-                plan.want(format!("{OWN}/{name}"), Wanted::new(Node::Link(NOWHERE.to_owned())));
+                plan.want(format!("{OWN}/{name}"), Wanted::new(Node::Link(MASK_TARGET.to_owned())));
             }
             Some(UnitState::Disabled) => disable(plan, name),
             Some(UnitState::Enabled) => enable(plan, name, unit, true),
@@ -58,7 +58,7 @@ fn is_missing(plan: &mut Planner<'_>, name: &str) -> bool {
         && find(plan, name, false).is_none()
 }
 
-/// Makes the links that the section `[Install]` of a unit names.
+/// Creates the links for a unit's `[Install]` section. With `must`, an empty section is a problem.
 fn enable(plan: &mut Planner<'_>, name: &str, unit: &Unit, must: bool) {
     let (mut names, mut done) = (vec![name.to_owned()], 0);
     while let Some(name) = names.get(done).cloned() {
@@ -125,7 +125,7 @@ fn disable(plan: &mut Planner<'_>, name: &str) {
     }
 }
 
-/// Returns path and text of a unit that the image has. Unmasks it there if that is wanted.
+/// Returns the path and text of a unit in the image. With `unmask`, also removes the image's mask.
 fn find(plan: &mut Planner<'_>, name: &str, unmask: bool) -> Option<(String, String)> {
     // `getty@tty1.service` is made from `getty@.service`.
     let template =
@@ -135,7 +135,9 @@ fn find(plan: &mut Planner<'_>, name: &str, unmask: bool) -> Option<(String, Str
         match plan.before(&own) {
             Node::File { content, .. } => return Some((own, String::from_utf8_lossy(&content).into_owned())),
             // The image masks it: without this link it is the unit of the distribution again.
-            Node::Link(target) if target == NOWHERE && unmask => plan.want(own, Wanted::new(Node::Nothing)),
+            Node::Link(target) if target == MASK_TARGET && unmask => {
+                plan.want(own, Wanted::new(Node::Nothing));
+            }
             _ => {}
         }
         for directory in OTHERS {

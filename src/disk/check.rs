@@ -27,7 +27,7 @@ pub struct Installed {
 /// Writes nothing. Its size is checked later, when the image is known.
 ///
 /// # Errors
-/// If one of these does not apply; `DiskError` for a disk that is missing or holds data.
+/// If one of these checks fails; `DiskError` for a disk that is missing or holds data.
 pub fn check(name: &DiskName, wipe: bool) -> anyhow::Result<()> {
     check_content(&Disk::claim(name)?, wipe).map(drop)
 }
@@ -85,7 +85,7 @@ pub(super) fn check_content(disk: &Disk, wipe: bool) -> anyhow::Result<Option<Ta
         }
         Content::Foreign(what) => what.to_owned(),
     };
-    if wipe { Ok(None) } else { Err(DiskError::Holds { path: disk.path.clone(), what }.into()) }
+    if wipe { Ok(None) } else { Err(DiskError::NotEmpty { path: disk.path.clone(), what }.into()) }
 }
 
 impl Disk {

@@ -1,7 +1,7 @@
 //! Finds disks by name and opens them.
 //!
-//! Owns the names that operators use and what `/sys` tells about disks. Opens a disk for writing only if nobody uses
-//! it.
+//! Owns the names that operators use and the disk attributes in `/sys`. Opens a disk for writing only if it is not in
+//! use.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek, SeekFrom};
@@ -20,7 +20,7 @@ const CLASS: &str = "/sys/class/block";
 /// Block size of partition tables, unless the disk has another one.
 const USUAL_BLOCK: u64 = 512;
 
-/// A name that means one disk.
+/// A name that identifies one disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DiskName {
     /// A device file or a link to one: `/dev/nvme0n1`.
@@ -37,7 +37,7 @@ impl FromStr for DiskName {
     fn from_str(text: &str) -> anyhow::Result<Self> {
         let wrong = || {
             let shown: String = text.chars().filter(|c| !c.is_control()).take(80).collect();
-            anyhow!("`{shown}` is no name of a disk: /dev/NAME, serial:NUMBER or pci:ADDRESS is expected")
+            anyhow!("`{shown}` is not a disk name: /dev/NAME, serial:NUMBER or pci:ADDRESS is expected")
         };
         match text.split_once(':') {
             Some(("serial", serial)) if !serial.is_empty() => Ok(Self::Serial(serial.to_owned())),
@@ -55,7 +55,7 @@ impl FromStr for DiskName {
 }
 
 impl DiskName {
-    /// Whether the name means the same disk at every start. Nodes such as `/dev/sda` are numbered as disks are found.
+    /// Whether the name identifies the same disk at every boot. Names such as `/dev/sda` depend on the probe order.
     #[must_use]
     pub fn is_stable(&self) -> bool {
         !matches!(self, Self::Node(_))
@@ -79,9 +79,9 @@ pub(super) struct Disk {
     pub(super) path: PathBuf,
     /// The open device.
     pub(super) file: File,
-    /// Bytes.
+    /// Its size in bytes.
     pub(super) size: u64,
-    /// Bytes of a block.
+    /// Its logical block size in bytes.
     pub(super) block: u64,
 }
 
@@ -101,7 +101,7 @@ impl Disk {
         let path = name.find()?;
         let context = || format!("cannot open {}", path.display());
         let metadata = fs::metadata(&path).with_context(context)?;
-        ensure!(metadata.file_type().is_block_device(), "{} is no block device", path.display());
+        ensure!(metadata.file_type().is_block_device(), "{} is not a block device", path.display());
         let (major, minor) = (nix::sys::stat::major(metadata.rdev()), nix::sys::stat::minor(metadata.rdev()));
         let sys = PathBuf::from(format!("/sys/dev/block/{major}:{minor}"));
         ensure!(!sys.join("partition").exists(), "{} is a partition: name the whole disk", path.display());
@@ -117,7 +117,11 @@ impl Disk {
         let size = file.seek(SeekFrom::End(0)).with_context(context)?;
         let block = attribute(&sys, "queue/logical_block_size").and_then(|text| text.parse().ok());
         let block = block.unwrap_or(USUAL_BLOCK);
-        ensure!(matches!(block, 512 | 4096), "{} has blocks of {block} bytes", path.display());
+        ensure!(
+            matches!(block, 512 | 4096),
+            "{} has an unsupported block size of {block} bytes",
+            path.display()
+        );
         Ok(Self { path, file, size, block })
     }
 }
@@ -143,7 +147,7 @@ impl DiskName {
         match found.as_slice() {
             [] => Err(absent()),
             [one] => Ok(one.clone()),
-            several => bail!("{self} means several disks, {}: use another name", listed(several)),
+            several => bail!("{self} matches several disks, {}: use another name", listed(several)),
         }
     }
 }
@@ -174,7 +178,7 @@ fn listed(nodes: &[PathBuf]) -> String {
     }
 }
 
-/// Whether the device behind a node can be unplugged while the machine runs: a USB stick, a card.
+/// Whether the device behind the device file `node` can be unplugged while the machine runs: a USB stick, a card.
 #[must_use]
 pub fn is_removable(node: &Path) -> bool {
     let sys = Path::new(CLASS).join(node.file_name().unwrap_or_default());
@@ -233,7 +237,7 @@ mod tests {
     #[test]
     fn other_devices_and_missing_disks_are_refused() {
         let claim = |text: &str| Disk::claim(&text.parse().unwrap()).unwrap_err();
-        assert_eq!(claim("/dev/null").to_string(), "/dev/null is no block device");
+        assert_eq!(claim("/dev/null").to_string(), "/dev/null is not a block device");
         assert!(matches!(claim("/dev/no-such-disk").downcast(), Ok(DiskError::Absent { .. })));
         assert!(matches!(claim("serial:no such number").downcast(), Ok(DiskError::Absent { .. })));
     }

@@ -8,7 +8,7 @@ pub(crate) enum DiskError {
     #[error("there is no disk {name}; this machine has {present}")]
     Absent { name: String, present: String },
     #[error("{} holds {what}; nothing was written", path.display())]
-    Holds { path: PathBuf, what: String },
+    NotEmpty { path: PathBuf, what: String },
     #[error("another program has changed {} during the installation, which stops here", .0.display())]
     Changed(PathBuf),
 }

@@ -41,8 +41,8 @@ impl Finish<'_> {
             }
             opened => opened?,
         };
-        // An earlier attempt may have written the table: the disk must not start while its loader is written again.
-        prepared.stop_booting(&file).with_context(cannot_write(disk))?;
+        // An earlier attempt may have written the table: the disk must not boot while its loader is written again.
+        prepared.make_unbootable(&file).with_context(cannot_write(disk))?;
 
         step("boot loader");
         let boot_code = loader.place_bios(&file, layout.bios)?;

@@ -1,4 +1,4 @@
-//! `/etc/fstab` and `/etc/crypttab` of an image, made to fit the machine that runs it.
+//! Adapts `/etc/fstab` and `/etc/crypttab` of an image to the machine that runs it.
 //!
 //! A root that was copied from an installed machine names that machine's disks. systemd waits 90 s for each of them and
 //! then stops in emergency mode. Here they become optional: a disk that exists is mounted before any service starts, as
@@ -17,10 +17,10 @@ const TIMEOUT: &str = "x-systemd.device-timeout=30s";
 const DEVICES: [&str; 6] = ["/dev/", "UUID=", "LABEL=", "PARTUUID=", "PARTLABEL=", "ID="];
 
 /// Rewrites both files of the root at `tree`.
-/// `root` is the UUID of its filesystem; `None` for a root in memory. Returns what changed, for a person.
+/// `root` is the UUID of its filesystem; `None` for a root in memory. Returns descriptions of the changes.
 ///
 /// # Errors
-/// Those of reading and writing.
+/// If a file cannot be read or written.
 pub(crate) fn adapt(tree: &Path, root: Option<&str>) -> io::Result<Vec<String>> {
     let tree = RootDir::open(tree)?;
     let mut changes = Vec::new();
@@ -98,7 +98,7 @@ fn crypttab(old: &str, _: Option<&str>) -> Rewritten {
     new
 }
 
-/// Returns the fields of a line; none of a comment.
+/// Returns the fields of a line. A comment has none.
 fn entry(line: &str) -> Vec<&str> {
     if line.trim_start().starts_with('#') { Vec::new() } else { line.split_whitespace().collect() }
 }

@@ -164,13 +164,13 @@ impl Table {
     }
 }
 
-/// Whether block 0 of a disk has the record without which no firmware or kernel looks at the table.
-pub(super) fn is_protected(disk: &[u8]) -> bool {
+/// Whether block 0 is a protective MBR. Without one, firmware and kernels ignore the table.
+pub(super) fn has_protective_mbr(disk: &[u8]) -> bool {
     disk.get(450) == Some(&0xee) && disk.get(510..512) == Some(&[0x55, 0xaa])
 }
 
-/// Whether the ends of a disk hold nothing but blocks of a table whose partitions are named `name…`, and zeros. Power
-/// may go while the blocks are written, in any order.
+/// Whether both ends of a disk contain only zeros and blocks of a table whose partition names start with `name`.
+/// After a power cut, any subset of the table's blocks may be on the disk.
 pub(super) fn is_part_of_table(head: &[u8], tail: &[u8], block: u64, name: &str) -> bool {
     let zero = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
     let cut = |bytes: &[u8], at: u64| usize::try_from(at).unwrap_or(usize::MAX).min(bytes.len());
@@ -183,7 +183,7 @@ pub(super) fn is_part_of_table(head: &[u8], tail: &[u8], block: u64, name: &str)
     let (entries, rest) = rest.split_at(cut(rest, entries_length(block)));
     let (before, table) = tail.split_at(tail.len() - cut(tail, self::tail(block)));
     let (second_entries, second_header) = table.split_at(table.len() - cut(table, block));
-    (zero(first) || is_protected(first))
+    (zero(first) || has_protective_mbr(first))
         && is_header(header)
         && are_entries(entries)
         && zero(rest)
@@ -208,7 +208,7 @@ fn partition(entry: &[u8], block: u64) -> Option<Partition> {
     })
 }
 
-/// Encodes block 0: old programs see one partition that covers the whole disk.
+/// Encodes the protective MBR: old programs see one partition that covers the whole disk.
 fn protective(last: u64, block: u64, boot_code: &[u8]) -> Vec<u8> {
     let mut bytes = vec![0; usize::try_from(block).unwrap_or(512)];
     put(&mut bytes, 0, boot_code.get(..BOOT_CODE).unwrap_or(boot_code));

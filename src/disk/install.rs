@@ -49,7 +49,7 @@ pub struct Request {
 /// Installs the image. Calls `step` with the name of each step.
 ///
 /// # Errors
-/// If the disk cannot be used or written to; the text says so if nothing was written.
+/// If the disk cannot be used or written to; if nothing was written, the message states that.
 pub fn install(request: &Request, step: &dyn Fn(&str)) -> anyhow::Result<Installed> {
     let name: DiskName = request.disk.parse()?;
     let loader = Loader::read(&request.loader)?;

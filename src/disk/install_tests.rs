@@ -308,6 +308,6 @@ fn an_interrupted_installation_can_be_repeated() {
     let done = install(&request, &quiet).unwrap();
     assert_eq!(done.root, None);
     assert_eq!(installed(&name, &"0".repeat(64)).unwrap(), Some(done));
-    assert!(matches!(check(&name, false).unwrap_err().downcast(), Ok(DiskError::Holds { .. })));
+    assert!(matches!(check(&name, false).unwrap_err().downcast(), Ok(DiskError::NotEmpty { .. })));
     assert_eq!(disk.table().partitions.len(), 3);
 }

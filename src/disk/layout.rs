@@ -28,11 +28,11 @@ const DIGITS: usize = 16;
 /// Size of the partition for BIOS.
 const BIOS: u64 = 1 << 20;
 /// Smallest size of the partition for UEFI.
-const LEAST_EFI: u64 = 64 << 20;
+const MIN_EFI: u64 = 64 << 20;
 /// Smallest size of the store.
-const LEAST_STORE: u64 = 256 << 20;
+const MIN_STORE: u64 = 256 << 20;
 /// Space that a root needs besides its files: journal, tables, and room for new files.
-const BESIDE_ROOT: u64 = 192 << 20;
+const ROOT_OVERHEAD: u64 = 192 << 20;
 
 /// Partition types (UEFI 2.10 section 5.3.3, GRUB manual "BIOS installation", UAPI.2 discoverable partitions).
 const BIOS_KIND: Uuid = uuid!("21686148-6449-6e6f-744e-656564454649");
@@ -82,11 +82,11 @@ pub(super) struct TooSmall {
 
 impl Layout {
     /// Plans a disk of `size` bytes in blocks of `block` bytes.
-    /// The root gets the rest of the disk, without a root the store.
+    /// The root gets the rest of the disk. If there is no root, the store does.
     pub(super) fn plan(size: u64, block: u64, needs: Needs) -> Result<Self, TooSmall> {
         let up = |bytes: u64| bytes.next_multiple_of(ALIGN);
-        let efi = up(needs.boot * 3).max(LEAST_EFI);
-        let store = up(needs.store * 3).max(LEAST_STORE);
+        let efi = up(needs.boot * 3).max(MIN_EFI);
+        let store = up(needs.store * 3).max(MIN_STORE);
         let root = needs.root.map(|files| up(root_length(files)));
         let begin = up(gpt::head(block)).max(ALIGN);
         let end = size.saturating_sub(gpt::tail(block)) / ALIGN * ALIGN;
@@ -158,9 +158,9 @@ impl Layout {
     }
 }
 
-/// Returns the smallest partition for a root with so many bytes of files.
+/// Returns the smallest partition for a root with `files` bytes of content.
 fn root_length(files: u64) -> u64 {
-    files + files / 16 + BESIDE_ROOT
+    files + files / 16 + ROOT_OVERHEAD
 }
 
 /// Returns the partition name for the root of `release`, an object id in hexadecimal.

@@ -32,7 +32,7 @@ const REST_BLOCK: usize = 512 - 12;
 const SECTOR: u64 = 512;
 /// Bytes that are copied at a time.
 const PIECE: usize = 1 << 20;
-/// The context of errors of reading and writing.
+/// The context for I/O errors.
 pub(super) const CANNOT_WRITE: &str = "cannot write the boot loader";
 
 /// The files of the boot loader.
@@ -48,11 +48,11 @@ impl Loader {
     pub(super) fn read(directory: &Path) -> anyhow::Result<Self> {
         let part = |name: &str| std::fs::read(directory.join(name)).context(CANNOT_WRITE);
         let (boot, core, efi) = (part(BOOT)?, part(CORE)?, part(EFI)?);
-        ensure!(boot.len() == 512 && boot.ends_with(&[0x55, 0xaa]), "`{BOOT}` is not a file of GRUB");
+        ensure!(boot.len() == 512 && boot.ends_with(&[0x55, 0xaa]), "`{BOOT}` is not a valid GRUB image");
         // `grub-mkimage` writes 2 here.
         let is_core = core.len() > 512 && core.get(REST_BLOCK..REST_BLOCK + 8) == Some(&2_u64.to_le_bytes());
-        ensure!(is_core, "`{CORE}` is not a file of GRUB");
-        ensure!(efi.starts_with(b"MZ"), "`{EFI}` is not a file of GRUB");
+        ensure!(is_core, "`{CORE}` is not a valid GRUB image");
+        ensure!(efi.starts_with(b"MZ"), "`{EFI}` is not a valid GRUB image");
         Ok(Self { boot, core, efi })
     }
 
@@ -63,7 +63,7 @@ impl Loader {
 
     /// Writes the core image to `place`. Returns the code for block 0 that loads it from there.
     pub(super) fn place_bios(&self, disk: &File, place: Extent) -> anyhow::Result<Vec<u8>> {
-        ensure!(self.core.len() as u64 <= place.length, "`{CORE}` is not a file of GRUB");
+        ensure!(self.core.len() as u64 <= place.length, "`{CORE}` is too large for its partition");
         let block = place.start / SECTOR;
         let mut core = self.core.clone();
         core.splice(REST_BLOCK..REST_BLOCK + 8, (block + 1).to_le_bytes());

@@ -1,6 +1,6 @@
 //! The first half of an installation: checks and marks the disk, and makes its filesystems.
 //!
-//! Until [`super::finish`] is done the disk has a mark and no block 0: it starts nothing, and may be prepared again
+//! Until [`super::finish`] is done the disk has a mark and no block 0: it does not boot, and may be prepared again
 //! without permission to erase it.
 
 use std::fs::{File, OpenOptions};
@@ -69,9 +69,9 @@ impl Prepared {
         Ok(())
     }
 
-    /// Clears block 0, so that no firmware starts the disk.
-    /// The table behind it stays: it tells where an earlier store is.
-    pub(super) fn stop_booting(&self, disk: &File) -> io::Result<()> {
+    /// Clears block 0, so that the disk does not boot.
+    /// The partition table stays, because it locates an earlier store.
+    pub(super) fn make_unbootable(&self, disk: &File) -> io::Result<()> {
         clear(disk, 0..self.block)?;
         disk.sync_all()
     }
@@ -155,7 +155,7 @@ fn earlier_store(disk: &File, table: &Table, needs: Needs) -> Option<(Layout, St
     Some((layout, store.uuid))
 }
 
-/// Marks the disk as one that is being installed, and makes sure that nothing starts from it.
+/// Marks the disk as one that is being installed, and makes it unbootable.
 /// Clears its partition table unless a store is kept.
 fn begin(disk: &Disk, keep_table: bool) -> io::Result<()> {
     let Disk { file, size, block, .. } = disk;

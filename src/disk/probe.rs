@@ -22,7 +22,7 @@ const SAMPLE: usize = 64 << 10;
 const EXT: usize = 1024;
 /// Offset of the mark of an installation in progress: behind the partition table, before the first partition.
 pub(super) const MARK_AT: u64 = 512 << 10;
-/// The mark.
+/// The mark of an installation in progress.
 pub(super) const MARK: &[u8] = b"bootfabric installs here, undone\n";
 
 /// Signatures: offset, bytes, description.
@@ -50,7 +50,7 @@ const HEAD: usize = 128 << 10;
 pub(super) enum Content {
     /// Zeros only.
     Nothing,
-    /// An interrupted installation of this program, with the partition table of an earlier one if that is whole.
+    /// An interrupted installation of this program, with the partition table of an earlier one if it is intact.
     Unfinished(Option<Table>),
     /// An installation of this program.
     Installed(Table),
@@ -63,7 +63,7 @@ pub(super) fn content(disk: &File, size: u64, block: u64) -> io::Result<Content>
     let head = read(disk, 0, HEAD)?;
     let is_ours = |table: &Table| table.partitions.iter().any(|part| part.name.starts_with(NAME));
     let table = Table::read(&head, block).filter(is_ours);
-    if gpt::is_protected(&head)
+    if gpt::has_protective_mbr(&head)
         && let Some(table) = table
     {
         return Ok(Content::Installed(table));
@@ -134,7 +134,7 @@ pub struct Ext {
 /// Reads UUID and label of the ext filesystem on a partition, if there is one.
 ///
 /// # Errors
-/// Those of reading.
+/// If the partition cannot be read.
 pub fn ext(partition: &File) -> io::Result<Option<Ext>> {
     Ok(parse_ext(&read(partition, 0, EXT + 1024)?))
 }

@@ -20,7 +20,7 @@ const BY_BLOB: [&str; 2] = ["blobs", "indexes"];
 const WHOLE: [&str; 2] = ["objects", "heads"];
 /// The file with the version of the store's format.
 const FORMAT: &str = "format";
-/// The file with what operators say.
+/// The file with the heads that operators have signed.
 const SIGNED_HEADS: &str = "signed-heads";
 
 /// Makes a store at `to` with `release` and its `blobs` from the one at `from`.

@@ -83,7 +83,7 @@ impl Sizes {
 }
 
 impl Step {
-    /// Runs the step. Calls `report` with each thing that it does.
+    /// Runs the step. Calls `report` with the name of each action.
     ///
     /// # Errors
     /// If the disk cannot be used or written to.
@@ -115,8 +115,8 @@ impl Step {
 
 /// Writes all data of the filesystem at `path` to its disk, and fails if any earlier write has failed.
 ///
-/// The kernel reports a failed write of data only once (syncfs(2)), so a second call would not notice it. Errors of the
-/// filesystem itself it counts for good (linux/Documentation/ABI/testing/sysfs-fs-ext4).
+/// The kernel reports a failed write of data only once (syncfs(2)), so a second call would not notice it. For errors of
+/// the filesystem itself it keeps a persistent count (linux/Documentation/ABI/testing/sysfs-fs-ext4).
 fn sync(path: &Path) -> anyhow::Result<()> {
     let directory = fs::File::open(path).with_context(cannot_write(path))?;
     nix::unistd::syncfs(&directory).map_err(io::Error::from).with_context(cannot_write(path))?;
@@ -128,7 +128,7 @@ fn sync(path: &Path) -> anyhow::Result<()> {
     match count.and_then(|count| fs::read_to_string(count).ok()).as_deref().map(str::trim) {
         None | Some("0") => Ok(()),
         Some(_) => {
-            bail!("the filesystem on {} was damaged while it was filled: the disk fails", path.display())
+            bail!("the filesystem on {} was damaged while it was filled: the disk is failing", path.display())
         }
     }
 }

@@ -141,7 +141,7 @@ fn another_release_replaces_the_root_and_keeps_the_store() {
     drop((root, store));
     let (mut request, answer) = (material.request(&disk.path), material.directory.path().join("answer"));
     let refused = prepare(&request, &answer, 1 << 20).run(&quiet).unwrap_err();
-    assert!(matches!(refused.downcast_ref(), Some(DiskError::Holds { .. })), "{refused}");
+    assert!(matches!(refused.downcast_ref(), Some(DiskError::NotEmpty { .. })), "{refused}");
     for wipe in [true, false] {
         request.wipe = wipe;
         prepare(&request, &answer, 1 << 20).run(&quiet).unwrap();

@@ -1,4 +1,4 @@
-//! The addresses to listen on and to tell peers.
+//! The addresses to listen on and to announce to peers.
 
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::str::FromStr;
@@ -10,7 +10,7 @@ use super::ticket::MAX_PEERS;
 use crate::link;
 
 /// The value of `--listen`: an address, a port, or both.
-/// The swarm uses the port, the HTTP service the next one; without a port both use any.
+/// The swarm uses the port, the HTTP service the next one; without a port the kernel chooses both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ListenAt {
     /// The address; unspecified for all.
@@ -49,8 +49,8 @@ impl ListenAt {
         SocketAddrV4::new(self.address, if self.port == 0 { 0 } else { self.port + 1 })
     }
 
-    /// Returns the address to tell peers: this one, else the source address towards the first reachable peer. If it is
-    /// unspecified, peers use the address that they see.
+    /// Returns the address to announce: the listening address, else the source address towards the first reachable
+    /// peer. If the result is unspecified, peers use the address that they see.
     #[must_use]
     pub fn own(self, peers: &[SocketAddrV4]) -> Ipv4Addr {
         if !self.address.is_unspecified() {
@@ -59,7 +59,7 @@ impl ListenAt {
         peers.iter().find_map(source_towards).unwrap_or(Ipv4Addr::UNSPECIFIED)
     }
 
-    /// Returns the addresses for a ticket, with `port`: of all interfaces, the loopback one only if there is no other.
+    /// Returns the listening addresses for a ticket, with `port`. A wildcard yields loopback only as a last resort.
     ///
     /// # Errors
     /// If the interfaces cannot be listed.

@@ -16,13 +16,13 @@ use fabric::store::{Blob, LockMode, Store, StoreOptions};
 use fabric::swarm::ObjectError;
 
 use super::node::{FileNode, Setup};
-use super::output::{Output, Work};
+use super::output::{Output, WorkDir};
 use super::ticket::Ticket;
 use crate::event::{Event, Events, millis};
 use crate::objects;
 
 /// Time between two reports of the progress.
-const PACE: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause between two flushes of the file.
 const FLUSH_PAUSE: Duration = Duration::from_secs(1);
 
@@ -37,12 +37,12 @@ pub(crate) struct Plan {
 }
 
 /// A file that is complete and served to others.
-pub(crate) struct Arrived {
+pub(crate) struct Downloaded {
     node: FileNode,
-    work: Work,
+    work: WorkDir,
 }
 
-impl Arrived {
+impl Downloaded {
     /// Stops serving and removes the store.
     pub(crate) async fn stop(self) {
         self.node.stop().await;
@@ -50,12 +50,12 @@ impl Arrived {
     }
 }
 
-/// Fetches a file and returns when it is in its place. Calls `watch` with the progress.
+/// Fetches a file and returns when the output is complete. Calls `watch` with the progress.
 pub(crate) async fn fetch(
     plan: &Plan,
     events: &Events,
     watch: &dyn Fn(&Progress),
-) -> anyhow::Result<Arrived> {
+) -> anyhow::Result<Downloaded> {
     let begun = Instant::now();
     let output = Output::open(&plan.output, plan.ticket.blob.size)?;
     let work = output.work()?;
@@ -75,7 +75,7 @@ pub(crate) async fn fetch(
     tokio::task::spawn_blocking(move || output.finish(&store, blob.id())).await??;
     let file = plan.output.display().to_string();
     events.emit(Event::Done { file, bytes: plan.ticket.blob.size, millis: millis(begun.elapsed()) });
-    Ok(Arrived { node, work })
+    Ok(Downloaded { node, work })
 }
 
 /// Writes a blob to the disk while it arrives, so that the last flush has little left to do.
@@ -83,7 +83,8 @@ async fn keep_flushing(store: &Store, blob: BlobId) -> Infallible {
     loop {
         tokio::time::sleep(FLUSH_PAUSE).await;
         let Some(path) = store.blob(&blob).map(|blob| blob.path()) else { continue };
-        // Linux reports a write error once per open file. The store has its own, so its last flush still sees the error.
+        // Linux reports a write error once per open file. The store has its own, so its last flush still sees the
+        // error.
         let _ = tokio::task::spawn_blocking(move || File::open(path)?.sync_data()).await;
     }
 }
@@ -139,7 +140,7 @@ async fn download(
 ) -> anyhow::Result<Arc<Blob>> {
     let fetch = node.exchange.fetch(index, Priority::Root).await?;
     let progress = fetch.progress();
-    let mut pace = tokio::time::interval(PACE);
+    let mut pace = tokio::time::interval(PROGRESS_INTERVAL);
     let (mut last, mut since) = (0, Instant::now());
     loop {
         tokio::select! {

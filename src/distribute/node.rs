@@ -1,7 +1,7 @@
 //! A node without a fabric: swarm, exchange and HTTP service over one store.
 //!
 //! One task handles the events; it ends with the swarm. [`FileNode::stop`] disconnects from the peers, stops the
-//! exchange and gives answers under way a moment to finish. If a node is dropped without it, its peers notice by
+//! exchange and gives responses in progress a moment to finish. If a node is dropped without it, its peers notice by
 //! timeout.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -30,7 +30,7 @@ use crate::node::neighbours::report;
 
 /// The fabric tag of all shared files. The ticket names the blob and the first peers, and there is no discovery.
 const TAG: &[u8] = b"bootfabric share 1";
-/// Time for answers under way when the program ends.
+/// Grace period for responses in progress at shutdown.
 /// A request takes a fraction of it on all but the slowest links, and a peer whose request fails asks another node.
 const DRAIN: Duration = Duration::from_millis(500);
 
@@ -100,7 +100,7 @@ impl FileNode {
         self.swarm.listening().first().map_or(0, std::net::SocketAddr::port)
     }
 
-    /// Returns the number of connected peers, as it changes.
+    /// Returns the number of connected peers, as a watch channel.
     pub(crate) fn peers(&self) -> watch::Receiver<usize> {
         self.peers.clone()
     }

@@ -20,17 +20,17 @@ pub(super) enum Output {
 }
 
 /// The directory of the download's own store.
-pub(super) enum Work {
-    /// `.NAME.bootfabric` beside the file. It stays if the download is stopped, which continues there.
+pub(super) enum WorkDir {
+    /// `.NAME.bootfabric` beside the file. It is kept after an interruption, so that the download can resume.
     Beside(PathBuf),
-    /// Only for the index: what a disk holds already is found by hashing it.
+    /// For a disk. Contains only the index: chunks already on the disk are found by hashing it.
     Temporary(tempfile::TempDir),
 }
 
 impl Output {
     /// Opens the output at `path` for `size` bytes.
     pub(super) fn open(path: &Path, size: u64) -> anyhow::Result<Self> {
-        // Replacing a symbolic link would leave the file behind it as it was.
+        // Resolve symbolic links: replacing a link would leave its target unchanged.
         let target = match std::fs::canonicalize(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => path.to_owned(),
             target => target.with_context(|| format!("cannot open {}", path.display()))?,
@@ -49,12 +49,12 @@ impl Output {
     }
 
     /// Chooses the directory of the store.
-    pub(super) fn work(&self) -> anyhow::Result<Work> {
+    pub(super) fn work(&self) -> anyhow::Result<WorkDir> {
         let path = match self {
             Self::File(path) => path,
             Self::Disk(..) => {
                 let directory = tempfile::Builder::new().prefix("bootfabric-fetch-").tempdir();
-                return directory.context("cannot make a temporary directory").map(Work::Temporary);
+                return directory.context("cannot make a temporary directory").map(WorkDir::Temporary);
             }
         };
         let name = path.file_name().with_context(|| format!("{} names no file", path.display()))?;
@@ -66,7 +66,7 @@ impl Output {
         let mut hidden = OsString::from(".");
         hidden.push(name);
         hidden.push(".bootfabric");
-        Ok(Work::Beside(parent.join(hidden)))
+        Ok(WorkDir::Beside(parent.join(hidden)))
     }
 
     /// Makes `store` keep the content of `blob` on the disk, if that is the output.
@@ -77,12 +77,12 @@ impl Output {
         }
     }
 
-    /// Gives the complete file its name, or reads the disk again to verify it. Blocks.
+    /// Moves the complete file to its path, or reads the disk again to verify it. Blocks.
     pub(super) fn finish(&self, store: &Store, blob: BlobId) -> anyhow::Result<()> {
         match self {
             Self::File(path) => Ok(store.move_out(&blob, path)?),
             Self::Disk(path, disk) => {
-                // Without the cache the disk itself is read.
+                // Drop the page cache, so that the verification reads the disk itself.
                 disk.sync_all().with_context(|| format!("cannot write to {}", path.display()))?;
                 let _ = posix_fadvise(disk, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
                 let damaged = !store.verify(&|_| ())?.is_clean();
@@ -108,7 +108,7 @@ fn open_disk(path: PathBuf, size: u64) -> anyhow::Result<Output> {
     Ok(Output::Disk(path, disk))
 }
 
-impl Work {
+impl WorkDir {
     pub(super) fn path(&self) -> &Path {
         match self {
             Self::Beside(path) => path,

@@ -7,13 +7,13 @@ use std::str::FromStr;
 use anyhow::anyhow;
 use fabric::content::BlobRef;
 
-/// Most addresses in a ticket: few hosts have more.
+/// Maximum number of addresses in a ticket: few hosts have more.
 pub const MAX_PEERS: usize = 16;
 
 /// Start of a ticket; the number is its version.
 const HEAD: &str = "bootfabric1";
 
-/// Characters of a malformed ticket in an error.
+/// Number of characters of a malformed ticket that an error quotes.
 const SHOWN: usize = 40;
 
 /// A blob, its index, and nodes that have it.

@@ -61,7 +61,7 @@ impl Sink {
     }
 }
 
-/// Events that a slow subscriber may lag behind before it loses the oldest: those of several boots.
+/// Number of events buffered for a slow subscriber before it loses the oldest. Enough for several boots.
 const SUBSCRIBER_BACKLOG: usize = 4096;
 
 impl Default for Events {
@@ -71,7 +71,7 @@ impl Default for Events {
 }
 
 impl Events {
-    /// Events without a sink.
+    /// Creates a writer without sinks.
     #[must_use]
     pub fn new() -> Self {
         let (recent, _) = tokio::sync::broadcast::channel(SUBSCRIBER_BACKLOG);
@@ -96,7 +96,7 @@ impl Events {
     /// Writes `last` to all sinks, and later events only to the file or device at `path`.
     ///
     /// # Errors
-    /// If that cannot be opened. The sinks stay then.
+    /// If `path` cannot be opened. The sinks are unchanged in that case.
     pub fn continue_in(&self, path: &Path, last: Event) -> anyhow::Result<()> {
         let file = open(path);
         let mut state = self.inner.state.lock();

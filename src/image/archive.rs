@@ -1,4 +1,4 @@
-//! Opens a file that may be compressed; its first bytes tell how.
+//! Opens a file that may be compressed; its magic number identifies the format.
 //!
 //! zstd is unpacked by its library, gzip and xz by their programs, which every system has.
 
@@ -64,7 +64,7 @@ impl Unpacked {
     }
 }
 
-/// Reads the file `path` and unpacks it as `suffix` says. Of a plain or zstd file it returns at most `limit` bytes.
+/// Reads the file `path` and decompresses it according to `suffix`. `limit` applies to plain and zstd files only.
 pub(super) fn read(path: &Path, suffix: Option<&OsStr>, limit: u64) -> anyhow::Result<Vec<u8>> {
     Ok(match suffix.and_then(OsStr::to_str) {
         Some("xz") => XZ.filter(&["-dc"], path)?,

@@ -80,7 +80,7 @@ pub struct Built {
     pub absent_modules: Vec<Absent>,
     /// Firmware that modules may request and that is not in the first stage.
     pub firmware: FirmwareReport,
-    /// Other kernels at the same place.
+    /// Other kernels that were found in the same source.
     pub other_kernels: Vec<String>,
     /// Whether the kernel's modules were added to the root.
     pub modules_added_to_root: bool,
@@ -93,13 +93,13 @@ pub struct Built {
 /// # Errors
 /// If one of them is invalid.
 pub fn check(request: &BuildRequest) -> anyhow::Result<()> {
-    check_words(request)?;
+    check_metadata(request)?;
     loaders::read(&request.loaders)?;
     Ok(())
 }
 
-/// Builds the image of `request` for the fabric with this trust root. Its blobs are in `place`, but for the root if the
-/// fabric's store has the same. Blocks for seconds to minutes.
+/// Builds the image of `request` for the fabric with this trust root. The blobs go into `place`, except for a root
+/// that the fabric's store already has. Blocks for seconds to minutes.
 ///
 /// # Errors
 /// If a part is missing or invalid, or the store cannot be written.
@@ -109,9 +109,9 @@ pub fn build(
     place: &BuildStore,
     progress: &dyn Progress,
 ) -> anyhow::Result<Built> {
-    check_words(request)?;
+    check_metadata(request)?;
     let loaders = loaders::read(&request.loaders)?;
-    // A kernel from elsewhere first: it is read quickly, and is the most frequent mistake.
+    // Opens a separate kernel first: it is read quickly, and is the most frequent mistake.
     let own_kernel = request.kernel.as_ref().map(Kernel::open).transpose()?;
     let root = Root::survey(&request.root, own_kernel.is_none(), &place.target, progress)?;
     let kernel = match own_kernel {
@@ -164,8 +164,8 @@ pub fn build(
 }
 
 /// Packs `root`, with the modules of `add_modules`, into a blob.
-/// If the fabric's store has a root that was made from the same, its blob is used: after a change of the program or the
-/// kernel arguments only the first stage is built.
+/// If the fabric's store has a root made from the same content, its blob is reused: after a change of the program or
+/// the kernel arguments only the first stage is built.
 pub(super) fn pack_root(
     place: &BuildStore,
     root: &Root,
@@ -207,7 +207,7 @@ struct Blobs {
 }
 
 fn release(request: &BuildRequest, kernel_version: &str, content: Content, blobs: Blobs) -> Release {
-    let unpacked = memory::unpacked_word(content.bytes, content.inodes);
+    let unpacked = memory::unpacked_arg(content.bytes, content.inodes);
     let mut release = Release {
         name: request.name.clone(),
         version: request.version.clone(),
@@ -228,8 +228,8 @@ fn release(request: &BuildRequest, kernel_version: &str, content: Content, blobs
 }
 
 /// Refuses an invalid name, version or kernel line before anything is built.
-/// A release is checked when it is encoded, so this encodes one with other blobs.
-fn check_words(request: &BuildRequest) -> Result<(), TrustError> {
+/// A release is checked when it is encoded, so this encodes one with placeholder blobs.
+fn check_metadata(request: &BuildRequest) -> Result<(), TrustError> {
     let stand_in = fabric::content::index_bytes(b"stand-in")
         .map(|index| index.reference())
         .map_err(|_| TrustError::Malformed { what: "release" })?;

@@ -1,7 +1,7 @@
 //! A store for the blobs of one build, in a directory of the fabric's store.
 //!
-//! So a build works while a node has the fabric's store open, and its files can be moved there without copying. It is
-//! removed at the end. What a killed build leaves is removed by the next one.
+//! This lets a build run while a node has the fabric's store open, and its files can be moved there without copying.
+//! The directory is removed at the end. If a build is killed, the next one removes it.
 
 use std::fs::{self, File};
 use std::io;
@@ -39,7 +39,7 @@ pub struct BuildStore {
 }
 
 impl BuildStore {
-    /// Creates an empty one for images of `fabric`.
+    /// Creates an empty store for images of `fabric`.
     ///
     /// # Errors
     /// If the fabric's store cannot be read or written.
@@ -80,7 +80,7 @@ fn create(builds: &Path) -> Result<Store, StoreError> {
     let _lock = lock.map_err(|error| io("lock", error))?;
     remove_abandoned(builds).map_err(|error| io("clean up", error))?;
     let directory = tempfile::tempdir_in(builds).map_err(|error| io("write to", error))?;
-    // The fabric's store flushes what it takes.
+    // The fabric's store syncs the blobs when it imports them.
     let options = StoreOptions { durable: false, ..StoreOptions::default() };
     let store = Store::open(directory.path(), options)?;
     let _ = directory.keep();

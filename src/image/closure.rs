@@ -81,7 +81,7 @@ fn search_dirs(path: &Path, own: &[String]) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Removes `.` and `..` from `path` by its text alone.
+/// Removes `.` and `..` from `path` without accessing the filesystem.
 fn lexical(path: &Path) -> PathBuf {
     let mut out = PathBuf::new();
     for part in path.components() {

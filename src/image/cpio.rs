@@ -1,7 +1,7 @@
 //! Writes initramfs archives (cpio, format "newc").
 //!
-//! Owns what makes them reproducible: entries sorted by name, owned by root, without times, with inode numbers counted
-//! up.
+//! Owns what makes them reproducible: entries sorted by name, owned by root, without times, with sequential inode
+//! numbers.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};

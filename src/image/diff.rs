@@ -13,7 +13,7 @@ pub struct ImageDiff {
     /// In the order in which a node fetches them: boot blobs, then the root.
     pub blobs: Vec<BlobDiff>,
     /// The sum.
-    pub total: Moves,
+    pub total: DownloadSize,
 }
 
 /// The download for one blob.
@@ -25,12 +25,12 @@ pub struct BlobDiff {
     pub blob: BlobId,
     /// Its download.
     #[serde(flatten)]
-    pub moves: Moves,
+    pub download: DownloadSize,
 }
 
 /// Bytes and chunks to download.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
-pub struct Moves {
+pub struct DownloadSize {
     /// Bytes and chunks.
     #[serde(flatten)]
     pub difference: Difference,
@@ -43,7 +43,7 @@ pub struct Moves {
 }
 
 /// Computes what a node with the image `from` downloads to get `to`.
-/// Blobs of `to` count for later blobs, as they do in a node.
+/// Like a node, it reuses chunks of earlier blobs of `to` for later ones.
 ///
 /// # Errors
 /// If the store has lost an index.
@@ -60,13 +60,13 @@ pub fn diff(store: &Store, from: &Release, to: &Release) -> anyhow::Result<Image
         let wanted = index((role, reference))?;
         let difference = Difference::of(&wanted, held.iter().map(|held| -> &BlobIndex { held }));
         total += difference;
-        blobs.push(BlobDiff { role: role.to_owned(), blob: reference.blob, moves: difference.into() });
+        blobs.push(BlobDiff { role: role.to_owned(), blob: reference.blob, download: difference.into() });
         held.push(wanted);
     }
     Ok(ImageDiff { blobs, total: total.into() })
 }
 
-impl From<Difference> for Moves {
+impl From<Difference> for DownloadSize {
     fn from(difference: Difference) -> Self {
         let (shared_bytes, moved_bytes) = (difference.shared_bytes(), difference.moved_bytes());
         #[expect(clippy::cast_precision_loss, reason = "a percentage for people")]

@@ -1,7 +1,7 @@
 //! Exports images for other tools: the root as a tar, any blob as a file.
 //!
 //! Content is verified while a blob is copied, and before `sqfs2tar` reads a root. The output file gets its name when
-//! it is complete; where the filesystem allows it, it has none before, so that a killed program leaves nothing.
+//! it is complete. Until then it is unnamed (`O_TMPFILE`) where possible, so that a killed export leaves no file.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -64,7 +64,7 @@ pub fn export_root(
     let target = Target::new(out, memory::unpacked_mib(release) << 20)?;
     let path = copy_verified(store, &release.root, "the root", &mut io::sink(), &target, progress)?;
     progress.begin(Step::Export, None);
-    // The program ends with the pipe if this one is killed.
+    // If this process is killed, the broken pipe ends `sqfs2tar`.
     command.arg(&path).stdout(Stdio::piped());
     let mut running = SQFS2TAR.start(command).context(NO_TAR)?;
     if let Some(mut stdout) = running.child.stdout.take() {
@@ -79,7 +79,7 @@ pub fn export_root(
 /// Returns its size.
 ///
 /// # Errors
-/// As [`export_root`].
+/// The same as for [`export_root`].
 pub fn export_blob(
     store: &Store,
     release: &Release,
@@ -190,7 +190,7 @@ impl Target {
         let Self { file, path, size } = self;
         let named = match file {
             Output::Unnamed(file) => {
-                // The way without privileges (open(2), at O_TMPFILE).
+                // Linking through /proc needs no privileges (open(2), O_TMPFILE).
                 let open = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
                 linkat(AT_FDCWD, &open, AT_FDCWD, &path, AtFlags::AT_SYMLINK_FOLLOW).map_err(io::Error::from)
             }

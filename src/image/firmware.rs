@@ -41,7 +41,7 @@ pub enum FirmwareSource {
 pub struct FirmwareReport {
     /// Files that were not found.
     pub missing: Vec<String>,
-    /// Files for which there was no room.
+    /// Files that would exceed the size limit.
     pub too_large: Vec<String>,
 }
 
@@ -59,7 +59,7 @@ fn is_plain(name: &str) -> bool {
 }
 
 /// Reads the files `wanted`, each from the first of `places` that has it: directories laid out like `/`, or with
-/// firmware alone. Where there is no room for all, the largest are left out.
+/// firmware alone. If they exceed [`MAX_FIRMWARE`] together, the largest are left out.
 ///
 /// # Errors
 /// If a file exists and cannot be read.

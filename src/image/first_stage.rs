@@ -49,7 +49,7 @@ const MAX_FACTS: u64 = 1 << 20;
 /// Directories that the first stage mounts on or writes to.
 const DIRECTORIES: [&str; 7] = ["bin", "dev", "etc", "proc", "run", "sys", "sysroot"];
 
-/// Places of busybox.
+/// Paths that are searched for busybox.
 const BUSYBOX: [&str; 3] = ["/bin/busybox", "/usr/bin/busybox", "/usr/lib/busybox/busybox"];
 
 /// What to put into a first stage.
@@ -75,7 +75,7 @@ pub(super) struct Request<'a> {
 /// A part of the first stage and its size before compression.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
-    /// Its name for people.
+    /// Its display name.
     pub name: String,
     /// Number of its files.
     pub files: usize,
@@ -157,7 +157,7 @@ impl Uncompressed {
     }
 }
 
-/// The facts in a first stage about itself.
+/// The metadata of a first stage, stored in [`FACTS`].
 #[derive(Serialize, Deserialize)]
 struct Facts {
     kernel_version: String,

@@ -44,7 +44,7 @@ pub enum KernelSource {
 }
 
 impl KernelSource {
-    /// Looks at `path` to tell what it is; a kernel file needs its `modules`.
+    /// Detects the kind of source at `path`; a kernel file needs its `modules`.
     ///
     /// # Errors
     /// If `path` cannot be read, or is a kernel file alone.
@@ -76,7 +76,7 @@ pub(super) struct Kernel {
     pub(super) modules: PathBuf,
     /// Directory of `modules.dep` and the like: the same, or a temporary one.
     pub(super) index: PathBuf,
-    /// Other kernels that were found at the same place.
+    /// Other kernels that were found in the same source.
     pub(super) others: Vec<String>,
     /// Whether the kernel can unpack an initramfs compressed with zstd; `None` if its configuration is missing.
     pub(super) unpacks_zstd: Option<bool>,
@@ -108,7 +108,7 @@ impl Kernel {
     }
 
     /// Finds the newest kernel in `root`, a directory laid out like `/`; `place` names it in errors.
-    /// A kernel's file says its version, its name may not.
+    /// The version comes from the kernel's header, because the file name may lack it.
     pub(super) fn in_directory(root: &Path, place: &str) -> anyhow::Result<Self> {
         let (mut found, mut problem) = (Vec::new(), None);
         for path in find::candidates(root) {

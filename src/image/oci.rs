@@ -42,7 +42,7 @@ const MAX_INDEXES: usize = 4;
 /// Where the signature policy of container tools is (containers-policy.json(5)).
 const POLICIES: [&str; 2] = ["/etc/containers/policy.json", ".config/containers/policy.json"];
 
-/// Says what to do where the messages of `skopeo` do not.
+/// Returns a hint for errors of `skopeo` that do not suggest a fix themselves.
 fn hint(error: &ToolError) -> &'static str {
     let ToolError::Failed { stderr, .. } = error else { return "" };
     match stderr {

@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::root::is_left_out;
 
 /// Numbers of files of any kind that differ from an image.
-/// A removed directory counts as one, a new one by its contents too.
+/// A removed directory counts as one file. For a new directory, its contents count too.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Changes {
     /// New files.
@@ -60,7 +60,7 @@ impl Changes {
             }
             match &old {
                 None => self.added += 1,
-                Some(old) if new.is_dir() && old.is_dir() && same_rights(&new, old) => {}
+                Some(old) if new.is_dir() && old.is_dir() && same_mode_and_owner(&new, old) => {}
                 Some(_) => self.changed += 1,
             }
             if new.is_dir() {
@@ -80,6 +80,6 @@ fn names(directory: &Path) -> io::Result<BTreeSet<OsString>> {
     fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name())).collect()
 }
 
-fn same_rights(one: &Metadata, other: &Metadata) -> bool {
+fn same_mode_and_owner(one: &Metadata, other: &Metadata) -> bool {
     (one.mode(), one.uid(), one.gid()) == (other.mode(), other.uid(), other.gid())
 }

@@ -25,11 +25,11 @@ pub enum Step {
     Kernel,
     /// Packing the root into a squashfs.
     Root,
-    /// Finishing the compression of the initramfs, which began beside the packing.
+    /// Finishing the compression of the initramfs, which runs in parallel with the packing.
     FirstStage,
     /// Cutting the blobs into chunks and storing them.
     Store,
-    /// Moving the blobs to the fabric's store, and making the image known.
+    /// Moving the blobs to the fabric's store, and announcing the image.
     Publish,
     /// Writing a file for other tools.
     Export,

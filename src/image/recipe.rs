@@ -16,7 +16,7 @@ mod sources;
 
 use std::path::PathBuf;
 
-pub use make::{Made, make};
+pub use make::{RecipeOutput, make};
 
 use super::tool::ToolError;
 
@@ -46,12 +46,12 @@ pub struct Recipe {
 /// A file that a recipe adds to the root.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct PlacedFile {
-    /// Absolute, of plain parts.
+    /// An absolute path without `.` and `..`.
     path: String,
     content: Content,
     /// Permission bits.
     mode: u32,
-    /// `USER` or `USER:GROUP`, names or numbers of the root.
+    /// `USER` or `USER:GROUP`, as numbers or as names that exist in the root.
     owner: Option<String>,
 }
 
@@ -71,7 +71,7 @@ pub struct Problem {
     pub why: String,
 }
 
-/// Says what to do where the messages of `mmdebstrap` do not.
+/// Returns a hint for errors of `mmdebstrap` that do not suggest a fix themselves.
 fn hint(error: &ToolError) -> String {
     let ToolError::Failed { stderr, .. } = error else { return String::new() };
     let has = |known: &[&str]| known.iter().any(|known| stderr.contains(known));

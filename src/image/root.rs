@@ -47,7 +47,7 @@ pub enum RootSource {
     Tar(PathBuf),
     /// The layers of a container image, the lowest first; each is a tar like the above.
     Layers {
-        /// Name of the image, for people.
+        /// Display name of the image.
         name: String,
         /// The layers.
         layers: Vec<PathBuf>,
@@ -55,7 +55,7 @@ pub enum RootSource {
 }
 
 impl RootSource {
-    /// Looks at `path` to tell whether it is a directory or a tar.
+    /// Detects whether `path` is a directory or a tar.
     ///
     /// # Errors
     /// If it cannot be read.
@@ -101,7 +101,7 @@ fn bad_tar(path: &Path, source: TarError) -> anyhow::Error {
 pub(super) struct Content {
     /// Bytes of its files in whole pages, holes included.
     pub(super) bytes: u64,
-    /// Files, directories and all else; every name of a file counts.
+    /// Number of entries of any kind; each hard link counts.
     pub(super) inodes: u64,
 }
 
@@ -165,7 +165,7 @@ impl Root {
         let path = source.path().display();
         if let Some((program, machine)) = root.survey.foreign {
             bail!(
-                "`{path}` is a root for {machine} (its `{program}` is), and images are for 64-bit x86: get it for x86-64 (amd64)"
+                "`{path}` is a root for {machine} (judging by `{program}`), and images are for 64-bit x86: get it for x86-64 (amd64)"
             );
         }
         if !root.survey.has_init {
@@ -240,7 +240,7 @@ impl Root {
 
     fn survey_archives(&mut self, progress: &dyn Progress) -> anyhow::Result<()> {
         let mut tree = Tree::default();
-        // What the first bytes of files show, by layer and number of the member; and bytes of kernels.
+        // The findings by layer and member number, and the total size of the extracted kernel files.
         let (mut findings, mut kept) = (HashMap::new(), 0);
         let whiteouts = matches!(self.source, RootSource::Layers { .. });
         for (layer, path) in self.source.archives().iter().enumerate() {
@@ -286,7 +286,7 @@ impl Root {
         self.lay_out_kernels().map_err(|source| TemporaryError::of(source, kept).into())
     }
 
-    /// Gives the kept parts of kernels their names in the root, with the links there.
+    /// Links the extracted kernel files to their paths in the root, and recreates the root's symbolic links to them.
     fn lay_out_kernels(&self) -> io::Result<()> {
         let Some(dir) = &self.kernels else { return Ok(()) };
         fs::create_dir(self.kernel_directory())?;
@@ -314,7 +314,7 @@ impl Root {
         Ok(())
     }
 
-    /// Writes the members of all archives that are still there, in their order.
+    /// Writes the members of all archives in order, except those that were replaced or removed.
     fn write_archives(&self, stream: &mut pack::Stream, progress: &dyn Progress) -> anyhow::Result<()> {
         for path in &self.plan.implied {
             stream.begin(&Member::new(path, Kind::Directory, 0o755))?;

@@ -1,4 +1,4 @@
-//! Errors of full filesystems: they say which directory is full and how much it needs.
+//! Errors for full filesystems, which name the directory and the space needed.
 
 use std::io;
 use std::path::Path;
@@ -11,7 +11,7 @@ pub(super) fn cannot_write(path: &Path, bytes: u64, source: io::Error) -> anyhow
     anyhow::Error::new(source).context(context)
 }
 
-/// Says how many bytes were needed if `error` means that a filesystem is full.
+/// Formats the space needed if `error` means that a filesystem is full.
 fn needed(error: &io::Error, bytes: u64) -> String {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded if bytes > 0 => {
@@ -21,7 +21,7 @@ fn needed(error: &io::Error, bytes: u64) -> String {
     }
 }
 
-/// Says which directory is full if the `stderr` of a failed program means that, and how many bytes it needs.
+/// Formats a hint with `directory` and the space needed if a program's `stderr` reports a full filesystem.
 pub(super) fn full(stderr: &str, directory: &Path, bytes: u64) -> String {
     if stderr.to_lowercase().contains("no space left") {
         format!(" (`{}` is full: up to {} are needed there)", directory.display(), human_bytes(bytes))
@@ -32,7 +32,7 @@ pub(super) fn full(stderr: &str, directory: &Path, bytes: u64) -> String {
 
 /// The directory for temporary files cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot write to `{}`{} (TMPDIR names another directory)", std::env::temp_dir().display(), needed(source, *bytes))]
+#[error("cannot write to `{}`{} (set TMPDIR to use another directory)", std::env::temp_dir().display(), needed(source, *bytes))]
 pub(super) struct TemporaryError {
     source: io::Error,
     /// Bytes to be written there; 0 if unknown.
@@ -40,7 +40,7 @@ pub(super) struct TemporaryError {
 }
 
 impl TemporaryError {
-    /// Returns the error of writing files of `bytes` together.
+    /// Returns the error for a failure to write `bytes` bytes in total.
     pub(super) fn of(source: io::Error, bytes: u64) -> Self {
         Self { source, bytes }
     }

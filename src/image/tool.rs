@@ -49,7 +49,7 @@ pub(crate) enum ToolError {
     Run {
         /// Name of the program.
         name: &'static str,
-        /// Why.
+        /// The cause.
         source: std::io::Error,
     },
     /// It failed.

@@ -11,7 +11,7 @@ use super::progress::Progress;
 use super::root::{Root, RootSource};
 use crate::memory;
 
-/// What to change of an image.
+/// The changes to an image.
 #[derive(Debug, Clone, Default)]
 pub struct Update {
     /// The new version.
@@ -24,8 +24,8 @@ pub struct Update {
     pub root: Option<PathBuf>,
 }
 
-/// Returns `release` with the changes of `update`. A new root is in `place`, unless the fabric's store
-/// has the same.
+/// Returns `release` with the changes of `update`. A new root goes into `place`, unless the fabric's store
+/// already has it.
 ///
 /// # Errors
 /// If the result is invalid, or the new root cannot be packed.
@@ -35,7 +35,7 @@ pub fn update(
     place: &BuildStore,
     progress: &dyn Progress,
 ) -> anyhow::Result<Release> {
-    let mut unpacked = memory::unpacked_word_of(&release).map(str::to_owned);
+    let mut unpacked = memory::unpacked_arg_of(&release).map(str::to_owned);
     let words = release.cmdline.split_whitespace().filter(|word| Some(*word) != unpacked.as_deref());
     let cmdline = update.cmdline.unwrap_or_else(|| words.collect::<Vec<_>>().join(" "));
     let resized = update.root.is_some() || update.root_mode.is_some();
@@ -48,7 +48,7 @@ pub fn update(
         let root = Root::survey(&RootSource::Directory(path), false, &place.target, progress)?;
         let (blob, content) = pack_root(place, &root, None, Effort::Full, progress)?;
         release.root = blob;
-        unpacked = Some(memory::unpacked_word(content.bytes, content.inodes));
+        unpacked = Some(memory::unpacked_arg(content.bytes, content.inodes));
     }
     release.cmdline = [Some(cmdline), unpacked].into_iter().flatten().collect::<Vec<_>>().join(" ");
     if resized {

@@ -44,9 +44,9 @@ pub struct Version {
 /// Machines that boot a version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct BootedBy {
-    /// How many machines of the configuration.
+    /// Number of machines in the configuration that boot it.
     pub named: usize,
-    /// Whether machines do that are not in the configuration.
+    /// Whether machines that are not in the configuration boot it.
     pub others: bool,
 }
 
@@ -98,7 +98,7 @@ pub fn list(fabric: &Fabric) -> anyhow::Result<Vec<Version>> {
 /// Counts the machines that boot each release.
 fn booted(fabric: &Fabric) -> BTreeMap<ObjectId, BootedBy> {
     let mut booted: BTreeMap<ObjectId, BootedBy> = BTreeMap::new();
-    // A store without the settings cannot tell.
+    // Unknown if the store lacks the settings.
     let Ok(settings) = fabric.settings() else { return booted };
     let Ok(configuration) = fabric.configuration(&settings) else { return booted };
     let rollouts = rollout::signed(fabric);
@@ -148,8 +148,8 @@ fn select(fabric: &Fabric, selector: &str) -> anyhow::Result<(Vec<Version>, Vec<
     Ok((meant, others))
 }
 
-/// Returns one version and its release: of `NAME` the newest one. If there are several architectures, this machine's
-/// counts, unless the selector names another.
+/// Returns the selected version and its release. `NAME` alone selects the newest version.
+/// Prefers this machine's architecture, unless the selector names another.
 ///
 /// # Errors
 /// If there is none, or this store does not have its release.
@@ -190,7 +190,7 @@ pub fn check_new(fabric: &Fabric, name: &str, version: &str, arch: Arch) -> anyh
 /// Returns the version after the newest one of the image `name`, or 1.
 ///
 /// # Errors
-/// As [`list`].
+/// The same as for [`list`].
 pub fn default_version(fabric: &Fabric, name: &str) -> anyhow::Result<String> {
     let newest = list(fabric)?.into_iter().find(|version| version.name == name);
     Ok(newest.map_or_else(|| "1".to_owned(), |newest| next_version(fabric, name, &newest.version)))
@@ -218,7 +218,7 @@ fn after(version: &str) -> String {
 /// Signs `release` as a new version. The first image of a fabric is released at once and becomes the default image.
 ///
 /// # Errors
-/// As [`check_new`], or if the release is invalid.
+/// If [`check_new`] fails, or the release is invalid.
 pub fn add(signer: &mut Signer<'_>, release: &mut Release) -> anyhow::Result<ObjectId> {
     let fabric = signer.fabric;
     check_new(fabric, &release.name, &release.version, release.arch)?;
@@ -234,7 +234,7 @@ pub fn add(signer: &mut Signer<'_>, release: &mut Release) -> anyhow::Result<Obj
     Ok(id)
 }
 
-/// Signs that machines of its image boot the version that `selector` names. Returns it, for each architecture.
+/// Releases the version that `selector` names, so that the machines of its image boot it. Returns it per architecture.
 ///
 /// # Errors
 /// If there is none.
@@ -252,7 +252,7 @@ pub fn release(signer: &mut Signer<'_>, selector: &str) -> anyhow::Result<Vec<Ve
     Ok(meant)
 }
 
-/// Signs that the versions that `selector` names no longer exist. Returns them.
+/// Signs the removal of the versions that `selector` names, and returns them.
 ///
 /// # Errors
 /// If there is none, or machines boot one and `force` is not set.

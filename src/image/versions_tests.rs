@@ -239,10 +239,10 @@ fn a_diff_shows_the_download_for_each_blob() {
     let roles: Vec<_> = moved.blobs.iter().map(|blob| blob.role.as_str()).collect();
     assert_eq!(roles, ["undionly.kpxe", "kernel", "first-stage", "root"]);
     let (root, boot) = moved.blobs.split_last().unwrap();
-    assert!(boot.iter().all(|blob| blob.moves.moved_bytes == 0 && blob.moves.shared_percent > 99.9));
+    assert!(boot.iter().all(|blob| blob.download.moved_bytes == 0 && blob.download.shared_percent > 99.9));
     let index = bench.store.index(&two.root).unwrap().encode().len() as u64;
-    assert_eq!(root.moves.moved_bytes, two.root.size + index);
-    assert_eq!(moved.total.moved_bytes, root.moves.moved_bytes);
+    assert_eq!(root.download.moved_bytes, two.root.size + index);
+    assert_eq!(moved.total.moved_bytes, root.download.moved_bytes);
     assert_eq!(moved.total.difference.bytes, two.blobs().map(|blob| blob.size).sum::<u64>());
     bench.store.forget(&two.root.blob).unwrap();
     let lost = diff(&bench.store, &one, &two).unwrap_err().to_string();

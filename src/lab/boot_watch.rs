@@ -10,14 +10,14 @@ const POLL: Duration = Duration::from_millis(500);
 /// Name of the event with the result of the health check.
 const HEALTH: &str = "health";
 /// Number of console lines to include in a failure.
-const CONSOLE: usize = 12;
+const CONSOLE_LINES: usize = 12;
 /// What a kernel prints when it panics.
 const PANIC: &str = "Kernel panic";
 
 /// Why a machine failed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Failure {
-    /// What it was doing: a phase of the first stage, `kernel`, or `health`.
+    /// What it was doing: a phase of the first stage, or for example `kernel`, `health` or `rollout`.
     pub(crate) phase: String,
     /// The reason.
     pub(crate) why: String,
@@ -82,7 +82,7 @@ impl BootWatch {
     }
 
     /// Handles an event from this machine.
-    pub(crate) fn see(&mut self, event: &Event) {
+    pub(crate) fn handle_event(&mut self, event: &Event) {
         let text = |name: &str| event.text(name).unwrap_or_default().to_owned();
         match event.name().unwrap_or_default() {
             "power-on" => *self = Self::new(self.in_rollout),
@@ -139,7 +139,7 @@ pub(crate) fn watch(
     let mut see = |within: Duration, boot: &mut BootWatch| {
         let event = events.next_within(within);
         if let Some(event) = event.as_ref().filter(|event| event.node == machine.name()) {
-            boot.see(event);
+            boot.handle_event(event);
         }
         event.is_some()
     };
@@ -182,9 +182,9 @@ pub(crate) fn watch(
 /// Returns the last lines of the console, without the progress of the first stage.
 fn console_end(machine: &Machine) -> String {
     let text = machine.console().text();
-    let is_news = |line: &&str| !line.trim().is_empty() && !line.starts_with("[    ]");
-    let lines: Vec<&str> = text.lines().filter(is_news).collect();
-    lines.get(lines.len().saturating_sub(CONSOLE)..).unwrap_or_default().join("\n")
+    let is_relevant = |line: &&str| !line.trim().is_empty() && !line.starts_with("[    ]");
+    let lines: Vec<&str> = text.lines().filter(is_relevant).collect();
+    lines.get(lines.len().saturating_sub(CONSOLE_LINES)..).unwrap_or_default().join("\n")
 }
 
 #[cfg(test)]
@@ -205,22 +205,22 @@ mod tests {
         let mut boot = BootWatch::new(false);
         let failed =
             |why: &str| json!({"event": "phase-failed", "phase": "root", "error": why, "remedy": "r"});
-        boot.see(&event(0, json!({"event": "phase-started", "phase": "root"})));
-        boot.see(&event(5, failed("no peer")));
-        boot.see(&event(20, failed("still no peer")));
+        boot.handle_event(&event(0, json!({"event": "phase-started", "phase": "root"})));
+        boot.handle_event(&event(5, failed("no peer")));
+        boot.handle_event(&event(20, failed("still no peer")));
         assert_eq!((boot.phase(), boot.outcome(Duration::from_secs(34), RETRY_TIMEOUT)), ("root", None));
         let failure = boot.outcome(Duration::from_secs(35), RETRY_TIMEOUT).unwrap().unwrap_err();
         assert_eq!((failure.why.as_str(), failure.remedy.as_str()), ("still no peer", "r"));
-        boot.see(&event(40, json!({"event": "progress", "bytes": 1})));
+        boot.handle_event(&event(40, json!({"event": "progress", "bytes": 1})));
         assert_eq!(boot.outcome(Duration::from_secs(99), RETRY_TIMEOUT), None);
     }
 
     #[test]
     fn a_healthy_machine_that_restarts_is_not_healthy() {
         let mut boot = BootWatch::new(false);
-        boot.see(&event(1, json!({"event": "health", "ok": "yes"})));
+        boot.handle_event(&event(1, json!({"event": "health", "ok": "yes"})));
         assert_eq!(boot.outcome(Duration::ZERO, RETRY_TIMEOUT), Some(Ok(())));
-        boot.see(&event(2, json!({"event": "phase-started", "phase": "link"})));
+        boot.handle_event(&event(2, json!({"event": "phase-started", "phase": "link"})));
         assert_eq!((boot.phase(), boot.outcome(Duration::ZERO, RETRY_TIMEOUT)), ("link", None));
     }
 }

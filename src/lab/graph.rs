@@ -5,7 +5,7 @@ use std::fmt::Write;
 use super::page::escape;
 use super::topology::Topology;
 
-/// Height of a row, and how much further right the next level is.
+/// Height of a row, and indentation per level.
 const ROW: usize = 34;
 const LEVEL: usize = 44;
 const WIDTH: usize = 640;

@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 
 use super::boot_watch::{Failure, watch};
 use super::show::Show;
-use super::topology::{FirmwareKind, HostText, Topology, matches};
+use super::topology::{FirmwareKind, HostSection, Topology, matches};
 use super::{damage, spawn_up};
 use crate::home::Home;
 use cables::{Cable, block, shape};
@@ -79,8 +79,8 @@ impl On {
 }
 
 impl Keeper {
-    /// Makes the switches. `home` is an operator's directory with the images, and `keep` a directory that keeps consoles and
-    /// events.
+    /// Creates the lab and its switches. `home` is an operator's directory with the images, and `keep` a directory in
+    /// which consoles and events are preserved.
     ///
     /// # Errors
     /// If the lab cannot be made.
@@ -158,7 +158,7 @@ impl Keeper {
         self.node(name)?.on.with_context(|| format!("{name} is off: `bootfabric lab power on {name}`"))
     }
 
-    fn host(&self, name: &str) -> Option<&HostText> {
+    fn host(&self, name: &str) -> Option<&HostSection> {
         self.topology.host.get(name)
     }
 
@@ -228,7 +228,7 @@ impl Keeper {
         Ok(())
     }
 
-    fn start_host(&self, name: &str, text: &HostText) -> anyhow::Result<On> {
+    fn start_host(&self, name: &str, text: &HostSection) -> anyhow::Result<On> {
         let switches = &text.switch.get_ref().0;
         let addresses = text.address.as_ref().map_or(&[][..], |addresses| &addresses.get_ref().0);
         let host = self.lab.host(name, self.switch(switches.first().context("no switch is given")?)?)?;
@@ -243,7 +243,7 @@ impl Keeper {
         &self,
         host: &Host,
         name: &str,
-        text: &HostText,
+        text: &HostSection,
         addresses: &[String],
     ) -> anyhow::Result<Vec<Process>> {
         for (number, above) in text.switch.get_ref().0.iter().enumerate() {
@@ -272,13 +272,13 @@ impl Keeper {
         Ok(processes)
     }
 
-    /// Returns the fabric's directory of a host. The first one has the lab's own.
+    /// Returns the fabric directory of a host. The first node uses the lab's own directory; the others get a copy.
     fn home_of(&self, name: &str) -> anyhow::Result<PathBuf> {
         let first = self.topology.host.iter().find(|(_, host)| host.node);
         if first.is_some_and(|(first, _)| first.get_ref() == name) {
             return Ok(self.home.clone());
         }
-        // Not among the files that `--keep` keeps: it has keys.
+        // Outside of the directory that `--keep` preserves, because it contains keys.
         let own = self.home.with_file_name(format!("{name}.fabric"));
         if !own.exists() {
             Home::at(Some(&self.home))?.copy_to(&own)?;
@@ -290,10 +290,10 @@ impl Keeper {
         self.lab.directory().join(format!("{name}.state"))
     }
 
-    /// Returns what commands on a host need to find its node.
+    /// Returns the environment variables that commands on a host need to find its node.
     fn environment(&self, name: &str) -> anyhow::Result<BTreeMap<String, String>> {
         let is_node = self.host(name).is_some_and(|host| host.node);
-        // Never the fabric of this computer.
+        // Always set the directory, so that commands never use this computer's real fabric.
         let home = if is_node { self.home_of(name)? } else { self.home.clone() };
         let text = |path: PathBuf| path.to_string_lossy().into_owned();
         let mut all = BTreeMap::from([
@@ -329,7 +329,7 @@ impl Keeper {
             .cards(text.cards)
             .mac(machine.mac)
             .reboots();
-        // A rollout may bring it back, and `wait` shows its console.
+        // Do not treat console messages as failures: a rollout may recover the machine, and `wait` shows its console.
         spec.failures.clear();
         spec.uuid = text.uuid.as_ref().map(|uuid| uuid.get_ref().clone());
         spec.clock.clone_from(&text.clock);
@@ -385,7 +385,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Corrupts the root that a host serves. It gets a copy first: the file may belong to the real fabric, too.
+    /// Corrupts the root that a host serves. The file is first replaced by a copy: the real fabric may share it.
     fn corrupt(&self, names: &[String]) -> anyhow::Result<()> {
         let _one_at_a_time = self.powering.lock();
         for name in self.select(names, false)? {
@@ -395,7 +395,7 @@ impl Keeper {
             );
             self.power_off(&name)?;
             let blobs = self.home_of(&name)?.join("store/blobs");
-            // What machines have loaded last, else the largest.
+            // Choose the root that a machine loaded last, else the largest blob.
             let events = self.lab.timeline().events();
             let roots = events.iter().filter(|event| event.text("role") == Some("root"));
             let named = roots.filter_map(|event| event.text("blob").filter(|blob| !blob.contains('/')));
@@ -405,7 +405,7 @@ impl Keeper {
             let sizes = files.filter_map(|file| Some((file.metadata().ok()?.len(), file.path())));
             let largest = sizes.max().map(|(_, blob)| blob);
             let root = loaded.or(largest).context("it has no image")?;
-            // It may be damaged already, and a node does not start with that.
+            // Restore an intact copy: the root may be damaged already, and a node does not start with a damaged one.
             let whole = self.lab.directory().join(format!("{name}.whole"));
             if !whole.exists() {
                 std::fs::copy(&root, &whole)?;
@@ -414,18 +414,18 @@ impl Keeper {
             std::fs::copy(&whole, &copy)?;
             std::fs::rename(&copy, &root)?;
             self.power_on(&name)?;
-            // A node checks its store when it starts.
+            // A node checks its store when it starts, so damage the file only afterwards.
             self.wait_until_serving(&name, self.topology.patience())?;
             damage(&root)?;
         }
         Ok(())
     }
 
-    /// Waits until a machine is healthy, at most `within`, and no longer if it repeats a failed step for `retry_timeout`.
+    /// Waits up to `within` for a machine to become healthy. Gives up early if it retries a step for `retry_timeout`.
     /// `rollout_from` is the index of the first event to consider, if a rollout reboots it.
     ///
     /// # Errors
-    /// If it is off. The inner error says why it is not healthy.
+    /// If it is off. The inner error is the reason why it is not healthy.
     pub(crate) fn wait_until_healthy(
         &self,
         name: &str,
@@ -500,7 +500,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Runs a command of the first host that is a node, which has the operator's key.
+    /// Runs a `bootfabric` command on the first host that is a node, which has the operator's key.
     ///
     /// # Errors
     /// If the command fails, with its output.
@@ -572,7 +572,7 @@ impl Keeper {
         for stream in listener.incoming() {
             let (keeper, stream) = (Arc::clone(self), stream?);
             std::thread::spawn(move || {
-                // The client has exited.
+                // Fails if the client has exited or sent an invalid request.
                 let _ = keeper.answer(&stream, status);
             });
         }

@@ -45,7 +45,7 @@ pub struct Series {
     pub name: String,
     /// How it is drawn.
     pub style: Style,
-    /// Seconds, ascending, and the part of the whole from 0 to 1.
+    /// Pairs of seconds, ascending, and a fraction from 0 to 1.
     pub points: Vec<(f64, f64)>,
 }
 

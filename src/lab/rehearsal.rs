@@ -1,5 +1,5 @@
-//! Boots an image on a machine with BIOS, switches off the node that has it, and boots a machine with UEFI from the first
-//! one. Both must be healthy.
+//! Tests an image: boots a BIOS machine, switches off the origin, and boots a UEFI machine from the BIOS machine. Both
+//! must become healthy.
 //!
 //! A script of the fabric's configuration ([`health_files`]) checks each machine and writes the result to its event port.
 
@@ -33,7 +33,7 @@ pub(crate) struct Rehearsal<'a> {
     pub(crate) rollout: Option<&'a [String]>,
     /// Timeout for a machine to become healthy.
     pub(crate) patience: Duration,
-    /// Whether the fabric is private. This computer then stays, since only it can admit machines.
+    /// Whether the fabric is private. The origin then stays on, because only it can admit machines.
     pub(crate) private: bool,
 }
 
@@ -96,7 +96,7 @@ impl Rehearsal<'_> {
         Ok(attempts)
     }
 
-    /// Watches a machine; in a rollout only events from the index `rollout_from` on count.
+    /// Watches a machine. In a rollout, ignores events before the index `rollout_from`.
     fn attempt(
         &self,
         keeper: &Keeper,
@@ -132,7 +132,7 @@ pub(crate) fn health_files(command: &str, patience: u64) -> [(&'static str, Stri
 const HEALTH_SCRIPT: &str = r#"#!/bin/sh
 say() {
     why=$(printf %s "$2" | tr '\n\t' '  ' | LC_ALL=C tr -cd ' !#-[]-~' | cut -c1-400)
-    # Not this process: it would own the port, and hang it up for the node when it ends.
+    # Through a child: this process would control the port, and its exit would hang it up for the node.
     printf '{"event":"health","ok":"%s","why":"%s"}\n' "$1" "$why" | cat >/dev/ttyS1
     exit 0
 }

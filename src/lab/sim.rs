@@ -31,7 +31,7 @@ pub struct Figures {
     pub seed: u64,
     /// Seconds that one copy takes over the slowest link or uplink, S/B.
     pub bound: f64,
-    /// The same with start-up, headers and rounds of doubling: the least time of any swarm, in seconds.
+    /// `bound` plus start-up, headers and rounds of doubling: the shortest time that any swarm can achieve, in seconds.
     pub least: f64,
     /// Nodes that finished.
     pub complete: usize,
@@ -43,11 +43,11 @@ pub struct Figures {
     pub stretch: f64,
     /// `last` divided by `least`.
     pub over_least: f64,
-    /// For each percentage of the nodes the time in which they were done, divided by `bound`.
+    /// Percentiles of the completion time, divided by `bound`.
     pub percentiles: Vec<(u32, f64)>,
     /// Bytes that left the origin, with messages and headers.
     pub origin_bytes: u64,
-    /// The same divided by the size of the blob.
+    /// `origin_bytes` divided by the size of the blob.
     pub origin_copies: f64,
     /// Seconds until the origin knew that others have every chunk.
     pub first_copy: Option<f64>,
@@ -55,7 +55,7 @@ pub struct Figures {
     pub imports: Vec<f64>,
     /// Bytes that racks received from others.
     pub cross_rack_bytes: u64,
-    /// The part of them that were messages.
+    /// The part of `cross_rack_bytes` that was messages.
     pub cross_rack_message_bytes: u64,
     /// Messages and requests, over all nodes.
     pub messages: u64,
@@ -75,7 +75,7 @@ pub struct Figures {
     pub steps: u64,
     /// Seconds that the simulation took.
     pub wall: f64,
-    /// Seconds, part of all bytes that arrived, complete nodes.
+    /// Samples of the time in seconds, the fraction of all bytes received, and the number of complete nodes.
     pub progress: Vec<(f64, f64, u32)>,
 }
 
@@ -219,7 +219,7 @@ impl Figures {
     }
 }
 
-/// Selects at most [`POINTS`] points, the first and the last included.
+/// Thins a curve to about [`POINTS`] points, the first and the last included.
 fn thin(points: Vec<(f64, f64)>) -> Vec<(f64, f64)> {
     let step = points.len().div_ceil(POINTS).max(1);
     let last = points.len().saturating_sub(1);

@@ -26,7 +26,7 @@ const MEMORY: u32 = 1024;
 /// Default timeout for a machine to become healthy, in seconds.
 const PATIENCE: u64 = 600;
 
-/// A lab, as it is written.
+/// The contents of a topology file.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub(crate) struct Topology {
@@ -34,7 +34,7 @@ pub(crate) struct Topology {
     pub(crate) name: Option<String>,
     /// Directory of an operator's fabric, of which the lab gets a copy.
     pub(crate) fabric: Option<Spanned<PathBuf>>,
-    /// Otherwise options of `bootfabric init` for a new one.
+    /// Options of `bootfabric init`, which creates a new fabric if `fabric` is not set.
     pub(crate) init: Vec<String>,
     /// The configuration of the cluster: a file or a folder.
     pub(crate) config: Option<Spanned<PathBuf>>,
@@ -43,11 +43,11 @@ pub(crate) struct Topology {
     /// Default settings for machines.
     pub(crate) defaults: Defaults,
     /// Switches by name.
-    pub(crate) switch: BTreeMap<Spanned<String>, SwitchText>,
+    pub(crate) switch: BTreeMap<Spanned<String>, SwitchSection>,
     /// Hosts by name.
-    pub(crate) host: BTreeMap<Spanned<String>, HostText>,
+    pub(crate) host: BTreeMap<Spanned<String>, HostSection>,
     /// Machines by name.
-    pub(crate) machine: BTreeMap<Spanned<String>, MachineText>,
+    pub(crate) machine: BTreeMap<Spanned<String>, MachineSection>,
     /// Command that succeeds on a healthy machine.
     pub(crate) health: String,
     /// Timeout for a machine to become healthy.
@@ -58,7 +58,7 @@ pub(crate) struct Topology {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(crate) struct ImageSource {
-    /// What `bootfabric image build` takes.
+    /// The source argument of `bootfabric image build`.
     pub(crate) source: String,
     /// Its options.
     #[serde(default)]
@@ -93,7 +93,7 @@ pub(crate) enum FirmwareKind {
 /// A switch.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
-pub(crate) struct SwitchText {
+pub(crate) struct SwitchSection {
     /// The switch above it.
     pub(crate) uplink: Option<Spanned<String>>,
     /// The uplink rate in each direction.
@@ -103,7 +103,7 @@ pub(crate) struct SwitchText {
 /// A host: a network namespace in which programs run.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-pub(crate) struct HostText {
+pub(crate) struct HostSection {
     /// Its switch; several for a router, whose interfaces are `eth0`, `eth1` and so on.
     pub(crate) switch: Spanned<OneOrMany<String>>,
     /// Its addresses, one for each switch.
@@ -126,7 +126,7 @@ pub(crate) struct HostText {
 /// A bare machine, or several alike.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-pub(crate) struct MachineText {
+pub(crate) struct MachineSection {
     /// Its switch.
     pub(crate) switch: Spanned<String>,
     /// How many there are; their names then end with a number.
@@ -143,7 +143,7 @@ pub(crate) struct MachineText {
     pub(crate) cards: u8,
     /// The rate of its cable.
     pub(crate) link: Option<Rate>,
-    /// Hardware address of the first of them.
+    /// Its hardware address. With `count`, that of the first machine; the others get the following ones.
     pub(crate) mac: Option<Spanned<String>>,
     /// UUID of its mainboard.
     pub(crate) uuid: Option<Spanned<String>>,
@@ -170,18 +170,18 @@ fn one() -> u8 {
     1
 }
 
-/// One of the machines.
+/// A single machine, after `count` has been expanded.
 #[derive(Debug, Clone)]
-pub(crate) struct OneMachine<'a> {
+pub(crate) struct MachineInstance<'a> {
     /// Its name.
     pub(crate) name: String,
     /// Its hardware address.
     pub(crate) mac: Mac,
     /// Its section in the file.
-    pub(crate) text: &'a MachineText,
+    pub(crate) text: &'a MachineSection,
 }
 
-/// What a switch without an uplink is called.
+/// The kind that [`Topology::kinds`] reports for a switch without an uplink.
 pub(crate) const TOP: &str = "switch without an uplink";
 
 impl Topology {
@@ -199,7 +199,7 @@ impl Topology {
     /// Reads the topology file of a lab with the images of the fabric in `home`.
     ///
     /// # Errors
-    /// As [`Topology::read`].
+    /// The same errors as [`Topology::read`].
     pub(crate) fn of_fabric(path: &Path, home: &Path) -> anyhow::Result<Self> {
         let text =
             std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
@@ -232,7 +232,7 @@ impl Topology {
     }
 
     /// Returns all machines.
-    pub(crate) fn machines(&self) -> Vec<OneMachine<'_>> {
+    pub(crate) fn machines(&self) -> Vec<MachineInstance<'_>> {
         let mut machines = Vec::new();
         for (name, text) in &self.machine {
             for number in 1..=text.count.unwrap_or(1) {
@@ -246,7 +246,7 @@ impl Topology {
                 };
                 let name = name.get_ref();
                 let name = if text.count.is_some() { format!("{name}{number}") } else { name.clone() };
-                machines.push(OneMachine { name, mac, text });
+                machines.push(MachineInstance { name, mac, text });
             }
         }
         machines
@@ -265,7 +265,7 @@ impl Topology {
 
     /// Returns the memory of a machine in MiB.
     #[must_use]
-    pub(crate) fn memory_of(&self, machine: &MachineText) -> u32 {
+    pub(crate) fn memory_of(&self, machine: &MachineSection) -> u32 {
         machine.memory.or(self.defaults.memory).map_or(MEMORY, |memory| memory.0)
     }
 
@@ -350,7 +350,7 @@ impl Topology {
         }
     }
 
-    fn check_host(&self, name: &str, host: &HostText, mistakes: &mut Mistakes) {
+    fn check_host(&self, name: &str, host: &HostSection, mistakes: &mut Mistakes) {
         let field = format!("host.{name}.switch");
         let switches = &host.switch.get_ref().0;
         for switch in switches {
@@ -373,7 +373,7 @@ impl Topology {
         }
     }
 
-    fn check_machine(&self, name: &str, machine: &MachineText, mistakes: &mut Mistakes) {
+    fn check_machine(&self, name: &str, machine: &MachineSection, mistakes: &mut Mistakes) {
         let field = |of: &str| format!("machine.{name}.{of}");
         self.check_switch(&field("switch"), machine.switch.span(), machine.switch.get_ref(), mistakes);
         if machine.count == Some(0) || machine.cpus == 0 || machine.cards == 0 {
@@ -390,7 +390,7 @@ impl Topology {
         {
             mistakes.add(uuid.span(), &field("uuid"), format!("`{}` is not a UUID", uuid.get_ref()));
         }
-        // What QEMU reads.
+        // The formats that QEMU accepts.
         let is_time = |clock: &str| {
             let digits: String = clock.chars().map(|c| if c.is_ascii_digit() { '0' } else { c }).collect();
             matches!(digits.as_str(), "0000-00-00" | "0000-00-00T00:00:00" | "utc" | "localtime")
@@ -406,7 +406,7 @@ impl Topology {
                 mistakes.add(image.span(), &field("image"), why);
             }
             if self.config.is_some() {
-                let why = "your configuration says which image a machine boots: give the machine the MAC or UUID that it has there";
+                let why = "`config` selects each machine's image: remove this line, and use the MAC or UUID from the configuration";
                 mistakes.add(image.span(), &field("image"), why.to_owned());
             }
         }
@@ -431,7 +431,7 @@ impl Topology {
         Some(self.switch.get(name)?.uplink.as_ref()?.get_ref())
     }
 
-    /// Returns the switch `name` and those above it. Endless only in a topology that was not checked.
+    /// Returns the switch `name` and those above it. Never ends if uplinks form a loop, which validation rejects.
     pub(crate) fn switches_from<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         std::iter::successors(Some(name), |name| self.uplink(name))
     }

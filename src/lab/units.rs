@@ -12,7 +12,7 @@ fn split(text: &str) -> Option<(f64, &str)> {
     Some((number.parse().ok().filter(|number: &f64| number.is_finite())?, unit.trim()))
 }
 
-/// Defines a value with its `FromStr`, also for TOML.
+/// Defines a newtype that implements `FromStr` and deserialises from a string.
 macro_rules! unit {
     ($(#[$doc:meta])* $name:ident($inner:ty), $example:literal, $parse:expr) => {
         $(#[$doc])*
@@ -75,7 +75,7 @@ unit!(
 
 unit!(
     /// A fraction from 0 to 1.
-    Part(f64),
+    Fraction(f64),
     "a percentage like 1% or 0.5%",
     |number, unit| (unit == "%" && number <= 100.0).then_some(number / 100.0)
 );
@@ -92,7 +92,7 @@ mod tests {
         );
         let times = ["5ms", "30s", "1.5m", "2h"].map(|text| text.parse::<Time>().unwrap().0.as_millis());
         assert_eq!(times, [5, 30_000, 90_000, 7_200_000]);
-        assert_eq!("0.5%".parse(), Ok(Part(0.005)));
+        assert_eq!("0.5%".parse(), Ok(Fraction(0.005)));
     }
 
     #[test]
@@ -104,7 +104,7 @@ mod tests {
             assert!(text.parse::<Time>().is_err(), "{text}");
         }
         for text in ["", "1", "101%", "-1%", "%"] {
-            assert!(text.parse::<Part>().is_err(), "{text}");
+            assert!(text.parse::<Fraction>().is_err(), "{text}");
         }
     }
 }

@@ -8,7 +8,7 @@
 pub(super) fn matches(pattern: &str, text: &str) -> bool {
     let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
     let (mut p, mut t) = (0, 0);
-    // Where to go on after a mismatch: behind the last star, one byte further in the text.
+    // Where to resume after a mismatch: after the last star, one byte further in the text.
     let mut retry: Option<(usize, usize)> = None;
     while let Some(&byte) = text.get(t) {
         if pattern.get(p) == Some(&b'*') {

@@ -29,7 +29,7 @@ const WANTED: u16 = 3;
 const ACTIVE: u16 = 4;
 const RINGS_RX: u16 = 6;
 const RINGS_TX: u16 = 9;
-/// A set of bits by their names.
+/// Attributes of a bit set with named bits.
 const BITS: u16 = 3;
 const BIT: u16 = 1;
 const BIT_NAME: u16 = 2;
@@ -123,7 +123,7 @@ fn command(
     Ok(ask(NETLINK_GENERIC, what, request, flags)?.map(|answer| answer.attributes).unwrap_or_default())
 }
 
-/// Returns the kernel's names for an offload that ethtool(8) names, with `-K`. Other names are the kernel's already.
+/// Maps an offload name of `ethtool -K` (ethtool(8)) to the kernel's names. Other names are returned unchanged.
 pub(super) fn kernel_names(name: &str) -> Vec<String> {
     let names: &[&str] = match name {
         "rx" | "rx-checksumming" => &["rx-checksum"],

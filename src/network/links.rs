@@ -29,14 +29,14 @@ pub(crate) struct Link {
     pub(crate) routes: BTreeSet<Route>,
     pub(crate) rules: BTreeSet<Rule>,
     pub(crate) tuning: Tuning,
-    /// What these properties were before.
+    /// The values of the properties in `tuning` before they were changed.
     #[serde(default)]
     pub(crate) original: Tuning,
     /// Whether the image's own network manager gets its address by DHCP.
     pub(crate) dhcp: bool,
 }
 
-/// What an interface is.
+/// The type of an interface.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Kind {
     /// A physical network card, which is never created or deleted.
@@ -80,8 +80,8 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    /// The default route by this router.
-    pub(crate) fn default_by(router: IpAddr) -> Self {
+    /// Returns the default route via `router`.
+    pub(crate) fn default_via(router: IpAddr) -> Self {
         let to = match router {
             IpAddr::V4(_) => Ipv4Net::default().into(),
             IpAddr::V6(_) => Ipv6Net::default().into(),
@@ -109,7 +109,7 @@ pub(crate) struct Tuning {
 
 impl Tuning {
     /// Returns these properties, overridden by those in `above`.
-    pub(crate) fn covered(&self, above: &Self) -> Self {
+    pub(crate) fn overridden_by(&self, above: &Self) -> Self {
         let offloads = self.offloads.iter().chain(&above.offloads);
         Self {
             rx: above.rx.or(self.rx),
@@ -271,7 +271,7 @@ pub(crate) fn steps(old: &Links, new: &Links) -> Vec<Step> {
         let (tuning, original) =
             before.map_or((&bare.tuning, &bare.original), |before| (&before.tuning, &before.original));
         if link.tuning != *tuning {
-            steps.push(Step::Tune(name.clone(), original.covered(&link.tuning)));
+            steps.push(Step::Tune(name.clone(), original.overridden_by(&link.tuning)));
         }
         if before.is_none() {
             steps.push(Step::Up(name.clone()));
@@ -306,7 +306,7 @@ pub(crate) fn steps(old: &Links, new: &Links) -> Vec<Step> {
 }
 
 impl Step {
-    /// Asks the kernel to do it.
+    /// Sends the request to the kernel.
     pub(crate) fn run(&self) -> Result<(), NetlinkError> {
         let index = |name: &String| LinkIndex::of(name);
         let or_gone = |done: Result<(), NetlinkError>| match done {
@@ -327,7 +327,7 @@ impl Step {
             Self::Create(name, kind) => {
                 // The bonding module may have created a bond with this name when it loaded.
                 match netlink::create(name, kind) {
-                    Err(error) if error.is_there() => {
+                    Err(error) if error.already_exists() => {
                         netlink::delete(index(name)?)?;
                         netlink::create(name, kind)
                     }
@@ -347,7 +347,7 @@ impl Step {
             Self::AddAddress(name, address) => netlink::add_address(index(name)?, *address),
             Self::AddRoute(name, route) => netlink::set_route(index(name)?, route),
             Self::AddRule(rule) => match netlink::add_rule(rule) {
-                Err(error) if error.is_there() => Ok(()),
+                Err(error) if error.already_exists() => Ok(()),
                 done => done,
             },
         }
@@ -473,7 +473,7 @@ mod tests {
         }
         let link = links.get_mut(&top).unwrap();
         link.addresses.insert(address);
-        link.routes.insert(Route::default_by([10, 0, 0, 9].into()));
+        link.routes.insert(Route::default_via([10, 0, 0, 9].into()));
         links
     }
 

@@ -11,7 +11,7 @@ use super::links::{Kind, Links};
 
 /// Prefix of all file names.
 const PREFIX: &str = "10-bootfabric";
-/// Explains the files to people.
+/// The comment at the top of each file.
 const NOTE: &str = "# The bootfabric node manages these interfaces.\n";
 
 /// Returns each file below `/run` with its content.
@@ -28,13 +28,13 @@ fn files(links: &Links) -> BTreeMap<String, String> {
         let text = format!("[Match]\nName={name}\n\n[Network]\nDHCP=yes\n{fixed}");
         write(&format!("systemd/network/{PREFIX}-{name}.network"), text);
     }
-    // Otherwise it deletes foreign settings whenever it configures one of its own interfaces.
+    // Otherwise systemd-networkd deletes foreign settings whenever it configures one of its own interfaces.
     let keep = "[Network]\nManageForeignRoutes=no\nManageForeignRoutingPolicyRules=no\n";
     write(&format!("systemd/networkd.conf.d/{PREFIX}.conf"), keep.to_owned());
     let devices = own.iter().map(|name| format!("interface-name:{name}")).collect::<Vec<_>>().join(",");
     let text = format!("[device-bootfabric]\nmatch-device={devices}\nmanaged=0\n");
     write(&format!("NetworkManager/conf.d/{PREFIX}.conf"), text);
-    // udev must not rename what is in use.
+    // udev must not rename a card that is in use.
     for (name, _) in links.iter().filter(|(_, link)| link.kind == Kind::Port) {
         let text = format!("[Match]\nOriginalName={name}\n\n[Link]\nName={name}\n");
         write(&format!("systemd/network/{PREFIX}-{name}.link"), text);

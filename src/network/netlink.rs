@@ -64,7 +64,7 @@ pub(crate) enum NetlinkError {
 
 impl NetlinkError {
     /// Whether the object to create already exists.
-    pub(super) fn is_there(&self) -> bool {
+    pub(super) fn already_exists(&self) -> bool {
         matches!(self, Self::Refused { source, .. } if source.kind() == io::ErrorKind::AlreadyExists)
     }
 
@@ -143,9 +143,13 @@ pub(super) fn delete(link: LinkIndex) -> Result<(), NetlinkError> {
     request("delete the interface", RouteNetlinkMessage::DelLink(message), 0)
 }
 
-/// Makes an interface a port of a bond or bridge, or of none.
+/// Adds an interface to a bond or bridge, or removes it if `master` is `None`.
 pub(super) fn set_master(link: LinkIndex, master: Option<LinkIndex>) -> Result<(), NetlinkError> {
-    let what = if master.is_some() { "add the port to it" } else { "take the port out of it" };
+    let what = if master.is_some() {
+        "add the port to the bond or bridge"
+    } else {
+        "remove the port from the bond or bridge"
+    };
     change(what, link, LinkAttribute::Controller(master.map_or(0, |master| master.0)))
 }
 
@@ -254,7 +258,7 @@ pub(super) fn add_rule(rule: &Rule) -> Result<(), NetlinkError> {
     request("add the rule", RouteNetlinkMessage::NewRule(rule_message(rule)), NLM_F_CREATE | NLM_F_EXCL)
 }
 
-/// Removes such a rule.
+/// Removes a source-based routing rule.
 pub(super) fn remove_rule(rule: &Rule) -> Result<(), NetlinkError> {
     request("remove the rule", RouteNetlinkMessage::DelRule(rule_message(rule)), 0)
 }
@@ -318,7 +322,7 @@ mod tests {
     const PATIENCE: Duration = Duration::from_secs(20);
 
     fn by(router: [u8; 4]) -> Route {
-        Route::default_by(IpAddr::from(router))
+        Route::default_via(IpAddr::from(router))
     }
 
     fn run(host: &Host, program: impl AsRef<OsStr>, args: &[&str]) {

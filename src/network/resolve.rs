@@ -17,7 +17,7 @@ pub(crate) type Interfaces = BTreeMap<String, Interface>;
 /// The keyword for the boot interface.
 const BOOT: &str = "boot";
 
-/// A mistake about one interface, with what to write instead.
+/// An error in one interface, with a suggested fix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Mistake {
     /// The interface.
@@ -31,7 +31,7 @@ impl std::fmt::Display for Mistake {
     }
 }
 
-/// Returns the interfaces that `wanted` describes, and what cannot be done. Those with a mistake are left out.
+/// Returns the interfaces that `wanted` describes, and the errors. Invalid interfaces are left out.
 ///
 /// `find` returns the name of the card that `pci:…` or a hardware address stands for.
 pub(crate) fn resolve(
@@ -40,7 +40,7 @@ pub(crate) fn resolve(
     find: impl Fn(&str) -> Result<String, String>,
 ) -> (Links, Vec<Mistake>) {
     let mut left: Interfaces = wanted.clone();
-    left.retain(|_, interface| is_whole(interface));
+    left.retain(|_, interface| is_complete(interface));
     let mut mistakes = Vec::new();
     loop {
         let resolved = Resolver { wanted: &left, base, find: &find, links: Links::new() }.all();
@@ -55,7 +55,7 @@ pub(crate) fn resolve(
 }
 
 /// Whether an entry is complete. Partial entries only apply to machines where another layer completes them.
-pub(crate) fn is_whole(interface: &Interface) -> bool {
+pub(crate) fn is_complete(interface: &Interface) -> bool {
     interface.ports.is_some() || interface.on.is_some() || interface.vlan.is_some()
 }
 
@@ -81,7 +81,7 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
             return Err(Mistake { name, why: "it depends on itself: change `on` or `ports`".into() });
         }
         self.inherit_mtus()?;
-        self.settle()?;
+        self.assign_fabric_address()?;
         Ok(self.links)
     }
 
@@ -162,7 +162,7 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
         for (to, route) in routes {
             let Entry::Is(via) = route else { continue };
             let mut route = Route {
-                to: to.0.unwrap_or_else(|| Route::default_by(via.0).to),
+                to: to.0.unwrap_or_else(|| Route::default_via(via.0).to),
                 via: Some(via.0),
                 table: None,
             };
@@ -243,9 +243,9 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
         Ok(())
     }
 
-    /// Gives one interface the machine's address in the fabric: the one that names it, else the outermost that carries
-    /// the card.
-    fn settle(&mut self) -> Result<(), Mistake> {
+    /// Assigns the machine's fabric address to the interface that lists it, else to the topmost bond or bridge above
+    /// the boot card, else to that card.
+    fn assign_fabric_address(&mut self) -> Result<(), Mistake> {
         let address: IpNet = self.base.address.into();
         let is_named = |link: &Link| link.addresses.iter().any(|own| own.addr() == address.addr());
         let mut name = self.links.iter().find(|(_, link)| is_named(link)).map(|(name, _)| name.clone());
@@ -261,12 +261,12 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
         let default: IpNet = Ipv4Net::default().into();
         let mut routes = self.links.values().flat_map(|link| &link.routes);
         if routes.any(|route| route.to == default && route.table.is_none()) {
-            // There can be only one.
+            // The configured default route replaces that of the first stage.
             base.gateway = None;
         }
         if let Some(link) = self.links.get_mut(&name) {
             link.addresses.retain(|own| own.addr() != address.addr());
-            base.settle(link);
+            base.assign_fabric_address(link);
         }
         // A VLAN on a port of a bond gets no packets.
         let lost = self.links.iter().find_map(|(name, link)| match &link.kind {
@@ -282,8 +282,8 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
     }
 }
 
-/// Returns the machine's address in a network: `address` itself, or if that is a whole network, the one with the host part
-/// that the machine has in its fabric.
+/// Returns the machine's address in a network. A network address is combined with the host part of `fabric`; any other
+/// `address` is returned unchanged.
 pub(crate) fn own(address: IpNet, fabric: Ipv4Net) -> Result<IpNet, String> {
     let is_network =
         address.addr() == address.network() && address.prefix_len() + 1 < address.max_prefix_len();

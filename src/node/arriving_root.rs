@@ -17,7 +17,7 @@ pub(crate) struct ArrivingRoot {
 }
 
 impl ArrivingRoot {
-    /// Notes that its download as `blob` has started.
+    /// Records that the download into `blob` has started.
     pub(super) fn begin(&self, blob: &Arc<Blob>) {
         self.blob.send_replace(Some(Arc::clone(blob)));
     }

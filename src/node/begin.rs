@@ -1,4 +1,4 @@
-//! The start of a node: its configuration, key and sockets, however it starts.
+//! Prepares a node's configuration, key and sockets for each way of starting.
 //!
 //! Owns the files in the state directory that a later start reads, and the checks whose result an operator should see
 //! at once. Starts no service.
@@ -47,7 +47,7 @@ pub(super) const KEY_FILE: &str = "node.key";
 pub(super) const LEASES: &str = "leases";
 
 /// What a node starts with.
-pub(super) struct Beginning {
+pub(super) struct Startup {
     pub(super) config: NodeConfig,
     pub(super) key: NodeKey,
     pub(super) leases: Vec<LeaseRecord>,
@@ -58,17 +58,17 @@ pub(super) struct Beginning {
     pub(super) by_hand: bool,
     /// Whether it continues the work of another process.
     pub(super) is_successor: bool,
-    /// Whether it only serves until that process takes over again.
-    pub(super) is_brief: bool,
+    /// Whether it is a temporary successor, which serves only until that process takes over again.
+    pub(super) is_temporary: bool,
 }
 
 /// Collects what the node starts with.
-pub(super) async fn begin(start: Start) -> anyhow::Result<Beginning> {
+pub(super) async fn begin(start: Start) -> anyhow::Result<Startup> {
     let by_hand = matches!(start, Start::Operator(..));
     let (config, operator) = match start {
         Start::Operator(config, operator) => (config, operator.map(|operator| *operator)),
         Start::FirstStage(mut config) => {
-            // Another process may have begun before.
+            // An earlier agent process may have changed the network already.
             if let Some(network) = network::State::read(&config.state) {
                 network.interface().clone_into(&mut config.interface);
             }
@@ -83,11 +83,11 @@ pub(super) async fn begin(start: Start) -> anyhow::Result<Beginning> {
     }
     let key = NodeKey::load_or_create(&state.join(KEY_FILE))?;
     let (leases, sockets) = (vec![], Sockets::default());
-    Ok(Beginning { config, key, leases, sockets, operator, by_hand, is_successor: false, is_brief: false })
+    Ok(Startup { config, key, leases, sockets, operator, by_hand, is_successor: false, is_temporary: false })
 }
 
 /// Takes over from the running node, or continues from its files if it is gone.
-async fn succeed(state: &Path, then: Option<PathBuf>) -> anyhow::Result<Beginning> {
+async fn succeed(state: &Path, then: Option<PathBuf>) -> anyhow::Result<Startup> {
     let replaces_running = then.is_some();
     let (mut config, key, leases, sockets) = match handover::accept(&control::socket_path(state), then).await
     {
@@ -110,7 +110,7 @@ async fn succeed(state: &Path, then: Option<PathBuf>) -> anyhow::Result<Beginnin
         config.interface = name;
     }
     let (operator, by_hand, is_successor) = (None, false, true);
-    Ok(Beginning {
+    Ok(Startup {
         config,
         key,
         leases,
@@ -118,14 +118,14 @@ async fn succeed(state: &Path, then: Option<PathBuf>) -> anyhow::Result<Beginnin
         operator,
         by_hand,
         is_successor,
-        is_brief: replaces_running,
+        is_temporary: replaces_running,
     })
 }
 
 /// Opens the store that `config` names.
 pub(super) fn open_store(config: &NodeConfig, is_successor: bool) -> anyhow::Result<Store> {
     let lock = if is_successor { LockMode::Wait(LOCK_TIMEOUT) } else { LockMode::Fail };
-    // A machine that waits for its disk fetches a little of a root that may be larger than its memory.
+    // Before installing its disk, a machine fetches only part of the root, which may exceed its memory.
     let whole = !config.awaits_disk;
     let options = StoreOptions { durable: !config.volatile, lock, whole, ..StoreOptions::default() };
     Ok(Store::open(&config.store, options)?)

@@ -83,16 +83,16 @@ pub(crate) fn leases(records: &[Record]) -> Vec<LeaseRecord> {
 fn lease(record: &Record) -> Option<LeaseRecord> {
     let holder = codec::decode(LEASE, &record.key).ok()?;
     let (address, state, counter, since, left): Value = codec::decode_prefix(LEASE, &record.value).ok()?;
-    // The record was under way for some time.
+    // Subtract the record's age from the remaining time.
     let age = u32::try_from(record.age.as_millis()).unwrap_or(u32::MAX);
     let (author, remaining_ms) = (member_id(record.author), left.saturating_sub(age));
     Some(LeaseRecord { holder, address, state, counter, since, author, remaining_ms })
 }
 
-/// How long leases are collected before they go to the swarm: else every packet of a boot storm would wake it. A
-/// standby waits ten times as long before it answers.
+/// How long leases are batched, so that not every packet of a boot storm wakes the swarm. A standby waits ten times as
+/// long before it answers.
 const COLLECT: Duration = Duration::from_millis(2);
-/// How long stages are collected before they become events.
+/// How long stages are batched before they become events.
 const COLLECT_STAGES: Duration = Duration::from_millis(5);
 
 async fn replicate(mut replication: Replication, swarm: SwarmHandle) {

@@ -1,4 +1,4 @@
-//! Boot files out of the store, for firmware, which can neither verify them nor ask for a part again.
+//! Serves boot files from the store to firmware, which can neither verify them nor request a part again.
 //!
 //! Each piece is read and verified just before it is sent, so a disk that damages a kernel never makes a machine boot
 //! it: the node fetches the damaged chunks from peers while the client waits, as it does for chunks that have not
@@ -16,7 +16,7 @@ use tokio::io::AsyncWriteExt;
 
 use super::view::View;
 
-/// Longest wait for the next piece; firmware gives up about then.
+/// Timeout for the next piece; firmware gives up after about as long.
 const STALL: Duration = Duration::from_secs(20);
 /// Bytes read and verified at a time.
 const PIECE: u64 = 256 * 1024;
@@ -40,7 +40,7 @@ impl FileBody for BootBlob {
         }
         let (mut writer, reader) = tokio::io::duplex(PIECE as usize);
         let (source, mut at) = (self.clone(), range.start);
-        // Ends when the client goes away, which closes the pipe, or when nothing arrives, which cuts the answer short.
+        // Ends when the client disconnects, which closes the pipe, or on a stall, which truncates the response.
         tokio::spawn(async move {
             while at < range.end {
                 let piece = at..range.end.min(at + PIECE);
@@ -61,7 +61,7 @@ impl BootBlob {
         let io_error = |error: &dyn std::fmt::Display| FileError::Io(error.to_string());
         loop {
             if !self.held(&range).await {
-                tracing::warn!(blob = %self.blob.id(), offset = range.start, "nothing arrived for a machine that boots");
+                tracing::warn!(blob = %self.blob.id(), offset = range.start, "timed out waiting for chunks of a boot file");
                 return Err(FileError::NotHeld);
             }
             let (blob, piece) = (Arc::clone(&self.blob), range.clone());
@@ -88,10 +88,10 @@ impl BootBlob {
         }
     }
 
-    /// Fetches the chunks that the disk has damaged from peers.
+    /// Fetches damaged chunks again from peers.
     async fn repair(&self) {
         let Some(exchange) = self.view.exchange() else { return };
-        // Until it forgets the blob, the exchange believes that it has all of it, and so do the peers.
+        // Until the exchange forgets the blob, it and the peers consider this node's copy complete.
         exchange.forget(self.blob.id()).await;
         if let Err(error) = exchange.fetch((**self.blob.index()).clone(), Priority::Boot).await {
             tracing::warn!(%error, blob = %self.blob.id(), "a damaged boot file cannot be repaired");

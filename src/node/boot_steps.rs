@@ -12,18 +12,18 @@ use crate::event::{self, Event, Events, Record};
 /// Emits an event for each step of a boot that `records` show.
 pub(crate) async fn follow(view: Arc<View>, mut records: Receiver<Record>, events: Events) {
     let boots = Arc::clone(view.boots());
-    // Machines whose steps were missed show the next one.
+    // If the receiver lags, the skipped steps are lost; the machine's next step is still reported.
     while let Some(record) = event::next(&mut records).await {
-        if let Some(address) = boots.stranger(&record.event)
+        if let Some(address) = boots.unknown_client(&record.event)
             && let Some(mac) = view.holder_of(address).await
         {
             let (class, stage) = (ELSEWHERE.into(), "ack".into());
-            boots.take(
+            boots.record(
                 &Event::Dhcp { mac, class, stage, address: Some(address), reason: None },
                 Instant::now(),
             );
         }
-        if let Some(step) = boots.take(&record.event, Instant::now()) {
+        if let Some(step) = boots.record(&record.event, Instant::now()) {
             events.emit(step);
         }
     }

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use super::status::BootStatus;
 use crate::event::{self, Event, REPORT};
 
-/// Most machines in the status: the latest ones.
+/// Maximum number of machines to track; the least recently active one is evicted.
 const MAX_BOOTS: usize = 1024;
 /// The stage of a machine whose node has joined the swarm.
 pub(super) const JOINED: &str = "node";
@@ -28,7 +28,7 @@ const DHCP: &str = "dhcp";
 const FIRST_STAGE: &str = "first-stage";
 /// The class of a machine that got its address from another node.
 pub(super) const ELSEWHERE: &str = "elsewhere";
-/// Stands for a file that belongs to no stage.
+/// Placeholder stage for a file that belongs to no boot stage.
 const FILE: &str = "file";
 /// Longest name of a phase and longest error, in characters, that a machine can report.
 const LONGEST_PHASE: usize = 32;
@@ -41,7 +41,7 @@ struct Boot {
     class: String,
     address: Option<Ipv4Addr>,
     stage: String,
-    /// Whether it has loaded a kernel: its firmware asks for an address only at the next boot.
+    /// Whether it has loaded a kernel. If so, the next DISCOVER from its firmware starts a new boot.
     has_kernel: bool,
     bytes: u64,
     began: Instant,
@@ -56,7 +56,7 @@ struct Boot {
 pub(super) struct Progress {
     pub(super) address: Option<Ipv4Addr>,
     pub(super) stage: &'static str,
-    /// Why it does not get on: `STAGE: REASON`; empty if it does, `None` if nothing is known in this boot.
+    /// Why it is stuck: `STAGE: REASON`; empty if it is not, `None` if nothing is known in this boot.
     pub(super) failure: Option<String>,
     /// The release that it loads.
     pub(super) release: Option<ObjectId>,
@@ -65,8 +65,8 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// Notes that the machine has reached a stage, and failed there if there is an error. An earlier failure is over once
-    /// the machine passes its stage.
+    /// Records that the machine has reached `stage`, and its `failure` if any. An earlier failure is cleared once the
+    /// machine passes the stage that failed.
     fn reach(&mut self, stage: &'static str, failure: Option<(&str, &str)>) {
         self.stage = stage;
         if let Some((at, why)) = failure {
@@ -103,19 +103,19 @@ impl Boots {
             .collect()
     }
 
-    /// Notes that another node wrote something about this machine.
+    /// Records that another node has written a state for this machine.
     pub(super) fn contradict(&self) {
         self.contradicted.store(true, Ordering::Relaxed);
         self.changed.notify_one();
     }
 
-    /// Whether that has happened since the last call.
+    /// Whether [`Self::contradict`] was called since the last call.
     pub(super) fn take_contradiction(&self) -> bool {
         self.contradicted.swap(false, Ordering::Relaxed)
     }
 
-    /// Adds an event; returns the step of a machine that follows from it. DHCP's events are steps already.
-    pub(super) fn take(&self, event: &Event, now: Instant) -> Option<Event> {
+    /// Records an event, and returns the boot step that follows from it. DHCP events are steps already.
+    pub(super) fn record(&self, event: &Event, now: Instant) -> Option<Event> {
         let step = self.step(event, now);
         if step.is_some() || matches!(event, Event::Dhcp { class, .. } if class != "plain") {
             self.changed.notify_one();
@@ -211,9 +211,8 @@ impl Boots {
         self.machines.lock().get(mac).is_some_and(|boot| boot.progress.is_firmware)
     }
 
-    /// Returns the address of a client that loads boot files although this node did not give it its address: another
-    /// one did.
-    pub(super) fn stranger(&self, event: &Event) -> Option<Ipv4Addr> {
+    /// Returns the address of a client that loads boot files, but got its address from another node.
+    pub(super) fn unknown_client(&self, event: &Event) -> Option<Ipv4Addr> {
         let Event::FileServed { client, name, .. } = event else { return None };
         let std::net::IpAddr::V4(address) = client.parse::<SocketAddr>().ok()?.ip() else { return None };
         let known = self.machines.lock().values().any(|boot| boot.address == Some(address));
@@ -337,8 +336,8 @@ mod tests {
     fn each_step_names_its_machine() {
         let (boots, began) = (Boots::default(), Instant::now());
         let at = |seconds| began + Duration::from_secs(seconds);
-        assert_eq!(boots.take(&dhcp(MAC, "uefi-pxe-7", "discover", 0), at(0)), None);
-        boots.take(&dhcp(MAC, "uefi-pxe-7", "ack", 30), at(1));
+        assert_eq!(boots.record(&dhcp(MAC, "uefi-pxe-7", "discover", 0), at(0)), None);
+        boots.record(&dhcp(MAC, "uefi-pxe-7", "ack", 30), at(1));
         let stages = [
             (file(30, "snponly.efi", 9, "done"), "loader"),
             (file(30, "boot.ipxe", 5, "200"), "script"),
@@ -349,7 +348,7 @@ mod tests {
         ];
         for (n, (event, expected)) in stages.into_iter().enumerate() {
             let Some(Event::BootStage { mac, class, address, stage, since_millis, .. }) =
-                boots.take(&event, at(2 + n as u64))
+                boots.record(&event, at(2 + n as u64))
             else {
                 panic!("{expected} is no step")
             };
@@ -363,15 +362,15 @@ mod tests {
             (1, 164, 7, 10)
         );
         // The booted system renews its lease, for days.
-        boots.take(&dhcp(MAC, "plain", "ack", 30), at(9000));
+        boots.record(&dhcp(MAC, "plain", "ack", 30), at(9000));
         let status = &boots.status(at(9000))[0];
         assert_eq!((status.seconds, status.stage.as_str()), (7, "node"));
-        boots.take(&dhcp(MAC, "uefi-pxe-7", "discover", 0), at(9020));
-        boots.take(&dhcp(MAC, "uefi-pxe-7", "ack", 30), at(9021));
-        boots.take(&file(30, "boot/ab/kernel", 100, "200"), at(9030));
+        boots.record(&dhcp(MAC, "uefi-pxe-7", "discover", 0), at(9020));
+        boots.record(&dhcp(MAC, "uefi-pxe-7", "ack", 30), at(9021));
+        boots.record(&file(30, "boot/ab/kernel", 100, "200"), at(9030));
         assert_eq!(boots.status(at(9030))[0].seconds, 10, "times count from the latest boot");
         // A reset in the middle of a boot.
-        boots.take(&dhcp(MAC, "uefi-pxe-7", "discover", 0), at(9040));
+        boots.record(&dhcp(MAC, "uefi-pxe-7", "discover", 0), at(9040));
         assert_eq!(boots.status(at(9041))[0].seconds, 0);
         assert!(boots.is_firmware(MAC));
     }
@@ -380,19 +379,19 @@ mod tests {
     fn a_failed_first_stage_is_an_event_and_in_the_status() {
         let (boots, now) = (Boots::default(), Instant::now());
         let failure = file(30, "report/root/no peer holds it: a/b", 0, "200");
-        assert_eq!(boots.take(&failure, now), None, "a machine that did not boot from here");
-        boots.take(&dhcp(MAC, "bios-ipxe", "ack", 30), now);
+        assert_eq!(boots.record(&failure, now), None, "a machine that did not boot from here");
+        boots.record(&dhcp(MAC, "bios-ipxe", "ack", 30), now);
         let address = Some([10, 77, 0, 30].into());
         let (phase, error) = ("root".to_owned(), "no peer holds it: a/b".to_owned());
         assert_eq!(
-            boots.take(&failure, now),
+            boots.record(&failure, now),
             Some(Event::MachineFailed { mac: MAC.into(), address, phase, error })
         );
         assert_eq!(boots.status(now)[0].stage, "root failed: no peer holds it: a/b");
-        boots.take(&file(30, &format!("report/{0}/{0}", "x".repeat(9000)), 0, "200"), now);
+        boots.record(&file(30, &format!("report/{0}/{0}", "x".repeat(9000)), 0, "200"), now);
         assert!(boots.status(now)[0].stage.len() < 500);
         for (report, stage) in [("report/root/", "first-stage"), ("report/hand-over/", "running")] {
-            boots.take(&file(30, report, 0, "200"), now);
+            boots.record(&file(30, report, 0, "200"), now);
             assert_eq!(boots.status(now)[0].stage, stage);
         }
     }
@@ -400,19 +399,22 @@ mod tests {
     #[test]
     fn an_address_belongs_to_the_machine_that_had_it_last() {
         let (boots, now) = (Boots::default(), Instant::now());
-        boots.take(&dhcp("52:54:00:00:00:09", "plain", "ack", 9), now);
+        boots.record(&dhcp("52:54:00:00:00:09", "plain", "ack", 9), now);
         let asks = file(9, "boot.ipxe", 1, "200");
-        assert_eq!((boots.take(&asks, now), boots.stranger(&asks)), (None, Some([10, 77, 0, 9].into())));
-        assert_eq!(boots.stranger(&file(9, "grub.cfg", 1, "200")), None);
-        boots.take(&dhcp(MAC, "bios-ipxe", "ack", 30), now);
+        assert_eq!(
+            (boots.record(&asks, now), boots.unknown_client(&asks)),
+            (None, Some([10, 77, 0, 9].into()))
+        );
+        assert_eq!(boots.unknown_client(&file(9, "grub.cfg", 1, "200")), None);
+        boots.record(&dhcp(MAC, "bios-ipxe", "ack", 30), now);
         let later = now + Duration::from_secs(1);
-        boots.take(&dhcp("52:54:00:00:00:02", "bios-ipxe", "ack", 30), later);
-        let Some(Event::BootStage { mac, .. }) = boots.take(&file(30, "boot.ipxe", 1, "200"), later) else {
+        boots.record(&dhcp("52:54:00:00:00:02", "bios-ipxe", "ack", 30), later);
+        let Some(Event::BootStage { mac, .. }) = boots.record(&file(30, "boot.ipxe", 1, "200"), later) else {
             panic!("no step")
         };
         assert_eq!(mac, "52:54:00:00:00:02");
         // A booted machine renews as a plain client and keeps its state.
-        boots.take(&dhcp(MAC, "plain", "ack", 30), later);
+        boots.record(&dhcp(MAC, "plain", "ack", 30), later);
         assert!(boots.status(later).iter().all(|boot| boot.class == "bios-ipxe"));
     }
 
@@ -420,7 +422,7 @@ mod tests {
     fn machines_are_bounded() {
         let (boots, now) = (Boots::default(), Instant::now());
         for number in 0..2 * MAX_BOOTS {
-            boots.take(
+            boots.record(
                 &dhcp(&format!("{number:012x}"), "bios-pxe", "discover", 0),
                 now + Duration::from_millis(number as u64),
             );

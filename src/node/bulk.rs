@@ -15,17 +15,17 @@ use fabric::store::Store;
 use fabric::swarm::{BulkReader, NotHeld};
 use pxe::http::UploadLimit;
 
-/// All peers that fetch over the swarm share the upload limit as one client: a read does not say for which peer it is.
+/// All peers that fetch over the swarm count as one client of the upload limit: a read does not identify its peer.
 const SWARM: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
-/// What a node holds, for peers that ask over the swarm.
+/// Reads stored chunks for peers that request them over the swarm.
 pub(crate) struct StoredRuns {
     store: Store,
     limit: Option<Arc<UploadLimit>>,
 }
 
 impl StoredRuns {
-    /// Runs out of `store`; what leaves counts against `limit`.
+    /// Creates a reader of `store` whose bytes count against `limit`.
     pub(crate) fn new(store: Store, limit: Option<Arc<UploadLimit>>) -> Self {
         Self { store, limit }
     }
@@ -45,7 +45,7 @@ impl BulkReader for StoredRuns {
         match read_piece(file, piece).await {
             Ok(bytes) => Ok(bytes.into()),
             Err(error) => {
-                tracing::warn!(%error, blob = %blob.id(), offset = at, "a run cannot be read; `bootfabric status` names the store");
+                tracing::warn!(%error, blob = %blob.id(), offset = at, "cannot read chunks from the store");
                 Err(NotHeld)
             }
         }

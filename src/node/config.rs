@@ -35,7 +35,7 @@ pub enum DhcpMode {
 }
 
 impl DhcpMode {
-    /// Describes what clients get from a node, whose address is in the fabric's subnet or not.
+    /// Describes what clients get. `in_subnet` is whether the node's address is in the fabric's subnet.
     pub(crate) fn describe(self, in_subnet: bool) -> &'static str {
         match self {
             Self::Auto if in_subnet => "gives addresses and boot files while no other DHCP server answers",
@@ -88,7 +88,7 @@ pub struct NodeConfig {
     pub first_peers: Vec<Ipv4Addr>,
     /// Release to download; `None` for the one in the store.
     pub release: Option<ObjectId>,
-    /// How far the signed heads had come when the machine booted: nothing older is given to others.
+    /// Epoch of the signed heads when the machine booted. The node boots no machine until its heads have reached it.
     #[serde(default)]
     pub epoch: u64,
     /// The name of the machine's rack; empty if unknown.
@@ -114,7 +114,7 @@ pub struct NodeConfig {
     /// Whether the fabric is private.
     #[serde(default)]
     pub private: bool,
-    /// Whether the configuration also says what this machine's system is: the fabric booted it.
+    /// Whether the node applies the configuration to this machine's system. True if the fabric booted it.
     #[serde(default)]
     pub configures: bool,
     /// Whether the store is in RAM: nothing needs to be flushed.
@@ -166,7 +166,7 @@ impl NodeConfig {
     /// Reads a configuration that another process wrote.
     pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
         let text = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-        serde_json::from_slice(&text).context("the configuration is of another version")
+        serde_json::from_slice(&text).context("the configuration was written by an incompatible version")
     }
 
     /// Returns the root mode of this node for a release with the root mode `mode`.

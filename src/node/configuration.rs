@@ -1,6 +1,6 @@
 //! The fabric's settings while the node runs: newer ones are fetched, checked, stored and applied.
 //!
-//! The signed head `config` says which settings count. The configuration ([`Configuration`]) is checked before they are
+//! The signed head `config` names the active settings. The configuration ([`Configuration`]) is checked before they are
 //! applied. A node whose program does not understand it keeps the previous settings; without previous ones it answers no
 //! unknown machine.
 
@@ -16,7 +16,7 @@ use crate::configuration::Configuration;
 use crate::event::Event;
 use crate::home;
 
-/// First pause before new settings are requested again, doubled up to the longest.
+/// Initial delay before new settings are requested again; it doubles up to the maximum.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 /// Longest pause.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
@@ -32,7 +32,7 @@ impl Join {
                 Ok(()) => {
                     pause = FIRST_PAUSE;
                     if let Err(error) = self.remember_earlier(id, before).await {
-                        tracing::warn!("the log of settings is not complete: {error:#}");
+                        tracing::warn!("cannot fetch the history of the settings: {error:#}");
                     }
                 }
                 Err(error) => {
@@ -44,8 +44,8 @@ impl Join {
         }
     }
 
-    /// Fetches the settings from which `id` was made, for the log. Reports if those that counted `before` are not among
-    /// them: another operator did not know them.
+    /// Fetches the ancestors of the settings `id`, for `config log`. Emits an event if the previously active settings
+    /// `before` are not among them, which means that a concurrent change superseded them.
     async fn remember_earlier(&self, id: ObjectId, before: Option<ObjectId>) -> anyhow::Result<()> {
         let mut next = Some(id);
         let mut lost = before;
@@ -77,7 +77,7 @@ impl Join {
         };
         ensure!(
             settings.private == self.view.config().private,
-            "whether a fabric is private never changes: make another fabric"
+            "a fabric cannot change between open and private: create a new one"
         );
         let _changes = self.view.changing_settings().await;
         let is_replaced = self.swarm.heads(|heads| heads.object(Head::CONFIG)) != Some(id);

@@ -23,7 +23,7 @@ use crate::configuration::Configuration;
 use crate::configuration::layer::Interface;
 use crate::configuration::system::{Os, Package, System, SystemQuery};
 use crate::configuration::words::InterfaceAddress;
-use crate::configure::live::Lasting;
+use crate::configure::live::Persistent;
 use crate::configure::{self, Applied, Root, apply, live, packages};
 use crate::event::Event;
 use crate::home;
@@ -35,11 +35,11 @@ const MANAGERS: [&str; 2] = ["systemd-networkd.service", "NetworkManager.service
 const OS_RELEASE: [&str; 2] = ["/etc/os-release", "/usr/lib/os-release"];
 /// File in the state directory with the image and the kernel arguments that the configuration had when the machine booted.
 const BOOTED_WITH: &str = "booted-with";
-/// Directory in the state directory for packages that are installed.
+/// Subdirectory of the state directory for installed packages.
 const PACKAGES: &str = "packages";
-/// File in the state directory with what this machine keeps until its next boot.
+/// File in the state directory with the changes that stay in effect until the next boot.
 const LASTING: &str = "lasting";
-/// Exists while a change waits for a reboot, as Debian's packages do it.
+/// Exists while a change needs a reboot, following Debian's convention.
 const REBOOT_REQUIRED: &str = "/run/reboot-required";
 /// Its content. A file with different content belongs to another program.
 const REBOOT_TEXT: &str =
@@ -56,14 +56,14 @@ pub(crate) struct Configured {
     pub(crate) needs_reboot: bool,
 }
 
-/// The task that sends the journal, and where to.
+/// The task that forwards the journal, and its server.
 #[derive(Default)]
-struct Log {
+struct JournalForwarder {
     server: Option<String>,
     task: Option<AbortOnDropHandle<()>>,
 }
 
-impl Log {
+impl JournalForwarder {
     fn send_to(&mut self, server: Option<String>, state: &Path) {
         if server == self.server {
             return;
@@ -94,7 +94,7 @@ impl Join {
             let (generation, configuration) = self.view.wait_configuration().await;
             self.note_booted_with(&configuration)?;
             let (system, applied) = self.apply(configuration, root).await?;
-            let mut lasting = Lasting::default();
+            let mut lasting = Persistent::default();
             lasting.add(&system, &[]);
             self.keep_lasting(&lasting);
             anyhow::Ok((generation, applied))
@@ -111,7 +111,7 @@ impl Join {
         let has_systemd = Path::new("/run/systemd/system").exists();
         // For scripts that export metrics.
         let _ = std::fs::create_dir_all(self.view.config().state.join(exporters::FILES));
-        let (mut applied, mut log) = (None, Log::default());
+        let (mut applied, mut log) = (None, JournalForwarder::default());
         let (mut past, mut again, mut stays) = (None::<System>, BTreeMap::new(), false);
         let packages = self.install_packages(has_systemd);
         loop {
@@ -221,7 +221,7 @@ impl Join {
         format!("{image}\n{}\n", configuration.kernel_args(name.as_deref()))
     }
 
-    /// Notes what the machine has booted with, if that is what the configuration says.
+    /// Records the image and kernel arguments of this boot; nothing if they differ from the configuration.
     fn note_booted_with(&self, configuration: &Configuration) -> anyhow::Result<()> {
         let line = std::fs::read_to_string("/proc/cmdline").context("cannot read the kernel line")?;
         let config = self.view.config();
@@ -232,14 +232,14 @@ impl Join {
         home::replace_file(&config.state.join(BOOTED_WITH), boots_with.as_bytes())
     }
 
-    /// Returns what this machine keeps until its next boot.
-    fn lasting(&self) -> Lasting {
+    /// Returns the changes that stay in effect until the next boot.
+    fn lasting(&self) -> Persistent {
         let known = std::fs::read(self.view.config().state.join(LASTING));
         known.ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
     }
 
-    /// Saves that state, including for the node's successor.
-    fn keep_lasting(&self, lasting: &Lasting) {
+    /// Saves those changes, so that a successor finds them too.
+    fn keep_lasting(&self, lasting: &Persistent) {
         let written = serde_json::to_vec(lasting).map_err(Into::into);
         let done =
             written.and_then(|text| home::replace_file(&self.view.config().state.join(LASTING), &text));
@@ -251,7 +251,7 @@ impl Join {
     }
 
     /// Whether something removed from the configuration since boot is still in effect.
-    fn stays(&self, lasting: &Lasting, system: &System) -> bool {
+    fn stays(&self, lasting: &Persistent, system: &System) -> bool {
         let packages = self.view.config().state.join(PACKAGES);
         let mounted = configure::mounted_at(&lasting.mount_points(system)).unwrap_or_default();
         lasting.differs(system, |name| live::is_there(name, &packages, &mounted))

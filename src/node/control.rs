@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 
 use crate::publish::Publication;
 
-/// Longest request line: the configuration, of which JSON makes up to four times as much, and a few signed objects.
+/// Longest request line: a configuration, which grows up to fourfold as JSON, and a few signed objects.
 const MAX_REQUEST: u64 = 4 * fabric::trust::MAX_CONFIGURATION as u64 + (1 << 20);
 /// Longest answer line: the leases of a full /16 fit.
 pub(super) const MAX_ANSWER: u64 = 64 * 1024 * 1024;
@@ -53,12 +53,12 @@ pub(crate) enum Request {
     Publish(Publication),
     /// The rollouts, and how far their machines are.
     Rollouts,
-    /// Let no further machine of a rollout begin. Only in private fabrics.
+    /// Pause a rollout, so that no further machine starts. Only in private fabrics.
     HoldRollout {
         /// Its group.
         group: String,
     },
-    /// Fetch what this machine would boot now, and say where it is.
+    /// Fetch what this machine would boot now, and return the paths of its files.
     NextBoot {
         /// The image; by default the running one.
         image: Option<String>,
@@ -70,7 +70,7 @@ pub(crate) enum Request {
     },
 }
 
-/// The fabric to which a node belongs, as the node has it.
+/// A node's fabric and store.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct NodeFabric {
     /// The fabric's public key.
@@ -90,7 +90,7 @@ pub(crate) struct Pending {
 /// A result as clients get it: errors travel as text.
 pub(crate) type Outcome<T> = Result<T, String>;
 
-/// Makes a result ready for a client.
+/// Converts a result into an [`Outcome`].
 pub(crate) fn outcome<T>(result: anyhow::Result<T>) -> Outcome<T> {
     result.map_err(|error| format!("{error:#}"))
 }
@@ -121,7 +121,7 @@ pub(crate) fn bind_anyway(path: &Path) -> anyhow::Result<UnixListener> {
 
 /// Continues to listen on a predecessor's control socket; its queue holds the clients that connected meanwhile.
 pub(crate) fn adopt(socket: OwnedFd) -> anyhow::Result<UnixListener> {
-    // Listening again makes the socket name this process to its clients (unix(7), SO_PEERCRED).
+    // After another `listen`, clients see this process as their peer (unix(7), SO_PEERCRED).
     nix::sys::socket::listen(&socket, Backlog::MAXCONN)
         .map_err(io::Error::from)
         .and_then(|()| UnixListener::from_std(socket.into()))
@@ -154,7 +154,7 @@ fn listen_on(
                     });
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "a client of the control socket has to wait");
+                    tracing::warn!(%error, "cannot accept a connection on the control socket");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
@@ -193,7 +193,7 @@ fn unreachable(path: &Path, error: &io::Error) -> anyhow::Error {
 /// Whether a node serves the control socket at `path`.
 ///
 /// # Errors
-/// If that is a node of another user.
+/// If the node belongs to another user.
 pub(crate) fn is_served(path: &Path) -> anyhow::Result<bool> {
     match StdUnixStream::connect(path) {
         Ok(_) => Ok(true),
@@ -221,7 +221,7 @@ pub(crate) async fn ask_line(
     tokio::time::timeout(deadline.unwrap_or(TIMEOUT), reader.read_line(&mut line))
         .await
         .context("the node did not answer in time")?
-        .context("the node's answer broke off")?;
+        .context("cannot read the node's answer")?;
     ensure!(!line.is_empty(), "the node closed the connection without an answer");
     Ok(line)
 }
@@ -235,7 +235,7 @@ pub(crate) fn ask_node<T: DeserializeOwned>(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the runtime")?;
     let line = runtime.block_on(ask_line(&socket_path(state), request, deadline))?;
-    serde_json::from_str(&line).context("the node is of another version than this command")
+    serde_json::from_str(&line).context("the node and this command have different versions")
 }
 
 /// Returns the process that serves the control socket at `path`.

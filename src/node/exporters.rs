@@ -1,6 +1,6 @@
-//! What other programs of this machine measure, for `/metrics`: a local `node_exporter`, and files that scripts write.
+//! Collects metrics of other local programs for `/metrics`: a `node_exporter`, and files that scripts write.
 //!
-//! So cards whose state only a vendor's tool can read need no second system.
+//! Hardware that only a vendor's tool can query therefore needs no second monitoring system.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 /// Where `node_exporter` answers by default.
 const NODE_EXPORTER: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 9100);
-/// How long it may take.
+/// Timeout for scraping it.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest text of one source (bytes).
 const MAX_TEXT: u64 = 8 << 20;
@@ -28,7 +28,7 @@ pub(super) async fn collect(state: &Path) -> String {
         if !all.is_empty() && !all.ends_with('\n') {
             all.push('\n');
         }
-        // With one bad line Prometheus would refuse everything that this node says.
+        // One malformed line would make Prometheus reject the whole response.
         if text.lines().all(is_sample) {
             all.push_str(&text);
         } else {
@@ -63,7 +63,7 @@ fn is_sample(line: &str) -> bool {
 
 async fn scrape() -> io::Result<String> {
     let mut stream = TcpStream::connect(NODE_EXPORTER).await?;
-    // Without a later version the answer comes in one piece.
+    // HTTP/1.0 rules out chunked encoding.
     stream.write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n").await?;
     let mut answer = Vec::new();
     stream.take(MAX_TEXT).read_to_end(&mut answer).await?;
@@ -73,7 +73,7 @@ async fn scrape() -> io::Result<String> {
     Ok(if is_ok { body.to_owned() } else { String::new() })
 }
 
-/// Returns the files of scripts with their names.
+/// Returns the name and content of each `.prom` file.
 fn read(directory: &Path) -> io::Result<Vec<(String, String)>> {
     let mut paths: Vec<_> =
         std::fs::read_dir(directory)?.filter_map(|entry| Some(entry.ok()?.path())).collect();

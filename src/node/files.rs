@@ -34,7 +34,7 @@ use pxe::files::{BootFiles, FileBody, FileError, FileRequest, ServedFile, Slice}
 use super::boot_blob::BootBlob;
 use super::own_files::OwnFiles;
 use super::script::{Script, identify_script, wait_script};
-use super::view::{Machine as Boots, View};
+use super::view::{BootingMachine, View};
 use super::{exporters, mac_bytes, metrics};
 use crate::configuration::Configuration;
 use crate::event::REPORT;
@@ -88,9 +88,13 @@ impl NodeFiles {
             Some(mac) => Some(mac),
             None => self.view.holder_of(client).await,
         };
-        let boots = Boots { name: machine.as_deref(), mac: mac.as_deref().and_then(mac_bytes), fails: false };
-        let fails = boots.mac.is_some_and(|mac| self.view.fails_now(mac));
-        let id = match self.view.release_for(Boots { fails, ..boots }, arch_of(&request.query)) {
+        let boots = BootingMachine {
+            name: machine.as_deref(),
+            mac: mac.as_deref().and_then(mac_bytes),
+            fails: false,
+        };
+        let fails = boots.mac.is_some_and(|mac| self.view.failed_new_kernel(mac));
+        let id = match self.view.release_for(BootingMachine { fails, ..boots }, arch_of(&request.query)) {
             Ok(id) => id,
             Err(why) => return wait(&why.to_string()),
         };
@@ -178,7 +182,7 @@ fn field(query: &str, name: &str) -> Option<String> {
     Some(value.replace("%3A", ":"))
 }
 
-/// Returns the architecture for which iPXE was built, as it says in a query.
+/// Returns the architecture of the iPXE build, from its query.
 fn arch_of(query: &str) -> Arch {
     match field(query, "arch").as_deref() {
         Some("arm64") => Arch::Aarch64,
@@ -242,7 +246,7 @@ impl BootFiles for NodeFiles {
                 let targets = serde_json::to_vec(&metrics::targets(&self.view).await).unwrap_or_default();
                 Ok(ServedFile::memory("application/json", targets))
             }
-            // The event of this request tells the node: see `Boots`.
+            // The report reaches the node as this request's `FileServed` event: see `Boots`.
             _ if name.starts_with(REPORT) => Ok(ServedFile::memory("text/plain", "")),
             _ => self.loader(name).await,
         }

@@ -21,7 +21,7 @@ use tokio::net::UnixStream;
 use super::config::NodeConfig;
 use super::control::{self, MAX_ANSWER, Request};
 
-/// Most sockets in one handover.
+/// Maximum number of sockets in one handover.
 const MAX_SOCKETS: usize = 16;
 
 /// What a node hands to its successor, besides the sockets.
@@ -85,7 +85,7 @@ pub(crate) async fn accept(
 ) -> anyhow::Result<(Handover, Vec<(SocketRole, OwnedFd)>)> {
     let mut reader = control::ask(path, &Request::HandOver { then }).await?.take(MAX_ANSWER);
     let mut line = Vec::new();
-    // Byte by byte: a buffered reader would swallow the byte behind the line, which carries the sockets.
+    // Byte by byte: a buffered reader would swallow the byte after the line, which carries the sockets.
     loop {
         match reader.read_u8().await.context("the running node did not answer")? {
             b'\n' => break,
@@ -93,7 +93,7 @@ pub(crate) async fn accept(
         }
     }
     let handover: Handover =
-        serde_json::from_slice(&line).context("the running node's answer is of another version")?;
+        serde_json::from_slice(&line).context("the running node has an incompatible version")?;
     let stream = reader.into_inner();
     let received = stream.async_io(Interest::READABLE, || receive_sockets(&stream)).await;
     let sockets = received.context("the running node did not pass its sockets")?;

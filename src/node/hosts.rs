@@ -32,7 +32,7 @@ const KINDS: [&str; 2] = ["ed25519", "ecdsa"];
 const FILES: [&str; 2] = ["/etc/ssh/ssh_known_hosts", "/etc/ssh/ssh_known_hosts2"];
 /// First line of our file.
 const NOTE: &str = "# Written by the bootfabric node from the keys of all members.\n";
-/// How long changes are collected: many machines may start at once.
+/// How long changes are batched: many machines may start at once.
 const COLLECT: Duration = Duration::from_secs(1);
 
 /// Current addresses by machine name.
@@ -50,7 +50,7 @@ pub(super) async fn run(node: Join) {
             match node.swarm.put_records(own.clone()).await {
                 Ok(()) => published = own,
                 Err(error) => {
-                    tracing::warn!(%error, "the other machines do not learn this machine's SSH host keys");
+                    tracing::warn!(%error, "cannot publish this machine's SSH host keys");
                 }
             }
         }

@@ -25,13 +25,13 @@ use crate::{memory, publish};
 
 /// Nodes that keep the root of an image which they do not run.
 pub(super) const KEEPERS: usize = 2;
-/// How long changes are collected before they are acted on: members come and go all the time in a large fabric.
+/// How long changes are batched: members come and go all the time in a large fabric.
 const COLLECT: Duration = Duration::from_secs(1);
 /// Pause after a failed download.
 const RETRY: Duration = Duration::from_secs(5);
 /// Memory that stays free when a node fetches something for other machines, so that it continues to run.
 const RESERVE: u64 = 24 << 20;
-/// The part of its free memory that a node offers for roots that it does not run.
+/// A node offers its free memory divided by this number for roots that it does not run.
 const OFFERED_PART: u64 = 2;
 
 /// Returns the nodes that keep a root of `bytes` which they do not run, best first. `release` is the image's release.
@@ -105,7 +105,7 @@ impl Join {
             let (size, available) = (reference.size, memory::available()?);
             ensure!(
                 available >= size.saturating_add(RESERVE),
-                "{} MiB of memory is not enough for {} MiB more: other nodes boot these machines",
+                "{} MiB of free memory is too little to store {} MiB: other nodes boot these machines",
                 available >> 20,
                 size.div_ceil(1 << 20)
             );
@@ -118,8 +118,8 @@ impl Join {
         Ok(())
     }
 
-    /// Frees the memory of releases that no machine boots any more, and of roots that others keep. A store on a disk keeps
-    /// all.
+    /// Frees the memory of releases that no machine boots any more, and of roots that other nodes keep. A store on a
+    /// disk keeps everything.
     async fn drop_others(
         &self,
         wanted: &BTreeSet<ObjectId>,
@@ -157,7 +157,7 @@ impl Join {
         Ok(Arc::new(KnownRelease { id, release }))
     }
 
-    /// Tells the other nodes how much memory this one has for roots that it does not run.
+    /// Announces how much memory this node has for roots that it does not run.
     async fn offer_memory(&self) {
         let spare = self.spare_mib().unwrap_or_else(|error| {
             tracing::debug!("no memory is offered: {error:#}");

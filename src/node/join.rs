@@ -28,7 +28,7 @@ use crate::home::RELEASE_HEAD;
 use crate::memory;
 use crate::objects;
 
-/// First pause after a failure, doubled up to the longest.
+/// Initial delay after a failure; it doubles up to the maximum.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 /// Longest pause between attempts.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
@@ -36,13 +36,14 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of the download of an object.
 const OBJECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout until peers have sent the fabric's settings, and what operators say of images.
+/// Timeout for receiving the fabric's settings and the signed heads of images.
 const STATEMENTS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Remedy for a full store.
-const ROOM: &str = "make room: `bootfabric store ls` shows what is kept and why; `image rm`, `store unpin` and `store gc` remove it; \
+const REMEDY_FULL: &str = "make room: `bootfabric store ls` shows what is kept and why; `image rm`, `store unpin` and `store gc` remove it; \
                     `store limit` raises the limit";
 /// Remedy for I/O errors of the store.
-const DISK: &str = "check the disk of the store (`dmesg` shows its errors), or move the store to another one";
+const REMEDY_IO: &str =
+    "check the disk of the store (`dmesg` shows its errors), or move the store to another one";
 /// The role of the root's blob.
 const ROOT: &str = "root";
 /// Pause between two reminders that this machine waits to be admitted.
@@ -50,7 +51,7 @@ const REMIND: Duration = Duration::from_secs(30);
 /// Shortest time between two progress events of one download.
 pub(super) const PROGRESS_PACE: Duration = Duration::from_millis(500);
 
-/// The parts of a node that downloads need. Cheap to clone.
+/// The handles that all tasks of a node share. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Join {
     pub(crate) store: Store,
@@ -59,7 +60,7 @@ pub(crate) struct Join {
     pub(crate) exchange: ExchangeHandle,
     pub(crate) events: Events,
     pub(crate) trust_root: TrustRoot,
-    /// What this node says of itself.
+    /// This node's description, as announced to the swarm.
     pub(crate) me: Arc<tokio::sync::Mutex<MemberInfo>>,
     /// The root, as soon as it begins to arrive.
     pub(crate) arriving: Arc<ArrivingRoot>,
@@ -75,7 +76,12 @@ pub(crate) struct Join {
 
 impl Join {
     /// Downloads the release: boot blobs first, then `booting` starts the boot services, then the root.
-    pub(crate) async fn hold(self, config: NodeConfig, is_successor: bool, booting: mpsc::Sender<()>) {
+    pub(crate) async fn download_release(
+        self,
+        config: NodeConfig,
+        is_successor: bool,
+        booting: mpsc::Sender<()>,
+    ) {
         for blob in self.store.blobs().into_iter().filter(|blob| blob.complete) {
             if let Err(error) = self.exchange.seed(&blob.reference.blob).await {
                 tracing::warn!(%error, blob = %blob.reference.blob, "a blob cannot be served");
@@ -91,8 +97,8 @@ impl Join {
             self.until_done(ROOT, remedy, || self.probe(&release.release.root)).await;
             return std::future::pending().await;
         }
-        let remedy = "is a node that was booted before running on this switch?";
-        let waiting = || in_time("sends the fabric's settings", self.view.wait_settings());
+        let remedy = "is another node of this fabric running on this switch?";
+        let waiting = || in_time("sent the fabric's settings", self.view.wait_settings());
         self.until_done("settings", remedy, waiting).await;
         if config.configures && !is_successor {
             let (generation, configuration) = self.view.wait_configuration().await;
@@ -130,7 +136,7 @@ impl Join {
             self.events.emit(Event::TookOver { fetched });
         }
         if died && drops {
-            // The previous process may have died before it did so.
+            // The previous process may have died before it deleted the blob.
             if let Err(error) = self.drop_root().await {
                 tracing::error!("cannot delete the root's blob: {error:#}");
             }
@@ -149,7 +155,7 @@ impl Join {
     async fn chosen_release(&self) -> Arc<KnownRelease> {
         let remedy = "is a node that has an image running on this switch?";
         let next = || async {
-            let id = in_time("says which image this machine boots", self.view.wait_own_release()).await?;
+            let id = in_time("named an image for this machine", self.view.wait_own_release()).await?;
             self.try_release(id).await
         };
         self.until_done("release", remedy, next).await
@@ -168,7 +174,7 @@ impl Join {
         Ok(self.view.set_release(id, release))
     }
 
-    /// Changes what this node says of itself.
+    /// Updates and announces this node's description.
     pub(super) async fn describe(&self, change: impl FnOnce(&mut MemberInfo)) {
         let mut me = self.me.lock().await;
         change(&mut me);
@@ -179,7 +185,7 @@ impl Join {
 
     /// Waits until the machine has the memory that `release` needs, before anything large is fetched.
     pub(crate) async fn memory(&self, release: &Release, mode: RootMode) {
-        // PID 1 waits for the result, also if the root came with the kernel.
+        // PID 1 waits for the result even if the root came with the kernel.
         let is_here = self.store.blob(&release.root.blob).is_some_and(|blob| blob.is_complete());
         if is_here && self.view.facts().running {
             return;
@@ -291,7 +297,7 @@ impl Join {
         let mut progress = fetch.progress();
         let bytes = tokio::select! {
             done = fetch.wait() => done.map(|_| reference.size)?,
-            some = progress.wait_for(|now| now.bytes > 0) => some.context("the exchange ends")?.bytes,
+            some = progress.wait_for(|now| now.bytes > 0) => some.context("the exchange has stopped")?.bytes,
         };
         self.forget(reference.blob).await?;
         let (role, total) = (ROOT.to_owned(), reference.size);
@@ -326,7 +332,7 @@ impl Join {
         fetched.iter().map(source).collect()
     }
 
-    /// Returns an object from the store, else from the peers; then it is stored.
+    /// Returns an object from the store, or fetches it from peers and stores it.
     pub(super) async fn object(&self, id: ObjectId) -> anyhow::Result<bytes::Bytes> {
         if let Some(bytes) = self.store.object(&id) {
             return Ok(bytes);
@@ -370,8 +376,10 @@ impl Join {
                 error: format!("{error:#}"),
                 remedy: match refused {
                     Some(refused) => refused.remedy(),
-                    None if lacks_room(&error) => ROOM.to_owned(),
-                    None if stored(&error, |error| matches!(error, StoreError::Io { .. })) => DISK.to_owned(),
+                    None if lacks_room(&error) => REMEDY_FULL.to_owned(),
+                    None if has_store_error(&error, |error| matches!(error, StoreError::Io { .. })) => {
+                        REMEDY_IO.to_owned()
+                    }
                     None => remedy.to_owned(),
                 },
             });
@@ -386,7 +394,7 @@ impl Join {
     }
 }
 
-/// Waits for what another node `does`, at most for [`STATEMENTS_TIMEOUT`].
+/// Waits up to [`STATEMENTS_TIMEOUT`] for `done`. `does` completes the error message "no other node …".
 async fn in_time<T>(does: &str, done: impl Future<Output = T>) -> anyhow::Result<T> {
     let done = tokio::time::timeout(STATEMENTS_TIMEOUT, done).await;
     done.with_context(|| format!("no other node {does} within {} s", STATEMENTS_TIMEOUT.as_secs()))
@@ -394,11 +402,11 @@ async fn in_time<T>(does: &str, done: impl Future<Output = T>) -> anyhow::Result
 
 /// Whether a full store is the cause of `error`.
 fn lacks_room(error: &anyhow::Error) -> bool {
-    stored(error, StoreError::is_full)
+    has_store_error(error, StoreError::is_full)
 }
 
-/// Whether an error of the store for which `is` holds is a cause of `error`.
-fn stored(error: &anyhow::Error, is: impl Fn(&StoreError) -> bool) -> bool {
+/// Whether a store error that matches the predicate `is` is among the causes of `error`.
+fn has_store_error(error: &anyhow::Error, is: impl Fn(&StoreError) -> bool) -> bool {
     error.chain().any(|cause| {
         let shared = cause.downcast_ref::<Arc<StoreError>>().map(AsRef::as_ref);
         shared.or(cause.downcast_ref::<StoreError>()).is_some_and(&is)

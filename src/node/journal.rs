@@ -1,7 +1,7 @@
 //! Sends the journal to a log server: RFC 5424 over TCP, with the length before each message (RFC 6587 section 3.4.1).
 //!
-//! The journal is the buffer. After an interruption the server gets the last lines again, because nothing tells whether
-//! it has read them: what could still be in buffers of the network, or was sent a moment ago, counts as not received.
+//! The journal is the buffer. The protocol has no acknowledgements, so after an interruption the last lines are sent
+//! again: all that were sent recently or could still be in network buffers.
 //!
 //! Task: one, which its owner aborts. It never returns.
 
@@ -21,7 +21,7 @@ use tokio::time::Instant;
 /// File in the state directory with the cursor of the last line that the server certainly has.
 const CURSOR: &str = "journal-cursor";
 /// If the second directory exists, the journal survives a reboot. The cursor is in the first one then.
-const LASTING: [&str; 2] = ["/var/lib/bootfabric", "/var/log/journal"];
+const PERSISTENT: [&str; 2] = ["/var/lib/bootfabric", "/var/log/journal"];
 /// Maximum length of a `journalctl` line in bytes, which bounds memory use.
 const MAX_LINE: usize = 1 << 20;
 /// The fields that a message is made of.
@@ -32,19 +32,19 @@ const BUFFER: usize = 16 << 10;
 /// How long the server may take to read what it has received. If it exits before then, the data is lost.
 const READ_WITHIN: Duration = Duration::from_secs(30);
 /// How often the cursor is written.
-const NOTE: Duration = Duration::from_secs(3);
+const CURSOR_INTERVAL: Duration = Duration::from_secs(3);
 /// How long sent bytes may stay without an acknowledgement.
-const UNANSWERED: Duration = Duration::from_secs(20);
+const ACK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Connection timeout.
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum and maximum delay for exponential backoff.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 
 /// Sends the journal to `server` (`HOST:PORT`) from where the last call stopped, else from boot.
 pub(super) async fn send(server: String, state: PathBuf) {
-    let [lasting, journal] = LASTING.map(Path::new);
-    let is_lasting = journal.is_dir() && std::fs::create_dir_all(lasting).is_ok();
-    let state = if is_lasting { lasting.to_owned() } else { state };
+    let [persistent, journal] = PERSISTENT.map(Path::new);
+    let is_persistent = journal.is_dir() && std::fs::create_dir_all(persistent).is_ok();
+    let state = if is_persistent { persistent.to_owned() } else { state };
     let mut pause = PAUSES.0;
     loop {
         let began = Instant::now();
@@ -60,10 +60,11 @@ pub(super) async fn send(server: String, state: PathBuf) {
 }
 
 async fn send_until_error(server: &str, state: &Path) -> anyhow::Result<()> {
-    let stream = tokio::time::timeout(CONNECT, TcpStream::connect(server)).await.context("no answer")??;
+    let stream =
+        tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(server)).await.context("no answer")??;
     set_socket_send_buffer_size(&stream, BUFFER)?;
     // A dead server must be detected before its lines are considered received.
-    set_tcp_user_timeout(&stream, u32::try_from(UNANSWERED.as_millis()).unwrap_or(u32::MAX))?;
+    set_tcp_user_timeout(&stream, u32::try_from(ACK_TIMEOUT.as_millis()).unwrap_or(u32::MAX))?;
     let buffered = socket_send_buffer_size(&stream)?;
     let (mut answers, mut stream) = stream.into_split();
     let file = state.join(CURSOR);
@@ -83,11 +84,11 @@ async fn send_until_error(server: &str, state: &Path) -> anyhow::Result<()> {
     let output = journal.stdout.take().context("no output")?;
     let mut lines = Lines { from: BufReader::new(output), line: Vec::new() };
     let mut sent = Sent::default();
-    let mut timer = tokio::time::interval(NOTE);
+    let mut timer = tokio::time::interval(CURSOR_INTERVAL);
     loop {
         let line = tokio::select! {
             line = lines.next() => line.context("journalctl exited")?,
-            // Log servers send nothing: this is the end of the connection.
+            // Log servers send nothing, so any read result means that the connection has ended.
             end = answers.read_u8() => return Err(end.err().map_or_else(|| anyhow::anyhow!("an answer"), Into::into)),
             _ = timer.tick() => {
                 if let Some(cursor) = sent.received(Instant::now(), buffered as u64) {
@@ -136,7 +137,7 @@ impl<R: AsyncRead + Unpin> Lines<R> {
 /// Lines that the server may not have read yet.
 #[derive(Debug, Default)]
 struct Sent {
-    /// Cursor, number of bytes up to its end, and time of each.
+    /// For each line: its cursor, the stream offset of its end, and when it was sent.
     lines: VecDeque<(String, u64, Instant)>,
     bytes: u64,
 }
@@ -147,7 +148,7 @@ impl Sent {
         self.lines.push_back((cursor, self.bytes, now));
     }
 
-    /// Returns the cursor of the last line that the server has, if that is a new one. `buffered` bytes may be in buffers.
+    /// Returns the cursor of the last line that now counts as received, if any. `buffered` bytes may be in flight.
     fn received(&mut self, now: Instant, buffered: u64) -> Option<String> {
         let limit = self.bytes.saturating_sub(buffered);
         // Old lines are no longer buffered, unless the server hangs, in which case the connection times out.

@@ -32,11 +32,11 @@ const STATE: &str = "machine state";
 /// Maximum string lengths in bytes, which leave room for a failure reason.
 const MAX_NAME: usize = 48;
 const MAX_IMAGE: usize = 40;
-/// Share of a package's failure when another problem follows it, in bytes.
+/// Maximum length of a package's failure in bytes, when another problem follows it.
 const MAX_PACKAGE_PROBLEM: usize = 60;
 /// How long a machine waits to recover its previous state from peers.
-const PAST: Duration = Duration::from_secs(3);
-/// How long changes are collected: machines that are powered on together share signatures.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long changes are batched, so that machines that are powered on together share signatures.
 const COLLECT: Duration = Duration::from_millis(300);
 
 /// The state of a machine.
@@ -56,13 +56,13 @@ pub(crate) struct MachineState {
     pub(crate) failure: String,
     /// Memory that it offers for roots that other machines run.
     pub(crate) spare_mib: u32,
-    /// Generation of the settings that its system has; 0 if none are applied to it.
+    /// Generation of the settings applied to its system; 0 if none.
     pub(crate) configured: u64,
     /// The first thing that could not be configured; empty if there is none.
     pub(crate) config_problem: String,
     /// Whether a change of its configuration waits for a reboot.
     pub(crate) needs_reboot: bool,
-    /// How far it is in a rollout.
+    /// Its progress in a rollout.
     pub(crate) step: Step,
 }
 
@@ -77,7 +77,7 @@ pub(crate) struct KnownState {
 }
 
 impl MachineState {
-    /// Decodes a state. Those of older programs end before the step.
+    /// Decodes a state. Older versions of the program omit the last field, `step`.
     fn read(value: &[u8]) -> Result<Self, codec::CodecError> {
         codec::decode_prefix(STATE, value).or_else(|_| {
             let step = codec::encode(STATE, &Step::default())?;
@@ -214,7 +214,7 @@ pub(super) async fn write(node: Join) {
             if let Some((mac, state)) = &own {
                 let known = known.get(mac);
                 let new = state.after(known.map(|known| &known.state));
-                // Its own record, because the swarm renews it.
+                // Compare only with this node's own record: the swarm renews no other.
                 let old = known.filter(|known| known.author == node.view.node);
                 let new = next(old.map(|known| &known.state), new);
                 records.extend(new.and_then(|state| state.record(*mac, None)));
@@ -236,8 +236,8 @@ pub(super) async fn write(node: Join) {
     }
 }
 
-/// Waits up to [`PAST`] for peers to return the state that this machine wrote before rebooting with the same key. That state
-/// holds its rollout step, and the next state replaces it.
+/// Waits up to [`RECOVERY_TIMEOUT`] for peers to return the state that this machine wrote before rebooting with the
+/// same key. That state contains its rollout step, and the next state replaces it.
 async fn wait_for_earlier_state(node: &Join) {
     // An operator's node takes no part in rollouts.
     if node.view.config().release.is_none() {
@@ -248,7 +248,7 @@ async fn wait_for_earlier_state(node: &Join) {
             tokio::time::sleep(COLLECT).await;
         }
     };
-    let _ = tokio::time::timeout(PAST, known).await;
+    let _ = tokio::time::timeout(RECOVERY_TIMEOUT, known).await;
 }
 
 /// Returns the next state of a machine, if `new` differs from the old one.
@@ -273,7 +273,7 @@ impl MachineState {
     }
 }
 
-/// Returns what this node says about its own machine.
+/// Returns the state of this node's own machine.
 fn own_state(view: &View) -> Option<(Mac, MachineState)> {
     let (config, configured, running, release, swarm, step, note) = {
         let facts = view.facts();

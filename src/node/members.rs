@@ -1,7 +1,7 @@
 //! The node in a private fabric: its own admission, the service for members, and the status of all members.
 //!
 //! Members download blobs over TLS from a listener of their own; the public one stays open for firmware, which can show
-//! no token. A node that starts beside an operator's key signs its own membership.
+//! no token. A node that has an operator's key signs its own membership.
 //!
 //! Task: one writes memberships to the store when they change. Nothing is lost when it is aborted: members exchange
 //! them again.
@@ -122,8 +122,8 @@ impl BootFiles for MemberFiles {
     }
 }
 
-/// Writes the signed heads to the store when they changed.
-pub(super) fn spawn_keeper(node: &Join) -> Arc<Notify> {
+/// Starts a task that writes the signed heads to the store whenever the returned `Notify` is signalled.
+pub(super) fn spawn_head_writer(node: &Join) -> Arc<Notify> {
     let changed = Arc::new(Notify::new());
     let (wake, node) = (Arc::clone(&changed), node.clone());
     tokio::spawn(async move {
@@ -132,7 +132,7 @@ pub(super) fn spawn_keeper(node: &Join) -> Arc<Notify> {
                 () = wake.notified() => {}
                 () = node.swarm.stopped() => return,
             }
-            // So that an older table never replaces a newer one.
+            // The lock keeps an older table of heads from replacing a newer one.
             let _changes = node.view.changing_settings().await;
             let signed: Vec<_> = node.swarm.heads(|heads| heads.signed().cloned().collect());
             let store = node.store.clone();
@@ -145,7 +145,7 @@ pub(super) fn spawn_keeper(node: &Join) -> Arc<Notify> {
     changed
 }
 
-/// Handles an event of the admission.
+/// Handles an admission event.
 pub(super) fn on_event(node: &Join, event: AdmissionEvent) {
     match event {
         AdmissionEvent::Requested(waiting) => {
@@ -159,7 +159,7 @@ pub(super) fn on_event(node: &Join, event: AdmissionEvent) {
         }
         AdmissionEvent::Refused { why, .. } => {
             let refused = NotAdmitted { why, node: node.swarm.node() };
-            // Every member says so, repeatedly.
+            // Every member repeats the refusal; report it once.
             if node.view.set_refused(Some(refused)) {
                 let reason = format!("{refused}; {}", refused.remedy());
                 node.events.emit(Event::NotAdmitted { node: refused.node.to_string(), reason });
@@ -170,7 +170,7 @@ pub(super) fn on_event(node: &Join, event: AdmissionEvent) {
 
 /// The machines that a node of a private fabric sees.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Seen {
+pub(crate) struct MemberPresence {
     /// Members that are online.
     pub(crate) online: Vec<NodeId>,
     /// Machines that wait to be admitted.
@@ -203,8 +203,8 @@ impl From<&Waiting> for WaitingStatus {
 }
 
 /// Returns the machines that the swarm sees.
-pub(super) fn seen(swarm: &SwarmHandle) -> Seen {
-    Seen {
+pub(super) fn seen(swarm: &SwarmHandle) -> MemberPresence {
+    MemberPresence {
         online: swarm.members().iter().map(|member| member.node).collect(),
         waiting: swarm.waiting().iter().map(WaitingStatus::from).collect(),
     }

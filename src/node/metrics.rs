@@ -75,7 +75,7 @@ pub(super) async fn of(view: &View) -> String {
     text
 }
 
-/// Returns all running machines as Prometheus wants them (`http_sd_config`).
+/// Returns all running machines as targets for Prometheus (`http_sd_config`).
 pub(super) async fn targets(view: &View) -> serde_json::Value {
     let port = view.settings().map_or(80, |settings| settings.http_port);
     let machines = view.status().await.machines.into_iter();

@@ -22,7 +22,7 @@ use crate::event::Event;
 /// Handles events until the swarm ends.
 pub(super) async fn run(mut peering: Peering, node: Join) {
     let mut connected = BTreeSet::new();
-    let keeper = members::spawn_keeper(&node);
+    let head_writer = members::spawn_head_writer(&node);
     let address = |peer: NodeId| {
         let member = node.view.members().into_iter().find(|member| member.info.node == peer);
         member.map(|member| member.info.address.to_string()).unwrap_or_default()
@@ -59,7 +59,7 @@ pub(super) async fn run(mut peering: Peering, node: Join) {
             }
             SwarmEvent::Members(members) => set_members(&node, &members).await,
             SwarmEvent::Heads(_) => {
-                keeper.notify_one();
+                head_writer.notify_one();
                 node.view.heads_changed();
                 if node.swarm.is_admitted() {
                     node.view.set_refused(None);
@@ -83,7 +83,7 @@ async fn set_members(node: &Join, members: &[MemberInfo]) {
     }
 }
 
-/// Converts an event into one for programs and people, if it concerns them, and logs it.
+/// Converts a swarm or exchange event into a node event, if there is one for it, and logs it.
 /// `address` returns the address of a peer.
 pub(crate) fn report(event: &PeeringEvent, address: impl Fn(NodeId) -> String) -> Option<Event> {
     match event {

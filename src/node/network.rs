@@ -2,7 +2,7 @@
 //! configuration changes.
 //!
 //! The node has its own connections over this network. If other nodes answered before a change and none does for
-//! [`PATIENCE`] after it, the change is undone and not tried again until the configuration changes.
+//! [`REVERT_TIMEOUT`] after it, the change is undone and not tried again until the configuration changes.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -26,19 +26,19 @@ use crate::network::resolve::resolve;
 use crate::network::{Base, State, Trial, gateway, managers, ports};
 
 /// How long all peers may be unreachable after a change.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REVERT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long one node may take to answer, and the pause before the next attempt.
-const ANSWER: Duration = Duration::from_secs(3);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(500);
 /// How long a newly started node waits to discover peers.
-const MEMBERS: Duration = Duration::from_secs(10);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of nodes to probe.
 const MAX_ASKED: usize = 16;
 
 impl Join {
-    /// Sets the network that `configuration` describes. Returns what cannot be done.
+    /// Applies the network settings of `configuration`. Returns the problems.
     pub(super) async fn set_network(&self, generation: u64, configuration: &Configuration) -> Vec<String> {
-        // Its interfaces would seem to be gone.
+        // A configuration that is not understood has no interfaces, so all would be removed.
         if !configuration.is_understood() {
             return Vec::new();
         }
@@ -69,7 +69,7 @@ impl Join {
             }
         };
         // The node was restarted in the middle of a change.
-        self.judge(&mut state).await?;
+        self.confirm_or_revert(&mut state).await?;
         let cards = ports::all();
         let (next, mistakes) = resolve(&wanted, &state.base, |card| ports::find(&cards, card));
         let mut problems: Vec<String> = mistakes.iter().map(ToString::to_string).collect();
@@ -99,7 +99,7 @@ impl Join {
         }
         state.write(&config.state)?;
         problems.extend(changed?);
-        self.judge(&mut state).await?;
+        self.confirm_or_revert(&mut state).await?;
         if state.refused.is_some() {
             problems.push(undone());
         }
@@ -109,7 +109,7 @@ impl Join {
     }
 
     /// Confirms a pending change, or reverts it if no other node answers.
-    async fn judge(&self, state: &mut State) -> anyhow::Result<()> {
+    async fn confirm_or_revert(&self, state: &mut State) -> anyhow::Result<()> {
         let Some(trial) = state.trial.clone() else { return Ok(()) };
         if !trial.is_set {
             let half = state.clone();
@@ -148,7 +148,7 @@ impl Join {
         Ok(refused?)
     }
 
-    /// Tells the rest of the node which interface has its address.
+    /// Notifies the rest of the node of the interface that now has its address.
     fn announce(&self, state: &State) -> anyhow::Result<()> {
         self.view.update(|facts| state.interface().clone_into(&mut facts.config.interface));
         write_config(&self.view.config())?;
@@ -162,7 +162,7 @@ impl Join {
     /// answers.
     async fn witnesses(&self) -> Vec<SocketAddr> {
         let mut changes = self.view.watch();
-        let _ = timeout(MEMBERS, changes.wait_for(|facts| !facts.members.is_empty())).await;
+        let _ = timeout(DISCOVERY_TIMEOUT, changes.wait_for(|facts| !facts.members.is_empty())).await;
         let states = machine_states::all(&self.swarm).await;
         let is_configured = |member: &MemberInfo| {
             let state = member.mac.and_then(|mac| states.get(&mac)).map(|known| &known.state);
@@ -186,10 +186,10 @@ impl Join {
 }
 
 async fn answers(address: SocketAddr) -> bool {
-    matches!(timeout(ANSWER, TcpStream::connect(address)).await, Ok(Ok(_)))
+    matches!(timeout(ANSWER_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
 }
 
-/// Whether one of the nodes answers within [`PATIENCE`]. True if there are none.
+/// Whether one of the nodes answers within [`REVERT_TIMEOUT`]. True if there are none.
 async fn answer_again(nodes: &[SocketAddr]) -> bool {
     let ask = async {
         loop {
@@ -202,17 +202,17 @@ async fn answer_again(nodes: &[SocketAddr]) -> bool {
             sleep(PAUSE).await;
         }
     };
-    nodes.is_empty() || timeout(PATIENCE, ask).await.is_ok()
+    nodes.is_empty() || timeout(REVERT_TIMEOUT, ask).await.is_ok()
 }
 
 fn undone() -> String {
     format!(
         "network: no other node answered for {} s after the change, so it was undone: correct it, or check the switch",
-        PATIENCE.as_secs()
+        REVERT_TIMEOUT.as_secs()
     )
 }
 
-/// Tells the network managers of the running system which interfaces are ours. Those that do not run need nothing.
+/// Tells the system's network managers which interfaces to leave alone, and reloads those that are running.
 async fn notify_managers(links: &Links) {
     if let Err(error) = managers::write(Path::new("/run"), links) {
         tracing::warn!(%error, "the image's network manager does not know which interfaces to leave alone");
@@ -223,6 +223,6 @@ async fn notify_managers(links: &Links) {
         let [program, arguments @ ..] = words else { continue };
         let mut command = Command::new(program);
         // Most images have one of them.
-        let _ = timeout(ANSWER, command.args(arguments).kill_on_drop(true).output()).await;
+        let _ = timeout(ANSWER_TIMEOUT, command.args(arguments).kill_on_drop(true).output()).await;
     }
 }

@@ -27,7 +27,7 @@ use crate::{carry, kexec, memory};
 const BLOBS_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout of the whole request.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(240);
-/// The longest line that a kernel takes (`COMMAND_LINE_SIZE` of x86, with its end).
+/// Maximum length of the kernel line: `COMMAND_LINE_SIZE` of x86, less the terminating NUL.
 const MAX_LINE: usize = 2047;
 
 /// A release that is ready to boot.
@@ -91,7 +91,7 @@ impl NextBoot {
         let root = self.root.as_ref().map(|root| root.path.as_path());
         let key = self.keeps_key.then(|| state.join(KEY_FILE));
         let initramfs = carry::archive(state, &mut first_stage, root, key.as_deref());
-        let initramfs = initramfs.context("cannot put the root beside the first stage")?;
+        let initramfs = initramfs.context("cannot build the initramfs for kexec")?;
         kexec::load(&kernel, &initramfs, &self.line)
     }
 }

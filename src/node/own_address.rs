@@ -1,8 +1,8 @@
 //! Chooses the address that `bootfabric up` serves from, and configures it on the interface.
 //!
 //! Bare machines reach a node only if they and the node are in one subnet. Where this node gives addresses, that is the
-//! fabric's subnet; next to another DHCP server it is that server's. An address that is missing is added, never one
-//! replaced.
+//! fabric's subnet; next to another DHCP server it is that server's. A missing address is added; existing ones
+//! are never replaced.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -29,8 +29,8 @@ const MAX_TRIES: usize = 16;
 /// An address for the node, and why it was added to the interface; `None` if it was there.
 type Chosen = (Ipv4Net, Option<String>);
 
-/// What the choice depends on.
-pub(crate) struct Situation<'a> {
+/// The inputs for choosing the address.
+pub(crate) struct AddressChooser<'a> {
     pub(crate) config: &'a NodeConfig,
     /// The fabric's subnet, if the settings are known.
     pub(crate) subnet: Option<&'a Subnet>,
@@ -41,7 +41,7 @@ pub(crate) struct Situation<'a> {
     pub(crate) events: &'a Events,
 }
 
-impl Situation<'_> {
+impl AddressChooser<'_> {
     /// Chooses the address, adds it to the interface if it is missing there, and reports both.
     /// Returns the address and whether it was added.
     pub(crate) async fn choose(&self) -> anyhow::Result<(Ipv4Net, bool)> {
@@ -135,7 +135,7 @@ fn configure(
     let added = match known {
         Some(known) if known.prefix_len() <= prefix => return Ok((*known, None)),
         Some(known) => format!("{known} does not reach all of the fabric's subnet"),
-        None => "--address names it".to_owned(),
+        None => "given with --address".to_owned(),
     };
     add(interface, wanted)?;
     Ok((wanted, Some(added)))
@@ -179,7 +179,7 @@ fn add(interface: &Interface, address: Ipv4Net) -> anyhow::Result<()> {
         .with_context(|| format!("cannot add {address} to {}", interface.name))
 }
 
-/// Removes the address that [`Situation::choose`] added. An interface that is gone took it along.
+/// Removes the address that [`AddressChooser::choose`] added. Succeeds if the interface no longer exists.
 pub(crate) fn remove(interface: &str, address: Ipv4Net) -> anyhow::Result<()> {
     let Ok(found) = Interface::find(interface) else { return Ok(()) };
     netlink::remove_address(LinkIndex(found.index), address.into())

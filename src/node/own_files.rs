@@ -20,7 +20,7 @@ use pxe::files::{DiskBody, FileError, ServedFile};
 pub(crate) struct OwnFiles(Arc<OwnedFd>);
 
 impl OwnFiles {
-    /// Opens `directory`. Later, its files are found even if it is renamed or replaced.
+    /// Opens `directory`. Its files stay reachable even if it is later renamed or replaced.
     ///
     /// # Errors
     /// If it is not a directory, or may not be read.

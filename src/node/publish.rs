@@ -1,4 +1,4 @@
-//! Publishing for an operator: the node takes over what a command built and signed, obeys it, and passes it on.
+//! Publishing for an operator: the node stores what a command built and signed, applies it, and passes it on.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::join::Join;
 use crate::publish::{Publication, Published, add_content, keep};
 
 /// How long another operator's head of the same generation may take to arrive.
-const CROSSING: Duration = Duration::from_millis(300);
+const CONFLICT_WINDOW: Duration = Duration::from_millis(300);
 
 impl Join {
     /// Publishes what an operator signed.
@@ -28,7 +28,7 @@ impl Join {
         let added = adding.await??;
         self.swarm.put_heads(&signed).await?;
 
-        // So that an older table never replaces a newer one.
+        // The lock keeps an older table of heads from replacing a newer one.
         let changes = self.view.changing_settings().await;
         let (store, heads) = (self.store.clone(), self.swarm.heads(Heads::clone));
         let config = heads.object(Head::CONFIG);
@@ -49,18 +49,18 @@ impl Join {
         Ok(Published { added, ..kept })
     }
 
-    /// Fails if another operator signed one of these heads at the same moment, and that one counts.
+    /// Fails if another operator signed one of these heads concurrently, and that version won.
     async fn check_outcome(&self, signed: &[Bytes]) -> anyhow::Result<()> {
         if self.swarm.peers().is_empty() {
             return Ok(());
         }
-        tokio::time::sleep(CROSSING).await;
+        tokio::time::sleep(CONFLICT_WINDOW).await;
         for bytes in signed {
             let name = SignedHead::decode(bytes)?.verify(&self.trust_root)?.name;
             let counts = self.swarm.heads(|heads| heads.get(&name).is_some_and(|known| known.bytes == bytes));
             ensure!(
                 counts,
-                "another operator changed `{name}` at the same moment, and that change counts: look at it, then try again"
+                "another operator changed `{name}` at the same time, and that change won: review it, then try again"
             );
         }
         Ok(())

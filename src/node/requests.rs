@@ -18,14 +18,14 @@ use crate::maintain;
 
 impl Node {
     /// Answers a client of the control socket.
-    /// A successor gets its connection back, with what this process is to execute after the handover.
+    /// For a handover, returns the successor's connection and the program that this process executes afterwards.
     pub(super) fn answer(&self, pending: Pending) -> Option<(UnixStream, Option<PathBuf>)> {
         let Pending { request, stream } = pending;
         if let Request::HandOver { then } = request {
             return Some((stream, then));
         }
         // A client that went away needs no answer.
-        tokio::spawn(carry_out(self.join.clone(), request, stream));
+        tokio::spawn(handle_request(self.join.clone(), request, stream));
         None
     }
 
@@ -64,14 +64,14 @@ impl Node {
             }),
         }
         self.join.view.update(|facts| facts.running = true);
-        // No service takes over from this process.
+        // If no service will take over, this process applies the configuration itself.
         if !Path::new(SERVICE).exists() {
             self.changing.push(follow_system(&self.join));
         }
     }
 }
 
-async fn carry_out(join: Join, request: Request, mut stream: UnixStream) -> std::io::Result<()> {
+async fn handle_request(join: Join, request: Request, mut stream: UnixStream) -> std::io::Result<()> {
     let stream = &mut stream;
     match request {
         Request::Status => answer(stream, &join.view.status().await).await,

@@ -75,7 +75,7 @@ impl Join {
             if !self.view.facts().rollouts.is_empty() {
                 self.learn_holds().await;
                 let states = machine_states::all(&self.swarm).await;
-                self.view.set_steps(self.believable(&states));
+                self.view.set_steps(self.trusted_steps(&states));
             }
             let is_held = self.view.facts().rollouts.values().any(|known| known.is_held);
             tokio::select! {
@@ -89,7 +89,7 @@ impl Join {
 
     /// Returns the steps of all machines. Only a machine's own node can report it healthy; otherwise a member could make all
     /// machines go down at once.
-    fn believable(&self, states: &BTreeMap<Mac, KnownState>) -> Steps {
+    fn trusted_steps(&self, states: &BTreeMap<Mac, KnownState>) -> Steps {
         let members = self.swarm.members();
         let macs: BTreeMap<NodeId, Mac> =
             members.iter().filter_map(|member| Some((member.node, member.mac?))).collect();
@@ -107,7 +107,7 @@ impl Join {
         states.iter().map(step).collect()
     }
 
-    /// Fetches the rollouts that operators signed last.
+    /// Fetches the latest signed rollouts.
     async fn learn_rollouts(&self) -> anyhow::Result<()> {
         let signed = self.view.signed_rollouts();
         let (known, mut ignored) = {
@@ -233,7 +233,7 @@ fn why_of(failure: &str) -> String {
 }
 
 impl View {
-    /// Returns the objects of the rollouts that operators signed last, by group.
+    /// Returns the object id of each group's latest signed rollout.
     fn signed_rollouts(&self) -> BTreeMap<String, ObjectId> {
         let facts = self.facts();
         let signed = facts.swarm.as_ref().map(|swarm| {

@@ -1,4 +1,4 @@
-//! A note in the state directory that the node does not keep the root's blob.
+//! A marker file that records that the node does not keep the root's blob.
 
 use std::path::Path;
 
@@ -9,12 +9,12 @@ use crate::home;
 /// File in the state directory with the id of the root's blob, once it was deleted in whole or in part.
 const FILE: &str = "root-given-back";
 
-/// Notes that the root is unpacked, so that what is missing of its `blob` is not fetched again.
+/// Records that the root is unpacked, so that missing chunks of its `blob` are not fetched again.
 pub(super) fn note_dropped(state: &Path, blob: &BlobId) -> anyhow::Result<()> {
     home::replace_file(&state.join(FILE), blob.to_string().as_bytes())
 }
 
-/// Whether a previous process noted so of `blob`.
+/// Whether a previous process recorded this for `blob`.
 pub(super) fn is_dropped(state: &Path, blob: &BlobId) -> bool {
     std::fs::read_to_string(state.join(FILE)).is_ok_and(|text| text == blob.to_string())
 }

@@ -16,9 +16,9 @@ use std::time::Duration;
 use fabric::id::{Hash, ObjectId};
 use pxe::http::{LONGEST_WAIT, NO_PROGRESS};
 
-/// Peers in a script: enough to survive several deaths, few enough for a kernel line of 2048 bytes.
+/// Peers in a script: enough to survive several failures, few enough for a kernel line of 2048 bytes.
 pub(crate) const MAX_SCRIPT_PEERS: usize = 5;
-/// Rounds over all peers. The pauses after them are 0, 1, 2, 4 and 8 s and as much again at most.
+/// Rounds over all peers. The pauses after them are 0, 1, 2, 4 and 8 s, or up to twice as long.
 const ROUNDS: u32 = 5;
 /// The first round in which the client waits at busy peers.
 /// Loaders that know `--timeout` request a new script after it; older ones continue with [`PLAIN_ROUND`].
@@ -27,11 +27,11 @@ const WAITING_ROUND: u32 = 1;
 /// In this round, a peer that dies in the middle of a file stops the machine until somebody resets it.
 const PLAIN_ROUND: u32 = 2;
 
-/// What every kernel line begins with; the image's own arguments follow and count more.
+/// The start of every kernel line. The image's own arguments follow and take precedence.
 ///
-/// `panic`: reboots the machine half a minute after a kernel panic, and so also when its PID 1 dies: long enough to read
-/// the console. `rootfstype`: the kernel unpacks the first stage into a tmpfs otherwise, which holds half of the memory
-/// at most, and goes on without the files that do not fit.
+/// `panic`: reboots the machine 30 s after a kernel panic, which includes the death of PID 1: long enough to read the
+/// console. `rootfstype`: by default the kernel unpacks the first stage into a tmpfs, which is limited to half of the
+/// memory, and skips the files that do not fit.
 const ALWAYS: &str = "panic=30 rootfstype=ramfs";
 
 /// How long the script waits for a byte of the kernel in round 0.
@@ -46,7 +46,7 @@ const LEASED_GATEWAY: &str = "${via}";
 pub(crate) struct Script<'a> {
     /// The release to boot.
     pub release: ObjectId,
-    /// How far the signed heads have come: the machine gives nothing older to others.
+    /// Epoch of the signed heads. The machine boots no others until its own heads have reached it.
     pub epoch: u64,
     /// Name and version, for the operator.
     pub title: String,
@@ -60,7 +60,7 @@ pub(crate) struct Script<'a> {
     pub client: Ipv4Addr,
     /// Length of the subnet prefix.
     pub prefix: u8,
-    /// The router of its network, if the configuration names one. If not, the one in the lease counts.
+    /// The router of its network, if the configuration names one. Otherwise the lease's router is used.
     pub gateway: Option<Ipv4Addr>,
     /// HTTP services to load from, best first; at most [`MAX_SCRIPT_PEERS`] are used.
     pub peers: Vec<SocketAddrV4>,

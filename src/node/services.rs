@@ -38,7 +38,7 @@ pub(crate) struct Sockets {
 }
 
 impl Sockets {
-    /// Sockets of the previous process.
+    /// Creates the set from the sockets of the previous process.
     pub(crate) fn received(ready: Vec<(SocketRole, OwnedFd)>) -> Self {
         Self { ready, kept: Vec::new() }
     }
@@ -146,7 +146,7 @@ pub(crate) struct Http {
 }
 
 impl Http {
-    /// Starts it.
+    /// Starts the service.
     pub(crate) fn start(
         self,
         sockets: &mut Sockets,

@@ -107,7 +107,7 @@ pub struct MachineStatus {
     pub behind: bool,
     /// Memory that it can spare for roots that other machines run, in MiB.
     pub spare_mib: u32,
-    /// Generation of the settings that its system has; 0 if none are applied to it.
+    /// Generation of the settings applied to its system; 0 if none.
     #[serde(default)]
     pub configured: u64,
     /// The first thing that could not be configured; empty if there is none.
@@ -125,7 +125,7 @@ pub struct MachineStatus {
 pub struct BootStatus {
     /// Its hardware address.
     pub mac: String,
-    /// Its class, as DHCP tells it.
+    /// Its DHCP client class.
     pub class: String,
     /// Its address.
     pub address: Option<Ipv4Addr>,
@@ -139,7 +139,7 @@ pub struct BootStatus {
     pub idle_seconds: u64,
 }
 
-/// A release in short.
+/// A summary of a release.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ReleaseStatus {
     /// Object id of the signed release.
@@ -170,7 +170,7 @@ pub struct PeerStatus {
     pub serves_boot: bool,
     /// Verified bytes that came from it.
     pub fetched: u64,
-    /// How its chunks come, while there is a connection: `http`, or `swarm` where its HTTP service cannot be reached.
+    /// Transport of its chunks while it is connected: `http`, or `swarm` if its HTTP service is unreachable.
     #[serde(default)]
     pub route: Option<Route>,
 }
@@ -281,8 +281,7 @@ impl From<&LeaseRecord> for LeaseStatus {
     }
 }
 
-/// Returns the leases to show: addresses that unknown machines use are left out where a machine of the fabric is known
-/// to have them.
+/// Returns the leases to show. Omits a declined address if a known client or node has it.
 fn leases(records: &[LeaseRecord], nodes: &BTreeSet<Ipv4Addr>) -> Vec<LeaseStatus> {
     let is_client = |lease: &&LeaseRecord| matches!(lease.holder, Holder::Client(_));
     let ours: BTreeSet<_> = records.iter().filter(is_client).map(|lease| lease.address).collect();

@@ -29,7 +29,7 @@ use super::not_admitted::NotAdmitted;
 use super::status::{self, Status};
 use crate::configuration::Configuration;
 use crate::release_for::{find_release, release_for, split};
-use crate::rollout::turn::{Turn, Why};
+use crate::rollout::turn::{Turn, WaitReason};
 use crate::rollout::{self, KnownRollout, Mac, Rollout, Step, Steps};
 
 /// A verified release and the id of its signed object.
@@ -52,12 +52,12 @@ pub(crate) struct Member {
 
 /// A machine that is about to boot.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Machine<'a> {
+pub(crate) struct BootingMachine<'a> {
     /// Its name in the configuration.
     pub(crate) name: Option<&'a str>,
     /// Its hardware address.
     pub(crate) mac: Option<Mac>,
-    /// Whether it has just tried the new version of a rollout in vain.
+    /// Whether it has just failed to boot the new version of a rollout.
     pub(crate) fails: bool,
 }
 
@@ -77,7 +77,7 @@ impl RolloutProgress {
     /// Whether it is the turn of machine `number`.
     pub(super) fn turn(&self, rollout: &Rollout, number: usize) -> Turn {
         if self.is_held {
-            return Turn::Wait(Why::Held);
+            return Turn::Wait(WaitReason::Held);
         }
         rollout.turn(number, |other| self.steps.get(other).copied().unwrap_or_default(), self.missing)
     }
@@ -98,19 +98,19 @@ pub(crate) struct Facts {
     pub(super) configured: Option<Configured>,
     /// The first package that could not be installed; empty if there is none.
     pub(super) package_problem: String,
-    /// What operators roll out, by group.
+    /// The rollouts, by group.
     pub(super) rollouts: BTreeMap<String, KnownRollout>,
     /// Objects of rollouts that this program does not understand.
     pub(super) ignored: BTreeSet<ObjectId>,
-    /// How far the machines are in it.
+    /// The rollout step of each machine.
     pub(super) steps: Steps,
-    /// How far this machine is, since when, and why.
+    /// This machine's rollout step, when it began, and its reason.
     pub(super) step: Option<Step>,
     pub(super) step_since: Option<Instant>,
     pub(super) rollout_note: String,
     /// The root that this machine boots next.
     pub(super) staged: Option<BlobId>,
-    /// What could not be done with its network in the first stage.
+    /// Problems with the network configuration in the first stage.
     pub(super) network_problems: Vec<String>,
     pub(super) members: Vec<Member>,
     /// Why a private fabric refuses this node.
@@ -141,7 +141,7 @@ pub(crate) struct View {
     boots: Arc<Boots>,
 }
 
-/// Why a question about images has no answer yet.
+/// Error for queries about images before the settings have arrived.
 const NOT_KNOWN: &str = "the fabric's settings are not known yet: try again";
 /// The architecture of this machine, as images name it.
 const OWN_ARCH: Arch = if cfg!(target_arch = "aarch64") { Arch::Aarch64 } else { Arch::X86_64 };
@@ -150,10 +150,10 @@ impl Facts {
     /// Returns the release that the machine with this hardware address would boot now.
     pub(super) fn next_release(&self, mac: [u8; 6]) -> Option<ObjectId> {
         let name = self.configuration.as_ref()?.name_of(Some(ClientKey::ethernet(mac)), None);
-        self.release_for(Machine { name, mac: Some(mac), fails: false }, OWN_ARCH).ok()
+        self.release_for(BootingMachine { name, mac: Some(mac), fails: false }, OWN_ARCH).ok()
     }
 
-    fn release_for(&self, machine: Machine<'_>, arch: Arch) -> anyhow::Result<ObjectId> {
+    fn release_for(&self, machine: BootingMachine<'_>, arch: Arch) -> anyhow::Result<ObjectId> {
         let (settings, configuration, swarm) = self.statements().context(NOT_KNOWN)?;
         let image = configuration.image_of(machine.name).or(settings.image.as_deref()).unwrap_or_default();
         let rollout = match split(image) {
@@ -186,7 +186,7 @@ impl Facts {
         })
     }
 
-    /// Returns the rollout of `image` that counts for a machine, and its group: the newest one.
+    /// Returns the newest rollout of `image` that applies to a machine, and its group.
     pub(super) fn rollout_for(&self, machine: Option<&str>, image: &str) -> Option<(&String, &KnownRollout)> {
         let groups = self.configuration.as_ref()?.groups_of(machine);
         let is_meant = |(group, known): &(&String, &KnownRollout)| {
@@ -244,7 +244,7 @@ impl Facts {
 
     fn own_release(&self) -> anyhow::Result<ObjectId> {
         let (name, mac) = (self.own_name(), super::mac_bytes(&self.config.mac));
-        self.release_for(Machine { name: name.as_deref(), mac, fails: false }, OWN_ARCH)
+        self.release_for(BootingMachine { name: name.as_deref(), mac, fails: false }, OWN_ARCH)
     }
 
     /// Returns the releases that machines of the fabric boot.
@@ -304,13 +304,13 @@ impl View {
         }
     }
 
-    /// Returns the facts, for a moment: writers wait while they are borrowed. Code that has them must not call other
-    /// methods of the view, which would wait for these writers.
+    /// Borrows the facts. Keep the borrow short, because it blocks writers. Do not call other methods of the view
+    /// meanwhile: they would deadlock with a waiting writer.
     pub(super) fn facts(&self) -> watch::Ref<'_, Facts> {
         self.facts.borrow()
     }
 
-    /// Reports each change of the facts.
+    /// Returns a receiver that is notified whenever the facts change.
     pub(super) fn watch(&self) -> watch::Receiver<Facts> {
         self.facts.subscribe()
     }
@@ -320,7 +320,7 @@ impl View {
         self.facts.send_modify(change);
     }
 
-    /// Waits until `known` finds something.
+    /// Waits until `known` returns a value.
     async fn wait<T>(&self, known: impl Fn(&Facts) -> Option<T>) -> T {
         let mut changes = self.facts.subscribe();
         loop {
@@ -378,7 +378,7 @@ impl View {
         })
     }
 
-    /// Sets how far all machines are in their rollouts.
+    /// Sets the rollout steps of all machines.
     pub(super) fn set_steps(&self, steps: Steps) {
         self.facts.send_if_modified(|facts| {
             let is_new = facts.steps != steps;
@@ -391,7 +391,7 @@ impl View {
     ///
     /// # Errors
     /// If there is none, or not enough is known yet.
-    pub(crate) fn release_for(&self, machine: Machine<'_>, arch: Arch) -> anyhow::Result<ObjectId> {
+    pub(crate) fn release_for(&self, machine: BootingMachine<'_>, arch: Arch) -> anyhow::Result<ObjectId> {
         self.facts().release_for(machine, arch)
     }
 
@@ -405,18 +405,18 @@ impl View {
         swarm.heads(|heads| find_release(heads, image, Some(arch)))
     }
 
-    /// Whether the firmware of a machine asks for a boot script although the machine had the new kernel of a rollout already.
-    pub(super) fn fails_now(&self, mac: Mac) -> bool {
+    /// Whether a machine is back in its firmware after it had loaded the new kernel of a rollout.
+    pub(super) fn failed_new_kernel(&self, mac: Mac) -> bool {
         let state = self.facts().steps.get(&mac).map(|step| step.state).unwrap_or_default();
         state.after_firmware() != state && self.boots.is_firmware(&ClientKey::ethernet(mac).to_string())
     }
 
-    /// Returns how far the signed heads have come.
+    /// Returns the [epoch](Heads::epoch) of the signed heads.
     pub(super) fn epoch(&self) -> u64 {
         self.facts().swarm.as_ref().map_or(0, |swarm| swarm.heads(Heads::epoch))
     }
 
-    /// Whether there are images for other processors than x86.
+    /// Whether there are images for architectures other than x86-64.
     pub(super) fn has_several_archs(&self) -> bool {
         let is_other = |head: &KnownHead| head.head.target.is_some() && !head.head.name.ends_with("/x86_64");
         self.facts()
@@ -459,7 +459,7 @@ impl View {
         self.store.blob(root).is_none_or(|blob| blob.is_complete())
     }
 
-    /// Returns the settings that an operator signed last, as soon as they are new to this node.
+    /// Waits for signed settings that this node has neither applied nor refused, and returns their id.
     pub(super) async fn wait_new_settings(&self) -> ObjectId {
         let signed = |facts: &Facts| facts.swarm.as_ref()?.heads(|heads| heads.object(Head::CONFIG));
         self.wait(|facts| signed(facts).filter(|id| facts.settings_id != Some(*id))).await
@@ -498,8 +498,8 @@ impl View {
         self.wait_new_configuration(None).await
     }
 
-    /// Returns the configuration with its generation, as soon as that is another one than `applied`. After a split two may
-    /// have the same generation.
+    /// Waits for a configuration other than `applied`, and returns it with its generation. After a network partition
+    /// two configurations may have the same generation.
     pub(super) async fn wait_new_configuration(
         &self,
         applied: Option<Arc<Configuration>>,
@@ -517,7 +517,7 @@ impl View {
         self.facts().configuration.clone()
     }
 
-    /// Excludes other changes of the settings while the guard lives.
+    /// Locks the settings against other changes until the guard is dropped.
     pub(crate) async fn changing_settings(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.changing.lock().await
     }
@@ -527,7 +527,7 @@ impl View {
         self.peers.send_replace(count);
     }
 
-    /// Returns how many nodes are connected, as it changes.
+    /// Returns a receiver for the number of connected nodes.
     pub(crate) fn watch_peers(&self) -> watch::Receiver<usize> {
         self.peers.subscribe()
     }
@@ -538,7 +538,7 @@ impl View {
         let _ = self.watch_peers().wait_for(|count| *count > 0).await;
     }
 
-    /// Sets why a private fabric refuses this node; true if that is news.
+    /// Sets why a private fabric refuses this node; true if the value changed.
     pub(crate) fn set_refused(&self, refused: Option<NotAdmitted>) -> bool {
         let is_new = |facts: &mut Facts| std::mem::replace(&mut facts.refused, refused) != refused;
         self.facts.send_if_modified(is_new)
@@ -590,8 +590,8 @@ impl View {
         self.facts().exchange.clone()
     }
 
-    /// HTTP services from which `client` can boot. The order differs from client to client and is the same on all
-    /// nodes: the load is spread, and all scripts name the same alternatives.
+    /// Returns the HTTP services from which `client` can boot. The order differs between clients but is the same on all
+    /// nodes, so the load is spread and all scripts name the same alternatives.
     pub(crate) fn boot_peers(&self, client: Ipv4Addr) -> Vec<SocketAddrV4> {
         let members = self.members();
         let mut ranked: Vec<_> = members

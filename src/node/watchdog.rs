@@ -41,7 +41,7 @@ nix::ioctl_readwrite!(
     i32
 );
 
-/// A watchdog that runs. Dropping it stops it.
+/// A running watchdog. Dropping it stops it.
 struct Watchdog {
     device: File,
     mark: PathBuf,

@@ -12,12 +12,12 @@ use super::{Action, Rollout, State, Step};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Turn {
     Go,
-    Wait(Why),
+    Wait(WaitReason),
 }
 
 /// Why a machine waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Why {
+pub(crate) enum WaitReason {
     Held,
     Finished,
     Skipped,
@@ -31,8 +31,8 @@ pub(crate) enum Why {
     Missing(usize),
 }
 
-/// Continues the word "waits".
-impl std::fmt::Display for Why {
+/// Completes a sentence that starts with "waiting".
+impl std::fmt::Display for WaitReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let machines = |count: &usize| format!("{count} machine{}", if *count == 1 { "" } else { "s" });
         match self {
@@ -40,11 +40,11 @@ impl std::fmt::Display for Why {
             Self::Finished => f.write_str("for nothing: the rollout is finished"),
             Self::Skipped => f.write_str("for its next boot: an operator skipped it"),
             Self::Staging(count) => {
-                write!(f, "until {} more have downloaded the new version", machines(count))
+                write!(f, "for {} to download the new version", machines(count))
             }
             Self::Before(count) => write!(f, "for {} before it", machines(count)),
             Self::Wave => f.write_str("until the machines before it are healthy"),
-            Self::Missing(count) => write!(f, "until {} answer again", machines(count)),
+            Self::Missing(count) => write!(f, "for {} to come back online", machines(count)),
         }
     }
 }
@@ -70,12 +70,12 @@ impl Rollout {
     pub(crate) fn turn(&self, me: usize, step_of: impl Fn(usize) -> Step, missing: usize) -> Turn {
         match self.action {
             Action::Go => {}
-            Action::Hold => return Turn::Wait(Why::Held),
-            Action::Finished => return Turn::Wait(Why::Finished),
+            Action::Hold => return Turn::Wait(WaitReason::Held),
+            Action::Finished => return Turn::Wait(WaitReason::Finished),
         }
-        // The others do not count it.
+        // The other machines do not count a skipped one against `max_down`.
         if self.is_skipped(me) {
-            return Turn::Wait(Why::Skipped);
+            return Turn::Wait(WaitReason::Skipped);
         }
         let max_down = self.max_down.max(1) as usize;
         let place = (step_of(me).round, me);
@@ -91,13 +91,13 @@ impl Rollout {
             }
         }
         if done == 0 && staging >= max_down {
-            Turn::Wait(Why::Staging(staging))
+            Turn::Wait(WaitReason::Staging(staging))
         } else if before >= max_down {
-            Turn::Wait(Why::Before(before))
+            Turn::Wait(WaitReason::Before(before))
         } else if done + before >= self.horizon(settled) {
-            Turn::Wait(Why::Wave)
+            Turn::Wait(WaitReason::Wave)
         } else if missing >= max_down {
-            Turn::Wait(Why::Missing(missing))
+            Turn::Wait(WaitReason::Missing(missing))
         } else {
             Turn::Go
         }

@@ -1,4 +1,4 @@
-//! Reads inodes: the attributes of a file and the place of its content.
+//! Reads inodes: the attributes of a file and the location of its content.
 
 use super::metadata::Cursor;
 use super::{NONE, SquashfsError};
@@ -7,7 +7,7 @@ use super::{NONE, SquashfsError};
 const NOTHING: u32 = u32::MAX;
 /// Longest target of a symbolic link (linux/limits.h, `PATH_MAX`).
 const MAX_TARGET: u32 = 4096;
-/// Most blocks of a file for which memory is reserved at once.
+/// Maximum number of a file's blocks for which memory is preallocated.
 const MAX_RESERVED: usize = 1 << 16;
 
 /// A file of any kind.
@@ -28,7 +28,7 @@ pub(super) struct Inode {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Kind {
     Directory {
-        /// Place of its entries in the table of directories.
+        /// Location of its entries in the directory table.
         block: u32,
         offset: u16,
         /// Length of the entries in bytes.
@@ -42,7 +42,7 @@ pub(super) enum Kind {
     Socket,
 }
 
-/// The place of a file's content.
+/// The location of a file's content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Content {
     pub(super) size: u64,
@@ -50,7 +50,7 @@ pub(super) struct Content {
     pub(super) start: u64,
     /// Stored length of each block, for [`block_length`].
     pub(super) blocks: Vec<u32>,
-    /// Index of the fragment with its end, and the offset there.
+    /// Index of the fragment that contains the file's tail, and the offset in it.
     pub(super) fragment: Option<(u32, u32)>,
 }
 

@@ -55,7 +55,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// A place in a table: the stored offset of its block from the beginning of the table, and the byte in that block.
+/// A position in a table: the stored offset of its block from the beginning of the table, and the byte in that block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Reference {
     pub(super) block: u64,
@@ -87,7 +87,7 @@ impl<'a> Tables<'a> {
         rest.map(Cursor::new).ok_or(SquashfsError::Damaged("place of a table"))
     }
 
-    /// Uncompresses the blocks from `start` to `end`.
+    /// Decompresses the blocks from `start` to `end`.
     pub(super) fn metadata(&self, start: u64, end: u64) -> Result<Metadata, SquashfsError> {
         let mut cursor = self.at(start)?;
         let length = end.checked_sub(start).and_then(|length| usize::try_from(length).ok());

@@ -1,4 +1,4 @@
-//! Reads all names of a squashfs, and all blocks of content in the order of their bytes.
+//! Reads all names of a squashfs, and all blocks of content, sorted by offset.
 
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
@@ -10,18 +10,18 @@ use super::metadata::{Cursor, Metadata, Reference, Tables};
 use super::xattr::{self, Attributes, Xattrs};
 use super::{SquashfsError, Superblock};
 
-/// Most names; a root has ten or hundred thousands.
+/// Maximum number of names; a root has tens or hundreds of thousands.
 const MAX_NAMES: usize = 16 << 20;
 /// Longest path (linux/limits.h, `PATH_MAX`).
 const MAX_PATH: usize = 4096;
-/// How much the length of a directory's entries is too large: it counts `.` and `..`, which are not stored.
+/// Excess in the stored length of a directory's entries: the length counts `.` and `..`, which are not stored.
 const DOTS: u32 = 3;
 /// Bytes of an entry of the table of fragments.
 const FRAGMENT: u64 = 16;
 /// Bytes of a page of memory, the unit for counting content.
 const PAGE: u64 = 4096;
-/// Most memory for the result: a fixed part, and a part for each byte of the tables.
-/// A Debian needs about four bytes for each.
+/// Memory limit for the result: a fixed part, and a part for each byte of the tables. A Debian root needs about four
+/// bytes per table byte.
 const ROOM: usize = 64 << 20;
 const ROOM_PER_BYTE: usize = 32;
 
@@ -32,7 +32,7 @@ pub(crate) struct Tree {
     pub(super) directories: Vec<Entry>,
     /// All other files.
     pub(super) entries: Vec<Entry>,
-    /// Further names of entries.
+    /// Hard links: further names, each with the index of its entry.
     pub(super) links: Vec<(PathBuf, usize)>,
     /// Blocks of content in the order of the squashfs.
     pub(super) pieces: Vec<Piece>,
@@ -70,7 +70,7 @@ pub(super) enum Node {
     Socket,
 }
 
-/// A block of content, which is uncompressed at once.
+/// A block of content, which is decompressed as a unit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Piece {
     /// Its offset in the squashfs.
@@ -112,7 +112,7 @@ impl Tree {
         let mut reader = Reader::new(superblock, &Tables::new(superblock, tables), room)?;
         let top = reader.inode(superblock.root.into())?;
         if !matches!(top.kind, Kind::Directory { .. }) {
-            return Err(SquashfsError::Damaged("its top is not a directory"));
+            return Err(SquashfsError::Damaged("its root is not a directory"));
         }
         reader.add(PathBuf::new(), superblock.root.into(), top)?;
         let mut next = 0;
@@ -152,7 +152,7 @@ struct Reader {
     fragments: Vec<u8>,
     xattrs: Xattrs,
     tree: Tree,
-    /// Place and length of the entries of each directory.
+    /// Location and length of the entries of each directory.
     listings: Vec<(u32, u16, u32)>,
     directories: HashSet<Reference>,
     files: HashMap<Reference, usize>,
@@ -164,7 +164,7 @@ struct Reader {
 
 impl Reader {
     fn new(superblock: &Superblock, tables: &Tables<'_>, room: usize) -> Result<Self, SquashfsError> {
-        // The entries end where the next table begins.
+        // The directory table ends where the next table begins.
         let mut end = tables.at(superblock.id_table)?.u64()?;
         if superblock.fragments > 0 {
             end = end.min(tables.at(superblock.fragment_table)?.u64()?);
@@ -285,7 +285,7 @@ impl Reader {
         Cursor::new(self.ids.get(at..).unwrap_or_default()).u32()
     }
 
-    /// Reads the place of the content of the file `entry`.
+    /// Records the pieces that make up the content of the file `entry`.
     fn content(&mut self, entry: usize, content: &Content) -> Result<Node, SquashfsError> {
         let size = content.size;
         self.tree.bytes = self.tree.bytes.saturating_add(size.next_multiple_of(PAGE));

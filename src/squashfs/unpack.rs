@@ -31,13 +31,13 @@ use super::holes::data_runs;
 use super::tree::{Entry, Node, Part, Piece, Tree};
 use super::{Source, SquashfsError};
 
-/// Bytes of the squashfs in a portion. It waits until all of them have arrived, so small portions begin sooner.
+/// Size of a portion in squashfs bytes. A portion waits for all its bytes, so small ones start sooner.
 const PORTION: u64 = 64 << 10;
-/// Files without content in a portion.
+/// Number of entries in a [`Portion::Empty`].
 const EMPTY: usize = 256;
 /// Queued portions for each thread.
 const AHEAD: usize = 2;
-/// Most threads: more would wait for memory, not for processors.
+/// Maximum number of threads: more would wait for memory, not for processors.
 const MAX_THREADS: usize = 32;
 
 /// Work for one thread.
@@ -61,23 +61,23 @@ pub(crate) fn unpack(
 ) -> anyhow::Result<Duration> {
     for entry in tree.directories.iter().skip(1) {
         let full = to.join(&entry.path);
-        fs::create_dir(&full).map_err(of(&full))?;
+        fs::create_dir(&full).map_err(unpack_error(&full))?;
     }
     let worked = Work::new(tree, source, to, done).run()?;
     for (name, first) in &tree.links {
         let full = to.join(name);
         let first = tree.entries.get(*first).ok_or(SquashfsError::Damaged("a link"))?;
-        fs::hard_link(to.join(&first.path), &full).map_err(of(&full))?;
+        fs::hard_link(to.join(&first.path), &full).map_err(unpack_error(&full))?;
     }
     // Deepest first: later changes in a directory would change its time.
     for entry in tree.directories.iter().rev() {
         let full = to.join(&entry.path);
-        finish(entry, &full).map_err(of(&full))?;
+        finish(entry, &full).map_err(unpack_error(&full))?;
     }
     Ok(worked)
 }
 
-fn of(path: &Path) -> impl Fn(io::Error) -> anyhow::Error {
+fn unpack_error(path: &Path) -> impl Fn(io::Error) -> anyhow::Error {
     move |source| anyhow::Error::new(source).context(format!("cannot unpack {}", path.display()))
 }
 
@@ -202,7 +202,7 @@ struct Open {
 }
 
 impl Drop for Open {
-    /// Writes the pages to the device and drops them. On zram all threads compress then, instead of one at the end.
+    /// Flushes and drops the cached pages, so that on zram all threads compress, instead of one at the end.
     fn drop(&mut self) {
         let number = |number| i64::try_from(number).unwrap_or(0);
         let (from, length) = (number(self.written.start), number(self.written.end - self.written.start));
@@ -235,7 +235,7 @@ impl<'a, S: Source> Worker<'a, S> {
             Portion::Empty(numbers) => {
                 for entry in self.work.tree.entries.get(numbers).unwrap_or_default() {
                     let full = self.work.to.join(&entry.path);
-                    make_empty(entry, &full).map_err(of(&full))?;
+                    make_empty(entry, &full).map_err(unpack_error(&full))?;
                 }
             }
             Portion::Pieces(numbers) => {
@@ -252,7 +252,7 @@ impl<'a, S: Source> Worker<'a, S> {
         Ok(())
     }
 
-    /// Reads and uncompresses a piece.
+    /// Reads and decompresses a piece.
     fn load(&mut self, piece: &Piece, decompressor: &mut Decompressor<'_>) -> io::Result<()> {
         self.stored.resize(piece.length as usize, 0);
         self.work.source.read(&mut self.stored, piece.start)?;
@@ -290,7 +290,7 @@ impl<'a, S: Source> Worker<'a, S> {
             let left = work.left.get(part.entry).map(|left| left.fetch_sub(1, Ordering::AcqRel));
             if left == Some(1) { complete(entry, &open.file, &full) } else { Ok(()) }
         };
-        write().map_err(of(&full))
+        write().map_err(unpack_error(&full))
     }
 }
 

@@ -12,7 +12,7 @@ const ENTRY: u64 = 16;
 const ELSEWHERE: u16 = 0x100;
 /// Longest value (linux/limits.h, `XATTR_SIZE_MAX`).
 const MAX_VALUE: u32 = 65536;
-/// Most attributes of one file: their names fit into `XATTR_LIST_MAX` (linux/limits.h).
+/// Maximum number of attributes of one file: their names fit into `XATTR_LIST_MAX` (linux/limits.h).
 const MAX_COUNT: u32 = 65536 / 2;
 
 /// Names and values.
@@ -21,7 +21,7 @@ pub(super) type Attributes = Vec<(OsString, Vec<u8>)>;
 /// The attributes of all files.
 #[derive(Debug, Default)]
 pub(super) struct Xattrs {
-    /// Place and number of the attributes for each index.
+    /// Location and number of the attributes for each index.
     entries: Vec<(Reference, u32)>,
     pairs: Metadata,
 }
@@ -48,7 +48,7 @@ impl Xattrs {
         Ok(Self { entries, pairs: tables.metadata(start, end)? })
     }
 
-    /// Returns the attributes with the index `number`, which may take `room` bytes of memory.
+    /// Returns the attributes with the index `number`, using at most `room` bytes of memory.
     pub(super) fn of(&self, number: u32, room: usize) -> Result<Attributes, SquashfsError> {
         let entry = self.entries.get(number as usize);
         let &(place, count) = entry.ok_or(SquashfsError::Damaged("missing attributes"))?;

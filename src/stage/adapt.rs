@@ -1,8 +1,8 @@
-//! The phase `adapt`: makes the files of the root that differ between machines, before its init starts.
+//! The phase `adapt`: creates the machine-specific files of the root before its init starts.
 //!
 //! Images carry neither SSH host keys nor a machine id: every machine would have the same, and anybody on the network
 //! could download them. A root that was copied from an installed machine names that machine's disks. Roots in memory get
-//! the command `bootfabric`. A step that fails is a warning, and the machine starts.
+//! the command `bootfabric`. If a step fails, the phase prints a warning and the boot continues.
 
 use std::io::{self, Read};
 use std::os::unix::process::CommandExt;
@@ -57,7 +57,7 @@ const MACHINE_ID: &str = "/etc/machine-id";
 /// The command of the booted system. Some distributions leave `/usr/local/bin` out of the `PATH` of `sudo`.
 const COMMAND: &str = "/usr/bin/bootfabric";
 
-/// Makes the root fit this machine.
+/// Adapts the root to this machine.
 pub(super) fn adapt(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
     let root = RootDir::open(Path::new(SYSROOT))?;
     // On a root that was installed earlier the administrator may have changed these files.
@@ -70,9 +70,9 @@ pub(super) fn adapt(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
         for change in changes {
             boot.console.print(&format!("changed in the root: {change}"));
         }
-        // With this file of a container's root systemd takes the machine for a container, and starts no hardware.
+        // If this file exists, systemd assumes that it runs in a container, and sets up no hardware.
         if root.remove("/.dockerenv").is_ok() {
-            boot.console.print("changed in the root: /.dockerenv is deleted, this machine is no container");
+            boot.console.print("changed in the root: deleted /.dockerenv, this machine is not a container");
         }
     }
     if !boot.is_local() && !boot.root_on_disk() {
@@ -96,8 +96,8 @@ pub(super) fn adapt(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
     Ok(if made.is_empty() { "nothing to make".to_owned() } else { format!("made {}", made.join(" and ")) })
 }
 
-/// Makes the machine id where the image leaves it empty.
-/// It follows from the hardware address, so that it is the same at every start.
+/// Generates the machine id if the image leaves it empty.
+/// The id is derived from the hardware address, so that it is the same at every boot.
 fn machine_id(boot: &Boot, root: &RootDir) -> Result<bool, PhaseError> {
     // A missing file, or `uninitialized` in it, asks systemd for its first-boot setup, which makes the id as well.
     if !root.read(MACHINE_ID).is_ok_and(|id| id.trim().is_empty()) {
@@ -158,8 +158,8 @@ impl Server {
         Ok(names.filter(|name| name.starts_with(self.prefix)).collect())
     }
 
-    /// Copies all host keys. Returns false, and copies nothing, if there are none or one is empty: power went, or the
-    /// disk was full, when it was written.
+    /// Copies all host keys. Returns false, and copies nothing, if there are none or one is empty, which happens
+    /// after a power cut or on a full disk.
     fn copy_keys(&self, from: (&RootDir, &str), to: (&RootDir, &str)) -> io::Result<bool> {
         let names = self.keys_in(from.0, from.1)?;
         let read = |name: &String| {
@@ -206,8 +206,7 @@ impl Server {
     }
 }
 
-/// Returns the types of keys that the configuration of sshd names (`HostKey /etc/ssh/ssh_host_rsa_key`), else the usual
-/// ones.
+/// Returns the key types in sshd's configuration (`HostKey /etc/ssh/ssh_host_rsa_key`), by default [`KEY_TYPES`].
 fn key_types(config: &str) -> Vec<&'static str> {
     let named = config.lines().filter_map(|line| line.trim().strip_prefix("HostKey")).collect::<String>();
     let types = ["ed25519", "ecdsa", "rsa"].into_iter().filter(|kind| named.contains(&format!("_{kind}_")));

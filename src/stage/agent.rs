@@ -35,8 +35,8 @@ const PROGRAM: &str = "/proc/self/exe";
 /// Pauses before the agent is started again.
 const RESTART: Retry = Retry { first: Duration::from_secs(1), most: Duration::from_secs(30) };
 
-/// After an agent has run this long, the pauses are short again.
-const WELL: Duration = Duration::from_secs(60);
+/// Uptime after which the restart backoff is reset.
+const STABLE_UPTIME: Duration = Duration::from_secs(60);
 
 /// Bytes that are read from the agent at a time.
 const READ: usize = 16 << 10;
@@ -75,23 +75,23 @@ struct Running {
 }
 
 impl Agent {
-    /// Whether it runs.
+    /// Whether the agent is running.
     pub(super) fn is_running(&self) -> bool {
         self.running.is_some()
     }
 
-    /// Whether it is time to start it again.
+    /// Whether a restart is due.
     pub(super) fn is_due(&self, now: Duration) -> bool {
         self.due.is_some_and(|due| now >= due)
     }
 
-    /// Releases it: if it dies from now on, it is not started again.
+    /// Stops supervising the agent: it is no longer restarted when it dies.
     pub(super) fn release(&mut self) {
         self.due = None;
         self.released = true;
     }
 
-    /// Starts it.
+    /// Starts the agent.
     pub(super) fn start(&mut self, now: Duration) -> anyhow::Result<()> {
         self.running =
             Some(spawn(now).inspect_err(|_| self.plan_restart(now)).context("cannot start the agent")?);
@@ -99,7 +99,7 @@ impl Agent {
         Ok(())
     }
 
-    /// Waits until it has written something, at most `timeout`.
+    /// Waits up to `timeout` for output from the agent.
     pub(super) fn wait(&self, timeout: Duration) {
         let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);
         // An interrupted wait is only a shorter one.
@@ -109,7 +109,7 @@ impl Agent {
         };
     }
 
-    /// Returns the lines that it has written since the last call.
+    /// Returns the lines that the agent has written since the last call.
     pub(super) fn read(&mut self) -> Vec<String> {
         let mut lines = Vec::new();
         let Some(running) = &mut self.running else { return lines };
@@ -129,7 +129,7 @@ impl Agent {
         lines
     }
 
-    /// Tells it to change its root to `root`. Sent only once, because the path means something else afterwards.
+    /// Tells the agent to change its root to `root`. Sent only once, because the path means something else afterwards.
     pub(super) fn enter(&mut self, root: &str) -> anyhow::Result<()> {
         let running = self.running()?;
         if !running.entering {
@@ -139,32 +139,32 @@ impl Agent {
         Ok(())
     }
 
-    /// Tells it to apply the configuration to the system below `root`.
+    /// Tells the agent to apply the configuration to the system below `root`.
     pub(super) fn configure(&mut self, root: &str) -> anyhow::Result<()> {
         self.running()?.send(&format!("configure {root}"))
     }
 
-    /// Asks it for the size of the arriving root.
+    /// Asks the agent for the size of the arriving root.
     pub(super) fn list_root(&mut self) -> anyhow::Result<()> {
         self.running()?.send("list root")
     }
 
-    /// Tells it to unpack the arriving root into the empty directory `target`.
+    /// Tells the agent to unpack the arriving root into the empty directory `target`.
     pub(super) fn fill(&mut self, target: &str) -> anyhow::Result<()> {
         self.running()?.send(&format!("fill {target}"))
     }
 
-    /// Tells it to delete the root's blob. Safe to repeat.
+    /// Tells the agent to delete the root's blob. Safe to repeat.
     pub(super) fn drop_root(&mut self) -> anyhow::Result<()> {
         self.running()?.send("drop root")
     }
 
-    /// Tells it to keep a share of the root's blob, and to delete the rest once other nodes have it. Safe to repeat.
+    /// Tells the agent to keep a share of the root's blob, and delete the rest once peers have it. Safe to repeat.
     pub(super) fn share_root(&mut self) -> anyhow::Result<()> {
         self.running()?.send("share root")
     }
 
-    /// Kills it. It starts again like any agent that died.
+    /// Kills the agent. It is restarted like any agent that died.
     pub(super) fn kill(&self) {
         if let Some(running) = &self.running {
             // It may have ended already.
@@ -172,7 +172,7 @@ impl Agent {
         }
     }
 
-    /// Tells it to end cleanly. It does not start again by itself.
+    /// Asks the agent to exit (SIGTERM). It is not restarted automatically.
     pub(super) fn end(&mut self) {
         self.due = None;
         if let Some(running) = &self.running {
@@ -182,13 +182,13 @@ impl Agent {
         }
     }
 
-    /// Handles the end of a process. Returns how the agent died, if it was the agent.
+    /// Handles the exit of a child. If the agent died unexpectedly, returns a description.
     pub(super) fn ended(&mut self, exit: &Exit, now: Duration) -> Option<String> {
         let running = self.running.take_if(|running| running.pid == exit.pid)?;
         if std::mem::take(&mut self.ending) {
             return None;
         }
-        if now.saturating_sub(running.since) >= WELL {
+        if now.saturating_sub(running.since) >= STABLE_UPTIME {
             self.deaths = 0;
         }
         if !self.released {

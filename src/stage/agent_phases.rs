@@ -43,7 +43,7 @@ pub(super) fn agent(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
 
 fn config(boot: &Boot) -> Result<NodeConfig, PhaseError> {
     let line = &boot.line;
-    // With a store on a disk the agent finds release and address itself.
+    // With a store on a disk the agent finds the release and an address itself.
     let stored = boot.disks.store;
     if line.release.is_none() && !stored {
         return Err(PhaseError::message("the kernel line names no release").with_remedy(
@@ -87,7 +87,7 @@ pub(super) fn release(boot: &mut Boot, deadline: Duration) -> Result<String, Pha
     until(boot, deadline, |view| view.release.clone())
 }
 
-/// Waits until the agent has compared the memory that the root needs with what there is.
+/// Waits until the agent has compared the memory that the root needs with the available memory.
 pub(super) fn memory(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
     if boot.is_local() || boot.disks.store {
         return Ok("the store is on a disk".to_owned());
@@ -109,7 +109,7 @@ pub(super) fn boot_blobs(boot: &mut Boot, deadline: Duration) -> Result<String, 
     Ok(format!("{:.1} MiB; other machines can boot from this one now", mebibytes(bytes)))
 }
 
-/// Lets the agent make the root what the configuration says. A machine starts also if that fails.
+/// Has the agent apply the configuration to the root. The boot continues even if that fails.
 pub(super) fn configure(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
     boot.view.configured = None;
     let requested = boot.agent.configure(SYSROOT).map_err(PhaseError::from);

@@ -17,7 +17,7 @@ const MAX_ROLES: usize = 16;
 /// The role of the root's blob.
 pub(super) const ROOT: &str = "root";
 
-/// The role of unpacking the root, and the phase of failures at it.
+/// The name under which the agent reports unpacking: as the role in progress events, and as the phase in failures.
 pub(super) const UNPACK: &str = "unpack";
 
 /// A complete and verified blob.
@@ -53,7 +53,7 @@ pub(super) struct Memory {
 
 /// The size of a root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Listed {
+pub(super) struct RootListing {
     /// Bytes of its files, in whole pages.
     pub(super) bytes: u64,
     /// Number of files, directories and other entries.
@@ -73,7 +73,7 @@ pub(super) struct Configured {
 #[derive(Debug, Default)]
 struct Download {
     progress: Progress,
-    /// The most bytes that it has had.
+    /// The highest byte count so far.
     most: u64,
     /// Peers that are sending.
     peers: usize,
@@ -95,7 +95,7 @@ pub(super) struct AgentView {
     /// The root's blob, once it is complete.
     pub(super) root: Option<Blob>,
     /// The size of the arriving root, once it is known.
-    pub(super) listed: Option<Listed>,
+    pub(super) listed: Option<RootListing>,
     /// Whether the agent has unpacked the root.
     pub(super) filled: bool,
     /// Why the agent cannot list, unpack or delete the root.
@@ -104,7 +104,7 @@ pub(super) struct AgentView {
     pub(super) root_dropped: bool,
     /// Whether the agent keeps only a share of the root's blob.
     pub(super) root_shared: bool,
-    /// What could not be configured in the root, once the rest is.
+    /// The result of configuring the root.
     pub(super) configured: Option<Configured>,
     /// Whether the agent has entered the new root.
     pub(super) entered: bool,
@@ -115,7 +115,7 @@ pub(super) struct AgentView {
 }
 
 impl AgentView {
-    /// Takes an event that came at `now`.
+    /// Applies an event that arrived at `now`.
     pub(super) fn take(&mut self, now: Duration, event: &Event) {
         match event {
             Event::ReleaseVerified { release, name, version, generation, root_mode } => {
@@ -136,7 +136,9 @@ impl AgentView {
             Event::Progress { role, bytes, total, peers } => {
                 return self.progress(now, role, *bytes, *total, *peers);
             }
-            Event::RootListed { bytes, files } => self.listed = Some(Listed { bytes: *bytes, files: *files }),
+            Event::RootListed { bytes, files } => {
+                self.listed = Some(RootListing { bytes: *bytes, files: *files });
+            }
             Event::RootFilled { .. } => self.filled = true,
             Event::RootDropped { .. } => self.root_dropped = true,
             Event::RootShared { .. } => self.root_shared = true,
@@ -183,7 +185,7 @@ impl AgentView {
         self.downloads.get(role).map_or(0, |download| download.progress.left())
     }
 
-    /// Whether a part of the download `role` has come.
+    /// Whether any data of the download `role` has arrived.
     pub(super) fn has_begun(&self, role: &str) -> bool {
         self.downloads.get(role).is_some_and(|download| download.most > 0)
     }

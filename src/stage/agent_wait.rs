@@ -7,13 +7,13 @@ use super::boot::Boot;
 use super::phase::{Host, PhaseError};
 
 /// Number of deadlines without progress after which the agent is restarted.
-/// One alone does not count: an agent that waits for a peer may be serving others.
+/// One is not enough: an agent that waits for a peer may be serving others.
 const MAX_STALLS: u32 = 3;
 
 /// How often the agent's events are read.
 const POLL: Duration = Duration::from_millis(200);
 
-/// Waits until `question` has an answer.
+/// Waits until `question` returns `Some`.
 /// Fails if the agent reports a failure, dies, or makes no progress for `deadline`.
 pub(super) fn until<T>(
     boot: &mut Boot,
@@ -28,7 +28,7 @@ pub(super) fn until<T>(
             return Ok(answer);
         }
         if let Some(Failure { phase, error, remedy }) = boot.view.take_failure() {
-            // The agent does several things at once: another one may have failed.
+            // The agent does several things at once, so the failure may belong to another phase.
             let error = if phase == boot.phase() { error } else { format!("{phase}: {error}") };
             return Err(PhaseError::message(error).with_remedy(remedy));
         }
@@ -51,7 +51,7 @@ fn stalled(boot: &mut Boot, deadline: Duration) -> PhaseError {
     if boot.stalls >= MAX_STALLS {
         boot.stalls = 0;
         boot.agent.kill();
-        error.push_str(" again; it is restarted");
+        error.push_str(" again; restarting it");
     }
     PhaseError::message(error)
 }

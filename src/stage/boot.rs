@@ -29,8 +29,8 @@ pub(super) const FROM_DISK: &str = "nothing to do: the root is on a disk";
 /// Longest wait in a turn. The end of a child other than the agent does not interrupt it.
 const TURN: Duration = Duration::from_millis(200);
 
-/// Waits that are shorter are not shown on the console.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// Shorter waits are not shown on the console.
+const SHOW_WAIT_AFTER: Duration = Duration::from_secs(3);
 
 /// One boot.
 pub(super) struct Boot {
@@ -61,7 +61,7 @@ pub(super) struct Boot {
     pub(super) root: Option<MountedRoot>,
     /// The compressed memory that holds the root or its changes.
     pub(super) zram: Option<Zram>,
-    /// When the agent was told to fill the root, while it does.
+    /// When the agent was told to fill the root; `None` unless it is filling it.
     pub(super) filling: Option<Duration>,
     /// What was found on disks, from the phase `disk` on.
     pub(super) disks: Disks,
@@ -116,7 +116,7 @@ impl Boot {
         self.line.disk.root.is_some()
     }
 
-    /// Whether a disk will be installed that is not prepared yet.
+    /// Whether the image will be installed on a disk that is not prepared yet.
     pub(super) fn awaits_disk(&self) -> bool {
         self.line.disk.name.is_some() && !self.disks.store && self.disks.root.is_none()
     }
@@ -204,7 +204,7 @@ impl Boot {
         }
     }
 
-    /// Reports to the node that served the boot script: a failure, its end, and the start of the root's init.
+    /// Reports failures, recoveries and the start of the root's init to the node that served the boot script.
     fn report_to_node(&mut self, phase: &'static str, report: &Report<'_>) {
         // Without a name there is no address yet.
         let Some(node) = self.line.peers.first().filter(|_| !self.name.is_empty()) else { return };
@@ -219,7 +219,7 @@ impl Boot {
 
     /// Shows on the console what the phase waits for, if it has waited for a while.
     pub(super) fn show_waiting(&mut self, phase: &str, waited: Duration, what: &str) {
-        if waited >= PATIENCE {
+        if waited >= SHOW_WAIT_AFTER {
             let text = format!("waiting for {what}, {} s", waited.as_secs());
             self.console.progress(self.started.elapsed(), phase, &text);
         }
@@ -227,7 +227,7 @@ impl Boot {
 
     fn take_line(&mut self, line: &str) {
         let Ok(record) = serde_json::from_str::<Record>(line) else {
-            return self.console.log(&format!("the agent wrote a line that is no event: {line}"));
+            return self.console.log(&format!("the agent wrote a line that is not an event: {line}"));
         };
         // The phase that waits for the agent reports the failure.
         if !matches!(record.event, Event::PhaseFailed { .. }) {

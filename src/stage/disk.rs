@@ -37,16 +37,16 @@ use options::DiskRoot;
 const POLL: Duration = Duration::from_millis(100);
 /// How long the first stage waits for a store that the kernel line names.
 /// If none appears, the machine boots over the network.
-const STORE_PATIENCE: Duration = Duration::from_secs(10);
-/// Where the first stage has the boot loader of disks.
+const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The directory of the initramfs with the boot loader for disks.
 pub(crate) const LOADER: &str = "/usr/lib/bootfabric/disk";
 
-/// Looks for store and root on disks, and checks the disk that will be installed.
+/// Looks for a store and a root on disks, and checks the target disk of an installation.
 pub(super) fn disk(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
     let options = boot.line.disk.clone();
     let mut ids = (None, options.store.clone());
     match (&options.root, &options.name) {
-        (Some(DiskRoot::There(id)), _) => ids.0 = Some(id.clone()),
+        (Some(DiskRoot::Existing(id)), _) => ids.0 = Some(id.clone()),
         (Some(DiskRoot::Install), None) => {
             return Err(PhaseError::message("bootfabric.root=disk needs a disk, and the kernel line names none")
                 .with_remedy("add bootfabric.disk=serial:NUMBER to the kernel line, or name the root's filesystem: bootfabric.root=disk:UUID"));
@@ -70,7 +70,7 @@ pub(super) fn disk(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
     }
     let mut ignored = None;
     let store = match &ids.1 {
-        Some(id) => find(boot, STORE_PATIENCE, |_, ext| ext.uuid == *id),
+        Some(id) => find(boot, STORE_TIMEOUT, |_, ext| ext.uuid == *id),
         None => find(boot, Duration::ZERO, |device, ext| {
             // A USB stick may come from another machine, with that machine's key.
             let found = ext.label == STORE_LABEL;
@@ -99,7 +99,7 @@ pub(super) fn disk(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
 }
 
 /// Returns the installation on the disk `name` if it is of the release that boots.
-/// Otherwise checks that the disk may be installed.
+/// Otherwise checks that the image may be installed on the disk.
 fn find_installation(
     boot: &mut Boot,
     name: &str,
@@ -134,7 +134,7 @@ fn find_installation(
                 boot.show_waiting("disk", began.elapsed(), "the disk");
                 uevents.wait(POLL);
             }
-            Some(DiskError::Holds { .. }) => {
+            Some(DiskError::NotEmpty { .. }) => {
                 return Err(PhaseError::from(error).with_remedy(format!(
                     "if it is the right disk, add bootfabric.disk-wipe=yes to the kernel line to erase it, and name it by serial number or \
                      PCI address: /dev names can mean another disk at the next start. This machine has {}",
@@ -150,7 +150,7 @@ fn find_installation(
 fn adopt_earlier_key(boot: &mut Boot, name: &DiskName) -> Result<(), PhaseError> {
     let (own, directory) = (Path::new(STATE).join(KEY_FILE), Path::new(STATE).join("earlier-store"));
     let Some(id) = disk::earlier_store(name)?.filter(|_| !own.exists()) else { return Ok(()) };
-    let Some(device) = find(boot, STORE_PATIENCE, |_, ext| ext.uuid == id) else { return Ok(()) };
+    let Some(device) = find(boot, STORE_TIMEOUT, |_, ext| ext.uuid == id) else { return Ok(()) };
     mount_ext4(boot, &device, &directory, MsFlags::MS_RDONLY, "")?;
     let copied = fs::copy(directory.join(KEY_FILE), &own);
     umount2(&directory, MntFlags::MNT_DETACH)?;
@@ -185,8 +185,8 @@ fn find(
     }
 }
 
-/// Mounts the store on `device`. It also keeps the node's key, so that the machine stays the same node: a key that is
-/// there already, else the current one, else a new one.
+/// Mounts the store on `device`. The store also keeps the node's key, so that the machine stays the same node.
+/// Uses the store's key if it has one, else the current key, else a new one.
 fn mount_store(boot: &mut Boot, device: &Path) -> Result<(), PhaseError> {
     if !is_mount_point(Path::new(STORE)) {
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC | MsFlags::MS_NOATIME;

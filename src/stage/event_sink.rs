@@ -1,6 +1,6 @@
 //! Writes events to a device, usually a second serial line, for programs that follow the boot.
 //!
-//! A bounded queue stands before the device, so that a slow or stuck device never stops the boot.
+//! Events pass through a bounded queue, so that a slow or stuck device never stops the boot.
 
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Write};
@@ -18,8 +18,8 @@ use crate::event::{Event, Record};
 /// Most bytes in the queue. A boot writes about 20 KiB, most of it progress.
 const MAX_WAITING: usize = 256 << 10;
 
-/// Bytes in the queue from which on progress events are dropped: the next one replaces them, other events come only
-/// once.
+/// Queue size in bytes above which progress events are dropped.
+/// The next progress event supersedes them, whereas other events occur only once.
 const PROGRESS_LEVEL: usize = MAX_WAITING / 2;
 
 /// The event device with its queue.

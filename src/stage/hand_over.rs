@@ -29,7 +29,7 @@ use crate::event::Event;
 /// Mount points that move into the new root, with everything below.
 const MOVED: [&str; 4] = ["/dev", "/proc", "/sys", "/run"];
 
-/// The directory of the initramfs that stays.
+/// The only directory of the initramfs that is not deleted.
 const KEPT: &str = "/kept";
 
 /// How long the event device may take to accept the last events.
@@ -38,7 +38,7 @@ const DRAIN: Duration = Duration::from_secs(2);
 /// How long the console shows the reason before the machine reboots.
 const REBOOT_DELAY: Duration = Duration::from_secs(60);
 
-/// Hands over. Returns only if that cannot begin.
+/// Executes the root's init. Returns only if the preparation fails.
 pub(super) fn hand_over(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
     let init = boot.init()?;
     keep_program().with_context(|| format!("cannot copy this program to {PROGRAM}"))?;
@@ -73,7 +73,7 @@ fn move_agent(boot: &mut Boot, deadline: Duration) -> Result<(), PhaseError> {
     if boot.nic.is_none() {
         return Ok(());
     }
-    // Soon the agent writes to the same device, and must not do so within a line.
+    // Soon the agent writes to the same device, and must not interrupt a line.
     boot.events.drain(DRAIN);
     boot.agent.enter(SYSROOT)?;
     until(boot, deadline, |view| view.entered.then_some(()))?;
@@ -94,7 +94,7 @@ fn keep_program() -> io::Result<()> {
     fs::rename(next, program)
 }
 
-/// Makes a directory of the initramfs, which only has this program, the `directory` of `program`.
+/// Hard-links this program into [`KEPT`], and bind-mounts that on `directory`, the parent of `program`.
 fn link_program(program: &Path, directory: &Path) -> io::Result<()> {
     fs::create_dir_all(KEPT)?;
     let link = Path::new(KEPT).join(program.file_name().unwrap_or_default());
@@ -156,6 +156,6 @@ fn reboot_after_error(boot: &mut Boot, init: &Init, error: &io::Error) -> ! {
     loop {
         boot.idle(REBOOT_DELAY);
         let refused = reboot(RebootMode::RB_AUTOBOOT);
-        boot.console.print(&format!("[fail] the machine does not reboot: {refused:?}"));
+        boot.console.print(&format!("[fail] cannot reboot the machine: {refused:?}"));
     }
 }

@@ -17,7 +17,7 @@ use super::phase::{Host, PhaseError};
 use super::progress::mebibytes;
 use crate::event::Event;
 
-/// How often PID 1 looks whether the hash is done.
+/// How often PID 1 checks whether the hash is done.
 const POLL: Duration = Duration::from_millis(20);
 
 /// Hashes the root and compares the result with the release.
@@ -26,7 +26,7 @@ pub(super) fn hash(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
         return Ok(FROM_DISK.to_owned());
     }
     if !boot.line.hash.unwrap_or(boot.disks.store && boot.disks.target.is_none()) {
-        return Ok("each chunk was verified when it came".to_owned());
+        return Ok("each chunk was verified on arrival".to_owned());
     }
     let mounted = boot.root.as_ref().map(|root| &root.blob);
     let blob = mounted.or(boot.view.root.as_ref());
@@ -36,7 +36,7 @@ pub(super) fn hash(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
     let matches = computed == expected;
     boot.emit(Event::RootHashed { computed: computed.clone(), expected: expected.clone(), matches });
     if matches {
-        Ok(format!("{:.1} MiB, as in the release", mebibytes(total)))
+        Ok(format!("{:.1} MiB, matches the release", mebibytes(total)))
     } else {
         Err(PhaseError::message(format!("the root has the hash {computed} instead of {expected}")))
     }
@@ -60,6 +60,6 @@ fn compute(boot: &mut Boot, id: &str, total: u64) -> anyhow::Result<String> {
         worker.join().unwrap_or_else(|_| Err(io::Error::other("the hashing thread panicked")))
     });
     let hasher = hash.context("cannot read the root")?;
-    ensure!(hasher.count() >= total, "the root ends before its {total} bytes");
+    ensure!(hasher.count() >= total, "the root is truncated: expected {total} bytes");
     Ok(hasher.finalize().to_hex().to_string())
 }

@@ -10,7 +10,7 @@ use anyhow::{Context, bail, ensure};
 use crate::elf;
 use crate::in_root::{RootDir, real_path};
 
-/// Paths of an init, in this order.
+/// Paths that are searched for an init, in order.
 const CANDIDATES: [&str; 4] = ["/sbin/init", "/usr/lib/systemd/systemd", "/lib/systemd/systemd", "/init"];
 
 /// The init of a root.
@@ -49,7 +49,7 @@ fn check(path: &Path, file: File) -> anyhow::Result<()> {
     let Some(theirs) = elf::machine(&head) else {
         ensure!(
             head.starts_with(b"#!"),
-            "{} of the root is no program: neither ELF nor a script",
+            "{} of the root is not a program: neither ELF nor a script",
             path.display()
         );
         return Ok(());
@@ -119,7 +119,7 @@ mod tests {
         let error = find(root.path(), None).unwrap_err().to_string();
         assert!(error.contains("/sbin/init, /usr/lib/systemd/systemd"), "{error}");
         let root = root_with(&[("init", b"MZ", 0o755)]);
-        assert!(find(root.path(), None).unwrap_err().to_string().contains("is no program"));
+        assert!(find(root.path(), None).unwrap_err().to_string().contains("is not a program"));
         let root = root_with(&[("init", &elf(8), 0o755)]);
         assert!(find(root.path(), None).unwrap_err().to_string().contains("is a program for MIPS,"));
     }

@@ -37,7 +37,7 @@ const SWARM_PORT: u16 = 7744;
 pub(super) struct KernelLine {
     /// `bootfabric.release`: the signed release to boot.
     pub(super) release: Option<ObjectId>,
-    /// `bootfabric.epoch`: how far the signed heads had come.
+    /// `bootfabric.epoch`: the number of changes that operators had signed when the machine booted.
     pub(super) epoch: u64,
     /// `bootfabric.address`: address and prefix of this machine.
     pub(super) address: Option<Ipv4Net>,
@@ -120,7 +120,7 @@ pub(super) struct LineError {
 }
 
 impl Parsed {
-    /// Parses a line. The last of several equal keys counts, as in the kernel.
+    /// Parses a line. If a key is repeated, the last value wins, as in the kernel.
     pub(super) fn read(text: &str) -> Self {
         let mut parsed = Self::default();
         for Parameter { key, value } in parameters(text) {

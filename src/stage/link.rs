@@ -19,8 +19,8 @@ const LOOPBACK: LinkIndex = LinkIndex(1);
 /// How often links are checked: the kernel announces devices, but not changes of a link.
 const POLL: Duration = Duration::from_millis(100);
 
-/// How long a machine with its root on a disk waits for a link, over which the agent checks that its address is free.
-const LOCAL_PATIENCE: Duration = Duration::from_secs(3);
+/// How long a machine with its root on a disk waits for a link. The agent needs it to check that its address is free.
+const LOCAL_LINK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Waits for the interface, sets it up and waits for its link.
 pub(super) fn link(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
@@ -28,20 +28,20 @@ pub(super) fn link(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
     let wanted = boot.line.mac;
     let uevents = Uevents::open();
     let began = Instant::now();
-    let mut taken_up: Vec<LinkIndex> = Vec::new();
+    let mut brought_up: Vec<LinkIndex> = Vec::new();
     loop {
         boot.modules()?.load_for_devices();
         let present = nics();
         for nic in candidates(&present, wanted) {
-            if !taken_up.contains(&nic.index) {
+            if !brought_up.contains(&nic.index) {
                 up(nic, true)?;
-                taken_up.push(nic.index);
+                brought_up.push(nic.index);
             }
         }
         if let Some(nic) = choose(&present, wanted) {
             // The others may be connected to networks that this machine must not use.
             for other in
-                present.iter().filter(|other| other.index != nic.index && taken_up.contains(&other.index))
+                present.iter().filter(|other| other.index != nic.index && brought_up.contains(&other.index))
             {
                 up(other, false)?;
             }
@@ -49,7 +49,7 @@ pub(super) fn link(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
             boot.nic = Some(nic.clone());
             return Ok(note);
         }
-        if boot.is_local() && began.elapsed() >= LOCAL_PATIENCE {
+        if boot.is_local() && began.elapsed() >= LOCAL_LINK_TIMEOUT {
             return Ok(without_link(boot, &present));
         }
         if began.elapsed() >= deadline {
@@ -140,7 +140,7 @@ pub(super) fn address(boot: &mut Boot, _: Duration) -> Result<String, PhaseError
         if gateway == address.addr() {
             return Err(anyhow!("bootfabric.gateway is this machine's own address, {gateway}").into());
         }
-        netlink::set_route(nic.index, &Route::default_by(gateway.into())).with_context(context)?;
+        netlink::set_route(nic.index, &Route::default_via(gateway.into())).with_context(context)?;
         note.push_str(&format!(" via {gateway}"));
     }
     let name = set_name(boot, &nic)?;

@@ -73,7 +73,7 @@ fn open_node(path: &Path, pause: &mut impl FnMut(Duration)) -> anyhow::Result<Fi
     loop {
         match File::open(path) {
             Err(_) if waited < NODE_DEADLINE => pause(POLL),
-            opened => return opened.with_context(|| format!("{} does not appear", path.display())),
+            opened => return opened.with_context(|| format!("{} did not appear", path.display())),
         }
         waited += POLL;
     }

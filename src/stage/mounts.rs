@@ -53,7 +53,7 @@ pub(super) fn mounts(boot: &mut Boot, _: Duration) -> Result<String, PhaseError>
         if !is_mount_point(Path::new(target)) {
             mount_on(kind, kind, Path::new(target), *flags, options)?;
         }
-        // As early as possible: errors from here on can be read.
+        // As early as possible: later errors appear on the console.
         if *target == "/dev" {
             console::adopt()?;
         }

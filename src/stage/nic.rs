@@ -23,7 +23,7 @@ pub(super) struct Nic {
 }
 
 /// Lists all physical wired Ethernet interfaces in the kernel's order.
-/// No machine boots over `lo`, tunnels, bridges or radio.
+/// No machine boots over `lo`, tunnels, bridges or Wi-Fi.
 pub(super) fn nics() -> Vec<Nic> {
     let entries = fs::read_dir("/sys/class/net").into_iter().flatten().flatten();
     let mut nics: Vec<Nic> = entries.filter_map(|entry| read(&entry.path())).collect();
@@ -47,8 +47,7 @@ fn read(path: &Path) -> Option<Nic> {
     })
 }
 
-/// Chooses the interface to boot over: the one with the hardware address `wanted`, without it the first, once it has a
-/// link.
+/// Chooses the interface to boot over: the first one that has a link and, if given, the hardware address `wanted`.
 pub(super) fn choose(nics: &[Nic], wanted: Option<Mac>) -> Option<&Nic> {
     candidates(nics, wanted).find(|nic| nic.carrier)
 }

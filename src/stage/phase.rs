@@ -7,7 +7,7 @@
 //!
 //! 1. Write `fn name(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError>` in a file of its own, or
 //!    beside related phases. The text that it returns appears on the console. The function runs again after a failure,
-//!    so it must accept what it has left. Wait only through [`Boot::turn`](super::boot::Boot::turn) or
+//!    so it must be idempotent. Wait only through [`Boot::turn`](super::boot::Boot::turn) or
 //!    [`until`](super::agent_wait::until), so that PID 1 continues its duties.
 //! 2. Add it to [`PHASES`](super::phases::PHASES), where the order is that of the boot, with a deadline and a remedy.
 //! 3. Describe it in the table of `docs/design/first-stage.md`.
@@ -23,7 +23,7 @@ pub(super) struct Phase<C> {
     /// Its name on the console and in events. Never changes: programs read it.
     pub(super) name: &'static str,
     /// Longest time without progress before the phase fails.
-    /// The phase itself must keep it: a system call that hangs is not interrupted.
+    /// The phase itself must enforce it: a system call that hangs is not interrupted.
     pub(super) deadline: Duration,
     /// The pauses between attempts.
     pub(super) retry: Retry,
@@ -50,7 +50,7 @@ impl Retry {
     }
 }
 
-/// Why a phase failed, with a remedy if the error knows a better one than the phase.
+/// Why a phase failed, with an optional remedy that overrides that of the phase.
 #[derive(Debug)]
 pub(super) struct PhaseError {
     cause: anyhow::Error,
@@ -95,7 +95,7 @@ pub(super) enum Report<'a> {
     Started,
     /// The phase is done.
     Done {
-        /// Time since it started, with failed attempts.
+        /// Time since the phase started, including failed attempts.
         took: Duration,
         /// The result.
         note: &'a str,

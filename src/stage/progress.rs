@@ -1,4 +1,4 @@
-//! Formats the progress of a download: share, amount, rate.
+//! Formats the progress of a download: percentage, amount, rate.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
@@ -21,7 +21,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// Adds a sample: bytes done and bytes in all at `now`.
+    /// Adds a sample: the completed and total bytes at `now`.
     pub(super) fn update(&mut self, now: Duration, bytes: u64, total: u64) {
         if self.samples.back().is_some_and(|&(_, last)| bytes < last) {
             // The download started again.

@@ -11,11 +11,11 @@ use nix::unistd::Pid;
 pub(super) struct Exit {
     /// Its process id.
     pub(super) pid: Pid,
-    how: How,
+    termination: Termination,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum How {
+enum Termination {
     Status(i32),
     Signal(Signal),
 }
@@ -23,20 +23,20 @@ enum How {
 impl Exit {
     /// Whether it exited with status 0.
     pub(super) fn is_success(&self) -> bool {
-        self.how == How::Status(0)
+        self.termination == Termination::Status(0)
     }
 
     /// Whether a signal killed it.
     pub(super) fn is_killed(&self) -> bool {
-        matches!(self.how, How::Signal(_))
+        matches!(self.termination, Termination::Signal(_))
     }
 }
 
 impl fmt::Display for Exit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.how {
-            How::Status(status) => write!(f, "exit status {status}"),
-            How::Signal(signal) => write!(f, "killed by {signal}"),
+        match self.termination {
+            Termination::Status(status) => write!(f, "exit status {status}"),
+            Termination::Signal(signal) => write!(f, "killed by {signal}"),
         }
     }
 }
@@ -49,8 +49,12 @@ pub(super) fn reap() -> Vec<Exit> {
     let mut exits = Vec::new();
     while exits.len() < MAX_AT_ONCE {
         match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
-            Ok(WaitStatus::Exited(pid, status)) => exits.push(Exit { pid, how: How::Status(status) }),
-            Ok(WaitStatus::Signaled(pid, signal, _)) => exits.push(Exit { pid, how: How::Signal(signal) }),
+            Ok(WaitStatus::Exited(pid, status)) => {
+                exits.push(Exit { pid, termination: Termination::Status(status) });
+            }
+            Ok(WaitStatus::Signaled(pid, signal, _)) => {
+                exits.push(Exit { pid, termination: Termination::Signal(signal) });
+            }
             Ok(WaitStatus::StillAlive) | Err(_) => break,
             Ok(_) => {}
         }

@@ -1,4 +1,4 @@
-//! Reports failures of the first stage to the node that served the boot script, and that the root's init starts.
+//! Reports failures of the first stage, and the start of the root's init, to the node that served the boot script.
 //!
 //! Sends a small HTTP request, `GET /report/PHASE/ERROR`, on a thread of its own. Nothing waits for the answer: the
 //! console shows every failure as well. Phases before `address` cannot report, because they have no network.
@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use crate::event::REPORT;
 
-/// How long connecting, sending and the answer may take, each.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// Longest error that is sent: enough for a chain of causes, and a request head that every node takes.
-const LONGEST: usize = 400;
+/// Timeout for each of connecting, sending and receiving.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest error that is sent: enough for a chain of causes, and within every node's limit for request heads.
+const MAX_ERROR: usize = 400;
 
 /// Sends each report once, however often a phase is tried.
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ impl Reporter {
 fn target(phase: &str, error: &str) -> String {
     // Nodes refuse names with control characters, backslashes or `..`.
     let text = error.replace(|c: char| c.is_control() || c == '\\', " ").replace("..", ".");
-    let text = text.get(..text.floor_char_boundary(LONGEST)).unwrap_or_default();
+    let text = text.get(..text.floor_char_boundary(MAX_ERROR)).unwrap_or_default();
     let encoded = text.bytes().map(|byte| {
         if byte.is_ascii_alphanumeric() { char::from(byte).to_string() } else { format!("%{byte:02x}") }
     });
@@ -50,11 +50,11 @@ fn target(phase: &str, error: &str) -> String {
 }
 
 fn request(address: SocketAddr, target: &str) -> std::io::Result<()> {
-    let mut stream = TcpStream::connect_timeout(&address, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
     write!(stream, "GET {target} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
-    // The node counts a request as served once its answer is taken.
+    // The node counts a request as served once the client has read the response.
     stream.take(4096).read_to_end(&mut Vec::new()).map(drop)
 }
 

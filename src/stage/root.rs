@@ -56,7 +56,7 @@ pub(super) fn mount(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
     let blob = blob.context("the root is not complete")?;
     let path = Path::new(STORE).join("blobs").join(&blob.id);
     let found = fs::metadata(&path)
-        .with_context(|| format!("the root's blob {} is missing in the store", path.display()))?
+        .with_context(|| format!("the root's blob {} is missing from the store", path.display()))?
         .len();
     if found != blob.bytes {
         return Err(
@@ -105,7 +105,7 @@ pub(super) fn drivers(boot: &mut Boot, _: Duration) -> Result<String, PhaseError
     Ok(format!("for {kind}, while the root arrives"))
 }
 
-/// Waits until the agent has unpacked the root, and gives back what is not kept of the blob for other machines.
+/// Waits until the agent has unpacked the root, and frees the part of the blob that is not kept for seeding.
 pub(super) fn unpack(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
     if boot.is_local() {
         return Ok(FROM_DISK.to_owned());
@@ -118,9 +118,9 @@ pub(super) fn unpack(boot: &mut Boot, deadline: Duration) -> Result<String, Phas
         "unpacked already".to_owned()
     } else {
         let filled = empty_root(boot, deadline).and_then(|_| arriving::wait(boot, deadline));
-        filled.map_err(
-            |error| if kind == RootKind::Disk { error.or_remedy(disk::install::FAILED) } else { error },
-        )?
+        filled.map_err(|error| {
+            if kind == RootKind::Disk { error.or_remedy(disk::install::DISK_FAILURE_REMEDY) } else { error }
+        })?
     };
     let blob_bytes = boot.root()?.blob.bytes;
     let seed = boot.line.root.seed;
@@ -142,7 +142,7 @@ pub(super) fn unpack(boot: &mut Boot, deadline: Duration) -> Result<String, Phas
     Ok(format!("{note}; the compressed image ({:.1} MiB) is {kept}", mebibytes(blob_bytes)))
 }
 
-/// Waits until the agent has deleted the root's blob, or a part of it. If it cannot, it keeps all.
+/// Waits until the agent has deleted the root's blob, or a part of it. If that fails, the whole blob stays.
 fn blob_deleted(
     boot: &mut Boot,
     deadline: Duration,

@@ -1,7 +1,7 @@
 //! Formats the console: one line for each phase, a progress line that is overwritten, and errors in full.
 //!
 //! Pure: takes reports and returns the text to write. Uses plain ASCII and no control character but the carriage
-//! return, because the console may be a serial line into a log or the window of a management card.
+//! return, because the console may be a serial line into a log or the remote console of a BMC.
 
 use std::time::Duration;
 

@@ -16,7 +16,7 @@ const SERVICE: &str = include_str!("bootfabric.service");
 
 /// Writes the units below `run`, the machine's `/run`. Safe to repeat.
 ///
-/// `state` is the agent's directory, where it notes the interfaces that the configuration has made.
+/// `state` is the agent's directory, where it records the interfaces that it created for the configuration.
 pub(super) fn write_units(run: &Path, state: &Path, nic: &Nic) -> io::Result<()> {
     let units = run.join("systemd/system");
     let wants = units.join("multi-user.target.wants");

@@ -15,7 +15,7 @@ use nix::sys::socket::{
 const KERNEL_GROUP: u32 = 1;
 
 /// Most messages that are discarded at a time, so that a flood cannot keep the caller here.
-const DRAINED: usize = 1024;
+const MAX_DRAINED: usize = 1024;
 
 /// A socket that receives the kernel's device messages.
 pub(super) struct Uevents {
@@ -39,7 +39,7 @@ impl Uevents {
         let mut set = [PollFd::new(socket.as_fd(), PollFlags::POLLIN)];
         if poll(&mut set, timeout).is_ok_and(|ready| ready > 0) {
             let mut buffer = [0; 256];
-            for _ in 0..DRAINED {
+            for _ in 0..MAX_DRAINED {
                 // ENOBUFS: messages were lost, so the caller must look again too.
                 match recv(socket.as_raw_fd(), &mut buffer, MsgFlags::MSG_DONTWAIT) {
                     Ok(_) | Err(Errno::ENOBUFS) => {}

@@ -45,7 +45,7 @@ pub enum ValueError {
     /// Not a path.
     #[error("an absolute path without `..` is expected")]
     Path,
-    /// Not a rate, or too low a one.
+    /// Not a rate, or below the minimum.
     #[error("a rate of at least 1mbit is expected, as in 400mbit or 50MB")]
     Rate,
     /// Not a disk.

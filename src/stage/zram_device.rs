@@ -13,11 +13,11 @@ use super::root::options::Compression;
 /// Files that make and remove devices.
 const CONTROL: &str = "/sys/class/zram-control";
 
-/// Compressors in order of preference: the densest first.
+/// Compressors in order of preference: the best ratio first.
 const COMPRESSIONS: [Compression; 3] = [Compression::Zstd, Compression::Lz4, Compression::LzoRle];
 
 /// The driver needs some memory beside the pages.
-/// Its memory limit is larger than the device by one part in this many, so that writers never reach it.
+/// The memory limit exceeds the device size by `size / OVERHEAD`, so that writers never reach it.
 const OVERHEAD: u64 = 16;
 
 /// A zram device. Removed on drop, unless it is mounted.
@@ -39,7 +39,7 @@ impl Zram {
         Ok(device)
     }
 
-    /// Sets the compressor: `wanted`, or the densest that the kernel has.
+    /// Sets the compressor: `wanted`, or the best one that the kernel has.
     fn compress(&mut self, wanted: Option<Compression>) -> anyhow::Result<()> {
         let known = read(&self.file("comp_algorithm"))?;
         let known = names(&known);

@@ -8,7 +8,7 @@ use anyhow::ensure;
 
 use super::super::output::print_line;
 use super::super::target::TargetArgs;
-use super::Known;
+use super::LoadedConfig;
 use crate::configuration::names::expand;
 use crate::node::control::{Request, ask_node};
 use crate::node::status::{MachineStatus, Status};
@@ -37,7 +37,7 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let settings = fabric.settings()?;
-    let known = Known::of(&fabric, &settings)?;
+    let known = LoadedConfig::of(&fabric, &settings)?;
     let mut waiting = Waiting {
         names: expand(&args.names).map_err(anyhow::Error::msg)?,
         seen: known.configuration.by_hardware().map(|(key, _)| key.to_string()).collect(),

@@ -124,7 +124,7 @@ pub(super) fn explained(target: &TargetArgs, all: &[Explained], why: bool) -> an
     Ok(())
 }
 
-/// Writes what the images of all distributions have, so that `system` can be rendered.
+/// Writes the files that images of all distributions have, so that `system` can be rendered.
 pub(super) fn skeleton(root: &Path, system: &System, os: &Os) -> anyhow::Result<()> {
     let group = system.admin_group.as_deref().unwrap_or("wheel");
     let zone = system.timezone.as_deref().unwrap_or("UTC");
@@ -152,7 +152,7 @@ pub(super) fn skeleton(root: &Path, system: &System, os: &Os) -> anyhow::Result<
     if os.is("ubuntu") {
         symlink("../run/systemd/resolve/stub-resolv.conf", root.join("etc/resolv.conf"))?;
     }
-    // Nobody else may see passwords, so they are not printed.
+    // Mode 0600 keeps the passwords out of the output.
     let shadow = root.join("etc/shadow");
     std::fs::write(&shadow, "root:*:19000:0:99999:7:::\n")?;
     std::fs::set_permissions(&shadow, std::fs::Permissions::from_mode(0o600))?;

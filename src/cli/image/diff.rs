@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::super::output::{print_json, print_line};
 use super::TargetArgs;
 use crate::human::human_bytes;
-use crate::image::diff::{ImageDiff, Moves, diff};
+use crate::image::diff::{DownloadSize, ImageDiff, diff};
 use crate::image::versions::{self, Version};
 
 #[derive(Debug, clap::Args)]
@@ -54,13 +54,13 @@ pub(super) fn run(args: &DiffArgs) -> anyhow::Result<()> {
         "BLOB", "SIZE", "CHUNKS", "DOWNLOAD", "CHUNKS", "SHARED"
     ))?;
     for blob in &diff.blobs {
-        row(&blob.role, &blob.moves)?;
+        row(&blob.role, &blob.download)?;
     }
     row("total", &diff.total)
 }
 
-fn row(what: &str, moves: &Moves) -> anyhow::Result<()> {
-    let Moves { difference, moved_bytes, shared_percent, .. } = moves;
+fn row(what: &str, download: &DownloadSize) -> anyhow::Result<()> {
+    let DownloadSize { difference, moved_bytes, shared_percent, .. } = download;
     print_line(&format!(
         "{what:<14} {:>10} {:>8} {:>10} {:>8} {shared_percent:>5.1} %",
         human_bytes(difference.bytes),

@@ -1,7 +1,7 @@
 //! Runs a command in a mounted root, with `/dev`, `/proc`, `/sys`, `/run` and this machine's name servers.
 //!
 //! The command has its own processes, mounts and host name, which end with it or with this program, and uses the
-//! network of this machine. No link of the root leads to files of this machine.
+//! network of this machine. Symlinks in the root cannot reach this machine's files.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;

@@ -47,7 +47,7 @@ pub(crate) fn run(args: &InstallArgs) -> anyhow::Result<()> {
     let (found, release) = versions::find(&fabric, &args.name)?;
     ensure!(found.complete, "{} is incomplete in the store", args.name);
     let image = Image::of(&found.id.to_string(), &release);
-    // Beside the store, where a link to a blob costs nothing.
+    // On the store's filesystem, so that blobs can be linked instead of copied.
     let beside = store.parent().unwrap_or(Path::new("/"));
     let work =
         tempfile::tempdir_in(beside).with_context(|| format!("cannot work in {}", beside.display()))?;
@@ -73,7 +73,7 @@ pub(crate) fn run(args: &InstallArgs) -> anyhow::Result<()> {
     if args.target.place.json {
         return print_json(&done);
     }
-    let what = if done.root.is_some() { "starts from it" } else { "starts from it and runs from memory" };
+    let what = if done.root.is_some() { "boots from it" } else { "boots from it and runs from memory" };
     print_line(&format!("{} on {}: the machine {what}", request.image.title, done.disk.display()))
 }
 
@@ -84,10 +84,11 @@ pub(crate) struct StepArgs {
     step: PathBuf,
 }
 
-/// Does what the first stage says.
+/// Runs an installation step for the first stage.
 pub(crate) fn run_step(args: &StepArgs) -> anyhow::Result<()> {
     let text = std::fs::read(&args.step).with_context(|| format!("cannot read {}", args.step.display()))?;
-    let step: Step = serde_json::from_slice(&text).context("the step is of another version")?;
+    let step: Step =
+        serde_json::from_slice(&text).context("the step was written by an incompatible version")?;
     step.run(&|what| println!("       writing: {what}"))?;
     Ok(())
 }

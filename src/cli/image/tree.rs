@@ -84,7 +84,7 @@ impl Tree {
     }
 }
 
-/// Gives this process mounts of its own.
+/// Moves this process into a private mount namespace.
 fn own_mounts() -> anyhow::Result<()> {
     let context = "cannot create a mount namespace";
     unshare(CloneFlags::CLONE_NEWNS).context(context)?;

@@ -15,7 +15,7 @@ use crate::lab::keeper::request::{Answer, NodeStatus, Request, send};
 
 /// The keeper's socket in the lab's directory.
 pub(super) const SOCKET: &str = "lab.sock";
-/// File with the lab's name there.
+/// File in that directory with the lab's name.
 pub(super) const NAME: &str = "name";
 
 /// A running lab.

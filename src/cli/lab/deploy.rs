@@ -16,13 +16,13 @@ use super::super::output::{print_json, print_line};
 use super::super::{runtime, until_stopped};
 use super::client::{Client, NAME, SOCKET};
 use super::prepare;
-use super::sandbox::{Equipment, STOPPED, Work, search_path};
+use super::sandbox::{Prerequisites, STOPPED, WorkDir, search_path};
 use super::step::{ScriptStep, read_script};
 use crate::lab::graph;
 use crate::lab::keeper::Keeper;
 use crate::lab::keeper::request::{NodeStatus, Request};
 use crate::lab::page::{Lane, page};
-use crate::lab::topology::{OneMachine, TOP, Topology};
+use crate::lab::topology::{MachineInstance, TOP, Topology};
 use crate::memory;
 
 /// The fabric's directory, relative to the lab's.
@@ -98,7 +98,7 @@ pub(super) struct RunArgs {
 /// Checks whether the machines fit into this computer's memory: those that start together, and each by itself.
 fn check_memory(topology: &Topology) -> anyhow::Result<()> {
     let machines = topology.machines();
-    let memory = |machine: &OneMachine<'_>| u64::from(topology.memory_of(machine.text));
+    let memory = |machine: &MachineInstance<'_>| u64::from(topology.memory_of(machine.text));
     let together = machines.iter().filter(|machine| machine.text.on).map(memory).sum::<u64>();
     let largest = machines.iter().map(memory).max().unwrap_or_default();
     let remedy = "use fewer machines, give them less `memory`, or start some later with `on = false` and `lab power on`";
@@ -139,12 +139,12 @@ fn start(file: &Path, keep: Option<&Path>) -> anyhow::Result<Client> {
         Client::find(Some(name)).is_err(),
         "the lab `{name}` is running: `bootfabric lab destroy` stops it"
     );
-    Equipment::in_sandbox()?.require()?;
-    let work = Work::create(&std::env::temp_dir())?;
+    Prerequisites::in_sandbox()?.require()?;
+    let work = WorkDir::create(&std::env::temp_dir())?;
     let file = std::path::absolute(file)?;
     let folder = file.parent().unwrap_or(Path::new("/"));
     // On the filesystem of the fabric, so that its blobs need not be copied.
-    let copy = topology.fabric.as_ref().map(|own| Work::beside(own.get_ref())).transpose()?;
+    let copy = topology.fabric.as_ref().map(|own| WorkDir::beside(own.get_ref())).transpose()?;
     let home = copy.as_ref().unwrap_or(&work).path().join(HOME);
     prepare::fabric(&topology, folder, &home)?;
     std::fs::write(work.path().join(NAME), name)?;
@@ -308,7 +308,7 @@ pub(super) fn draw(file: &Path, mermaid: bool) -> anyhow::Result<()> {
     print_line(&if mermaid { graph::mermaid(&topology) } else { graph::svg(&topology) })
 }
 
-/// Runs `program` in the namespace of a node, and exits with its status.
+/// Runs `command`, which enters the namespace of a node, and exits with its status.
 fn become_program(mut command: Command) -> anyhow::Result<()> {
     let status = command.status().context("cannot run `nsenter` (Debian package util-linux)")?;
     std::process::exit(status.code().unwrap_or(1))

@@ -58,7 +58,7 @@ pub(super) fn build(
 pub(super) fn operate(home: &Path, arguments: &[&str], more: &[String]) -> anyhow::Result<()> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(arguments).args(more).arg("--fabric").arg(home);
-    // A node of the original fabric may be running here, and must not get this.
+    // A node of the original fabric may be running here, and must not receive the lab's changes.
     command.env("BOOTFABRIC_STATE", home.join("no-node"));
     let output = command.output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());

@@ -45,7 +45,7 @@ pub(super) fn search_path() -> OsString {
     path
 }
 
-/// Adds to `command`, which starts `unshare`, what runs this program with `arguments` in such namespaces.
+/// Appends to an `unshare` command the options that run this program with `arguments` in the lab's namespaces.
 fn inside(command: &mut Command, arguments: impl IntoIterator<Item = OsString>) -> anyhow::Result<()> {
     let program = std::env::current_exe().context("cannot find this program's own file")?;
     ensure!(
@@ -60,7 +60,7 @@ fn inside(command: &mut Command, arguments: impl IntoIterator<Item = OsString>) 
 
 /// This computer's support for running a lab.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Equipment {
+pub(super) struct Prerequisites {
     /// Missing prerequisites.
     pub(super) missing: Vec<Missing>,
     /// What it lacks to build images from recipes, which a lab itself does not need.
@@ -70,7 +70,7 @@ pub(super) struct Equipment {
     pub(super) accelerator: String,
 }
 
-impl Equipment {
+impl Prerequisites {
     /// Checks the prerequisites in this process's namespaces.
     pub(super) fn here() -> anyhow::Result<Self> {
         let missing = netlab::check().err().unwrap_or_default();
@@ -84,13 +84,13 @@ impl Equipment {
     pub(super) fn in_sandbox() -> anyhow::Result<Self> {
         let mut command = Command::new("unshare");
         inside(&mut command, ["lab", "check", "--inside"].map(Into::into))?;
-        let known = Remembered::read();
+        let known = AcceleratorCache::read();
         if let Some(accelerator) = &known.accelerator {
             command.env("NETLAB_ACCEL", accelerator);
         }
         let output = command.stdin(Stdio::null()).output();
         let output = output.context("cannot run `unshare` (Debian package util-linux)")?;
-        let Ok(equipment) = serde_json::from_slice::<Self>(&output.stdout) else {
+        let Ok(prerequisites) = serde_json::from_slice::<Self>(&output.stdout) else {
             bail!(
                 "this computer does not let you make namespaces ({}): use sudo, or allow it (Ubuntu: sysctl \
                  kernel.apparmor_restrict_unprivileged_userns=0; Debian: sysctl kernel.unprivileged_userns_clone=1 and \
@@ -98,10 +98,10 @@ impl Equipment {
                 String::from_utf8_lossy(&output.stderr).trim()
             );
         };
-        if equipment.missing.is_empty() {
-            known.keep(&equipment.accelerator);
+        if prerequisites.missing.is_empty() {
+            known.keep(&prerequisites.accelerator);
         }
-        Ok(equipment)
+        Ok(prerequisites)
     }
 
     /// Returns an error that lists what is missing, if something is.
@@ -109,7 +109,7 @@ impl Equipment {
         let missing: Vec<String> = self.missing.iter().map(|missing| format!("\n  {missing}")).collect();
         ensure!(
             missing.is_empty(),
-            "this computer lacks prerequisites for a lab (`tests/setup.sh demo` installs it):{}",
+            "this computer lacks prerequisites for a lab (`tests/setup.sh demo` installs them):{}",
             missing.concat()
         );
         Ok(())
@@ -117,13 +117,13 @@ impl Equipment {
 }
 
 /// Caches the detected accelerator until the next reboot: probing KVM takes ten seconds where it hangs.
-struct Remembered {
+struct AcceleratorCache {
     file: PathBuf,
     boot: String,
     accelerator: Option<String>,
 }
 
-impl Remembered {
+impl AcceleratorCache {
     fn read() -> Self {
         let file = assets_directory().join("accelerator");
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
@@ -137,7 +137,7 @@ impl Remembered {
 
     fn keep(&self, found: &str) {
         if self.accelerator.is_none() {
-            // Without the file the next lab tries it again.
+            // If writing fails, the next lab probes again.
             let _ = self.file.parent().map(std::fs::create_dir_all);
             let _ = std::fs::write(&self.file, format!("{} {found}\n", self.boot.trim()));
         }
@@ -145,14 +145,14 @@ impl Remembered {
 }
 
 /// A directory that is removed once all processes started during its lifetime have exited.
-pub(super) struct Work {
+pub(super) struct WorkDir {
     directory: TempDir,
     _lock: File,
 }
 
-impl Work {
-    /// Makes a directory beside the fabric's directory `home`, on whose filesystem its blobs can be linked; elsewhere if that is
-    /// not allowed.
+impl WorkDir {
+    /// Creates a directory next to the fabric's directory `home`, so that blobs can be linked. Falls back to the
+    /// temporary directory.
     pub(super) fn beside(home: &Path) -> anyhow::Result<Self> {
         let home = home.canonicalize().with_context(|| format!("cannot read {}", home.display()))?;
         Self::create(home.parent().unwrap_or(&home)).or_else(|_| Self::create(&std::env::temp_dir()))
@@ -197,7 +197,7 @@ impl Work {
 
     fn prepare(&self, command: &mut Command) {
         command.env("TMPDIR", self.path());
-        if let Some(accelerator) = Remembered::read().accelerator {
+        if let Some(accelerator) = AcceleratorCache::read().accelerator {
             command.env("NETLAB_ACCEL", accelerator);
         }
     }
@@ -236,7 +236,7 @@ impl Work {
         command.spawn().context("cannot enter the namespaces of the lab")
     }
 
-    /// Leaves the directory to the processes that were started.
+    /// Keeps the directory until the started processes have exited.
     pub(super) fn leave(self) {
         let _ = self.directory.keep();
     }

@@ -11,7 +11,7 @@ use clap::ValueEnum;
 use super::client::Client;
 use crate::lab::keeper::request::{Executed, LinkChange, Measure, Power, Request, Service, State};
 use crate::lab::topology::{TOP, matches};
-use crate::lab::units::{Part, Time};
+use crate::lab::units::{Fraction, Time};
 use crate::limits::Rate;
 
 /// Delay between retries of a command.
@@ -123,16 +123,16 @@ pub(super) struct LinkArgs {
     rate: Option<Rate>,
     /// Frames to drop, such as 1%
     #[arg(long, value_name = "PART")]
-    loss: Option<Part>,
+    loss: Option<Fraction>,
     /// Frames to duplicate
     #[arg(long, value_name = "PART")]
-    duplicate: Option<Part>,
+    duplicate: Option<Fraction>,
     /// Frames to corrupt by flipping a bit
     #[arg(long, value_name = "PART")]
-    corrupt: Option<Part>,
+    corrupt: Option<Fraction>,
     /// Frames to reorder by skipping the delay
     #[arg(long, value_name = "PART")]
-    reorder: Option<Part>,
+    reorder: Option<Fraction>,
     /// Added latency, such as 5ms
     #[arg(long, value_name = "TIME")]
     delay: Option<Time>,
@@ -146,7 +146,7 @@ pub(super) struct LinkArgs {
 
 impl LinkArgs {
     fn change(&self) -> LinkChange {
-        let part = |part: Option<Part>| part.map(|part| part.0);
+        let part = |part: Option<Fraction>| part.map(|part| part.0);
         LinkChange {
             up: (self.up || self.down).then_some(self.up),
             rate: self.rate,
@@ -295,7 +295,7 @@ pub(super) struct ScriptStep {
     pub(super) step: Step,
 }
 
-/// Reads a script for a lab that has these switches and nodes, with their kinds. All errors are found before anything runs.
+/// Reads a script and reports all its errors. `known` maps the lab's switches and nodes to their kinds.
 pub(super) fn read_script(path: &Path, known: &BTreeMap<String, String>) -> anyhow::Result<Vec<ScriptStep>> {
     let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     let (steps, mistakes) = parse_script(&text, Some(known));

@@ -17,7 +17,7 @@ use super::super::output::{print_json, print_line};
 use super::client::{NAME, SOCKET};
 use super::deploy::require_memory;
 use super::prepare;
-use super::sandbox::{Equipment, Work};
+use super::sandbox::{Prerequisites, WorkDir};
 use crate::home::Home;
 use crate::image::versions;
 use crate::lab::boot_watch::Failure;
@@ -30,12 +30,12 @@ use crate::publish::Fabric;
 
 /// The fabric's directory in the working directory.
 const HOME: &str = "fabric";
-/// The topology file there.
+/// The topology file in the working directory.
 const TOPOLOGY: &str = "lab.toml";
-/// Reports there.
+/// The reports in the working directory.
 const JUNIT: &str = "junit.xml";
 const REPORT: &str = "report.html";
-/// Lab commands run non-interactively.
+/// The option that skips confirmation: lab commands run non-interactively.
 const YES: &str = "--yes";
 /// Name of an image that is built for the lab.
 const IMAGE: &str = "try";
@@ -142,9 +142,9 @@ fn report_error(args: &Args, why: &str) -> anyhow::Result<()> {
 
 /// Builds or copies the image, and boots the machines. Returns the exit status.
 fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
-    let equipment = Equipment::in_sandbox()?;
-    equipment.require()?;
-    let time = match (equipment.accelerator.as_str(), args.from.is_some()) {
+    let prerequisites = Prerequisites::in_sandbox()?;
+    prerequisites.require()?;
+    let time = match (prerequisites.accelerator.as_str(), args.from.is_some()) {
         ("kvm", _) => "about a minute",
         (_, false) => "about two minutes, without KVM",
         (_, true) => "about four minutes, without KVM",
@@ -155,7 +155,7 @@ fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
         "Two"
     };
     eprintln!("{build} machines boot, in {time}");
-    let work = Work::create(&std::env::temp_dir())?;
+    let work = WorkDir::create(&std::env::temp_dir())?;
     // On the filesystem of the fabric, so that its blobs need not be copied.
     let (copy, home) = if is_source(&args.image) {
         let home = work.path().join(HOME);
@@ -216,12 +216,12 @@ fn is_source(image: &str) -> bool {
 }
 
 /// Copies the operator's fabric, which must have the image.
-fn copy_fabric(args: &Args) -> anyhow::Result<Work> {
+fn copy_fabric(args: &Args) -> anyhow::Result<WorkDir> {
     ensure!(args.build.is_empty(), "{} is built already: leave out the options after --", args.image);
     let fabric = Home::at(args.fabric.as_deref())?;
     let store = Store::open_reader(&fabric.store_path(), StoreOptions::default())?;
     versions::find(&Fabric::of(store, fabric.trust_root()?)?, &args.image)?;
-    let copy = Work::beside(fabric.path())?;
+    let copy = WorkDir::beside(fabric.path())?;
     fabric.copy_to(&copy.path().join(HOME))?;
     Ok(copy)
 }
@@ -250,7 +250,7 @@ fn rehearse(args: &Args, work: &Path) -> anyhow::Result<()> {
         let line = shlex::try_join(words).context("a command must not contain NUL")?;
         verdict.push_str(&format!("\nTo repeat this on your cluster: bootfabric {line}"));
     }
-    // The other namespace may have other directories.
+    // The outer command copies the reports: their final paths may not exist in this namespace.
     std::fs::write(work.join(JUNIT), junit(&args.image, &attempts))?;
     std::fs::write(work.join(REPORT), page(&args.image, works, &verdict, &keeper.lanes()))?;
     if args.json {

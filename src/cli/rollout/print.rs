@@ -12,11 +12,11 @@ use crate::rollout::{Action, Rollout, State};
 /// Exit statuses of `rollout status`.
 pub(super) const FINISHED: i32 = 0;
 pub(super) const RUNNING: i32 = 1;
-const NEEDS_SOMEBODY: i32 = 2;
+const NEEDS_ATTENTION: i32 = 2;
 /// Maximum number of waiting machines to list.
 const MAX_WAITING: usize = 3;
 /// Maximum time that a machine needs to boot, in seconds.
-const START: u64 = 600;
+const MAX_BOOT_SECONDS: u64 = 600;
 /// Width of the progress bar.
 const BAR: usize = 20;
 
@@ -25,15 +25,15 @@ fn name(machine: &RolloutMachine) -> &str {
 }
 
 /// Whether the rollout still waits for a machine.
-fn is_left(machine: &RolloutMachine) -> bool {
+fn is_pending(machine: &RolloutMachine) -> bool {
     !machine.skipped && !machine.state.is_done() && machine.state != State::Unable
 }
 
 /// Whether a machine is stuck and needs an operator.
 fn is_stuck(rollout: &Rollout, machine: &RolloutMachine) -> bool {
     // It may drain first, and then prove that it is healthy.
-    let longest = 2 * u64::from(rollout.patience) + START;
-    is_left(machine)
+    let longest = 2 * u64::from(rollout.patience) + MAX_BOOT_SECONDS;
+    is_pending(machine)
         && match machine.state {
             State::Returned => true,
             state if state.is_down() => machine.seconds > longest,
@@ -54,10 +54,10 @@ pub(super) fn outcome(rollouts: &[RolloutStatus]) -> i32 {
         stuck >= known.rollout.max_down as usize || known.rollout.action == Action::Hold
     };
     let mut machines = open.clone().flat_map(|known| &known.machines);
-    match machines.clone().any(is_left) {
-        false if machines.any(is_unable) => NEEDS_SOMEBODY,
+    match machines.clone().any(is_pending) {
+        false if machines.any(is_unable) => NEEDS_ATTENTION,
         false => FINISHED,
-        true if open.clone().any(is_blocked) => NEEDS_SOMEBODY,
+        true if open.clone().any(is_blocked) => NEEDS_ATTENTION,
         true => RUNNING,
     }
 }
@@ -84,7 +84,7 @@ pub(super) fn status(rollouts: &[RolloutStatus]) -> String {
         if rollout.action == Action::Finished {
             continue;
         }
-        if !machines.iter().any(|machine| is_left(machine) || is_unable(machine)) {
+        if !machines.iter().any(|machine| is_pending(machine) || is_unable(machine)) {
             let _ = writeln!(text, "  `bootfabric rollout finish` retires {image} {from}");
         }
         let mut waiting = 0;
@@ -142,7 +142,7 @@ pub(super) fn log(target: &TargetArgs, rollouts: &[RolloutStatus]) -> anyhow::Re
     Ok(())
 }
 
-/// Prints what will happen.
+/// Prints the plan of a rollout; with `order`, also lists its machines.
 pub(super) fn plan(
     group: &str,
     rollout: &Rollout,
@@ -206,14 +206,14 @@ mod tests {
         }
         assert_eq!(outcome(std::slice::from_ref(&known)), RUNNING, "one place is left");
         known.rollout.max_down = 1;
-        assert_eq!(outcome(std::slice::from_ref(&known)), NEEDS_SOMEBODY);
+        assert_eq!(outcome(std::slice::from_ref(&known)), NEEDS_ATTENTION);
         known.machines.iter_mut().for_each(|machine| machine.state = State::Healthy);
         assert_eq!(outcome(std::slice::from_ref(&known)), FINISHED);
         assert!(
             status(std::slice::from_ref(&known)).contains("`bootfabric rollout finish` retires debian 6")
         );
         known.machines[0].state = State::Unable;
-        assert_eq!(outcome(std::slice::from_ref(&known)), NEEDS_SOMEBODY);
+        assert_eq!(outcome(std::slice::from_ref(&known)), NEEDS_ATTENTION);
         assert!(!status(&[known]).contains("rollout finish"));
     }
 }

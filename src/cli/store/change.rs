@@ -16,7 +16,7 @@ pub(super) fn collect(place: &FabricArgs, node: &NodeArgs, dry_run: bool) -> any
     } else {
         match change(place, node, Change::Collect)? {
             Done::Collected(report) => report,
-            other => bail!("the node answered something else: {other:?}"),
+            other => bail!("unexpected answer from the node: {other:?}"),
         }
     };
     if place.json { print_json(&report) } else { show(&report, dry_run) }
@@ -65,7 +65,7 @@ pub(super) fn limit(args: &LimitArgs) -> anyhow::Result<()> {
     print_line(&format!("{words}, {} in use", human_bytes(used)))?;
     if limit.is_some_and(|limit| limit < used) {
         eprintln!(
-            "The store holds more than that: nothing new is taken until `bootfabric store gc` or `image rm` makes room."
+            "The store exceeds this limit: it accepts nothing new until `bootfabric store gc` or `image rm` makes room."
         );
     }
     Ok(())

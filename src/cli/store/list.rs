@@ -14,7 +14,7 @@ use crate::human::human_bytes;
 #[derive(Debug, Serialize)]
 struct Listing {
     path: PathBuf,
-    /// The most bytes that it may hold.
+    /// Its size limit in bytes.
     limit: Option<u64>,
     /// Bytes that count against the limit.
     used: u64,

@@ -9,7 +9,7 @@ use super::FabricArgs;
 use crate::image::versions;
 use crate::publish::Fabric;
 
-/// Fewest digits that are taken for the start of a hash.
+/// Minimum length of a hash prefix.
 const MIN_DIGITS: usize = 6;
 /// Digits of a hash in the name of its pin.
 const NAME_DIGITS: usize = 16;

@@ -16,7 +16,7 @@ fn has_password(user: &User) -> bool {
 }
 
 impl Planner<'_> {
-    /// Users and groups, their home directories and keys.
+    /// Plans users and groups, with their home directories and keys.
     pub(super) fn accounts(&mut self) {
         const PASSWD: &str = "/etc/passwd";
         const GROUP: &str = "/etc/group";
@@ -36,7 +36,7 @@ impl Planner<'_> {
             now: [&passwd.0, &group.0, passwords],
         };
         let nothing = Changed::default();
-        let earlier = |path: &str| self.memory.lines.get(path).unwrap_or(&nothing);
+        let earlier = |path: &str| self.backup.lines.get(path).unwrap_or(&nothing);
         let mut problems = Vec::new();
         let has_shell = self.exists(SHELL);
         let earlier = (earlier(PASSWD), earlier(GROUP));
@@ -104,7 +104,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Returns a user's home directory, and what belongs to the user.
+    /// Returns a user's home directory, and the default owner and mode of the user's files.
     fn home_of_user(&self, name: &str) -> Option<(String, Owner)> {
         let line = self.passwd.lines().find(|line| accounts::key(line) == Some(name))?;
         let fields: Vec<&str> = line.split(':').collect();
@@ -114,7 +114,7 @@ impl Planner<'_> {
         Some((home, owner)).filter(|(home, _)| !home.is_empty())
     }
 
-    /// Whether something is mounted at `path` or above it, here or in the booted system: it has its own files.
+    /// Whether the configuration or the image's fstab mounts something at or above `path`, which hides files there.
     fn is_mounted_later(&self, path: &str) -> bool {
         let table = self.root.root.read(FSTAB).unwrap_or_default();
         let of_image = table.lines().filter_map(mount_point).filter(|point| *point != "/");
@@ -122,7 +122,8 @@ impl Planner<'_> {
         points.into_iter().any(|point| is_below(path, point))
     }
 
-    /// Public keys that may log in. They are where users cannot change them, and where no mounted home directory hides them.
+    /// Plans the authorized ssh keys: if possible outside of home directories, where users cannot change them and no
+    /// mount hides them.
     fn keys(&mut self) {
         const DIRECTORY: &str = "/etc/ssh/authorized_keys.d";
         let config = match self.system.files.get("/etc/ssh/sshd_config") {
@@ -170,7 +171,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Returns the home directory that contains `path`, unless root owns it: its owner could redirect `path` with a symlink.
+    /// Returns the home directory that contains `path`, unless root owns it. Other owners could redirect `path` with a
+    /// symlink.
     pub(super) fn home_above(&self, path: &str) -> Option<(String, Owner)> {
         let names = self.passwd.lines().filter_map(accounts::key);
         let homes = names.filter_map(|name| self.home_of_user(name));

@@ -8,7 +8,7 @@ use crate::little_endian::u16_at;
 const BOOT_FLAG: (usize, [u8; 2]) = (0x1fe, [0x55, 0xaa]);
 /// Offset of `header` and its value.
 const HEADER: (usize, &[u8]) = (0x202, b"HdrS");
-/// Offset of `kernel_version`: where the version's text is, less 0x200.
+/// Offset of `kernel_version`: the offset of the version string, minus 0x200.
 const KERNEL_VERSION: usize = 0x20e;
 /// Offset of `xloadflags`; bit 0: has the 64-bit entry point.
 const LOAD_FLAGS: usize = 0x236;
@@ -36,7 +36,7 @@ fn version_text(bytes: &[u8]) -> Option<String> {
     let at = u16_at(bytes, KERNEL_VERSION).filter(|&at| at != 0)?;
     let text = bytes.get(usize::from(at) + 0x200..)?;
     let text: Vec<u8> = text.iter().copied().take(MAX_VERSION).take_while(u8::is_ascii_graphic).collect();
-    // It names a directory.
+    // The version becomes a directory name.
     String::from_utf8(text)
         .ok()
         .filter(|text| text.starts_with(|c: char| c.is_ascii_digit()) && !text.contains('/'))

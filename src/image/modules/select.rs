@@ -73,14 +73,14 @@ impl Choice<'_> {
                     continue;
                 }
                 match group.need {
-                    Need::Must => bail!(
-                        "kernel {} has no `{member}`, which mounting the root needs: use a distribution's kernel package",
+                    Need::Required => bail!(
+                        "kernel {} has no `{member}`, which is needed to mount the root: use a distribution's kernel package",
                         self.kernel
                     ),
-                    Need::May => {
+                    Need::Expected => {
                         self.selection.absent.push(Absent { set: set.name, module: (*member).to_owned() });
                     }
-                    Need::Helps => {}
+                    Need::Optional => {}
                 }
             }
         }

@@ -1,17 +1,17 @@
 //! Sets of modules that an operator can name.
 //!
 //! A member is the name or an alias of a module. Members that the kernel has built in are not copied. Those with
-//! [`Need::Must`] must exist either way; drivers may be missing, as kernels for virtual machines have few.
+//! [`Need::Required`] must exist either way; drivers may be missing, as kernels for virtual machines have few.
 
 /// Whether an image can do without a module.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
     /// The first stage does not work without it.
-    Must,
-    /// Optional; reported if missing.
-    May,
-    /// Optional; some kernels need no such module.
-    Helps,
+    Required,
+    /// May be missing, which the build reports.
+    Expected,
+    /// May be missing without a report: some kernels need no such module.
+    Optional,
 }
 
 /// A group of modules of a set.
@@ -33,7 +33,7 @@ pub struct ModuleSet {
     pub(super) groups: &'static [Group],
 }
 
-/// The sets.
+/// The module sets that `--modules` accepts.
 pub const SETS: [ModuleSet; 3] = [
     ModuleSet { name: "virtio", groups: &[VIRTIO_BUS, VIRTIO_NETWORK, VIRTIO_DEVICES] },
     ModuleSet {
@@ -58,12 +58,12 @@ pub const SETS: [ModuleSet; 3] = [
 pub(super) const ALWAYS: ModuleSet =
     ModuleSet { name: "always", groups: &[ROOT, RAM_ROOTS, NETWORK_STACK, NETWORK_LINKS] };
 
-const DRIVER: Group = Group { need: Need::May, network: false, load: false, members: &[] };
+const DRIVER: Group = Group { need: Need::Expected, network: false, load: false, members: &[] };
 const NETWORK: Group = Group { network: true, ..DRIVER };
-const HELPER: Group = Group { need: Need::Helps, ..DRIVER };
+const HELPER: Group = Group { need: Need::Optional, ..DRIVER };
 
 const ROOT: Group =
-    Group { need: Need::Must, load: true, members: &["loop", "squashfs", "overlay"], ..DRIVER };
+    Group { need: Need::Required, load: true, members: &["loop", "squashfs", "overlay"], ..DRIVER };
 
 // Newer kernels have zram's compressors inside zram itself.
 const RAM_ROOTS: Group = Group {
@@ -129,7 +129,7 @@ const FAST_NETWORK: Group = Group {
 };
 
 const USB_NETWORK: Group = Group {
-    need: Need::Helps,
+    need: Need::Optional,
     network: true,
     load: false,
     members: &[

@@ -24,7 +24,7 @@ pub(super) enum Document {
 #[derive(Debug, Deserialize)]
 pub(super) struct Manifest {
     pub(super) config: Descriptor,
-    /// The lowest first.
+    /// The layers, the lowest first.
     pub(super) layers: Vec<Descriptor>,
 }
 
@@ -38,7 +38,7 @@ pub(super) struct Index {
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct Descriptor {
     pub(super) digest: Digest,
-    /// Bytes.
+    /// The size of the content in bytes.
     pub(super) size: u64,
     platform: Option<Platform>,
     #[serde(default)]
@@ -67,7 +67,7 @@ struct RootFs {
 }
 
 impl Platform {
-    fn is_ours(&self) -> bool {
+    fn is_supported(&self) -> bool {
         self.os == "linux" && self.architecture == "amd64"
     }
 
@@ -99,7 +99,8 @@ impl Index {
         let platforms = || self.manifests.iter().filter_map(|manifest| manifest.platform.as_ref());
         let there: Vec<_> =
             platforms().map(Platform::text).filter(|text| text != "unknown/unknown").collect();
-        let ours = self.manifests.iter().find(|one| one.platform.as_ref().is_some_and(Platform::is_ours));
+        let ours =
+            self.manifests.iter().find(|one| one.platform.as_ref().is_some_and(Platform::is_supported));
         let there = if there.is_empty() { "none".into() } else { there.join(", ") };
         ours.cloned().ok_or_else(|| other_platform(name, &there))
     }
@@ -109,7 +110,7 @@ impl ImageConfig {
     /// Refuses an image for another platform.
     pub(super) fn check(&self, name: &str) -> anyhow::Result<()> {
         match &self.platform {
-            Some(platform) if !platform.is_ours() => Err(other_platform(name, &platform.text())),
+            Some(platform) if !platform.is_supported() => Err(other_platform(name, &platform.text())),
             _ => Ok(()),
         }
     }

@@ -119,13 +119,13 @@ pub(super) fn unpack(file: &Path, directory: &Path, progress: &dyn Progress) -> 
             _ => {}
         }
     }
-    // Older versions of `docker save` store the second of two equal layers as a link. Hard links keep the archive's
-    // names inside.
+    // Older versions of `docker save` store the second of two equal layers as a link. Creating hard links instead of
+    // symbolic ones keeps all paths inside `directory`.
     for Member { path, kind, link, .. } in links {
         let parent = path.rsplitn(2, |byte| *byte == b'/').nth(1).filter(|_| kind == Kind::Symlink);
         let target = [parent.unwrap_or_default(), b"/", &link].concat();
         if let Some(target) = inside(&target) {
-            // Fails for links to nothing, which are reported if the image needs them.
+            // Fails for dangling links, which are reported if the image needs them.
             drop(fs::hard_link(place(&target), place(&path)));
         }
     }
@@ -145,7 +145,7 @@ struct Saved {
 }
 
 /// Returns the layers of the image in `directory`, the unpacked output of `docker save`. They are checked against the
-/// digests of the unpacked layers in the image's configuration, for which there is no digest.
+/// digests of the unpacked layers in the image's configuration. The configuration itself has no digest.
 pub(super) fn docker_archive(
     directory: &Path,
     name: &str,

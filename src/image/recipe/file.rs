@@ -16,7 +16,7 @@ use super::{Content, PlacedFile, Problem, Recipe};
 /// Largest recipe that is read, in bytes.
 const MAX_RECIPE: u64 = 1 << 20;
 
-/// Packages that are installed in addition to the named ones, as `mmdebstrap` calls them.
+/// The variants of `mmdebstrap`: base sets of packages that are installed in addition to the named ones.
 const VARIANTS: [&str; 6] = ["essential", "apt", "minbase", "buildd", "important", "standard"];
 /// Essential packages and apt.
 const DEFAULT_VARIANT: &str = "minbase";
@@ -24,10 +24,10 @@ const DEFAULT_VARIANT: &str = "minbase";
 /// Permission bits of files.
 const DEFAULT_MODE: u32 = 0o644;
 
-/// The file as it is written.
+/// A recipe as parsed from TOML, before validation.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Written {
+struct RawRecipe {
     name: Option<String>,
     version: Option<String>,
     suite: Spanned<String>,
@@ -41,14 +41,14 @@ struct Written {
     packages: Vec<Spanned<String>>,
     kernel: Option<Spanned<String>>,
     #[serde(default)]
-    files: Vec<WrittenFile>,
+    files: Vec<RawFile>,
     #[serde(default)]
     commands: Vec<Spanned<String>>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WrittenFile {
+struct RawFile {
     path: Spanned<String>,
     content: Option<String>,
     source: Option<Spanned<String>>,
@@ -67,7 +67,7 @@ impl Recipe {
     /// Reads the recipe `path`. The paths in it are relative to its directory.
     ///
     /// # Errors
-    /// If it cannot be read; else all its errors with their lines.
+    /// If it cannot be read or is invalid. The error lists all problems with their line numbers.
     pub fn open(path: &Path) -> anyhow::Result<Self> {
         let context = || format!("cannot read `{}`", path.display());
         let recipe = if fs::metadata(path).with_context(context)?.len() > MAX_RECIPE {
@@ -86,7 +86,7 @@ impl Recipe {
     pub(super) fn parse(text: &str, base: &Path) -> Result<Self, Vec<Problem>> {
         let mut checker = Checker { text, base, problems: Vec::new() };
         let recipe = match toml::from_str(text) {
-            Ok(written) => checker.recipe(written),
+            Ok(raw) => checker.recipe(raw),
             Err(error) => {
                 checker.problem(error.span().unwrap_or_default(), error.message().replace('\n', ", "));
                 return Err(checker.problems);
@@ -108,11 +108,11 @@ impl Checker<'_> {
         self.problems.push(Problem { line: 1 + before.iter().filter(|byte| **byte == b'\n').count(), why });
     }
 
-    fn recipe(&mut self, written: Written) -> Recipe {
-        let mirrors = written.mirror.map_or_else(Vec::new, |mirror| self.mirrors(mirror));
+    fn recipe(&mut self, raw: RawRecipe) -> Recipe {
+        let mirrors = raw.mirror.map_or_else(Vec::new, |mirror| self.mirrors(mirror));
         let word = |text: &str| is_word(text, "+-./");
         let package = |text: &str| is_word(text, "+-.:=~/");
-        let variant = written.variant.map(|variant| {
+        let variant = raw.variant.map(|variant| {
             if !VARIANTS.contains(&variant.get_ref().as_str()) {
                 let why = format!("`{}` is not a variant: {}", variant.get_ref(), VARIANTS.join(", "));
                 self.problem(variant.span(), why);
@@ -120,19 +120,19 @@ impl Checker<'_> {
             variant.into_inner()
         });
         Recipe {
-            name: written.name,
-            version: written.version,
-            suite: self.word(written.suite, "a suite such as bookworm", word),
+            name: raw.name,
+            version: raw.version,
+            suite: self.word(raw.suite, "a suite such as bookworm", word),
             mirrors,
-            components: self.words(written.components, "a component such as main", word),
-            keyring: written.keyring.and_then(|keyring| self.existing(&keyring)),
+            components: self.words(raw.components, "a component such as main", word),
+            keyring: raw.keyring.and_then(|keyring| self.existing(&keyring)),
             variant: variant.unwrap_or_else(|| DEFAULT_VARIANT.to_owned()),
-            date: written.date.and_then(|date| self.date(&date)),
-            packages: self.words(written.packages, "the name of a package", package),
-            kernel: written.kernel.map(|kernel| self.word(kernel, "the name of a package", package)),
-            files: self.files(written.files),
+            date: raw.date.and_then(|date| self.date(&date)),
+            packages: self.words(raw.packages, "the name of a package", package),
+            kernel: raw.kernel.map(|kernel| self.word(kernel, "the name of a package", package)),
+            files: self.files(raw.files),
             commands: self
-                .words(written.commands, "a command", |text| !text.trim().is_empty() && !text.contains('\0')),
+                .words(raw.commands, "a command", |text| !text.trim().is_empty() && !text.contains('\0')),
         }
     }
 
@@ -186,12 +186,12 @@ impl Checker<'_> {
         None
     }
 
-    fn files(&mut self, files: Vec<WrittenFile>) -> Vec<PlacedFile> {
+    fn files(&mut self, files: Vec<RawFile>) -> Vec<PlacedFile> {
         let mut seen = BTreeSet::new();
         files.into_iter().filter_map(|file| self.file(file, &mut seen)).collect()
     }
 
-    fn file(&mut self, file: WrittenFile, seen: &mut BTreeSet<String>) -> Option<PlacedFile> {
+    fn file(&mut self, file: RawFile, seen: &mut BTreeSet<String>) -> Option<PlacedFile> {
         let (at, path) = (file.path.span(), file.path.into_inner());
         let plain = |part: &str| !matches!(part, "" | "." | "..") && !part.contains(char::is_control);
         if !path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(plain)) {

@@ -21,7 +21,7 @@ use crate::image::tool::{DPKG_DEB, MMDEBSTRAP, ToolError};
 const APT: &str = "/etc/apt";
 
 /// Variables that `mmdebstrap` inherits.
-const PASSED: [&str; 3] = ["http_proxy", "https_proxy", "no_proxy"];
+const INHERITED_ENV: [&str; 3] = ["http_proxy", "https_proxy", "no_proxy"];
 
 /// Variable with the time of the build for reproducible results (reproducible-builds.org).
 const EPOCH: &str = "SOURCE_DATE_EPOCH";
@@ -62,13 +62,13 @@ for file in "$1"/var/lib/apt/lists/*Release; do
 done"#;
 
 /// Removes the files that `mmdebstrap` copied from this machine for the installation, unless they were changed.
-const FORGET_MACHINE: &str = r#"for file in etc/hostname etc/resolv.conf; do
+const REMOVE_HOST_FILES: &str = r#"for file in etc/hostname etc/resolv.conf; do
     if [ -f "$1/$file" ] && [ ! -L "$1/$file" ] && cmp -s "/$file" "$1/$file"; then rm "$1/$file"; fi
 done"#;
 
 /// The result of a recipe.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Made {
+pub struct RecipeOutput {
     /// The root, a tar.
     pub root: PathBuf,
     /// The unpacked kernel, laid out like `/`, if the recipe names one.
@@ -80,12 +80,12 @@ pub struct Made {
 ///
 /// # Errors
 /// If `mmdebstrap` or a file fails; the contents of `scratch` are then useless.
-pub fn make(recipe: &Recipe, scratch: &Path, progress: &dyn Progress) -> anyhow::Result<Made> {
+pub fn make(recipe: &Recipe, scratch: &Path, progress: &dyn Progress) -> anyhow::Result<RecipeOutput> {
     let tool = |error: ToolError| {
         let context = format!("cannot make the system that the recipe describes{}", hint(&error));
         anyhow::Error::new(error).context(context)
     };
-    let made = Made {
+    let made = RecipeOutput {
         root: scratch.join("root.tar"),
         kernel: recipe.kernel.is_some().then(|| scratch.join("kernel")),
     };
@@ -121,7 +121,7 @@ fn installation(
 /// Returns the command with the options of every run.
 fn mmdebstrap(recipe: &Recipe) -> Result<Command, ToolError> {
     let mut command = MMDEBSTRAP.command()?;
-    command.envs(PASSED.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
+    command.envs(INHERITED_ENV.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
     let mode = if nix::unistd::geteuid().is_root() { "root" } else { "unshare" };
     command.arg(format!("--mode={mode}")).arg("--architectures=amd64");
     if !recipe.components.is_empty() {
@@ -134,7 +134,7 @@ fn mmdebstrap(recipe: &Recipe) -> Result<Command, ToolError> {
 }
 
 /// Asks when the archive was published, in seconds since 1970: no package is newer, and two builds from the same
-/// packages get the same date. `None` if the archive does not say.
+/// packages get the same date. `None` if the archive has no date.
 fn published(
     recipe: &Recipe,
     mirrors: &[String],
@@ -154,7 +154,7 @@ fn option(name: &str, value: &Path) -> std::ffi::OsString {
     option
 }
 
-/// Returns the mirrors for `mmdebstrap`; none: its default for the suite.
+/// Returns the mirrors for `mmdebstrap`. An empty list selects its default for the suite.
 fn mirrors(recipe: &Recipe, scratch: &Path) -> anyhow::Result<Vec<String>> {
     if !recipe.mirrors.is_empty() {
         return Ok(recipe.mirrors.clone());
@@ -182,7 +182,7 @@ fn hooks(recipe: &Recipe, scratch: &Path) -> anyhow::Result<Vec<String>> {
     }
     hooks.extend(recipe.commands.iter().map(|command| in_root(command)));
     if !recipe.files.iter().any(|file| matches!(file.path.as_str(), "/etc/hostname" | "/etc/resolv.conf")) {
-        hooks.push(FORGET_MACHINE.to_owned());
+        hooks.push(REMOVE_HOST_FILES.to_owned());
     }
     Ok(hooks)
 }
@@ -261,7 +261,7 @@ fn run(mut command: Command, progress: &dyn Progress) -> Result<Option<u64>, Too
                 step = next;
                 progress.begin(step.unwrap_or(Step::PackageLists), None);
             }
-            // Messages repeat a failed hook in full; the user did not write those of this program.
+            // mmdebstrap prints a failed hook in full. Omits the built-in hooks, which the user did not write.
             let is_message = line.starts_with("I: ") || line.starts_with("E: ");
             in_hook = line.starts_with("E: command failed: sh -c") || (in_hook && !is_message);
             if in_hook || line.starts_with("I: ") {

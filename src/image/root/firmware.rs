@@ -1,5 +1,5 @@
-//! Extracts firmware files from a root's archives, in a pass of its own: only the root's kernel tells which of them are
-//! needed.
+//! Extracts firmware files from a root's archives, in a pass of its own: which files are needed is known only
+//! after the root's kernel has been read.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;

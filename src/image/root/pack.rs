@@ -101,13 +101,13 @@ impl Write for Pipe {
     }
 }
 
-/// How far ahead of the clock the time of a file that was just written can be: archives round up to whole seconds.
+/// How far a new file's mtime can be ahead of the clock: archives round up to whole seconds.
 const ROUNDED_UP: Duration = Duration::from_secs(1);
-/// How late the clock that `time(2)` reads can be: two ticks of the slowest kernel.
+/// Maximum lag of the clock that `time(2)` reads: two ticks of the slowest kernel.
 const TICKS: Duration = Duration::from_millis(20);
 
 /// Waits until `newest` if that is less than a second away. `mksquashfs` dates the root directory of a tar by the clock
-/// and only takes what is later than `newest` back to it, so otherwise two builds would differ.
+/// and only clamps times later than `newest`, so without the wait two builds would differ.
 fn wait_for_clock(newest: u32) {
     let newest = SystemTime::UNIX_EPOCH + Duration::from_secs(newest.into());
     if let Ok(ahead) = newest.duration_since(SystemTime::now())
@@ -117,8 +117,8 @@ fn wait_for_clock(newest: u32) {
     }
 }
 
-/// Returns the command, to be run as root: `mksquashfs` 4.5 gives the root directory of a tar to its caller whatever
-/// its options say. Other users are root in a user namespace.
+/// Returns the command, to be run as root: `mksquashfs` 4.5 makes its caller the owner of a tar's root
+/// directory, regardless of its options. Other users are root in a user namespace.
 fn mksquashfs() -> Result<Command, ToolError> {
     if nix::unistd::geteuid().is_root() {
         return MKSQUASHFS.command();
@@ -129,7 +129,7 @@ fn mksquashfs() -> Result<Command, ToolError> {
 }
 
 /// Makes the squashfs `out` from the members that `write` writes, `content` in all.
-/// Nothing in it is dated later than `newest`, which is also the date of the whole.
+/// Nothing in it is dated later than `newest`, which is also the date of the filesystem.
 pub(super) fn squashfs(
     out: &Path,
     newest: u32,
@@ -140,7 +140,7 @@ pub(super) fn squashfs(
     let mut command = mksquashfs()?;
     command.arg("-").arg(out).arg("-tar").args(squashfs_options(effort).split(' ')).args(ROOT_OPTIONS);
     command.stdin(Stdio::piped());
-    // Options for times do not reach the root directory of a tar; this does.
+    // The time options do not affect the root directory of a tar; SOURCE_DATE_EPOCH does.
     wait_for_clock(newest);
     command.env("SOURCE_DATE_EPOCH", newest.to_string());
     let mut running = MKSQUASHFS.start(command)?;
@@ -171,7 +171,7 @@ fn namespace_hint(stderr: &str) -> &'static str {
 }
 
 /// Whether the squashfs `packed` was made from the members that `write` writes, `content` in all.
-/// Compares sizes first, so that a different root is seldom read for it.
+/// Compares sizes first, so that a different root seldom has to be read.
 pub(super) fn is_made_from(
     packed: &Path,
     newest: u32,

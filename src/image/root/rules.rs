@@ -30,12 +30,12 @@ pub(super) const SYSTEMD: [&str; 2] = ["usr/lib/systemd/systemd", "lib/systemd/s
 /// Where the first stage looks for the root's init.
 pub(super) const INITS: [&str; 5] = ["sbin/init", "usr/sbin/init", SYSTEMD[0], SYSTEMD[1], "init"];
 
-/// Programs that show for which machine a root is: most roots have one of them.
+/// Programs that reveal the architecture of a root: most roots have one of them.
 const PROGRAMS: [&str; 6] =
     ["usr/bin/bash", "bin/bash", "usr/bin/dash", "bin/dash", "usr/bin/busybox", "bin/busybox"];
 
-/// Whether the file `path` shows for which machine a root is.
-pub(super) fn shows_machine(path: &[u8]) -> bool {
+/// Whether the file `path` reveals the architecture of a root.
+pub(super) fn reveals_architecture(path: &[u8]) -> bool {
     INITS.iter().chain(&PROGRAMS).any(|program| program.as_bytes() == path)
 }
 
@@ -46,7 +46,7 @@ pub(in crate::image) fn is_left_out(path: &[u8]) -> bool {
         || IDENTITY_PREFIXES.iter().any(|start| path.starts_with(start.as_bytes()))
 }
 
-/// Whether an extended attribute goes into an image: a squashfs can hold it, and it is not what another overlay left.
+/// Whether an extended attribute goes into an image: a squashfs can hold it, and it is not overlayfs metadata.
 pub(super) fn keeps_attribute(name: &[u8]) -> bool {
     [b"user.".as_slice(), b"security.", b"trusted."].iter().any(|class| name.starts_with(class))
         && !name.starts_with(b"trusted.overlay.")

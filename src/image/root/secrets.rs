@@ -17,7 +17,7 @@ pub(super) const HEAD: u64 = 16 << 10;
 /// Where operators and packages put secrets.
 /// Elsewhere are programs and documentation, with keys for tests and examples.
 const PLACES: [&str; 7] = ["etc/", "root/", "home/", "srv/", "opt/", "usr/local/", "var/"];
-/// Where packages themselves are described.
+/// Directories with package metadata and caches.
 const SKIPPED: [&str; 3] = ["var/lib/dpkg/", "var/lib/apt/", "var/cache/"];
 
 /// Files that are secret whatever they contain, by the suffix of their name.
@@ -32,7 +32,7 @@ const NAMES: [(&str, &str); 8] = [
     ("/.pgpass", "password"),
 ];
 
-/// What a line begins with (blanks left out) that contains a secret. The first character of the value follows.
+/// Prefixes of lines that contain a secret, without white space. A non-empty value must follow.
 const LINES: [(&str, &str); 9] = [
     ("PrivateKey=", "private key"),
     ("psk=", "Wi-Fi password"),
@@ -51,7 +51,7 @@ pub(super) fn is_candidate(path: &[u8], size: u64) -> bool {
     size > 0 && within(&PLACES) && !within(&SKIPPED)
 }
 
-/// Tells what is secret in the file `path`, which begins with `head`.
+/// Looks for a secret in the file `path`, which begins with `head`.
 pub(super) fn find(path: &[u8], head: &[u8]) -> Option<Secret> {
     let path = String::from_utf8_lossy(path).into_owned();
     let named = NAMES.iter().find(|(end, _)| path.ends_with(end)).map(|(_, kind)| *kind);

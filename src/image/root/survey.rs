@@ -60,7 +60,7 @@ impl Survey {
     /// Returns how many bytes of the file `path` to pass to [`examine`]; 0 if the file does not matter.
     pub(super) fn head_size(path: &[u8], size: u64) -> u64 {
         match () {
-            () if rules::shows_machine(path) => elf::MACHINE_HEAD as u64,
+            () if rules::reveals_architecture(path) => elf::MACHINE_HEAD as u64,
             () if secrets::is_candidate(path, size) => secrets::HEAD,
             () => 0,
         }
@@ -95,7 +95,7 @@ pub(super) enum Finding {
 
 /// Examines the first bytes of the file `path`.
 pub(super) fn examine(path: &[u8], head: &[u8]) -> Option<Finding> {
-    if !rules::shows_machine(path) {
+    if !rules::reveals_architecture(path) {
         return secrets::find(path, head).map(Finding::Secret);
     }
     let machine = elf::machine(head).filter(|machine| !elf::runs(EM_X86_64, *machine))?;

@@ -163,7 +163,7 @@ impl Tree {
                     open.get_mut(rest..).unwrap_or_default().reverse();
                 }
                 Some((name, node)) if node.member.kind != Kind::Directory => {
-                    return Err(refused(name, "which is no directory"));
+                    return Err(refused(name, "which is not a directory"));
                 }
                 _ => at = next,
             }

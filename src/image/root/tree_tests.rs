@@ -89,7 +89,7 @@ fn links_above_a_member_are_followed_inside_the_root() {
     let circle = merge(&[&[member("out", Kind::Symlink, "out"), file("out/x")]]).unwrap_err().to_string();
     assert!(circle.contains("`out/x` is below `out`, which is a link to itself"), "{circle}");
     let through_file = merge(&[&[file("a"), file("a/b")]]).unwrap_err().to_string();
-    assert!(through_file.contains("`a`, which is no directory"), "{through_file}");
+    assert!(through_file.contains("`a`, which is not a directory"), "{through_file}");
 }
 
 #[test]

@@ -84,7 +84,7 @@ pub(super) fn shape(rate: Rate) -> LinkShape {
     LinkShape::rate(rate.bytes_per_second().saturating_mul(8))
 }
 
-/// Lets the switch block a port for some time, as spanning tree does after the link came up.
+/// Blocks a switch port for some time, as spanning tree does after the link comes up.
 pub(super) fn block(port: &Port, time: Duration) -> anyhow::Result<()> {
     port.forward(false)?;
     let port = port.clone();

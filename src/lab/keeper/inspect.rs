@@ -10,7 +10,7 @@ use super::request::{Measure, NodeStatus};
 use super::{Keeper, Node, On};
 use crate::lab::boot_watch::BootWatch;
 use crate::lab::page::{Lane, Part};
-use crate::lab::topology::{HostText, MachineText};
+use crate::lab::topology::{HostSection, MachineSection};
 
 impl Keeper {
     pub(super) fn measure(&self, measure: Measure, name: &str) -> anyhow::Result<f64> {
@@ -55,7 +55,7 @@ impl Keeper {
     }
 
     /// Whether a machine is behind the uplink of a switch.
-    fn is_below(&self, machine: &MachineText, switch: &str) -> bool {
+    fn is_below(&self, machine: &MachineSection, switch: &str) -> bool {
         self.topology.switches_from(machine.switch.get_ref()).any(|name| name == switch)
     }
 
@@ -88,7 +88,7 @@ impl Keeper {
     pub(super) fn inspect_host(
         &self,
         name: &str,
-        text: &HostText,
+        text: &HostSection,
         node: &Node,
     ) -> anyhow::Result<NodeStatus> {
         let written = text.address.as_ref().and_then(|addresses| addresses.get_ref().0.first().cloned());
@@ -120,7 +120,7 @@ impl Keeper {
         Ok(status)
     }
 
-    pub(super) fn inspect_machine(&self, name: &str, text: &MachineText, node: &Node) -> NodeStatus {
+    pub(super) fn inspect_machine(&self, name: &str, text: &MachineSection, node: &Node) -> NodeStatus {
         let mut status = NodeStatus {
             kind: "machine".into(),
             switches: vec![text.switch.get_ref().clone()],
@@ -144,7 +144,7 @@ impl Keeper {
     pub(super) fn watched(&self, name: &str, since: u64) -> BootWatch {
         let mut boot = BootWatch::new(false);
         let events = self.lab.timeline().since(since);
-        events.iter().filter(|event| event.node == name).for_each(|event| boot.see(event));
+        events.iter().filter(|event| event.node == name).for_each(|event| boot.handle_event(event));
         boot
     }
 
@@ -155,7 +155,7 @@ impl Keeper {
         let lane = |name: String| {
             let (mut boot, mut parts) = (BootWatch::new(false), Vec::<Part>::new());
             for event in events.iter().filter(|event| event.node == name) {
-                boot.see(event);
+                boot.handle_event(event);
                 if parts.last().is_none_or(|part| part.what != boot.phase()) {
                     let at = event.at.as_secs_f64();
                     parts.iter_mut().rev().take(1).for_each(|part| part.to = at);

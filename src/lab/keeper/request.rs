@@ -42,7 +42,7 @@ pub(crate) enum Request {
     Destroy,
 }
 
-/// A part of the answer to a request. The last one is not [`Answer::Say`].
+/// A part of the answer to a request: any number of [`Answer::Message`]s, then `Done` or `Failed`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Answer {
@@ -114,7 +114,7 @@ pub(crate) enum Measure {
     MegabytesIn,
     /// Copies of the root that arrived from elsewhere.
     CopiesIn,
-    /// How often a machine was powered on or rebooted.
+    /// Number of times that a machine has booted its system.
     Boots,
 }
 
@@ -164,7 +164,7 @@ pub(crate) struct NodeStatus {
     pub(crate) name: String,
     /// `switch`, `host` or `machine`.
     pub(crate) kind: String,
-    /// The switches that it is connected to; the one above a switch.
+    /// The switches that it is connected to; for a switch, its uplink.
     pub(crate) switches: Vec<String>,
     /// `off`, `on`, `healthy`, or its current phase.
     pub(crate) state: String,
@@ -174,7 +174,7 @@ pub(crate) struct NodeStatus {
     pub(crate) problem: String,
     /// Network namespace through which its frames pass; empty if it is off.
     pub(crate) namespace: String,
-    /// The interface there.
+    /// Its interface in that namespace.
     pub(crate) interface: String,
     /// Environment variables for commands on a host.
     pub(crate) environment: BTreeMap<String, String>,

@@ -1,4 +1,5 @@
-//! Commands in machines without a network: a shell reads them from the second serial port, and answers there with events.
+//! Runs commands in machines without using the network: a shell reads them from the second serial port, and answers
+//! there with events.
 
 use std::time::Duration;
 
@@ -8,16 +9,16 @@ use netlab::{Event, Machine};
 use super::request::Executed;
 
 /// Maximum encoded command length, limited by the serial port's input buffer.
-const LONGEST: usize = 3900;
+const MAX_COMMAND: usize = 3900;
 
 /// Timeout for a machine to start a command.
-const ANSWER: Duration = Duration::from_secs(20);
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Starts the shell in a machine. It runs until the machine is off.
 pub(in crate::lab) const SCRIPT: &str = r#"#!/bin/sh
 serve='
 say() { cat >/dev/ttyS1; }
-# In a child, which cannot own the port: an owner hangs it up for the node when it ends.
+# In a child, which cannot become the controlling process: its exit would hang up the port for the node.
 ( while read -r id command; do
     (
         printf "{\"event\":\"executing\",\"id\":\"%s\"}\n" "$id" | say
@@ -63,7 +64,7 @@ pub(super) fn execute(
     }
     ensure!(
         u64::try_from(answer.len()).ok() == Some(first.bytes),
-        "the output was damaged on the serial port, where others write too: run the command again"
+        "other writers on the serial port corrupted the output: run the command again"
     );
     Ok(Executed { status: first.status, output: String::from_utf8_lossy(&answer).into_owned() })
 }
@@ -71,7 +72,7 @@ pub(super) fn execute(
 /// What a machine has answered.
 struct Answer {
     status: i32,
-    /// How many bytes it has sent.
+    /// The length of the output, as the machine reports it.
     bytes: u64,
     /// The bytes received.
     output: Vec<u8>,
@@ -79,11 +80,11 @@ struct Answer {
 
 fn execute_once(machine: &Machine, id: &str, command: &str, within: Duration) -> anyhow::Result<Answer> {
     let line = format!("{id} {}", escape(command));
-    ensure!(line.len() <= LONGEST, "the command is too long: put it into a file of the image");
+    ensure!(line.len() <= MAX_COMMAND, "the command is too long: put it into a file of the image");
     let events = machine.events().from_now();
     machine.send_command(&line)?;
     let is_ours = |event: &Event| event.text("id") == Some(id);
-    events.wait_for("an answer on the serial port", ANSWER, is_ours).context(
+    events.wait_for("an answer on the serial port", START_TIMEOUT, is_ours).context(
         "commands work once the system has started, if its image has `sh`, `head`, `wc`, `od` and `fold`",
     )?;
     let mut output = Vec::new();

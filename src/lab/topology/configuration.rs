@@ -11,7 +11,7 @@ use super::Topology;
 use crate::configuration::folder;
 use crate::lab::rehearsal::{KERNEL_ARGS, health_files};
 
-/// The file with what the lab adds.
+/// The configuration file for the settings that the lab adds.
 const OWN: &str = "lab-machines.toml";
 
 impl Topology {

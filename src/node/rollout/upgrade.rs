@@ -29,7 +29,7 @@ const POLL: Duration = Duration::from_secs(5);
 /// How long a freshly booted machine waits to recover its previous step from peers.
 const LAST_STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a machine stays up after its last step was signed, so that others have it.
-const SPREAD: Duration = Duration::from_millis(700);
+const REPLICATION_DELAY: Duration = Duration::from_millis(700);
 /// Interval between health checks, and the timeout of each.
 const CHECK: Duration = Duration::from_secs(2);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -40,32 +40,33 @@ const HEALTH: &str = "/etc/bootfabric/health.d";
 /// Default `PATH`.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Maximum length of a published reason.
-const MAX_WHY: usize = 120;
+const MAX_REASON: usize = 120;
 
 /// How a command ended.
-enum Done {
+enum CommandOutcome {
     Success,
     Busy,
-    /// The end of its output.
+    /// Contains the last line of its output, or another reason.
     Failed(String),
 }
 
-/// Why a machine does not have the new version.
-enum Unstaged {
-    /// It can never run it.
+/// Why a machine could not download the new version.
+enum StageError {
+    /// The machine cannot run this version.
     Unable(String),
-    Later(anyhow::Error),
+    /// A later attempt may succeed.
+    Transient(anyhow::Error),
 }
 
-impl From<anyhow::Error> for Unstaged {
+impl From<anyhow::Error> for StageError {
     fn from(error: anyhow::Error) -> Self {
-        Self::Later(error)
+        Self::Transient(error)
     }
 }
 
-/// This machine in its rollout.
+/// This machine's position and progress in a rollout.
 #[derive(Clone)]
-struct Part {
+struct Participation {
     group: String,
     /// Whether a member has paused the rollout.
     is_held: bool,
@@ -84,7 +85,7 @@ impl Join {
         // In a system with systemd the service does this.
         let is_brief = || !is_successor && Path::new(SERVICE).exists();
         let mut changes = self.view.watch();
-        // It may have gone down in the middle of a rollout, and only the others know.
+        // The machine may have rebooted during a rollout; then only other nodes know its step.
         let known = async {
             while self.part().is_none_or(|part| part.step.state == State::Waiting) {
                 if changes.changed().await.is_err() {
@@ -103,7 +104,7 @@ impl Join {
     }
 
     /// Returns this machine's part in the rollout that applies to it, if it is on the list.
-    fn part(&self) -> Option<Part> {
+    fn part(&self) -> Option<Participation> {
         let facts = self.view.facts();
         let mac = mac_bytes(&facts.config.mac)?;
         let runs = facts.release.clone().filter(|_| facts.running)?;
@@ -119,18 +120,19 @@ impl Join {
         let step = own.unwrap_or_else(|| rollout.step_of(&mac, &facts.steps));
         let to = Head::version(&rollout.image, &rollout.to, runs.release.arch);
         let to = facts.swarm.as_ref()?.heads(|heads| heads.object(&to));
-        Some(Part { group: group.clone(), is_held: known.is_held, rollout, number, step, to, runs })
+        Some(Participation { group: group.clone(), is_held: known.is_held, rollout, number, step, to, runs })
     }
 
     /// Whether the rollout's plan for this machine is unchanged. An operator may have modified it.
-    fn is_wanted(&self, part: &Part) -> bool {
-        let is_same =
-            |now: Part| now.rollout.id == part.rollout.id && now.rollout.action == Action::Go && !now.is_held;
+    fn is_wanted(&self, part: &Participation) -> bool {
+        let is_same = |now: Participation| {
+            now.rollout.id == part.rollout.id && now.rollout.action == Action::Go && !now.is_held
+        };
         self.part().is_some_and(is_same)
     }
 
     /// Runs the next steps. Returns when there is nothing to do.
-    async fn next_step(&self, mut part: Part) {
+    async fn next_step(&self, mut part: Participation) {
         let is_new = part.to == Some(part.runs.id);
         let is_finished = part.rollout.action == Action::Finished;
         match part.step.state {
@@ -164,8 +166,8 @@ impl Join {
                     part.step.round = part.step.round.saturating_add(was_unable.into());
                     self.set_step(&mut part, State::Staged, "");
                 }
-                Err(Unstaged::Unable(why)) => self.set_step(&mut part, State::Unable, &why),
-                Err(Unstaged::Later(error)) => self.note(format!("{error:#}")),
+                Err(StageError::Unable(why)) => self.set_step(&mut part, State::Unable, &why),
+                Err(StageError::Transient(error)) => self.note(format!("{error:#}")),
             },
             State::Staged => {
                 let turn = {
@@ -179,11 +181,11 @@ impl Join {
                     })
                 };
                 if turn == Some(Turn::Go) {
-                    self.go(&mut part).await;
+                    self.drain_and_reboot(&mut part).await;
                 }
             }
             // The node was restarted meanwhile.
-            State::Draining => self.go(&mut part).await,
+            State::Draining => self.drain_and_reboot(&mut part).await,
             State::Restarting if part.rollout.restart == RestartBy::External => {}
             State::Returned => {}
             state => {
@@ -198,7 +200,7 @@ impl Join {
     }
 
     /// Records that this machine has been healthy for the whole soak time.
-    fn settle(&self, part: &Part) {
+    fn settle(&self, part: &Participation) {
         if part.rollout.soak == 0 {
             return;
         }
@@ -214,12 +216,12 @@ impl Join {
     }
 
     /// Records a step, which is published in the machine's signed state.
-    fn set_step(&self, part: &mut Part, state: State, why: &str) {
+    fn set_step(&self, part: &mut Participation, state: State, why: &str) {
         if part.step.state == state && self.view.facts().step == Some(part.step) {
             return;
         }
         part.step = Step { state, ..part.step };
-        let why: String = why.chars().take(MAX_WHY).collect();
+        let why: String = why.chars().take(MAX_REASON).collect();
         self.view.update(|facts| {
             facts.step = Some(part.step);
             facts.step_since = Some(Instant::now());
@@ -231,7 +233,7 @@ impl Join {
         self.events.emit(Event::RolloutStep { group: part.group.clone(), state: boot::name(&state), why });
     }
 
-    /// Returns why this machine failed, as it or another node has signed it.
+    /// Returns why this machine failed, from its latest signed state.
     async fn failure_reason(&self) -> String {
         let mac = mac_bytes(&self.view.config().mac).unwrap_or_default();
         let known = machine_states::all(&self.swarm).await.remove(&mac);
@@ -239,7 +241,7 @@ impl Join {
         if why.is_empty() { "the new version did not come up".to_owned() } else { why }
     }
 
-    /// Shows a reason without a new step.
+    /// Publishes a reason without changing the step.
     fn note(&self, why: String) {
         if self.view.facts().rollout_note != why {
             tracing::warn!("the rollout is waiting on this machine: {why}");
@@ -248,10 +250,10 @@ impl Join {
     }
 
     /// Downloads the new version, if this machine can use it.
-    async fn stage(&self, part: &Part) -> Result<(), Unstaged> {
+    async fn stage(&self, part: &Participation) -> Result<(), StageError> {
         let arch = part.runs.release.arch;
-        let to = part.to.ok_or_else(|| Unstaged::Unable(format!("there is no such version for {arch}")))?;
-        next_boot::check_running().map_err(|error| Unstaged::Unable(format!("{error:#}")))?;
+        let to = part.to.ok_or_else(|| StageError::Unable(format!("there is no such version for {arch}")))?;
+        next_boot::check_running().map_err(|error| StageError::Unable(format!("{error:#}")))?;
         let release = self.verified_release(to).await?;
         let config = self.view.config();
         let Release { root, .. } = &release.release;
@@ -261,7 +263,7 @@ impl Join {
             if total < needed {
                 let why =
                     format!("the new version needs {needed} MiB of memory, and this machine has {total} MiB");
-                return Err(Unstaged::Unable(why));
+                return Err(StageError::Unable(why));
             }
             if !carry::has_room(root.size, memory::available().map_err(anyhow::Error::from)?) {
                 // It downloads the root from its neighbours when it boots.
@@ -273,16 +275,16 @@ impl Join {
     }
 
     /// Drains the machine and reboots it into the new version. Returns if that is not possible now.
-    async fn go(&self, part: &mut Part) {
+    async fn drain_and_reboot(&self, part: &mut Participation) {
         self.set_step(part, State::Draining, "");
         let patience = Duration::from_secs(part.rollout.patience.into());
         match self.run(part, &part.rollout.drain, patience).await {
-            Done::Success => {}
-            Done::Busy => {
+            CommandOutcome::Success => {}
+            CommandOutcome::Busy => {
                 part.step.round = part.step.round.saturating_add(1);
                 return self.set_step(part, State::Staged, "it was busy");
             }
-            Done::Failed(why) => {
+            CommandOutcome::Failed(why) => {
                 self.resume(part).await;
                 return self.set_step(part, State::Returned, &format!("drain: {why}"));
             }
@@ -304,7 +306,7 @@ impl Join {
     }
 
     /// Reboots into the old version.
-    async fn return_to_old(&self, part: &Part) {
+    async fn return_to_old(&self, part: &Participation) {
         if let Err(error) = self.restart(part, &part.rollout.from).await {
             tracing::error!("cannot roll back to the old version: {error:#}");
             sleep(POLL).await;
@@ -312,8 +314,8 @@ impl Join {
     }
 
     /// Reboots this machine into a version. Returns only if that fails.
-    async fn restart(&self, part: &Part, version: &str) -> anyhow::Result<()> {
-        self.spread(part.step).await;
+    async fn restart(&self, part: &Participation, version: &str) -> anyhow::Result<()> {
+        self.wait_replicated(part.step).await;
         let how = match part.rollout.restart {
             RestartBy::Kexec => {
                 let image = format!("{}@{version}", part.rollout.image);
@@ -330,7 +332,7 @@ impl Join {
     }
 
     /// Waits until other nodes have this machine's step.
-    async fn spread(&self, step: Step) {
+    async fn wait_replicated(&self, step: Step) {
         let Some(mac) = mac_bytes(&self.view.config().mac) else { return };
         let is_written = async {
             while machine_states::all(&self.swarm)
@@ -342,11 +344,11 @@ impl Join {
             }
         };
         let _ = timeout(CHECK, is_written).await;
-        sleep(SPREAD).await;
+        sleep(REPLICATION_DELAY).await;
     }
 
     /// Waits until the machine is healthy. `None` if the rollout has ended or changed meanwhile.
-    async fn check_health(&self, part: &Part) -> Option<Result<(), String>> {
+    async fn check_health(&self, part: &Participation) -> Option<Result<(), String>> {
         let patience = Duration::from_secs(part.rollout.patience.into());
         let began = Instant::now();
         loop {
@@ -368,7 +370,7 @@ impl Join {
     }
 
     /// Runs the health command (by default, checks that the system has booted) and the image's own checks.
-    async fn is_healthy(&self, part: &Part) -> Result<(), String> {
+    async fn is_healthy(&self, part: &Participation) -> Result<(), String> {
         let usual = if has_systemd() { "systemctl is-system-running" } else { "" };
         let command = if part.rollout.health.is_empty() { usual } else { &part.rollout.health };
         let mut commands = vec![command.to_owned()];
@@ -376,7 +378,7 @@ impl Join {
         let own: BTreeSet<String> = own.map(|entry| entry.path().display().to_string()).collect();
         commands.extend(own);
         for command in commands {
-            if let Done::Failed(why) = self.run(part, &command, CHECK_TIMEOUT).await {
+            if let CommandOutcome::Failed(why) = self.run(part, &command, CHECK_TIMEOUT).await {
                 return Err(format!("`{command}`: {why}"));
             }
         }
@@ -384,16 +386,16 @@ impl Join {
     }
 
     /// Runs the command that puts the machine back to work, if there is one.
-    async fn resume(&self, part: &Part) {
-        if let Done::Failed(why) = self.run(part, &part.rollout.resume, CHECK_TIMEOUT).await {
+    async fn resume(&self, part: &Participation) {
+        if let CommandOutcome::Failed(why) = self.run(part, &part.rollout.resume, CHECK_TIMEOUT).await {
             tracing::warn!("the rollout's resume command failed: {why}");
         }
     }
 
     /// Runs an operator's command as root. An empty one succeeds.
-    async fn run(&self, part: &Part, command: &str, limit: Duration) -> Done {
+    async fn run(&self, part: &Participation, command: &str, limit: Duration) -> CommandOutcome {
         if command.is_empty() {
-            return Done::Success;
+            return CommandOutcome::Success;
         }
         let Rollout { from, to, .. } = &part.rollout;
         let name = self.view.config().name;
@@ -412,16 +414,16 @@ impl Join {
         child.env("PATH", path).envs(variables).args(["-c", command]).stdin(Stdio::null()).kill_on_drop(true);
         // The unit's own timeout expires first.
         match timeout(limit + CHECK, child.output()).await {
-            Ok(Ok(output)) if output.status.success() => Done::Success,
-            Ok(Ok(output)) if output.status.code() == Some(BUSY) => Done::Busy,
+            Ok(Ok(output)) if output.status.success() => CommandOutcome::Success,
+            Ok(Ok(output)) if output.status.code() == Some(BUSY) => CommandOutcome::Busy,
             Ok(Ok(output)) => {
                 let text = [output.stdout, output.stderr].concat();
                 let text = String::from_utf8_lossy(&text);
                 let last = text.lines().rev().find(|line| !line.trim().is_empty()).map(str::to_owned);
-                Done::Failed(last.unwrap_or_else(|| output.status.to_string()))
+                CommandOutcome::Failed(last.unwrap_or_else(|| output.status.to_string()))
             }
-            Ok(Err(error)) => Done::Failed(error.to_string()),
-            Err(_) => Done::Failed(format!("timed out after {} s", limit.as_secs())),
+            Ok(Err(error)) => CommandOutcome::Failed(error.to_string()),
+            Err(_) => CommandOutcome::Failed(format!("timed out after {} s", limit.as_secs())),
         }
     }
 }

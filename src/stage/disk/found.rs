@@ -1,4 +1,4 @@
-//! What the phases for disks pass on.
+//! State that the disk phases pass to later phases.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -32,8 +32,8 @@ pub(in crate::stage) struct Target {
     pub(super) took: Duration,
     /// Whether the disk is bootable.
     pub(super) done: bool,
-    /// Why the installation has failed for good: the kernel reports a failed write only once, so another attempt could
-    /// not trust the disk.
+    /// Why the installation has failed permanently: the kernel reports a failed write only once, so another attempt
+    /// could not trust the disk.
     pub(super) failed: Option<String>,
 }
 

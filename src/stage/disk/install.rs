@@ -14,7 +14,7 @@ use fabric::store::{Store, StoreOptions};
 use fabric::trust::{Release, SignedRelease};
 
 use super::found::Target;
-use super::{LOADER, STORE_PATIENCE, find, mount_root, mount_store};
+use super::{LOADER, STORE_TIMEOUT, find, mount_root, mount_store};
 use crate::disk::{self, Image, Prepared, Sizes, Step};
 use crate::event::{Event, millis};
 use crate::memory;
@@ -31,7 +31,7 @@ const STEP: &str = "/run/bootfabric/install.json";
 const ANSWER: &str = "/run/bootfabric/prepared.json";
 const LOG: &str = "/run/bootfabric/install.log";
 /// The remedy for a disk that fails.
-pub(in crate::stage) const FAILED: &str = "start this machine again to repeat the installation, and replace the disk if it fails again; without bootfabric.disk and \
+pub(in crate::stage) const DISK_FAILURE_REMEDY: &str = "start this machine again to repeat the installation, and replace the disk if it fails again; without bootfabric.disk and \
      bootfabric.root=disk on the kernel line the machine runs from memory";
 /// This program.
 const PROGRAM: &str = "/proc/self/exe";
@@ -43,13 +43,13 @@ pub(in crate::stage) fn partition(boot: &mut Boot, deadline: Duration) -> Result
         return Ok("installed already".to_owned());
     }
     if boot.disks.target.is_none() {
-        // The disk keeps its data until a part of the root has come.
-        let begun = until(boot, NO_DATA, |view| view.has_begun(ROOT).then_some(()));
+        // The disk keeps its data until the first data of the root has arrived.
+        let begun = until(boot, FIRST_DATA_TIMEOUT, |view| view.has_begun(ROOT).then_some(()));
         begun.map_err(|error| error.or_remedy(NO_DATA_REMEDY))?;
         boot.disks.target = Some(prepare(boot, name)?);
     }
     if !boot.disks.store {
-        // Its store in memory holds only the release.
+        // The agent's store in memory holds only the release.
         end_agent(boot);
         let device = device(boot, |prepared| Some(prepared.store()))?;
         mount_store(boot, &device)?;
@@ -61,17 +61,17 @@ pub(in crate::stage) fn partition(boot: &mut Boot, deadline: Duration) -> Result
     Ok(format!("store{root} on {}", target.prepared.disk().display()))
 }
 
-/// How long the first part of the root may take to come, and the remedy.
-const NO_DATA: Duration = Duration::from_secs(60);
+/// Timeout for the first data of the root, and the remedy if it expires.
+const FIRST_DATA_TIMEOUT: Duration = Duration::from_secs(60);
 const NO_DATA_REMEDY: &str = "check that a node with this image is on the same switch (run `bootfabric status` there); the disk is unchanged";
 /// How long the agent may take to end cleanly.
-const ENDING: Duration = Duration::from_secs(10);
-/// How often PID 1 checks whether it has ended.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often PID 1 checks whether the agent has exited.
 const POLL: Duration = Duration::from_millis(50);
 
 fn end_agent(boot: &mut Boot) {
     boot.agent.end();
-    let late = boot.now() + ENDING;
+    let late = boot.now() + STOP_TIMEOUT;
     while boot.agent.is_running() {
         if boot.now() >= late {
             boot.agent.kill();
@@ -88,8 +88,8 @@ fn target(boot: &mut Boot) -> anyhow::Result<&mut Target> {
 fn device(boot: &mut Boot, which: impl FnOnce(&Prepared) -> Option<&str>) -> Result<PathBuf, PhaseError> {
     let id = which(&target(boot)?.prepared).map(str::to_owned);
     let id = id.context("the disk has no root")?;
-    find(boot, STORE_PATIENCE, |_, ext| ext.uuid == id)
-        .ok_or_else(|| PhaseError::message(format!("the new filesystem {id} does not appear")))
+    find(boot, STORE_TIMEOUT, |_, ext| ext.uuid == id)
+        .ok_or_else(|| PhaseError::message(format!("the new filesystem {id} did not appear")))
 }
 
 fn prepare(boot: &mut Boot, disk: String) -> Result<Target, PhaseError> {
@@ -114,7 +114,7 @@ fn prepare(boot: &mut Boot, disk: String) -> Result<Target, PhaseError> {
 /// Mounts the root on the disk, and deletes what an earlier attempt has left there.
 ///
 /// # Errors
-/// Also if it is too small for `content` bytes.
+/// If mounting or deleting fails, or the filesystem is too small for `content` bytes.
 pub(in crate::stage) fn empty_root(boot: &mut Boot, content: u64) -> Result<(), PhaseError> {
     let device = match &target(boot)?.root {
         Some(device) => device.clone(),
@@ -124,7 +124,7 @@ pub(in crate::stage) fn empty_root(boot: &mut Boot, content: u64) -> Result<(), 
     target(boot)?.root = Some(device);
     clear(Path::new(SYSROOT)).map_err(|error| {
         let text = format!("cannot delete the root of an earlier attempt: {error}");
-        PhaseError::message(text).with_remedy(FAILED)
+        PhaseError::message(text).with_remedy(DISK_FAILURE_REMEDY)
     })?;
     let room = nix::sys::statvfs::statvfs(SYSROOT).map_err(io::Error::from)?;
     let room = room.blocks_available().saturating_mul(room.fragment_size());
@@ -172,7 +172,7 @@ fn finish(boot: &mut Boot) -> Result<(), PhaseError> {
     let line = disk::kept_words(&boot.raw_line);
     let Target { prepared, image, failed, .. } = target(boot)?;
     if let Some(why) = failed {
-        return Err(PhaseError::message(why.clone()).with_remedy(FAILED));
+        return Err(PhaseError::message(why.clone()).with_remedy(DISK_FAILURE_REMEDY));
     }
     let step = Step::Finish {
         prepared: Box::new(prepared.clone()),
@@ -184,7 +184,7 @@ fn finish(boot: &mut Boot) -> Result<(), PhaseError> {
     };
     if let Err(why) = run(boot, &step)? {
         target(boot)?.failed = Some(why.clone());
-        return Err(PhaseError::message(why).with_remedy(FAILED));
+        return Err(PhaseError::message(why).with_remedy(DISK_FAILURE_REMEDY));
     }
     let took = boot.now().saturating_sub(began);
     let target = target(boot)?;
@@ -234,7 +234,7 @@ fn release(boot: &Boot) -> Result<(Image, Release), PhaseError> {
     let id = boot.view.release_id.clone().or_else(|| boot.line.release.as_ref().map(ToString::to_string));
     let id = id.context("the release is unknown")?;
     let store = Store::open_reader(Path::new(STORE), StoreOptions::default())?;
-    let bytes = store.object(&id.parse()?).context("the release is missing in the store")?;
+    let bytes = store.object(&id.parse()?).context("the release is missing from the store")?;
     let release = SignedRelease::decode(&bytes)?.verify(&trust_root)?;
     Ok((Image::of(&id, &release), release))
 }

@@ -18,7 +18,7 @@ pub(in crate::stage) struct DiskOptions {
 
 impl DiskOptions {
     /// Whether the disk may be erased.
-    /// `bootfabric.disk-wipe` counts only for a name that means the same disk at every start.
+    /// `bootfabric.disk-wipe` applies only if the name identifies the same disk at every boot.
     pub(in crate::stage) fn may_wipe(&self) -> bool {
         let name = self.name.as_ref().and_then(|name| name.parse::<DiskName>().ok());
         self.wipe && name.is_some_and(|name| name.is_stable())
@@ -31,7 +31,7 @@ pub(in crate::stage) enum DiskRoot {
     /// On the disk that `bootfabric.disk` names, where it is installed if necessary.
     Install,
     /// On the filesystem with this UUID.
-    There(String),
+    Existing(String),
 }
 
 impl DiskRoot {
@@ -39,7 +39,7 @@ impl DiskRoot {
     pub(in crate::stage) fn read(value: &str) -> Result<Option<Self>, ValueError> {
         match value.split_once(':') {
             None if value == "disk" => Ok(Some(Self::Install)),
-            Some(("disk", id)) => uuid(id).map(|id| Some(Self::There(id))),
+            Some(("disk", id)) => uuid(id).map(|id| Some(Self::Existing(id))),
             _ => Ok(None),
         }
     }
@@ -67,7 +67,10 @@ mod tests {
     fn roots_on_disks_are_recognised() {
         let id = "0F3A9C42-0001-4abc-8def-0123456789ab";
         assert_eq!(DiskRoot::read("disk"), Ok(Some(DiskRoot::Install)));
-        assert_eq!(DiskRoot::read(&format!("disk:{id}")), Ok(Some(DiskRoot::There(id.to_ascii_lowercase()))));
+        assert_eq!(
+            DiskRoot::read(&format!("disk:{id}")),
+            Ok(Some(DiskRoot::Existing(id.to_ascii_lowercase())))
+        );
         assert_eq!(DiskRoot::read("overlay"), Ok(None));
         for wrong in ["disk:", "disk:/dev/vda1", "disk:0f3a9c42", "disk:0f3a9c42-0001-4abc-8def-0123456789ag"]
         {

@@ -63,7 +63,7 @@ impl Modules {
         self.loaded.len()
     }
 
-    /// Returns errors with modules for devices. Most of them do not matter for the boot.
+    /// Returns the errors from loading device drivers. Most of them do not matter for the boot.
     pub(in crate::stage) fn failures(&self) -> &[anyhow::Error] {
         &self.failures
     }

@@ -13,7 +13,7 @@ use super::mounted::{MountedRoot, RootKind, SYSROOT};
 use super::room::{make, unpacked};
 use crate::event::Event;
 use crate::memory;
-use crate::stage::agent_view::{AgentView, Listed, ROOT};
+use crate::stage::agent_view::{AgentView, ROOT, RootListing};
 use crate::stage::agent_wait::until;
 use crate::stage::boot::{Boot, FROM_DISK};
 use crate::stage::init;
@@ -49,11 +49,11 @@ pub(in crate::stage) fn empty_root(boot: &mut Boot, deadline: Duration) -> Resul
 }
 
 /// Returns the bytes that a root takes unpacked.
-fn content(listed: Listed) -> u64 {
+fn content(listed: RootListing) -> u64 {
     listed.bytes.saturating_add(listed.files.saturating_mul(memory::PER_INODE))
 }
 
-/// Waits for what the agent answers to a command about the root, or for its reason why it cannot.
+/// Waits for the agent's answer to a command about the root, or for its error.
 fn answer<T>(
     boot: &mut Boot,
     deadline: Duration,
@@ -87,13 +87,13 @@ pub(super) fn wait(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
 /// Ends the agent: one that is stuck could still write to a root that is thrown away.
 fn stop_agent(boot: &mut Boot) {
     boot.agent.kill();
-    let end = boot.now() + KILLED;
+    let end = boot.now() + KILL_TIMEOUT;
     while boot.agent.is_running() && boot.now() < end {
         boot.turn(POLL);
     }
 }
 
 /// How long a killed process may take to end.
-const KILLED: Duration = Duration::from_secs(5);
-/// How often PID 1 looks whether it has.
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often PID 1 checks whether the process has exited.
 const POLL: Duration = Duration::from_millis(50);

@@ -1,10 +1,10 @@
 //! Makes empty filesystems without `mkfs`, which the first stage does not contain.
 //!
-//! Each `.zst` file holds the blocks that `mkfs` wrote to a small device, except those of zeros. Written to an empty
-//! device they are that filesystem, which the kernel then grows to the size of the device. `tests::make` makes the
-//! files again.
+//! Each `.zst` file holds the blocks that `mkfs` wrote to a small device, except all-zero ones. Writing them to an
+//! empty device recreates the filesystem, which the kernel then grows to the size of the device. `tests::make`
+//! regenerates the files.
 //!
-//! Blocks have 4096 bytes, and kernels since 4.16 know all features.
+//! Blocks have 4096 bytes, and kernels since 4.16 support all features used.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
@@ -36,8 +36,8 @@ impl Empty {
         }
     }
 
-    /// Returns the size of the smallest device for it.
-    pub(super) fn least(self) -> u64 {
+    /// Returns the minimum device size in bytes.
+    pub(super) fn min_size(self) -> u64 {
         match self {
             Self::Xfs => 128 << 20,
             Self::Ext4 => 64 << 20,
@@ -74,7 +74,7 @@ impl Empty {
     /// Grows it to `bytes`, while it is mounted on `target`.
     pub(super) fn grow(self, target: &Path, bytes: u64) -> io::Result<()> {
         let blocks = bytes / BLOCK as u64;
-        if bytes <= self.least() {
+        if bytes <= self.min_size() {
             return Ok(());
         }
         let directory = File::open(target)?;
@@ -147,11 +147,11 @@ mod tests {
         assert_eq!(&xfs[..4], b"XFSB");
         let number = |at: usize| u32::from_be_bytes(xfs[at..at + 4].try_into().unwrap());
         assert_eq!(number(4), 4096, "bytes of a block");
-        assert_eq!(u64::from(number(12)) * 4096, Empty::Xfs.least());
+        assert_eq!(u64::from(number(12)) * 4096, Empty::Xfs.min_size());
         let ext4 = block(Empty::Ext4, 0).unwrap();
         let number = |at: usize| u32::from_le_bytes(ext4[1024 + at..1024 + at + 4].try_into().unwrap());
         assert_eq!(ext4[1024 + 56..1024 + 58], [0x53, 0xef], "magic");
-        assert_eq!((u64::from(number(4)) * 4096, number(24)), (Empty::Ext4.least(), 2));
+        assert_eq!((u64::from(number(4)) * 4096, number(24)), (Empty::Ext4.min_size(), 2));
         assert_eq!(number(32), number(40), "an inode for each block of a group");
     }
 
@@ -161,7 +161,7 @@ mod tests {
             let mut count = 0;
             let check = |number, block: &[u8]| {
                 count += 1;
-                assert!(u64::from(number) * 4096 < empty.least());
+                assert!(u64::from(number) * 4096 < empty.min_size());
                 assert!(block.iter().any(|byte| *byte != 0));
                 Ok(())
             };
@@ -176,7 +176,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         for (empty, program, options) in [(Empty::Xfs, "mkfs.xfs", XFS), (Empty::Ext4, "mke2fs", EXT4)] {
             let image = dir.path().join(empty.name());
-            File::create(&image).unwrap().set_len(empty.least()).unwrap();
+            File::create(&image).unwrap().set_len(empty.min_size()).unwrap();
             let mut command = Command::new(program);
             command.args(options.split_whitespace()).arg(&image).env("E2FSPROGS_FAKE_TIME", "1");
             assert!(command.status().unwrap().success());

@@ -18,7 +18,7 @@ pub(in crate::stage) fn leave(boot: &mut Boot) -> Result<(), PhaseError> {
     Ok(())
 }
 
-/// Unmounts `paths`, where something is mounted.
+/// Unmounts those of `paths` that are mount points.
 pub(super) fn unmount(paths: &[&str]) -> anyhow::Result<()> {
     for path in paths {
         if is_mount_point(Path::new(path)) {

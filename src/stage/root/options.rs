@@ -31,16 +31,16 @@ pub enum RootSize {
 }
 
 /// Smallest size: a filesystem needs some space for itself.
-const LEAST: u64 = 16 << 20;
+const MIN_SIZE: u64 = 16 << 20;
 
 impl RootSize {
-    /// Converts it to bytes, for a machine with so much `memory`.
+    /// Returns the size in bytes, given the available `memory`.
     pub(super) fn of(self, memory: u64) -> u64 {
         match self {
             Self::Bytes(bytes) => bytes,
             Self::Percent(percent) => memory / 100 * u64::from(percent),
         }
-        .max(LEAST)
+        .max(MIN_SIZE)
     }
 }
 
@@ -61,7 +61,7 @@ impl FromStr for RootSize {
             "g" | "gib" => 30,
             _ => return Err(ValueError::Size),
         };
-        let bytes = number.checked_mul(1 << shift).filter(|bytes| (LEAST..1 << 44).contains(bytes));
+        let bytes = number.checked_mul(1 << shift).filter(|bytes| (MIN_SIZE..1 << 44).contains(bytes));
         bytes.map(Self::Bytes).ok_or(ValueError::Size)
     }
 }
@@ -70,7 +70,7 @@ impl FromStr for RootSize {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Compression {
-    /// The densest.
+    /// The best compression ratio.
     Zstd,
     /// The fastest to read.
     Lz4,
@@ -107,7 +107,7 @@ pub enum Seed {
     /// All of it.
     #[default]
     All,
-    /// A part, so that each chunk is on so many nodes. A store on a disk keeps all.
+    /// A part, so that each chunk is on `copies` nodes. A store on a disk keeps all.
     Share {
         /// The number of copies in the fabric.
         copies: u8,
@@ -151,7 +151,7 @@ mod tests {
         assert_eq!(size("2g"), Ok(RootSize::Bytes(2 << 30)));
         assert_eq!(size("524288k"), Ok(RootSize::Bytes(512 << 20)));
         assert_eq!(size("40%").unwrap().of(1 << 30), (1 << 30) / 100 * 40);
-        assert_eq!(size("1%").unwrap().of(1 << 30), LEAST);
+        assert_eq!(size("1%").unwrap().of(1 << 30), MIN_SIZE);
         for text in
             ["", "512", "1M", "0%", "96%", "300%", "-1M", "M", "9999999999999999999G", "99999999999G", "1.5G"]
         {

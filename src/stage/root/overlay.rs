@@ -46,11 +46,11 @@ pub(super) fn mount(boot: &mut Boot, memory: u64) -> anyhow::Result<String> {
 
 /// Checks that the writable layer can be on compressed memory.
 fn check_zram(boot: &mut Boot, size: u64) -> anyhow::Result<()> {
-    ensure!(size >= Empty::Xfs.least(), "{} MiB are too small for {}", size >> 20, Empty::Xfs.name());
+    ensure!(size >= Empty::Xfs.min_size(), "{} MiB are too small for {}", size >> 20, Empty::Xfs.name());
     zram::load_drivers(boot, Empty::Xfs)
 }
 
-/// Makes the directories of the writable layer. The first becomes `/`, so it gets owner and mode of the blob's.
+/// Makes the directories of the writable layer. `data` becomes `/`, so it gets the owner and mode of [`LOWER`].
 fn make_upper(data: &Path, work: &Path) -> std::io::Result<()> {
     fs::create_dir(data)?;
     fs::create_dir(work)?;

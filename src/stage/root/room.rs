@@ -17,7 +17,7 @@ use crate::stage::phase::{Host, PhaseError};
 use crate::stage::progress::mebibytes;
 use crate::stage::zram_device::Zram;
 
-/// Free space of a root on zram: at least one part in this many of its content.
+/// A root on zram has at least `content / SPARE` bytes of free space by default.
 const SPARE: u64 = 4;
 
 /// Default size of a root on zram.
