@@ -1,15 +1,17 @@
-//! The tar format, as far as passing a root on to `mksquashfs` needs it. Touches no files.
+//! Reads and writes tar streams, which carry a root to `mksquashfs`. Touches no files.
 //!
 //! | module | owns |
 //! |---|---|
-//! | `member` | a member's attributes, and the header that says them |
-//! | `reader` | going through an archive, and refusing what does not belong into a root |
+//! | `member` | a member's attributes, and how they are written |
+//! | `reader` | reading an archive, and refusing members that a root cannot contain |
 //! | `pax` | extended headers |
 //! | `sparse` | files that are stored without their holes |
 //!
-//! Formats: POSIX.1-1988 (ustar), POSIX.1-2001 (pax), and GNU's long names and sparse files. The crate `tar` 0.4 splits
-//! extended headers at line breaks instead of by their lengths: behind an attribute with a line break in its value it
-//! loses owner and size, so a file of user 100000 becomes root's.
+//! Formats: POSIX.1-1988 (ustar), POSIX.1-2001 (pax), and GNU's long names and sparse files.
+//!
+//! The crate `tar` encodes and decodes the header blocks. Its `Archive` is not used, because version 0.4 splits pax
+//! records at line breaks instead of by their lengths. After an attribute that contains a line break it loses owner
+//! and size, so a file of user 3000000 would belong to root.
 
 mod member;
 mod pax;
@@ -19,5 +21,5 @@ mod sparse;
 pub(super) use member::{END, Kind, Member, attribute, padding};
 pub(super) use reader::{TarError, TarReader, inside};
 
-/// Everything in a tar comes in blocks of this many bytes.
+/// Size of a tar block, in bytes.
 const BLOCK: usize = 512;

@@ -1,4 +1,6 @@
-//! A member of an archive: its attributes, and the header blocks that say them.
+//! A member of an archive: its attributes, and their encoding as header blocks.
+
+use tar::{EntryType, Header};
 
 use super::BLOCK;
 use super::pax::record;
@@ -32,12 +34,12 @@ pub(in crate::image) enum Kind {
 /// A member of an archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::image) struct Member {
-    /// Where it is in the root: parts joined by `/`, none of them empty, `.` or `..`. Empty for the root itself.
+    /// Path in the root: components joined by `/`, none of them empty, `.` or `..`. Empty for the root itself.
     pub(in crate::image) path: Vec<u8>,
     pub(in crate::image) kind: Kind,
     /// The target of a link: for a hard link a path like [`path`](Self::path), for a symbolic one its text.
     pub(in crate::image) link: Vec<u8>,
-    /// Bytes of its content, holes included.
+    /// Size of the content in bytes, holes included.
     pub(in crate::image) size: u64,
     /// Seconds since 1970.
     pub(in crate::image) mtime: i64,
@@ -58,80 +60,59 @@ impl Member {
         Self { path, kind, link, size: 0, mtime: 0, mode, uid: 0, gid: 0, device: (0, 0), records }
     }
 
-    /// Writes the header blocks, which the content follows.
-    /// Values that have no room in them go into an extended header.
+    /// Encodes the header blocks that precede the content. Values that do not fit go into an extended header.
     pub(in crate::image) fn header(&self) -> Vec<u8> {
         let mut records = self.records.clone();
-        let mut path = self.path.clone();
-        if self.kind == Kind::Directory {
-            path.push(b'/');
+        let slash: &[u8] = if self.kind == Kind::Directory { b"/" } else { b"" };
+        let mut header = Header::new_ustar();
+        header.set_entry_type(EntryType::new(self.kind as u8));
+        header.set_mode(self.mode & 0o7777);
+        header.set_uid(number(&mut records, b"uid", SHORT_LIMIT, self.uid));
+        header.set_gid(number(&mut records, b"gid", SHORT_LIMIT, self.gid));
+        header.set_size(number(&mut records, b"size", LONG_LIMIT, self.size));
+        header.set_mtime(number(&mut records, b"mtime", LONG_LIMIT, self.mtime));
+        if let Some(ustar) = header.as_ustar_mut() {
+            ustar.name = text(&mut records, b"path", &[&self.path, slash].concat());
+            ustar.linkname = text(&mut records, b"linkpath", &self.link);
+            ustar.set_device_major(number(&mut records, b"SCHILY.devmajor", SHORT_LIMIT, self.device.0));
+            ustar.set_device_minor(number(&mut records, b"SCHILY.devminor", SHORT_LIMIT, self.device.1));
         }
-        let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-        let fields = [
-            text(&mut records, b"path", &path),
-            number(&mut records, b"mode", 8, i64::from(self.mode & 0o7777)),
-            number(&mut records, b"uid", 8, i64::from(self.uid)),
-            number(&mut records, b"gid", 8, i64::from(self.gid)),
-            number(&mut records, b"size", 12, signed(self.size)),
-            number(&mut records, b"mtime", 12, self.mtime),
-            vec![b' '; 8],
-            vec![self.kind as u8],
-            text(&mut records, b"linkpath", &self.link),
-            b"ustar\x0000".to_vec(),
-            vec![0; 64],
-            number(&mut records, b"SCHILY.devmajor", 8, signed(self.device.0)),
-            number(&mut records, b"SCHILY.devminor", 8, signed(self.device.1)),
-        ];
-        let mut blocks = Vec::new();
-        if !records.is_empty() {
-            let size = records.len() as u64;
-            let extended = Self { size, ..Self::new(b"pax", Kind::File, 0o644) };
-            blocks = extended.header();
-            if let Some(flag) = blocks.get_mut(FLAG) {
-                *flag = b'x';
-            }
-            seal(&mut blocks);
-            blocks.extend_from_slice(&records);
-            blocks.extend_from_slice(padding(size));
+        header.set_cksum();
+        if records.is_empty() {
+            return header.as_bytes().to_vec();
         }
-        let mut header = fields.concat();
-        header.resize(BLOCK, 0);
-        seal(&mut header);
-        blocks.extend(header);
-        blocks
+        let size = records.len() as u64;
+        let mut extended = header.clone();
+        extended.set_entry_type(EntryType::XHeader);
+        extended.set_size(size);
+        extended.set_cksum();
+        [extended.as_bytes(), records.as_slice(), padding(size), header.as_bytes()].concat()
     }
 }
 
-/// Offset of the type flag.
-pub(super) const FLAG: usize = 156;
+/// The first number that does not fit into a field of 7 octal digits.
+const SHORT_LIMIT: i128 = 8_i128.pow(7);
+/// The first number that does not fit into a field of 11 octal digits.
+const LONG_LIMIT: i128 = 8_i128.pow(11);
 
-/// Puts the checksum in its place.
-fn seal(header: &mut [u8]) {
-    if let Some(place) = header.get_mut(148..156) {
-        place.fill(b' ');
-    }
-    let sum: u64 = header.iter().map(|&byte| u64::from(byte)).sum();
-    if let Some(place) = header.get_mut(148..156) {
-        place.copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
-    }
-}
-
-/// Returns `value` in a field of `width` bytes: octal digits and a NUL. A value that does not fit becomes a record.
-fn number(records: &mut Vec<u8>, key: &[u8], width: usize, value: i64) -> Vec<u8> {
-    let octal = |value: i64| format!("{value:0digits$o}\0", digits = width - 1).into_bytes();
-    let fitting = Some(octal(value)).filter(|digits| value >= 0 && digits.len() == width);
-    fitting.unwrap_or_else(|| {
+/// Returns `value` if it is in `0..limit`. Otherwise adds it to `records` and returns zero.
+fn number<T: TryFrom<i128> + Default>(
+    records: &mut Vec<u8>,
+    key: &[u8],
+    limit: i128,
+    value: impl Into<i128>,
+) -> T {
+    let value = value.into();
+    T::try_from(value).ok().filter(|_| (0..limit).contains(&value)).unwrap_or_else(|| {
         records.extend(record(key, value.to_string().as_bytes()));
-        octal(0)
+        T::default()
     })
 }
 
-/// Returns `value` in a field of 100 bytes. A longer one also becomes a record.
-fn text(records: &mut Vec<u8>, key: &[u8], value: &[u8]) -> Vec<u8> {
+/// Returns `value` as a field of 100 bytes. A longer value is also added to `records`.
+fn text(records: &mut Vec<u8>, key: &[u8], value: &[u8]) -> [u8; 100] {
     if value.len() > 100 {
         records.extend(record(key, value));
     }
-    let mut place = value.get(..100).unwrap_or(value).to_vec();
-    place.resize(100, 0);
-    place
+    std::array::from_fn(|at| value.get(at).copied().unwrap_or(0))
 }

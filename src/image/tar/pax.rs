@@ -1,6 +1,6 @@
 //! pax extended headers: records of the form `LENGTH KEY=VALUE\n` (POSIX.1-2017, pax, "pax Extended Header").
 
-/// What extended headers say about the member after them.
+/// The values in a member's extended headers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Extended {
     pub(super) path: Option<Vec<u8>>,
@@ -12,16 +12,16 @@ pub(super) struct Extended {
     pub(super) sparse_name: Option<Vec<u8>>,
     /// Length of a sparse file.
     pub(super) sparse_size: Option<u64>,
-    /// Offsets and lengths of its pieces, in turn.
+    /// Offset and length of each of its pieces.
     pub(super) sparse_numbers: Vec<u64>,
     /// Whether these are at the beginning of the data instead.
     pub(super) sparse_map_in_data: bool,
-    /// All records but those about how the member is stored: its name, size and pieces.
+    /// All records except those for the name, the size and the sparse map.
     pub(super) records: Vec<u8>,
 }
 
 impl Extended {
-    /// Reads the records in `data`, which count before earlier ones; `None` if they are malformed.
+    /// Reads the records in `data`, which override earlier ones. Returns `None` if they are malformed.
     pub(super) fn read(&mut self, mut data: &[u8]) -> Option<()> {
         while !data.is_empty() {
             let digits = data.iter().position(|&byte| byte == b' ')?;

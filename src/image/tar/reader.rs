@@ -1,19 +1,21 @@
-//! Goes through a tar member by member.
+//! Reads a tar member by member.
 
 use std::io::{self, Read, Write};
 
+use tar::{GnuExtSparseHeader, Header};
+
 use super::BLOCK;
-use super::member::{FLAG, Kind, Member};
+use super::member::{Kind, Member};
 use super::pax::Extended;
 use super::sparse::Map;
 
-/// Most bytes of extended headers before a member: long names and attributes.
+/// Maximum size of a member's extended headers (long names and attributes), in bytes.
 const MAX_EXTENDED: u64 = 1 << 20;
 
 /// Longest name, in bytes: `PATH_MAX` of Linux.
 const MAX_NAME: usize = 4096;
 
-/// Stands for the member before the first in errors.
+/// Replaces the name of the last member in errors that occur before the first one.
 const BEGINNING: &str = "its beginning";
 
 /// Why a tar is refused.
@@ -31,7 +33,7 @@ pub(in crate::image) enum TarError {
     /// A malformed header.
     #[error("the archive is damaged after `{after}`: {what}")]
     Damaged {
-        /// The last member that was whole.
+        /// The last complete member.
         after: String,
         /// What is wrong.
         what: &'static str,
@@ -78,39 +80,42 @@ impl<R: Read> TarReader<R> {
         Self { input, left: 0, padding: 0, map: None, after: BEGINNING.into() }
     }
 
-    /// Goes to the next member and skips the rest of the current one; `None` at the end of the archive.
+    /// Moves to the next member and skips the rest of the current one; `None` at the end of the archive.
     pub(in crate::image) fn next(&mut self) -> Result<Option<Member>, TarError> {
         self.map = None;
         self.copy(&mut io::sink())?;
         let (mut extended, mut room) = (Extended::default(), MAX_EXTENDED);
         loop {
-            // A member that was announced must come.
+            // A member must follow its extended headers.
             let announced = room < MAX_EXTENDED;
-            let block = match self.read_block()? {
+            let mut block = match self.read_block()? {
                 None if announced => return Err(self.truncated()),
                 None => return Ok(None),
                 Some(block) if block.iter().all(|&byte| byte == 0) => return Ok(None),
                 Some(block) => block,
             };
-            if !checksum_holds(&block) {
+            if !has_valid_checksum(Header::from_byte_slice(&block)) {
                 return Err(match self.after.as_str() {
                     BEGINNING if !announced => TarError::NotATar,
                     _ => self.damaged("the checksum of a header is wrong"),
                 });
             }
-            let size = number(block.get(124..136).unwrap_or_default());
-            let size = size.and_then(|size| u64::try_from(size).ok());
-            let size = size.ok_or_else(|| self.damaged("a size is malformed"))?;
-            match flag(&block) {
+            // `Header` ignores the prefix of the name unless the version is 00, which some tools leave blank.
+            if let Some(magic @ [b'u', b's', b't', b'a', b'r', 0, _, _]) = block.get_mut(257..265) {
+                magic.copy_from_slice(b"ustar\x0000");
+            }
+            let header = Header::from_byte_slice(&block);
+            let size = self.field(&header.as_old().size, header.entry_size())?;
+            match header.entry_type().as_byte() {
                 b'x' => {
                     let data = self.read_extended(size, &mut room)?;
                     extended.read(&data).ok_or_else(|| self.damaged("an extended header is malformed"))?;
                 }
                 b'L' => extended.path = Some(until_nul(&self.read_extended(size, &mut room)?).to_vec()),
                 b'K' => extended.link = Some(until_nul(&self.read_extended(size, &mut room)?).to_vec()),
-                // Global headers and GNU's volume labels say nothing about a root.
+                // Global headers and GNU's volume labels do not affect a root.
                 b'g' | b'V' => drop(self.read_extended(size, &mut room)?),
-                _ => return self.member(&block, size, extended).map(Some),
+                _ => return self.member(header, size, extended).map(Some),
             }
         }
     }
@@ -153,22 +158,24 @@ impl<R: Read> TarReader<R> {
         Ok(())
     }
 
-    /// Returns what the archive is read from.
+    /// Returns the underlying reader.
     pub(in crate::image) fn into_inner(self) -> R {
         self.input
     }
 
-    fn member(&mut self, block: &[u8; BLOCK], size: u64, mut extended: Extended) -> Result<Member, TarError> {
-        let raw = extended.sparse_name.take().or(extended.path.take()).unwrap_or_else(|| header_name(block));
+    fn member(&mut self, header: &Header, size: u64, mut extended: Extended) -> Result<Member, TarError> {
+        let raw = extended.sparse_name.take().or(extended.path.take());
+        let raw = raw.unwrap_or_else(|| header.path_bytes().into_owned());
         let name = String::from_utf8_lossy(&raw).into_owned();
-        let kind = match flag(block) {
-            b'0' | 0 if raw.ends_with(b"/") => Kind::Directory,
-            b'0' | b'7' | b'S' | 0 => Kind::File,
+        let flag = header.entry_type().as_byte();
+        let kind = match flag {
+            b'0' if raw.ends_with(b"/") => Kind::Directory,
+            b'0' | b'7' | b'S' => Kind::File,
             b'1' => Kind::HardLink,
             b'2' => Kind::Symlink,
             b'3' => Kind::Character,
             b'4' => Kind::Block,
-            // `D`: a directory with a list of its files, as GNU tar's incremental archives have it.
+            // `D`: a directory with a list of its files, in GNU tar's incremental archives.
             b'5' | b'D' => Kind::Directory,
             b'6' => Kind::Fifo,
             other => {
@@ -180,7 +187,7 @@ impl<R: Read> TarReader<R> {
         };
         let path = inside(&raw).ok_or_else(|| TarError::Outside { member: name.clone() })?;
         let link = extended.link.take();
-        let mut link = link.unwrap_or_else(|| until_nul(block.get(157..257).unwrap_or_default()).to_vec());
+        let mut link = link.unwrap_or_else(|| header.link_name_bytes().unwrap_or_default().into_owned());
         match kind {
             Kind::HardLink => {
                 link = inside(&link).ok_or_else(|| TarError::Outside {
@@ -191,46 +198,59 @@ impl<R: Read> TarReader<R> {
             _ => link.clear(),
         }
         // Nothing follows the header of other kinds, whatever size some tools write into it.
-        let stored =
-            if kind == Kind::File || flag(block) == b'D' { extended.size.unwrap_or(size) } else { 0 };
+        let stored = if kind == Kind::File || flag == b'D' { extended.size.unwrap_or(size) } else { 0 };
         (self.left, self.padding) = (stored, stored.wrapping_neg() % BLOCK as u64);
         self.after = name;
         if kind == Kind::File {
-            self.map = self.sparse_map(block, &extended)?;
+            self.map = self.sparse_map(header, &extended)?;
         } else {
             self.copy(&mut io::sink())?;
         }
-        let field = |range| number(block.get(range).unwrap_or_default()).unwrap_or(0);
-        let unsigned = |range| u32::try_from(field(range) & 0xffff_ffff).unwrap_or(0);
-        // Headers of the first format end before the numbers of devices.
-        let has_device = block.get(257..262) == Some(b"ustar");
-        let device = |range| if has_device { unsigned(range).into() } else { 0 };
+        let fields = header.as_old();
+        // Linux has ids of 32 bits.
+        let id = |raw: &[u8], parsed| self.field(raw, parsed).map(|id: u64| id as u32);
+        // Go writes modes with its own type bits in base 256.
+        let mode = match fields.mode {
+            [0x80, _, _, _, low @ ..] => u32::from_be_bytes(low),
+            _ => self.field(&fields.mode, header.mode())?,
+        };
+        let device = |parsed: io::Result<Option<u32>>| parsed.ok().flatten().map_or(0, u64::from);
         Ok(Member {
             path,
             kind,
             link,
             size: self.map.as_ref().map_or(self.left, |map| map.size),
-            mtime: extended.mtime.unwrap_or_else(|| field(136..148)),
-            mode: unsigned(100..108) & 0o7777,
-            uid: unsigned(108..116),
-            gid: unsigned(116..124),
-            device: (device(329..337), device(337..345)),
+            // GNU tar writes times before 1970 in two's complement.
+            mtime: extended.mtime.unwrap_or_else(|| header.mtime().unwrap_or(0).cast_signed()),
+            mode: mode & 0o7777,
+            uid: id(&fields.uid, header.uid())?,
+            gid: id(&fields.gid, header.gid())?,
+            device: (device(header.device_major()), device(header.device_minor())),
             records: extended.records,
         })
     }
 
-    /// Returns where the pieces of the current member belong, if it is a sparse file.
-    fn sparse_map(&mut self, header: &[u8; BLOCK], extended: &Extended) -> Result<Option<Map>, TarError> {
-        let map = if flag(header) == b'S' {
-            let mut blocks = header.to_vec();
+    /// Returns the `parsed` number of the header field `raw`. Some tools leave fields blank, which means zero.
+    fn field<T: Default>(&self, raw: &[u8], parsed: io::Result<T>) -> Result<T, TarError> {
+        if raw.iter().all(|byte| matches!(byte, 0 | b' ')) {
+            return Ok(T::default());
+        }
+        parsed.map_err(|_| self.damaged("a number in a header is malformed"))
+    }
+
+    /// Reads the map of the current member, if it is a sparse file.
+    fn sparse_map(&mut self, header: &Header, extended: &Extended) -> Result<Option<Map>, TarError> {
+        let map = if header.entry_type().is_gnu_sparse() {
             // Blocks with the rest of the map follow the header.
-            let mut more = header.get(482) == Some(&1);
+            let mut rest = Vec::new();
+            let mut more = header.as_gnu().is_some_and(tar::GnuHeader::is_extended);
             while more {
-                let block = self.read_block()?.ok_or_else(|| self.truncated())?;
-                blocks.extend_from_slice(&block);
-                more = block.get(504) == Some(&1) && blocks.len() as u64 <= MAX_EXTENDED;
+                let mut block = GnuExtSparseHeader::new();
+                *block.as_mut_bytes() = self.read_block()?.ok_or_else(|| self.truncated())?;
+                more = block.is_extended() && ((rest.len() * BLOCK) as u64) < MAX_EXTENDED;
+                rest.push(block);
             }
-            Map::from_header(&blocks)
+            header.as_gnu().and_then(|header| Map::from_header(header, &rest))
         } else if extended.sparse_size.is_some() {
             let found = Map::from_extended(extended, &mut self.input.by_ref().take(self.left));
             found.map(|(map, taken)| {
@@ -240,13 +260,13 @@ impl<R: Read> TarReader<R> {
         } else {
             return Ok(None);
         };
-        let map = map.filter(|map| map.holds(self.left));
+        let map = map.filter(|map| map.is_valid(self.left));
         map.map(Some).ok_or_else(|| {
             self.damaged("the map of a sparse file is wrong, or the file is larger than 64 GiB")
         })
     }
 
-    /// Reads the data of an extended header, which takes its size from `room`.
+    /// Reads the data of an extended header, and subtracts its size from `room`.
     fn read_extended(&mut self, size: u64, room: &mut u64) -> Result<Vec<u8>, TarError> {
         let taken = size.saturating_add(BLOCK as u64);
         *room = room.checked_sub(taken).ok_or_else(|| self.damaged("extended headers are too long"))?;
@@ -277,52 +297,21 @@ impl<R: Read> TarReader<R> {
     }
 }
 
-fn flag(block: &[u8; BLOCK]) -> u8 {
-    block.get(FLAG).copied().unwrap_or(0)
-}
-
-fn header_name(block: &[u8; BLOCK]) -> Vec<u8> {
-    let name = until_nul(block.get(..100).unwrap_or_default());
-    // POSIX archives have a prefix; GNU's use the place for something else.
-    let prefix = match block.get(257..263) {
-        Some(b"ustar\0") => until_nul(block.get(345..500).unwrap_or_default()),
-        _ => &[],
-    };
-    if prefix.is_empty() { name.to_vec() } else { [prefix, b"/", name].concat() }
-}
-
 fn until_nul(bytes: &[u8]) -> &[u8] {
     bytes.split(|&byte| byte == 0).next().unwrap_or_default()
 }
 
-/// Reads a number in a header: octal digits, or, with the first bit set, GNU's base 256.
-pub(super) fn number(field: &[u8]) -> Option<i64> {
-    if let Some(&first) = field.first().filter(|&&first| first & 0x80 != 0) {
-        let (negative, digits) = (first & 0x40 != 0, field.get(1..)?);
-        let start = if negative { i128::from(first) - 0x100 } else { i128::from(first & 0x7f) };
-        let fold = |value: i128, &byte: &u8| value.checked_mul(256)?.checked_add(byte.into());
-        return digits.iter().try_fold(start, fold).and_then(|value| i64::try_from(value).ok());
-    }
-    let text = field.split(|byte| matches!(byte, 0 | b' ')).find(|part| !part.is_empty());
-    let Some(text) = text else { return Some(0) };
-    i64::from_str_radix(std::str::from_utf8(text).ok()?, 8).ok().filter(|&value| value >= 0)
+/// Whether the checksum is the sum of the header's bytes. Some old programs added them as signed numbers.
+fn has_valid_checksum(header: &Header) -> bool {
+    let mut blanked = header.clone();
+    blanked.as_old_mut().cksum.fill(b' ');
+    let sum = |value: fn(u8) -> i64| blanked.as_bytes().iter().map(|&byte| value(byte)).sum();
+    let sums: [i64; 2] = [sum(i64::from), sum(|byte| byte.cast_signed().into())];
+    header.cksum().is_ok_and(|stored| sums.contains(&stored.into()))
 }
 
-/// Whether the checksum is the sum of all bytes, with blanks in its own place. Some old programs added signed bytes.
-fn checksum_holds(block: &[u8; BLOCK]) -> bool {
-    let is_sum = |at: usize| (148..156).contains(&at);
-    let (mut unsigned, mut signed) = (0i64, 0i64);
-    for (at, &byte) in block.iter().enumerate() {
-        let byte = if is_sum(at) { b' ' } else { byte };
-        unsigned += i64::from(byte);
-        signed += i64::from(byte.cast_signed());
-    }
-    let stored = number(block.get(148..156).unwrap_or_default());
-    stored == Some(unsigned) || stored == Some(signed)
-}
-
-/// Returns where `name` is in the root: absolute names count from there, as all container tools and GNU tar read them.
-/// `None` for a relative name that leads out by `..`.
+/// Returns `name` as a path in the root. Absolute names start at the root, as in container tools and GNU tar.
+/// Returns `None` for a relative name that leads out by `..`.
 pub(in crate::image) fn inside(name: &[u8]) -> Option<Vec<u8>> {
     let mut parts: Vec<&[u8]> = Vec::new();
     for part in name.split(|&byte| byte == b'/') {

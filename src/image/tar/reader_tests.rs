@@ -3,6 +3,9 @@ use proptest::prelude::*;
 use super::super::member::{END, attribute, padding};
 use super::*;
 
+/// Offset of the type flag in a header.
+const FLAG: usize = 156;
+
 fn member(path: &[u8], content: &[u8]) -> Vec<u8> {
     let new = Member { size: content.len() as u64, ..Member::new(path, Kind::File, 0o644) };
     [&new.header(), content, padding(new.size)].concat()
@@ -147,7 +150,7 @@ fn oddities_of_other_tools_are_accepted() {
     }
 }
 
-/// The crate `tar` fails here, which is why it is not used.
+/// `tar::Archive` fails here, which is why we read extended headers ourselves.
 #[test]
 fn an_attribute_with_line_breaks_hides_neither_owner_nor_size() {
     let large = Member {
@@ -181,6 +184,35 @@ fn other_files_and_truncated_archives_are_distinguished() {
 }
 
 #[test]
+fn a_malformed_owner_does_not_become_root() {
+    let mut bytes = member(b"file", b"");
+    bytes[108..116].copy_from_slice(b"00x1750\0");
+    assert!(error(&sealed(bytes)).contains("malformed"));
+}
+
+#[test]
+fn a_binary_mode_and_a_prefix_without_a_version_are_read() {
+    let mut bytes = member(b"file", b"");
+    bytes[100..108].copy_from_slice(&(1u64 << 63 | 1 << 31 | 0o755).to_be_bytes());
+    bytes[263..265].fill(0);
+    bytes[345..348].copy_from_slice(b"usr");
+    let (member, _) = all(&sealed(bytes)).unwrap().swap_remove(0);
+    assert_eq!((member.path.as_slice(), member.mode), (b"usr/file".as_slice(), 0o755));
+}
+
+#[test]
+fn blank_fields_and_binary_numbers_of_gnu_tar_are_read() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("old"), "content").unwrap();
+    // The label's header has a blank size. The owner and the time do not fit into octal digits.
+    let mut tar = std::process::Command::new("tar");
+    tar.args(["--format=gnu", "--label=backup", "--owner=:3000000", "--mtime=@-5", "-cf", "-", "old"]);
+    let members = all(&tar.current_dir(&dir).output().unwrap().stdout).unwrap();
+    let [(member, content)] = members.as_slice() else { panic!("{members:?}") };
+    assert_eq!((member.uid, member.mtime, content.as_slice()), (3_000_000, -5, b"content".as_slice()));
+}
+
+#[test]
 fn endless_headers_are_refused() {
     let records = attribute(b"user.x", &vec![b'x'; 300 << 10]);
     let one = Member { records, ..Member::new(b"f", Kind::File, 0o644) }.header();
@@ -190,6 +222,33 @@ fn endless_headers_are_refused() {
 }
 
 proptest! {
+    #[test]
+    fn the_crate_tar_reads_the_same_members(
+        path in "[a-z]{1,90}(/[a-z]{1,90}){0,2}",
+        target in "[a-z./]{1,150}",
+        (uid, gid) in (any::<u32>(), 0..70_000u32),
+        content: Vec<u8>,
+    ) {
+        let file = Member { uid, gid, size: content.len() as u64, ..Member::new(path.as_bytes(), Kind::File, 0o4750) };
+        let symlink = link(b"link", Kind::Symlink, target.as_bytes());
+        let bytes = [&file.header(), &content, padding(file.size), &symlink, &END].concat();
+        let mut archive = tar::Archive::new(bytes.as_slice());
+        let mut entries = archive.entries()?;
+        for (member, content) in all(&bytes)? {
+            let mut entry = entries.next().unwrap()?;
+            prop_assert_eq!(entry.path_bytes(), member.path);
+            prop_assert_eq!(entry.link_name_bytes().unwrap_or_default(), member.link);
+            prop_assert_eq!(entry.header().mode()?, member.mode);
+            if member.kind == Kind::File {
+                prop_assert_eq!((entry.header().uid()?, entry.header().gid()?), (uid.into(), gid.into()));
+            }
+            let mut theirs = Vec::new();
+            entry.read_to_end(&mut theirs)?;
+            prop_assert_eq!(theirs, content);
+        }
+        prop_assert!(entries.next().is_none());
+    }
+
     #[test]
     fn damage_never_panics(at in 0usize..3000, value: u8, cut in 0usize..3000) {
         let long = [b'x'; 150];
@@ -234,6 +293,6 @@ fn holes_are_filled_in_all_formats() {
         assert!(all(&passed).unwrap()[0].1 == content, "{format}");
     }
     let mut header = member(b"file", b"x");
-    header[156] = b'S';
+    header[FLAG] = b'S';
     assert!(error(&sealed(header)).contains("map of a sparse file"));
 }

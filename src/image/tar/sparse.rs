@@ -4,14 +4,15 @@
 
 use std::io::Read;
 
+use tar::{GnuExtSparseHeader, GnuHeader};
+
 use super::BLOCK;
 use super::pax::Extended;
-use super::reader::number;
 
-/// Largest file with holes that is filled, in bytes: zeros take time too.
+/// Maximum size of a sparse file, in bytes. Filling its holes takes time.
 const MAX_SIZE: u64 = 64 << 30;
 
-/// Most pieces of a file.
+/// Maximum number of pieces in a file.
 const MAX_PIECES: u64 = 1 << 20;
 
 /// Where the stored bytes of a file belong.
@@ -24,23 +25,16 @@ pub(super) struct Map {
 }
 
 impl Map {
-    /// Reads the map in an old GNU header: the header itself and the blocks that continue it.
-    pub(super) fn from_header(blocks: &[u8]) -> Option<Self> {
-        let size = number(blocks.get(483..495)?)?.try_into().ok()?;
-        let mut fields: Vec<&[u8]> = blocks.get(386..482)?.chunks_exact(24).collect();
-        for block in blocks.get(BLOCK..)?.chunks_exact(BLOCK) {
-            fields.extend(block.get(..504)?.chunks_exact(24));
-        }
-        let mut pieces = Vec::new();
-        for field in fields.into_iter().take_while(|field| field.first() != Some(&0)) {
-            let (offset, length) = field.split_at_checked(12)?;
-            pieces.push((number(offset)?.try_into().ok()?, number(length)?.try_into().ok()?));
-        }
-        Some(Self { pieces, size })
+    /// Reads the map in an old GNU header and in the blocks that continue it.
+    pub(super) fn from_header(header: &GnuHeader, rest: &[GnuExtSparseHeader]) -> Option<Self> {
+        let fields = header.sparse.iter().chain(rest.iter().flat_map(GnuExtSparseHeader::sparse));
+        let used = fields.take_while(|field| !field.is_empty());
+        let pieces = used.map(|field| Some((field.offset().ok()?, field.length().ok()?)));
+        Some(Self { pieces: pieces.collect::<Option<_>>()?, size: header.real_size().ok()? })
     }
 
     /// Reads the map in pax headers or, for version 1.0, at the beginning of `data`.
-    /// Returns it with the number of bytes that it has there.
+    /// Also returns how many bytes of `data` it read.
     pub(super) fn from_extended(extended: &Extended, data: &mut impl Read) -> Option<(Self, u64)> {
         let size = extended.sparse_size?;
         let (numbers, taken) = if extended.sparse_map_in_data {
@@ -55,7 +49,7 @@ impl Map {
     }
 
     /// Whether the pieces are in order, within the file, and `stored` bytes together.
-    pub(super) fn holds(&self, stored: u64) -> bool {
+    pub(super) fn is_valid(&self, stored: u64) -> bool {
         let (mut end, mut sum) = (0u64, 0u64);
         let in_order = self.pieces.iter().all(|&(offset, length)| {
             let starts = offset >= end;
