@@ -3,8 +3,10 @@
 //! Contains manifests (`ID.json`), directories with short paths for sockets (`ID/`), and a lock for all labs of this
 //! machine.
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::fs::{self, File, Permissions};
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
 use crate::{Error, Result};
 
@@ -28,8 +30,13 @@ pub(crate) fn directory() -> Result<&'static Path> {
 
 /// Replaces a file atomically.
 pub(crate) fn write_whole(path: &Path, content: &[u8]) -> Result<()> {
-    let mut new = PathBuf::from(path).into_os_string();
-    new.push(".new");
-    fs::write(&new, content).map_err(Error::file("write", &new))?;
-    fs::rename(&new, path).map_err(Error::file("rename", path))
+    let write = || {
+        let mut file = tempfile::Builder::new()
+            .permissions(Permissions::from_mode(0o644))
+            .tempfile_in(path.parent().unwrap_or(Path::new(".")))?;
+        file.write_all(content)?;
+        file.persist(path)?;
+        Ok(())
+    };
+    write().map_err(Error::file("write", path))
 }

@@ -58,13 +58,14 @@ impl Dir {
             reader: false,
             lock: Mutex::new(Some(lock)),
         };
-        if !dir.check_format()? {
-            dir.write_format()?;
-        }
+        let is_new = !dir.check_format()?;
         dir.if_exists("empty", &dir.tmp(), fs::remove_dir_all(dir.tmp()))?;
         for name in ["blobs", "partial", "indexes", "objects", "heads", "pins", "tmp"] {
             let path = dir.root.join(name);
             fs::create_dir_all(&path).map_err(|error| dir.error("create", &path, error))?;
+        }
+        if is_new {
+            dir.write_whole(&Self::format_file(root), format!("{FORMAT}\n").as_bytes())?;
         }
         Ok(dir)
     }
@@ -120,15 +121,6 @@ impl Dir {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(self.error("read", &path, error)),
         }
-    }
-
-    fn write_format(&self) -> Result<(), StoreError> {
-        let (path, aside) = (Self::format_file(&self.root), self.root.join("format.new"));
-        let write = || {
-            fs::write(&aside, format!("{FORMAT}\n"))?;
-            fs::rename(&aside, &path)
-        };
-        write().map_err(|error| self.error("write", &path, error))
     }
 
     pub(super) fn root(&self) -> &Path {
