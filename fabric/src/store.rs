@@ -154,8 +154,6 @@ pub struct BlobInfo {
     pub reference: BlobRef,
     /// Number of chunks.
     pub chunks: u32,
-    /// Number of chunks held.
-    pub held_chunks: u32,
     /// Number of bytes held.
     pub held_bytes: u64,
     /// Whether all chunks are held and the file has its final name.

@@ -75,7 +75,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use admission::{AdmissionEvent, BulkAccess, BulkToken, NotAToken, Refusal, Waiting};
 pub use behaviour::BuildError;
-pub use bulk::{BulkReader, MAX_BULK, NotHeld};
+pub use bulk::{BulkReader, NotHeld};
 pub use bulk_source::BulkSource;
 pub use handle::{PeerInfo, SendError, SwarmHandle};
 pub use key::{KeyError, MalformedKey, NodeKey, NodePublicKey};

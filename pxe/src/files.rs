@@ -85,8 +85,6 @@ impl fmt::Debug for Bearer {
 /// A parsed request for a file.
 #[derive(Debug, Clone)]
 pub struct FileRequest {
-    /// The service that received it.
-    pub service: Service,
     /// The name without leading slashes, percent-decoding done and the query removed; never contains `..`
     /// components, NUL or backslashes.
     pub name: String,

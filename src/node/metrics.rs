@@ -144,6 +144,7 @@ fn dhcp_families(state: ServiceState) -> Vec<Family<'static>> {
         ("malformed", counters.malformed),
     ];
     let sent = [("offer", counters.offers), ("ack", counters.acks), ("nak", counters.naks)];
+    let ignored = [("unknown_client", counters.ignored_unknown), ("standby_queue_full", counters.dropped_standbys)];
     vec![
         counter_by("dhcp_received_total", "DHCP packets received by type.", "type", &received),
         counter_by("dhcp_sent_total", "DHCP packets sent by type.", "type", &sent),
@@ -162,6 +163,8 @@ fn dhcp_families(state: ServiceState) -> Vec<Family<'static>> {
             "DHCP requests without an answer because every address was held.",
             counters.pool_full,
         ),
+        counter_by("dhcp_ignored_total", "DHCP requests left to other servers.", "reason", &ignored),
+        counter("dhcp_reclaimed_offers_total", "Offers withdrawn because the pool was full.", counters.reclaimed_offers),
         counter("dhcp_conflicts_total", "Addresses found with two holders.", counters.conflicts),
         gauge("dhcp_pool_addresses", "Addresses in the pool.", state.pool_size.into()),
         gauge("dhcp_pool_held", "Addresses of the pool that are held.", state.pool_held.into()),
@@ -211,7 +214,7 @@ mod tests {
     fn a_scraper_can_parse_the_metrics() {
         let http = HttpStats { ok: 3, bytes: u64::MAX, waiting: 2, ..HttpStats::default() };
         let tftp = TftpStats { probes: 4, ..TftpStats::default() };
-        let counters = Counters { discovers: 5, pool_full: 6, ..Counters::default() };
+        let counters = Counters { discovers: 5, pool_full: 6, dropped_standbys: 8, ..Counters::default() };
         let (acting, yielded_to) = (pxe::dhcp::Mode::Full, None);
         let dhcp = ServiceState { acting, yielded_to, pool_size: 7, pool_held: 7, counters };
         let mut text = String::new();
@@ -226,5 +229,6 @@ mod tests {
         assert_eq!(samples["bootfabric_dhcp_received_total{type=\"discover\"}"], 5);
         assert_eq!(samples["bootfabric_dhcp_pool_full_total"], 6);
         assert_eq!(samples["bootfabric_dhcp_pool_held"], 7);
+        assert_eq!(samples["bootfabric_dhcp_ignored_total{reason=\"standby_queue_full\"}"], 8);
     }
 }

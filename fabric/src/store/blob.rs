@@ -247,7 +247,6 @@ impl Blob {
         BlobInfo {
             reference: self.reference(),
             chunks: self.index.count(),
-            held_chunks: state.have.count(),
             held_bytes: state.held_bytes,
             complete: state.is_complete(),
             lent: matches!(state.phase, Phase::Lent(_)),

@@ -22,7 +22,7 @@ use crate::exchange::SourceError;
 use crate::id::{BlobId, Hash};
 
 /// Longest range of one request: runs are about 1 MiB.
-pub const MAX_BULK: u64 = 16 * 1024 * 1024;
+const MAX_BULK: u64 = 16 * 1024 * 1024;
 /// Requests served at once, with one [`PIECE`] of memory each. One address gets half of them, which keeps a core busy.
 pub(crate) const MAX_SERVING_BULK: usize = 32;
 /// Bytes read from the store and written at once.

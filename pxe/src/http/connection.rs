@@ -128,7 +128,6 @@ impl Connection {
     async fn respond(&mut self, head: &RequestHead) -> Result<(), End> {
         let started = Instant::now();
         let request = FileRequest {
-            service: Service::Http,
             name: head.name.clone(),
             query: head.query.clone(),
             bearer: head.bearer.clone(),

@@ -48,7 +48,6 @@ impl Job {
         };
         let local = socket.local_addr().unwrap_or_else(|_| SocketAddr::new(self.local, 0));
         let mut request = FileRequest {
-            service: Service::Tftp,
             name: String::new(),
             query: String::new(),
             bearer: None,
