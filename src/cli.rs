@@ -167,37 +167,18 @@ mod tests {
 
     /// Widest line of a help text: that of a plain terminal.
     const WIDTH: usize = 80;
-    /// Phrases that have to be read twice. The second list continues each phrase of the first.
-    const ODD: &[(&[&str], &[&str])] = &[
-        (&["whoever", "anew", "said again", "is borne", "without a word", "tell of", "tells of"], &[""]),
-        (&["go on", "goes on"], &["as"]),
-        (&["let", "lets"], &["go of"]),
-        (&["nobody"], &["gives", "asks", "holds", "takes", "watches", "waits"]),
-        (
-            &["who"],
-            &[
-                "asks", "gives", "waits", "wants", "holds", "fetches", "boots", "goes", "says", "takes",
-                "reads",
-            ],
-        ),
-        (&["what is"], &["held", "said", "told", "had"]),
-        (&["it is"], &["looked", "said", "told", "asked"]),
-        (&["is", "are"], &["asked for", "looked for", "waited for"]),
-        (&["come to", "comes to"], &["hold", "know", "obey"]),
-    ];
+    /// Phrases that have to be read twice, one on each line.
+    const ODD: &str = include_str!("../tests/odd-phrases.txt");
 
     /// Returns the odd phrases in `text`.
-    fn odd_phrases(text: &str) -> Vec<String> {
+    fn odd_phrases(text: &str) -> Vec<&'static str> {
         let words: Vec<_> = text
             .split(|c: char| !c.is_alphanumeric() && c != '_')
             .filter(|word| !word.is_empty())
             .map(str::to_lowercase)
             .collect();
         let text = format!(" {} ", words.join(" "));
-        let phrases = ODD.iter().flat_map(|(starts, ends)| {
-            starts.iter().flat_map(|start| ends.iter().map(move |end| format!("{start} {end}")))
-        });
-        phrases.filter(|phrase| text.contains(&format!(" {} ", phrase.trim_end()))).collect()
+        ODD.lines().filter(|phrase| text.contains(&format!(" {phrase} "))).collect()
     }
 
     fn check_help(command: &clap::Command, mistakes: &mut Vec<String>) {

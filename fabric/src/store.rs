@@ -128,10 +128,10 @@ impl Default for StoreOptions {
 /// Clones share it; a writer keeps its lock until the last clone and the last [`Blob`] are dropped.
 #[derive(Clone)]
 pub struct Store {
-    shared: Arc<Shared>,
+    shared: Arc<StoreState>,
 }
 
-struct Shared {
+struct StoreState {
     dir: Arc<Dir>,
     blobs: Mutex<BTreeMap<BlobId, Arc<Blob>>>,
     /// Allows one change at a time, so that `blobs` is never locked during I/O.
@@ -184,7 +184,7 @@ impl Store {
         options: StoreOptions,
     ) -> Result<Self, StoreError> {
         let limit = Mutex::new(limit::read(&dir)?);
-        let shared = Shared {
+        let shared = StoreState {
             dir,
             blobs: Mutex::new(blobs),
             changes: Mutex::new(()),

@@ -166,7 +166,7 @@ impl Host {
             self.0.shared.timeline().note(self.name(), json!({"event": "delete"}));
         }
         self.0.shut_down()?;
-        self.0.shared.release_name(self.name());
+        self.0.shared.free_name(self.name());
         Ok(())
     }
 }

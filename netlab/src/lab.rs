@@ -53,7 +53,7 @@ impl Lab {
     /// # Errors
     /// When the name is taken or the kernel refuses.
     pub fn host(&self, name: &str, switch: &Switch) -> Result<Host> {
-        Host::create(&self.shared, name, None, switch).inspect_err(|error| self.release(name, error))
+        Host::create(&self.shared, name, None, switch).inspect_err(|error| self.free_name(name, error))
     }
 
     /// Adds a host with an IP address.
@@ -61,7 +61,8 @@ impl Lab {
     /// # Errors
     /// As [`Lab::host`].
     pub fn host_at(&self, name: &str, address: Cidr, switch: &Switch) -> Result<Host> {
-        Host::create(&self.shared, name, Some(address), switch).inspect_err(|error| self.release(name, error))
+        Host::create(&self.shared, name, Some(address), switch)
+            .inspect_err(|error| self.free_name(name, error))
     }
 
     /// Adds a machine, plugs it into the switch and powers it on.
@@ -69,14 +70,14 @@ impl Lab {
     /// # Errors
     /// When the name is taken, firmware files are missing, or QEMU does not start.
     pub fn machine(&self, spec: &MachineSpec, switch: &Switch) -> Result<Machine> {
-        Machine::power_on(&self.shared, spec, switch).inspect_err(|error| self.release(&spec.name, error))
+        Machine::power_on(&self.shared, spec, switch).inspect_err(|error| self.free_name(&spec.name, error))
     }
 
     /// Frees the name of a node whose creation failed.
-    fn release(&self, name: &str, error: &Error) {
+    fn free_name(&self, name: &str, error: &Error) {
         // After a name error, the name may belong to another node.
         if !matches!(error, Error::Name { .. }) {
-            self.shared.release_name(name);
+            self.shared.free_name(name);
         }
     }
 

@@ -130,7 +130,7 @@ impl Shared {
         Ok(if *uses == 1 { name.into() } else { format!("{name}-{uses}") })
     }
 
-    pub(crate) fn release_name(&self, name: &str) {
+    pub(crate) fn free_name(&self, name: &str) {
         if let Some((_, in_use)) = self.names.lock().get_mut(name) {
             *in_use = false;
         }

@@ -222,7 +222,7 @@ fn sign(
         if now.files == next.files {
             return report(target, settings.generation, false, next.configuration.len());
         }
-        if !target.place.json {
+        if !target.common.json {
             print::difference(&now.changes_to(next), std::io::stderr().lock())?;
         }
     }
@@ -241,7 +241,7 @@ fn check(args: &FileArgs) -> anyhow::Result<()> {
     match Configuration::read_for_operator(&files, &settings, &fabric.heads) {
         Ok(configuration) => report(&args.target, settings.generation, false, configuration.len()),
         Err(error) => {
-            if let (true, Some(Problems(problems))) = (args.target.place.json, error.downcast_ref()) {
+            if let (true, Some(Problems(problems))) = (args.target.common.json, error.downcast_ref()) {
                 print_json(&serde_json::json!({ "problems": problems }))?;
             }
             Err(listed(error).context(format!("{} has errors", args.path.display())))
@@ -250,7 +250,7 @@ fn check(args: &FileArgs) -> anyhow::Result<()> {
 }
 
 fn report(target: &TargetArgs, generation: u64, set: bool, nodes: usize) -> anyhow::Result<()> {
-    if target.place.json {
+    if target.common.json {
         return print_json(&serde_json::json!({ "generation": generation, "set": set, "nodes": nodes }));
     }
     let what = if set {
@@ -326,7 +326,7 @@ fn diff(args: &DiffArgs) -> anyhow::Result<()> {
         let (_, earlier) = find_earlier(&fabric, &args.other)?;
         LoadedConfig::of(&fabric, &earlier)?.changes_to(&now)
     };
-    if args.target.place.json {
+    if args.target.common.json {
         return print_json(&difference);
     }
     print::difference(&difference, std::io::stdout().lock())
@@ -369,7 +369,7 @@ fn get(args: &GetArgs) -> anyhow::Result<()> {
     let files = home::configuration_files(&fabric.store, &settings)?;
     folder::write(&args.folder, &files)?;
     let (count, generation) = (files.len(), settings.generation);
-    if args.target.place.json {
+    if args.target.common.json {
         return print_json(&serde_json::json!({ "generation": generation, "files": count }));
     }
     print_line(&format!("{count} files of configuration {generation} are in {}", args.folder.display()))

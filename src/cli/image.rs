@@ -111,11 +111,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     }
 }
 
-/// Signs `release` as a new version, and publishes it with the blobs in `place`.
+/// Signs `release` as a new version, and publishes it with the blobs in `build_store`.
 fn add(
     target: &TargetArgs,
     operator: &Operator,
-    place: &BuildStore,
+    build_store: &BuildStore,
     release: &mut Release,
     progress: &dyn Progress,
 ) -> anyhow::Result<ObjectId> {
@@ -123,7 +123,7 @@ fn add(
     let fabric = target.open()?;
     let mut signer = Signer::new(&fabric, operator);
     let id = versions::add(&mut signer, release)?;
-    let publication = Publication { blobs: Some(place.path().to_owned()), ..signer.publication };
+    let publication = Publication { blobs: Some(build_store.path().to_owned()), ..signer.publication };
     progress.begin(Step::Publish, None);
     let published = target.publish(&fabric, publication);
     progress.end();
@@ -132,7 +132,7 @@ fn add(
 
 /// Prints which machines boot the new version `id`, and how to change that.
 fn print_what_boots(target: &TargetArgs, id: ObjectId) -> anyhow::Result<()> {
-    if target.place.json {
+    if target.common.json {
         return Ok(());
     }
     let versions = versions::list(&target.open()?)?;
@@ -225,7 +225,7 @@ fn row(what: &str, bytes: u64, note: &str) -> anyhow::Result<()> {
 
 fn list(args: &ListArgs) -> anyhow::Result<()> {
     let versions = versions::list(&args.target.open()?)?;
-    if args.target.place.json {
+    if args.target.common.json {
         return print_json(&versions);
     }
     if versions.is_empty() {
@@ -270,7 +270,7 @@ fn show(args: &NameArgs) -> anyhow::Result<()> {
     let first_stage = fabric.store.blob(&release.first_stage.blob).filter(|blob| blob.is_complete());
     // Images of older versions have no list.
     let parts = first_stage.and_then(|blob| parts(&blob.path()).ok()).unwrap_or_default();
-    if args.target.place.json {
+    if args.target.common.json {
         let mut value = serde_json::to_value(&version)?;
         value["first_stage"] = serde_json::to_value(&parts)?;
         return print_json(&value);
@@ -298,7 +298,7 @@ fn release(args: &NameArgs) -> anyhow::Result<()> {
     let mut signer = Signer::new(&fabric, &operator);
     let released = versions::release(&mut signer, &args.name)?;
     args.target.publish(&fabric, signer.publication)?;
-    if args.target.place.json {
+    if args.target.common.json {
         return print_json(&released);
     }
     let of_image = |rollout: &Rollout| released.iter().any(|version| version.name == rollout.image);
@@ -322,7 +322,7 @@ fn remove(args: &RemoveArgs) -> anyhow::Result<()> {
     let removed = versions::remove(&mut signer, &args.name, args.force)?;
     let freed = args.target.publish(&fabric, signer.publication)?.freed;
     let removed: Vec<String> = removed.iter().map(Version::label).collect();
-    if args.target.place.json {
+    if args.target.common.json {
         return print_json(&serde_json::json!({ "removed": removed, "freed": freed }));
     }
     print_line(&format!("{} removed, {} freed", removed.join(", "), human_bytes(freed)))

@@ -69,12 +69,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         None => None,
     };
     if let Some(names) = names {
-        if args.target.place.json {
+        if args.target.common.json {
             return print_json(&names);
         }
         return names.into_iter().try_for_each(print_line);
     }
-    if args.list || args.target.place.json {
+    if args.list || args.target.common.json {
         return print_json(&ansible(&machines, &groups));
     }
     lines(&machines, &groups).iter().try_for_each(|line| print_line(line))

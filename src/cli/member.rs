@@ -129,7 +129,7 @@ fn list(args: &ListArgs) -> anyhow::Result<()> {
     if args.waiting {
         members.members.clear();
     }
-    if args.target.place.json {
+    if args.target.common.json {
         return print_json(&members);
     }
     for line in lines(&members, args.waiting) {
@@ -210,7 +210,7 @@ fn change(
         signer.head(Head::member(name), node.map(|node| node.0))?;
     }
     target.publish(fabric, signer.publication)?;
-    report(changes, target.place.json, what)
+    report(changes, target.common.json, what)
 }
 
 /// Finds the machine that `machine` names, and the member name for it.

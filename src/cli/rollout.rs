@@ -239,7 +239,7 @@ fn change(
 }
 
 fn print_change(target: &TargetArgs, group: &str, rollout: &Rollout, text: &str) -> anyhow::Result<()> {
-    if target.place.json {
+    if target.common.json {
         return print_json(&serde_json::json!({ "group": group, "rollout": rollout }));
     }
     print_line(text)
@@ -330,7 +330,7 @@ fn start(args: &StartArgs) -> anyhow::Result<()> {
         from.clone_from(one);
     }
     ensure!(from != version, "the machines of {} boot {} already", args.group, args.image);
-    if is_open && !args.target.place.json {
+    if is_open && !args.target.common.json {
         eprintln!("this replaces a rollout of {} that is not finished", args.group);
     }
     let (drain, resume) = match (args.drain.as_str(), args.resume.as_str()) {
@@ -363,10 +363,10 @@ fn start(args: &StartArgs) -> anyhow::Result<()> {
         resume,
     };
     renew(&mut rollout, &fabric, &args.group);
-    if args.target.place.json && args.dry_run {
+    if args.target.common.json && args.dry_run {
         return print_json(&serde_json::json!({ "group": args.group, "rollout": rollout }));
     }
-    if !args.target.place.json {
+    if !args.target.common.json {
         print::plan(&args.group, &rollout, &machines, args.dry_run)?;
     }
     if args.dry_run {
@@ -461,7 +461,7 @@ fn status(args: &StatusArgs) -> anyhow::Result<()> {
     loop {
         let rollouts = args.group.rollouts()?;
         let text = print::status(&rollouts);
-        if args.group.target.place.json {
+        if args.group.target.common.json {
             print_json(&rollouts)?;
         } else if text != shown {
             print_line(text.trim_end())?;

@@ -46,7 +46,7 @@ enum Command {
 #[derive(Debug, clap::Args)]
 struct ListArgs {
     #[command(flatten)]
-    place: FabricArgs,
+    common: FabricArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -58,7 +58,7 @@ repairs it at its next start.
 Exit status: 0 no damage; 1 damage, or something could not be read.")]
 struct VerifyArgs {
     #[command(flatten)]
-    place: FabricArgs,
+    common: FabricArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -69,7 +69,7 @@ struct GcArgs {
     #[command(flatten)]
     node: NodeArgs,
     #[command(flatten)]
-    place: FabricArgs,
+    common: FabricArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -88,7 +88,7 @@ struct PinArgs {
     #[command(flatten)]
     node: NodeArgs,
     #[command(flatten)]
-    place: FabricArgs,
+    common: FabricArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -98,7 +98,7 @@ struct UnpinArgs {
     #[command(flatten)]
     node: NodeArgs,
     #[command(flatten)]
-    place: FabricArgs,
+    common: FabricArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -111,15 +111,15 @@ struct LimitArgs {
     #[command(flatten)]
     node: NodeArgs,
     #[command(flatten)]
-    place: FabricArgs,
+    common: FabricArgs,
 }
 
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     match args.command {
-        Command::Ls(args) => list::run(&args.place),
-        Command::Verify(args) => verify::run(&args.place),
-        Command::Gc(args) => change::collect(&args.place, &args.node, args.dry_run),
+        Command::Ls(args) => list::run(&args.common),
+        Command::Verify(args) => verify::run(&args.common),
+        Command::Gc(args) => change::collect(&args.common, &args.node, args.dry_run),
         Command::Pin(args) => change::pin(args),
         Command::Unpin(args) => change::unpin(&args),
         Command::Limit(args) => change::limit(&args),

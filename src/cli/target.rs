@@ -24,14 +24,14 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct TargetArgs {
     #[command(flatten)]
-    pub(super) place: FabricArgs,
+    pub(super) common: FabricArgs,
     #[command(flatten)]
     pub(super) node: NodeArgs,
 }
 
 impl TargetArgs {
     pub(super) fn home(&self) -> anyhow::Result<Home> {
-        self.place.home()
+        self.common.home()
     }
 
     /// Reads the fabric as it is now.
@@ -42,7 +42,7 @@ impl TargetArgs {
         };
         let path = match self.node(&trust_root)? {
             Some(path) => path,
-            None => self.place.path()?,
+            None => self.common.path()?,
         };
         convert_old(&self.home()?, &path)?;
         Fabric::of(Store::open_reader(&path, StoreOptions::default())?, trust_root)
@@ -97,7 +97,7 @@ impl TargetArgs {
         let node: NodeFabric = self.node.ask(&Request::Fabric, None)?;
         let is_same =
             |named: &Path| std::fs::canonicalize(named).ok() == std::fs::canonicalize(&node.store).ok();
-        let is_meant = self.place.store.as_deref().is_none_or(is_same);
+        let is_meant = self.common.store.as_deref().is_none_or(is_same);
         Ok((node.trust_root == *trust_root && is_meant).then_some(node.store))
     }
 }

@@ -46,14 +46,14 @@ struct Boot {
     bytes: u64,
     began: Instant,
     last: Instant,
-    progress: Progress,
+    progress: BootProgress,
     /// What [`Boots::take_changes`] returned last.
-    reported: Option<Progress>,
+    reported: Option<BootProgress>,
 }
 
 /// What other nodes learn of a machine that boots from this one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Progress {
+pub(super) struct BootProgress {
     pub(super) address: Option<Ipv4Addr>,
     pub(super) stage: &'static str,
     /// Why it is stuck: `STAGE: REASON`; empty if it is not, `None` if nothing is known in this boot.
@@ -64,7 +64,7 @@ pub(super) struct Progress {
     pub(super) is_firmware: bool,
 }
 
-impl Progress {
+impl BootProgress {
     /// Records that the machine has reached `stage`, and its `failure` if any. An earlier failure is cleared once the
     /// machine passes the stage that failed.
     fn reach(&mut self, stage: &'static str, failure: Option<(&str, &str)>) {
@@ -92,7 +92,7 @@ impl Boots {
     }
 
     /// Returns the machines whose progress has changed since the last call, and whether this boot is a new one.
-    pub(super) fn take_changes(&self) -> Vec<(String, Progress, bool)> {
+    pub(super) fn take_changes(&self) -> Vec<(String, BootProgress, bool)> {
         let mut boots = self.machines.lock();
         let changed = boots.iter_mut().filter(|(_, boot)| boot.reported.as_ref() != Some(&boot.progress));
         changed
@@ -142,7 +142,7 @@ impl Boots {
                     bytes: 0,
                     began: now,
                     last: now,
-                    progress: Progress::default(),
+                    progress: BootProgress::default(),
                     reported: None,
                 };
                 let boot = boots.entry(mac.clone()).or_insert_with(|| fresh.clone());

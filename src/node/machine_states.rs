@@ -15,7 +15,7 @@ use fabric::swarm::{MAX_AGE, MAX_VALUE, NewRecord, Record, SwarmHandle};
 use pxe::dhcp::lease::compare_counters;
 use serde::{Deserialize, Serialize};
 
-use super::boots::{self, Progress};
+use super::boots::{self, BootProgress};
 use super::join::Join;
 use super::mac_bytes;
 use super::view::View;
@@ -115,8 +115,8 @@ impl MachineState {
     }
 
     /// Applies what this node has seen of a machine that boots from it.
-    fn apply(&mut self, progress: Progress, view: &View) {
-        let Progress { address, stage, failure, release, is_firmware } = progress;
+    fn apply(&mut self, progress: BootProgress, view: &View) {
+        let BootProgress { address, stage, failure, release, is_firmware } = progress;
         self.address = address.or(self.address);
         stage.clone_into(&mut self.stage);
         // Keep the reason for a failed upgrade until the machine reports otherwise.

@@ -144,7 +144,8 @@ fn dhcp_families(state: ServiceState) -> Vec<Family<'static>> {
         ("malformed", counters.malformed),
     ];
     let sent = [("offer", counters.offers), ("ack", counters.acks), ("nak", counters.naks)];
-    let ignored = [("unknown_client", counters.ignored_unknown), ("standby_queue_full", counters.dropped_standbys)];
+    let ignored =
+        [("unknown_client", counters.ignored_unknown), ("standby_queue_full", counters.dropped_standbys)];
     vec![
         counter_by("dhcp_received_total", "DHCP packets received by type.", "type", &received),
         counter_by("dhcp_sent_total", "DHCP packets sent by type.", "type", &sent),
@@ -164,7 +165,11 @@ fn dhcp_families(state: ServiceState) -> Vec<Family<'static>> {
             counters.pool_full,
         ),
         counter_by("dhcp_ignored_total", "DHCP requests left to other servers.", "reason", &ignored),
-        counter("dhcp_reclaimed_offers_total", "Offers withdrawn because the pool was full.", counters.reclaimed_offers),
+        counter(
+            "dhcp_reclaimed_offers_total",
+            "Offers withdrawn because the pool was full.",
+            counters.reclaimed_offers,
+        ),
         counter("dhcp_conflicts_total", "Addresses found with two holders.", counters.conflicts),
         gauge("dhcp_pool_addresses", "Addresses in the pool.", state.pool_size.into()),
         gauge("dhcp_pool_held", "Addresses of the pool that are held.", state.pool_held.into()),

@@ -58,8 +58,8 @@ pub(super) struct Agent {
     deaths: u32,
     /// When to start it again; `None` if it runs or is not wanted.
     due: Option<Duration>,
-    /// Whether PID 1 has released it: if it dies it is not started again.
-    released: bool,
+    /// Whether PID 1 has detached it: if it dies it is not started again.
+    detached: bool,
     /// Whether it was told to end.
     ending: bool,
 }
@@ -86,9 +86,9 @@ impl Agent {
     }
 
     /// Stops supervising the agent: it is no longer restarted when it dies.
-    pub(super) fn release(&mut self) {
+    pub(super) fn detach(&mut self) {
         self.due = None;
-        self.released = true;
+        self.detached = true;
     }
 
     /// Starts the agent.
@@ -191,7 +191,7 @@ impl Agent {
         if now.saturating_sub(running.since) >= STABLE_UPTIME {
             self.deaths = 0;
         }
-        if !self.released {
+        if !self.detached {
             self.plan_restart(now);
         }
         let log = last_lines(Path::new(LOG));

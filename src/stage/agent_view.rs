@@ -8,7 +8,7 @@ use std::time::Duration;
 use fabric::id::BlobId;
 use fabric::trust::RootMode;
 
-use super::progress::Progress;
+use super::progress::ProgressMeter;
 use crate::event::Event;
 
 /// Most downloads that are tracked; a release has four or five blobs.
@@ -72,7 +72,7 @@ pub(super) struct Configured {
 /// A download.
 #[derive(Debug, Default)]
 struct Download {
-    progress: Progress,
+    progress: ProgressMeter,
     /// The highest byte count so far.
     most: u64,
     /// Peers that are sending.

@@ -56,7 +56,7 @@ pub(super) fn hand_over(boot: &mut Boot, deadline: Duration) -> Result<String, P
         }
         // A machine with its root on a disk starts in any case.
         boot.console.print(&format!("warning: this machine starts without its node: {}", error.chain()));
-        boot.agent.release();
+        boot.agent.detach();
         boot.agent.kill();
     }
 
@@ -77,7 +77,7 @@ fn move_agent(boot: &mut Boot, deadline: Duration) -> Result<(), PhaseError> {
     boot.events.drain(DRAIN);
     boot.agent.enter(SYSROOT)?;
     until(boot, deadline, |view| view.entered.then_some(()))?;
-    boot.agent.release();
+    boot.agent.detach();
     Ok(())
 }
 

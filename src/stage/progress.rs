@@ -15,12 +15,12 @@ const BAR: usize = 10;
 
 /// The progress of work on a known number of bytes.
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(super) struct ProgressMeter {
     samples: VecDeque<(Duration, u64)>,
     total: u64,
 }
 
-impl Progress {
+impl ProgressMeter {
     /// Adds a sample: the completed and total bytes at `now`.
     pub(super) fn update(&mut self, now: Duration, bytes: u64, total: u64) {
         if self.samples.back().is_some_and(|&(_, last)| bytes < last) {
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn share_amount_and_rate_are_shown() {
-        let mut progress = Progress::default();
+        let mut progress = ProgressMeter::default();
         progress.update(Duration::from_secs(10), 0, 100 * MIB);
         assert_eq!(progress.text(), "[----------]   0 %  0.0/100.0 MiB");
         progress.update(Duration::from_secs(12), 50 * MIB, 100 * MIB);
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn the_rate_is_that_of_the_last_seconds() {
-        let mut progress = Progress::default();
+        let mut progress = ProgressMeter::default();
         for second in 0..20 {
             progress.update(Duration::from_secs(second), second.min(10) * MIB, 100 * MIB);
         }
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn a_download_that_starts_again_has_no_negative_rate() {
-        let mut progress = Progress::default();
+        let mut progress = ProgressMeter::default();
         progress.update(Duration::from_secs(1), 90, 100);
         progress.update(Duration::from_secs(2), 10, 100);
         assert_eq!(progress.rate(), None);
@@ -117,7 +117,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_figures_give_a_short_line(figures in proptest::collection::vec((0_u64..90_000, any::<u64>(), any::<u64>()), 0..200)) {
-            let mut progress = Progress::default();
+            let mut progress = ProgressMeter::default();
             for (millis, bytes, total) in figures {
                 progress.update(Duration::from_millis(millis), bytes, total);
                 prop_assert!(progress.text().chars().count() < 200);

@@ -44,14 +44,14 @@ pub fn shared_runs<'a>(
     });
     let mut runs: Vec<SharedRun> = Vec::new();
     let mut bytes = 0;
-    for (at, place) in (0..).zip(search(wanted, missing, held)) {
-        let (Some(place), Some(chunk)) = (place, wanted.entry(at)) else { continue };
+    for (at, location) in (0..).zip(search(wanted, missing, held)) {
+        let (Some(location), Some(chunk)) = (location, wanted.entry(at)) else { continue };
         bytes += u64::from(chunk.len);
         match runs.last_mut() {
             Some(last)
-                if last.source == place.source as usize
+                if last.source == location.source as usize
                     && last.run.first + last.run.count == at
-                    && last.first + last.run.count == place.at
+                    && last.first + last.run.count == location.at
                     && bytes <= MAX_SHARED_RUN =>
             {
                 last.run.count += 1;
@@ -59,8 +59,8 @@ pub fn shared_runs<'a>(
             _ => {
                 bytes = chunk.len.into();
                 runs.push(SharedRun {
-                    source: place.source as usize,
-                    first: place.at,
+                    source: location.source as usize,
+                    first: location.at,
                     run: Run { first: at, count: 1 },
                 });
             }
@@ -93,14 +93,14 @@ impl Difference {
             known |= index.object_id() == wanted.object_id();
             numbered(index).map(move |(at, chunk)| (ChunkLocation { source, at }, chunk))
         });
-        let places = search(wanted, |_| true, chunks);
+        let locations = search(wanted, |_| true, chunks);
         let mut difference = Self {
             bytes: wanted.size(),
             chunks: wanted.count().into(),
             index_bytes: if known { 0 } else { wanted.encoded_len() },
             ..Self::default()
         };
-        for (chunk, _) in wanted.chunks().zip(places).filter(|(_, place)| place.is_none()) {
+        for (chunk, _) in wanted.chunks().zip(locations).filter(|(_, location)| location.is_none()) {
             difference.fetched_bytes += u64::from(chunk.len);
             difference.fetched_chunks += 1;
         }
@@ -146,19 +146,19 @@ fn search(
     let key = |at: u32| wanted.entry(at).as_ref().map(key);
     let mut sorted: Vec<u32> = (0..wanted.count()).filter(missing).collect();
     sorted.sort_unstable_by_key(|&at| key(at));
-    let mut places = vec![None; wanted.count() as usize];
-    for (place, chunk) in held {
+    let mut locations = vec![None; wanted.count() as usize];
+    for (location, chunk) in held {
         let searched = Some(self::key(&chunk));
         let start = sorted.partition_point(|&at| key(at) < searched);
         for &at in sorted.iter().skip(start).take_while(|&&at| key(at) == searched) {
-            match places.get_mut(at as usize) {
-                Some(unfound @ None) => *unfound = Some(place),
+            match locations.get_mut(at as usize) {
+                Some(unfound @ None) => *unfound = Some(location),
                 // Equal chunks are found together: if the first has a location, so do the rest.
                 Some(Some(_)) | None => break,
             }
         }
     }
-    places
+    locations
 }
 
 /// Returns the key by which chunks are compared.

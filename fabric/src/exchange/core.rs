@@ -197,7 +197,7 @@ impl Core {
                 slot
             }
         };
-        self.blobs.values_mut().for_each(|blob| blob.place(slot, hint.far));
+        self.blobs.values_mut().for_each(|blob| blob.set_far(slot, hint.far));
         let interesting = self.blobs.iter().filter(|(_, blob)| blob.interested);
         let messages =
             interesting.map(|(&blob, _)| Output::Send { to: key, message: Message::Interested { blob } });
@@ -245,7 +245,7 @@ impl Core {
             return self.schedule(now);
         }
         let mut blob = Blob::new(Arc::clone(grid), have.clone());
-        self.peers.iter().for_each(|(&slot, peer)| blob.place(slot, peer.hint.far));
+        self.peers.iter().for_each(|(&slot, peer)| blob.set_far(slot, peer.hint.far));
         self.blobs.insert(id, blob);
         let remembered = |(&slot, peer): (&Slot, &mut Peer)| peer.interests.remove(&id).then_some(slot);
         let waiting: Vec<Slot> = self.peers.iter_mut().filter_map(remembered).collect();

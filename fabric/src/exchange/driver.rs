@@ -1,17 +1,6 @@
 //! The exchange in a running node: the task around the [core](super::core), and the handle to it.
 //!
-//! # The path of a chunk from a peer to the disk
-//! 1. `core/schedule.rs` chooses a peer and a run of chunks (`Core::ask`) and outputs a `Request`.
-//! 2. `driver/task.rs` takes the output and spawns a transfer (`Task::request`).
-//! 3. `driver/transfer.rs` calls the peer's [`ChunkSource`](super::source::ChunkSource) (`Transfer::run`).
-//! 4. `fallback.rs` sends the request over HTTP, or over the swarm's own streams where HTTP does not work.
-//! 5. `http.rs` queues it for the peer's connection; `http/connection.rs` writes it and reads the answer.
-//! 6. `driver/transfer.rs` gives the bytes to the store (`Transfer::store`).
-//! 7. `store/blob.rs` hashes each chunk and writes those that match the index (`Blob::write_run`). **Chunks are
-//!    verified here.**
-//! 8. `driver/task.rs` reports the chunks kept and how the request ended (`Task::transfer_ended`).
-//! 9. `core/requests.rs` records the result (`Core::stored`, `Core::finished`); `core/spread.rs` announces the chunks
-//!    to the peers.
+//! `docs/design/architecture.md` follows a chunk from a peer to the disk, file by file.
 //!
 //! # Tasks
 //! - *exchange*, one, spawned by [`Exchange::start`]: owns the core, feeds it and carries out its outputs. Ends when

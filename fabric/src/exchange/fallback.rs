@@ -26,11 +26,11 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// Fetches from one peer over a first route, or over a second one while the first does not work.
 pub struct FallbackSource {
-    shared: Arc<Shared>,
+    shared: Arc<FallbackState>,
     probe: Mutex<Option<AbortOnDropHandle<()>>>,
 }
 
-struct Shared {
+struct FallbackState {
     peer: NodeId,
     first: Arc<dyn ChunkSource>,
     second: Arc<dyn ChunkSource>,
@@ -51,7 +51,7 @@ impl FallbackSource {
         second: Arc<dyn ChunkSource>,
         publish: impl Fn(ExchangeEvent) + Send + Sync + 'static,
     ) -> Self {
-        let shared = Shared {
+        let shared = FallbackState {
             peer,
             first,
             second,
@@ -114,7 +114,7 @@ impl ChunkSource for FallbackSource {
     }
 }
 
-impl Shared {
+impl FallbackState {
     fn source(&self, route_id: RouteId) -> &Arc<dyn ChunkSource> {
         match route_id {
             RouteId::First => &self.first,
@@ -158,7 +158,7 @@ impl Shared {
 
 /// A request under way. It was cancelled if this is dropped before its end.
 struct Waiting<'a> {
-    shared: &'a Shared,
+    shared: &'a FallbackState,
     attempt: Attempt,
     over: bool,
 }

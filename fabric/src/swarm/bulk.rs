@@ -120,17 +120,17 @@ pub(super) async fn ask(
     Ok(())
 }
 
-/// Serves one request from `address`, if one of the `places` is free.
+/// Serves one request from `address`, if one of the `slots` is free.
 pub(crate) async fn serve(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     reader: Arc<dyn BulkReader>,
     address: IpAddr,
-    places: &Slots,
+    slots: &Slots,
 ) -> io::Result<()> {
     let mut bytes = [0; REQUEST_LEN];
     timeout(STALL, stream.read_exact(&mut bytes)).await??;
     let (blob, range) = parse(&bytes);
-    let Some(_place) = places.take(address) else { return write(&mut stream, &[BUSY]).await };
+    let Some(_slot) = slots.take(address) else { return write(&mut stream, &[BUSY]).await };
     let sane = range.start < range.end && range.end - range.start <= MAX_BULK;
     let first = if sane { reader.read(&blob, piece(&range, range.start)).await } else { Err(NotHeld) };
     let Ok(mut bytes) = first else { return write(&mut stream, &[NOT_HELD]).await };
@@ -194,13 +194,13 @@ mod tests {
         (0..3_000_000u32).map(|n| (n / 7) as u8).collect()
     }
 
-    async fn fetch(range: Range<u64>, places: usize) -> (Result<(), SourceError>, Vec<u8>) {
+    async fn fetch(range: Range<u64>, slots: usize) -> (Result<(), SourceError>, Vec<u8>) {
         let (asker, holder) = tokio::io::duplex(10_000);
         let blob = BlobId(Hash::of(b"blob"));
         let reader = Arc::new(Half(blob, contents()));
-        let (places, address) = (Slots::new(places), [10, 0, 0, 1].into());
+        let (slots, address) = (Slots::new(slots), [10, 0, 0, 1].into());
         let mut sink = Vec::new();
-        let serve = async { drop(serve(holder.compat(), reader, address, &places).await) };
+        let serve = async { drop(serve(holder.compat(), reader, address, &slots).await) };
         let (result, ()) = tokio::join!(ask(asker.compat(), &blob, range, &mut sink, WINDOW), serve);
         (result, sink)
     }
@@ -234,8 +234,8 @@ mod tests {
         let (mut asker, holder) = tokio::io::duplex(10_000);
         let request = request(&BlobId(Hash::of(b"blob")), &(u64::MAX - 10..u64::MAX));
         tokio::io::AsyncWriteExt::write_all(&mut asker, &request).await.unwrap();
-        let places = Slots::new(1);
-        serve(holder.compat(), Arc::new(Nothing), [10, 0, 0, 1].into(), &places).await.unwrap();
+        let slots = Slots::new(1);
+        serve(holder.compat(), Arc::new(Nothing), [10, 0, 0, 1].into(), &slots).await.unwrap();
         let mut answer = Vec::new();
         tokio::io::AsyncReadExt::read_to_end(&mut asker, &mut answer).await.unwrap();
         assert_eq!(answer, [NOT_HELD]);

@@ -36,7 +36,7 @@ use super::behaviour::{Behaviour, MdnsMode};
 use super::dial::DialPolicy;
 use super::fair::Slots;
 use super::frame::{Frame, Goodbye};
-use super::handle::{Command, Shared};
+use super::handle::{Command, SwarmState};
 use super::key::NodeKey;
 use super::member::{MemberInfo, Revision, SignedMember};
 use super::members::Members;
@@ -80,7 +80,7 @@ struct SessionState {
 }
 
 /// A node that has sent a valid greeting.
-struct Peer {
+struct ConnectedPeer {
     session: SessionId,
     connection: ConnectionId,
     address: IpAddr,
@@ -104,7 +104,7 @@ struct Driver {
     names: Names,
     topic: IdentTopic,
     me: LocalMember,
-    shared: Arc<Shared>,
+    shared: Arc<SwarmState>,
     /// `None` in an open fabric.
     admission: Option<Arc<AdmissionControl>>,
     commands: mpsc::Receiver<Command>,
@@ -127,7 +127,7 @@ struct Links {
     connections: HashMap<ConnectionId, Connection>,
     dials: HashMap<ConnectionId, SocketAddr>,
     sessions: HashMap<SessionId, SessionState>,
-    peers: HashMap<NodeId, Peer>,
+    peers: HashMap<NodeId, ConnectedPeer>,
     tasks: JoinSet<(SessionId, Ended)>,
     next_session: u64,
 }

@@ -30,11 +30,11 @@ pub(crate) fn eviction_victim<O: Ord, K: Ord>(
 #[derive(Debug, Clone)]
 pub(crate) struct Slots {
     max: usize,
-    shared: Arc<Shared>,
+    shared: Arc<QuotaState>,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct QuotaState {
     taken: Mutex<BTreeMap<IpAddr, usize>>,
     freed: Notify,
 }
@@ -72,7 +72,7 @@ impl Slots {
 /// A taken slot.
 #[derive(Debug)]
 pub(crate) struct Slot {
-    shared: Arc<Shared>,
+    shared: Arc<QuotaState>,
     address: IpAddr,
 }
 

@@ -94,7 +94,7 @@ pub(super) struct Connected {
 }
 
 /// The state that driver and handles share.
-pub(super) struct Shared {
+pub(super) struct SwarmState {
     pub(super) node: NodeId,
     pub(super) peers: RwLock<HashMap<NodeId, Connected>>,
     pub(super) members: watch::Sender<Arc<[MemberInfo]>>,
@@ -113,7 +113,7 @@ pub(super) struct Shared {
 #[derive(Clone)]
 pub struct SwarmHandle {
     pub(super) commands: mpsc::Sender<Command>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<SwarmState>,
 }
 
 impl std::fmt::Debug for SwarmHandle {

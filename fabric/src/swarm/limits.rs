@@ -40,9 +40,9 @@ impl Behaviour {
     }
 }
 
-fn take(places: &Slots, remote: &Multiaddr) -> Result<Slot, ConnectionDenied> {
+fn take(slots: &Slots, remote: &Multiaddr) -> Result<Slot, ConnectionDenied> {
     let address = socket_addr(remote).map_or(Ipv4Addr::UNSPECIFIED.into(), |remote| remote.ip());
-    places.take(address).ok_or_else(|| ConnectionDenied::new(TooMany(address)))
+    slots.take(address).ok_or_else(|| ConnectionDenied::new(TooMany(address)))
 }
 
 impl NetworkBehaviour for Behaviour {

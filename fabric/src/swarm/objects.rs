@@ -156,19 +156,19 @@ async fn read_exact(stream: &mut (impl AsyncRead + Unpin), buffer: &mut [u8]) ->
     Ok(timeout(STALL, stream.read_exact(buffer)).await.map_err(|_| RequestError::Slow)??)
 }
 
-/// Answers one request from `address`, as soon as one of the `places` is free.
+/// Answers one request from `address`, as soon as one of the `slots` is free.
 pub(crate) async fn serve(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     address: IpAddr,
     source: Arc<dyn ObjectSource>,
-    places: &Slots,
+    slots: &Slots,
 ) -> Result<(), RequestError> {
     let mut id = [0; 32];
     read_exact(&mut stream, &mut id).await?;
     let id = ObjectId(Hash::from_bytes(id));
-    let place = timeout(TURN, places.wait(address)).await;
+    let slot = timeout(TURN, slots.wait(address)).await;
     let send = async {
-        if place.is_err() {
+        if slot.is_err() {
             stream.write_all(&[BUSY]).await?;
             return stream.close().await;
         }
@@ -208,8 +208,8 @@ mod tests {
 
     async fn exchange(held: One, busy: bool, ask_for: ObjectId) -> Result<Bytes, RequestError> {
         let (asker, holder) = tokio::io::duplex(1000);
-        let places = Slots::new(usize::from(!busy));
-        let serve = serve(holder.compat(), address(0), Arc::new(held), &places);
+        let slots = Slots::new(usize::from(!busy));
+        let serve = serve(holder.compat(), address(0), Arc::new(held), &slots);
         tokio::join!(fetch(asker.compat(), &ask_for), serve).0
     }
 
@@ -240,8 +240,8 @@ mod tests {
         let (mut asker, holder) = tokio::io::duplex(1000);
         let request = [id.0.as_bytes().as_slice(), b"options of a later version"].concat();
         tokio::io::AsyncWriteExt::write_all(&mut asker, &request).await.unwrap();
-        let places = Slots::new(1);
-        serve(holder.compat(), address(0), Arc::new(One(id, object)), &places).await.unwrap();
+        let slots = Slots::new(1);
+        serve(holder.compat(), address(0), Arc::new(One(id, object)), &slots).await.unwrap();
         let mut answer = Vec::new();
         tokio::io::AsyncReadExt::read_to_end(&mut asker, &mut answer).await.unwrap();
         assert_eq!(answer, b"\0\0\0\0\x06object");
@@ -265,10 +265,10 @@ mod tests {
         let object = Bytes::from(vec![7; 10_000]);
         let id = ObjectId(Hash::of(&object));
         let held: Arc<dyn ObjectSource> = Arc::new(One(id, object.clone()));
-        let places = Slots::new(MAX_SERVING);
-        let slow: Vec<Slot> = std::iter::from_fn(|| places.take(address(1))).collect();
+        let slots = Slots::new(MAX_SERVING);
+        let slow: Vec<Slot> = std::iter::from_fn(|| slots.take(address(1))).collect();
         let (asker, holder) = tokio::io::duplex(1000);
-        let serve = serve(holder.compat(), address(2), held, &places);
+        let serve = serve(holder.compat(), address(2), held, &slots);
         assert_eq!(tokio::join!(fetch(asker.compat(), &id), serve).0.unwrap(), object);
         assert!(!slow.is_empty());
     }

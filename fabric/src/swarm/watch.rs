@@ -36,7 +36,7 @@ pub(crate) enum Action {
 }
 
 #[derive(Debug)]
-struct Peer {
+struct WatchedPeer {
     last: Instant,
     pinged: Option<Instant>,
     suspected: bool,
@@ -46,7 +46,7 @@ struct Peer {
 #[derive(Debug)]
 pub(crate) struct Watch {
     me: NodeId,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: BTreeMap<NodeId, WatchedPeer>,
 }
 
 impl Watch {
@@ -55,7 +55,7 @@ impl Watch {
     }
 
     pub(crate) fn peer_up(&mut self, node: NodeId, now: Instant) {
-        self.peers.insert(node, Peer { last: now, pinged: None, suspected: false });
+        self.peers.insert(node, WatchedPeer { last: now, pinged: None, suspected: false });
     }
 
     pub(crate) fn peer_down(&mut self, node: NodeId) {
@@ -113,7 +113,7 @@ impl Watch {
     /// Returns when [`poll`](Self::poll) has more to do.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let watched = self.watched();
-        let due = |(node, peer): (&NodeId, &Peer)| {
+        let due = |(node, peer): (&NodeId, &WatchedPeer)| {
             let is_watched = watched.contains(node);
             match peer.pinged {
                 Some(pinged) if is_watched && !peer.suspected => pinged + SUSPECT_AFTER,

@@ -97,13 +97,13 @@ impl Peer {
         &self,
         address: std::net::SocketAddr,
     ) -> (FallbackSource, mpsc::UnboundedReceiver<ExchangeEvent>) {
-        let (tell, told) = mpsc::unbounded_channel();
+        let (sender, events) = mpsc::unbounded_channel();
         let http = Arc::new(HttpSource::with_timeouts(address, None, Behaviour::Honest.timeouts()));
         let second = over_the_swarm(&self.asker, &self.holder, Behaviour::Honest);
         let source = FallbackSource::new(self.holder.id(), http, second, move |event| {
-            let _ = tell.send(event);
+            let _ = sender.send(event);
         });
-        (source, told)
+        (source, events)
     }
 
     async fn fetch(&self, source: &FallbackSource) -> Result<(), SourceError> {
@@ -125,9 +125,9 @@ fn route(event: Option<ExchangeEvent>) -> Route {
 async fn an_answer_that_breaks_off_on_http_continues_over_the_swarm() {
     let peer = Peer::new(Behaviour::Honest).await;
     let server = Server::start(peer.store.clone(), Behaviour::TooFew).await;
-    let (source, mut told) = peer.source(server.address());
+    let (source, mut events) = peer.source(server.address());
     peer.fetch(&source).await.unwrap();
-    assert_eq!((route(told.recv().await), source.route()), (Route::Swarm, Route::Swarm));
+    assert_eq!((route(events.recv().await), source.route()), (Route::Swarm, Route::Swarm));
     // Later requests do not try HTTP: each would have made a connection.
     let before = server.connections.load(std::sync::atomic::Ordering::Relaxed);
     for _ in 0..3 {
@@ -142,16 +142,16 @@ async fn http_is_used_again_when_it_works() {
     let server = Server::start(peer.store.clone(), Behaviour::Honest).await;
     let address = server.address();
     drop(server);
-    let (source, mut told) = peer.source(address);
+    let (source, mut events) = peer.source(address);
     tokio::time::timeout(PATIENCE, async {
         peer.fetch(&source).await.unwrap();
-        assert_eq!(route(told.recv().await), Route::Swarm);
+        assert_eq!(route(events.recv().await), Route::Swarm);
         let listener = tokio::net::TcpListener::bind(address).await.unwrap();
         let _server = Server::on(listener, peer.store.clone(), Behaviour::Honest);
         while source.route() == Route::Swarm {
             peer.fetch(&source).await.unwrap();
         }
-        assert_eq!(route(told.recv().await), Route::Http);
+        assert_eq!(route(events.recv().await), Route::Http);
         // The swarm is not needed now.
         peer.holder.shutdown.cancel();
         peer.fetch(&source).await.unwrap();
@@ -165,18 +165,18 @@ async fn refusals_and_bad_bytes_do_not_change_the_route() {
     let peer = Peer::new(Behaviour::Honest).await;
     for behaviour in [Behaviour::Busy, Behaviour::NotHeld, Behaviour::Whole, Behaviour::Damaged] {
         let server = Server::start(peer.store.clone(), behaviour).await;
-        let (source, mut told) = peer.source(server.address());
+        let (source, mut events) = peer.source(server.address());
         let result = source.fetch(&peer.blob, 0..100_000, &mut Vec::new()).await;
         assert_eq!(result.is_ok(), behaviour == Behaviour::Damaged, "{behaviour:?}");
         assert_eq!(source.route(), Route::Http);
-        assert!(told.try_recv().is_err());
+        assert!(events.try_recv().is_err());
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fetch_succeeds_without_failures_while_http_is_refused() {
     let peer = Peer::new(Behaviour::Honest).await;
-    let (source, mut told) = peer.source(deserted().await);
+    let (source, mut routes) = peer.source(deserted().await);
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path(), StoreOptions { durable: false, ..StoreOptions::default() }).unwrap();
     let exchange = Exchange::start(store, Wire::new(key("asker")).0);
@@ -188,7 +188,7 @@ async fn a_fetch_succeeds_without_failures_while_http_is_refused() {
     let announcement = Message::Bitfield { blob: peer.blob, have: held.have() };
     exchange.inbox().send((key, announcement)).await.unwrap();
     crate::exchange_support::arrives(&fetch, &peer.bytes).await;
-    assert_eq!(route(told.recv().await), Route::Swarm);
+    assert_eq!(route(routes.recv().await), Route::Swarm);
     assert_eq!(exchange.report().await.unwrap().routes.get(&key), Some(&Route::Swarm));
     exchange.shutdown().await;
     while let Ok(event) = events.try_recv() {

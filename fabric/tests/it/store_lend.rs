@@ -1,4 +1,4 @@
-//! Blobs in files outside of the store: lent files, and files released from the store.
+//! Blobs in files outside of the store: lent files, and files moved out of the store.
 
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
@@ -95,8 +95,8 @@ fn lending_completes_a_partial_blob_and_refuses_directories() {
     assert!(store.lend_file(&dir.path().join("none"), &|_| ()).is_err());
 }
 
-/// Fetches a blob, releases it to `to` and checks both.
-fn release(store: &Store, seed: u64, to: &Path) -> u64 {
+/// Fetches a blob, moves it to `to` and checks both.
+fn move_out(store: &Store, seed: u64, to: &Path) -> u64 {
     let (bytes, index) = blob(seed, 2 * MIB);
     let fetched = store.begin(index.clone()).unwrap();
     fetched.write_run(0, run_bytes(&bytes, &index, 0, 3)).unwrap();
@@ -120,13 +120,13 @@ fn release(store: &Store, seed: u64, to: &Path) -> u64 {
 }
 
 #[test]
-fn a_released_file_is_moved_and_still_served() {
+fn a_moved_file_is_still_served() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir.path().join("store"));
     let to = dir.path().join("out/file");
     fs::create_dir(to.parent().unwrap()).unwrap();
     fs::write(&to, b"what was there before").unwrap();
-    let inode = release(&store, 4, &to);
+    let inode = move_out(&store, 4, &to);
     assert_eq!(fs::metadata(&to).unwrap().ino(), inode, "the file was copied instead of moved");
     // The second time it is copied, because the first file no longer belongs to the store.
     let again = dir.path().join("again");
@@ -137,7 +137,7 @@ fn a_released_file_is_moved_and_still_served() {
 }
 
 #[test]
-fn a_file_that_cannot_be_released_stays() {
+fn a_file_that_cannot_be_moved_stays() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir.path().join("store"));
     let id = store.add_bytes(&noise(5, MIB)).unwrap().blob;
@@ -154,19 +154,19 @@ fn a_file_that_cannot_be_released_stays() {
 }
 
 #[test]
-fn a_file_is_released_to_another_filesystem() {
+fn a_file_is_moved_to_another_filesystem() {
     let dir = tempfile::tempdir().unwrap();
-    let output = finish(child(own_mounts(), "store_lend::child_releases_to_a_tmpfs", dir.path()));
-    assert!(output.contains("released"), "the child did nothing: {output}");
+    let output = finish(child(own_mounts(), "store_lend::child_moves_to_a_tmpfs", dir.path()));
+    assert!(output.contains("moved"), "the child did nothing: {output}");
 }
 
 #[test]
-#[ignore = "run as a child of a_file_is_released_to_another_filesystem, which gives it a mount namespace"]
-fn child_releases_to_a_tmpfs() {
+#[ignore = "run as a child of a_file_is_moved_to_another_filesystem, which gives it a mount namespace"]
+fn child_moves_to_a_tmpfs() {
     let Some(dir) = child_dir() else { return };
     let (home, out) = (dir.join("store"), dir.join("out"));
     fs::create_dir(&out).unwrap();
     mount(Some("tmpfs"), &out, Some("tmpfs"), MsFlags::empty(), Some("size=8m")).unwrap();
-    release(&open(&home), 6, &out.join("file"));
-    println!("released");
+    move_out(&open(&home), 6, &out.join("file"));
+    println!("moved");
 }

@@ -290,7 +290,7 @@ impl Machine {
     pub fn delete(&self) -> Result<()> {
         self.kill()?;
         self.0.shut_down()?;
-        self.0.shared.release_name(self.name());
+        self.0.shared.free_name(self.name());
         Ok(())
     }
 }

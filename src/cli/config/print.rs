@@ -95,7 +95,7 @@ pub(super) fn files(target: &TargetArgs, generation: u64, files: &ConfigurationF
     };
     let texts: BTreeMap<&str, Option<String>> =
         files.iter().map(|(name, content)| (name.as_str(), text(name, content))).collect();
-    if target.place.json {
+    if target.common.json {
         return print_json(&serde_json::json!({ "generation": generation, "files": texts }));
     }
     for (name, text) in &texts {
@@ -109,7 +109,7 @@ pub(super) fn files(target: &TargetArgs, generation: u64, files: &ConfigurationF
 
 /// Prints the values of one machine.
 pub(super) fn explained(target: &TargetArgs, all: &[Explained], why: bool) -> anyhow::Result<()> {
-    if target.place.json {
+    if target.common.json {
         return print_json(&all);
     }
     for Explained { field, value, places } in all {
@@ -172,7 +172,7 @@ pub(super) fn rendered(
     problems: &[String],
 ) -> anyhow::Result<()> {
     let is_hidden = |content: &Vec<u8>, owner: &Owner| owner.mode & 0o077 == 0 || secrets.contains(&content);
-    if target.place.json {
+    if target.common.json {
         let files = files.iter().map(|(path, node)| match node {
             Node::File { content, owner } => serde_json::json!({
                 "path": path,
@@ -219,7 +219,7 @@ pub(super) fn log(
         let is_lost = !in_force.contains(id);
         (id, known.statement.generation, &known.operator_name, is_lost)
     });
-    if target.place.json {
+    if target.common.json {
         let entries = entries.map(|(id, generation, operator, is_lost)| {
             serde_json::json!({ "id": id, "generation": generation, "operator": operator, "lost": is_lost })
         });
@@ -248,7 +248,7 @@ pub(super) fn status(target: &TargetArgs) -> anyhow::Result<()> {
         machine.configured >= generation && machine.config_problem.is_empty() && !machine.needs_reboot
     };
     let done = machines.iter().filter(is_done).count();
-    if target.place.json {
+    if target.common.json {
         let machines = machines.iter().map(|machine| {
             serde_json::json!({
                 "name": machine.name,

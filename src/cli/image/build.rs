@@ -75,8 +75,8 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
         None => versions::default_version(&fabric, &name)?,
     };
     let named_kernel = args.parts.names_kernel();
-    let place = BuildStore::create(&fabric)?;
-    let (work, bars) = (place.directory()?, Bars::default());
+    let build_store = BuildStore::create(&fabric)?;
+    let (work, bars) = (build_store.directory()?, Bars::default());
     // Checked before the source, which can take minutes.
     let pending = RootSource::Tar(work.join("root.tar"));
     let private = fabric.settings()?.private;
@@ -93,8 +93,8 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
     } else {
         request.root = oci::open(&source, &work, args.plain_http, &bars)?;
     }
-    let mut built = build(&request, &fabric.trust_root, &place, &bars)?;
-    let id = add(&args.target, &operator, &place, &mut built.release, &bars)?;
-    report(id, &built, &request, args.target.place.json)?;
+    let mut built = build(&request, &fabric.trust_root, &build_store, &bars)?;
+    let id = add(&args.target, &operator, &build_store, &mut built.release, &bars)?;
+    report(id, &built, &request, args.target.common.json)?;
     print_what_boots(&args.target, id)
 }

@@ -45,7 +45,7 @@ pub(super) fn run(args: &DiffArgs) -> anyhow::Result<()> {
     let (from, old) = versions::find(&fabric, &args.from)?;
     let (to, new) = versions::find(&fabric, &args.to)?;
     let diff = diff(&fabric.store, &old, &new)?;
-    if args.target.place.json {
+    if args.target.common.json {
         return print_json(&Document { from: side(&from), to: side(&to), diff: &diff });
     }
     print_line(&format!("from {} to {}", from.label(), to.label()))?;

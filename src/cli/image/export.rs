@@ -39,7 +39,7 @@ pub(super) fn run(args: &ExportArgs) -> anyhow::Result<()> {
         Some(blob) => export_blob(store, &release, blob, &args.output, &bars)?,
         None => export_root(store, &release, &args.output, &bars)?,
     };
-    if args.target.place.json {
+    if args.target.common.json {
         let file = args.output.display().to_string();
         return print_json(&serde_json::json!({ "file": file, "bytes": bytes }));
     }

@@ -70,7 +70,7 @@ pub(crate) fn run(args: &InstallArgs) -> anyhow::Result<()> {
         scratch: work.path().join("scratch"),
     };
     let done = install(&request, &|step| eprintln!("writing: {step}"))?;
-    if args.target.place.json {
+    if args.target.common.json {
         return print_json(&done);
     }
     let what = if done.root.is_some() { "boots from it" } else { "boots from it and runs from memory" };

@@ -34,16 +34,16 @@ pub(super) fn run(args: SetArgs) -> anyhow::Result<()> {
     let operator = args.target.home()?.operator()?;
     let fabric = args.target.open()?;
     let (found, release) = versions::find(&fabric, &args.name)?;
-    let (place, bars) = (BuildStore::create(&fabric)?, Bars::default());
+    let (build_store, bars) = (BuildStore::create(&fabric)?, Bars::default());
     let changes = Update {
         version: versions::next_version(&fabric, &found.name, &found.version),
         root_mode: args.root_mode,
         cmdline: args.cmdline,
         root: None,
     };
-    let mut release = update(release, changes, &place, &bars)?;
-    let id = add(&args.target, &operator, &place, &mut release, &bars)?;
-    if args.target.place.json {
+    let mut release = update(release, changes, &build_store, &bars)?;
+    let id = add(&args.target, &operator, &build_store, &mut release, &bars)?;
+    if args.target.common.json {
         return print_json(&serde_json::json!({ "id": id, "release": release }));
     }
     print_line(&format!("image {} {}", release.name, release.version))?;

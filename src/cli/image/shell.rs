@@ -52,9 +52,9 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
     };
     versions::check_new(&fabric, &found.name, &version, release.arch)?;
     let blob = fabric.store.blob(&release.root.blob).context("the root is missing in the store")?;
-    let (place, bars) = (BuildStore::create(&fabric)?, Bars::default());
-    // Unmounted before `place` is removed.
-    let tree = Tree::on_disk(&blob.path(), &place.directory()?.join("tree"))?;
+    let (build_store, bars) = (BuildStore::create(&fabric)?, Bars::default());
+    // Unmounted before `build_store` is removed.
+    let tree = Tree::on_disk(&blob.path(), &build_store.directory()?.join("tree"))?;
     let root = tree.root();
     let status = Inside::prepare(&root)?.run(&args.command)?;
     ensure!(status.success(), "the command failed ({status}): its changes are discarded");
@@ -63,9 +63,9 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
         return report_nothing(args, &changes);
     }
     let changed = Update { version, root: Some(root), ..Update::default() };
-    let mut release = update(release, changed, &place, &bars)?;
-    let id = add(&args.target, &operator, &place, &mut release, &bars)?;
-    if args.target.place.json {
+    let mut release = update(release, changed, &build_store, &bars)?;
+    let id = add(&args.target, &operator, &build_store, &mut release, &bars)?;
+    if args.target.common.json {
         return print_json(&serde_json::json!({ "id": id, "release": release, "changes": changes }));
     }
     print_line(&format!("{changes} in {}", args.name))?;
@@ -76,7 +76,7 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
 }
 
 fn report_nothing(args: &ShellArgs, changes: &Changes) -> anyhow::Result<()> {
-    if args.target.place.json {
+    if args.target.common.json {
         return print_json(&serde_json::json!({ "changes": changes }));
     }
     let what = if args.discard { "discarded" } else { "no new version" };

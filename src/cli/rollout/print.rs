@@ -125,7 +125,7 @@ fn line(machine: &RolloutMachine) -> String {
 
 /// Prints all machines, those with the latest step first.
 pub(super) fn log(target: &TargetArgs, rollouts: &[RolloutStatus]) -> anyhow::Result<()> {
-    if target.place.json {
+    if target.common.json {
         return print_json(&rollouts);
     }
     for known in rollouts {
@@ -204,7 +204,7 @@ mod tests {
         ] {
             assert!(text.contains(part), "{text}");
         }
-        assert_eq!(outcome(std::slice::from_ref(&known)), RUNNING, "one place is left");
+        assert_eq!(outcome(std::slice::from_ref(&known)), RUNNING, "one more machine may go down");
         known.rollout.max_down = 1;
         assert_eq!(outcome(std::slice::from_ref(&known)), NEEDS_ATTENTION);
         known.machines.iter_mut().for_each(|machine| machine.state = State::Healthy);

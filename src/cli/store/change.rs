@@ -10,24 +10,24 @@ use crate::maintain::{Change, Done, StoreRequest, apply};
 use crate::node::control::Request;
 
 /// `store gc`.
-pub(super) fn collect(place: &FabricArgs, node: &NodeArgs, dry_run: bool) -> anyhow::Result<()> {
+pub(super) fn collect(common: &FabricArgs, node: &NodeArgs, dry_run: bool) -> anyhow::Result<()> {
     let report = if dry_run {
-        place.read()?.garbage()?
+        common.read()?.garbage()?
     } else {
-        match change(place, node, Change::Collect)? {
+        match change(common, node, Change::Collect)? {
             Done::Collected(report) => report,
             other => bail!("unexpected answer from the node: {other:?}"),
         }
     };
-    if place.json { print_json(&report) } else { show(&report, dry_run) }
+    if common.json { print_json(&report) } else { show(&report, dry_run) }
 }
 
 /// `store pin`.
 pub(super) fn pin(args: PinArgs) -> anyhow::Result<()> {
-    let (item, name) = what::find(&args.place, &args.what)?;
+    let (item, name) = what::find(&args.common, &args.what)?;
     let pin = Pin { name: args.name.unwrap_or(name), item, reason: args.reason };
-    change(&args.place, &args.node, Change::Pin(pin.clone()))?;
-    if args.place.json {
+    change(&args.common, &args.node, Change::Pin(pin.clone()))?;
+    if args.common.json {
         return print_json(&pin);
     }
     print_line(&format!("pin {} keeps {}", pin.name, pin.item))
@@ -35,9 +35,9 @@ pub(super) fn pin(args: PinArgs) -> anyhow::Result<()> {
 
 /// `store unpin`.
 pub(super) fn unpin(args: &UnpinArgs) -> anyhow::Result<()> {
-    let done = change(&args.place, &args.node, Change::Unpin { name: args.name.clone() })?;
+    let done = change(&args.common, &args.node, Change::Unpin { name: args.name.clone() })?;
     if done != Done::Unpinned(true) {
-        let pins = args.place.read()?.pins()?;
+        let pins = args.common.read()?.pins()?;
         let names: Vec<_> = pins.iter().map(|pin| pin.name.as_str()).collect();
         bail!(
             "there is no pin `{}` (there {})",
@@ -45,7 +45,7 @@ pub(super) fn unpin(args: &UnpinArgs) -> anyhow::Result<()> {
             if names.is_empty() { "is none".to_owned() } else { format!("are {}", names.join(", ")) }
         );
     }
-    if args.place.json {
+    if args.common.json {
         return print_json(&serde_json::json!({ "removed": args.name }));
     }
     print_line(&format!("pin {} removed; what it kept stays until `bootfabric store gc`", args.name))
@@ -54,11 +54,11 @@ pub(super) fn unpin(args: &UnpinArgs) -> anyhow::Result<()> {
 /// `store limit`.
 pub(super) fn limit(args: &LimitArgs) -> anyhow::Result<()> {
     if let Some(limit) = args.size {
-        change(&args.place, &args.node, Change::Limit { bytes: limit.0 })?;
+        change(&args.common, &args.node, Change::Limit { bytes: limit.0 })?;
     }
-    let store = args.place.read()?;
+    let store = args.common.read()?;
     let (limit, used) = (store.limit(), store.used()?);
-    if args.place.json {
+    if args.common.json {
         return print_json(&serde_json::json!({ "limit": limit, "used": used }));
     }
     let words = limit.map_or_else(|| "no limit".to_owned(), |limit| format!("limit {}", human_bytes(limit)));
@@ -72,8 +72,8 @@ pub(super) fn limit(args: &LimitArgs) -> anyhow::Result<()> {
 }
 
 /// Makes a change, through the node if it has the store open.
-fn change(place: &FabricArgs, node: &NodeArgs, change: Change) -> anyhow::Result<Done> {
-    let path = place.path()?;
+fn change(common: &FabricArgs, node: &NodeArgs, change: Change) -> anyhow::Result<Done> {
+    let path = common.path()?;
     ensure!(Store::exists(&path), StoreError::NoStore { dir: path });
     let options = StoreOptions { lock: LockMode::Fail, ..StoreOptions::default() };
     match Store::open(&path, options) {

@@ -38,9 +38,9 @@ struct Head {
     object: ObjectId,
 }
 
-pub(super) fn run(place: &FabricArgs) -> anyhow::Result<()> {
-    let listing = list(&place.read()?)?;
-    if place.json { print_json(&listing) } else { show(&listing) }
+pub(super) fn run(common: &FabricArgs) -> anyhow::Result<()> {
+    let listing = list(&common.read()?)?;
+    if common.json { print_json(&listing) } else { show(&listing) }
 }
 
 fn list(store: &Store) -> anyhow::Result<Listing> {

@@ -9,13 +9,13 @@ use super::{FabricArgs, StoreError, print_json, print_line};
 use crate::cli::transfer_bar::TransferBar;
 use crate::human::human_bytes;
 
-pub(super) fn run(place: &FabricArgs) -> anyhow::Result<()> {
-    let store = open(place)?;
+pub(super) fn run(common: &FabricArgs) -> anyhow::Result<()> {
+    let store = open(common)?;
     let total = store.blobs().iter().map(|info| info.held_bytes).sum();
     let bar = TransferBar::new("checking blobs", total);
     let report = store.verify(&|bytes| bar.set(bytes))?;
     drop(bar);
-    if place.json {
+    if common.json {
         print_json(&report)?;
     } else {
         show(&report)?;
@@ -40,9 +40,9 @@ pub(super) fn run(place: &FabricArgs) -> anyhow::Result<()> {
 }
 
 /// Opens the store for writing if possible, so that damage can be removed.
-fn open(place: &FabricArgs) -> anyhow::Result<Store> {
+fn open(common: &FabricArgs) -> anyhow::Result<Store> {
     // First as a reader, which does not create a store.
-    let reader = place.read()?;
+    let reader = common.read()?;
     let options = StoreOptions { lock: LockMode::Fail, ..StoreOptions::default() };
     match Store::open(reader.path(), options) {
         Ok(store) => Ok(store),

@@ -15,10 +15,10 @@ const MIN_DIGITS: usize = 6;
 const NAME_DIGITS: usize = 16;
 
 /// Finds the item that `word` names in the store, and a name for its pin.
-pub(super) fn find(place: &FabricArgs, word: &str) -> anyhow::Result<(Item, String)> {
-    let store = &place.read()?;
+pub(super) fn find(common: &FabricArgs, word: &str) -> anyhow::Result<(Item, String)> {
+    let store = &common.read()?;
     // Images have names only where the fabric's key is known.
-    if let Ok(trust_root) = place.home().and_then(|home| home.trust_root())
+    if let Ok(trust_root) = common.home().and_then(|home| home.trust_root())
         && let Ok((version, _)) = versions::find(&Fabric::of(store.clone(), trust_root)?, word)
     {
         return Ok((Item::Object(version.id), word.replace(['@', '/'], "-")));

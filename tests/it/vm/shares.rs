@@ -177,12 +177,12 @@ fn start(host: &Host, state: &Path, program: &Path) -> anyhow::Result<(Child, Re
     let log = std::fs::File::options().create(true).append(true).open(state.join("log"))?;
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log).spawn()?;
     let output = child.stdout.take().context("no output")?;
-    let (tell, events) = channel();
+    let (sender, events) = channel();
     std::thread::spawn(move || {
         for line in BufReader::new(output).lines().map_while(Result::ok) {
             if let Ok(Record { event, .. }) = serde_json::from_str(&line) {
                 // The receiver may be gone, but the agent's pipe must not fill.
-                let _ = tell.send(event);
+                let _ = sender.send(event);
             }
         }
     });

@@ -150,7 +150,7 @@ impl Blob {
     }
 
     /// Records whether neighbour `slot` is in another rack.
-    pub(crate) fn place(&mut self, slot: Slot, far: bool) {
+    pub(crate) fn set_far(&mut self, slot: Slot, far: bool) {
         if far {
             self.far.insert(slot);
         } else {

@@ -171,21 +171,21 @@ impl Net {
             });
             let Some(link) = self.links.get_mut(from as usize) else { continue };
             match link.flows.binary_search_by_key(&to, |flow| flow.0) {
-                Ok(place) => {
-                    let old = link.flows.get_mut(place).map(|flow| std::mem::replace(&mut flow.1, index));
+                Ok(position) => {
+                    let old = link.flows.get_mut(position).map(|flow| std::mem::replace(&mut flow.1, index));
                     if let Some(old) = old.and_then(|old| self.flows.get_mut(old as usize)) {
                         old.answers.clear();
                     }
                 }
-                Err(place) => link.flows.insert(place, (to, index)),
+                Err(position) => link.flows.insert(position, (to, index)),
             }
         }
     }
 
     fn flow(&self, from: NodeIndex, to: NodeIndex) -> Option<FlowIndex> {
         let flows = &self.links.get(from as usize)?.flows;
-        let place = flows.binary_search_by_key(&to, |flow| flow.0).ok()?;
-        flows.get(place).map(|flow| flow.1)
+        let position = flows.binary_search_by_key(&to, |flow| flow.0).ok()?;
+        flows.get(position).map(|flow| flow.1)
     }
 
     /// Returns the microseconds that a small packet waits in the ports between `from` and `to`: half of the plan's
@@ -249,8 +249,8 @@ impl Net {
         let Some(flow) = self.flow(from, to).and_then(|index| self.flows.get_mut(index as usize)) else {
             return 0;
         };
-        let Some(place) = flow.answers.iter().position(|answer| answer.id == id) else { return 0 };
-        flow.answers.remove(place).map_or(0, |answer| answer.bytes - answer.undelivered)
+        let Some(position) = flow.answers.iter().position(|answer| answer.id == id) else { return 0 };
+        flow.answers.remove(position).map_or(0, |answer| answer.bytes - answer.undelivered)
     }
 
     /// Disconnects `node`.
@@ -320,13 +320,13 @@ impl Net {
     fn deliver(&mut self, now: u64, quantum: Quantum) {
         let Some(flow) = self.flows.get_mut(quantum.flow as usize) else { return };
         flow.window = flow.window.saturating_sub(1);
-        if let Some(place) = flow.answers.iter().position(|answer| answer.id == quantum.id)
-            && let Some(answer) = flow.answers.get_mut(place)
+        if let Some(position) = flow.answers.iter().position(|answer| answer.id == quantum.id)
+            && let Some(answer) = flow.answers.get_mut(position)
         {
             answer.undelivered = answer.undelivered.saturating_sub(u64::from(quantum.bytes));
             if answer.undelivered == 0 {
                 let whole = !answer.breaks;
-                flow.answers.remove(place);
+                flow.answers.remove(position);
                 self.delivered.push((flow.to, quantum.id, whole));
             }
         }

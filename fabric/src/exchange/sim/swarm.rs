@@ -330,11 +330,11 @@ impl<'a> Swarm<'a> {
         let Some(node) = self.nodes.get_mut(index as usize).filter(|node| node.dead) else { return };
         node.restart(seed);
         self.net.revive(index);
-        if let Some(place) = (index as usize).checked_sub(1) {
-            if let Some(time) = self.outcome.times.get_mut(place) {
+        if let Some(position) = (index as usize).checked_sub(1) {
+            if let Some(time) = self.outcome.times.get_mut(position) {
                 *time = None;
             }
-            if let Some(end) = self.outcome.ends.get_mut(place) {
+            if let Some(end) = self.outcome.ends.get_mut(position) {
                 *end = None;
             }
         }
@@ -403,11 +403,11 @@ impl<'a> Swarm<'a> {
         let time = self.now.since(node.joined.unwrap_or_default()) + self.scenario.start;
         self.complete += 1;
         self.unfinished -= 1;
-        let Some(place) = (index as usize).checked_sub(1) else { return };
-        if let Some(slot) = self.outcome.times.get_mut(place) {
+        let Some(position) = (index as usize).checked_sub(1) else { return };
+        if let Some(slot) = self.outcome.times.get_mut(position) {
             *slot = Some(time);
         }
-        if let Some(slot) = self.outcome.ends.get_mut(place) {
+        if let Some(slot) = self.outcome.ends.get_mut(position) {
             *slot = Some(self.now);
         }
     }

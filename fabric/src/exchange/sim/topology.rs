@@ -55,8 +55,8 @@ pub(super) fn neighbours(scenario: &Scenario, racks: &[u32], rng: &mut Rng) -> V
 /// as many, too.
 fn mesh(nodes: &[NodeIndex], degree: u32, rng: &mut Rng, edges: &mut BTreeSet<(NodeIndex, NodeIndex)>) {
     if degree as usize + 1 >= nodes.len() {
-        for (place, &one) in nodes.iter().enumerate() {
-            edges.extend(nodes.iter().skip(place + 1).map(|&other| (one, other)));
+        for (position, &one) in nodes.iter().enumerate() {
+            edges.extend(nodes.iter().skip(position + 1).map(|&other| (one, other)));
         }
         return;
     }
@@ -83,8 +83,8 @@ fn top_up(nodes: &[NodeIndex], degree: u32, rng: &mut Rng, edges: &mut BTreeSet<
     }
     for &node in nodes {
         while degrees.get(&node).is_some_and(|&count| count < degree) {
-            let place = usize::try_from(rng.within(nodes.len() as u64)).unwrap_or(0);
-            let Some(&other) = nodes.get(place).filter(|&&other| other != node) else { continue };
+            let position = usize::try_from(rng.within(nodes.len() as u64)).unwrap_or(0);
+            let Some(&other) = nodes.get(position).filter(|&&other| other != node) else { continue };
             if edges.insert((node.min(other), node.max(other))) {
                 for end in [node, other] {
                     degrees.entry(end).and_modify(|count| *count += 1);

@@ -143,10 +143,10 @@ impl Driver {
 
     fn serve_object(&mut self, address: IpAddr, stream: Stream) {
         let Some(request) = self.serving.requests.take(address) else { return };
-        let (source, places) = (self.shared.objects.clone(), self.serving.objects.clone());
+        let (source, slots) = (self.shared.objects.clone(), self.serving.objects.clone());
         self.serving.tasks.spawn(async move {
             let _request = request;
-            if let Err(error) = objects::serve(stream, address, source, &places).await {
+            if let Err(error) = objects::serve(stream, address, source, &slots).await {
                 tracing::debug!(%error, "a request for an object was not served");
             }
         });
@@ -155,10 +155,10 @@ impl Driver {
     fn serve_bulk(&mut self, address: IpAddr, stream: Stream) {
         let Some(reader) = self.shared.bulk.get().cloned() else { return };
         let Some(request) = self.serving.requests.take(address) else { return };
-        let places = self.serving.bulk.clone();
+        let slots = self.serving.bulk.clone();
         self.serving.tasks.spawn(async move {
             let _request = request;
-            if let Err(error) = bulk::serve(stream, reader, address, &places).await {
+            if let Err(error) = bulk::serve(stream, reader, address, &slots).await {
                 tracing::debug!(%error, "a request for a blob was not served");
             }
         });

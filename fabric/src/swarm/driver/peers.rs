@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use libp2p::swarm::ConnectionId;
 
-use super::{Driver, MAX_ACCEPTED, Peer};
+use super::{ConnectedPeer, Driver, MAX_ACCEPTED};
 use crate::exchange::Ban;
 use crate::id::NodeId;
 use crate::swarm::SwarmEvent;
@@ -150,7 +150,7 @@ impl Driver {
         let (address, dialled_by_us) = (remote.ip(), dialled.is_some());
         self.links.peers.insert(
             node,
-            Peer { session: id, connection, address, link, since: now, dialled_by_us, gossip_pace },
+            ConnectedPeer { session: id, connection, address, link, since: now, dialled_by_us, gossip_pace },
         );
         tracing::info!(?node, name = info.name, %remote, "peer up");
         self.emit(SwarmEvent::PeerUp(node, info, remote, channel));

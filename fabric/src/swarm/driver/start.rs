@@ -23,7 +23,7 @@ use crate::swarm::bulk::MAX_SERVING_BULK;
 use crate::swarm::dial::{DialPolicy, MAX_FIRST_PEERS, Source, TARGET_DEGREE};
 use crate::swarm::fair::Slots;
 use crate::swarm::gossip;
-use crate::swarm::handle::{COMMANDS, Shared, SwarmHandle};
+use crate::swarm::handle::{COMMANDS, SwarmHandle, SwarmState};
 use crate::swarm::member::{Revision, SignedMember};
 use crate::swarm::members::{Members, refresh_after};
 use crate::swarm::objects::{MAX_FETCHING, MAX_REQUESTS, MAX_SERVING};
@@ -72,7 +72,7 @@ pub(in crate::swarm) async fn start(
         dial.learn(peer, Source::First, now);
     }
     let tasks = TaskTracker::new();
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(SwarmState {
         node,
         peers: parking_lot::RwLock::default(),
         members: watch::Sender::new([me.clone()].into()),

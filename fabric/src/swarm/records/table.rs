@@ -61,8 +61,8 @@ impl StoredBatch {
     /// Returns the batch with its current records; the other leaves are hashes.
     fn batch(&self, now: Instant) -> Batch {
         let mut leaves: Vec<Leaf> = self.hashes.iter().copied().map(Leaf::Hash).collect();
-        for (place, stored) in &self.records {
-            if let Some(leaf) = leaves.get_mut(*place) {
+        for (position, stored) in &self.records {
+            if let Some(leaf) = leaves.get_mut(*position) {
                 let age = u32::try_from(stored.age(now).as_millis()).unwrap_or(u32::MAX);
                 *leaf = Leaf::Record { body: stored.body.to_vec(), age };
             }
@@ -77,7 +77,7 @@ struct Newest {
     revision: u64,
     hash: LeafHash,
     batch: BatchId,
-    place: usize,
+    position: usize,
     authorship: Authorship,
 }
 
@@ -177,13 +177,13 @@ impl Table {
         let author = batch.author().ok_or(FORGED)?;
         let hashes = batch.hashes();
         let mut news = Vec::new();
-        for (place, (leaf, hash)) in batch.leaves.iter().zip(&hashes).enumerate() {
+        for (position, (leaf, hash)) in batch.leaves.iter().zip(&hashes).enumerate() {
             if let Leaf::Record { body, age } = leaf
                 && let Some(body) = Body::decode(body)
                 && Duration::from_millis((*age).into()) < body.lifetime()
                 && self.is_newer(author, &body, *hash)
             {
-                news.push((place, (body, Authorship::NotWritten)));
+                news.push((position, (body, Authorship::NotWritten)));
             }
         }
         // Most are known already, and verifying signatures is expensive.
@@ -231,7 +231,7 @@ impl Table {
         !replaced
     }
 
-    /// Adds records of a verified batch, with their places in it. Returns the batch with those that the table took.
+    /// Adds records of a verified batch, with their positions in it. Returns the batch with those that the table took.
     fn add(
         &mut self,
         batch: &Batch,
@@ -242,9 +242,9 @@ impl Table {
     ) -> Option<Batch> {
         let id = BatchId::of(hashes);
         let mut added = Vec::new();
-        for (place, (body, authorship)) in news {
+        for (position, (body, authorship)) in news {
             let (Some(Leaf::Record { body: bytes, age }), Some(&hash)) =
-                (batch.leaves.get(place), hashes.get(place))
+                (batch.leaves.get(position), hashes.get(position))
             else {
                 continue;
             };
@@ -263,25 +263,25 @@ impl Table {
                 hashes: hashes.into(),
                 records: Vec::with_capacity(1),
             });
-            held.records.push((place, stored));
-            let newest = Newest { revision: body.revision, hash, batch: id, place, authorship };
+            held.records.push((position, stored));
+            let newest = Newest { revision: body.revision, hash, batch: id, position, authorship };
             self.newest.insert((author, key.clone()), newest);
             *self.counts.entry(author).or_default() += 1;
             self.flip(id, hash);
             if self.newest.len() > self.capacity {
                 self.make_room();
             }
-            added.push((place, key));
+            added.push((position, key));
         }
-        added.retain(|(place, key)| {
+        added.retain(|(position, key)| {
             self.newest(author, key.clone())
-                .is_some_and(|newest| newest.batch == id && newest.place == *place)
+                .is_some_and(|newest| newest.batch == id && newest.position == *position)
         });
         if added.is_empty() {
             return None;
         }
-        let leaves = batch.leaves.iter().zip(hashes).enumerate().map(|(place, (leaf, hash))| {
-            if added.iter().any(|(it, _)| *it == place) { leaf.clone() } else { Leaf::Hash(*hash) }
+        let leaves = batch.leaves.iter().zip(hashes).enumerate().map(|(position, (leaf, hash))| {
+            if added.iter().any(|(it, _)| *it == position) { leaf.clone() } else { Leaf::Hash(*hash) }
         });
         Some(Batch { author: batch.author, signature: batch.signature.clone(), leaves: leaves.collect() })
     }
@@ -303,7 +303,7 @@ impl Table {
     }
 
     fn remove(&mut self, author: NodeId, key: Key) {
-        let Some(Newest { hash, batch, place, .. }) = self.newest.remove(&(author, key)) else { return };
+        let Some(Newest { hash, batch, position, .. }) = self.newest.remove(&(author, key)) else { return };
         if let Some(count) = self.counts.get_mut(&author) {
             *count -= 1;
             if *count == 0 {
@@ -312,7 +312,7 @@ impl Table {
         }
         self.flip(batch, hash);
         if let Some(held) = self.batches.get_mut(&batch) {
-            held.records.retain(|(it, _)| *it != place);
+            held.records.retain(|(it, _)| *it != position);
             if held.records.is_empty() {
                 self.batches.remove(&batch);
             }
@@ -329,7 +329,7 @@ impl Table {
         let refused = std::mem::take(&mut self.refused);
         let due = self.of(self.me).filter_map(|(key, newest)| {
             let (_, stored) =
-                self.batches.get(&newest.batch)?.records.iter().find(|it| it.0 == newest.place)?;
+                self.batches.get(&newest.batch)?.records.iter().find(|it| it.0 == newest.position)?;
             let old = newest.authorship == Authorship::Renewed && stored.age(now) >= MAX_AGE / 2;
             if !old && !refused.contains(key) {
                 return None;
