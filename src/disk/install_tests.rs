@@ -16,6 +16,18 @@ use crate::disk::{DiskError, ROOT_LABEL, STORE_LABEL};
 #[path = "step_tests.rs"]
 mod steps;
 
+/// Moves this thread into a mount namespace of its own. Returns false if tests that need root are skipped.
+///
+/// Other tests create mount namespaces at any time. Each would get a copy of our mounts, and keep the disk busy.
+fn ready() -> bool {
+    let is_ready = netlab::ready_or_skip().unwrap();
+    if is_ready {
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+        run("mount", &["--make-rprivate", "/"]);
+    }
+    is_ready
+}
+
 /// A file as a disk, which is removed on drop.
 struct Loop {
     path: PathBuf,
@@ -29,9 +41,7 @@ impl Loop {
     }
 
     fn with(mib: u64, options: &[&str]) -> Option<Self> {
-        netlab::ready_or_skip()
-            .unwrap()
-            .then(|| Self::of(tempfile::NamedTempFile::new().unwrap(), mib, options))
+        ready().then(|| Self::of(tempfile::NamedTempFile::new().unwrap(), mib, options))
     }
 
     fn of(file: tempfile::NamedTempFile, mib: u64, options: &[&str]) -> Self {

@@ -171,7 +171,7 @@ fn a_disk_with_a_damaged_filesystem_is_not_made_bootable() {
 /// The disk is a file on a full filesystem: the kernel's background writeback fails, and the writer gets no error.
 #[test]
 fn a_failed_write_in_the_background_is_noticed() {
-    if !netlab::ready_or_skip().unwrap() {
+    if !ready() {
         return;
     }
     let memory = Mounted::memory(128);
