@@ -4,29 +4,39 @@
 //! [`undo`] restores it. If somebody has changed the line since, the [`Format`] of the file decides.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-/// First of the 256 characters for bytes that are not UTF-8, in the private use area.
-const OTHER_BYTES: u32 = 0xF700;
+/// The characters that stand for the bytes 0x80 to 0xFF, in the private use area. No character stands for an ASCII
+/// byte: a user could otherwise put a colon or a line break into `/etc/passwd`.
+const ESCAPES: RangeInclusive<char> = '\u{f780}'..='\u{f7ff}';
 
 /// Reads text of any encoding: each byte that is not UTF-8 becomes a character of its own, which [`encode`] turns back.
 pub(super) fn decode(bytes: &[u8]) -> String {
-    let other =
-        |byte: &u8| char::from_u32(OTHER_BYTES + u32::from(*byte)).unwrap_or(char::REPLACEMENT_CHARACTER);
-    bytes
-        .utf8_chunks()
-        .flat_map(|part| part.valid().chars().chain(part.invalid().iter().map(other)))
-        .collect()
+    let escape = |byte: &u8| char::from_u32(0xf700 + u32::from(*byte)).unwrap_or(char::REPLACEMENT_CHARACTER);
+    let mut text = String::with_capacity(bytes.len());
+    for part in bytes.utf8_chunks() {
+        for character in part.valid().chars() {
+            if ESCAPES.contains(&character) {
+                text.extend(character.to_string().as_bytes().iter().map(escape));
+            } else {
+                text.push(character);
+            }
+        }
+        text.extend(part.invalid().iter().map(escape));
+    }
+    text
 }
 
 /// Converts a text from [`decode`] back to bytes.
 pub(super) fn encode(text: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len());
     for character in text.chars() {
-        match u32::from(character).checked_sub(OTHER_BYTES).and_then(|byte| u8::try_from(byte).ok()) {
-            Some(byte) => bytes.push(byte),
-            None => bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes()),
+        if ESCAPES.contains(&character) {
+            bytes.push(u32::from(character) as u8);
+        } else {
+            bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
         }
     }
     bytes
@@ -204,7 +214,20 @@ mod tests {
         }
     }
 
+    #[test]
+    fn characters_of_the_private_use_area_do_not_become_separators() {
+        // Users choose their own comment field with `chfn`.
+        let line = "ann:x:1000:1000:\u{f70a}x\u{f73a}\u{f73a}0\u{f7ff}:/home/ann:/bin/sh\n";
+        assert_eq!(encode(&decode(line.as_bytes())), line.as_bytes());
+    }
+
     proptest! {
+        #[test]
+        fn any_bytes_survive_decoding(start in "[a\u{f700}-\u{f7ff}]{0,4}", rest: Vec<u8>) {
+            let bytes = [start.as_bytes(), &rest].concat();
+            prop_assert_eq!(encode(&decode(&bytes)), bytes);
+        }
+
         #[test]
         fn undo_is_the_inverse(
             text in "([ab]?:?[0-9]?\n?){0,8}",
