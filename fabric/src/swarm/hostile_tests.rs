@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::address::multiaddr;
 use super::behaviour::{self, Behaviour};
 use super::driver::MAX_ACCEPTED;
-use super::frame::{Frame, Goodbye, Hello, MAX_FRAME, MAX_HELLO, TableDigests};
+use super::frame::{Frame, Goodbye, Hello, MAX_FRAME, MAX_HELLO, MAX_LISTED, TableDigests};
 use super::key::NodeKey;
 use super::member::{MemberInfo, Revision, SignedMember};
 use super::objects;
@@ -206,7 +206,7 @@ impl Attacker {
         Table::new(signer).put(vec![record], Instant::now()).0.remove(0)
     }
 
-    async fn say_records<const N: usize>(&mut self, batches: [Batch; N]) {
+    async fn send_records<const N: usize>(&mut self, batches: [Batch; N]) {
         let frame = Frame::Records(Message::Items(batches.to_vec()));
         self.send_bytes(&frame.encode().unwrap()).await;
     }
@@ -282,12 +282,7 @@ async fn an_unsupported_version_ends_the_connection() {
 async fn too_long_frames_and_forged_members_end_the_connection() {
     let mut victim = victim().await;
     let too_long = u32::try_from(MAX_FRAME + 1).unwrap().to_be_bytes().to_vec();
-    let false_member = {
-        let (key, other) = (NodeKey::generate(), NodeKey::generate());
-        let info = MemberInfo { node: other.node_id(), ..MemberInfo::new("x", Ipv4Addr::LOCALHOST) };
-        Frame::Members(vec![SignedMember::sign(&key, tag(), &info, Revision(u64::MAX)).unwrap()])
-    };
-    for bytes in [too_long, false_member.encode().unwrap().to_vec()] {
+    for bytes in [too_long, members_and_a_forgery(0).to_vec()] {
         let mut attacker = Attacker::connect(&victim).await;
         victim.accept(&mut attacker).await;
         let node = attacker.key.node_id();
@@ -295,6 +290,48 @@ async fn too_long_frames_and_forged_members_end_the_connection() {
         victim.until("its end", |event| *event == SwarmEvent::PeerDown(node)).await;
         attacker.is_dropped().await;
     }
+    victim.end_well().await;
+}
+
+/// Returns a frame with `count` copies of a valid description of a member, and then a forged one.
+fn members_and_a_forgery(count: usize) -> Bytes {
+    let (key, other) = (NodeKey::generate(), NodeKey::generate());
+    let signed = |node: &NodeKey| {
+        let info = MemberInfo { node: node.node_id(), ..MemberInfo::new("x", Ipv4Addr::UNSPECIFIED) };
+        SignedMember::sign(&key, tag(), &info, Revision(1)).unwrap()
+    };
+    Frame::Members([vec![signed(&key); count], vec![signed(&other)]].concat()).encode().unwrap()
+}
+
+#[tokio::test]
+async fn a_banned_node_cannot_return_over_a_connection_that_it_opened_earlier() {
+    let mut victim = victim().await;
+    let mut attacker = Attacker::connect(&victim).await;
+    victim.accept(&mut attacker).await;
+    let mut spare = Attacker::connect_to(victim.address(), attacker.key.clone()).await;
+    spare.receive(|body| Hello::decode(body).unwrap()).await;
+    attacker.send_bytes(&members_and_a_forgery(0)).await;
+    attacker.is_dropped().await;
+    spare.greet().await;
+    spare.is_dropped().await;
+    let events = std::iter::from_fn(|| victim.events.try_recv().ok());
+    assert_eq!(events.filter(|event| matches!(event, SwarmEvent::PeerUp(..))).count(), 0);
+    victim.end_well().await;
+}
+
+#[tokio::test]
+async fn descriptions_beyond_the_rate_limit_of_a_peer_are_not_verified() {
+    let mut victim = victim().await;
+    let mut attacker = Attacker::connect(&victim).await;
+    victim.accept(&mut attacker).await;
+    let flood = Frame::Members(vec![attacker.hello().member; MAX_LISTED]).encode().unwrap();
+    attacker.send_bytes(&flood.repeat(40)).await;
+    // A node that verifies the forgery bans the sender, and never reads the record.
+    attacker.send_bytes(&members_and_a_forgery(MAX_LISTED)).await;
+    let record = attacker.batch(NewRecord { topic: 1, key: vec![1], value: vec![2], lifetime: None });
+    attacker.send_records([record]).await;
+    let is_last = |event: &SwarmEvent| matches!(event, SwarmEvent::Records(_) | SwarmEvent::PeerDown(_));
+    assert!(matches!(victim.until("the record", is_last).await, SwarmEvent::Records(_)));
     victim.end_well().await;
 }
 
@@ -318,8 +355,8 @@ async fn unknown_frames_and_oversized_records_are_ignored() {
     let long = Leaf::Record { body: vec![1; 600], age: 0 };
     let unreadable = Batch { leaves: vec![long.clone()], ..good.clone() };
     let many = Batch { leaves: vec![long; 100], ..good.clone() };
-    attacker.say_records([unreadable, many]).await;
-    attacker.say_records([good]).await;
+    attacker.send_records([unreadable, many]).await;
+    attacker.send_records([good]).await;
     let reported = victim.until("records", |event| matches!(event, SwarmEvent::Records(_))).await;
     let SwarmEvent::Records(records) = reported else { panic!("{reported:?}") };
     assert_eq!((records.len(), records[0].author, &records[0].value), (1, attacker.key.node_id(), &vec![2]));
@@ -335,7 +372,7 @@ async fn records_in_the_name_of_another_node_end_the_connection() {
     let node = attacker.key.node_id();
     let own = attacker.batch(NewRecord { topic: 1, key: vec![1], value: vec![2], lifetime: None });
     let forged = Batch { author: *NodeKey::generate().public().as_bytes(), ..own };
-    attacker.say_records([forged]).await;
+    attacker.send_records([forged]).await;
     victim.until("its end", |event| *event == SwarmEvent::PeerDown(node)).await;
     attacker.is_dropped().await;
     assert_eq!(victim.handle.records(1).await, []);

@@ -23,11 +23,28 @@ impl TokenBucket {
         self.full_at = Some(full_at);
         (full_at - now).saturating_sub(token * self.burst)
     }
+
+    /// Takes one token if it is available now.
+    pub(crate) fn try_take(&mut self, now: Instant) -> bool {
+        let full_at = self.full_at;
+        let is_available = self.take(now).is_zero();
+        if !is_available {
+            self.full_at = full_at;
+        }
+        is_available
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn refused_attempts_cost_nothing() {
+        let (now, mut pace) = (Instant::now(), TokenBucket::new(10, 3));
+        assert_eq!((0..1000).filter(|_| pace.try_take(now)).count(), 3);
+        assert!(pace.try_take(now + Duration::from_millis(100)));
+    }
 
     #[test]
     fn a_burst_passes_at_once_and_the_rest_waits() {

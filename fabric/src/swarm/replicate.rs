@@ -103,6 +103,8 @@ struct Neighbour {
     last_pull: Option<Instant>,
     /// Whether the last pull brought only a part of what differs.
     partial: bool,
+    /// Its position in the queue for pulls. It goes to the end when it connects, and after each pull.
+    ticket: u64,
     answer_after: Option<Instant>,
 }
 
@@ -116,6 +118,7 @@ pub(crate) struct Replica<T: Replicated> {
     flush_at: Option<Instant>,
     pulling: Option<(NodeId, Instant)>,
     pulled_news: bool,
+    last_ticket: u64,
     expire_at: Option<Instant>,
 }
 
@@ -128,6 +131,7 @@ impl<T: Replicated> Replica<T> {
             flush_at: None,
             pulling: None,
             pulled_news: false,
+            last_ticket: 0,
             expire_at: None,
         }
     }
@@ -142,7 +146,8 @@ impl<T: Replicated> Replica<T> {
     }
 
     pub(crate) fn peer_up(&mut self, node: NodeId, digest: u64) {
-        self.neighbours.insert(node, Neighbour { digest, ..Neighbour::default() });
+        self.last_ticket += 1;
+        self.neighbours.insert(node, Neighbour { digest, ticket: self.last_ticket, ..Neighbour::default() });
     }
 
     pub(crate) fn peer_down(&mut self, node: NodeId) {
@@ -209,6 +214,8 @@ impl<T: Replicated> Replica<T> {
             if let Some(neighbour) = self.neighbours.get_mut(&node) {
                 neighbour.pulled = Some(neighbour.digest);
                 neighbour.last_pull = Some(now);
+                self.last_ticket += 1;
+                neighbour.ticket = self.last_ticket;
             }
             actions.push(Action::Send(vec![node], Message::Pull(Box::new(self.table.digests()))));
         }
@@ -327,8 +334,10 @@ impl<T: Replicated> Replica<T> {
         })
     }
 
+    /// Chooses among the neighbours that are due in turn, so that those that never answer cannot starve the others.
     fn next_pull(&self, now: Instant) -> Option<NodeId> {
-        self.wanted().find(|(_, at)| at.is_none_or(|at| at <= now)).map(|(node, _)| node)
+        let due = self.wanted().filter(|(_, at)| at.is_none_or(|at| at <= now)).map(|(node, _)| node);
+        due.min_by_key(|node| self.neighbours.get(node).map(|neighbour| neighbour.ticket))
     }
 }
 

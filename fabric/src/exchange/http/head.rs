@@ -92,7 +92,9 @@ pub(super) fn answer(input: &[u8], wanted: &Range<u64>) -> Result<Option<Answer>
 fn classify_status(status: u16, retry_after: Option<&str>) -> SourceError {
     match status {
         401 | 403 | 429 | 500..=599 => {
-            let asked = retry_after.and_then(|text| text.parse().ok()).map(Duration::from_secs);
+            // With a delay of zero, a peer could make this node repeat its request in a loop.
+            let seconds = retry_after.and_then(|text| text.parse().ok()).filter(|&seconds| seconds > 0);
+            let asked = seconds.map(Duration::from_secs);
             SourceError::Refused { retry_after: asked.unwrap_or(DEFAULT_RETRY).min(MAX_RETRY) }
         }
         400..=499 => SourceError::NotHeld,
@@ -181,6 +183,7 @@ mod tests {
         assert_eq!(classify_status(409, None), SourceError::NotHeld);
         assert_eq!(classify_status(425, None), SourceError::NotHeld);
         assert_eq!(classify_status(503, None), SourceError::Refused { retry_after: DEFAULT_RETRY });
+        assert_eq!(classify_status(503, Some("0")), SourceError::Refused { retry_after: DEFAULT_RETRY });
         let patient = SourceError::Refused { retry_after: Duration::from_secs(7) };
         assert_eq!(classify_status(503, Some("7")), patient);
         assert_eq!(classify_status(429, Some("99999999")), SourceError::Refused { retry_after: MAX_RETRY });

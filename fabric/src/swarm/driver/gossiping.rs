@@ -30,10 +30,7 @@ impl Driver {
     }
 
     fn judge(&mut self, from: PeerId, bytes: &[u8], now: Instant) -> MessageAcceptance {
-        let from = node_id(&from);
-        let in_pace =
-            self.links.peers.get_mut(&from).is_some_and(|peer| peer.gossip_pace.take(now).is_zero());
-        if !in_pace {
+        if !self.may_describe(node_id(&from), now) {
             return MessageAcceptance::Ignore;
         }
         match gossip::decode(bytes) {

@@ -33,7 +33,7 @@ use crate::swarm::streams::OpenError;
 const SAME_MOMENT: Duration = Duration::from_secs(5);
 /// Delay before peers are sent the new set of neighbours, which may change again.
 const SEND_NEIGHBOURS: Duration = Duration::from_millis(200);
-/// Gossip messages that one peer may forward, per second and at once: as many as when 4096 nodes restart together.
+/// Descriptions that one peer may send, per second and at once: as many as when 4096 nodes restart together.
 const GOSSIP_PER_SECOND: u32 = 100;
 const GOSSIP_BURST: u32 = 5000;
 
@@ -103,6 +103,10 @@ impl Driver {
         };
         let (dialled, remote) = (known.dialled, known.remote);
         let (link, revision) = (session.link.clone(), session.revision);
+        // It may have been banned after it opened this connection.
+        if self.shared.bans.lock().has(node, now) {
+            return link.cancel();
+        }
         if let Some(old) = self.links.peers.get(&node) {
             let by_lower_id = |dialled_by_us| dialled_by_us == (self.shared.node < node);
             let keep_old = now.duration_since(old.since) < SAME_MOMENT
@@ -208,6 +212,9 @@ impl Driver {
             Frame::Members(members) => {
                 let before_us = self.links.peers.get(&from).is_some_and(|peer| peer.dialled_by_us);
                 for member in members {
+                    if !self.may_describe(from, now) {
+                        return;
+                    }
                     if let Err(error) = self.receive_member(member, before_us, now) {
                         tracing::debug!(?from, %error, "a member's description is not accepted");
                         if error.is_offence() {
@@ -272,6 +279,11 @@ impl Driver {
     /// Pings a peer.
     pub(super) fn ping(&self, node: NodeId) {
         self.send(node, &Frame::Ping(self.digests()));
+    }
+
+    /// Counts one description against the rate limit of the peer that sent it; false if it exceeds the limit.
+    pub(super) fn may_describe(&mut self, from: NodeId, now: Instant) -> bool {
+        self.links.peers.get_mut(&from).is_some_and(|peer| peer.gossip_pace.try_take(now))
     }
 
     /// Merges a member's description; `before_us` if the member was there before this node. True if it is new.

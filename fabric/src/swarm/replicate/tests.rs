@@ -296,3 +296,19 @@ fn a_request_is_repeated_if_its_answer_is_lost() {
     net.settle();
     assert_eq!(net.digests().len(), 1);
 }
+
+#[test]
+fn neighbours_that_never_answer_do_not_keep_a_node_from_pulling_others() {
+    let (mut replica, mut now) = (Replica::new(table(0)), Instant::now());
+    let neighbours: BTreeSet<NodeId> = (1..=4).map(node).collect();
+    neighbours.iter().for_each(|&neighbour| replica.peer_up(neighbour, 7));
+    let mut asked = BTreeSet::new();
+    for _ in &neighbours {
+        for action in replica.poll(now) {
+            let Action::Send(to, Message::Pull(_)) = action else { panic!("{action:?}") };
+            asked.extend(to);
+        }
+        now += PULL_TIMEOUT;
+    }
+    assert_eq!(asked, neighbours);
+}
