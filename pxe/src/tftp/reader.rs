@@ -59,6 +59,10 @@ impl Reader {
     pub(super) async fn load(&mut self, blocks: &RangeInclusive<u64>) -> Result<(), FileError> {
         let first = self.piece_of(*blocks.start());
         let last = self.piece_of(*blocks.end());
+        // After a loss, the sender may go back to a piece that was dropped.
+        if self.held.front().is_some_and(|(index, _)| *index > first) {
+            self.held.clear();
+        }
         while self.held.pop_front_if(|(index, _)| *index < first).is_some() {}
         let missing = self.held.back().map_or(first, |(index, _)| index + 1);
         for index in missing..=last {
@@ -200,6 +204,20 @@ mod tests {
                     packets.iter().flat_map(|packet| &packet[DATA_HEADER..]).copied().collect();
                 assert!(joined == content, "{len} bytes in blocks of {blksize}, windows of {window}");
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn blocks_of_an_earlier_piece_can_be_sent_again() {
+        let mut reader = Reader::new(Arc::new(MemoryBody(vec![7; 400_000].into())), 1468);
+        // A piece has 89 blocks. An ACK moves the window past the first piece, and then block 81 turns out to be lost.
+        for blocks in [71..=134, 135..=139, 81..=144, 145..=208] {
+            reader.load(&blocks).await.unwrap();
+            let packets = reader.packets(blocks.clone()).flat_map(|run| run.chunks(reader.packet_len()));
+            assert!(
+                packets.map(|packet| &packet[..DATA_HEADER]).eq(blocks.clone().map(data_header)),
+                "{blocks:?}"
+            );
         }
     }
 
