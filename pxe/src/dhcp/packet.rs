@@ -18,7 +18,7 @@ pub const MAX_PACKET: usize = 9000;
 pub const HEADER: usize = 240;
 /// Option 175: iPXE's encapsulated options. It has no name in the registry.
 pub const IPXE_OPTIONS: OptionCode = OptionCode::Unknown(175);
-/// Longest client id, machine id and relay information: replies echo them in full, and a reply must fit one frame.
+/// Longest vendor class, client id, machine id and relay information: replies echo them, and must fit one frame.
 pub const MAX_ECHOED_OPTION: usize = 255;
 
 /// `op` of packets from clients (RFC 2131 §2).
@@ -101,6 +101,7 @@ impl Packet {
             _ => return Err(PacketError::NoMessageType),
         };
         for code in [
+            OptionCode::ClassIdentifier,
             OptionCode::ClientIdentifier,
             OptionCode::ClientMachineIdentifier,
             OptionCode::RelayAgentInformation,

@@ -68,7 +68,6 @@ impl Core {
         }
         self.table.set_pools(settings.subnets.iter().map(|served| served.pool.clone()));
         self.settings = settings;
-        self.identified = Identified::default();
         self.rank_members();
         Ok(())
     }

@@ -67,7 +67,8 @@ fn a_machine_identified_by_its_uuid_is_recognised_when_its_system_sends_none() {
         name: Some("n1".into()),
         overrides: Overrides::default(),
     };
-    let mut bench = Bench::new(Config { reservations: vec![by_uuid], ..config(1) });
+    let config = Config { reservations: vec![by_uuid], ..config(1) };
+    let mut bench = Bench::new(config.clone());
     let option = [&[0][..], &id.swapped().0].concat();
     let firmware = |kind| {
         Build::new(kind, MAC)
@@ -75,6 +76,8 @@ fn a_machine_identified_by_its_uuid_is_recognised_when_its_system_sends_none() {
             .option(OptionCode::ClientMachineIdentifier, &option)
     };
     assert_eq!(bench.lease(firmware), address);
+    // A new configuration does not make the node forget the machine.
+    bench.core.configure(bench.now, config).unwrap();
     let done = bench.broadcast(fixtures::plain(DISCOVER, MAC));
     let offer = done.reply();
     assert_eq!((offer.yiaddr, offer.option(OptionCode::Hostname)), (address, Some(&b"n1"[..])));

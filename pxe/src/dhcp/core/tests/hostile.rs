@@ -100,9 +100,12 @@ fn a_standby_answers_new_clients_during_a_request_flood() {
 #[test]
 fn echoed_options_are_refused_if_they_do_not_fit_a_frame() {
     let mut bench = Bench::full();
-    for code in
-        [OptionCode::ClientIdentifier, OptionCode::ClientMachineIdentifier, OptionCode::RelayAgentInformation]
-    {
+    for code in [
+        OptionCode::ClassIdentifier,
+        OptionCode::ClientIdentifier,
+        OptionCode::ClientMachineIdentifier,
+        OptionCode::RelayAgentInformation,
+    ] {
         let build = |parts| {
             (0..parts).fold(fixtures::uefi_pxe(DISCOVER, MAC), |build, _| build.option(code, &[7; 128]))
         };
@@ -110,7 +113,7 @@ fn echoed_options_are_refused_if_they_do_not_fit_a_frame() {
         assert!(bench.broadcast(build(2)).is_silent(), "{code:?}");
         assert!(bench.broadcast(build(1)).bytes().len() <= 1472, "{code:?}");
     }
-    assert_eq!(bench.core.counters.malformed, 3);
+    assert_eq!(bench.core.counters.malformed, 4);
 }
 
 #[test]
