@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use nix::errno::Errno;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::timeout;
 
@@ -131,7 +132,10 @@ impl<'a> BodySender<'a> {
         let mut offset = range.start;
         while offset < range.end {
             let step = self.step(usize::try_from(range.end - offset).unwrap_or(usize::MAX)).await;
-            let wrote = within(self.stall, self.wire.send_file(file, offset, step)).await?;
+            let wrote = match within(self.stall, self.wire.send_file(file, offset, step)).await {
+                Err(SendError::ClientLeft(error)) if is_read_error(&error) => Err(SendError::Source(error)),
+                other => other,
+            }?;
             if wrote == 0 {
                 // The file is shorter than it was when its length was promised.
                 return Err(SendError::Short);
@@ -195,6 +199,12 @@ impl<'a> BodySender<'a> {
     async fn flush(&mut self) -> Result<(), SendError> {
         within(self.stall, self.wire.flush()).await
     }
+}
+
+/// Whether an error of `sendfile(2)` comes from the file, and not from the connection.
+fn is_read_error(error: &io::Error) -> bool {
+    let errno = error.raw_os_error().map(Errno::from_raw);
+    matches!(errno, Some(Errno::EIO | Errno::EBADF | Errno::EINVAL | Errno::ESTALE))
 }
 
 /// Runs a write on the connection, with `stall` as its timeout.

@@ -197,6 +197,7 @@ impl Connection {
     /// Answers an invalid request. The connection must be closed then.
     async fn refuse(&mut self, refusal: &Refusal) -> Result<(), End> {
         let started = Instant::now();
+        self.sent.store(0, Ordering::Relaxed);
         let answer = Answer::error(refusal.status, &refusal.reason);
         let result = self.sender().head(&answer.encode(false, false, false)).await;
         self.finish(String::new(), &answer, started, &result);

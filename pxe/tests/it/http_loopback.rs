@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use pxe::bind::tcp;
-use pxe::files::{Bearer, FileBody, FileError, ServedFile, Slice};
+use pxe::files::{Bearer, DiskBody, FileBody, FileError, ServedFile, Slice};
 use pxe::http::{ByteStream, HttpConfig, HttpServer, LARGE_DOWNLOAD, UploadLimit, Wrapper};
 use pxe::service_event::{Finished, Outcome};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -507,6 +507,24 @@ async fn events_have_name_client_bytes_and_status() {
     assert_eq!((ended.name.as_str(), ended.client), ("f", stream.local_addr().unwrap()));
     assert_eq!(lab.files.requests.lock().unwrap()[0].local, lab.addr);
     assert_eq!(lab.files.requests.lock().unwrap().len(), 1);
+    stream.write_all(b"nonsense\r\n\r\n").await.unwrap();
+    let refused = finished(&mut events).await;
+    assert_eq!((refused.status, refused.bytes), (Some(400), 0));
+}
+
+#[tokio::test]
+async fn a_file_that_cannot_be_read_counts_as_a_failure_of_the_node() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let write_only = std::fs::File::create(&file).unwrap();
+    write_only.set_len(1000).unwrap();
+    let body = Arc::new(DiskBody::new(Arc::new(write_only)).unwrap());
+    let file = ServedFile { content_type: None, etag: None, body };
+    let lab = serve(TestFiles::default().with("f", Entry::File(file)), HttpConfig::default());
+    let mut events = lab.events.subscribe();
+    let mut stream = lab.connect().await;
+    stream.write_all(&get("/f", "")).await.unwrap();
+    let outcome = finished(&mut events).await.outcome;
+    assert!(matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
 }
 
 #[tokio::test]
