@@ -6,6 +6,8 @@ use super::options;
 
 /// Maximum number of names that a pattern expands to.
 const MAX_NAMES: usize = 65_536;
+/// Maximum number of bracket pairs in a pattern. Each adds a character, and a host name has at most 253.
+const MAX_RANGES: usize = 253;
 
 /// Expands `pattern` into names, in order. A name without brackets expands to itself.
 ///
@@ -15,7 +17,7 @@ pub(crate) fn expand(pattern: &str) -> Result<Vec<String>, String> {
     let bad = || format!("`{pattern}` is not a list of names, like n[01-32] or n[1-4,7]");
     let Some((before, rest)) = pattern.split_once('[') else { return Ok(vec![pattern.to_owned()]) };
     let (numbers, after) = rest.split_once(']').ok_or_else(bad)?;
-    if before.contains(']') {
+    if before.contains(']') || after.matches('[').count() >= MAX_RANGES {
         return Err(bad());
     }
     let mut middle = Vec::new();
@@ -86,6 +88,7 @@ mod tests {
         {
             assert!(expand(pattern).is_err(), "{pattern}");
         }
+        assert!(expand(&"[1]".repeat(100_000)).is_err());
     }
 
     #[test]

@@ -81,6 +81,7 @@ impl Configuration {
         }
         problems.extend(self.try_networks(texts));
         problems.extend(self.without_content(texts));
+        problems.extend(self.toml_as_content(texts));
         problems
     }
 
@@ -118,6 +119,33 @@ impl Configuration {
             Problem::new(texts, &at, field(kind, name), format!("it has no content: set {fields}"))
         });
         problems.collect()
+    }
+
+    /// Finds fields that name a TOML file. Such a file is a part of the configuration, and machines get none of its content.
+    fn toml_as_content(&self, texts: &Texts<'_>) -> Vec<Problem> {
+        let mut named = Vec::new();
+        for layer in self.layers() {
+            named.push(("user-data".to_owned(), vec![&layer.user_data]));
+            for (path, file) in &layer.files {
+                let Entry::Is(file) = file else { continue };
+                named.push((field("files", path), vec![&file.template, &file.source, &file.secret]));
+            }
+            for (name, package) in &layer.packages {
+                let Entry::Is(package) = package else { continue };
+                named.push((field("packages", name), vec![&package.run, &package.unpack]));
+            }
+        }
+        let mut problems = BTreeMap::new();
+        for (field, names) in named {
+            for name in names.into_iter().flatten().filter(|name| super::text::is_text(name.get_ref())) {
+                let why = format!(
+                    "`{0}` is read as a part of the configuration: rename it to `{0}.in`",
+                    name.get_ref()
+                );
+                problems.insert(name.span().start, Problem::new(texts, &name.span(), field.clone(), why));
+            }
+        }
+        problems.into_values().collect()
     }
 
     /// Resolves the network of each machine.

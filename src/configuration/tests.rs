@@ -509,6 +509,11 @@ fn an_operator_learns_what_single_machines_would_refuse() {
     for (text, template, words) in [
         ("[all.files.'/x']\ntemplate = 't'\n", "{{ node.vars.role }}", "t:1: undefined value"),
         ("[all.files.'/x']\nmode = '0644'\n", "", "cluster.toml:1: files.\"/x\": it has no content"),
+        (
+            "[all.files.'/x']\nsource = 'cluster.toml'\n",
+            "",
+            "cluster.toml:2: files.\"/x\": `cluster.toml` is read as",
+        ),
         ("[all]\npackages.x.timeout = 9\n", "", "cluster.toml:2: packages.x: it has no content"),
         (
             "[all.files.'/x']\ntemplate = 't'\n",

@@ -12,6 +12,8 @@ const FIRST_ID: u32 = 10_000;
 const LAST_ID: u32 = 59_999;
 /// The shell of a new user, if the image has it.
 pub(super) const SHELL: &str = "/bin/bash";
+/// The fields of `/etc/shadow` after the hash, for a password that never expires.
+const NO_AGING: &str = ":0:99999:7:::";
 
 /// Format of the user files. An added line stays ours, even if its user changes the shell or the password.
 pub(super) const USERS: Format =
@@ -250,7 +252,7 @@ impl Lines {
             .insert(name.to_owned(), format!("{name}:{password}:{uid}:{gid}:{comment}:{home}:{shell}"));
         if texts.shadow.is_some() {
             let own = own(passwords).filter(|_| user.password_hash.is_none()).map(str::to_owned);
-            let line = own.unwrap_or_else(|| format!("{name}:{hash}::0:99999:7:::"));
+            let line = own.unwrap_or_else(|| format!("{name}:{hash}:{NO_AGING}"));
             self.shadow.insert(name.to_owned(), line);
         }
     }
@@ -263,7 +265,7 @@ impl Lines {
         texts: &Texts<'_>,
         problems: &mut Vec<String>,
     ) {
-        let [_, password, uid, gid, mut comment, mut home, mut shell] = fields::<7>(line);
+        let [_, mut password, uid, gid, mut comment, mut home, mut shell] = fields::<7>(line);
         if let Some(wanted) = user.uid
             && uid != wanted.to_string()
         {
@@ -279,15 +281,19 @@ impl Lines {
         if let Some(configured) = &user.shell {
             shell.clone_from(&configured.0);
         }
+        match (&user.password_hash, texts.shadow) {
+            (Some(hash), Some(shadow)) => {
+                let rest =
+                    find(shadow, name).map_or(NO_AGING.to_owned(), |line| fields::<3>(line)[2].clone());
+                self.shadow.insert(name.to_owned(), format!("{name}:{}:{rest}", hash.0));
+                password = "x".to_owned();
+            }
+            (Some(hash), None) => password.clone_from(&hash.0),
+            (None, _) => {}
+        }
         let changed = format!("{name}:{password}:{uid}:{gid}:{comment}:{home}:{shell}");
         if changed != line {
             self.passwd.insert(name.to_owned(), changed);
-        }
-        if let (Some(hash), Some(line)) =
-            (&user.password_hash, texts.shadow.and_then(|shadow| find(shadow, name)))
-        {
-            let [_, _, rest] = fields::<3>(line);
-            self.shadow.insert(name.to_owned(), format!("{name}:{}:{rest}", hash.0));
         }
     }
 
@@ -372,6 +378,20 @@ mod tests {
         assert_eq!(lines.passwd["debian"], "debian:x:1000:1000::/home/debian:/bin/sh");
         assert_eq!(lines.shadow["debian"], "debian:$6$x:19000:0:99999:7:::");
         assert!(problems[0].contains("is kept"), "{problems:?}");
+    }
+
+    #[test]
+    fn a_user_of_the_image_gets_its_password_even_without_a_line_in_shadow() {
+        let passwd = "debian:old:1000:1000::/home/debian:/bin/sh\n";
+        let change = |shadow| {
+            let texts = Texts { passwd, group: GROUP, shadow, gshadow: None, now: [passwd, GROUP, ""] };
+            let (system, nothing) = (system("users.debian.password-hash = '$6$x'"), Changed::default());
+            lines(&system, &texts, (&nothing, &nothing), true, &mut Vec::new())
+        };
+        assert_eq!(change(None).passwd["debian"], "debian:$6$x:1000:1000::/home/debian:/bin/sh");
+        let lines = change(Some(""));
+        assert_eq!(lines.passwd["debian"], "debian:x:1000:1000::/home/debian:/bin/sh");
+        assert_eq!(lines.shadow["debian"], "debian:$6$x::0:99999:7:::");
     }
 
     #[test]

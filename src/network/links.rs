@@ -168,22 +168,28 @@ pub(crate) enum Step {
 
 /// Returns the names of `links` in dependency order, lower interfaces first. `None` if there is a cycle.
 pub(crate) fn order(links: &Links) -> Option<Vec<&String>> {
-    fn depth(links: &Links, name: &str, left: usize) -> Option<usize> {
-        let left = left.checked_sub(1)?;
-        let below =
-            links.iter().filter(|(_, link)| link.master.as_deref() == Some(name)).map(|(name, _)| name);
-        let on = match links.get(name).map(|link| &link.kind) {
-            Some(Kind::Vlan { on, .. }) => Some(on),
-            _ => None,
-        };
-        let depths: Option<Vec<usize>> = below.chain(on).map(|below| depth(links, below, left)).collect();
-        Some(depths?.into_iter().max().map_or(0, |deepest| deepest + 1))
-    }
     let depths: Option<Vec<_>> =
         links.keys().map(|name| Some((depth(links, name, MAX_DEPTH)?, name))).collect();
     let mut depths = depths?;
     depths.sort();
     Some(depths.into_iter().map(|(_, name)| name).collect())
+}
+
+/// Whether the interface `name` is part of a loop, or on top of one.
+pub(crate) fn is_in_loop(links: &Links, name: &str) -> bool {
+    depth(links, name, MAX_DEPTH).is_none()
+}
+
+/// Returns the number of layers below an interface; `None` if there are `left` or more.
+fn depth(links: &Links, name: &str, left: usize) -> Option<usize> {
+    let left = left.checked_sub(1)?;
+    let below = links.iter().filter(|(_, link)| link.master.as_deref() == Some(name)).map(|(name, _)| name);
+    let on = match links.get(name).map(|link| &link.kind) {
+        Some(Kind::Vlan { on, .. }) => Some(on),
+        _ => None,
+    };
+    let depths: Option<Vec<usize>> = below.chain(on).map(|below| depth(links, below, left)).collect();
+    Some(depths?.into_iter().max().map_or(0, |deepest| deepest + 1))
 }
 
 /// Returns the steps from one state to another, in an order that the kernel accepts.

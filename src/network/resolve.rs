@@ -7,7 +7,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use super::Base;
 use super::ethtool::kernel_names;
-use super::links::{Kind, Link, Links, Route, Rule, Tuning, order};
+use super::links::{Kind, Link, Links, Route, Rule, Tuning, is_in_loop, order};
 use crate::configuration::layer::{Entry, Interface};
 use crate::configuration::words::InterfaceAddress;
 
@@ -75,9 +75,7 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
         for (name, interface) in self.wanted {
             self.ports(name, interface).map_err(|why| Mistake { name: name.clone(), why })?;
         }
-        if order(&self.links).is_none() {
-            let loops = self.wanted.iter().find(|(_, interface)| interface.on.is_some());
-            let name = loops.or(self.wanted.iter().next()).map_or(String::new(), |(name, _)| name.clone());
+        if let Some(name) = self.wanted.keys().find(|name| is_in_loop(&self.links, name)).cloned() {
             return Err(Mistake { name, why: "it depends on itself: change `on` or `ports`".into() });
         }
         self.inherit_mtus()?;
@@ -408,6 +406,13 @@ mod tests {
         assert_eq!(mistakes, Vec::<String>::new());
         let mtus = ["eth0", "bond0", "storage", "guests", "br0"].map(|name| links[name].mtu);
         assert_eq!(mtus, [9000, 9000, 9000, 1500, 9000]);
+    }
+
+    #[test]
+    fn a_loop_is_not_blamed_on_an_interface_outside_of_it() {
+        let (links, mistakes) =
+            read("a = {on = 'boot', vlan = 2}\nx = {on = 'y', vlan = 5}\ny = {bridge = true, ports = 'x'}");
+        assert!(links.contains_key("a") && !links.contains_key("x"), "{mistakes:?}");
     }
 
     #[test]
