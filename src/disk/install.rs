@@ -116,9 +116,9 @@ impl Scratch {
     fn make(path: &Path) -> anyhow::Result<Self> {
         if path.exists() {
             // An earlier attempt was killed.
-            fs::remove_dir_all(path).with_context(cannot_read(path))?;
+            fs::remove_dir_all(path).with_context(cannot_write(path))?;
         }
-        fs::create_dir_all(path).with_context(cannot_read(path))?;
+        fs::create_dir_all(path).with_context(cannot_write(path))?;
         Ok(Self(path.to_owned()))
     }
 }

@@ -9,7 +9,6 @@ use std::path::Path;
 use std::process::{ChildStdout, Stdio};
 
 use super::tool::{GZIP, Running, Tool, XZ};
-use crate::file_head;
 
 /// Largest window of a zstd archive (log2 of bytes): that of `zstd --ultra --long=31`.
 const MAX_ZSTD_WINDOW: u32 = 31;
@@ -64,18 +63,20 @@ impl Unpacked {
     }
 }
 
-/// Reads the file `path` and decompresses it according to `suffix`. `limit` applies to plain and zstd files only.
+/// Decompresses the file `path` according to `suffix`, and returns its first `limit` bytes.
 pub(super) fn read(path: &Path, suffix: Option<&OsStr>, limit: u64) -> anyhow::Result<Vec<u8>> {
-    Ok(match suffix.and_then(OsStr::to_str) {
-        Some("xz") => XZ.filter(&["-dc"], path)?,
-        Some("gz") => GZIP.filter(&["-dc"], path)?,
-        Some("zst") => {
-            let mut bytes = Vec::new();
-            zstd::Decoder::new(File::open(path)?)?.take(limit).read_to_end(&mut bytes)?;
-            bytes
-        }
-        _ => file_head::read(path, limit)?,
-    })
+    let file = File::open(path)?;
+    let mut unpacked = match suffix.and_then(OsStr::to_str) {
+        Some("xz") => Unpacked::through(XZ, file)?,
+        Some("gz") => Unpacked::through(GZIP, file)?,
+        Some("zst") => Unpacked::Zstd(Box::new(zstd::Decoder::new(file)?)),
+        _ => Unpacked::Plain(file),
+    };
+    let mut bytes = Vec::new();
+    if (unpacked.by_ref().take(limit).read_to_end(&mut bytes)? as u64) < limit {
+        unpacked.finish()?;
+    }
+    Ok(bytes)
 }
 
 impl Read for Unpacked {
@@ -89,6 +90,26 @@ impl Read for Unpacked {
                 _ => error,
             }),
             Self::Program(stdout, _) => stdout.read(buffer),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn the_limit_applies_to_all_formats() {
+        let dir = tempfile::tempdir().unwrap();
+        let plain = dir.path().join("file");
+        std::fs::write(&plain, vec![7; 1 << 20]).unwrap();
+        for (program, suffix) in [("xz", "xz"), ("gzip", "gz"), ("zstd", "zst")] {
+            assert!(Command::new(program).arg("-kq").arg(&plain).status().unwrap().success());
+            let path = plain.with_extension(suffix);
+            let length = |limit| read(&path, path.extension(), limit).unwrap().len();
+            assert_eq!((length(100), length(2 << 20)), (100, 1 << 20), "{program}");
         }
     }
 }

@@ -195,4 +195,4 @@ fn make_index(modules: &Path, version: &str) -> anyhow::Result<(PathBuf, TempDir
 
 #[cfg(test)]
 #[path = "kernel_tests.rs"]
-mod tests;
+pub(super) mod tests;

@@ -163,6 +163,9 @@ fn bad_archives_are_refused_before_anything_is_made() {
     assert!(refused(b"just text").contains("not a tar archive"));
     let cut = refused(&member("sbin/init", &[0; 5000])[..3000]);
     assert!(cut.contains("cut off after `sbin/init`"), "{cut}");
+    let huge = Member { size: u64::MAX, ..Member::new(b"huge", Kind::File, 0o644) };
+    let huge = refused(&[member("sbin/init", b"x"), huge.header()].concat());
+    assert!(huge.contains("`huge` is larger than"), "{huge}");
     let whole = [member("sbin/init", &[0; 5000]), END.to_vec()].concat();
     let packed = zstd::encode_all(whole.as_slice(), 1).unwrap();
     assert!(refused(&packed[..packed.len() - 5]).contains("it is cut off"));

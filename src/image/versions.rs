@@ -69,7 +69,8 @@ impl Version {
 /// # Errors
 /// If the store cannot be read, or has a release that no operator of the fabric signed.
 pub fn list(fabric: &Fabric) -> anyhow::Result<Vec<Version>> {
-    let mut booted = booted(fabric);
+    // Without a readable configuration the versions are still listed.
+    let mut booted = booted(fabric).unwrap_or_default();
     let mut versions = Vec::new();
     for known in fabric.heads.below("version/") {
         let (Some(id), Some((name, version, arch))) = (known.head.object(), version_of(&known.head)) else {
@@ -96,11 +97,10 @@ pub fn list(fabric: &Fabric) -> anyhow::Result<Vec<Version>> {
 }
 
 /// Counts the machines that boot each release.
-fn booted(fabric: &Fabric) -> BTreeMap<ObjectId, BootedBy> {
+fn booted(fabric: &Fabric) -> anyhow::Result<BTreeMap<ObjectId, BootedBy>> {
     let mut booted: BTreeMap<ObjectId, BootedBy> = BTreeMap::new();
-    // Unknown if the store lacks the settings.
-    let Ok(settings) = fabric.settings() else { return booted };
-    let Ok(configuration) = fabric.configuration(&settings) else { return booted };
+    let settings = fabric.settings()?;
+    let configuration = fabric.configuration(&settings)?;
     let rollouts = rollout::signed(fabric);
     for arch in ARCHES {
         let find = |name: Option<&str>| {
@@ -125,7 +125,7 @@ fn booted(fabric: &Fabric) -> BTreeMap<ObjectId, BootedBy> {
             booted.entry(release).or_default().others = true;
         }
     }
-    booted
+    Ok(booted)
 }
 
 /// Returns the versions that `selector` names, at least one, and all others.
@@ -255,12 +255,19 @@ pub fn release(signer: &mut Signer<'_>, selector: &str) -> anyhow::Result<Vec<Ve
 /// Signs the removal of the versions that `selector` names, and returns them.
 ///
 /// # Errors
-/// If there is none, or machines boot one and `force` is not set.
+/// If there is none, or machines may boot one and `force` is not set.
 pub fn remove(signer: &mut Signer<'_>, selector: &str, force: bool) -> anyhow::Result<Vec<Version>> {
     let (gone, others) = select(signer.fabric, selector)?;
-    if let Some(booted) = gone.iter().find(|version| version.is_booted()).filter(|_| !force) {
-        let label = booted.label();
-        bail!("machines boot {label}: release another version first, or remove it with --force");
+    if !force {
+        let unknown =
+            "cannot find out which versions machines boot: repair the configuration, or use --force";
+        let booted = booted(signer.fabric).context(unknown)?;
+        if let Some(version) = gone.iter().find(|version| booted.contains_key(&version.id)) {
+            bail!(
+                "machines boot {}: release another version first, or remove it with --force",
+                version.label()
+            );
+        }
     }
     for Version { name, version, arch, released, .. } in &gone {
         signer.head(format!("version/{name}/{version}/{arch}"), None)?;

@@ -1,9 +1,10 @@
 use fabric::store::{Store, StoreOptions};
-use fabric::trust::{KeyDir, Loader, Operator, RootFormat, RootMode, Settings};
+use fabric::trust::{KeyDir, Loader, Operator, RootFormat, RootMode, Settings, encode_configuration};
 use tempfile::TempDir;
 
 use super::super::diff::diff;
 use super::*;
+use crate::configuration::one_text;
 use crate::publish::{Publication, publish};
 
 /// A store and an operator, for images of a few bytes.
@@ -165,6 +166,20 @@ fn a_version_is_removed_with_the_blobs_that_only_it_has() {
     assert_eq!(bench.list(), ["other@2*", "other@1"], "it is the first image again");
     bench.remove("other", true).unwrap();
     assert!(bench.store.blobs().is_empty());
+}
+
+#[test]
+fn no_version_is_removed_while_the_configuration_cannot_be_read() {
+    let bench = Bench::new();
+    bench.add("test", "1").unwrap();
+    let files = encode_configuration(&one_text("field-of-a-later-version = 1")).unwrap();
+    let set = |signer: &mut Signer<'_>| {
+        let id = signer.object(&files);
+        signer.change_settings(|settings| settings.configuration = Some(id))
+    };
+    bench.sign(set).unwrap();
+    assert!(words(bench.remove("test", false)).contains("--force"));
+    bench.remove("test", true).unwrap();
 }
 
 #[test]

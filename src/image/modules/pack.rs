@@ -60,7 +60,9 @@ pub(in crate::image) fn add_to(
         let path = kernel.modules.join(&module.path);
         let read = || {
             let real = kernel.real_path(&path)?;
-            archive::read(&real, real.extension(), MAX_MODULE)
+            let bytes = archive::read(&real, real.extension(), MAX_MODULE + 1)?;
+            anyhow::ensure!(bytes.len() as u64 <= MAX_MODULE, "it is larger than {} MiB", MAX_MODULE >> 20);
+            Ok(bytes)
         };
         let bytes = read()
             .with_context(|| format!("cannot read the module `{}` of the kernel package", path.display()))?;

@@ -36,7 +36,8 @@ impl Layout {
         let config = self.document(&manifest.config, "configuration")?;
         parse::<ImageConfig>(&config, "configuration")?.check(&self.name)?;
         check_count(manifest.layers.len())?;
-        progress.begin(Step::Layers, Some(manifest.layers.iter().map(|layer| layer.size).sum()));
+        let size = manifest.layers.iter().map(|layer| layer.size).fold(0, u64::saturating_add);
+        progress.begin(Step::Layers, Some(size));
         let layer = |descriptor: &Descriptor| {
             let path = self.blob(descriptor);
             let file = File::open(&path).with_context(|| cannot_read(&path))?;

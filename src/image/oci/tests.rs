@@ -89,6 +89,18 @@ fn content_with_a_wrong_digest_is_refused() {
 }
 
 #[test]
+fn false_sizes_of_layers_do_not_overflow() {
+    let dir = TempDir::new().unwrap();
+    let content = layer("sbin/init", b"#!");
+    let layer =
+        blob(dir.path(), &content, "").replace(&format!(" {} ", content.len()), &format!(" {} ", u64::MAX));
+    let config = blob(dir.path(), br#"{ "os": "linux", "architecture": "amd64" }"#, "");
+    let manifest = format!(r#"{{ "schemaVersion": 2, "config": {config}, "layers": [{layer}, {layer}] }}"#);
+    fs::write(dir.path().join("index.json"), index(&[blob(dir.path(), manifest.as_bytes(), "")])).unwrap();
+    assert_eq!(opened(&format!("oci:{}", dir.path().display()), dir.path()), Ok(2));
+}
+
+#[test]
 fn archives_of_both_kinds_are_read_safely() {
     let dir = TempDir::new().unwrap();
     let content = layer("sbin/init", b"#!");

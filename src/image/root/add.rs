@@ -78,7 +78,7 @@ fn collect(
         let mut metadata = entry.metadata().map_err(at)?;
         if metadata.is_symlink() {
             // Links to modules of other kernels are followed. `build` and `source` lead to the kernel's source code.
-            let module = kernel.real_path(&from).ok().filter(|_| name.contains(".ko"));
+            let module = kernel.real_path(&from).ok().filter(|real| name.contains(".ko") && !real.is_dir());
             let Some(module) = module else { continue };
             metadata = fs::metadata(&module).map_err(at)?;
             from = module;
@@ -108,4 +108,19 @@ pub(super) fn write(added: &[Added], stream: &mut Stream, progress: &dyn Progres
         progress.advance(entry.size());
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::image::kernel::{self, KernelSource};
+
+    #[test]
+    fn a_module_that_links_to_a_directory_is_left_out() {
+        let root = kernel::tests::tree(&["6.1"]);
+        std::os::unix::fs::symlink(".", root.path().join("usr/lib/modules/6.1/loop.ko")).unwrap();
+        let kernel = Kernel::open(&KernelSource::Directory(root.path().into())).unwrap();
+        // The directory, its subdirectory `kernel`, and `modules.dep`.
+        assert_eq!(module_files(&kernel, "modules").unwrap().len(), 3);
+    }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
 
-use super::{Content, cannot_read};
+use super::Content;
 use crate::image::tar::{END, Member, padding};
 use crate::image::tool::{MKSQUASHFS, ToolError, UNSHARE};
 use crate::image::{Effort, space};
@@ -159,7 +159,7 @@ pub(super) fn squashfs(
     })?;
     let labelled =
         File::options().append(true).open(out).and_then(|mut file| file.write_all(&label(content, &hash)));
-    labelled.map_err(|source| cannot_read(out, source))
+    labelled.map_err(|source| space::cannot_write(out, 0, source))
 }
 
 fn namespace_hint(stderr: &str) -> &'static str {

@@ -12,6 +12,9 @@ use super::sparse::Map;
 /// Maximum size of a member's extended headers (long names and attributes), in bytes.
 const MAX_EXTENDED: u64 = 1 << 20;
 
+/// Maximum size of a member, in bytes. It keeps sums of sizes from overflowing.
+const MAX_SIZE: u64 = 1 << 40;
+
 /// Longest name, in bytes: `PATH_MAX` of Linux.
 const MAX_NAME: usize = 4096;
 
@@ -199,6 +202,9 @@ impl<R: Read> TarReader<R> {
         }
         // Nothing follows the header of other kinds, whatever size some tools write into it.
         let stored = if kind == Kind::File || flag == b'D' { extended.size.unwrap_or(size) } else { 0 };
+        if stored > MAX_SIZE {
+            return Err(TarError::refused(&raw, "is larger than 1 TiB"));
+        }
         (self.left, self.padding) = (stored, stored.wrapping_neg() % BLOCK as u64);
         self.after = name;
         if kind == Kind::File {
