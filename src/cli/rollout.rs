@@ -251,7 +251,8 @@ fn back(args: &GroupArgs) -> anyhow::Result<()> {
     std::mem::swap(&mut rollout.from, &mut rollout.to);
     find_release(&fabric.heads, &format!("{}@{}", rollout.image, rollout.to), None)?;
     let status = node_status(&args.target)?;
-    let machines = chosen(&status, &fabric.configuration(&fabric.settings()?)?, &rollout.image, &group)?;
+    let machines =
+        chosen(&status.machines, &fabric.configuration(&fabric.settings()?)?, &rollout.image, &group)?;
     rollout.machines = machines.iter().filter_map(|machine| mac_bytes(&machine.mac)).collect();
     rollout.skipped.clear();
     renew(&mut rollout, &fabric, &group);
@@ -320,7 +321,7 @@ fn start(args: &StartArgs) -> anyhow::Result<()> {
     find_release(&fabric.heads, &args.image, None)?;
     let configuration = fabric.configuration(&fabric.settings()?)?;
     let status = node_status(&args.target)?;
-    let machines = chosen(&status, &configuration, image, &args.group)?;
+    let machines = chosen(&status.machines, &configuration, image, &args.group)?;
     let (mut from, is_open) = old_version(&args.target, &fabric, image, &args.group)?;
     // The version they all run is the rollback target.
     let versions: BTreeSet<&String> = machines.iter().map(|machine| &machine.version).collect();
@@ -383,7 +384,7 @@ fn start(args: &StartArgs) -> anyhow::Result<()> {
 
 /// Returns the running machines of the group that run the image.
 fn chosen<'a>(
-    status: &'a Status,
+    machines: &'a [MachineStatus],
     configuration: &Configuration,
     image: &str,
     group: &str,
@@ -395,14 +396,12 @@ fn chosen<'a>(
         configuration.group_names().into_iter().collect::<Vec<_>>().join(", ")
     );
     let is_member = |machine: &&MachineStatus| group == ALL || members.contains(&machine.name.as_str());
-    let all: Vec<&MachineStatus> = status.machines.iter().filter(is_member).collect();
-    let pinned: Vec<&str> = all
-        .iter()
-        .filter(|machine| {
-            configuration.image_of(Some(&machine.name)).is_some_and(|image| image.contains('@'))
-        })
-        .map(|machine| machine.name.as_str())
-        .collect();
+    let all: Vec<&MachineStatus> = machines.iter().filter(is_member).collect();
+    let is_pinned = |machine: &&&MachineStatus| match configuration.image_of(Some(&machine.name)).map(split) {
+        Some((configured, Some(_))) => configured == image || machine.image == image,
+        _ => false,
+    };
+    let pinned: Vec<&str> = all.iter().filter(is_pinned).map(|machine| machine.name.as_str()).collect();
     ensure!(
         pinned.is_empty(),
         "the configuration pins the version of these machines, so a rollout cannot change it: {}; write \
@@ -478,6 +477,22 @@ fn status(args: &StatusArgs) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_pinned_version_of_the_same_image_prevents_a_rollout() {
+        let running = |name: &str, image: &str| MachineStatus {
+            name: name.into(),
+            image: image.into(),
+            online: true,
+            ..MachineStatus::default()
+        };
+        let machines = [running("n1", "debian"), running("n2", "rocky")];
+        let text = crate::configuration::one_text("[node.n2]\nmac = '02:00:00:00:00:02'\nimage = 'rocky@9'");
+        let settings = fabric::trust::Settings::default_for_bare_switch("test");
+        let configuration = Configuration::read(&text, &settings).unwrap();
+        assert_eq!(chosen(&machines, &configuration, "debian", ALL).unwrap(), [&machines[0]]);
+        assert!(chosen(&machines, &configuration, "rocky", ALL).unwrap_err().to_string().contains("n2"));
+    }
 
     #[test]
     fn a_wave_is_a_number_or_a_share() {

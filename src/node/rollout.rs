@@ -42,6 +42,9 @@ pub(crate) struct RolloutStatus {
     pub(crate) group: String,
     pub(crate) rollout: Rollout,
     pub(crate) machines: Vec<RolloutMachine>,
+    /// Whether a member has paused it. An operator's pause is part of the rollout itself.
+    #[serde(default)]
+    pub(crate) held_by_member: bool,
 }
 
 /// A machine in a rollout.
@@ -221,7 +224,7 @@ impl Join {
                 }
             };
             let machines = rollout.machines.iter().enumerate().map(machine).collect();
-            RolloutStatus { group, machines, rollout }
+            RolloutStatus { group, machines, rollout, held_by_member: progress.is_held }
         };
         rollouts.into_iter().map(status).collect()
     }

@@ -82,7 +82,7 @@ pub struct ImageStatus {
 }
 
 /// A machine of the fabric.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineStatus {
     /// Its hardware address.
     pub mac: String,

@@ -69,8 +69,8 @@ pub(super) struct RolloutProgress {
     pub(super) left: BTreeSet<usize>,
     /// How many do not answer.
     missing: usize,
-    /// Whether a member has stopped the rollout.
-    is_held: bool,
+    /// Whether a member has paused the rollout.
+    pub(super) is_held: bool,
 }
 
 impl RolloutProgress {

@@ -22,7 +22,11 @@ const ROLLOUT: Duration = Duration::from_secs(240);
 /// Longer than a machine takes to see that it is its turn.
 const SILENCE: Duration = Duration::from_secs(7);
 /// Starts a node as if this were a machine that the fabric has booted. Its system is this one, without `/etc` and `/run`.
+/// It can neither reboot this computer nor start its watchdog.
 const BOOTED: &str = r#"mount -t tmpfs tmpfs /run && mount -t tmpfs tmpfs /etc && mount --bind "$1" /proc/cmdline || exit 1
+[ ! -e /dev/watchdog ] || mount --bind /dev/null /dev/watchdog || exit 1
+mkdir /run/bin && : >/run/bin/reboot || exit 1
+export PATH=/run/bin:$PATH
 shift
 echo root:x:0:0::/:/bin/sh >/etc/passwd
 echo root:x:0: >/etc/group
@@ -347,5 +351,27 @@ fn other_nodes_learn_that_a_member_has_paused_a_rollout() -> anyhow::Result<()> 
     wait_until("the nodes to be idle", PATIENCE, || events.next_within(RETRY).is_none().then_some(()))?;
     let hold = cluster.run_on(one, &["rollout", "hold"])?;
     ensure!(hold.status.success(), "{hold:?}");
-    shows(other, "why", "until the rollout is resumed")
+    shows(other, "why", "until the rollout is resumed")?;
+    let status = cluster.run_on(other, &["rollout", "status"])?;
+    let is_shown = String::from_utf8_lossy(&status.stdout).contains("ON HOLD");
+    ensure!(is_shown && status.status.code() == Some(2), "{status:?}");
+    Ok(())
+}
+
+#[test]
+fn the_exit_status_that_postpones_a_drain_fails_a_health_check() -> anyhow::Result<()> {
+    let Some(mut cluster) = Cluster::new("unhealthy", 3, |_| Vec::new())? else { return Ok(()) };
+    let timeline = cluster.link.lab.timeline();
+    let mut steps = timeline.subscribe_from(timeline.next_index());
+    let start = ["rollout", "start", "test@2", "--yes", "--restart", "external"];
+    cluster.operate(&[&start[..], &["--health", "exit 75", "--patience", "10"]].concat())?;
+    cluster.restart(&next_node(&mut steps, "restarting")?)?;
+    loop {
+        let step = steps.next_within(PATIENCE).context("the health check does not end")?;
+        match step.text("state").filter(|_| step.is("rollout-step")) {
+            Some("healthy") => anyhow::bail!("{step}"),
+            Some("failed") => return Ok(()),
+            _ => {}
+        }
+    }
 }

@@ -51,7 +51,9 @@ pub(super) fn outcome(rollouts: &[RolloutStatus]) -> i32 {
     let open = rollouts.iter().filter(|known| known.rollout.action != Action::Finished);
     let is_blocked = |known: &RolloutStatus| {
         let stuck = known.machines.iter().filter(|machine| is_stuck(&known.rollout, machine)).count();
-        stuck >= known.rollout.max_down as usize || known.rollout.action == Action::Hold
+        stuck >= known.rollout.max_down as usize
+            || known.rollout.action == Action::Hold
+            || known.held_by_member
     };
     let mut machines = open.clone().flat_map(|known| &known.machines);
     match machines.clone().any(is_pending) {
@@ -65,13 +67,14 @@ pub(super) fn outcome(rollouts: &[RolloutStatus]) -> i32 {
 /// Describes all rollouts.
 pub(super) fn status(rollouts: &[RolloutStatus]) -> String {
     let mut text = String::new();
-    for RolloutStatus { group, rollout, machines } in rollouts {
+    for RolloutStatus { group, rollout, machines, held_by_member } in rollouts {
         let Rollout { image, from, to, max_down, .. } = rollout;
         let done = machines.iter().filter(|machine| machine.state.is_done()).count();
         let down = machines.iter().filter(|machine| machine.state.is_down()).count();
         let filled = (BAR * done).checked_div(machines.len()).unwrap_or(BAR);
         let bar = "█".repeat(filled) + &"░".repeat(BAR - filled);
         let note = match rollout.action {
+            Action::Go if *held_by_member => "ON HOLD for up to an hour: a member has paused it".to_owned(),
             Action::Go => format!("{down} of {max_down} down"),
             Action::Hold => "ON HOLD: `bootfabric rollout resume` continues".to_owned(),
             Action::Finished => "finished".to_owned(),
@@ -194,7 +197,8 @@ mod tests {
         let mut failed = machine("n1", State::Returned);
         failed.why = "not healthy after 600 s".into();
         let machines = vec![failed, machine("n2", State::Starting), machine("n3", State::Staged)];
-        let mut known = RolloutStatus { group: "compute".into(), rollout: example(3), machines };
+        let mut known =
+            RolloutStatus { group: "compute".into(), rollout: example(3), machines, held_by_member: false };
         let text = status(std::slice::from_ref(&known));
         assert!(text.starts_with("compute  debian 6 → 7  ░"), "{text}");
         for part in [

@@ -42,12 +42,12 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 /// Maximum length of a published reason.
 const MAX_REASON: usize = 120;
 
-/// How a command ended.
-enum CommandOutcome {
-    Success,
-    Busy,
-    /// Contains the last line of its output, or another reason.
-    Failed(String),
+/// Why a command failed.
+struct CommandError {
+    /// Its exit status, if it ended by itself.
+    code: Option<i32>,
+    /// The last line of its output, or another reason.
+    why: String,
 }
 
 /// Why a machine could not download the new version.
@@ -279,12 +279,12 @@ impl Join {
         self.set_step(part, State::Draining, "");
         let patience = Duration::from_secs(part.rollout.patience.into());
         match self.run(part, &part.rollout.drain, patience).await {
-            CommandOutcome::Success => {}
-            CommandOutcome::Busy => {
+            Ok(()) => {}
+            Err(CommandError { code: Some(BUSY), .. }) => {
                 part.step.round = part.step.round.saturating_add(1);
                 return self.set_step(part, State::Staged, "it was busy");
             }
-            CommandOutcome::Failed(why) => {
+            Err(CommandError { why, .. }) => {
                 self.resume(part).await;
                 return self.set_step(part, State::Returned, &format!("drain: {why}"));
             }
@@ -378,7 +378,7 @@ impl Join {
         let own: BTreeSet<String> = own.map(|entry| entry.path().display().to_string()).collect();
         commands.extend(own);
         for command in commands {
-            if let CommandOutcome::Failed(why) = self.run(part, &command, CHECK_TIMEOUT).await {
+            if let Err(CommandError { why, .. }) = self.run(part, &command, CHECK_TIMEOUT).await {
                 return Err(format!("`{command}`: {why}"));
             }
         }
@@ -387,15 +387,15 @@ impl Join {
 
     /// Runs the command that puts the machine back to work, if there is one.
     async fn resume(&self, part: &Participation) {
-        if let CommandOutcome::Failed(why) = self.run(part, &part.rollout.resume, CHECK_TIMEOUT).await {
+        if let Err(CommandError { why, .. }) = self.run(part, &part.rollout.resume, CHECK_TIMEOUT).await {
             tracing::warn!("the rollout's resume command failed: {why}");
         }
     }
 
     /// Runs an operator's command as root. An empty one succeeds.
-    async fn run(&self, part: &Participation, command: &str, limit: Duration) -> CommandOutcome {
+    async fn run(&self, part: &Participation, command: &str, limit: Duration) -> Result<(), CommandError> {
         if command.is_empty() {
-            return CommandOutcome::Success;
+            return Ok(());
         }
         let Rollout { from, to, .. } = &part.rollout;
         let name = self.view.config().name;
@@ -413,18 +413,18 @@ impl Join {
         let path = std::env::var_os("PATH").unwrap_or_else(|| PATH.into());
         child.env("PATH", path).envs(variables).args(["-c", command]).stdin(Stdio::null()).kill_on_drop(true);
         // The unit's own timeout expires first.
-        match timeout(limit + CHECK, child.output()).await {
-            Ok(Ok(output)) if output.status.success() => CommandOutcome::Success,
-            Ok(Ok(output)) if output.status.code() == Some(BUSY) => CommandOutcome::Busy,
+        let (code, why) = match timeout(limit + CHECK, child.output()).await {
+            Ok(Ok(output)) if output.status.success() => return Ok(()),
             Ok(Ok(output)) => {
                 let text = [output.stdout, output.stderr].concat();
                 let text = String::from_utf8_lossy(&text);
                 let last = text.lines().rev().find(|line| !line.trim().is_empty()).map(str::to_owned);
-                CommandOutcome::Failed(last.unwrap_or_else(|| output.status.to_string()))
+                (output.status.code(), last.unwrap_or_else(|| output.status.to_string()))
             }
-            Ok(Err(error)) => CommandOutcome::Failed(error.to_string()),
-            Err(_) => CommandOutcome::Failed(format!("timed out after {} s", limit.as_secs())),
-        }
+            Ok(Err(error)) => (None, error.to_string()),
+            Err(_) => (None, format!("timed out after {} s", limit.as_secs())),
+        };
+        Err(CommandError { code, why })
     }
 }
 
