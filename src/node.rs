@@ -222,6 +222,9 @@ impl Node {
             config.address = Some(address);
             config.added_address = (added && by_hand).then_some(address);
         }
+        // If the start fails from here on, the address is removed again.
+        // A successor leaves it to the node that it replaces, which may still be sending files.
+        let added_address = by_hand.then(|| own_address::AddedAddress::of(&config));
         let address = config.address.context("the node has no address")?.addr();
         let http_port = config.http_port.or(settings.as_ref().map(|known| known.http_port)).unwrap_or(80);
         let swarm_port =
@@ -305,6 +308,9 @@ impl Node {
             if is_successor {
                 changing.push(follow_system(&join));
             }
+        }
+        if let Some(added) = added_address {
+            added.keep();
         }
         Ok(Self {
             join,
@@ -463,12 +469,7 @@ impl Node {
         for http in [self.http.take(), self.bulk.take()].into_iter().flatten() {
             http.stopped().await;
         }
-        let config = self.join.view.config();
-        if let Some(added) = config.added_address
-            && let Err(error) = own_address::remove(&config.interface, added)
-        {
-            tracing::warn!("{error:#}");
-        }
+        drop(own_address::AddedAddress::of(&self.join.view.config()));
     }
 
     /// Hands everything over to a successor; returns when the running transfers have ended.

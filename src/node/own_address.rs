@@ -179,11 +179,33 @@ fn add(interface: &Interface, address: Ipv4Net) -> anyhow::Result<()> {
         .with_context(|| format!("cannot add {address} to {}", interface.name))
 }
 
-/// Removes the address that [`AddressChooser::choose`] added. Succeeds if the interface no longer exists.
-pub(crate) fn remove(interface: &str, address: Ipv4Net) -> anyhow::Result<()> {
-    let Ok(found) = Interface::find(interface) else { return Ok(()) };
-    netlink::remove_address(LinkIndex(found.index), address.into())
-        .with_context(|| format!("cannot remove {address} from {interface}"))
+/// The address that [`AddressChooser::choose`] added. Dropping this removes it from the interface.
+pub(crate) struct AddedAddress {
+    interface: String,
+    address: Option<Ipv4Net>,
+}
+
+impl AddedAddress {
+    pub(crate) fn of(config: &NodeConfig) -> Self {
+        Self { interface: config.interface.clone(), address: config.added_address }
+    }
+
+    /// Leaves the address on the interface.
+    pub(crate) fn keep(mut self) {
+        self.address = None;
+    }
+}
+
+impl Drop for AddedAddress {
+    fn drop(&mut self) {
+        // The interface may no longer exist.
+        if let Some(address) = self.address
+            && let Ok(found) = Interface::find(&self.interface)
+            && let Err(error) = netlink::remove_address(LinkIndex(found.index), address.into())
+        {
+            tracing::warn!("cannot remove {address} from {}: {error}", self.interface);
+        }
+    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Which address a node serves from, depending on the addresses of its interface and on other DHCP servers.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, TcpListener};
 use std::os::fd::AsRawFd;
 use std::time::Instant;
 
@@ -54,6 +54,18 @@ fn a_node_outside_of_the_fabrics_subnet_adds_an_address_inside_until_it_exits() 
     node.process.wait(PATIENCE)?;
     let left = ip(&node.host, &["-4", "address", "show", "dev", "eth0"])?;
     assert!(left.contains("192.168.7.5/24") && !left.contains(&node.address.to_string()), "{left}");
+    Ok(())
+}
+
+#[test]
+fn a_node_that_fails_to_start_removes_the_address_that_it_added() -> anyhow::Result<()> {
+    let Some(link) = Link::new("failing")? else { return Ok(()) };
+    let host = link.lab.host("node", &link.switch)?;
+    let _other_server = host.run_in(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, 80)))??;
+    let process = link.up(&host, &link.make_home("home", POOL)?, &[])?;
+    host.events().wait_for_name("address-taken", PATIENCE).with_context(|| process.describe())?;
+    process.wait(PATIENCE)?;
+    assert_eq!(ip(&host, &["-4", "address", "show", "dev", "eth0"])?.trim(), "");
     Ok(())
 }
 
