@@ -46,8 +46,14 @@ pub(crate) fn print_json(value: &impl Serialize) -> anyhow::Result<()> {
 
 /// Prints a line on standard output. A closed pipe is not an error.
 pub(crate) fn print_line(line: &str) -> anyhow::Result<()> {
+    try_print_line(line).map(drop)
+}
+
+/// Prints a line on standard output. Returns false if the pipe is closed, so that an endless output can stop.
+pub(crate) fn try_print_line(line: &str) -> anyhow::Result<bool> {
     match writeln!(std::io::stdout().lock(), "{line}") {
-        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
-        other => other.context("cannot write to standard output"),
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(false),
+        Err(error) => Err(error).context("cannot write to standard output"),
     }
 }

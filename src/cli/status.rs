@@ -5,7 +5,7 @@ use fabric::exchange::Route;
 use tokio::io::AsyncBufReadExt;
 
 use super::args::NodeArgs;
-use super::output::{print_json, print_line};
+use super::output::{print_json, print_line, try_print_line};
 use crate::human::{human_bytes, human_seconds};
 use crate::node::control::{Request, ask, ask_node, socket_path};
 use crate::node::status::{DhcpStatus, ImageStatus, MachineStatus, ShareStatus, Status};
@@ -44,7 +44,9 @@ pub(crate) fn follow(args: &EventsArgs) -> anyhow::Result<()> {
         let stream = ask(&socket_path(&args.node.state), &Request::Events).await?;
         let mut lines = tokio::io::BufReader::new(stream).lines();
         while let Some(line) = lines.next_line().await.context("the node closed the connection")? {
-            print_line(&line)?;
+            if !try_print_line(&line)? {
+                break;
+            }
         }
         Ok(())
     })

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::cluster::assets::{Assets, RootKind};
 use crate::cluster::{Boot, Cluster, HostNode, Options, STEP_DEADLINE};
+use crate::dhcp_lab::{CLIENTS, Farm, Link, POOL};
 use anyhow::{Context, ensure};
 use fabric::id::Hash;
 use netlab::pcap::DhcpKind;
@@ -80,6 +81,24 @@ fn a_standby_answers_the_clients_of_a_dead_node() -> anyhow::Result<()> {
         assert!(servers.iter().all(|server| *server == two.node.address), "{servers:?}");
     }
     Ok(())
+}
+
+#[test]
+fn events_ends_when_its_reader_is_gone() -> anyhow::Result<()> {
+    let Some(link) = Link::new("piped")? else { return Ok(()) };
+    let node = link.start("node", 1, &link.make_home("home", POOL)?, &[])?;
+    let farm = Farm::new(&link.host("clients", CLIENTS)?)?;
+    let mut pipeline = node.host.command("sh");
+    pipeline.args(["-c", r#""$0" events --state "$1" | head -n 1"#, env!("CARGO_BIN_EXE_bootfabric")]);
+    let pipeline = node.host.spawn("events", pipeline.arg(link.lab.directory().join("node.own/state")))?;
+    for client in 1..=100 {
+        farm.lease(&[client].into())?;
+        if let Ok(status) = pipeline.wait(Duration::from_millis(200)) {
+            ensure!(status.success(), "{}", pipeline.describe());
+            return Ok(());
+        }
+    }
+    anyhow::bail!("`events` is still running")
 }
 
 #[test]
