@@ -406,7 +406,8 @@ impl Keeper {
             let largest = sizes.max().map(|(_, blob)| blob);
             let root = loaded.or(largest).context("it has no image")?;
             // Restore an intact copy: the root may be damaged already, and a node does not start with a damaged one.
-            let whole = self.lab.directory().join(format!("{name}.whole"));
+            let blob = root.file_name().unwrap_or_default().display();
+            let whole = self.lab.directory().join(format!("{name}.{blob}.whole"));
             if !whole.exists() {
                 std::fs::copy(&root, &whole)?;
             }
