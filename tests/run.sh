@@ -32,6 +32,13 @@ fi
 # Many tests wait for timeouts and slow links. One more test than there are processors uses that time.
 export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) + 1))}
 
+# Prints what an agent would change if a test let it configure this computer.
+system() {
+    uname -n
+    sha256sum /etc/{hostname,hosts,passwd,group,fstab,bootfabric/configured} 2>/dev/null || true
+}
+system_before=$(system)
+
 report=target/nextest/$profile/junit.xml
 rm -f "$report"
 code=0
@@ -63,4 +70,8 @@ echo
 awk '{ count[$2]++ } END {
     printf "%d tests run: %d passed, %d of them after a retry; %d failed\n",
         NR, count["passed"] + count["retried"], count["retried"], count["failed"] }' <<<"$results"
+if ! changes=$(diff <(echo "$system_before") <(system)); then
+    printf '\nThis computer changed during the tests. Check that each agent has `configures: false` or its own /etc:\n%s\n' "$changes" >&2
+    exit 1
+fi
 exit "$code"

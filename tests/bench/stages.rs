@@ -117,6 +117,7 @@ fn run(home: &Path, nodes: usize, rate_bit: u64) -> Run {
                 swarm_port: Some(7744),
                 store: state.join("store"),
                 state: state.clone(),
+                configures: false,
                 ..NodeConfig::booted(
                     hosts[number].name(),
                     hosts[number].interface(),

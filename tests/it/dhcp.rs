@@ -163,6 +163,7 @@ fn start_dnsmasq(link: &Link, site: Site) -> anyhow::Result<Host> {
         "--keep-in-foreground",
         "--log-facility=-",
         "--conf-file=/dev/null",
+        "--pid-file=",
         "--port=0",
         "--no-ping",
     ]);
@@ -381,9 +382,9 @@ fn real_clients_get_renew_and_release_their_addresses() -> anyhow::Result<()> {
 
     let host = link.lab.host("dhcpcd", &link.switch)?;
     let mut command = host.command("unshare");
-    // dhcpcd stores leases by interface name, so it needs a directory of its own.
-    let script =
-        "mount -t tmpfs none /var/lib/dhcpcd && exec dhcpcd -4 -B -f /dev/null -c /bin/true --noarp -p eth0";
+    // dhcpcd stores leases and sockets by interface name, so it needs directories of its own.
+    let script = "mount -t tmpfs none /var/lib/dhcpcd && mount -t tmpfs none /run && \
+                  exec dhcpcd -4 -B -f /dev/null -c /bin/true --noarp -p eth0";
     let dhcpcd = host.spawn("dhcpcd", command.args(["--mount", "sh", "-c", script]))?;
     let log = || std::fs::read_to_string(dhcpcd.log_path()).unwrap_or_default();
     // dhcpcd releases nothing until it has logged the lease, even if the node has sent the ACK.

@@ -116,6 +116,7 @@ impl Fabric {
             store: self.store("bare"),
             state: self.state("bare"),
             private: true,
+            configures: false,
             ..NodeConfig::booted(
                 "node-bare",
                 host.interface(),

@@ -106,6 +106,7 @@ impl Field {
                     "--keep-in-foreground",
                     "--log-facility=-",
                     "--conf-file=/dev/null",
+                    "--pid-file=",
                     "--port=0",
                     "--quiet-dhcp",
                 ]);

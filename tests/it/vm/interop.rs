@@ -30,7 +30,7 @@ fn start_dnsmasq(cluster: &Cluster, more: &[&str]) -> anyhow::Result<Host> {
     let host = site_host(cluster)?;
     let [first, last] = SITE_POOL;
     let mut command = host.command("dnsmasq");
-    command.args(["--keep-in-foreground", "--log-facility=-", "--conf-file=/dev/null"]);
+    command.args(["--keep-in-foreground", "--log-facility=-", "--conf-file=/dev/null", "--pid-file="]);
     command.args(["--port=0", "--no-ping", "--bind-interfaces", "--interface", host.interface()]);
     command.arg(format!("--dhcp-range={first},{last},255.255.252.0,600"));
     command.arg(format!("--dhcp-leasefile={}", cluster.lab().directory().join("dnsmasq.leases").display()));

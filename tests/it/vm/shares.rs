@@ -94,6 +94,8 @@ impl Bench {
             store: state.join("store"),
             state: state.clone(),
             events: Some(host.events_path().into()),
+            // The agent runs on this computer, and must not give it the name and the files of a machine.
+            configures: false,
             ..NodeConfig::booted(&name, host.interface(), host.mac().to_string(), self.trust_root.parse()?)
         };
         config.write(&state.join(CONFIG))?;
