@@ -75,6 +75,11 @@ pub(crate) enum Restart {
     Kexec,
 }
 
+/// Whether systemd is this machine's init (sd_booted(3)).
+pub(crate) fn has_systemd() -> bool {
+    Path::new("/run/systemd/system").is_dir()
+}
+
 /// Reboots at once, without a shutdown. Writes cached data to the disks first, for at most [`SYNC_TIMEOUT`]: a
 /// filesystem that hangs must not prevent the reboot.
 ///
@@ -110,7 +115,7 @@ fn done_within(timeout: Duration, work: impl FnOnce() + Send + 'static) -> bool 
 /// # Errors
 /// If the reboot command is missing or fails.
 pub(crate) fn restart(how: Restart) -> anyhow::Result<()> {
-    if Path::new("/run/systemd/system").is_dir() {
+    if has_systemd() {
         return run("systemctl", &[if how == Restart::Firmware { "reboot" } else { "kexec" }]);
     }
     match how {

@@ -6,7 +6,7 @@ mod owner;
 
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -142,6 +142,14 @@ fn open(addr: SocketAddr, device: Option<&str>, kind: Type, protocol: Protocol) 
         socket.bind_device(Some(device.as_bytes()))?;
     }
     Ok(socket)
+}
+
+/// Turns an IPv4-mapped IPv6 address into the IPv4 address.
+pub(crate) fn canonical(address: SocketAddr) -> SocketAddr {
+    match address.ip().to_canonical() {
+        IpAddr::V4(ip) => SocketAddr::new(IpAddr::V4(ip), address.port()),
+        IpAddr::V6(_) => address,
+    }
 }
 
 #[cfg(test)]

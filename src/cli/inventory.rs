@@ -9,9 +9,7 @@ use serde_json::{Value, json};
 use super::output::{print_json, print_line};
 use super::target::TargetArgs;
 use crate::node::status::MachineStatus;
-
-/// The group of all machines.
-const ALL: &str = "all";
+use crate::rollout::ALL;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

@@ -18,7 +18,6 @@ use crate::link;
 use crate::node::config::{DhcpMode, NodeConfig};
 use crate::node::{self, Ended, Start};
 use crate::report::Report;
-use crate::stage::RootOptions;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -96,30 +95,20 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     let events = Events::new();
     let store = args.store.unwrap_or_else(|| home.store_path());
     convert_old(&home, &store)?;
+    let name = args.name.unwrap_or_else(host_name);
     let config = NodeConfig {
-        name: args.name.unwrap_or_else(host_name),
-        interface: args.interface,
-        mac,
         address: args.address,
-        added_address: None,
-        trust_root,
         state: args.node.state,
         store,
         first_peers: args.peers,
-        release: None,
-        epoch: 0,
         rack: args.rack,
         dhcp: args.dhcp,
-        http_port: None,
-        swarm_port: None,
         limits: args.limits,
-        root: RootOptions::default(),
         events: args.events,
         files: args.files,
-        private: false,
         configures: false,
         volatile: false,
-        awaits_disk: false,
+        ..NodeConfig::booted(&name, &args.interface, mac, trust_root)
     };
     // Without the key the node of a private fabric waits to be admitted like any other.
     let operator = home.operator().ok();

@@ -107,12 +107,8 @@ impl Loader {
 }
 
 fn copy(from: &mut impl Read, to: &mut (impl Write + Seek)) -> io::Result<()> {
-    let mut piece = vec![0; PIECE];
-    loop {
-        let count = from.read(&mut piece)?;
-        let Some(bytes) = piece.get(..count).filter(|bytes| !bytes.is_empty()) else { return to.flush() };
-        to.write_all(bytes)?;
-    }
+    io::copy(&mut io::BufReader::with_capacity(PIECE, from), to)?;
+    to.flush()
 }
 
 /// Makes GRUB's configuration: boots after one second unless a key is pressed.

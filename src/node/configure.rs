@@ -108,7 +108,7 @@ impl Join {
 
     /// Applies each new configuration to the running system. Never returns.
     pub(super) async fn follow_configuration(self) {
-        let has_systemd = Path::new("/run/systemd/system").exists();
+        let has_systemd = crate::kexec::has_systemd();
         // For scripts that export metrics.
         let _ = std::fs::create_dir_all(self.view.config().state.join(exporters::FILES));
         let (mut applied, mut log) = (None, JournalForwarder::default());

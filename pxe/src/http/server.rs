@@ -27,6 +27,7 @@ use super::shared::Shared;
 use super::turns::SendQueue;
 use super::wire::Wire;
 use super::{DRAIN, HttpConfig, RETRY_AFTER};
+use crate::bind::canonical;
 use crate::files::BootFiles;
 use crate::shutdown::Shutdown;
 
@@ -184,9 +185,4 @@ async fn wire(stream: TcpStream, config: &HttpConfig) -> Option<Wire> {
         }
         Err(_) => None,
     }
-}
-
-/// Turns an IPv4-mapped IPv6 address into the IPv4 address.
-fn canonical(address: SocketAddr) -> SocketAddr {
-    SocketAddr::new(address.ip().to_canonical(), address.port())
 }

@@ -19,6 +19,7 @@ use tokio::net::UdpSocket;
 use super::TftpConfig;
 use super::negotiate::{MAX_BLKSIZE, MIN_BLKSIZE};
 use super::packet::DATA_HEADER;
+use crate::bind::canonical;
 
 /// Bytes of IPv4, UDP and TFTP headers in a DATA packet.
 const IPV4_OVERHEAD: u16 = 20 + 8 + DATA_HEADER as u16;
@@ -79,14 +80,6 @@ fn socket_addr(address: &SockaddrStorage) -> Option<SocketAddr> {
         .map(|v4| SocketAddr::V4(SocketAddrV4::from(*v4)))
         .or_else(|| address.as_sockaddr_in6().map(|v6| SocketAddr::V6(SocketAddrV6::from(*v6))))?;
     Some(canonical(address))
-}
-
-/// Turns an IPv4-mapped IPv6 address into the IPv4 address.
-fn canonical(address: SocketAddr) -> SocketAddr {
-    match address.ip().to_canonical() {
-        IpAddr::V4(ip) => SocketAddr::new(IpAddr::V4(ip), address.port()),
-        IpAddr::V6(_) => address,
-    }
 }
 
 /// The socket of one transfer, connected to its client.

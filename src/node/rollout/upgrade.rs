@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{PACE, SERVICE, why_of};
 use crate::event::Event;
-use crate::kexec::{self, Restart};
+use crate::kexec::{self, Restart, has_systemd};
 use crate::node::join::Join;
 use crate::node::view::KnownRelease;
 use crate::node::{boot, mac_bytes, machine_states, next_boot};
@@ -426,8 +426,4 @@ impl Join {
         };
         Err(CommandError { code, why })
     }
-}
-
-fn has_systemd() -> bool {
-    Path::new("/run/systemd/system").is_dir()
 }
