@@ -13,7 +13,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Subcommand;
 use fabric::id::Hash;
 
-use super::output::{confirm, print_json, print_line};
+use super::output::{confirm, print_json, print_line, try_print_line};
 use super::target::TargetArgs;
 use crate::configuration::Configuration;
 use crate::image::versions;
@@ -460,14 +460,14 @@ fn status(args: &StatusArgs) -> anyhow::Result<()> {
     loop {
         let rollouts = args.group.rollouts()?;
         let text = print::status(&rollouts);
-        if args.group.target.common.json {
-            print_json(&rollouts)?;
-        } else if text != shown {
-            print_line(text.trim_end())?;
-        }
+        let is_read = if args.group.target.common.json {
+            try_print_line(&serde_json::to_string_pretty(&rollouts)?)?
+        } else {
+            text == shown || try_print_line(text.trim_end())?
+        };
         shown = text;
         let outcome = print::outcome(&rollouts);
-        if !args.follow || outcome != print::RUNNING {
+        if !args.follow || !is_read || outcome != print::RUNNING {
             std::process::exit(outcome);
         }
         std::thread::sleep(POLL);

@@ -94,7 +94,11 @@ fn events_ends_when_its_reader_is_gone() -> anyhow::Result<()> {
     for client in 1..=100 {
         farm.lease(&[client].into())?;
         if let Ok(status) = pipeline.wait(Duration::from_millis(200)) {
-            ensure!(status.success(), "{}", pipeline.describe());
+            ensure!(
+                status.success() && pipeline.log_tail().contains(r#""event":"#),
+                "{}",
+                pipeline.describe()
+            );
             return Ok(());
         }
     }
