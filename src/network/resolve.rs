@@ -76,7 +76,10 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
             self.ports(name, interface).map_err(|why| Mistake { name: name.clone(), why })?;
         }
         if let Some(name) = self.wanted.keys().find(|name| is_in_loop(&self.links, name)).cloned() {
-            return Err(Mistake { name, why: "it depends on itself: change `on` or `ports`".into() });
+            return Err(Mistake {
+                name,
+                why: "it depends on a loop of interfaces: change `on` or `ports`".into(),
+            });
         }
         self.inherit_mtus()?;
         self.assign_fabric_address()?;
@@ -426,7 +429,7 @@ mod tests {
             ("x = {bond = '802.3ad', ports = 'boot', address = 'dhcp'}", "remove \"dhcp\""),
             ("x = {on = 'boot', vlan = 5, mtu = 9000}", "has an MTU of 1500"),
             ("x = {on = 'boot', vlan = 5, address = '10.1.0.0/30'}", "no room"),
-            ("x = {on = 'y', vlan = 5}\ny = {bridge = true, ports = 'x'}", "depends on itself"),
+            ("x = {on = 'y', vlan = 5}\ny = {bridge = true, ports = 'x'}", "a loop of interfaces"),
             ("x = {bond = '802.3ad', ports = 'boot'}\nx2 = {on = 'boot', vlan = 5}", "set on = \"x\""),
         ] {
             let text = format!("{text}\nz = {{bridge = true, ports = 'pci:0000:3b:00.1'}}");

@@ -221,7 +221,8 @@ impl Join {
         format!("{image}\n{}\n", configuration.kernel_args(name.as_deref()))
     }
 
-    /// Records the image and kernel arguments of this boot; nothing if they differ from the configuration.
+    /// Records the configured image and kernel arguments as those of this boot. The record is empty if the kernel line
+    /// of a network boot lacks these arguments.
     fn note_booted_with(&self, configuration: &Configuration) -> anyhow::Result<()> {
         let line = std::fs::read_to_string("/proc/cmdline").context("cannot read the kernel line")?;
         let config = self.view.config();

@@ -244,7 +244,7 @@ impl DhcpStatus {
         let address = config.address.map(|own| own.to_string()).unwrap_or_default();
         let reason = match (state.acting, state.yielded_to) {
             (Mode::Full, _) => String::new(),
-            (_, Some(server)) => format!("the DHCP server {server} gives the addresses"),
+            (_, Some(server)) => format!("the DHCP server {server} assigns the addresses"),
             (_, None) if config.dhcp == DhcpMode::Auto => {
                 format!("another DHCP server gives addresses of the subnet of {address}")
             }

@@ -37,7 +37,7 @@ const SWARM_PORT: u16 = 7744;
 pub(super) struct KernelLine {
     /// `bootfabric.release`: the signed release to boot.
     pub(super) release: Option<ObjectId>,
-    /// `bootfabric.epoch`: the number of changes that operators had signed when the machine booted.
+    /// `bootfabric.epoch`: the [epoch](fabric::heads::Heads::epoch) of the signed heads when the machine booted.
     pub(super) epoch: u64,
     /// `bootfabric.address`: address and prefix of this machine.
     pub(super) address: Option<Ipv4Net>,

@@ -8,7 +8,8 @@
 //! 1. Write `fn name(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError>` in a file of its own, or
 //!    beside related phases. The text that it returns appears on the console. The function runs again after a failure,
 //!    so it must be idempotent. Wait only through [`Boot::turn`](super::boot::Boot::turn) or
-//!    [`until`](super::agent_wait::until), so that PID 1 continues its duties.
+//!    [`until`](super::agent_wait::until), so that PID 1 continues its duties. It also runs when an installed system
+//!    starts without a network ([`Boot::is_local`](super::boot::Boot::is_local)).
 //! 2. Add it to [`PHASES`](super::phases::PHASES), where the order is that of the boot, with a deadline and a remedy.
 //! 3. Describe it in the table of `docs/design/first-stage.md`.
 //!

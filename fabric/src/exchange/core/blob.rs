@@ -90,7 +90,8 @@ impl Blob {
         self.views.entry(slot).or_insert_with(|| View::new(&self.grid, self.far.contains(&slot)))
     }
 
-    /// Adds `chunks` to those of neighbour `slot`. `crowd` is true if it fetched them and is not a seeder.
+    /// Adds `chunks` to those of neighbour `slot`. `crowd` is true if it fetched them: the governor then counts them
+    /// as having left the seeders.
     pub(crate) fn add(&mut self, slot: Slot, chunks: Range<u32>, crowd: bool) {
         let Self { grid, views, holders, unheld, governor, far, imports, .. } = self;
         let view = views.entry(slot).or_insert_with(|| View::new(grid, far.contains(&slot)));
