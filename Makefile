@@ -6,6 +6,8 @@ TARGET := $(shell uname -m)-unknown-linux-musl
 export BOOTFABRIC_ASSETS ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/bootfabric
 export CARGO_BUILD_TARGET := $(TARGET)
 PROGRAM := target/$(TARGET)/release/bootfabric
+# Each Rust release formats and lints a little differently. The code follows this one.
+RUST := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 SHARE := $(DESTDIR)$(PREFIX)/share
 # Root's PATH may lack the directories of ip, tcpdump and depmod.
 export PATH := $(PATH):/usr/sbin:/sbin:$(BOOTFABRIC_ASSETS)/servers/bin
@@ -43,7 +45,11 @@ check: ## check formatting and lints
 test: ## run all tests: core, simulation, loopback, namespaces, machines
 	@tests/setup.sh test
 	@tests/assets.sh kernel debian busybox >/dev/null & assets=$$!; \
-	$(MAKE) --no-print-directory check || { kill $$assets 2>/dev/null; exit 1; }; wait $$assets
+	if [[ $$(rustc -V) == "rustc $(RUST)."* ]]; then \
+		$(MAKE) --no-print-directory check || { kill $$assets 2>/dev/null; exit 1; }; \
+	else \
+		echo "Formatting and lints are not checked: they need Rust $(RUST). Run 'RUSTUP_TOOLCHAIN=$(RUST) make check'."; \
+	fi; wait $$assets
 	@tests/run.sh
 
 soak: ## run the tests that take too long for `make test`
