@@ -42,14 +42,15 @@ check: ## check formatting and lints
 	cargo fmt --all -- --check
 	cargo clippy --workspace --all-targets --profile ci -- -D warnings
 
+# Installing packages and making the roots leaves a processor idle, so the lints run meanwhile.
 test: ## run all tests: core, simulation, loopback, namespaces, machines
-	@tests/setup.sh test
-	@tests/assets.sh kernel debian busybox >/dev/null & assets=$$!; \
+	@tests/setup.sh build
+	@{ tests/setup.sh test && tests/assets.sh kernel debian busybox >/dev/null; } & setup=$$!; \
 	if [[ $$(rustc -V) == "rustc $(RUST)."* ]]; then \
-		$(MAKE) --no-print-directory check || { kill $$assets 2>/dev/null; exit 1; }; \
+		$(MAKE) --no-print-directory check; \
 	else \
 		echo "Formatting and lints are not checked: they need Rust $(RUST). Run 'RUSTUP_TOOLCHAIN=$(RUST) make check'."; \
-	fi; wait $$assets
+	fi; checked=$$?; wait $$setup && exit $$checked
 	@tests/run.sh
 
 soak: ## run the tests that take too long for `make test`
