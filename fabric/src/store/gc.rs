@@ -114,7 +114,10 @@ impl Store {
 
     pub(super) fn plan(&self) -> Result<Plan, StoreError> {
         let inventory = self.inventory()?;
-        let recent = self.shared.recent.lock().clone();
+        let mut recent = self.shared.recent.lock().clone();
+        // A lent blob is outside of the store, but its index blob is inside.
+        let lent: Vec<_> = self.shared.blobs.lock().values().filter(|blob| blob.is_lent()).cloned().collect();
+        recent.extend(lent.iter().filter_map(|blob| blob.index().index_blob()).map(Item::Blob));
         let mut starts: Vec<_> =
             recent.into_iter().map(|item| Start { item, root: Root::Recent, reach: Reach::Known }).collect();
         starts.extend(inventory.fetched().map(|blob| Start {

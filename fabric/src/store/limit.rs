@@ -54,9 +54,11 @@ impl Store {
         }
         let inventory = self.inventory()?;
         let here = inventory.blobs.get(&index.blob()).map_or(0, |held| held.reserved);
-        let indexed = inventory.objects.contains_key(&index.object_id());
-        // An index blob is added separately.
-        let index_bytes = if indexed || index.index_blob().is_some() { 0 } else { index.encoded_len() };
+        let indexed = match index.index_blob() {
+            Some(blob) => inventory.blobs.contains_key(&blob),
+            None => inventory.objects.contains_key(&index.object_id()),
+        };
+        let index_bytes = if indexed { 0 } else { index.encoded_len() };
         self.make_room_for(index.size().saturating_sub(here).saturating_add(index_bytes))
     }
 

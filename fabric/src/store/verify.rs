@@ -62,12 +62,8 @@ impl Store {
     /// # Errors
     /// [`StoreError::Io`] if damage cannot be removed. Damage itself is in the report.
     pub fn verify(&self, progress: &dyn Fn(u64)) -> Result<VerifyReport, StoreError> {
-        let mut report = VerifyReport::default();
-        for id in self.objects()? {
-            if self.object(&id).is_none() {
-                report.damaged_objects.push(id);
-            }
-        }
+        let damaged_objects = self.change(|| self.damaged_objects())?;
+        let mut report = VerifyReport { damaged_objects, ..VerifyReport::default() };
         let blobs: Vec<Arc<Blob>> = self.shared.blobs.lock().values().cloned().collect();
         for blob in &blobs {
             let damage = verify_blob(blob, &mut |bytes| {
@@ -84,6 +80,15 @@ impl Store {
             blobs.iter().try_for_each(|blob| self.restore_index(blob))?;
         }
         Ok(report)
+    }
+
+    /// Hashes all objects. Called during a [`change`](Store::change), so that this process removes none meanwhile.
+    fn damaged_objects(&self) -> Result<Vec<ObjectId>, StoreError> {
+        let (dir, mut ids) = (self.dir(), self.objects()?);
+        // A reader cannot keep the writer from collecting garbage.
+        let was_collected = |id: &ObjectId| dir.is_reader() && !dir.object(id).exists();
+        ids.retain(|id| objects::get(dir, id).is_none() && !was_collected(id));
+        Ok(ids)
     }
 
     /// Removes a blob from the list, unless another has taken its place.

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use fabric::codec;
 use fabric::content::BlobRef;
@@ -243,4 +244,30 @@ fn pins_are_checked_listed_and_persistent() {
     drop(store);
     fs::remove_dir_all(dir.path().join("pins")).unwrap();
     assert_eq!(Store::open_reader(dir.path(), fast()).unwrap().pins().unwrap(), []);
+}
+
+#[test]
+fn objects_that_are_collected_during_a_check_are_not_reported_as_damaged() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_fast(dir.path());
+    for seed in 0..500 {
+        store.put_object(&noise(seed, 10_000)).unwrap();
+    }
+    drop(store);
+    let writer = open_fast(dir.path());
+    let reader = Store::open_reader(dir.path(), fast()).unwrap();
+    let collected = AtomicBool::new(false);
+    let report = std::thread::scope(|scope| {
+        for store in [&writer, &reader] {
+            scope.spawn(|| {
+                while !collected.load(Ordering::Relaxed) {
+                    assert_eq!(store.verify(&|_| ()).unwrap().damaged_objects, []);
+                }
+            });
+        }
+        let report = writer.gc();
+        collected.store(true, Ordering::Relaxed);
+        report
+    });
+    assert_eq!(report.unwrap().freed.len(), 500);
 }

@@ -63,6 +63,29 @@ fn a_long_index_is_kept_and_removed_with_its_blob() {
 }
 
 #[test]
+fn the_index_of_a_lent_file_is_not_garbage() {
+    let dir = tempfile::tempdir().unwrap();
+    let (home, file) = (dir.path().join("store"), dir.path().join("file"));
+    fs::write(&file, framed(1000)).unwrap();
+    // The second time, the store has the index already.
+    for _ in 0..2 {
+        let store = open_fast(&home);
+        let reference = store.lend_file(&file, &|_| ()).unwrap();
+        assert_eq!(store.gc().unwrap().freed, []);
+        assert!(store.object(&reference.index).is_some());
+    }
+}
+
+#[test]
+fn a_long_index_counts_towards_the_size_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, bytes) = (open_fast(dir.path()), framed(1000));
+    store.set_limit(Some(bytes.len() as u64 + 1000)).unwrap();
+    assert!(store.add_bytes(&bytes).unwrap_err().is_full());
+    assert_eq!(store.used().unwrap(), 0);
+}
+
+#[test]
 fn a_damaged_index_blob_is_repaired() {
     let dir = tempfile::tempdir().unwrap();
     let store = open_fast(dir.path());
