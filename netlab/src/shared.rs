@@ -114,7 +114,7 @@ impl Shared {
     }
 
     /// Claims a name for a switch, node or capture.
-    /// Returns the stem of its files: the name, with a number if an earlier owner was deleted.
+    /// Returns the stem of its files: the name, or `NAME+2` for its second owner. No name contains a `+`.
     pub(crate) fn claim_name(&self, name: &str) -> Result<String> {
         check_name(name)?;
         let mut names = self.names.lock();
@@ -127,7 +127,7 @@ impl Shared {
         }
         *in_use = true;
         *uses += 1;
-        Ok(if *uses == 1 { name.into() } else { format!("{name}-{uses}") })
+        Ok(if *uses == 1 { name.into() } else { format!("{name}+{uses}") })
     }
 
     pub(crate) fn free_name(&self, name: &str) {

@@ -230,11 +230,13 @@ fn processes_and_events_belong_to_their_host() -> Result<()> {
     let again = lab.host("origin", &switch)?;
     assert!(lab.host("origin", &switch).is_err());
     again.spawn("agent", &mut again.command("true"))?.wait(LONG)?;
+    // The second `origin` takes no name that another host may want.
+    lab.host("origin-2", &switch)?;
 
     let namespaces = [switch.namespace().clone(), again.namespace().clone()];
     lab.tear_down()?;
     assert!(namespaces.iter().all(|namespace| !namespace.exists()));
-    for file in ["timeline.jsonl", "origin.events", "origin.agent.log", "origin-2.agent.log"] {
+    for file in ["timeline.jsonl", "origin.events", "origin.agent.log", "origin+2.agent.log"] {
         assert!(keep.path().join("events").join(file).exists(), "{file}");
     }
     Ok(())
