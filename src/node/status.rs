@@ -312,11 +312,9 @@ async fn machines(view: &View) -> Vec<MachineStatus> {
             let name = named.get(&mac).filter(|_| state.name.is_empty());
             MachineStatus {
                 mac: ClientKey::ethernet(mac).to_string(),
+                behind: state.release.is_some_and(|runs| facts.is_behind(mac, &state.name, runs)),
                 name: name.map_or(state.name, |name| (*name).to_owned()),
                 address: state.address,
-                behind: state
-                    .release
-                    .is_some_and(|runs| facts.next_release(mac).is_some_and(|next| next != runs)),
                 image: state.image,
                 version: state.version,
                 release: state.release,

@@ -147,10 +147,14 @@ const NOT_KNOWN: &str = "the fabric's settings are not known yet: try again";
 const OWN_ARCH: Arch = if cfg!(target_arch = "aarch64") { Arch::Aarch64 } else { Arch::X86_64 };
 
 impl Facts {
-    /// Returns the release that the machine with this hardware address would boot now.
-    pub(super) fn next_release(&self, mac: [u8; 6]) -> Option<ObjectId> {
-        let name = self.configuration.as_ref()?.name_of(Some(ClientKey::ethernet(mac)), None);
-        self.release_for(BootingMachine { name, mac: Some(mac), fails: false }, OWN_ARCH).ok()
+    /// Whether a machine that runs the release `runs` would boot another one now.
+    /// `name` is the name in its state: the configuration may know the machine only by its UUID.
+    pub(super) fn is_behind(&self, mac: Mac, name: &str, runs: ObjectId) -> bool {
+        let listed =
+            self.configuration.as_ref().and_then(|it| it.name_of(Some(ClientKey::ethernet(mac)), None));
+        let machine = BootingMachine { name: listed.or(Some(name)), mac: Some(mac), fails: false };
+        let arch = self.releases.get(&runs).map_or(OWN_ARCH, |known| known.release.arch);
+        self.release_for(machine, arch).is_ok_and(|next| next != runs)
     }
 
     fn release_for(&self, machine: BootingMachine<'_>, arch: Arch) -> anyhow::Result<ObjectId> {

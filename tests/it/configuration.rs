@@ -241,6 +241,15 @@ fn change_systems(name: &'static str, count: u8) -> anyhow::Result<()> {
             machines(link, &other, &["status"]).ok().filter(|status| status["done"] == count)
         })?;
     }
+
+    // The configuration knows this machine by its UUID, not by its hardware address.
+    let by_uuid = "[node.m02]\nuuid = '4c4c4544-0042-4d10-8056-b4c04f4d3732'\nimage = 'test@2'\n";
+    set(link, &other, &[], by_uuid)?;
+    wait_until("`status` shows only m02 as behind", PATIENCE, || {
+        let status = status(&other).ok()?;
+        let behind = status["machines"].as_array()?.iter().filter(|machine| machine["behind"] == true);
+        behind.map(|machine| &machine["name"]).eq(["m02"].iter()).then_some(())
+    })?;
     Ok(())
 }
 
