@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
 
-use tempfile::TempDir;
+use tempfile::{NamedTempFile, TempDir};
 
 use super::tree::Node;
 use super::{Archive, Root, RootSource, bad_tar};
@@ -49,16 +49,16 @@ impl Root {
                 let Some(names) = targets.get(&(layer, number)).filter(|_| member.kind == Kind::File) else {
                     continue;
                 };
-                let mut bytes = Vec::new();
-                archive.reader.copy(&mut bytes).map_err(|error| match error {
-                    TarError::Io(source) => TemporaryError::from(source).into(),
+                let unwritable = |source| TemporaryError::of(source, member.size);
+                let mut content = NamedTempFile::new_in(dir.path()).map_err(unwritable)?;
+                archive.reader.copy(&mut content).map_err(|error| match error {
+                    TarError::Io(source) => unwritable(source).into(),
                     source => bad_tar(path, source),
                 })?;
                 for name in names {
                     let target = dir.path().join(name);
                     let parent = target.parent().map_or(Ok(()), fs::create_dir_all);
-                    let write = parent.and_then(|()| fs::write(&target, &bytes));
-                    write.map_err(|source| TemporaryError::of(source, member.size))?;
+                    parent.and_then(|()| fs::copy(content.path(), &target)).map_err(unwritable)?;
                 }
             }
             archive.finish()?;
