@@ -506,6 +506,9 @@ async fn many_keys_at_one_address_do_not_keep_others_out() {
     refused.greet().await;
     let goodbye = |frame: &[u8]| matches!(Frame::decode(frame), Ok(Some(Frame::Goodbye(Goodbye::Full))));
     refused.receive(|frame| goodbye(frame).then_some(())).await;
+    // The connection outlives the channel: closing it at once could lose the goodbye.
+    refused.stream.read_to_end(&mut Vec::new()).await.unwrap();
+    refused.request_object().await;
     for _ in 0..2 {
         let address = from_another_address(victim.address()).await;
         let mut honest = Attacker::connect_to(address, NodeKey::generate()).await;

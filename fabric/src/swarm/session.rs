@@ -34,6 +34,8 @@ use crate::id::NodeId;
 
 /// Timeout for the stream and the greeting, on a machine that is busy booting.
 pub(crate) const GREETING: Duration = Duration::from_secs(10);
+/// How long a peer has to read the goodbye and close the channel.
+const LINGER: Duration = GREETING;
 /// Timeout of a write.
 const WRITE_STALL: Duration = Duration::from_secs(20);
 /// Bytes of frames joined into one write: a few Noise messages.
@@ -106,7 +108,7 @@ impl Link {
         self.push(|outbox| outbox.push_exchange(message))
     }
 
-    /// Ends the session after the queued frames are sent.
+    /// Ends the session after the peer has read the queued frames.
     pub(crate) fn finish(&self) {
         self.finishing.store(true, Ordering::Release);
         self.wake.notify_one();
@@ -251,6 +253,7 @@ impl Session {
                 .map_err(|_| OpenError::Failed)??,
         };
         let (reader, mut writer) = stream.split();
+        let mut reader = BufReader::with_capacity(READ_BUFFER, reader);
         let hello = self.hello.clone();
         let link = self.link.clone();
         let write = async {
@@ -258,13 +261,15 @@ impl Session {
             while let Some(batch) = next_batch(&link).await? {
                 write(&mut writer, &batch).await?;
             }
-            writer.close().await?;
-            Ok(())
+            writer.close().await.map_err(Ended::from)
         };
         tokio::select! {
-            ended = write => ended,
-            ended = self.read(BufReader::with_capacity(READ_BUFFER, reader)) => ended,
+            written = write => written?,
+            ended = self.read(&mut reader) => return ended,
         }
+        // The driver closes the connection next, which can lose what the peer has not read. So the peer closes first.
+        let _ = timeout(LINGER, futures::io::copy_buf(reader, &mut futures::io::sink())).await;
+        Ok(())
     }
 
     async fn read(self, mut reader: impl AsyncRead + Unpin) -> Result<(), Ended> {
