@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::Arc;
 
 use anyhow::Context;
 use ipnet::Ipv4Net;
@@ -118,7 +119,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
 }
 
 /// Prints the node's events for the operator.
-async fn print_events(mut events: tokio::sync::broadcast::Receiver<crate::event::Record>) {
+async fn print_events(mut events: tokio::sync::broadcast::Receiver<Arc<event::Record>>) {
     let mut report = Report::default();
     while let Some(record) = event::next(&mut events).await {
         if let Some(line) = report.line(&record.from, &record.event) {

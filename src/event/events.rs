@@ -35,7 +35,7 @@ pub struct Events {
 struct Inner {
     started: Instant,
     state: Mutex<State>,
-    recent: tokio::sync::broadcast::Sender<Record>,
+    recent: tokio::sync::broadcast::Sender<Arc<Record>>,
 }
 
 #[derive(Default)]
@@ -115,7 +115,7 @@ impl Events {
 
     /// Subscribes to all later events.
     #[must_use]
-    pub fn subscribe(&self) -> tokio::sync::broadcast::Receiver<Record> {
+    pub fn subscribe(&self) -> tokio::sync::broadcast::Receiver<Arc<Record>> {
         self.inner.recent.subscribe()
     }
 
@@ -126,7 +126,7 @@ impl Events {
         let _ = self.inner.recent.send(record);
     }
 
-    fn write(&self, state: &mut State, event: Event) -> Record {
+    fn write(&self, state: &mut State, event: Event) -> Arc<Record> {
         let at = millis(self.inner.started.elapsed());
         let record = Record { at, from: state.from.clone(), event };
         // There may be thousands of events a second: without a sink they are not encoded.
@@ -136,7 +136,7 @@ impl Events {
             line.push(b'\n');
             state.sinks.retain_mut(|sink| sink.write(&line));
         }
-        record
+        Arc::new(record)
     }
 }
 

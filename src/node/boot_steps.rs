@@ -10,7 +10,7 @@ use super::view::View;
 use crate::event::{self, Event, Events, Record};
 
 /// Emits an event for each step of a boot that `records` show.
-pub(crate) async fn follow(view: Arc<View>, mut records: Receiver<Record>, events: Events) {
+pub(crate) async fn follow(view: Arc<View>, mut records: Receiver<Arc<Record>>, events: Events) {
     let boots = Arc::clone(view.boots());
     // If the receiver lags, the skipped steps are lost; the machine's next step is still reported.
     while let Some(record) = event::next(&mut records).await {

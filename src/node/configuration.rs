@@ -148,7 +148,7 @@ mod tests {
         let mut seen = events.subscribe();
         let read = stored(&store, &settings, &events).unwrap();
         assert!(!read.is_understood());
-        let Event::MachinesRefused { error, .. } = seen.try_recv().unwrap().event else {
+        let Event::MachinesRefused { error, .. } = &seen.try_recv().unwrap().event else {
             panic!("another event")
         };
         assert!(error.contains("of-a-later-version"), "{error}");

@@ -91,7 +91,7 @@ async fn handle_request(join: Join, request: Request, mut stream: UnixStream) ->
         Request::Events => {
             let mut events = join.events.subscribe();
             while let Some(record) = event::next(&mut events).await {
-                answer(stream, &record).await?;
+                answer(stream, &*record).await?;
             }
             Ok(())
         }
