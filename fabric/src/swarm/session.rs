@@ -108,7 +108,7 @@ impl Link {
         self.push(|outbox| outbox.push_exchange(message))
     }
 
-    /// Ends the session after the peer has read the queued frames.
+    /// Sends the queued frames, and ends the session when the peer closes it or [`LINGER`] has passed.
     pub(crate) fn finish(&self) {
         self.finishing.store(true, Ordering::Release);
         self.wake.notify_one();
