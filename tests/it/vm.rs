@@ -11,6 +11,7 @@ mod interop;
 mod large;
 mod network;
 mod relay;
+mod released;
 mod rollout;
 mod roots;
 mod shares;

@@ -1,0 +1,1 @@
+//! The programs that read what the configuration writes judge it.

@@ -1,0 +1,1 @@
+//! Templates, host lists and inventories, compared with Ansible and ClusterShell.

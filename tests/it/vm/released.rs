@@ -1,0 +1,1 @@
+//! The last release and this program boot each other.
