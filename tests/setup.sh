@@ -51,6 +51,10 @@ dhclient                               isc-dhcp-client   a DHCP client
 dhcpcd                                 dhcpcd-base       a DHCP client
 /lib/systemd/systemd-networkd          systemd           a DHCP client
 dnsmasq                                dnsmasq-base      a DHCP and TFTP server
+pwck                                   passwd            checking users and groups
+ansible-inventory                      ansible-core      inventories and templates to compare with
+nodeset                                clustershell      host lists to compare with
+shellcheck                             shellcheck        checking shell scripts
 '
 bench='
 b3sum                                  b3sum             hashing to compare with
@@ -62,7 +66,14 @@ perfdhcp                               kea-admin         DHCP load
 test_servers='
 kea-dhcp4                              kea-dhcp4-server  a DHCP server
 rsyslogd                               rsyslog           a log server
+syslog-ng                              syslog-ng-core    another log server
+sshd                                   openssh-server    where it looks for keys
+visudo                                 sudo              checking sudoers
+chronyd                                chrony            a time server and client
+NetworkManager                         network-manager   reading its configuration
+nmcli                                  network-manager   reading its profiles
 prometheus                             prometheus        a server that collects metrics
+promtool                               prometheus        checking metrics
 prometheus-node-exporter               prometheus-node-exporter machine metrics for Prometheus
 slurmctld                              slurmctld         a workload manager
 scontrol                               slurmctld         its commands
@@ -130,7 +141,7 @@ fi
 
 # Unpacks the package $2 and its missing libraries, and writes the wrapper bin/$1 that runs the program $1.
 unpack() {
-    local root=$cache/servers/$2 program packages lib
+    local root=$cache/servers/$2 program packages lib libraries
     if [ ! -e "$root/complete" ]; then
         need_apt
         update
@@ -145,8 +156,9 @@ unpack() {
     # Debian adds -wlm to the names of Slurm's programs.
     program=$(find "$root" \( -path "*bin/$1" -o -path "*bin/$1-wlm" \) | head -n 1)
     lib=$root/usr/lib/$(uname -m)-linux-gnu
+    libraries=$lib:$root/lib/${lib##*/}:$lib/slurm-wlm:$root/usr/lib/syslog-ng:$root/usr/libexec/sudo
     # rsyslog loads its own modules from another place.
-    printf '#!/bin/sh\nLD_LIBRARY_PATH=%q RSYSLOG_MODDIR=%q exec %q "$@"\n' "$lib:$lib/slurm-wlm" "$lib/rsyslog" "$program" \
+    printf '#!/bin/sh\nLD_LIBRARY_PATH=%q RSYSLOG_MODDIR=%q exec %q "$@"\n' "$libraries" "$lib/rsyslog" "$program" \
         >"$cache/servers/bin/$1"
     chmod +x "$cache/servers/bin/$1"
 }
