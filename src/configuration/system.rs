@@ -4,13 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::{Arc, LazyLock};
 
-use minijinja::Value;
 use pxe::dhcp::packet::OptionCode;
 use serde::Deserialize;
 
 use super::file::OneOrMany;
 use super::layer::{self, Entries, Entry, Layered, SystemLayer, Unit};
-use super::template::{self, Templates};
+use super::template::Templates;
 use super::words::{FileMode, UnitName};
 use super::{Configuration, Problem};
 use crate::network::resolve::Interfaces;
@@ -205,8 +204,7 @@ impl Configuration {
         let layer = self.system_layer(query.machine, query.os);
         let machine = query.machine.and_then(|name| self.machines.get(name));
         let address = query.address.or(machine.and_then(|machine| machine.addresses.first().copied()));
-        let node = self.describe(query.machine, query.name, address);
-        let templates = Templates::new(self, node, query.os);
+        let templates = Templates::new(self, SystemQuery { address, ..query });
         let mut problems = Vec::new();
         let mut files = BTreeMap::new();
         // An entry may have its content in another machine's layer. It must not empty a file of the image.
@@ -302,36 +300,6 @@ impl Configuration {
         let unpack = unpack.map(|name| Install::Unpack(self.file_content(name.get_ref())));
         let what = run.or(unpack).or(container.map(|image| Install::Container(image.into_inner().0)))?;
         Some(Package { what, timeout })
-    }
-
-    /// Returns a machine's template variables.
-    pub(super) fn describe(&self, machine: Option<&str>, name: &str, address: Option<Ipv4Addr>) -> Value {
-        let known = machine.and_then(|name| self.machines.get(name));
-        let mut vars = toml::Table::new();
-        let groups = known.map_or(&[][..], |machine| &machine.groups);
-        let layers = self.system.iter().chain(groups.iter().filter_map(|group| self.groups.get(group)));
-        layers
-            .chain(known.iter().flat_map(|machine| &machine.systems))
-            .for_each(|layer| vars.override_with(&layer.vars));
-        let address = address.or(known.and_then(|machine| machine.addresses.first().copied()));
-        let domain = self.domain(address);
-        let mut values = BTreeMap::from([
-            ("name", Value::from(name)),
-            ("groups", Value::from(groups.to_vec())),
-            ("vars", template::table(&vars)),
-        ]);
-        // Unknown values are left undefined, so a template that uses them fails.
-        values.extend(address.map(|address| ("address", Value::from(address.to_string()))));
-        values.extend(self.image_of(machine).map(|image| ("image", Value::from(image))));
-        values.extend(domain.map(|domain| ("domain", Value::from(domain))));
-        Value::from(values)
-    }
-
-    /// Returns the machines of a group, in the order of their names.
-    pub(crate) fn members(&self, group: &str) -> Vec<&str> {
-        let is_member = |machine: &super::Machine| machine.groups.iter().any(|own| own == group);
-        let members = self.machines.iter().filter(|(_, machine)| is_member(machine));
-        members.map(|(name, _)| name.as_str()).collect()
     }
 
     /// Returns the names of all groups that have machines.

@@ -4,6 +4,7 @@
 //! names) and `os`. A name that does not exist is an error.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use bytes::BufMut;
@@ -11,7 +12,8 @@ use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Enumerator, Object};
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
 
-use super::system::Os;
+use super::layer::Layered;
+use super::system::SystemQuery;
 use super::{Configuration, Problem};
 
 /// Step limit for a template. Listing ten thousand machines with a hundred values each uses a tenth of it.
@@ -67,8 +69,9 @@ pub(super) struct Templates {
 }
 
 impl Templates {
-    /// Creates the context for a machine with the template variables `node` and the distribution `os`.
-    pub(super) fn new(configuration: &Arc<Configuration>, node: Value, os: &Os) -> Self {
+    /// Creates the context for a machine.
+    pub(super) fn new(configuration: &Arc<Configuration>, query: SystemQuery<'_>) -> Self {
+        let (node, os) = (configuration.describe(query.machine, query.name, query.address), query.os);
         let mut environment = environment();
         let (files, secrets) = (Arc::clone(&configuration.files), configuration.secrets.clone());
         environment.set_loader(move |name| {
@@ -100,6 +103,38 @@ impl Templates {
             .render_captured_to(Value::from(&self.context), &mut output)
             .map_err(|error| problem(name, &error))?;
         Ok(output.into_inner().into_inner())
+    }
+}
+
+impl Configuration {
+    /// Returns a machine's template variables.
+    fn describe(&self, machine: Option<&str>, name: &str, address: Option<Ipv4Addr>) -> Value {
+        let known = machine.and_then(|name| self.machines.get(name));
+        let mut vars = toml::Table::new();
+        let groups = known.map_or(&[][..], |machine| &machine.groups);
+        let layers = self.system.iter().chain(groups.iter().filter_map(|group| self.groups.get(group)));
+        layers
+            .chain(known.iter().flat_map(|machine| &machine.systems))
+            .for_each(|layer| vars.override_with(&layer.vars));
+        let address = address.or(known.and_then(|machine| machine.addresses.first().copied()));
+        let domain = self.domain(address);
+        let mut values = BTreeMap::from([
+            ("name", Value::from(name)),
+            ("groups", Value::from(groups.to_vec())),
+            ("vars", table(&vars)),
+        ]);
+        // Unknown values are left undefined, so a template that uses them fails.
+        values.extend(address.map(|address| ("address", Value::from(address.to_string()))));
+        values.extend(self.image_of(machine).map(|image| ("image", Value::from(image))));
+        values.extend(domain.map(|domain| ("domain", Value::from(domain))));
+        Value::from(values)
+    }
+
+    /// Returns the machines of a group, in the order of their names.
+    pub(crate) fn members(&self, group: &str) -> Vec<&str> {
+        let is_member = |machine: &super::Machine| machine.groups.iter().any(|own| own == group);
+        let members = self.machines.iter().filter(|(_, machine)| is_member(machine));
+        members.map(|(name, _)| name.as_str()).collect()
     }
 }
 
