@@ -4,6 +4,7 @@
 
 mod assign;
 mod print;
+mod status;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -61,7 +62,7 @@ Example:
     /// Export a configuration to a new directory
     Get(GetArgs),
     /// Show which machines have the active configuration
-    Status(TargetArgs),
+    Status(status::Args),
     /// Name unknown machines in the order in which they are powered on
     Name(assign::Args),
     /// Print a JSON Schema for editor completion and validation
@@ -146,7 +147,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         Command::Diff(args) => diff(args),
         Command::Log(target) => log(target),
         Command::Get(args) => get(args),
-        Command::Status(target) => print::status(target),
+        Command::Status(args) => status::run(args),
         Command::Name(args) => assign::run(args),
         Command::Schema => print_line(include_str!("config/schema.json").trim_end()),
     }

@@ -29,6 +29,8 @@ use crate::event::Event;
 use crate::home;
 use crate::in_root::RootDir;
 
+/// Begins a machine's problem if nothing has failed, and a step has not ended yet.
+pub(crate) const WAITING: &str = "waiting for ";
 /// Units that can get an address by DHCP.
 const MANAGERS: [&str; 2] = ["systemd-networkd.service", "NetworkManager.service"];
 /// Where a distribution describes itself (os-release(5)).

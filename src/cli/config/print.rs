@@ -14,8 +14,6 @@ use crate::configuration::compare::{Difference, FieldChange, FileChange, printab
 use crate::configuration::explain::Explained;
 use crate::configuration::system::{Os, System};
 use crate::in_root::{Node, Owner};
-use crate::node::control::Request;
-use crate::node::status::{MachineStatus, Status};
 
 /// Maximum number of fields and names to list.
 const MAX_LISTED: usize = 40;
@@ -233,56 +231,6 @@ pub(super) fn log(
         };
         let id: String = id.to_string().chars().take(12).collect();
         print_line(&format!("{generation:>6}  {id}  by {operator}{note}"))?;
-    }
-    Ok(())
-}
-
-/// Prints which machines have the active configuration.
-pub(super) fn status(target: &TargetArgs) -> anyhow::Result<()> {
-    let fabric = target.open()?;
-    let generation = fabric.settings()?.generation;
-    let status: Status = crate::node::control::ask_node(&target.node.state, &Request::Status, None)?;
-    let machines: Vec<&MachineStatus> =
-        status.machines.iter().filter(|machine| machine.configured > 0).collect();
-    let is_done = |machine: &&&MachineStatus| {
-        machine.configured >= generation && machine.config_problem.is_empty() && !machine.needs_reboot
-    };
-    let done = machines.iter().filter(is_done).count();
-    if target.common.json {
-        let machines = machines.iter().map(|machine| {
-            serde_json::json!({
-                "name": machine.name,
-                "mac": machine.mac,
-                "online": machine.online,
-                "configured": machine.configured,
-                "problem": machine.config_problem,
-                "needs_reboot": machine.needs_reboot,
-            })
-        });
-        let machines = machines.collect::<Vec<_>>();
-        return print_json(
-            &serde_json::json!({ "generation": generation, "done": done, "machines": machines }),
-        );
-    }
-    print_line(&format!("{done} of {} machines have configuration {generation}", machines.len()))?;
-    for machine in machines.iter().filter(|machine| !is_done(machine)) {
-        let mut notes = Vec::new();
-        if machine.configured < generation {
-            notes.push(format!("has configuration {}", machine.configured));
-        }
-        if !machine.online {
-            notes.push("offline".to_owned());
-        }
-        if !machine.config_problem.is_empty() {
-            notes.push(machine.config_problem.clone());
-        }
-        if machine.needs_reboot {
-            notes.push("needs a reboot (`bootfabric node reboot` there)".to_owned());
-        }
-        print_line(&format!("  {:<20} {}", machine.name, notes.join("; ")))?;
-    }
-    if machines.iter().any(|machine| !machine.config_problem.is_empty()) {
-        print_line("Run `journalctl -u bootfabric` on a machine to see all its problems in full.")?;
     }
     Ok(())
 }

@@ -1,0 +1,277 @@
+//! `bootfabric config status`: shows how far each machine has applied the active configuration.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use serde::Serialize;
+
+use super::super::output::{print_json, print_line};
+use super::super::target::TargetArgs;
+use crate::configuration::Configuration;
+use crate::home;
+use crate::node::configure::WAITING;
+use crate::node::control::{Request, ask_node};
+use crate::node::status::{MachineStatus, Status};
+
+/// How often `--wait` asks the node.
+const POLL: Duration = Duration::from_millis(500);
+/// How long a boot may stay at one stage before the machine counts as offline, in seconds.
+const BOOT_STAGE_SECONDS: u64 = 600;
+/// The stage of a machine whose init has started.
+const RUNNING: &str = "running";
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// Wait until all machines have applied it; fail if one has not
+    #[arg(long)]
+    wait: bool,
+    /// Do not fail because of machines that are offline
+    #[arg(long, requires = "wait")]
+    ignore_offline: bool,
+    /// Longest wait
+    #[arg(long, value_name = "SECONDS", default_value_t = 900, requires = "wait")]
+    timeout: u64,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+/// How far a machine has applied the configuration. The names are an interface.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+enum State {
+    Done,
+    NeedsReboot,
+    Applying,
+    Booting,
+    Failed,
+    Offline,
+}
+
+impl State {
+    fn of(machine: &MachineStatus, generation: u64) -> Self {
+        if machine.stage != RUNNING {
+            let is_recent = machine.seconds.is_some_and(|seconds| seconds < BOOT_STAGE_SECONDS);
+            return match (machine.online || is_recent, machine.failure.is_empty()) {
+                (false, _) => Self::Offline,
+                (true, true) => Self::Booting,
+                (true, false) => Self::Failed,
+            };
+        }
+        if !machine.online {
+            Self::Offline
+        } else if machine.configured < generation || machine.config_problem.starts_with(WAITING) {
+            Self::Applying
+        } else if !machine.config_problem.is_empty() {
+            Self::Failed
+        } else if machine.needs_reboot {
+            Self::NeedsReboot
+        } else {
+            Self::Done
+        }
+    }
+}
+
+/// The machines that the configuration applies to, with their states.
+struct Summary {
+    generation: u64,
+    machines: Vec<(MachineStatus, State)>,
+}
+
+impl Summary {
+    /// `names` are the machines that the configuration lists.
+    fn new(mut seen: Vec<MachineStatus>, names: &BTreeSet<String>, generation: u64) -> Self {
+        // The configuration may list several cards of a machine, or identify it in another way.
+        let mut known: BTreeSet<String> =
+            seen.iter().filter(|machine| machine.seconds.is_some()).map(|it| it.name.clone()).collect();
+        seen.retain(|machine| machine.seconds.is_some() || known.insert(machine.name.clone()));
+        let unseen = names.difference(&known);
+        seen.extend(unseen.map(|name| MachineStatus { name: name.clone(), ..MachineStatus::default() }));
+        // Operators' computers and other DHCP clients run no image.
+        seen.retain(|machine| {
+            let is_listed = machine.stage != RUNNING && names.contains(&machine.name);
+            machine.configured > 0 || !machine.image.is_empty() || is_listed
+        });
+        let with_state = |machine| {
+            let state = State::of(&machine, generation);
+            (machine, state)
+        };
+        Self { generation, machines: seen.into_iter().map(with_state).collect() }
+    }
+
+    fn count(&self, states: &[State]) -> usize {
+        self.machines.iter().filter(|(_, state)| states.contains(state)).count()
+    }
+
+    fn headline(&self) -> String {
+        let (done, all) = (self.count(&[State::Done]), self.machines.len());
+        let others = [
+            (State::NeedsReboot, "to reboot"),
+            (State::Applying, "applying"),
+            (State::Booting, "booting"),
+            (State::Failed, "failed"),
+            (State::Offline, "offline"),
+        ];
+        let counts = others.map(|(state, word)| (self.count(&[state]), word));
+        let others = counts.iter().filter(|(count, _)| *count > 0);
+        let others: String = others.map(|(count, word)| format!(", {count} {word}")).collect();
+        format!("{done} of {all} machines have configuration {}{others}", self.generation)
+    }
+
+    /// Describes what keeps a machine from being done.
+    fn notes(&self, machine: &MachineStatus, state: State) -> String {
+        let is_running = machine.stage == RUNNING;
+        let is_behind = (1..self.generation).contains(&machine.configured);
+        let notes = match state {
+            State::Offline if machine.seconds.is_none() => vec!["offline; never seen".to_owned()],
+            State::Offline => {
+                vec![
+                    "offline".to_owned(),
+                    when(is_behind, format!("had configuration {}", machine.configured)),
+                ]
+            }
+            State::Booting => vec![format!("booting, at stage {}", machine.stage)],
+            State::Failed if !is_running => vec![format!("cannot boot: {}", machine.failure)],
+            _ => vec![
+                when(machine.configured == 0, "has not applied it yet".to_owned()),
+                when(is_behind, format!("has configuration {}", machine.configured)),
+                machine.config_problem.clone(),
+                when(machine.needs_reboot, "needs a reboot (`bootfabric node reboot` there)".to_owned()),
+            ],
+        };
+        notes.into_iter().filter(|note| !note.is_empty()).collect::<Vec<_>>().join("; ")
+    }
+
+    fn print(&self) -> anyhow::Result<()> {
+        print_line(&self.headline())?;
+        for (machine, state) in self.machines.iter().filter(|(_, state)| *state != State::Done) {
+            let name = if machine.name.is_empty() { &machine.mac } else { &machine.name };
+            print_line(&format!("  {name:<20} {}", self.notes(machine, *state)))?;
+        }
+        if self.count(&[State::Failed]) > 0 {
+            print_line("Run `journalctl -u bootfabric` on a machine to see all its problems in full.")?;
+        }
+        Ok(())
+    }
+
+    fn json(&self) -> serde_json::Value {
+        let machines = self.machines.iter().map(|(machine, state)| {
+            serde_json::json!({
+                "name": machine.name,
+                "mac": machine.mac,
+                "online": machine.online,
+                "configured": machine.configured,
+                "problem": machine.config_problem,
+                "needs_reboot": machine.needs_reboot,
+                "state": state,
+            })
+        });
+        let (done, machines) = (self.count(&[State::Done]), machines.collect::<Vec<_>>());
+        serde_json::json!({ "generation": self.generation, "done": done, "machines": machines })
+    }
+
+    /// Fails unless all machines have applied the configuration.
+    fn verdict(&self, args: &Args) -> anyhow::Result<()> {
+        let Self { generation, machines } = self;
+        let all = machines.len();
+        let failed = self.count(&[State::Failed]);
+        ensure!(failed == 0, "{failed} of {all} machines could not apply configuration {generation}");
+        let busy = self.count(&[State::Applying, State::Booting]);
+        ensure!(busy == 0, "{busy} of {all} machines are not done after {} s: raise --timeout", args.timeout);
+        let offline = self.count(&[State::Offline]);
+        ensure!(
+            offline == 0 || args.ignore_offline,
+            "{offline} of {all} machines are offline: they apply it when they return; --ignore-offline accepts that"
+        );
+        Ok(())
+    }
+}
+
+fn when(is_true: bool, note: String) -> String {
+    if is_true { note } else { String::new() }
+}
+
+pub(super) fn run(args: &Args) -> anyhow::Result<()> {
+    let fabric = args.target.open()?;
+    let settings = fabric.settings()?;
+    // This version may be unable to read the configuration; the node still lists the machines that it has seen.
+    let files = home::configuration_files(&fabric.store, &settings);
+    let configuration = files.and_then(|files| Configuration::read(&files, &settings));
+    let names = configuration.iter().flat_map(Configuration::names).map(str::to_owned).collect();
+    drop(fabric);
+    let (began, mut shown) = (Instant::now(), String::new());
+    let summary = loop {
+        let status: Status = ask_node(&args.target.node.state, &Request::Status, None)?;
+        let summary = Summary::new(status.machines, &names, settings.generation);
+        let is_busy = summary.count(&[State::Applying, State::Booting]) > 0;
+        if !args.wait || !is_busy || began.elapsed().as_secs() >= args.timeout {
+            break summary;
+        }
+        let headline = summary.headline();
+        if headline != shown {
+            eprintln!("{headline}");
+            shown = headline;
+        }
+        std::thread::sleep(POLL);
+    };
+    if args.target.common.json { print_json(&summary.json()) } else { summary.print() }?;
+    if args.wait { summary.verdict(args) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_machines_that_run_the_configuration_now_count_as_done() {
+        let done = |name: &str| MachineStatus {
+            name: name.into(),
+            image: "debian".into(),
+            stage: RUNNING.into(),
+            online: true,
+            configured: 7,
+            seconds: Some(5),
+            ..MachineStatus::default()
+        };
+        let unseen = |name: &str| MachineStatus { name: name.into(), ..MachineStatus::default() };
+        let seen = vec![
+            done("done"),
+            // Its second card.
+            unseen("done"),
+            MachineStatus { online: false, ..done("off") },
+            MachineStatus { online: false, stage: "kernel".into(), ..done("reboots") },
+            MachineStatus { online: false, stage: "kernel".into(), seconds: Some(9000), ..done("hung") },
+            MachineStatus { stage: "node".into(), failure: "root: no memory".into(), ..done("small") },
+            MachineStatus { configured: 6, config_problem: "of the old one".into(), ..done("behind") },
+            MachineStatus { configured: 0, ..done("new") },
+            MachineStatus { config_problem: format!("{WAITING}mount /home"), ..done("waits") },
+            MachineStatus { config_problem: "a.service failed".into(), ..done("fails") },
+            MachineStatus { needs_reboot: true, ..done("kernel") },
+            unseen("by-mac"),
+            MachineStatus { image: String::new(), configured: 0, ..done("laptop") },
+            MachineStatus { stage: "dhcp".into(), seconds: Some(1), ..unseen("") },
+        ];
+        let names = ["done", "by-mac", "by-uuid", "laptop"].map(str::to_owned).into();
+        let summary = Summary::new(seen, &names, 7);
+        let states: Vec<_> = summary.machines.iter().map(|(it, state)| (it.name.as_str(), *state)).collect();
+        let expected = [
+            ("done", State::Done),
+            ("off", State::Offline),
+            ("reboots", State::Booting),
+            ("hung", State::Offline),
+            ("small", State::Failed),
+            ("behind", State::Applying),
+            ("new", State::Applying),
+            ("waits", State::Applying),
+            ("fails", State::Failed),
+            ("kernel", State::NeedsReboot),
+            ("by-mac", State::Offline),
+            ("by-uuid", State::Offline),
+        ];
+        assert_eq!(states, expected);
+        assert_eq!(
+            summary.headline(),
+            "1 of 12 machines have configuration 7, 1 to reboot, 3 applying, 1 booting, 2 failed, 4 offline"
+        );
+    }
+}
