@@ -2,12 +2,14 @@
 
 use anyhow::Context;
 use fabric::exchange::Route;
+use serde::Deserialize;
 use tokio::io::AsyncBufReadExt;
 
 use super::args::NodeArgs;
 use super::output::{print_json, print_line, try_print_line};
 use crate::human::{human_bytes, human_seconds};
 use crate::node::control::{Request, ask, ask_node, socket_path};
+use crate::node::status::versions::{NodeVersion, Versions};
 use crate::node::status::{DhcpStatus, ImageStatus, MachineStatus, ShareStatus, Status};
 
 #[derive(Debug, clap::Args)]
@@ -29,11 +31,13 @@ pub(crate) struct EventsArgs {
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    let status: Status = ask_node(&args.node.state, &Request::Status, None)?;
+    let answer: serde_json::Value = ask_node(&args.node.state, &Request::Status, None)?;
     if args.json {
-        return print_json(&status);
+        return print_json(&answer);
     }
-    for line in lines(&status) {
+    let unreadable = "the node's status cannot be read: use the program that the node runs";
+    let status = Status::deserialize(&answer).context(unreadable)?;
+    for line in lines(&status, &Versions::deserialize(&answer).context(unreadable)?) {
         print_line(&line)?;
     }
     Ok(())
@@ -52,7 +56,7 @@ pub(crate) fn follow(args: &EventsArgs) -> anyhow::Result<()> {
     })
 }
 
-fn lines(status: &Status) -> Vec<String> {
+fn lines(status: &Status, versions: &Versions) -> Vec<String> {
     let mut lines = vec![format!(
         "{}  {}  node {}  {} {}",
         status.name,
@@ -75,19 +79,20 @@ fn lines(status: &Status) -> Vec<String> {
         });
     }
     lines.extend(status.dhcp.as_ref().map(dhcp_line));
+    lines.push(format!("bootfabric {}", versions.own.version));
     lines.push(format!("\nmachines ({})", status.machines.len()));
     lines.extend(status.machines.iter().map(machine_line));
     lines.push(format!("\nimages ({})", status.images.len()));
     lines.extend(status.images.iter().map(image_line));
     lines.push(format!("\npeers ({})", status.peers.len()));
-    for peer in &status.peers {
+    for (peer, NodeVersion { version, .. }) in status.peers.iter().zip(&versions.peers) {
         let sent = human_bytes(peer.fetched);
         let boots = if peer.serves_boot { "boots others" } else { "joining" };
         let rack = if peer.rack.is_empty() { String::new() } else { format!(", rack {}", peer.rack) };
         let route =
             if peer.route == Some(Route::Swarm) { " (over the swarm: its HTTP port is blocked)" } else { "" };
         lines.push(format!(
-            "  {:<16} {:<15} {}  {boots}, sent us {sent}{rack}{route}",
+            "  {:<16} {:<15} {}  {boots}, sent us {sent}{rack}{route}, bootfabric {version}",
             peer.name,
             peer.address,
             peer.node.0.short()

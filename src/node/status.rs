@@ -1,5 +1,7 @@
 //! The state of a node as `bootfabric status` shows it.
 
+pub(crate) mod versions;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Instant;
