@@ -1,0 +1,118 @@
+//! Names the nodes whose program is too old for a part of a configuration.
+
+use std::collections::BTreeSet;
+
+use fabric::trust::ConfigurationFiles;
+
+use super::super::target::TargetArgs;
+use crate::configuration::Configuration;
+use crate::configuration::compat::{self, LeftOut, Signable};
+use crate::node::control::{Request, ask_node};
+use crate::node::status::versions::{FIRST_EDITION, Versions};
+use crate::publish::Fabric;
+
+/// Maximum number of fields, and of nodes, to name.
+const MAX_NAMED: usize = 40;
+
+/// Returns the files that the operator wrote for the `signed` ones, and warns if this program cannot read all.
+pub(super) fn written(signed: &ConfigurationFiles) -> ConfigurationFiles {
+    if compat::is_too_new(signed) {
+        eprintln!(
+            "Warning: a newer bootfabric signed this configuration. The fields that this one does not know are \
+             missing here: upgrade it before you edit the configuration."
+        );
+    }
+    compat::as_written(signed).into_owned()
+}
+
+/// Returns the files to sign, and warns about the nodes that will not apply all of them.
+pub(super) fn signable(
+    target: &TargetArgs,
+    fabric: &Fabric,
+    files: &ConfigurationFiles,
+    configuration: &Configuration,
+) -> anyhow::Result<ConfigurationFiles> {
+    let Signable { files, left_out } = compat::signable(files)?;
+    if !left_out.is_empty() {
+        let ask = |_| ask_node::<Versions>(&target.node.state, &Request::Status, None);
+        let versions = target.status(fabric)?.map(ask).transpose()?;
+        if let Some(warning) = warning(&left_out, configuration, versions.as_ref()) {
+            eprintln!("{warning}");
+        }
+    }
+    Ok(files)
+}
+
+/// Describes which nodes ignore which fields. `versions` is `None` if no node runs here.
+fn warning(
+    left_out: &[LeftOut],
+    configuration: &Configuration,
+    versions: Option<&Versions>,
+) -> Option<String> {
+    let Some(versions) = versions else {
+        return Some(format!(
+            "Note: machines with an older bootfabric ignore these fields and apply the rest: {}\n\
+             Run this command beside a running node to see which machines that concerns.",
+            list(left_out.iter().map(LeftOut::field))
+        ));
+    };
+    let old = versions.all().filter(|node| node.version.edition == FIRST_EDITION);
+    let old: BTreeSet<&str> = old.map(|node| node.name.as_str()).collect();
+    let (mut fields, mut nodes) = (Vec::new(), BTreeSet::new());
+    for field in left_out {
+        let concerned: Vec<&str> = match field.machines(configuration) {
+            Some(machines) => machines.iter().filter_map(|name| old.get(name.as_str()).copied()).collect(),
+            None => old.iter().copied().collect(),
+        };
+        fields.extend((!concerned.is_empty()).then(|| field.field()));
+        nodes.extend(concerned);
+    }
+    (!nodes.is_empty()).then(|| {
+        format!(
+            "Warning: bootfabric on these machines is too old for a part of the configuration: {}\n\
+             They apply the rest, and ignore these fields until you upgrade them: {}",
+            list(nodes.iter().map(|name| name.escape_debug().to_string())),
+            list(fields.into_iter())
+        )
+    })
+}
+
+fn list(all: impl ExactSizeIterator<Item = String>) -> String {
+    let more = all.len().saturating_sub(MAX_NAMED);
+    let more = (more > 0).then(|| format!("and {more} more"));
+    all.take(MAX_NAMED).chain(more).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use fabric::trust::Settings;
+
+    use super::*;
+    use crate::configuration::one_text;
+
+    const NODES: &str = "group.gpu = {}\nnode.'n[1-2]'.group = 'gpu'\nnode.'m[1-2]' = {}\n";
+
+    fn warning_for(text: &str, versions: Option<&Versions>) -> Option<String> {
+        let configuration = Configuration::read(&one_text(NODES), &Settings::default_for_bare_switch("test"));
+        warning(&compat::signable(&one_text(text)).unwrap().left_out, &configuration.unwrap(), versions)
+    }
+
+    #[test]
+    fn only_old_nodes_that_a_new_field_applies_to_are_named() {
+        let node = |name, edition| serde_json::json!({"name": name, "version": "0.1.0", "edition": edition});
+        let mut status = node("laptop", 2);
+        status["peers"] = [node("n1", 1), node("n2", 2), node("m1", 1), node("m2", 2)].as_slice().into();
+        let versions: Versions = serde_json::from_value(status).unwrap();
+        for (text, machines, fields) in [
+            ("all.later = 1", "m1, n1", "all.later"),
+            ("group.gpu.later = 1\nnode.m2.later = 1", "n1", "group.gpu.later"),
+            ("node.'m[1-2]'.later = 1", "m1", "node.\"m[1-2]\".later"),
+        ] {
+            let warning = warning_for(text, Some(&versions)).unwrap();
+            let named: Vec<_> = warning.lines().filter_map(|line| Some(line.rsplit_once(": ")?.1)).collect();
+            assert_eq!(named, [machines, fields], "{warning}");
+        }
+        assert_eq!(warning_for("node.n2.later = 1", Some(&versions)), None);
+        assert!(warning_for("node.n2.later = 1", None).unwrap().contains("node.n2.later"));
+    }
+}

@@ -1,0 +1,140 @@
+//! Signs a configuration so that nodes of earlier releases apply all of it that they know.
+//!
+//! A node refuses a whole configuration for one field that it does not know, because it cannot tell a typing error from
+//! a new field. So if the operator's texts use a later [edition](EDITION) of the language, the signed files are:
+//!
+//! | file | read by | content |
+//! |---|---|---|
+//! | `cluster.toml` | edition 1 | generated: all texts in one, without what [`first_edition`] lacks |
+//! | `bootfabric.edition-N` | edition N and later | the hash of `cluster.toml`, then the texts for edition N |
+//! | all but `*.toml` | all | as written |
+//!
+//! A program reads the highest edition that it knows. The hash reveals that a program of the first edition has exported,
+//! edited and signed `cluster.toml` again; then that text counts. A configuration within the first edition is signed as
+//! it is.
+
+mod first_edition;
+mod write;
+
+use std::borrow::Cow;
+
+use anyhow::Context;
+use fabric::id::Hash;
+use fabric::trust::{ConfigurationFiles, decode_configuration, encode_configuration};
+use serde::Deserialize;
+use toml::{Spanned, Table};
+
+use super::file::field;
+use super::text::{Texts, is_text};
+use super::{Configuration, names};
+use crate::node::status::versions::EDITION;
+
+/// Name of the generated text.
+const GENERATED: &str = "cluster.toml";
+/// Name of the file with the texts of an edition, without the number.
+const LATER: &str = "bootfabric.edition-";
+/// First lines of the generated text.
+const NOTICE: &str = "\
+# Generated for older versions of bootfabric, without the fields that they do not know.
+# Upgrade before you edit: `config get` then exports the files as they were written.
+";
+
+/// A configuration as it is signed.
+#[derive(Debug)]
+pub(crate) struct Signable {
+    /// The files to sign.
+    pub(crate) files: ConfigurationFiles,
+    /// What nodes of the first edition do not get.
+    pub(crate) left_out: Vec<LeftOut>,
+}
+
+/// The path of a field or an entry that nodes of the first edition do not get.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct LeftOut(Vec<String>);
+
+impl LeftOut {
+    /// Returns its path as it is written, like `all.users.ann.group`.
+    pub(crate) fn field(&self) -> String {
+        self.0.iter().fold(String::new(), |path, name| field(&path, name))
+    }
+
+    /// Returns the machines that its section applies to; `None` if that can be any node.
+    pub(crate) fn machines(&self, configuration: &Configuration) -> Option<Vec<String>> {
+        match self.0.as_slice() {
+            [kind, group, ..] if kind == "group" => {
+                Some(configuration.members(group).into_iter().map(str::to_owned).collect())
+            }
+            [kind, pattern, ..] if kind == "node" => names::expand(pattern).ok(),
+            _ => None,
+        }
+    }
+}
+
+/// Returns the files to sign for the valid configuration `written`.
+///
+/// # Errors
+/// If the files exceed the limits of a configuration.
+pub(crate) fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
+    let written = as_written(written).into_owned();
+    let Some((reduced, left_out)) = first_edition::reduce(merged(&written)?) else {
+        return Ok(Signable { files: written, left_out: Vec::new() });
+    };
+    let generated = format!("{NOTICE}{}", write::document(&reduced)).into_bytes();
+    let (texts, mut files): (ConfigurationFiles, ConfigurationFiles) =
+        written.into_iter().partition(|(name, _)| is_text(name));
+    let later = [&Hash::of(&generated).as_bytes()[..], &encode_configuration(&texts)?].concat();
+    files.extend([(GENERATED.to_owned(), generated), (format!("{LATER}{EDITION}"), later)]);
+    encode_configuration(&files).context(
+        "with a second text for older nodes, the configuration is too large: put large files into the image",
+    )?;
+    Ok(Signable { files, left_out })
+}
+
+/// Returns the only text of a valid configuration, or all its texts merged into one.
+///
+/// # Errors
+/// If they are not TOML.
+pub(crate) fn single_text(files: &ConfigurationFiles) -> anyhow::Result<String> {
+    match files.iter().filter(|(name, _)| is_text(name)).collect::<Vec<_>>().as_slice() {
+        [(_, text)] => Ok(String::from_utf8_lossy(text).into_owned()),
+        _ => Ok(write::document(&merged(files)?)),
+    }
+}
+
+fn merged(files: &ConfigurationFiles) -> anyhow::Result<Table> {
+    let texts = Texts::of(files).map_err(|problem| anyhow::anyhow!("{problem}"))?;
+    Ok(Table::deserialize(toml::de::Deserializer::from(Spanned::new(0..0, texts.parse().0)))?)
+}
+
+/// Returns the files that the operator wrote, as far as this program can read them.
+pub(crate) fn as_written(signed: &ConfigurationFiles) -> Cow<'_, ConfigurationFiles> {
+    if !signed.keys().any(|name| edition_of(name).is_some()) {
+        return Cow::Borrowed(signed);
+    }
+    let mut files = signed.clone();
+    files.retain(|name, _| edition_of(name).is_none());
+    if let Some(texts) = later_texts(signed) {
+        files.remove(GENERATED);
+        files.extend(texts);
+    }
+    Cow::Owned(files)
+}
+
+/// Whether the operator wrote `signed` in a later edition than this program reads.
+pub(crate) fn is_too_new(signed: &ConfigurationFiles) -> bool {
+    signed.keys().filter_map(|name| edition_of(name)).any(|edition| edition > EDITION)
+}
+
+fn edition_of(name: &str) -> Option<u32> {
+    name.strip_prefix(LATER)?.parse().ok()
+}
+
+/// Returns the texts of the highest edition that this program reads, unless the generated text was edited.
+fn later_texts(signed: &ConfigurationFiles) -> Option<ConfigurationFiles> {
+    let editions = signed.iter().filter_map(|(name, content)| Some((edition_of(name)?, content)));
+    let (_, content) = editions.filter(|(edition, _)| *edition <= EDITION).max()?;
+    decode_configuration(content.strip_prefix(Hash::of(signed.get(GENERATED)?).as_bytes())?).ok()
+}
+
+#[cfg(test)]
+mod tests;

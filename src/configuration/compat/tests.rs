@@ -1,0 +1,117 @@
+use proptest::prelude::*;
+use toml::Value;
+
+use super::*;
+use crate::configuration::one_text;
+
+/// Returns what a node of the first edition gets of `text`, and the fields that it lacks.
+fn reduced(text: &str) -> (Table, Vec<String>) {
+    let Signable { files, left_out } = signable(&one_text(text)).unwrap();
+    assert_eq!(*as_written(&files), one_text(text));
+    let generated = std::str::from_utf8(&files[GENERATED]).unwrap();
+    (generated.parse().unwrap(), left_out.iter().map(LeftOut::field).collect())
+}
+
+#[test]
+fn a_configuration_of_the_first_edition_is_signed_as_it_is() {
+    let files = one_text(
+        "# a comment\nstrangers = false\nall.vars.any.depth.here = 1\nall.sysctl.'vm.swappiness' = 1\n\
+         subnet.'10.77.0.0/22'.options.mtu = 9000\nos.debian.units.cron = 'masked'\n\
+         group.g.network.a = {ports = 'boot', rings.rx = 1, routes.default = '10.0.0.1'}\n\
+         node.'n[1-2,4]' = {address = '10.77.0.2 - 10.77.0.4', loaders.bios = 'none'}\n\
+         node.n1.mac = '52-54-0-0-0-1'\n",
+    );
+    let signed = signable(&files).unwrap();
+    assert_eq!((signed.files, signed.left_out), (files, Vec::new()));
+}
+
+#[test]
+fn later_fields_are_left_out_and_all_others_stay() {
+    let (table, left_out) = reduced(
+        "later = 1\nall.later = {a = 1}\nall.users.ann = {uid = 1001, later = 'x'}\n\
+         group.g.later = 1\nos.debian.rack = 'r1'\nsubnet.'10.77.0.0/22' = {later = 1, dns = '10.77.0.1'}\n\
+         node.n1 = {mac = '52:54:00:00:00:01', mounts.'/dev/shm'.type = 'tmpfs', mounts.'/devel'.type = 'nfs'}\n",
+    );
+    let expected = "all.users.ann.uid = 1001\ngroup.g = {}\nos.debian = {}\nsubnet.'10.77.0.0/22'.dns = '10.77.0.1'\n\
+                    node.n1 = {mac = '52:54:00:00:00:01', mounts.'/devel'.type = 'nfs'}\n";
+    assert_eq!(table, expected.parse().unwrap());
+    assert_eq!(
+        left_out,
+        [
+            "all.later",
+            "all.users.ann.later",
+            "group.g.later",
+            "later",
+            "node.n1.mounts.\"/dev/shm\"",
+            "os.debian.rack",
+            "subnet.\"10.77.0.0/22\".later"
+        ]
+    );
+}
+
+#[test]
+fn an_interface_keeps_its_old_fields_unless_it_needs_infiniband() {
+    let address = ["00"; 20].join(":");
+    let (table, left_out) = reduced(&format!(
+        "[all.network]\nbond0 = {{ports = ['boot'], bond = '802.3ad', lacp-rate = 'fast'}}\n\
+         ib0.ports = '{address}'\nstorage = {{on = 'ib1', pkey = 2}}\n"
+    ));
+    assert_eq!(table, "all.network.bond0 = {ports = ['boot'], bond = '802.3ad'}".parse().unwrap());
+    assert_eq!(left_out, ["all.network.bond0.lacp-rate", "all.network.ib0", "all.network.storage"]);
+}
+
+#[test]
+fn all_texts_and_other_files_come_back() {
+    let mut written = one_text("all.later = 1 # why\n");
+    written.insert("more/nodes.toml".into(), b"all.timezone = 'UTC'\n".into());
+    written.insert("motd".into(), b"\xffhello".into());
+    let signed = signable(&written).unwrap().files;
+    assert_eq!(signed.keys().collect::<Vec<_>>(), ["bootfabric.edition-2", "cluster.toml", "motd"]);
+    assert_eq!(*as_written(&signed), written);
+    // An older program exports all files, and a newer one signs them again.
+    assert_eq!(signable(&signed).unwrap().files, signed);
+}
+
+#[test]
+fn an_edit_with_an_older_program_counts() {
+    let mut signed = signable(&one_text("all.later = 1\n")).unwrap().files;
+    signed.extend(one_text("all.timezone = 'UTC'\n"));
+    assert_eq!(*as_written(&signed), one_text("all.timezone = 'UTC'\n"));
+}
+
+#[test]
+fn the_texts_of_a_later_edition_are_skipped() {
+    let written = one_text("all.later = 1\n");
+    let mut signed = signable(&written).unwrap().files;
+    assert!(!is_too_new(&signed));
+    signed.insert(format!("{LATER}{}", EDITION + 1), b"another form".into());
+    assert!(is_too_new(&signed));
+    assert_eq!(*as_written(&signed), written);
+}
+
+fn any_value() -> impl Strategy<Value = Value> {
+    let text = || prop::collection::vec(any::<char>(), 0..6).prop_map(String::from_iter);
+    let leaf = prop_oneof![
+        text().prop_map(Value::String),
+        any::<i64>().prop_map(Value::Integer),
+        any::<f64>().prop_map(Value::Float),
+        any::<bool>().prop_map(Value::Boolean),
+        Just(Value::Float(f64::NEG_INFINITY)),
+        Just(Value::Datetime("1979-05-27T07:32:00Z".parse().unwrap())),
+    ];
+    leaf.prop_recursive(3, 16, 4, move |inner| {
+        prop_oneof![
+            prop::collection::vec(inner.clone(), 0..4).prop_map(Value::Array),
+            prop::collection::vec((text(), inner), 0..4)
+                .prop_map(|all| Value::Table(all.into_iter().collect())),
+        ]
+    })
+}
+
+proptest! {
+    #[test]
+    fn written_tables_are_read_back(value in any_value()) {
+        let table = Table::from_iter([("key".to_owned(), value)]);
+        prop_assert_eq!(write::document(&table).parse::<Table>().unwrap(), table);
+    }
+}
