@@ -35,6 +35,7 @@
 //! | `report` | events as lines for people |
 //! | `squashfs` | reading a root during its download |
 //! | [`stage`] | the first stage: PID 1 until the root's own init takes over |
+//! | `version` | the version of this program, and of other nodes |
 
 mod carry;
 pub mod cli;
@@ -67,3 +68,4 @@ mod report;
 mod rollout;
 mod squashfs;
 pub mod stage;
+mod version;

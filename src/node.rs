@@ -253,6 +253,7 @@ impl Node {
             swarm_port,
             mac: mac_bytes(&config.mac),
             rack: config.rack.clone(),
+            version: crate::version::Version::own().announced(),
             ..MemberInfo::new(config.name.clone(), address)
         };
         let swarm_config = SwarmConfig {

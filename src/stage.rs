@@ -64,7 +64,7 @@ pub fn main() -> ! {
     loop {
         let outcome = catch_unwind(AssertUnwindSafe(|| {
             let mut boot = Boot::new(shell::run);
-            boot.console.print(&format!("bootfabric {}: first stage", env!("CARGO_PKG_VERSION")));
+            boot.console.print(&format!("bootfabric {}: first stage", crate::version::text()));
             phase::run_all(phases::PHASES, &mut boot);
             boot.idle(RESTART_DELAY);
         }));
