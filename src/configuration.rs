@@ -46,6 +46,7 @@ use serde::Serialize;
 
 pub(crate) use file::OneOrMany;
 use layer::SystemLayer;
+pub use template::worker::isolate_templates;
 use text::Texts;
 
 /// An error in the configuration.

@@ -69,3 +69,5 @@ mod rollout;
 mod squashfs;
 pub mod stage;
 mod version;
+
+pub use configuration::isolate_templates;

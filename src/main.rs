@@ -11,6 +11,7 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    bootfabric::isolate_templates();
     let called_as = std::env::args_os().next().map(std::path::PathBuf::from);
     let called_as = called_as.as_deref().and_then(|path| path.file_name()).and_then(|name| name.to_str());
     match called_as {

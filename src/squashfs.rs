@@ -2,10 +2,11 @@
 //!
 //! Owns the format, as far as images use it: version 4.0 with zstd (linux/Documentation/filesystems/squashfs.rst,
 //! linux/fs/squashfs/squashfs_fs.h). All numbers are checked: one that points outside the file, or needs too much
-//! memory, is an error and never a panic. Only [`unpack`] writes.
+//! memory, is an error and never a panic. Only [`unpack`] and [`excerpt`] write.
 //!
 //! | module | owns |
 //! |---|---|
+//! | [`excerpt`] | copying a few files of a complete squashfs |
 //! | [`metadata`] | blocks of metadata, and numbers in them |
 //! | [`holes`] | the holes of a file |
 //! | [`inode`] | the attributes of a file and the location of its content |
@@ -13,6 +14,7 @@
 //! | [`tree`] | all names, and all blocks of content, sorted by offset |
 //! | [`unpack`] | unpacking on all processors while the bytes arrive |
 
+pub(crate) mod excerpt;
 mod holes;
 mod inode;
 mod metadata;

@@ -3,6 +3,8 @@
 //! A template sees `node` (the machine that gets the file), `nodes` (all, by name), `groups` (`groups.G.nodes` are
 //! names) and `os`. A name that does not exist is an error.
 
+pub(super) mod worker;
+
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;

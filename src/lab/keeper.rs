@@ -299,6 +299,7 @@ impl Keeper {
         let mut all = BTreeMap::from([
             ("BOOTFABRIC_DIR".to_owned(), text(home)),
             ("BOOTFABRIC_STATE".to_owned(), text(self.state_of(name))),
+            ("BOOTFABRIC_IN_LAB".to_owned(), "1".to_owned()),
         ]);
         let program = self.program.parent().unwrap_or(Path::new("/")).display();
         let path = std::env::var("PATH").unwrap_or_default();

@@ -1,0 +1,1 @@
+//! Copies a few files of a squashfs into a directory, without privileges.
