@@ -9,6 +9,7 @@
 //! | [`review`] | additional checks when an operator sets a configuration |
 //! | [`system`], [`template`] | the resolved system settings of one machine |
 //! | [`compare`] | what changes from one configuration to the next |
+//! | [`compat`] | what is signed, so that nodes of earlier releases can read it |
 //! | [`folder`] | the files on an operator's disk |
 //! | [`explain`] | the values of one machine, and where each is defined |
 //!
@@ -17,6 +18,7 @@
 
 mod check;
 pub(crate) mod compare;
+pub(crate) mod compat;
 pub(crate) mod explain;
 mod file;
 pub(crate) mod folder;
@@ -200,7 +202,7 @@ impl Configuration {
     /// # Errors
     /// [`Problems`], each with its location.
     pub(crate) fn read(files: &ConfigurationFiles, settings: &Settings) -> anyhow::Result<Self> {
-        let (configuration, problems) = Self::read_valid_part(files, settings)?;
+        let (configuration, problems) = Self::read_valid_part(&compat::as_written(files), settings)?;
         if problems.is_empty() { Ok(configuration) } else { Err(Problems(problems).into()) }
     }
 

@@ -5,6 +5,7 @@
 mod assign;
 mod print;
 mod status;
+mod too_old;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -173,7 +174,7 @@ fn listed(error: anyhow::Error) -> anyhow::Error {
 impl LoadedConfig {
     /// Reads the operator's files and reports all errors in them.
     fn read(path: &Path, fabric: &Fabric, settings: &Settings) -> anyhow::Result<Self> {
-        let files = folder::read(path)?;
+        let files = too_old::written(&folder::read(path)?);
         let configuration = Self::check(&files, fabric, settings);
         let configuration = configuration.with_context(|| format!("{} has errors", path.display()))?;
         Ok(Self { files, configuration })
@@ -189,7 +190,7 @@ impl LoadedConfig {
 
     /// Returns the configuration that `settings` refer to.
     fn of(fabric: &Fabric, settings: &Settings) -> anyhow::Result<Self> {
-        let files = home::configuration_files(&fabric.store, settings)?;
+        let files = too_old::written(&home::configuration_files(&fabric.store, settings)?);
         let configuration = Configuration::read(&files, settings);
         let configuration =
             configuration.context("this program is too old for the configuration: update it")?;
@@ -227,9 +228,10 @@ fn sign(
             print::difference(&now.changes_to(next), std::io::stderr().lock())?;
         }
     }
+    let files = too_old::signable(target, fabric, &next.files, &next.configuration)?;
     ensure!(yes || confirm("Sign it?")?, "nothing was changed");
     let mut signer = Signer::new(fabric, &operator);
-    let object = signer.object(&encode_configuration(&next.files)?);
+    let object = signer.object(&encode_configuration(&files)?);
     let settings = signer.change_settings(|settings| settings.configuration = Some(object))?;
     target.publish(fabric, signer.publication)?;
     report(target, settings.generation, true, next.configuration.len())
@@ -238,7 +240,7 @@ fn sign(
 fn check(args: &FileArgs) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let settings = fabric.settings()?;
-    let files = folder::read(&args.path)?;
+    let files = too_old::written(&folder::read(&args.path)?);
     match Configuration::read_for_operator(&files, &settings, &fabric.heads) {
         Ok(configuration) => report(&args.target, settings.generation, false, configuration.len()),
         Err(error) => {
@@ -265,7 +267,7 @@ fn report(target: &TargetArgs, generation: u64, set: bool, nodes: usize) -> anyh
 fn show(args: &ShowArgs) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let settings = fabric.settings()?;
-    let files = home::configuration_files(&fabric.store, &settings)?;
+    let files = too_old::written(&home::configuration_files(&fabric.store, &settings)?);
     let Some(node) = &args.node else {
         return print::files(&args.target, settings.generation, &files);
     };
@@ -367,7 +369,7 @@ fn get(args: &GetArgs) -> anyhow::Result<()> {
         Some(wanted) => find_earlier(&fabric, wanted)?.1,
         None => fabric.settings()?,
     };
-    let files = home::configuration_files(&fabric.store, &settings)?;
+    let files = too_old::written(&home::configuration_files(&fabric.store, &settings)?);
     folder::write(&args.folder, &files)?;
     let (count, generation) = (files.len(), settings.generation);
     if args.target.common.json {
