@@ -27,7 +27,7 @@ use toml::{Spanned, Table};
 use super::file::field;
 use super::text::{Texts, is_text};
 use super::{Configuration, names};
-use crate::node::status::versions::EDITION;
+use crate::version::EDITION;
 
 /// Name of the generated text.
 const GENERATED: &str = "cluster.toml";

@@ -8,8 +8,9 @@ use super::super::target::TargetArgs;
 use crate::configuration::Configuration;
 use crate::configuration::compat::{self, LeftOut, Signable};
 use crate::node::control::{Request, ask_node};
-use crate::node::status::versions::{FIRST_EDITION, Versions};
+use crate::node::status::versions::Versions;
 use crate::publish::Fabric;
+use crate::version::FIRST_EDITION;
 
 /// Maximum number of fields, and of nodes, to name.
 const MAX_NAMED: usize = 40;

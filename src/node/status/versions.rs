@@ -1,79 +1,15 @@
-//! The version of this program, and the versions that other nodes announce.
+//! The versions of all nodes' programs, as a part of the status.
 //!
-//! Other crates build [`Status`](super::Status) by literal, so it cannot get new fields: the versions are added to its
-//! JSON.
+//! Other crates build [`Status`](super::Status) by literal, so it cannot get new fields: these exist in its JSON only.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::sync::LazyLock;
 
 use fabric::id::NodeId;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::super::view::View;
-
-/// The edition of the configuration language that this program reads. It rises by one with the first new field or
-/// value after a release: see `configuration::compat`.
-pub(crate) const EDITION: u32 = 2;
-/// The edition of nodes that announce none.
-pub(crate) const FIRST_EDITION: u32 = 1;
-
-/// The version of a node's program. Field names are an interface.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Version {
-    /// The version of the package, such as `0.1.0`; empty if it is unknown.
-    #[serde(default, rename = "version")]
-    pub(crate) number: String,
-    /// The commit that it was built from, if that is known.
-    #[serde(default)]
-    pub(crate) commit: Option<String>,
-    /// The edition of the configuration language that it reads.
-    #[serde(default = "first_edition")]
-    pub(crate) edition: u32,
-}
-
-fn first_edition() -> u32 {
-    FIRST_EDITION
-}
-
-impl Version {
-    /// Returns the version of this program.
-    pub(crate) fn own() -> Self {
-        let commit = option_env!("BOOTFABRIC_COMMIT").filter(|commit| !commit.is_empty());
-        let number = env!("CARGO_PKG_VERSION").to_owned();
-        Self { number, commit: commit.map(str::to_owned), edition: EDITION }
-    }
-
-    /// Returns the form that a node announces: `0.1.0+e2.1a2b3c4`. The commit is cut where the field ends.
-    pub(crate) fn announced(&self) -> String {
-        let commit = self.commit.as_ref().map(|commit| format!(".{commit}")).unwrap_or_default();
-        let text = format!("{}+e{}{commit}", self.number, self.edition);
-        text.chars().filter(char::is_ascii_graphic).take(fabric::swarm::MAX_VERSION).collect()
-    }
-
-    /// Parses what a node announces. Any peer can choose the text, so control characters are dropped.
-    pub(crate) fn from_announced(text: &str) -> Self {
-        let text: String = text.chars().filter(char::is_ascii_graphic).collect();
-        let (number, build) = text.split_once("+e").unwrap_or((&text, ""));
-        let mut build = build.splitn(2, '.');
-        let edition = build.next().and_then(|edition| edition.parse().ok()).unwrap_or(FIRST_EDITION);
-        Self { number: number.to_owned(), commit: build.next().map(str::to_owned), edition }
-    }
-}
-
-impl fmt::Display for Version {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.number.is_empty() { "unknown" } else { &self.number })?;
-        self.commit.iter().try_for_each(|commit| write!(f, " ({commit})"))
-    }
-}
-
-/// Returns the text of `--version`.
-pub(crate) fn text() -> &'static str {
-    static TEXT: LazyLock<String> = LazyLock::new(|| Version::own().to_string());
-    &TEXT
-}
+pub(crate) use crate::version::{Version, text};
 
 /// The versions in a status.
 #[derive(Debug, Deserialize)]
@@ -122,28 +58,5 @@ impl View {
 fn add(node: &mut Value, version: &Version) {
     if let (Value::Object(node), Ok(Value::Object(fields))) = (node, serde_json::to_value(version)) {
         node.extend(fields);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn announced_versions_are_read_back() {
-        for commit in [None, Some("1a2b3c4"), Some("1a2b3c4-dirty")] {
-            let version = Version { number: "0.1.0".into(), commit: commit.map(Into::into), edition: 12 };
-            assert_eq!(Version::from_announced(&version.announced()), version);
-        }
-        let long = Version { commit: Some("a".repeat(40)), ..Version::own() };
-        assert_eq!(long.announced().len(), fabric::swarm::MAX_VERSION);
-        assert_eq!(Version::from_announced(&long.announced()).edition, EDITION);
-    }
-
-    #[test]
-    fn a_plain_number_means_the_first_edition() {
-        let version = Version::from_announced("0.1.0");
-        assert_eq!((version.to_string().as_str(), version.edition), ("0.1.0", FIRST_EDITION));
-        assert_eq!(Version::from_announced("1\n\x1b[2J+e2.a\rb").to_string(), "1[2J (ab)");
     }
 }
