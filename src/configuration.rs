@@ -4,13 +4,13 @@
 //! |---|---|
 //! | [`text`] | several TOML files as one, with file and line of every value |
 //! | [`file`], [`layer`] | the sections and fields as they are written; how layers override each other |
-//! | [`words`], [`options`], [`names`] | the values: names, addresses, DHCP options, `n[01-32]` |
-//! | [`check`], [`nodes`] | validation, which reports all errors at once |
+//! | [`words`], [`options`], [`names`], [`hardware`] | the values: names, addresses, DHCP options, `n[01-32]` |
+//! | [`check`], [`nodes`], [`problem`] | validation, which reports all errors at once |
 //! | [`review`] | additional checks when an operator sets a configuration |
 //! | [`system`], [`template`] | the resolved system settings of one machine |
 //! | [`compare`] | what changes from one configuration to the next |
 //! | [`compat`] | what is signed, so that nodes of earlier releases can read it |
-//! | [`folder`] | the files on an operator's disk |
+//! | [`folder`], [`saved`] | the files on an operator's disk, as editors save them |
 //! | [`explain`] | the values of one machine, and where each is defined |
 //!
 //! [`Configuration::read`] reads and checks it. DHCP, the boot script and [`crate::configure`] query the result.
@@ -22,20 +22,21 @@ pub(crate) mod compat;
 pub(crate) mod explain;
 mod file;
 pub(crate) mod folder;
+pub(crate) mod hardware;
 pub(crate) mod layer;
 pub(crate) mod names;
 mod nodes;
 mod options;
-mod review;
+mod problem;
+pub(crate) mod review;
+pub(crate) mod saved;
 pub(crate) mod system;
 mod template;
 mod text;
 pub(crate) mod words;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::net::Ipv4Addr;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,64 +45,11 @@ use pxe::dhcp::config::{ClientMatch, LeaseTimes, MachineId, Reservation};
 use pxe::dhcp::loader::LoaderTable;
 use pxe::dhcp::packet::OptionCode;
 use pxe::dhcp::{ClientKey, Config, Network, Subnet};
-use serde::Serialize;
 
 pub(crate) use file::OneOrMany;
 use layer::SystemLayer;
+pub(crate) use problem::{Problem, Problems};
 pub use template::worker::isolate_templates;
-use text::Texts;
-
-/// An error in the configuration.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Problem {
-    /// Name of the file.
-    pub(crate) file: String,
-    /// Line in the file, from 1.
-    pub(crate) line: usize,
-    /// Its field, like `node.n1.address`; may be empty.
-    pub(crate) field: String,
-    /// What is wrong, and what to write instead.
-    pub(crate) why: String,
-}
-
-impl Problem {
-    /// Describes an error in `field` at the byte range `at`.
-    fn new(texts: &Texts<'_>, at: &Range<usize>, field: String, why: String) -> Self {
-        let (file, line) = texts.place(at.start);
-        Self { file: file.to_owned(), line, field, why }
-    }
-
-    /// Describes an error that is not tied to a field.
-    fn of_file(file: &str, line: usize, why: String) -> Self {
-        Self { file: file.to_owned(), line, field: String::new(), why }
-    }
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { file, line, field, why } = self;
-        if field.is_empty() {
-            write!(f, "{file}:{line}: {why}")
-        } else {
-            write!(f, "{file}:{line}: {field}: {why}")
-        }
-    }
-}
-
-/// All errors of a configuration.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Problems(pub(crate) Vec<Problem>);
-
-impl fmt::Display for Problems {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (n, problem) in self.0.iter().enumerate() {
-            write!(f, "{}{problem}", if n == 0 { "" } else { "\n" })?;
-        }
-        Ok(())
-    }
-}
-
-impl std::error::Error for Problems {}
 
 /// A valid configuration.
 #[derive(Debug, Clone)]
@@ -126,6 +74,8 @@ pub(crate) struct Configuration {
     systems: BTreeMap<String, SystemLayer>,
     /// System settings by group.
     groups: BTreeMap<String, Arc<SystemLayer>>,
+    /// The names of all groups.
+    all_groups: BTreeSet<String>,
     /// The machines by name.
     machines: BTreeMap<String, Machine>,
     /// Machine names by client identifier.
@@ -182,6 +132,7 @@ impl Configuration {
             system: None,
             systems: BTreeMap::new(),
             groups: BTreeMap::new(),
+            all_groups: BTreeSet::new(),
             machines: BTreeMap::new(),
             names: BTreeMap::new(),
             files: Arc::default(),
@@ -223,6 +174,15 @@ impl Configuration {
         let shared = self.system.iter().chain(self.groups.values()).map(Arc::as_ref);
         let own = self.machines.values().flat_map(|machine| &machine.systems).map(Arc::as_ref);
         shared.chain(own).chain(self.systems.values())
+    }
+
+    /// Returns the system settings of a machine, lowest precedence first, without those of its distribution.
+    fn layers_of(&self, machine: Option<&str>) -> impl Iterator<Item = &Arc<SystemLayer>> {
+        let machine = machine.and_then(|name| self.machines.get(name));
+        let own = machine.into_iter().flat_map(|machine| {
+            machine.groups.iter().filter_map(|group| self.groups.get(group)).chain(&machine.systems)
+        });
+        self.system.iter().chain(own)
     }
 
     fn named_secrets(&self) -> BTreeSet<String> {
@@ -335,6 +295,18 @@ impl Configuration {
     /// Returns the names of all listed nodes.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.machines.keys().map(String::as_str)
+    }
+
+    /// Returns the names of all listed nodes in natural order: `n2` before `n10`.
+    pub(crate) fn names_in_order(&self) -> Vec<&str> {
+        names::sorted(self.names())
+    }
+
+    /// Returns the machines of a group in natural order.
+    pub(crate) fn members(&self, group: &str) -> Vec<&str> {
+        let members =
+            self.machines.iter().filter(|(_, machine)| machine.groups.iter().any(|own| own == group));
+        names::sorted(members.map(|(name, _)| name.as_str()))
     }
 
     /// Returns the number of listed nodes.

@@ -3,6 +3,7 @@
 //! The operator's key signs it here, and all nodes apply it.
 
 mod assign;
+mod load;
 mod print;
 mod status;
 mod too_old;
@@ -20,10 +21,11 @@ use super::target::TargetArgs;
 use crate::configuration::compare::{Difference, compare, secrets};
 use crate::configuration::explain::explain;
 use crate::configuration::system::{Os, SystemQuery};
-use crate::configuration::{Configuration, Problems, folder};
+use crate::configuration::{Configuration, Problems, compat, folder};
 use crate::configure::{Root, plan};
 use crate::home;
 use crate::publish::{Fabric, Signer};
+use load::{CheckArgs, Checked, listed, warn};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -75,6 +77,8 @@ struct FileArgs {
     /// TOML file or directory
     #[arg(value_name = "PATH")]
     path: PathBuf,
+    #[command(flatten)]
+    checks: CheckArgs,
     #[command(flatten)]
     target: TargetArgs,
 }
@@ -160,32 +164,11 @@ struct LoadedConfig {
     configuration: Arc<Configuration>,
 }
 
-/// Puts each error on a line of its own.
-fn listed(error: anyhow::Error) -> anyhow::Error {
-    match error.downcast::<Problems>() {
-        Ok(Problems(problems)) => {
-            let lines = problems.iter().map(|problem| format!("\n  {problem}"));
-            anyhow::anyhow!("{}", lines.collect::<String>())
-        }
-        Err(error) => error,
-    }
-}
-
 impl LoadedConfig {
-    /// Reads the operator's files and reports all errors in them.
+    /// Reads the operator's files for a preview, and reports all errors in them.
     fn read(path: &Path, fabric: &Fabric, settings: &Settings) -> anyhow::Result<Self> {
-        let files = too_old::written(&folder::read(path)?);
-        let configuration = Self::check(&files, fabric, settings);
-        let configuration = configuration.with_context(|| format!("{} has errors", path.display()))?;
-        Ok(Self { files, configuration })
-    }
-
-    fn check(
-        files: &ConfigurationFiles,
-        fabric: &Fabric,
-        settings: &Settings,
-    ) -> anyhow::Result<Arc<Configuration>> {
-        Configuration::read_for_operator(files, settings, &fabric.heads).map_err(listed)
+        let checked = Checked::read(path, fabric, settings, CheckArgs::PREVIEW);
+        Ok(checked.map_err(|error| listed(path, error))?.loaded)
     }
 
     /// Returns the configuration that `settings` refer to.
@@ -206,8 +189,12 @@ fn set(args: &SetArgs) -> anyhow::Result<()> {
     let target = &args.files.target;
     let fabric = target.open()?;
     let settings = fabric.settings()?;
-    let next = LoadedConfig::read(&args.files.path, &fabric, &settings)?;
-    sign(target, &fabric, &settings, &next, args.yes)
+    let FileArgs { path, checks, .. } = &args.files;
+    let next = Checked::read(path, &fabric, &settings, *checks).map_err(|error| listed(path, error))?;
+    let findings = next.faults(&fabric, &settings);
+    warn("note", &findings.notes);
+    warn("warning", &findings.problems);
+    sign(target, &fabric, &settings, &next.loaded, args.yes)
 }
 
 /// Shows the changes, asks for confirmation, then signs and publishes the configuration.
@@ -240,14 +227,21 @@ fn sign(
 fn check(args: &FileArgs) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let settings = fabric.settings()?;
-    let files = too_old::written(&folder::read(&args.path)?);
-    match Configuration::read_for_operator(&files, &settings, &fabric.heads) {
+    let checked = Checked::read(&args.path, &fabric, &settings, args.checks).and_then(|checked| {
+        let findings = checked.faults(&fabric, &settings);
+        warn("note", &findings.notes);
+        ensure!(findings.problems.is_empty(), Problems(findings.problems));
+        // The text for older nodes counts towards the size limit.
+        compat::signable(&checked.loaded.files)?;
+        Ok(checked.loaded.configuration)
+    });
+    match checked {
         Ok(configuration) => report(&args.target, settings.generation, false, configuration.len()),
         Err(error) => {
             if let (true, Some(Problems(problems))) = (args.target.common.json, error.downcast_ref()) {
                 print_json(&serde_json::json!({ "problems": problems }))?;
             }
-            Err(listed(error).context(format!("{} has errors", args.path.display())))
+            Err(listed(&args.path, error))
         }
     }
 }
@@ -273,7 +267,12 @@ fn show(args: &ShowArgs) -> anyhow::Result<()> {
     };
     let os = args.os.as_deref().map(Os::named).unwrap_or_default();
     let explained = explain(&files, node, &os).map_err(|problem| anyhow::anyhow!("{problem}"))?;
-    let explained = explained.with_context(|| unknown(node))?;
+    let mut explained = explained.with_context(|| unknown(node))?;
+    if explained.iter().any(|value| value.field.starts_with("network."))
+        && let Ok(configuration) = Configuration::read(&files, &settings)
+    {
+        configuration.add_derived_addresses(node, &mut explained);
+    }
     print::explained(&args.target, &explained, args.why)
 }
 

@@ -8,8 +8,13 @@ use serde_json::{Value, json};
 
 use super::output::{print_json, print_line};
 use super::target::TargetArgs;
+use crate::configuration::names::sorted;
+use crate::configuration::words::ANSIBLE_GROUPS;
 use crate::node::status::MachineStatus;
 use crate::rollout::ALL;
+
+/// Machines in natural order, each with its address if that is known.
+type Machines<'a> = [(&'a str, Option<Ipv4Addr>)];
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -25,6 +30,9 @@ pub(crate) struct Args {
     /// Print entries for /etc/hosts
     #[arg(long, conflicts_with_all = ["group", "groups"])]
     hosts: bool,
+    /// Write `_` for `-` in the names of groups, as Ansible prefers
+    #[arg(long, conflicts_with_all = ["group", "groups", "hosts"])]
+    underscores: bool,
     // Ansible passes this flag to dynamic inventories.
     #[arg(long, hide = true)]
     list: bool,
@@ -48,6 +56,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         let address = machines.entry(machine.name).or_default();
         *address = address.or(machine.address);
     }
+    let in_order = sorted(machines.keys().map(String::as_str)).into_iter();
+    let machines: Vec<_> = in_order.map(|name| (name, machines.get(name).copied().flatten())).collect();
     if args.hosts {
         let known = machines.iter().filter_map(|(name, address)| Some((name, (*address)?)));
         return known.into_iter().try_for_each(|(name, address)| {
@@ -59,8 +69,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         groups.insert(group, configuration.members(group));
     }
     let names: Option<Vec<&str>> = match args.group.as_deref() {
-        _ if args.groups => Some(groups.keys().copied().chain([ALL]).collect()),
-        Some(ALL) => Some(machines.keys().map(String::as_str).collect()),
+        _ if args.groups => Some([sorted(groups.keys().copied()), vec![ALL]].concat()),
+        Some(ALL) => Some(machines.iter().map(|(name, _)| *name).collect()),
         Some(group) => {
             Some(groups.get(group).with_context(|| format!("there is no group `{group}`"))?.clone())
         }
@@ -72,32 +82,56 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         }
         return names.into_iter().try_for_each(print_line);
     }
+    let groups = for_ansible(groups, args.underscores);
     if args.list || args.target.common.json {
         return print_json(&ansible(&machines, &groups));
     }
     lines(&machines, &groups).iter().try_for_each(|line| print_line(line))
 }
 
+/// Returns the groups under names that Ansible takes. Warns of those that it does not.
+fn for_ansible<'a>(
+    groups: BTreeMap<&str, Vec<&'a str>>,
+    underscores: bool,
+) -> BTreeMap<String, Vec<&'a str>> {
+    let mut renamed: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for (group, members) in groups {
+        let mut name = group.to_owned();
+        if underscores {
+            let first = if group.starts_with(|c: char| c.is_ascii_digit()) { "_" } else { "" };
+            name = format!("{first}{}", group.replace('-', "_"));
+        }
+        if ANSIBLE_GROUPS.contains(&name.as_str()) || renamed.contains_key(&name) {
+            eprintln!(
+                "warning: the group `{group}` is left out, because the name `{name}` is taken: rename it"
+            );
+        } else {
+            renamed.insert(name, members);
+        }
+    }
+    renamed
+}
+
 /// Returns the JSON of an Ansible dynamic inventory.
-fn ansible(machines: &BTreeMap<String, Option<Ipv4Addr>>, groups: &BTreeMap<&str, Vec<&str>>) -> Value {
+fn ansible(machines: &Machines<'_>, groups: &BTreeMap<String, Vec<&str>>) -> Value {
     let hosts = machines.iter().filter_map(|(name, address)| {
-        Some((name.clone(), json!({ "ansible_host": (*address)?.to_string() })))
+        Some(((*name).to_owned(), json!({ "ansible_host": (*address)?.to_string() })))
     });
     let mut all = json!({ "_meta": { "hostvars": hosts.collect::<serde_json::Map<_, _>>() } });
-    all[ALL] = json!({ "hosts": machines.keys().collect::<Vec<_>>() });
+    all[ALL] = json!({ "hosts": machines.iter().map(|(name, _)| name).collect::<Vec<_>>() });
     for (group, members) in groups {
-        all[*group] = json!({ "hosts": members });
+        all[group] = json!({ "hosts": members });
     }
     all
 }
 
 /// Returns the lines of an Ansible inventory in INI format.
-fn lines(machines: &BTreeMap<String, Option<Ipv4Addr>>, groups: &BTreeMap<&str, Vec<&str>>) -> Vec<String> {
+fn lines(machines: &Machines<'_>, groups: &BTreeMap<String, Vec<&str>>) -> Vec<String> {
     let mut lines: Vec<String> = machines
         .iter()
         .map(|(name, address)| match address {
             Some(address) => format!("{name} ansible_host={address}"),
-            None => name.clone(),
+            None => (*name).to_owned(),
         })
         .collect();
     for (group, members) in groups {
@@ -113,9 +147,8 @@ mod tests {
 
     #[test]
     fn both_forms_name_machines_addresses_and_groups() {
-        let machines =
-            BTreeMap::from([("n1".to_owned(), Some([10, 77, 0, 5].into())), ("n2".to_owned(), None)]);
-        let groups = BTreeMap::from([("compute", vec!["n1", "n2"])]);
+        let machines = [("n1", Some([10, 77, 0, 5].into())), ("n2", None)];
+        let groups = BTreeMap::from([("compute".to_owned(), vec!["n1", "n2"])]);
         assert_eq!(
             lines(&machines, &groups).join("\n"),
             "n1 ansible_host=10.77.0.5\nn2\n\n[compute]\nn1\nn2"

@@ -1,6 +1,6 @@
 //! Validates and interprets a configuration. Reports all errors at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::layer::{Entry, File, Layered, SystemLayer};
 use super::nodes::Nodes;
 use super::text::Texts;
 use super::words::{FilePath, domain, group_name, kernel_args, network, rack, range};
-use super::{Configuration, Problem, Problems, options, template};
+use super::{Configuration, Problem, Problems, options};
 
 /// Valid lease times in seconds.
 const LEASES: std::ops::RangeInclusive<u32> = 30..=7 * 24 * 3600;
@@ -96,16 +96,16 @@ impl<'a> Checker<'a> {
         for mistake in mistakes {
             self.problem(mistake.at, mistake.field, mistake.why);
         }
-        let malformed: Vec<_> = self.problems.iter().map(|problem| format!("{}.", problem.field)).collect();
-        let known = malformed.len();
+        let mut malformed = std::mem::take(&mut self.problems);
         let checked = self.configuration(written, base);
         // A field that seems to be missing may be a malformed one.
-        let mut number = 0;
-        self.problems.retain(|problem| {
-            number += 1;
-            number <= known
-                || !malformed.iter().any(|field| field.starts_with(&format!("{}.", problem.field)))
+        let paths = malformed.iter().flat_map(|Problem { field, .. }| {
+            field.match_indices('.').filter_map(|(at, _)| field.get(..at)).chain([field.as_str()])
         });
+        let incomplete: BTreeSet<&str> = paths.collect();
+        self.problems.retain(|problem| !incomplete.contains(problem.field.as_str()));
+        malformed.append(&mut self.problems);
+        self.problems = malformed;
         self.problems.sort_by(|a, b| (&a.file, a.line).cmp(&(&b.file, b.line)));
         if self.problems.is_empty()
             && let Err(error) =
@@ -163,6 +163,7 @@ impl<'a> Checker<'a> {
         let groups: BTreeMap<String, Layer> = groups.collect();
         let systems = groups.iter().filter_map(|(name, layer)| Some((name.clone(), layer.system.clone()?)));
         base.groups = systems.collect();
+        base.all_groups = groups.keys().cloned().collect();
         Nodes::new(self, &groups, &all).read(written.nodes, &mut base);
         base
     }
@@ -214,12 +215,7 @@ impl<'a> Checker<'a> {
             }
             let File { template, source, secret, .. } = file;
             for (name, kind) in [(template, "template"), (source, "source"), (secret, "secret")] {
-                let Some(content) = self.named(name, &field(&place, kind)) else { continue };
-                if let (Some(name), "template") = (name, kind)
-                    && let Err(problem) = template::check(name.get_ref(), content)
-                {
-                    self.problems.push(problem);
-                }
+                self.named(name, &field(&place, kind));
             }
         }
         for (name, package) in &system.packages {
@@ -236,18 +232,16 @@ impl<'a> Checker<'a> {
         self.named(&system.user_data, &field(place, "user-data"));
     }
 
-    /// Returns the content of the file that the field at `place` names. Reports one that does not exist.
-    fn named(&mut self, name: &Option<Spanned<String>>, place: &str) -> Option<&'a Vec<u8>> {
-        let name = name.as_ref()?;
-        let content = self.files.get(name.get_ref());
-        if content.is_none() {
+    /// Reports a file that the field at `place` names, if it does not exist.
+    fn named(&mut self, name: &Option<Spanned<String>>, place: &str) {
+        if let Some(name) = name.as_ref().filter(|name| !self.files.contains_key(name.get_ref())) {
             let why = format!(
-                "there is no file `{}` in the configuration: put it in the same directory as this file, and pass that directory",
+                "there is no file `{}` in the configuration: put it, or a link to it, into the directory of the \
+                 configuration, and write its relative path",
                 name.get_ref()
             );
             self.problem(name.span(), place.to_owned(), why);
         }
-        content
     }
 
     fn boot_layer(&mut self, place: &str, boot: BootLayer) -> Layer {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use fabric::trust::ConfigurationFiles;
+use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, ValueDeserializer};
@@ -11,11 +12,13 @@ use toml::de::{DeTable, DeValue, ValueDeserializer};
 use super::file::field;
 use super::system::{DISTRIBUTIONS, Os};
 use super::text::Texts;
-use super::{Problem, names};
+use super::words::{InterfaceAddress, is_host_name};
+use super::{Configuration, Problem, names};
+use crate::network::resolve::{is_complete, own};
 
 /// Tables in which `false` removes an entry.
-const ENTRIES: [&str; 9] =
-    ["users", "groups", "files", "units", "mounts", "sysctl", "modules", "network", "packages"];
+const ENTRIES: [&str; 10] =
+    ["users", "groups", "files", "units", "mounts", "swap", "sysctl", "modules", "network", "packages"];
 /// Mutually exclusive fields of a file; the highest layer wins.
 const CONTENTS: [&str; 5] = ["text", "template", "source", "secret", "link"];
 
@@ -62,7 +65,7 @@ pub(crate) fn explain(
     let nodes = whole.get("node").and_then(|nodes| nodes.get_ref().as_table());
     let patterns = nodes.into_iter().flat_map(|nodes| nodes.keys()).map(|name| name.get_ref().as_ref());
     // The machine's index in its range.
-    let ranges = patterns.filter(|pattern| pattern.contains('[')).filter_map(|pattern| {
+    let ranges = patterns.filter(|pattern| !is_host_name(pattern)).filter_map(|pattern| {
         let names = names::expand(pattern).ok()?;
         Some((pattern, names.iter().position(|name| name == machine)?, names.len()))
     });
@@ -107,6 +110,31 @@ pub(crate) fn explain(
     }
     let explained = explained.0.into_iter();
     Ok(Some(explained.map(|(field, (value, places))| Explained { field, value, places }).collect()))
+}
+
+impl Configuration {
+    /// Adds `network.NAME.derived-address` to the `values` of a machine, behind each `address` that is a network.
+    pub(crate) fn add_derived_addresses(&self, machine: &str, values: &mut Vec<Explained>) {
+        // The host part of an address from the pool is not known in advance.
+        let Some(&fabric) = self.addresses_of(machine).first() else { return };
+        let Ok(fabric) = Ipv4Net::new(fabric, self.prefix_of(fabric)) else { return };
+        for (name, interface) in self.network(Some(machine)).iter().filter(|(_, it)| is_complete(it)) {
+            let written = interface.address.iter().flat_map(|addresses| &addresses.0);
+            let derived = written.filter_map(|address| match address {
+                InterfaceAddress::Fixed(network) => own(*network, fabric).ok().filter(|own| own != network),
+                InterfaceAddress::Dhcp => None,
+            });
+            let derived: Vec<_> = derived.map(|address| toml::Value::String(address.to_string())).collect();
+            let path = |last| field(&field("network", name), last);
+            if let Some((index, source)) =
+                values.iter().enumerate().find(|(_, it)| it.field == path("address"))
+                && !derived.is_empty()
+            {
+                let (field, places) = (path("derived-address"), source.places.clone());
+                values.insert(index + 1, Explained { field, value: toml::Value::Array(derived), places });
+            }
+        }
+    }
 }
 
 /// Returns one string, or a list of them, as a list.

@@ -15,7 +15,7 @@ use toml::de::{DeTable, DeValue};
 use super::layer::SystemLayer;
 use super::text::{Mistake, Texts};
 
-/// Maximum number of errors to list.
+/// Number of errors after which each section reports only its first. Each further one costs a copy of the section.
 const MAX_MISTAKES: usize = 100;
 
 /// Sections with their names.
@@ -145,7 +145,7 @@ impl Reader {
         let mut part: DeTable<'_> =
             names.iter().filter_map(|name| section.table.remove_entry(*name)).collect();
         // Serde stops at the first mistake: it is removed, and the rest is read again.
-        while !part.is_empty() && self.mistakes.len() < MAX_MISTAKES {
+        while !part.is_empty() {
             let error = match T::deserialize(toml::de::Deserializer::from(Spanned::new(0..0, part.clone()))) {
                 Ok(part) => return part,
                 Err(error) => error,
@@ -155,7 +155,7 @@ impl Reader {
             let is_removed = removed.is_some();
             let field = removed.unwrap_or_else(|| section.path.clone());
             self.mistakes.push(Mistake { at, field, why: error.message().replace('\n', ", ") });
-            if !is_removed {
+            if !is_removed || self.mistakes.len() >= MAX_MISTAKES {
                 break;
             }
         }
@@ -166,7 +166,9 @@ impl Reader {
     fn end(&mut self, section: Section<'_>) {
         for (name, _) in section.table {
             let unknown = name.get_ref().as_ref();
-            let alike = |known: &&&str| strsim::damerau_levenshtein(known, unknown) <= 2;
+            let alike = |known: &&&str| {
+                known.len().abs_diff(unknown.len()) <= 2 && strsim::damerau_levenshtein(known, unknown) <= 2
+            };
             let why = match section.known.iter().find(alike) {
                 Some(known) => format!("unknown field: did you mean `{known}`?"),
                 None => format!("unknown field; expected one of {}", section.known.join(", ")),

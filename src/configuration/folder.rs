@@ -1,84 +1,274 @@
 //! The files of a configuration on an operator's disk: one TOML file, or a folder with everything.
+//!
+//! Reading turns what people save into what is signed: clean text, the usual spelling of hardware addresses, and plain
+//! file names. Lines keep their numbers. Nodes therefore need to know none of this, whatever their version.
 
+mod fields;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
-use fabric::trust::{ConfigurationFiles, MAX_CONFIGURATION};
+use fabric::trust::{ConfigurationFiles, MAX_CONFIGURATION, encode_configuration};
+
+use super::text::is_text;
+use super::{Problem, Problems, compat, hardware, saved};
+use fields::{Field, Kind};
 
 /// Maximum directory depth.
 const MAX_DEPTH: usize = 8;
+/// Maximum number of files in a signed configuration.
+const MAX_FILES: usize = 1024;
+/// Maximum number of entries to look at. Links can make a small directory endless.
+const MAX_ENTRIES: usize = 16 * MAX_FILES;
 
-/// Reads a TOML file, or all files of a folder except hidden ones and backups.
+/// A configuration that was read from a disk.
+#[derive(Debug)]
+pub(crate) struct Folder {
+    /// The files as they are signed.
+    pub(crate) files: ConfigurationFiles,
+    /// The name on the disk for each of them.
+    given: BTreeMap<String, String>,
+}
+
+/// Returns the files of [`Folder::read`].
 pub(crate) fn read(path: &Path) -> anyhow::Result<ConfigurationFiles> {
-    let mut files = ConfigurationFiles::new();
-    let found = fs::metadata(path).with_context(|| format!("cannot read {}", path.display()))?;
-    if found.is_dir() {
-        read_folder(path, "", 0, &mut files)?;
-        let size: usize = files.values().map(Vec::len).sum();
-        let largest = files.iter().max_by_key(|(_, content)| content.len()).map_or("", |(name, _)| name);
+    Ok(Folder::read(path)?.files)
+}
+
+impl Folder {
+    /// Reads a TOML file, or all files of a folder except hidden ones and backups. Adds the files that they name.
+    ///
+    /// # Errors
+    /// If the files cannot be read or cannot be signed.
+    pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
+        let found = fs::metadata(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let top = if found.is_dir() { path } else { path.parent().unwrap_or(path) };
+        let mut reader = Reader { top: top.to_owned(), files: BTreeMap::new(), entries: 0, size: 0 };
+        let texts: Vec<String> = if found.is_dir() {
+            reader.add_directory("", 0)?;
+            // An earlier release exports the texts that were generated for it.
+            reader.files = compat::as_written(&reader.files).into_owned();
+            reader.files.keys().filter(|name| is_text(name)).cloned().collect()
+        } else {
+            // A single file is read as TOML regardless of its name.
+            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            reader.add(name.clone(), path)?;
+            vec![name]
+        };
         ensure!(
-            size <= MAX_CONFIGURATION,
-            "{} has {size} bytes, but a configuration is limited to {MAX_CONFIGURATION}: put large files like {largest} into the image",
-            path.display()
-        );
-        ensure!(
-            files.keys().any(|name| super::text::is_text(name)),
+            !texts.is_empty(),
             "{} has no file that ends in .toml: write one, like cluster.toml",
             path.display()
         );
-    } else {
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        // A single file is read as TOML regardless of its name.
-        let name = if super::text::is_text(name) { name } else { "cluster.toml" };
-        files.insert(name.to_owned(), read_file(path)?);
+        let folder = reader.finish(&texts)?;
+        encode_configuration(&folder.files)
+            .with_context(|| format!("{} cannot be signed", path.display()))?;
+        Ok(folder)
     }
-    Ok(files)
-}
 
-fn read_file(path: &Path) -> anyhow::Result<Vec<u8>> {
-    let content = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    ensure!(
-        content.len() <= MAX_CONFIGURATION,
-        "{} has {} bytes, but a configuration is limited to {MAX_CONFIGURATION}: put large files into the image",
-        path.display(),
-        content.len()
-    );
-    Ok(content)
-}
-
-fn read_folder(
-    folder: &Path,
-    prefix: &str,
-    depth: usize,
-    files: &mut ConfigurationFiles,
-) -> anyhow::Result<()> {
-    ensure!(depth < MAX_DEPTH, "{} is too deep: the limit is {MAX_DEPTH} levels", folder.display());
-    let entries = fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))?;
-    for entry in entries {
-        let path = entry?.path();
-        let Some(name) = path.file_name().and_then(|name| name.to_str()) else {
-            bail!("{} is not UTF-8: rename it", path.display());
-        };
-        if name.starts_with('.') || name.ends_with('~') {
-            continue;
+    /// Gives the files in `problems` the names that they have on the disk.
+    pub(crate) fn name_as_given(&self, problems: &mut [Problem]) {
+        for problem in problems {
+            if let Some(given) = self.given.get(&problem.file) {
+                problem.file.clone_from(given);
+            }
         }
-        let name = format!("{prefix}{name}");
-        let kind = fs::metadata(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    }
+}
+
+/// Collects files under their names relative to `top`.
+struct Reader {
+    top: PathBuf,
+    files: BTreeMap<String, Vec<u8>>,
+    /// Directory entries seen so far.
+    entries: usize,
+    /// Bytes read so far.
+    size: usize,
+}
+
+impl Reader {
+    fn add_directory(&mut self, prefix: &str, depth: usize) -> anyhow::Result<()> {
+        let folder = self.top.join(prefix);
+        ensure!(depth < MAX_DEPTH, "{} is too deep: the limit is {MAX_DEPTH} levels", folder.display());
+        for entry in fs::read_dir(&folder).with_context(|| format!("cannot read {}", folder.display()))? {
+            self.entries += 1;
+            ensure!(
+                self.entries <= MAX_ENTRIES,
+                "{} has more than {MAX_ENTRIES} entries",
+                self.top.display()
+            );
+            let path = entry?.path();
+            let Some(name) = path.file_name().and_then(|name| name.to_str()) else {
+                bail!("the name {} is not UTF-8: rename it", path.display());
+            };
+            if name.starts_with('.') || name.ends_with('~') || name.starts_with('#') && name.ends_with('#') {
+                continue;
+            }
+            let kind = fs::metadata(&path).with_context(|| format!("cannot read {}", path.display()))?;
+            if kind.is_dir() {
+                self.add_directory(&format!("{prefix}{name}/"), depth + 1)?;
+            } else {
+                ensure!(kind.is_file(), "{} is neither a file nor a directory: remove it", path.display());
+                self.add(format!("{prefix}{name}"), &path)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, name: String, path: &Path) -> anyhow::Result<()> {
+        let content = crate::file_head::read(path, MAX_CONFIGURATION as u64 + 1);
+        let content = content.with_context(|| format!("cannot read {}", path.display()))?;
+        self.size += content.len();
+        self.files.insert(name, content);
         ensure!(
-            kind.is_dir() || kind.is_file(),
-            "{} is neither a file nor a directory: remove it",
-            path.display()
+            self.files.len() <= MAX_FILES,
+            "a configuration is limited to {MAX_FILES} files: put some into an archive for `unpack`, or into the image"
         );
-        if kind.is_dir() {
-            read_folder(&path, &format!("{name}/"), depth + 1, files)?;
-        } else {
-            files.insert(name, read_file(&path)?);
+        if self.size > MAX_CONFIGURATION {
+            let largest =
+                self.files.iter().max_by_key(|(_, content)| content.len()).map_or("", |(name, _)| name);
+            bail!(
+                "a configuration is limited to {MAX_CONFIGURATION} bytes: put large files like {largest} into the image"
+            );
+        }
+        Ok(())
+    }
+
+    /// Finds the file that the file `from` calls `written`: relative to the top, or else beside `from`.
+    fn find(&mut self, from: &str, written: &str) -> anyhow::Result<Option<String>> {
+        let beside = from.rsplit_once('/').map(|(directory, _)| format!("{directory}/{written}"));
+        let candidates = [Some(written), beside.as_deref()].into_iter().flatten();
+        for name in candidates.filter(|_| !written.starts_with('/')).filter_map(normalized) {
+            let path = self.top.join(&name);
+            if !self.files.contains_key(&name) && path.is_file() {
+                self.add(name.clone(), &path)?;
+            }
+            if self.files.contains_key(&name) {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Cleans a file if it is text, and returns that.
+    fn clean(&mut self, name: &str) -> Result<String, Problem> {
+        let text = saved::decode(name, self.files.get(name).map_or(&[], Vec::as_slice))?;
+        self.files.insert(name.to_owned(), text.clone().into_bytes());
+        Ok(text)
+    }
+
+    /// Cleans templates, and adds those that they include.
+    fn add_templates(&mut self, mut waiting: Vec<String>) -> anyhow::Result<()> {
+        let mut done = BTreeSet::new();
+        while let Some(name) = waiting.pop() {
+            if done.insert(name.clone()) {
+                let text = self.clean(&name).map_err(|problem| Problems(vec![problem]))?;
+                for included in fields::included(&text) {
+                    waiting.extend(self.find("", included)?);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the files that `texts` name, and rewrites their fields.
+    fn finish(mut self, texts: &[String]) -> anyhow::Result<Folder> {
+        let mut parsed = Vec::new();
+        for name in texts {
+            let text = self.clean(name).map_err(|problem| Problems(vec![problem]))?;
+            parsed.push((name, fields::of(&text), text));
+        }
+        let mut templates = Vec::new();
+        let mut interfaces = BTreeSet::new();
+        for (name, fields, _) in &mut parsed {
+            for Field { kind, value, .. } in fields {
+                if *kind == Kind::Interface {
+                    interfaces.insert(value.clone());
+                } else if matches!(kind, Kind::Template | Kind::Content | Kind::Secret)
+                    && let Some(found) = self.find(name, value)?
+                {
+                    if *kind == Kind::Template {
+                        templates.push(found.clone());
+                    } else if *kind == Kind::Content
+                        && self.files.get(&found).is_some_and(|it| is_windows_script(it))
+                    {
+                        // A script with a binary part stays as it is, and the checks report it.
+                        let _ = self.clean(&found);
+                    }
+                    *kind = Kind::Found(found);
+                }
+            }
+        }
+        self.add_templates(templates)?;
+        let signed = signed_names(self.files.keys(), texts);
+        for (name, fields, text) in parsed {
+            let text = fields::rewrite(&text, &fields, |Field { kind, value, .. }| match kind {
+                Kind::Found(name) => signed.get(name).cloned(),
+                Kind::Card if !interfaces.contains(value) => hardware::ethernet(value).map(hardware::usual),
+                // This form is kept in either case, so that the text changes only where it must.
+                Kind::Mac => hardware::ethernet(value)
+                    .map(hardware::usual)
+                    .filter(|new| !new.eq_ignore_ascii_case(value)),
+                _ => None,
+            });
+            self.files.insert(name.clone(), text.into_bytes());
+        }
+        let files =
+            self.files.into_iter().filter_map(|(name, content)| Some((signed.get(&name)?.clone(), content)));
+        Ok(Folder {
+            files: files.collect(),
+            given: signed.into_iter().map(|(given, signed)| (signed, given)).collect(),
+        })
+    }
+}
+
+/// Returns a relative path without `.` and `..`, or `None` if it leaves the top.
+fn normalized(path: &str) -> Option<String> {
+    let mut parts = Vec::new();
+    for part in path.split(['/', '\\']) {
+        match part {
+            "" | "." => {}
+            ".." => drop(parts.pop()?),
+            name => parts.push(name),
         }
     }
-    Ok(())
+    Some(parts.join("/"))
+}
+
+/// Whether a file is a script whose first line the kernel or cloud-init would misread.
+fn is_windows_script(content: &[u8]) -> bool {
+    let plain = content.strip_prefix("\u{feff}".as_bytes()).unwrap_or(content);
+    let first = plain.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    (first.starts_with(b"#!") || first.starts_with(b"#cloud-config"))
+        && (first.ends_with(b"\r") || plain.len() < content.len())
+}
+
+/// Returns for each name one that a signed configuration can have. Of these, exactly the `texts` end in `.toml`.
+fn signed_names<'a>(
+    names: impl Iterator<Item = &'a String> + Clone,
+    texts: &[String],
+) -> BTreeMap<String, String> {
+    let plain_part = |part: &str| {
+        let part = part.replace(|c: char| !c.is_ascii_alphanumeric() && !"._@+-".contains(c), "_");
+        if part.starts_with('.') { format!("_{part}") } else { part }
+    };
+    let mut taken: BTreeSet<String> = names.clone().cloned().collect();
+    let signed = |name: &String| {
+        let mut plain = name.split('/').map(plain_part).collect::<Vec<_>>().join("/");
+        match (texts.contains(name), is_text(&plain)) {
+            (true, false) => "cluster.toml".clone_into(&mut plain),
+            (false, true) => plain.push_str(".in"),
+            _ => {}
+        }
+        let mut candidates =
+            std::iter::once(plain.clone()).chain((2..).map(|number| format!("{number}-{plain}")));
+        (name.clone(), candidates.find(|new| new == name || taken.insert(new.clone())).unwrap_or_default())
+    };
+    names.map(signed).collect()
 }
 
 /// Writes all files into a new or empty folder. Only their owner may read those that could be secret.

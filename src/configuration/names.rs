@@ -1,44 +1,128 @@
-//! Host name ranges: `n[01-32]`, as in Slurm and ClusterShell.
+//! Lists of host names as Slurm and ClusterShell print them, `login1,n[01-32]`, and their natural order.
 
+use std::cmp::Ordering;
 use std::net::Ipv4Addr;
 
 use super::options;
 
-/// Maximum number of names that a pattern expands to.
+/// Maximum number of names that a list expands to.
 const MAX_NAMES: usize = 65_536;
-/// Maximum number of bracket pairs in a pattern. Each adds a character, and a host name has at most 253.
-const MAX_RANGES: usize = 253;
+/// Maximum length of a name (RFC 1035 section 2.3.4).
+const MAX_LENGTH: usize = 253;
 
-/// Expands `pattern` into names, in order. A name without brackets expands to itself.
+/// The numbers `FIRST-LAST/STEP`, padded with zeros to the width of the first.
+struct Numbers {
+    first: u32,
+    last: u32,
+    step: usize,
+    width: usize,
+}
+
+impl Numbers {
+    fn parse(text: &str) -> Option<Self> {
+        let (range, step) = text.trim().split_once('/').unwrap_or((text.trim(), "1"));
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        let number = |text: &str| text.parse::<u32>().ok().filter(|_| !text.starts_with('+'));
+        let (width, step) = (first.len(), number(step)? as usize);
+        let numbers = Self { first: number(first)?, last: number(last)?, step, width };
+        (numbers.first <= numbers.last && step > 0).then_some(numbers)
+    }
+
+    fn count(&self) -> usize {
+        (self.last - self.first) as usize / self.step + 1
+    }
+}
+
+/// One entry of a list: texts that are each followed by numbers in brackets, and a last text.
+struct Pattern<'a> {
+    parts: Vec<(&'a str, Vec<Numbers>)>,
+    end: &'a str,
+}
+
+impl<'a> Pattern<'a> {
+    fn parse(mut text: &'a str) -> Option<Self> {
+        let (mut parts, mut length) = (Vec::new(), 0);
+        while let Some((before, rest)) = text.split_once('[') {
+            let (inside, after) = rest.split_once(']').filter(|_| !before.contains(']'))?;
+            let numbers: Vec<Numbers> = inside.split(',').map(Numbers::parse).collect::<Option<_>>()?;
+            length += before.len() + numbers.iter().map(|numbers| numbers.width).max()?;
+            parts.push((before, numbers));
+            text = after;
+        }
+        // A plain name of any length is passed on, so that the error can say what a name is.
+        (parts.is_empty() || length + text.len() <= MAX_LENGTH).then_some(Self { parts, end: text })
+    }
+
+    fn count(&self) -> usize {
+        let counts = self.parts.iter().map(|(_, all)| all.iter().map(Numbers::count).sum());
+        counts.fold(1, usize::saturating_mul)
+    }
+
+    fn names(&self) -> impl Iterator<Item = String> {
+        let mut names = vec![String::new()];
+        for (text, all) in &self.parts {
+            let numbers = all.iter().flat_map(|&Numbers { first, last, step, width }| {
+                (first..=last).step_by(step).map(move |number| format!("{text}{number:0width$}"))
+            });
+            let numbers: Vec<String> = numbers.collect();
+            names = names
+                .iter()
+                .flat_map(|name| numbers.iter().map(move |more| format!("{name}{more}")))
+                .collect();
+        }
+        names.into_iter().map(|name| name + self.end)
+    }
+}
+
+/// Splits a list at the commas outside of brackets. Also returns the number of its names.
+fn patterns(list: &str) -> Result<(Vec<Pattern<'_>>, usize), String> {
+    let mut is_inside = false;
+    let entries = list.split(|c| {
+        is_inside = c == '[' || is_inside && c != ']';
+        c == ',' && !is_inside
+    });
+    let patterns: Option<Vec<_>> = entries.map(|entry| Pattern::parse(entry.trim())).collect();
+    let patterns = patterns
+        .ok_or_else(|| format!("`{list}` is not a list of names, like n[01-32] or login1,n[1-4,7]"))?;
+    match patterns.iter().map(Pattern::count).fold(0, usize::saturating_add) {
+        count @ ..=MAX_NAMES => Ok((patterns, count)),
+        _ => Err(format!("`{list}` expands to more than {MAX_NAMES} names")),
+    }
+}
+
+/// Expands a `list` into names, in the order written. A plain name expands to itself.
 ///
 /// # Errors
-/// If the pattern is malformed or expands to too many names.
-pub(crate) fn expand(pattern: &str) -> Result<Vec<String>, String> {
-    let bad = || format!("`{pattern}` is not a list of names, like n[01-32] or n[1-4,7]");
-    let Some((before, rest)) = pattern.split_once('[') else { return Ok(vec![pattern.to_owned()]) };
-    let (numbers, after) = rest.split_once(']').ok_or_else(bad)?;
-    if before.contains(']') || after.matches('[').count() >= MAX_RANGES {
-        return Err(bad());
+/// If the list is malformed or expands to too many names.
+pub(crate) fn expand(list: &str) -> Result<Vec<String>, String> {
+    Ok(patterns(list)?.0.iter().flat_map(Pattern::names).collect())
+}
+
+/// Returns the number of names that [`expand`] would return.
+pub(super) fn count(list: &str) -> Result<usize, String> {
+    Ok(patterns(list)?.1)
+}
+
+/// Compares names by their letters and by the values of their numbers: `n2` comes before `n10`.
+pub(crate) fn natural(a: &str, b: &str) -> Ordering {
+    /// Returns each run of digits or of other characters. A longer number is a larger one.
+    fn runs(name: &str) -> impl Iterator<Item = (bool, usize, &[u8])> {
+        name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit()).map(|run| {
+            if !run.first().is_some_and(u8::is_ascii_digit) {
+                return (true, 0, run);
+            }
+            let (_, digits) = run.split_at(run.iter().take_while(|digit| **digit == b'0').count());
+            (false, digits.len(), digits)
+        })
     }
-    let mut middle = Vec::new();
-    for part in numbers.split(',') {
-        let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let number = |text: &str| {
-            let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-            is_number.then(|| text.parse::<u32>().ok()).flatten().ok_or_else(bad)
-        };
-        let (from, to) = (number(first)?, number(last)?);
-        if from > to || middle.len() + (to - from) as usize >= MAX_NAMES {
-            return Err(bad());
-        }
-        middle.extend((from..=to).map(|n| format!("{n:0width$}", width = first.len())));
-    }
-    let ends = expand(after)?;
-    if middle.len().saturating_mul(ends.len()) > MAX_NAMES {
-        return Err(format!("`{pattern}` expands to more than {MAX_NAMES} names"));
-    }
-    let names = middle.iter().flat_map(|n| ends.iter().map(move |end| format!("{before}{n}{end}")));
-    Ok(names.collect())
+    runs(a).cmp(runs(b)).then_with(|| a.cmp(b))
+}
+
+/// Returns `names` in natural order.
+pub(crate) fn sorted<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
+    let mut names: Vec<&str> = names.collect();
+    names.sort_by(|a, b| natural(a, b));
+    names
 }
 
 /// Returns the addresses of `count` machines: a range `FIRST-LAST`, or a list, with one for each.
@@ -75,6 +159,7 @@ mod tests {
             ("n1", &["n1"][..]),
             ("n[08-10]", &["n08", "n09", "n10"]),
             ("n[1,3-4]-ib", &["n1-ib", "n3-ib", "n4-ib"]),
+            ("login1, n[1-5/2]", &["login1", "n1", "n3", "n5"]),
             ("r[1-2]n[1-2]", &["r1n1", "r1n2", "r2n1", "r2n2"]),
         ] {
             assert_eq!(expand(pattern).unwrap(), names, "{pattern}");
@@ -89,6 +174,14 @@ mod tests {
             assert!(expand(pattern).is_err(), "{pattern}");
         }
         assert!(expand(&"[1]".repeat(100_000)).is_err());
+        assert!(expand(&format!("{}[1-60000]", "n".repeat(100_000))).is_err());
+        assert!(expand("a[1-60000],b[1-60000]").unwrap_err().contains("65536"));
+    }
+
+    #[test]
+    fn numbers_in_names_are_ordered_by_value() {
+        let names = ["gpu2", "n", "n01", "n1", "n1-ib", "n2", "n10", "r2n10", "r10n2"];
+        assert_eq!(sorted(names.into_iter().rev()), names);
     }
 
     #[test]

@@ -72,9 +72,12 @@ impl<'a, 'b> Nodes<'a, 'b> {
             self.range(&mut section, names.len());
             for (n, name) in names.into_iter().enumerate() {
                 if let Some((other, _)) = in_range.insert(name.clone(), (ranges.len(), n)) {
-                    let other = ranges.get(other).map_or(section.place.as_str(), |other| &other.place);
-                    let why =
-                        format!("{name} is in {other} as well: use a group for what several ranges share");
+                    let why = match ranges.get(other) {
+                        Some(Section { place, .. }) => {
+                            format!("{name} is in {place} as well: use a group for what several ranges share")
+                        }
+                        None => format!("the list has {name} twice: remove one"),
+                    };
                     self.checker.problem(section.at.clone(), section.place.clone(), why);
                     break;
                 }

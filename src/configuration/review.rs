@@ -1,105 +1,153 @@
-//! Checks that only concern the operator who sets a configuration: images that do not exist, kernel arguments without
-//! effect, secrets that everybody could read, templates that cannot be rendered.
+//! The checks for an operator who is about to set a configuration.
 //!
-//! Nodes accept such a configuration, because images come and go, and a later version may support more.
+//! | module | checks |
+//! |---|---|
+//! | this one | images that do not exist, kernel arguments without effect, entries without content |
+//! | [`secrets`] | private keys that everybody could read |
+//! | [`machines`], [`network`] | the templates, IDs and interfaces of every machine |
+//! | [`faults`], [`ssh_keys`], [`image`] | entries that machines could not apply |
+//!
+//! Nodes make none of them. A signed configuration keeps applying when images come and go, and when checks are added.
+
+mod faults;
+mod image;
+mod machines;
+mod network;
+mod places;
+mod secrets;
+mod ssh_keys;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
-use std::ops::Range;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use fabric::heads::Heads;
 use fabric::trust::{ConfigurationFiles, Settings};
-use ipnet::{IpNet, Ipv4Net};
 use toml::Spanned;
-use toml::de::DeTable;
 
 use super::file::{Layer, Written, field};
-use super::layer::{Entry, Interface, SystemLayer};
-use super::system::{Os, System, SystemQuery};
+use super::layer::{Entries, Entry, SystemLayer};
+use super::system::Os;
 use super::text::Texts;
-use super::words::InterfaceAddress;
-use super::{Configuration, Problem, Problems};
-use crate::network::Base;
-use crate::network::resolve::{Interfaces, Mistake, is_complete, own, resolve};
-use crate::release_for::find_release;
+use super::{Configuration, Problem, Problems, names};
 use crate::stage::check_kernel_line;
+pub(crate) use faults::faults;
+use machines::Trials;
+use places::Places;
 
-/// Maximum number of machine kinds to test templates for.
-const MAX_TRIALS: usize = 64;
-/// Distributions to test templates for, besides those with an `[os.NAME]`.
-const COMMON: [&str; 3] = ["debian-12", "ubuntu-24.04", "rocky-9"];
+/// Maximum number of names in all `[node]` sections.
+const MAX_MACHINES: usize = 100_000;
+
+/// What a configuration is checked against.
+pub(crate) struct Checks<'a> {
+    pub(crate) settings: &'a Settings,
+    /// Checks that an image exists.
+    pub(crate) image: &'a dyn Fn(&str) -> Result<(), String>,
+    /// Whether an open fabric may have private keys.
+    pub(crate) allows_private_keys: bool,
+    /// Whether to try every machine, however long it takes.
+    pub(crate) is_thorough: bool,
+}
+
+/// What a check found.
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    pub(crate) problems: Vec<Problem>,
+    /// What the operator should know, but need not change.
+    pub(crate) notes: Vec<Problem>,
+}
+
+/// Machines that get the same system, but for their `vars` and their network.
+#[derive(Debug, Clone)]
+struct Kind<'a> {
+    /// Their names. `None` stands for unlisted machines.
+    machines: Vec<Option<&'a str>>,
+}
+
+impl<'a> Kind<'a> {
+    /// Returns the machine that stands for all.
+    fn first(&self) -> Option<&'a str> {
+        self.machines.first().copied().flatten()
+    }
+
+    /// Returns the names of that machine's layers, for [`Places::problem`].
+    fn layers(&self, configuration: &'a Configuration) -> Vec<&'a str> {
+        let groups = configuration.groups_of(self.first()).iter().map(String::as_str);
+        std::iter::once("").chain(groups).chain(self.first()).collect()
+    }
+}
 
 impl Configuration {
-    /// Reads a configuration for the operator who is about to set it.
+    /// Reads a configuration for the operator who is about to set it. Also returns notes.
     ///
     /// # Errors
     /// [`Problems`], including those that would stop individual machines from booting or being fully configured.
-    pub(crate) fn read_for_operator(
+    pub(crate) fn review(
         files: &ConfigurationFiles,
-        settings: &Settings,
-        heads: &Heads,
-    ) -> anyhow::Result<Arc<Self>> {
-        let (configuration, mut problems) = Self::read_valid_part(files, settings)?;
-        let configuration = Arc::new(configuration);
+        checks: &Checks<'_>,
+    ) -> anyhow::Result<(Arc<Self>, Vec<Problem>)> {
         let texts = Texts::of(files).map_err(|problem| Problems(vec![problem]))?;
-        let mut of_machines = configuration.try_systems(&texts);
-        of_machines.retain(|problem| !problems.iter().any(|cause| may_follow(problem, cause)));
+        let (written, _) = Written::read(&texts);
+        check_size(&texts, &written).map_err(|problem| Problems(vec![problem]))?;
+        let of_fields = of_fields(&texts, written, checks);
+        let (configuration, mut problems) = Self::read_valid_part(files, checks.settings)?;
+        let places = Places::new(&texts);
+        let Findings { problems: mut of_machines, notes } =
+            Trials::new(&configuration, &places, checks.is_thorough).on_any_system(&configuration.kinds());
+        of_machines.extend(configuration.try_networks(&places));
+        of_machines.extend(configuration.without_content(&places));
+        of_machines.extend(configuration.toml_as_content(&texts));
+        drop_consequences(&mut of_machines, &problems);
         problems.extend(of_machines);
-        problems.extend(review(&texts, settings, heads));
+        problems.extend(of_fields);
+        problems.extend(secrets::problems(files, checks.settings.private || checks.allows_private_keys));
         if problems.is_empty() {
-            return Ok(configuration);
+            return Ok((Arc::new(configuration), notes));
         }
-        problems.sort_by(|a, b| (&a.file, a.line).cmp(&(&b.file, b.line)));
+        problems.sort();
         Err(Problems(problems).into())
     }
 
-    /// Resolves the system for one machine of each kind and each configured distribution.
-    fn try_systems(self: &Arc<Self>, texts: &Texts<'_>) -> Vec<Problem> {
-        let mut seen = BTreeSet::new();
-        let kind = |name: &&str| {
-            let machine = self.machines.get(*name);
-            let own = machine.and_then(|machine| machine.systems.last()).map(Arc::as_ptr);
-            seen.insert((machine.map(|machine| machine.groups.clone()), own))
-        };
-        let machines: Vec<&str> = self.names().filter(kind).take(MAX_TRIALS).collect();
-        let others = self.strangers.then_some(None);
-        let mut problems: Vec<Problem> = Vec::new();
-        for machine in machines.into_iter().map(Some).chain(others) {
-            let try_on = |os: &str| self.try_system(machine, &Os::named(os), texts);
-            // The image's distribution is unknown here, so it is enough that one of the common ones works.
-            let fails_on_all = COMMON.into_iter().all(|os| !try_on(os).is_empty());
-            let systems = self.systems.keys().map(String::as_str).chain(fails_on_all.then_some(COMMON[0]));
-            for problem in systems.flat_map(try_on) {
-                let is_new = |known: &Problem| {
-                    (&known.file, known.line, &known.field) != (&problem.file, problem.line, &problem.field)
-                };
-                if problems.iter().all(is_new) {
-                    problems.push(problem);
-                }
-            }
-        }
-        problems.extend(self.try_networks(texts));
-        problems.extend(self.without_content(texts));
-        problems.extend(self.toml_as_content(texts));
-        problems
+    /// Reviews a configuration with the usual checks, for a fabric with these `heads`.
+    #[cfg(test)]
+    pub(crate) fn read_for_operator(
+        files: &ConfigurationFiles,
+        settings: &Settings,
+        heads: &fabric::heads::Heads,
+    ) -> anyhow::Result<Arc<Self>> {
+        let image = &|image: &str| has_image(heads, image);
+        Ok(Self::review(files, &Checks { settings, image, allows_private_keys: false, is_thorough: false })?
+            .0)
     }
 
-    /// Resolves the system of one machine on one distribution.
-    fn try_system(self: &Arc<Self>, machine: Option<&str>, os: &Os, texts: &Texts<'_>) -> Vec<Problem> {
-        let name = machine.unwrap_or("node-525400000001");
-        // Machines without a fixed address get one by DHCP.
-        let address = self.addresses_of(name).is_empty().then(|| self.link.network.hosts().0);
-        let (system, mut problems) = self.system(SystemQuery { machine, name, address, os });
-        problems.extend(clashes(&system, texts));
-        for problem in &mut problems {
-            problem.why.push_str(&format!(" (for {name})"));
+    /// Sorts all machines that may boot into kinds.
+    fn kinds(&self) -> Vec<Kind<'_>> {
+        let mut has_more: BTreeMap<*const SystemLayer, bool> = BTreeMap::new();
+        let mut has_more = |layer: &&Arc<SystemLayer>| {
+            *has_more.entry(Arc::as_ptr(layer)).or_insert_with(|| {
+                let (vars, network) = (layer.vars.clone(), layer.network.clone());
+                ***layer != SystemLayer { vars, network, ..SystemLayer::default() }
+            })
+        };
+        let (mut kinds, mut indexes) = (Vec::new(), BTreeMap::new());
+        for machine in self.names_in_order().into_iter().map(Some).chain(self.strangers.then_some(None)) {
+            let layers: Vec<_> = self.layers_of(machine).filter(&mut has_more).map(Arc::as_ptr).collect();
+            let index = *indexes.entry((layers, self.image_of(machine))).or_insert(kinds.len());
+            match kinds.get_mut(index) {
+                Some(Kind { machines }) => machines.push(machine),
+                None => kinds.push(Kind { machines: vec![machine] }),
+            }
         }
-        problems
+        kinds
+    }
+
+    /// Returns the fixed address of a machine, or one that it could get by DHCP.
+    fn likely_address(&self, machine: Option<&str>) -> Ipv4Addr {
+        let fixed = machine.and_then(|name| self.addresses_of(name).first().copied());
+        fixed.unwrap_or(self.link.network.hosts().0)
     }
 
     /// Finds files and packages that have no content in any layer.
-    fn without_content(&self, texts: &Texts<'_>) -> Vec<Problem> {
+    fn without_content(&self, places: &Places<'_>) -> Vec<Problem> {
         const FILES: (&str, &str) = ("files", "`text`, `template`, `source`, `secret` or `link`");
         const PACKAGES: (&str, &str) = ("packages", "`run`, `unpack` or `container`");
         let mut has_content = BTreeMap::<_, bool>::new();
@@ -115,8 +163,7 @@ impl Configuration {
         }
         has_content.retain(|_, has| !*has);
         let problems = has_content.into_keys().map(|((kind, fields), name)| {
-            let at = find(&texts.parse().0, kind, name).unwrap_or_default();
-            Problem::new(texts, &at, field(kind, name), format!("it has no content: set {fields}"))
+            places.problem(&field(kind, name), &[], format!("it has no content: set {fields}"))
         });
         problems.collect()
     }
@@ -147,121 +194,69 @@ impl Configuration {
         }
         problems.into_values().collect()
     }
-
-    /// Resolves the network of each machine.
-    fn try_networks(&self, texts: &Texts<'_>) -> Vec<Problem> {
-        let (table, _) = texts.parse();
-        let problem = |name: &str, why: String| {
-            let at = find(&table, "network", name).unwrap_or_default();
-            Problem::new(texts, &at, field("network", name), why)
-        };
-        let (mut mistakes, mut parts, mut whole) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
-        let fabric = self.machines.iter().flat_map(|(name, machine)| {
-            machine.addresses.iter().map(|address| (IpAddr::V4(*address), name.as_str()))
-        });
-        let mut owners: BTreeMap<IpAddr, &str> = fabric.collect();
-        for machine in self.names().map(Some).chain(self.strangers.then_some(None)) {
-            let wanted = self.network(machine);
-            let machine_name = machine.unwrap_or("other machines");
-            for (name, interface) in &wanted {
-                if is_complete(interface) { &mut whole } else { &mut parts }.insert(name.clone());
-                for address in self.own_addresses(machine, interface) {
-                    let owner = *owners.entry(address.addr()).or_insert(machine_name);
-                    if owner != machine_name {
-                        let why = format!(
-                            "{owner} and {machine_name} have the address {}: give one of them another. In a network such as \
-                             {} each machine gets the host part that it has in its subnet",
-                            address.addr(),
-                            address.trunc()
-                        );
-                        mistakes.entry(name.clone()).or_insert(why);
-                    }
-                }
-            }
-            for Mistake { name, why } in self.try_network(machine, &wanted) {
-                mistakes.entry(name).or_insert_with(|| format!("{why} (for {machine_name})"));
-            }
-        }
-        let nowhere = parts.difference(&whole).map(|name| {
-            problem(
-                name,
-                "this interface is incomplete on every machine: set `ports`, or `on` and `vlan`".to_owned(),
-            )
-        });
-        nowhere.chain(mistakes.into_iter().map(|(name, why)| problem(&name, why))).collect()
-    }
-
-    /// Returns the addresses of an interface that must be unique across machines. A two-host network is exempt: it
-    /// connects to a component of the machine, such as a SmartNIC.
-    fn own_addresses(&self, machine: Option<&str>, interface: &Interface) -> Vec<IpNet> {
-        let is_local = |address: IpAddr| match address {
-            IpAddr::V4(address) => address.is_loopback() || address.is_link_local(),
-            IpAddr::V6(address) => address.is_loopback() || address.is_unicast_link_local(),
-        };
-        let fabric = machine.and_then(|name| self.addresses_of(name).first().copied());
-        let fabric = fabric.and_then(|address| Ipv4Net::new(address, self.prefix_of(address)).ok());
-        let written = interface.address.iter().flat_map(|addresses| &addresses.0);
-        let addresses = written.filter_map(|address| match (address, fabric) {
-            (InterfaceAddress::Fixed(address), Some(fabric)) => own(*address, fabric).ok(),
-            (InterfaceAddress::Fixed(address), None) => Some(*address).filter(|it| it.addr() != it.network()),
-            (InterfaceAddress::Dhcp, _) => None,
-        });
-        let has_others = |address: &IpNet| address.max_prefix_len() - address.prefix_len() > 2;
-        addresses.filter(|address| has_others(address) && !is_local(address.addr())).collect()
-    }
-
-    /// Resolves a machine's network, assuming that all its cards exist.
-    fn try_network(&self, machine: Option<&str>, wanted: &Interfaces) -> Vec<Mistake> {
-        let address = machine.and_then(|name| self.addresses_of(name).first().copied());
-        let address = address.unwrap_or(self.link.network.hosts().0);
-        let Ok(address) = Ipv4Net::new(address, self.prefix_of(address)) else { return Vec::new() };
-        let base = Base { port: "the boot port".into(), mac: [0; 6], address, gateway: None };
-        let find = |card: &str| match card.contains(':') {
-            true => Ok(card.to_owned()),
-            false => Err(format!("there is no interface `{card}`: add [….network.{card}]")),
-        };
-        resolve(wanted, &base, find).1
-    }
 }
 
-/// Whether a machine may have `problem` only because the invalid field `cause` was left out.
-fn may_follow(problem: &Problem, cause: &Problem) -> bool {
-    let inputs: &[&str] = match problem.field.split_once('.') {
-        Some(("network", _)) => &["network", "address", "group"],
-        Some((table, _)) => &[table, "group"],
-        None => &["template", "vars", "address", "group", "domain", "image"],
+/// Checks that `heads` have a release of `image`.
+pub(crate) fn has_image(heads: &fabric::heads::Heads, image: &str) -> Result<(), String> {
+    crate::release_for::find_release(heads, image, None).map(drop).map_err(|why| why.to_string())
+}
+
+/// Returns the host name of a machine, or an example for an unlisted one.
+fn host_name(machine: Option<&str>) -> &str {
+    machine.unwrap_or("node-525400000001")
+}
+
+/// Adds to a problem which machines have it.
+fn for_machines<'a>(problem: Problem, machines: impl IntoIterator<Item = Option<&'a str>>) -> Problem {
+    let listed: Vec<&str> = machines.into_iter().flatten().collect();
+    let who = match (listed.iter().min_by(|a, b| names::natural(a, b)), listed.len()) {
+        (None, _) => "unlisted machines".to_owned(),
+        (Some(only), 1) => (*only).to_owned(),
+        (Some(first), count) => format!("{first} and {} more", count - 1),
     };
-    // A syntax error has no field and can hide anything.
-    cause.field.is_empty() || cause.field.split('.').skip(1).any(|name| inputs.contains(&name))
+    Problem { why: format!("{} (for {who})", problem.why), ..problem }
 }
 
-/// Finds duplicate UIDs and GIDs in one system.
-fn clashes(system: &System, texts: &Texts<'_>) -> Vec<Problem> {
-    let users = system.users.iter().filter_map(|(name, user)| Some(("users", name, user.uid?)));
-    let groups = system.groups.iter().filter_map(|(name, group)| Some(("groups", name, group.gid?)));
-    let mut known: BTreeMap<(&str, u32), &String> = BTreeMap::new();
-    let mut problems = Vec::new();
-    for (kind, name, id) in users.chain(groups) {
-        if let Some(other) = known.insert((kind, id), name) {
-            let why = format!("{other} also has the ID {id}: choose another");
-            let at = find(&texts.parse().0, kind, name).unwrap_or_default();
-            problems.push(Problem::new(texts, &at, field(kind, name), why));
-        }
-    }
-    problems
-}
-
-/// Returns where an entry `name` of a table `kind` is first defined.
-fn find(table: &DeTable<'_>, kind: &str, name: &str) -> Option<Range<usize>> {
-    table.iter().find_map(|(key, value)| {
-        let inner = value.get_ref().as_table()?;
-        let own = inner.get_key_value(name).filter(|_| key.get_ref() == kind);
-        own.map(|(name, _)| name.span()).or_else(|| find(inner, kind, name))
+/// Returns the entries that are not removed.
+fn present<K, T>(entries: &Entries<K, T>) -> impl Iterator<Item = (&K, &T)> {
+    entries.iter().filter_map(|(name, entry)| match entry {
+        Entry::Is(entry) => Some((name, entry)),
+        Entry::Removed => None,
     })
 }
 
-fn review(texts: &Texts<'_>, settings: &Settings, heads: &Heads) -> Vec<Problem> {
-    let (Written { all, groups, nodes, systems, .. }, _) = Written::read(texts);
+/// Counts the machines without expanding their names.
+fn check_size(texts: &Texts<'_>, written: &Written) -> Result<(), Problem> {
+    let mut count = 0;
+    for (pattern, _) in &written.nodes {
+        count += names::count(pattern.get_ref()).unwrap_or(0);
+        if count > MAX_MACHINES {
+            let why = format!("a configuration is limited to {MAX_MACHINES} names of machines");
+            return Err(Problem::new(texts, &pattern.span(), field("node", pattern.get_ref()), why));
+        }
+    }
+    Ok(())
+}
+
+/// Removes the problems that machines may have only because the invalid fields in `causes` were left out.
+fn drop_consequences(problems: &mut Vec<Problem>, causes: &[Problem]) {
+    // A syntax error has no field and can hide anything.
+    let hides_all = causes.iter().any(|cause| cause.field.is_empty());
+    let invalid: BTreeSet<&str> = causes.iter().flat_map(|cause| cause.field.split('.').skip(1)).collect();
+    problems.retain(|problem| {
+        let inputs: &[&str] = match problem.field.split_once('.') {
+            Some(("network", _)) => &["network", "address", "group"],
+            Some((table, _)) => &[table, "group"],
+            None if problem.why.starts_with("syntax error") => return true,
+            None => &["vars", "address", "group", "domain", "image"],
+        };
+        !hides_all && !inputs.iter().any(|input| invalid.contains(input))
+    });
+}
+
+/// Checks the fields as they are written.
+fn of_fields(texts: &Texts<'_>, written: Written, checks: &Checks<'_>) -> Vec<Problem> {
+    let Written { all, groups, nodes, systems, .. } = written;
     let mut problems = Vec::new();
     for (name, system) in &systems {
         let SystemLayer { admin_group, time_sources, unit_names, .. } = system;
@@ -287,12 +282,9 @@ fn review(texts: &Texts<'_>, settings: &Settings, heads: &Heads) -> Vec<Problem>
                     problems.push(Problem::new(texts, &written.span(), format!("{place}.{name}"), why));
                 }
             };
-        check(boot.image, "image", &|image| match find_release(heads, image, None) {
-            Ok(_) => Ok(()),
-            Err(why) => Err(why.to_string()),
-        });
+        check(boot.image, "image", checks.image);
         check(boot.kernel_args, "kernel-args", &check_kernel_line);
-        if settings.private {
+        if checks.settings.private {
             continue;
         }
         for (path, file) in system.files {

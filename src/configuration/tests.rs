@@ -387,7 +387,6 @@ fn mistakes_in_the_system_have_their_place_and_a_remedy() {
         ("[subnet.'10.77.0.0/22']\ndomain = 'a b'", "2: subnet.\"10.77.0.0/22\".domain", "cluster.example"),
         ("[all.files.'/x']\ntext = ''\nlink = 'x'", "3: all.files.\"/x\".link", "only one"),
         ("[all.files.'/x']\ntemplate = 'none'", "2: all.files.\"/x\".template", "no file `none`"),
-        ("[all.files.'/x']\ntemplate = 'bad'", "2", "syntax"),
         ("[all]\nunits.ssh = 'on'", "2: all.units.ssh", "masked"),
         ("[all]\nsysctl.'../x' = 1", "2: all.sysctl", "vm.swappiness"),
         ("[all]\nsysctl.x = true", "2: all.sysctl.x", "a number or a string"),
@@ -397,15 +396,13 @@ fn mistakes_in_the_system_have_their_place_and_a_remedy() {
         ("[node.'n[1-2]']\n[node.'n[2-3]']", "2: node.\"n[2-3]\"", "n2 is in"),
         ("all = 3", "1: all", "[all]"),
     ] {
-        let mut files = one_text(text);
-        files.insert("bad".into(), b"\n{% for x in %}".to_vec());
-        let error = match Configuration::read(&files, &settings()) {
+        let error = match Configuration::read(&one_text(text), &settings()) {
             Ok(_) => panic!("accepted: {text}"),
             Err(error) => error.to_string(),
         };
-        let file = if place == "2" { "bad" } else { "cluster.toml" };
-        let found =
-            error.lines().any(|line| line.starts_with(&format!("{file}:{place}")) && line.contains(word));
+        let found = error
+            .lines()
+            .any(|line| line.starts_with(&format!("cluster.toml:{place}")) && line.contains(word));
         assert!(found, "{text}\n{error}");
     }
 }
@@ -508,6 +505,7 @@ fn an_operator_learns_what_single_machines_would_refuse() {
     };
     for (text, template, words) in [
         ("[all.files.'/x']\ntemplate = 't'\n", "{{ node.vars.role }}", "t:1: undefined value"),
+        ("[group.empty.files.'/x']\ntemplate = 't'\n", "\n{% for x in %}", "t:2: syntax error"),
         ("[all.files.'/x']\nmode = '0644'\n", "", "cluster.toml:1: files.\"/x\": it has no content"),
         (
             "[all.files.'/x']\nsource = 'cluster.toml'\n",

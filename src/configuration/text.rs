@@ -8,7 +8,7 @@ use fabric::trust::ConfigurationFiles;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::Problem;
+use super::{Problem, saved};
 
 /// Maximum number of TOML files.
 const MAX_TEXTS: usize = 256;
@@ -21,6 +21,8 @@ struct Text<'a> {
     text: &'a str,
     /// Position of its first byte.
     start: usize,
+    /// The offsets of its line ends.
+    line_ends: Vec<usize>,
 }
 
 /// A mistake at a position.
@@ -47,13 +49,17 @@ impl<'a> Texts<'a> {
         for (name, content) in files.iter().filter(|(name, _)| is_text(name)) {
             let problem = |line, why: &str| Problem::of_file(name, line, why.to_owned());
             if texts.len() == MAX_TEXTS {
-                return Err(problem(1, "there are too many TOML files: put several into one"));
+                return Err(problem(
+                    1,
+                    &format!("there are more than {MAX_TEXTS} TOML files: put several into one"),
+                ));
             }
             let text = std::str::from_utf8(content).map_err(|error| {
                 let before = content.get(..error.valid_up_to()).unwrap_or_default();
                 problem(line(before), "this is not UTF-8: save the file in that encoding")
             })?;
-            texts.push(Text { name, text, start });
+            let line_ends = text.match_indices('\n').map(|(at, _)| at).collect();
+            texts.push(Text { name, text, start, line_ends });
             // One more, so that the end of a file is not the start of the next.
             start += text.len() + 1;
         }
@@ -70,7 +76,7 @@ impl<'a> Texts<'a> {
                 Mistake {
                     at: at.start + text.start..at.end + text.start,
                     field: String::new(),
-                    why: error.message().replace('\n', ", "),
+                    why: saved::toml_error(text.text, &error),
                 }
             }));
             self.merge(&mut whole, moved(table.into_inner(), text.start), "", &mut mistakes);
@@ -102,8 +108,7 @@ impl<'a> Texts<'a> {
     pub(super) fn place(&self, position: usize) -> (&'a str, usize) {
         let text = self.0.iter().rev().find(|text| text.start <= position);
         text.map_or(("", 1), |text| {
-            let before = text.text.as_bytes().get(..position - text.start);
-            (text.name, line(before.unwrap_or(text.text.as_bytes())))
+            (text.name, 1 + text.line_ends.partition_point(|end| *end < position - text.start))
         })
     }
 }

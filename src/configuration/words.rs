@@ -5,17 +5,19 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use fabric::trust::check_kernel_args;
 use ipnet::IpNet;
-use pxe::dhcp::Network;
 use pxe::dhcp::config::ClientMatch;
+use pxe::dhcp::{ClientKey, Network};
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, Unexpected, Visitor};
 
-use super::options;
+use super::{hardware, options};
 use crate::link::parse_cidr;
 
 /// Maximum length of a node's kernel arguments. Together with the release's (up to 1024 bytes) and the fabric's, they
 /// must fit in 2048 bytes.
 pub(super) const MAX_KERNEL_ARGS: usize = 512;
+/// Names of groups that Ansible keeps for itself.
+pub(crate) const ANSIBLE_GROUPS: [&str; 2] = ["ungrouped", "_meta"];
 /// Kernel arguments that the boot script sets.
 const OWN_ARGS: [&str; 8] = [
     "initrd",
@@ -60,14 +62,16 @@ pub(super) fn rack(text: &str) -> Result<String, String> {
 
 /// Parses a hardware address.
 pub(super) fn mac(text: &str) -> Result<ClientMatch, String> {
-    // Ethernet, or InfiniBand in two forms.
+    if let Some(address) = hardware::ethernet(text) {
+        return Ok(ClientMatch::Hardware(ClientKey::ethernet(address)));
+    }
+    // InfiniBand has two forms.
     let length = text.split([':', '-']).count();
     if text.contains([':', '-']) && !matches!(length, 6 | 8 | 20) {
         return Err(format!("`{text}` has {length} bytes: a hardware address has 6, like 52:54:00:00:00:01"));
     }
-    text.parse()
-        .map(ClientMatch::Hardware)
-        .map_err(|error: pxe::dhcp::client::BadHardwareAddress| format!("`{text}` is {error}"))
+    let why = "is not a hardware address: write all 12 hexadecimal digits, like 52:54:00:00:00:01";
+    text.parse().map(ClientMatch::Hardware).map_err(|_| format!("`{text}` {why}"))
 }
 
 /// Parses a client identifier: text, or `hex:…`.
@@ -250,7 +254,9 @@ word!(
     /// another interface.
     PortName,
     |text| {
-        let is_address = text.contains(':') && !text.starts_with("pci:") && mac(text).is_ok();
+        // Ethernet, or InfiniBand as a GUID or a whole address.
+        let is_address = matches!(text.split(':').count(), 6 | 8 | 20)
+            && text.split(':').all(|byte| u8::from_str_radix(byte, 16).is_ok());
         let place = text.strip_prefix("pci:").map(|place| place.split([':', '.']).collect::<Vec<_>>());
         let is_place = place.is_some_and(|parts| {
             parts.iter().map(|part| part.len()).eq([4, 2, 2, 1])

@@ -2,19 +2,20 @@
 //!
 //! `docs/guide/lab.md` describes it. [`Topology::read`] finds mistakes before anything starts.
 
-mod configuration;
+pub(crate) mod configuration;
+mod sources;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use netlab::{Cidr, Mac};
 use serde::Deserialize;
 use toml::Spanned;
 
 use super::units::{Mebibytes, Time};
-use crate::configuration::{OneOrMany, Problem, Problems};
+use crate::configuration::{OneOrMany, Problem, Problems, hardware, saved};
 use crate::limits::Rate;
 
 /// Maximum number of machines and hosts: each has a namespace.
@@ -190,8 +191,7 @@ impl Topology {
     /// # Errors
     /// All mistakes with their lines.
     pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
-        let text =
-            std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let text = saved::read(path)?;
         let folder = path.parent().unwrap_or(Path::new(""));
         Self::parse(&path.display().to_string(), &text, folder)
     }
@@ -201,21 +201,20 @@ impl Topology {
     /// # Errors
     /// The same errors as [`Topology::read`].
     pub(crate) fn of_fabric(path: &Path, home: &Path) -> anyhow::Result<Self> {
-        let text =
-            std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let text = saved::read(path)?;
         let fabric = serde_json::Value::from(home.to_string_lossy());
         Self::parse(&path.display().to_string(), &format!("fabric = {fabric}\n{text}"), Path::new(""))
     }
 
     /// Parses and checks the `text` of `file`. Paths in it are relative to `folder`.
     pub(super) fn parse(file: &str, text: &str, folder: &Path) -> anyhow::Result<Self> {
+        let line_ends: Vec<usize> = text.match_indices('\n').map(|(at, _)| at).collect();
         let place = |at: Range<usize>, field: String, why: String| {
-            let before = text.as_bytes().get(..at.start).unwrap_or(text.as_bytes());
-            let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
+            let line = 1 + line_ends.partition_point(|end| *end < at.start);
             Problem { file: file.to_owned(), line, field, why }
         };
         let mut topology: Self = toml::from_str(text).map_err(|error| {
-            let why = error.message().replace('\n', ", ");
+            let why = saved::toml_error(text, &error);
             Problems(vec![place(error.span().unwrap_or_default(), String::new(), why)])
         })?;
         for path in [&mut topology.fabric, &mut topology.config].into_iter().flatten() {
@@ -237,8 +236,8 @@ impl Topology {
         for (name, text) in &self.machine {
             for number in 1..=text.count.unwrap_or(1) {
                 let own = u16::try_from(machines.len() + 1).unwrap_or(u16::MAX);
-                let mac = match text.mac.as_ref().and_then(|mac| mac.get_ref().parse::<Mac>().ok()) {
-                    Some(Mac([a, b, c, d, e, f])) => {
+                let mac = match text.mac.as_ref().and_then(|mac| hardware::ethernet(mac.get_ref())) {
+                    Some([a, b, c, d, e, f]) => {
                         let last = u16::from_be_bytes([e, f]).wrapping_add(number - 1).to_be_bytes();
                         Mac([a, b, c, d, last[0], last[1]])
                     }
@@ -289,6 +288,10 @@ impl Topology {
             mistakes.add(0..0, "name", format!("`{name}` is not a name of letters, digits and `-`"));
         }
         self.check_names(mistakes);
+        // A mistake in the names may be that there are too many machines to list.
+        if mistakes.0.is_empty() {
+            self.check_identities(mistakes);
+        }
         for (name, switch) in &self.switch {
             let field = format!("switch.{}.uplink", name.get_ref());
             let Some(uplink) = &switch.uplink else { continue };
@@ -350,6 +353,23 @@ impl Topology {
         }
     }
 
+    /// Checks that no two machines have the same hardware address or UUID.
+    fn check_identities(&self, mistakes: &mut Mistakes) {
+        let mut owners: BTreeMap<String, (String, Option<&Spanned<String>>)> = BTreeMap::new();
+        for MachineInstance { name, mac, text } in self.machines() {
+            let uuid = text.uuid.as_ref().map(|uuid| ("uuid", uuid.get_ref().to_lowercase(), Some(uuid)));
+            for (field, identity, written) in
+                [("mac", mac.to_string(), text.mac.as_ref())].into_iter().chain(uuid)
+            {
+                if let Some((other, of_other)) = owners.insert(identity.clone(), (name.clone(), written)) {
+                    let at = written.or(of_other).map_or(text.switch.span(), Spanned::span);
+                    let why = format!("{other} and {name} both have {identity}: give one of them another");
+                    mistakes.add(at, &format!("machine.{name}.{field}"), why);
+                }
+            }
+        }
+    }
+
     fn check_host(&self, name: &str, host: &HostSection, mistakes: &mut Mistakes) {
         let field = format!("host.{name}.switch");
         let switches = &host.switch.get_ref().0;
@@ -381,9 +401,13 @@ impl Topology {
             mistakes.add(machine.switch.span(), &format!("machine.{name}"), why);
         }
         if let Some(mac) = &machine.mac
-            && let Err(error) = mac.get_ref().parse::<Mac>()
+            && hardware::ethernet(mac.get_ref()).is_none_or(|[first, ..]| first & 1 == 1)
         {
-            mistakes.add(mac.span(), &field("mac"), error.to_string());
+            let why = format!(
+                "{:?} is not an Ethernet address of a card, such as 02:00:00:00:00:01",
+                mac.get_ref()
+            );
+            mistakes.add(mac.span(), &field("mac"), why);
         }
         if let Some(uuid) = &machine.uuid
             && uuid.get_ref().parse::<pxe::dhcp::config::MachineId>().is_err()

@@ -1,1 +1,179 @@
 //! Copies a few files of a squashfs into a directory, without privileges.
+//!
+//! The copies belong to the caller, have no setuid bits, and include no devices. Nothing is written through a link.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, OpenOptionsExt, symlink};
+use std::path::{Component, Path, PathBuf};
+
+use super::tree::{Entry, Node, Tree};
+use super::{Source, SquashfsError, Superblock};
+
+/// Largest file whose content is copied, in bytes. Larger ones are programs or data, and are left empty.
+const MAX_CONTENT: u64 = 256 << 10;
+/// Maximum number of links in a path (path_resolution(7)).
+const MAX_LINKS: usize = 40;
+
+/// A complete squashfs, and the directory that gets some of its files.
+pub(crate) struct Excerpt {
+    file: File,
+    tree: Tree,
+    /// All names. A directory has no index in [`Tree::entries`].
+    names: BTreeMap<PathBuf, Option<usize>>,
+    directory: PathBuf,
+    copied: BTreeSet<PathBuf>,
+}
+
+impl Source for File {
+    fn holds(&self, _: Range<u64>) -> bool {
+        true
+    }
+
+    fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.read_exact_at(buffer, offset)
+    }
+
+    fn wait(&self) -> io::Result<()> {
+        Err(io::ErrorKind::UnexpectedEof.into())
+    }
+}
+
+impl Excerpt {
+    /// Reads the names in `squashfs`. Files will be copied into the empty `directory`.
+    ///
+    /// # Errors
+    /// [`SquashfsError`].
+    pub(crate) fn open(squashfs: &Path, directory: &Path) -> Result<Self, SquashfsError> {
+        let file = File::open(squashfs)?;
+        let superblock = Superblock::read(&file)?;
+        let mut tables = vec![0; superblock.tables().count()];
+        file.read_exact_at(&mut tables, superblock.tables().start)?;
+        let tree = Tree::read(&superblock, &tables)?;
+        let directories = tree.directories.iter().map(|entry| (entry.path.clone(), None));
+        let entries = tree.entries.iter().enumerate().map(|(index, entry)| (entry.path.clone(), Some(index)));
+        let links = tree.links.iter().map(|(path, index)| (path.clone(), Some(*index)));
+        let names = directories.chain(entries).chain(links).collect();
+        Ok(Self { file, tree, names, directory: directory.to_owned(), copied: BTreeSet::new() })
+    }
+
+    /// Whether the squashfs has a file at `path`, following links.
+    pub(crate) fn has(&self, path: &str) -> bool {
+        self.resolve(Path::new(path), &mut Vec::new()).is_some()
+    }
+
+    /// Whether the squashfs has a directory at `path`, following links.
+    pub(crate) fn is_directory(&self, path: &str) -> bool {
+        self.resolve(Path::new(path), &mut Vec::new()).is_some_and(|found| self.entry(&found).is_none())
+    }
+
+    /// Copies what is at `path` as an empty file or directory, if it exists.
+    ///
+    /// # Errors
+    /// If writing fails.
+    pub(crate) fn add_name(&mut self, path: &str) -> io::Result<()> {
+        let mut way = Vec::new();
+        if self.resolve(Path::new(path), &mut way).is_some() {
+            way.iter().try_for_each(|name| self.create(name))?;
+        }
+        Ok(())
+    }
+
+    /// Copies what is at `path` with all below it, and the files that links in it lead to.
+    ///
+    /// # Errors
+    /// If reading or writing fails.
+    pub(crate) fn add(&mut self, path: &str, with_content: bool) -> io::Result<()> {
+        let mut all = Vec::new();
+        let Some(top) = self.resolve(Path::new(path), &mut all) else { return Ok(()) };
+        let below = self.names.range(top.clone()..).map(|(name, _)| name);
+        for name in below.take_while(|name| name.starts_with(&top)) {
+            all.push(name.clone());
+            if matches!(self.entry(name), Some(Entry { node: Node::Symlink(_), .. })) {
+                self.resolve(name, &mut all);
+            }
+        }
+        let mut wanted: BTreeMap<usize, BTreeSet<PathBuf>> = BTreeMap::new();
+        for name in all {
+            self.create(&name)?;
+            if let (Some(Some(index)), Some(Entry { node: Node::File { size: ..=MAX_CONTENT, .. }, .. })) =
+                (self.names.get(&name).filter(|_| with_content), self.entry(&name))
+            {
+                wanted.entry(*index).or_default().insert(self.directory.join(name));
+            }
+        }
+        self.fill(&wanted)
+    }
+
+    fn entry(&self, name: &Path) -> Option<&Entry> {
+        self.tree.entries.get((*self.names.get(name)?)?)
+    }
+
+    /// Returns the name that `path` leads to. Adds all names on the `way` there, parents first.
+    fn resolve(&self, path: &Path, way: &mut Vec<PathBuf>) -> Option<PathBuf> {
+        let mut waiting: Vec<Component<'_>> = path.components().rev().collect();
+        let (mut found, mut links) = (PathBuf::new(), 0);
+        while let Some(part) = waiting.pop() {
+            match part {
+                Component::RootDir => found.clear(),
+                Component::ParentDir => drop(found.pop()),
+                Component::CurDir | Component::Prefix(_) => {}
+                Component::Normal(name) => {
+                    found.push(name);
+                    self.names.get(&found).filter(|_| links <= MAX_LINKS)?;
+                    way.push(found.clone());
+                    if let Some(Entry { node: Node::Symlink(target), .. }) = self.entry(&found) {
+                        waiting.extend(target.components().rev());
+                        found.pop();
+                        links += 1;
+                    }
+                }
+            }
+        }
+        Some(found)
+    }
+
+    /// Creates an empty copy of `name`, unless there is one.
+    fn create(&mut self, name: &Path) -> io::Result<()> {
+        if !self.copied.insert(name.to_owned()) {
+            return Ok(());
+        }
+        // A damaged squashfs may have a name both as a link and as a directory.
+        if name.ancestors().skip(1).any(|above| self.entry(above).is_some()) {
+            return Err(io::Error::other(SquashfsError::Damaged("a name occurs twice")));
+        }
+        let path = self.directory.join(name);
+        match self.entry(name) {
+            None => fs::create_dir(path),
+            Some(Entry { node: Node::Symlink(target), .. }) => symlink(target, path),
+            Some(entry) => {
+                let mode = u32::from(entry.mode) & 0o755 | 0o600;
+                File::options().write(true).create_new(true).mode(mode).open(path).map(drop)
+            }
+        }
+    }
+
+    /// Writes the content of entries to their copies.
+    fn fill(&self, wanted: &BTreeMap<usize, BTreeSet<PathBuf>>) -> io::Result<()> {
+        let pieces = self.tree.pieces.iter();
+        for piece in pieces.filter(|piece| piece.parts.iter().any(|part| wanted.contains_key(&part.entry))) {
+            let mut content = vec![0; piece.length as usize];
+            self.file.read_exact_at(&mut content, piece.start)?;
+            if piece.packed {
+                content = zstd::bulk::decompress(&content, self.tree.block_size as usize)?;
+            }
+            for part in &piece.parts {
+                let bytes =
+                    content.get(part.from as usize..).and_then(|rest| rest.get(..part.length as usize));
+                for path in wanted.get(&part.entry).into_iter().flatten() {
+                    let bytes =
+                        bytes.ok_or_else(|| io::Error::other(SquashfsError::Damaged("a short block")))?;
+                    File::options().write(true).open(path)?.write_all_at(bytes, part.at)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,5 +1,9 @@
 //! The configuration: set on one node, applied by all nodes, also by those that start later.
 
+mod checks;
+pub(crate) mod operator;
+mod text;
+
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};

@@ -140,6 +140,8 @@ fault silence http --of web
 exec origin -- sh -c '! busybox wget -T 2 -q -O /dev/null http://10.77.0.9/hostname'
 fault speak web
 exec origin --within 20s -- busybox wget -q -O /dev/null http://10.77.0.9/hostname
+exec origin -- sh -c 'bootfabric config set --yes DIR/new.toml && bootfabric config show n1 | grep Etc/UTC'
+exec origin -- sh -c 'bootfabric config show node-1 | grep -c -e norandmaps -e lab-health.run | grep 2'
 fault corrupt origin
 exec origin -- bootfabric status
 exec origin -- sh -c '! bootfabric store verify'
@@ -163,6 +165,9 @@ fn a_user_breaks_services_with_a_script() {
     let parts = ["--no-root-modules", "--no-shell", "--loader", "snponly.efi=loader", "--kernel", "kernel"];
     done(&user.run(&[&build[..], &parts, &["--program", "/bin/busybox"]].concat()));
     fs::write(user.path("lab.toml"), SERVICES).unwrap();
-    fs::write(user.path("services.steps"), SERVICES_SCRIPT).unwrap();
+    fs::write(user.path("services.steps"), SERVICES_SCRIPT.replace("DIR", user.path("").to_str().unwrap()))
+        .unwrap();
+    fs::write(user.path("new.toml"), "all.timezone = 'Etc/UTC'\nnode.n1.mac = '52:54:00:00:00:01'\n")
+        .unwrap();
     done(&user.run(&["lab", "run", "services.steps", "--deploy", "lab.toml"]));
 }

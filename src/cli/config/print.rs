@@ -156,8 +156,21 @@ pub(super) fn skeleton(root: &Path, system: &System, os: &Os) -> anyhow::Result<
     std::fs::set_permissions(&shadow, std::fs::Permissions::from_mode(0o600))?;
     let units = root.join("usr/lib/systemd/system");
     std::fs::create_dir_all(&units)?;
-    for (name, _) in system.units.iter().filter(|(_, unit)| unit.text.is_none()) {
-        std::fs::write(units.join(name), "[Install]\nWantedBy=multi-user.target\n")?;
+    let is_configured = |name: &str| {
+        system.units.get(name).is_some_and(|unit| unit.text.is_some())
+            || system
+                .files
+                .keys()
+                .any(|path| path.contains("/systemd/") && path.ends_with(&format!("/{name}")))
+    };
+    for name in system.units.keys().filter(|name| !is_configured(name)) {
+        let instance =
+            name.split_once('@').and_then(|(prefix, rest)| Some((prefix, rest.rsplit_once('.')?.1)));
+        let template = instance.map(|(prefix, kind)| format!("{prefix}@.{kind}"));
+        if !template.as_deref().is_some_and(is_configured) {
+            let default = if template.as_ref() == Some(name) { "DefaultInstance=x\n" } else { "" };
+            std::fs::write(units.join(name), format!("[Install]\nWantedBy=multi-user.target\n{default}"))?;
+        }
     }
     Ok(())
 }

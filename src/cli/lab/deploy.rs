@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use fabric::store::{Store, StoreOptions};
 
 use super::super::output::{print_json, print_line};
 use super::super::{runtime, until_stopped};
@@ -18,12 +19,14 @@ use super::client::{Client, NAME, SOCKET};
 use super::prepare;
 use super::sandbox::{Prerequisites, STOPPED, WorkDir, search_path};
 use super::step::{ScriptStep, read_script};
+use crate::home::Home;
 use crate::lab::graph;
 use crate::lab::keeper::Keeper;
 use crate::lab::keeper::request::{NodeStatus, Request};
 use crate::lab::page::{Lane, page};
 use crate::lab::topology::{MachineInstance, TOP, Topology};
 use crate::memory;
+use crate::publish::Fabric;
 
 /// The fabric's directory, relative to the lab's.
 const HOME: &str = "fabric";
@@ -115,10 +118,42 @@ pub(super) fn require_memory(needed: u64, remedy: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Checks the recipes, the options of `init` and the configuration that the topology in `file` names.
+fn check_named_files(topology: &Topology, file: &Path) -> anyhow::Result<()> {
+    topology.check_sources(file.parent().unwrap_or(Path::new("")))?;
+    let scratch = tempfile::tempdir()?;
+    let home = match &topology.fabric {
+        Some(own) => own.get_ref().clone(),
+        None if topology.host.values().any(|host| host.node) => {
+            let home = scratch.path().join(HOME);
+            prepare::operate(&home, &["init", "--name", topology.name()], &topology.init).context("init")?;
+            home
+        }
+        // All programs of this lab are the user's own.
+        None => return Ok(()),
+    };
+    let home = Home::at(Some(&home))?;
+    let open = || {
+        let fabric =
+            Fabric::of(Store::open_reader(&home.store_path(), StoreOptions::default())?, home.trust_root()?)?;
+        anyhow::Ok((fabric.settings()?, fabric.heads))
+    };
+    let Ok((settings, heads)) = open() else {
+        eprintln!(
+            "note: the configuration is not checked, because {} cannot be read now",
+            home.path().display()
+        );
+        return Ok(());
+    };
+    let checked = topology.check_configuration(&settings, &heads);
+    checked.map_err(|error| anyhow::anyhow!("the lab's configuration has errors:\n{error:#}"))
+}
+
 /// Checks a topology file, and a script for it.
 pub(super) fn validate(file: &Path, script: Option<&Path>) -> anyhow::Result<()> {
     let topology = Topology::read(file)?;
     let steps = script.map(|script| read_script(script, &topology.kinds())).transpose()?;
+    check_named_files(&topology, file)?;
     check_memory(&topology)?;
     let (machines, hosts) = (topology.machines().len(), topology.host.len());
     let steps = steps.map_or(String::new(), |steps| format!(", {} steps", steps.len()));
@@ -133,6 +168,7 @@ pub(super) fn deploy(args: &DeployArgs) -> anyhow::Result<()> {
 /// Starts a lab in the background.
 fn start(file: &Path, keep: Option<&Path>) -> anyhow::Result<Client> {
     let topology = Topology::read(file)?;
+    check_named_files(&topology, file)?;
     check_memory(&topology)?;
     let name = topology.name();
     ensure!(

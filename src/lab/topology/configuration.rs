@@ -1,9 +1,9 @@
 //! The configuration of the lab's fabric: that of the cluster or a new one, with the lab's own kernel arguments and its
 //! health check.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use anyhow::Context;
 use fabric::trust::ConfigurationFiles;
 use toml::de::{DeTable, DeValue};
 
@@ -20,22 +20,16 @@ impl Topology {
     /// # Errors
     /// If the cluster's configuration cannot be read.
     pub(crate) fn configuration(&self) -> anyhow::Result<ConfigurationFiles> {
-        let (mut files, mut has_arguments) = (ConfigurationFiles::new(), false);
-        if let Some(path) = &self.config {
-            files = folder::read(path.get_ref())?;
-            for (name, content) in files.iter_mut().filter(|(name, _)| name.ends_with(".toml")) {
-                let text = std::str::from_utf8(content).with_context(|| format!("{name} is not UTF-8"))?;
-                let (text, in_all) = add_kernel_args(text);
-                *content = text.into_bytes();
-                has_arguments |= in_all;
-            }
-        }
-        let mut own = String::new();
-        if !has_arguments {
-            // Writing to a string cannot fail.
-            let _ = writeln!(own, "[all]\nkernel-args = \"{KERNEL_ARGS}\"");
-        }
+        let mut files =
+            self.config.as_ref().map(|path| folder::read(path.get_ref())).transpose()?.unwrap_or_default();
+        let mut own = add_all_kernel_args(&mut files);
         if self.config.is_none() {
+            let groups: BTreeSet<&String> =
+                self.machine.values().filter_map(|it| it.group.as_ref()).collect();
+            for group in groups {
+                // Writing to a string cannot fail.
+                let _ = writeln!(own, "[group.\"{group}\"]");
+            }
             for machine in self.machines() {
                 let _ = writeln!(own, "[node.{}]\nmac = \"{}\"", machine.name, machine.mac);
                 let image = machine.text.image.as_ref().map(toml::Spanned::get_ref);
@@ -58,6 +52,57 @@ impl Topology {
         }
         Ok(files)
     }
+}
+
+/// Adds the lab's entries in the `active` configuration of a running lab to the `files` that replace it.
+///
+/// The lab's names, images and groups of machines stay unless `files` sets them.
+pub(crate) fn keep_own_entries(files: &mut ConfigurationFiles, active: &ConfigurationFiles) {
+    // Files that were exported from the lab have its entries already.
+    let Some(earlier) = active.get(OWN).filter(|_| !files.contains_key(OWN)) else { return };
+    let parse = |content: &[u8]| String::from_utf8_lossy(content).parse::<toml::Table>().unwrap_or_default();
+    let sections = |table: &toml::Table, kind: &str| {
+        table.get(kind).and_then(toml::Value::as_table).cloned().unwrap_or_default()
+    };
+    let texts = files.iter().filter(|(name, _)| name.ends_with(".toml"));
+    let nodes: Vec<(String, toml::Value)> =
+        texts.flat_map(|(_, text)| sections(&parse(text), "node")).collect();
+    let macs = nodes.iter().filter_map(|(_, node)| node.get("mac"));
+    let macs = macs.flat_map(|mac| mac.as_array().map_or(std::slice::from_ref(mac), Vec::as_slice));
+    let macs: BTreeSet<String> = macs.filter_map(|mac| Some(mac.as_str()?.to_lowercase())).collect();
+    let names = |list: &str| crate::configuration::names::expand(list).unwrap_or_default();
+    let is_set = |name: &str, field: &str| {
+        nodes.iter().any(|(list, node)| node.get(field).is_some() && names(list).iter().any(|it| it == name))
+    };
+    let (earlier, mut own) = (parse(earlier), add_all_kernel_args(files));
+    for group in sections(&earlier, "group").keys() {
+        // Writing to a string cannot fail.
+        let _ = writeln!(own, "[group.\"{group}\"]");
+    }
+    for (name, node) in sections(&earlier, "node") {
+        let text = |field: &str| node.get(field)?.as_str();
+        if text("mac").is_some_and(|mac| !macs.contains(mac)) && !is_set(&name, "mac") {
+            let _ = writeln!(own, "[node.{name}]");
+            for field in ["mac", "image", "group", "rack"].into_iter().filter(|field| !is_set(&name, field)) {
+                own.extend(text(field).map(|value| format!("{field} = \"{value}\"\n")));
+            }
+        }
+    }
+    files.insert(OWN.to_owned(), own.into_bytes());
+    for (name, _) in health_files("", 0) {
+        files.extend(active.get(name).map(|content| (name.to_owned(), content.clone())));
+    }
+}
+
+/// Adds the lab's kernel arguments to all `files`. Returns the beginning of the lab's own file.
+fn add_all_kernel_args(files: &mut ConfigurationFiles) -> String {
+    let mut has_arguments = false;
+    for (_, content) in files.iter_mut().filter(|(name, _)| name.ends_with(".toml")) {
+        let (text, in_all) = add_kernel_args(&String::from_utf8_lossy(content));
+        *content = text.into_bytes();
+        has_arguments |= in_all;
+    }
+    if has_arguments { String::new() } else { format!("[all]\nkernel-args = \"{KERNEL_ARGS}\"\n") }
 }
 
 /// Adds the lab's kernel arguments to every `kernel-args` in a TOML file. Also returns whether `[all]` sets any.
@@ -88,7 +133,7 @@ fn add_kernel_args(text: &str) -> (String, bool) {
 /// Records the location of a section's kernel arguments, if any.
 fn find(section: &DeValue<'_>, places: &mut Vec<usize>) -> bool {
     let value = section.as_table().and_then(|section| section.get("kernel-args"));
-    places.extend(value.map(|value| value.span().start));
+    places.extend(value.filter(|value| value.get_ref().is_str()).map(|value| value.span().start));
     value.is_some()
 }
 
@@ -107,6 +152,25 @@ mod tests {
         assert!(text.contains(&format!("kernel-args = \"{KERNEL_ARGS} quiet\"")), "{text}");
         assert!(text.contains(&format!("kernel-args = '''{KERNEL_ARGS} a=1'''")), "{text}");
         assert_eq!(add_kernel_args("[node.n1]\nrack = 'r'\n"), ("[node.n1]\nrack = 'r'\n".to_owned(), false));
+    }
+
+    #[test]
+    fn a_new_configuration_keeps_the_entries_of_the_lab() {
+        let text = "[switch.s]\n[machine.a]\nswitch = 's'\ncount = 3\ngroup = 'g'\n";
+        let active = Topology::parse("lab.toml", text, Path::new("/")).unwrap().configuration().unwrap();
+        let new = "all.kernel-args = 'quiet'\n[group.h]\n[node]\n'a[1]'.group = 'h'\nown.mac = 'MAC'\n";
+        let mut files =
+            crate::configuration::one_text(&new.replace("MAC", &netlab::Mac::numbered(0x8003).to_string()));
+        keep_own_entries(&mut files, &active);
+        let settings = fabric::trust::Settings::default_for_bare_switch("test");
+        let read = crate::configuration::Configuration::read(&files, &settings).unwrap();
+        assert_eq!(read.names_in_order(), ["a1", "a2", "own"]);
+        assert_eq!((read.members("h"), read.members("g")), (vec!["a1"], vec!["a2"]));
+        assert_eq!(read.kernel_args(Some("a1")), format!("{KERNEL_ARGS} quiet"));
+        assert_eq!(files["lab-health.sh"], active["lab-health.sh"]);
+        let exported = files.clone();
+        keep_own_entries(&mut files, &exported);
+        assert_eq!(files, exported);
     }
 
     #[test]

@@ -1,0 +1,110 @@
+//! Reads and checks an operator's files for the commands of `bootfabric config`.
+
+use std::path::{Path, PathBuf};
+
+use fabric::trust::Settings;
+
+use super::{LoadedConfig, too_old};
+use crate::configuration::folder::Folder;
+use crate::configuration::review::{self, Checks, Findings};
+use crate::configuration::{Configuration, Problem, Problems};
+use crate::home;
+use crate::lab::topology::configuration::keep_own_entries;
+use crate::publish::Fabric;
+use crate::release_for::find_release;
+
+/// The environment variable that a lab sets on its hosts.
+const IN_LAB: &str = "BOOTFABRIC_IN_LAB";
+
+/// Options of the commands that check files.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub(super) struct CheckArgs {
+    /// Check every machine, however long it takes
+    #[arg(long)]
+    all_machines: bool,
+    /// Accept private keys in an open fabric, where anybody can read them
+    #[arg(long)]
+    allow_private_keys: bool,
+}
+
+impl CheckArgs {
+    /// For commands that only show what would happen.
+    pub(super) const PREVIEW: Self = Self { all_machines: false, allow_private_keys: true };
+}
+
+/// A valid configuration from an operator's disk.
+pub(super) struct Checked {
+    folder: Folder,
+    pub(super) loaded: LoadedConfig,
+    notes: Vec<Problem>,
+    is_thorough: bool,
+}
+
+impl Checked {
+    /// Reads the operator's files.
+    ///
+    /// # Errors
+    /// [`Problems`] with all errors in them, or why they cannot be read.
+    pub(super) fn read(
+        path: &Path,
+        fabric: &Fabric,
+        settings: &Settings,
+        args: CheckArgs,
+    ) -> anyhow::Result<Self> {
+        let mut folder = Folder::read(path)?;
+        if std::env::var_os(IN_LAB).is_some() {
+            keep_own_entries(
+                &mut folder.files,
+                &too_old::written(&home::configuration_files(&fabric.store, settings)?),
+            );
+        }
+        let checks = Checks {
+            settings,
+            image: &|image| review::has_image(&fabric.heads, image),
+            allows_private_keys: args.allow_private_keys,
+            is_thorough: args.all_machines,
+        };
+        let (configuration, notes) = Configuration::review(&folder.files, &checks).map_err(|mut error| {
+            if let Some(Problems(problems)) = error.downcast_mut() {
+                folder.name_as_given(problems);
+            }
+            error
+        })?;
+        let loaded = LoadedConfig { files: folder.files.clone(), configuration };
+        Ok(Self { folder, loaded, notes, is_thorough: args.all_machines })
+    }
+
+    /// Finds the entries that machines could not apply, with the images that the store has.
+    pub(super) fn faults(&self, fabric: &Fabric, settings: &Settings) -> Findings {
+        let root_of = |image: Option<&str>| root_of(fabric, image.or(settings.image.as_deref())?);
+        let LoadedConfig { files, configuration } = &self.loaded;
+        let mut findings = review::faults(configuration, files, &root_of, self.is_thorough);
+        findings.notes.extend(self.notes.iter().cloned());
+        self.folder.name_as_given(&mut findings.problems);
+        self.folder.name_as_given(&mut findings.notes);
+        findings
+    }
+}
+
+/// Returns the name of an image and the file of its root, if the store has all of it.
+fn root_of(fabric: &Fabric, image: &str) -> Option<(String, PathBuf)> {
+    let release = fabric.release(find_release(&fabric.heads, image, None).ok()?).ok()??;
+    let root = fabric.store.blob(&release.root.blob).filter(|root| root.is_complete())?;
+    Some((image.to_owned(), root.path()))
+}
+
+/// Prints each problem behind `label` to standard error.
+pub(super) fn warn(label: &str, problems: &[Problem]) {
+    Problems(problems.to_vec()).lines().iter().for_each(|line| eprintln!("{label}: {line}"));
+}
+
+/// Puts each error in the files at `path` on a line of its own.
+pub(super) fn listed(path: &Path, error: anyhow::Error) -> anyhow::Error {
+    match error.downcast::<Problems>() {
+        Ok(problems) => {
+            let lines = problems.lines().into_iter().map(|line| format!("\n  {line}"));
+            anyhow::anyhow!("{}", lines.collect::<String>()).context(format!("{} has errors", path.display()))
+        }
+        Err(error) => error,
+    }
+}

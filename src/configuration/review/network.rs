@@ -1,0 +1,94 @@
+//! Checks the network interfaces of each machine, and that no two machines share an address.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnet::{IpNet, Ipv4Net};
+
+use super::places::Places;
+use crate::configuration::file::field;
+use crate::configuration::layer::Interface;
+use crate::configuration::words::InterfaceAddress;
+use crate::configuration::{Configuration, Problem};
+use crate::network::Base;
+use crate::network::resolve::{Interfaces, Mistake, is_complete, own, resolve};
+
+impl Configuration {
+    /// Resolves the network of each machine.
+    pub(super) fn try_networks(&self, places: &Places<'_>) -> Vec<Problem> {
+        if self.layers().all(|layer| layer.network.is_empty()) {
+            return Vec::new();
+        }
+        let problem = |name: &str, why: String| places.problem(&field("network", name), &[], why);
+        // Machines with the same layers have the same interfaces.
+        let mut merged: BTreeMap<Vec<_>, Interfaces> = BTreeMap::new();
+        let (mut mistakes, mut parts, mut whole) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
+        let fabric = self.machines.iter().flat_map(|(name, machine)| {
+            machine.addresses.iter().map(|address| (IpAddr::V4(*address), name.as_str()))
+        });
+        let mut owners: BTreeMap<IpAddr, &str> = fabric.collect();
+        for machine in self.names().map(Some).chain(self.strangers.then_some(None)) {
+            let layers = self.layers_of(machine).filter(|layer| !layer.network.is_empty());
+            let wanted =
+                &*merged.entry(layers.map(Arc::as_ptr).collect()).or_insert_with(|| self.network(machine));
+            let machine_name = machine.unwrap_or("other machines");
+            for (name, interface) in wanted {
+                if is_complete(interface) { &mut whole } else { &mut parts }.insert(name.clone());
+                for address in self.own_addresses(machine, interface) {
+                    let owner = *owners.entry(address.addr()).or_insert(machine_name);
+                    if owner != machine_name {
+                        let why = format!(
+                            "{owner} and {machine_name} have the address {}: give one of them another. In a network such as \
+                             {} each machine gets the host part that it has in its subnet",
+                            address.addr(),
+                            address.trunc()
+                        );
+                        mistakes.entry(name.clone()).or_insert(why);
+                    }
+                }
+            }
+            for Mistake { name, why } in self.try_network(machine, wanted) {
+                mistakes.entry(name).or_insert_with(|| format!("{why} (for {machine_name})"));
+            }
+        }
+        let nowhere = parts.difference(&whole).map(|name| {
+            problem(
+                name,
+                "this interface is incomplete on every machine: set `ports`, or `on` and `vlan`".to_owned(),
+            )
+        });
+        nowhere.chain(mistakes.into_iter().map(|(name, why)| problem(&name, why))).collect()
+    }
+
+    /// Returns the addresses of an interface that must be unique across machines. A two-host network is exempt: it
+    /// connects to a component of the machine, such as a SmartNIC.
+    fn own_addresses(&self, machine: Option<&str>, interface: &Interface) -> Vec<IpNet> {
+        let is_local = |address: IpAddr| match address {
+            IpAddr::V4(address) => address.is_loopback() || address.is_link_local(),
+            IpAddr::V6(address) => address.is_loopback() || address.is_unicast_link_local(),
+        };
+        let fabric = machine.and_then(|name| self.addresses_of(name).first().copied());
+        let fabric = fabric.and_then(|address| Ipv4Net::new(address, self.prefix_of(address)).ok());
+        let written = interface.address.iter().flat_map(|addresses| &addresses.0);
+        let addresses = written.filter_map(|address| match (address, fabric) {
+            (InterfaceAddress::Fixed(address), Some(fabric)) => own(*address, fabric).ok(),
+            (InterfaceAddress::Fixed(address), None) => Some(*address).filter(|it| it.addr() != it.network()),
+            (InterfaceAddress::Dhcp, _) => None,
+        });
+        let has_others = |address: &IpNet| address.max_prefix_len() - address.prefix_len() > 2;
+        addresses.filter(|address| has_others(address) && !is_local(address.addr())).collect()
+    }
+
+    /// Resolves a machine's network, assuming that all its cards exist.
+    fn try_network(&self, machine: Option<&str>, wanted: &Interfaces) -> Vec<Mistake> {
+        let address = self.likely_address(machine);
+        let Ok(address) = Ipv4Net::new(address, self.prefix_of(address)) else { return Vec::new() };
+        let base = Base { port: "the boot port".into(), mac: [0; 6], address, gateway: None };
+        let find = |card: &str| match card.contains(':') {
+            true => Ok(card.to_owned()),
+            false => Err(format!("there is no interface `{card}`: add [….network.{card}]")),
+        };
+        resolve(wanted, &base, find).1
+    }
+}

@@ -1,0 +1,60 @@
+//! Finds the line of a field that a machine has from any of its layers.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use crate::configuration::Problem;
+use crate::configuration::file::field;
+use crate::configuration::text::Texts;
+
+/// Where each layer defines a field: by the layer's name, which is empty for `[all]`.
+type Definitions = BTreeMap<String, Range<usize>>;
+
+/// The places of the fields in a configuration. They are indexed when the first one is needed.
+pub(super) struct Places<'a> {
+    pub(super) texts: &'a Texts<'a>,
+    /// By the path within a layer, such as `timezone` or `users.ann`.
+    fields: OnceCell<BTreeMap<String, Definitions>>,
+}
+
+impl<'a> Places<'a> {
+    pub(super) fn new(texts: &'a Texts<'a>) -> Self {
+        Self { texts, fields: OnceCell::new() }
+    }
+
+    /// Describes an error in the field `path`. It is placed in the last of `layers` that has the field, or else in any.
+    pub(super) fn problem(&self, path: &str, layers: &[&str], why: String) -> Problem {
+        let fields = self.fields.get_or_init(|| self.index());
+        // A path may go deeper than the index, as in `users.ann.groups`.
+        let ends = path.match_indices('.').map(|(at, _)| at).chain([path.len()]);
+        let definitions = ends.rev().find_map(|end| fields.get(path.get(..end)?));
+        let at = definitions.and_then(|all| {
+            layers.iter().rev().find_map(|layer| all.get(*layer)).or_else(|| all.values().next())
+        });
+        Problem::new(self.texts, &at.cloned().unwrap_or_default(), path.to_owned(), why)
+    }
+
+    fn index(&self) -> BTreeMap<String, Definitions> {
+        let (whole, _) = self.texts.parse();
+        let table = |name: &str| whole.get(name).and_then(|value| value.get_ref().as_table());
+        let named = ["os", "group", "node"].into_iter().filter_map(table).flatten();
+        let named =
+            named.filter_map(|(name, layer)| Some((name.get_ref().as_ref(), layer.get_ref().as_table()?)));
+        let mut fields: BTreeMap<String, Definitions> = BTreeMap::new();
+        for (layer, settings) in table("all").map(|all| ("", all)).into_iter().chain(named) {
+            let mut add = |path, at| fields.entry(path).or_default().insert(layer.to_owned(), at);
+            for (kind, value) in settings {
+                add(field("", kind.get_ref()), kind.span());
+                for (name, _) in value.get_ref().as_table().into_iter().flatten() {
+                    let (kind, text) = (kind.get_ref(), name.get_ref());
+                    add(field(kind, text), name.span());
+                    if kind == "units" {
+                        add(field(kind, &format!("{text}.service")), name.span());
+                    }
+                }
+            }
+        }
+        fields
+    }
+}

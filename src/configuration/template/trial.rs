@@ -1,0 +1,113 @@
+//! Tries one template for many machines without rendering it for each.
+//!
+//! A template has the same result for two machines if all values that it reads are the same. So only one of them is
+//! rendered. A template that lists all machines and also reads the machine's own name is still too costly in a large
+//! cluster: once it has used its budget, it is rendered only for machines whose values have a new shape.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use minijinja::Value;
+use minijinja::value::ValueKind;
+use serde::{Deserialize, Serialize};
+
+use super::engine::Engine;
+use super::variables::{Distribution, Input, Subject};
+use crate::configuration::Problem;
+
+/// Steps after which only new shapes are rendered: a tenth of a second, or a short template for all machines.
+const BUDGET: u64 = 3_000_000;
+/// What a failure costs. The engine does not report its steps.
+const FAILURE: u64 = BUDGET / 100;
+
+/// The result of trying a template.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(in crate::configuration) struct Trial {
+    /// Each problem, with the indexes of the subjects that have it.
+    pub(in crate::configuration) failures: Vec<(Problem, Vec<usize>)>,
+    /// Number of subjects that were only compared by shape.
+    pub(in crate::configuration) skipped: usize,
+}
+
+/// The renderings that read the same inputs.
+#[derive(Default)]
+struct Known {
+    /// The index of the failure, if any, by the values of the inputs.
+    results: BTreeMap<Vec<Value>, Option<usize>>,
+    shapes: BTreeSet<Vec<Value>>,
+}
+
+/// Tries the template `name` for all `subjects`. Calls `before` ahead of each rendering.
+///
+/// # Errors
+/// If the template exceeds a limit.
+pub(super) fn run(
+    engine: &mut Engine,
+    name: &str,
+    subjects: Vec<Subject>,
+    os: &Distribution,
+    is_thorough: bool,
+    before: impl Fn(),
+) -> Result<Trial, Problem> {
+    let mut trial = Trial::default();
+    let mut known: BTreeMap<BTreeSet<Input>, Known> = BTreeMap::new();
+    let mut spent = 0;
+    for (index, subject) in subjects.into_iter().enumerate() {
+        let view = engine.view(subject, os);
+        let values =
+            |inputs: &BTreeSet<Input>| inputs.iter().map(|input| view.peek(input)).collect::<Vec<_>>();
+        let shapes = |inputs: &BTreeSet<Input>| values(inputs).iter().map(shape).collect::<Vec<_>>();
+        let failure = match known.iter().find_map(|(inputs, known)| known.results.get(&values(inputs))) {
+            Some(failure) => *failure,
+            None if !is_thorough
+                && spent > BUDGET
+                && known.iter().any(|(inputs, known)| known.shapes.contains(&shapes(inputs))) =>
+            {
+                trial.skipped += 1;
+                None
+            }
+            None => {
+                before();
+                let (steps, failure) = match engine.render(name, &view) {
+                    Ok(rendered) => (rendered.steps, None),
+                    Err(failure) if failure.is_over_limit => return Err(failure.problem),
+                    Err(failure) => (FAILURE, Some(trial.index_of(failure.problem))),
+                };
+                spent += steps;
+                let inputs = view.inputs();
+                let (values, shapes) = (values(&inputs), shapes(&inputs));
+                let known = known.entry(inputs).or_default();
+                known.results.insert(values, failure);
+                known.shapes.insert(shapes);
+                failure
+            }
+        };
+        if let Some((_, subjects)) = failure.and_then(|failure| trial.failures.get_mut(failure)) {
+            subjects.push(index);
+        }
+    }
+    Ok(trial)
+}
+
+impl Trial {
+    /// Returns the index of the failure in the same line as `problem`, which is added if there is none.
+    fn index_of(&mut self, problem: Problem) -> usize {
+        let is_same = |(known, _): &(Problem, _)| (&known.file, known.line) == (&problem.file, problem.line);
+        self.failures.iter().position(is_same).unwrap_or_else(|| {
+            self.failures.push((problem, Vec::new()));
+            self.failures.len() - 1
+        })
+    }
+}
+
+/// Returns a value with all strings and numbers replaced by the name of their type.
+fn shape(value: &Value) -> Value {
+    let items = || value.try_iter().into_iter().flatten();
+    match value.kind() {
+        ValueKind::Seq => items().map(|item| shape(&item)).collect(),
+        ValueKind::Map => {
+            items().flat_map(|key| [shape(&value.get_item(&key).unwrap_or_default()), key]).collect()
+        }
+        ValueKind::Bool => value.clone(),
+        kind => Value::from(kind.to_string()),
+    }
+}

@@ -1,0 +1,461 @@
+//! The variables of templates: `node`, `nodes`, `groups` and `os`, and the same under Ansible's names.
+//!
+//! Values are computed when a template reads them. A [`View`] records what was read about its machine.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use minijinja::Value;
+use minijinja::value::{Enumerator, Object, ObjectRepr};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::configuration::Configuration;
+use crate::configuration::layer::SystemLayer;
+use crate::configuration::system::Os;
+
+/// Functions of the engine, which an entry of `vars` must not hide.
+const FUNCTIONS: [&str; 4] = ["range", "dict", "namespace", "debug"];
+
+/// A value of `vars`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+enum Data {
+    Text(String),
+    Integer(i64),
+    Float(f64),
+    Boolean(bool),
+    List(Vec<Data>),
+    Table(Table),
+}
+
+type Table = BTreeMap<String, Data>;
+
+impl Data {
+    fn of(value: &toml::Value) -> Self {
+        match value {
+            toml::Value::String(text) => Self::Text(text.clone()),
+            toml::Value::Integer(number) => Self::Integer(*number),
+            toml::Value::Float(number) => Self::Float(*number),
+            toml::Value::Boolean(is) => Self::Boolean(*is),
+            toml::Value::Datetime(time) => Self::Text(time.to_string()),
+            toml::Value::Array(all) => Self::List(all.iter().map(Self::of).collect()),
+            toml::Value::Table(table) => Self::Table(Self::table(table)),
+        }
+    }
+
+    fn table(table: &toml::Table) -> Table {
+        table.iter().map(|(name, value)| (name.clone(), Self::of(value))).collect()
+    }
+
+    /// Merges the values that several layers have for one name, lowest precedence first.
+    fn merged(layers: &[&Self]) -> Option<Value> {
+        Some(match layers.last()? {
+            Self::Text(text) => Value::from(text.as_str()),
+            Self::Integer(number) => Value::from(*number),
+            Self::Float(number) => Value::from(*number),
+            Self::Boolean(is) => Value::from(*is),
+            Self::List(all) => all.iter().filter_map(|one| Self::merged(&[one])).collect(),
+            Self::Table(_) => {
+                // A value of another type hides the tables below it.
+                let tables = layers.iter().rev().map_while(|layer| match layer {
+                    Self::Table(table) => Some(table),
+                    _ => None,
+                });
+                Self::merged_tables(tables.collect::<Vec<_>>().into_iter().rev())
+            }
+        })
+    }
+
+    fn merged_tables<'a>(tables: impl Iterator<Item = &'a Table>) -> Value {
+        let mut entries: BTreeMap<&str, Vec<&Self>> = BTreeMap::new();
+        tables.flatten().for_each(|(name, value)| entries.entry(name).or_default().push(value));
+        let entries =
+            entries.into_iter().filter_map(|(name, all)| Some((name.to_owned(), Self::merged(&all)?)));
+        Value::from(entries.collect::<BTreeMap<_, _>>())
+    }
+}
+
+/// The machine that a template is rendered for.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(in crate::configuration) struct Subject {
+    /// Its name in the configuration.
+    machine: Option<String>,
+    name: String,
+    address: Option<Ipv4Addr>,
+    domain: Option<String>,
+}
+
+impl Subject {
+    /// Describes the `machine` of the configuration with the host name `name`, and its current address if that is known.
+    pub(in crate::configuration) fn of(
+        configuration: &Configuration,
+        machine: Option<&str>,
+        name: &str,
+        address: Option<Ipv4Addr>,
+    ) -> Self {
+        let address = address.or_else(|| configuration.addresses_of(machine?).first().copied());
+        let domain = configuration.domain(address);
+        Self { machine: machine.map(str::to_owned), name: name.to_owned(), address, domain }
+    }
+}
+
+/// The distribution of the subject.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Distribution {
+    id: String,
+    version: String,
+    like: Vec<String>,
+    /// Ansible's `os_family`.
+    family: Option<String>,
+}
+
+impl From<&Os> for Distribution {
+    fn from(os: &Os) -> Self {
+        let families = [("debian", "Debian"), ("rhel", "RedHat"), ("fedora", "RedHat"), ("suse", "Suse")];
+        let family = families.iter().find(|(id, _)| os.is(id)).map(|(_, family)| (*family).to_owned());
+        Self { id: os.id.clone(), version: os.version.clone(), like: os.like.clone(), family }
+    }
+}
+
+/// What the configuration says about a machine.
+#[derive(Debug, Serialize, Deserialize)]
+struct Host {
+    subject: Subject,
+    groups: Vec<String>,
+    image: Option<String>,
+    /// Indexes of its `vars` in [`Cluster::vars`], lowest precedence first.
+    layers: Vec<usize>,
+}
+
+/// All that templates can read of a configuration.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Cluster {
+    /// The files by name, or why a template cannot read one.
+    files: BTreeMap<String, Result<String, String>>,
+    vars: Vec<Table>,
+    /// The machines in natural order.
+    hosts: Vec<Host>,
+    /// Stands for any unlisted machine.
+    stranger: Host,
+    /// All groups, including empty ones.
+    groups: BTreeSet<String>,
+}
+
+impl Cluster {
+    pub(super) fn of(configuration: &Configuration) -> Self {
+        let files = configuration.files.iter().map(|(name, content)| {
+            let text = if configuration.secrets.contains(name) {
+                Err(format!("`{name}` is a secret: a template would show it to everybody"))
+            } else {
+                let why = |_| format!("`{name}` is not UTF-8, as a template must be: copy it with `source`");
+                String::from_utf8(content.clone()).map_err(why)
+            };
+            (name.clone(), text)
+        });
+        let mut vars = Vec::new();
+        let mut indexes: BTreeMap<*const SystemLayer, usize> = BTreeMap::new();
+        let mut host = |machine: Option<&str>| {
+            let layers =
+                configuration.layers_of(machine).filter(|layer| !layer.vars.is_empty()).map(|layer| {
+                    *indexes.entry(Arc::as_ptr(layer)).or_insert_with(|| {
+                        vars.push(Data::table(&layer.vars));
+                        vars.len() - 1
+                    })
+                });
+            Host {
+                subject: Subject::of(configuration, machine, machine.unwrap_or_default(), None),
+                groups: configuration.groups_of(machine).to_vec(),
+                image: configuration.image_of(machine).map(str::to_owned),
+                layers: layers.collect(),
+            }
+        };
+        let hosts = configuration.names_in_order().into_iter().map(|name| host(Some(name))).collect();
+        let stranger = host(None);
+        Self { files: files.collect(), vars, hosts, stranger, groups: configuration.all_groups.clone() }
+    }
+}
+
+/// A [`Cluster`] with indexes.
+#[derive(Debug)]
+pub(super) struct World {
+    cluster: Cluster,
+    /// The index of each machine.
+    hosts: BTreeMap<String, usize>,
+    names: Vec<Value>,
+    groups: Value,
+}
+
+impl World {
+    pub(super) fn new(cluster: Cluster) -> Self {
+        let hosts =
+            cluster.hosts.iter().enumerate().map(|(n, host)| (host.subject.name.clone(), n)).collect();
+        let names: Vec<Value> = cluster.hosts.iter().map(|host| host.subject.name.as_str().into()).collect();
+        let mut members: BTreeMap<&str, Vec<Value>> =
+            cluster.groups.iter().map(|group| (group.as_str(), Vec::new())).collect();
+        let mut ungrouped = Vec::new();
+        for (host, name) in cluster.hosts.iter().zip(&names) {
+            for group in BTreeSet::from_iter(&host.groups) {
+                members.entry(group).or_default().push(name.clone());
+            }
+            ungrouped.extend(host.groups.is_empty().then(|| name.clone()));
+        }
+        let listed = members.iter().filter(|(_, all)| !all.is_empty()).map(|(name, _)| Value::from(*name));
+        let listed = listed.collect();
+        members.entry("all").or_insert_with(|| names.clone());
+        members.entry("ungrouped").or_insert(ungrouped);
+        let members =
+            members.into_iter().map(|(name, all)| (name.to_owned(), Value::from_object(Members(all))));
+        let groups = Value::from_object(Groups { members: members.collect(), listed });
+        Self { cluster, hosts, names, groups }
+    }
+
+    /// Returns the text of a file, or `None` if there is none.
+    ///
+    /// # Errors
+    /// If it cannot be a template.
+    pub(super) fn template(&self, name: &str) -> Result<Option<&str>, String> {
+        self.cluster.files.get(name).map(|text| text.as_deref().map_err(String::clone)).transpose()
+    }
+}
+
+/// Something about a machine that a template can read.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Input {
+    Name,
+    Address,
+    Domain,
+    Groups,
+    Image,
+    /// One entry of `vars`.
+    Var(String),
+    /// The names in `vars`.
+    VarNames,
+}
+
+/// One machine as a template sees it.
+#[derive(Debug)]
+pub(super) struct View {
+    world: Arc<World>,
+    /// Its index in the cluster.
+    host: Option<usize>,
+    /// Set for the machine that the template is rendered for.
+    own: Option<Own>,
+}
+
+#[derive(Debug)]
+struct Own {
+    subject: Subject,
+    os: Distribution,
+    inputs: Mutex<BTreeSet<Input>>,
+}
+
+impl View {
+    pub(super) fn of_subject(world: &Arc<World>, subject: Subject, os: &Distribution) -> Arc<Self> {
+        let host = subject.machine.as_ref().and_then(|name| world.hosts.get(name)).copied();
+        let own = Own { subject, os: os.clone(), inputs: Mutex::default() };
+        Arc::new(Self { world: Arc::clone(world), host, own: Some(own) })
+    }
+
+    /// Returns what a template has read about this machine.
+    pub(super) fn inputs(&self) -> BTreeSet<Input> {
+        self.own.as_ref().map(|own| own.inputs.lock().clone()).unwrap_or_default()
+    }
+
+    /// Returns a value without recording it. An unknown one is undefined, so a template that prints it fails.
+    pub(super) fn peek(&self, input: &Input) -> Value {
+        let cluster = &self.world.cluster;
+        let host = self.host.and_then(|index| cluster.hosts.get(index)).unwrap_or(&cluster.stranger);
+        let subject = self.own.as_ref().map_or(&host.subject, |own| &own.subject);
+        let layers = host.layers.iter().filter_map(|index| cluster.vars.get(*index));
+        let value = match input {
+            Input::Name => Some(Value::from(subject.name.as_str())),
+            Input::Address => subject.address.map(|address| Value::from(address.to_string())),
+            Input::Domain => subject.domain.as_deref().map(Value::from),
+            Input::Groups => Some(Value::from(host.groups.clone())),
+            Input::Image => host.image.as_deref().map(Value::from),
+            Input::Var(name) => Data::merged(&layers.filter_map(|vars| vars.get(name)).collect::<Vec<_>>()),
+            Input::VarNames => {
+                let names: BTreeSet<&str> = layers.flat_map(Table::keys).map(String::as_str).collect();
+                Some(names.into_iter().collect())
+            }
+        };
+        value.unwrap_or(Value::UNDEFINED)
+    }
+
+    fn read(&self, input: Input) -> Option<Value> {
+        let value = self.peek(&input);
+        if let Some(own) = &self.own {
+            own.inputs.lock().insert(input);
+        }
+        Some(value).filter(|value| !value.is_undefined())
+    }
+
+    fn var_names(&self) -> impl Iterator<Item = Value> {
+        self.read(Input::VarNames).and_then(|names| names.try_iter().ok()).into_iter().flatten()
+    }
+
+    /// Returns an entry of `vars`, or a variable that Ansible has for each host.
+    fn host_variable(&self, name: &str) -> Option<Value> {
+        self.read(Input::Var(name.to_owned())).or_else(|| match name {
+            "inventory_hostname" | "inventory_hostname_short" | "ansible_hostname" => self.read(Input::Name),
+            "ansible_host" => self.read(Input::Address),
+            "ansible_domain" => self.read(Input::Domain),
+            "ansible_fqdn" => {
+                let name = self.read(Input::Name)?;
+                Some(self.read(Input::Domain).map(|domain| format!("{name}.{domain}").into()).unwrap_or(name))
+            }
+            "ansible_default_ipv4" => Some(BTreeMap::from([("address", self.read(Input::Address)?)]).into()),
+            "group_names" => {
+                let names: BTreeSet<Value> = self.read(Input::Groups)?.try_iter().ok()?.collect();
+                Some(if names.is_empty() { vec!["ungrouped"].into() } else { names.into_iter().collect() })
+            }
+            _ => None,
+        })
+    }
+}
+
+/// The variables at the top of a template.
+#[derive(Debug)]
+pub(super) struct Context(pub(super) Arc<View>);
+
+impl Object for Context {
+    fn get_value(self: &Arc<Self>, name: &Value) -> Option<Value> {
+        let view = &self.0;
+        let os = &view.own.as_ref()?.os;
+        let hosts = |present| Value::from_object(Hosts { world: Arc::clone(&view.world), present });
+        match name.as_str()? {
+            "node" => Some(Value::from_object(Node(Arc::clone(view)))),
+            "nodes" => Some(hosts(|view| Value::from_object(Node(view)))),
+            "hostvars" => Some(hosts(|view| Value::from_object(HostVars(view)))),
+            "groups" => Some(view.world.groups.clone()),
+            "os" => Some(Value::from(BTreeMap::from([
+                ("id", Value::from(os.id.as_str())),
+                ("version", Value::from(os.version.as_str())),
+                ("like", Value::from(os.like.clone())),
+            ]))),
+            name if FUNCTIONS.contains(&name) => None,
+            name => view.host_variable(name).or_else(|| match name {
+                "ansible_managed" => Some("Managed by bootfabric".into()),
+                "ansible_os_family" => os.family.as_deref().map(Value::from),
+                "ansible_distribution_major_version" => {
+                    os.version.split('.').next().filter(|major| !major.is_empty()).map(Value::from)
+                }
+                _ => None,
+            }),
+        }
+    }
+}
+
+/// `node`, or an entry of `nodes`.
+#[derive(Debug)]
+struct Node(Arc<View>);
+
+impl Object for Node {
+    fn get_value(self: &Arc<Self>, name: &Value) -> Option<Value> {
+        self.0.read(match name.as_str()? {
+            "name" => Input::Name,
+            "address" => Input::Address,
+            "domain" => Input::Domain,
+            "groups" => Input::Groups,
+            "image" => Input::Image,
+            "vars" => return Some(Value::from_object(Vars(Arc::clone(&self.0)))),
+            _ => return None,
+        })
+    }
+
+    fn enumerate(self: &Arc<Self>) -> Enumerator {
+        let names = ["address", "domain", "groups", "image", "name", "vars"].map(Value::from);
+        Enumerator::Values(names.into_iter().filter(|name| self.get_value(name).is_some()).collect())
+    }
+}
+
+/// `node.vars`.
+#[derive(Debug)]
+struct Vars(Arc<View>);
+
+impl Object for Vars {
+    fn get_value(self: &Arc<Self>, name: &Value) -> Option<Value> {
+        self.0.read(Input::Var(name.as_str()?.to_owned()))
+    }
+
+    fn enumerate(self: &Arc<Self>) -> Enumerator {
+        Enumerator::Values(self.0.var_names().collect())
+    }
+}
+
+/// An entry of `hostvars`.
+#[derive(Debug)]
+struct HostVars(Arc<View>);
+
+impl Object for HostVars {
+    fn get_value(self: &Arc<Self>, name: &Value) -> Option<Value> {
+        self.0.host_variable(name.as_str()?)
+    }
+
+    fn enumerate(self: &Arc<Self>) -> Enumerator {
+        let usual = ["ansible_host", "group_names", "inventory_hostname"].map(Value::from);
+        let usual = usual.into_iter().filter(|name| self.get_value(name).is_some());
+        Enumerator::Values(self.0.var_names().chain(usual).collect::<BTreeSet<_>>().into_iter().collect())
+    }
+}
+
+/// `nodes` or `hostvars`: the machines by name.
+#[derive(Debug)]
+struct Hosts {
+    world: Arc<World>,
+    present: fn(Arc<View>) -> Value,
+}
+
+impl Object for Hosts {
+    fn get_value(self: &Arc<Self>, name: &Value) -> Option<Value> {
+        let host = *self.world.hosts.get(name.as_str()?)?;
+        Some((self.present)(Arc::new(View { world: Arc::clone(&self.world), host: Some(host), own: None })))
+    }
+
+    fn enumerate(self: &Arc<Self>) -> Enumerator {
+        Enumerator::Values(self.world.names.clone())
+    }
+
+    fn enumerator_len(self: &Arc<Self>) -> Option<usize> {
+        Some(self.world.names.len())
+    }
+}
+
+/// `groups`. A loop over it leaves out empty groups, `all` and `ungrouped`.
+#[derive(Debug)]
+struct Groups {
+    members: BTreeMap<String, Value>,
+    listed: Vec<Value>,
+}
+
+impl Object for Groups {
+    fn get_value(self: &Arc<Self>, name: &Value) -> Option<Value> {
+        self.members.get(name.as_str()?).cloned()
+    }
+
+    fn enumerate(self: &Arc<Self>) -> Enumerator {
+        Enumerator::Values(self.listed.clone())
+    }
+}
+
+/// The names of a group's machines. Its attribute `nodes` is the same list.
+#[derive(Debug)]
+struct Members(Vec<Value>);
+
+impl Object for Members {
+    fn repr(self: &Arc<Self>) -> ObjectRepr {
+        ObjectRepr::Seq
+    }
+
+    fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
+        match key.as_str() {
+            Some("nodes") => Some(Value::from_dyn_object(Arc::clone(self))),
+            _ => self.0.get(key.as_usize()?).cloned(),
+        }
+    }
+
+    fn enumerate(self: &Arc<Self>) -> Enumerator {
+        Enumerator::Seq(self.0.len())
+    }
+}

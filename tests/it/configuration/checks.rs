@@ -1,0 +1,240 @@
+//! `config check` says no whenever `config set` or a machine would.
+
+use std::fmt::Write;
+
+use super::operator::{N1, Operator, has};
+use crate::parts;
+
+const CHECK: [&str; 3] = ["config", "check", "cluster"];
+const SET: [&str; 4] = ["config", "set", "--yes", "cluster"];
+
+impl Operator {
+    /// Makes a pair of keys. Returns the private key and the line of the public one.
+    fn ssh_key(&self, kind: &str) -> (String, String) {
+        self.ask("ssh-keygen", &["-q", "-t", kind, "-N", "", "-C", "ann", "-f", kind]);
+        let read = |name: &str| std::fs::read_to_string(self.path(name)).unwrap();
+        (read(kind), read(&format!("{kind}.pub")).trim().to_owned())
+    }
+}
+
+#[test]
+fn an_open_fabric_publishes_no_private_key() {
+    let (open, private) = (Operator::new(), Operator::with(&["--private"]));
+    let (key, _) = open.ssh_key("ed25519");
+    open.ask("tar", &["czf", "keys.tar.gz", "ed25519"]);
+    let archive = std::fs::read(open.path("keys.tar.gz")).unwrap();
+    let inline = format!("all.files.'/k'.text = '''\n{key}'''");
+    let fabric_key = std::fs::read(open.path("fabric/keys/operator.key")).unwrap();
+    for operator in [&open, &private] {
+        operator.write("cluster/cluster.toml", N1);
+        operator.write("cluster/find.sh", "grep -r 'BEGIN OPENSSH PRIVATE KEY-----' /home\n");
+        operator.done(&SET);
+    }
+    for (name, content) in [
+        ("old/id_ed25519", key.as_bytes()),
+        ("inline.toml", inline.as_bytes()),
+        ("keys.tar.gz", &archive),
+        ("munge.key", &[0xfe; 128]),
+        ("signer", &fabric_key),
+    ] {
+        let path = format!("cluster/{name}");
+        [&open, &private].iter().for_each(|operator| operator.write(&path, content));
+        for command in [&CHECK[..], &SET] {
+            let said = open.refused(command);
+            assert!(said.contains(name) && !said.contains(key.lines().nth(1).unwrap()), "{said}");
+        }
+        let allowed = open.run(&[&CHECK[..], &["--allow-private-keys"]].concat());
+        assert_eq!(
+            [allowed, private.run(&CHECK)].map(|it| it.status.success()),
+            [name != "signer"; 2],
+            "{name}"
+        );
+        [&open, &private].iter().for_each(|operator| std::fs::remove_file(operator.path(&path)).unwrap());
+    }
+}
+
+#[test]
+fn ssh_keys_pass_if_openssh_reads_them() {
+    let operator = Operator::with(&["--private"]);
+    let mut lines = Vec::new();
+    for kind in ["ed25519", "ecdsa", "rsa"] {
+        let (private, key) = operator.ssh_key(kind);
+        let (front, back) = key.split_at(56);
+        let (_, bare) = key.split_once(' ').unwrap();
+        lines.extend([
+            format!("from=\"10.0.0.0/8,::1\",command=\"echo \\\"a b\\\"\",no-pty {key}"),
+            format!("{front} ann"),
+            format!("{front} {back}"),
+            format!("ssh-dss {bare}"),
+            private.replace('\n', " "),
+            bare.to_owned(),
+            key,
+        ]);
+    }
+    lines.push("~/.ssh/id_ed25519.pub".to_owned());
+    let users = lines.iter().enumerate().map(|(n, line)| format!("all.users.u{n}.ssh-keys = '{line}'\n"));
+    operator.write("cluster/cluster.toml", users.collect::<String>());
+    let said: serde_json::Value =
+        serde_json::from_slice(&operator.run(&[&CHECK[..], &["--json"]].concat()).stdout).unwrap();
+    for (n, line) in lines.iter().enumerate() {
+        operator.write("authorized_keys", format!("{line}\n"));
+        let theirs = operator.command("ssh-keygen").args(["-l", "-f", "authorized_keys"]).output().unwrap();
+        let is_refused = said["problems"].as_array().unwrap().iter().any(|problem| problem["line"] == n + 1);
+        assert_eq!(is_refused, !theirs.status.success(), "{line}\n{said:#}");
+    }
+}
+
+#[test]
+fn entries_are_checked_against_the_image() {
+    let operator = Operator::new();
+    parts::make(&operator.path("parts"));
+    for (path, text) in [
+        ("sbin/init", "#!/bin/sh\n"),
+        ("usr/bin/dash", ""),
+        ("usr/lib/os-release", "ID=rocky\nID_LIKE=rhel\nVERSION_ID=9\n"),
+        ("usr/lib/systemd/systemd", ""),
+        ("usr/lib/systemd/system/slurmd.service", "[Install]\nWantedBy=multi-user.target\n"),
+        ("usr/share/zoneinfo/Europe/Berlin", ""),
+        ("etc/passwd", "root:x:0:0:root:/root:/bin/sh\n"),
+        ("etc/shadow", "root:*:19000:0:99999:7:::\n"),
+        ("etc/group", "root:x:0:\nwheel:x:10:\nvideo:x:39:\n"),
+    ] {
+        operator.write(&format!("parts/root/{path}"), text);
+    }
+    for (target, link) in [("usr/bin", "bin"), ("/usr/bin/dash", "usr/bin/sh")] {
+        std::os::unix::fs::symlink(target, operator.path("parts/root").join(link)).unwrap();
+    }
+    let build = "image build parts/root --name el --kernel parts/kernel --loader snponly.efi=parts/loader \
+                 --modules virtio --no-shell --program /bin/busybox";
+    operator.done(&build.split(' ').collect::<Vec<_>>());
+    let good = "[all]\ntimezone = 'Europe/Berlin'\nusers.ann = { groups = 'video', admin = false }\n\
+                units.slurmd = 'enabled'\nfiles.'/etc/a' = { template = 't', restart = 'slurmd', owner = 'ann' }\n\
+                packages.a.run = 'sh'\nfiles.'/etc/sudoers.d/ann'.text = \"ann ALL=(ALL) ALL\\n\"\n";
+    for (name, text) in [
+        ("nodes.toml", N1),
+        ("t", "{{ {'rocky': 1}[os.id] }}"),
+        ("for-debian", "{{ {'debian': 1}[os.id] }}"),
+        ("sh", "#!/bin/sh\n"),
+        ("python", "#!/usr/bin/python3\n"),
+        ("bare", "echo\n"),
+        ("cluster.toml", good),
+    ] {
+        operator.write(&format!("cluster/{name}"), text);
+    }
+    operator.done(&CHECK);
+    // A package may install what is missing.
+    let doubtful =
+        good.replace("admin = false", "admin = true").replace("restart = 'slurmd'", "restart = 'slrumd'");
+    let words =
+        ["cluster.toml:3: users.ann.admin: there is no sudo", "cluster.toml:5: ", "no unit slrumd.service"];
+    operator.write("cluster/cluster.toml", &doubtful);
+    let noted = operator.run(&CHECK);
+    assert!(noted.status.success(), "{noted:?}");
+    has(&String::from_utf8_lossy(&noted.stderr), &words);
+    operator.write("cluster/cluster.toml", doubtful.replace("packages.a.run = 'sh'", ""));
+    has(&operator.refused(&CHECK), &words);
+    for (right, wrong, words) in [
+        ("Berlin", "Bern", &["cluster.toml:2: timezone", "image el"][..]),
+        ("'video'", "'vidoe'", &["cluster.toml:3: users.ann", "vidoe"]),
+        ("units.slurmd", "units.slurm", &["cluster.toml:4: units.\"slurm.service\""]),
+        ("owner = 'ann'", "owner = 'anne'", &["cluster.toml:5: ", "anne"]),
+        ("'t'", "'for-debian'", &["for-debian:1: undefined"]),
+        ("'sh'", "'python'", &["cluster.toml:6: packages.a", "no /usr/bin/python3"]),
+        ("'sh'", "'bare'", &["cluster.toml:6: packages.a.run", "#!/bin/sh"]),
+        ("ALL=(ALL)", "ALL (ALL)", &["cluster.toml:7: ", "visudo refuses it: line 1"]),
+        ("d/ann'", "d/ann.conf'", &["cluster.toml:7: ", "sudo skips"]),
+    ] {
+        operator.write("cluster/cluster.toml", good.replace(right, wrong));
+        has(&operator.refused(&CHECK), words);
+        // Machines apply all other entries.
+        let set = operator.run(&SET);
+        assert!(set.status.success(), "{set:?}");
+        has(&String::from_utf8_lossy(&set.stderr), &[&["warning: "], words].concat());
+    }
+}
+
+#[test]
+fn entries_of_different_layers_conflict_without_an_image() {
+    let operator = Operator::new();
+    let all = "[all]\nfiles.'/a'.text = ''\nmounts.'/home'.type = 'nfs'\n";
+    operator.write(
+        "cluster/cluster.toml",
+        format!("{all}{N1}files = {{ '/a/b'.text = '', '/home/x'.text = '' }}"),
+    );
+    has(
+        &operator.refused(&CHECK),
+        &["3: mounts.\"/home\": set `what`", "6: files.\"/a/b\": /a is a file", "/home is mounted there"],
+    );
+}
+
+#[test]
+fn templates_are_tried_for_every_machine() {
+    let operator = Operator::new();
+    let mut text = "[group.g]\nfiles.'/x'.template = 't'\n[node]\n'n[1-300]'.group = 'g'\n".to_owned();
+    (1..=300).for_each(|n| writeln!(text, "n{n}.vars.bmc = 'bmc{n}'").unwrap());
+    operator.write("cluster/cluster.toml", text.replace("n290.vars.bmc", "n290.vars.bcm"));
+    operator.write("cluster/t", "{{ node.vars.bmc }}");
+    has(&operator.refused(&CHECK), &["`node.vars.bmc`", "(for n290)"]);
+
+    // A slow template is rendered for fewer machines, but for each that lacks a variable.
+    let slow = "{% set filler = 'x' * 4000000 %}";
+    operator.write("cluster/t", format!("{slow}{{{{ node.vars.bmc }}}}"));
+    has(&operator.refused(&CHECK), &["(for n290)"]);
+    operator.write("cluster/t", format!("{slow}{{{{ 1 // (290 - node.name[1:] | int) }}}}"));
+    has(&String::from_utf8_lossy(&operator.run(&CHECK).stderr), &["note: t:1: ", "--all-machines"]);
+    has(&operator.refused(&[&CHECK[..], &["--all-machines"]].concat()), &["(for n290)"]);
+}
+
+#[test]
+fn equal_errors_are_folded() {
+    let operator = Operator::new();
+    let line =
+        |n: u32| format!("n{n} = {{ mac = '52:54:00:00:{:02x}:{:02x}', bmc = 'x' }}\n", n / 256, n % 256);
+    operator.write(
+        "cluster/nodes.toml",
+        format!("[node]\n{}last.mac = 5\n", (1..=3000).map(line).collect::<String>()),
+    );
+    let said = operator.refused(&CHECK);
+    has(
+        &said,
+        &[
+            "nodes.toml:2: node.n1.bmc",
+            "nodes.toml:5: and 2997 more like this, up to line 3001",
+            "node.last.mac",
+        ],
+    );
+    assert!(said.lines().count() < 10, "{said}");
+}
+
+#[test]
+fn check_and_set_name_the_same_limits() {
+    let ranges: String = ('a'..='z').map(|letter| format!("[node.'{letter}[1-60000]']\n")).collect();
+    let many = (0..1100).map(|n| (format!("key{n}"), String::new())).collect();
+    let one = |name: &str, text: String| vec![(name.to_owned(), text)];
+    for (files, limit) in [
+        (many, "1024 files"),
+        (one("large", "x".repeat(5 << 20)), "4194304 bytes"),
+        (one(&"x".repeat(220), String::new()), "200"),
+        (one("nodes.toml", ranges), "100000 names"),
+        (one("nodes.toml", "[node.'n[1-999]x[1-999]']".to_owned()), "65536 names"),
+        (one("deep.toml", format!("all.vars.a = {}", "[".repeat(100_000))), "deep.toml:1"),
+        (one("deep.toml", format!("all.vars{} = 1", ".a".repeat(100_000))), "deep.toml:1"),
+    ] {
+        let operator = Operator::new();
+        operator.write("cluster/cluster.toml", N1);
+        files.iter().for_each(|(name, text)| operator.write(&format!("cluster/{name}"), text));
+        has(&operator.refused(&CHECK), &[limit]);
+        has(&operator.refused(&SET), &[limit]);
+    }
+}
+
+#[test]
+fn show_prints_the_address_that_a_machine_derives() {
+    let operator = Operator::new();
+    let network = "all.network.data = { on = 'boot', vlan = 20, address = ['10.80.0.0/22', 'fd00::/64'] }";
+    operator.write("cluster/cluster.toml", format!("{network}\n{N1}address = '10.77.1.7'\n"));
+    operator.done(&SET);
+    let shown = operator.done(&["config", "show", "n1"]);
+    let derived = shown.lines().find_map(|line| line.strip_prefix("network.data.derived-address"));
+    assert_eq!(derived.map(str::trim), Some("10.80.1.7/22 fd00::107/64"), "{shown}");
+}
