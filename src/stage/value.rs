@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use ipnet::Ipv4Net;
 
+use crate::configuration::hardware;
 use crate::configuration::words::is_host_name;
 use crate::link::parse_cidr;
 
@@ -111,19 +112,11 @@ impl Mac {
 impl FromStr for Mac {
     type Err = ValueError;
 
-    /// Accepts colons, and hyphens as iPXE's `hexhyp` writes them.
+    /// Accepts all usual spellings, such as the hyphens of iPXE's `hexhyp`.
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        let mut bytes = [0; 6];
-        let mut parts = text.split([':', '-']);
-        for byte in &mut bytes {
-            let part = parts
-                .next()
-                .filter(|part| part.len() == 2 && !part.starts_with('+'))
-                .ok_or(ValueError::Mac)?;
-            *byte = u8::from_str_radix(part, 16).map_err(|_| ValueError::Mac)?;
-        }
+        let bytes = hardware::ethernet(text).ok_or(ValueError::Mac)?;
         // No machine has a multicast address or all zeros.
-        if parts.next().is_some() || bytes[0] & 1 == 1 || bytes == [0; 6] {
+        if bytes[0] & 1 == 1 || bytes == [0; 6] {
             return Err(ValueError::Mac);
         }
         Ok(Self(bytes))
@@ -132,8 +125,7 @@ impl FromStr for Mac {
 
 impl fmt::Display for Mac {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [a, b, c, d, e, g] = self.0;
-        write!(f, "{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{g:02x}")
+        f.write_str(&hardware::usual(self.0))
     }
 }
 

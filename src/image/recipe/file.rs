@@ -5,16 +5,14 @@ use std::fs;
 use std::ops::Range;
 use std::path::Path;
 
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use serde::Deserialize;
 use toml::Spanned;
 use toml::value::Datetime;
 
 use super::date;
 use super::{Content, PlacedFile, Problem, Recipe};
-
-/// Largest recipe that is read, in bytes.
-const MAX_RECIPE: u64 = 1 << 20;
+use crate::configuration::saved;
 
 /// The variants of `mmdebstrap`: base sets of packages that are installed in addition to the named ones.
 const VARIANTS: [&str; 6] = ["essential", "apt", "minbase", "buildd", "important", "standard"];
@@ -69,13 +67,7 @@ impl Recipe {
     /// # Errors
     /// If it cannot be read or is invalid. The error lists all problems with their line numbers.
     pub fn open(path: &Path) -> anyhow::Result<Self> {
-        let context = || format!("cannot read `{}`", path.display());
-        let recipe = if fs::metadata(path).with_context(context)?.len() > MAX_RECIPE {
-            Err(vec![Problem { line: 1, why: "this is too large to be a recipe".into() }])
-        } else {
-            let text = fs::read(path).with_context(context)?;
-            Self::parse(&String::from_utf8_lossy(&text), path.parent().unwrap_or(Path::new("")))
-        };
+        let recipe = Self::parse(&saved::read(path)?, path.parent().unwrap_or(Path::new("")));
         recipe.map_err(|problems| {
             let lines = problems.iter().map(|Problem { line, why }| format!("\n  line {line}: {why}"));
             anyhow!("{} has errors:{}", path.display(), lines.collect::<String>())
@@ -84,11 +76,15 @@ impl Recipe {
 
     /// Reads the `text` of a recipe in the directory `base`.
     pub(super) fn parse(text: &str, base: &Path) -> Result<Self, Vec<Problem>> {
-        let mut checker = Checker { text, base, problems: Vec::new() };
+        let mut checker = Checker {
+            line_ends: text.match_indices('\n').map(|(at, _)| at).collect(),
+            base,
+            problems: Vec::new(),
+        };
         let recipe = match toml::from_str(text) {
             Ok(raw) => checker.recipe(raw),
             Err(error) => {
-                checker.problem(error.span().unwrap_or_default(), error.message().replace('\n', ", "));
+                checker.problem(error.span().unwrap_or_default(), saved::toml_error(text, &error));
                 return Err(checker.problems);
             }
         };
@@ -97,15 +93,15 @@ impl Recipe {
 }
 
 struct Checker<'a> {
-    text: &'a str,
+    /// The offsets of the line ends in the text.
+    line_ends: Vec<usize>,
     base: &'a Path,
     problems: Vec<Problem>,
 }
 
 impl Checker<'_> {
     fn problem(&mut self, at: Range<usize>, why: String) {
-        let before = self.text.as_bytes().get(..at.start).unwrap_or_default();
-        self.problems.push(Problem { line: 1 + before.iter().filter(|byte| **byte == b'\n').count(), why });
+        self.problems.push(Problem { line: 1 + self.line_ends.partition_point(|end| *end < at.start), why });
     }
 
     fn recipe(&mut self, raw: RawRecipe) -> Recipe {

@@ -6,6 +6,14 @@ fn parse(text: &str) -> Result<Recipe, Vec<Problem>> {
     Recipe::parse(text, Path::new("/nowhere"))
 }
 
+#[test]
+fn a_recipe_from_windows_has_no_carriage_returns() {
+    let text = "suite = 'bookworm'\ncommands = ['''\nmkdir /data\ntrue\n''']\n";
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
+    assert_eq!(Recipe::open(file.path()).unwrap().commands, ["mkdir /data\ntrue\n"]);
+}
+
 const WHOLE: &str = r##"
 name = "node"
 version = "1"
