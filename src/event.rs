@@ -60,8 +60,10 @@ pub enum Event {
         /// The address.
         address: Ipv4Addr,
         /// Prefix length of its subnet.
+        #[serde(default)]
         prefix: u8,
         /// Why the interface's own addresses were not enough.
+        #[serde(default)]
         reason: String,
     },
     /// The node applies a new configuration.

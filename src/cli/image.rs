@@ -14,12 +14,14 @@ use crate::image::versions::{self, BootedBy, Version};
 use crate::image::{Part, parts};
 use crate::publish::{Publication, Signer};
 use crate::rollout::{self, Rollout};
+use listed::Listed;
 
 mod build;
 mod diff;
 mod export;
 mod inside;
 pub(crate) mod install;
+mod listed;
 mod parts;
 mod progress;
 mod set;
@@ -226,7 +228,7 @@ fn row(what: &str, bytes: u64, note: &str) -> anyhow::Result<()> {
 fn list(args: &ListArgs) -> anyhow::Result<()> {
     let versions = versions::list(&args.target.open()?)?;
     if args.target.common.json {
-        return print_json(&versions);
+        return print_json(&versions.iter().map(|one| Listed::new(one, &versions)).collect::<Vec<_>>());
     }
     if versions.is_empty() {
         eprintln!("There are no images: `bootfabric image build` makes one.");
@@ -271,7 +273,7 @@ fn show(args: &NameArgs) -> anyhow::Result<()> {
     // Images of older versions have no list.
     let parts = first_stage.and_then(|blob| parts(&blob.path()).ok()).unwrap_or_default();
     if args.target.common.json {
-        let mut value = serde_json::to_value(&version)?;
+        let mut value = serde_json::to_value(Listed::new(&version, &versions::list(&fabric)?))?;
         value["first_stage"] = serde_json::to_value(&parts)?;
         return print_json(&value);
     }

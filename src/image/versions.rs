@@ -129,12 +129,15 @@ fn booted(fabric: &Fabric) -> anyhow::Result<BTreeMap<ObjectId, BootedBy>> {
 }
 
 /// Returns the versions that `selector` names, at least one, and all others.
-/// A selector is `NAME` (all versions) or `NAME@VERSION`, and may end with `/ARCH`.
+/// A selector is `NAME` (all versions), `NAME@VERSION` or `NAME#GENERATION`, and may end with `/ARCH`.
 fn select(fabric: &Fabric, selector: &str) -> anyhow::Result<(Vec<Version>, Vec<Version>)> {
     let (label, arch) =
         selector.split_once('/').map_or((selector, None), |(label, arch)| (label, Some(arch)));
     let is_meant = |version: &Version| {
-        (version.name == label || version.label() == label) && arch.is_none_or(|arch| version.arch == arch)
+        let numbered =
+            version.release.as_ref().map(|release| format!("{}#{}", version.name, release.generation));
+        (version.name == label || version.label() == label || numbered.is_some_and(|name| name == label))
+            && arch.is_none_or(|arch| version.arch == arch)
     };
     let (meant, others): (Vec<_>, Vec<_>) = list(fabric)?.into_iter().partition(is_meant);
     if meant.is_empty() {

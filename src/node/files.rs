@@ -234,7 +234,7 @@ impl BootFiles for NodeFiles {
             Some(("boot", path)) => self.boot_file(path),
             None if name == "boot.ipxe" => Ok(ServedFile::memory("text/plain", self.script(request).await)),
             None if name == "status" => {
-                let status = serde_json::to_vec(&self.view.status().await).unwrap_or_default();
+                let status = serde_json::to_vec(&self.view.status_with_versions().await).unwrap_or_default();
                 Ok(ServedFile::memory("application/json", status))
             }
             None if name == "metrics" => {

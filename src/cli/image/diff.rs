@@ -38,6 +38,7 @@ struct Side<'a> {
     release: fabric::id::ObjectId,
     name: &'a str,
     version: &'a str,
+    generation: Option<u64>,
 }
 
 pub(super) fn run(args: &DiffArgs) -> anyhow::Result<()> {
@@ -71,5 +72,6 @@ fn row(what: &str, download: &DownloadSize) -> anyhow::Result<()> {
 }
 
 fn side(version: &Version) -> Side<'_> {
-    Side { release: version.id, name: &version.name, version: &version.version }
+    let generation = version.release.as_ref().map(|release| release.generation);
+    Side { release: version.id, name: &version.name, version: &version.version, generation }
 }

@@ -28,6 +28,7 @@ struct Listing {
 struct Line {
     #[serde(flatten)]
     info: BlobInfo,
+    held_chunks: u32,
     /// The heads and pins that keep it; none if unknown.
     kept_by: Option<Vec<Root>>,
 }
@@ -53,7 +54,12 @@ fn list(store: &Store) -> anyhow::Result<Listing> {
     };
     let line = |info: BlobInfo| {
         let item = Item::Blob(info.reference.blob);
-        Line { kept_by: kept.as_ref().map(|kept| kept.get(&item).cloned().unwrap_or_default()), info }
+        let held_chunks = store.blob(&info.reference.blob).map_or(0, |blob| blob.have().count());
+        Line {
+            held_chunks,
+            kept_by: kept.as_ref().map(|kept| kept.get(&item).cloned().unwrap_or_default()),
+            info,
+        }
     };
     Ok(Listing {
         path: store.path().into(),
@@ -71,7 +77,7 @@ fn show(listing: &Listing) -> anyhow::Result<()> {
         listing.limit.map_or_else(|| "no limit".to_owned(), |limit| format!("limit {}", human_bytes(limit)));
     print_line(&format!("{}: {}, {limit}", listing.path.display(), human_bytes(listing.used)))?;
     print_line(&format!("\nblobs ({})", listing.blobs.len()))?;
-    for Line { info, kept_by } in &listing.blobs {
+    for Line { info, kept_by, .. } in &listing.blobs {
         let size = info.reference.size;
         let share = (info.held_bytes.saturating_mul(100)).checked_div(size).unwrap_or(100);
         let kept_by = match kept_by.as_deref() {
