@@ -49,6 +49,7 @@ impl Join {
     async fn remember_earlier(&self, id: ObjectId, before: Option<ObjectId>) -> anyhow::Result<()> {
         let mut next = Some(id);
         let mut lost = before;
+        let mut oldest = u64::MAX;
         for _ in 0..home::MAX_EARLIER {
             let Some(id) = next else { break };
             let settings = SignedSettings::decode(&self.object(id).await?)?.verify(&self.trust_root)?;
@@ -57,10 +58,15 @@ impl Join {
             }
             home::remember_settings(&self.store, id, &settings)?;
             lost = lost.filter(|lost| *lost != id);
+            oldest = settings.generation;
             next = settings.previous;
         }
         let Some(lost) = lost.and_then(|id| self.store.object(&id)) else { return Ok(()) };
         let lost = SignedSettings::decode(&lost)?.verify_signer(&self.trust_root)?;
+        // The history ends before it reaches them: this node may only have missed many changes.
+        if next.is_some() && lost.statement.generation < oldest {
+            return Ok(());
+        }
         self.events.emit(Event::SettingsNotInForce {
             generation: lost.statement.generation,
             operator: lost.operator_name,
