@@ -3,6 +3,8 @@
 //! That version signed no heads: unsigned names in the store listed the images and settings. Now the operator's key
 //! signs heads for them. Releases and blobs stay as they are.
 
+mod members;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -43,16 +45,16 @@ pub(crate) fn convert_old(home: &Home, path: &Path) -> anyhow::Result<()> {
     let fabric = Fabric::of(store, operator.trust_root())?;
     let mut signer = Signer::new(&fabric, &operator);
     let settings = sign(&mut signer)?;
+    members::sign(&mut signer)?;
     publish(&fabric.store, fabric.trust_root, &signer.publication)?;
     for (name, _) in fabric.store.heads()? {
         if OLD_REST.iter().any(|old| name.starts_with(old)) {
             fabric.store.remove_head(&name)?;
         }
     }
-    let members = if settings.private { " Admit its machines again." } else { "" };
     eprintln!(
         "Converted the fabric `{}` of the previous version. Rebuild its images: they contain the old program, \
-         which cannot join this one.{members}",
+         which cannot join this one.",
         settings.name
     );
     Ok(())
