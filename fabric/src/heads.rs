@@ -3,8 +3,12 @@
 //! Of several heads with one name the one with the highest generation wins. If two operators sign the same generation
 //! at once, a withdrawal wins, else the higher hash. So all nodes end with the same table, whatever the order,
 //! repetition or loss of messages, and a node never returns to an older generation. Only operators can add to it.
+//! The one exception is the revocation of an operator key, which removes the heads of that key ([`Heads::revoke`]).
 //!
 //! Owns no objects, sockets or files. The store keeps the table across restarts, and the swarm replicates it.
+
+mod batch;
+mod keys;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +16,10 @@ use bytes::Bytes;
 
 use crate::digests::Digests;
 use crate::id::{Hash, NodeId, ObjectId};
-use crate::trust::{Grant, Head, SignedHead, TrustError, TrustRoot};
+use crate::trust::{DatedHead, Grant, Head, OperatorId, Signed, TrustError, TrustRoot};
+pub use batch::{may_lose, merge_batch};
+pub use keys::KnownKey;
+use keys::{REVOCATION, REVOKED};
 
 /// Returns the maximum number of names of one kind. Each takes 0.7 KiB, and only operators can fill the table.
 fn max_names(kind: &str) -> usize {
@@ -75,6 +82,10 @@ impl HeadError {
 pub struct KnownHead {
     /// The statement.
     pub head: Head,
+    /// The key that signed it.
+    pub operator: OperatorId,
+    /// Seconds since 1970 by the signer's clock; `None` if the signer did not say.
+    pub signed_at: Option<u64>,
     /// The operator's name.
     pub operator_name: String,
     /// The signed statement.
@@ -99,6 +110,7 @@ pub struct Heads {
     names: BTreeMap<String, KnownHead>,
     /// The members by node, with their names.
     members: BTreeSet<(NodeId, String)>,
+    revoked: BTreeSet<OperatorId>,
     ids: BTreeSet<ObjectId>,
     digests: Digests,
 }
@@ -133,16 +145,24 @@ impl Heads {
             return Ok(None);
         }
         let trust_root = self.trust_root.ok_or(HeadError::NoFabric)?;
-        let signed = SignedHead::decode(bytes)?;
-        let claimed = signed.unverified()?;
+        let signed = Signed::<DatedHead>::decode(bytes)?;
+        let (claimed, signer) = (signed.unverified()?.head, signed.grant());
+        self.check_key(signer.operator(), signer.name())?;
         if let Some(known) =
             self.get(&claimed.name).filter(|known| known.head.generation > claimed.generation)
         {
             return Err(HeadError::Superseded { name: claimed.name, newest: known.head.generation });
         }
         let verified = signed.verify_cached(&trust_root, &mut self.grant)?;
+        // No offence: programs that do not know these names pass them on.
+        if claimed.needs_root() && !self.is_root(verified.operator) {
+            let why = format!("only the root key may sign `{}`", claimed.name);
+            return Err(TrustError::Invalid { what: "head", why }.into());
+        }
         let new = KnownHead {
-            head: verified.statement,
+            head: verified.statement.head,
+            operator: verified.operator,
+            signed_at: verified.statement.signed_at,
             operator_name: verified.operator_name,
             bytes: signed.bytes().clone(),
             id,
@@ -160,6 +180,9 @@ impl Heads {
         self.digests.flip(&name, id.0.first_bits());
         if let Some((member, Some(node))) = new.head.membership() {
             self.members.insert((node, member.to_owned()));
+        }
+        if let Some(key) = new.head.revocation() {
+            self.apply_revocation(key);
         }
         Ok(Some(self.names.entry(name).or_insert(new)))
     }
@@ -201,10 +224,14 @@ impl Heads {
 
     /// Returns the sum of the generations of all heads except memberships.
     /// A table with a lower epoch lacks a head that a table with a higher epoch has.
+    ///
+    /// The heads that are not revocations count less than one revocation together, so the epoch never falls.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         let others = self.names.values().filter(|known| known.head.membership().is_none());
-        others.fold(0, |sum, known| sum.saturating_add(known.head.generation))
+        let others = others.filter(|known| !known.head.name.starts_with(REVOKED));
+        let sum = others.fold(0u64, |sum, known| sum.saturating_add(known.head.generation));
+        (self.revoked.len() as u64).saturating_mul(REVOCATION).saturating_add(sum.min(REVOCATION - 1))
     }
 
     /// Returns all heads whose names begin with `prefix`, sorted by name.
@@ -246,12 +273,13 @@ impl Heads {
     /// Returns the heads of all buckets whose digests differ from `theirs`.
     pub(crate) fn differing(&self, theirs: &Digests) -> impl Iterator<Item = &Bytes> {
         let differs = self.digests.differences(theirs);
-        let heads = self.names.iter().map(|(name, known)| (Digests::bucket(name.as_bytes()), &known.bytes));
+        let heads = self.names.iter().map(|(name, known)| (Digests::bucket(name.as_bytes()), known));
         let mut heads: Vec<_> =
             heads.filter(|(bucket, _)| differs.get(*bucket).copied().unwrap_or(false)).collect();
         // Sorted by bucket: a large table is sent in parts, and each part must make some buckets equal.
-        heads.sort_by_key(|(bucket, _)| *bucket);
-        heads.into_iter().map(|(_, bytes)| bytes)
+        // Revocations go first, because a head of a revoked key would keep out the one that is to replace it.
+        heads.sort_by_key(|(bucket, known)| (!known.head.name.starts_with(REVOKED), *bucket));
+        heads.into_iter().map(|(_, known)| &known.bytes)
     }
 }
 
@@ -260,7 +288,7 @@ pub(crate) mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::trust::{Operator, OperatorKey, RootKey};
+    use crate::trust::{Operator, OperatorKey, RootKey, SignedHead};
 
     /// Creates an operator of the fabric with the root key `root`; `key` tells operators of one fabric apart.
     pub(crate) fn operator(root: u8, key: u8) -> Operator {

@@ -7,9 +7,10 @@
 //!
 //! This module owns keys and their files ([`KeyDir`]), envelopes ([`Signed`]) and statements. It never touches the
 //! network, and never decides what a node does with a valid statement. An old statement stays valid:
-//! [`heads`](crate::heads) protect against replay.
+//! [`heads`](crate::heads) protect against replay, and revoke operator keys.
 
 mod configuration;
+mod dated;
 mod error;
 mod grant;
 mod head;
@@ -22,6 +23,7 @@ mod signed;
 mod text;
 
 pub use configuration::{ConfigurationFiles, MAX_CONFIGURATION, decode_configuration, encode_configuration};
+pub use dated::DatedHead;
 pub use error::TrustError;
 pub use grant::{Grant, Operator};
 pub use head::{Head, SignedHead};

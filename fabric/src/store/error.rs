@@ -156,7 +156,7 @@ pub enum StoreError {
         blocked: Option<Box<StoreError>>,
     },
     /// The directory contains no store.
-    #[error("there is no store in {}: name another directory, or create one with `bootfabric init`", dir.display())]
+    #[error("there is no store in {}: name another directory. `bootfabric init` creates a fabric, `bootfabric restore` recovers one", dir.display())]
     NoStore {
         /// The directory.
         dir: PathBuf,

@@ -24,7 +24,7 @@ use super::session::Link;
 use super::shared_heads::SharedHeads;
 use super::streams::Opened;
 use crate::exchange::{Ban, Message, Messenger};
-use crate::heads::{HeadError, Heads};
+use crate::heads::{HeadError, Heads, merge_batch};
 use crate::id::{NodeId, ObjectId};
 
 /// Commands that may wait for the driver; then their senders wait.
@@ -70,6 +70,7 @@ pub(super) enum Command {
     },
     /// Heads were merged outside of the driver.
     HeadsChanged(oneshot::Sender<()>),
+    HasCaughtUp(oneshot::Sender<bool>),
     PutRecords {
         records: Vec<NewRecord>,
         reply: oneshot::Sender<Result<(), RecordError>>,
@@ -226,7 +227,7 @@ impl SwarmHandle {
     /// The first [`HeadError`]: a head is not signed by an operator of this fabric, or a newer one is known. Those
     /// before it are merged.
     pub async fn put_heads(&self, signed: &[Bytes]) -> Result<(), HeadError> {
-        let merged = signed.iter().try_for_each(|head| self.shared.heads.merge(head).map(drop));
+        let merged = merge_batch(signed, |head| self.shared.heads.merge(head).map(drop));
         self.ask(Command::HeadsChanged).await.ok_or(HeadError::Closed)?;
         merged
     }
@@ -234,6 +235,11 @@ impl SwarmHandle {
     /// Reads the table of signed heads. The table is locked while `read` runs.
     pub fn heads<T>(&self, read: impl FnOnce(&Heads) -> T) -> T {
         self.shared.heads.read(read)
+    }
+
+    /// Whether this node has peers, and has received the signed heads of each.
+    pub async fn has_caught_up(&self) -> bool {
+        self.ask(Command::HasCaughtUp).await.unwrap_or(false)
     }
 
     /// Replicates records in this node's name.

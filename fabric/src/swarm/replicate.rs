@@ -226,6 +226,14 @@ impl<T: Replicated> Replica<T> {
         actions
     }
 
+    /// Whether there are neighbours, and this node has had the whole table of each since it connected.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        let is_pulled = |node| self.neighbours.get(&node).is_some_and(|it| it.pulled.is_some());
+        !self.neighbours.is_empty()
+            && self.pulling.is_none()
+            && self.wanted().all(|(node, _)| is_pulled(node))
+    }
+
     /// Returns when [`poll`](Self::poll) has more to do.
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let pull = match self.pulling {

@@ -98,7 +98,7 @@ pub enum TrustError {
         remedy: &'static str,
     },
     /// There is a key file already, which is never replaced.
-    #[error("there is already a {what} at {}: keep it, or move it away first", path.display())]
+    #[error("there is already a {what} at {}: keep it, and name another directory with --fabric", path.display())]
     KeyExists {
         /// Which key.
         what: &'static str,
@@ -107,7 +107,7 @@ pub enum TrustError {
     },
     /// Other users may read a secret key.
     #[error(
-        "other users may read the {what} {} (mode {mode:04o}): `chmod 600` it, and create a new key if it may have been read",
+        "other users may read the {what} {} (mode {mode:04o}): `chmod 600` it. If somebody may have copied it, see `bootfabric key --help`",
         path.display()
     )]
     Exposed {

@@ -109,12 +109,22 @@ impl Grant {
 }
 
 impl RootKey {
+    /// The operator name in statements that the root key signs itself.
+    pub const NAME: &'static str = "root";
+
     /// Allows `operator` to sign for this fabric; `name` identifies the key's owner.
     ///
     /// # Errors
     /// [`TrustError::Invalid`] if `name` is not 1 to 64 printable ASCII characters.
     pub fn grant(&self, operator: OperatorId, name: &str) -> Result<Grant, TrustError> {
         Grant::sign(self, operator, name)
+    }
+
+    /// Returns the root key as an operator that it granted itself, for the heads that only the root key may sign.
+    pub(crate) fn as_operator(&self) -> Result<Operator, TrustError> {
+        let key = OperatorKey::from_bytes(self.seed());
+        let grant = self.grant(key.public(), Self::NAME)?;
+        Ok(Operator { key, grant })
     }
 }
 

@@ -8,6 +8,8 @@
 //! | `image/IMAGE/ARCH` | the signed [`Release`](super::Release) that machines of this image boot |
 //! | `version/IMAGE/VERSION/ARCH` | the signed release of one version |
 //! | `member/NAME` | the id of the node that has this name in a private fabric |
+//! | `log/SLOT/KEY` | recent signed settings; the head says [when](super::DatedHead) they were signed |
+//! | `key/ID/NAME`, `revoked/ID` | none: the root key lists or revokes an operator key |
 //!
 //! Later versions add other first words. Nodes keep and pass on such heads without acting on them.
 
@@ -37,6 +39,8 @@ pub struct Head {
 impl Head {
     /// The name of the fabric's settings.
     pub const CONFIG: &'static str = "config";
+    /// The prefix of the heads that record when settings were signed.
+    pub const LOG: &'static str = "log/";
 
     /// Returns the name of the release that machines of `image` with this architecture boot.
     #[must_use]

@@ -156,7 +156,7 @@ macro_rules! secret_key {
 }
 
 secret_key! {
-    /// The secret key of the trust root. It only grants operator keys, and may be kept offline.
+    /// The secret key of the trust root. It only grants and revokes operator keys, and may be kept offline.
     RootKey, TrustRoot
 }
 secret_key! {

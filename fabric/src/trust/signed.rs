@@ -175,6 +175,11 @@ impl<S: Statement> Signed<S> {
         self.bytes.split_last_chunk::<SIGNATURE>().ok_or(TrustError::Malformed { what: S::NAME })
     }
 
+    /// Returns the grant in the envelope, which is not verified.
+    pub(crate) fn grant(&self) -> &Grant {
+        &self.grant
+    }
+
     /// Returns the envelope exactly as it was signed.
     #[must_use]
     pub fn bytes(&self) -> &Bytes {

@@ -5,9 +5,12 @@
 //! get a [`ConnectionGuard`], which lives as long as the connection. The token for a peer's blobs ends with the last
 //! guard.
 //!
+//! A stolen operator key can withdraw memberships, and so keep out the nodes that know of its revocation. Therefore a
+//! member sends a revocation in the handshake with a member that does not recognise it.
+//!
 //! Reports for the driver are kept until it [takes](AdmissionControl::take_reports) them, within bounds.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
@@ -20,7 +23,7 @@ use super::message::{Acceptance, BulkGrant, Credentials, Reply};
 use super::token::BulkToken;
 use super::waiting::{Applicant, Waiting, WaitingList, remote_ip};
 use crate::heads::HeadError;
-use crate::id::NodeId;
+use crate::id::{Hash, NodeId};
 use crate::swarm::key::NodePublicKey;
 use crate::swarm::shared_heads::SharedHeads;
 use crate::trust::Head;
@@ -78,15 +81,34 @@ struct State {
     /// [`Refusal::Withdrawn`] even if the peer does not know.
     was_member: bool,
     connected: HashMap<NodeId, ConnectedMember>,
+    /// The members that refused this node last time.
+    refused_by: HashSet<NodeId>,
+    /// How many revocations were sent in handshakes.
+    revocations_sent: u64,
     waiting: WaitingList,
     reports: Vec<Report>,
 }
 
 impl State {
-    fn credentials(&self, to: NodeId) -> Credentials {
+    fn credentials(&mut self, to: NodeId) -> Credentials {
         let mine = self.membership_of(self.me);
         let applicant = mine.is_none().then(|| self.applicant.clone());
-        Credentials { mine, yours: self.membership_of(to), applicant }
+        let mut yours = self.membership_of(to);
+        // A machine that only a revoked key admitted asks for admission once it knows.
+        if self.refused_by.remove(&to) || yours.is_none() {
+            yours = self.next_revocation().or(yours);
+        }
+        Credentials { mine, yours, applicant }
+    }
+
+    /// Returns one of the revocations. A handshake has room for one; a hash chooses, so that every peer gets each in time.
+    fn next_revocation(&mut self) -> Option<Vec<u8>> {
+        self.revocations_sent += 1;
+        let choice = Hash::of(&self.revocations_sent.to_le_bytes()).first_bits();
+        self.heads.read(|heads| {
+            let number = choice.checked_rem(heads.revocations().count() as u64)?;
+            heads.revocations().nth(usize::try_from(number).ok()?).map(|bytes| bytes.to_vec())
+        })
     }
 
     fn membership_of(&self, node: NodeId) -> Option<Vec<u8>> {
@@ -99,7 +121,7 @@ impl State {
 
     /// Answers a dialler. If it is accepted, a connection is counted, for which the caller must make a guard.
     fn answer(&mut self, from: Remote, credentials: Credentials, fresh: BulkToken, now: Instant) -> Reply {
-        let withdrawn = self.merge_all([&credentials.mine, &credentials.yours]);
+        let withdrawn = self.merge_all([&credentials.yours, &credentials.mine]);
         match self.decide(from.node, fresh) {
             Reply::Refused { applicant, .. } if withdrawn => {
                 Reply::Refused { why: Refusal::Withdrawn, applicant }
@@ -108,7 +130,12 @@ impl State {
                 self.add_waiting(from, credentials.applicant, now);
                 refused
             }
-            accepted @ Reply::Accepted(_) => accepted,
+            Reply::Accepted(mut acceptance) => {
+                if credentials.yours.is_none() {
+                    acceptance.yours = self.next_revocation().or(acceptance.yours);
+                }
+                Reply::Accepted(acceptance)
+            }
         }
     }
 
@@ -117,7 +144,7 @@ impl State {
     fn receive(&mut self, from: Remote, reply: Reply, now: Instant) -> Result<BulkGrant, Refusal> {
         match reply {
             Reply::Accepted(acceptance) => {
-                let withdrawn = self.merge_all([&acceptance.mine, &acceptance.yours]);
+                let withdrawn = self.merge_all([&acceptance.yours, &acceptance.mine]);
                 match self.admits(from.node) {
                     true => Ok(acceptance.bulk),
                     false if withdrawn => Err(Refusal::Withdrawn),
@@ -126,6 +153,9 @@ impl State {
             }
             Reply::Refused { why, applicant } => {
                 let member = applicant.is_none();
+                if self.admits(from.node) {
+                    self.refused_by.insert(from.node);
+                }
                 self.add_waiting(from, applicant, now);
                 let withdrawn = self.was_member && !self.admits(self.me);
                 let why = if withdrawn { Refusal::Withdrawn } else { why };
@@ -165,7 +195,7 @@ impl State {
         }
     }
 
-    /// Merges memberships; true if one of them is outdated.
+    /// Merges memberships; true if one of them is outdated. A revocation must come before them.
     fn merge_all<'a>(&mut self, memberships: impl IntoIterator<Item = &'a Option<Vec<u8>>>) -> bool {
         let merged = memberships.into_iter().flatten().map(|bytes| self.heads.merge(bytes));
         let outdated = merged.fold(false, |any, one| any | matches!(one, Err(HeadError::Superseded { .. })));
@@ -205,6 +235,8 @@ impl AdmissionControl {
             heads,
             was_member,
             connected: HashMap::new(),
+            refused_by: HashSet::new(),
+            revocations_sent: 0,
             waiting: WaitingList::default(),
             reports: Vec::new(),
         };

@@ -273,3 +273,26 @@ proptest! {
         }
     }
 }
+
+#[tokio::test]
+async fn a_revocation_reaches_a_member_that_the_revoked_key_has_turned_against_the_others() {
+    for near_dials in [true, false] {
+        let (thief, keys, memberships) = two_members();
+        let (near, far) =
+            (Node::new(&thief, &keys[0], &memberships), Node::new(&thief, &keys[1], &memberships));
+        for name in ["a", "b"] {
+            far.merge(&membership(&thief, name, None, u64::MAX));
+        }
+        let (root, key) = (crate::trust::RootKey::from_bytes(&[1; 32]), thief.grant().operator());
+        for signed in near.heads.read(|heads| heads.revoke(&root, key, None)).unwrap() {
+            near.merge(&signed);
+        }
+        let (dialler, listener) = if near_dials { (&near, &far) } else { (&far, &near) };
+        if near_dials {
+            assert!(connect(dialler, listener).await.0.is_err());
+        }
+        let (one, other) = connect(dialler, listener).await;
+        assert!(one.is_ok() && other.is_ok(), "{one:?} {other:?}");
+        assert!(far.heads.read(|heads| heads.is_revoked(key)) && far.control.admits(near.id()));
+    }
+}

@@ -12,6 +12,7 @@ pub(crate) struct Credentials {
     /// Its own signed membership, if it has one.
     pub(crate) mine: Option<Vec<u8>>,
     /// The listener's signed membership, if it knows it: the listener may have been admitted a moment ago.
+    /// Or a revocation, if the listener refused the dialler last time or is not a member.
     pub(crate) yours: Option<Vec<u8>>,
     /// Its description, if it has no membership.
     pub(crate) applicant: Option<Applicant>,
@@ -34,6 +35,7 @@ pub(crate) enum Reply {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Acceptance {
     pub(crate) mine: Option<Vec<u8>>,
+    /// A revocation instead, if the dialler does not know the listener as a member.
     pub(crate) yours: Option<Vec<u8>>,
     pub(crate) bulk: BulkGrant,
 }

@@ -34,7 +34,7 @@ impl Driver {
             return;
         }
         if let Some(admission) = self.admission.clone()
-            && heads.iter().any(|head| head.membership().is_some())
+            && heads.iter().any(|head| head.membership().is_some() || head.revocation().is_some())
         {
             admission.learn(&heads);
             self.drop_strangers(now);

@@ -37,6 +37,9 @@ impl Driver {
             Command::Dial(address) => self.discovery.dial.learn(address, Source::First, now),
             Command::Seek => self.discovery.dial.seek(now),
             Command::Offence { node, why } => self.offence(node, why, now),
+            Command::HasCaughtUp(reply) => {
+                let _ = reply.send(self.replication.heads.has_caught_up());
+            }
             Command::HeadsChanged(reply) => {
                 self.on_heads(now);
                 let _ = reply.send(());
