@@ -3,16 +3,19 @@
 //! Data goes to standard output, messages go to standard error. Every listing has `--json`.
 
 mod args;
+mod backup;
 mod completions;
 mod config;
 mod fetch;
 pub mod image;
 mod init;
 mod inventory;
+mod key;
 mod lab;
 mod member;
 mod node;
 pub mod output;
+mod restore;
 mod rollout;
 mod seed;
 mod sim;
@@ -74,6 +77,12 @@ enum Command {
     Rollout(rollout::Args),
     /// Admit and revoke members of a private fabric
     Member(member::Args),
+    /// Add, list and revoke operator keys
+    Key(key::Args),
+    /// Write keys, configuration and images into one file
+    Backup(backup::Args),
+    /// Recover a fabric from a backup or from a running machine
+    Restore(restore::Args),
     /// Reboot this machine, or upgrade its node
     Node(node::Args),
     /// Show the state of the running node
@@ -110,6 +119,9 @@ pub fn main() -> ExitCode {
         Command::Inventory(args) => inventory::run(&args),
         Command::Rollout(args) => rollout::run(&args),
         Command::Member(args) => member::run(&args),
+        Command::Key(args) => key::run(&args),
+        Command::Backup(args) => backup::run(&args),
+        Command::Restore(args) => restore::run(&args),
         Command::Node(args) => node::run(args),
         Command::Status(args) => status::run(&args),
         Command::Events(args) => status::follow(&args),

@@ -5,12 +5,17 @@
 //! | `keys/` | root key, operator key, trust root |
 //! | `store/` | blobs, signed releases, signed settings |
 //!
-//! Booted machines have no such directory.
+//! Booted machines have no such directory. `restore` recreates it from a `backup`, or by a `download` from them.
+
+pub(crate) mod backup;
+pub(crate) mod download;
+pub(crate) mod restore;
+mod visitor;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use fabric::id::ObjectId;
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{
@@ -27,12 +32,26 @@ pub const RELEASE_HEAD: &str = "release";
 
 /// Name of the store's head that points to the configuration.
 pub const CONFIGURATION_HEAD: &str = "machines";
+/// Name of the store's head that marks a private fabric as restored from a backup, until its node has started.
+pub(crate) const RESTORED_HEAD: &str = "restored";
 /// Prefix of the heads that keep settings for the log: `settings.GENERATION.ID`.
 const EARLIER: &str = "settings.";
 /// Suffix of the heads that keep their configurations.
 const FILES: &str = ".files";
 /// Maximum number of settings kept for the log.
 pub(crate) const MAX_EARLIER: usize = 16;
+
+/// Starts a progress display for a title and a number of bytes; the result takes the bytes that are done.
+pub(crate) type Bars<'a> = &'a dyn Fn(&str, u64) -> Box<dyn Fn(u64)>;
+
+/// Returns the error message for the directory `path`, which lacks the data of its fabric.
+pub(crate) fn not_restored(path: &Path) -> String {
+    format!(
+        "there are no settings in {}: fetch the fabric from a running machine with `bootfabric restore --peer ADDRESS`, \
+         or from a backup with `bootfabric restore FILE`",
+        path.display()
+    )
+}
 
 /// Returns the settings in `store`, verified.
 ///
@@ -86,7 +105,12 @@ pub(crate) fn remember_settings(store: &Store, id: ObjectId, settings: &Settings
     store.set_head(&name, &id)?;
     let names = store.heads()?.into_iter().map(|(name, _)| name).filter(|name| name.starts_with(EARLIER));
     let (files, mut settings): (Vec<_>, Vec<_>) = names.partition(|name| name.ends_with(FILES));
-    settings.sort();
+    // Generations above the active one go first: only a revoked key leaves them, and they would stay for ever.
+    let generation = |name: &str| name.split('.').nth(1).and_then(|digits| digits.parse::<u64>().ok());
+    let active = store.head(SETTINGS_HEAD)?.map(|id| id.to_string());
+    let active = settings.iter().find(|name| active.as_ref().is_some_and(|id| name.ends_with(id)));
+    let active = active.and_then(|name| generation(name)).unwrap_or(u64::MAX);
+    settings.sort_by_key(|name| (generation(name) <= Some(active), generation(name)));
     let forgotten = settings.len().saturating_sub(MAX_EARLIER);
     for name in settings.iter().take(forgotten) {
         store.remove_head(name)?;
@@ -197,10 +221,51 @@ impl Home {
         if self.keys().path().is_dir() {
             return Ok(());
         }
+        self.refuse_store_without_keys()?;
         bail!(
-            "there is no fabric in {}: create one with `bootfabric init`, or name another directory with --fabric",
+            "there is no fabric in {}: create one with `bootfabric init`, recover one with `bootfabric restore`, or name \
+             another directory with --fabric",
             self.0.display()
         )
+    }
+
+    fn refuse_store_without_keys(&self) -> anyhow::Result<()> {
+        ensure!(
+            !self.has_content()?,
+            "{} holds a fabric but not its keys: copy your backup of them to {}",
+            self.0.display(),
+            self.keys().path().display()
+        );
+        Ok(())
+    }
+
+    /// Whether there is any file among its keys.
+    pub(crate) fn has_keys(&self) -> bool {
+        std::fs::read_dir(self.keys().path()).is_ok_and(|mut files| files.next().is_some())
+    }
+
+    /// Whether it has a store with settings or images.
+    pub(crate) fn has_content(&self) -> anyhow::Result<bool> {
+        if !Store::exists(&self.store_path()) {
+            return Ok(false);
+        }
+        let store = Store::open_reader(&self.store_path(), StoreOptions::default())?;
+        Ok(!store.heads()?.is_empty() || !store.blobs().is_empty() || !store.signed_heads()?.is_empty())
+    }
+
+    /// Explains why `init` does not use this directory, if it has keys or a fabric.
+    fn refuse_existing(&self) -> anyhow::Result<()> {
+        let path = self.0.display();
+        match (self.keys().trust_root().is_ok() || self.keys().has_root_key(), self.has_content()?) {
+            (true, true) => {
+                bail!("there is already a fabric in {path}: name another directory with --fabric")
+            }
+            (true, false) => bail!(
+                "{path} already has the keys of a fabric: recover that fabric with `bootfabric restore`, or name another \
+                 directory with --fabric"
+            ),
+            (false, _) => self.refuse_store_without_keys(),
+        }
     }
 
     /// Copies it into the new directory `to`. Complete blobs never change, so they are linked if possible.
@@ -218,6 +283,7 @@ impl Home {
     /// If there is one already (it is never overwritten), or writing fails.
     pub fn init(&self, settings: &Settings) -> anyhow::Result<TrustRoot> {
         settings.check()?;
+        self.refuse_existing()?;
         std::fs::create_dir_all(&self.0).with_context(|| format!("cannot make {}", self.0.display()))?;
         let operator = self.keys().init("operator")?;
         let fabric = Fabric::of(self.store()?, operator.trust_root())?;

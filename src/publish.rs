@@ -4,22 +4,26 @@
 //! the fabric's store open, or writes them to the store itself. Blobs come first and heads last, so an interruption
 //! leaves garbage at worst.
 
+mod signature;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use fabric::heads::Heads;
+use fabric::heads::{Heads, merge_batch};
 use fabric::id::{BlobId, Hash, ObjectId};
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{
-    Arch, Head, Operator, Release, Settings, SignedHead, SignedRelease, SignedSettings, TrustRoot,
+    Arch, DatedHead, Head, Operator, Release, Settings, Signed, SignedRelease, SignedSettings, TrustRoot,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::configuration::Configuration;
 use crate::home::{self, RELEASE_HEAD, SETTINGS_HEAD};
 use crate::release_for::release_for;
+pub use signature::Signature;
+pub(crate) use signature::{now, utc};
 
 /// Prefix of the store's own heads for releases: `release.ID` keeps the release ID and its blobs.
 const KEPT_RELEASE: &str = "release.";
@@ -60,7 +64,7 @@ impl Fabric {
     pub(crate) fn settings_id(&self) -> anyhow::Result<ObjectId> {
         // A running node may know of newer settings that it is still fetching.
         let signed = self.heads.object(Head::CONFIG).filter(|id| self.store.object(id).is_some());
-        signed.or(self.store.head(SETTINGS_HEAD)?).context("there are no settings in the store")
+        signed.or(self.store.head(SETTINGS_HEAD)?).with_context(|| home::not_restored(self.store.path()))
     }
 
     fn settings_at(&self, id: ObjectId) -> anyhow::Result<Settings> {
@@ -130,10 +134,27 @@ impl<'a> Signer<'a> {
     /// Signs a head that points `name` to `target`. `None` withdraws the name.
     ///
     /// # Errors
-    /// If the name is invalid.
+    /// If the name is invalid, or the operator's key is revoked.
     pub fn head(&mut self, name: String, target: Option<Hash>) -> anyhow::Result<()> {
         let generation = self.fabric.heads.next_generation(&name);
-        let signed = SignedHead::sign(self.operator, &Head { name, generation, target })?;
+        self.sign(Head { name, generation, target })
+    }
+
+    /// Signs `head` with the generation that it has.
+    pub(crate) fn sign(&mut self, head: Head) -> anyhow::Result<()> {
+        let (heads, grant) = (&self.fabric.heads, self.operator.grant());
+        heads.check_key(grant.operator(), grant.name())?;
+        // A valid key must not repeat such a generation: it would outlast the revocation of the misused one.
+        if let Some(known) = heads.get(&head.name).filter(|_| head.generation > heads.highest_generation()) {
+            anyhow::bail!(
+                "the key `{}` signed `{}` with the generation {}, which no command does. The key may be stolen: see \
+                 `bootfabric key revoke --help`",
+                known.operator_name,
+                head.name,
+                known.head.generation
+            );
+        }
+        let signed = Signed::sign(self.operator, &DatedHead::new(head, now()))?;
         self.publication.heads.push(signed.bytes().to_vec());
         Ok(())
     }
@@ -150,7 +171,8 @@ impl<'a> Signer<'a> {
     /// If they are invalid.
     pub fn settings(&mut self, settings: &Settings) -> anyhow::Result<()> {
         let id = self.object(SignedSettings::sign(self.operator, settings)?.bytes());
-        self.head(Head::CONFIG.into(), Some(id.0))
+        self.head(Head::CONFIG.into(), Some(id.0))?;
+        self.head(signature::log_head(settings.generation, self.operator.grant().operator()), Some(id.0))
     }
 
     /// Applies `change` to the current settings, and signs the result as the next generation.
@@ -160,7 +182,7 @@ impl<'a> Signer<'a> {
     pub fn change_settings(&mut self, change: impl FnOnce(&mut Settings)) -> anyhow::Result<Settings> {
         let previous = self.fabric.settings_id()?;
         let mut settings = self.fabric.settings()?;
-        settings.generation += 1;
+        settings.generation = settings.generation.saturating_add(1);
         settings.previous = Some(previous);
         change(&mut settings);
         self.settings(&settings)?;
@@ -190,9 +212,7 @@ pub(crate) fn add_content(
     publication: &Publication,
 ) -> anyhow::Result<Vec<BlobId>> {
     // Merge first, so that no file moves if another operator's head conflicts.
-    for head in &publication.heads {
-        heads.merge(head)?;
-    }
+    merge_batch(&publication.heads, |head| heads.merge(head).map(drop))?;
     let mut added = Vec::new();
     if let Some(path) = &publication.blobs {
         let built = Store::open_reader(path, StoreOptions::default())?;

@@ -17,6 +17,7 @@ The default directory is /var/lib/bootfabric for root, else
 
 The directory holds the fabric's keys: anyone who can read them can sign images.
 Daily work needs keys/operator.key only; keep keys/root.key in a safe place.
+`bootfabric backup` saves the whole directory.
 
 Bare machines get their addresses from the pool. The default suits a dedicated
 switch; on an existing network, specify its subnet and an unused range.

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use super::args::{FabricArgs, NodeArgs};
 use crate::convert::convert_old;
-use crate::home::Home;
+use crate::home::{Home, not_restored};
 use crate::node::control::{NodeFabric, Request, ask_node, is_served, socket_path};
 use crate::node::status::Status;
 use crate::publish::{self, Fabric, Publication, Published};
@@ -44,6 +44,9 @@ impl TargetArgs {
             Some(path) => path,
             None => self.common.path()?,
         };
+        if self.common.store.is_none() && !Store::exists(&path) {
+            anyhow::bail!(not_restored(self.home()?.path()));
+        }
         convert_old(&self.home()?, &path)?;
         Fabric::of(Store::open_reader(&path, StoreOptions::default())?, trust_root)
     }

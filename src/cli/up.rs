@@ -13,7 +13,7 @@ use ipnet::Ipv4Net;
 use super::args::NodeArgs;
 use crate::convert::convert_old;
 use crate::event::{self, Events};
-use crate::home::Home;
+use crate::home::{Home, not_restored};
 use crate::limits::{Limits, raise_open_files};
 use crate::link;
 use crate::node::config::{DhcpMode, NodeConfig};
@@ -95,6 +95,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     let mac = link::hardware_address(&args.interface)?;
     let events = Events::new();
     let store = args.store.unwrap_or_else(|| home.store_path());
+    if store == home.store_path() && !home.has_content()? {
+        anyhow::ensure!(!args.peers.is_empty(), not_restored(home.path()));
+        eprintln!(
+            "This directory has only keys. If its fabric is private, run `bootfabric restore --peer ADDRESS` first."
+        );
+    }
     convert_old(&home, &store)?;
     let name = args.name.unwrap_or_else(host_name);
     let config = NodeConfig {

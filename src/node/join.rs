@@ -15,7 +15,7 @@ use fabric::exchange::{ExchangeHandle, Priority};
 use fabric::id::{BlobId, NodeId, ObjectId};
 use fabric::store::{Blob, Store, StoreError};
 use fabric::swarm::{MemberInfo, SwarmHandle};
-use fabric::trust::{Release, RootMode, TrustRoot};
+use fabric::trust::{Release, RootMode, SignedRelease, TrustRoot};
 use tokio::sync::mpsc;
 
 use super::arriving_root::ArrivingRoot;
@@ -92,7 +92,9 @@ impl Join {
             Some(id) => self.release(id).await,
             None => self.chosen_release().await,
         };
+        let is_named = config.release.is_some() && !is_successor;
         if config.awaits_disk {
+            self.wait_approved(&release).await;
             let remedy = "does another node hold the root of this release (`bootfabric status` there)? Nothing is written to the disk before one sends a part of it";
             self.until_done(ROOT, remedy, || self.probe(&release.release.root)).await;
             return std::future::pending().await;
@@ -100,6 +102,9 @@ impl Join {
         let remedy = "is another node of this fabric running on this switch?";
         let waiting = || in_time("sent the fabric's settings", self.view.wait_settings());
         self.until_done("settings", remedy, waiting).await;
+        if is_named {
+            self.wait_approved(&release).await;
+        }
         if config.configures && !is_successor {
             let (generation, configuration) = self.view.wait_configuration().await;
             let problems = self.set_network(generation, &configuration).await;
@@ -149,6 +154,26 @@ impl Join {
     pub(crate) async fn release(&self, id: ObjectId) -> Arc<KnownRelease> {
         let remedy = "is a node that has this release running on this switch?";
         self.until_done("release", remedy, || self.try_release(id)).await
+    }
+
+    /// Waits while the release that the boot script names has no other approval than a revoked key.
+    /// A machine that has the root already, as on its disk, goes on using it.
+    async fn wait_approved(&self, known: &KnownRelease) {
+        if self.store.blob(&known.release.root.blob).is_some_and(|blob| blob.is_complete()) {
+            return;
+        }
+        let check = || async {
+            let signed =
+                SignedRelease::decode(&self.object(known.id).await?)?.verify_signer(&self.trust_root)?;
+            let is_approved = self.swarm.heads(|heads| {
+                let mut named = heads.below("version/").chain(heads.below("image/"));
+                !heads.is_revoked(signed.operator) || named.any(|head| head.head.object() == Some(known.id))
+            });
+            let Release { name, version, .. } = &known.release;
+            ensure!(is_approved, "{name} {version} is signed by the revoked key `{}`", signed.operator_name);
+            Ok(())
+        };
+        self.until_done("release", "reboot this machine, and check which node answered it", check).await;
     }
 
     /// Fetches and verifies the release that operators chose for this machine.

@@ -29,7 +29,8 @@ use super::join::Join;
 use super::not_admitted::NotAdmitted;
 use super::services::{self, Sockets};
 use crate::event::{Event, Events};
-use crate::publish::{Fabric, Signer, publish};
+use crate::home::RESTORED_HEAD;
+use crate::publish::{Fabric, Signer, now, publish};
 
 /// Port of the members' HTTP service: the one after the swarm's.
 fn bulk_port(swarm_port: u16) -> u16 {
@@ -42,14 +43,24 @@ pub(super) fn admit_self(store: &Store, operator: &Operator, name: &str, node: N
     if fabric.heads.admits(node) {
         return Ok(());
     }
+    if let Err(error) = fabric.heads.check_key(operator.grant().operator(), operator.grant().name()) {
+        tracing::warn!("this node cannot admit itself: {error}");
+        return Ok(());
+    }
     let name = plain_name(name, node);
     let head = Head::member(&name);
     if let Some(other) = fabric.heads.get(&head).and_then(|known| known.head.membership()?.1) {
         tracing::warn!(name, %other, "another machine had this node's name until now: names of running machines must differ");
     }
     let mut signer = Signer::new(&fabric, operator);
-    signer.head(head, Some(node.0))?;
-    publish(store, fabric.trust_root, &signer.publication).map(drop)
+    // A backup lacks the generations that the name has had since, and members refuse an older one. The time is higher.
+    let restored =
+        store.head(RESTORED_HEAD)?.and(now()).filter(|now| *now < fabric.heads.highest_generation());
+    let generation = fabric.heads.next_generation(&head).max(restored.unwrap_or(0));
+    signer.sign(Head { name: head, generation, target: Some(node.0) })?;
+    publish(store, fabric.trust_root, &signer.publication)?;
+    store.remove_head(RESTORED_HEAD)?;
+    Ok(())
 }
 
 /// Turns any host name into a valid member name: lower-case letters, digits and `.`, `_`, `-`.

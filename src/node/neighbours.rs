@@ -9,6 +9,7 @@ use fabric::exchange::{ExchangeEvent, Route};
 use fabric::id::NodeId;
 use fabric::peering::{Peering, PeeringEvent};
 use fabric::swarm::{Incompatibility, MemberInfo, SwarmEvent};
+use fabric::trust::Head;
 
 use super::boot;
 use super::hosts::HOST_KEYS;
@@ -58,7 +59,10 @@ pub(super) async fn run(mut peering: Peering, node: Join) {
                 }
             }
             SwarmEvent::Members(members) => set_members(&node, &members).await,
-            SwarmEvent::Heads(_) => {
+            SwarmEvent::Heads(heads) => {
+                for key in heads.iter().filter_map(Head::revocation) {
+                    tracing::warn!(key = key.fingerprint(), "an operator key is revoked");
+                }
                 head_writer.notify_one();
                 node.view.heads_changed();
                 if node.swarm.is_admitted() {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use bytes::Bytes;
-use fabric::heads::Heads;
+use fabric::heads::{Heads, may_lose};
 use fabric::id::ObjectId;
 use fabric::trust::{Head, SignedHead};
 
@@ -55,7 +55,7 @@ impl Join {
             return Ok(());
         }
         tokio::time::sleep(CONFLICT_WINDOW).await;
-        for bytes in signed {
+        for bytes in signed.iter().filter(|bytes| !may_lose(bytes)) {
             let name = SignedHead::decode(bytes)?.verify(&self.trust_root)?.name;
             let counts = self.swarm.heads(|heads| heads.get(&name).is_some_and(|known| known.bytes == bytes));
             ensure!(

@@ -1,0 +1,91 @@
+//! `bootfabric backup`.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+
+use super::output::{print_json, print_line};
+use super::target::TargetArgs;
+use super::transfer_bar::TransferBar;
+use crate::home::backup::Snapshot;
+use crate::human::human_bytes;
+use crate::image::versions::{self, Version};
+use crate::publish::Fabric;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+The file holds the keys, settings, configuration with its history, and images.
+The node may keep running. `bootfabric restore FILE` reads it.
+
+The file is not encrypted: anybody who can read it controls the fabric.")]
+pub(crate) struct Args {
+    /// File to create
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Replace FILE once the new backup is complete
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
+    let (home, file) = (args.target.home()?, args.file.display());
+    if let Ok(existing) = args.file.symlink_metadata() {
+        ensure!(existing.is_file(), "{file} is not a regular file: name a file to create");
+        ensure!(args.force, "{file} exists: name another file, or replace it with --force");
+    }
+    let fabric = args.target.open()?;
+    let name = fabric.settings()?.name;
+    let (complete, incomplete) = labels(&fabric)?;
+    let snapshot = Snapshot::take(&home, fabric.store.path())?;
+    let bytes = write(&snapshot, &args.file, args.force).with_context(|| format!("cannot write {file}"))?;
+    let root_key = home.keys().has_root_key();
+    if args.target.common.json {
+        return print_json(&serde_json::json!({
+            "file": args.file, "bytes": bytes, "versions": complete, "missing": incomplete, "root_key": root_key,
+        }));
+    }
+    print_line(&format!("wrote fabric `{name}` to {file} ({})", human_bytes(bytes)))?;
+    print_line(&format!("images   {}", list(&complete)))?;
+    if !incomplete.is_empty() {
+        print_line(&format!("missing  {} (not complete in this store)", list(&incomplete)))?;
+    }
+    print_line(if root_key {
+        "The file contains the root key and is not encrypted: keep it offline."
+    } else {
+        "The file contains the operator key and is not encrypted. The root key is not in it: keep that too."
+    })
+}
+
+/// Writes the backup beside `path` with mode 0600, then renames it. Returns its length.
+fn write(snapshot: &Snapshot, path: &Path, replace: bool) -> anyhow::Result<u64> {
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let unfinished = tempfile::Builder::new().prefix("unfinished-backup-").tempfile_in(directory)?;
+    snapshot.write(unfinished.as_file(), &bar)?;
+    let file = if replace { unfinished.persist(path) } else { unfinished.persist_noclobber(path) }?;
+    std::fs::File::open(directory)?.sync_all()?;
+    Ok(file.metadata()?.len())
+}
+
+/// Shows the progress of `total` bytes until the result is dropped.
+pub(super) fn bar(title: &str, total: u64) -> Box<dyn Fn(u64)> {
+    let bar = TransferBar::new(title, total);
+    Box::new(move |bytes| bar.set(bytes))
+}
+
+/// Returns the versions that the store has completely, and the others.
+pub(super) fn labels(fabric: &Fabric) -> anyhow::Result<(Vec<String>, Vec<String>)> {
+    let label = |version: &Version| match version.arch.as_str() {
+        "x86_64" => version.label(),
+        arch => format!("{}/{arch}", version.label()),
+    };
+    let (complete, others): (Vec<_>, Vec<_>) =
+        versions::list(fabric)?.into_iter().partition(|it| it.complete);
+    Ok((complete.iter().map(label).collect(), others.iter().map(label).collect()))
+}
+
+/// Joins `labels` for a line of output.
+pub(super) fn list(labels: &[String]) -> String {
+    if labels.is_empty() { "none".to_owned() } else { labels.join(", ") }
+}

@@ -1,0 +1,335 @@
+//! `bootfabric key`: the operator keys of a fabric.
+//!
+//! The root key signs grants and revocations here, and all nodes enforce them.
+
+mod revoke;
+
+use std::path::PathBuf;
+
+use anyhow::{Context, ensure};
+use clap::Subcommand;
+use fabric::heads::{Heads, KnownKey};
+use fabric::trust::{Grant, OperatorId, RootKey};
+
+use super::output::{print_json, print_line};
+use super::target::TargetArgs;
+use crate::home::Home;
+use crate::publish::{Fabric, Publication, now};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+A second administrator, without sending a private key:
+  bob$ bootfabric key request
+  ann$ bootfabric key add bob PUBLIC-KEY
+  bob$ bootfabric key accept GRANT
+  bob$ bootfabric restore --peer ADDRESS
+
+Your operator key was stolen:
+  bootfabric key replace NEW-NAME
+  bootfabric key revoke OLD-NAME
+
+`add`, `replace` and `revoke` need the root key. The root key itself cannot be
+revoked: if it is stolen, create a new fabric. See docs/guide/keys.md.")]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// List the operator keys
+    Ls(TargetArgs),
+    /// Create a key on this computer and print its public half
+    Request(LocalArgs),
+    /// Allow the key of another administrator to sign
+    Add(AddArgs),
+    /// Store the grant that `key add` printed for this computer's key
+    Accept(AcceptArgs),
+    /// Give this computer a new key; the old one stays valid until revoked
+    Replace(ReplaceArgs),
+    /// Revoke a key on all nodes, for ever
+    Revoke(revoke::Args),
+}
+
+/// Options of commands that use only the keys of this computer.
+#[derive(Debug, clap::Args)]
+struct LocalArgs {
+    /// The fabric's directory [default: see `init --help`]
+    #[arg(long, value_name = "DIR")]
+    fabric: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Options of commands that sign with the root key.
+#[derive(Debug, clap::Args)]
+struct RootArgs {
+    /// The root key [default: keys/root.key]
+    #[arg(long, value_name = "FILE")]
+    root_key: Option<PathBuf>,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+#[derive(Debug, clap::Args)]
+struct AddArgs {
+    /// Name of the key, as `config log` shows it
+    #[arg(value_parser = parse_name)]
+    name: String,
+    /// Public key from `key request`
+    #[arg(value_name = "PUBLIC-KEY", value_parser = parse_key)]
+    key: OperatorId,
+    #[command(flatten)]
+    root: RootArgs,
+}
+
+#[derive(Debug, clap::Args)]
+struct AcceptArgs {
+    /// Grant from `key add`; it may be split into lines
+    #[arg(required = true)]
+    grant: Vec<String>,
+    #[command(flatten)]
+    local: LocalArgs,
+}
+
+#[derive(Debug, clap::Args)]
+struct ReplaceArgs {
+    /// Name of the new key
+    #[arg(value_parser = parse_name)]
+    name: String,
+    #[command(flatten)]
+    root: RootArgs,
+}
+
+fn parse_name(name: &str) -> Result<String, String> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._@-".contains(c);
+    if name.eq_ignore_ascii_case(RootKey::NAME) {
+        return Err("this name stands for the root key: choose another".into());
+    }
+    // A public key has 64 digits, so swapped arguments are refused.
+    if !(1..64).contains(&name.len()) || !name.chars().all(is_plain) {
+        return Err("expected a name of 1 to 63 letters, digits and . _ @ -".into());
+    }
+    Ok(name.to_owned())
+}
+
+fn parse_key(text: &str) -> Result<OperatorId, String> {
+    text.trim()
+        .parse()
+        .map_err(|_| "expected the 64 hexadecimal digits that `bootfabric key request` prints".into())
+}
+
+pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
+    match &args.command {
+        Command::Ls(target) => list(target),
+        Command::Request(args) => request(args),
+        Command::Add(args) => add(args),
+        Command::Accept(args) => accept(args),
+        Command::Replace(args) => replace(args),
+        Command::Revoke(args) => revoke::run(args),
+    }
+}
+
+/// An operator key. Field names are an interface.
+#[derive(Debug, Clone, serde::Serialize)]
+struct Key {
+    name: String,
+    /// The public key.
+    key: OperatorId,
+    fingerprint: String,
+    revoked: bool,
+    /// Whether this computer signs with it.
+    own: bool,
+    /// Whether a signed head lists it.
+    #[serde(skip)]
+    listed: bool,
+}
+
+impl Key {
+    fn new(name: &str, key: OperatorId) -> Self {
+        Self {
+            name: name.into(),
+            key,
+            fingerprint: key.fingerprint(),
+            revoked: false,
+            own: false,
+            listed: false,
+        }
+    }
+}
+
+/// Returns the keys that `fabric` knows and that of `home`, sorted by name.
+fn keys(home: &Home, fabric: &Fabric) -> Vec<Key> {
+    let own = home.operator().ok().filter(|operator| operator.trust_root() == fabric.trust_root);
+    let own = own
+        .map(|operator| Key { own: true, ..Key::new(operator.grant().name(), operator.grant().operator()) });
+    let known = |known: KnownKey| Key {
+        revoked: known.revoked,
+        own: own.as_ref().is_some_and(|own| own.key == known.id),
+        listed: known.listed,
+        ..Key::new(&known.name, known.id)
+    };
+    let mut keys: Vec<Key> = fabric.heads.keys().into_iter().map(known).collect();
+    if !keys.iter().any(|key| key.own) {
+        keys.extend(own);
+    }
+    keys.sort_by(|one, other| one.name.cmp(&other.name));
+    keys
+}
+
+/// Signs the heads that list those of `keys` that are not listed yet, such as the first key of a fabric.
+fn listing(root: &RootKey, keys: &[Key]) -> anyhow::Result<Publication> {
+    let unlisted = keys.iter().filter(|key| !key.listed && !key.name.is_empty());
+    let heads = unlisted.map(|key| Ok(Heads::list_key(root, key.key, &key.name, now())?.to_vec()));
+    Ok(Publication { heads: heads.collect::<anyhow::Result<_>>()?, ..Publication::default() })
+}
+
+/// Refuses the name of a valid key.
+fn check_name(name: &str, keys: &[Key]) -> anyhow::Result<()> {
+    ensure!(
+        keys.iter().all(|key| key.revoked || key.name != name),
+        "there is already a key called `{name}`: choose another name (`bootfabric key ls` shows them)"
+    );
+    Ok(())
+}
+
+impl RootArgs {
+    /// Returns the fabric, its root key and its operator keys.
+    fn open(&self) -> anyhow::Result<(Fabric, RootKey, Vec<Key>)> {
+        let (home, fabric) = (self.target.home()?, self.target.open()?);
+        let root = home.keys().root_key(self.root_key.as_deref())?;
+        ensure!(root.public() == fabric.trust_root, "this is the root key of another fabric");
+        fabric.settings()?;
+        let keys = keys(&home, &fabric);
+        Ok((fabric, root, keys))
+    }
+}
+
+fn list(target: &TargetArgs) -> anyhow::Result<()> {
+    let fabric = target.open()?;
+    let keys = keys(&target.home()?, &fabric);
+    if target.common.json {
+        return print_json(&keys);
+    }
+    print_line(&format!("operator keys of fabric {}", fabric.trust_root.fingerprint()))?;
+    for Key { name, fingerprint, revoked, own, .. } in keys {
+        let (state, own) =
+            (if revoked { "revoked" } else { "valid" }, if own { ", this computer" } else { "" });
+        print_line(&format!("  {name:<24} {fingerprint}  {state}{own}"))?;
+    }
+    Ok(())
+}
+
+fn request(args: &LocalArgs) -> anyhow::Result<()> {
+    let home = Home::at(args.fabric.as_deref())?;
+    if let Ok(operator) = home.operator() {
+        anyhow::bail!(
+            "{} already has the operator key `{}`: to request another, name a new directory with --fabric",
+            home.path().display(),
+            operator.grant().name()
+        );
+    }
+    let key = home.keys().request()?;
+    if args.json {
+        return print_json(&serde_json::json!({ "key": key, "fingerprint": key.fingerprint() }));
+    }
+    let (fingerprint, keys) = (key.fingerprint(), home.keys());
+    eprintln!("The private key {fingerprint} stays in {}.", keys.path().display());
+    eprintln!("Ask the holder of the root key to run this, with your name:");
+    print_line(&format!("bootfabric key add NAME {key}"))
+}
+
+fn add(args: &AddArgs) -> anyhow::Result<()> {
+    let (fabric, root, mut keys) = args.root.open()?;
+    ensure!(
+        !fabric.heads.is_root(args.key),
+        "this is the fabric's trust root: use the key from `key request`"
+    );
+    match keys.iter().find(|key| key.key == args.key) {
+        Some(Key { revoked: true, .. }) => {
+            anyhow::bail!("this key is revoked for ever: run `bootfabric key request` in a new directory")
+        }
+        // The same command prints the same grant again.
+        Some(Key { name, .. }) => ensure!(*name == args.name, "this key already has the name `{name}`"),
+        None => {
+            check_name(&args.name, &keys)?;
+            keys.push(Key::new(&args.name, args.key));
+        }
+    }
+    let grant = hex::encode(root.grant(args.key, &args.name)?.bytes());
+    args.root.target.publish(&fabric, listing(&root, &keys)?)?;
+    let (name, fingerprint) = (&args.name, args.key.fingerprint());
+    if args.root.target.common.json {
+        return print_json(
+            &serde_json::json!({ "name": name, "key": args.key, "fingerprint": fingerprint, "grant": grant }),
+        );
+    }
+    eprintln!(
+        "The key `{name}` ({fingerprint}) may sign for the fabric {}.",
+        fabric.trust_root.fingerprint()
+    );
+    eprintln!("Send this command to its owner; it contains no secret:");
+    print_line(&format!("bootfabric key accept {grant}"))
+}
+
+fn accept(args: &AcceptArgs) -> anyhow::Result<()> {
+    let home = Home::at(args.local.fabric.as_deref())?;
+    let text: String = args.grant.iter().flat_map(|part| part.split_whitespace()).collect();
+    let grant = hex::decode(text).ok().and_then(|bytes| Grant::decode(&bytes).ok());
+    let grant =
+        grant.context("this is not a whole grant: copy all the digits that `bootfabric key add` printed")?;
+    ensure!(
+        home.has_keys(),
+        "there is no key in {}: run this command where you ran `bootfabric key request`",
+        home.path().display()
+    );
+    let operator = home.keys().accept(grant)?;
+    let (name, root) = (operator.grant().name(), operator.trust_root());
+    if args.local.json {
+        return print_json(&serde_json::json!({ "name": name, "trust_root": root }));
+    }
+    print_line(&format!("this computer signs as `{name}` for the fabric {}", root.fingerprint()))?;
+    next_step(&home)
+}
+
+fn replace(args: &ReplaceArgs) -> anyhow::Result<()> {
+    let (target, home) = (&args.root.target, args.root.target.home()?);
+    let old = home.operator().ok();
+    // A directory that is still to be restored has keys at most.
+    let has_fabric = home.has_keys() && (home.has_content()? || target.common.store.is_some());
+    let (fabric, root, mut keys) = if has_fabric && home.trust_root().is_ok() {
+        args.root.open().map(|(fabric, root, keys)| (Some(fabric), root, keys))?
+    } else {
+        let own = old.iter().map(|old| Key::new(old.grant().name(), old.grant().operator()));
+        (None, home.keys().root_key(args.root.root_key.as_deref())?, own.collect())
+    };
+    check_name(&args.name, &keys)?;
+    let key = home.keys().replace_operator(&root, &args.name)?.grant().operator();
+    keys.push(Key::new(&args.name, key));
+    if let Some(fabric) = &fabric {
+        target
+            .publish(fabric, listing(&root, &keys)?)
+            .context("the new key works, but other nodes do not list it yet")?;
+    }
+    if target.common.json {
+        return print_json(&Key { own: true, ..Key::new(&args.name, key) });
+    }
+    print_line(&format!("this computer signs as `{}` ({})", args.name, key.fingerprint()))?;
+    if fabric.is_none() {
+        next_step(&home)?;
+    }
+    let is_valid = |old: &OperatorId| fabric.as_ref().is_none_or(|fabric| !fabric.heads.is_revoked(*old));
+    match old.map(|old| old.grant().operator()).filter(is_valid) {
+        Some(old) => print_line(&format!("The old key is valid until you run: bootfabric key revoke {old}")),
+        None => Ok(()),
+    }
+}
+
+/// Says how a directory that has only keys gets the fabric.
+fn next_step(home: &Home) -> anyhow::Result<()> {
+    if home.has_content()? {
+        return Ok(());
+    }
+    print_line("Next: fetch the fabric from a running machine with `bootfabric restore --peer ADDRESS`.")
+}

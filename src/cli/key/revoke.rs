@@ -1,0 +1,108 @@
+//! `bootfabric key revoke`.
+
+use anyhow::{bail, ensure};
+use fabric::heads::KnownHead;
+use fabric::trust::Head;
+
+use super::{Key, RootArgs, listing};
+use crate::cli::output::{confirm, print_json, print_line};
+use crate::publish::{now, utc};
+
+/// Fewest digits that select a key by its fingerprint.
+const MIN_DIGITS: usize = 8;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+What this directory knows of the key's changes stays in force: the command lists
+it, and the root key signs it again. Nodes drop everything else that the key has
+signed, or signs later. So run it beside a node that is connected to the fabric.
+
+To undo what a thief signed, revoke the key in a backup from before the theft,
+then start the node. See docs/guide/keys.md.")]
+pub(super) struct Args {
+    /// Name, fingerprint or public key
+    #[arg(value_name = "KEY")]
+    key: String,
+    /// Skip confirmation
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    root: RootArgs,
+}
+
+pub(super) fn run(args: &Args) -> anyhow::Result<()> {
+    let target = &args.root.target;
+    let (fabric, root, keys) = args.root.open()?;
+    let key = choose(args.key.trim(), &keys)?;
+    ensure!(
+        !fabric.heads.is_root(key.key),
+        "the root key cannot be revoked: if it is stolen, create a new fabric"
+    );
+    let label = format!("`{}` ({})", key.name, key.fingerprint);
+    ensure!(
+        key.revoked || keys.iter().any(|other| !other.revoked && other.key != key.key),
+        "{label} is the last operator key, and nothing was changed: first create another with `bootfabric key replace NAME`"
+    );
+    let kept: Vec<&KnownHead> =
+        fabric.heads.signed_by(key.key).filter(|known| !known.head.name.starts_with(Head::LOG)).collect();
+    if !key.revoked {
+        let is_connected = target.status(&fabric)?.is_some_and(|status| !status.peers.is_empty());
+        explain(&key, &kept, is_connected);
+        ensure!(args.yes || confirm(&format!("Revoke {label} for ever?"))?, "nothing was changed");
+        let mut publication = listing(&root, &keys)?;
+        publication
+            .heads
+            .extend(fabric.heads.revoke(&root, key.key, now())?.iter().map(|head| head.to_vec()));
+        if let Err(error) = target.publish(&fabric, publication) {
+            // A thief may have named settings that do not exist. They fail after the revocation is in force.
+            if !target.open()?.heads.is_revoked(key.key) {
+                return Err(error);
+            }
+            eprintln!("warning: {error:#}");
+        }
+    }
+    if target.common.json {
+        let kept: Vec<&str> = kept.iter().map(|known| known.head.name.as_str()).collect();
+        return print_json(
+            &serde_json::json!({ "name": key.name, "key": key.key, "revoked": true, "kept": kept }),
+        );
+    }
+    print_line(&format!("the key {label} is revoked"))
+}
+
+/// Finds the key that `wanted` names. A whole public key may be one that the fabric has not seen yet.
+fn choose(wanted: &str, keys: &[Key]) -> anyhow::Result<Key> {
+    let digits = wanted.to_ascii_lowercase();
+    let has_digits = |key: &Key| key.fingerprint.starts_with(&digits) || key.key.to_string() == digits;
+    let is_meant = |key: &&Key| key.name == wanted || digits.len() >= MIN_DIGITS && has_digits(key);
+    let (revoked, valid): (Vec<&Key>, Vec<&Key>) = keys.iter().filter(is_meant).partition(|key| key.revoked);
+    match (valid.as_slice(), revoked.first(), wanted.parse()) {
+        ([key], ..) | ([], Some(key), _) => Ok(Key::clone(key)),
+        ([], None, Ok(key)) => Ok(Key::new("", key)),
+        ([], None, Err(_)) => bail!("there is no key `{wanted}`: `bootfabric key ls` lists them"),
+        _ => bail!("several keys are called `{wanted}`: give the fingerprint from `bootfabric key ls`"),
+    }
+}
+
+/// Shows what the revocation keeps and what it drops.
+fn explain(key: &Key, kept: &[&KnownHead], is_connected: bool) {
+    if !kept.is_empty() {
+        eprintln!("These changes by the key stay in force (times by the signer's clock):");
+    }
+    for known in kept {
+        let time = known.signed_at.map_or_else(|| "time unknown".to_owned(), utc);
+        let withdrawn = if known.head.target.is_none() { " (removed)" } else { "" };
+        eprintln!("  {time:<20}  {}{withdrawn}", known.head.name);
+    }
+    if !is_connected {
+        eprintln!(
+            "warning: this computer has no node that is connected to the fabric. The revocation takes effect once \
+             `bootfabric up` reaches a machine, and undoes all changes by this key that are not listed here."
+        );
+    }
+    if key.own {
+        eprintln!(
+            "warning: this computer signs with this key. `bootfabric key replace NAME` gives it a new one."
+        );
+    }
+}

@@ -1,0 +1,130 @@
+//! `bootfabric restore`.
+
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use fabric::trust::{KeyDir, Operator, Settings};
+
+use super::backup::{bar, labels, list};
+use super::output::{print_json, print_line};
+use crate::home::download::download;
+use crate::home::restore::{Restore, read_key_files};
+use crate::home::{self, Home, backup};
+use crate::publish::{Fabric, utc};
+
+#[derive(Debug, clap::Args)]
+#[command(
+    group = clap::ArgGroup::new("source").args(["file", "peer"]).required(true).multiple(true),
+    after_help = "\
+Examples:
+  bootfabric restore lab.backup                      needs no running machine
+  bootfabric restore --keys /mnt/keys --peer 10.77.0.23
+  bootfabric restore lab.backup --peer 10.77.0.23    the backup, then newer data
+
+Machines keep only the images that they need; the command names missing versions.
+It never overwrites keys or a fabric. An old backup does not undo later changes:
+`bootfabric up` fetches them from the machines."
+)]
+pub(crate) struct Args {
+    /// File from `bootfabric backup`
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// A running machine of the fabric, as A.B.C.D[:PORT]
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_peer)]
+    peer: Option<SocketAddrV4>,
+    /// Copy of the directory `keys` [default: the fabric's]
+    #[arg(long, value_name = "DIR", conflicts_with = "file")]
+    keys: Option<PathBuf>,
+    /// The fabric's directory [default: see `init --help`]
+    #[arg(long, value_name = "DIR")]
+    fabric: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+fn parse_peer(text: &str) -> Result<SocketAddrV4, String> {
+    let port = Settings::default_for_bare_switch("").swarm_port;
+    let peer =
+        text.parse().or_else(|_| text.parse::<Ipv4Addr>().map(|address| SocketAddrV4::new(address, port)));
+    peer.map_err(|_| "expected an IPv4 address, like 10.77.0.23".into())
+}
+
+pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
+    let home = Home::at(args.fabric.as_deref())?;
+    let restore = Restore::begin(&home)?;
+    let (trust_root, created, operator) = match &args.file {
+        Some(file) => {
+            let (trust_root, created) = backup::unpack(file, &restore, &bar)?;
+            (trust_root, created, None)
+        }
+        None => {
+            let operator = add_keys(args.keys.as_deref(), &home, &restore)?;
+            (operator.trust_root(), None, Some(operator))
+        }
+    };
+    if let Some(peer) = args.peer {
+        let operator = operator.map_or_else(|| restore.keys().operator(), Ok)?;
+        super::runtime()?.block_on(download(restore.store(), &operator, peer, &bar))?;
+    }
+    let fabric = restore.finish(trust_root, args.peer.is_some())?;
+    report(args, &home, &fabric, created)
+}
+
+/// Adds the keys in `path`, by default those of `home`, and returns their operator.
+fn add_keys(path: Option<&Path>, home: &Home, restore: &Restore) -> anyhow::Result<Operator> {
+    let Some(path) = path else {
+        let own = home.keys();
+        let missing =
+            format!("there are no keys in {}: name your copy of them with --keys DIR", own.path().display());
+        ensure!(home.has_keys(), missing);
+        return Ok(own.operator()?);
+    };
+    let inside = path.join("keys");
+    let keys = KeyDir::backup(if inside.is_dir() { &inside } else { path });
+    ensure!(keys.path().is_dir(), "{} is not a directory: --keys takes your copy of `keys`", path.display());
+    let operator = keys.operator().with_context(|| format!("cannot use the keys in {}", path.display()))?;
+    restore.add_keys(operator.trust_root(), &read_key_files(keys.path())?)?;
+    Ok(operator)
+}
+
+fn report(args: &Args, home: &Home, fabric: &Fabric, created: Option<u64>) -> anyhow::Result<()> {
+    let (settings, (complete, missing)) = (fabric.settings()?, labels(fabric)?);
+    let history = home::earlier_settings(&fabric.store, &fabric.trust_root)?.len();
+    let own = home.operator().ok().map(|operator| operator.grant().clone());
+    if let Some(Err(error)) = own.map(|grant| fabric.heads.check_key(grant.operator(), grant.name())) {
+        eprintln!("warning: this directory cannot sign: {error}");
+    }
+    if args.json {
+        return print_json(&serde_json::json!({
+            "fabric": home.path(), "trust_root": fabric.trust_root, "settings": settings, "history": history,
+            "versions": complete, "missing": missing, "backup_created": created.map(utc),
+        }));
+    }
+    let kind = if settings.private { "private" } else { "open" };
+    print_line(&format!("restored {kind} fabric `{}` in {}", settings.name, home.path().display()))?;
+    if let Some(created) = created {
+        print_line(&format!("backup         of {}", utc(created)))?;
+    }
+    print_line(&format!(
+        "configuration  {}, with {} earlier",
+        settings.generation,
+        history.saturating_sub(1)
+    ))?;
+    print_line(&format!("images         {}", list(&complete)))?;
+    if !missing.is_empty() {
+        let why = if args.peer.is_some() { "no machine that answered kept" } else { "the backup lacks" };
+        print_line(&format!("missing        {}", list(&missing)))?;
+        print_line(&format!("               {why} these: `image rm` them, then build them again"))?;
+    }
+    if home.keys().has_root_key() {
+        print_line(&format!("The root key is in {}: keep it offline.", home.keys().path().display()))?;
+    }
+    print_line(match args.peer {
+        Some(_) => "Next: start the node with `bootfabric up`.",
+        None => {
+            "Next: start the node with `bootfabric up`. It fetches later changes; wait for that before you sign any."
+        }
+    })
+}

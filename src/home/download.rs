@@ -1,0 +1,212 @@
+//! Downloads a fabric from its running machines: signed heads, settings with their history, rollouts, images.
+//!
+//! Everything is verified, as on a node. Machines keep only the images that they need, so some may be missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddrV4;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use bytes::Bytes;
+use fabric::content::{BlobIndex, BlobRef, IndexObject};
+use fabric::exchange::Priority;
+use fabric::heads::Heads;
+use fabric::id::ObjectId;
+use fabric::store::Store;
+use fabric::swarm::ObjectError;
+use fabric::trust::{Head, Operator, Release, SignedRelease, SignedSettings, TrustRoot};
+use futures::future::try_join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::visitor::Visitor;
+use super::{Bars, MAX_EARLIER, remember_settings};
+use crate::publish::{Fabric, keep};
+use crate::{objects, rollout};
+
+/// How long the signed heads or one object may take to arrive.
+const OBJECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval of checks whether the signed heads have arrived.
+const POLL: Duration = Duration::from_millis(100);
+/// A blob counts as lost when nothing of it has arrived for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of passes. Another one follows if operators, or a peer that connects later, bring newer heads.
+const MAX_PASSES: usize = 3;
+/// The error when no peer is left.
+const ALONE: &str = "the connection to the fabric's machines was lost: run the command again";
+
+/// Adds to `store` what the machine at `peer` and its peers have of the operator's fabric.
+///
+/// # Errors
+/// If no machine of the fabric answers, or none has its settings.
+pub(crate) async fn download(
+    store: &Store,
+    operator: &Operator,
+    peer: SocketAddrV4,
+    bars: Bars<'_>,
+) -> anyhow::Result<()> {
+    let fabric = Fabric::of(store.clone(), operator.trust_root())?;
+    let visitor = Visitor::join(&fabric, operator, peer).await?;
+    let mut heads = Download { visitor: &visitor, store, trust_root: fabric.trust_root, bars }.run().await;
+    visitor.leave(heads.as_mut().ok()).await;
+    keep(store, fabric.trust_root, &heads?, &[]).map(drop)
+}
+
+struct Download<'a> {
+    visitor: &'a Visitor,
+    store: &'a Store,
+    trust_root: TrustRoot,
+    bars: Bars<'a>,
+}
+
+impl Download<'_> {
+    /// Returns the signed heads whose content it has downloaded.
+    async fn run(&self) -> anyhow::Result<Heads> {
+        let mut heads = Heads::default();
+        for _ in 0..MAX_PASSES {
+            let newest = self.heads().await?;
+            if newest.epoch() == heads.epoch() {
+                return Ok(newest);
+            }
+            heads = newest;
+            self.find_holders().await;
+            tokio::try_join!(self.settings(&heads), self.rollouts(&heads), self.images(&heads))?;
+        }
+        Ok(heads)
+    }
+
+    async fn heads(&self) -> anyhow::Result<Heads> {
+        let (swarm, deadline) = (&self.visitor.swarm, Instant::now() + OBJECT_TIMEOUT);
+        while !swarm.has_caught_up().await {
+            if Instant::now() >= deadline {
+                ensure!(!swarm.peers().is_empty(), ALONE);
+                tracing::warn!(
+                    "some machines did not answer: `bootfabric up` fetches any newer changes from them"
+                );
+                break;
+            }
+            sleep(POLL).await;
+        }
+        let heads = swarm.heads(Heads::clone);
+        ensure!(
+            heads.object(Head::CONFIG).is_some(),
+            "that machine does not know the fabric's settings: name another"
+        );
+        Ok(heads)
+    }
+
+    /// Connects to one machine for each release that machines run: in a large fabric, no peer may have it.
+    async fn find_holders(&self) {
+        let members = self.visitor.swarm.members();
+        let holders = members.iter().filter_map(|member| Some((member.release?, member.swarm_address()?)));
+        let holders: BTreeMap<_, _> = holders.collect();
+        for address in holders.into_values() {
+            self.visitor.swarm.dial(address).await;
+        }
+        self.visitor.swarm.more_peers().await;
+    }
+
+    /// Downloads the active settings with their configuration, and as many earlier ones as machines kept.
+    async fn settings(&self, heads: &Heads) -> anyhow::Result<()> {
+        let mut next = heads.object(Head::CONFIG);
+        for age in 0..MAX_EARLIER {
+            let Some(id) = next else { break };
+            let mut found = None;
+            if let Some(signed) = self.object(id).await? {
+                let settings = SignedSettings::decode(&signed)?.verify(&self.trust_root)?;
+                let files = try_join_all(settings.configuration.map(|id| self.object(id))).await?;
+                found = files.iter().all(Option::is_some).then_some(settings);
+            }
+            let Some(settings) = found else {
+                ensure!(
+                    age > 0,
+                    "no machine sent the active configuration: try again, or name another machine"
+                );
+                break;
+            };
+            remember_settings(self.store, id, &settings)?;
+            next = settings.previous;
+        }
+        Ok(())
+    }
+
+    async fn rollouts(&self, heads: &Heads) -> anyhow::Result<()> {
+        for id in heads.below(rollout::HEAD).filter_map(|known| known.head.object()) {
+            if self.object(id).await?.is_some() {
+                // The name under which a node keeps it.
+                self.store.set_head(&format!("rollout.{id}"), &id)?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn images(&self, heads: &Heads) -> anyhow::Result<()> {
+        let named = heads.below("version/").chain(heads.below("image/"));
+        let ids: BTreeSet<ObjectId> = named.filter_map(|known| known.head.object()).collect();
+        // All at once, because it takes seconds to find that no machine has an object.
+        let mut releases: Vec<Release> = Vec::new();
+        for signed in try_join_all(ids.into_iter().map(|id| self.object(id))).await?.into_iter().flatten() {
+            releases.push(SignedRelease::decode(&signed)?.verify(&self.trust_root)?);
+        }
+        let indexes: BTreeSet<ObjectId> =
+            releases.iter().flat_map(Release::blobs).map(|blob| blob.index).collect();
+        try_join_all(indexes.into_iter().map(|id| self.object(id))).await?;
+        // One after the other, so that a version reuses the chunks of the previous one.
+        let mut tried = BTreeSet::new();
+        for release in &releases {
+            for (role, blob) in release.roles().filter(|(_, blob)| tried.insert(blob.blob)) {
+                let title = format!("{}@{} {role}", release.name, release.version);
+                self.blob(blob, &title).await.with_context(|| format!("cannot download {title}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns an object, which it adds to the store; `None` if no machine has it.
+    async fn object(&self, id: ObjectId) -> anyhow::Result<Option<Bytes>> {
+        if let Some(object) = self.store.object(&id) {
+            return Ok(Some(object));
+        }
+        let (peers, deadline) = (self.visitor.peers.clone(), Instant::now() + OBJECT_TIMEOUT);
+        match objects::download(&self.visitor.swarm, id, peers, deadline).await {
+            Ok(object) => Ok(self.store.put_object(&object).map(|_| Some(object))?),
+            Err(ObjectError::NotFound { .. }) if *self.visitor.peers.borrow() > 0 => Ok(None),
+            Err(_) => bail!(ALONE),
+        }
+    }
+
+    /// Downloads a blob whose index object is in the store, if the machines have all of it.
+    async fn blob(&self, reference: &BlobRef, title: &str) -> anyhow::Result<()> {
+        let is_here = self.store.blob(&reference.blob).is_some_and(|blob| blob.is_complete());
+        let Some(object) = self.store.object(&reference.index).filter(|_| !is_here) else { return Ok(()) };
+        if let IndexObject::IndexBlob(index) = reference.index_from(&object)? {
+            self.fetch(index, &|_| ()).await?;
+        }
+        let Some(index) = self.store.index(reference) else { return Ok(()) };
+        self.fetch(BlobIndex::clone(&index), &(self.bars)(title, reference.size)).await
+    }
+
+    /// Fetches the blob of `index`. If it stalls, removes the part that arrived.
+    async fn fetch(&self, index: BlobIndex, bar: &dyn Fn(u64)) -> anyhow::Result<()> {
+        let (id, size) = (index.blob(), index.size());
+        let fetch = self.visitor.exchange.fetch(index, Priority::Root).await?;
+        let (mut progress, mut held) = (fetch.progress(), 0);
+        loop {
+            let more = async { progress.wait_for(|now| now.bytes > held).await.map(|now| now.bytes) };
+            tokio::select! {
+                biased;
+                done = fetch.wait() => return Ok(done.map(|_| bar(size))?),
+                more = timeout(STALL_TIMEOUT, more) => match more {
+                    Ok(bytes) => held = bytes?,
+                    // The last chunk has arrived, and a slow disk is still flushing.
+                    Err(_) if held == size => {}
+                    Err(_) => break,
+                },
+            }
+            bar(held);
+        }
+        ensure!(*self.visitor.peers.borrow() > 0, ALONE);
+        self.visitor.exchange.forget(id).await;
+        self.store.forget(&id)?;
+        Ok(())
+    }
+}

@@ -1,0 +1,173 @@
+//! A temporary node that joins a running fabric to download from it. It boots no machine and needs no privileges.
+//!
+//! In a private fabric it admits itself under a name of its own, and withdraws that name when it leaves. Its key exists
+//! only in memory.
+//!
+//! Task: one counts the peers; it ends with the swarm.
+
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use bytes::Bytes;
+use fabric::exchange::ExchangeHandle;
+use fabric::heads::Heads;
+use fabric::peering::{Peering, PeeringEvent};
+use fabric::swarm::{
+    AdmissionEvent, FabricTag, Incompatibility, MemberInfo, NodeKey, Swarm, SwarmConfig, SwarmEvent,
+    SwarmHandle,
+};
+use fabric::trust::{DatedHead, Head, Operator, Signed};
+use tokio::net::TcpStream;
+use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use crate::node::bulk::StoredRuns;
+use crate::publish::{Fabric, now};
+
+/// Timeout of the TCP connection, and then of the first greeting.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long the withdrawal of the membership may take to reach a peer.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A temporary node.
+pub(super) struct Visitor {
+    pub(super) swarm: SwarmHandle,
+    pub(super) exchange: ExchangeHandle,
+    /// The number of connected peers.
+    pub(super) peers: watch::Receiver<usize>,
+    /// Why the first peer does not accept this node.
+    refusals: mpsc::Receiver<&'static str>,
+    /// The signed end of its membership in a private fabric.
+    withdrawal: Option<Bytes>,
+    stop: CancellationToken,
+}
+
+impl Visitor {
+    /// Joins the swarm of the node at `peer`, and returns when that node has accepted it.
+    pub(super) async fn join(
+        fabric: &Fabric,
+        operator: &Operator,
+        peer: SocketAddrV4,
+    ) -> anyhow::Result<Self> {
+        let probe =
+            timeout(JOIN_TIMEOUT, TcpStream::connect(peer)).await.map_err(Into::into).and_then(|it| it);
+        let own = probe.and_then(|stream| stream.local_addr()).map_err(|error| {
+            anyhow!(
+                "no node answers at {peer} ({error}): name a running machine of the fabric. This computer needs an \
+                 address on its network, for example by DHCP"
+            )
+        })?;
+        let own = if let std::net::IpAddr::V4(own) = own.ip() { own } else { Ipv4Addr::UNSPECIFIED };
+        // Keys do not say whether their fabric is private. A node answers only one of the two kinds.
+        let kinds = fabric.settings().map_or_else(|_| vec![false, true], |settings| vec![settings.private]);
+        let mut visitors = Vec::new();
+        for private in kinds {
+            visitors.push(Self::start(fabric, private.then_some(operator), own, peer).await?);
+        }
+        let answers = visitors.iter_mut().map(|visitor| Box::pin(visitor.accepted()));
+        let first = timeout(JOIN_TIMEOUT, futures::future::select_all(answers)).await;
+        let chosen = match first.map(|(answer, number, _)| (answer, number)) {
+            Ok((answer, number)) => answer.map(|()| number),
+            Err(_) => Err("does not answer as a node of this fabric: are these the keys of another fabric?"),
+        };
+        let chosen = chosen.map(|number| visitors.swap_remove(number));
+        for other in visitors {
+            other.stop().await;
+        }
+        let fabric = fabric.trust_root.fingerprint();
+        chosen.map_err(|why| anyhow!("cannot join the fabric {fabric}: the machine at {peer} {why}"))
+    }
+
+    /// Starts the node; as a member of a private fabric if there is an `operator` to admit it.
+    async fn start(
+        fabric: &Fabric,
+        operator: Option<&Operator>,
+        own: Ipv4Addr,
+        peer: SocketAddrV4,
+    ) -> anyhow::Result<Self> {
+        let (key, stop, mut heads) = (NodeKey::generate(), CancellationToken::new(), fabric.heads.clone());
+        // A new name, because the generations of the existing ones are not known yet.
+        let name = format!("restore-{}", key.node_id().0.short());
+        let mut withdrawal = None;
+        if let Some(operator) = operator {
+            let sign = |generation, target| {
+                let head = DatedHead::new(Head { name: Head::member(&name), generation, target }, now());
+                Signed::sign(operator, &head).map(|signed| signed.bytes().clone())
+            };
+            heads.merge(&sign(1, Some(key.node_id().0))?)?;
+            withdrawal = Some(sign(2, None)?);
+        }
+        let config = SwarmConfig {
+            key,
+            fabric: FabricTag::of(fabric.trust_root.as_bytes()),
+            heads,
+            listen: vec![(own, 0).into()],
+            first_peers: vec![peer.into()],
+            mdns: false,
+            me: MemberInfo::new(name, own),
+            objects: Arc::new(fabric.store.clone()),
+            shutdown: stop.clone(),
+        };
+        let started = match operator {
+            Some(_) => Swarm::start_private(config, 0).await,
+            None => Swarm::start(config).await,
+        };
+        let (swarm, events) = started.context("cannot start a node for the download")?;
+        swarm.serve_bulk(Arc::new(StoredRuns::new(fabric.store.clone(), None)));
+        let (exchange, peering) = Peering::start(fabric.store.clone(), swarm.clone(), events, String::new());
+        let ((count, peers), (refused, refusals)) = (watch::channel(0), mpsc::channel(1));
+        tokio::spawn(follow(peering, count, refused));
+        Ok(Self { swarm, exchange, peers, refusals, withdrawal, stop })
+    }
+
+    async fn accepted(&mut self) -> Result<(), &'static str> {
+        tokio::select! {
+            biased;
+            Ok(_) = self.peers.wait_for(|count| *count > 0) => Ok(()),
+            why = self.refusals.recv() => Err(why.unwrap_or("closed the connection")),
+        }
+    }
+
+    /// Withdraws its membership, also in `heads`, and stops.
+    pub(super) async fn leave(mut self, heads: Option<&mut Heads>) {
+        if let Some(withdrawal) = self.withdrawal.take() {
+            // These fail if the operator's key has just been revoked, which ends the membership too.
+            let _ = heads.map(|heads| heads.merge(&withdrawal).map(drop));
+            let _ = self.swarm.put_heads(&[withdrawal]).await;
+            // Peers disconnect when they get it.
+            let _ = timeout(LEAVE_TIMEOUT, self.peers.wait_for(|count| *count == 0)).await;
+        }
+        self.stop().await;
+    }
+
+    async fn stop(self) {
+        self.stop.cancel();
+        self.swarm.stopped().await;
+        self.exchange.shutdown().await;
+    }
+}
+
+/// Counts the peers and reports refusals until the swarm ends.
+async fn follow(mut peering: Peering, count: watch::Sender<usize>, refused: mpsc::Sender<&'static str>) {
+    while let Some(event) = peering.next().await {
+        let PeeringEvent::Swarm(event) = event else { continue };
+        // Only the first refusal is read.
+        let refuse = |why| refused.try_send(why).unwrap_or(());
+        match event {
+            SwarmEvent::PeerUp(..) => count.send_modify(|count| *count += 1),
+            SwarmEvent::PeerDown(_) => count.send_modify(|count| *count = count.saturating_sub(1)),
+            SwarmEvent::Incompatible { why: Incompatibility::OtherFabric(_), .. } => {
+                refuse("belongs to another fabric: use the keys of that fabric, or name another machine");
+            }
+            SwarmEvent::Incompatible { .. } => refuse("uses another protocol: use its version of bootfabric"),
+            SwarmEvent::Admission(AdmissionEvent::Refused { .. }) => refuse(
+                "refuses this operator key, which is probably revoked. With the root key, \
+                 `bootfabric key replace NAME` creates a new one",
+            ),
+            _ => {}
+        }
+    }
+}
