@@ -37,7 +37,7 @@ const FAILED: u8 = 1;
 #[derive(Debug, Parser)]
 #[command(
     name = "bootfabric",
-    version,
+    version = crate::node::status::versions::text(),
     about = "Network booting without a server: every booted machine boots the next one",
     after_help = "\
 First steps:

@@ -61,6 +61,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     settings.private = args.private;
     let trust_root = home.init(&settings)?;
     if args.json {
+        let mut settings = serde_json::to_value(&settings)?;
+        // The first release's name of `configuration`.
+        settings["machines"] = serde_json::Value::Null;
         return print_json(
             &serde_json::json!({ "fabric": home.path(), "trust_root": trust_root, "settings": settings }),
         );

@@ -74,7 +74,7 @@ impl Node {
 async fn handle_request(join: Join, request: Request, mut stream: UnixStream) -> std::io::Result<()> {
     let stream = &mut stream;
     match request {
-        Request::Status => answer(stream, &join.view.status().await).await,
+        Request::Status => answer(stream, &join.view.status_with_versions().await).await,
         Request::Store(request) => {
             let done = maintain::apply_in_node(join.store, &join.exchange, request).await;
             answer(stream, &outcome(done)).await
