@@ -253,12 +253,24 @@ impl Home {
         Ok(!store.heads()?.is_empty() || !store.blobs().is_empty() || !store.signed_heads()?.is_empty())
     }
 
+    /// Refuses `trust_root` if its store holds another fabric, as it may after its keys were lost.
+    pub(crate) fn check_store(&self, trust_root: &TrustRoot) -> anyhow::Result<()> {
+        if Store::exists(&self.store_path()) {
+            let store = Store::open_reader(&self.store_path(), StoreOptions::default())?;
+            settings(&store, trust_root)
+                .with_context(|| format!("this key does not fit {}", self.0.display()))?;
+        }
+        Ok(())
+    }
+
     /// Explains why `init` does not use this directory, if it has keys or a fabric.
     fn refuse_existing(&self) -> anyhow::Result<()> {
         let path = self.0.display();
         match (self.keys().trust_root().is_ok() || self.keys().has_root_key(), self.has_content()?) {
             (true, true) => {
-                bail!("there is already a fabric in {path}: name another directory with --fabric")
+                bail!(
+                    "there is already a fabric in {path}, and init never replaces its root key: name another directory with --fabric"
+                )
             }
             (true, false) => bail!(
                 "{path} already has the keys of a fabric: recover that fabric with `bootfabric restore`, or name another \

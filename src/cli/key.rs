@@ -284,6 +284,7 @@ fn accept(args: &AcceptArgs) -> anyhow::Result<()> {
         "there is no key in {}: run this command where you ran `bootfabric key request`",
         home.path().display()
     );
+    home.check_store(&grant.root())?;
     let operator = home.keys().accept(grant)?;
     let (name, root) = (operator.grant().name(), operator.trust_root());
     if args.local.json {
@@ -305,6 +306,9 @@ fn replace(args: &ReplaceArgs) -> anyhow::Result<()> {
         (None, home.keys().root_key(args.root.root_key.as_deref())?, own.collect())
     };
     check_name(&args.name, &keys)?;
+    if fabric.is_none() {
+        home.check_store(&root.public())?;
+    }
     let key = home.keys().replace_operator(&root, &args.name)?.grant().operator();
     keys.push(Key::new(&args.name, key));
     if let Some(fabric) = &fabric {

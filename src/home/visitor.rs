@@ -26,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::node::bulk::StoredRuns;
 use crate::publish::{Fabric, now};
+use crate::version::Version;
 
 /// Timeout of the TCP connection, and then of the first greeting.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -107,7 +108,7 @@ impl Visitor {
             listen: vec![(own, 0).into()],
             first_peers: vec![peer.into()],
             mdns: false,
-            me: MemberInfo::new(name, own),
+            me: MemberInfo { version: Version::own().announced(), ..MemberInfo::new(name, own) },
             objects: Arc::new(fabric.store.clone()),
             shutdown: stop.clone(),
         };

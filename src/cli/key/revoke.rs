@@ -6,10 +6,14 @@ use fabric::trust::Head;
 
 use super::{Key, RootArgs, listing};
 use crate::cli::output::{confirm, print_json, print_line};
+use crate::node::control::{Request, ask_node};
+use crate::node::status::versions::{FIRST_EDITION, Versions};
 use crate::publish::{now, utc};
 
 /// Fewest digits that select a key by its fingerprint.
 const MIN_DIGITS: usize = 8;
+/// Maximum number of nodes that a warning names.
+const MAX_NAMED: usize = 20;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -48,6 +52,9 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     if !key.revoked {
         let is_connected = target.status(&fabric)?.is_some_and(|status| !status.peers.is_empty());
         explain(&key, &kept, is_connected);
+        if is_connected {
+            warn_of_old_nodes(&ask_node(&target.node.state, &Request::Status, None)?);
+        }
         ensure!(args.yes || confirm(&format!("Revoke {label} for ever?"))?, "nothing was changed");
         let mut publication = listing(&root, &keys)?;
         publication
@@ -103,6 +110,19 @@ fn explain(key: &Key, kept: &[&KnownHead], is_connected: bool) {
     if key.own {
         eprintln!(
             "warning: this computer signs with this key. `bootfabric key replace NAME` gives it a new one."
+        );
+    }
+}
+
+/// Names the nodes whose program knows no revocations: those of the first edition.
+fn warn_of_old_nodes(versions: &Versions) {
+    let old: Vec<_> = versions.all().filter(|node| node.version.edition == FIRST_EDITION).collect();
+    let names: Vec<_> = old.iter().take(MAX_NAMED).map(|node| node.name.escape_debug().to_string()).collect();
+    if !old.is_empty() {
+        eprintln!(
+            "warning: these nodes obey the key until you upgrade them ({} in all): {}",
+            old.len(),
+            names.join(", ")
         );
     }
 }
