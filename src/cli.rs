@@ -2,6 +2,7 @@
 //!
 //! Data goes to standard output, messages go to standard error. Every listing has `--json`.
 
+mod aliases;
 mod args;
 mod backup;
 mod completions;
@@ -37,7 +38,7 @@ const FAILED: u8 = 1;
 #[derive(Debug, Parser)]
 #[command(
     name = "bootfabric",
-    version = crate::node::status::versions::text(),
+    version = crate::version::text(),
     about = "Network booting without a server: every booted machine boots the next one",
     after_help = "\
 First steps:
@@ -103,6 +104,9 @@ enum Command {
     /// Install an image on a disk (started by the first stage)
     #[command(hide = true)]
     DiskInstall(image::install::StepArgs),
+    /// The former name of `config`
+    #[command(hide = true)]
+    Machines(aliases::MachinesArgs),
 }
 
 /// Runs the command.
@@ -131,6 +135,7 @@ pub fn main() -> ExitCode {
         Command::Completions(args) => completions::run(&args),
         Command::Agent(args) => up::run_agent(args),
         Command::DiskInstall(args) => image::install::run_step(&args),
+        Command::Machines(args) => aliases::machines(&args),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
