@@ -269,7 +269,7 @@ impl Home {
         match (self.keys().trust_root().is_ok() || self.keys().has_root_key(), self.has_content()?) {
             (true, true) => {
                 bail!(
-                    "there is already a fabric in {path}, and init never replaces its root key: name another directory with --fabric"
+                    "there is already a fabric in {path}, and its root.key is never replaced: name another directory with --fabric"
                 )
             }
             (true, false) => bail!(

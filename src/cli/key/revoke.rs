@@ -7,8 +7,9 @@ use fabric::trust::Head;
 use super::{Key, RootArgs, listing};
 use crate::cli::output::{confirm, print_json, print_line};
 use crate::node::control::{Request, ask_node};
-use crate::node::status::versions::{FIRST_EDITION, Versions};
+use crate::node::status::versions::Versions;
 use crate::publish::{now, utc};
+use crate::version::FIRST_EDITION;
 
 /// Fewest digits that select a key by its fingerprint.
 const MIN_DIGITS: usize = 8;
