@@ -2,6 +2,8 @@
 //!
 //! Hardware that only a vendor's tool can query therefore needs no second monitoring system.
 
+mod text;
+
 use std::io;
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -21,44 +23,23 @@ pub(super) const FILES: &str = "metrics";
 
 /// Returns the metrics of `node_exporter`, if there is one, and those in files.
 pub(super) async fn collect(state: &Path) -> String {
-    let mut all = tokio::time::timeout(TIMEOUT, scrape()).await.ok().and_then(Result::ok).unwrap_or_default();
+    let scraped = tokio::time::timeout(TIMEOUT, scrape()).await.ok().and_then(Result::ok);
     let directory = state.join(FILES);
-    let files = tokio::task::spawn_blocking(move || read(&directory)).await;
-    for (name, text) in files.ok().and_then(Result::ok).unwrap_or_default() {
-        if !all.is_empty() && !all.ends_with('\n') {
-            all.push('\n');
-        }
+    let join = move || {
+        let scraped = scraped.map(|text| ("node_exporter".to_owned(), Some(text)));
+        let sources = scraped.into_iter().chain(read(&directory).unwrap_or_default());
         // One malformed line would make Prometheus reject the whole response.
-        if text.lines().all(is_sample) {
-            all.push_str(&text);
-        } else {
-            let name = name.replace(['\\', '"'], "_");
-            all.push_str(&format!("bootfabric_metrics_file_malformed{{file=\"{name}\"}} 1\n"));
-        }
-    }
-    all
+        sources
+            .map(|(name, text)| text.and_then(|text| text::clean(&text)).unwrap_or_else(|| malformed(&name)))
+            .collect()
+    };
+    tokio::task::spawn_blocking(join).await.unwrap_or_default()
 }
 
-/// Whether this may be a line of Prometheus' text format: a comment, or a name, labels, a number and perhaps a time.
-fn is_sample(line: &str) -> bool {
-    let line = line.trim();
-    if line.is_empty() || line.starts_with('#') {
-        return true;
-    }
-    let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == ':';
-    let rest = line.trim_start_matches(is_name);
-    let labels = rest.trim_start();
-    let values = match labels.strip_prefix('{') {
-        Some(labels) => labels.rsplit_once('}').map(|(_, values)| values),
-        None => Some(rest).filter(|rest| rest.starts_with(char::is_whitespace)),
-    };
-    let has_name = rest.len() < line.len() && !line.starts_with(|c: char| c.is_ascii_digit());
-    let mut words = values.unwrap_or_default().split_whitespace();
-    let has_number = words.next().is_some_and(|word| word.parse::<f64>().is_ok());
-    has_name
-        && has_number
-        && words.next().is_none_or(|time| time.parse::<i64>().is_ok())
-        && words.next().is_none()
+/// Returns the sample that stands for a source that is skipped.
+fn malformed(name: &str) -> String {
+    let name = name.replace(|c: char| c.is_control() || c == '\\' || c == '"', "_");
+    format!("bootfabric_metrics_file_malformed{{file=\"{name}\"}} 1\n")
 }
 
 async fn scrape() -> io::Result<String> {
@@ -73,8 +54,8 @@ async fn scrape() -> io::Result<String> {
     Ok(if is_ok { body.to_owned() } else { String::new() })
 }
 
-/// Returns the name and content of each `.prom` file.
-fn read(directory: &Path) -> io::Result<Vec<(String, String)>> {
+/// Returns the name and content of each `.prom` file. A file that is too large or not UTF-8 has no content.
+fn read(directory: &Path) -> io::Result<Vec<(String, Option<String>)>> {
     let mut paths: Vec<_> =
         std::fs::read_dir(directory)?.filter_map(|entry| Some(entry.ok()?.path())).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "prom"));
@@ -83,8 +64,8 @@ fn read(directory: &Path) -> io::Result<Vec<(String, String)>> {
         std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() <= MAX_TEXT)
     };
     let name = |path: &Path| path.file_name().map(|name| name.to_string_lossy().into_owned());
-    let files = paths.iter().filter(|path| fits(path));
-    Ok(files.filter_map(|path| Some((name(path)?, std::fs::read_to_string(path).ok()?))).collect())
+    let text = |path| if fits(path) { std::fs::read_to_string(path).ok() } else { None };
+    Ok(paths.iter().filter_map(|path| Some((name(path)?, text(path)))).collect())
 }
 
 #[cfg(test)]
@@ -103,25 +84,6 @@ mod tests {
             std::fs::write(directory.join(name), text).unwrap();
         }
         let all = collect(state.path()).await;
-        assert!(all.ends_with("a 1\nbootfabric_metrics_file_malformed{file=\"a2.prom\"} 1\nb 1"), "{all}");
-    }
-
-    #[test]
-    fn lines_of_the_text_format_are_distinguished_from_others() {
-        for line in [
-            "",
-            "# HELP a b",
-            "a 1",
-            "a:b{c=\"} d\",e=\"f\"} -1.5e3 1395066363000",
-            "a{} NaN",
-            "  x +Inf",
-            "a {b=\"c\"} 1",
-        ] {
-            assert!(is_sample(line), "{line}");
-        }
-        for line in ["a", "a b", "1a 1", "{a=\"b\"} 1", "tool: not found", "a{b=\"c\" 1", "a 1 2 3", "a 1 b"]
-        {
-            assert!(!is_sample(line), "{line}");
-        }
+        assert!(all.ends_with("a 1\nbootfabric_metrics_file_malformed{file=\"a2.prom\"} 1\nb 1\n"), "{all}");
     }
 }

@@ -9,6 +9,26 @@ use serde_json::Value;
 
 use crate::dhcp_lab::*;
 
+/// Files as scripts write them, and whether each is valid.
+const FILES: [(&str, bool); 16] = [
+    ("# HELP a Text.\r\n# TYPE a gauge\r\na 1\r\n", true),
+    ("\u{feff}b{x=\"} \\\"y\\\\\",} -1.5e3", true),
+    ("  c:d { x = \"é\" , y=\"\" }\t+Inf \n\n#\n# HELP e\n#TYPE e counter\ne{} NaN\n", true),
+    ("f{x=1} 1", false),
+    ("g{x=\"a\"b\"} 1", false),
+    ("# TYPE h Gauge\nh 1", false),
+    ("i{x=\"a\",x=\"b\"} 1", false),
+    ("j{x-y=\"a\"} 1", false),
+    ("k{x=\"a\" y=\"b\"} 1", false),
+    ("l -nan", false),
+    ("m 1e999", false),
+    ("n 1,5", false),
+    ("o 1 -5", false),
+    ("p", false),
+    ("1q 1", false),
+    ("tool: not found", false),
+];
+
 #[test]
 fn prometheus_finds_all_machines_through_one_address() -> anyhow::Result<()> {
     let Some(link) = Link::new("prometheus")? else { return Ok(()) };
@@ -21,6 +41,11 @@ fn prometheus_finds_all_machines_through_one_address() -> anyhow::Result<()> {
         "--collector.uname",
     ]);
     let _exporter = nodes[1].host.spawn("node_exporter", &mut exporter)?;
+    let scripts = link.lab.directory().join(format!("{}.own/state/metrics", nodes[2].host.name()));
+    std::fs::create_dir_all(&scripts)?;
+    for (number, (text, _)) in FILES.iter().enumerate() {
+        std::fs::write(scripts.join(format!("{number}.prom")), text)?;
+    }
     let monitor = link.host("monitor", "10.77.0.9/22")?;
     let directory = link.lab.directory().join("prometheus");
     std::fs::create_dir(&directory)?;
@@ -57,6 +82,16 @@ fn prometheus_finds_all_machines_through_one_address() -> anyhow::Result<()> {
     up.with_context(|| format!("{:?} {}", ask("up"), server.describe()))?;
     let peers = ask("bootfabric_http_waiting")?;
     ensure!(peers.len() == nodes.len(), "{peers:?}");
+    let skipped = ask("bootfabric_metrics_file_malformed")?;
+    for (number, (text, is_valid)) in FILES.iter().enumerate() {
+        let is_skipped = skipped.iter().any(|sample| sample["metric"]["file"] == format!("{number}.prom"));
+        ensure!(is_skipped != *is_valid, "{text:?}");
+    }
+    ensure!(ask("{__name__=~'a|b|c:d|e'}")?.len() == 4);
+    // `promtool` has a parser of its own. Exit status 3 means advice on style.
+    let check = format!("curl -sS http://{}/metrics | promtool check metrics", nodes[2].address);
+    let checked = monitor.command("sh").args(["-c", &check]).output()?;
+    ensure!(matches!(checked.status.code(), Some(0 | 3)), "{checked:?}");
     let own = wait_until("node_exporter is read through the node", PATIENCE, || {
         ask("node_uname_info").ok().filter(|found| !found.is_empty())
     })?;

@@ -1,0 +1,98 @@
+//! Checks metrics in the text format of Prometheus, and writes them in the one spelling that all its parsers accept.
+
+use std::collections::BTreeSet;
+
+/// The types of a metric.
+const TYPES: [&str; 5] = ["counter", "gauge", "histogram", "summary", "untyped"];
+const BLANKS: [char; 2] = [' ', '\t'];
+
+/// Returns the text without plain comments, Windows line ends and extra blanks; `None` if a line is malformed.
+pub(super) fn clean(text: &str) -> Option<String> {
+    let mut cleaned = String::with_capacity(text.len());
+    for line in text.trim_start_matches('\u{feff}').lines().map(str::trim_ascii) {
+        let line = match line.strip_prefix('#') {
+            _ if line.contains('\0') => return None,
+            _ if line.is_empty() => continue,
+            Some(text) => comment(text)?,
+            None => sample(line)?,
+        };
+        cleaned.push_str(&line);
+    }
+    Some(cleaned)
+}
+
+/// Returns the line for a comment, which is empty unless it gives the help text or the type of a metric.
+fn comment(text: &str) -> Option<String> {
+    let Some((keyword @ ("HELP" | "TYPE"), rest)) = text.trim_start_matches(BLANKS).split_once(BLANKS) else {
+        return Some(String::new());
+    };
+    let (name, rest) = name(rest, true)?;
+    let value = rest.trim_start_matches(BLANKS);
+    if keyword == "HELP" && rest.is_empty() {
+        return Some(String::new());
+    }
+    let is_valid = value != rest && (keyword == "HELP" || TYPES.contains(&value));
+    is_valid.then(|| format!("# {keyword} {name} {value}\n"))
+}
+
+/// Returns the line for a sample: a name, perhaps labels, a number, and perhaps a time.
+fn sample(line: &str) -> Option<String> {
+    let (name, rest) = name(line, true)?;
+    let (labels, rest) = match symbol(rest, '{') {
+        Some(rest) => labels(rest)?,
+        None => (String::new(), rest.strip_prefix(BLANKS)?),
+    };
+    let mut words = rest.split(BLANKS).filter(|word| !word.is_empty());
+    let (value, time) = (words.next().filter(|word| is_number(word))?, words.next());
+    let is_time = |time: &str| time.starts_with(|c: char| c.is_ascii_digit()) && time.parse::<i64>().is_ok();
+    let is_valid = time.is_none_or(is_time) && words.next().is_none();
+    let time = time.map(|time| format!(" {time}")).unwrap_or_default();
+    is_valid.then(|| format!("{name}{labels} {value}{time}\n"))
+}
+
+/// Reads the labels after an opening brace. Returns them with their braces, and the rest of the text.
+fn labels(mut text: &str) -> Option<(String, &str)> {
+    let (mut names, mut labels) = (BTreeSet::from(["__name__"]), Vec::new());
+    loop {
+        if let Some(rest) = symbol(text, '}') {
+            return Some((format!("{{{}}}", labels.join(",")), rest));
+        }
+        let (name, rest) = name(text, false).filter(|(name, _)| names.insert(name))?;
+        let (value, rest) = quoted(symbol(symbol(rest, '=')?, '"')?)?;
+        labels.push(format!("{name}=\"{value}\""));
+        text = symbol(rest, ',').or(symbol(rest, '}').and(Some(rest)))?;
+    }
+}
+
+/// Splits a text at the quote that ends a label's value.
+fn quoted(text: &str) -> Option<(&str, &str)> {
+    let mut characters = text.char_indices();
+    loop {
+        match characters.next()? {
+            (index, '"') => return Some((text.get(..index)?, text.get(index + 1..)?)),
+            (_, '\\') => drop(characters.next()?),
+            _ => {}
+        }
+    }
+}
+
+/// Splits a text after the name at its start. Only the name of a metric may have colons.
+fn name(text: &str, is_metric: bool) -> Option<(&str, &str)> {
+    let text = text.trim_start_matches(BLANKS);
+    let rest =
+        text.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_' || is_metric && c == ':');
+    let name = text.strip_suffix(rest)?;
+    name.starts_with(|c: char| !c.is_ascii_digit()).then_some((name, rest))
+}
+
+/// Returns the text after a symbol at its start.
+fn symbol(text: &str, symbol: char) -> Option<&str> {
+    text.trim_start_matches(BLANKS).strip_prefix(symbol)
+}
+
+/// Whether Go reads this number. It refuses `-nan`, which C prints, and numbers that are too large.
+fn is_number(word: &str) -> bool {
+    word.parse::<f64>().is_ok_and(|number| {
+        number.is_finite() || word.eq_ignore_ascii_case("nan") || word.to_ascii_lowercase().contains("inf")
+    })
+}
