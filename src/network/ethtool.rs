@@ -142,13 +142,19 @@ pub(super) fn kernel_names(name: &str) -> Vec<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }
 
-/// Sets ring sizes and offloads.
+/// Sets ring sizes and offloads. If the card refuses one of the two, the other is still set.
 pub(super) fn tune(link: LinkIndex, tuning: &Tuning) -> Result<(), NetlinkError> {
+    set_rings(link, tuning).and(set_offloads(link, tuning))
+}
+
+fn set_rings(link: LinkIndex, tuning: &Tuning) -> Result<(), NetlinkError> {
     let sizes = [(RINGS_RX, tuning.rx), (RINGS_TX, tuning.tx)];
     let sizes: Vec<_> = sizes.into_iter().filter_map(|(kind, size)| Some(number(kind, size?))).collect();
-    if !sizes.is_empty() {
-        command("set the ring sizes", link, RINGS_SET, sizes)?;
-    }
+    if sizes.is_empty() { Ok(()) } else { command("set the ring sizes", link, RINGS_SET, sizes).map(drop) }
+}
+
+fn set_offloads(link: LinkIndex, tuning: &Tuning) -> Result<(), NetlinkError> {
+    const WHAT: &str = "set the offloads";
     if tuning.offloads.is_empty() {
         return Ok(());
     }
@@ -157,7 +163,22 @@ pub(super) fn tune(link: LinkIndex, tuning: &Tuning) -> Result<(), NetlinkError>
         nested(BIT, &[vec![text(BIT_NAME, name)], value.into_iter().collect()].concat())
     });
     let wanted = nested(WANTED, &[nested(BITS, &bits.collect::<Vec<_>>())]);
-    command("set the offloads", link, FEATURES_SET, vec![wanted]).map(drop)
+    command(WHAT, link, FEATURES_SET, vec![wanted])?;
+    // The kernel also reports success for an offload that the card cannot change.
+    let now = current(link, &Tuning { offloads: tuning.offloads.clone(), ..Tuning::default() })?.offloads;
+    let is_on = |name: &String| now.get(name) == Some(&true);
+    // `tx` and `tso` stand for several offloads, of which a card needs only one.
+    let groups = ["tx", "tso"].map(kernel_names);
+    let has_other =
+        |name: &String| groups.iter().any(|group| group.contains(name) && group.iter().any(is_on));
+    let unchanged =
+        tuning.offloads.iter().filter(|(name, on)| is_on(name) != **on && !(**on && has_other(name)));
+    let unchanged: Vec<&str> = unchanged.map(|(name, _)| name.as_str()).collect();
+    if unchanged.is_empty() {
+        return Ok(());
+    }
+    let why = format!("the card cannot change {} (see `ethtool -k`)", unchanged.join(", "));
+    Err(NetlinkError::Refused { what: WHAT, source: std::io::Error::other(why) })
 }
 
 /// Returns the current values of the properties in `tuning`.
@@ -210,7 +231,10 @@ mod tests {
             }
             let unknown =
                 Tuning { offloads: BTreeMap::from([("no-such".into(), true)]), ..Tuning::default() };
-            let refused = tune(link, &unknown).is_err();
+            tune(link, &wanted("tx", true))?;
+            let fixed = tune(link, &wanted("lro", true));
+            let refused =
+                tune(link, &unknown).is_err() && format!("{fixed:?}").contains("cannot change rx-lro");
             Ok((seen, refused))
         });
         assert_eq!(done.unwrap().unwrap(), (vec![true; 9], true));
