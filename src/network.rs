@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`resolve`] | maps the configuration to the interfaces of this machine |
 //! | [`links`] | the desired interface state, and the steps from one state to another; no I/O |
+//! | [`modes`] | the options of bonds and InfiniBand interfaces |
 //! | [`ports`] | finds network cards by PCI address or hardware address |
 //! | [`netlink`], [`ethtool`] | requests to the kernel |
 //! | [`managers`] | tells the image's own network manager what to leave alone |
@@ -14,6 +15,7 @@
 pub(crate) mod ethtool;
 pub(crate) mod links;
 pub(crate) mod managers;
+mod modes;
 pub(crate) mod netlink;
 pub(crate) mod ports;
 pub(crate) mod resolve;
@@ -122,13 +124,15 @@ impl State {
             link.original = current.map_or(known.clone(), |current| current.overridden_by(&known));
         }
         let mut refused = Vec::new();
-        for step in steps(&self.links, &next) {
+        for step in self.steps(&self.links, &next) {
             match (step.run(), &step) {
                 (Ok(()), _) => {}
                 (Err(error), Step::Tune(name, _)) => {
                     refused.push(format!("network: {name}: {:#}", anyhow::Error::from(error)));
                     if let Some(link) = next.get_mut(name) {
-                        link.tuning = Tuning::default();
+                        // A part may be set, and must be reverted with its entry.
+                        let set = LinkIndex::of(name).and_then(|index| ethtool::current(index, &link.tuning));
+                        link.tuning = set.unwrap_or_default();
                     }
                 }
                 (Err(error), _) => {
@@ -141,10 +145,24 @@ impl State {
         Ok(refused)
     }
 
+    /// Returns the steps from `old` to `new`. The fabric address is added first: the first address of a subnet is the
+    /// source of outgoing connections.
+    fn steps(&self, old: &Links, new: &Links) -> Vec<Step> {
+        let mut steps = steps(old, new);
+        let is_fabric =
+            |step: &Step| matches!(step, Step::AddAddress(_, it) if *it == self.base.address.into());
+        let first = steps.iter().position(|step| matches!(step, Step::AddAddress(..)));
+        if let Some((first, own)) = first.zip(steps.iter().position(is_fabric)) {
+            let own = steps.remove(own);
+            steps.insert(first, own);
+        }
+        steps
+    }
+
     /// Reverts a partially applied change to `next`.
     pub(crate) fn restore(&self, next: &Links) {
         // Ignore errors: reverting a step that never ran is expected to fail.
-        for step in steps(next, &self.links) {
+        for step in self.steps(next, &self.links) {
             let _ = step.run();
         }
     }
@@ -168,6 +186,36 @@ fn gateway_in(routes: &str, interface: &str) -> Option<Ipv4Addr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn addresses_of_one_subnet_come_and_go_independently() {
+        if !netlab::ready_or_skip().unwrap() {
+            return;
+        }
+        let lab = netlab::Lab::new("addresses").unwrap();
+        let host = lab.host("host", &lab.switch("sw0").unwrap()).unwrap();
+        let base = Base {
+            port: host.interface().into(),
+            mac: [2; 6],
+            address: "10.77.0.9/22".parse().unwrap(),
+            gateway: None,
+        };
+        let mut state = State { links: Links::new(), ..State::new(base.clone()) };
+        let mut set = |addresses: &[&str]| {
+            let mut next = base.links();
+            let more = addresses.iter().map(|address| address.parse::<ipnet::IpNet>().unwrap());
+            next.get_mut(&base.port).unwrap().addresses.extend(more);
+            host.run_in(|| state.change(next)).unwrap().unwrap();
+            host.namespace().ip(&["-4", "-oneline", "address", "show", "dev", &base.port, "primary"]).unwrap()
+        };
+        host.run_in(|| std::fs::write("/proc/sys/net/ipv4/conf/all/promote_secondaries", "0"))
+            .unwrap()
+            .unwrap();
+        let primary = set(&["10.77.0.2/22", "10.80.0.7/22", "10.80.0.8/22"]);
+        assert!(primary.contains("10.77.0.9/22"), "{primary}");
+        let primary = set(&["10.80.0.8/22"]);
+        assert!(primary.contains("10.77.0.9/22") && primary.contains("10.80.0.8/22"), "{primary}");
+    }
 
     #[test]
     fn the_default_router_is_read_from_the_kernel_s_list() {

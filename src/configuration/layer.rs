@@ -19,7 +19,8 @@ use super::words::{
     ModuleName, MountWord, Mtu, Offload, PackageName, PasswordHash, PortName, Router, SysctlName, TimeZone,
     UnitName, UserName, VlanId,
 };
-use crate::network::links::BondMode;
+use crate::network::links::{BondMode, HashPolicy, InfinibandMode, LacpRate};
+pub(crate) use mounts::{Mount, MountPoint, Swap, SwapDevice};
 
 /// A value that a higher layer can override.
 pub(crate) trait Layered {
@@ -345,11 +346,21 @@ pub(crate) struct Interface {
     pub(crate) ports: Option<OneOrMany<PortName>>,
     /// The bonding mode.
     pub(crate) bond: Option<BondMode>,
+    /// How often the bond asks the switch to send LACP packets.
+    pub(crate) lacp_rate: Option<LacpRate>,
+    /// How the bond chooses the port for a packet.
+    pub(crate) hash_policy: Option<HashPolicy>,
+    /// The port that the bond uses whenever it works.
+    pub(crate) primary: Option<PortName>,
     /// Whether to bridge the ports.
     pub(crate) bridge: Option<bool>,
-    /// The VLAN's parent interface.
+    /// The parent interface of a VLAN or an InfiniBand partition.
     pub(crate) on: Option<PortName>,
     pub(crate) vlan: Option<VlanId>,
+    /// The key of an InfiniBand partition.
+    pub(crate) pkey: Option<u16>,
+    /// The transport mode of IP over InfiniBand.
+    pub(crate) mode: Option<InfinibandMode>,
     pub(crate) mtu: Option<Mtu>,
     pub(crate) address: Option<OneOrMany<InterfaceAddress>>,
     /// Routers by destination.
@@ -361,7 +372,8 @@ pub(crate) struct Interface {
     pub(crate) offloads: BTreeMap<Offload, bool>,
 }
 
-layered!(Interface: ports bond bridge on vlan mtu address routes table rings offloads);
+layered!(Interface: ports bond lacp_rate hash_policy primary bridge on vlan pkey mode mtu address routes table
+    rings offloads);
 
 impl Shorthand for Interface {
     const FORM: &'static str = "a table, like {ports = \"boot\", mtu = 9000}";

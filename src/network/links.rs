@@ -8,6 +8,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
 use super::ethtool;
+pub(crate) use super::modes::{BondMode, BondOptions, HashPolicy, InfinibandMode, LacpRate};
 use super::netlink::{self, LinkIndex, NetlinkError};
 
 /// The MTU of Ethernet, which every interface has at first.
@@ -32,6 +33,9 @@ pub(crate) struct Link {
     /// The values of the properties in `tuning` before they were changed.
     #[serde(default)]
     pub(crate) original: Tuning,
+    /// The transport mode of an InfiniBand interface; `None` for the driver's default.
+    #[serde(default)]
+    pub(crate) mode: Option<InfinibandMode>,
     /// Whether the image's own network manager gets its address by DHCP.
     pub(crate) dhcp: bool,
 }
@@ -45,6 +49,8 @@ pub(crate) enum Kind {
         mode: BondMode,
         /// Its hardware address, if it is not that of its first port.
         mac: Option<[u8; 6]>,
+        #[serde(default)]
+        options: BondOptions,
     },
     Bridge {
         mac: Option<[u8; 6]>,
@@ -53,20 +59,21 @@ pub(crate) enum Kind {
         on: String,
         id: u16,
     },
+    /// A partition of the InfiniBand port `on`.
+    Partition {
+        on: String,
+        key: u16,
+    },
 }
 
-/// How a bond uses its ports (Documentation/networking/bonding.rst of the kernel).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum BondMode {
-    #[serde(rename = "802.3ad")]
-    Lacp,
-    ActiveBackup,
-    BalanceRr,
-    BalanceXor,
-    BalanceTlb,
-    BalanceAlb,
-    Broadcast,
+impl Kind {
+    /// Returns the interface that this one is created on, and deleted with.
+    pub(super) fn parent(&self) -> Option<&String> {
+        match self {
+            Self::Vlan { on, .. } | Self::Partition { on, .. } => Some(on),
+            Self::Port | Self::Bond { .. } | Self::Bridge { .. } => None,
+        }
+    }
 }
 
 /// A route over an interface.
@@ -135,6 +142,7 @@ impl Link {
             rules: BTreeSet::new(),
             tuning: Tuning::default(),
             original: Tuning::default(),
+            mode: None,
             dhcp: false,
         }
     }
@@ -157,6 +165,7 @@ pub(crate) enum Step {
         port: String,
         master: String,
     },
+    SetMode(String, InfinibandMode),
     SetMtu(String, u32),
     Tune(String, Tuning),
     Up(String),
@@ -184,10 +193,7 @@ pub(crate) fn is_in_loop(links: &Links, name: &str) -> bool {
 fn depth(links: &Links, name: &str, left: usize) -> Option<usize> {
     let left = left.checked_sub(1)?;
     let below = links.iter().filter(|(_, link)| link.master.as_deref() == Some(name)).map(|(name, _)| name);
-    let on = match links.get(name).map(|link| &link.kind) {
-        Some(Kind::Vlan { on, .. }) => Some(on),
-        _ => None,
-    };
+    let on = links.get(name).and_then(|link| link.kind.parent());
     let depths: Option<Vec<usize>> = below.chain(on).map(|below| depth(links, below, left)).collect();
     Some(depths?.into_iter().max().map_or(0, |deepest| deepest + 1))
 }
@@ -201,7 +207,7 @@ pub(crate) fn steps(old: &Links, new: &Links) -> Vec<Step> {
         let same = new.get(*name).zip(old.get(*name)).is_some_and(|(new, old)| new.kind == old.kind);
         let stays = match old.get(*name).map(|link| &link.kind) {
             Some(Kind::Port) => true,
-            Some(Kind::Vlan { on, .. }) => same && kept.contains(on),
+            Some(Kind::Vlan { on, .. } | Kind::Partition { on, .. }) => same && kept.contains(on),
             _ => same,
         };
         if stays {
@@ -271,6 +277,12 @@ pub(crate) fn steps(old: &Links, new: &Links) -> Vec<Step> {
             (Kind::Bridge { .. }, None) => None,
             _ => Some(ETHERNET_MTU),
         };
+        // The driver chooses a new MTU with each mode.
+        let has_new_mode = link.mode != before.and_then(|before| before.mode);
+        if has_new_mode {
+            steps.push(Step::SetMode(name.clone(), link.mode.unwrap_or_default()));
+        }
+        let mtu = if has_new_mode { Some(ETHERNET_MTU) } else { mtu };
         if !is_bond(new, link) && mtu != Some(link.mtu) {
             steps.push(Step::SetMtu(name.clone(), link.mtu));
         }
@@ -303,7 +315,9 @@ pub(crate) fn steps(old: &Links, new: &Links) -> Vec<Step> {
         if link.tuning != bare.tuning {
             steps.push(Step::Tune(name.clone(), link.original.clone()));
         }
-        if link.mtu != ETHERNET_MTU || is_bond(old, link) {
+        if link.mode.is_some() {
+            steps.push(Step::SetMode(name.clone(), InfinibandMode::default()));
+        } else if link.mtu != ETHERNET_MTU || is_bond(old, link) {
             steps.push(Step::SetMtu(name.clone(), ETHERNET_MTU));
         }
         steps.push(Step::Down(name.clone()));
@@ -325,6 +339,8 @@ impl Step {
                 or_gone(index(name).and_then(|link| netlink::remove_route(link, route)))
             }
             Self::RemoveAddress(name, address) => {
+                // Otherwise the kernel also removes the later addresses of the same subnet.
+                let _ = std::fs::write(format!("/proc/sys/net/ipv4/conf/{name}/promote_secondaries"), "1");
                 or_gone(index(name).and_then(|link| netlink::remove_address(link, *address)))
             }
             Self::Clear(name) => netlink::clear(name),
@@ -346,6 +362,7 @@ impl Step {
                 netlink::set_master(port, Some(master))?;
                 netlink::set_up(port, true)
             }
+            Self::SetMode(name, mode) => netlink::set_infiniband_mode(index(name)?, *mode),
             Self::SetMtu(name, mtu) => netlink::set_mtu(index(name)?, *mtu),
             Self::Tune(name, tuning) => ethtool::tune(index(name)?, tuning),
             Self::Up(name) => netlink::set_up(index(name)?, true),
@@ -361,162 +378,4 @@ impl Step {
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    /// Simulates the kernel, including the requests that it refuses. `up` has the interfaces that are up.
-    fn run(world: &mut Links, up: &mut BTreeSet<String>, step: &Step) {
-        let exists = |world: &Links, name: &String| assert!(world.contains_key(name), "{name}: {step:?}");
-        let bonds: Vec<String> = world
-            .iter()
-            .filter(|(_, link)| matches!(link.kind, Kind::Bond { .. }))
-            .map(|(name, _)| name.clone())
-            .collect();
-        let is_bond = |name: &String| bonds.contains(name);
-        match step {
-            Step::Create(name, kind) => {
-                let mut link = Link::new(kind.clone());
-                if let Kind::Vlan { on, .. } = kind {
-                    exists(world, on);
-                    link.mtu = world[on].mtu;
-                }
-                assert!(world.insert(name.clone(), link).is_none(), "{step:?}");
-                up.remove(name);
-            }
-            Step::Delete(name) => {
-                exists(world, name);
-                world.remove(name);
-                world.retain(|_, link| !matches!(&link.kind, Kind::Vlan { on, .. } if on == name));
-                for link in world.values_mut().filter(|link| link.master.as_ref() == Some(name)) {
-                    assert_ne!(link.kind, Kind::Port, "{step:?}");
-                    link.master = None;
-                }
-            }
-            Step::Release(name) => {
-                let link = world.get_mut(name).unwrap();
-                if is_bond(&link.master.take().unwrap()) {
-                    link.mtu = ETHERNET_MTU;
-                    up.remove(name);
-                }
-            }
-            Step::Join { port, master } => {
-                let mtu = world[master].mtu;
-                let link = world.get_mut(port).unwrap();
-                assert!(link.master.is_none() && link.addresses.is_empty(), "{step:?}");
-                link.master = Some(master.clone());
-                if is_bond(master) {
-                    link.mtu = mtu;
-                }
-                up.insert(port.clone());
-            }
-            Step::SetMtu(name, mtu) => {
-                if let Kind::Vlan { on, .. } = &world[name].kind {
-                    assert!(*mtu <= world[on].mtu, "{step:?}");
-                }
-                world.get_mut(name).unwrap().mtu = *mtu;
-                assert!(!world[name].master.as_ref().is_some_and(is_bond), "{step:?}");
-                let ports = world.values_mut().filter(|link| link.master.as_ref() == Some(name));
-                ports.filter(|_| is_bond(name)).for_each(|port| port.mtu = *mtu);
-                for link in world.values_mut() {
-                    if matches!(&link.kind, Kind::Vlan { on, .. } if on == name) {
-                        link.mtu = link.mtu.min(*mtu);
-                    }
-                }
-            }
-            Step::AddRoute(name, route) => {
-                assert!(up.contains(name), "{step:?}");
-                world.get_mut(name).unwrap().routes.insert(route.clone());
-            }
-            Step::RemoveRoute(name, route) => drop(world.get_mut(name).unwrap().routes.remove(route)),
-            Step::AddAddress(name, address) => {
-                assert!(world.get_mut(name).unwrap().addresses.insert(*address), "{step:?}");
-            }
-            Step::RemoveAddress(name, address) => {
-                let link = world.get_mut(name).unwrap();
-                assert!(link.addresses.remove(address), "{step:?}");
-                if link.addresses.is_empty() {
-                    link.routes.clear();
-                }
-            }
-            Step::Down(name) => drop(world.remove(name)),
-            Step::Up(name) => {
-                world.entry(name.clone()).or_insert_with(Link::port);
-                up.insert(name.clone());
-            }
-            _ => {}
-        }
-    }
-
-    /// Two cards, perhaps in a bond, with VLANs on it or on the card, and a bridge over one of them.
-    fn network(bond: Option<bool>, vlan: Option<u16>, bridge: bool, mtu: u32, prefix: u8) -> Links {
-        let address: IpNet = format!("10.0.0.1/{prefix}").parse().unwrap();
-        let own = if bond.is_some() { ETHERNET_MTU } else { mtu };
-        let mut links = Links::from([("eth0".to_owned(), Link { mtu: own, ..Link::port() })]);
-        let mut top = "eth0".to_owned();
-        if let Some(both) = bond {
-            let mode = if both { BondMode::Lacp } else { BondMode::ActiveBackup };
-            links.insert("bond0".into(), Link { mtu, ..Link::new(Kind::Bond { mode, mac: None }) });
-            top = "bond0".into();
-            for port in if both { &["eth0", "eth1"][..] } else { &["eth0"] } {
-                let link = links.entry((*port).to_owned()).or_insert_with(Link::port);
-                (link.master, link.mtu) = (Some(top.clone()), mtu);
-            }
-        }
-        if let Some(id) = vlan {
-            let on = top.clone();
-            top = "storage".into();
-            links.insert(
-                top.clone(),
-                Link { mtu: mtu.min(links[&on].mtu), ..Link::new(Kind::Vlan { on, id }) },
-            );
-        }
-        if bridge {
-            links.get_mut(&top).unwrap().master = Some("br0".into());
-            top = "br0".into();
-            links.insert(top.clone(), Link::new(Kind::Bridge { mac: None }));
-        }
-        let link = links.get_mut(&top).unwrap();
-        link.addresses.insert(address);
-        link.routes.insert(Route::default_via([10, 0, 0, 9].into()));
-        links
-    }
-
-    fn any_network() -> impl Strategy<Value = Links> {
-        let mtu = prop_oneof![Just(ETHERNET_MTU), Just(9000)];
-        let parts =
-            (prop::option::of(any::<bool>()), prop::option::of(1..3_u16), any::<bool>(), mtu, 23..25_u8);
-        parts.prop_map(|(bond, vlan, bridge, mtu, prefix)| network(bond, vlan, bridge, mtu, prefix))
-    }
-
-    proptest! {
-        #[test]
-        fn the_steps_lead_from_any_network_to_any_other(old in any_network(), new in any_network()) {
-            let (mut world, mut up) = (old.clone(), old.keys().cloned().collect());
-            for step in steps(&old, &new) {
-                run(&mut world, &mut up, &step);
-            }
-            prop_assert_eq!(&world, &new);
-            prop_assert!(new.keys().all(|name| up.contains(name)), "{up:?}");
-            prop_assert_eq!(steps(&new, &new), vec![]);
-        }
-    }
-
-    #[test]
-    fn a_new_route_does_not_disturb_the_link() {
-        let old = network(Some(true), Some(20), false, 9000, 24);
-        let mut new = old.clone();
-        let route = Route { to: "10.9.0.0/16".parse().unwrap(), via: "10.0.0.9".parse().ok(), table: None };
-        new.get_mut("storage").unwrap().routes.insert(route.clone());
-        assert_eq!(steps(&old, &new), [Step::AddRoute("storage".into(), route)]);
-    }
-
-    #[test]
-    fn interfaces_with_cyclic_dependencies_have_no_order() {
-        let mut links = network(None, Some(20), true, ETHERNET_MTU, 24);
-        assert!(order(&links).is_some());
-        links.get_mut("storage").unwrap().kind = Kind::Vlan { on: "br0".into(), id: 20 };
-        assert_eq!(order(&links), None);
-    }
-}
+mod tests;

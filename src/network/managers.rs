@@ -5,14 +5,20 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use super::links::{Kind, Links};
+use super::links::{InfinibandMode, Kind, Link, Links};
 
 /// Prefix of all file names.
 const PREFIX: &str = "10-bootfabric";
 /// The comment at the top of each file.
 const NOTE: &str = "# The bootfabric node manages these interfaces.\n";
+/// The directories of the files, below `/run`.
+const DIRECTORIES: [&str; 5] =
+    ["systemd/network", "systemd/networkd.conf.d", WAIT_ONLINE, "NetworkManager/conf.d", PROFILES];
+const WAIT_ONLINE: &str = "systemd/system/systemd-networkd-wait-online.service.d";
+const PROFILES: &str = "NetworkManager/system-connections";
 
 /// Returns each file below `/run` with its content.
 fn files(links: &Links) -> BTreeMap<String, String> {
@@ -27,6 +33,16 @@ fn files(links: &Links) -> BTreeMap<String, String> {
         let fixed: String = link.addresses.iter().map(|address| format!("Address={address}\n")).collect();
         let text = format!("[Match]\nName={name}\n\n[Network]\nDHCP=yes\n{fixed}");
         write(&format!("systemd/network/{PREFIX}-{name}.network"), text);
+        if link.kind == Kind::Port {
+            write(&format!("{PROFILES}/{PREFIX}-{name}.nmconnection"), profile(name, link));
+        }
+    }
+    if own.len() == links.len() {
+        // This service waits for an interface that systemd-networkd manages, and fails after two minutes without one.
+        write(
+            &format!("{WAIT_ONLINE}/{PREFIX}.conf"),
+            "[Service]\nExecStart=\nExecStart=/bin/true\n".to_owned(),
+        );
     }
     // Otherwise systemd-networkd deletes foreign settings whenever it configures one of its own interfaces.
     let keep = "[Network]\nManageForeignRoutes=no\nManageForeignRoutingPolicyRules=no\n";
@@ -42,10 +58,28 @@ fn files(links: &Links) -> BTreeMap<String, String> {
     files
 }
 
+/// Returns NetworkManager's profile for a card with DHCP (nm-settings-keyfile(5)). Servers create none by themselves.
+fn profile(name: &str, link: &Link) -> String {
+    let kind = if super::ports::is_infiniband(name) { "infiniband" } else { "ethernet" };
+    // A profile that the image has for this card takes precedence.
+    let mut text = format!(
+        "[connection]\nid=bootfabric-{name}\ntype={kind}\ninterface-name={name}\nautoconnect-priority=-100\n"
+    );
+    if link.mode == Some(InfinibandMode::Connected) {
+        text.push_str("\n[infiniband]\ntransport-mode=connected\n");
+    }
+    for (section, is_ipv4) in [("ipv4", true), ("ipv6", false)] {
+        text.push_str(&format!("\n[{section}]\nmethod=auto\n"));
+        let fixed = link.addresses.iter().filter(|address| address.addr().is_ipv4() == is_ipv4);
+        text.extend((1..).zip(fixed).map(|(number, address)| format!("address{number}={address}\n")));
+    }
+    text
+}
+
 /// Writes these files below `run`, the machine's `/run`, and deletes older ones. Safe to repeat.
 pub(crate) fn write(run: &Path, links: &Links) -> io::Result<()> {
     let files = files(links);
-    for directory in ["systemd/network", "systemd/networkd.conf.d", "NetworkManager/conf.d"] {
+    for directory in DIRECTORIES {
         fs::create_dir_all(run.join(directory))?;
         for entry in fs::read_dir(run.join(directory))?.flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -54,13 +88,41 @@ pub(crate) fn write(run: &Path, links: &Links) -> io::Result<()> {
             }
         }
     }
-    files.iter().try_for_each(|(path, text)| fs::write(run.join(path), text))
+    for (path, text) in &files {
+        fs::write(run.join(path), text)?;
+        if path.starts_with(PROFILES) {
+            // NetworkManager ignores a profile that other users can read.
+            fs::set_permissions(run.join(path), fs::Permissions::from_mode(0o600))?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::links::Link;
     use super::*;
+
+    #[test]
+    fn network_manager_reads_the_profile_of_a_card_with_dhcp() {
+        let addresses = ["192.0.2.9/24", "fd00::9/64"].map(|address| address.parse().unwrap()).into();
+        let run = tempfile::tempdir().unwrap();
+        write(run.path(), &Links::from([("eth1".into(), Link { dhcp: true, addresses, ..Link::port() })]))
+            .unwrap();
+        let file = fs::File::open(run.path().join(PROFILES).join("10-bootfabric-eth1.nmconnection")).unwrap();
+        assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        let mut nmcli = std::process::Command::new("nmcli");
+        let output = nmcli
+            .args(["--offline", "connection", "modify", "connection.id", "x"])
+            .stdin(file)
+            .output()
+            .unwrap();
+        let read = String::from_utf8_lossy(&output.stdout);
+        for part in
+            ["interface-name=eth1\n", "[ipv4]\naddress1=192.0.2.9/24\nmethod=auto\n", "address1=fd00::9/64\n"]
+        {
+            assert!(read.contains(part), "{output:?}");
+        }
+    }
 
     #[test]
     fn old_files_are_removed() {
@@ -73,8 +135,11 @@ mod tests {
         let read = |path: &str| fs::read_to_string(run.path().join(path));
         let dhcp = "systemd/network/10-bootfabric-eth1.network";
         assert!(read(dhcp).unwrap().ends_with("Name=eth1\n\n[Network]\nDHCP=yes\nAddress=192.0.2.9/24\n"));
+        let skips_wait = || read(&format!("{WAIT_ONLINE}/10-bootfabric.conf")).is_ok();
+        assert!(!skips_wait());
         links.remove("eth1");
         write(run.path(), &links).unwrap();
+        assert!(skips_wait() && fs::read_dir(run.path().join(PROFILES)).unwrap().count() == 0);
         assert!(read(dhcp).is_err() && read("systemd/network/10-bootfabric-eth1.link").is_err());
         let network = read("systemd/network/10-bootfabric.network").unwrap();
         assert!(network.contains("Name=eth0\n\n[Link]\nUnmanaged=yes"), "{network}");

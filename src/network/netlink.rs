@@ -12,8 +12,8 @@ use netlink_packet_core::{
 };
 use netlink_packet_route::address::{AddressAttribute, AddressMessage};
 use netlink_packet_route::link::{
-    BondMode as KernelMode, BondXmitHashPolicy, InfoBond, InfoData, InfoKind, InfoVlan, LinkAttribute,
-    LinkFlags, LinkInfo, LinkMessage,
+    BondLacpRate, BondMode as KernelMode, BondXmitHashPolicy, InfoBond, InfoData, InfoIpoib, InfoKind,
+    InfoVlan, IpoibMode, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
 };
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
@@ -25,7 +25,7 @@ use netlink_sys::{Socket, SocketAddr};
 use nix::errno::Errno;
 use nix::sys::socket::SockaddrStorage;
 
-use super::links::{BondMode, Kind, Route, Rule};
+use super::links::{BondMode, BondOptions, HashPolicy, InfinibandMode, Kind, LacpRate, Route, Rule};
 
 /// Index of a network interface, from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,16 +96,16 @@ pub(crate) fn set_up(link: LinkIndex, up: bool) -> Result<(), NetlinkError> {
     request(what, RouteNetlinkMessage::SetLink(message), 0)
 }
 
-/// Makes a bond, a bridge or a VLAN.
+/// Makes a bond, a bridge, a VLAN or an InfiniBand partition.
 pub(super) fn create(name: &str, kind: &Kind) -> Result<(), NetlinkError> {
     let mut message = LinkMessage::default();
     message.attributes.push(LinkAttribute::IfName(name.to_owned()));
     let own = |mac: &Option<[u8; 6]>| mac.map(|mac| LinkAttribute::Address(mac.to_vec()));
     let info = match kind {
         Kind::Port => return Ok(()),
-        Kind::Bond { mode, mac } => {
+        Kind::Bond { mode, mac, options } => {
             message.attributes.extend(own(mac));
-            vec![LinkInfo::Kind(InfoKind::Bond), LinkInfo::Data(InfoData::Bond(bond(*mode)))]
+            vec![LinkInfo::Kind(InfoKind::Bond), LinkInfo::Data(InfoData::Bond(bond(*mode, options)?))]
         }
         Kind::Bridge { mac } => {
             message.attributes.extend(own(mac));
@@ -115,12 +115,16 @@ pub(super) fn create(name: &str, kind: &Kind) -> Result<(), NetlinkError> {
             message.attributes.push(LinkAttribute::Link(LinkIndex::of(on)?.0));
             vec![LinkInfo::Kind(InfoKind::Vlan), LinkInfo::Data(InfoData::Vlan(vec![InfoVlan::Id(*id)]))]
         }
+        Kind::Partition { on, key } => {
+            message.attributes.push(LinkAttribute::Link(LinkIndex::of(on)?.0));
+            infiniband(InfoIpoib::Pkey(*key))
+        }
     };
     message.attributes.push(LinkAttribute::LinkInfo(info));
     request("create the interface", RouteNetlinkMessage::NewLink(message), NLM_F_CREATE | NLM_F_EXCL)
 }
 
-fn bond(mode: BondMode) -> Vec<InfoBond> {
+fn bond(mode: BondMode, options: &BondOptions) -> Result<Vec<InfoBond>, NetlinkError> {
     let (mode, spreads) = match mode {
         BondMode::Lacp => (KernelMode::Ieee8023Ad, true),
         BondMode::BalanceXor => (KernelMode::BalanceXor, true),
@@ -130,10 +134,41 @@ fn bond(mode: BondMode) -> Vec<InfoBond> {
         BondMode::BalanceAlb => (KernelMode::BalanceAlb, false),
         BondMode::Broadcast => (KernelMode::Broadcast, false),
     };
-    let mut options = vec![InfoBond::Mode(mode), InfoBond::MiiMon(BOND_CHECK_MS)];
-    // Spread connections across ports; the default policy hashes only MAC addresses.
-    options.extend(spreads.then_some(InfoBond::XmitHashPolicy(BondXmitHashPolicy::Layer34)));
-    options
+    let mut info = vec![InfoBond::Mode(mode), InfoBond::MiiMon(BOND_CHECK_MS)];
+    // Spread connections across ports; the kernel's default policy hashes only MAC addresses.
+    let policy = options.hash_policy.or(spreads.then_some(HashPolicy::Layer34)).map(|policy| match policy {
+        HashPolicy::Layer2 => BondXmitHashPolicy::Layer2,
+        HashPolicy::Layer23 => BondXmitHashPolicy::Layer23,
+        HashPolicy::Layer34 => BondXmitHashPolicy::Layer34,
+        HashPolicy::Encap23 => BondXmitHashPolicy::Encap23,
+        HashPolicy::Encap34 => BondXmitHashPolicy::Encap34,
+    });
+    info.extend(policy.map(InfoBond::XmitHashPolicy));
+    info.extend(options.lacp_rate.map(|rate| match rate {
+        LacpRate::Slow => InfoBond::AdLacpRate(BondLacpRate::Slow),
+        LacpRate::Fast => InfoBond::AdLacpRate(BondLacpRate::Fast),
+    }));
+    // The kernel keeps the name until this port joins.
+    let primary = options.primary.as_deref().map(LinkIndex::of).transpose()?;
+    info.extend(primary.map(|port| InfoBond::Primary(port.0)));
+    Ok(info)
+}
+
+fn infiniband(setting: InfoIpoib) -> Vec<LinkInfo> {
+    vec![LinkInfo::Kind(InfoKind::Ipoib), LinkInfo::Data(InfoData::Ipoib(vec![setting]))]
+}
+
+/// Sets the transport mode of an InfiniBand interface.
+pub(super) fn set_infiniband_mode(link: LinkIndex, mode: InfinibandMode) -> Result<(), NetlinkError> {
+    let mode = match mode {
+        InfinibandMode::Datagram => IpoibMode::Datagram,
+        InfinibandMode::Connected => IpoibMode::Connected,
+    };
+    let mut message = LinkMessage::default();
+    message.header.index = link.0;
+    message.attributes.push(LinkAttribute::LinkInfo(infiniband(InfoIpoib::Mode(mode))));
+    // Only this kind of request reaches the driver's own settings.
+    request("set the InfiniBand mode", RouteNetlinkMessage::NewLink(message), 0)
 }
 
 /// Deletes a virtual interface.

@@ -14,6 +14,22 @@ pub(crate) struct Port {
     mac: String,
 }
 
+/// The type of an InfiniBand interface (linux/if_arp.h).
+const INFINIBAND: &str = "32\n";
+/// Length of the text of a GUID: 8 bytes with colons between them.
+const GUID: usize = 23;
+
+/// Returns the part of a hardware address that identifies a card. Of an InfiniBand address that is the GUID, its last 8
+/// bytes: the others change with the mode and the subnet.
+fn identity(address: &str) -> &str {
+    address.get(address.len().saturating_sub(GUID)..).unwrap_or(address)
+}
+
+/// Whether an interface is one of IP over InfiniBand.
+pub(super) fn is_infiniband(name: &str) -> bool {
+    fs::read_to_string(format!("/sys/class/net/{name}/type")).is_ok_and(|kind| kind == INFINIBAND)
+}
+
 /// Lists all cards.
 pub(crate) fn all() -> Vec<Port> {
     let entries = fs::read_dir("/sys/class/net").into_iter().flatten().flatten();
@@ -26,6 +42,10 @@ fn read(path: &Path) -> Option<Port> {
     let device = path.join("device").canonicalize().ok()?;
     let places = device.iter().map(|part| part.to_string_lossy().into_owned()).collect();
     let text = |name: &str| fs::read_to_string(path.join(name)).ok();
+    // The partitions of an InfiniBand port have its device and its GUID.
+    if text("type").as_deref() == Some(INFINIBAND) && text("iflink") != text("ifindex") {
+        return None;
+    }
     // A bond gives its ports its own address.
     let mac = text("bonding_slave/perm_hwaddr").or_else(|| text("address"))?;
     Some(Port { name: path.file_name()?.to_str()?.to_owned(), places, mac: mac.trim().to_lowercase() })
@@ -37,7 +57,7 @@ pub(crate) fn find(ports: &[Port], wanted: &str) -> Result<String, String> {
     let mac = wanted.replace('-', ":");
     let found: Vec<&Port> = match wanted.strip_prefix("pci:") {
         Some(place) => ports.iter().filter(|port| port.places.iter().any(|part| part == place)).collect(),
-        None => ports.iter().filter(|port| port.mac == mac).collect(),
+        None => ports.iter().filter(|port| identity(&port.mac) == identity(&mac)).collect(),
     };
     match found.as_slice() {
         [port] => Ok(port.name.clone()),
@@ -85,5 +105,11 @@ mod tests {
         assert!(find(&ports, "pci:0000:00:03.0").unwrap_err().contains("several ports"));
         let unknown = find(&ports, "pci:0000:00:04.0").unwrap_err();
         assert!(unknown.contains("52:54:00:00:00:01 (pci:0000:00:02.0)"), "{unknown}");
+
+        let guid = "0c:42:a1:03:00:11:22:33";
+        let ports = [port("ib0", "0000:00:05.0", &format!("80:00:02:08:fe:80:00:00:00:00:00:00:{guid}"))];
+        assert_eq!(find(&ports, guid).unwrap(), "ib0");
+        assert_eq!(find(&ports, &format!("00:00:10:49:fe:80:00:00:00:00:00:00:{guid}")).unwrap(), "ib0");
+        assert!(find(&ports, "a1:03:00:11:22:33").is_err());
     }
 }

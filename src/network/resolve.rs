@@ -7,13 +7,15 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use super::Base;
 use super::ethtool::kernel_names;
-use super::links::{Kind, Link, Links, Route, Rule, Tuning, is_in_loop, order};
+use super::links::{BondOptions, Kind, Link, Links, Route, Rule, Tuning, is_in_loop, order};
 use crate::configuration::layer::{Entry, Interface};
 use crate::configuration::words::InterfaceAddress;
 
 /// The interfaces of the configuration by name.
 pub(crate) type Interfaces = BTreeMap<String, Interface>;
 
+/// The bit of a partition key that the driver always sets.
+const FULL_MEMBER: u16 = 0x8000;
 /// The keyword for the boot interface.
 const BOOT: &str = "boot";
 
@@ -56,7 +58,10 @@ pub(crate) fn resolve(
 
 /// Whether an entry is complete. Partial entries only apply to machines where another layer completes them.
 pub(crate) fn is_complete(interface: &Interface) -> bool {
-    interface.ports.is_some() || interface.on.is_some() || interface.vlan.is_some()
+    interface.ports.is_some()
+        || interface.on.is_some()
+        || interface.vlan.is_some()
+        || interface.pkey.is_some()
 }
 
 struct Resolver<'a, F> {
@@ -91,7 +96,11 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
         let Some(interface) = self.wanted.get(name) else {
             return if name == BOOT { Ok(self.base.port.clone()) } else { (self.find)(name) };
         };
-        if interface.vlan.is_some() || interface.bond.is_some() || interface.bridge == Some(true) {
+        if interface.vlan.is_some()
+            || interface.pkey.is_some()
+            || interface.bond.is_some()
+            || interface.bridge == Some(true)
+        {
             return Ok(name.to_owned());
         }
         match interface.ports.as_ref().map(|ports| ports.0.as_slice()) {
@@ -103,40 +112,22 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
     }
 
     fn interface(&mut self, name: &str, interface: &Interface) -> Result<(), String> {
-        let Interface { bond, bridge, on, vlan, mtu, address, routes, table, rings, offloads, ports } =
-            interface;
-        let bridge = *bridge == Some(true);
+        let Interface { mode, mtu, address, routes, table, rings, offloads, .. } = interface;
         let kernel_name = self.kernel_name(name)?;
         if kernel_name == name && name == self.base.port {
             return Err("this is the name of the boot interface: choose another".into());
         }
-        // The kernel gives a bridge or bond a new address whenever its ports change.
-        let mac = self.carries_boot(name, 8).then_some(self.base.mac);
-        let kind = match (vlan, bond, bridge) {
-            (Some(_), Some(_), _) | (Some(_), _, true) | (_, Some(_), true) => {
-                return Err(
-                    "set only one of vlan, bond and bridge, and define the others as separate interfaces"
-                        .into(),
-                );
-            }
-            (Some(id), None, false) => {
-                let on = on.as_ref().ok_or("a VLAN needs `on`, its parent interface")?;
-                Kind::Vlan { on: self.kernel_name(on)?, id: id.0 }
-            }
-            (None, _, _) if on.is_some() => return Err("`on` needs `vlan`".into()),
-            (None, Some(mode), false) => Kind::Bond { mode: *mode, mac },
-            (None, None, true) => Kind::Bridge { mac },
-            (None, None, false) => Kind::Port,
-        };
-        if kind != Kind::Port && vlan.is_none() && ports.as_ref().is_none_or(|ports| ports.0.is_empty()) {
-            return Err("it needs `ports`".into());
-        }
-        if let Kind::Vlan { on, .. } = &kind
-            && !self.wanted.contains_key(on)
-        {
+        let kind = self.kind(name, interface)?;
+        if let Some(on) = kind.parent().filter(|on| !self.wanted.contains_key(*on)) {
             self.links.entry(on.clone()).or_insert_with(Link::port);
         }
+        if mode.is_some() && !matches!(kind, Kind::Port | Kind::Partition { .. }) {
+            return Err(
+                "`mode` belongs to an InfiniBand port or partition; a bond's mode is set by `bond`".into()
+            );
+        }
         let mut link = Link::new(kind);
+        link.mode = *mode;
         link.mtu = mtu.as_ref().map_or(link.mtu, |mtu| mtu.0);
         link.tuning = Tuning {
             rx: rings.rx,
@@ -185,6 +176,45 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
         Ok(())
     }
 
+    /// Returns the type of an interface.
+    fn kind(&self, name: &str, interface: &Interface) -> Result<Kind, String> {
+        let Interface { ports, bond, lacp_rate, hash_policy, primary, bridge, on, vlan, pkey, .. } =
+            interface;
+        let ports = ports.as_ref().map_or(&[][..], |ports| &ports.0);
+        let primary = primary.as_ref().map(|port| self.kernel_name(port)).transpose()?;
+        let options = BondOptions { lacp_rate: *lacp_rate, hash_policy: *hash_policy, primary };
+        options.check(*bond)?;
+        if options.primary.is_some()
+            && !ports.iter().any(|port| self.kernel_name(port).ok() == options.primary)
+        {
+            return Err("`primary` must be one of its `ports`".into());
+        }
+        // The kernel gives a bridge or bond a new address whenever its ports change.
+        let mac = self.carries_boot(name, 8).then_some(self.base.mac);
+        let parent = |what: &str| match on {
+            Some(on) => self.kernel_name(on),
+            None => Err(format!("{what} needs `on`, its parent interface")),
+        };
+        match (vlan, pkey, bond, *bridge == Some(true)) {
+            (Some(id), None, None, false) => Ok(Kind::Vlan { on: parent("a VLAN")?, id: id.0 }),
+            (None, Some(0 | FULL_MEMBER), None, false) => {
+                Err("this `pkey` is reserved: use 0x8001 to 0xffff".into())
+            }
+            (None, Some(key), None, false) => {
+                Ok(Kind::Partition { on: parent("a partition")?, key: key | FULL_MEMBER })
+            }
+            (None, None, _, _) if on.is_some() => Err("`on` needs `vlan` or `pkey`".into()),
+            (None, None, None, false) => Ok(Kind::Port),
+            (None, None, _, _) if ports.is_empty() => Err("it needs `ports`".into()),
+            (None, None, Some(mode), false) => Ok(Kind::Bond { mode: *mode, mac, options }),
+            (None, None, None, true) => Ok(Kind::Bridge { mac }),
+            _ => Err(
+                "set only one of vlan, pkey, bond and bridge, and define the others as separate interfaces"
+                    .into(),
+            ),
+        }
+    }
+
     /// Whether the boot interface is a direct or indirect port of `name`.
     fn carries_boot(&self, name: &str, left: usize) -> bool {
         let Some(interface) = self.wanted.get(name).filter(|_| left > 0) else {
@@ -203,7 +233,7 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
             let has_mtu = self.wanted.get(port.0.as_str()).is_some_and(|port| port.mtu.is_some());
             let port = self.kernel_name(port)?;
             let link = self.links.entry(port.clone()).or_insert_with(Link::port);
-            if is_bond && link.kind != Kind::Port {
+            if is_bond && !matches!(link.kind, Kind::Port | Kind::Partition { .. }) {
                 return Err(format!("{port} is not a network card, so it cannot be bonded"));
             }
             if let Some(other) = &link.master {
@@ -391,6 +421,22 @@ mod tests {
     }
 
     #[test]
+    fn bond_options_and_partitions_name_the_kernel_s_interfaces() {
+        let (links, _) =
+            read("b = {ports = ['boot', 'pci:0000:3b:00.1'], bond = 'active-backup', primary = 'boot'}");
+        let Kind::Bond { options, .. } = &links["b"].kind else { panic!("{links:?}") };
+        assert_eq!(options.primary.as_deref(), Some("eth0"));
+        let (links, mistakes) = read(
+            "ib = {ports = 'pci:0000:3b:00.1', mode = 'connected'}\na = {on = 'ib', pkey = 2, mtu = 2044}",
+        );
+        assert_eq!(
+            (&links["a"].kind, mistakes),
+            (&Kind::Partition { on: "eth1".into(), key: 0x8002 }, vec![])
+        );
+        assert!(links["eth1"].mode.is_some());
+    }
+
+    #[test]
     fn there_is_one_default_router() {
         let (links, _) = read("outside = {ports = 'pci:0000:3b:00.1', routes = {default = '192.0.2.1'}}");
         assert_eq!((links["eth0"].routes.len(), links["eth1"].routes.len()), (0, 1));
@@ -423,6 +469,13 @@ mod tests {
         for (text, word) in [
             ("x = {ports = ['boot', 'pci:0000:3b:00.1']}", "need `bond` or `bridge`"),
             ("x = {vlan = 5}", "needs `on`"),
+            ("x = {pkey = 0x8001}", "needs `on`"),
+            ("x = {on = 'boot', pkey = 0x8000}", "is reserved"),
+            ("x = {ports = 'boot', bond = 'active-backup', lacp-rate = 'fast'}", "`lacp-rate` needs"),
+            ("x = {ports = 'boot', hash-policy = 'layer2'}", "`hash-policy` needs"),
+            ("x = {ports = 'boot', bond = '802.3ad', primary = 'boot'}", "`primary` needs"),
+            ("x = {ports = 'boot', bond = 'active-backup', primary = 'pci:0000:3b:00.1'}", "one of its"),
+            ("x = {ports = 'boot', bond = '802.3ad', mode = 'connected'}", "`mode` belongs"),
             ("x = {on = 'boot'}", "set `ports`"),
             ("x = {ports = 'boot', bond = '802.3ad', vlan = 5}", "only one of"),
             ("x = {ports = 'pci:0000:99:00.0'}", "no card"),

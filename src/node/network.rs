@@ -217,9 +217,14 @@ async fn notify_managers(links: &Links) {
     if let Err(error) = managers::write(Path::new("/run"), links) {
         tracing::warn!(%error, "the image's network manager does not know which interfaces to leave alone");
     }
-    for words in
-        [&["udevadm", "control", "--reload"][..], &["networkctl", "reload"], &["nmcli", "general", "reload"]]
-    {
+    // A full reload would make NetworkManager write `/etc/resolv.conf` with the name servers that it knows: often none.
+    let reloads = [
+        &["udevadm", "control", "--reload"][..],
+        &["networkctl", "reload"],
+        &["nmcli", "general", "reload", "conf"],
+        &["nmcli", "connection", "reload"],
+    ];
+    for words in reloads {
         let [program, arguments @ ..] = words else { continue };
         let mut command = Command::new(program);
         // Most images have one of them.
