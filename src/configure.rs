@@ -7,15 +7,17 @@
 //! | [`lines`] | single lines of files that others write, too |
 //! | [`present`] | names of machines whose address is not in the configuration |
 //! | [`live`] | the commands that a running system needs after a change |
+//! | [`notes`] | the changes whose commands are still to come |
 //! | [`packages`] | packages installed after each boot |
 //!
-//! [`apply`] compares the plan with the root and writes only the difference. It saves the original of each path, and
+//! [`apply_with`] compares the plan with the root and writes only the difference. It saves the original of each path, and
 //! restores it when the path is no longer configured. Nothing depends on the distribution except
 //! `distributions.toml`. `docs/design/configure.md` explains why.
 
 mod accounts;
 mod lines;
 pub(crate) mod live;
+mod notes;
 pub(crate) mod packages;
 pub(crate) mod plan;
 mod present;
@@ -24,7 +26,7 @@ mod units;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use fabric::codec;
@@ -35,10 +37,11 @@ use serde::{Deserialize, Serialize};
 use crate::configuration::system::System;
 use crate::in_root::{Node, Owner, RootDir};
 use lines::Changed;
-use plan::{Plan, Wanted};
+use notes::Notes;
+use plan::{Plan, Wanted, is_below};
 use present::HOSTS;
 
-/// The file in which [`apply`] saves the originals.
+/// The file in which [`apply_with`] saves the originals.
 /// Not below `/var`, where a disk may be mounted later.
 const BACKUP: &str = "/etc/bootfabric/configured";
 /// Locked while files change: a node and its successor may work at the same time.
@@ -47,8 +50,10 @@ const LOCK: &str = "/etc/bootfabric/configured.lock";
 const FORMAT: u8 = 1;
 /// Held by programs that change users (lckpwdf(3)).
 const USERS_LOCK: &str = "/etc/.pwd.lock";
-/// Timeout and polling interval for that lock.
-const USERS_TIMEOUT: Duration = Duration::from_secs(15);
+/// The files that this lock protects.
+const USER_FILES: [&str; 4] = [accounts::PASSWD, accounts::GROUP, accounts::SHADOW, accounts::GSHADOW];
+/// Timeout and polling interval for that lock. Only an editor holds it for longer.
+const USERS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(100);
 /// Name of the backup in errors.
 const WHAT: &str = "record of configured files";
@@ -83,13 +88,18 @@ pub(crate) fn mounted_at(points: &BTreeSet<String>) -> io::Result<BTreeSet<Strin
         let target = target.and_then(|target| Some(Path::new(point.as_str()).parent()?.join(target)));
         target.is_some_and(|target| target.to_str().is_some_and(|target| mounted.contains(target)))
     };
-    let links: Vec<String> =
-        points.iter().filter(|point| !mounted.contains(*point)).filter(leads_there).cloned().collect();
+    let links = points.iter().filter(|point| !is_covered(point, &mounted)).filter(leads_there);
+    let links: Vec<String> = links.cloned().collect();
     mounted.extend(links);
     Ok(mounted)
 }
 
-/// The result of [`apply`].
+/// Whether `path` is on a filesystem other than the root. Accessing it may block.
+fn is_covered(path: &str, mounted: &BTreeSet<String>) -> bool {
+    mounted.iter().any(|point| point != "/" && is_below(path, point))
+}
+
+/// The result of [`apply_with`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Applied {
     /// The paths that changed, and whether each exists now.
@@ -98,6 +108,17 @@ pub(crate) struct Applied {
     pub(crate) removed: BTreeSet<String>,
     /// What could not be done, with the remedy.
     pub(crate) problems: Vec<String>,
+    /// The paths that could not be written. A later attempt may succeed.
+    pub(crate) failed: BTreeSet<String>,
+}
+
+/// How [`apply_with`] changes a running system.
+#[derive(Debug, Default)]
+pub(crate) struct Options {
+    /// The file for the [`notes`]. The changes that it already lists are part of the result.
+    pub(crate) notes: Option<PathBuf>,
+    /// The only paths to write, so that a retry overwrites no manual change elsewhere. `None` for all.
+    pub(crate) only: Option<BTreeSet<String>>,
 }
 
 /// The originals of everything that the configuration has replaced in a system.
@@ -205,11 +226,11 @@ impl Root {
 ///
 /// # Errors
 /// If the originals cannot be saved. Nothing is changed in that case.
-pub(crate) fn apply(system: &System, root: &Root) -> io::Result<Applied> {
+pub(crate) fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result<Applied> {
     let _lock = root.lock()?;
     // Lock only on systems that have such programs.
     let users = root.root.change(USERS_LOCK).ok();
-    users.as_ref().map(lock_users).transpose()?;
+    let may_change_users = users.as_ref().is_none_or(lock_users);
     let backup = root.backup()?;
     let Plan { texts, nodes, mut problems, lacks_users } = plan::plan(system, root, &backup);
     if lacks_users {
@@ -265,25 +286,24 @@ pub(crate) fn apply(system: &System, root: &Root) -> io::Result<Applied> {
     }
 
     let mut applied = Applied { problems, ..Applied::default() };
+    let notes = options.notes.as_ref().and_then(|path| Notes::open(path, &mut applied).ok());
+    let mut writer = Writer { applied, notes, only: options.only.as_ref() };
     let dropped = backup.nodes.iter().filter(|(path, _)| !next.nodes.contains_key(*path));
     for (path, before) in dropped.collect::<Vec<_>>().into_iter().rev() {
         let home = before.home.as_deref();
         if before.only_if.as_ref().is_some_and(|node| root.node(path, home).ok().as_ref() != Some(node)) {
             continue;
         }
-        if before.node == Node::Nothing && matches!(root.node(path, home), Ok(Node::File { .. })) {
-            applied.removed.insert(path.clone());
-        }
-        // A home directory that is not empty is kept.
-        match root.set(path, home, &before.node) {
-            Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
-            done => {
-                if done.is_err() {
-                    // The next call tries again.
-                    next.nodes.insert(path.clone(), before.clone());
-                }
-                applied.note(path, &before.node, done);
-            }
+        let is_removed =
+            before.node == Node::Nothing && matches!(root.node(path, home), Ok(Node::File { .. }));
+        let restore = || match root.set(path, home, &before.node) {
+            // A home directory that is not empty is kept.
+            Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
+            done => done,
+        };
+        if !writer.write(path, &before.node, is_removed, restore) {
+            // The next call tries again.
+            next.nodes.insert(path.clone(), before.clone());
         }
     }
     // Write these after restoring the originals, because `/etc/hosts` may be one of them.
@@ -293,13 +313,15 @@ pub(crate) fn apply(system: &System, root: &Root) -> io::Result<Applied> {
         } else {
             Node::File { content: lines::encode(&text.now), owner: text.owner }
         };
-        let done = root.set(text.path, None, &node);
-        if done.is_err() {
+        let write = || match USER_FILES.contains(&text.path) && !may_change_users {
+            true => Err(io::Error::other("another program has locked the user database")),
+            false => root.set(text.path, None, &node),
+        };
+        if !writer.write(text.path, &node, false, write) {
             // The old lines are still there.
-            next.lines
-                .extend(both.lines.get_key_value(text.path).map(|(path, line)| (path.clone(), line.clone())));
+            next.lines.remove(text.path);
+            next.lines.extend(backup.lines.get(text.path).map(|old| (text.path.to_owned(), old.clone())));
         }
-        applied.note(text.path, &node, done);
     }
     for path in backup.directories.iter().rev().filter(|path| !next.directories.contains(*path)) {
         // Somebody else may use it by now.
@@ -307,7 +329,7 @@ pub(crate) fn apply(system: &System, root: &Root) -> io::Result<Applied> {
     }
     for path in &next.directories {
         if let Ok(Node::Nothing) = root.node(path, None) {
-            applied.problems.extend(
+            writer.applied.problems.extend(
                 root.set_configured(path, None, &Node::Directory(DIRECTORY))
                     .err()
                     .map(|error| format!("{path}: {error}")),
@@ -320,13 +342,13 @@ pub(crate) fn apply(system: &System, root: &Root) -> io::Result<Applied> {
         let home = wanted.home.as_deref();
         let is_right = root.node(path, home).is_ok_and(|found| wanted.is_met_by(&found));
         if !is_right {
-            applied.note(path, &wanted.node, root.set_configured(path, home, &wanted.node));
+            writer.write(path, &wanted.node, false, || root.set_configured(path, home, &wanted.node));
         }
     }
     if next != both {
         root.save_backup(&next)?;
     }
-    Ok(applied)
+    Ok(writer.applied)
 }
 
 /// Adds machines without a fixed address to `/etc/hosts`. `now` maps their current addresses to their names.
@@ -345,28 +367,57 @@ pub(crate) fn name_others(root: &Root, now: &BTreeMap<Ipv4Addr, Vec<String>>) ->
     root.set(HOSTS, None, &Node::File { content: lines::encode(&renewed), owner })
 }
 
-/// Locks users and groups, as lckpwdf(3) does.
-fn lock_users(file: &std::fs::File) -> io::Result<()> {
+/// Locks users and groups, as lckpwdf(3) does. Returns false if another program keeps the lock.
+fn lock_users(file: &std::fs::File) -> bool {
     let deadline = Instant::now() + USERS_TIMEOUT;
     loop {
         match fcntl_lock(file, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) | Err(Errno::NOLCK) => return Ok(()),
+            Ok(()) | Err(Errno::NOLCK) => return true,
             Err(_) if Instant::now() < deadline => std::thread::sleep(POLL),
-            Err(_) => {
-                return Err(io::Error::other(
-                    "another program has locked the user database: try again later",
-                ));
-            }
+            Err(_) => return false,
         }
     }
 }
 
 impl Applied {
-    fn note(&mut self, path: &str, node: &Node, done: io::Result<()>) {
-        match done {
-            Ok(()) => drop(self.changed.insert(path.to_owned(), *node != Node::Nothing)),
-            Err(error) => self.problems.push(format!("{path}: {error}")),
+    fn note(&mut self, path: &str, exists: bool, is_removed: bool) {
+        self.changed.insert(path.to_owned(), exists);
+        self.removed.extend(is_removed.then(|| path.to_owned()));
+    }
+}
+
+/// Changes paths, and collects the results.
+struct Writer<'a> {
+    applied: Applied,
+    notes: Option<Notes>,
+    only: Option<&'a BTreeSet<String>>,
+}
+
+impl Writer<'_> {
+    /// Calls `write`, which puts `node` at `path`. Returns whether the path has changed.
+    fn write(
+        &mut self,
+        path: &str,
+        node: &Node,
+        is_removed: bool,
+        write: impl FnOnce() -> io::Result<()>,
+    ) -> bool {
+        if self.only.is_some_and(|only| !only.contains(path)) {
+            return false;
         }
+        let exists = *node != Node::Nothing;
+        let done = match &mut self.notes {
+            Some(notes) => notes.around((path, exists, is_removed), write),
+            None => write(),
+        };
+        match &done {
+            Ok(()) => self.applied.note(path, exists, is_removed),
+            Err(error) => {
+                self.applied.problems.push(format!("{path}: {error}"));
+                self.applied.failed.insert(path.to_owned());
+            }
+        }
+        done.is_ok()
     }
 }
 

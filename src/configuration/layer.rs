@@ -3,6 +3,8 @@
 //! Two rules: tables are merged by key, and any other value is replaced as a whole. `false` removes an entry that a
 //! lower layer made.
 
+mod mounts;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
@@ -16,8 +18,8 @@ use toml::Spanned;
 use super::file::OneOrMany;
 use super::words::{
     AccountPath, Collector, Destination, FileMode, FilePath, Host, InterfaceAddress, InterfaceName, Line,
-    ModuleName, MountWord, Mtu, Offload, PackageName, PasswordHash, PortName, Router, SysctlName, TimeZone,
-    UnitName, UserName, VlanId,
+    ModuleName, Mtu, Offload, PackageName, PasswordHash, PortName, Router, SysctlName, TimeZone, UnitName,
+    UserName, VlanId,
 };
 use crate::network::links::{BondMode, HashPolicy, InfinibandMode, LacpRate};
 pub(crate) use mounts::{Mount, MountPoint, Swap, SwapDevice};
@@ -69,7 +71,7 @@ macro_rules! replaced {
     };
 }
 
-replaced!(UnitName Setting Module Router bool);
+replaced!(UnitName Setting Module Swap Router bool);
 
 /// Implements [`Layered`] field by field.
 macro_rules! layered {
@@ -169,7 +171,9 @@ pub(crate) struct SystemLayer {
     /// systemd units.
     pub(crate) units: Entries<UnitName, Unit>,
     /// Mounts by mount point.
-    pub(crate) mounts: Entries<FilePath, Mount>,
+    pub(crate) mounts: Entries<MountPoint, Mount>,
+    /// Devices and files to swap to.
+    pub(crate) swap: Entries<SwapDevice, Swap>,
     /// Kernel parameters (sysctl.d(5)).
     pub(crate) sysctl: Entries<SysctlName, Setting>,
     /// Kernel modules to load.
@@ -192,7 +196,7 @@ pub(crate) struct SystemLayer {
     pub(crate) time_sources: Option<FilePath>,
 }
 
-layered!(SystemLayer: timezone ntp users groups files units mounts sysctl modules network packages syslog
+layered!(SystemLayer: timezone ntp users groups files units mounts swap sysctl modules network packages syslog
     user_data vars admin_group unit_names time_sources);
 
 /// A user (passwd(5)). Unset fields keep the image's values.
@@ -202,6 +206,8 @@ pub(crate) struct User {
     pub(crate) uid: Option<u32>,
     /// Whether the user may become root.
     pub(crate) admin: Option<bool>,
+    /// The primary group.
+    pub(crate) group: Option<UserName>,
     /// Supplementary groups.
     pub(crate) groups: Option<OneOrMany<UserName>>,
     pub(crate) home: Option<AccountPath>,
@@ -214,7 +220,7 @@ pub(crate) struct User {
     pub(crate) ssh_keys: Option<OneOrMany<Line>>,
 }
 
-layered!(User: uid admin groups home shell comment password_hash ssh_keys);
+layered!(User: uid admin group groups home shell comment password_hash ssh_keys);
 
 impl Shorthand for User {
     const FORM: &'static str = "a table, like {uid = 1001}";
@@ -296,6 +302,13 @@ pub(crate) struct Unit {
 
 layered!(Unit: text state);
 
+impl Unit {
+    /// Whether it is disabled or masked.
+    pub(crate) fn is_off(&self) -> bool {
+        matches!(self.state, Some(UnitState::Disabled | UnitState::Masked))
+    }
+}
+
 /// Whether a unit starts with the system (systemctl(1)).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -319,24 +332,7 @@ impl Shorthand for Unit {
     }
 }
 
-/// A mount (fstab(5)).
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
-#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
-pub(crate) struct Mount {
-    /// The device or share.
-    pub(crate) what: Option<Line>,
-    /// The type of the filesystem.
-    #[serde(rename = "type")]
-    pub(crate) kind: Option<MountWord>,
-    /// Options, separated by commas.
-    pub(crate) options: Option<MountWord>,
-}
-
 layered!(Mount: what kind options);
-
-impl Shorthand for Mount {
-    const FORM: &'static str = "a table, like {what = \"10.77.0.21:/home\", type = \"nfs\"}";
-}
 
 /// A network interface. With only `ports` set, it is a physical network card.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]

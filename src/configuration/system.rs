@@ -42,6 +42,8 @@ pub(crate) struct System {
     pub(crate) files: BTreeMap<String, Option<File>>,
     pub(crate) units: BTreeMap<String, Unit>,
     pub(crate) mounts: BTreeMap<String, layer::Mount>,
+    /// Swap devices with their options.
+    pub(crate) swap: BTreeMap<String, String>,
     pub(crate) sysctl: BTreeMap<String, String>,
     /// Kernel modules with their parameters.
     pub(crate) modules: BTreeMap<String, String>,
@@ -140,12 +142,20 @@ impl Os {
 
     /// Returns the distribution `ID` or `ID-VERSION`.
     pub(crate) fn named(name: &str) -> Self {
-        let (id, version) = name.split_once('-').unwrap_or((name, ""));
+        // These two IDs contain a hyphen.
+        let mut long = ["opensuse-leap", "opensuse-tumbleweed"].into_iter();
+        let long = long.find_map(|id| Some((id, name.strip_prefix(id)?.trim_start_matches('-'))));
+        let (id, version) = long.or(name.split_once('-')).unwrap_or((name, ""));
+        // `ID_LIKE` in the os-release file of each distribution.
         let like: &[&str] = match id {
-            "ubuntu" | "linuxmint" | "raspbian" | "devuan" | "kali" => &["debian"],
-            "pop" => &["ubuntu", "debian"],
-            "rocky" | "almalinux" | "centos" | "ol" | "amzn" | "scientific" => &["rhel", "fedora"],
-            "rhel" => &["fedora"],
+            "ubuntu" | "raspbian" | "devuan" | "kali" => &["debian"],
+            "pop" | "linuxmint" => &["ubuntu", "debian"],
+            "rocky" | "almalinux" | "scientific" => &["rhel", "centos", "fedora"],
+            "amzn" if version == "2" => &["centos", "rhel", "fedora"],
+            "centos" => &["rhel", "fedora"],
+            "rhel" | "ol" | "amzn" => &["fedora"],
+            "opensuse-leap" => &["suse", "opensuse"],
+            "opensuse-tumbleweed" => &["opensuse", "suse"],
             "opensuse" | "sles" | "sled" => &["suse"],
             "manjaro" | "endeavouros" => &["arch"],
             _ => &[],
@@ -232,6 +242,7 @@ impl Configuration {
                 .map(|(name, unit)| (renamed(&name, &layer.unit_names), unit))
                 .collect(),
             mounts: present(layer.mounts).map(|(path, mount)| (path.0, mount)).collect(),
+            swap: present(layer.swap).map(|(what, options)| (what.0, options.0)).collect(),
             sysctl: present(layer.sysctl).map(|(name, value)| (name.0, value.0.0)).collect(),
             modules: present(layer.modules).map(|(name, options)| (name.0, options.0.0)).collect(),
             packages: present(layer.packages)
@@ -370,4 +381,23 @@ fn present<K: Ord, T>(entries: Entries<K, T>) -> impl Iterator<Item = (K, T)> {
 /// Returns the name that a unit has in this distribution.
 fn renamed(unit: &UnitName, names: &BTreeMap<UnitName, UnitName>) -> String {
     names.get(unit).unwrap_or(unit).0.clone()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_named_distribution_has_the_layers_of_the_real_one() {
+        for (name, release) in [
+            ("ol-9", "ID=ol\nID_LIKE=fedora\nVERSION_ID=9"),
+            ("rocky-9.4", "ID=rocky\nID_LIKE='rhel centos fedora'\nVERSION_ID=9.4"),
+            ("amzn-2023", "ID=amzn\nID_LIKE=fedora\nVERSION_ID=2023"),
+            ("amzn-2", "ID=amzn\nID_LIKE='centos rhel fedora'\nVERSION_ID=2"),
+            ("linuxmint-22", "ID=linuxmint\nID_LIKE='ubuntu debian'\nVERSION_ID=22"),
+            ("opensuse-leap-15.6", "ID=opensuse-leap\nID_LIKE='suse opensuse'\nVERSION_ID=15.6"),
+        ] {
+            assert_eq!(Os::named(name), Os::read(release));
+        }
+    }
 }

@@ -6,6 +6,11 @@ use super::lines::{Changed, Format, Line};
 use crate::configuration::layer::User;
 use crate::configuration::system::System;
 
+pub(super) const PASSWD: &str = "/etc/passwd";
+pub(super) const GROUP: &str = "/etc/group";
+pub(super) const SHADOW: &str = "/etc/shadow";
+pub(super) const GSHADOW: &str = "/etc/gshadow";
+
 /// Lowest automatically assigned UID or GID. IDs in the image and the configuration are usually lower.
 const FIRST_ID: u32 = 10_000;
 /// Highest automatically assigned ID (Debian Policy section 9.2.2).
@@ -30,7 +35,7 @@ fn without_members(found: &str, ours: &Line) -> Option<String> {
 }
 
 /// Returns the members of a group: the last field.
-fn members(line: &str) -> Vec<&str> {
+pub(super) fn members(line: &str) -> Vec<&str> {
     let list = line.rsplit_once(':').map_or("", |(_, members)| members);
     list.split(',').filter(|member| !member.is_empty()).collect()
 }
@@ -133,6 +138,12 @@ pub(super) fn lines(
             }
         }
     }
+    // A primary group may be that of a user who comes later.
+    for (name, user) in &system.users {
+        if let Some(group) = &user.group {
+            allocator.primary_group(name, group, &mut lines);
+        }
+    }
     for (name, user) in &system.users {
         if find(texts.passwd, name).is_none() && !lines.passwd.contains_key(name) {
             continue;
@@ -197,14 +208,37 @@ impl Allocator<'_> {
             self.uids.take(name, Some(before?), None)
         });
         let Some(uid) = uid else { return };
-        let known = lines.group.get(name).map(String::as_str).or(find(self.texts.group, name)).and_then(id);
-        let gid = known.or_else(|| {
+        let has_own_group = user.group.as_deref().is_none_or(|group| group == name);
+        let gid = if has_own_group { self.own_group(name, uid, lines) } else { uid };
+        lines.add_user(name, user, (uid, gid), self);
+    }
+
+    /// Returns the GID of the group with a user's own name, and adds that group if there is none.
+    fn own_group(&mut self, name: &str, uid: u32, lines: &mut Lines) -> u32 {
+        let gid = lines.gid(name, self.texts).or_else(|| {
             let before = self.earlier.1.written(name).and_then(id);
             let gid = self.gids.take(name, Some(uid), None).or_else(|| self.gids.take(name, None, before))?;
             self.add_group(name, gid, lines);
             Some(gid)
         });
-        lines.add_user(name, user, (uid, gid.unwrap_or(uid)), self);
+        gid.unwrap_or(uid)
+    }
+
+    /// Sets a user's primary group. If there is no such group, the user gets the one that is the default.
+    fn primary_group(&mut self, name: &str, group: &str, lines: &mut Lines) {
+        let of_image = find(self.texts.passwd, name);
+        let Some(line) = lines.passwd.get(name).map(String::as_str).or(of_image) else { return };
+        let [_, password, uid, _, rest] = fields::<5>(line);
+        let gid = lines.gid(group, self.texts).or_else(|| {
+            self.problems.push(format!(
+                "users.{name}: the image has no group {group}: add `groups.{group} = {{}}` to create it"
+            ));
+            let uid = uid.parse().ok().filter(|_| of_image.is_none())?;
+            Some(self.own_group(name, uid, lines))
+        });
+        lines
+            .passwd
+            .extend(gid.map(|gid| (name.to_owned(), format!("{name}:{password}:{uid}:{gid}:{rest}"))));
     }
 
     fn add_group(&self, name: &str, gid: u32, lines: &mut Lines) {
@@ -232,6 +266,11 @@ fn taken(kind: &str, name: &str, id: Option<u32>, text: &str) -> String {
 }
 
 impl Lines {
+    /// Returns the GID of a configured group, or of one in the image.
+    fn gid(&self, group: &str, texts: &Texts<'_>) -> Option<u32> {
+        self.group.get(group).map(String::as_str).or(find(texts.group, group)).and_then(id)
+    }
+
     fn add_user(&mut self, name: &str, user: &User, (uid, gid): (u32, u32), allocator: &Allocator<'_>) {
         let texts = allocator.texts;
         // Preserve the user's own changes.
@@ -392,6 +431,18 @@ mod tests {
         let lines = change(Some(""));
         assert_eq!(lines.passwd["debian"], "debian:x:1000:1000::/home/debian:/bin/sh");
         assert_eq!(lines.shadow["debian"], "debian:$6$x::0:99999:7:::");
+    }
+
+    #[test]
+    fn a_primary_group_replaces_the_user_s_own() {
+        let (lines, problems) = change(
+            "groups.hpc.gid = 5000\n[users]\nann = {uid = 2000, group = 'hpc'}\ndebian.group = 'hpc'\n\
+             bob = {uid = 2001, group = 'zoe'}\nzoe.uid = 2002\neve = {uid = 2003, group = 'none'}\n",
+        );
+        let gids = ["ann", "debian", "bob", "eve"].map(|name| lines.passwd[name].split(':').nth(3).unwrap());
+        assert_eq!(gids, ["5000", "5000", "2002", "2003"]);
+        assert!(lines.group.keys().eq(["eve", "hpc", "zoe"]), "{lines:?}");
+        assert!(problems.len() == 1 && problems[0].contains("groups.none"), "{problems:?}");
     }
 
     #[test]

@@ -1,429 +1,309 @@
-//! Updates a running system after [`apply`](super::apply) has changed its files: reload, start, stop, mount.
+//! Updates a running system after [`apply_with`](super::apply_with) has changed its files: reload, start, stop, mount.
 //!
-//! [`steps`] decides, [`run`] executes. The system's own programs do the work.
+//! | module | owns |
+//! |---|---|
+//! | this one | which actions a change needs; no I/O |
+//! | [`queue`] | their order and their retries; no I/O |
+//! | [`action`], [`systemd`], [`program`] | how each is done, mostly by the system's own programs |
+//! | [`persistent`] | settings that stay in effect until the next boot |
+//! | [`runner`] | the tasks, and the record for a successor process |
+
+mod action;
+mod persistent;
+mod program;
+mod queue;
+mod runner;
+mod systemd;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
-use std::process::Stdio;
-use std::time::Duration;
 
-use nix::sys::signal::{Signal, killpg};
-use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
-use tokio::process::Command;
 
 use super::Applied;
-use super::plan::{SSHD, mount_line};
-use crate::configuration::layer::{Mount, Unit, UnitState};
+use super::plan::{FSTAB, MODULES, PARAMETERS, RESOLVED, SSHD, TIMESYNCD, is_of_init};
+use super::units::DIRECTORIES;
+use super::units::install::{DEPENDENCIES, Name};
+use crate::configuration::layer::Unit;
 use crate::configuration::system::System;
+use action::Action;
+use persistent::Persistent;
+pub(super) use program::{Step, execute};
+pub(crate) use queue::retry_pause;
+pub(crate) use runner::Runner;
 
-/// Timeout for one step. Slower services keep starting in the background.
-const TIMEOUT: Duration = Duration::from_secs(90);
-/// Where units and their links are.
-const UNITS: &str = "/etc/systemd/system/";
-/// Maximum length of program output quoted in an error.
-const MAX_MESSAGE: usize = 200;
+/// The services that read a file of ours, by their names in different distributions.
+const SERVICES: [(&str, &[&str]); 3] = [
+    (TIMESYNCD, &["systemd-timesyncd.service"]),
+    (RESOLVED, &["systemd-resolved.service"]),
+    (SSHD, &["ssh.service", "sshd.service"]),
+];
+const CHRONY: &[&str] = &["chrony.service", "chronyd.service"];
 
-/// A program with its arguments.
-pub(super) type Step = Vec<String>;
-
-/// The consequence of a failed step, besides being reported.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum OnFailure {
-    Nothing,
-    /// The next change of the configuration tries again, as if this file had changed.
-    Retry(&'static str),
-    /// This mount point stays mounted until a reboot.
-    Mounted(String),
-}
-
-/// The outcome of [`run`].
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Outcome {
-    pub(crate) problems: Vec<String>,
-    /// Files that count as changed next time.
-    pub(crate) again: BTreeMap<String, bool>,
-    /// Mount points that could not be unmounted.
-    pub(crate) mounted: Vec<String>,
-}
-
-/// Settings that persist until the next boot even if removed from the configuration: by name, with the value to
-/// compare.
+/// What a configuration says about units. A successor process reads it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Persistent(BTreeMap<String, String>);
+struct Units {
+    /// The units that are enabled, or have a text.
+    on: BTreeSet<String>,
+    /// Those that are disabled or masked.
+    off: BTreeSet<String>,
+    /// The unit that restarts when a file changes, by the file's path.
+    restarts: BTreeMap<String, String>,
+}
 
-impl Persistent {
+impl Units {
     fn of(system: &System) -> Self {
-        let sysctl = system.sysctl.keys().map(|name| (format!("{SYSCTL}{name}"), String::new()));
-        let modules =
-            system.modules.iter().map(|(name, options)| (format!("{MODULE}{name}"), options.clone()));
-        let packages = system.packages.keys().map(|name| (format!("{PACKAGE}{name}"), String::new()));
-        let mount =
-            |(point, mount): (&String, &Mount)| Some((format!("{MOUNT}{point}"), mount_line(point, mount)?));
-        let mounts = system.mounts.iter().filter_map(mount);
-        Self(sysctl.chain(modules).chain(packages).chain(mounts).collect())
+        let (off, on) = system.units.keys().cloned().partition(|name| is_off(system, name));
+        let restarts = system.files.iter();
+        let restarts =
+            restarts.filter_map(|(path, file)| Some((path.clone(), file.as_ref()?.restart.clone()?)));
+        Self { on, off, restarts: restarts.collect() }
     }
 
-    /// Adds the settings of `system`. The mount points in `mounted` still have their previous filesystems.
-    pub(crate) fn add(&mut self, system: &System, mounted: &[String]) {
-        let stays = |point: &str| mounted.iter().any(|mounted| mounted == point);
-        self.0.retain(|name, _| name.strip_prefix(MOUNT).is_none_or(stays));
-        for (name, value) in Self::of(system).0 {
-            self.0.entry(name).or_insert(value);
-        }
-    }
-
-    /// Returns the mount points of these settings and of `system`.
-    pub(crate) fn mount_points(&self, system: &System) -> BTreeSet<String> {
-        let own = self.0.keys().filter_map(|name| name.strip_prefix(MOUNT)).map(str::to_owned);
-        own.chain(system.mounts.keys().cloned()).collect()
-    }
-
-    /// Returns the mount points that `system` removes or changes, nested ones first.
-    fn unmounts(&self, system: &System) -> Vec<String> {
-        let now = Self::of(system).0;
-        let gone = self.0.iter().rev().filter(|(name, line)| now.get(*name) != Some(line));
-        gone.filter_map(|(name, _)| name.strip_prefix(MOUNT)).map(str::to_owned).collect()
-    }
-
-    /// Whether a setting that `system` removes or changes is still active. `is_there` checks a setting by name.
-    pub(crate) fn differs(&self, system: &System, is_there: impl Fn(&str) -> bool) -> bool {
-        let now = Self::of(system).0;
-        self.0.iter().any(|(name, value)| now.get(name) != Some(value) && is_there(name))
+    /// Returns the units whose failure is a problem of the configuration.
+    fn watched(&self) -> impl Iterator<Item = &String> {
+        let all = self.on.iter().chain(self.restarts.values());
+        all.filter(|unit| !self.off.contains(*unit) && !Name::of(unit).is_template())
     }
 }
 
-/// Prefixes of the names in [`Persistent`].
-const SYSCTL: &str = "sysctl ";
-const MODULE: &str = "module ";
-const PACKAGE: &str = "package ";
-const MOUNT: &str = "mount ";
-
-/// Whether a [`Persistent`] setting is active. `packages` is the state directory of [`packages`](super::packages).
-pub(crate) fn is_there(name: &str, packages: &Path, mounted: &BTreeSet<String>) -> bool {
-    let at = |top: &str, name: &str| Path::new(top).join(name).exists();
-    if let Some(name) = name.strip_prefix(SYSCTL) {
-        // Patterns and interfaces with a dot have several names.
-        name.contains(['*', '/']) || name.starts_with('-') || at("/proc/sys", &name.replace('.', "/"))
-    } else if let Some(name) = name.strip_prefix(MODULE) {
-        at("/sys/module", &name.replace('-', "_"))
-    } else if let Some(name) = name.strip_prefix(PACKAGE) {
-        packages.join(format!("{name}.done")).exists()
-    } else {
-        name.strip_prefix(MOUNT).is_some_and(|point| mounted.contains(point))
-    }
+fn is_off(system: &System, unit: &str) -> bool {
+    system.units.get(unit).is_some_and(Unit::is_off)
 }
 
-/// Returns the steps to run, in order. `past` is the system before the change, and `persistent` its persistent
-/// settings. `mounted` lists all mount points, and `has_unit` checks whether systemd finds a unit now.
-pub(crate) fn steps(
-    (past, persistent): (&System, &Persistent),
-    system: &System,
-    applied: &Applied,
-    mounted: &BTreeSet<String>,
+/// A change of a running system.
+struct Change<'a> {
+    /// The units before it; `None` if they are not known.
+    past: Option<&'a Units>,
+    /// The persistent settings before it.
+    lasting: &'a Persistent,
+    system: &'a System,
+    applied: &'a Applied,
     has_systemd: bool,
-    has_unit: impl Fn(&str) -> bool,
-) -> Vec<(Step, OnFailure)> {
-    const PARAMETERS: &str = "/etc/sysctl.d/90-bootfabric.conf";
-    const MODULES: &str = "/etc/modules-load.d/bootfabric.conf";
-    const FSTAB: &str = "/etc/fstab";
-    let changed = |path: &str| applied.changed.contains_key(path);
-    let step = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Step>();
-    let mut steps = Vec::new();
-    // Some kernel parameters exist only with their module.
-    if changed(MODULES) {
-        let load = |name: &String| (step(&["modprobe", name]), OnFailure::Retry(MODULES));
-        steps.extend(system.modules.keys().map(load));
-    }
-    if changed(PARAMETERS) && !system.sysctl.is_empty() {
-        steps.push((step(&["sysctl", "-q", "-p", PARAMETERS]), OnFailure::Retry(PARAMETERS)));
-    }
-    let mut unmounts = persistent.unmounts(system);
-    unmounts.retain(|point| mounted.contains(point));
-    // Stop units before `daemon-reload` makes systemd forget them.
-    let (stopped, others): (Vec<_>, Vec<_>) =
-        unit_steps(past, system, applied, has_unit).into_iter().partition(|(verb, _)| *verb == "stop");
-    let systemctl =
-        |(verb, unit): (&str, String)| (step(&["systemctl", "--no-block", verb, &unit]), OnFailure::Nothing);
-    if has_systemd {
-        // Wait for the stop before unmounting: the service may use the filesystem.
-        let waits = if unmounts.is_empty() { "--no-block" } else { "--quiet" };
-        let stop =
-            |(verb, unit): (&str, String)| (step(&["systemctl", waits, verb, &unit]), OnFailure::Nothing);
-        steps.extend(stopped.into_iter().map(stop));
-    }
-    let unmount = |point: &String| (step(&["umount", point]), OnFailure::Mounted(point.clone()));
-    steps.extend(unmounts.iter().map(unmount));
-    if has_systemd && (changed(FSTAB) || applied.changed.keys().any(|path| path.starts_with(UNITS))) {
-        steps.push((step(&["systemctl", "daemon-reload"]), OnFailure::Nothing));
-    }
-    let is_missing =
-        |point: &&String| unmounts.contains(point) || changed(FSTAB) && !mounted.contains(*point);
-    let missing = system.mounts.keys().filter(is_missing);
-    steps.extend(missing.map(|point| (step(&["mount", point]), OnFailure::Retry(FSTAB))));
-    if has_systemd {
-        steps.extend(others.into_iter().map(systemctl));
-        for (name, unit) in past.units.iter().filter(|(name, _)| !system.units.contains_key(*name)) {
-            // Fall back to the image's default state.
-            let script = match unit {
-                Unit { state: Some(UnitState::Disabled | UnitState::Masked), .. } => {
-                    "case $(systemctl is-enabled \"$0\") in enabled*) systemctl --no-block start \"$0\" ;; esac"
-                }
-                Unit { text: None, .. } => {
-                    "case $(systemctl is-enabled \"$0\") in disabled) systemctl --no-block stop \"$0\" ;; esac"
-                }
-                Unit { text: Some(_), .. } => continue,
-            };
-            steps.push((step(&["sh", "-c", script, name]), OnFailure::Nothing));
-        }
-    }
-    steps
 }
 
-/// Returns each unit that changes with its `systemctl` verb.
-fn unit_steps(
-    past: &System,
-    system: &System,
-    applied: &Applied,
-    has_unit: impl Fn(&str) -> bool,
-) -> BTreeSet<(&'static str, String)> {
-    let mut steps = BTreeSet::new();
-    for (whole, is_there) in &applied.changed {
-        let Some(path) = whole.strip_prefix(UNITS) else { continue };
-        let (directory, name) = path.rsplit_once('/').unwrap_or(("", path));
-        let verb = match (system.units.get(name), directory) {
-            (Some(Unit { state: Some(UnitState::Disabled | UnitState::Masked), .. }), _) => "stop",
-            // Its file changed, not only the links to it.
-            (Some(_), "") => "restart",
-            (Some(_), _) => "start",
-            // Only the configuration provided this unit.
-            (None, "") if applied.removed.contains(whole) && !has_unit(name) => "stop",
-            // The image starts it, and the configuration no longer prevents that.
-            (None, directory) if *is_there && directory.ends_with(".wants") => "start",
-            // An alias, or a unit that the image has as well.
-            (None, _) => continue,
+impl Change<'_> {
+    /// Returns the actions that the change needs. `has_unit` checks whether a unit has a file now.
+    fn actions(&self, has_unit: impl Fn(&str) -> bool) -> BTreeSet<Action> {
+        let Self { past, lasting, system, applied, has_systemd } = *self;
+        let mut actions = BTreeSet::new();
+        if self.has_changed(MODULES) {
+            actions.extend(modules(system));
+        }
+        if self.has_changed(PARAMETERS) {
+            actions.extend(parameters(system));
+        }
+        let (now, nothing) = (Persistent::of(system), Persistent::default());
+        let unmounts = lasting.mounts_not_in(&now).filter(|point| !is_of_init(point));
+        actions.extend(unmounts.map(|point| Action::Unmount(point.to_owned())));
+        // Without a record of the actions, any mount may have failed at boot.
+        actions.extend(mounts(system, if past.is_some() { lasting } else { &nothing }));
+        if !has_systemd {
+            return actions;
+        }
+        let is_unit = |path: &String| DIRECTORIES.iter().any(|directory| path.starts_with(directory));
+        if self.has_changed(FSTAB) || applied.changed.keys().any(is_unit) {
+            actions.insert(Action::Reload);
+        }
+        actions.extend(
+            applied.changed.iter().flat_map(|(path, exists)| self.for_unit_file(path, *exists, &has_unit)),
+        );
+        actions.extend(self.for_states());
+        actions.extend(self.restarts(&has_unit).map(Action::TryRestart));
+        let is_needless = |action: &Action| match action {
+            Action::Start(unit) | Action::TryRestart(unit)
+                if actions.contains(&Action::Restart(unit.clone())) =>
+            {
+                true
+            }
+            Action::Start(unit) | Action::StopIfDisabled(unit) if Name::of(unit).is_template() => true,
+            Action::StopIfDisabled(unit) => actions.contains(&Action::Stop(unit.clone())),
+            _ => action
+                .started_unit()
+                .is_some_and(|unit| is_off(system, unit) || actions.contains(&Action::Stop(unit.clone()))),
         };
-        steps.insert((verb, name.to_owned()));
+        actions.iter().filter(|action| !is_needless(action)).cloned().collect()
     }
-    // A unit that restarts need not be started.
-    let restarting: BTreeSet<String> =
-        steps.iter().filter(|(verb, _)| *verb == "restart").map(|(_, name)| name.clone()).collect();
-    steps.retain(|(verb, name)| *verb == "restart" || !restarting.contains(name));
-    let changed = |path: &str| applied.changed.contains_key(path);
-    // Removing a configured file may have restored the image's own.
-    let removed = past.files.iter().filter(|(path, _)| !system.files.contains_key(*path));
-    let named = system.files.iter().chain(removed).filter(|(path, _)| changed(path));
-    let named = named.filter_map(|(_, file)| file.as_ref()?.restart.clone());
-    // Use patterns: a service's name varies by distribution, and a pattern without a match is not an error.
-    let services = [
-        ("/etc/systemd/timesyncd.conf.d/bootfabric.conf", "systemd-timesyncd.service"),
-        ("/etc/systemd/resolved.conf.d/bootfabric.conf", "systemd-resolved.service"),
-        (SSHD, "ssh*.service"),
-    ];
-    let own = services.into_iter().filter(|(path, _)| changed(path)).map(|(_, unit)| unit);
-    let clock = system.time_sources.as_ref().filter(|path| changed(path)).map(|_| "chrony*.service");
-    // `try-restart` does not start a stopped service.
-    steps.extend(named.chain(own.chain(clock).map(str::to_owned)).map(|unit| ("try-restart", unit)));
-    steps
+
+    fn has_changed(&self, path: &str) -> bool {
+        self.applied.changed.contains_key(path)
+    }
+
+    /// Returns the action for a changed path, if it is a unit's file or a link that starts a unit.
+    fn for_unit_file(&self, path: &str, exists: bool, has_unit: impl Fn(&str) -> bool) -> Option<Action> {
+        let inner = path.strip_prefix(DIRECTORIES[0])?.strip_prefix('/')?;
+        let (directory, unit) = inner.rsplit_once('/').unwrap_or(("", inner));
+        let is_link = DEPENDENCIES.iter().any(|(_, suffix)| directory.ends_with(suffix));
+        let action = match (is_link, exists) {
+            (false, _) if !directory.is_empty() => return None,
+            _ if is_off(self.system, unit) => return self.stop(unit),
+            (true, true) => Action::Start,
+            (true, false) => Action::StopIfDisabled,
+            (false, _) if self.system.units.contains_key(unit) => Action::Restart,
+            // Only the configuration provided this unit.
+            (false, _) if self.applied.removed.contains(path) && !has_unit(unit) => Action::Stop,
+            // An alias, or a unit that the image has as well.
+            (false, _) => return None,
+        };
+        Some(action(unit.to_owned()))
+    }
+
+    /// Returns the actions for units that were turned off, or have returned to the state that they have in the image.
+    fn for_states(&self) -> Vec<Action> {
+        let Some(past) = self.past else { return Vec::new() };
+        let off =
+            self.system.units.keys().filter(|unit| is_off(self.system, unit) && !past.off.contains(*unit));
+        let on = past.off.iter().filter(|unit| !is_off(self.system, unit));
+        off.filter_map(|unit| self.stop(unit)).chain(on.cloned().map(Action::Start)).collect()
+    }
+
+    /// Returns the action that stops a unit, unless it is a template with an instance that is configured to run.
+    fn stop(&self, unit: &str) -> Option<Action> {
+        let runs = |other: &String| {
+            !is_off(self.system, other) && Name::of(other).template().as_deref() == Some(unit)
+        };
+        (!self.system.units.keys().any(runs)).then(|| Action::Stop(unit.to_owned()))
+    }
+
+    /// Returns the units that read a changed file.
+    fn restarts(&self, has_unit: impl Fn(&str) -> bool) -> impl Iterator<Item = String> {
+        let mut named = Units::of(self.system).restarts;
+        // Removing a configured file may have restored the image's own.
+        let removed = self.past.iter().flat_map(|past| past.restarts.clone());
+        named.extend(removed.filter(|(path, _)| !self.system.files.contains_key(path)));
+        let clock = self.system.time_sources.as_deref().map(|path| (path, CHRONY));
+        for (path, names) in SERVICES.into_iter().chain(clock) {
+            if let Some(name) = names.iter().find(|name| has_unit(name)) {
+                named.entry(path.to_owned()).or_insert_with(|| (*name).to_owned());
+            }
+        }
+        named.into_iter().filter(|(path, _)| self.has_changed(path)).map(|(_, unit)| unit)
+    }
 }
 
-/// Executes the steps.
-pub(crate) async fn run(steps: Vec<(Step, OnFailure)>) -> Outcome {
-    let mut outcome = Outcome::default();
-    for (step, failed) in steps {
-        // The old filesystem is still there.
-        if outcome.mounted.iter().any(|point| step == ["mount", point]) {
-            continue;
-        }
-        let Err(why) = execute(&step, TIMEOUT).await else { continue };
-        outcome.problems.push(format!("{}: {why}", step.join(" ")));
-        match failed {
-            OnFailure::Nothing => {}
-            OnFailure::Retry(file) => drop(outcome.again.insert(file.to_owned(), true)),
-            OnFailure::Mounted(point) => outcome.mounted.push(point),
-        }
-    }
-    outcome
+fn modules(system: &System) -> impl Iterator<Item = Action> {
+    system.modules.keys().cloned().map(Action::LoadModule)
 }
 
-/// Executes one step, and kills it with its child processes after `timeout`.
-pub(super) async fn execute(step: &[String], timeout: Duration) -> Result<(), String> {
-    let Some((program, arguments)) = step.split_first() else { return Ok(()) };
-    let mut command = Command::new(program);
-    command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-    let child = command.process_group(0).kill_on_drop(true).spawn().map_err(|error| error.to_string())?;
-    let group = child.id().map(|id| Pid::from_raw(id.cast_signed()));
-    let why = match tokio::time::timeout(timeout, child.wait_with_output()).await {
-        Ok(Ok(output)) if output.status.success() => return Ok(()),
-        Ok(Ok(output)) if output.stderr.is_empty() => output.status.to_string(),
-        Ok(Ok(output)) => String::from_utf8_lossy(&output.stderr).trim().replace('\n', ", "),
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => {
-            // Fails only if all of them have just exited.
-            let _ = group.map(|group| killpg(group, Signal::SIGKILL));
-            format!("timed out after {} s", timeout.as_secs())
+fn parameters(system: &System) -> impl Iterator<Item = Action> {
+    system.sysctl.iter().map(|(name, value)| match name.contains('*') {
+        true => Action::Patterns,
+        false => Action::Parameter(name.clone(), value.clone()),
+    })
+}
+
+/// Returns the actions for the mounts and swap devices that differ from those in `known`.
+fn mounts(system: &System, known: &Persistent) -> Vec<Action> {
+    let now = Persistent::of(system);
+    let mounts = now.mounts_not_in(known).filter_map(|point| {
+        let mount = system.mounts.get(point)?;
+        if mount.has_option("noauto") && !mount.has_option("x-systemd.automount") {
+            None
+        } else if is_of_init(point) {
+            Some(Action::Remount(point.to_owned(), mount.options.as_deref().unwrap_or_default().to_owned()))
+        } else if mount.kind.as_deref() == Some("swap") {
+            Some(Action::Swap(mount.what.as_deref()?.to_owned()))
+        } else {
+            Some(Action::Mount(point.to_owned()))
         }
-    };
-    Err(why.chars().take(MAX_MESSAGE).collect())
+    });
+    mounts.chain(now.swap_not_in(known).map(|what| Action::Swap(what.to_owned()))).collect()
+}
+
+/// Returns the actions that repeat, and so report, what init fails to do at boot.
+fn at_boot(system: &System) -> Vec<Action> {
+    modules(system).chain(parameters(system)).chain(mounts(system, &Persistent::default())).collect()
+}
+
+/// Whether an action of an earlier change is still needed for `system`.
+fn is_still_needed(action: &Action, has_failed: bool, system: &System) -> bool {
+    match action {
+        // Each change derives these from what is mounted.
+        Action::Unmount(_) => false,
+        Action::Reload | Action::StopIfDisabled(_) => true,
+        Action::Stop(unit) => !has_failed || is_off(system, unit),
+        Action::Start(unit) | Action::Restart(unit) | Action::TryRestart(unit) => {
+            !has_failed || Units::of(system).watched().any(|watched| watched == unit)
+        }
+        _ => at_boot(system).contains(action),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::tests::system;
     use super::*;
-    use crate::configuration::system::{Content, File};
 
-    fn steps_for(units: &[(&str, Option<UnitState>)], changed: &[(&str, bool)]) -> Vec<String> {
-        let unit = |state: &Option<UnitState>| Unit { text: None, state: *state };
-        let units = units.iter().map(|(name, state)| ((*name).to_owned(), unit(state))).collect();
-        let system = System { units, ..System::default() };
-        let changed: BTreeMap<_, _> =
-            changed.iter().map(|(path, there)| (format!("{UNITS}{path}"), *there)).collect();
-        let removed = changed.keys().filter(|path| !path.ends_with("sshd.service")).cloned().collect();
-        let applied = Applied { changed, removed, problems: Vec::new() };
-        let past = (&System::default(), &Persistent::default());
-        words(steps(past, &system, &applied, &BTreeSet::new(), true, |name| name == "ssh.service"))
-    }
-
-    fn words(steps: Vec<(Step, OnFailure)>) -> Vec<String> {
-        steps.into_iter().map(|(step, _)| step.join(" ").replace("systemctl --no-block ", "")).collect()
+    /// Returns the actions that lead from one `[all]` to another. A path with `-` was removed; one that is not absolute
+    /// is below the directory of units.
+    fn actions(past: &str, now: &str, paths: &[&str]) -> Vec<String> {
+        let [past, now] = [past, now].map(|text| system(&format!("[all]\n{text}")));
+        let mut applied = Applied::default();
+        for path in paths {
+            let (name, exists) = path.strip_prefix('-').map_or((*path, true), |name| (name, false));
+            let path = std::path::Path::new(DIRECTORIES[0]).join(name);
+            applied.note(path.to_str().unwrap(), exists, !exists && name != "sshd.service");
+        }
+        let (units, lasting) = (Units::of(&past), Persistent::of(&past));
+        let change = Change {
+            past: Some(&units),
+            lasting: &lasting,
+            system: &now,
+            applied: &applied,
+            has_systemd: true,
+        };
+        let actions = change.actions(|name| name == "ssh.service");
+        actions
+            .iter()
+            .filter(|action| **action != Action::Reload)
+            .map(|it| format!("{it:?}").replace('"', ""))
+            .collect()
     }
 
     #[test]
     fn removed_settings_revert_to_those_of_the_image() {
-        let file = |restart: &str| {
-            let content = Content::Bytes(Vec::new());
-            Some(File { content, mode: None, owner: None, group: None, restart: Some(restart.into()) })
-        };
-        let unit = |state| Unit { text: None, state: Some(state) };
-        let mount =
-            |what: &str| Mount { what: Some(what.to_owned().try_into().unwrap()), kind: None, options: None };
-        let past = System {
-            files: [("/etc/a.conf".to_owned(), file("a.service"))].into(),
-            units: [
-                ("masked.service".to_owned(), unit(UnitState::Masked)),
-                ("enabled.service".to_owned(), unit(UnitState::Enabled)),
-            ]
-            .into(),
-            mounts: [
-                ("/moved", "a:/x"),
-                ("/gone", "a:/y"),
-                ("/gone/below", "a:/y"),
-                ("/same", "a:/z"),
-                ("/away", "a:/y"),
-            ]
-            .map(|(point, what)| (point.to_owned(), mount(what)))
-            .into(),
-            sysctl: [("vm.swappiness".to_owned(), "1".to_owned())].into(),
-            ..System::default()
-        };
-        // An equivalent definition of `/same`.
-        let word = |text: &str| Some(text.to_owned().try_into().unwrap());
-        let same = Mount { kind: word("auto"), options: word("nofail"), ..mount("a:/z") };
-        let mounts = [("/moved", mount("b:/x")), ("/same", same)];
-        let now = System {
-            mounts: mounts.map(|(point, mount)| (point.to_owned(), mount)).into(),
-            ..System::default()
-        };
-        let changed = ["/etc/a.conf", "/etc/fstab"].map(|path| (path.to_owned(), true)).into();
-        let applied = Applied { changed, ..Applied::default() };
-        let mut persistent = Persistent::default();
-        persistent.add(&past, &[]);
-        // Somebody has unmounted `/away` already.
-        let mounted = ["/", "/moved", "/gone", "/gone/below", "/same"].map(str::to_owned).into();
-        let steps = steps((&past, &persistent), &now, &applied, &mounted, true, |_| true);
-        let unmounted: Vec<_> =
-            steps.iter().filter(|(_, failed)| matches!(failed, OnFailure::Mounted(_))).collect();
-        let unmounted: Vec<_> = unmounted.iter().map(|(step, _)| step[1].as_str()).collect();
-        assert_eq!(unmounted, ["/moved", "/gone/below", "/gone"]);
-        let found = words(steps).join("\n");
-        for line in [
-            "umount /moved\numount /gone/below\numount /gone\n",
-            "daemon-reload\nmount /moved\n",
-            "try-restart a.service",
-            "in enabled*) start \"$0\" ;; esac masked.service",
-            "in disabled) stop \"$0\" ;; esac enabled.service",
-        ] {
-            assert!(found.contains(line), "{line} is missing in\n{found}");
-        }
-    }
-
-    #[test]
-    fn removed_settings_that_need_a_reboot_are_tracked_until_configured_again() {
-        let module = |options: &str| System {
-            modules: [("loop".to_owned(), options.to_owned())].into(),
-            ..System::default()
-        };
-        let mount = Mount { what: Some("a:/x".to_owned().try_into().unwrap()), kind: None, options: None };
-        let mounts = [("/data".to_owned(), mount)].into();
-        let (first, second) = (System { mounts, ..module("max_loop=8") }, module("max_loop=9"));
-        let differs = |persistent: &Persistent, system: &System| persistent.differs(system, |_| true);
-        let mut persistent = Persistent::default();
-        persistent.add(&first, &[]);
-        assert!(!differs(&persistent, &first) && differs(&persistent, &second));
-        assert!(!persistent.differs(&second, |name| name == "mount /elsewhere"), "no such setting is active");
-        assert_eq!(persistent.unmounts(&second), ["/data"]);
-        persistent.add(&second, &["/data".to_owned()]);
-        assert!(differs(&persistent, &module("max_loop=8")), "it is still mounted");
-        persistent.add(&second, &[]);
-        assert!(!differs(&persistent, &module("max_loop=8")));
-    }
-
-    #[test]
-    fn only_settings_present_on_the_machine_can_persist() {
-        let (packages, mounted) = (tempfile::tempdir().unwrap(), BTreeSet::from(["/data".to_owned()]));
-        std::fs::write(packages.path().join("tool.done"), "").unwrap();
-        let is_there = |name| is_there(name, packages.path(), &mounted);
-        assert!(["sysctl vm.swappiness", "package tool", "mount /data"].into_iter().all(is_there));
-        assert!(
-            !["sysctl vm.swapiness", "module dumy", "package other", "mount /"].into_iter().any(is_there)
-        );
-    }
-
-    #[tokio::test]
-    async fn a_step_that_fails_is_tried_again_with_the_next_change() {
-        let step = |word: &str| vec![word.to_owned()];
-        let steps = vec![
-            (step("false"), OnFailure::Retry("/etc/fstab")),
-            (step("true"), OnFailure::Mounted("/a".to_owned())),
-            (step("false"), OnFailure::Mounted("/b".to_owned())),
-            // `run` must skip this step, which would fail.
-            (vec!["mount".to_owned(), "/b".to_owned()], OnFailure::Nothing),
+        let past = "files.'/etc/a.conf' = {text = '', restart = 'a'}\nunits = {masked = 'masked', enabled = 'enabled'}\n\
+                    mounts = {'/moved'.what = 'a:/x', '/gone'.what = 'a:/y', '/same'.what = 'a:/z', '/proc'.what = 'proc'}";
+        let now =
+            "mounts = {'/moved'.what = 'b:/x', '/same' = {what = 'a:/z', type = 'auto', options = 'nofail'}}";
+        let paths = ["/etc/a.conf", "/etc/fstab", "-multi-user.target.wants/enabled.service"];
+        let expected = [
+            "StopIfDisabled(enabled.service)",
+            "Unmount(/gone)",
+            "Unmount(/moved)",
+            "Mount(/moved)",
+            "Start(masked.service)",
+            "TryRestart(a.service)",
         ];
-        let outcome = run(steps).await;
-        assert_eq!((outcome.problems.len(), outcome.mounted), (2, vec!["/b".to_owned()]));
-        assert_eq!(outcome.again, [("/etc/fstab".to_owned(), true)].into());
+        assert_eq!(actions(past, now, &paths), expected);
+    }
+
+    #[test]
+    fn only_what_a_boot_would_mount_is_mounted() {
+        let now = "mounts.'/stick' = {what = '/dev/sdb', options = 'noauto'}\n\
+                   mounts.'/dev/shm' = {what = 'tmpfs', options = 'size=90%'}\nswap.'LABEL=swap' = true";
+        assert_eq!(actions("", now, &["/etc/fstab"]), ["Remount(/dev/shm, size=90%)", "Swap(LABEL=swap)"]);
     }
 
     #[test]
     fn only_units_that_nothing_else_provides_are_stopped() {
-        let enabled = Some(UnitState::Enabled);
+        let wants = "multi-user.target.wants";
         // An alias of the ssh server, made or removed, stops nothing.
-        let ssh = [("ssh.service", enabled)];
-        let links = [("sshd.service", true), ("multi-user.target.wants/ssh.service", true)];
-        assert_eq!(steps_for(&ssh, &links), ["systemctl daemon-reload", "start ssh.service"]);
-        assert_eq!(steps_for(&[], &[("sshd.service", false)]), ["systemctl daemon-reload"]);
-        assert_eq!(steps_for(&[], &[("ssh.service", false)]), ["systemctl daemon-reload"]);
+        let links = ["sshd.service", &format!("{wants}/ssh.service")];
+        assert_eq!(actions("", "units.ssh = 'enabled'", &links), ["Start(ssh.service)"]);
+        assert_eq!(actions("", "", &["-sshd.service", "-ssh.service"]), [""; 0]);
         assert_eq!(
-            steps_for(&[], &[("own.service", false)]),
-            ["stop own.service", "systemctl daemon-reload"]
+            actions("", "", &["-own.service", &format!("-{wants}/own.service")]),
+            ["Stop(own.service)"]
         );
+        let links = [format!("-{wants}/cron.service"), "-sockets.target.wants/cron.socket".to_owned()];
         assert_eq!(
-            steps_for(
-                &[("cron.service", Some(UnitState::Disabled))],
-                &[("multi-user.target.wants/cron.service", false)]
-            ),
-            ["stop cron.service", "systemctl daemon-reload"]
+            actions("", "units.cron = 'disabled'", &[&links[0], &links[1]]),
+            ["Stop(cron.service)", "StopIfDisabled(cron.socket)"]
         );
-        assert_eq!(
-            steps_for(&[], &[("multi-user.target.wants/cron.service", true)]),
-            ["systemctl daemon-reload", "start cron.service"]
-        );
-        assert_eq!(
-            steps_for(
-                &[("own.service", None)],
-                &[("own.service", true), ("a.target.wants/own.service", true)]
-            ),
-            ["systemctl daemon-reload", "restart own.service"]
-        );
+        let own = ["own.service", "a.target.wants/own.service"];
+        assert_eq!(actions("", "units.own.text = ''", &own), ["Restart(own.service)"]);
+        let getty = "units = {'getty@' = 'disabled', 'getty@tty1' = 'enabled'}";
+        let links = ["-getty.target.wants/getty@tty2.service"];
+        assert_eq!(actions("", getty, &links), ["StopIfDisabled(getty@tty2.service)"]);
     }
 }

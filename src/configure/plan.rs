@@ -1,5 +1,9 @@
 //! Computes the desired state of each path in a system. Reads the root, changes nothing.
 
+mod mounts;
+mod sources;
+mod ssh;
+mod time;
 mod users;
 
 use std::collections::BTreeMap;
@@ -8,51 +12,36 @@ use super::accounts;
 use super::lines::{Changed, Format, decode, encode, leave, redo, undo};
 use super::present::{self, HOSTS};
 use super::{Backup, Root, units};
-use crate::configuration::layer::Mount;
 use crate::configuration::system::{Content, File, System};
 use crate::in_root::{Node, Owner};
+pub(super) use mounts::{is_of_init, mount_line};
+pub(super) use sources::link_target;
 
 /// Default owner and mode of a file outside of home directories.
 const ROOT: Owner = Owner { mode: 0o644, uid: 0, gid: 0 };
-/// Where time zones are.
-const ZONES: &str = "/usr/share/zoneinfo";
 /// Where the programs of a service may be.
 const PROGRAMS: [&str; 4] = ["/usr/sbin", "/usr/bin", "/usr/lib/systemd", "/lib/systemd"];
 
 /// Lists what is mounted at boot.
-const FSTAB: &str = "/etc/fstab";
+pub(super) const FSTAB: &str = "/etc/fstab";
 /// Tells the ssh server where keys are.
 pub(super) const SSHD: &str = "/etc/ssh/sshd_config.d/00-bootfabric.conf";
+/// The kernel parameters. The file whose name sorts last wins, and distributions use names up to `99-`.
+pub(super) const PARAMETERS: &str = "/etc/sysctl.d/zz-bootfabric.conf";
+/// Lists the kernel modules to load.
+pub(super) const MODULES: &str = "/etc/modules-load.d/bootfabric.conf";
+/// The time servers of systemd-timesyncd, and the name servers of systemd-resolved.
+pub(super) const TIMESYNCD: &str = "/etc/systemd/timesyncd.conf.d/bootfabric.conf";
+pub(super) const RESOLVED: &str = "/etc/systemd/resolved.conf.d/bootfabric.conf";
 
 /// Whether `path` is `top` or below it.
-fn is_below(path: &str, top: &str) -> bool {
+pub(super) fn is_below(path: &str, top: &str) -> bool {
     path.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Returns the first word of a line that is not a comment.
 fn first_word(line: &str) -> Option<&str> {
     line.split_whitespace().next().filter(|word| !word.starts_with('#'))
-}
-
-/// Returns the mount point in a line of fstab(5).
-fn mount_point(line: &str) -> Option<&str> {
-    first_word(line).and(line.split_whitespace().nth(1))
-}
-
-fn fstab_field(text: &str) -> String {
-    text.replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011")
-}
-
-/// Returns the line of fstab(5) for a mount; `None` if `what` is not set.
-pub(super) fn mount_line(point: &str, mount: &Mount) -> Option<String> {
-    let kind = mount.kind.as_ref().map_or("auto", |kind| &kind.0);
-    // The machine must boot even if a server is offline.
-    let mut options = mount.options.as_ref().map_or("nofail", |options| &options.0).to_owned();
-    if !["/usr", "/var"].contains(&point) && !options.split(',').any(|option| option == "nofail") {
-        options.push_str(",nofail");
-    }
-    let line = [mount.what.as_ref()?.0.as_str(), point, kind, &options].map(fstab_field).join(" ");
-    Some(format!("{line} 0 0"))
 }
 
 /// The desired state of a system.
@@ -135,7 +124,8 @@ pub(super) fn plan(system: &System, root: &Root, backup: &Backup) -> Plan {
     planner.accounts();
     planner.names();
     planner.resolver();
-    planner.time();
+    planner.time_zone();
+    planner.time_servers();
     planner.kernel();
     planner.mounts();
     units::plan(&mut planner);
@@ -163,11 +153,6 @@ impl Planner<'_> {
             Some(before) => before.node.clone(),
             None => self.root.node(path, None).unwrap_or(Node::Special),
         }
-    }
-
-    /// Returns the paths that the configuration has changed.
-    pub(super) fn changed(&self) -> impl Iterator<Item = &String> {
-        self.backup.nodes.keys()
     }
 
     /// Whether a file exists, following symlinks.
@@ -266,53 +251,11 @@ impl Planner<'_> {
         if matches!(self.before(resolver), Node::Link(target) if target.contains("systemd/resolve")) {
             let domain = domain.as_ref().map(|domain| format!("Domains={domain}\n")).unwrap_or_default();
             let text = format!("[Resolve]\nDNS={}\n{domain}", servers.join(" "));
-            self.want("/etc/systemd/resolved.conf.d/bootfabric.conf", Wanted::text(text));
+            self.want(RESOLVED, Wanted::text(text));
         } else {
             let domain = domain.as_ref().map(|domain| format!("search {domain}\n")).unwrap_or_default();
             let servers = servers.iter().map(|server| format!("nameserver {server}\n")).collect::<String>();
             self.want(resolver, Wanted::text(domain + &servers));
-        }
-    }
-
-    /// Plans the time zone and the time servers.
-    fn time(&mut self) {
-        let System { timezone, ntp, time_sources, .. } = self.system;
-        if let Some(zone) = timezone {
-            let file = format!("{ZONES}/{zone}");
-            if self.exists(&file) {
-                self.want("/etc/localtime", Wanted::new(Node::Link(file)));
-                // Debian has the name in a file as well.
-                if self.before("/etc/timezone") != Node::Nothing {
-                    self.want("/etc/timezone", Wanted::text(format!("{zone}\n")));
-                }
-            } else {
-                self.problem(format!(
-                    "timezone: the image has no {file}: correct the name, or add the package tzdata"
-                ));
-            }
-        }
-        if ntp.is_empty() {
-            return;
-        }
-        let mut has_service = false;
-        if self.has_program("chronyd") {
-            let servers = ntp.iter().map(|server| format!("server {server} iburst\n"));
-            match time_sources {
-                Some(sources) => self.want(sources.clone(), Wanted::text(servers.collect::<String>())),
-                None => self.problem(
-                    "ntp: chrony's sources file is not known for this distribution: set `time-sources` in its [os.ID]"
-                        .to_owned(),
-                ),
-            }
-            has_service = true;
-        }
-        if self.has_program("systemd-timesyncd") {
-            let text = format!("[Time]\nNTP={}\n", ntp.join(" "));
-            self.want("/etc/systemd/timesyncd.conf.d/bootfabric.conf", Wanted::text(text));
-            has_service = true;
-        }
-        if !has_service {
-            self.problem("ntp: nothing in the image sets the clock: add the package chrony".to_owned());
         }
     }
 
@@ -321,11 +264,11 @@ impl Planner<'_> {
         let System { sysctl, modules, .. } = self.system;
         if !sysctl.is_empty() {
             let lines = sysctl.iter().map(|(name, value)| format!("{name} = {value}\n"));
-            self.want("/etc/sysctl.d/90-bootfabric.conf", Wanted::text(lines.collect::<String>()));
+            self.want(PARAMETERS, Wanted::text(lines.collect::<String>()));
         }
         if !modules.is_empty() {
             let names = modules.keys().map(|name| format!("{name}\n")).collect::<String>();
-            self.want("/etc/modules-load.d/bootfabric.conf", Wanted::text(names));
+            self.want(MODULES, Wanted::text(names));
         }
         let options = modules.iter().filter(|(_, options)| !options.is_empty());
         let options =
@@ -333,32 +276,6 @@ impl Planner<'_> {
         if !options.is_empty() {
             self.want("/etc/modprobe.d/bootfabric.conf", Wanted::text(options));
         }
-    }
-
-    /// Plans the lines of fstab(5) and the mount points.
-    fn mounts(&mut self) {
-        let format = Format { key: mount_point, without: leave };
-        let text = self.text(FSTAB, format);
-        if self.system.mounts.is_empty() && text.is_none() {
-            return;
-        }
-        let mut lines = BTreeMap::new();
-        for (point, mount) in &self.system.mounts {
-            let Some(line) = mount_line(point, mount) else {
-                self.problem(format!("mounts.\"{point}\": set `what`, the device or the share"));
-                continue;
-            };
-            lines.insert(fstab_field(point), line);
-            // Accessing a mounted share could block on its server.
-            let directory = Node::Directory(Owner { mode: 0o755, ..ROOT });
-            let wanted = if self.root.mounted.contains(point) {
-                Wanted::staying()
-            } else {
-                Wanted { only_at_first: true, ..Wanted::new(directory) }
-            };
-            self.want(point.clone(), wanted);
-        }
-        self.lines(FSTAB, text, lines, format);
     }
 
     /// Plans the seed of cloud-init (data source NoCloud), and disables its network configuration.
@@ -403,7 +320,9 @@ impl Planner<'_> {
                 self.want(path.clone(), Wanted::staying());
                 continue;
             };
-            if let Some(point) = self.system.mounts.keys().find(|point| is_below(path, point)) {
+            if let Some(point) =
+                self.system.mounts.keys().find(|point| is_below(path, point) && !is_of_init(point))
+            {
                 self.problem(format!(
                     "files.\"{path}\": {point} is mounted there: put the file on it yourself"
                 ));

@@ -71,7 +71,7 @@ fn difference(a: &BTreeMap<String, Node>, b: &BTreeMap<String, Node>) -> Vec<Str
     paths.map(|path| format!("{path}: {:?} / {:?}", a.get(path), b.get(path))).collect()
 }
 
-fn system(text: &str) -> System {
+pub(super) fn system(text: &str) -> System {
     system_on(text, "ID=debian")
 }
 
@@ -91,6 +91,10 @@ fn system_on(text: &str, os: &str) -> System {
     });
     assert_eq!(problems, []);
     system
+}
+
+fn apply(system: &System, root: &Root) -> io::Result<Applied> {
+    apply_with(system, root, &Options::default())
 }
 
 fn apply_to(root: &tempfile::TempDir, system: &System) -> Applied {
@@ -130,7 +134,10 @@ fn an_applied_system_matches_the_configuration() {
         read("etc/systemd/resolved.conf.d/bootfabric.conf").contains("DNS=10.77.0.1\nDomains=lab.example\n")
     );
     assert_eq!(read("etc/timezone"), "Europe/Berlin\n");
-    assert_eq!(read("etc/fstab"), "10.77.0.1:/data /data\\040disk nfs nofail 0 0\n");
+    assert_eq!(
+        read("etc/fstab"),
+        "10.77.0.1:/data /data\\040disk nfs nofail,x-systemd.before=remote-fs.target 0 0\n"
+    );
     let link = |path: &str| fs::read_link(root.path().join(path)).unwrap().to_str().unwrap().to_owned();
     assert_eq!(link("etc/localtime"), "/usr/share/zoneinfo/Europe/Berlin");
     assert_eq!(link("etc/systemd/system/ssh.service"), "/dev/null");
@@ -409,6 +416,24 @@ fn a_misspelt_unit_is_reported_in_every_state() {
         assert!(problems.concat().contains("no such unit"), "{state}: {problems:?}");
     }
     assert_eq!(apply_to(&root, &system("all.units.'dev-sda2.swap' = 'masked'")).problems, [""; 0]);
+}
+
+#[test]
+fn a_successor_learns_what_has_changed_and_a_retry_writes_only_what_has_failed() {
+    let (root, state) = (debian(), tempfile::tempdir().unwrap());
+    let opened = Root::with_own_run(root.path()).unwrap();
+    symlink("/later", root.path().join("opt")).unwrap();
+    let system = system("all.files = {'/etc/motd'.text = 'new', '/opt/a'.text = 'a'}");
+    let options = |only| Options { notes: Some(state.path().join("notes")), only };
+    let first = apply_with(&system, &opened, &options(None)).unwrap();
+    assert!(first.changed.contains_key("/etc/motd") && first.failed.iter().eq(["/opt/a"]), "{first:?}");
+    assert_eq!(apply_with(&system, &opened, &options(None)).unwrap(), first);
+
+    fs::remove_file(state.path().join("notes")).unwrap();
+    fs::create_dir(root.path().join("later")).unwrap();
+    fs::write(root.path().join("etc/motd"), "by hand").unwrap();
+    let retry = apply_with(&system, &opened, &options(Some(first.failed))).unwrap();
+    assert!(retry.changed.keys().eq(["/opt/a"]) && retry.problems.is_empty(), "{retry:?}");
 }
 
 /// Optional fragments of a configuration.

@@ -1,19 +1,39 @@
 //! Units of systemd: their files, and the links that start them (systemctl(1), systemd.unit(5)).
+//!
+//! The links are those of `systemctl enable` and `disable`. That program cannot do the work here: the plan must know each
+//! path before it changes, and `config check` runs where the image's programs cannot.
 
-use super::plan::{Planner, Wanted};
+pub(super) mod install;
+
+use std::collections::BTreeMap;
+
+use super::plan::{Planner, Wanted, link_target};
 use crate::configuration::layer::{Unit, UnitState};
 use crate::in_root::Node;
+use install::{DEPENDENCIES, Install, Name};
 
 /// Where administrators' units are.
 const OWN: &str = "/etc/systemd/system";
-/// Where other units are, highest precedence first.
-const OTHERS: [&str; 3] = ["/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
+/// Where units are, highest precedence first.
+pub(super) const DIRECTORIES: [&str; 4] =
+    [OWN, "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 /// Programs that only images with systemd have.
 const SYSTEMD: [&str; 2] = ["/usr/lib/systemd/systemd", "/lib/systemd/systemd"];
 /// Symlink target of a masked unit.
 const MASK_TARGET: &str = "/dev/null";
-/// Maximum number of units enabled through `Also=`.
-const MAX_ALSO: usize = 16;
+/// Maximum number of units enabled or disabled through `Also=`.
+const MAX_ALSO: usize = 64;
+
+/// A unit that has a file.
+struct Found {
+    /// Its own name, if the configuration uses an alias.
+    name: String,
+    /// Its file, or that of its template.
+    path: String,
+    install: Install,
+    /// The link with which the image masks it.
+    mask: Option<String>,
+}
 
 /// Whether the image starts with systemd.
 pub(super) fn has_systemd(plan: &Planner<'_>) -> bool {
@@ -29,12 +49,13 @@ pub(super) fn plan(plan: &mut Planner<'_>) {
         let names = units.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
         return plan.problem(format!("units: the image has no systemd: {names} are left out"));
     }
-    for (name, unit) in units {
+    // Disable first, so that an instance can be enabled while all others of its template are not.
+    let (off, on): (Vec<_>, Vec<_>) = units.iter().partition(|(_, unit)| unit.is_off());
+    for (name, unit) in off.into_iter().chain(on) {
         if let Some(text) = &unit.text {
             plan.want(format!("{OWN}/{name}"), Wanted::text(text.clone()));
         }
-        let is_off = matches!(unit.state, Some(UnitState::Masked | UnitState::Disabled));
-        if is_off && unit.text.is_none() && is_missing(plan, name) {
+        if unit.is_off() && is_missing(plan, name) {
             plan.problem(format!(
                 "units.\"{name}\": the image has no such unit: correct the name, or move it to an [os.ID] or a group"
             ));
@@ -44,152 +65,155 @@ pub(super) fn plan(plan: &mut Planner<'_>) {
                 plan.want(format!("{OWN}/{name}"), Wanted::new(Node::Link(MASK_TARGET.to_owned())));
             }
             Some(UnitState::Disabled) => disable(plan, name),
-            Some(UnitState::Enabled) => enable(plan, name, unit, true),
-            None => enable(plan, name, unit, false),
+            Some(UnitState::Enabled) => enable(plan, name, true),
+            None => enable(plan, name, false),
         }
     }
 }
 
 /// Whether the image lacks a unit. systemd generates units for mounts, devices and init scripts at boot.
-fn is_missing(plan: &mut Planner<'_>, name: &str) -> bool {
+fn is_missing(plan: &Planner<'_>, name: &str) -> bool {
     let Some((stem, "service" | "socket" | "timer")) = name.rsplit_once('.') else { return false };
     plan.before(&format!("{OWN}/{name}")) == Node::Nothing
         && !plan.exists(&format!("/etc/init.d/{stem}"))
-        && find(plan, name, false).is_none()
+        && find(plan, name).is_none()
 }
 
-/// Creates the links for a unit's `[Install]` section. With `must`, an empty section is a problem.
-fn enable(plan: &mut Planner<'_>, name: &str, unit: &Unit, must: bool) {
-    let (mut names, mut done) = (vec![name.to_owned()], 0);
-    while let Some(name) = names.get(done).cloned() {
-        done += 1;
-        let given = unit.text.clone().filter(|_| done == 1);
-        let Some((path, text)) =
-            given.map(|text| (format!("{OWN}/{name}"), text)).or_else(|| find(plan, &name, true))
-        else {
-            plan.problem(format!(
-                "units.\"{name}\": the image has no such unit: correct the name, or set its `text`"
-            ));
-            continue;
-        };
-        let install = Install::read(&text);
-        if install.links.is_empty() && install.also.is_empty() {
-            if must && done == 1 {
-                plan.problem(format!(
-                    "units.\"{name}\": it has no [Install] section, so it cannot be enabled"
-                ));
-            }
-            continue;
+/// Creates the links for a unit's `[Install]` section. With `must`, a unit without such links is a problem.
+fn enable(plan: &mut Planner<'_>, name: &str, must: bool) {
+    let Some(unit) = find(plan, name) else {
+        return plan.problem(format!(
+            "units.\"{name}\": the image has no such unit: correct the name, or set its `text`"
+        ));
+    };
+    let host = &plan.system.name;
+    let links = unit.install.links(&unit.name, host);
+    if must && links.as_ref().is_ok_and(Vec::is_empty) && unit.install.also(&unit.name, host).is_empty() {
+        plan.problem(format!("units.\"{name}\": it has no [Install] section, so it cannot be enabled"));
+    }
+    if let Some(mask) = &unit.mask {
+        // Without this link it is the unit of the distribution again.
+        plan.want(mask.clone(), Wanted::new(Node::Nothing));
+    }
+    // The text of a template only defines it: other entries enable its instances.
+    if !must && links.is_err() && Name::of(name).is_template() {
+        return;
+    }
+    for unit in with_also(plan, unit) {
+        let links = unit.install.links(&unit.name, host).unwrap_or_else(|why| {
+            plan.problem(format!("units.\"{}\": {why}", unit.name));
+            Vec::new()
+        });
+        for link in links {
+            create_link(plan, &link, &unit);
         }
-        for (kind, target) in install.links {
-            let link = match kind {
-                "Alias" => format!("{OWN}/{target}"),
-                "RequiredBy" => format!("{OWN}/{target}.requires/{name}"),
-                _ => format!("{OWN}/{target}.wants/{name}"),
-            };
-            // The image may link to it through another path, such as /lib in place of /usr/lib.
-            let file = path.rsplit('/').next().unwrap_or(&path);
-            let target = match plan.before(&link) {
-                Node::Link(target) if target.rsplit('/').next() == Some(file) => target,
-                _ => path.clone(),
-            };
-            plan.want(link, Wanted::new(Node::Link(target)));
-        }
-        let also = install.also.into_iter().filter(|also| !names.contains(also));
-        names.extend(also.take(MAX_ALSO.saturating_sub(done)).collect::<Vec<_>>());
     }
 }
 
-/// Removes all links that start a unit.
+/// Plans one link to a unit; `link` is relative to the directory of units.
+fn create_link(plan: &mut Planner<'_>, link: &str, unit: &Found) {
+    // The default instance of a template, or an alias, may have an entry that turns it off.
+    if plan.system.units.get(file_name(link)).is_some_and(Unit::is_off) {
+        return;
+    }
+    let link = format!("{OWN}/{link}");
+    let target = match plan.before(&link) {
+        // The image may link to it through another path, such as /lib in place of /usr/lib.
+        Node::Link(target) if file_name(&target) == file_name(&unit.path) => target,
+        Node::File { .. } => {
+            return plan
+                .problem(format!("units.\"{}\": the file {link} is in the way of its link", unit.name));
+        }
+        _ => unit.path.clone(),
+    };
+    plan.want(link, Wanted::new(Node::Link(target)));
+}
+
+/// Removes all links that start a unit, or the units in its `Also=`.
 fn disable(plan: &mut Planner<'_>, name: &str) {
-    let aliases = find(plan, name, false).map(|(_, text)| Install::read(&text)).unwrap_or_default();
-    let mut links: Vec<String> = aliases
-        .links
-        .iter()
-        .filter(|(kind, _)| *kind == "Alias")
-        .map(|(_, alias)| format!("{OWN}/{alias}"))
-        .collect();
-    for directory in plan.root.at(OWN).names(OWN).unwrap_or_default() {
-        let directory = directory.to_string_lossy().into_owned();
-        if directory.ends_with(".wants") || directory.ends_with(".requires") {
-            links.push(format!("{OWN}/{directory}/{name}"));
+    let units = find(plan, name).map(|unit| with_also(plan, unit)).unwrap_or_default();
+    let names: Vec<&str> = units.iter().map(|unit| unit.name.as_str()).chain([name]).collect();
+    let mut links = Vec::new();
+    for entry in plan.names_in(OWN) {
+        let path = format!("{OWN}/{entry}");
+        if DEPENDENCIES.iter().any(|(_, suffix)| entry.ends_with(suffix)) {
+            links.extend(plan.names_in(&path).iter().map(|name| format!("{path}/{name}")));
+        } else if !units.iter().any(|unit| unit.name == entry) {
+            // A link with the unit's own name provides the unit, or masks it.
+            links.push(path);
         }
     }
-    let earlier = plan.changed().filter(|path| path.starts_with(OWN) && path.ends_with(&format!("/{name}")));
-    links.extend(earlier.cloned().collect::<Vec<_>>());
     for link in links {
-        // The unit itself may be a file here.
-        if link != format!("{OWN}/{name}") && matches!(plan.before(&link), Node::Link(_)) {
+        let Node::Link(target) = plan.before(&link) else { continue };
+        let (own, target) = (file_name(&link), file_name(&target));
+        let is_instance = Name::of(own).template().is_some_and(|template| names.contains(&template.as_str()));
+        let is_mask = target == file_name(MASK_TARGET);
+        if !is_mask && (names.contains(&own) || names.contains(&target) || is_instance) {
             plan.want(link, Wanted::new(Node::Nothing));
         }
     }
 }
 
-/// Returns the path and text of a unit in the image. With `unmask`, also removes the image's mask.
-fn find(plan: &mut Planner<'_>, name: &str, unmask: bool) -> Option<(String, String)> {
+/// Returns a unit and those that its `Also=` names, except masked ones and those with a state of their own.
+fn with_also(plan: &Planner<'_>, unit: Found) -> Vec<Found> {
+    let (mut units, mut done) = (vec![unit], 0);
+    while let Some(unit) = units.get(done).filter(|_| done < MAX_ALSO) {
+        done += 1;
+        for name in unit.install.also(&unit.name, &plan.system.name) {
+            let has_state = plan.system.units.get(&name).is_some_and(|unit| unit.state.is_some());
+            let is_new =
+                |also: &Found| also.mask.is_none() && units.iter().all(|unit| unit.name != also.name);
+            let also = find(plan, &name).filter(|also| !has_state && is_new(also));
+            units.extend(also);
+        }
+    }
+    units
+}
+
+/// Finds the file of a unit, in the configuration or in the image.
+fn find(plan: &Planner<'_>, name: &str) -> Option<Found> {
+    let mut mask = None;
     // `getty@tty1.service` is made from `getty@.service`.
-    let template =
-        name.split_once('@').and_then(|(first, rest)| Some(format!("{first}@.{}", rest.rsplit_once('.')?.1)));
-    for name in [Some(name.to_owned()), template].into_iter().flatten() {
-        let own = format!("{OWN}/{name}");
-        match plan.before(&own) {
-            Node::File { content, .. } => return Some((own, String::from_utf8_lossy(&content).into_owned())),
-            // The image masks it: without this link it is the unit of the distribution again.
-            Node::Link(target) if target == MASK_TARGET && unmask => {
-                plan.want(own, Wanted::new(Node::Nothing));
-            }
-            _ => {}
+    let files = [Some(name.to_owned()), Name::of(name).template()];
+    let mut places = files.iter().flatten().flat_map(|file| DIRECTORIES.map(|directory| (directory, file)));
+    let (path, text) = places.find_map(|(directory, file)| {
+        let path = format!("{directory}/{file}");
+        if let Some(text) = plan.system.units.get(file).and_then(|unit| unit.text.clone()) {
+            return Some((path, text));
         }
-        for directory in OTHERS {
-            let path = format!("{directory}/{name}");
-            if let Ok(text) = plan.root.at(&path).read(&path) {
-                return Some((path, text));
+        if directory == OWN
+            && matches!(plan.given(&path), Node::Link(to) if link_target(&path, &to) == MASK_TARGET)
+        {
+            mask.get_or_insert(path);
+            return None;
+        }
+        plan.followed(&path)
+    })?;
+    let name = match (Name::of(file_name(&path)), Name::of(name).instance) {
+        (real, Some(instance)) if real.is_template() => real.with(instance),
+        _ => file_name(&path).to_owned(),
+    };
+    let mut install = Install::default();
+    install.read(&text);
+    drop_ins(plan, &name).iter().filter_map(|path| plan.content(path)).for_each(|text| install.read(&text));
+    Some(Found { name, path, install, mask })
+}
+
+/// Returns the paths of a unit's drop-ins, in the order in which they apply.
+fn drop_ins(plan: &Planner<'_>, name: &str) -> Vec<String> {
+    let mut by_name = BTreeMap::new();
+    for unit in [Some(name.to_owned()), Name::of(name).template()].into_iter().flatten() {
+        for path in
+            DIRECTORIES.iter().flat_map(|directory| plan.matching(&format!("{directory}/{unit}.d/*.conf")))
+        {
+            if plan.given(&path) != Node::Nothing {
+                by_name.entry(file_name(&path).to_owned()).or_insert(path);
             }
         }
     }
-    None
+    by_name.into_values().collect()
 }
 
-/// The section `[Install]` of a unit.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Install {
-    /// `WantedBy`, `RequiredBy` or `Alias`, with the name of a unit.
-    links: Vec<(&'static str, String)>,
-    /// Units that are enabled with it.
-    also: Vec<String>,
-}
-
-impl Install {
-    fn read(text: &str) -> Self {
-        let (mut install, mut is_inside) = (Self::default(), false);
-        for line in text.lines().map(str::trim) {
-            if line.starts_with('[') {
-                is_inside = line == "[Install]";
-            }
-            let Some((key, value)) = line.split_once('=').filter(|_| is_inside) else { continue };
-            // A name becomes part of a path.
-            let names = value.split_whitespace().filter(|name| !name.contains('/')).map(str::to_owned);
-            let kind = ["WantedBy", "RequiredBy", "Alias"].into_iter().find(|kind| *kind == key.trim_end());
-            match kind {
-                Some(kind) => install.links.extend(names.map(|name| (kind, name))),
-                None if key.trim_end() == "Also" => install.also.extend(names),
-                None => {}
-            }
-        }
-        install
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_install_section_counts() {
-        let text = "[Unit]\nWantedBy=a.target\n[Install]\nWantedBy = b.target c.target\nAlias=x.service\n#Also=y\nAlso=z.socket\nWantedBy=../../x\n";
-        let install = Install::read(text);
-        let links = [("WantedBy", "b.target"), ("WantedBy", "c.target"), ("Alias", "x.service")];
-        assert_eq!(install.links, links.map(|(kind, name)| (kind, name.to_owned())));
-        assert_eq!(install.also, ["z.socket"]);
-    }
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
 }

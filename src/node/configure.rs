@@ -3,44 +3,50 @@
 //!
 //! An operator's computer is never changed: only machines that the fabric booted have [`NodeConfig::configures`].
 //!
-//! Tasks: [`Join::follow_configuration`], with one that installs packages and one that sends the journal. All end with the
-//! node.
+//! Tasks: [`Join::follow_configuration`], with those of its [`Runner`] and its [`background`] work. All end with the node.
 //!
 //! [`NodeConfig::configures`]: super::config::NodeConfig::configures
 
-use std::collections::BTreeMap;
+mod background;
+
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use pxe::dhcp::ClientKey;
-use tokio::sync::watch;
-use tokio_util::task::AbortOnDropHandle;
+use tokio::time::{Instant, sleep_until};
 
 use super::join::Join;
-use super::{exporters, journal, mac_bytes};
+use super::{exporters, mac_bytes};
 use crate::configuration::Configuration;
 use crate::configuration::layer::Interface;
-use crate::configuration::system::{Os, Package, System, SystemQuery};
+use crate::configuration::system::{Os, System, SystemQuery};
 use crate::configuration::words::InterfaceAddress;
-use crate::configure::live::Persistent;
-use crate::configure::{self, Applied, Root, apply, live, packages};
+use crate::configure::live::{Runner, retry_pause};
+use crate::configure::{Applied, Options, Root, apply_with};
 use crate::event::Event;
 use crate::home;
 use crate::in_root::RootDir;
+use crate::network::ports;
+use background::{JournalForwarder, Packages};
 
 /// Begins a machine's problem if nothing has failed, and a step has not ended yet.
 pub(crate) const WAITING: &str = "waiting for ";
-/// Units that can get an address by DHCP.
-const MANAGERS: [&str; 2] = ["systemd-networkd.service", "NetworkManager.service"];
+/// The units that can get an address by DHCP.
+const NETWORKD: &str = "systemd-networkd.service";
+const NETWORK_MANAGER: &str = "NetworkManager.service";
+/// How long packages and the event `configured` wait for the other steps of a change.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a machine with a network problem looks for new cards, whose drivers may load late.
+const CARDS_INTERVAL: Duration = Duration::from_secs(5);
 /// Where a distribution describes itself (os-release(5)).
 const OS_RELEASE: [&str; 2] = ["/etc/os-release", "/usr/lib/os-release"];
 /// File in the state directory with the image and the kernel arguments that the configuration had when the machine booted.
 const BOOTED_WITH: &str = "booted-with";
 /// Subdirectory of the state directory for installed packages.
 const PACKAGES: &str = "packages";
-/// File in the state directory with the changes that stay in effect until the next boot.
-const LASTING: &str = "lasting";
 /// Exists while a change needs a reboot, following Debian's convention.
 const REBOOT_REQUIRED: &str = "/run/reboot-required";
 /// Its content. A file with different content belongs to another program.
@@ -52,35 +58,44 @@ const REBOOT_TEXT: &str =
 pub(crate) struct Configured {
     /// Generation of the settings.
     pub(crate) generation: u64,
-    /// The first of the problems; empty if there are none.
+    /// The first of the problems, else what it is [`WAITING`] for; empty if it is done.
     pub(crate) problem: String,
     /// Whether something waits for a reboot.
     pub(crate) needs_reboot: bool,
 }
 
-/// The task that forwards the journal, and its server.
-#[derive(Default)]
-struct JournalForwarder {
-    server: Option<String>,
-    task: Option<AbortOnDropHandle<()>>,
-}
-
-impl JournalForwarder {
-    fn send_to(&mut self, server: Option<String>, state: &Path) {
-        if server == self.server {
-            return;
-        }
-        let send = |server| AbortOnDropHandle::new(tokio::spawn(journal::send(server, state.to_owned())));
-        self.task = server.clone().map(send);
-        self.server = server;
+impl Configured {
+    fn new(generation: u64, problems: &[String], waiting: &[String], needs_reboot: bool) -> Self {
+        let problem = match (problems, waiting) {
+            ([], []) => String::new(),
+            ([], [only]) => format!("{WAITING}{only}"),
+            ([], [first, more @ ..]) => format!("{WAITING}{first}, and {} more", more.len()),
+            ([only], _) => only.clone(),
+            ([first, ..], _) => format!("{} problems, the first: {first}", problems.len()),
+        };
+        Self { generation, problem, needs_reboot }
     }
 }
 
-/// Whether this system has a unit.
-fn has_unit(name: &str) -> bool {
-    ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"]
-        .iter()
-        .any(|directory| Path::new(directory).join(name).exists())
+/// The work on the running system that outlasts one configuration.
+struct Workers {
+    runner: Runner,
+    packages: Packages,
+    journal: JournalForwarder,
+}
+
+/// The result of writing the files of one configuration.
+#[derive(Default)]
+struct Written {
+    /// `None` if nothing could be written.
+    system: Option<System>,
+    /// How many paths have changed since the last event.
+    changed: usize,
+    problems: Vec<String>,
+    /// The paths that could not be written; `None` for all.
+    failed: Option<BTreeSet<String>>,
+    attempts: u32,
+    retry: Option<Instant>,
 }
 
 /// Reads which distribution is in a root.
@@ -95,103 +110,151 @@ impl Join {
         let done = async {
             let (generation, configuration) = self.view.wait_configuration().await;
             self.note_booted_with(&configuration)?;
-            let (system, applied) = self.apply(configuration, root).await?;
-            let mut lasting = Persistent::default();
-            lasting.add(&system, &[]);
-            self.keep_lasting(&lasting);
+            let (system, applied) = self.apply(configuration, root, Options::default()).await?;
+            Runner::before_init(&self.view.config().state, &system);
             anyhow::Ok((generation, applied))
         };
         let (generation, Applied { changed, mut problems, .. }) = done.await.unwrap_or_else(|error| {
             (0, Applied { problems: vec![format!("{error:#}")], ..Applied::default() })
         });
         problems.splice(0..0, self.view.facts().network_problems.clone());
-        self.report(generation, changed.len(), problems, false);
+        self.report(Configured::new(generation, &problems, &[], false));
+        self.events.emit(Event::Configured {
+            generation,
+            changed: changed.len(),
+            problems,
+            needs_reboot: false,
+        });
     }
 
     /// Applies each new configuration to the running system. Never returns.
     pub(super) async fn follow_configuration(self) {
-        let has_systemd = crate::kexec::has_systemd();
+        let (state, has_systemd) = (self.view.config().state, crate::kexec::has_systemd());
         // For scripts that export metrics.
-        let _ = std::fs::create_dir_all(self.view.config().state.join(exporters::FILES));
-        let (mut applied, mut log) = (None, JournalForwarder::default());
-        let (mut past, mut again, mut stays) = (None::<System>, BTreeMap::new(), false);
-        let packages = self.install_packages(has_systemd);
+        let _ = std::fs::create_dir_all(state.join(exporters::FILES));
+        let mut workers = Workers {
+            packages: Packages::start(state.join(PACKAGES), has_systemd),
+            journal: JournalForwarder::new(state.clone(), has_systemd),
+            runner: Runner::resume(state, has_systemd).await,
+        };
+        let mut next = self.view.wait_new_configuration(None).await;
         loop {
-            let (generation, configuration) = self.view.wait_new_configuration(applied).await;
-            applied = Some(Arc::clone(&configuration));
-            let network = self.set_network(generation, &configuration).await;
-            let (changed, mut problems) = match self.apply(Arc::clone(&configuration), "/".into()).await {
-                Ok((system, mut applied)) => {
-                    let _ = nix::unistd::sethostname(&system.name);
-                    let changed = applied.changed.len();
-                    applied.changed.append(&mut again);
-                    let mut lasting = self.lasting();
-                    let mounted = configure::mounted_at(&lasting.mount_points(&system)).unwrap_or_default();
-                    let before = (past.as_ref().unwrap_or(&system), &lasting);
-                    let steps = live::steps(before, &system, &applied, &mounted, has_systemd, has_unit);
-                    let left = live::run(steps).await;
-                    lasting.add(&system, &left.mounted);
-                    self.keep_lasting(&lasting);
-                    stays = self.stays(&lasting, &system);
-                    again = left.again;
-                    let mut problems = [applied.problems, left.problems].concat();
-                    problems.extend(self.lacks_dhcp(&configuration));
-                    if has_systemd {
-                        log.send_to(system.syslog.clone(), &self.view.config().state);
-                    } else if system.syslog.is_some() {
-                        problems.push("syslog: without systemd there is no journal to send".to_owned());
-                    }
-                    packages.send_replace(system.packages.clone());
-                    past = Some(system);
-                    (changed, problems)
-                }
-                Err(error) => (0, vec![format!("{error:#}")]),
-            };
-            problems.splice(0..0, network);
-            problems.iter().for_each(|problem| tracing::warn!("{problem}"));
-            let needs_reboot = self.needs_reboot(&configuration, stays);
-            self.report(generation, changed, problems, needs_reboot);
+            next = self.follow(next.0, &next.1, &mut workers).await;
         }
+    }
+
+    /// Applies one configuration, retries what fails, and reports the progress. Returns the next configuration.
+    async fn follow(
+        &self,
+        generation: u64,
+        configuration: &Arc<Configuration>,
+        workers: &mut Workers,
+    ) -> (u64, Arc<Configuration>) {
+        let mut cards = ports::all();
+        let mut network = self.set_network(generation, configuration).await;
+        let mut written = Written::default();
+        self.write_files(configuration, workers, &mut written).await;
+        let settled = Instant::now() + SETTLE_TIMEOUT;
+        let mut announced: Option<Vec<String>> = None;
+        let mut look_for_cards = tokio::time::interval(CARDS_INTERVAL);
+        loop {
+            let Workers { runner, packages, journal } = workers;
+            let mut waiting = runner.waiting();
+            let is_settled = announced.is_some() || waiting.is_empty() || Instant::now() >= settled;
+            if let Some(system) = written.system.as_ref().filter(|_| is_settled) {
+                packages.install(&system.packages);
+            }
+            let mut problems = [network.clone(), written.problems.clone(), runner.problems()].concat();
+            problems.extend(journal.problem());
+            let stays = runner.needs_reboot(&self.view.config().state.join(PACKAGES));
+            let needs_reboot = self.needs_reboot(configuration, stays);
+            if is_settled && (announced.as_ref() != Some(&problems) || written.changed > 0) {
+                let is_new = |problem: &&String| !announced.iter().flatten().any(|known| known == *problem);
+                problems.iter().filter(is_new).for_each(|problem| tracing::warn!("{problem}"));
+                let changed = std::mem::take(&mut written.changed);
+                self.events.emit(Event::Configured {
+                    generation,
+                    changed,
+                    problems: problems.clone(),
+                    needs_reboot,
+                });
+                announced = Some(problems.clone());
+            }
+            packages.add_progress(&mut problems, &mut waiting);
+            self.report(Configured::new(generation, &problems, &waiting, needs_reboot));
+            tokio::select! {
+                next = self.view.wait_new_configuration(Some(Arc::clone(configuration))) => return next,
+                () = runner.advance() => {}
+                () = packages.changed() => {}
+                () = journal.changed() => {}
+                () = sleep_until(settled), if !is_settled => {}
+                () = sleep_until(written.retry.unwrap_or(settled)), if written.retry.is_some() => {
+                    self.write_files(configuration, workers, &mut written).await;
+                }
+                _ = look_for_cards.tick(), if !network.is_empty() => {
+                    if std::mem::replace(&mut cards, ports::all()) != cards {
+                        network = self.set_network(generation, configuration).await;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Writes the files of the running system that are not `written` yet, and queues the steps that follow.
+    async fn write_files(
+        &self,
+        configuration: &Arc<Configuration>,
+        workers: &mut Workers,
+        written: &mut Written,
+    ) {
+        let options = Options { notes: Some(workers.runner.notes()), only: written.failed.clone() };
+        let is_complete = match self.apply(Arc::clone(configuration), "/".into(), options).await {
+            Ok((system, applied)) => {
+                let _ = nix::unistd::sethostname(&system.name);
+                workers.runner.change(&system, &applied);
+                workers.journal.send_to(system.syslog.clone());
+                let Applied { changed, problems, failed, .. } = applied;
+                written.changed += changed.len();
+                written.problems = problems.into_iter().chain(self.lacks_dhcp(configuration)).collect();
+                written.system = Some(system);
+                written.failed.insert(failed).is_empty()
+            }
+            Err(error) => {
+                written.problems = vec![format!("{error:#}")];
+                false
+            }
+        };
+        written.attempts += 1;
+        written.retry = (!is_complete).then(|| Instant::now() + retry_pause(written.attempts));
     }
 
     /// Returns a problem if an interface needs DHCP but no network manager provides it.
     fn lacks_dhcp(&self, configuration: &Configuration) -> Option<String> {
-        let network = configuration.network(self.view.own_name().as_deref());
-        let asks = |interface: &Interface| {
-            let mut addresses = interface.address.iter().flat_map(|addresses| &addresses.0);
-            addresses.any(|address| *address == InterfaceAddress::Dhcp)
+        let is_enabled = |unit: &str| {
+            let wants = |top: &&str| {
+                Path::new(top).join("systemd/system/multi-user.target.wants").join(unit).exists()
+            };
+            ["/etc", "/run"].iter().any(wants)
         };
-        let (name, _) = network.iter().find(|(_, interface)| asks(interface))?;
-        let is_enabled = ["/etc", "/run"].iter().any(|top| {
-            let wants = Path::new(top).join("systemd/system/multi-user.target.wants");
-            MANAGERS.iter().any(|unit| wants.join(unit).exists())
-        });
-        let why = "no DHCP client manages it: set `units.systemd-networkd = \"enabled\"`";
-        (!is_enabled).then(|| format!("network.{name}: {why}"))
-    }
-
-    /// Starts a task that installs packages one after the other, so that slow ones do not delay other changes.
-    fn install_packages(&self, has_systemd: bool) -> watch::Sender<BTreeMap<String, Package>> {
-        let (sender, mut wanted) = watch::channel(BTreeMap::new());
-        let node = self.clone();
-        tokio::spawn(async move {
-            let state = node.view.config().state.join(PACKAGES);
-            while wanted.changed().await.is_ok() {
-                let packages = wanted.borrow_and_update().clone();
-                let is_wanted = |name: &str| wanted.borrow().contains_key(name);
-                let report = |problem| node.view.update(|facts| facts.package_problem = problem);
-                let problems = packages::install(packages, &state, has_systemd, is_wanted, report).await;
-                problems.iter().for_each(|problem| tracing::warn!("{problem}"));
-                report(problems.into_iter().next().unwrap_or_default());
-            }
-        });
-        sender
+        let lacks = |interface: &Interface| {
+            let mut addresses = interface.address.iter().flat_map(|addresses| &addresses.0);
+            // NetworkManager gets profiles for cards only.
+            let is_card =
+                interface.on.is_none() && interface.bond.is_none() && interface.bridge != Some(true);
+            addresses.any(|address| *address == InterfaceAddress::Dhcp)
+                && !is_enabled(NETWORKD)
+                && !(is_card && is_enabled(NETWORK_MANAGER))
+        };
+        let network = configuration.network(self.view.own_name().as_deref());
+        let (name, _) = network.iter().find(|(_, interface)| lacks(interface))?;
+        Some(format!("network.{name}: no DHCP client manages it: set `units.systemd-networkd = \"enabled\"`"))
     }
 
     async fn apply(
         &self,
         configuration: Arc<Configuration>,
         root: PathBuf,
+        options: Options,
     ) -> anyhow::Result<(System, Applied)> {
         ensure!(
             configuration.is_understood(),
@@ -208,7 +271,7 @@ impl Join {
                 os: &os,
             };
             let (system, problems) = configuration.system(query);
-            let mut applied = Root::open(&root).and_then(|root| apply(&system, &root))?;
+            let mut applied = Root::open(&root).and_then(|root| apply_with(&system, &root, &options))?;
             applied.problems.splice(0..0, problems.iter().map(ToString::to_string));
             std::io::Result::Ok((system, applied))
         });
@@ -235,31 +298,6 @@ impl Join {
         home::replace_file(&config.state.join(BOOTED_WITH), boots_with.as_bytes())
     }
 
-    /// Returns the changes that stay in effect until the next boot.
-    fn lasting(&self) -> Persistent {
-        let known = std::fs::read(self.view.config().state.join(LASTING));
-        known.ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
-    }
-
-    /// Saves those changes, so that a successor finds them too.
-    fn keep_lasting(&self, lasting: &Persistent) {
-        let written = serde_json::to_vec(lasting).map_err(Into::into);
-        let done =
-            written.and_then(|text| home::replace_file(&self.view.config().state.join(LASTING), &text));
-        if let Err(error) = done {
-            tracing::warn!(
-                "cannot save which changes need a reboot; a node upgrade will lose this: {error:#}"
-            );
-        }
-    }
-
-    /// Whether something removed from the configuration since boot is still in effect.
-    fn stays(&self, lasting: &Persistent, system: &System) -> bool {
-        let packages = self.view.config().state.join(PACKAGES);
-        let mounted = configure::mounted_at(&lasting.mount_points(system)).unwrap_or_default();
-        lasting.differs(system, |name| live::is_there(name, &packages, &mounted))
-    }
-
     /// Whether a change takes effect only after a reboot, or `stays` until then. Also signals this to other programs.
     fn needs_reboot(&self, configuration: &Configuration, stays: bool) -> bool {
         let config = self.view.config();
@@ -280,13 +318,9 @@ impl Join {
         differs
     }
 
-    fn report(&self, generation: u64, changed: usize, problems: Vec<String>, needs_reboot: bool) {
-        let problem = match problems.as_slice() {
-            [] => String::new(),
-            [only] => only.clone(),
-            [first, ..] => format!("{} problems, the first: {first}", problems.len()),
-        };
-        self.view.update(|facts| facts.configured = Some(Configured { generation, problem, needs_reboot }));
-        self.events.emit(Event::Configured { generation, changed, problems, needs_reboot });
+    fn report(&self, configured: Configured) {
+        if self.view.facts().configured.as_ref() != Some(&configured) {
+            self.view.update(|facts| facts.configured = Some(configured));
+        }
     }
 }

@@ -16,6 +16,7 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::Command;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// File in the state directory with the cursor of the last line that the server certainly has.
@@ -24,6 +25,13 @@ const CURSOR: &str = "journal-cursor";
 const PERSISTENT: [&str; 2] = ["/var/lib/bootfabric", "/var/log/journal"];
 /// Maximum length of a `journalctl` line in bytes, which bounds memory use.
 const MAX_LINE: usize = 1 << 20;
+/// Maximum length of a message in bytes. rsyslog splits one above 8096 bytes, and syslog-ng closes the connection at 64 KB.
+const MAX_MESSAGE: usize = 8000;
+/// Ends a message that was cut.
+const CUT: &str = " [cut: see the journal of the machine]";
+/// How many attempts must fail in a row before that is reported, and how long a connection must last to count as working.
+const REPORT_AFTER: u32 = 3;
+const WORKS_AFTER: Duration = Duration::from_secs(5);
 /// The fields that a message is made of.
 const FIELDS: &str =
     "--output-fields=MESSAGE,PRIORITY,SYSLOG_FACILITY,SYSLOG_IDENTIFIER,SYSLOG_PID,_COMM,_PID,_HOSTNAME";
@@ -40,16 +48,26 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum and maximum delay for exponential backoff.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 
-/// Sends the journal to `server` (`HOST:PORT`) from where the last call stopped, else from boot.
-pub(super) async fn send(server: String, state: PathBuf) {
+/// Sends the journal to `server` (`HOST:PORT`) from where the last call stopped, else from boot. `problem` says why
+/// that keeps failing, and is `None` otherwise.
+pub(super) async fn send(server: String, state: PathBuf, problem: watch::Sender<Option<String>>) {
     let [persistent, journal] = PERSISTENT.map(Path::new);
     let is_persistent = journal.is_dir() && std::fs::create_dir_all(persistent).is_ok();
     let state = if is_persistent { persistent.to_owned() } else { state };
-    let mut pause = PAUSES.0;
+    let (mut pause, mut failures) = (PAUSES.0, 0);
     loop {
         let began = Instant::now();
-        if let Err(error) = send_until_error(&server, &state).await {
-            tracing::debug!("cannot send the journal to {server}: {error:#}");
+        let works = || {
+            failures = 0;
+            problem.send_if_modified(|problem| problem.take().is_some());
+        };
+        if let Err(error) = send_until_error(&server, &state, works).await {
+            let why = format!("syslog: cannot send the journal to {server}: {error:#}");
+            tracing::debug!("{why}");
+            failures += 1;
+            if failures == REPORT_AFTER {
+                problem.send_replace(Some(why));
+            }
         }
         if began.elapsed() > PAUSES.1 {
             pause = PAUSES.0;
@@ -59,7 +77,8 @@ pub(super) async fn send(server: String, state: PathBuf) {
     }
 }
 
-async fn send_until_error(server: &str, state: &Path) -> anyhow::Result<()> {
+/// Calls `works` repeatedly once the connection has lasted for [`WORKS_AFTER`].
+async fn send_until_error(server: &str, state: &Path, mut works: impl FnMut()) -> anyhow::Result<()> {
     let stream =
         tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(server)).await.context("no answer")??;
     set_socket_send_buffer_size(&stream, BUFFER)?;
@@ -84,13 +103,20 @@ async fn send_until_error(server: &str, state: &Path) -> anyhow::Result<()> {
     let output = journal.stdout.take().context("no output")?;
     let mut lines = Lines { from: BufReader::new(output), line: Vec::new() };
     let mut sent = Sent::default();
+    let connected = Instant::now();
     let mut timer = tokio::time::interval(CURSOR_INTERVAL);
     loop {
         let line = tokio::select! {
             line = lines.next() => line.context("journalctl exited")?,
             // Log servers send nothing, so any read result means that the connection has ended.
-            end = answers.read_u8() => return Err(end.err().map_or_else(|| anyhow::anyhow!("an answer"), Into::into)),
+            end = answers.read_u8() => {
+                end.context("the connection has ended")?;
+                anyhow::bail!("the server answers, so it is not a log server");
+            }
             _ = timer.tick() => {
+                if connected.elapsed() >= WORKS_AFTER {
+                    works();
+                }
                 if let Some(cursor) = sent.received(Instant::now(), buffered as u64) {
                     crate::home::replace_file(&file, cursor.as_bytes())?;
                 }
@@ -161,7 +187,7 @@ impl Sent {
     }
 }
 
-/// Formats a journal entry as an RFC 5424 message.
+/// Formats a journal entry as an RFC 5424 message of at most [`MAX_MESSAGE`] bytes.
 fn message(entry: &Value) -> String {
     let text = |names: &[&str]| {
         let value = names.iter().find_map(|name| entry[name].as_str());
@@ -183,14 +209,19 @@ fn message(entry: &Value) -> String {
         Value::Null => "(a message of more than 1 MB: see the journal of the machine)".to_owned(),
         other => other.as_str().unwrap_or_default().to_owned(),
     };
-    format!(
+    let mut message = format!(
         "<{}>1 {} {} {} {} - - {content}",
         u16::from(facility) * 8 + u16::from(severity),
         timestamp(micros),
         text(&["_HOSTNAME"]),
         text(&["SYSLOG_IDENTIFIER", "_COMM"]),
         text(&["SYSLOG_PID", "_PID"]),
-    )
+    );
+    if message.len() > MAX_MESSAGE {
+        message.truncate(message.floor_char_boundary(MAX_MESSAGE - CUT.len()));
+        message.push_str(CUT);
+    }
+    message
 }
 
 /// Formats microseconds since 1970 (RFC 3339). Returns `-` if the clock is not set.

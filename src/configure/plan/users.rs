@@ -1,27 +1,26 @@
-//! The part of the plan that concerns users: their accounts, home directories, keys, and who may use sudo.
+//! The part of the plan that concerns users: their accounts, home directories, and who may use sudo.
 
-use super::super::accounts::{self, GROUPS, SHELL, USERS};
+use super::super::accounts::{self, GROUP, GROUPS, GSHADOW, PASSWD, SHADOW, SHELL, USERS};
 use super::super::lines::Changed;
-use super::{FSTAB, Planner, ROOT, SSHD, Wanted, is_below, mount_point};
-use crate::configuration::layer::User;
-use crate::configuration::system::{Content, File};
+use super::mounts::mount_point;
+use super::{FSTAB, Planner, ROOT, Wanted, is_below};
 use crate::in_root::{Node, Owner};
 
 /// The skeleton for new home directories.
 const SKELETON: &str = "/etc/skel";
 
-/// Whether a user gets a password that can be typed.
-fn has_password(user: &User) -> bool {
-    user.password_hash.as_ref().is_some_and(|hash| hash.starts_with('$'))
+/// The rules of sudo, and the directory with further rules.
+const SUDOERS: &str = "/etc/sudoers";
+const MORE_SUDOERS: &str = "/etc/sudoers.d";
+
+/// Returns the password field of a user in the text of `/etc/passwd` or `/etc/shadow`.
+fn password<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    text.lines().find(|line| accounts::key(line) == Some(name))?.split(':').nth(1)
 }
 
 impl Planner<'_> {
     /// Plans users and groups, with their home directories and keys.
     pub(super) fn accounts(&mut self) {
-        const PASSWD: &str = "/etc/passwd";
-        const GROUP: &str = "/etc/group";
-        const SHADOW: &str = "/etc/shadow";
-        const GSHADOW: &str = "/etc/gshadow";
         let (Some(passwd), Some(group)) = (self.text(PASSWD, USERS), self.text(GROUP, GROUPS)) else {
             self.plan.lacks_users = !self.unreadable.is_empty();
             return;
@@ -49,12 +48,9 @@ impl Planner<'_> {
         if let Some(text) = self.plan.texts.last_mut() {
             lines.others.iter().for_each(|(group, others)| text.changed.disown(group, others));
         }
-        for (path, text, lines, format) in
-            [(SHADOW, shadow, lines.shadow, USERS), (GSHADOW, gshadow, lines.gshadow, GROUPS)]
-        {
-            if text.is_some() {
-                self.lines(path, text, lines, format);
-            }
+        let shadow = shadow.map(|text| self.lines(SHADOW, Some(text), lines.shadow, USERS));
+        if gshadow.is_some() {
+            self.lines(GSHADOW, gshadow, lines.gshadow, GROUPS);
         }
         for name in &new {
             self.home(name);
@@ -63,7 +59,7 @@ impl Planner<'_> {
             self.check_home(name);
         }
         self.keys();
-        self.sudoers();
+        self.sudoers(&shadow.unwrap_or_default());
     }
 
     /// Makes the home directory of a new user.
@@ -105,7 +101,7 @@ impl Planner<'_> {
     }
 
     /// Returns a user's home directory, and the default owner and mode of the user's files.
-    fn home_of_user(&self, name: &str) -> Option<(String, Owner)> {
+    pub(super) fn home_of_user(&self, name: &str) -> Option<(String, Owner)> {
         let line = self.passwd.lines().find(|line| accounts::key(line) == Some(name))?;
         let fields: Vec<&str> = line.split(':').collect();
         let &[_, _, uid, gid, _, home, ..] = fields.as_slice() else { return None };
@@ -115,60 +111,38 @@ impl Planner<'_> {
     }
 
     /// Whether the configuration or the image's fstab mounts something at or above `path`, which hides files there.
-    fn is_mounted_later(&self, path: &str) -> bool {
+    pub(super) fn is_mounted_later(&self, path: &str) -> bool {
         let table = self.root.root.read(FSTAB).unwrap_or_default();
         let of_image = table.lines().filter_map(mount_point).filter(|point| *point != "/");
         let points = self.system.mounts.keys().map(String::as_str).chain(of_image);
         points.into_iter().any(|point| is_below(path, point))
     }
 
-    /// Plans the authorized ssh keys: if possible outside of home directories, where users cannot change them and no
-    /// mount hides them.
-    fn keys(&mut self) {
-        const DIRECTORY: &str = "/etc/ssh/authorized_keys.d";
-        let config = match self.system.files.get("/etc/ssh/sshd_config") {
-            Some(Some(File { content: Content::Bytes(text) | Content::Secret(text), .. })) => {
-                String::from_utf8_lossy(text).into_owned()
-            }
-            _ => self.root.root.read("/etc/ssh/sshd_config").unwrap_or_default(),
+    /// Lets administrators without a password use sudo: it could not ask them for one. `shadow` is the planned text of
+    /// `/etc/shadow`, so a password counts whether the configuration, the image or the user has set it.
+    fn sudoers(&mut self, shadow: &str) {
+        let lacks_password = |name: &str| {
+            let hash = password(&self.passwd, name)
+                .and_then(|it| if it == "x" { password(shadow, name) } else { Some(it) });
+            hash.is_some_and(|hash| hash.is_empty() || hash.starts_with(['*', '!']))
         };
-        let includes =
-            |line: &str| line.trim_start().starts_with("Include") && line.contains("sshd_config.d");
-        let has_place = config.lines().any(includes);
-        for (name, user) in &self.system.users {
-            let Some(keys) = &user.ssh_keys else { continue };
-            let content = keys.0.iter().map(|key| format!("{}\n", key.0)).collect::<String>().into_bytes();
-            if has_place {
-                self.want(format!("{DIRECTORY}/{name}"), Wanted::text(content));
-                // sshd uses the first value it reads, so list both locations in it.
-                let text = format!("AuthorizedKeysFile .ssh/authorized_keys {DIRECTORY}/%u\n");
-                self.want(SSHD, Wanted::text(text));
-                continue;
-            }
-            let Some((home, owner)) = self.home_of_user(name) else { continue };
-            if self.is_mounted_later(&home) {
-                let why = "is mounted, and the ssh server reads no keys elsewhere: put them there yourself";
-                self.problem(format!("users.{name}.ssh-keys: {home} {why}"));
-                continue;
-            }
-            let inside = |node| Wanted { home: Some(home.clone()), ..Wanted::new(node) };
-            let directory = inside(Node::Directory(Owner { mode: 0o700, ..owner }));
-            let file = inside(Node::File { content, owner: Owner { mode: 0o600, ..owner } });
-            self.want(format!("{home}/.ssh"), directory);
-            self.want(format!("{home}/.ssh/authorized_keys"), file);
-        }
-    }
-
-    /// Lets administrators without a password use sudo: it could not ask them for one.
-    fn sudoers(&mut self) {
         let admins =
-            self.system.users.iter().filter(|(_, user)| user.admin == Some(true) && !has_password(user));
+            self.system.users.iter().filter(|(name, user)| user.admin == Some(true) && lacks_password(name));
         let lines =
             admins.map(|(name, _)| format!("{name} ALL=(ALL:ALL) NOPASSWD: ALL\n")).collect::<String>();
-        if !lines.is_empty() && self.exists("/etc/sudoers") {
-            let node = Node::File { content: lines.into_bytes(), owner: Owner { mode: 0o440, ..ROOT } };
-            self.want("/etc/sudoers.d/bootfabric", Wanted::new(node));
+        let Some(rules) = self.content(SUDOERS).filter(|_| !lines.is_empty()) else { return };
+        let path = format!("{MORE_SUDOERS}/bootfabric");
+        let includes = |line: &str| {
+            let line = line.trim().strip_prefix(['@', '#']);
+            line.is_some_and(|line| line.starts_with("include") && line.contains("sudoers.d"))
+        };
+        if !rules.is_empty() && !rules.lines().any(includes) {
+            self.problem(format!(
+                "users: sudo would not read {path}: add `@includedir {MORE_SUDOERS}` to {SUDOERS}"
+            ));
         }
+        let node = Node::File { content: lines.into_bytes(), owner: Owner { mode: 0o440, ..ROOT } };
+        self.want(path, Wanted::new(node));
     }
 
     /// Returns the home directory that contains `path`, unless root owns it. Other owners could redirect `path` with a

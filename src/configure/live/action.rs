@@ -1,0 +1,171 @@
+//! The things that a running system has to do after a change, and how each is done.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::io::{ErrorKind, Write};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::super::plan::PARAMETERS;
+use super::super::{is_covered, mounted, mounted_at};
+use super::program::{TIMEOUT, execute, step};
+use super::systemd;
+
+/// systemd's program for kernel parameters.
+const SYSTEMD_SYSCTL: [&str; 2] = ["/usr/lib/systemd/systemd-sysctl", "/lib/systemd/systemd-sysctl"];
+
+/// One thing to do. A successor process reads these names.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Action {
+    LoadModule(String),
+    /// Sets a kernel parameter to a value.
+    Parameter(String, String),
+    /// Sets the kernel parameters whose names have wildcards.
+    Patterns,
+    Stop(String),
+    StopIfDisabled(String),
+    Unmount(String),
+    /// Makes systemd read its units and fstab again.
+    Reload,
+    /// Mounts a mount point of fstab, unless it is mounted.
+    Mount(String),
+    /// Gives new options to a filesystem that init has mounted.
+    Remount(String, String),
+    /// Starts swapping to a device or a file.
+    Swap(String),
+    /// Starts a unit if a boot would start it.
+    Start(String),
+    /// Restarts a unit if it is running, or if a boot would start it.
+    Restart(String),
+    /// Restarts a unit if it is running.
+    TryRestart(String),
+}
+
+impl Action {
+    /// Returns the unit that this action may start.
+    pub(super) fn started_unit(&self) -> Option<&String> {
+        match self {
+            Self::Start(unit) | Self::Restart(unit) | Self::TryRestart(unit) => Some(unit),
+            _ => None,
+        }
+    }
+
+    /// Whether this action makes an `earlier` one needless or wrong.
+    pub(super) fn replaces(&self, earlier: &Self) -> bool {
+        match (self, earlier) {
+            (Self::Parameter(name, _), Self::Parameter(other, _))
+            | (Self::Remount(name, _), Self::Remount(other, _))
+            | (Self::Start(name) | Self::Restart(name), Self::Stop(other)) => name == other,
+            (Self::Stop(unit) | Self::Restart(unit), _) if earlier.started_unit() == Some(unit) => true,
+            _ => self == earlier,
+        }
+    }
+
+    /// Does it. `is_automount` says whether systemd mounts the mount point on first use.
+    pub(super) async fn run(self, has_systemd: bool, is_automount: bool) -> Result<(), String> {
+        let run = async |words: &[&str]| execute(&step(words), TIMEOUT).await;
+        match &self {
+            Self::LoadModule(name) => run(&["modprobe", "--", name]).await,
+            Self::Parameter(name, value) => set_parameter(name, value),
+            Self::Patterns => match SYSTEMD_SYSCTL.iter().find(|path| Path::new(path).exists()) {
+                Some(program) => run(&[program, PARAMETERS]).await,
+                None => run(&["sysctl", "-q", "-p", PARAMETERS]).await,
+            },
+            Self::Stop(unit) => systemd::stop(unit).await,
+            Self::StopIfDisabled(unit) => systemd::stop_if_disabled(unit).await,
+            // Stopping the unit would also stop the services that use the filesystem.
+            Self::Unmount(point) if is_mounted(point) => run(&["umount", point]).await,
+            // systemd may still be waiting for the old server.
+            Self::Unmount(point) if has_systemd => systemd::stop(&systemd::unit_of(point, "mount")).await,
+            Self::Unmount(_) => Ok(()),
+            Self::Reload => run(&["systemctl", "daemon-reload"]).await,
+            Self::Remount(point, options) if is_mounted(point) => {
+                run(&["mount", "-o", format!("remount,{options}").trim_end_matches(','), point]).await
+            }
+            Self::Mount(point) if is_mounted(point) => Ok(()),
+            // This joins an attempt that the boot has begun.
+            Self::Mount(point) if has_systemd => {
+                let kind = if is_automount { "automount" } else { "mount" };
+                systemd::start(&systemd::unit_of(&real_path(point), kind)).await
+            }
+            Self::Mount(point) | Self::Remount(point, _) => {
+                run(&["mkdir", "-p", point]).await?;
+                run(&["mount", point]).await
+            }
+            Self::Swap(what) if is_swapping(what) => Ok(()),
+            Self::Swap(what) if has_systemd => systemd::start(&systemd::unit_of(&device(what), "swap")).await,
+            Self::Swap(what) => run(&["swapon", what]).await,
+            Self::Start(unit) if systemd::is_wanted(unit).await => systemd::queue_job("start", unit).await,
+            Self::Start(_) => Ok(()),
+            Self::Restart(unit) if systemd::is_wanted(unit).await => {
+                systemd::queue_job("restart", unit).await
+            }
+            Self::Restart(unit) | Self::TryRestart(unit) => systemd::queue_job("try-restart", unit).await,
+        }
+    }
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::LoadModule(name) => write!(f, "modprobe {name}"),
+            Self::Parameter(name, _) => write!(f, "sysctl {name}"),
+            Self::Patterns => f.write_str("sysctl"),
+            Self::Stop(unit) | Self::StopIfDisabled(unit) => write!(f, "stop {unit}"),
+            Self::Unmount(point) => write!(f, "umount {point}"),
+            Self::Reload => f.write_str("systemctl daemon-reload"),
+            Self::Mount(point) | Self::Remount(point, _) => write!(f, "mount {point}"),
+            Self::Swap(what) => write!(f, "swapon {what}"),
+            Self::Start(unit) => write!(f, "start {unit}"),
+            Self::Restart(unit) | Self::TryRestart(unit) => write!(f, "restart {unit}"),
+        }
+    }
+}
+
+/// Returns the file of a kernel parameter. If the first separator is a dot, a slash stands for a dot (sysctl.d(5)).
+pub(super) fn parameter_file(name: &str) -> PathBuf {
+    let name = name.trim_start_matches('-');
+    let has_dots = name.matches(['.', '/']).next() == Some(".");
+    let swapped = || name.split('.').map(|part| part.replace('/', ".")).collect::<PathBuf>();
+    Path::new("/proc/sys").join(if has_dots { swapped() } else { name.into() })
+}
+
+/// Sets a kernel parameter. `systemd-sysctl` would not report a misspelt name, and many images lack `sysctl`.
+fn set_parameter(name: &str, value: &str) -> Result<(), String> {
+    let file = std::fs::OpenOptions::new().write(true).open(parameter_file(name));
+    match file.and_then(|mut file| file.write_all(format!("{}\n", value.trim()).as_bytes())) {
+        Err(_) if name.starts_with('-') => Ok(()),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            Err("the kernel has no such parameter: correct the name, or add its module to `modules`"
+                .to_owned())
+        }
+        done => done.map_err(|error| error.to_string()),
+    }
+}
+
+fn is_mounted(point: &str) -> bool {
+    mounted_at(&BTreeSet::from([point.to_owned()])).is_ok_and(|mounted| mounted.contains(point))
+}
+
+/// Follows the links in a mount point, as systemd does before it names the unit.
+fn real_path(point: &str) -> String {
+    let is_on_root = mounted().is_ok_and(|mounted| !is_covered(point, &mounted));
+    let real = if is_on_root { std::fs::canonicalize(point).ok() } else { None };
+    real.and_then(|path| path.into_os_string().into_string().ok()).unwrap_or_else(|| point.to_owned())
+}
+
+/// Returns the path of a device that fstab names by a tag, such as `LABEL=swap`.
+fn device(what: &str) -> String {
+    match what.split_once('=').filter(|_| !what.starts_with('/')) {
+        Some((tag, value)) => format!("/dev/disk/by-{}/{value}", tag.to_lowercase()),
+        None => what.to_owned(),
+    }
+}
+
+fn is_swapping(what: &str) -> bool {
+    let (path, swaps) = (std::fs::canonicalize(device(what)), std::fs::read_to_string("/proc/swaps"));
+    let swaps = swaps.unwrap_or_default();
+    path.is_ok_and(|path| swaps.lines().any(|line| line.split_whitespace().next() == path.to_str()))
+}

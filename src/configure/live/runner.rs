@@ -1,0 +1,294 @@
+//! Drives the [`Queue`] of a running system, and watches the configured units.
+//!
+//! Tasks: one for each running action, and one that asks systemd about units. They end with the [`Runner`]. Actions that
+//! have not succeeded are saved in the node's state directory, where a successor process finds them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::task::{AbortHandle, JoinSet};
+
+use super::super::units::install::Name;
+use super::super::{Applied, mounted_at};
+use super::persistent::{Persistent, is_there};
+use super::queue::{Id, Queue};
+use super::systemd::{self, Health};
+use super::{Action, Change, Units, at_boot, is_still_needed};
+use crate::configuration::system::System;
+use crate::home;
+
+/// Files in the state directory: the [`Record`], the [`Persistent`] settings, and the changes that have no actions yet.
+const RECORD: &str = "configuring";
+const LASTING: &str = "lasting";
+const NOTES: &str = "changed-files";
+/// Exists once systemd accepts commands.
+const SYSTEMD_SOCKET: &str = "/run/systemd/private";
+/// How long to wait for that, and how long another init gets to mount fstab.
+const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(60);
+const OTHER_INIT: Duration = Duration::from_secs(5);
+/// How often units are checked while one starts. A service that fails within this time never counts as started.
+const CHECK_STARTING: Duration = Duration::from_secs(1);
+/// How often they are checked while one has failed, and otherwise.
+const CHECK_FAILED: Duration = Duration::from_secs(5);
+const CHECK_AT_REST: Duration = Duration::from_secs(30);
+
+/// What a successor process needs to continue.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Record {
+    /// The units of the configuration that was applied last.
+    units: Units,
+    actions: Vec<Action>,
+    /// Whether init had not started when this was written.
+    is_booting: bool,
+}
+
+/// The result of a task.
+enum Ended {
+    Action(Id, Result<(), String>),
+    Check(u64, Result<BTreeMap<String, Health>, String>),
+}
+
+/// Brings a running system to the state that its files describe.
+pub(crate) struct Runner {
+    state: PathBuf,
+    has_systemd: bool,
+    queue: Queue,
+    tasks: JoinSet<Ended>,
+    running: BTreeMap<Id, AbortHandle>,
+    /// The configured units; `None` until the first change, if no earlier process has recorded them.
+    units: Option<Units>,
+    /// The persistent settings that are in effect, and those that are configured.
+    lasting: Persistent,
+    configured: Persistent,
+    automounts: BTreeSet<String>,
+    /// The units that are not fine.
+    health: BTreeMap<String, Health>,
+    /// When to check units next; `None` during a check.
+    next_check: Option<Instant>,
+    /// Counts scheduled checks. The result of an earlier one is outdated.
+    round: u64,
+}
+
+impl Runner {
+    /// Records `system` as that of a machine whose init is about to start. Init does the work; the actions repeat what
+    /// fails there.
+    pub(crate) fn before_init(state: &Path, system: &System) {
+        let record = Record { units: Units::of(system), actions: at_boot(system), is_booting: true };
+        save(&state.join(RECORD), &record);
+        save(&state.join(LASTING), &Persistent::of(system));
+    }
+
+    /// Continues the work that is recorded in `state`. Call [`Runner::change`] next.
+    pub(crate) async fn resume(state: PathBuf, has_systemd: bool) -> Self {
+        let record = load::<Record>(&state.join(RECORD));
+        if record
+            .as_ref()
+            .is_some_and(|record| record.is_booting && (has_systemd || !record.actions.is_empty()))
+        {
+            wait_for_init(has_systemd).await;
+        }
+        let (units, actions) = record.map(|record| (record.units, record.actions)).unzip();
+        let mut queue = Queue::default();
+        actions.into_iter().flatten().for_each(|action| queue.add(action, Instant::now()));
+        let watched = units.iter().flat_map(Units::watched).filter(|_| has_systemd);
+        let lasting: Persistent = load(&state.join(LASTING)).unwrap_or_default();
+        Self {
+            health: watched.map(|unit| (unit.clone(), Health::Starting)).collect(),
+            configured: lasting.clone(),
+            lasting,
+            state,
+            has_systemd,
+            queue,
+            units,
+            tasks: JoinSet::new(),
+            running: BTreeMap::new(),
+            automounts: BTreeSet::new(),
+            next_check: Some(Instant::now()),
+            round: 0,
+        }
+    }
+
+    /// Returns the file in which [`apply_with`](super::super::apply_with) must note its changes.
+    pub(crate) fn notes(&self) -> PathBuf {
+        self.state.join(NOTES)
+    }
+
+    /// Queues what the system needs after the changes in `applied`, and drops what it does not need any more.
+    pub(crate) fn change(&mut self, system: &System, applied: &Applied) {
+        let (units, now) = (Units::of(system), Instant::now());
+        let past = self.units.as_ref();
+        let change = Change { past, lasting: &self.lasting, system, applied, has_systemd: self.has_systemd };
+        let actions = change.actions(systemd::has_unit);
+        self.queue.retain(|action, has_failed| is_still_needed(action, has_failed, system));
+        actions.into_iter().for_each(|action| self.queue.add(action, now));
+        self.running.extract_if(.., |id, _| !self.queue.contains(*id)).for_each(|(_, task)| task.abort());
+        let watched: BTreeSet<&String> = units.watched().collect();
+        for dropped in past.iter().flat_map(|past| past.watched()).filter(|unit| !watched.contains(unit)) {
+            self.health.remove(dropped);
+        }
+        let automounts = system.mounts.iter().filter(|(_, mount)| mount.has_option("x-systemd.automount"));
+        self.automounts = automounts.map(|(point, _)| point.clone()).collect();
+        (self.units, self.configured) = (Some(units), Persistent::of(system));
+        self.save();
+        let _ = std::fs::remove_file(self.notes());
+        self.check_in(CHECK_STARTING);
+    }
+
+    /// Works until the progress may have changed. If this is cancelled, nothing is lost.
+    pub(crate) async fn advance(&mut self) {
+        let now = Instant::now();
+        for (id, action) in self.queue.start(now) {
+            let is_automount = matches!(&action, Action::Mount(point) if self.automounts.contains(point));
+            let work = action.run(self.has_systemd, is_automount);
+            self.running.insert(id, self.tasks.spawn(async move { Ended::Action(id, work.await) }));
+        }
+        let watched = self.units.iter().flat_map(Units::watched).chain(self.health.keys());
+        let watched: BTreeSet<String> = watched.filter(|_| self.has_systemd).cloned().collect();
+        if self.next_check.take_if(|due| *due <= now).is_some() && !watched.is_empty() {
+            let round = self.round;
+            self.tasks
+                .spawn(async move { Ended::Check(round, systemd::check(Vec::from_iter(watched)).await) });
+        }
+        let deadline = self.queue.deadline().into_iter().chain(self.next_check).min();
+        tokio::select! {
+            Some(ended) = self.tasks.join_next() => match ended {
+                Ok(Ended::Action(id, result)) => self.action_ended(id, result),
+                Ok(Ended::Check(round, health)) if round == self.round => self.check_ended(health),
+                // It is outdated, or was aborted.
+                Ok(Ended::Check(..)) | Err(_) => {}
+            },
+            () = tokio::time::sleep_until(deadline.unwrap_or(now).into()), if deadline.is_some() => {}
+            else => std::future::pending().await,
+        }
+    }
+
+    fn action_ended(&mut self, id: Id, result: Result<(), String>) {
+        self.running.remove(&id);
+        let Some(action) = self.queue.end(id, result, Instant::now()) else { return };
+        if let Some(unit) = action.started_unit().filter(|unit| !Name::of(unit).is_template()) {
+            self.health.insert(unit.clone(), Health::Starting);
+            self.check_in(CHECK_STARTING);
+        }
+        if matches!(action, Action::Mount(_)) {
+            // systemd does not start a service when a mount that it requires comes late.
+            for (unit, _) in self.health.iter().filter(|(_, health)| **health == Health::NeverStarted) {
+                self.queue.add(Action::Start(unit.clone()), Instant::now());
+            }
+        }
+        self.save();
+    }
+
+    fn check_ended(&mut self, found: Result<BTreeMap<String, Health>, String>) {
+        let found = match found {
+            Ok(found) => found,
+            Err(error) => {
+                tracing::debug!("cannot ask systemd about units: {error}");
+                return self.check_in(CHECK_FAILED);
+            }
+        };
+        let is_news = |(unit, health): &(String, Health)| match health {
+            Health::Fine => false,
+            // A job of a timer or of an administrator is not part of the change.
+            Health::Starting => self.health.contains_key(unit),
+            Health::NeverStarted => {
+                !self.queue.actions().any(|(action, _)| action.started_unit() == Some(unit))
+            }
+            Health::Failed => true,
+        };
+        // A service that fails and restarts in turn stays failed until it runs.
+        let keep_failure = |(unit, health): (String, Health)| {
+            let has_failed = health == Health::Starting && self.health.get(&unit) == Some(&Health::Failed);
+            (unit, if has_failed { Health::Failed } else { health })
+        };
+        self.health = found.into_iter().filter(is_news).map(keep_failure).collect();
+        let is_starting = self.health.values().any(|health| *health == Health::Starting);
+        self.check_in(match (is_starting, self.health.is_empty()) {
+            (true, _) => CHECK_STARTING,
+            (false, false) => CHECK_FAILED,
+            (false, true) => CHECK_AT_REST,
+        });
+    }
+
+    fn check_in(&mut self, pause: Duration) {
+        self.round += 1;
+        self.next_check = Some(Instant::now() + pause);
+    }
+
+    /// Returns what has failed.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let actions =
+            self.queue.actions().filter_map(|(action, error)| Some(format!("{action}: {}", error?)));
+        // A unit that is about to restart may have failed because of the previous configuration.
+        let is_queued = |unit| self.queue.actions().any(|(action, _)| action.started_unit() == Some(unit));
+        let units =
+            self.health.iter().filter(|(unit, _)| !is_queued(*unit)).filter_map(
+                |(unit, health)| match health {
+                    Health::Failed => Some(format!("{unit} has failed: see `journalctl -u {unit}`")),
+                    Health::NeverStarted => {
+                        Some(format!("{unit} has not started: a unit that it requires has failed"))
+                    }
+                    Health::Fine | Health::Starting => None,
+                },
+            );
+        actions.chain(units).collect()
+    }
+
+    /// Returns what has neither succeeded nor failed yet.
+    pub(crate) fn waiting(&self) -> Vec<String> {
+        let actions = self.queue.actions().filter(|(_, error)| error.is_none());
+        let units = self.health.iter().filter(|(_, health)| **health == Health::Starting);
+        actions
+            .map(|(action, _)| action.to_string())
+            .chain(units.map(|(unit, _)| format!("start {unit}")))
+            .collect()
+    }
+
+    /// Whether something that the configuration has dropped or changed stays in effect until the next boot. `packages`
+    /// is the state directory of the packages.
+    pub(crate) fn needs_reboot(&self, packages: &Path) -> bool {
+        let mut mounted = mounted_at(&self.lasting.mount_points()).unwrap_or_default();
+        for (action, error) in self.queue.actions() {
+            if let (Action::Unmount(point), None) = (action, error) {
+                mounted.remove(point);
+            }
+        }
+        self.lasting.not_in(&self.configured).any(|name| is_there(name, packages, &mounted))
+    }
+
+    fn save(&mut self) {
+        let actions: Vec<Action> = self.queue.actions().map(|(action, _)| action.clone()).collect();
+        let unmounts = actions.iter().filter_map(|action| match action {
+            Action::Unmount(point) => Some(point.as_str()),
+            _ => None,
+        });
+        self.lasting.add(&self.configured, &unmounts.collect());
+        let record = Record { units: self.units.clone().unwrap_or_default(), actions, is_booting: false };
+        save(&self.state.join(RECORD), &record);
+        save(&self.state.join(LASTING), &self.lasting);
+    }
+}
+
+async fn wait_for_init(has_systemd: bool) {
+    let listens = async {
+        while !(has_systemd && Path::new(SYSTEMD_SOCKET).exists()) {
+            tokio::time::sleep(CHECK_STARTING).await;
+        }
+    };
+    let _ = tokio::time::timeout(if has_systemd { SYSTEMD_TIMEOUT } else { OTHER_INIT }, listens).await;
+}
+
+fn load<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    serde_json::from_slice(&std::fs::read(path).ok()?).ok()
+}
+
+fn save(path: &Path, value: &impl Serialize) {
+    let text = serde_json::to_vec(value).map_err(Into::into);
+    if let Err(error) = text.and_then(|text| home::replace_file(path, &text)) {
+        tracing::warn!(
+            "cannot save the progress of the configuration; a node upgrade will lose it: {error:#}"
+        );
+    }
+}

@@ -1,0 +1,179 @@
+//! Asks a running systemd about its units, and starts and stops them (systemctl(1)).
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use super::super::units::DIRECTORIES;
+use super::super::units::install::{DEPENDENCIES, Name};
+use super::program::{TIMEOUT, execute, output, step};
+
+/// Targets that every boot reaches. They are not active yet while the machine boots.
+const BOOT_TARGETS: [&str; 7] = [
+    "default.target",
+    "multi-user.target",
+    "basic.target",
+    "sysinit.target",
+    "timers.target",
+    "sockets.target",
+    "paths.target",
+];
+/// Timeout for a job that the caller waits for. The timeouts of the unit itself normally end it earlier.
+const JOB_TIMEOUT: Duration = Duration::from_secs(600);
+/// The properties from which [`Health`] is derived.
+const PROPERTIES: &str = "--property=LoadState,ActiveState,SubState,Result,Job,ConditionTimestampMonotonic,InactiveExitTimestampMonotonic";
+
+/// The state of a unit, as far as the configuration is concerned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Health {
+    Fine,
+    Starting,
+    Failed,
+    /// It is enabled, but systemd has not tried to start it: a unit that it requires has failed.
+    NeverStarted,
+}
+
+/// Whether this system has a file for a unit.
+pub(super) fn has_unit(name: &str) -> bool {
+    DIRECTORIES.iter().any(|directory| Path::new(directory).join(name).exists())
+}
+
+/// Returns the units that have a link to `unit`, and so pull it in when they start.
+fn wanted_by(unit: &str) -> Vec<String> {
+    let entries = DIRECTORIES.iter().flat_map(std::fs::read_dir).flatten().flatten();
+    let with_link = entries.filter(|entry| entry.path().join(unit).is_symlink());
+    let target =
+        |name: &str| DEPENDENCIES.iter().find_map(|(_, suffix)| Some(name.strip_suffix(suffix)?.to_owned()));
+    with_link.filter_map(|entry| target(entry.file_name().to_str()?)).collect()
+}
+
+/// Whether a unit would be running if the machine had booted with it. One that only a timer, a socket or the shutdown
+/// starts is not.
+pub(super) async fn is_wanted(unit: &str) -> bool {
+    for target in wanted_by(unit) {
+        if BOOT_TARGETS.contains(&target.as_str()) || is_active(&target).await {
+            return true;
+        }
+    }
+    false
+}
+
+async fn is_active(unit: &str) -> bool {
+    execute(&step(&["systemctl", "--quiet", "is-active", "--", unit]), TIMEOUT).await.is_ok()
+}
+
+/// Returns what `systemctl` takes for a unit: for a template, the pattern of its instances.
+fn instances(unit: &str) -> String {
+    let name = Name::of(unit);
+    if name.is_template() { name.with("*") } else { unit.to_owned() }
+}
+
+/// Queues a job, and does not wait for it.
+pub(super) async fn queue_job(verb: &str, unit: &str) -> Result<(), String> {
+    execute(&step(&["systemctl", "--no-block", verb, "--", &instances(unit)]), TIMEOUT).await
+}
+
+/// Starts a unit and waits for it.
+pub(super) async fn start(unit: &str) -> Result<(), String> {
+    let started = execute(&step(&["systemctl", "start", "--", unit]), JOB_TIMEOUT).await;
+    // In this case `systemctl` does not print the reason.
+    started
+        .map_err(|why| if why.contains("journalctl") { format!("see `journalctl -u {unit}`") } else { why })
+}
+
+/// Stops a unit and waits for it. An earlier failure of the unit then does not make the system degraded.
+pub(super) async fn stop(unit: &str) -> Result<(), String> {
+    let unit = instances(unit);
+    let stopped = execute(&step(&["systemctl", "stop", "--", &unit]), JOB_TIMEOUT).await;
+    // Both commands fail for a unit that is not loaded.
+    let _ = execute(&step(&["systemctl", "reset-failed", "--", &unit]), TIMEOUT).await;
+    if stopped.is_err() && is_active(&unit).await { stopped } else { Ok(()) }
+}
+
+/// Stops a unit if it could be enabled and is not.
+pub(super) async fn stop_if_disabled(unit: &str) -> Result<(), String> {
+    let state = output(&step(&["systemctl", "show", "--property=UnitFileState", "--", unit])).await;
+    let is_disabled = state.is_ok_and(|state| state.trim() == "UnitFileState=disabled");
+    if is_disabled { stop(unit).await } else { Ok(()) }
+}
+
+/// Returns the health of each unit.
+pub(super) async fn check(units: Vec<String>) -> Result<BTreeMap<String, Health>, String> {
+    let shown = output(&[step(&["systemctl", "show", PROPERTIES, "--"]), units.clone()].concat()).await?;
+    let with_health = |(unit, properties): (String, &str)| {
+        let is_enabled = || wanted_by(&unit).iter().any(|target| BOOT_TARGETS.contains(&target.as_str()));
+        let health = health(properties, is_enabled);
+        (unit, health)
+    };
+    Ok(units.into_iter().zip(shown.split("\n\n")).map(with_health).collect())
+}
+
+/// Derives a unit's health from the output of `systemctl show`.
+fn health(properties: &str, is_enabled: impl FnOnce() -> bool) -> Health {
+    let properties: BTreeMap<&str, &str> =
+        properties.lines().filter_map(|line| line.split_once('=')).collect();
+    let value = |name: &str| properties.get(name).copied().unwrap_or_default();
+    let is_untried =
+        value("ConditionTimestampMonotonic") == "0" && value("InactiveExitTimestampMonotonic") == "0";
+    match (value("ActiveState"), value("Job")) {
+        _ if value("SubState").starts_with("auto-restart") && value("Result") != "success" => Health::Failed,
+        (_, job) if !job.is_empty() => Health::Starting,
+        ("failed", _) => Health::Failed,
+        ("inactive", _) if is_untried && value("LoadState") == "loaded" && is_enabled() => {
+            Health::NeverStarted
+        }
+        _ => Health::Fine,
+    }
+}
+
+/// Returns the name of the unit for a mount point or a device (systemd-escape(1), `--path`).
+pub(super) fn unit_of(path: &str, kind: &str) -> String {
+    let escape = |(index, byte): (usize, u8)| match byte {
+        b'/' => "-".to_owned(),
+        b'.' if index > 0 => ".".to_owned(),
+        b':' | b'_' | b'0'..=b'9' | b'a'..=b'z' | b'A'..=b'Z' => char::from(byte).to_string(),
+        _ => format!("\\x{byte:02x}"),
+    };
+    format!("{}.{kind}", path.trim_matches('/').bytes().enumerate().map(escape).collect::<String>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_become_the_names_that_systemd_gives_them() {
+        for path in [
+            "/scratch",
+            "/srv/a-b/c.d",
+            "/.hidden/.x",
+            "/data disk/é",
+            "/dev/disk/by-path/pci-0:1_2",
+            "/a\\b@",
+        ] {
+            let mut escape = std::process::Command::new("systemd-escape");
+            let expected = escape.args(["--path", "--suffix=mount", path]).output().unwrap().stdout;
+            assert_eq!(unit_of(path, "mount"), String::from_utf8(expected).unwrap().trim_end());
+        }
+    }
+
+    #[test]
+    fn a_unit_that_has_ended_or_is_not_enabled_is_fine() {
+        let shown = |active: &str, sub: &str, job: &str, time: u8| {
+            format!(
+                "LoadState=loaded\nActiveState={active}\nSubState={sub}\nInactiveExitTimestampMonotonic={time}\nJob={job}\nConditionTimestampMonotonic={time}"
+            )
+        };
+        for (properties, is_enabled, expected) in [
+            (shown("inactive", "dead", "", 7), true, Health::Fine),
+            (shown("inactive", "dead", "", 0), false, Health::Fine),
+            (shown("inactive", "dead", "", 0), true, Health::NeverStarted),
+            (shown("inactive", "dead", "91", 0), true, Health::Starting),
+            (shown("activating", "auto-restart", "", 7) + "\nResult=success", true, Health::Fine),
+            (shown("failed", "failed", "", 7), false, Health::Failed),
+            (shown("activating", "auto-restart", "", 7), true, Health::Failed),
+        ] {
+            assert_eq!(health(&properties, || is_enabled), expected, "{properties}");
+        }
+    }
+}

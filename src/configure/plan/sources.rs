@@ -1,0 +1,110 @@
+//! Reads the configuration files of other programs as those will find them: the image's, and the entries of `files`.
+
+use std::collections::BTreeSet;
+use std::path::{Component, Path, PathBuf};
+
+use super::{Planner, ROOT};
+use crate::configuration::system::Content;
+use crate::in_root::Node;
+
+/// Maximum number of symbolic links to follow.
+const MAX_LINKS: usize = 8;
+
+impl Planner<'_> {
+    /// Returns what the image or an entry of `files` puts at `path`.
+    pub(in crate::configure) fn given(&self, path: &str) -> Node {
+        match self.system.files.get(path).map(|file| file.as_ref().map(|file| &file.content)) {
+            Some(Some(Content::Bytes(content) | Content::Secret(content))) => {
+                Node::File { content: content.clone(), owner: ROOT }
+            }
+            Some(Some(Content::Link(target))) => Node::Link(target.clone()),
+            // Its content cannot be rendered now, so it stays as it is.
+            Some(None) => self.root.node(path, None).unwrap_or(Node::Special),
+            None => self.before(path),
+        }
+    }
+
+    /// Follows the links at `path`. Returns the path and the text of the file.
+    pub(in crate::configure) fn followed(&self, path: &str) -> Option<(String, String)> {
+        let mut path = path.to_owned();
+        for _ in 0..MAX_LINKS {
+            match self.given(&path) {
+                Node::File { content, .. } => {
+                    return Some((path, String::from_utf8_lossy(&content).into_owned()));
+                }
+                Node::Link(target) => path = link_target(&path, &target),
+                _ => break,
+            }
+        }
+        None
+    }
+
+    /// Returns the text of a file.
+    pub(in crate::configure) fn content(&self, path: &str) -> Option<String> {
+        self.followed(path).map(|(_, text)| text)
+    }
+
+    /// Lists the names in a directory that exist now, have existed, or are in `files`.
+    pub(in crate::configure) fn names_in(&self, directory: &str) -> BTreeSet<String> {
+        let found = self.root.at(directory).names(directory).unwrap_or_default();
+        let planned = self.system.files.keys().chain(self.backup.nodes.keys());
+        let planned =
+            planned.filter_map(|path| path.strip_prefix(directory)?.strip_prefix('/')?.split('/').next());
+        found.iter().filter_map(|name| name.to_str()).chain(planned).map(str::to_owned).collect()
+    }
+
+    /// Returns the paths that match a pattern, sorted. Only its last part may have wildcards.
+    pub(in crate::configure) fn matching(&self, pattern: &str) -> Vec<String> {
+        let Some((directory, pattern)) = pattern.rsplit_once('/') else { return Vec::new() };
+        let names = self.names_in(directory).into_iter();
+        let names =
+            names.filter(|name| matches(pattern, name) && name.starts_with('.') == pattern.starts_with('.'));
+        names.map(|name| format!("{directory}/{name}")).collect()
+    }
+}
+
+/// Returns the absolute path of the target of the link at `link`.
+pub(in crate::configure) fn link_target(link: &str, target: &str) -> String {
+    let mut path = PathBuf::new();
+    for part in Path::new(link).with_file_name(target).components() {
+        match part {
+            Component::ParentDir => drop(path.pop()),
+            part => path.push(part),
+        }
+    }
+    path.to_string_lossy().into_owned()
+}
+
+/// Whether `text` matches a pattern with the wildcards `*` and `?`.
+pub(super) fn matches(pattern: &str, text: &str) -> bool {
+    // For each prefix of the text, whether it matches the part of the pattern that has been read.
+    let mut prefixes: Vec<bool> = (0..=text.len()).map(|length| length == 0).collect();
+    for wanted in pattern.bytes() {
+        prefixes = if wanted == b'*' {
+            let first = prefixes.iter().position(|is_match| *is_match);
+            (0..=text.len()).map(|length| first.is_some_and(|first| length >= first)).collect()
+        } else {
+            let longer = prefixes.iter().zip(text.bytes());
+            let longer = longer.map(|(is_match, byte)| *is_match && (wanted == b'?' || wanted == byte));
+            std::iter::once(false).chain(longer).collect()
+        };
+    }
+    prefixes.last() == Some(&true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wildcards_and_relative_links_are_resolved() {
+        for (pattern, text) in [("*.conf", "a.conf"), ("*", ""), ("a?c*c", "abcbc"), ("ann", "ann")] {
+            assert!(matches(pattern, text), "{pattern} {text}");
+        }
+        for (pattern, text) in [("*.conf", "a.conf.old"), ("?", ""), ("ann", "anna"), ("", "a")] {
+            assert!(!matches(pattern, text), "{pattern} {text}");
+        }
+        assert_eq!(link_target("/etc/a/b", "../c/./d"), "/etc/c/d");
+        assert_eq!(link_target("/etc/a/b", "/usr/d"), "/usr/d");
+    }
+}

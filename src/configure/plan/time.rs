@@ -1,0 +1,117 @@
+//! The part of the plan that concerns the time zone and the time servers (chrony.conf(5), timesyncd.conf(5)).
+
+use super::sources::matches;
+use super::{Planner, TIMESYNCD, Wanted};
+use crate::in_root::Node;
+
+/// Where time zones are.
+const ZONES: &str = "/usr/share/zoneinfo";
+/// The configuration file of chrony; the first that exists counts.
+const CHRONY: [&str; 2] = ["/etc/chrony/chrony.conf", "/etc/chrony.conf"];
+/// Maximum number of its files to read, which ends loops of `include`.
+const MAX_FILES: usize = 64;
+
+/// What chrony's own configuration says about its sources.
+#[derive(Debug, Default)]
+struct Chrony {
+    /// Patterns of the files that it reads.
+    patterns: Vec<String>,
+    /// Whether a source is authenticated, by NTS or by a key.
+    has_authenticated: bool,
+    /// The value of `authselectmode`.
+    mode: Option<String>,
+}
+
+impl Chrony {
+    /// Reads `config` and the files that it includes.
+    fn read(plan: &Planner<'_>, config: &str) -> Self {
+        let (mut chrony, mut files) = (Self::default(), vec![config.to_owned()]);
+        for _ in 0..MAX_FILES {
+            let Some(file) = files.pop() else { break };
+            let known = chrony.patterns.len();
+            plan.content(&file).unwrap_or_default().lines().for_each(|line| chrony.line(line));
+            files.extend(chrony.patterns.iter().skip(known).flat_map(|pattern| plan.matching(pattern)));
+        }
+        chrony
+    }
+
+    fn line(&mut self, line: &str) {
+        let mut words = line.split_whitespace();
+        let below = |directory: &str, suffix| format!("{}/*.{suffix}", directory.trim_end_matches('/'));
+        match words.next().unwrap_or_default().to_lowercase().as_str() {
+            "include" => self.patterns.extend(words.map(str::to_owned)),
+            "confdir" => self.patterns.extend(words.map(|directory| below(directory, "conf"))),
+            "sourcedir" => self.patterns.extend(words.map(|directory| below(directory, "sources"))),
+            "server" | "pool" | "peer" => {
+                self.has_authenticated |= words.skip(1).any(|option| ["nts", "key"].contains(&option));
+            }
+            "authselectmode" => self.mode = words.next().map(str::to_lowercase),
+            _ => {}
+        }
+    }
+}
+
+impl Planner<'_> {
+    pub(super) fn time_zone(&mut self) {
+        let Some(zone) = &self.system.timezone else { return };
+        let file = format!("{ZONES}/{zone}");
+        if !self.exists(&file) {
+            return self.problem(format!(
+                "timezone: the image has no {file}: correct the name, or add the package tzdata"
+            ));
+        }
+        self.want("/etc/localtime", Wanted::new(Node::Link(file)));
+        // Debian has the name in a file as well.
+        if self.before("/etc/timezone") != Node::Nothing {
+            self.want("/etc/timezone", Wanted::text(format!("{zone}\n")));
+        }
+    }
+
+    pub(super) fn time_servers(&mut self) {
+        let ntp = &self.system.ntp;
+        if ntp.is_empty() {
+            return;
+        }
+        let (has_chrony, has_timesyncd) =
+            (self.has_program("chronyd"), self.has_program("systemd-timesyncd"));
+        if has_chrony {
+            self.chrony();
+        }
+        if has_timesyncd {
+            self.want(TIMESYNCD, Wanted::text(format!("[Time]\nNTP={}\n", ntp.join(" "))));
+        }
+        if !has_chrony && !has_timesyncd {
+            self.problem("ntp: nothing in the image sets the clock: add the package chrony".to_owned());
+        }
+    }
+
+    fn chrony(&mut self) {
+        let Some(sources) = &self.system.time_sources else {
+            let why =
+                "chrony's sources file is not known for this distribution: set `time-sources` in its [os.ID]";
+            return self.problem(format!("ntp: {why}"));
+        };
+        let mut options = "iburst";
+        if let Some(config) = CHRONY.iter().find(|path| self.content(path).is_some()) {
+            let chrony = Chrony::read(self, config);
+            let names_all = |text: String| self.system.ntp.iter().all(|server| text.contains(server));
+            if !chrony.patterns.iter().any(|pattern| matches(pattern, sources))
+                && !self.content(config).is_some_and(names_all)
+            {
+                self.problem(format!(
+                    "ntp: chrony would not use these servers: add `include {sources}` to {config}"
+                ));
+            }
+            match (chrony.mode.as_deref().unwrap_or("mix"), chrony.has_authenticated) {
+                // This mode gives the same options to authenticated sources, and uses no other until one of those answers.
+                ("mix", true) => options = "iburst require trust",
+                (mode @ "require", _) | (mode @ "prefer", true) => self.problem(format!(
+                    "ntp: chrony would not use these servers: remove `authselectmode {mode}` from its configuration"
+                )),
+                _ => {}
+            }
+        }
+        let servers = self.system.ntp.iter().map(|server| format!("server {server} {options}\n"));
+        self.want(sources.clone(), Wanted::text(servers.collect::<String>()));
+    }
+}
