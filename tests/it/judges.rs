@@ -1,1 +1,7 @@
 //! The programs that read what the configuration writes judge it.
+
+mod accounts;
+mod changes;
+mod machine;
+mod services;
+mod systemd;

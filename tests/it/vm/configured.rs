@@ -1,6 +1,8 @@
 //! A Debian that the configuration changes: before its init starts, and while it runs. It sends its journal to Debian's
 //! rsyslog.
 
+mod services;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
