@@ -359,7 +359,7 @@ fn log(target: &TargetArgs) -> anyhow::Result<()> {
         in_force.push(*id);
         next = known.statement.previous;
     }
-    print::log(target, &all, &in_force)
+    print::log(target, &fabric, &all, &in_force)
 }
 
 fn get(args: &GetArgs) -> anyhow::Result<()> {

@@ -14,6 +14,7 @@ use crate::configuration::compare::{Difference, FieldChange, FileChange, printab
 use crate::configuration::explain::Explained;
 use crate::configuration::system::{Os, System};
 use crate::in_root::{Node, Owner};
+use crate::publish::Fabric;
 
 /// Maximum number of fields and names to list.
 const MAX_LISTED: usize = 40;
@@ -223,27 +224,33 @@ pub(super) fn rendered(
 /// Prints the latest settings, the newest first.
 pub(super) fn log(
     target: &TargetArgs,
+    fabric: &Fabric,
     all: &[(ObjectId, Verified<Settings>)],
     in_force: &[ObjectId],
 ) -> anyhow::Result<()> {
     let entries = all.iter().map(|(id, known)| {
         let is_lost = !in_force.contains(id);
-        (id, known.statement.generation, &known.operator_name, is_lost)
+        (id, known.statement.generation, fabric.signature(*id, known), is_lost)
     });
     if target.common.json {
-        let entries = entries.map(|(id, generation, operator, is_lost)| {
-            serde_json::json!({ "id": id, "generation": generation, "operator": operator, "lost": is_lost })
+        let entries = entries.map(|(id, generation, signature, is_lost)| {
+            serde_json::json!({
+                "id": id, "generation": generation, "lost": is_lost, "operator": signature.operator,
+                "key": signature.key, "revoked": signature.revoked, "signed_at": signature.signed_at,
+            })
         });
         return print_json(&entries.collect::<Vec<_>>());
     }
-    for (id, generation, operator, is_lost) in entries {
-        let note = if is_lost {
+    for (id, generation, signature, is_lost) in entries {
+        let note = if is_lost && signature.revoked {
+            "  not in force"
+        } else if is_lost {
             "  lost: superseded by a concurrent change (`config get --at` recovers it)"
         } else {
             ""
         };
         let id: String = id.to_string().chars().take(12).collect();
-        print_line(&format!("{generation:>6}  {id}  by {operator}{note}"))?;
+        print_line(&format!("{generation:>6}  {id}  {signature}{note}"))?;
     }
     Ok(())
 }
