@@ -5,6 +5,7 @@
 //! | [`worker`] | the child process in which templates run, and its limits |
 //! | [`engine`] | compiling and rendering; the errors |
 //! | [`trial`] | trying one template for many machines |
+//! | [`cluster`] | the data that the worker gets |
 //! | [`variables`] | what a template sees |
 //! | [`source`] | the first line `#jinja2:`, and expressions that the engine lacks |
 //! | [`filters`], [`collections`], [`patterns`], [`formats`] | Ansible's filters and tests |
@@ -12,6 +13,7 @@
 //!
 //! `docs/guide/templates.md` describes the language.
 
+mod cluster;
 mod collections;
 mod engine;
 mod filters;
@@ -30,9 +32,9 @@ use serde::{Deserialize, Serialize};
 
 use super::system::{Os, SystemQuery};
 use super::{Configuration, Problem};
+pub(super) use cluster::Subject;
+use cluster::{Cluster, Distribution};
 pub(super) use trial::Trial;
-pub(super) use variables::Subject;
-use variables::{Cluster, Distribution};
 use worker::{Request, Worker};
 
 /// The limits of one rendering that depend on who renders. A node accepts all that an earlier version did.

@@ -7,8 +7,9 @@ use bytes::BufMut;
 use minijinja::value::ValueKind;
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
 
+use super::cluster::{Cluster, Distribution, Subject};
 use super::source::{self, Whitespace};
-use super::variables::{Cluster, Context, Distribution, Subject, View, World};
+use super::variables::{Context, View, World};
 use super::{Limits, collections, filters, formats, methods, patterns};
 use crate::configuration::Problem;
 

@@ -5,13 +5,15 @@
 //! cluster: once it has used its budget, it is rendered only for machines whose values have a new shape.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use minijinja::Value;
 use minijinja::value::ValueKind;
 use serde::{Deserialize, Serialize};
 
+use super::cluster::{Distribution, Subject};
 use super::engine::Engine;
-use super::variables::{Distribution, Input, Subject};
+use super::variables::{Input, View};
 use crate::configuration::Problem;
 
 /// Steps after which only new shapes are rendered: a tenth of a second, or a short template for all machines.
@@ -31,9 +33,9 @@ pub(in crate::configuration) struct Trial {
 /// The renderings that read the same inputs.
 #[derive(Default)]
 struct Known {
-    /// The index of the failure, if any, by the values of the inputs.
+    /// The index of the failure, if any, by the fingerprints of the inputs.
     results: BTreeMap<Vec<Value>, Option<usize>>,
-    shapes: BTreeSet<Vec<Value>>,
+    shapes: BTreeSet<Vec<u64>>,
 }
 
 /// Tries the template `name` for all `subjects`. Calls `before` ahead of each rendering.
@@ -50,17 +52,16 @@ pub(super) fn run(
 ) -> Result<Trial, Problem> {
     let mut trial = Trial::default();
     let mut known: BTreeMap<BTreeSet<Input>, Known> = BTreeMap::new();
-    let mut spent = 0;
+    let (mut spent, mut shapes) = (0, Shapes::default());
     for (index, subject) in subjects.into_iter().enumerate() {
         let view = engine.view(subject, os);
         let values =
-            |inputs: &BTreeSet<Input>| inputs.iter().map(|input| view.peek(input)).collect::<Vec<_>>();
-        let shapes = |inputs: &BTreeSet<Input>| values(inputs).iter().map(shape).collect::<Vec<_>>();
+            |inputs: &BTreeSet<Input>| inputs.iter().map(|input| view.fingerprint(input)).collect::<Vec<_>>();
         let failure = match known.iter().find_map(|(inputs, known)| known.results.get(&values(inputs))) {
             Some(failure) => *failure,
             None if !is_thorough
                 && spent > BUDGET
-                && known.iter().any(|(inputs, known)| known.shapes.contains(&shapes(inputs))) =>
+                && known.iter().any(|(inputs, known)| known.shapes.contains(&shapes.of(&view, inputs))) =>
             {
                 trial.skipped += 1;
                 None
@@ -74,7 +75,7 @@ pub(super) fn run(
                 };
                 spent += steps;
                 let inputs = view.inputs();
-                let (values, shapes) = (values(&inputs), shapes(&inputs));
+                let (values, shapes) = (values(&inputs), shapes.of(&view, &inputs));
                 let known = known.entry(inputs).or_default();
                 known.results.insert(values, failure);
                 known.shapes.insert(shapes);
@@ -99,15 +100,35 @@ impl Trial {
     }
 }
 
-/// Returns a value with all strings and numbers replaced by the name of their type.
-fn shape(value: &Value) -> Value {
-    let items = || value.try_iter().into_iter().flatten();
-    match value.kind() {
-        ValueKind::Seq => items().map(|item| shape(&item)).collect(),
-        ValueKind::Map => {
-            items().flat_map(|key| [shape(&value.get_item(&key).unwrap_or_default()), key]).collect()
+/// The shapes of inputs by their fingerprints. A shape is a hash of the keys, lengths, types and truth values in a value.
+#[derive(Default)]
+struct Shapes(BTreeMap<(Input, Value), u64>);
+
+impl Shapes {
+    fn of(&mut self, view: &View, inputs: &BTreeSet<Input>) -> Vec<u64> {
+        let shape = |input: &Input| {
+            *self.0.entry((input.clone(), view.fingerprint(input))).or_insert_with(|| {
+                let (value, mut hasher) = (view.peek(input), DefaultHasher::new());
+                // Templates branch on these names.
+                if matches!(input, Input::Groups | Input::VarNames) {
+                    value.to_string().hash(&mut hasher);
+                }
+                hash_shape(&value, &mut hasher);
+                hasher.finish()
+            })
+        };
+        inputs.iter().map(shape).collect()
+    }
+}
+
+fn hash_shape(value: &Value, hasher: &mut DefaultHasher) {
+    (value.kind() as u8, value.is_true()).hash(hasher);
+    for item in value.as_object().and_then(|_| value.try_iter().ok()).into_iter().flatten() {
+        if value.kind() == ValueKind::Map {
+            item.hash(hasher);
+            hash_shape(&value.get_item(&item).unwrap_or_default(), hasher);
+        } else {
+            hash_shape(&item, hasher);
         }
-        ValueKind::Bool => value.clone(),
-        kind => Value::from(kind.to_string()),
     }
 }

@@ -3,183 +3,23 @@
 //! Values are computed when a template reads them. A [`View`] records what was read about its machine.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use minijinja::Value;
 use minijinja::value::{Enumerator, Object, ObjectRepr};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
-use crate::configuration::Configuration;
-use crate::configuration::layer::SystemLayer;
-use crate::configuration::system::Os;
+use super::cluster::{Cluster, Data, Distribution, Host, Subject};
 
 /// Functions of the engine, which an entry of `vars` must not hide.
 const FUNCTIONS: [&str; 4] = ["range", "dict", "namespace", "debug"];
-
-/// A value of `vars`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-enum Data {
-    Text(String),
-    Integer(i64),
-    Float(f64),
-    Boolean(bool),
-    List(Vec<Data>),
-    Table(Table),
-}
-
-type Table = BTreeMap<String, Data>;
-
-impl Data {
-    fn of(value: &toml::Value) -> Self {
-        match value {
-            toml::Value::String(text) => Self::Text(text.clone()),
-            toml::Value::Integer(number) => Self::Integer(*number),
-            toml::Value::Float(number) => Self::Float(*number),
-            toml::Value::Boolean(is) => Self::Boolean(*is),
-            toml::Value::Datetime(time) => Self::Text(time.to_string()),
-            toml::Value::Array(all) => Self::List(all.iter().map(Self::of).collect()),
-            toml::Value::Table(table) => Self::Table(Self::table(table)),
-        }
-    }
-
-    fn table(table: &toml::Table) -> Table {
-        table.iter().map(|(name, value)| (name.clone(), Self::of(value))).collect()
-    }
-
-    /// Merges the values that several layers have for one name, lowest precedence first.
-    fn merged(layers: &[&Self]) -> Option<Value> {
-        Some(match layers.last()? {
-            Self::Text(text) => Value::from(text.as_str()),
-            Self::Integer(number) => Value::from(*number),
-            Self::Float(number) => Value::from(*number),
-            Self::Boolean(is) => Value::from(*is),
-            Self::List(all) => all.iter().filter_map(|one| Self::merged(&[one])).collect(),
-            Self::Table(_) => {
-                // A value of another type hides the tables below it.
-                let tables = layers.iter().rev().map_while(|layer| match layer {
-                    Self::Table(table) => Some(table),
-                    _ => None,
-                });
-                Self::merged_tables(tables.collect::<Vec<_>>().into_iter().rev())
-            }
-        })
-    }
-
-    fn merged_tables<'a>(tables: impl Iterator<Item = &'a Table>) -> Value {
-        let mut entries: BTreeMap<&str, Vec<&Self>> = BTreeMap::new();
-        tables.flatten().for_each(|(name, value)| entries.entry(name).or_default().push(value));
-        let entries =
-            entries.into_iter().filter_map(|(name, all)| Some((name.to_owned(), Self::merged(&all)?)));
-        Value::from(entries.collect::<BTreeMap<_, _>>())
-    }
-}
-
-/// The machine that a template is rendered for.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(in crate::configuration) struct Subject {
-    /// Its name in the configuration.
-    machine: Option<String>,
-    name: String,
-    address: Option<Ipv4Addr>,
-    domain: Option<String>,
-}
-
-impl Subject {
-    /// Describes the `machine` of the configuration with the host name `name`, and its current address if that is known.
-    pub(in crate::configuration) fn of(
-        configuration: &Configuration,
-        machine: Option<&str>,
-        name: &str,
-        address: Option<Ipv4Addr>,
-    ) -> Self {
-        let address = address.or_else(|| configuration.addresses_of(machine?).first().copied());
-        let domain = configuration.domain(address);
-        Self { machine: machine.map(str::to_owned), name: name.to_owned(), address, domain }
-    }
-}
-
-/// The distribution of the subject.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Distribution {
-    id: String,
-    version: String,
-    like: Vec<String>,
-    /// Ansible's `os_family`.
-    family: Option<String>,
-}
-
-impl From<&Os> for Distribution {
-    fn from(os: &Os) -> Self {
-        let families = [("debian", "Debian"), ("rhel", "RedHat"), ("fedora", "RedHat"), ("suse", "Suse")];
-        let family = families.iter().find(|(id, _)| os.is(id)).map(|(_, family)| (*family).to_owned());
-        Self { id: os.id.clone(), version: os.version.clone(), like: os.like.clone(), family }
-    }
-}
-
-/// What the configuration says about a machine.
-#[derive(Debug, Serialize, Deserialize)]
-struct Host {
-    subject: Subject,
-    groups: Vec<String>,
-    image: Option<String>,
-    /// Indexes of its `vars` in [`Cluster::vars`], lowest precedence first.
-    layers: Vec<usize>,
-}
-
-/// All that templates can read of a configuration.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Cluster {
-    /// The files by name, or why a template cannot read one.
-    files: BTreeMap<String, Result<String, String>>,
-    vars: Vec<Table>,
-    /// The machines in natural order.
-    hosts: Vec<Host>,
-    /// Stands for any unlisted machine.
-    stranger: Host,
-    /// All groups, including empty ones.
-    groups: BTreeSet<String>,
-}
-
-impl Cluster {
-    pub(super) fn of(configuration: &Configuration) -> Self {
-        let files = configuration.files.iter().map(|(name, content)| {
-            let text = if configuration.secrets.contains(name) {
-                Err(format!("`{name}` is a secret: a template would show it to everybody"))
-            } else {
-                let why = |_| format!("`{name}` is not UTF-8, as a template must be: copy it with `source`");
-                String::from_utf8(content.clone()).map_err(why)
-            };
-            (name.clone(), text)
-        });
-        let mut vars = Vec::new();
-        let mut indexes: BTreeMap<*const SystemLayer, usize> = BTreeMap::new();
-        let mut host = |machine: Option<&str>| {
-            let layers =
-                configuration.layers_of(machine).filter(|layer| !layer.vars.is_empty()).map(|layer| {
-                    *indexes.entry(Arc::as_ptr(layer)).or_insert_with(|| {
-                        vars.push(Data::table(&layer.vars));
-                        vars.len() - 1
-                    })
-                });
-            Host {
-                subject: Subject::of(configuration, machine, machine.unwrap_or_default(), None),
-                groups: configuration.groups_of(machine).to_vec(),
-                image: configuration.image_of(machine).map(str::to_owned),
-                layers: layers.collect(),
-            }
-        };
-        let hosts = configuration.names_in_order().into_iter().map(|name| host(Some(name))).collect();
-        let stranger = host(None);
-        Self { files: files.collect(), vars, hosts, stranger, groups: configuration.all_groups.clone() }
-    }
-}
 
 /// A [`Cluster`] with indexes.
 #[derive(Debug)]
 pub(super) struct World {
     cluster: Cluster,
+    /// The values of [`Cluster::vars`].
+    vars: Vec<BTreeMap<String, Value>>,
     /// The index of each machine.
     hosts: BTreeMap<String, usize>,
     names: Vec<Value>,
@@ -207,7 +47,7 @@ impl World {
         let members =
             members.into_iter().map(|(name, all)| (name.to_owned(), Value::from_object(Members(all))));
         let groups = Value::from_object(Groups { members: members.collect(), listed });
-        Self { cluster, hosts, names, groups }
+        Self { vars: cluster.vars.iter().map(Data::values).collect(), cluster, hosts, names, groups }
     }
 
     /// Returns the text of a file, or `None` if there is none.
@@ -247,7 +87,8 @@ pub(super) struct View {
 struct Own {
     subject: Subject,
     os: Distribution,
-    inputs: Mutex<BTreeSet<Input>>,
+    /// What a template has read.
+    inputs: Mutex<BTreeMap<Input, Value>>,
 }
 
 impl View {
@@ -259,24 +100,37 @@ impl View {
 
     /// Returns what a template has read about this machine.
     pub(super) fn inputs(&self) -> BTreeSet<Input> {
-        self.own.as_ref().map(|own| own.inputs.lock().clone()).unwrap_or_default()
+        self.own.as_ref().map(|own| own.inputs.lock().keys().cloned().collect()).unwrap_or_default()
+    }
+
+    fn host(&self) -> &Host {
+        let cluster = &self.world.cluster;
+        self.host.and_then(|index| cluster.hosts.get(index)).unwrap_or(&cluster.stranger)
+    }
+
+    /// Returns a small value that is equal for two machines only if the input is: for `vars`, where it is defined.
+    pub(super) fn fingerprint(&self, input: &Input) -> Value {
+        let Input::Var(name) = input else { return self.peek(input) };
+        let defines = |index: &usize| self.world.vars.get(*index).is_some_and(|vars| vars.contains_key(name));
+        self.host().layers.iter().copied().filter(defines).collect()
     }
 
     /// Returns a value without recording it. An unknown one is undefined, so a template that prints it fails.
     pub(super) fn peek(&self, input: &Input) -> Value {
-        let cluster = &self.world.cluster;
-        let host = self.host.and_then(|index| cluster.hosts.get(index)).unwrap_or(&cluster.stranger);
+        let host = self.host();
         let subject = self.own.as_ref().map_or(&host.subject, |own| &own.subject);
-        let layers = host.layers.iter().filter_map(|index| cluster.vars.get(*index));
+        let layers = host.layers.iter().filter_map(|index| self.world.vars.get(*index));
         let value = match input {
             Input::Name => Some(Value::from(subject.name.as_str())),
             Input::Address => subject.address.map(|address| Value::from(address.to_string())),
             Input::Domain => subject.domain.as_deref().map(Value::from),
             Input::Groups => Some(Value::from(host.groups.clone())),
             Input::Image => host.image.as_deref().map(Value::from),
-            Input::Var(name) => Data::merged(&layers.filter_map(|vars| vars.get(name)).collect::<Vec<_>>()),
+            Input::Var(name) => layers
+                .filter_map(|vars| vars.get(name).cloned())
+                .reduce(|below, above| merged(&below, &above)),
             Input::VarNames => {
-                let names: BTreeSet<&str> = layers.flat_map(Table::keys).map(String::as_str).collect();
+                let names: BTreeSet<&str> = layers.flat_map(BTreeMap::keys).map(String::as_str).collect();
                 Some(names.into_iter().collect())
             }
         };
@@ -284,10 +138,10 @@ impl View {
     }
 
     fn read(&self, input: Input) -> Option<Value> {
-        let value = self.peek(&input);
-        if let Some(own) = &self.own {
-            own.inputs.lock().insert(input);
-        }
+        let value = match &self.own {
+            Some(own) => own.inputs.lock().entry(input).or_insert_with_key(|input| self.peek(input)).clone(),
+            None => self.peek(&input),
+        };
         Some(value).filter(|value| !value.is_undefined())
     }
 
@@ -313,6 +167,21 @@ impl View {
             _ => None,
         })
     }
+}
+
+/// Returns the value of a higher layer, merged by key into that of a lower one if both are tables.
+fn merged(below: &Value, above: &Value) -> Value {
+    let (Some(below), Some(more)) = (as_table(below), as_table(above)) else { return above.clone() };
+    let mut all = below.clone();
+    for (name, value) in more {
+        let value = all.get(name).map_or_else(|| value.clone(), |known| merged(known, value));
+        all.insert(name.clone(), value);
+    }
+    all.into()
+}
+
+fn as_table(value: &Value) -> Option<&BTreeMap<String, Value>> {
+    value.downcast_object_ref()
 }
 
 /// The variables at the top of a template.

@@ -14,8 +14,8 @@ use nix::sys::signal::Signal;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::cluster::{Cluster, Distribution, Subject};
 use super::engine::Engine;
-use super::variables::{Cluster, Distribution, Subject};
 use super::{Limits, trial};
 
 /// The name under which the program is a worker.

@@ -1,0 +1,159 @@
+//! What a worker is told about a configuration, and about the machine that it renders a template for.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use minijinja::Value;
+use serde::{Deserialize, Serialize};
+
+use crate::configuration::Configuration;
+use crate::configuration::layer::SystemLayer;
+use crate::configuration::system::Os;
+
+/// A value of `vars`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) enum Data {
+    Text(String),
+    Integer(i64),
+    Float(f64),
+    Boolean(bool),
+    List(Vec<Data>),
+    Table(Table),
+}
+
+pub(super) type Table = BTreeMap<String, Data>;
+
+impl Data {
+    fn of(value: &toml::Value) -> Self {
+        match value {
+            toml::Value::String(text) => Self::Text(text.clone()),
+            toml::Value::Integer(number) => Self::Integer(*number),
+            toml::Value::Float(number) => Self::Float(*number),
+            toml::Value::Boolean(is) => Self::Boolean(*is),
+            toml::Value::Datetime(time) => Self::Text(time.to_string()),
+            toml::Value::Array(all) => Self::List(all.iter().map(Self::of).collect()),
+            toml::Value::Table(table) => Self::Table(Self::table(table)),
+        }
+    }
+
+    fn table(table: &toml::Table) -> Table {
+        table.iter().map(|(name, value)| (name.clone(), Self::of(value))).collect()
+    }
+
+    fn value(&self) -> Value {
+        match self {
+            Self::Text(text) => Value::from(text.as_str()),
+            Self::Integer(number) => Value::from(*number),
+            Self::Float(number) => Value::from(*number),
+            Self::Boolean(is) => Value::from(*is),
+            Self::List(all) => all.iter().map(Self::value).collect(),
+            Self::Table(table) => Self::values(table).into(),
+        }
+    }
+
+    /// Returns a table as templates see it.
+    pub(super) fn values(table: &Table) -> BTreeMap<String, Value> {
+        table.iter().map(|(name, data)| (name.clone(), data.value())).collect()
+    }
+}
+
+/// The machine that a template is rendered for.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(in crate::configuration) struct Subject {
+    /// Its name in the configuration.
+    pub(super) machine: Option<String>,
+    pub(super) name: String,
+    pub(super) address: Option<Ipv4Addr>,
+    pub(super) domain: Option<String>,
+}
+
+impl Subject {
+    /// Describes the `machine` of the configuration with the host name `name`, and its current address if that is known.
+    pub(in crate::configuration) fn of(
+        configuration: &Configuration,
+        machine: Option<&str>,
+        name: &str,
+        address: Option<Ipv4Addr>,
+    ) -> Self {
+        let address = address.or_else(|| configuration.addresses_of(machine?).first().copied());
+        let domain = configuration.domain(address);
+        Self { machine: machine.map(str::to_owned), name: name.to_owned(), address, domain }
+    }
+}
+
+/// The distribution of the subject.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Distribution {
+    pub(super) id: String,
+    pub(super) version: String,
+    pub(super) like: Vec<String>,
+    /// Ansible's `os_family`.
+    pub(super) family: Option<String>,
+}
+
+impl From<&Os> for Distribution {
+    fn from(os: &Os) -> Self {
+        let families = [("debian", "Debian"), ("rhel", "RedHat"), ("fedora", "RedHat"), ("suse", "Suse")];
+        let family = families.iter().find(|(id, _)| os.is(id)).map(|(_, family)| (*family).to_owned());
+        Self { id: os.id.clone(), version: os.version.clone(), like: os.like.clone(), family }
+    }
+}
+
+/// What the configuration says about a machine.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Host {
+    pub(super) subject: Subject,
+    pub(super) groups: Vec<String>,
+    pub(super) image: Option<String>,
+    /// Indexes of its `vars` in [`Cluster::vars`], lowest precedence first.
+    pub(super) layers: Vec<usize>,
+}
+
+/// All that templates can read of a configuration.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Cluster {
+    /// The files by name, or why a template cannot read one.
+    pub(super) files: BTreeMap<String, Result<String, String>>,
+    pub(super) vars: Vec<Table>,
+    /// The machines in natural order.
+    pub(super) hosts: Vec<Host>,
+    /// Stands for any unlisted machine.
+    pub(super) stranger: Host,
+    /// All groups, including empty ones.
+    pub(super) groups: BTreeSet<String>,
+}
+
+impl Cluster {
+    pub(super) fn of(configuration: &Configuration) -> Self {
+        let files = configuration.files.iter().map(|(name, content)| {
+            let text = if configuration.secrets.contains(name) {
+                Err(format!("`{name}` is a secret: a template would show it to everybody"))
+            } else {
+                let why = |_| format!("`{name}` is not UTF-8, as a template must be: copy it with `source`");
+                String::from_utf8(content.clone()).map_err(why)
+            };
+            (name.clone(), text)
+        });
+        let mut vars = Vec::new();
+        let mut indexes: BTreeMap<*const SystemLayer, usize> = BTreeMap::new();
+        let mut host = |machine: Option<&str>| {
+            let layers =
+                configuration.layers_of(machine).filter(|layer| !layer.vars.is_empty()).map(|layer| {
+                    *indexes.entry(Arc::as_ptr(layer)).or_insert_with(|| {
+                        vars.push(Data::table(&layer.vars));
+                        vars.len() - 1
+                    })
+                });
+            Host {
+                subject: Subject::of(configuration, machine, machine.unwrap_or_default(), None),
+                groups: configuration.groups_of(machine).to_vec(),
+                image: configuration.image_of(machine).map(str::to_owned),
+                layers: layers.collect(),
+            }
+        };
+        let hosts = configuration.names_in_order().into_iter().map(|name| host(Some(name))).collect();
+        let stranger = host(None);
+        Self { files: files.collect(), vars, hosts, stranger, groups: configuration.all_groups.clone() }
+    }
+}
