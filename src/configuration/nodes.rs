@@ -11,7 +11,7 @@ use toml::Spanned;
 use super::check::{Checker, Layer};
 use super::file::{Identity, Named, Node, OneOrMany, field};
 use super::layer::SystemLayer;
-use super::words::{MAX_KERNEL_ARGS, client_id, is_host_name, mac, uuid};
+use super::words::{MAX_KERNEL_ARGS, client_id, group_name, is_host_name, mac, uuid};
 use super::{Configuration, Machine, names, options};
 
 /// Reads the nodes.
@@ -99,7 +99,10 @@ impl<'a, 'b> Nodes<'a, 'b> {
             let groups_at = written.span();
             for group in &written.get_ref().0 {
                 if !self.groups.contains_key(group) {
-                    let why = format!("there is no group `{group}`: add a [group.{group}] section");
+                    let why = match self.groups.keys().find(|known| known.eq_ignore_ascii_case(group.trim())) {
+                        Some(known) => format!("there is no group `{group}`: did you mean `{known}`?"),
+                        None => group_name(group).err().unwrap_or_else(|| format!("there is no group `{group}`: add a [group.{group}] section")),
+                    };
                     self.checker.problem(groups_at.clone(), field(&place, "group"), why);
                 }
             }

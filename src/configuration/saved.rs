@@ -68,6 +68,7 @@ pub(crate) fn toml_error(text: &str, error: &toml::de::Error) -> String {
         '\u{a0}' | '\u{2000}'..='\u{200d}' | '\u{202f}' | '\u{3000}' | '\u{feff}' => {
             Some(format!("; the line has the invisible character U+{:04X}: type it again", u32::from(c)))
         }
+        '`' => Some("; remove the ` marks of Markdown".to_owned()),
         _ => None,
     });
     error.message().replace('\n', ", ") + &hint.unwrap_or_default()
@@ -99,7 +100,7 @@ mod tests {
 
     #[test]
     fn errors_name_characters_from_word_processors() {
-        for (text, word) in [("a = “x”", "typographic"), ("a\u{a0}= 1", "U+00A0")] {
+        for (text, word) in [("a = “x”", "typographic"), ("a\u{a0}= 1", "U+00A0"), ("```toml\n", "Markdown")] {
             let why = toml_error(text, &text.parse::<toml::Table>().unwrap_err());
             assert!(why.contains(word), "{why}");
         }
