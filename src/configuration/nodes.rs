@@ -99,9 +99,12 @@ impl<'a, 'b> Nodes<'a, 'b> {
             let groups_at = written.span();
             for group in &written.get_ref().0 {
                 if !self.groups.contains_key(group) {
-                    let why = match self.groups.keys().find(|known| known.eq_ignore_ascii_case(group.trim())) {
+                    let why = match self.groups.keys().find(|known| known.eq_ignore_ascii_case(group.trim()))
+                    {
                         Some(known) => format!("there is no group `{group}`: did you mean `{known}`?"),
-                        None => group_name(group).err().unwrap_or_else(|| format!("there is no group `{group}`: add a [group.{group}] section")),
+                        None => group_name(group).err().unwrap_or_else(|| {
+                            format!("there is no group `{group}`: add a [group.{group}] section")
+                        }),
                     };
                     self.checker.problem(groups_at.clone(), field(&place, "group"), why);
                 }

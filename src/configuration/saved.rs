@@ -100,7 +100,8 @@ mod tests {
 
     #[test]
     fn errors_name_characters_from_word_processors() {
-        for (text, word) in [("a = “x”", "typographic"), ("a\u{a0}= 1", "U+00A0"), ("```toml\n", "Markdown")] {
+        for (text, word) in [("a = “x”", "typographic"), ("a\u{a0}= 1", "U+00A0"), ("```toml\n", "Markdown")]
+        {
             let why = toml_error(text, &text.parse::<toml::Table>().unwrap_err());
             assert!(why.contains(word), "{why}");
         }

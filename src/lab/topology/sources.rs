@@ -6,7 +6,8 @@ use anyhow::{Context, ensure};
 use fabric::heads::Heads;
 use fabric::trust::Settings;
 
-use super::{Topology, known};
+use super::Topology;
+use super::check::known;
 use crate::configuration::Configuration;
 use crate::configuration::review::{Checks, has_image};
 use crate::image::oci::ImageSource;

@@ -1,0 +1,209 @@
+//! Finds the mistakes in a topology file.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use netlab::Cidr;
+use toml::Spanned;
+
+use super::{HostSection, MachineInstance, MachineSection, Topology};
+use crate::configuration::hardware;
+
+/// Maximum number of machines and hosts: each has a namespace.
+const MAX_NODES: usize = 1000;
+/// Longest name of a node or switch.
+const MAX_NAME: usize = 32;
+
+impl Topology {
+    pub(super) fn check(&self, mistakes: &mut Mistakes) {
+        if self.machine.is_empty() && self.host.is_empty() {
+            mistakes.add(0..0, "", "there is no machine and no host: add one, like [machine.a]".to_owned());
+        }
+        if let Some(name) = self.name.as_ref().filter(|name| !is_name(name)) {
+            mistakes.add(0..0, "name", format!("`{name}` is not a name of letters, digits and `-`"));
+        }
+        self.check_names(mistakes);
+        // A mistake in the names may be that there are too many machines to list.
+        if mistakes.0.is_empty() {
+            self.check_identities(mistakes);
+        }
+        for (name, switch) in &self.switch {
+            let field = format!("switch.{}.uplink", name.get_ref());
+            let Some(uplink) = &switch.uplink else { continue };
+            if self.check_switch(&field, uplink.span(), uplink.get_ref(), mistakes)
+                && self.is_above_itself(name.get_ref())
+            {
+                let why = "the uplinks form a loop through this switch: remove one";
+                mistakes.add(uplink.span(), &field, why.to_owned());
+            }
+        }
+        for (name, host) in &self.host {
+            self.check_host(name.get_ref(), host, mistakes);
+        }
+        for (name, machine) in &self.machine {
+            self.check_machine(name.get_ref(), machine, mistakes);
+        }
+        if let Some(fabric) = self.fabric.as_ref().filter(|_| !self.image.is_empty() || !self.init.is_empty())
+        {
+            let why =
+                "the images and settings come from this fabric: remove `init` and [image.NAME], or this line";
+            mistakes.add(fabric.span(), "fabric", why.to_owned());
+        }
+        let has_images = self.fabric.is_some() || !self.image.is_empty();
+        if let Some((name, _)) = self.host.iter().find(|(_, host)| host.node && !has_images) {
+            let why = "a node needs an image: add [image.NAME] with a `source`, or `fabric = \"DIR\"`";
+            mistakes.add(name.span(), &format!("host.{}", name.get_ref()), why.to_owned());
+        }
+        for (field, path) in [("fabric", &self.fabric), ("config", &self.config)] {
+            if let Some(path) = path.as_ref().filter(|path| !path.get_ref().exists()) {
+                mistakes.add(path.span(), field, format!("there is no {}", path.get_ref().display()));
+            }
+        }
+    }
+
+    fn check_names(&self, mistakes: &mut Mistakes) {
+        let switches = self.switch.keys().map(|name| (name.get_ref().clone(), "switch", name));
+        let hosts = self.host.keys().map(|name| (name.get_ref().clone(), "host", name));
+        let machines = self.machine.iter().flat_map(|(name, text)| {
+            let names = (1..=text.count.unwrap_or(1)).map(move |number| match text.count {
+                Some(_) => format!("{}{number}", name.get_ref()),
+                None => name.get_ref().clone(),
+            });
+            names.map(move |one| (one, "machine", name))
+        });
+        let mut known: BTreeMap<String, &str> = BTreeMap::new();
+        for (name, kind, at) in switches.chain(hosts).chain(machines) {
+            let field = format!("{kind}.{}", at.get_ref());
+            if !is_name(&name) {
+                let why = format!("`{name}` is not a name: use 1 to {MAX_NAME} letters, digits and `-`");
+                mistakes.add(at.span(), &field, why);
+            }
+            if let Some(other) = known.insert(name.clone(), kind) {
+                mistakes.add(at.span(), &field, format!("a {other} has the name `{name}` already"));
+            }
+            if known.len() > MAX_NODES {
+                mistakes.add(at.span(), &field, format!("a lab has at most {MAX_NODES} nodes and switches"));
+                return;
+            }
+        }
+    }
+
+    /// Checks that no two machines have the same hardware address or UUID.
+    fn check_identities(&self, mistakes: &mut Mistakes) {
+        let mut owners: BTreeMap<String, (String, Option<&Spanned<String>>)> = BTreeMap::new();
+        for MachineInstance { name, mac, text } in self.machines() {
+            let uuid = text.uuid.as_ref().map(|uuid| ("uuid", uuid.get_ref().to_lowercase(), Some(uuid)));
+            for (field, identity, written) in
+                [("mac", mac.to_string(), text.mac.as_ref())].into_iter().chain(uuid)
+            {
+                if let Some((other, of_other)) = owners.insert(identity.clone(), (name.clone(), written)) {
+                    let at = written.or(of_other).map_or(text.switch.span(), Spanned::span);
+                    let why = format!("{other} and {name} both have {identity}: give one of them another");
+                    mistakes.add(at, &format!("machine.{name}.{field}"), why);
+                }
+            }
+        }
+    }
+
+    fn check_host(&self, name: &str, host: &HostSection, mistakes: &mut Mistakes) {
+        let field = format!("host.{name}.switch");
+        let switches = &host.switch.get_ref().0;
+        for switch in switches {
+            self.check_switch(&field, host.switch.span(), switch, mistakes);
+        }
+        if switches.is_empty() {
+            mistakes.add(host.switch.span(), &field, "specify a switch".to_owned());
+        }
+        let Some(addresses) = &host.address else { return };
+        let field = format!("host.{name}.address");
+        if addresses.get_ref().0.len() > switches.len() {
+            let why = "there are more addresses than switches: the first address belongs to the first switch";
+            mistakes.add(addresses.span(), &field, why.to_owned());
+        }
+        for address in &addresses.get_ref().0 {
+            if address.parse::<Cidr>().is_err() {
+                let why = format!("{address:?} is not an address with a prefix such as 10.0.0.1/24");
+                mistakes.add(addresses.span(), &field, why);
+            }
+        }
+    }
+
+    fn check_machine(&self, name: &str, machine: &MachineSection, mistakes: &mut Mistakes) {
+        let field = |of: &str| format!("machine.{name}.{of}");
+        self.check_switch(&field("switch"), machine.switch.span(), machine.switch.get_ref(), mistakes);
+        if machine.count == Some(0) || machine.cpus == 0 || machine.cards == 0 {
+            let why = "count, cpus and cards must be at least 1".to_owned();
+            mistakes.add(machine.switch.span(), &format!("machine.{name}"), why);
+        }
+        if let Some(mac) = &machine.mac
+            && hardware::ethernet(mac.get_ref()).is_none_or(|[first, ..]| first & 1 == 1)
+        {
+            let why = format!(
+                "{:?} is not an Ethernet address of a card, such as 02:00:00:00:00:01",
+                mac.get_ref()
+            );
+            mistakes.add(mac.span(), &field("mac"), why);
+        }
+        if let Some(uuid) = &machine.uuid
+            && uuid.get_ref().parse::<pxe::dhcp::config::MachineId>().is_err()
+        {
+            mistakes.add(uuid.span(), &field("uuid"), format!("`{}` is not a UUID", uuid.get_ref()));
+        }
+        // The formats that QEMU accepts.
+        let is_time = |clock: &str| {
+            let digits: String = clock.chars().map(|c| if c.is_ascii_digit() { '0' } else { c }).collect();
+            matches!(digits.as_str(), "0000-00-00" | "0000-00-00T00:00:00" | "utc" | "localtime")
+        };
+        if let Some(clock) = machine.clock.as_ref().filter(|clock| !is_time(clock)) {
+            let why = format!("`{clock}` is not a time like 2020-01-01T00:00:00");
+            mistakes.add(machine.switch.span(), &field("clock"), why);
+        }
+        if let Some(image) = &machine.image {
+            let wanted = image.get_ref().split('@').next().unwrap_or_default();
+            if self.fabric.is_none() && !self.image.contains_key(wanted) {
+                let why = format!("there is no [image.{wanted}]{}", known(self.image.keys()));
+                mistakes.add(image.span(), &field("image"), why);
+            }
+            if self.config.is_some() {
+                let why = "`config` selects each machine's image: remove this line, and use the MAC or UUID from the configuration";
+                mistakes.add(image.span(), &field("image"), why.to_owned());
+            }
+        }
+    }
+
+    /// Returns whether there is a switch of that name.
+    fn check_switch(&self, field: &str, at: Range<usize>, name: &str, mistakes: &mut Mistakes) -> bool {
+        let is_known = self.switch.contains_key(name);
+        if !is_known {
+            let switches = known(self.switch.keys().map(Spanned::get_ref));
+            mistakes.add(at, field, format!("there is no [switch.{name}]{switches}"));
+        }
+        is_known
+    }
+
+    fn is_above_itself(&self, name: &str) -> bool {
+        self.switches_from(name).skip(1).take(self.switch.len()).any(|above| above == name)
+    }
+}
+
+/// Lists the valid names, for error messages.
+pub(super) fn known<'a>(names: impl Iterator<Item = &'a String>) -> String {
+    let names: Vec<&str> = names.map(String::as_str).collect();
+    if names.is_empty() { String::new() } else { format!(", only {}", names.join(", ")) }
+}
+
+fn is_name(name: &str) -> bool {
+    (1..=MAX_NAME).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        && !name.starts_with('-')
+}
+
+/// The place, field and explanation of each mistake.
+#[derive(Default)]
+pub(super) struct Mistakes(pub(super) Vec<(Range<usize>, String, String)>);
+
+impl Mistakes {
+    fn add(&mut self, at: Range<usize>, field: &str, why: String) {
+        self.0.push((at, field.to_owned(), why));
+    }
+}
