@@ -17,6 +17,7 @@ use fabric::exchange::Priority;
 use fabric::id::{Hash, NodeId, ObjectId};
 use fabric::swarm::MemberInfo;
 use fabric::trust::{Release, SignedRelease};
+use tokio::time::timeout;
 
 use super::join::Join;
 use super::view::KnownRelease;
@@ -29,6 +30,8 @@ pub(super) const KEEPERS: usize = 2;
 const COLLECT: Duration = Duration::from_secs(1);
 /// Pause after a failed download.
 const RETRY: Duration = Duration::from_secs(5);
+/// How long a download may receive nothing before the node turns to other images. The download continues meanwhile.
+const STALL: Duration = Duration::from_secs(30);
 /// Memory that stays free when a node fetches something for other machines, so that it continues to run.
 const RESERVE: u64 = 24 << 20;
 /// A node offers its free memory divided by this number for roots that it does not run.
@@ -57,11 +60,11 @@ pub(super) fn keepers<'a>(
 impl Join {
     /// Fetches and keeps this node's part of the images in use, after every change. Never returns.
     pub(super) async fn follow_images(self) {
-        let mut changes = self.view.watch();
+        let (mut changes, mut kept) = (self.view.watch(), BTreeSet::new());
         loop {
             changes.mark_unchanged();
             if let Some(wanted) = self.view.images_in_use()
-                && let Err(error) = self.hold_images(&wanted).await
+                && let Err(error) = self.hold_images(&wanted, &mut kept).await
             {
                 tracing::warn!("cannot download an image that other machines boot: {error:#}");
                 changes.mark_changed();
@@ -75,33 +78,51 @@ impl Join {
         }
     }
 
-    async fn hold_images(&self, wanted: &BTreeSet<ObjectId>) -> anyhow::Result<()> {
-        let mut roots = Vec::new();
+    /// Drops what is not `wanted`, then fetches the rest. One image that fails does not hold up the others.
+    /// `kept` are the releases that the store was last cleaned for.
+    async fn hold_images(
+        &self,
+        wanted: &BTreeSet<ObjectId>,
+        kept: &mut BTreeSet<ObjectId>,
+    ) -> anyhow::Result<()> {
+        let (mut releases, mut result) = (Vec::new(), Ok(()));
         for &id in wanted {
-            let known = self.verified_release(id).await?;
-            for blob in known.release.boot_blobs() {
-                self.prefetch(blob).await?;
+            match self.verified_release(id).await {
+                Ok(known) => releases.push(known),
+                Err(error) => result = Err(error),
             }
-            if self.view.add_release(&known) {
-                publish::keep_release(&self.store, id)?;
-                let Release { name, version, .. } = &known.release;
-                let (name, version) = (name.clone(), version.clone());
-                self.events.emit(Event::ImageHeld { release: id.to_string(), name, version });
-            }
-            roots.push((id, known.release.root));
         }
-        for (_, root) in roots.iter().filter(|(id, root)| self.view.keeps_root(*id, root.size)) {
-            self.prefetch(root).await?;
+        // First, because the new images may need that memory.
+        self.drop_others(wanted, &releases, kept).await?;
+        for known in &releases {
+            result = result.and(self.hold_boot_blobs(known).await);
         }
-        self.drop_others(wanted, &roots).await
+        for known in releases.iter().filter(|known| self.view.keeps_root(known.id, known.release.root.size)) {
+            result = result.and(self.prefetch(&known.release.root).await);
+        }
+        result
     }
 
-    /// Fetches a blob for other machines. This machine's own downloads go first.
+    async fn hold_boot_blobs(&self, known: &Arc<KnownRelease>) -> anyhow::Result<()> {
+        for blob in known.release.boot_blobs() {
+            self.prefetch(blob).await?;
+        }
+        if self.view.add_release(known) {
+            publish::keep_release(&self.store, known.id)?;
+            let Release { name, version, .. } = &known.release;
+            let (name, version) = (name.clone(), version.clone());
+            self.events.emit(Event::ImageHeld { release: known.id.to_string(), name, version });
+        }
+        Ok(())
+    }
+
+    /// Fetches a blob for other machines, or for this machine's next boot. Its current downloads go first.
     pub(super) async fn prefetch(&self, reference: &BlobRef) -> anyhow::Result<()> {
-        if self.store.blob(&reference.blob).is_some_and(|blob| blob.is_complete()) {
+        let begun = self.store.blob(&reference.blob);
+        if begun.as_ref().is_some_and(|blob| blob.is_complete()) {
             return Ok(());
         }
-        if self.view.config().volatile {
+        if self.view.config().volatile && begun.is_none() {
             let (size, available) = (reference.size, memory::available()?);
             ensure!(
                 available >= size.saturating_add(RESERVE),
@@ -110,34 +131,46 @@ impl Join {
                 size.div_ceil(1 << 20)
             );
         }
-        let fetch = self
-            .exchange
-            .fetch(self.index(*reference, Priority::Prefetch).await?, Priority::Prefetch)
-            .await?;
-        fetch.wait().await?;
-        Ok(())
+        let stalled = || format!("no node has sent a part of it for {} s", STALL.as_secs());
+        let index =
+            timeout(STALL, self.index(*reference, Priority::Prefetch)).await.ok().with_context(stalled)??;
+        let fetch = self.exchange.fetch(index, Priority::Prefetch).await?;
+        let (progress, mut bytes) = (fetch.progress(), None);
+        loop {
+            let now = Some(progress.borrow().bytes);
+            ensure!(std::mem::replace(&mut bytes, now) != now, stalled());
+            if let Ok(done) = timeout(STALL, fetch.wait()).await {
+                return Ok(done.map(drop)?);
+            }
+        }
     }
 
     /// Frees the memory of releases that no machine boots any more, and of roots that other nodes keep. A store on a
-    /// disk keeps everything.
+    /// disk keeps everything. `known` are those of `wanted` that have arrived.
     async fn drop_others(
         &self,
         wanted: &BTreeSet<ObjectId>,
-        roots: &[(ObjectId, BlobRef)],
+        known: &[Arc<KnownRelease>],
+        kept: &mut BTreeSet<ObjectId>,
     ) -> anyhow::Result<()> {
         let Some(own) = self.view.release().filter(|_| self.view.config().volatile) else { return Ok(()) };
         let staged = self.view.facts().staged;
-        let keeps = |id: ObjectId, root: &BlobRef| {
-            id == own.id || staged == Some(root.blob) || self.view.keeps_root(id, root.size)
+        let keeps = |KnownRelease { id, release: Release { root, .. } }: &KnownRelease| {
+            staged == Some(root.blob) || self.view.keeps_root(*id, root.size)
         };
-        let kept: BTreeSet<_> =
-            roots.iter().filter(|(id, root)| keeps(*id, root)).map(|(_, root)| root.blob).collect();
-        let left = roots.iter().map(|(_, root)| root.blob).filter(|blob| !kept.contains(blob));
-        for blob in left.filter(|blob| *blob != own.release.root.blob && self.store.blob(blob).is_some()) {
+        let roots = known.iter().filter(|it| keeps(it)).chain([&own]).map(|it| it.release.root.blob);
+        let roots: BTreeSet<_> = roots.collect();
+        let left = known.iter().map(|it| it.release.root.blob).filter(|blob| !roots.contains(blob));
+        for blob in left.filter(|blob| self.store.blob(blob).is_some()) {
             self.forget(blob).await?;
         }
+        // The collection below must spare what is still being downloaded.
+        for new in known.iter().filter(|it| kept.insert(it.id)) {
+            publish::keep_release(&self.store, new.id)?;
+        }
         let releases: Vec<ObjectId> = wanted.iter().copied().chain([own.id]).collect();
-        if self.view.drop_releases(&releases) {
+        if self.view.drop_releases(&releases) || kept.iter().any(|id| !releases.contains(id)) {
+            kept.retain(|id| releases.contains(id));
             let store = self.store.clone();
             let freed = tokio::task::spawn_blocking(move || publish::keep_only(&store, &releases)).await??;
             for blob in freed {
