@@ -20,6 +20,9 @@ use nix::unistd::Pid;
 /// Number of `kexec_file_load(2)`; the C library does not define it for every architecture.
 const KEXEC_FILE_LOAD: c_long = if cfg!(target_arch = "x86_64") { 320 } else { 294 };
 
+/// Its flag that unloads the kernel (linux/kexec.h).
+const KEXEC_FILE_UNLOAD: c_long = 1;
+
 /// How long programs may take to exit on a system without systemd.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -64,6 +67,20 @@ fn kexec_file_load(kernel: &File, initrd: &File, line: &CString) -> nix::Result<
         )
     };
     Errno::result(done).map(drop)
+}
+
+/// Unloads the kernel, if one is loaded.
+#[expect(unsafe_code, reason = "no crate that is in use wraps this system call")]
+pub(crate) fn unload() {
+    if !is_loaded() {
+        return;
+    }
+    let none: c_long = -1;
+    // SAFETY: with this flag the kernel reads no other argument.
+    let done = unsafe { libc::syscall(KEXEC_FILE_LOAD, none, none, 0_usize, 0_usize, KEXEC_FILE_UNLOAD) };
+    if let Err(error) = Errno::result(done) {
+        tracing::warn!("cannot unload the kernel that was loaded for kexec: {error}");
+    }
 }
 
 /// How the machine reboots.
@@ -115,6 +132,10 @@ fn done_within(timeout: Duration, work: impl FnOnce() + Send + 'static) -> bool 
 /// # Errors
 /// If the reboot command is missing or fails.
 pub(crate) fn restart(how: Restart) -> anyhow::Result<()> {
+    if how == Restart::Firmware {
+        // `systemctl reboot` starts a loaded kernel instead of the firmware.
+        unload();
+    }
     if has_systemd() {
         return run("systemctl", &[if how == Restart::Firmware { "reboot" } else { "kexec" }]);
     }
@@ -135,6 +156,8 @@ fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
         format!("this machine has no program `{program}`: reboot it in another way, or use --force")
     })?;
     let mut command = Command::new(&found);
+    // For a kernel that cannot be unloaded, and for a root in /run/nextroot (systemctl(1)).
+    command.env("SYSTEMCTL_SKIP_AUTO_KEXEC", "1").env("SYSTEMCTL_SKIP_AUTO_SOFT_REBOOT", "1");
     let status = command.args(arguments).stdin(Stdio::null()).status();
     let status = status.with_context(|| format!("cannot run {}", found.display()))?;
     ensure!(status.success(), "`{program} {}` failed with {status}", arguments.join(" "));

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | [`cli`] | the command line |
 //! | `carry` | passing the root and the node's key to a kernel started by kexec |
+//! | `command` | running operators' commands: hooks, health checks, packages |
 //! | `configuration` | the operators' description of all machines: subnets, groups, nodes, their systems |
 //! | `configure` | applying the configuration to a system |
 //! | `convert` | converting fabrics that the previous version of the program created |
@@ -31,14 +32,15 @@
 //! | `objects` | downloading small objects from peers |
 //! | [`publish`] | what operators publish: signed heads, objects, blobs |
 //! | `release_for` | which release a machine boots |
-//! | `rollout` | new versions for many machines, one after the other |
 //! | `report` | events as lines for people |
+//! | `signed_rollouts` | reading the rollouts of a fabric; their rules are the crate in `src/rollout/` |
 //! | `squashfs` | reading a root during its download |
 //! | [`stage`] | the first stage: PID 1 until the root's own init takes over |
 //! | `version` | the version of this program, and of other nodes |
 
 mod carry;
 pub mod cli;
+mod command;
 mod configuration;
 mod configure;
 mod convert;
@@ -65,7 +67,7 @@ mod objects;
 pub mod publish;
 mod release_for;
 mod report;
-mod rollout;
+mod signed_rollouts;
 mod squashfs;
 pub mod stage;
 mod version;

@@ -528,5 +528,5 @@ fn is_first_stage() -> bool {
 
 /// Parses an Ethernet address.
 pub(crate) fn mac_bytes(text: &str) -> Option<[u8; 6]> {
-    text.parse::<ClientKey>().ok()?.mac()
+    crate::configuration::hardware::ethernet(text)
 }

@@ -79,6 +79,7 @@ slurmctld                              slurmctld         a workload manager
 scontrol                               slurmctld         its commands
 sinfo                                  slurmctld         the same
 sbatch                                 slurmctld         the same
+squeue                                 slurmctld         the same
 slurmd                                 slurmd            its nodes
 slurmstepd                             slurmd            its jobs
 '

@@ -13,8 +13,8 @@ use crate::image::progress::{Progress, Step};
 use crate::image::versions::{self, BootedBy, Version};
 use crate::image::{Part, parts};
 use crate::publish::{Publication, Signer};
-use crate::rollout::{self, Rollout};
 use listed::Listed;
+use rollout::Rollout;
 
 mod build;
 mod diff;
@@ -309,7 +309,7 @@ fn release(args: &NameArgs) -> anyhow::Result<()> {
             "machines of the image `{name}` boot version {version} after their next reboot ({arch})"
         ))?;
     }
-    for (group, _) in rollout::signed(&fabric).into_iter().filter(|(_, rollout)| of_image(rollout)) {
+    for (group, _) in fabric.rollouts().into_iter().filter(|(_, rollout)| of_image(rollout)) {
         eprintln!(
             "machines of the group `{group}` keep the version of their last rollout: start another one to change that"
         );

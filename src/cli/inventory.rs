@@ -11,7 +11,7 @@ use super::target::TargetArgs;
 use crate::configuration::names::sorted;
 use crate::configuration::words::ANSIBLE_GROUPS;
 use crate::node::status::MachineStatus;
-use crate::rollout::ALL;
+use rollout::ALL;
 
 /// Machines in natural order, each with its address if that is known.
 type Machines<'a> = [(&'a str, Option<Ipv4Addr>)];

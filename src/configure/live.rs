@@ -27,7 +27,6 @@ use crate::configuration::layer::Unit;
 use crate::configuration::system::System;
 use action::Action;
 use persistent::Persistent;
-pub(super) use program::{Step, execute};
 pub(crate) use queue::retry_pause;
 pub(crate) use runner::Runner;
 

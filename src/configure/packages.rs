@@ -9,7 +9,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
-use super::live::{self, Step};
+use tokio_util::sync::CancellationToken;
+
+use crate::command::{Job, Runner};
 use crate::configuration::system::{Install, Package};
 
 /// Placeholder status for a package that is still being installed.
@@ -40,11 +42,11 @@ pub(crate) async fn install(
             continue;
         }
         let done = state.join(format!("{name}.done"));
-        let mut hasher = DefaultHasher::new();
-        package.hash(&mut hasher);
-        let id = format!("{}\n", hasher.finish());
+        let id = format!("{}\n", id(&package));
         let known = std::fs::read_to_string(&done).unwrap_or_default();
-        let problem = match known.strip_prefix(&id).filter(|problem| *problem != RUNNING) {
+        let result =
+            known.strip_prefix(&id).or_else(|| known.strip_prefix(&format!("{}\n", format_2_id(&package))));
+        let problem = match result.filter(|problem| *problem != RUNNING) {
             Some(problem) => problem.to_owned(),
             None => {
                 let now = || format!("packages.{name}: it is being installed");
@@ -52,7 +54,7 @@ pub(crate) async fn install(
                 let begun = std::fs::create_dir_all(state)
                     .and_then(|()| std::fs::write(&done, format!("{id}{RUNNING}")));
                 let installed = match begun {
-                    Ok(()) => install_one(&name, &package, &state.join(&name), has_systemd).await,
+                    Ok(()) => install_one(&name, &package, state, has_systemd).await,
                     Err(error) => Err(format!("packages.{name}: {error}")),
                 };
                 let problem = installed.err().unwrap_or_default();
@@ -66,34 +68,40 @@ pub(crate) async fn install(
     problems
 }
 
-/// Installs a package; `file` is a temporary path for its content.
-async fn install_one(name: &str, package: &Package, file: &Path, has_systemd: bool) -> Result<(), String> {
-    if has_systemd {
-        // A previous node process may have started it. An error only means that the unit has exited.
-        let stop = ["systemctl", "stop", &unit(name)].map(str::to_owned);
-        let _ = live::execute(&stop, Duration::from_secs(TIMEOUT.into())).await;
-    }
-    prepare(&package.what, file).map_err(|error| format!("packages.{name}: {error}"))?;
-    let seconds = package.timeout.unwrap_or(TIMEOUT);
-    let mut step = command(name, &package.what, file);
-    let mut log = String::new();
-    if has_systemd {
-        let words = [
-            "systemd-run".to_owned(),
-            "--quiet".to_owned(),
-            "--wait".to_owned(),
-            "--collect".to_owned(),
-            format!("--unit={}", unit(name)),
-            format!("--property=RuntimeMaxSec={seconds}"),
-            "--property=TimeoutStopSec=5".to_owned(),
-        ];
-        step.splice(0..0, words);
-        log = format!(" (journalctl -u {})", unit(name));
-    }
-    // The unit's own timeout expires first.
-    let timeout = Duration::from_secs(u64::from(seconds) + u64::from(has_systemd) * 10);
-    let done = live::execute(&step, timeout).await;
+/// Returns what identifies a package in the record of its installation.
+fn id(package: &Package) -> blake3::Hash {
+    let (kind, content) = match &package.what {
+        Install::Run(program) => ("run", program.as_slice()),
+        Install::Unpack(tar) => ("unpack", tar.as_slice()),
+        Install::Container(image) => ("container", image.as_bytes()),
+    };
+    let head = format!("{kind} {}\n", package.timeout.unwrap_or(TIMEOUT));
+    blake3::Hasher::new().update(head.as_bytes()).update(content).finalize()
+}
+
+/// Returns the id in a record of format 2. It depends on the compiler, so it may not match; the package then runs again.
+fn format_2_id(package: &Package) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    package.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Installs a package, with its content in a temporary file in `state`.
+async fn install_one(name: &str, package: &Package, state: &Path, has_systemd: bool) -> Result<(), String> {
+    let (runner, file) = (Runner::new(state, has_systemd), state.join(name));
+    // An earlier process of the node may have started it, and a running program cannot be overwritten.
+    runner.stop(&unit(name)).await;
+    prepare(&package.what, &file).map_err(|error| format!("packages.{name}: {error}"))?;
+    let job = Job {
+        unit: unit(name),
+        words: command(name, &package.what, &file),
+        variables: Vec::new(),
+        timeout: Duration::from_secs(package.timeout.unwrap_or(TIMEOUT).into()),
+        uses_journal: true,
+    };
+    let done = runner.run(&job, &CancellationToken::new()).await;
     let _ = std::fs::remove_file(file);
+    let log = if has_systemd { format!(" (journalctl -u {})", job.unit) } else { String::new() };
     done.map_err(|why| format!("packages.{name} failed{log}: {why}"))
 }
 
@@ -112,7 +120,7 @@ fn prepare(what: &Install, file: &Path) -> std::io::Result<()> {
     std::fs::set_permissions(file, std::fs::Permissions::from_mode(mode))
 }
 
-fn command(name: &str, what: &Install, file: &Path) -> Step {
+fn command(name: &str, what: &Install, file: &Path) -> Vec<String> {
     let file = file.display().to_string();
     let words: &[&str] = match what {
         Install::Run(_) => &[&file],
@@ -179,6 +187,15 @@ mod tests {
         let first = packages.into_iter().take(1).collect();
         assert_eq!(install(first, &state, false, |_| true, drop).await, [""; 0]);
         assert_eq!(std::fs::read_to_string(&log).unwrap(), "a\nb\nc\na\n");
+    }
+
+    #[tokio::test]
+    async fn a_package_with_a_record_of_format_2_does_not_run_again() {
+        let (directory, package) = (tempfile::tempdir().unwrap(), program("exit 1", 9));
+        std::fs::write(directory.path().join("a.done"), format!("{}\n", format_2_id(&package))).unwrap();
+        let problems =
+            install([("a".to_owned(), package)].into(), directory.path(), false, |_| true, drop).await;
+        assert_eq!(problems, [""; 0]);
     }
 
     #[tokio::test]

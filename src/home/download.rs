@@ -20,8 +20,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::visitor::Visitor;
 use super::{Bars, MAX_EARLIER, remember_settings};
+use crate::objects;
 use crate::publish::{Fabric, keep};
-use crate::{objects, rollout};
 
 /// How long the signed heads or one object may take to arrive.
 const OBJECT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -15,7 +15,7 @@ use serde::Serialize;
 use super::build_store::KnownRoot;
 use crate::publish::{Fabric, Signer};
 use crate::release_for::{find_release, release_for, version_of};
-use crate::rollout::{self, Rollout};
+use rollout::Rollout;
 
 /// All architectures.
 const ARCHES: [Arch; 2] = [Arch::X86_64, Arch::Aarch64];
@@ -101,7 +101,7 @@ fn booted(fabric: &Fabric) -> anyhow::Result<BTreeMap<ObjectId, BootedBy>> {
     let mut booted: BTreeMap<ObjectId, BootedBy> = BTreeMap::new();
     let settings = fabric.settings()?;
     let configuration = fabric.configuration(&settings)?;
-    let rollouts = rollout::signed(fabric);
+    let rollouts = fabric.rollouts();
     for arch in ARCHES {
         let find = |name: Option<&str>| {
             let image = configuration.image_of(name).or(settings.image.as_deref());

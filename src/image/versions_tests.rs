@@ -190,7 +190,7 @@ fn machines_of_a_rollout_boot_its_versions_and_not_the_released_one() {
     }
     let roll_out = |action| {
         let (from, to) = ("2".into(), "3".into());
-        let rollout = Rollout { image: "test".into(), from, to, action, ..rollout::example(1) };
+        let rollout = Rollout { image: "test".into(), from, to, action, canary: 1, ..Rollout::default() };
         let signed = bench.sign(|signer| {
             let object = signer.object(&rollout.encode()?);
             signer.head(format!("{}{}", rollout::HEAD, rollout::ALL), Some(object.0))

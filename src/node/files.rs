@@ -88,13 +88,10 @@ impl NodeFiles {
             Some(mac) => Some(mac),
             None => self.view.holder_of(client).await,
         };
-        let boots = BootingMachine {
-            name: machine.as_deref(),
-            mac: mac.as_deref().and_then(mac_bytes),
-            fails: false,
-        };
-        let fails = boots.mac.is_some_and(|mac| self.view.failed_new_kernel(mac));
-        let id = match self.view.release_for(BootingMachine { fails, ..boots }, arch_of(&request.query)) {
+        let mac = mac.as_deref().and_then(mac_bytes);
+        let from_firmware = mac.is_some_and(|mac| self.view.is_in_firmware(mac));
+        let boots = BootingMachine { name: machine.as_deref(), mac, from_firmware };
+        let id = match self.view.release_for(boots, arch_of(&request.query)) {
             Ok(id) => id,
             Err(why) => return wait(&why.to_string()),
         };

@@ -13,6 +13,8 @@ use fabric::codec;
 use fabric::id::{NodeId, ObjectId};
 use fabric::swarm::{MAX_AGE, MAX_VALUE, NewRecord, Record, SwarmHandle};
 use pxe::dhcp::lease::compare_counters;
+pub(crate) use rollout::Mac;
+use rollout::{State, Step};
 use serde::{Deserialize, Serialize};
 
 use super::boots::{self, BootProgress};
@@ -20,8 +22,6 @@ use super::join::Join;
 use super::mac_bytes;
 use super::view::View;
 use crate::configuration::words::is_host_name;
-pub(crate) use crate::rollout::Mac;
-use crate::rollout::{State, Step};
 
 /// Topic of machine states among the swarm's records.
 pub(crate) const STATES: u8 = 2;
@@ -29,11 +29,11 @@ pub(crate) const STATES: u8 = 2;
 pub(super) const ROLLOUT: &str = "rollout: ";
 /// Name of a state in errors.
 const STATE: &str = "machine state";
+/// The encoded defaults of the fields that a state may lack: all of [`Step`].
+const OPTIONAL_FIELDS: [u8; 4] = [0; 4];
 /// Maximum string lengths in bytes, which leave room for a failure reason.
 const MAX_NAME: usize = 48;
 const MAX_IMAGE: usize = 40;
-/// Maximum length of a package's failure in bytes, when another problem follows it.
-const MAX_PACKAGE_PROBLEM: usize = 60;
 /// How long a machine waits to recover its previous state from peers.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long changes are batched, so that machines that are powered on together share signatures.
@@ -77,12 +77,9 @@ pub(crate) struct KnownState {
 }
 
 impl MachineState {
-    /// Decodes a state. Older versions of the program omit the last field, `step`.
+    /// Decodes a state. It may end before `step` or inside it; the missing fields have their defaults.
     fn read(value: &[u8]) -> Result<Self, codec::CodecError> {
-        codec::decode_prefix(STATE, value).or_else(|_| {
-            let step = codec::encode(STATE, &Step::default())?;
-            codec::decode_prefix(STATE, &[value, &step].concat())
-        })
+        codec::decode_prefix(STATE, &[value, &OPTIONAL_FIELDS].concat())
     }
 
     /// Makes a peer's state safe to print. Names end up in inventories and shell commands, other texts on terminals.
@@ -122,9 +119,8 @@ impl MachineState {
         // Keep the reason for a failed upgrade until the machine reports otherwise.
         let failure = failure.filter(|new| !new.is_empty() || !self.failure.starts_with(ROLLOUT));
         self.failure = failure.unwrap_or_else(|| std::mem::take(&mut self.failure));
-        let state = self.step.state;
-        if is_firmware && state.after_firmware() != state {
-            self.step.state = state.after_firmware();
+        if is_firmware && self.step.after_firmware() != self.step {
+            self.step = self.step.after_firmware();
             self.failure = format!("{ROLLOUT}the new version did not come up");
         }
         if let Some(id) = release {
@@ -134,8 +130,8 @@ impl MachineState {
                 rollout.id == self.step.rollout && rollout.to == self.version
             });
             // It has loaded the new kernel. Another request from its firmware means that the kernel failed.
-            if is_new && !is_firmware && self.step.state == State::Restarting {
-                self.step.state = State::Starting;
+            if is_new && !is_firmware {
+                self.step = self.step.after_new_kernel();
             }
         }
     }
@@ -278,14 +274,7 @@ fn own_state(view: &View) -> Option<(Mac, MachineState)> {
     let (config, configured, running, release, swarm, step, note) = {
         let facts = view.facts();
         let release = facts.release.as_ref().map(|known| known.id);
-        let mut configured = facts.configured.clone().unwrap_or_default();
-        if configured.problem.is_empty() {
-            configured.problem.clone_from(&facts.package_problem);
-        } else if !facts.package_problem.is_empty() {
-            let mut package = facts.package_problem.clone();
-            shorten(&mut package, MAX_PACKAGE_PROBLEM);
-            configured.problem = format!("{package}; {}", configured.problem);
-        }
+        let configured = facts.configured.clone().unwrap_or_default();
         let (step, note) = (facts.step.unwrap_or_default(), facts.rollout_note.clone());
         (facts.config.clone(), configured, facts.running, release, facts.swarm.clone()?, step, note)
     };
@@ -339,7 +328,7 @@ mod tests {
             configured: 12,
             config_problem: String::new(),
             needs_reboot: true,
-            step: Step { rollout: u32::MAX, state: State::Settled, round: u16::MAX },
+            step: Step { rollout: u32::MAX, state: State::Settled, round: u16::MAX, alarm: Some(u32::MAX) },
         };
         let record = record(state, b"a");
         assert!(record.value.len() <= MAX_VALUE);
@@ -353,7 +342,10 @@ mod tests {
         let value = codec::encode(STATE, &state).unwrap();
         let step = codec::encode(STATE, &Step::default()).unwrap();
         let older = value.strip_suffix(step.as_slice()).unwrap();
-        assert_eq!(MachineState::read(older), Ok(state));
+        assert_eq!(MachineState::read(older), Ok(state.clone()));
+        let step = Step { rollout: 7, state: State::Failed, round: 3, alarm: None };
+        let value = codec::encode(STATE, &MachineState { step, ..state }).unwrap();
+        assert_eq!(MachineState::read(value.strip_suffix(&[0]).unwrap()).unwrap().step, step, "no alarm");
     }
 
     #[test]

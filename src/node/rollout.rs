@@ -2,22 +2,25 @@
 //!
 //! The task [`Join::follow_rollouts`] runs on every node, and ends with it.
 
+mod facts;
+mod health;
+mod tasks;
 mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use fabric::id::{NodeId, ObjectId};
 use fabric::swarm::NewRecord;
-use serde::{Deserialize, Serialize};
+use rollout::status::{Details, RolloutStatus};
+use rollout::{Mac, Report, Reports, Rollout};
 use tokio::time::sleep;
 
 use super::join::Join;
 use super::machine_states::{self, KnownState};
-use super::view::{RolloutProgress, View};
-use crate::rollout::turn::Turn;
-use crate::rollout::{HEAD, KnownRollout, Mac, Rollout, State, Steps};
+pub(super) use facts::KnownRollout;
 
 /// Topic of paused rollouts among the swarm's records. The key is the object of the rollout.
 pub(super) const HOLDS: u8 = 4;
@@ -33,36 +36,6 @@ const PACE: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_secs(2);
 /// The service that takes over from the node of the first stage.
 pub(super) const SERVICE: &str = "/run/systemd/system/bootfabric.service";
-/// Maximum number of waiting machines whose reason the status shows; each takes time to compute.
-const MAX_EXPLAINED: usize = 20;
-
-/// A rollout with all its machines, for `bootfabric rollout status`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct RolloutStatus {
-    pub(crate) group: String,
-    pub(crate) rollout: Rollout,
-    pub(crate) machines: Vec<RolloutMachine>,
-    /// Whether a member has paused it. An operator's pause is part of the rollout itself.
-    #[serde(default)]
-    pub(crate) held_by_member: bool,
-}
-
-/// A machine in a rollout.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct RolloutMachine {
-    pub(crate) mac: String,
-    pub(crate) name: String,
-    pub(crate) state: State,
-    /// How often it was busy.
-    pub(crate) round: u16,
-    pub(crate) online: bool,
-    /// Whether an operator skipped it.
-    pub(crate) skipped: bool,
-    /// Why it waits or failed; may be empty.
-    pub(crate) why: String,
-    /// Seconds since its last step.
-    pub(crate) seconds: u64,
-}
 
 impl Join {
     /// Keeps rollouts and steps up to date in the view. Never returns.
@@ -78,7 +51,7 @@ impl Join {
             if !self.view.facts().rollouts.is_empty() {
                 self.learn_holds().await;
                 let states = machine_states::all(&self.swarm).await;
-                self.view.set_steps(self.trusted_steps(&states));
+                self.view.set_steps(self.reports(&states));
             }
             let is_held = self.view.facts().rollouts.values().any(|known| known.is_held);
             tokio::select! {
@@ -90,24 +63,19 @@ impl Join {
         }
     }
 
-    /// Returns the steps of all machines. Only a machine's own node can report it healthy; otherwise a member could make all
-    /// machines go down at once.
-    fn trusted_steps(&self, states: &BTreeMap<Mac, KnownState>) -> Steps {
+    /// Returns the steps of all machines. A step is confirmed if the machine's own node has signed it, even if that node is
+    /// offline now.
+    fn reports(&self, states: &BTreeMap<Mac, KnownState>) -> Reports {
         let members = self.swarm.members();
         let macs: BTreeMap<NodeId, Mac> =
             members.iter().filter_map(|member| Some((member.node, member.mac?))).collect();
         let facts = self.view.facts();
-        let step = |(mac, known): (&Mac, &KnownState)| {
-            let mut step = known.state.step;
-            let was_done =
-                facts.steps.get(mac).is_some_and(|old| old.rollout == step.rollout && old.state.is_done());
-            if step.state.is_done() && !was_done && macs.get(&known.author) != Some(mac) {
-                // Not `Checking`: a DHCP request from its firmware would then look like a failure of the new version.
-                step.state = State::Restarting;
-            }
-            (*mac, step)
+        let report = |(mac, known): (&Mac, &KnownState)| {
+            let step = known.state.step;
+            let was_confirmed = facts.steps.get(mac).is_some_and(|old| old.is_confirmed && old.step == step);
+            (*mac, Report { step, is_confirmed: was_confirmed || macs.get(&known.author) == Some(mac) })
         };
-        states.iter().map(step).collect()
+        states.iter().map(report).collect()
     }
 
     /// Fetches the latest signed rollouts.
@@ -141,7 +109,8 @@ impl Join {
             match read {
                 Ok(rollout) => {
                     self.store.set_head(&format!("{KEPT}{object}"), &object)?;
-                    rollouts.insert(group, KnownRollout { object, rollout, is_held: false });
+                    rollouts
+                        .insert(group, KnownRollout { object, rollout: Arc::new(rollout), is_held: false });
                 }
                 Err(error) => {
                     tracing::warn!("ignoring the rollout of {group}: {error:#}");
@@ -188,65 +157,24 @@ impl Join {
     /// Returns all rollouts for display.
     pub(super) async fn rollouts(&self) -> Vec<RolloutStatus> {
         let states = machine_states::all(&self.swarm).await;
-        let (rollouts, online) = {
-            let facts = self.view.facts();
-            let progress = facts
-                .rollouts
-                .iter()
-                .map(|(group, known)| (group.clone(), known.rollout.clone(), facts.progress(known)));
-            (progress.collect::<Vec<_>>(), facts.online())
+        let details = |mac: &Mac| {
+            states.get(mac).map_or_else(Details::default, |KnownState { state, age, .. }| Details {
+                name: state.name.clone(),
+                why: why_of(&state.failure),
+                seconds: age.as_secs(),
+            })
         };
-        let status = |(group, rollout, progress): (String, Rollout, RolloutProgress)| {
-            let mut explained = 0;
-            let machine = |(number, mac): (usize, &Mac)| {
-                let (step, known) =
-                    (progress.steps.get(number).copied().unwrap_or_default(), states.get(mac));
-                let why = match step.state {
-                    State::Staged if explained < MAX_EXPLAINED => {
-                        explained += 1;
-                        match progress.turn(&rollout, number) {
-                            Turn::Wait(why) => why.to_string(),
-                            Turn::Go => "for a moment".to_owned(),
-                        }
-                    }
-                    State::Staged => String::new(),
-                    _ => known.map(|known| why_of(&known.state.failure)).unwrap_or_default(),
-                };
-                RolloutMachine {
-                    mac: mac.map(|byte| format!("{byte:02x}")).join(":"),
-                    name: known.map(|known| known.state.name.clone()).unwrap_or_default(),
-                    state: step.state,
-                    round: step.round,
-                    online: online.contains(mac),
-                    skipped: rollout.is_skipped(number) || progress.left.contains(&number),
-                    why,
-                    seconds: known.map_or(0, |known| known.age.as_secs()),
-                }
+        let facts = self.view.facts();
+        facts.with_knowledge(|knowledge| {
+            let status = |(group, known): (&String, &KnownRollout)| {
+                RolloutStatus::new(group.clone(), &known.progress(knowledge), details)
             };
-            let machines = rollout.machines.iter().enumerate().map(machine).collect();
-            RolloutStatus { group, machines, rollout, held_by_member: progress.is_held }
-        };
-        rollouts.into_iter().map(status).collect()
+            facts.rollouts.iter().map(status).collect()
+        })
     }
 }
 
 /// Returns the part of a machine's failure that is about a rollout.
 fn why_of(failure: &str) -> String {
     failure.strip_prefix(machine_states::ROLLOUT).unwrap_or_default().to_owned()
-}
-
-impl View {
-    /// Returns the object id of each group's latest signed rollout.
-    fn signed_rollouts(&self) -> BTreeMap<String, ObjectId> {
-        let facts = self.facts();
-        let signed = facts.swarm.as_ref().map(|swarm| {
-            swarm.heads(|heads| {
-                let named = heads.below(HEAD).filter_map(|known| {
-                    Some((known.head.name.strip_prefix(HEAD)?.to_owned(), known.head.object()?))
-                });
-                named.collect()
-            })
-        });
-        signed.unwrap_or_default()
-    }
 }

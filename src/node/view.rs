@@ -5,9 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
-use std::time::Instant;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use fabric::exchange::{ExchangeHandle, ShareReport};
 use fabric::heads::{Heads, KnownHead};
 use fabric::id::{BlobId, Hash, NodeId, ObjectId};
@@ -18,6 +17,7 @@ use pxe::dhcp::ClientKey;
 use pxe::dhcp::driver::DhcpHandle;
 use pxe::http::HttpCounters;
 use pxe::tftp::TftpCounters;
+use rollout::{Mac, Reports, Step};
 use tokio::sync::watch;
 
 use super::boots::Boots;
@@ -26,11 +26,10 @@ use super::configure::Configured;
 use super::identity::Identity;
 use super::images;
 use super::not_admitted::NotAdmitted;
+use super::rollout::KnownRollout;
 use super::status::{self, Status};
 use crate::configuration::Configuration;
 use crate::release_for::{find_release, release_for, split};
-use crate::rollout::turn::{Turn, WaitReason};
-use crate::rollout::{self, KnownRollout, Mac, Rollout, Step, Steps};
 
 /// A verified release and the id of its signed object.
 #[derive(Debug)]
@@ -57,30 +56,8 @@ pub(crate) struct BootingMachine<'a> {
     pub(crate) name: Option<&'a str>,
     /// Its hardware address.
     pub(crate) mac: Option<Mac>,
-    /// Whether it has just failed to boot the new version of a rollout.
-    pub(crate) fails: bool,
-}
-
-/// What a node knows about the machines of a rollout.
-pub(super) struct RolloutProgress {
-    /// One for each machine, in the order of the list.
-    pub(super) steps: Vec<Step>,
-    /// Machines that a newer rollout has taken over.
-    pub(super) left: BTreeSet<usize>,
-    /// How many do not answer.
-    missing: usize,
-    /// Whether a member has paused the rollout.
-    pub(super) is_held: bool,
-}
-
-impl RolloutProgress {
-    /// Whether it is the turn of machine `number`.
-    pub(super) fn turn(&self, rollout: &Rollout, number: usize) -> Turn {
-        if self.is_held {
-            return Turn::Wait(WaitReason::Held);
-        }
-        rollout.turn(number, |other| self.steps.get(other).copied().unwrap_or_default(), self.missing)
-    }
+    /// Whether its firmware has just asked for an address.
+    pub(crate) from_firmware: bool,
 }
 
 /// What the node knows, as plain values.
@@ -96,17 +73,14 @@ pub(crate) struct Facts {
     pub(super) configuration: Option<Arc<Configuration>>,
     /// How far this machine's own system is configured.
     pub(super) configured: Option<Configured>,
-    /// The first package that could not be installed; empty if there is none.
-    pub(super) package_problem: String,
     /// The rollouts, by group.
     pub(super) rollouts: BTreeMap<String, KnownRollout>,
     /// Objects of rollouts that this program does not understand.
     pub(super) ignored: BTreeSet<ObjectId>,
     /// The rollout step of each machine.
-    pub(super) steps: Steps,
-    /// This machine's rollout step, when it began, and its reason.
+    pub(super) steps: Reports,
+    /// This machine's rollout step, and the failure that it reports.
     pub(super) step: Option<Step>,
-    pub(super) step_since: Option<Instant>,
     pub(super) rollout_note: String,
     /// The root that this machine boots next.
     pub(super) staged: Option<BlobId>,
@@ -142,7 +116,7 @@ pub(crate) struct View {
 }
 
 /// Error for queries about images before the settings have arrived.
-const NOT_KNOWN: &str = "the fabric's settings are not known yet: try again";
+pub(super) const NOT_KNOWN: &str = "the fabric's settings are not known yet: try again";
 /// The architecture of this machine, as images name it.
 const OWN_ARCH: Arch = if cfg!(target_arch = "aarch64") { Arch::Aarch64 } else { Arch::X86_64 };
 
@@ -152,7 +126,7 @@ impl Facts {
     pub(super) fn is_behind(&self, mac: Mac, name: &str, runs: ObjectId) -> bool {
         let listed =
             self.configuration.as_ref().and_then(|it| it.name_of(Some(ClientKey::ethernet(mac)), None));
-        let machine = BootingMachine { name: listed.or(Some(name)), mac: Some(mac), fails: false };
+        let machine = BootingMachine { name: listed.or(Some(name)), mac: Some(mac), from_firmware: false };
         let arch = self.releases.get(&runs).map_or(OWN_ARCH, |known| known.release.arch);
         self.release_for(machine, arch).is_ok_and(|next| next != runs)
     }
@@ -165,24 +139,15 @@ impl Facts {
             // The configuration names the version itself.
             _ => None,
         };
+        self.check_rollouts(machine.name)?;
+        let version = rollout.map(|(_, KnownRollout { rollout, .. })| {
+            format!(
+                "{}@{}",
+                rollout.image,
+                rollout.version_for(machine.mac, machine.from_firmware, &self.steps)
+            )
+        });
         swarm.heads(|heads| {
-            ensure!(heads.epoch() >= self.config.epoch, "newer images are signed, but have not arrived yet");
-            let groups =
-                configuration.groups_of(machine.name).iter().map(String::as_str).chain([rollout::ALL]);
-            let signed = groups.filter_map(|group| heads.object(&format!("{}{group}", rollout::HEAD)));
-            let is_known = |object: &ObjectId| {
-                self.ignored.contains(object) || self.rollouts.values().any(|known| known.object == *object)
-            };
-            ensure!(
-                signed.into_iter().all(|object| is_known(&object)),
-                "a rollout is signed, but has not arrived yet"
-            );
-            let version = rollout.map(|(_, known)| {
-                let rollout = &known.rollout;
-                let version =
-                    if machine.fails { &rollout.from } else { rollout.version_for(machine.mac, &self.steps) };
-                format!("{}@{version}", rollout.image)
-            });
             if let Some(found) = version.and_then(|version| find_release(heads, &version, Some(arch)).ok()) {
                 return Ok(found);
             }
@@ -190,50 +155,10 @@ impl Facts {
         })
     }
 
-    /// Returns the newest rollout of `image` that applies to a machine, and its group.
-    pub(super) fn rollout_for(&self, machine: Option<&str>, image: &str) -> Option<(&String, &KnownRollout)> {
-        let groups = self.configuration.as_ref()?.groups_of(machine);
-        let is_meant = |(group, known): &(&String, &KnownRollout)| {
-            (*group == rollout::ALL || groups.contains(group)) && known.rollout.image == image
-        };
-        self.rollouts.iter().filter(is_meant).max_by_key(|(_, known)| known.rollout.number)
-    }
-
     /// Returns the machines whose nodes are online, this one included.
     pub(super) fn online(&self) -> BTreeSet<Mac> {
         let others = self.members.iter().filter_map(|member| member.info.mac);
         others.chain(super::mac_bytes(&self.config.mac)).collect()
-    }
-
-    /// Returns what this node knows about the machines of a rollout.
-    pub(super) fn progress(&self, known: &KnownRollout) -> RolloutProgress {
-        let (rollout, online) = (&known.rollout, self.online());
-        let newer: BTreeSet<u32> = self
-            .rollouts
-            .values()
-            .map(|known| &known.rollout)
-            .filter(|other| other.number > rollout.number)
-            .map(|other| other.id)
-            .collect();
-        let has_left = |mac: &Mac| self.steps.get(mac).is_some_and(|step| newer.contains(&step.rollout));
-        let left: BTreeSet<usize> =
-            (0..).zip(&rollout.machines).filter(|(_, mac)| has_left(mac)).map(|(number, _)| number).collect();
-        let step = |(number, mac): (usize, &Mac)| {
-            if left.contains(&number) {
-                Step { rollout: rollout.id, state: rollout::State::Unable, round: 0 }
-            } else {
-                rollout.step_of(mac, &self.steps)
-            }
-        };
-        let steps: Vec<Step> = rollout.machines.iter().enumerate().map(step).collect();
-        let is_missing = |(number, (mac, step)): &(usize, (&Mac, &Step))| {
-            // An earlier rollout may still have it down.
-            let is_busy =
-                self.steps.get(*mac).is_some_and(|step| step.rollout != rollout.id && step.state.is_down());
-            !rollout.is_skipped(*number) && (is_busy || !online.contains(*mac) && !step.state.is_down())
-        };
-        let missing = rollout.machines.iter().zip(&steps).enumerate().filter(is_missing).count();
-        RolloutProgress { steps, left, missing, is_held: known.is_held }
     }
 
     fn statements(&self) -> Option<(&Settings, &Configuration, &SwarmHandle)> {
@@ -248,7 +173,7 @@ impl Facts {
 
     fn own_release(&self) -> anyhow::Result<ObjectId> {
         let (name, mac) = (self.own_name(), super::mac_bytes(&self.config.mac));
-        self.release_for(BootingMachine { name: name.as_deref(), mac, fails: false }, OWN_ARCH)
+        self.release_for(BootingMachine { name: name.as_deref(), mac, from_firmware: false }, OWN_ARCH)
     }
 
     /// Returns the releases that machines of the fabric boot.
@@ -278,12 +203,10 @@ impl View {
             settings_id: None,
             configuration: None,
             configured: None,
-            package_problem: String::new(),
             rollouts: BTreeMap::new(),
             ignored: BTreeSet::new(),
-            steps: Steps::new(),
+            steps: Reports::new(),
             step: None,
-            step_since: None,
             rollout_note: String::new(),
             staged: None,
             network_problems: Vec::new(),
@@ -325,7 +248,7 @@ impl View {
     }
 
     /// Waits until `known` returns a value.
-    async fn wait<T>(&self, known: impl Fn(&Facts) -> Option<T>) -> T {
+    pub(super) async fn wait<T>(&self, known: impl Fn(&Facts) -> Option<T>) -> T {
         let mut changes = self.facts.subscribe();
         loop {
             if let Some(found) = known(&changes.borrow_and_update()) {
@@ -382,15 +305,6 @@ impl View {
         })
     }
 
-    /// Sets the rollout steps of all machines.
-    pub(super) fn set_steps(&self, steps: Steps) {
-        self.facts.send_if_modified(|facts| {
-            let is_new = facts.steps != steps;
-            facts.steps = steps;
-            is_new
-        });
-    }
-
     /// Returns the release that a machine boots, whether it is here or not.
     ///
     /// # Errors
@@ -409,10 +323,9 @@ impl View {
         swarm.heads(|heads| find_release(heads, image, Some(arch)))
     }
 
-    /// Whether a machine is back in its firmware after it had loaded the new kernel of a rollout.
-    pub(super) fn failed_new_kernel(&self, mac: Mac) -> bool {
-        let state = self.facts().steps.get(&mac).map(|step| step.state).unwrap_or_default();
-        state.after_firmware() != state && self.boots.is_firmware(&ClientKey::ethernet(mac).to_string())
+    /// Whether a machine's firmware has begun a boot from this node, and has no kernel yet.
+    pub(super) fn is_in_firmware(&self, mac: Mac) -> bool {
+        self.boots.is_firmware(&ClientKey::ethernet(mac).to_string())
     }
 
     /// Returns the [epoch](Heads::epoch) of the signed heads.

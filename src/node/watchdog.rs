@@ -13,12 +13,12 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::time::timeout;
+use rollout::{Action, Rollout, Step};
+use tokio::time::sleep;
 
 use super::join::Join;
 use super::mac_bytes;
 use super::rollout::SERVICE;
-use crate::rollout::{Action, State};
 
 /// The first watchdog. Opening it starts it.
 const DEVICE: &str = "/dev/watchdog";
@@ -100,7 +100,10 @@ impl Join {
                 (Some(_), Some(mut watchdog)) => watchdog.feed().is_ok().then_some(watchdog),
                 (None, _) => None,
             };
-            let _ = timeout(FEED, changes.changed()).await;
+            tokio::select! {
+                () = sleep(FEED), if running.is_some() => {}
+                changed = changes.changed() => if changed.is_err() { return },
+            }
         }
     }
 
@@ -108,12 +111,38 @@ impl Join {
     fn trial(&self) -> Option<u32> {
         let facts = self.view.facts();
         let runs = facts.release.as_ref().filter(|_| facts.running)?;
-        let step = facts.step.or_else(|| facts.steps.get(&mac_bytes(&facts.config.mac)?).copied())?;
-        let known = facts.rollouts.values().find(|known| known.rollout.id == step.rollout)?;
-        let rollout = &known.rollout;
-        let tries = matches!(step.state, State::Restarting | State::Starting | State::Checking)
-            && rollout.action == Action::Go
-            && (&rollout.image, &rollout.to) == (&runs.release.name, &runs.release.version);
-        tries.then(|| rollout.patience.clamp(LEAST, MOST))
+        let step = facts.step.or_else(|| Some(facts.steps.get(&mac_bytes(&facts.config.mac)?)?.step))?;
+        let rollouts = facts.rollouts.values().filter(|known| known.rollout.image == runs.release.name);
+        rollouts.into_iter().find_map(|known| timeout_of(&known.rollout, step, &runs.release.version))
+    }
+}
+
+/// Returns the watchdog timeout in seconds, if a reset would take a machine that runs `version` back to a safe one.
+fn timeout_of(rollout: &Rollout, step: Step, version: &str) -> Option<u32> {
+    let tried = rollout.summary_of(step.rollout)?;
+    let is_on_trial = tried.to == version && step.state.is_trial();
+    let is_final = rollout.action == Action::Finished && rollout.to == version;
+    (is_on_trial && !is_final).then(|| rollout.patience.clamp(LEAST, MOST))
+}
+
+#[cfg(test)]
+mod tests {
+    use rollout::State;
+
+    use super::*;
+
+    #[test]
+    fn the_watchdog_runs_until_the_trial_ends_whatever_the_operator_pauses_or_undoes() {
+        let go = Rollout { id: 7, from: "1".into(), to: "2".into(), patience: 90, ..Rollout::default() };
+        let step = |state| Step { rollout: 7, state, ..Step::default() };
+        let held = Rollout { action: Action::Hold, ..go.clone() };
+        let back = Rollout { id: 8, to: "1".into(), replaced: vec![go.summary()], ..go.clone() };
+        for rollout in [&go, &held, &back] {
+            assert_eq!(timeout_of(rollout, step(State::Checking), "2"), Some(90));
+            assert_eq!(timeout_of(rollout, step(State::Restarting), "1"), None);
+            assert_eq!(timeout_of(rollout, step(State::Healthy), "2"), None);
+            assert_eq!(timeout_of(rollout, Step { alarm: Some(0), ..step(State::Failed) }, "2"), None);
+        }
+        assert_eq!(timeout_of(&Rollout { action: Action::Finished, ..go }, step(State::Checking), "2"), None);
     }
 }

@@ -1,19 +1,18 @@
-//! Decides when it is a machine's turn to upgrade. No I/O, no clock.
+//! Decides when it is a machine's turn to go down.
 //!
 //! Every machine has a position: its round, then its index in the operator's list. A machine proceeds if fewer than
-//! `max_down` machines ahead of it are not yet healthy. The healthy state is never revoked during a rollout, so stale data
-//! can only undercount healthy machines and cause a wait. At most `max_down` machines are therefore down, whatever the
-//! network does: if one more were, the one with the highest position would have seen `max_down` unfinished machines ahead of
-//! it, and could not have proceeded.
+//! `max_down` machines ahead of it are not yet healthy. A machine that was healthy never goes down again in the same
+//! rollout, and positions only move back, so stale data can only cause a wait. At most `max_down` machines are therefore
+//! down, whatever the network does: if one more were, the one with the highest position would have seen `max_down`
+//! unfinished machines ahead of it, and could not have proceeded.
+//!
+//! A machine that an earlier rollout may have down counts too, until it reports a step of this one.
 
-use super::{Action, Rollout, State, Step};
+use std::fmt;
 
-/// Whether it is a machine's turn.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Turn {
-    Go,
-    Wait(WaitReason),
-}
+use crate::progress::Standing;
+use crate::step::LAST_ROUND;
+use crate::{Action, Progress, Rollout, State};
 
 /// Why a machine waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,89 +20,202 @@ pub(crate) enum WaitReason {
     Held,
     Finished,
     Skipped,
-    /// This many machines have not finished their download.
-    Staging(usize),
+    /// A machine in service has failed its health check.
+    Alarm,
     /// This many machines with earlier turns are not healthy.
     Before(usize),
     /// The current wave must be healthy first.
     Wave,
+    /// This many machines with later turns are down, or may be.
+    Down(usize),
     /// This many machines are unreachable.
     Missing(usize),
+    /// This many machines have not finished their download.
+    Staging(usize),
 }
 
 /// Completes a sentence that starts with "waiting".
-impl std::fmt::Display for WaitReason {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Display for WaitReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let machines = |count: &usize| format!("{count} machine{}", if *count == 1 { "" } else { "s" });
         match self {
             Self::Held => f.write_str("until the rollout is resumed"),
             Self::Finished => f.write_str("for nothing: the rollout is finished"),
             Self::Skipped => f.write_str("for its next boot: an operator skipped it"),
-            Self::Staging(count) => {
-                write!(f, "for {} to download the new version", machines(count))
-            }
+            Self::Alarm => f.write_str("for an operator: another machine is unhealthy"),
             Self::Before(count) => write!(f, "for {} before it", machines(count)),
             Self::Wave => f.write_str("until the machines before it are healthy"),
+            Self::Down(count) => write!(f, "for {} that may be down", machines(count)),
             Self::Missing(count) => write!(f, "for {} to come back online", machines(count)),
+            Self::Staging(count) => write!(f, "for {} to download the new version", machines(count)),
         }
     }
 }
 
+/// The other machines, counted. Each is in at most one of `before`, `down` and `missing`.
+#[derive(Default)]
+struct Others {
+    done: usize,
+    /// Those of `done` whose soak time is over.
+    proven: usize,
+    before: usize,
+    down: usize,
+    missing: usize,
+    staging: usize,
+}
+
 impl Rollout {
-    /// Returns how many machines may have started once `healthy` ones have proven themselves.
-    pub(crate) fn horizon(&self, healthy: usize) -> usize {
+    /// Returns how many machines may have started once `proven` ones have proven the new version.
+    pub(crate) fn horizon(&self, proven: usize) -> usize {
         let (canary, down) = (self.canary.max(1) as usize, self.max_down.max(1) as usize);
         let wave = (self.wave as usize).max(down);
-        match healthy.checked_sub(canary) {
+        match proven.checked_sub(canary) {
             None => canary,
             Some(more) => canary + wave * (1 + (more + down - 1) / wave),
         }
     }
+}
 
-    /// Whether an operator has skipped this machine.
-    pub(crate) fn is_skipped(&self, number: usize) -> bool {
-        u32::try_from(number).is_ok_and(|number| self.skipped.contains(&number))
+impl Progress<'_> {
+    /// Returns why machine number `me` must not reboot, even if it has begun its turn.
+    pub(crate) fn veto(&self, me: usize) -> Option<WaitReason> {
+        match self.rollout.action {
+            Action::Finished => Some(WaitReason::Finished),
+            _ if self.rollout.is_skipped(me) => Some(WaitReason::Skipped),
+            Action::Hold => Some(WaitReason::Held),
+            Action::Go if self.is_held => Some(WaitReason::Held),
+            Action::Go => self.has_alarm().then_some(WaitReason::Alarm),
+        }
     }
 
-    /// Decides for machine number `me`. `step_of` returns the last known step of each machine, itself included; `missing`
-    /// is how many machines of the list do not answer now.
-    pub(crate) fn turn(&self, me: usize, step_of: impl Fn(usize) -> Step, missing: usize) -> Turn {
-        match self.action {
-            Action::Go => {}
-            Action::Hold => return Turn::Wait(WaitReason::Held),
-            Action::Finished => return Turn::Wait(WaitReason::Finished),
+    /// Returns why machine number `me`, which is in this round, waits; `None` if it is its turn.
+    pub(crate) fn wait_reason(&self, me: usize, round: u16) -> Option<WaitReason> {
+        if let Some(veto) = self.veto(me) {
+            return Some(veto);
         }
-        // The other machines do not count a skipped one against `max_down`.
-        if self.is_skipped(me) {
-            return Turn::Wait(WaitReason::Skipped);
-        }
-        let max_down = self.max_down.max(1) as usize;
-        let place = (step_of(me).round, me);
-        let (mut done, mut settled, mut before, mut staging) = (0, 0, 0, 0);
-        for number in 0..self.machines.len() {
-            let step = step_of(number);
-            if step.state.is_done() {
-                done += 1;
-                settled += usize::from(step.state == State::Settled || self.soak == 0);
-            } else if number != me && step.state != State::Unable && !self.is_skipped(number) {
-                before += usize::from((step.round, number) < place);
-                staging += usize::from(step.state == State::Waiting);
-            }
-        }
-        if done == 0 && staging >= max_down {
-            Turn::Wait(WaitReason::Staging(staging))
-        } else if before >= max_down {
-            Turn::Wait(WaitReason::Before(before))
-        } else if done + before >= self.horizon(settled) {
-            Turn::Wait(WaitReason::Wave)
-        } else if missing >= max_down {
-            Turn::Wait(WaitReason::Missing(missing))
+        let Others { done, proven, before, down, missing, staging } = self.others(me, round);
+        let max_down = self.rollout.max_down.max(1) as usize;
+        let is_canary = done + before < self.rollout.canary as usize;
+        if before >= max_down {
+            Some(WaitReason::Before(before))
+        } else if done + before >= self.rollout.horizon(proven) {
+            Some(WaitReason::Wave)
+        } else if before + down >= max_down {
+            Some(WaitReason::Down(down))
+        } else if !is_canary && before + down + missing >= max_down {
+            Some(WaitReason::Missing(missing))
+        } else if is_canary && done == 0 && staging >= max_down {
+            Some(WaitReason::Staging(staging))
         } else {
-            Turn::Go
+            None
         }
+    }
+
+    fn others(&self, me: usize, round: u16) -> Others {
+        let mut others = Others::default();
+        for (number, machine) in self.machines.iter().enumerate().filter(|(number, _)| *number != me) {
+            let Standing { step, has_reported, down_elsewhere, has_left, is_skipped, is_online } = *machine;
+            let is_proven = self.rollout.is_proven_by(step.state);
+            others.proven += usize::from(is_proven);
+            others.done += usize::from(is_proven || step.state.is_done() && !is_skipped);
+            if is_skipped {
+                // It is about to end its drain.
+                others.down +=
+                    usize::from(is_online && down_elsewhere.unwrap_or(step.state) == State::Draining);
+                continue;
+            }
+            let its_round = if step.state == State::Unable { LAST_ROUND } else { step.round };
+            let is_pending = !step.state.is_done() && !has_left;
+            let may_be_down = is_pending && !has_reported && self.rollout.is_unfinished(number);
+            if is_pending && (its_round, number) < (round, me) {
+                others.before += 1;
+            } else if step.is_down() || down_elsewhere.is_some() || may_be_down {
+                others.down += 1;
+            } else if !is_online {
+                others.missing += 1;
+            }
+            others.staging += usize::from(is_pending && is_online && step.state == State::Waiting);
+        }
+        others
     }
 }
 
 #[cfg(test)]
-#[path = "simulation.rs"]
-mod simulation;
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::State::*;
+    use crate::plan::example;
+    use crate::progress::reports;
+    use crate::{Knowledge, Reports};
+
+    /// Returns why machine `me` waits, if the machines `offline` do not answer.
+    fn reason(rollout: &Rollout, reports: &Reports, offline: &[usize], me: usize) -> Option<WaitReason> {
+        let mut online: BTreeSet<_> = rollout.machines.iter().copied().collect();
+        online.retain(|mac| offline.iter().all(|number| rollout.machines[*number] != *mac));
+        let newer = Rollout { id: 8, number: 2, ..example(0) };
+        let known = Knowledge { rollouts: &[rollout, &newer], reports, online: &online };
+        Progress::new(rollout, false, known).wait_reason(me, 0)
+    }
+
+    #[test]
+    fn a_dead_machine_holds_up_the_waves_but_not_the_canary() {
+        let rollout = Rollout { max_down: 1, ..example(3) };
+        let first = reports(&rollout, &[Staged, Staged]);
+        assert_eq!(reason(&rollout, &first, &[], 0), Some(WaitReason::Staging(1)));
+        assert_eq!(reason(&rollout, &first, &[2], 0), None);
+        let second = reports(&rollout, &[Healthy, Staged]);
+        assert_eq!(reason(&rollout, &second, &[2], 1), Some(WaitReason::Missing(1)));
+        assert_eq!(reason(&Rollout { skipped: [2].into(), ..rollout }, &second, &[2], 1), None);
+    }
+
+    #[test]
+    fn a_skipped_machine_counts_until_its_drain_has_ended() {
+        let rollout = Rollout { max_down: 1, skipped: [0].into(), ..example(2) };
+        let waits = |state, offline| reason(&rollout, &reports(&rollout, &[state, Staged]), offline, 1);
+        assert_eq!(waits(Draining, &[]), Some(WaitReason::Down(1)));
+        assert_eq!([waits(Draining, &[0]), waits(Starting, &[0]), waits(Staged, &[])], [None; 3]);
+    }
+
+    #[test]
+    fn a_machine_of_a_newer_rollout_counts_only_while_it_is_down() {
+        let rollout = Rollout { max_down: 1, ..example(2) };
+        for (state, waits) in [(Staged, None), (Starting, Some(WaitReason::Down(1))), (Healthy, None)] {
+            let mut known = reports(&rollout, &[Staged, Staged]);
+            known.extend(reports(&Rollout { id: 8, ..example(1) }, &[state]));
+            assert_eq!(reason(&rollout, &known, &[], 1), waits, "{state:?}");
+        }
+    }
+
+    /// Starts all machines whose turn it is, and returns how many these are.
+    fn start_all(rollout: &Rollout, states: &mut [State]) -> usize {
+        let (known, first) = (reports(rollout, states), states.iter().position(|state| *state == Staged));
+        let next = first.unwrap_or(states.len())..states.len();
+        let started: Vec<_> = next.take_while(|me| reason(rollout, &known, &[], *me).is_none()).collect();
+        started.iter().for_each(|me| states[*me] = Starting);
+        started.len()
+    }
+
+    #[test]
+    fn a_version_that_never_comes_up_touches_one_of_a_thousand_machines() {
+        let rollout = Rollout { max_down: 20, wave: 100, ..example(1000) };
+        let mut states = [Staged; 1000];
+        assert_eq!(start_all(&rollout, &mut states), 1);
+        let known = reports(&rollout, &states);
+        assert!((1..1000).all(|me| reason(&rollout, &known, &[], me).is_some()));
+    }
+
+    #[test]
+    fn a_thousand_machines_take_little_longer_than_the_limit_demands() {
+        let rollout = Rollout { max_down: 20, wave: 100, ..example(1000) };
+        let (mut states, mut time) = ([Staged; 1000], 0);
+        // Each upgrade takes one time unit, so machines that start together finish together.
+        while states.contains(&Staged) {
+            assert!((1..=20).contains(&start_all(&rollout, &mut states)));
+            states.iter_mut().filter(|state| **state == Starting).for_each(|state| *state = Healthy);
+            time += 1;
+        }
+        assert!(f64::from(time) <= 1.1 * 1000.0 / 20.0, "{time}");
+    }
+}

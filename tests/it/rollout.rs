@@ -1,12 +1,17 @@
 //! Rollouts over many real nodes in namespaces: with network partitions, with the operator's computer offline, and with
 //! the jobs of a workload manager.
 
+mod commands;
+mod machines;
+mod operator;
+mod trial;
+
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
-use std::process::Output;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -30,7 +35,9 @@ export PATH=/run/bin:$PATH
 shift
 echo root:x:0:0::/:/bin/sh >/etc/passwd
 echo root:x:0: >/etc/group
-echo "enter /" | "$@""#;
+echo "enter /" | setpriv --bounding-set=-sys_boot "$@""#;
+/// The program that is tested.
+const PROGRAM: &str = env!("CARGO_BIN_EXE_bootfabric");
 
 /// A machine whose firmware and kernel take no time.
 pub(crate) struct Machine {
@@ -56,6 +63,8 @@ pub(crate) struct Cluster {
     /// Environment variables for commands on the machines.
     environment: Vec<(&'static str, PathBuf)>,
     private: bool,
+    /// The program that machines boot with.
+    program: PathBuf,
 }
 
 impl Cluster {
@@ -66,7 +75,7 @@ impl Cluster {
     ) -> anyhow::Result<Option<Self>> {
         let Some(link) = Link::new(name)? else { return Ok(None) };
         let environment = environment(&link);
-        Self::start(link, count, environment, false).map(Some)
+        Self::start(link, count, environment, false, PROGRAM.as_ref()).map(Some)
     }
 
     fn start(
@@ -74,13 +83,16 @@ impl Cluster {
         count: u8,
         environment: Vec<(&'static str, PathBuf)>,
         private: bool,
+        program: &Path,
     ) -> anyhow::Result<Self> {
         let mut init = vec!["--pool", POOL];
         init.extend(private.then_some("--private"));
         let home = link.make_home_with("cluster", &init)?;
         put_version(&home, "2")?;
+        put_version(&home, "3")?;
         let origin = link.start("origin", 250, &home, &[])?;
-        let mut cluster = Self { link, home, origin, machines: Vec::new(), environment, private };
+        let (machines, program) = (Vec::new(), program.to_owned());
+        let mut cluster = Self { link, home, origin, machines, environment, private, program };
         cluster.operate(&["image", "release", "test@1"])?;
         for number in 1..=count {
             let address = Ipv4Addr::new(10, 77, 0, number);
@@ -113,12 +125,17 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Returns a command of the operator.
+    fn command(&self, program: impl AsRef<Path>, arguments: &[&str]) -> Command {
+        let own = self.link.lab.directory().join("origin.own");
+        let mut command = self.origin.host.command(program.as_ref());
+        command.args(arguments).arg("--fabric").arg(&own).arg("--state").arg(own.join("state"));
+        command
+    }
+
     /// Runs a command of the operator.
     pub(crate) fn operate(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        let own = self.link.lab.directory().join("origin.own");
-        let mut command = self.origin.host.command(env!("CARGO_BIN_EXE_bootfabric"));
-        command.args(arguments).arg("--fabric").arg(&own).arg("--state").arg(own.join("state"));
-        let output = command.output()?;
+        let output = self.command(PROGRAM, arguments).output()?;
         ensure!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
@@ -170,7 +187,7 @@ impl Cluster {
         let mut agent = host.command("unshare");
         agent.envs(self.environment.iter().map(|(name, value)| (name, value)));
         agent.args(["--mount", "--uts", "sh", "-c", BOOTED, "sh"]).arg(file("cmdline"));
-        agent.arg(env!("CARGO_BIN_EXE_bootfabric")).args(["agent", "--first-stage"]).arg(file("stage"));
+        agent.arg(&self.program).args(["agent", "--first-stage"]).arg(file("stage"));
         Ok(host.spawn("agent", &mut agent)?)
     }
 
@@ -261,6 +278,8 @@ impl Progress {
                 self.down.insert(event.node.clone());
                 ensure!(self.down.len() <= self.max_down, "{:?} are down at once", self.down);
             }
+            // A busy machine is back in service.
+            "staged" => self.down.retain(|name| *name != event.node),
             "restarting" => cluster.restart(&event.node)?,
             "healthy" => {
                 self.down.remove(&event.node);
@@ -333,7 +352,7 @@ fn soak_sixty_four_machines_take_their_turns_through_two_splits() -> anyhow::Res
 #[test]
 fn other_nodes_learn_that_a_member_has_paused_a_rollout() -> anyhow::Result<()> {
     let Some(link) = Link::new("paused")? else { return Ok(()) };
-    let cluster = Cluster::start(link, 2, Vec::new(), true)?;
+    let cluster = Cluster::start(link, 2, Vec::new(), true, PROGRAM.as_ref())?;
     let (one, other) = (&cluster.machines[0].host, &cluster.machines[1].host);
     let shows = |host: &Host, field: &str, text: &str| {
         let has = |machine: &serde_json::Value| machine[field].as_str().is_some_and(|all| all.contains(text));

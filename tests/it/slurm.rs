@@ -1,12 +1,11 @@
 //! A rollout that drains the nodes of Slurm, with Debian's `slurmctld` and `slurmd`.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, ensure};
 use netlab::{Host, Process, wait_until};
 
-use crate::dhcp_lab::PATIENCE;
+use crate::dhcp_lab::{Link, PATIENCE};
 use crate::rollout::Cluster;
 
 /// Slurm configuration without a dedicated user or accounting. Ports and directories are those of the lab.
@@ -28,7 +27,13 @@ SlurmctldPidFile=DIRECTORY/slurmctld.pid
 SlurmdPidFile=DIRECTORY/%n.pid
 NodeName=m01 NodeAddr=10.77.0.1
 NodeName=m02 NodeAddr=10.77.0.2
-PartitionName=all Nodes=ALL Default=YES
+NodeName=lonely NodeAddr=10.77.0.2 Port=7001
+NodeName=secret NodeAddr=10.77.0.2 Port=7002
+NodeName=renamed NodeHostname=host NodeAddr=10.77.0.2 Port=7003
+NodeName=future NodeAddr=10.77.0.2 Port=7004 State=FUTURE
+NodeName=cloud NodeAddr=10.77.0.2 Port=7005 State=CLOUD
+PartitionName=all Nodes=m01,m02,renamed,future,cloud Default=YES
+PartitionName=hidden Nodes=m01,secret Hidden=YES
 ";
 
 /// Finds an unpacked program and the plugins beside it.
@@ -49,57 +54,176 @@ fn start(host: &Host, name: &str, config: &Path, words: &[&str]) -> anyhow::Resu
     Ok(host.spawn("slurm", daemon.env("SLURM_CONF", config))?)
 }
 
-#[test]
-fn a_node_of_slurm_restarts_when_its_job_has_ended() -> anyhow::Result<()> {
-    let mut config = PathBuf::new();
-    let environment = |link: &crate::dhcp_lab::Link| {
-        config = link.lab.directory().join("slurm.conf");
-        vec![("SLURM_CONF", config.clone())]
-    };
-    let Some(mut cluster) = Cluster::new("slurm", 2, environment)? else { return Ok(()) };
-    let directory = cluster.link.lab.directory().to_owned();
-    for part in ["state", "m01", "m02"] {
-        std::fs::create_dir_all(directory.join("slurm").join(part))?;
+/// A controller on the operator's host, and the nodes `m01` and `m02`.
+struct Slurm {
+    config: PathBuf,
+    directory: PathBuf,
+    head: Host,
+    controller: Process,
+    nodes: Vec<(Host, Process)>,
+}
+
+impl Slurm {
+    fn start(name: &'static str) -> anyhow::Result<Option<(Cluster, Self)>> {
+        let environment = |link: &Link| vec![("SLURM_CONF", link.lab.directory().join("slurm.conf"))];
+        let Some(cluster) = Cluster::new(name, 2, environment)? else { return Ok(None) };
+        let directory = cluster.link.lab.directory().to_owned();
+        for part in ["state", "m01", "m02"] {
+            std::fs::create_dir_all(directory.join("slurm").join(part))?;
+        }
+        let (config, (_, plugins)) = (directory.join("slurm.conf"), installed("slurmctld")?);
+        let text = CONFIG.replace("PLUGINS", &plugins.to_string_lossy());
+        std::fs::write(&config, text.replace("DIRECTORY", &directory.join("slurm").to_string_lossy()))?;
+        std::fs::write(directory.join("cgroup.conf"), "IgnoreSystemd=yes\n")?;
+        let head = cluster.origin.host.clone();
+        let controller = start(&head, "head", &config, &["slurmctld", "-D"])?;
+        let mut slurm = Self { config, directory, head, controller, nodes: Vec::new() };
+        for machine in &cluster.machines {
+            slurm.nodes.push((machine.host.clone(), slurm.start_node(&machine.host)?));
+        }
+        slurm.becomes("m01", "idle none")?;
+        slurm.becomes("m02", "idle none")?;
+        Ok(Some((cluster, slurm)))
     }
-    let (_, plugins) = installed("slurmctld")?;
-    let text = CONFIG.replace("PLUGINS", &plugins.to_string_lossy());
-    std::fs::write(&config, text.replace("DIRECTORY", &directory.join("slurm").to_string_lossy()))?;
-    std::fs::write(directory.join("cgroup.conf"), "IgnoreSystemd=yes\n")?;
-    let controller = start(&cluster.origin.host, "head", &config, &["slurmctld", "-D"])?;
-    let (steps, _) = installed("slurmstepd")?;
-    for machine in &cluster.machines {
-        let name = machine.host.name();
-        start(&machine.host, name, &config, &["slurmd", "-D", "-N", name, "-d", &steps.to_string_lossy()])?;
+
+    /// Starts a `slurmd`, which reports that its machine has just booted.
+    fn start_node(&self, host: &Host) -> anyhow::Result<Process> {
+        let (name, (steps, _)) = (host.name(), installed("slurmstepd")?);
+        start(host, name, &self.config, &["slurmd", "-D", "-b", "-N", name, "-d", &steps.to_string_lossy()])
     }
-    let origin = cluster.origin.host.clone();
-    let run = |command: &mut Command| -> anyhow::Result<String> {
-        let output = command.env("SLURM_CONF", &config).current_dir(&directory).output()?;
-        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+    /// Restarts the `slurmd` of `m01`, and waits until the controller knows.
+    fn reboot(&mut self) -> anyhow::Result<()> {
+        let started = |slurm: &Self| slurm.run("scontrol show node m01 | grep SlurmdStartTime");
+        let before = started(self)?;
+        self.nodes[0].1.kill()?;
+        // The time has whole seconds.
+        self.run("now=$(date +%s); while [ $(date +%s) = $now ]; do sleep 0.1; done")?;
+        self.nodes[0].1 = self.start_node(&self.nodes[0].0)?;
+        wait_until("the node to register", PATIENCE, || started(self).ok().filter(|now| *now != before))?;
+        Ok(())
+    }
+
+    fn shell(&self, node: &str, script: &str) -> std::io::Result<std::process::Output> {
+        let mut shell = self.head.command("sh");
+        shell.args(["-c", script]).env("SLURM_CONF", &self.config).env("BOOTFABRIC_NODE", node);
+        shell.current_dir(&self.directory).output()
+    }
+
+    fn run(&self, script: &str) -> anyhow::Result<String> {
+        let output = self.shell("", script)?;
+        ensure!(output.status.success(), "{script}: {output:?}");
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
-    };
-    let state = |node: &str| run(origin.command("sinfo").args(["-h", "-n", node, "-o", "%T"]));
-    let becomes = |node: &str, wanted: &str| {
-        wait_until(&format!("{node} is {wanted}"), PATIENCE, || {
-            state(node).ok().filter(|state| state == wanted)
-        })
-        .with_context(|| format!("{:?}; {}", state(node), controller.describe()))
-    };
-    becomes("m01", "idle")?;
-    becomes("m02", "idle")?;
-    let job = "until [ -e done ]; do sleep 0.1; done";
-    run(origin.command("sbatch").args(["-o", "job.log", "--nodelist=m01", "--exclusive", "--wrap", job]))?;
-    becomes("m01", "allocated")?;
+    }
+
+    /// Returns a node's state and reason.
+    fn state(&self, node: &str) -> anyhow::Result<String> {
+        self.run(&format!("sinfo -h -p all -n {node} -o '%T %E'"))
+    }
+
+    fn becomes(&self, node: &str, wanted: &str) -> anyhow::Result<()> {
+        let is_there = || self.state(node).is_ok_and(|state| state == wanted).then_some(());
+        wait_until(&format!("{node} is {wanted}"), PATIENCE, is_there)
+            .with_context(|| format!("{:?}; {}", self.state(node), self.controller.describe()))
+    }
+
+    fn start_job(&self) -> anyhow::Result<String> {
+        let job = "until [ -e done ]; do sleep 0.1; done";
+        let id =
+            self.run(&format!("sbatch --parsable -o job.log --nodelist=m01 --exclusive --wrap '{job}'"))?;
+        self.becomes("m01", "allocated none")?;
+        Ok(id)
+    }
+}
+
+#[test]
+fn a_node_of_slurm_restarts_when_its_job_has_ended_and_a_broken_one_stays_out() -> anyhow::Result<()> {
+    let Some((mut cluster, slurm)) = Slurm::start("slurm")? else { return Ok(()) };
+    slurm.start_job()?;
+    slurm.run("scontrol update nodename=m02 state=down reason='bad DIMM'")?;
 
     let mut progress = cluster.start_rollout(1, &["--drain", "slurm"])?;
-    becomes("m01", "draining")?;
+    slurm.becomes("m01", "draining bootfabric rollout")?;
     let restarts = |event: &netlab::Event| event.text("state") == Some("restarting");
     let has_gone = cluster.link.lab.timeline().events().iter().any(|event| restarts(event));
     assert!(!has_gone, "a machine restarts in the middle of a job");
-    std::fs::write(directory.join("done"), "")?;
+    slurm.run("touch done")?;
     progress.follow(&mut cluster, 2, PATIENCE)?;
     assert_eq!(progress.healthy.len(), 2, "{:?}", progress.healthy);
-    // They take jobs again.
-    becomes("m01", "idle")?;
-    becomes("m02", "idle")?;
+    slurm.becomes("m01", "idle none")?;
+    slurm.becomes("m02", "drained bad DIMM")
+}
+
+#[test]
+fn the_commands_for_slurm_keep_what_an_administrator_has_decided() -> anyhow::Result<()> {
+    let Some((cluster, mut slurm)) = Slurm::start("slurm-states")? else { return Ok(()) };
+    let plan = ["rollout", "start", "test@2", "--drain", "slurm", "--patience", "10", "--dry-run", "--json"];
+    let plan: serde_json::Value = serde_json::from_str(&cluster.operate(&plan)?)?;
+    let (drain, resume) =
+        (plan["rollout"]["drain"].as_str().unwrap(), plan["rollout"]["resume"].as_str().unwrap());
+    let ends = |slurm: &Slurm, node: &str, script: &str, code: i32| {
+        let output = slurm.shell(node, script).unwrap();
+        assert_eq!(output.status.code(), Some(code), "{node}: {output:?}");
+    };
+
+    let odd = "\"DIMM\" $(reboot) [a@b] \\n  'x'\nsecond \"line\"";
+    for (before, reason, after) in [
+        ("state=down", "bad DIMM", "drained"),
+        ("state=down", odd, "drained"),
+        ("state=fail", "bad DIMM", "fail"),
+        ("state=drain", "not a bootfabric rollout", "drained"),
+    ] {
+        let quoted = shlex::try_quote(&format!("\"{reason}\""))?.into_owned();
+        slurm.run(&format!("scontrol update nodename=m01 {before} reason={quoted} comment=x"))?;
+        ends(&slurm, "m01", drain, 0);
+        slurm.reboot()?;
+        ensure!(!slurm.state("m01")?.starts_with("idle"), "{before}: it takes jobs before it is resumed");
+        ends(&slurm, "m01", resume, 0);
+        slurm.becomes("m01", &format!("{after} {reason}"))?;
+        slurm.run(
+            "scontrol update nodename=m01 state=drain reason=x; scontrol update nodename=m01 state=resume",
+        )?;
+        slurm.becomes("m01", "idle none")?;
+    }
+
+    // An administrator takes over during the rollout.
+    ends(&slurm, "m01", drain, 0);
+    slurm.run("scontrol update nodename=m01 state=drain reason=mine")?;
+    ends(&slurm, "m01", resume, 0);
+    slurm.becomes("m01", "drained mine")?;
+    slurm.run("scontrol update nodename=m01 state=resume")?;
+
+    // A suspended job is a job.
+    slurm.run(&format!("scontrol suspend {}", slurm.start_job()?))?;
+    ends(&slurm, "m01", drain, 75);
+    slurm.becomes("m01", "idle none")?;
+
+    let shown = |node: &str| {
+        slurm.run(&format!("scontrol --future show node {node} | grep -E ' State=|Reason=' || true"))
+    };
+    for (machine, node, is_drained) in [
+        ("lonely", "lonely", true),
+        ("secret", "secret", true),
+        ("host", "renamed", true),
+        ("future", "future", false),
+        ("cloud", "cloud", false),
+    ] {
+        let before = shown(node)?;
+        ends(&slurm, machine, drain, 0);
+        assert_eq!(shown(node)?.contains("Reason=bootfabric rollout"), is_drained, "{node}");
+        ends(&slurm, machine, resume, 0);
+        let after = shown(node)?;
+        ensure!(
+            if is_drained {
+                !after.contains("DRAIN") && !after.contains("bootfabric")
+            } else {
+                after == before
+            },
+            "{after}"
+        );
+    }
+    // A wrong name must not pass for a node without jobs. It was not drained, so there is nothing to resume.
+    ends(&slurm, "stranger", drain, 1);
+    ends(&slurm, "stranger", resume, 0);
     Ok(())
 }

@@ -142,6 +142,7 @@ fn report_error(args: &Args, why: &str) -> anyhow::Result<()> {
 
 /// Builds or copies the image, and boots the machines. Returns the exit status.
 fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
+    crate::cli::rollout::commands::check_syntax("--health", &args.health)?;
     let prerequisites = Prerequisites::in_sandbox()?;
     prerequisites.require()?;
     let time = match (prerequisites.accelerator.as_str(), args.from.is_some()) {

@@ -2,21 +2,15 @@
 
 use std::fmt::Write as _;
 
+use rollout::status::{RolloutMachine, RolloutStatus, Verdict};
+use rollout::{Action, Rollout, State};
+
 use super::super::output::{print_json, print_line};
 use super::super::target::TargetArgs;
 use crate::human::human_seconds;
-use crate::node::rollout::{RolloutMachine, RolloutStatus};
-use crate::node::status::MachineStatus;
-use crate::rollout::{Action, Rollout, State};
 
-/// Exit statuses of `rollout status`.
-pub(super) const FINISHED: i32 = 0;
-pub(super) const RUNNING: i32 = 1;
-const NEEDS_ATTENTION: i32 = 2;
 /// Maximum number of waiting machines to list.
 const MAX_WAITING: usize = 3;
-/// Maximum time that a machine needs to boot, in seconds.
-const MAX_BOOT_SECONDS: u64 = 600;
 /// Width of the progress bar.
 const BAR: usize = 20;
 
@@ -24,106 +18,116 @@ fn name(machine: &RolloutMachine) -> &str {
     if machine.name.is_empty() { &machine.mac } else { &machine.name }
 }
 
-/// Whether the rollout still waits for a machine.
-fn is_pending(machine: &RolloutMachine) -> bool {
-    !machine.skipped && !machine.state.is_done() && machine.state != State::Unable
-}
-
-/// Whether a machine is stuck and needs an operator.
-fn is_stuck(rollout: &Rollout, machine: &RolloutMachine) -> bool {
-    // It may drain first, and then prove that it is healthy.
-    let longest = 2 * u64::from(rollout.patience) + MAX_BOOT_SECONDS;
-    is_pending(machine)
-        && match machine.state {
-            State::Returned => true,
-            state if state.is_down() => machine.seconds > longest,
-            _ => !machine.online,
-        }
-}
-
-/// Whether a machine cannot run the new version, and no operator has skipped it.
-fn is_unable(machine: &RolloutMachine) -> bool {
-    !machine.skipped && machine.state == State::Unable
-}
-
-/// Returns the exit status.
-pub(super) fn outcome(rollouts: &[RolloutStatus]) -> i32 {
-    let open = rollouts.iter().filter(|known| known.rollout.action != Action::Finished);
-    let is_blocked = |known: &RolloutStatus| {
-        let stuck = known.machines.iter().filter(|machine| is_stuck(&known.rollout, machine)).count();
-        stuck >= known.rollout.max_down as usize
-            || known.rollout.action == Action::Hold
-            || known.held_by_member
-    };
-    let mut machines = open.clone().flat_map(|known| &known.machines);
-    match machines.clone().any(is_pending) {
-        false if machines.any(is_unable) => NEEDS_ATTENTION,
-        false => FINISHED,
-        true if open.clone().any(is_blocked) => NEEDS_ATTENTION,
-        true => RUNNING,
-    }
-}
-
 /// Describes all rollouts.
 pub(super) fn status(rollouts: &[RolloutStatus]) -> String {
     let mut text = String::new();
-    for RolloutStatus { group, rollout, machines, held_by_member } in rollouts {
-        let Rollout { image, from, to, max_down, .. } = rollout;
-        let done = machines.iter().filter(|machine| machine.state.is_done()).count();
-        let down = machines.iter().filter(|machine| machine.state.is_down()).count();
-        let filled = (BAR * done).checked_div(machines.len()).unwrap_or(BAR);
-        let bar = "█".repeat(filled) + &"░".repeat(BAR - filled);
-        let note = match rollout.action {
-            Action::Go if *held_by_member => "ON HOLD for up to an hour: a member has paused it".to_owned(),
-            Action::Go => format!("{down} of {max_down} down"),
-            Action::Hold => "ON HOLD: `bootfabric rollout resume` continues".to_owned(),
-            Action::Finished => "finished".to_owned(),
-        };
-        let _ = writeln!(
-            text,
-            "{group}  {image} {from} → {to}  {bar} {done} of {} healthy  {note}",
-            machines.len()
-        );
-        if rollout.action == Action::Finished {
-            continue;
-        }
-        if !machines.iter().any(|machine| is_pending(machine) || is_unable(machine)) {
-            let _ = writeln!(text, "  `bootfabric rollout finish` retires {image} {from}");
-        }
-        let mut waiting = 0;
-        for machine in machines.iter().filter(|machine| !machine.state.is_done()) {
-            if matches!(machine.state, State::Waiting | State::Staged)
-                && !is_stuck(rollout, machine)
-                && !machine.skipped
-            {
-                waiting += 1;
-                if waiting > MAX_WAITING {
-                    continue;
-                }
-            }
-            let _ = writeln!(text, "  {}", line(machine));
-        }
-        if let Some(more) = waiting.checked_sub(MAX_WAITING + 1) {
-            let _ = writeln!(text, "  {} more are waiting", more + 1);
-        }
-        for machine in machines.iter().filter(|machine| is_stuck(rollout, machine) || is_unable(machine)) {
-            let _ = writeln!(text, "  `bootfabric rollout skip {0}` continues without {0}", name(machine));
+    for known in rollouts {
+        let _ = writeln!(text, "{}", headline(known));
+        for line in machine_lines(known).into_iter().chain(remedies(known)) {
+            let _ = writeln!(text, "  {line}");
         }
     }
     text
 }
 
-fn line(machine: &RolloutMachine) -> String {
-    let busy = if machine.round > 0 { format!(" (was busy {} times)", machine.round) } else { String::new() };
-    let separator = if machine.state == State::Staged { " " } else { ": " };
-    let why = if machine.why.is_empty() { String::new() } else { format!("{separator}{}", machine.why) };
-    let state = match machine {
-        RolloutMachine { skipped: true, .. } => "skipped".to_owned(),
-        RolloutMachine { online: false, state, .. } if !state.is_down() => "does not answer".to_owned(),
-        RolloutMachine { state: State::Waiting | State::Staged, .. } => machine.state.to_string(),
-        _ => format!("{}, for {}", machine.state, human_seconds(machine.seconds)),
+fn headline(known: &RolloutStatus) -> String {
+    let RolloutStatus { group, rollout, machines, .. } = known;
+    let Rollout { image, from, to, max_down, .. } = rollout;
+    let (healthy, down) = (known.healthy(), machines.iter().filter(|machine| machine.is_down()).count());
+    let filled = (BAR * healthy).checked_div(machines.len()).unwrap_or(BAR);
+    let bar = "█".repeat(filled) + &"░".repeat(BAR - filled);
+    let note = match rollout.action {
+        Action::Go if known.held_by_member => "ON HOLD for up to an hour: a member has paused it".to_owned(),
+        Action::Go if has_alarm(known) => "STOPPED: a machine is unhealthy".to_owned(),
+        Action::Go => format!("{down} of {max_down} down"),
+        Action::Hold => "ON HOLD: `bootfabric rollout resume` continues".to_owned(),
+        Action::Finished => "finished".to_owned(),
     };
-    format!("{:<20} {state}{busy}{why}", name(machine))
+    let back = if rollout.is_back() { " (back)" } else { "" };
+    format!("{group}  {image} {from} → {to}{back}  {bar} {healthy} of {} healthy  {note}", machines.len())
+}
+
+fn has_alarm(known: &RolloutStatus) -> bool {
+    known.machines.iter().any(|machine| machine.unhealthy && !machine.skipped)
+}
+
+/// Describes the machines that are not done, but only the first of those that merely wait.
+fn machine_lines(known: &RolloutStatus) -> Vec<String> {
+    let is_shown = |machine: &&RolloutMachine| match known.rollout.action {
+        Action::Finished => known.is_pending(machine),
+        Action::Go | Action::Hold => known.is_pending(machine) || !machine.state.is_done(),
+    };
+    let (mut lines, mut waiting) = (Vec::new(), 0_usize);
+    for machine in known.machines.iter().filter(is_shown) {
+        let waits = matches!(machine.state, State::Waiting | State::Staged)
+            && !machine.skipped
+            && !known.is_stuck(machine);
+        waiting += usize::from(waits);
+        if !waits || waiting <= MAX_WAITING {
+            lines.push(line(known, machine));
+        }
+    }
+    lines.extend((waiting > MAX_WAITING).then(|| format!("{} more are waiting", waiting - MAX_WAITING)));
+    lines
+}
+
+/// Says what the operator can do.
+fn remedies(known: &RolloutStatus) -> Vec<String> {
+    let Rollout { image, from, action, .. } = &known.rollout;
+    let is_stuck = |it: &&RolloutMachine| known.is_stuck(it) || it.earlier && !it.online && !it.skipped;
+    let skip = |machine| format!("`bootfabric rollout skip {0}` continues without {0}", name(machine));
+    let mut lines: Vec<String> = known.machines.iter().filter(is_stuck).map(skip).collect();
+    if *action == Action::Finished {
+        return lines;
+    }
+    if has_alarm(known) {
+        lines.push("`bootfabric rollout resume` checks the unhealthy machines again".to_owned());
+    }
+    let has_failed = |it: &RolloutMachine| {
+        known.is_stuck(it) && (it.state == State::Returned || it.unhealthy || it.is_down())
+    };
+    if known.rollout.can_return() && known.machines.iter().any(has_failed) {
+        lines.push(format!("`bootfabric rollout back` returns all machines to {image} {from}"));
+    }
+    if known.verdict() == Verdict::Done && known.healthy() > 0 {
+        lines.push(format!("`bootfabric rollout finish` retires {image} {from}"));
+    }
+    lines
+}
+
+fn line(known: &RolloutStatus, machine: &RolloutMachine) -> String {
+    let Rollout { from, to, .. } = &known.rollout;
+    let time = human_seconds(machine.seconds);
+    let state = match machine {
+        RolloutMachine { skipped: true, .. } if machine.is_down() => format!("skipped, and down for {time}"),
+        RolloutMachine { skipped: true, .. } => "skipped".to_owned(),
+        RolloutMachine { earlier: true, online: true, .. } => "still down from an earlier rollout".to_owned(),
+        RolloutMachine { earlier: true, .. } => {
+            format!("down from an earlier rollout and silent for {time}; reset it if it hangs")
+        }
+        RolloutMachine { online: false, .. } if !machine.is_down() => "does not answer".to_owned(),
+        RolloutMachine { unhealthy: true, .. } => format!("FAILED, in service with {to}, for {time}"),
+        RolloutMachine { state: State::Returned, .. } if known.rollout.is_back() => {
+            format!("FAILED, still running {from}, for {time}")
+        }
+        RolloutMachine { state: State::Healthy, .. } if known.is_pending(machine) => {
+            format!("healthy, in its soak time for {time}")
+        }
+        RolloutMachine { state: State::Waiting, why, .. } if !why.is_empty() => "not ready".to_owned(),
+        RolloutMachine { state: State::Waiting | State::Staged, .. } => machine.state.to_string(),
+        _ => format!("{}, for {time}", machine.state),
+    };
+    let is_waiting = machine.state == State::Staged;
+    let why = match machine.why.as_str() {
+        "" => String::new(),
+        why => format!("{}{why}", if is_waiting { " " } else { ": " }),
+    };
+    let busy = match machine.round {
+        0 => String::new(),
+        1 => " (was busy once)".to_owned(),
+        times => format!(" (was busy {times} times)"),
+    };
+    format!("{:<20} {state}{why}{busy}", name(machine))
 }
 
 /// Prints all machines, those with the latest step first.
@@ -139,22 +143,17 @@ pub(super) fn log(target: &TargetArgs, rollouts: &[RolloutStatus]) -> anyhow::Re
         let mut machines: Vec<&RolloutMachine> = known.machines.iter().collect();
         machines.sort_by_key(|machine| machine.seconds);
         for machine in machines {
-            print_line(&format!("  {:>8} ago  {}", human_seconds(machine.seconds), line(machine)))?;
+            print_line(&format!("  {:>8} ago  {}", human_seconds(machine.seconds), line(known, machine)))?;
         }
     }
     Ok(())
 }
 
 /// Prints the plan of a rollout; with `order`, also lists its machines.
-pub(super) fn plan(
-    group: &str,
-    rollout: &Rollout,
-    machines: &[&MachineStatus],
-    order: bool,
-) -> anyhow::Result<()> {
+pub(super) fn plan(group: &str, rollout: &Rollout, names: &[&str], order: bool) -> anyhow::Result<()> {
     let Rollout { image, from, to, canary, max_down, wave, .. } = rollout;
-    let first = machines.iter().take(*canary as usize).map(|machine| machine.name.as_str());
-    print_line(&format!("{group}: {image} {from} → {to} on {} machines", machines.len()))?;
+    let first = names.iter().take(*canary as usize).copied();
+    print_line(&format!("{group}: {image} {from} → {to} on {} machines", names.len()))?;
     print_line(&format!(
         "  first {}, then waves of {wave}; at most {max_down} are down at once",
         first.collect::<Vec<_>>().join(", ")
@@ -167,8 +166,8 @@ pub(super) fn plan(
         }
     ))?;
     if order {
-        for (number, machine) in machines.iter().enumerate() {
-            print_line(&format!("  {:>5}  {}", number + 1, machine.name))?;
+        for (number, name) in names.iter().enumerate() {
+            print_line(&format!("  {:>5}  {name}", number + 1))?;
         }
     }
     Ok(())
@@ -177,19 +176,9 @@ pub(super) fn plan(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rollout::example;
 
     fn machine(name: &str, state: State) -> RolloutMachine {
-        RolloutMachine {
-            mac: "02:00:00:00:00:00".into(),
-            name: name.into(),
-            state,
-            round: 0,
-            online: true,
-            skipped: false,
-            why: String::new(),
-            seconds: 90,
-        }
+        RolloutMachine { name: name.into(), state, online: true, seconds: 90, ..RolloutMachine::default() }
     }
 
     #[test]
@@ -197,8 +186,16 @@ mod tests {
         let mut failed = machine("n1", State::Returned);
         failed.why = "not healthy after 600 s".into();
         let machines = vec![failed, machine("n2", State::Starting), machine("n3", State::Staged)];
-        let mut known =
-            RolloutStatus { group: "compute".into(), rollout: example(3), machines, held_by_member: false };
+        let (image, from, to) = ("debian".into(), "6".into(), "7".into());
+        let rollout =
+            Rollout { image, from, to, canary: 1, max_down: 2, patience: 600, ..Rollout::default() };
+        let mut known = RolloutStatus {
+            group: "compute".into(),
+            rollout,
+            machines,
+            held_by_member: false,
+            blocked: false,
+        };
         let text = status(std::slice::from_ref(&known));
         assert!(text.starts_with("compute  debian 6 → 7  ░"), "{text}");
         for part in [
@@ -208,16 +205,16 @@ mod tests {
         ] {
             assert!(text.contains(part), "{text}");
         }
-        assert_eq!(outcome(std::slice::from_ref(&known)), RUNNING, "one more machine may go down");
+        assert_eq!(known.verdict(), Verdict::Running, "one more machine may go down");
         known.rollout.max_down = 1;
-        assert_eq!(outcome(std::slice::from_ref(&known)), NEEDS_ATTENTION);
+        assert_eq!(known.verdict(), Verdict::NeedsAttention);
         known.machines.iter_mut().for_each(|machine| machine.state = State::Healthy);
-        assert_eq!(outcome(std::slice::from_ref(&known)), FINISHED);
+        assert_eq!(known.verdict(), Verdict::Done);
         assert!(
             status(std::slice::from_ref(&known)).contains("`bootfabric rollout finish` retires debian 6")
         );
         known.machines[0].state = State::Unable;
-        assert_eq!(outcome(std::slice::from_ref(&known)), NEEDS_ATTENTION);
+        assert_eq!(known.verdict(), Verdict::NeedsAttention);
         assert!(!status(&[known]).contains("rollout finish"));
     }
 }

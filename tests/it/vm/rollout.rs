@@ -126,6 +126,53 @@ fn a_rollout_stops_at_a_bad_version_and_finishes_a_good_one_by_itself() -> anyho
     Ok(())
 }
 
+#[test]
+#[ignore = "soak: five boots"]
+fn a_canary_that_hangs_boots_the_old_version_after_back() -> anyhow::Result<()> {
+    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let Some(cluster) = Cluster::in_test(program, "back", RootKind::Busybox, Boot::Bios)? else {
+        return Ok(());
+    };
+    let home = cluster.make_home("origin")?;
+    let hangs = Assets::kernel_line("panic=0 rdinit=/none");
+    cluster.assets().image(&home, &["set", "busybox", "--cmdline", &hangs])?;
+    let origin = cluster.start_host("origin", home, &[])?;
+    let power_on = |number: u8| {
+        let mut spec = cluster.spec(&format!("m{number}")).mac(Mac([0x52, 0x54, 0, 0, 9, number])).reboots();
+        spec.failures.clear();
+        cluster.power_on_as(&spec)
+    };
+    let machines = [power_on(1)?, power_on(2)?, power_on(3)?];
+    for machine in &machines {
+        machine.booted(RootKind::Busybox)?;
+    }
+    let resume = "echo resumed from $BOOTFABRIC_TO >/dev/console";
+    origin.operate(&["rollout", "start", "busybox@2", "--yes", "--drain", "true", "--resume", resume])?;
+    let canary = &machines[0].machine;
+    wait_until("the canary to hang", PATIENCE, || {
+        canary.console().text().contains("Kernel panic").then_some(())
+    })?;
+    log_step(&cluster, &origin.operate(&["rollout", "back"])?);
+    let shows = |code, text: &str| {
+        let status = || origin.command(&["rollout", "status"]).output().ok();
+        let is_shown = |status: &std::process::Output| {
+            status.status.code() == Some(code) && String::from_utf8_lossy(&status.stdout).contains(text)
+        };
+        wait_until(text, PATIENCE, || status().filter(is_shown)).with_context(|| format!("{:?}", status()))
+    };
+    shows(1, "down from an earlier rollout")?;
+
+    canary.kill()?;
+    let canary = power_on(1)?;
+    let Event::ReleaseVerified { version, .. } = canary.wait_for("release-verified")? else {
+        anyhow::bail!("another event")
+    };
+    ensure!(version == "1", "the canary boots version {version}");
+    shows(0, "3 of 3 healthy")?;
+    ensure!(canary.machine.console().text().contains("resumed from 2"), "{}", canary.machine.describe());
+    Ok(())
+}
+
 /// The new version simulates a hang by stopping the program that feeds the watchdog.
 #[test]
 #[ignore = "soak: waits a minute for a watchdog"]

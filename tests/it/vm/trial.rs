@@ -67,8 +67,9 @@ fn an_unprivileged_user_tries_an_upgrade_and_an_image_that_does_not_fit() {
         done(&user.run(&[&build[..], &parts].concat()));
     }
 
+    let health = r#"d='a  b'; [ "${d}" = 'a  b' ] && [ ${#d} = 4 ] && [ "$$" -gt 1 ]"#;
     let upgrade = ["lab", "try", "small@2", "--from", "1", "--fabric", "own/fabric", "--json"];
-    let upgrade = user.run(&[&upgrade[..], &["--patience", "100"]].concat());
+    let upgrade = user.run(&[&upgrade[..], &["--patience", "100", "--health", health]].concat());
     done(&upgrade);
     let upgrade = verdict(&upgrade);
     let machines = upgrade["machines"].as_array().unwrap();

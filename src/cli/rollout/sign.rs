@@ -1,0 +1,349 @@
+//! The commands that sign a rollout or change one. They collect the facts; `rollout::operator` decides.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::io::IsTerminal;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use rollout::operator::{Amount, Candidate, Change, Situation, finish_warning, is_open};
+use rollout::status::{Details, RolloutStatus};
+use rollout::{ALL, Action, HEAD, Knowledge, Progress, Reports, Rollout};
+
+use super::super::output::{confirm, print_json, print_line};
+use super::super::target::TargetArgs;
+use super::commands::{check_syntax, drain_and_resume};
+use super::{BackArgs, FinishArgs, GroupArgs, SkipArgs, StartArgs, print};
+use crate::configuration::Configuration;
+use crate::image::versions;
+use crate::node::control::{Request, ask_node};
+use crate::node::mac_bytes;
+use crate::node::status::{MachineStatus, Status};
+use crate::publish::{Fabric, Signer};
+use crate::release_for::{find_release, split};
+
+pub(super) fn start(args: &StartArgs) -> anyhow::Result<()> {
+    let StartArgs { target, group, .. } = args;
+    for (option, command) in
+        [("--drain", &args.drain), ("--health", &args.health), ("--resume", &args.resume)]
+    {
+        check_syntax(option, command)?;
+    }
+    let wave: Amount =
+        args.wave.parse().map_err(|remedy| anyhow!("`{}` is not a valid wave size: {remedy}", args.wave))?;
+    let fabric = target.open()?;
+    let (image, Some(version)) = split(&args.image) else {
+        bail!("specify a version, such as {}@2: `bootfabric image ls` lists them", args.image)
+    };
+    find_release(&fabric.heads, &args.image, None)?;
+    let status = node_status(target)?;
+    let members = Members::of(&status.machines, &fabric.configuration(&fabric.settings()?)?, image, group)?;
+    ensure!(
+        members.pinned.is_empty(),
+        "the configuration pins the version of these machines, so a rollout cannot change it: {}; write \
+         image = \"{image}\" without a version",
+        members.pinned.join(", ")
+    );
+    let mut all_versions = versions::list(&fabric)?;
+    all_versions.retain(|known| known.name == image);
+    let situation = Situation {
+        group,
+        rollouts: &statuses(target, &fabric),
+        candidates: &members.candidates(),
+        versions: &all_versions.iter().map(|known| known.version.clone()).collect::<Vec<_>>(),
+        released: all_versions.iter().find(|known| known.released).map(|known| known.version.as_str()),
+    };
+    let (drain, resume) = drain_and_resume(&args.drain, &args.resume, args.patience);
+    let wish = Rollout {
+        image: image.to_owned(),
+        to: version.to_owned(),
+        canary: args.canary,
+        soak: args.soak,
+        patience: args.patience,
+        restart: args.restart.into(),
+        drain,
+        health: args.health.clone(),
+        resume,
+        ..Rollout::default()
+    };
+    let rollout = situation.start(wish, wave, args.max_down)?;
+    let listed = members.warn_and_list(&rollout);
+    warn_about_start(&situation, &rollout);
+    match (target.common.json, args.dry_run) {
+        (true, true) => return print_json(&serde_json::json!({ "group": group, "rollout": rollout })),
+        (true, false) => {}
+        (false, _) => print::plan(group, &rollout, &listed, args.dry_run)?,
+    }
+    if args.dry_run {
+        return Ok(());
+    }
+    ensure!(args.yes || confirm("Start it?")?, "nothing was changed");
+    sign(
+        target,
+        &fabric,
+        group,
+        &rollout,
+        "signed; `bootfabric rollout status --follow` shows the progress on any node",
+    )
+}
+
+fn warn_about_start(situation: &Situation<'_>, rollout: &Rollout) {
+    let (group, previous) = (situation.group, situation.previous(&rollout.image));
+    if previous.is_some_and(is_open) {
+        eprintln!("this replaces a rollout of {group} that is not finished");
+    }
+    if previous.is_some_and(|known| known.rollout.abandoned.contains(&rollout.to)) {
+        eprintln!("WARNING: an operator has gone back from {} {} before", rollout.image, rollout.to);
+    }
+    let replaced = situation.rollouts.iter().find(|known| known.group == group);
+    if let Some(Rollout { image, .. }) =
+        replaced.map(|known| &known.rollout).filter(|it| it.image != rollout.image)
+    {
+        eprintln!(
+            "WARNING: a group has one rollout, so this replaces that of {image}. Its machines will boot the released \
+             version: check it with `bootfabric image ls`"
+        );
+    }
+    if rollout.max_down as usize >= rollout.machines.len() && rollout.machines.len() > 1 {
+        eprintln!("WARNING: --max-down {} allows all machines to be down at once", rollout.max_down);
+    }
+}
+
+pub(super) fn back(BackArgs { health, group: args }: &BackArgs) -> anyhow::Result<()> {
+    let (target, fabric) = (&args.target, args.target.open()?);
+    let status = node_status(target)?;
+    let rollouts = statuses(target, &fabric);
+    let known = args.select(&rollouts)?;
+    let (group, image) = (&known.group, &known.rollout.image);
+    let members = Members::of(&status.machines, &fabric.configuration(&fabric.settings()?)?, image, group)?;
+    let situation = Situation {
+        group,
+        rollouts: &rollouts,
+        candidates: &members.candidates(),
+        versions: &[],
+        released: None,
+    };
+    let mut rollout = situation.back(known);
+    if let Some(health) = health {
+        check_syntax("--health", health)?;
+        rollout.health.clone_from(health);
+    }
+    let Rollout { from, to, .. } = &rollout;
+    find_release(&fabric.heads, &format!("{image}@{to}"), None)?;
+    if known.rollout.is_back() {
+        eprintln!(
+            "{group} is going back already, so its machines try again. `bootfabric rollout start {image}@{from}` goes forward"
+        );
+    }
+    members.warn_and_list(&rollout);
+    sign(target, &fabric, group, &rollout, &format!("{group}: all machines return to {image} {to}"))
+}
+
+pub(super) fn hold(args: &GroupArgs) -> anyhow::Result<()> {
+    if args.target.home()?.operator().is_ok() {
+        return change(args, Change::Hold, |_| {
+            Ok("the rollout is paused; `bootfabric rollout resume` resumes it".into())
+        });
+    }
+    // Members of a private fabric may pause a rollout. Only an operator can resume it.
+    let group = args.select(&statuses(&args.target, &args.target.open()?))?.group.clone();
+    args.target.node.ask::<()>(&Request::HoldRollout { group: group.clone() }, None)?;
+    print_line(&format!("{group}: the rollout is paused for an hour, or until an operator resumes it"))
+}
+
+pub(super) fn resume(args: &GroupArgs) -> anyhow::Result<()> {
+    change(args, Change::Resume, |_| Ok("the rollout continues".into()))
+}
+
+pub(super) fn skip(args: &SkipArgs) -> anyhow::Result<()> {
+    let mut known = args.group.rollouts()?;
+    known.sort_by_key(|known| (known.rollout.action == Action::Finished, Reverse(known.rollout.number)));
+    let wanted = mac_bytes(&args.node);
+    let found = known.iter().find_map(|known| {
+        let mut machines = known.rollout.machines.iter().zip(&known.machines);
+        let number = machines.position(|(mac, machine)| machine.name == args.node || Some(*mac) == wanted)?;
+        Some((known, number))
+    });
+    let (seen, number) = found.with_context(|| {
+        format!("`{}` is not part of any rollout: `bootfabric rollout log` lists all machines", args.node)
+    })?;
+    let target = GroupArgs { group: Some(seen.group.clone()), target: args.group.target.clone() };
+    change(&target, Change::Skip(u32::try_from(number)?), |known| {
+        ensure!(known.rollout.id == seen.rollout.id, "the rollout has just been replaced: try again");
+        Ok(format!("the others continue without {}", args.node))
+    })
+}
+
+pub(super) fn finish(args: &FinishArgs) -> anyhow::Result<()> {
+    change(&args.group, Change::Finish, |known| {
+        if let Some(warning) = finish_warning(known) {
+            eprintln!("WARNING: {warning}");
+            // A script is not asked.
+            let is_sure = args.yes || !std::io::stdin().is_terminal() || confirm("Finish it anyway?")?;
+            ensure!(is_sure, "nothing was changed");
+        }
+        Ok(format!("machines boot {} {} from now on", known.rollout.image, known.rollout.to))
+    })
+}
+
+/// Signs a change of a rollout. `approve` returns the message to print.
+fn change(
+    args: &GroupArgs,
+    change: Change,
+    approve: impl FnOnce(&RolloutStatus) -> anyhow::Result<String>,
+) -> anyhow::Result<()> {
+    let fabric = args.target.open()?;
+    let rollouts = statuses(&args.target, &fabric);
+    let known = args.select(&rollouts)?;
+    let rollout = known.rollout.changed(change)?;
+    let message = format!("{}: {}", known.group, approve(known)?);
+    sign(&args.target, &fabric, &known.group, &rollout, &message)
+}
+
+/// Signs a rollout, publishes it, and prints `message`.
+fn sign(
+    target: &TargetArgs,
+    fabric: &Fabric,
+    group: &str,
+    rollout: &Rollout,
+    message: &str,
+) -> anyhow::Result<()> {
+    let operator = target.home()?.operator()?;
+    let mut signer = Signer::new(fabric, &operator);
+    let object = signer.object(&rollout.encode()?);
+    signer.head(format!("{HEAD}{group}"), Some(object.0))?;
+    target.publish(fabric, signer.publication)?;
+    if target.common.json {
+        return print_json(&serde_json::json!({ "group": group, "rollout": rollout }));
+    }
+    print_line(message)
+}
+
+/// Returns the signed rollouts with the progress that this machine's node knows. Without a node, no machine has begun.
+fn statuses(target: &TargetArgs, fabric: &Fabric) -> Vec<RolloutStatus> {
+    let seen: Vec<RolloutStatus> =
+        target.ask_node(fabric, &Request::Rollouts).ok().flatten().unwrap_or_default();
+    let status = |(group, rollout): (String, Rollout)| {
+        if let Some(seen) = seen.iter().find(|seen| seen.group == group && seen.rollout.id == rollout.id) {
+            return RolloutStatus { rollout, ..seen.clone() };
+        }
+        let nothing = Knowledge { rollouts: &[], reports: &Reports::new(), online: &BTreeSet::new() };
+        RolloutStatus::new(group, &Progress::new(&rollout, false, nothing), |_| Details::default())
+    };
+    fabric.rollouts().into_iter().map(status).collect()
+}
+
+impl GroupArgs {
+    /// Returns the rollout that the options select.
+    fn select<'a>(&self, rollouts: &'a [RolloutStatus]) -> anyhow::Result<&'a RolloutStatus> {
+        let is_open = |known: &RolloutStatus| known.rollout.action != Action::Finished;
+        let is_meant = |known: &&RolloutStatus| match &self.group {
+            Some(wanted) => known.group == *wanted,
+            None => is_open(known) || !rollouts.iter().any(is_open),
+        };
+        match rollouts.iter().filter(is_meant).collect::<Vec<_>>().as_slice() {
+            [one] => Ok(one),
+            [] => bail!("there is no such rollout: `bootfabric rollout status` lists them"),
+            several => {
+                let groups: Vec<&str> = several.iter().map(|known| known.group.as_str()).collect();
+                bail!("there are several rollouts: select one with --group ({})", groups.join(", "))
+            }
+        }
+    }
+}
+
+/// Asks this machine's node for the list of machines.
+fn node_status(target: &TargetArgs) -> anyhow::Result<Status> {
+    ask_node(&target.node.state, &Request::Status, None)
+        .context("a rollout needs the list of machines: run this command on a running node of the fabric")
+}
+
+/// The machines of a group that a rollout of one image concerns.
+struct Members<'a> {
+    /// Those that run the image, and follow rollouts.
+    free: Vec<&'a MachineStatus>,
+    /// The names of those whose version of it the configuration pins.
+    pinned: Vec<&'a str>,
+}
+
+impl<'a> Members<'a> {
+    fn of(
+        machines: &'a [MachineStatus],
+        configuration: &Configuration,
+        image: &str,
+        group: &str,
+    ) -> anyhow::Result<Self> {
+        let names: BTreeSet<&str> = configuration.members(group).into_iter().collect();
+        ensure!(
+            group == ALL || !names.is_empty(),
+            "the configuration has no machines in a group `{group}` (there are: {})",
+            configuration.group_names().into_iter().collect::<Vec<_>>().join(", ")
+        );
+        let mut members = Self { free: Vec::new(), pinned: Vec::new() };
+        for machine in machines.iter().filter(|machine| group == ALL || names.contains(machine.name.as_str()))
+        {
+            match configuration.image_of(Some(&machine.name)).map(split) {
+                Some((pinned, Some(_))) if pinned == image || machine.image == image => {
+                    members.pinned.push(&machine.name);
+                }
+                _ if machine.image == image => members.free.push(machine),
+                _ => {}
+            }
+        }
+        Ok(members)
+    }
+
+    fn candidates(&self) -> Vec<Candidate> {
+        let candidate = |it: &&MachineStatus| {
+            Some(Candidate { mac: mac_bytes(&it.mac)?, version: it.version.clone(), is_online: it.online })
+        };
+        self.free.iter().filter_map(candidate).collect()
+    }
+
+    /// Says what happens to the machines that are offline, and returns the names of those in `rollout`.
+    fn warn_and_list(&self, rollout: &Rollout) -> Vec<&'a str> {
+        let macs: BTreeSet<_> = rollout.machines.iter().collect();
+        let names = |is_listed: bool, only_offline: bool| -> Vec<&'a str> {
+            let is_meant = |it: &&&MachineStatus| {
+                mac_bytes(&it.mac).is_some_and(|mac| macs.contains(&mac)) == is_listed
+                    && !(only_offline && it.online)
+            };
+            self.free
+                .iter()
+                .filter(is_meant)
+                .map(|it| if it.name.is_empty() { &it.mac } else { &it.name }.as_str())
+                .collect()
+        };
+        let (excluded, awaited) = (names(false, true).join(", "), names(true, true).join(", "));
+        if !excluded.is_empty() {
+            eprintln!(
+                "excluded because they are offline: {excluded}. The rollout applies to them at their next boot"
+            );
+        }
+        if !awaited.is_empty() {
+            eprintln!("offline, and counted as down until they boot or you skip them: {awaited}");
+        }
+        names(true, false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_pinned_version_of_the_same_image_prevents_a_rollout() {
+        let running = |name: &str, image: &str| MachineStatus {
+            name: name.into(),
+            image: image.into(),
+            online: true,
+            ..MachineStatus::default()
+        };
+        let machines = [running("n1", "debian"), running("n2", "rocky")];
+        let text = crate::configuration::one_text("[node.n2]\nmac = '02:00:00:00:00:02'\nimage = 'rocky@9'");
+        let settings = fabric::trust::Settings::default_for_bare_switch("test");
+        let configuration = Configuration::read(&text, &settings).unwrap();
+        let debian = Members::of(&machines, &configuration, "debian", ALL).unwrap();
+        assert_eq!((debian.free, debian.pinned), (vec![&machines[0]], vec![]));
+        assert_eq!(Members::of(&machines, &configuration, "rocky", ALL).unwrap().pinned, ["n2"]);
+    }
+}

@@ -1,0 +1,66 @@
+//! Finds the image's own health checks.
+
+use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+/// Programs of the image that must all succeed on a healthy machine.
+pub(super) const DIRECTORY: &str = "/etc/bootfabric/health.d";
+/// Endings of notes, and of the copies that editors and package managers leave.
+const IGNORED: [&str; 10] =
+    ["~", ".md", ".txt", ".bak", ".orig", ".swp", ".disabled", ".rpmnew", ".rpmorig", ".rpmsave"];
+
+/// Returns the paths of the executable files in `directory`, by name.
+///
+/// # Errors
+/// If a script lacks its permission, or a link its target: a check that is skipped would let a bad version pass.
+pub(super) fn programs(directory: &Path) -> Result<Vec<String>, String> {
+    let mut programs = Vec::new();
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
+        let (name, path) = (entry.file_name().to_string_lossy().to_lowercase(), entry.path());
+        let is_ignored = name.starts_with('.') || name.starts_with("readme") || name.contains(".dpkg-");
+        if is_ignored || IGNORED.iter().any(|ending| name.ends_with(ending)) {
+            continue;
+        }
+        let shown = path.display().to_string();
+        match std::fs::metadata(&path).map_err(|error| format!("{shown}: {error}"))? {
+            other if !other.is_file() => {}
+            file if file.permissions().mode() & 0o111 != 0 => programs.push(shown),
+            _ if is_script(&path) => return Err(format!("{shown} is not executable: give it the mode 0755")),
+            _ => {}
+        }
+    }
+    programs.sort();
+    Ok(programs)
+}
+
+fn is_script(path: &Path) -> bool {
+    let mut start = [0; 2];
+    std::fs::File::open(path).and_then(|mut file| file.read_exact(&mut start)).is_ok() && start == *b"#!"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_programs_are_checks() {
+        let directory = tempfile::tempdir().unwrap();
+        let put = |name: &str, text: &str, mode| {
+            fabric::whole_file::replace(&directory.path().join(name), text.as_bytes(), mode).unwrap();
+        };
+        for name in
+            ["20 gpu; x.sh", "10-disk", "README", "10-disk~", "10-disk.dpkg-old", ".hidden", "notes.md"]
+        {
+            put(name, "#!/bin/sh\n", 0o755);
+        }
+        put("limits.conf", "disk=90\n", 0o644);
+        std::fs::create_dir(directory.path().join("lib")).unwrap();
+        let expected =
+            ["10-disk", "20 gpu; x.sh"].map(|name| directory.path().join(name).display().to_string());
+        assert_eq!(programs(directory.path()).unwrap(), expected);
+        put("30-forgotten", "#!/bin/sh\n", 0o644);
+        assert!(programs(directory.path()).unwrap_err().contains("30-forgotten is not executable"));
+        assert_eq!(programs(&directory.path().join("none")), Ok(Vec::new()));
+    }
+}

@@ -1,0 +1,232 @@
+//! Carries out the tasks of this machine's upgrade: downloads, the operator's commands, and reboots. Decides nothing.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::Context;
+use fabric::id::ObjectId;
+use rollout::upgrade::{Failure, Outcome, Reboot, Task};
+use rollout::{Rollout, Step, Summary};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{PACE, health};
+use crate::command::{Failed, Job, Runner};
+use crate::kexec::{self, Restart, has_systemd};
+use crate::node::join::Join;
+use crate::node::{mac_bytes, machine_states, next_boot};
+use crate::{carry, memory};
+
+/// How long the node may take to sign a step.
+const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a machine waits after its step was signed, so that others have it.
+const REPLICATION_DELAY: Duration = Duration::from_millis(700);
+/// Timeout of a health check and of the resume command.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+/// Exit status of a drain command that means "busy, retry later".
+const BUSY: i32 = 75;
+/// The unit of all commands. Each command therefore ends one that an earlier process of the node has left running.
+const UNIT: &str = "bootfabric-rollout";
+/// How much of a health command a reason repeats, in characters.
+const SHOWN_COMMAND: usize = 40;
+
+/// The rollout that applies to this machine.
+pub(super) struct Assignment {
+    pub(super) group: String,
+    pub(super) rollout: Arc<Rollout>,
+    /// The new version for this machine's architecture, if there is one.
+    pub(super) target: Option<ObjectId>,
+}
+
+/// Runs tasks. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Tasks {
+    node: Join,
+    /// Whether a task has loaded a kernel.
+    has_loaded: Arc<AtomicBool>,
+}
+
+impl Tasks {
+    pub(super) fn new(node: Join) -> Self {
+        Self { node, has_loaded: Arc::default() }
+    }
+
+    /// Runs a task. After `cancel` it returns as soon as it leaves nothing running.
+    pub(super) async fn run(
+        self,
+        task: Task,
+        current: Option<Assignment>,
+        cancel: CancellationToken,
+    ) -> Outcome {
+        let group = current.as_ref().map(|it| it.group.as_str()).unwrap_or_default();
+        let assigned = || current.as_ref().ok_or_else(|| Failure::Error("there is no rollout".to_owned()));
+        match task {
+            Task::Download(_) => {
+                cancel.run_until_cancelled(self.download(assigned()?)).await.unwrap_or(Ok(()))
+            }
+            Task::Announce(step) => {
+                cancel.run_until_cancelled(self.announce(step)).await;
+                Ok(())
+            }
+            Task::Drain => self.drain(assigned()?, &cancel).await,
+            Task::Load(version) => {
+                let image = format!("{}@{version}", assigned()?.rollout.image);
+                self.load(image, &cancel).await.map_err(failure).inspect_err(|failure| {
+                    tracing::warn!(
+                        "kexec is not possible, so this machine reboots through its firmware: {failure}"
+                    );
+                })
+            }
+            Task::Reboot(how) => reboot(how).await.map_err(failure),
+            Task::Check(_) => self.check(assigned()?, &cancel).await,
+            Task::Resume(by) => self.resume(group, &by, &cancel).await,
+        }
+    }
+
+    /// Downloads the new version, if this machine can use it.
+    async fn download(&self, assignment: &Assignment) -> Outcome {
+        let Self { node, .. } = self;
+        node.view.update(|facts| facts.staged = None);
+        next_boot::check_running().map_err(|error| Failure::Unable(format!("{error:#}")))?;
+        let target = assignment.target.context("there is no such version").map_err(failure)?;
+        let known = node.verified_release(target).await.map_err(failure)?;
+        let (config, release) = (node.view.config(), &known.release);
+        if config.volatile {
+            let needed = memory::needed_mib(release, config.root_mode(release.root_mode));
+            let total = memory::total().map_err(failure)? >> 20;
+            if total < needed {
+                let why =
+                    format!("the new version needs {needed} MiB of memory, and this machine has {total} MiB");
+                return Err(Failure::Unable(why));
+            }
+            let is_here = node.store.blob(&release.root.blob).is_some();
+            if !is_here && !carry::has_room(release.root.size, memory::available().map_err(failure)?) {
+                // It downloads the root from its neighbours when it boots.
+                return Ok(());
+            }
+        }
+        node.view.update(|facts| facts.staged = Some(release.root.blob));
+        node.prefetch(&release.root).await.map_err(failure)
+    }
+
+    /// Waits until other nodes have this machine's step.
+    async fn announce(&self, step: Step) {
+        let Some(mac) = mac_bytes(&self.node.view.config().mac) else { return };
+        let is_signed = async {
+            while machine_states::all(&self.node.swarm).await.get(&mac).is_none_or(|it| it.state.step != step)
+            {
+                sleep(PACE).await;
+            }
+        };
+        let _ = timeout(SIGN_TIMEOUT, is_signed).await;
+        sleep(REPLICATION_DELAY).await;
+    }
+
+    async fn drain(
+        &self,
+        Assignment { group, rollout, .. }: &Assignment,
+        cancel: &CancellationToken,
+    ) -> Outcome {
+        let limit = Duration::from_secs(rollout.patience.into());
+        let done = self.execute(shell(&rollout.drain), group, &rollout.summary(), limit, cancel).await;
+        done.map_err(
+            |Failed { code, why }| if code == Some(BUSY) { Failure::Busy } else { Failure::Error(why) },
+        )
+    }
+
+    /// Runs the health command (by default, checks that the system has booted) and the image's own checks.
+    async fn check(
+        &self,
+        Assignment { group, rollout, .. }: &Assignment,
+        cancel: &CancellationToken,
+    ) -> Outcome {
+        let usual = if has_systemd() { "systemctl is-system-running" } else { "" };
+        let command = if rollout.health.is_empty() { usual } else { &rollout.health };
+        let own = health::programs(health::DIRECTORY.as_ref()).map_err(Failure::Error)?;
+        // Through the shell, which also runs a script without `#!`.
+        let own = own.iter().map(|path| (path.as_str(), [shell("\"$0\""), vec![path.clone()]].concat()));
+        for (name, words) in [(command, shell(command))].into_iter().chain(own).collect::<Vec<_>>() {
+            let done = self.execute(words, group, &rollout.summary(), COMMAND_TIMEOUT, cancel).await;
+            done.map_err(|failed| Failure::Error(format!("`{}`: {failed}", shortened(name))))?;
+        }
+        Ok(())
+    }
+
+    async fn resume(&self, group: &str, by: &Summary, cancel: &CancellationToken) -> Outcome {
+        if self.has_loaded.swap(false, Ordering::Relaxed) {
+            // Otherwise `systemctl reboot` would start a version that the rollout has given up.
+            kexec::unload();
+        }
+        if by.resume.is_empty() {
+            self.runner().stop(UNIT).await;
+        }
+        let done = self.execute(shell(&by.resume), group, by, COMMAND_TIMEOUT, cancel).await;
+        done.map_err(|failed| Failure::Error(failed.why))
+    }
+
+    /// Runs an operator's command of the rollout `of`. An empty one succeeds.
+    async fn execute(
+        &self,
+        words: Vec<String>,
+        group: &str,
+        of: &Summary,
+        timeout: Duration,
+        cancel: &CancellationToken,
+    ) -> Result<(), Failed> {
+        if words.is_empty() {
+            return Ok(());
+        }
+        let variables = vec![
+            ("BOOTFABRIC_NODE", self.node.view.own_name().unwrap_or_else(|| self.node.view.config().name)),
+            ("BOOTFABRIC_FROM", of.from.clone()),
+            ("BOOTFABRIC_TO", of.to.clone()),
+            ("BOOTFABRIC_ROLLOUT", group.to_owned()),
+        ];
+        let job = Job { unit: UNIT.to_owned(), words, variables, timeout, uses_journal: false };
+        self.runner().run(&job, cancel).await
+    }
+
+    fn runner(&self) -> Runner {
+        Runner::new(&self.node.view.config().state, has_systemd())
+    }
+
+    async fn load(&self, image: String, cancel: &CancellationToken) -> anyhow::Result<()> {
+        let Some(next) = cancel.run_until_cancelled(self.node.next_boot(Some(image))).await else {
+            return Ok(());
+        };
+        let (next, state) = (next?, self.node.view.config().state);
+        spawn_blocking(move || next.load(&state)).await??;
+        self.has_loaded.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+/// Reboots this machine. Returns only if that fails.
+async fn reboot(how: Reboot) -> anyhow::Result<()> {
+    let how = match how {
+        Reboot::Kexec => Restart::Kexec,
+        Reboot::Firmware => Restart::Firmware,
+    };
+    spawn_blocking(move || kexec::restart(how)).await??;
+    // The shutdown kills this process.
+    std::future::pending().await
+}
+
+/// Returns the words that run a shell command; none for an empty one.
+fn shell(command: &str) -> Vec<String> {
+    if command.is_empty() { Vec::new() } else { ["sh", "-c", command].map(str::to_owned).to_vec() }
+}
+
+/// Returns the beginning of a command, so that its error fits into the machine's state too.
+fn shortened(command: &str) -> String {
+    let command =
+        command.strip_prefix(health::DIRECTORY).map_or(command, |name| name.trim_start_matches('/'));
+    let dots = if command.chars().count() > SHOWN_COMMAND { "…" } else { "" };
+    command.chars().take(SHOWN_COMMAND).chain(dots.chars()).collect()
+}
+
+fn failure(error: impl Into<anyhow::Error>) -> Failure {
+    Failure::Error(format!("{:#}", error.into()))
+}

@@ -1,0 +1,30 @@
+//! Rollouts: rolling upgrades of many machines without a controller.
+//!
+//! An operator signs a group's target version, the upgrade order, and how many machines may be down at once. Each machine
+//! decides by itself when to upgrade, from the other machines' signed steps. `docs/design/rollout.md` has the reasons.
+//!
+//! | module | owns |
+//! |---|---|
+//! | `plan` | what the operator signs: [`Rollout`] |
+//! | [`operator`] | how `start`, `back` and the other commands make and change it |
+//! | `step` | what each machine reports: [`Step`] |
+//! | `progress` | what a node knows about all machines, and which version it gives to one that boots |
+//! | `turn` | when a machine may go down |
+//! | [`upgrade`] | the upgrade of one machine |
+//! | [`status`] | what `rollout status` reports |
+//!
+//! Nothing here has sockets, processes or a clock. The node drives these rules, and so does the simulation in the tests.
+
+pub mod operator;
+mod plan;
+mod progress;
+#[cfg(test)]
+mod simulation;
+pub mod status;
+mod step;
+mod turn;
+pub mod upgrade;
+
+pub use plan::{ALL, Action, FormatError, HEAD, RestartBy, Rollout, Summary};
+pub use progress::{Knowledge, Progress};
+pub use step::{Mac, Report, Reports, State, Step};

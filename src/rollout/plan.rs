@@ -1,0 +1,247 @@
+//! The rollout that an operator signs, and its encoding.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Mac;
+
+/// Prefix of the heads that name rollouts: `rollout/GROUP`.
+pub const HEAD: &str = "rollout/";
+/// The group of all machines.
+pub const ALL: &str = "all";
+/// First line of the object.
+const FORMAT: &[u8] = b"bootfabric rollout 1\n";
+/// The encoded defaults of the fields from [`Rollout::resumed`] on, which an object may lack.
+const OPTIONAL_FIELDS: [u8; 4] = [0; 4];
+/// Maximum number of machines in a rollout.
+const MAX_MACHINES: usize = 65_536;
+
+/// An operator's upgrade plan for a group.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rollout {
+    /// Distinguishes the steps of this rollout from those of others.
+    pub id: u32,
+    /// If several rollouts cover a machine, the highest number takes precedence.
+    pub number: u32,
+    /// How often an operator has changed it.
+    pub revision: u32,
+    /// Whether it continues.
+    pub action: Action,
+    /// The image.
+    pub image: String,
+    /// The version that machines leave.
+    pub from: String,
+    /// The version that machines change to.
+    pub to: String,
+    /// The machines in the order of their turns.
+    pub machines: Vec<Mac>,
+    /// Indexes into `machines` of those that an operator has skipped.
+    pub skipped: BTreeSet<u32>,
+    /// How many machines go first. The others follow when these are healthy. 0 marks a [way back](Self::is_back).
+    pub canary: u32,
+    /// How many machines belong to a wave.
+    pub wave: u32,
+    /// How many machines may be down at once.
+    pub max_down: u32,
+    /// How long a wave must have been healthy before the next one begins, in seconds.
+    pub soak: u32,
+    /// How long a machine may take to drain, and to become healthy, in seconds.
+    pub patience: u32,
+    /// How machines reboot.
+    pub restart: RestartBy,
+    /// The command that takes a machine out of service.
+    pub drain: String,
+    /// The command that checks a machine's health.
+    pub health: String,
+    /// The command that returns a machine to service.
+    pub resume: String,
+    /// How often an operator has resumed it.
+    #[serde(default)]
+    pub resumed: u32,
+    /// Indexes into `machines` of those that an earlier rollout may still take down.
+    #[serde(default)]
+    pub unfinished: BTreeSet<u32>,
+    /// The group's earlier rollouts, newest first. Machines that they drained need their resume commands.
+    #[serde(default)]
+    pub replaced: Vec<Summary>,
+    /// The versions that operators have gone back from, newest first.
+    #[serde(default)]
+    pub abandoned: Vec<String>,
+}
+
+/// What a machine needs to know about the rollout that drained it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Summary {
+    /// The rollout's id.
+    pub id: u32,
+    /// The version that its machines leave.
+    pub from: String,
+    /// The version that its machines change to.
+    pub to: String,
+    /// Its resume command.
+    pub resume: String,
+}
+
+/// Whether a rollout continues.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Action {
+    /// Machines take their turns.
+    #[default]
+    Go,
+    /// No further machine goes down.
+    Hold,
+    /// All machines of the group boot the new version, and the old one may be removed.
+    Finished,
+}
+
+/// How machines reboot.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RestartBy {
+    /// The running kernel boots the new one. If it cannot, the firmware does.
+    #[default]
+    Kexec,
+    /// Through the firmware.
+    Firmware,
+    /// A person or a workload manager reboots the machine.
+    External,
+}
+
+/// Why a rollout cannot be encoded or decoded.
+#[derive(Debug, thiserror::Error)]
+pub enum FormatError {
+    /// The first line is wrong.
+    #[error("this is not a rollout, or it is from a later version")]
+    Unknown,
+    /// The fields are damaged.
+    #[error("malformed rollout")]
+    Malformed(#[from] postcard::Error),
+    /// The list is too long.
+    #[error("a rollout has at most {MAX_MACHINES} machines")]
+    TooLong,
+}
+
+impl Rollout {
+    /// Encodes it as an object.
+    ///
+    /// # Errors
+    /// If it has too many machines.
+    pub fn encode(&self) -> Result<Vec<u8>, FormatError> {
+        self.check_length()?;
+        Ok(postcard::to_extend(self, FORMAT.to_vec())?)
+    }
+
+    /// Decodes an object. Ignores fields of later versions.
+    ///
+    /// # Errors
+    /// If the object is not a rollout that this program understands.
+    pub fn decode(object: &[u8]) -> Result<Self, FormatError> {
+        let fields = object.strip_prefix(FORMAT).ok_or(FormatError::Unknown)?;
+        let rollout: Self = postcard::from_bytes(&[fields, &OPTIONAL_FIELDS].concat())?;
+        rollout.check_length()?;
+        Ok(rollout)
+    }
+
+    fn check_length(&self) -> Result<(), FormatError> {
+        if self.machines.len() <= MAX_MACHINES { Ok(()) } else { Err(FormatError::TooLong) }
+    }
+
+    /// Whether `rollout back` made it. Its target is proven, so it has no canaries, and `from` is abandoned.
+    ///
+    /// The mark is in `canary` because all releases keep that field, and give a booting machine the target if it is 0.
+    #[must_use]
+    pub fn is_back(&self) -> bool {
+        self.canary == 0
+    }
+
+    /// Whether a machine on which the new version fails returns to the old one.
+    #[must_use]
+    pub fn can_return(&self) -> bool {
+        self.action != Action::Finished && !self.is_back()
+    }
+
+    /// Returns the version that a machine may always boot.
+    #[must_use]
+    pub fn safe_version(&self) -> &str {
+        if self.can_return() { &self.from } else { &self.to }
+    }
+
+    /// Returns the versions that machines may still boot, as `NAME@VERSION`.
+    pub fn versions(&self) -> impl Iterator<Item = String> {
+        let from = self.can_return().then_some(&self.from);
+        from.into_iter().chain([&self.to]).map(|version| format!("{}@{version}", self.image))
+    }
+
+    /// Returns a machine's index in the list.
+    #[must_use]
+    pub fn number_of(&self, mac: Mac) -> Option<usize> {
+        self.machines.iter().position(|listed| *listed == mac)
+    }
+
+    /// Whether an operator has skipped the machine with this index.
+    #[must_use]
+    pub fn is_skipped(&self, number: usize) -> bool {
+        u32::try_from(number).is_ok_and(|number| self.skipped.contains(&number))
+    }
+
+    pub(crate) fn is_unfinished(&self, number: usize) -> bool {
+        u32::try_from(number).is_ok_and(|number| self.unfinished.contains(&number))
+    }
+
+    /// Returns what a machine needs to know if this rollout has drained it.
+    #[must_use]
+    pub fn summary(&self) -> Summary {
+        Summary { id: self.id, from: self.from.clone(), to: self.to.clone(), resume: self.resume.clone() }
+    }
+
+    /// Returns the summary of the rollout `id`, if that is this one or one that it replaced.
+    #[must_use]
+    pub fn summary_of(&self, id: u32) -> Option<Summary> {
+        if id == self.id {
+            return Some(self.summary());
+        }
+        self.replaced.iter().find(|earlier| earlier.id == id).cloned()
+    }
+}
+
+#[cfg(test)]
+pub(crate) fn example(machines: u16) -> Rollout {
+    Rollout {
+        id: 7,
+        number: 1,
+        image: "debian".into(),
+        from: "6".into(),
+        to: "7".into(),
+        machines: (0..machines).map(u16::to_be_bytes).map(|[high, low]| [2, 0, 0, 0, high, low]).collect(),
+        canary: 1,
+        wave: 2,
+        max_down: 2,
+        patience: 600,
+        ..Rollout::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fields_of_a_later_version_are_ignored() {
+        let rollout = Rollout { resumed: 2, replaced: vec![example(1).summary()], ..example(3) };
+        let mut object = rollout.encode().unwrap();
+        object.extend(b"more");
+        assert_eq!(Rollout::decode(&object).unwrap(), rollout);
+        assert!(Rollout::decode(b"bootfabric rollout 2\n").is_err());
+    }
+
+    #[test]
+    fn an_object_may_end_with_the_resume_command() {
+        let rollout = Rollout { resume: "uncordon".into(), ..example(3) };
+        let object = rollout.encode().unwrap();
+        let short = object.strip_suffix(&OPTIONAL_FIELDS).unwrap();
+        assert!(short.ends_with(b"uncordon"));
+        assert_eq!(Rollout::decode(short).unwrap(), rollout);
+    }
+}

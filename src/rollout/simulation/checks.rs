@@ -1,0 +1,182 @@
+//! What must hold in every simulation: after each decision, after each event, and when the machines have come to rest.
+
+use std::time::Duration;
+
+use super::machine::{CHECK_SECONDS, View};
+use super::world::{World, mac};
+use crate::status::{RolloutMachine, RolloutStatus, Verdict};
+use crate::upgrade::{FIRST_PAUSE, LONGEST_PAUSE, Next, Reboot, SOAK_PAUSE, Task};
+use crate::{Action, Rollout, State, Step};
+
+/// What the simulations must reach between them, so that they cannot pass by doing nothing.
+pub(super) const NOTABLE: [&str; 9] = [
+    "a boot after `back`",
+    "a busy machine",
+    "a complete rollout",
+    "a complete way back",
+    "a failure during the soak time",
+    "a resume for a replaced rollout",
+    "a settled machine",
+    "an early finish",
+    "several machines down",
+];
+
+impl World {
+    /// Checks a version that `node` gives to a machine, or loads for its own.
+    pub(super) fn check_version(&mut self, node: usize, version: &str) {
+        let abandoned = self.abandoned[..self.views[node].signed].last().unwrap();
+        assert!(!abandoned.contains(version), "node {node} chooses the abandoned version {version}");
+        if !abandoned.is_empty() {
+            self.reached.insert("a boot after `back`");
+        }
+    }
+
+    /// Notes a health check that succeeded. During the soak time they must follow each other closely.
+    pub(super) fn note_check(&mut self, me: usize) {
+        let (now, state) = (self.now, self.machines[me].written.step.state);
+        let last = self.machines[me].node_mut().unwrap().checked.replace(now);
+        let longest = SOAK_PAUSE + Duration::from_secs(2 * CHECK_SECONDS);
+        assert!(
+            state != State::Healthy || last.is_none_or(|last| now - last <= longest),
+            "m{me} was not checked"
+        );
+    }
+
+    /// Checks what a machine's core has decided. Its step was `before`; `is_new` says whether `next` begins now.
+    pub(super) fn check_decision(&mut self, me: usize, before: Step, next: &Next, is_new: bool) {
+        let (now, step) = (self.now, self.machines[me].written.step);
+        let rollout = self.known_by(me).unwrap().clone();
+        if let Next::Sleep(until) = next {
+            assert!(*until > now, "m{me} wakes at once");
+        }
+        if before.rollout != step.rollout {
+            self.machines[me].node_mut().unwrap().busy = None;
+        } else if before.state == State::Healthy && step.state == State::Settled {
+            assert_eq!(self.machines[me].node().unwrap().checked, Some(now), "m{me} settles without a check");
+            self.reached.insert("a settled machine");
+        } else if before.state == State::Healthy && step.alarm.is_some() {
+            self.reached.insert("a failure during the soak time");
+        } else if before.state == State::Draining && step.round > before.round {
+            assert!(!self.machines[me].written.has_failure, "m{me} reports being busy as a failure");
+            self.reached.insert("a busy machine");
+        }
+        let (Next::Run(task), true) = (next, is_new) else { return };
+        match task {
+            Task::Drain => {
+                self.check_allowed(me, &rollout);
+                if let Some((since, times)) = self.machines[me].node().unwrap().busy {
+                    let pause = (FIRST_PAUSE * 2_u32.pow(times.min(10) - 1)).min(LONGEST_PAUSE);
+                    assert!(now >= since + pause, "m{me} was busy {times} times, and hardly pauses");
+                }
+            }
+            Task::Load(version) => self.check_version(me, version),
+            Task::Reboot(how) if step.state != State::Failed => {
+                self.check_allowed(me, &rollout);
+                assert!(self.machines[me].is_empty, "m{me} reboots without a drain");
+                assert_eq!(*how == Reboot::Kexec, step.state == State::Starting);
+            }
+            Task::Resume(by) if by.id != rollout.id => {
+                self.reached.insert("a resume for a replaced rollout");
+            }
+            _ => {}
+        }
+    }
+
+    /// Checks that nothing that a machine knows forbids it to go down.
+    fn check_allowed(&self, me: usize, rollout: &Rollout) {
+        let is_skipped = |node| rollout.number_of(mac(node)).is_none_or(|number| rollout.is_skipped(number));
+        assert!(
+            rollout.action == Action::Go && !is_skipped(me),
+            "m{me} goes down against the operator's will"
+        );
+        for (other, record) in self.views[me].records.iter().enumerate() {
+            let has_alarm = record.step.rollout == rollout.id && record.step.alarm.is_some();
+            assert!(!has_alarm || is_skipped(other), "m{me} goes down although m{other} is unhealthy");
+        }
+    }
+
+    /// Checks the limit of machines that are down, and the status.
+    pub(super) fn check_step(&mut self) {
+        if !std::mem::take(&mut self.has_changed) {
+            return;
+        }
+        let (mut down, mut limit) = (0, 0);
+        for me in (0..self.machines.len()).filter(|me| !self.is_excused(*me)) {
+            if let Some(id) = self.machines[me].drained_by {
+                down += 1;
+                limit = limit.max(self.signed.iter().find(|rollout| rollout.id == id).unwrap().max_down);
+            }
+        }
+        assert!(down <= limit, "{down} machines are down, and {limit} may be");
+        if down > 1 {
+            self.reached.insert("several machines down");
+        }
+        self.check_status(&self.current_status());
+    }
+
+    /// Whether the operator has said that the others shall not wait for a drained machine: by `skip`, or by `finish` and a
+    /// rollout without it.
+    fn is_excused(&self, me: usize) -> bool {
+        let Some(id) = self.machines[me].drained_by else { return false };
+        let mut is_finished = false;
+        self.signed.iter().skip_while(|rollout| rollout.id != id).any(|rollout| {
+            is_finished |= rollout.action == Action::Finished;
+            rollout.number_of(mac(me)).map_or(is_finished, |number| rollout.is_skipped(number))
+        })
+    }
+
+    /// Returns the status on a node that knows each machine's last record.
+    fn current_status(&self) -> RolloutStatus {
+        let mut view = View::default();
+        for (me, machine) in self.machines.iter().enumerate() {
+            view.records[me] = machine.written;
+            view.online |= u32::from(self.is_up(me)) << me;
+        }
+        self.status(&view).unwrap()
+    }
+
+    fn check_status(&self, status: &RolloutStatus) {
+        for (me, machine) in self.machines.iter().enumerate() {
+            let shown = status.rollout.number_of(mac(me)).map(|number| &status.machines[number]);
+            if machine.drained_by.is_some() && !self.is_excused(me) {
+                assert!(shown.is_some_and(RolloutMachine::is_down), "m{me} is drained: {status:?}");
+                assert_ne!(status.verdict(), Verdict::Done, "m{me} is drained");
+            }
+            if shown.is_some_and(|shown| shown.state.is_done() && shown.online) {
+                let is_true = machine.runs == status.rollout.to && machine.drained_by.is_none();
+                assert!(
+                    is_true,
+                    "m{me} runs {}, drained by {:?}: {status:?}",
+                    machine.runs, machine.drained_by
+                );
+            }
+        }
+    }
+
+    /// Checks the cluster when all machines are up, know everything, and have nothing to do.
+    pub(super) fn check_rest(&mut self) {
+        let status = self.current_status();
+        for (me, machine) in self.machines.iter().enumerate() {
+            assert_eq!(machine.drained_by, None, "m{me} stays drained");
+            assert!(machine.node().is_some_and(|node| node.next == Next::Idle), "m{me} is not idle");
+        }
+        let has_failed = |machine: &RolloutMachine| {
+            !machine.skipped && matches!(machine.state, State::Failed | State::Returned | State::Unable)
+        };
+        match status.verdict() {
+            Verdict::Running => panic!("nothing happens in a rollout that seems to run: {status:?}"),
+            Verdict::NeedsAttention => assert!(
+                status.rollout.action == Action::Hold || status.machines.iter().any(has_failed),
+                "the rollout stops without a reason: {status:?}"
+            ),
+            Verdict::Done if status.healthy() == self.machines.len() => {
+                self.reached.insert(if status.rollout.is_back() {
+                    "a complete way back"
+                } else {
+                    "a complete rollout"
+                });
+            }
+            Verdict::Done => {}
+        }
+    }
+}

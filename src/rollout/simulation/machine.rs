@@ -1,0 +1,370 @@
+//! A simulated machine: its boots, the driver of its [`Upgrade`], and the effects of the tasks.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::world::{Quality, VERSIONS, World, mac, trace};
+use crate::upgrade::{Failure, Memory, Next, Observation, Outcome, Reboot, Task, Upgrade};
+use crate::{Knowledge, Mac, Progress, Report, Reports, RestartBy, Rollout, State, Step};
+
+/// Longest time that a health check takes, in seconds.
+pub(super) const CHECK_SECONDS: u64 = 2;
+/// How long a version that relapses stays healthy.
+const RELAPSE: Duration = Duration::from_secs(8);
+
+/// A machine's step, as nodes replicate it.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Record {
+    /// Counts the machine's own writes, then those of the nodes that it boots from.
+    order: (u32, u32),
+    pub(super) step: Step,
+    pub(super) has_failure: bool,
+}
+
+/// What a node knows.
+#[derive(Debug, Clone, Default)]
+pub(super) struct View {
+    /// How many of the operator's statements have arrived.
+    pub(super) signed: usize,
+    pub(super) records: [Record; 8],
+    /// One bit for each node that seems to be online.
+    pub(super) online: u32,
+}
+
+impl View {
+    pub(super) fn new(machines: usize) -> Self {
+        Self { online: (2 << machines) - 1, ..Self::default() }
+    }
+
+    /// Takes what `other` knows better; false if that is nothing.
+    pub(super) fn merge(&mut self, other: &Self) -> bool {
+        let mut is_new = other.signed > self.signed;
+        self.signed = self.signed.max(other.signed);
+        for (mine, theirs) in self.records.iter_mut().zip(&other.records) {
+            if theirs.order > mine.order {
+                (*mine, is_new) = (*theirs, true);
+            }
+        }
+        is_new
+    }
+
+    pub(super) fn reports(&self) -> Reports {
+        let known = self.records.iter().enumerate().filter(|(_, record)| record.order != (0, 0));
+        known
+            .map(|(number, record)| (mac(number), Report { step: record.step, is_confirmed: true }))
+            .collect()
+    }
+
+    pub(super) fn online(&self) -> BTreeSet<Mac> {
+        (0..self.records.len()).filter(|node| self.online & 1 << node != 0).map(mac).collect()
+    }
+}
+
+pub(super) enum Power {
+    Up(Box<Node>),
+    /// The firmware asks for an address at this time.
+    Firmware(Duration),
+    /// The kernel has started at this time.
+    Kernel(Duration),
+    Hung,
+}
+
+/// The node of a machine that is up.
+pub(super) struct Node {
+    pub(super) upgrade: Upgrade,
+    pub(super) next: Next,
+    /// When the running task ends.
+    ends: Duration,
+    /// When the drain command was last busy, and how many times in a row.
+    pub(super) busy: Option<(Duration, u32)>,
+    /// When the last health check succeeded.
+    pub(super) checked: Option<Duration>,
+}
+
+pub(super) struct Machine {
+    pub(super) power: Power,
+    pub(super) runs: String,
+    booted: Duration,
+    loaded: Option<String>,
+    /// The rollout whose drain command has started, until its resume command succeeds.
+    pub(super) drained_by: Option<u32>,
+    /// Whether that drain command has succeeded.
+    pub(super) is_empty: bool,
+    pub(super) is_busy: bool,
+    pub(super) is_sick: bool,
+    /// What other nodes have learned from it.
+    pub(super) passed_on: View,
+    /// The record that it wrote last.
+    pub(super) written: Record,
+}
+
+impl Machine {
+    pub(super) fn new() -> Self {
+        Self {
+            power: Power::Up(Node::start(Memory::default(), Duration::ZERO)),
+            runs: VERSIONS[0].to_owned(),
+            booted: Duration::ZERO,
+            loaded: None,
+            drained_by: None,
+            is_empty: false,
+            is_busy: false,
+            is_sick: false,
+            passed_on: View::default(),
+            written: Record::default(),
+        }
+    }
+
+    pub(super) fn node(&self) -> Option<&Node> {
+        if let Power::Up(node) = &self.power { Some(node) } else { None }
+    }
+
+    pub(super) fn node_mut(&mut self) -> Option<&mut Node> {
+        if let Power::Up(node) = &mut self.power { Some(node) } else { None }
+    }
+
+    /// Returns when something happens next on this machine.
+    pub(super) fn timer(&self) -> Option<Duration> {
+        match &self.power {
+            Power::Up(node) => match node.next {
+                Next::Run(_) => Some(node.ends),
+                Next::Sleep(until) => Some(until),
+                Next::Idle => None,
+            },
+            Power::Firmware(time) | Power::Kernel(time) => Some(*time),
+            Power::Hung => None,
+        }
+    }
+}
+
+impl Node {
+    fn start(memory: Memory, now: Duration) -> Box<Self> {
+        Box::new(Self {
+            upgrade: Upgrade::new(memory, now),
+            next: Next::Idle,
+            ends: now,
+            busy: None,
+            checked: None,
+        })
+    }
+}
+
+impl World {
+    /// Returns the rollout that a node knows.
+    pub(super) fn known_by(&self, node: usize) -> Option<&Rc<Rollout>> {
+        self.signed[..self.views[node].signed].last()
+    }
+
+    /// Lets a machine's core decide, and does what it says.
+    pub(super) fn poll(&mut self, me: usize, ended: Option<Outcome>) {
+        let (view, now, has_ended) = (&self.views[me], self.now, ended.is_some());
+        let Some(Machine { power: Power::Up(node), runs, .. }) = self.machines.get_mut(me) else { return };
+        let Some(rollout) = self.signed[..view.signed].last() else { return };
+        let known = Knowledge { rollouts: &[rollout], reports: &view.reports(), online: &view.online() };
+        let seen = Observation {
+            mac: mac(me),
+            runs,
+            progress: Some(Progress::new(rollout, false, known)),
+            rollouts: known.rollouts,
+            has_target: true,
+            has_peers: view.online != 1 << me,
+        };
+        let before = node.upgrade.memory().step;
+        let next = node.upgrade.poll(now, &seen, ended);
+        let memory = node.upgrade.memory().clone();
+        let again = node.upgrade.poll(now, &seen, None);
+        assert!(again == next && *node.upgrade.memory() == memory, "m{me} acts without news: {again:?}");
+        let is_new = has_ended || node.next != next;
+        node.next = next.clone();
+        if is_new || before != memory.step {
+            trace!(
+                self,
+                "m{me} runs {}, {:?} {:?}: {next:?}", self.machines[me].runs, memory.step, memory.why
+            );
+        }
+        self.publish(me, &memory);
+        self.check_decision(me, before, &next, is_new);
+        if let (Next::Run(task), true) = (next, is_new) {
+            self.begin(me, &task);
+        }
+    }
+
+    fn publish(&mut self, me: usize, memory: &Memory) {
+        let (known, has_failure) = (self.views[me].records[me], !memory.why.is_empty());
+        let written = &mut self.machines[me].written;
+        if (known.step, known.has_failure, known.order) != (memory.step, has_failure, written.order) {
+            *written = Record { order: (written.order.0 + 1, 0), step: memory.step, has_failure };
+            (self.views[me].records[me], self.has_changed) = (*written, true);
+        }
+    }
+
+    fn begin(&mut self, me: usize, task: &Task) {
+        let longest = match task {
+            Task::Download(_) | Task::Drain => 20,
+            Task::Check(_) => CHECK_SECONDS,
+            _ => 2,
+        };
+        let ends = self.now + self.seconds(longest);
+        let machine = &mut self.machines[me];
+        machine.node_mut().unwrap().ends = ends;
+        match task {
+            Task::Drain => {
+                (machine.drained_by, self.has_changed) = (Some(machine.written.step.rollout), true)
+            }
+            // The driver unloads a kernel that is not needed.
+            Task::Resume(_) => machine.loaded = None,
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_timer(&mut self, me: usize) {
+        let is_quiet = |node: &Node| matches!(node.next, Next::Sleep(_) | Next::Run(Task::Check(_)));
+        self.has_changed |= !self.machines[me].node().is_some_and(is_quiet);
+        match &self.machines[me].power {
+            Power::Up(node) => match node.next.clone() {
+                Next::Run(task) => {
+                    let outcome = self.finish(me, &task);
+                    self.poll(me, Some(outcome));
+                }
+                _ => self.wake(me),
+            },
+            Power::Firmware(_) => self.load_kernel(me),
+            Power::Kernel(_) => self.start_system(me),
+            Power::Hung => {}
+        }
+    }
+
+    fn wake(&mut self, me: usize) {
+        self.poll(me, None);
+        let next = &self.machines[me].node().unwrap().next;
+        assert!(matches!(next, Next::Run(_)), "m{me} woke for nothing: {next:?}");
+    }
+
+    /// Applies the effect of a task, and returns its outcome.
+    fn finish(&mut self, me: usize, task: &Task) -> Outcome {
+        let (now, error) = (self.now, || Err(Failure::Error("bad luck".into())));
+        let fails = self.is_unlucky(5);
+        match task {
+            Task::Announce(_) => drop(self.machines[me].passed_on.merge(&self.views[me])),
+            Task::Check(_) if !self.is_healthy(me) => {
+                self.machines[me].node_mut().unwrap().checked = None;
+                return error();
+            }
+            Task::Check(_) => self.note_check(me),
+            _ if fails => return error(),
+            Task::Download(_) if self.is_unlucky(5) => return Err(Failure::Unable("too small".into())),
+            Task::Download(_) => {}
+            Task::Drain if self.machines[me].is_busy && !self.is_calm => {
+                let busy = &mut self.machines[me].node_mut().unwrap().busy;
+                *busy = Some((now, busy.map_or(1, |(_, times)| times + 1)));
+                return Err(Failure::Busy);
+            }
+            Task::Drain => self.machines[me].is_empty = true,
+            Task::Load(version) => self.machines[me].loaded = Some(version.clone()),
+            Task::Reboot(Reboot::Firmware) => self.reset(me),
+            Task::Reboot(Reboot::Kexec) => {
+                let version = self.machines[me].loaded.take().expect("no kernel is loaded");
+                self.start_kernel(me, version);
+            }
+            Task::Resume(by) => {
+                let drained_by = self.machines[me].drained_by;
+                let owed = self.signed.iter().find(|rollout| Some(rollout.id) == drained_by);
+                // A command that has failed several times may be replaced.
+                let is_right =
+                    owed.is_none_or(|owed| owed.resume == by.resume) || self.machines[me].written.has_failure;
+                assert!(is_right, "m{me} runs {by:?} after the drain of {owed:?}");
+                (self.machines[me].drained_by, self.machines[me].is_empty) = (None, false);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_healthy(&self, me: usize) -> bool {
+        let machine = &self.machines[me];
+        match self.quality(&machine.runs) {
+            Quality::Unhealthy => false,
+            Quality::Relapses if self.now > machine.booted + RELAPSE => false,
+            _ => self.is_calm || !machine.is_sick,
+        }
+    }
+
+    /// Reboots a machine through its firmware.
+    pub(super) fn reset(&mut self, me: usize) {
+        trace!(self, "m{me} is reset");
+        self.machines[me].power = Power::Firmware(self.now + self.seconds(20));
+    }
+
+    /// Starts another process of a machine's node, which finds the saved memory.
+    pub(super) fn restart_node(&mut self, me: usize) {
+        let Some(node) = self.machines[me].node() else { return };
+        if !matches!(node.next, Next::Run(Task::Reboot(_))) {
+            trace!(self, "m{me} restarts its node");
+            self.machines[me].power = Power::Up(Node::start(node.upgrade.memory().clone(), self.now));
+            self.poll(me, None);
+        }
+    }
+
+    /// Reboots a machine that waits for a person to do that; false if there is none.
+    pub(super) fn reboot_waiting_machine(&mut self) -> bool {
+        let Some(rollout) = self.signed.last().filter(|it| it.restart == RestartBy::External) else {
+            return false;
+        };
+        let records = &self.views[self.operator()].records;
+        let waits = |me: &usize| {
+            let Step { rollout: id, state, .. } = records[*me].step;
+            let is_idle = self.machines[*me].node().is_some_and(|node| node.next == Next::Idle);
+            id == rollout.id && state == State::Restarting && is_idle
+        };
+        (0..self.machines.len()).find(waits).inspect(|me| self.reset(*me)).is_some()
+    }
+
+    /// Lets a neighbour answer a machine's firmware, and note what it sees.
+    fn load_kernel(&mut self, me: usize) {
+        let neighbours = self.neighbours(me);
+        let Some(responder) = self.random.choice(neighbours) else {
+            self.machines[me].power = Power::Firmware(self.now + Duration::from_secs(30));
+            return;
+        };
+        let Some(rollout) = self.known_by(responder) else {
+            return self.start_kernel(me, VERSIONS[0].into());
+        };
+        let version = rollout.version_for(Some(mac(me)), true, &self.views[responder].reports()).to_owned();
+        let Record { order, step, has_failure } = self.views[responder].records[me];
+        let mut seen = step.after_firmware();
+        if seen.rollout == rollout.id && version == rollout.to {
+            seen = seen.after_new_kernel();
+        }
+        self.check_version(responder, &version);
+        if seen != step {
+            self.views[responder].records[me] =
+                Record { order: (order.0, order.1 + 1), step: seen, has_failure };
+        }
+        self.machines[me].passed_on.merge(&self.views[responder]);
+        self.start_kernel(me, version);
+    }
+
+    fn start_kernel(&mut self, me: usize, version: String) {
+        trace!(self, "m{me} boots {version}");
+        let power = Power::Kernel(self.now + self.seconds(10));
+        let machine = &mut self.machines[me];
+        (machine.runs, machine.power, machine.loaded) = (version, power, None);
+    }
+
+    fn start_system(&mut self, me: usize) {
+        let neighbours = self.neighbours(me);
+        match (self.quality(&self.machines[me].runs), self.random.choice(&neighbours)) {
+            (Quality::Panics, _) => self.reset(me),
+            (Quality::Hangs, _) => self.machines[me].power = Power::Hung,
+            (_, None) => self.machines[me].power = Power::Kernel(self.now + Duration::from_secs(30)),
+            (_, Some(peer)) => {
+                self.views[me] = self.machines[me].passed_on.clone();
+                self.learn(me, *peer);
+                self.notice(me, &neighbours);
+                let memory = Memory::after_boot(self.views[me].records[me].step, String::new());
+                let machine = &mut self.machines[me];
+                (machine.power, machine.booted) = (Power::Up(Node::start(memory, self.now)), self.now);
+                self.poll(me, None);
+            }
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The simulated operator, who gives any command at any moment.
+
+use std::collections::BTreeSet;
+
+use super::machine::{Power, View};
+use super::world::{VERSIONS, World, mac, trace};
+use crate::operator::{Amount, Candidate, Change, Situation, finish_warning};
+use crate::status::{Details, RolloutStatus};
+use crate::{ALL, Knowledge, Progress, RestartBy, Rollout};
+
+impl World {
+    pub(super) fn command(&mut self) {
+        let Some(rollout) = self.signed.last() else { return };
+        let skip = Change::Skip(self.random.u32(0..u32::try_from(rollout.machines.len()).unwrap()));
+        match self.random.u32(0..14) {
+            0 | 1 => self.start_rollout(),
+            2 | 3 => self.go_back(),
+            4 => self.change(Change::Hold),
+            5..=7 => self.change(Change::Resume),
+            8 => self.change(skip),
+            9 => self.finish_rollout(),
+            10 => {
+                let is_hung = |me: &usize| matches!(self.machines[*me].power, Power::Hung);
+                (0..self.machines.len()).find(is_hung).inspect(|me| self.reset(*me));
+            }
+            _ => drop(self.reboot_waiting_machine()),
+        }
+    }
+
+    /// Returns what `rollout status` shows on a node with this view.
+    pub(super) fn status(&self, view: &View) -> Option<RolloutStatus> {
+        let rollout = self.signed.last()?;
+        let known = Knowledge { rollouts: &[rollout], reports: &view.reports(), online: &view.online() };
+        let details = |mac: &[u8; 6]| {
+            let why = if view.records[usize::from(mac[5])].has_failure { "a failure" } else { "" };
+            Details { why: why.to_owned(), ..Details::default() }
+        };
+        Some(RolloutStatus::new(ALL.to_owned(), &Progress::new(rollout, false, known), details))
+    }
+
+    /// Runs `command` on what the operator's node knows.
+    fn decide<T>(&self, command: impl FnOnce(&Situation<'_>) -> T) -> T {
+        let view = &self.views[self.operator()];
+        let candidate = |me: usize| Candidate {
+            mac: mac(me),
+            version: self.machines[me].runs.clone(),
+            is_online: view.online & 1 << me != 0,
+        };
+        command(&Situation {
+            group: ALL,
+            rollouts: self.status(view).as_slice(),
+            candidates: &(0..self.machines.len()).map(candidate).collect::<Vec<_>>(),
+            versions: &VERSIONS.map(str::to_owned),
+            released: Some(VERSIONS[0]),
+        })
+    }
+
+    pub(super) fn start_rollout(&mut self) {
+        let random = &mut self.random;
+        let wish = Rollout {
+            image: "debian".into(),
+            to: VERSIONS[random.usize(usize::from(self.signed.is_empty())..VERSIONS.len())].into(),
+            canary: random.u32(1..=2),
+            soak: random.choice([0, 0, 20, 60]).unwrap(),
+            patience: random.u32(10..=30),
+            restart: random.choice([RestartBy::Kexec, RestartBy::Firmware, RestartBy::External]).unwrap(),
+            resume: random.choice(["uncordon", "undrain"]).unwrap().into(),
+            ..Rollout::default()
+        };
+        let (wave, max_down) = (Amount::Count(random.u32(1..=4)), Amount::Count(random.u32(1..=3)));
+        if let Ok(rollout) = self.decide(|situation| situation.start(wish, wave, max_down)) {
+            let mut abandoned = self.abandoned.last().cloned().unwrap_or_default();
+            abandoned.remove(&rollout.to);
+            self.sign("start", rollout, abandoned);
+        }
+    }
+
+    fn go_back(&mut self) {
+        let back = self.decide(|situation| situation.back(&situation.rollouts[0]));
+        let (last, mut abandoned) = (self.signed.last().unwrap(), self.abandoned.last().unwrap().clone());
+        if !abandoned.contains(&last.from) {
+            abandoned.insert(last.to.clone());
+        }
+        let is_forgotten = |mac| !back.machines.contains(mac);
+        assert!(!last.machines.iter().any(is_forgotten), "`back` leaves a machine out: {back:?}");
+        self.sign("back", back, abandoned);
+    }
+
+    fn finish_rollout(&mut self) {
+        let status = self.status(&self.views[self.operator()]).unwrap();
+        let records = &self.views[self.operator()].records;
+        let is_healthy = |mac: &[u8; 6]| {
+            let step = records[usize::from(mac[5])].step;
+            step.rollout == status.rollout.id && step.state.is_done()
+        };
+        if !status.rollout.machines.iter().all(is_healthy) {
+            assert!(finish_warning(&status).is_some(), "`finish` does not warn: {status:?}");
+            self.reached.insert("an early finish");
+        }
+        self.change(Change::Finish);
+    }
+
+    fn change(&mut self, change: Change) {
+        if let Ok(rollout) = self.signed.last().unwrap().changed(change) {
+            self.sign("change", rollout, self.abandoned.last().unwrap().clone());
+        }
+    }
+
+    fn sign(&mut self, command: &str, rollout: Rollout, abandoned: BTreeSet<String>) {
+        trace!(self, "{command}: {rollout:?}");
+        self.signed.push(rollout.into());
+        self.has_changed = true;
+        self.abandoned.push(abandoned);
+        let operator = self.operator();
+        self.views[operator].signed = self.signed.len();
+    }
+}

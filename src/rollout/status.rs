@@ -1,0 +1,221 @@
+//! What `rollout status` reports. The field names are an interface.
+
+use serde::{Deserialize, Serialize};
+
+use crate::progress::Standing;
+use crate::step::LAST_ROUND;
+use crate::{Action, Mac, Progress, Rollout, State};
+
+/// Maximum number of waiting machines whose reason the status shows; each takes time to compute.
+const MAX_EXPLAINED: usize = 20;
+/// Maximum time that a machine needs to boot, in seconds.
+const MAX_BOOT_SECONDS: u64 = 600;
+
+/// A rollout with all its machines.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct RolloutStatus {
+    /// The group that it applies to.
+    pub group: String,
+    /// What the operator signed.
+    pub rollout: Rollout,
+    /// The machines, in the order of the rollout's list.
+    pub machines: Vec<RolloutMachine>,
+    /// Whether a member has paused it. An operator's pause is part of the rollout itself.
+    #[serde(default)]
+    pub held_by_member: bool,
+    /// Whether machines are left, and none of them can continue without an operator.
+    #[serde(default)]
+    pub blocked: bool,
+}
+
+/// A machine in a rollout.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct RolloutMachine {
+    /// Its hardware address.
+    pub mac: String,
+    /// Its name; empty if unknown.
+    pub name: String,
+    /// How far it is.
+    pub state: State,
+    /// How often it was busy.
+    pub round: u16,
+    /// Whether its node answers.
+    pub online: bool,
+    /// Whether an operator skipped it, or a newer rollout has taken it over.
+    pub skipped: bool,
+    /// Why it waits or failed; may be empty.
+    pub why: String,
+    /// Seconds since its last step.
+    pub seconds: u64,
+    /// Whether `state` is that of an earlier rollout, which still has the machine down.
+    #[serde(default)]
+    pub earlier: bool,
+    /// Whether it runs the new version and is in service, but fails its health check. Its state is then `failed`.
+    #[serde(default)]
+    pub unhealthy: bool,
+}
+
+/// What a machine's replicated state says besides its step.
+#[derive(Debug, Clone, Default)]
+pub struct Details {
+    /// Its name.
+    pub name: String,
+    /// The failure that it reports about a rollout.
+    pub why: String,
+    /// The age of the state in seconds.
+    pub seconds: u64,
+}
+
+/// The result of `rollout status`. Of several rollouts, the highest counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Verdict {
+    /// No machine has anything left to do.
+    Done,
+    /// Machines continue by themselves.
+    Running,
+    /// An operator has to act.
+    NeedsAttention,
+}
+
+impl RolloutMachine {
+    /// Whether the machine is out of service because of a rollout.
+    #[must_use]
+    pub fn is_down(&self) -> bool {
+        self.state.is_down() && !self.unhealthy
+    }
+}
+
+impl RolloutStatus {
+    /// Describes the rollout of `group`.
+    #[must_use]
+    pub fn new(group: String, progress: &Progress<'_>, details: impl Fn(&Mac) -> Details) -> Self {
+        let rollout = progress.rollout.clone();
+        let machines = rollout.machines.iter().zip(&progress.machines);
+        let machines = machines.map(|(mac, standing)| describe(mac, standing, details(mac))).collect();
+        let mut status = Self { group, rollout, machines, held_by_member: progress.is_held, blocked: false };
+        let is_staged = |(_, it): &(usize, &Standing)| it.step.state == State::Staged && !it.is_skipped;
+        let mut staged: Vec<_> = progress.machines.iter().enumerate().filter(is_staged).collect();
+        staged.sort_by_key(|(number, it)| (it.step.round, *number));
+        let mut has_turn = false;
+        for (number, standing) in staged.into_iter().filter(|(_, it)| it.is_online).take(MAX_EXPLAINED) {
+            let reason = progress.wait_reason(number, standing.step.round);
+            has_turn |= reason.is_none();
+            let Some(machine) = status.machines.get_mut(number) else { continue };
+            machine.why = match reason {
+                _ if !machine.why.is_empty() => format!("for its download: {}", machine.why),
+                Some(reason) => reason.to_string(),
+                None if machine.round > 0 => "to try again".to_owned(),
+                None => "for a moment".to_owned(),
+            };
+        }
+        let works =
+            |it: &RolloutMachine| status.is_pending(it) && it.state != State::Staged && !status.is_stuck(it);
+        let is_moving = has_turn || status.machines.iter().any(works);
+        let is_left = |it: &RolloutMachine| status.is_pending(it) || status.is_stuck(it);
+        status.blocked = !is_moving && status.machines.iter().any(is_left);
+        status
+    }
+
+    /// Whether the rollout still waits for a machine.
+    #[must_use]
+    pub fn is_pending(&self, machine: &RolloutMachine) -> bool {
+        let is_over = match self.rollout.action {
+            Action::Finished => !machine.state.is_down(),
+            Action::Go | Action::Hold => {
+                self.rollout.is_proven_by(machine.state) || machine.state == State::Unable
+            }
+        };
+        !machine.skipped && !is_over
+    }
+
+    /// Whether a machine needs an operator.
+    #[must_use]
+    pub fn is_stuck(&self, machine: &RolloutMachine) -> bool {
+        let patience = u64::from(self.rollout.patience);
+        match machine.state {
+            State::Unable => !machine.skipped && self.rollout.action != Action::Finished,
+            _ if !self.is_pending(machine) => false,
+            State::Returned => true,
+            // It may drain first, and then prove that it is healthy.
+            _ if machine.is_down() => machine.seconds > 2 * patience + MAX_BOOT_SECONDS,
+            State::Waiting if !machine.why.is_empty() && machine.seconds > patience => true,
+            _ => machine.unhealthy || !machine.online,
+        }
+    }
+
+    /// Returns how many machines run the new version and are healthy.
+    #[must_use]
+    pub fn healthy(&self) -> usize {
+        self.machines.iter().filter(|machine| machine.state.is_done()).count()
+    }
+
+    /// Judges the rollout as a whole.
+    #[must_use]
+    pub fn verdict(&self) -> Verdict {
+        let pending = || self.machines.iter().filter(|machine| self.is_pending(machine));
+        if pending().next().is_none() {
+            let is_stuck = self.machines.iter().any(|machine| self.is_stuck(machine));
+            return if is_stuck { Verdict::NeedsAttention } else { Verdict::Done };
+        }
+        let needs_attention = self.blocked
+            || self.rollout.action == Action::Hold
+            || self.held_by_member
+            || pending().any(|machine| machine.unhealthy)
+            || pending().filter(|machine| self.is_stuck(machine)).count() >= self.rollout.max_down as usize;
+        if needs_attention { Verdict::NeedsAttention } else { Verdict::Running }
+    }
+}
+
+fn describe(mac: &Mac, standing: &Standing, details: Details) -> RolloutMachine {
+    let Standing { step, down_elsewhere, has_left, is_skipped, is_online, has_reported } = *standing;
+    let earlier = down_elsewhere.filter(|_| !has_left);
+    let [a, b, c, d, e, f] = mac;
+    RolloutMachine {
+        mac: format!("{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{f:02x}"),
+        name: details.name,
+        state: if has_left { State::Unable } else { earlier.unwrap_or(step.state) },
+        round: if step.round == LAST_ROUND { 0 } else { step.round },
+        online: is_online,
+        skipped: is_skipped || has_left,
+        why: if has_reported || earlier.is_some() { details.why } else { String::new() },
+        seconds: details.seconds,
+        earlier: earlier.is_some(),
+        unhealthy: step.alarm.is_some(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Knowledge;
+    use crate::State::*;
+    use crate::plan::example;
+    use crate::progress::reports;
+
+    fn verdict(rollout: &Rollout, states: &[State]) -> Verdict {
+        let online = rollout.machines.iter().copied().collect();
+        let known = Knowledge { rollouts: &[], reports: &reports(rollout, states), online: &online };
+        RolloutStatus::new("all".into(), &Progress::new(rollout, false, known), |_| Details::default())
+            .verdict()
+    }
+
+    #[test]
+    fn a_rollout_runs_only_while_some_machine_can_continue() {
+        let rollout = example(3);
+        assert_eq!(verdict(&rollout, &[Healthy, Returned, Staged]), Verdict::Running);
+        assert_eq!(verdict(&rollout, &[Returned, Staged, Staged]), Verdict::NeedsAttention, "the canary");
+        assert_eq!(verdict(&rollout, &[Healthy, Returned, Healthy]), Verdict::NeedsAttention);
+        assert_eq!(verdict(&rollout, &[Healthy, Unable, Healthy]), Verdict::NeedsAttention);
+        assert_eq!(verdict(&rollout, &[Healthy; 3]), Verdict::Done);
+    }
+
+    #[test]
+    fn the_soak_time_and_machines_that_are_down_count_as_running() {
+        let soaking = Rollout { soak: 60, ..example(2) };
+        assert_eq!(verdict(&soaking, &[Settled, Healthy]), Verdict::Running);
+        assert_eq!(verdict(&soaking, &[Settled, Settled]), Verdict::Done);
+        let finished = Rollout { action: Action::Finished, ..example(2) };
+        assert_eq!(verdict(&finished, &[Checking, Staged]), Verdict::Running);
+        assert_eq!(verdict(&finished, &[Healthy, Staged]), Verdict::Done);
+    }
+}

@@ -1,0 +1,144 @@
+//! What a machine reports about its progress in a rollout.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// The hardware address of a machine.
+pub type Mac = [u8; 6];
+/// The latest step that a node knows of each machine.
+pub type Reports = BTreeMap<Mac, Report>;
+
+/// The round of a machine that could not take part at first. The others did not count it, so it goes last.
+pub(crate) const LAST_ROUND: u16 = u16::MAX;
+
+/// A machine's progress in a rollout.
+///
+/// A machine keeps a step that [is down](Self::is_down) until it has run that rollout's resume command. So the step is
+/// also the record of a drain, which survives reboots and later rollouts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Step {
+    /// The rollout; 0 for none.
+    pub rollout: u32,
+    /// How far the machine is.
+    pub state: State,
+    /// How many times the machine deferred its turn because it was busy.
+    pub round: u16,
+    /// Set in [`State::Failed`] if the machine is in service and unhealthy, which stops the rollout. The value is
+    /// [`Rollout::resumed`](crate::Rollout::resumed) at that time.
+    pub alarm: Option<u32>,
+}
+
+/// A step, as another node knows it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Report {
+    /// The step.
+    pub step: Step,
+    /// Whether the machine's own node signed it. Only then does it count as healthy; otherwise a member could make all
+    /// machines go down at once.
+    pub is_confirmed: bool,
+}
+
+/// A machine's state in a rollout. Nodes of all releases decode these, so the list is closed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum State {
+    /// It has not finished its download.
+    #[default]
+    Waiting,
+    /// It waits for its turn.
+    Staged,
+    /// It is being drained.
+    Draining,
+    /// It is shutting down, or waiting for an external reboot.
+    Restarting,
+    /// It has the new kernel.
+    Starting,
+    /// It runs the new version and is not known to be healthy.
+    Checking,
+    /// The new version does not work here.
+    Failed,
+    /// It is back on the old version.
+    Returned,
+    /// It cannot run the new version, and stays up.
+    Unable,
+    /// It runs the new version and is in service.
+    Healthy,
+    /// It was healthy for the whole soak time.
+    Settled,
+}
+
+impl State {
+    /// Whether the new version works there.
+    #[must_use]
+    pub fn is_done(self) -> bool {
+        matches!(self, Self::Healthy | Self::Settled)
+    }
+
+    pub(crate) fn is_down(self) -> bool {
+        matches!(self, Self::Draining | Self::Restarting | Self::Starting | Self::Checking | Self::Failed)
+    }
+
+    /// Whether a machine in this state that runs the new version has not proven it yet.
+    #[must_use]
+    pub fn is_trial(self) -> bool {
+        matches!(self, Self::Restarting | Self::Starting | Self::Checking)
+    }
+}
+
+impl Step {
+    /// Whether the machine is out of service because of the rollout.
+    #[must_use]
+    pub fn is_down(self) -> bool {
+        self.state.is_down() && self.alarm.is_none()
+    }
+
+    /// Returns the step after a DHCP request from the machine's firmware. If the machine had already loaded the new kernel,
+    /// the request means that it failed to boot.
+    #[must_use]
+    pub fn after_firmware(self) -> Self {
+        if matches!(self.state, State::Starting | State::Checking) { self.with(State::Failed) } else { self }
+    }
+
+    /// Returns the step after the machine has loaded the new kernel from a neighbour.
+    #[must_use]
+    pub fn after_new_kernel(self) -> Self {
+        if self.state == State::Restarting { self.with(State::Starting) } else { self }
+    }
+
+    pub(crate) fn with(self, state: State) -> Self {
+        Self { state, alarm: None, ..self }
+    }
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Waiting => "downloading",
+            Self::Staged => "waiting",
+            Self::Draining => "draining",
+            Self::Restarting => "restarting",
+            Self::Starting => "booting the new version",
+            Self::Checking => "checking health",
+            Self::Failed => "FAILED, rolling back",
+            Self::Returned => "FAILED, running the old version",
+            Self::Unable => "cannot take part",
+            Self::Healthy | Self::Settled => "healthy",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_firmware_request_means_that_the_new_kernel_failed() {
+        let after = |state| Step { state, ..Step::default() }.after_firmware().state;
+        assert_eq!([State::Starting, State::Checking].map(after), [State::Failed; 2]);
+        for state in [State::Staged, State::Restarting, State::Healthy, State::Returned] {
+            assert_eq!(after(state), state);
+        }
+    }
+}

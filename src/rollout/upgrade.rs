@@ -1,0 +1,552 @@
+//! The upgrade of one machine, as a state machine: observations and results in, a task and a deadline out.
+//!
+//! The driver calls [`Upgrade::poll`] when its observation changes, when the task ends, and at the deadline. The answer
+//! names the task that must be running; the driver stops any other. Before it starts a task, the driver saves
+//! [`Upgrade::memory`] and publishes the step in it.
+//!
+//! ```text
+//! waiting → staged → draining → restarting, starting → checking → healthy → settled
+//!    ↓         ↑ busy  ↓  ↓                    ↓          ↓          ↓
+//! unable       └───────┘  └──→  returned  ←  failed  ←────┘     failed, with an alarm
+//! ```
+//!
+//! Each way out of a step that is down leads through the resume command.
+
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::step::LAST_ROUND;
+use crate::turn::WaitReason;
+use crate::{Action, Mac, Progress, RestartBy, Rollout, State, Step, Summary};
+
+/// First pause after a task has failed, or the machine was busy. It doubles up to [`LONGEST_PAUSE`].
+pub(crate) const FIRST_PAUSE: Duration = Duration::from_secs(2);
+pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(300);
+/// Pause between health checks while the machine is down.
+const TRIAL_PAUSE: Duration = Duration::from_secs(2);
+/// Longest pause between health checks during the soak time.
+pub(crate) const SOAK_PAUSE: Duration = Duration::from_secs(10);
+/// How often a replaced rollout's resume command may fail before the machine uses that of the current one.
+const RESUME_ATTEMPTS: u32 = 3;
+/// Maximum length of a reason, in characters.
+const MAX_REASON: usize = 120;
+
+/// What the machine sees.
+#[derive(Debug)]
+pub struct Observation<'a> {
+    /// This machine.
+    pub mac: Mac,
+    /// The version that it runs.
+    pub runs: &'a str,
+    /// The rollout that decides which version it boots.
+    pub progress: Option<Progress<'a>>,
+    /// The latest rollout of each group.
+    pub rollouts: &'a [&'a Rollout],
+    /// Whether the rollout's target exists for this machine's architecture.
+    pub has_target: bool,
+    /// Whether another node answers. A machine cannot boot without one.
+    pub has_peers: bool,
+}
+
+/// Work for the driver. Commands and versions that a task does not name are those of the observed rollout.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Task {
+    /// Downloads the target of the rollout with this id.
+    Download(u32),
+    /// Waits until other nodes have this step.
+    Announce(Step),
+    /// Runs the drain command.
+    Drain,
+    /// Loads the kernel of this version for kexec.
+    Load(String),
+    /// Reboots the machine. It ends only if that fails.
+    Reboot(Reboot),
+    /// Runs the health checks of the rollout with this id.
+    Check(u32),
+    /// Runs this rollout's resume command.
+    Resume(Summary),
+}
+
+/// How the machine reboots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reboot {
+    /// Into the loaded kernel.
+    Kexec,
+    /// Through its firmware.
+    Firmware,
+}
+
+/// Why a task did not succeed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Failure {
+    /// The drain command asks for a later turn.
+    #[error("it is busy")]
+    Busy,
+    /// The machine cannot run the version that it was to download.
+    #[error("{0}")]
+    Unable(String),
+    /// Any other reason.
+    #[error("{0}")]
+    Error(String),
+}
+
+/// How a task ended.
+pub type Outcome = Result<(), Failure>;
+
+/// What the driver does until the next poll.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Next {
+    /// It runs this task, or lets it continue.
+    Run(Task),
+    /// It runs nothing, and polls again at this time.
+    Sleep(Duration),
+    /// It runs nothing.
+    Idle,
+}
+
+/// What must survive a restart of the node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Memory {
+    /// The step that the machine publishes.
+    pub step: Step,
+    /// The failure that it publishes; empty if there is none.
+    pub why: String,
+    /// Whether the machine has booted since it was drained.
+    has_rebooted: bool,
+    /// Set while the machine returns to service.
+    exit: Option<Exit>,
+}
+
+impl Memory {
+    /// Returns the memory of a machine that has just booted, from the step that other nodes know.
+    #[must_use]
+    pub fn after_boot(step: Step, why: String) -> Self {
+        Self { step, why, has_rebooted: true, exit: None }
+    }
+}
+
+/// The resume command that a machine runs, and what it reports afterwards.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Exit {
+    by: Summary,
+    step: Step,
+    why: String,
+}
+
+/// The upgrade of one machine. Times are durations since any fixed moment.
+#[derive(Debug)]
+pub struct Upgrade {
+    memory: Memory,
+    now: Duration,
+    /// When the step began, or the node started.
+    since: Duration,
+    running: Option<Task>,
+    /// The outcome of `running`, until a decision uses it.
+    ended: Option<Outcome>,
+    /// Failed attempts in this step, and the time before which no task starts.
+    failures: u32,
+    pause_until: Duration,
+    /// The time before which a machine that was busy takes no turn.
+    busy_until: Duration,
+    /// The result of the download, once it has one that will not change.
+    download: Option<Result<(), String>>,
+    /// Whether the drain command has succeeded in this turn.
+    is_drained: bool,
+    /// The version that the machine is ready to boot, and how.
+    loaded: Option<(String, Reboot)>,
+    /// The last step that other nodes are known to have.
+    announced: Option<Step>,
+    /// The steps of the last poll, with their failures.
+    steps: Vec<(Step, String)>,
+}
+
+/// `Continue` if something has changed and the machine decides again; `Break` with the answer otherwise.
+type Flow<T = ()> = ControlFlow<Next, T>;
+
+impl Upgrade {
+    /// Continues from `memory`.
+    #[must_use]
+    pub fn new(memory: Memory, now: Duration) -> Self {
+        Self {
+            memory,
+            now,
+            since: now,
+            running: None,
+            ended: None,
+            failures: 0,
+            pause_until: now,
+            busy_until: now,
+            download: None,
+            is_drained: false,
+            loaded: None,
+            announced: None,
+            steps: Vec::new(),
+        }
+    }
+
+    /// Returns what the driver saves and publishes.
+    #[must_use]
+    pub fn memory(&self) -> &Memory {
+        &self.memory
+    }
+
+    /// Returns all steps that the last poll made, with their failures.
+    pub fn take_steps(&mut self) -> Vec<(Step, String)> {
+        std::mem::take(&mut self.steps)
+    }
+
+    /// Decides what to do. `ended` is the outcome of the running task; the task in the answer is then a new one.
+    pub fn poll(&mut self, now: Duration, seen: &Observation<'_>, ended: Option<Outcome>) -> Next {
+        (self.now, self.ended) = (now, ended);
+        self.steps.clear();
+        let next = loop {
+            if let Break(next) = self.decide(seen) {
+                break next;
+            }
+        };
+        self.ended = None;
+        self.running = if let Next::Run(task) = &next { Some(task.clone()) } else { None };
+        next
+    }
+
+    fn decide(&mut self, seen: &Observation<'_>) -> Flow {
+        if let (Some(reboot @ Task::Reboot(_)), None) = (&self.running, &self.ended) {
+            // A shutdown cannot be stopped.
+            return Break(Next::Run(reboot.clone()));
+        }
+        if let Some(exit) = self.memory.exit.clone() {
+            return self.resume(exit, seen);
+        }
+        let step = self.memory.step;
+        match &seen.progress {
+            Some(progress) if progress.rollout.id == step.rollout => self.take_part(progress, seen),
+            _ if step.is_down() => self.wind_up(seen),
+            Some(Progress { rollout, .. }) if rollout.number_of(seen.mac).is_some() => {
+                (self.download, self.busy_until) = (None, self.now);
+                self.report(Step { rollout: rollout.id, ..Step::default() }, "")
+            }
+            _ => {
+                self.memory.why.clear();
+                Break(Next::Idle)
+            }
+        }
+    }
+
+    /// Takes the next step in the current rollout.
+    fn take_part(&mut self, progress: &Progress<'_>, seen: &Observation<'_>) -> Flow {
+        use State::*;
+        let (rollout, step) = (progress.rollout, self.memory.step);
+        let is_finished = rollout.action == Action::Finished;
+        if seen.runs == rollout.to {
+            return match step.state {
+                Failed if step.alarm == Some(rollout.resumed) && !is_finished => Break(Next::Idle),
+                Failed if step.alarm.is_some() => self.verify(rollout),
+                Failed if rollout.can_return() => self.roll_back(rollout),
+                Draining | Restarting | Starting | Checking | Failed => self.try_version(rollout, seen),
+                Waiting | Staged | Returned | Unable => self.verify(rollout),
+                Healthy if rollout.soak > 0 && !is_finished => self.soak(rollout),
+                Healthy | Settled => Break(Next::Idle),
+            };
+        }
+        let is_leaving = !self.memory.has_rebooted || rollout.restart == RestartBy::External;
+        match (step.state, rollout.number_of(seen.mac)) {
+            (Waiting | Staged | Unable, Some(me)) if !is_finished => self.queue(progress, me, seen),
+            (Waiting | Staged | Unable | Returned, _) => Break(Next::Idle),
+            (Draining, Some(me)) => self.go_down(progress, me, seen),
+            (Restarting, Some(me)) if is_leaving => self.go_down(progress, me, seen),
+            (Starting, Some(me)) if !self.memory.has_rebooted => self.go_down(progress, me, seen),
+            (state, _) => {
+                let why = match (state, self.memory.why.as_str()) {
+                    (Failed, "") => "the new version did not come up".to_owned(),
+                    (Failed, why) => why.to_owned(),
+                    _ => format!("the machine came back with {}", seen.runs),
+                };
+                if step.is_down() {
+                    self.leave(step.with(Returned), &why, seen)
+                } else {
+                    self.enter(Returned, &why)
+                }
+            }
+        }
+    }
+
+    /// Ends the turn in a rollout that another one has replaced, or that does not apply to this machine any more.
+    fn wind_up(&mut self, seen: &Observation<'_>) -> Flow {
+        let step = self.memory.step;
+        let is_on_trial = step.state != State::Draining && self.drained_by(seen).to == seen.runs;
+        match seen.progress.as_ref().map(|progress| progress.rollout) {
+            Some(rollout) if is_on_trial && seen.runs != rollout.safe_version() => match step.state {
+                State::Failed => self.roll_back(rollout),
+                _ if seen.runs == rollout.to => self.try_version(rollout, seen),
+                _ => self.enter(State::Failed, &format!("the rollout of {} was replaced", seen.runs)),
+            },
+            _ => self.leave(step.with(State::Staged), "", seen),
+        }
+    }
+
+    /// Downloads the new version, and waits for this machine's turn.
+    fn queue(&mut self, progress: &Progress<'_>, me: usize, seen: &Observation<'_>) -> Flow {
+        let step = self.memory.step;
+        let obstacle = match &self.download {
+            _ if !seen.has_target => Some("there is no such version for its architecture".to_owned()),
+            Some(result) => result.clone().err(),
+            None => return self.fetch(progress.rollout),
+        };
+        match (obstacle, step.state) {
+            (Some(_), State::Unable) => return Break(Next::Idle),
+            (Some(why), _) => return self.enter(State::Unable, &why),
+            (None, State::Unable) => {
+                return self.report(Step { round: LAST_ROUND, ..step.with(State::Staged) }, "");
+            }
+            (None, State::Waiting) => return self.enter(State::Staged, ""),
+            (None, _) => self.memory.why.clear(),
+        }
+        let ready = match progress.wait_reason(me, step.round) {
+            _ if !seen.has_peers => return Break(Next::Idle),
+            None => self.busy_until,
+            Some(WaitReason::Staging(_)) => self.busy_until.max(self.since + patience(progress.rollout)),
+            Some(_) => return Break(Next::Idle),
+        };
+        if self.now < ready {
+            return Break(Next::Sleep(ready));
+        }
+        self.enter(State::Draining, "")
+    }
+
+    fn fetch(&mut self, rollout: &Rollout) -> Flow {
+        match self.run(Task::Download(rollout.id))? {
+            Ok(()) => self.download = Some(Ok(())),
+            Err(Failure::Unable(why)) => self.download = Some(Err(why)),
+            Err(failure) => self.retry_later(&failure.to_string()),
+        }
+        Continue(())
+    }
+
+    /// Drains the machine and reboots it into the new version, unless the operator objects meanwhile.
+    fn go_down(&mut self, progress: &Progress<'_>, me: usize, seen: &Observation<'_>) -> Flow {
+        let (rollout, step) = (progress.rollout, self.memory.step);
+        let is_external = rollout.restart == RestartBy::External;
+        match progress.veto(me) {
+            // Somebody may be about to reboot it, and relies on the drain.
+            Some(WaitReason::Held | WaitReason::Alarm) if is_external && step.state == State::Restarting => {}
+            Some(_) => return self.leave(step.with(State::Staged), "", seen),
+            None => {}
+        }
+        if step.state == State::Draining && !self.is_drained {
+            self.drain(rollout, seen)?;
+            return Continue(());
+        }
+        let how = if is_external { Reboot::Firmware } else { self.load(rollout, &rollout.to)? };
+        let state = if how == Reboot::Kexec { State::Starting } else { State::Restarting };
+        if step.state != state {
+            self.memory.has_rebooted = false;
+            return self.enter(state, "");
+        }
+        if is_external {
+            return Break(Next::Idle);
+        }
+        let why = self.reboot(how)?;
+        self.leave(step.with(State::Returned), &why, seen)
+    }
+
+    fn drain(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
+        let step = self.memory.step;
+        if !rollout.resume.is_empty() {
+            // After a crash, only other nodes know that the machine has to be resumed.
+            self.announce()?;
+        }
+        match self.run(Task::Drain)? {
+            Ok(()) => {
+                self.is_drained = true;
+                Continue(())
+            }
+            Err(Failure::Busy) => {
+                let round = if step.round < LAST_ROUND - 1 { step.round + 1 } else { step.round };
+                self.leave(Step { round, ..step.with(State::Staged) }, "", seen)?;
+                self.busy_until = self.now + pause(step.round.into());
+                Continue(())
+            }
+            Err(failure) => self.leave(step.with(State::Returned), &format!("drain: {failure}"), seen),
+        }
+    }
+
+    /// Loads the kernel of `version` if the rollout uses kexec, and returns how the machine can reboot.
+    fn load(&mut self, rollout: &Rollout, version: &str) -> Flow<Reboot> {
+        match &self.loaded {
+            _ if rollout.restart != RestartBy::Kexec => return Continue(Reboot::Firmware),
+            Some((loaded, how)) if loaded == version => return Continue(*how),
+            _ => {}
+        }
+        let how = self.run(Task::Load(version.to_owned()))?.map_or(Reboot::Firmware, |()| Reboot::Kexec);
+        self.loaded = Some((version.to_owned(), how));
+        Continue(how)
+    }
+
+    /// Reboots once other nodes know the step. Continues only if that fails, with the reason.
+    fn reboot(&mut self, how: Reboot) -> Flow<String> {
+        self.announce()?;
+        let failure = self.run(Task::Reboot(how))?.err();
+        Continue(format!("it cannot reboot: {}", failure.map(|it| it.to_string()).unwrap_or_default()))
+    }
+
+    fn roll_back(&mut self, rollout: &Rollout) -> Flow {
+        let how = self.load(rollout, rollout.safe_version())?;
+        let why = self.reboot(how)?;
+        self.retry_later(&why);
+        Continue(())
+    }
+
+    /// Checks the new version while the machine is down, until it is healthy or the patience is over.
+    fn try_version(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
+        let step = self.memory.step;
+        if step.state != State::Checking {
+            return self.enter(State::Checking, "");
+        }
+        match self.run(Task::Check(rollout.id))? {
+            Ok(()) => self.leave(step.with(State::Healthy), "", seen),
+            Err(failure) => self.fail_trial(rollout, &failure.to_string(), seen),
+        }
+    }
+
+    fn fail_trial(&mut self, rollout: &Rollout, why: &str, seen: &Observation<'_>) -> Flow {
+        if self.now < self.since + patience(rollout) {
+            self.pause_until = self.now + TRIAL_PAUSE;
+            return Continue(());
+        }
+        let why = format!("not healthy after {} s: {why}", rollout.patience);
+        if rollout.can_return() {
+            self.enter(State::Failed, &why)
+        } else {
+            self.leave(self.alarm(rollout), &why, seen)
+        }
+    }
+
+    /// Checks a machine that runs the new version and is in service, until it is healthy. It never reboots for that.
+    fn verify(&mut self, rollout: &Rollout) -> Flow {
+        let step = self.memory.step;
+        if step.state == State::Staged {
+            // The others must not expect it to take a turn.
+            return self.enter(State::Waiting, "");
+        }
+        match self.run(Task::Check(rollout.id))? {
+            Ok(()) => return self.enter(State::Healthy, ""),
+            Err(failure) => self.retry_later(&failure.to_string()),
+        }
+        Continue(())
+    }
+
+    /// Checks the machine until the soak time is over. One failure stops the rollout.
+    fn soak(&mut self, rollout: &Rollout) -> Flow {
+        let soak = Duration::from_secs(rollout.soak.into());
+        let end = self.since + soak;
+        match self.run(Task::Check(rollout.id))? {
+            Ok(()) if self.now >= end => self.enter(State::Settled, ""),
+            Ok(()) => {
+                self.pause_until = end.min(self.now + (soak / 10).clamp(TRIAL_PAUSE, SOAK_PAUSE));
+                Continue(())
+            }
+            Err(failure) => self.report(self.alarm(rollout), &format!("during the soak time: {failure}")),
+        }
+    }
+
+    fn alarm(&self, rollout: &Rollout) -> Step {
+        Step { state: State::Failed, alarm: Some(rollout.resumed), ..self.memory.step }
+    }
+
+    /// Returns the rollout that has this machine down. If that is forgotten, the current one's resume command has to do.
+    fn drained_by(&self, seen: &Observation<'_>) -> Summary {
+        let id = self.memory.step.rollout;
+        seen.rollouts.iter().find_map(|rollout| rollout.summary_of(id)).unwrap_or_else(|| {
+            let current = seen.progress.as_ref().map(|progress| progress.rollout.resume.clone());
+            Summary { id, resume: current.unwrap_or_default(), ..Summary::default() }
+        })
+    }
+
+    /// Begins to return the machine to service. It reports `step` when the resume command has succeeded.
+    fn leave(&mut self, step: Step, why: &str, seen: &Observation<'_>) -> Flow {
+        self.memory.exit = Some(Exit { by: self.drained_by(seen), step, why: why.to_owned() });
+        (self.failures, self.pause_until) = (0, self.now);
+        Continue(())
+    }
+
+    fn resume(&mut self, mut exit: Exit, seen: &Observation<'_>) -> Flow {
+        let Err(failure) = self.run(Task::Resume(exit.by.clone()))? else {
+            (self.memory.exit, self.is_drained, self.loaded) = (None, false, None);
+            return self.report(exit.step, &exit.why);
+        };
+        let why = format!("resume: {failure}");
+        let current = seen.progress.as_ref().map(|progress| progress.rollout);
+        if let Some(rollout) = current.filter(|_| exit.step.state == State::Healthy) {
+            // The new version may be the cause, so this counts like a failed health check.
+            self.memory.exit = None;
+            return self.fail_trial(rollout, &why, seen);
+        }
+        self.retry_later(&why);
+        if self.failures < RESUME_ATTEMPTS {
+            return Continue(());
+        }
+        if self.memory.step.state == State::Draining {
+            // The others wait for a machine that drains, even if it is skipped.
+            self.memory.step.state = State::Failed;
+        }
+        if let Some(rollout) = current {
+            // The operator may have started it to correct the command.
+            exit.by = rollout.summary();
+            self.memory.exit = Some(exit);
+        }
+        Continue(())
+    }
+
+    /// Waits until other nodes know the current step.
+    fn announce(&mut self) -> Flow {
+        let step = self.memory.step;
+        if self.announced != Some(step) {
+            // It cannot fail: a machine whose network is broken must still roll back.
+            let _ = self.run(Task::Announce(step))?;
+            self.announced = Some(step);
+        }
+        Continue(())
+    }
+
+    /// Continues with the outcome of `task` if it has just ended; otherwise asks the driver for it.
+    fn run(&mut self, task: Task) -> Flow<Outcome> {
+        if self.running.as_ref() != Some(&task) {
+            return Break(if self.now < self.pause_until {
+                Next::Sleep(self.pause_until)
+            } else {
+                Next::Run(task)
+            });
+        }
+        let Some(outcome) = self.ended.take() else { return Break(Next::Run(task)) };
+        self.running = None;
+        Continue(outcome)
+    }
+
+    fn retry_later(&mut self, why: &str) {
+        self.memory.why = why.chars().take(MAX_REASON).collect();
+        self.pause_until = self.now + pause(self.failures);
+        self.failures = self.failures.saturating_add(1);
+    }
+
+    fn enter(&mut self, state: State, why: &str) -> Flow {
+        self.report(self.memory.step.with(state), why)
+    }
+
+    fn report(&mut self, step: Step, why: &str) -> Flow {
+        (self.memory.step, self.memory.why) = (step, why.chars().take(MAX_REASON).collect());
+        self.steps.push((step, self.memory.why.clone()));
+        (self.since, self.failures, self.pause_until, self.announced) = (self.now, 0, self.now, None);
+        Continue(())
+    }
+}
+
+fn patience(rollout: &Rollout) -> Duration {
+    Duration::from_secs(rollout.patience.into())
+}
+
+/// Returns the pause after `earlier` pauses.
+fn pause(earlier: u32) -> Duration {
+    FIRST_PAUSE.saturating_mul(2_u32.saturating_pow(earlier)).min(LONGEST_PAUSE)
+}

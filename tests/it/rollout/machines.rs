@@ -1,0 +1,84 @@
+//! Machines that relapse, are busy, die, lack kexec, or lack memory.
+
+use anyhow::ensure;
+use netlab::wait_until;
+
+use super::trial::Trial;
+use crate::dhcp_lab::PATIENCE;
+
+#[test]
+fn a_failure_during_the_soak_time_stops_the_rollout_until_it_is_resumed() -> anyhow::Result<()> {
+    let Some(mut trial) = Trial::new("soak", 2)? else { return Ok(()) };
+    // Only the first check after the reboot succeeds.
+    let health = "test -e DIR/cured || mkdir DIR/checked";
+    trial.start("test@2", &[("--soak", "4s"), ("--max-down", "2"), ("--health", health)])?;
+    trial.reboot("m01")?;
+    trial.reaches("m01", "healthy")?;
+    let why = trial.reaches("m01", "failed")?;
+    ensure!(why.starts_with("during the soak time"), "{why}");
+    trial.shows(2, "STOPPED")?;
+    ensure!(trial.offered("m02")? == trial.first, "a machine that boots gets the version that fails");
+    trial.logs(&["drain m01", "resume m01"])?;
+
+    trial.set("cured", true)?;
+    trial.rollout("resume")?;
+    trial.reaches("m01", "settled")?;
+    trial.reaches("m02", "restarting")?;
+    trial.logs(&["drain m01", "resume m01", "drain m02"])
+}
+
+#[test]
+fn a_busy_machine_pauses_longer_each_time_and_has_not_failed() -> anyhow::Result<()> {
+    let Some(trial) = Trial::new("busy", 1)? else { return Ok(()) };
+    trial
+        .start("test@2", &[("--drain", "cut -d' ' -f1 /proc/uptime >>DIR/log; exit 75"), ("--resume", "")])?;
+    trial.shows(1, "waiting to try again (was busy 3 times)")?;
+    ensure!(trial.state_of("m01")?["failure"] == "", "{}", trial.state_of("m01")?);
+    let times: Vec<f64> = trial.log().iter().map(|line| line.parse().unwrap()).collect();
+    ensure!(times[1] - times[0] > 1.9 && times[2] - times[1] > 3.9, "{times:?}");
+    Ok(())
+}
+
+#[test]
+fn a_machine_that_dies_does_not_hold_up_the_canary() -> anyhow::Result<()> {
+    let Some(mut trial) = Trial::new("dead", 3)? else { return Ok(()) };
+    // It seems to be online, but never downloads the new version.
+    trial.machine("m03").agent.signal(nix::sys::signal::SIGSTOP)?;
+    ensure!(trial.start("test@2", &[])?.contains("on 3 machines"));
+    trial.hang("m03")?;
+    trial.reboot("m01")?;
+    trial.shows(2, "`bootfabric rollout skip m03`")?;
+    trial.rollout("skip m03")?;
+    trial.reaches("m02", "restarting").map(drop)
+}
+
+#[test]
+fn a_machine_that_cannot_use_kexec_reboots_through_its_firmware() -> anyhow::Result<()> {
+    let Some(mut trial) = Trial::new("firmware", 1)? else { return Ok(()) };
+    let log = trial.path("log");
+    let reboot = format!("#!/bin/sh\necho reboot $SYSTEMCTL_SKIP_AUTO_KEXEC >>{}", log.display());
+    trial.shell("m01", &format!("echo '{reboot}' >/run/bin/reboot; chmod +x /run/bin/reboot"))?;
+    trial.start("test@2", &[("--restart", "kexec")])?;
+    trial.logs(&["drain m01", "reboot 1"])?;
+    trial.reboot("m01")?;
+    trial.shows(0, "1 of 1 healthy")
+}
+
+#[test]
+fn a_node_without_memory_for_a_new_image_drops_the_old_ones() -> anyhow::Result<()> {
+    let Some(mut trial) = Trial::new("memory", 1)? else { return Ok(()) };
+    let root = |version: &str| blake3::hash(format!("root {version}").as_bytes()).to_string();
+    let holds = |trial: &Trial, version: &str| {
+        let status = trial.cluster.run_on(&trial.machine("m01").host, &["status", "--json"]).unwrap();
+        let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
+        status["blobs"].to_string().contains(&root(version))
+    };
+    trial.start("test@2", &[])?;
+    trial.reaches("m01", "restarting")?;
+    ensure!(holds(&trial, "2"));
+    let full = "printf 'MemTotal: 9000000 kB\\nMemAvailable: 0 kB\\n' >/run/meminfo; mount --bind /run/meminfo /proc/meminfo";
+    trial.shell("m01", full)?;
+    trial.start("test@3", &[])?;
+    wait_until("the unused root to be dropped", PATIENCE, || (!holds(&trial, "2")).then_some(()))?;
+    Ok(())
+}
