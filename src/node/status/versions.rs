@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::super::view::View;
-pub(crate) use crate::version::{Version, text};
+use crate::version::Version;
 
 /// The versions in a status.
 #[derive(Debug, Deserialize)]
