@@ -1,5 +1,6 @@
 //! `bootfabric lab`.
 
+mod aliases;
 mod client;
 mod deploy;
 mod prepare;
@@ -97,6 +98,12 @@ Example:
         #[arg(long, hide = true)]
         inside: bool,
     },
+    /// The former demonstration, now `lab try`
+    #[command(hide = true)]
+    Demo(aliases::DemoArgs),
+    /// Remove what killed labs left behind
+    #[command(hide = true)]
+    Sweep,
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<()> {
@@ -121,6 +128,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
         Command::Sim(sim) => super::sim::run(&sim),
         Command::Check { inside: true, .. } => super::output::print_json(&Prerequisites::here()?),
         Command::Check { json, inside: false } => check(json),
+        Command::Demo(args) => aliases::demo(&args),
+        Command::Sweep => aliases::sweep(),
     }
 }
 
