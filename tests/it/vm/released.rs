@@ -1,1 +1,68 @@
-//! The last release and this program boot each other.
+//! Machines with the last release and with this program boot each other, and rollouts lead from each to the other.
+
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use bootfabric::event::Event;
+use netlab::Mac;
+
+use crate::cluster::assets::{Assets, RootKind};
+use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, spawn_node};
+use crate::released::{NEW, last_release};
+
+/// Waits until a machine has booted, and returns the version of its image.
+fn booted(machine: &MachineNode) -> anyhow::Result<String> {
+    machine.booted(RootKind::Busybox).with_context(|| machine.machine.describe())?;
+    match machine.wait_for("release-verified")? {
+        Event::ReleaseVerified { version, .. } => Ok(version),
+        other => anyhow::bail!("unexpected {other:?}"),
+    }
+}
+
+/// The operator runs `first`, and so does version 1 of the image. Version 2 has the program `second`.
+fn boots_and_replaces(first: &Path, second: &Path) -> anyhow::Result<()> {
+    let Some(cluster) = Cluster::in_test(first, "released", RootKind::Busybox, Boot::Bios)? else {
+        return Ok(());
+    };
+    let home = cluster.lab().directory().join("origin.home");
+    crate::parts::run(std::process::Command::new(first).args(["init", "--fabric"]).arg(&home));
+    let (root, line) = (cluster.assets().root(RootKind::Busybox)?, Assets::kernel_line(""));
+    for (version, program) in [("1", first), ("2", second)] {
+        let more = ["--version", version, "--fast", "--cmdline", &line];
+        Assets::find(program)?.build(RootKind::Busybox, &root, &home, &more)?;
+    }
+    let origin = spawn_node(cluster.lab(), cluster.switch(), first, "origin", home, &[])?.started()?;
+    let power_on = |name: &str, number: u8| {
+        cluster.power_on_as(&cluster.spec(name).mac(Mac([0x52, 0x54, 0, 0, 9, number])).reboots())
+    };
+
+    let text =
+        "node.a = {mac = '52:54:00:00:09:01', image = 'busybox@2'}\nnode.b.mac = '52:54:00:00:09:02'\n";
+    let file = cluster.lab().directory().join("cluster.toml");
+    std::fs::write(&file, text)?;
+    origin.operate(&["config", "set", "--yes", file.to_str().context("an odd directory")?])?;
+    let a = power_on("a", 1)?;
+    ensure!(booted(&a)? == "2", "the first program has not booted the second");
+    let b = power_on("b", 2)?;
+    ensure!(booted(&b)? == "1", "the machine does not run the first program");
+
+    // The first program reboots its machine, and the second finishes the step.
+    let events = b.later_events();
+    origin.operate(&["rollout", "start", "busybox@2", "--yes", "--health", "true"])?;
+    let is_healthy =
+        |event: &netlab::Event| event.is("rollout-step") && event.text("state") == Some("healthy");
+    events.wait_for("b is healthy", BOOT_DEADLINE, is_healthy).with_context(|| b.machine.describe())?;
+    Ok(())
+}
+
+#[test]
+#[ignore = "soak: needs the program of the last release"]
+fn the_last_release_boots_this_program_and_rolls_it_out() -> anyhow::Result<()> {
+    boots_and_replaces(&last_release()?, Path::new(NEW))
+}
+
+#[test]
+#[ignore = "soak: needs the program of the last release"]
+fn this_program_boots_the_last_release_and_rolls_it_out() -> anyhow::Result<()> {
+    boots_and_replaces(Path::new(NEW), &last_release()?)
+}

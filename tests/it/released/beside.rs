@@ -1,0 +1,135 @@
+//! Nodes of the last release and of this program share one fabric. `vm::released` boots real machines with both.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use serde_json::Value;
+
+use super::operator::{ORIGIN, Operator, PARTS, each, release_for};
+use super::{NEW, data, last_release};
+use crate::dhcp_lab::{Link, Node};
+
+/// An operator's node, and the machines `old` and `new` with the two programs.
+struct Mixed {
+    operator: Operator,
+    origin: Node,
+    machines: Vec<Node>,
+    link: Link,
+}
+
+impl Mixed {
+    /// `first` creates the fabric and runs the operator's node.
+    fn start(first: &Path, old: &Path, private: bool) -> anyhow::Result<Option<Self>> {
+        let Some(link) = Link::new("mixed")? else { return Ok(None) };
+        let operator = Operator::new(first, link.lab.directory().join("operator"))?;
+        operator.make_parts()?;
+        operator.done(if private { "init --private" } else { "init" })?;
+        for version in 1..=2 {
+            operator.done(&format!("image build --name test --version {version} {PARTS}"))?;
+        }
+        let origin = operator.up(&link, "origin", 1)?;
+        let mut machines = Vec::new();
+        for (number, name, program) in [(2, "old", old), (3, "new", Path::new(NEW))] {
+            let host = link.host(name, &format!("10.77.0.{number}/22"))?;
+            machines.push(operator.boot(program, &host, number, &release_for(&host, ORIGIN)?, private)?);
+            if private {
+                operator.wait("member ls", |all| each(&all["waiting"]).any(|one| one["name"] == name))?;
+                operator.done(&format!("member admit {name}"))?;
+            }
+        }
+        let runs = |one: &&Value| one["version"] == "1" && one["stage"] == "running" && one["online"] == true;
+        operator.wait("status", |status| each(&status["machines"]).filter(runs).count() == 2)?;
+        Ok(Some(Self { operator, origin, machines, link }))
+    }
+
+    /// Sets a configuration with `program`, waits until both machines apply it, and returns the messages.
+    fn configure(&self, program: &Path, word: &str, more: &str) -> anyhow::Result<String> {
+        fs::write(self.operator.path("next.toml"), format!("all.files.'/etc/motd'.text = '{word}'\n{more}"))?;
+        let messages = self.operator.using(program).done("config set next.toml --yes")?;
+        for machine in &self.machines {
+            self.operator.wait_for_file(machine, "motd", Some(word))?;
+        }
+        Ok(messages)
+    }
+}
+
+#[test]
+#[ignore = "soak: needs the program of the last release"]
+fn configurations_and_rollouts_of_each_program_reach_the_nodes_of_both() -> anyhow::Result<()> {
+    let (old, new) = (&*last_release()?, Path::new(NEW));
+    for (first, second, private) in [(old, new, false), (new, old, true)] {
+        let Some(mixed) = Mixed::start(first, old, private)? else { return Ok(()) };
+        mixed.configure(first, "first", "")?;
+        mixed.configure(second, "second", "")?;
+        let start = "rollout start test@2 --yes --restart external --health true --wave 2 --max-down 2";
+        mixed.operator.using(second).done(start)?;
+        for program in [first, second] {
+            mixed.operator.using(program).wait("rollout status", |all| {
+                let states: Vec<_> = each(&all[0]["machines"]).map(|machine| &machine["state"]).collect();
+                states.len() == 2
+                    && states.iter().any(|state| *state == "restarting")
+                    && states.iter().all(|state| *state == "restarting" || *state == "staged")
+            })?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "soak: needs the program of the last release"]
+fn an_upgraded_node_shows_all_versions_and_an_old_one_applies_what_it_knows() -> anyhow::Result<()> {
+    let (old, new) = (&*last_release()?, Path::new(NEW));
+    let Some(mixed) = Mixed::start(old, old, false)? else { return Ok(()) };
+    let operator = mixed.operator.using(new);
+    let before = operator.json("status")?;
+
+    let mut upgrade = mixed.origin.host.command(new);
+    crate::parts::run(upgrade.args(["node", "upgrade", "--state"]).arg(operator.path("state")));
+    ensure!(
+        fs::read_link(format!("/proc/{}/exe", mixed.origin.process.pid()))? == new,
+        "the old program runs"
+    );
+    let after = operator
+        .wait("status", |status| each(&status["peers"]).count() == 2 && status["serves_boot"] == true)?;
+    ensure!(after["node"] == before["node"], "the node's identity changed");
+    let peer = |name: &str| each(&after["peers"]).find(|peer| peer["name"] == name).context("no such peer");
+    ensure!(peer("old")?["version"] == before["version"], "{after}");
+    for field in ["version", "commit", "edition"] {
+        ensure!(peer("new")?[field] == after[field], "{field}: {after}");
+    }
+
+    let is_too_old = peer("old")?["edition"] != after["edition"];
+    let later =
+        "all.users.ann = {uid = 1001, home = '/etc/home/ann', group = 'hpc'}\nall.groups.hpc.gid = 2000\n";
+    let messages = mixed.configure(new, "later", later)?;
+    let warning = messages.lines().find(|line| line.contains("too old"));
+    ensure!(warning.is_some_and(|line| line.ends_with(": old")) == is_too_old, "{messages}");
+    for (name, has_group) in [("old", !is_too_old), ("new", true)] {
+        let users = || fs::read_to_string(operator.path(&format!("{name}.etc/passwd"))).ok();
+        let users = netlab::wait_until("ann", crate::dhcp_lab::PATIENCE, || {
+            users().filter(|all| all.contains("ann:"))
+        })?;
+        ensure!(users.contains(":1001:2000:") == has_group, "{name}: {users}");
+    }
+    Ok(())
+}
+
+/// The released program judges what this one signs for it.
+#[test]
+#[ignore = "soak: needs the program of the last release"]
+fn the_last_release_accepts_a_configuration_with_all_later_fields() -> anyhow::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let new = Operator::new(NEW, directory.path().to_owned())?;
+    let old = new.using(last_release()?);
+    old.done("init")?;
+    fs::copy(data("inputs/later.toml"), new.path("later.toml"))?;
+    new.done("config set later.toml --yes")?;
+    old.done("config get exported")?;
+    old.done("config check exported")?;
+    let machines = new.json("inventory")?;
+    ensure!(old.json("inventory")? == machines, "the old program sees other machines than {machines}");
+    // An export with the old program loses nothing.
+    ensure!(new.json("config set exported --yes")?["set"] == false, "the configuration has changed");
+    Ok(())
+}

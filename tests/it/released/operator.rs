@@ -1,0 +1,199 @@
+//! An operator, nodes and machines that run any release of the program.
+
+use std::fs;
+use std::net::Ipv4Addr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use anyhow::{Context, ensure};
+use bootfabric::node::config::NodeConfig;
+use fabric::trust::KeyDir;
+use netlab::{Host, wait_until};
+use serde_json::Value;
+
+use crate::dhcp_lab::{Link, Node, PATIENCE};
+use crate::parts;
+
+/// The address of the first operator's node.
+pub(super) const ORIGIN: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
+/// The options of `image build` for the files of [`Operator::make_parts`].
+pub(super) const PARTS: &str = "--root root --kernel kernel --modules virtio_net --program init --no-shell \
+    --no-firmware --loader undionly.kpxe=loader --loader snponly.efi=loader";
+/// The files of a machine's `/etc` before it is configured.
+pub(super) const ETC: [(&str, &str); 4] = [
+    ("passwd", "root:x:0:0::/:/bin/sh\n"),
+    ("group", "root:x:0:\n"),
+    ("motd", "the image's own\n"),
+    ("os-release", "ID=debian\n"),
+];
+/// Starts a node as on a booted machine, with the directory `$1` as `/etc` and an empty `/run`. It finds no program
+/// that could reboot this computer, and no watchdog.
+const MACHINE: &str = r#"set -e
+mount --bind "$1" /etc; mount -t tmpfs tmpfs /run
+echo "quiet bootfabric.release=x" >/run/cmdline; mount --bind /run/cmdline /proc/cmdline
+[ ! -e /dev/watchdog ] || mount --bind /dev/null /dev/watchdog
+mkdir /run/bin; : >/run/bin/reboot; ln -s /bin/sh /run/bin/sh
+shift
+echo "enter /" | PATH=/run/bin "$@""#;
+
+/// A program, and a working directory with the fabric `home` and the state of its node.
+#[derive(Clone)]
+pub(super) struct Operator {
+    pub(super) program: PathBuf,
+    pub(super) directory: PathBuf,
+}
+
+impl Operator {
+    pub(super) fn new(program: impl AsRef<Path>, directory: PathBuf) -> anyhow::Result<Self> {
+        fs::create_dir_all(&directory)?;
+        Ok(Self { program: program.as_ref().to_owned(), directory })
+    }
+
+    /// Returns the same operator with another program.
+    pub(super) fn using(&self, program: impl AsRef<Path>) -> Self {
+        Self { program: program.as_ref().to_owned(), ..self.clone() }
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.directory.join(name)
+    }
+
+    /// Writes the files for an image of a few hundred bytes, which no machine can boot.
+    pub(super) fn make_parts(&self) -> anyhow::Result<()> {
+        parts::make(&self.directory);
+        // An ELF header for x86-64, and one empty segment (elf(5)).
+        let mut program = [0; 120];
+        program[..7].copy_from_slice(b"\x7fELF\x02\x01\x01");
+        for (at, value) in [(16, 2), (18, 62), (20, 1), (32, 64), (52, 64), (54, 56), (56, 1), (64, 1)] {
+            program[at] = value;
+        }
+        fs::create_dir_all(self.path("root/sbin"))?;
+        for name in ["init", "root/sbin/init"] {
+            fs::write(self.path(name), program)?;
+            fs::set_permissions(self.path(name), fs::Permissions::from_mode(0o755))?;
+        }
+        Ok(())
+    }
+
+    /// Runs the program with exactly these words.
+    pub(super) fn bare(&self, words: &str) -> Output {
+        let mut command = Command::new(&self.program);
+        command.args(shlex::split(words).unwrap()).current_dir(&self.directory);
+        command.env("BOOTFABRIC_DIR", "home").env("BOOTFABRIC_STATE", "state").output().unwrap()
+    }
+
+    /// Returns the help of the command that `words` begin with; `None` if the program lacks it.
+    pub(super) fn help(&self, words: &str) -> Option<String> {
+        let output = self.bare(&format!("{words} --help"));
+        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+    }
+
+    /// Runs a command on this fabric and its node. The first release reads no environment variables for them.
+    pub(super) fn run(&self, words: &str) -> Output {
+        let help = self.help(words).unwrap_or_default();
+        let options = ["--fabric home", "--state state"].into_iter();
+        let known =
+            options.filter(|option| help.contains(&format!("{} <", option.split(' ').next().unwrap())));
+        self.bare(&format!("{words} {}", known.collect::<Vec<_>>().join(" ")))
+    }
+
+    /// Runs a command that must succeed, and returns what it prints on standard error.
+    pub(super) fn done(&self, words: &str) -> anyhow::Result<String> {
+        let output = self.run(words);
+        let messages = String::from_utf8_lossy(&output.stderr).into_owned();
+        ensure!(output.status.success(), "{words}: {messages}");
+        Ok(messages)
+    }
+
+    /// Returns the JSON of a command, whatever its exit status is.
+    pub(super) fn json(&self, words: &str) -> anyhow::Result<Value> {
+        let output = self.run(&format!("{words} --json"));
+        serde_json::from_slice(&output.stdout).with_context(|| format!("{words}: {output:?}"))
+    }
+
+    /// Repeats a command until its JSON is as `wanted`.
+    pub(super) fn wait(&self, words: &str, wanted: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
+        wait_until(words, PATIENCE, || self.json(words).ok().filter(&wanted))
+            .with_context(|| self.json(words).map_or_else(|error| error.to_string(), |last| last.to_string()))
+    }
+
+    /// Starts the operator's node at 10.77.0.`number`.
+    pub(super) fn up(&self, link: &Link, name: &str, number: u8) -> anyhow::Result<Node> {
+        let address = Ipv4Addr::new(10, 77, 0, number);
+        let host = link.host(name, &format!("{address}/22"))?;
+        let mut up = host.command(&self.program);
+        up.args(["up", "--interface", host.interface(), "--name", name, "--fabric"]).arg(self.path("home"));
+        up.arg("--state").arg(self.path("state")).arg("--events").arg(host.events_path());
+        let process = host.spawn("up", &mut up)?;
+        host.events().wait_for_name("node-started", PATIENCE).with_context(|| process.describe())?;
+        Ok(Node { host, process, address })
+    }
+
+    /// Starts `program` as the node of a machine at 10.77.0.`number` that has booted `release` from [`ORIGIN`].
+    /// Its `/etc` is the directory `NAME.etc`, which is made if it is missing.
+    pub(super) fn boot(
+        &self,
+        program: &Path,
+        host: &Host,
+        number: u8,
+        release: &str,
+        private: bool,
+    ) -> anyhow::Result<Node> {
+        let file = |kind: &str| self.path(&format!("{}.{kind}", host.name()));
+        if !file("etc").exists() {
+            fs::create_dir(file("etc"))?;
+            ETC.iter().try_for_each(|(name, text)| fs::write(file("etc").join(name), text))?;
+        }
+        let address = Ipv4Addr::new(10, 77, 0, number);
+        let trust_root = KeyDir::new(self.path("home/keys")).trust_root()?;
+        let config = NodeConfig {
+            address: Some(format!("{address}/22").parse()?),
+            first_peers: vec![ORIGIN],
+            release: Some(release.parse()?),
+            http_port: Some(80),
+            swarm_port: Some(7744),
+            store: file("store"),
+            state: file("state"),
+            events: Some(host.events_path().into()),
+            private,
+            ..NodeConfig::booted(host.name(), host.interface(), host.mac().to_string(), trust_root)
+        };
+        config.write(&file("stage"))?;
+        let mut agent = host.command("unshare");
+        agent.args(["--mount", "--uts", "sh", "-c", MACHINE, "sh"]).arg(file("etc"));
+        agent.arg(program).args(["agent", "--first-stage"]).arg(file("stage"));
+        Ok(Node { host: host.clone(), process: host.spawn("agent", &mut agent)?, address })
+    }
+
+    /// Waits until the file `name` in the `/etc` of a machine has this text; `None` means that it is missing.
+    pub(super) fn wait_for_file(&self, machine: &Node, name: &str, text: Option<&str>) -> anyhow::Result<()> {
+        let read = || fs::read_to_string(self.path(&format!("{}.etc/{name}", machine.host.name()))).ok();
+        wait_until(&format!("/etc/{name} is {text:?}"), PATIENCE, || {
+            (read().as_deref() == text).then_some(())
+        })
+        .with_context(|| format!("it is {:?}; {}", read(), machine.process.describe()))
+    }
+}
+
+/// Asks the node at `address` for `path` from `host`, and returns the status code and the body.
+pub(super) fn get(host: &Host, address: Ipv4Addr, path: &str) -> anyhow::Result<(String, Vec<u8>)> {
+    let mut curl = host.command("curl");
+    curl.args(["-s", "--noproxy", "*", "--max-time", "30", "-w", "%{stderr}%{http_code}"]);
+    let output = curl.arg(format!("http://{address}{path}")).output()?;
+    Ok((String::from_utf8(output.stderr)?, output.stdout))
+}
+
+/// Returns the release that the node at `address` lets the machine `host` boot.
+pub(super) fn release_for(host: &Host, address: Ipv4Addr) -> anyhow::Result<String> {
+    Ok(wait_until("a boot script names a release", PATIENCE, || {
+        let (_, script) = get(host, address, &format!("/boot.ipxe?mac={}", host.mac())).ok()?;
+        let script = String::from_utf8(script).ok()?;
+        script.split_whitespace().find_map(|word| word.strip_prefix("bootfabric.release=")).map(str::to_owned)
+    })?)
+}
+
+/// Returns the elements of a JSON list; none for another value.
+pub(super) fn each(list: &Value) -> std::slice::Iter<'_, Value> {
+    list.as_array().map(|list| list.iter()).unwrap_or_default()
+}

@@ -1,0 +1,25 @@
+#!/usr/bin/env bash
+# Adds a release to those that the tests guard. Needs root, like the tests.
+#
+#   tests/released/add.sh COMMIT
+#
+# It builds that commit, and lets the program write tests/released/COMMIT: its interface, and two small fabrics. Their
+# keys are made for this and protect nothing.
+set -euo pipefail
+if [ $# != 1 ]; then
+    echo "usage: $0 COMMIT" >&2
+    exit 2
+fi
+here=$(dirname "$0")
+commit=$(git -C "$here" rev-parse --verify --short=7 "$1^{commit}")
+program=$("$here/build.sh" "$commit")
+cd "$here/../.."
+PATH=$PATH:/usr/sbin:/sbin
+
+source=$(mktemp -d)
+trap 'rm -rf "$source"' EXIT
+git archive "$commit" | tar -x -C "$source"
+BOOTFABRIC_RELEASED=$program BOOTFABRIC_RELEASED_SOURCE=$source BOOTFABRIC_RELEASED_COMMIT=$commit \
+    cargo nextest run --cargo-profile ci --workspace --run-ignored only -E 'test(=released::record)'
+grep -qx "$commit" tests/released/releases.txt || echo "$commit" >>tests/released/releases.txt
+echo "Added $commit. Commit tests/released, and list the release in docs/guide/upgrades.md."
