@@ -3,16 +3,20 @@ SHELL := /bin/bash
 PREFIX ?= /usr/local
 TARGET := $(shell uname -m)-unknown-linux-musl
 # Kernels, root filesystems and servers for the lab, shared by all checkouts.
-export BOOTFABRIC_ASSETS ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/bootfabric
+export BOOTFABRIC_ASSETS ?= $(or $(ASSETS),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/bootfabric)
 export CARGO_BUILD_TARGET := $(TARGET)
 PROGRAM := target/$(TARGET)/release/bootfabric
+# For `--version`: see build.rs. Without git, you can set it.
+build bench: export BOOTFABRIC_COMMIT ?= $(shell [ -e .git ] && git describe --always --dirty --abbrev=7 --exclude='*')
 # Each Rust release formats and lints a little differently. The code follows this one.
 RUST := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 SHARE := $(DESTDIR)$(PREFIX)/share
 # Root's PATH may lack the directories of ip, tcpdump and depmod.
 export PATH := $(PATH):/usr/sbin:/sbin:$(BOOTFABRIC_ASSETS)/servers/bin
+# Some scripts pass commands to other shells in single quotes, on purpose (SC2016).
+SHELLCHECK := shellcheck --exclude=SC2016 $(wildcard .cargo/*.sh tests/*.sh tests/*/*.sh)
 
-.PHONY: help build install demo test check soak bench clean
+.PHONY: help build install demo test check soak bench clean setup assets
 
 help: ## print this text
 	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 10
@@ -30,17 +34,18 @@ install: ## install what `make build` built, with shell completions (PREFIX, DES
 	$(PROGRAM) completions fish >$(SHARE)/fish/vendor_completions.d/bootfabric.fish
 
 # Built as for the tests, so that `make test` need not build again; --examples makes cargo choose the same features of libraries.
-demo: ## boot bare machines from each other, with BIOS and UEFI
+demo: ## boot bare machines from each other, with BIOS and UEFI (KEEP=DIR keeps the consoles)
 	@tests/setup.sh demo
 	@tests/assets.sh kernel debian >/dev/null & assets=$$!; \
 	cargo build --profile ci --workspace --bins --examples || { kill $$assets 2>/dev/null; exit 1; }; wait $$assets
-	target/$(TARGET)/ci/bootfabric lab try $(BOOTFABRIC_ASSETS)/debian-root.tar -- \
+	target/$(TARGET)/ci/bootfabric lab try $(BOOTFABRIC_ASSETS)/debian-root.tar $(if $(KEEP),--keep '$(KEEP)') -- \
 		--kernel $(BOOTFABRIC_ASSETS)/kernel/current --modules virtio --fast
 
 check: ## check formatting and lints
 	@tests/setup.sh build
 	cargo fmt --all -- --check
 	cargo clippy --workspace --all-targets --profile ci -- -D warnings
+	@if command -v shellcheck >/dev/null; then $(SHELLCHECK); else echo "Scripts are not checked yet: that needs shellcheck."; fi
 
 # Installing packages and making the roots leaves a processor idle, so the lints run meanwhile.
 test: ## run all tests: core, simulation, loopback, namespaces, machines
@@ -51,11 +56,13 @@ test: ## run all tests: core, simulation, loopback, namespaces, machines
 	else \
 		echo "Formatting and lints are not checked: they need Rust $(RUST). Run 'RUSTUP_TOOLCHAIN=$(RUST) make check'."; \
 	fi; checked=$$?; wait $$setup && exit $$checked
+	@$(SHELLCHECK)
 	@tests/run.sh
 
 soak: ## run the tests that take too long for `make test`
 	@tests/setup.sh test
 	@tests/assets.sh kernel debian busybox >/dev/null
+	@tests/released/build.sh >/dev/null
 	@tests/run.sh --soak
 
 bench: ## measure, as ratios within one run
@@ -65,3 +72,13 @@ bench: ## measure, as ratios within one run
 
 clean: ## remove what was built here (not ~/.cache/bootfabric)
 	cargo clean
+
+# Targets of an earlier release. The help omits them, because each target above sets up what it needs.
+setup:
+	@echo "Note: 'make setup' still works, but 'make build', 'make demo' and 'make test' install what they need." >&2
+	@tests/setup.sh test
+
+assets:
+	@echo "Note: 'make assets' still works, but 'make demo' and 'make test' make the assets that they need." >&2
+	@tests/setup.sh demo
+	@tests/assets.sh kernel debian busybox
