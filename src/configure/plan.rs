@@ -256,6 +256,11 @@ impl Planner<'_> {
             let domain = domain.as_ref().map(|domain| format!("search {domain}\n")).unwrap_or_default();
             let servers = servers.iter().map(|server| format!("nameserver {server}\n")).collect::<String>();
             self.want(resolver, Wanted::text(domain + &servers));
+            if self.has_program("NetworkManager") {
+                // It would replace the file whenever one of its own interfaces changes.
+                let text = "[main]\nrc-manager=unmanaged\n";
+                self.want("/etc/NetworkManager/conf.d/bootfabric.conf", Wanted::text(text));
+            }
         }
     }
 

@@ -118,7 +118,7 @@ impl Join {
             (0, Applied { problems: vec![format!("{error:#}")], ..Applied::default() })
         });
         problems.splice(0..0, self.view.facts().network_problems.clone());
-        self.report(Configured::new(generation, &problems, &[], false));
+        self.report(Configured::new(generation, &problems, &["init".to_owned()], false));
         self.events.emit(Event::Configured {
             generation,
             changed: changed.len(),
@@ -154,6 +154,7 @@ impl Join {
         let mut network = self.set_network(generation, configuration).await;
         let mut written = Written::default();
         self.write_files(configuration, workers, &mut written).await;
+        workers.runner.retry_all();
         let settled = Instant::now() + SETTLE_TIMEOUT;
         let mut announced: Option<Vec<String>> = None;
         let mut look_for_cards = tokio::time::interval(CARDS_INTERVAL);

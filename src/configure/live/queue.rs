@@ -93,6 +93,13 @@ impl Queue {
         self.entries.retain(|entry| keep(&entry.action, entry.error.is_some()));
     }
 
+    /// Forgets all failures, and retries those actions at once.
+    pub(super) fn retry_all(&mut self, now: Instant) {
+        for entry in &mut self.entries {
+            (entry.error, entry.failures, entry.due) = (None, 0, entry.due.and(Some(now)));
+        }
+    }
+
     /// Returns the actions to start now.
     pub(super) fn start(&mut self, now: Instant) -> Vec<(Id, Action)> {
         let is_due = |entry: &&Entry| self.due(entry).is_some_and(|due| due <= now);
@@ -180,6 +187,9 @@ mod tests {
             assert_eq!(queue.deadline(), Some(now));
         }
         assert_eq!(queue.actions().map(|(_, error)| error).collect::<Vec<_>>(), [Some("busy"), None]);
+        now -= Duration::from_secs(59);
+        queue.retry_all(now);
+        assert!(queue.actions().all(|(_, error)| error.is_none()));
         assert_eq!(started(&mut queue, now), [1]);
         assert_eq!(queue.end(1, Ok(()), now), Some(Action::Unmount("/a".into())));
         assert_eq!(started(&mut queue, now), [2]);

@@ -137,6 +137,11 @@ impl Runner {
         self.check_in(CHECK_STARTING);
     }
 
+    /// Retries at once what has failed: a new configuration may have removed the cause.
+    pub(crate) fn retry_all(&mut self) {
+        self.queue.retry_all(Instant::now());
+    }
+
     /// Works until the progress may have changed. If this is cancelled, nothing is lost.
     pub(crate) async fn advance(&mut self) {
         let now = Instant::now();

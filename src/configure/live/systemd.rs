@@ -90,10 +90,11 @@ pub(super) async fn stop(unit: &str) -> Result<(), String> {
     if stopped.is_err() && is_active(&unit).await { stopped } else { Ok(()) }
 }
 
-/// Stops a unit if it could be enabled and is not.
+/// Stops a unit if it is disabled or masked.
 pub(super) async fn stop_if_disabled(unit: &str) -> Result<(), String> {
     let state = output(&step(&["systemctl", "show", "--property=UnitFileState", "--", unit])).await;
-    let is_disabled = state.is_ok_and(|state| state.trim() == "UnitFileState=disabled");
+    let is_disabled =
+        state.is_ok_and(|state| ["=disabled", "=masked"].iter().any(|it| state.trim().ends_with(it)));
     if is_disabled { stop(unit).await } else { Ok(()) }
 }
 

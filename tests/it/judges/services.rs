@@ -1,4 +1,4 @@
-//! chrony, rsyslog and syslog-ng as judges.
+//! chrony, NetworkManager, rsyslog and syslog-ng as judges.
 
 use std::path::Path;
 
@@ -37,6 +37,18 @@ fn chrony_uses_the_configured_server_while_those_of_the_image_are_out_of_reach()
     put(&machine.root, &[(CONFIG, "pool time.example\n")])?;
     let problems = machine.apply("ntp = '127.0.0.2'")?;
     assert!(problems.concat().contains("add `include /etc/chrony/sources.d/"), "{problems:?}");
+    Ok(())
+}
+
+#[test]
+fn network_manager_leaves_configured_name_servers_alone() -> anyhow::Result<()> {
+    let Some(machine) = Machine::boot("resolver", &[("/usr/sbin/NetworkManager", "")])? else {
+        return Ok(());
+    };
+    let settings = || printed(&mut machine.judge(&["NetworkManager", "--print-config"]));
+    assert!(!settings()?.contains("rc-manager=unmanaged"));
+    assert_eq!(machine.apply("[subnet.'10.77.0.0/22']\ndns = '10.77.0.1'")?, [""; 0]);
+    assert!(settings()?.contains("\nrc-manager=unmanaged"));
     Ok(())
 }
 
