@@ -36,8 +36,8 @@ fn boots_and_replaces(first: &Path, second: &Path) -> anyhow::Result<()> {
         cluster.power_on_as(&cluster.spec(name).mac(Mac([0x52, 0x54, 0, 0, 9, number])).reboots())
     };
 
-    let text =
-        "node.a = {mac = '52:54:00:00:09:01', image = 'busybox@2'}\nnode.b.mac = '52:54:00:00:09:02'\n";
+    let text = "node.a = {mac = '52:54:00:00:09:01', image = 'busybox@2'}\n\
+                node.b = {mac = '52:54:00:00:09:02', group = 'rolled'}\ngroup.rolled = {}\n";
     let file = cluster.lab().directory().join("cluster.toml");
     std::fs::write(&file, text)?;
     origin.operate(&["config", "set", "--yes", file.to_str().context("an odd directory")?])?;
@@ -48,7 +48,7 @@ fn boots_and_replaces(first: &Path, second: &Path) -> anyhow::Result<()> {
 
     // The first program reboots its machine, and the second finishes the step.
     let events = b.later_events();
-    origin.operate(&["rollout", "start", "busybox@2", "--yes", "--health", "true"])?;
+    origin.operate(&["rollout", "start", "busybox@2", "--group", "rolled", "--yes", "--health", "true"])?;
     let is_healthy =
         |event: &netlab::Event| event.is("rollout-step") && event.text("state") == Some("healthy");
     events.wait_for("b is healthy", BOOT_DEADLINE, is_healthy).with_context(|| b.machine.describe())?;
