@@ -15,6 +15,7 @@ SlurmctldHost=head(10.77.0.250)
 AuthType=auth/none
 CredType=cred/none
 SlurmUser=0
+MessageTimeout=5
 ProctrackType=proctrack/linuxproc
 TaskPlugin=task/none
 JobAcctGatherType=jobacct_gather/none
@@ -170,6 +171,7 @@ fn the_commands_for_slurm_keep_what_an_administrator_has_decided() -> anyhow::Re
     for (before, reason, after) in [
         ("state=down", "bad DIMM", "drained"),
         ("state=down", odd, "drained"),
+        ("state=down", "Not responding: keep out", "drained"),
         ("state=fail", "bad DIMM", "fail"),
         ("state=drain", "not a bootfabric rollout", "drained"),
     ] {
@@ -185,6 +187,12 @@ fn the_commands_for_slurm_keep_what_an_administrator_has_decided() -> anyhow::Re
         )?;
         slurm.becomes("m01", "idle none")?;
     }
+
+    // Slurm sets the node DOWN while it reboots.
+    ends(&slurm, "m01", drain, 0);
+    slurm.run("scontrol update nodename=m01 state=down reason='bootfabric rollout'")?;
+    ends(&slurm, "m01", resume, 0);
+    slurm.becomes("m01", "idle none")?;
 
     // An administrator takes over during the rollout.
     ends(&slurm, "m01", drain, 0);
@@ -225,5 +233,7 @@ fn the_commands_for_slurm_keep_what_an_administrator_has_decided() -> anyhow::Re
     // A wrong name must not pass for a node without jobs. It was not drained, so there is nothing to resume.
     ends(&slurm, "stranger", drain, 1);
     ends(&slurm, "stranger", resume, 0);
+    slurm.controller.kill()?;
+    ends(&slurm, "m01", drain, 75);
     Ok(())
 }

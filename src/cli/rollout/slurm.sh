@@ -42,17 +42,18 @@ is_out_of_service() {
 }
 
 has_jobs() {
-    case $state in ALLOC* | MIXED* | *COMPLETING*) return 0 ;; esac
+    case $state in ALLOC* | MIXED* | *COMPLETING*) return 0 ;; FUTURE*) return 1 ;; esac
     # A node with suspended jobs is idle.
     command -v squeue >/dev/null || return 1
     jobs=$(squeue --all --noheader --nodelist="$node" --states=suspended,stopped --format=%i 2>/dev/null) || return 0
     [ -n "$jobs" ]
 }
 
-# With ReturnToService=2, a reboot ends the state DOWN. The flag DRAIN keeps the node out of service.
+# A reboot can end the state DOWN, depending on ReturnToService. The flag DRAIN keeps the node out of service.
 keep_down() {
     case $state in *DRAIN* | *FAIL*) return 0 ;; DOWN*) ;; *) return 0 ;; esac
-    case $reason in '' | 'Not responding'*) return 0 ;; esac
+    # Slurm itself has set it DOWN, so the rollout may resume it.
+    case $reason in '' | 'Not responding') update "$ours" state=drain; return ;; esac
     config=$(scontrol show config) || return 1
     printf '%s\n' "$config" | grep -q '^ReturnToService *= *2' || return 0
     update "$reason" state=drain
@@ -60,7 +61,7 @@ keep_down() {
 
 drain() {
     end=$(($(date +%s) + $1))
-    look || exit 1
+    look || case $shown in *'Unable to contact'* | *'timed out'*) exit 75 ;; *) exit 1 ;; esac
     if [ "$state" = NONE ]; then
         echo "Slurm has no node $node: leave this machine out of the group, or skip it"
         exit 1
@@ -82,12 +83,15 @@ drain() {
     exit 75
 }
 
+# Slurm sets a node DOWN that has rebooted, possibly just now. It also reports an error for a node that has not
+# registered, and resumes it anyway. So only the node's state tells whether a command has worked.
 resume() {
-    look || return 1
-    case $reason in "$ours"*) ;; *) return 0 ;; esac
-    # Slurm sets a node DOWN that reboots. `resume` ends that too, but it also cancels a requested reboot.
-    case $state in DOWN*) how=resume ;; *DRAIN*) how=undrain ;; *) return 0 ;; esac
-    scontrol update nodename="$node" state="$how" && return 0
-    # For a node that has not registered, Slurm reports an error and resumes it anyway.
-    look && [ -z "$reason" ]
+    for how in undrain resume none; do
+        look || return 1
+        case $reason in "$ours"*) ;; *) return 0 ;; esac
+        case $state in DOWN* | *DRAIN*) ;; *) return 0 ;; esac
+        # `resume` also ends the state DOWN, but it cancels a requested reboot.
+        [ $how = none ] || scontrol update nodename="$node" state=$how
+    done
+    return 1
 }

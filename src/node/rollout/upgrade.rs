@@ -76,7 +76,7 @@ impl Join {
                     saved = upgrade.memory().clone();
                     save(file, &saved);
                 }
-                self.publish_steps(&mut upgrade, assignment.as_ref());
+                self.publish_steps(&mut upgrade, &next, assignment.as_ref());
                 if let Some(old) = running.take_if(|old| next != Next::Run(old.task.clone())) {
                     old.cancel.cancel();
                     let _ = old.work.await;
@@ -104,10 +104,11 @@ impl Join {
     }
 
     /// Puts the current step into the view, from where it is replicated, and emits an event for each new one.
-    fn publish_steps(&self, upgrade: &mut Upgrade, assignment: Option<&Assignment>) {
+    fn publish_steps(&self, upgrade: &mut Upgrade, next: &Next, assignment: Option<&Assignment>) {
         let Memory { step, why, .. } = upgrade.memory();
         let needs_root = assignment.is_some_and(|it| it.rollout.action != Action::Finished)
-            && !matches!(step.state, State::Returned | State::Unable);
+            && (!matches!(step.state, State::Returned | State::Unable)
+                || matches!(next, Next::Run(Task::Download(_))));
         self.view.set_own_step(*step, why, needs_root);
         for (step, why) in upgrade.take_steps() {
             let group = assignment.map(|it| it.group.clone()).unwrap_or_default();
