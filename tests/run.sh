@@ -6,7 +6,7 @@
 # --soak runs only the tests that are marked `ignored` because they take long, about two hours on two processors:
 #
 #   70 min   virtual machines (Debians, disks, reboots, the examples of the lab's guide), large files, large simulated swarms
-#   15 min   a million simulated rollouts
+#    4 min   a million simulated rollouts
 #   20 min   simulated DHCP clients in a nearly full pool
 #   10 min   the last release beside this program; `make soak` builds it once, which takes 10 minutes more
 #    7 min   a rollout over 64 machines, and tests that compare times

@@ -4,6 +4,7 @@
 mod commands;
 mod machines;
 mod operator;
+mod released;
 mod trial;
 
 use std::collections::BTreeSet;
