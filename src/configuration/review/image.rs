@@ -22,8 +22,9 @@ use crate::squashfs::excerpt::Excerpt;
 const MAX_KINDS: usize = 32;
 
 /// What planning reads.
-const READ: [&str; 6] = [
+const READ: [&str; 7] = [
     "/etc",
+    "/usr/etc",
     "/usr/lib/os-release",
     "/usr/lib/systemd",
     "/lib/systemd",
