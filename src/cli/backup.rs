@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use super::output::{print_json, print_line};
 use super::target::TargetArgs;
 use super::transfer_bar::TransferBar;
-use crate::home::backup::Snapshot;
+use crate::home::backup::{Snapshot, is_replaceable};
 use crate::human::human_bytes;
 use crate::image::versions::{self, Version};
 use crate::publish::Fabric;
@@ -22,7 +22,7 @@ pub(crate) struct Args {
     /// File to create
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Replace FILE once the new backup is complete
+    /// Replace the backup in FILE once the new one is complete
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -33,6 +33,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let (home, file) = (args.target.home()?, args.file.display());
     if let Ok(existing) = args.file.symlink_metadata() {
         ensure!(existing.is_file(), "{file} is not a regular file: name a file to create");
+        let is_backup = is_replaceable(&args.file).with_context(|| format!("cannot read {file}"))?;
+        ensure!(is_backup, "{file} exists and is not a backup: name another file");
         ensure!(args.force, "{file} exists: name another file, or replace it with --force");
     }
     let fabric = args.target.open()?;
@@ -40,7 +42,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let (complete, incomplete) = labels(&fabric)?;
     let snapshot = Snapshot::take(&home, fabric.store.path())?;
     let bytes = write(&snapshot, &args.file, args.force).with_context(|| format!("cannot write {file}"))?;
-    let root_key = home.keys().has_root_key();
+    let root_key = snapshot.has_root_key();
     if args.target.common.json {
         return print_json(&serde_json::json!({
             "file": args.file, "bytes": bytes, "versions": complete, "missing": incomplete, "root_key": root_key,

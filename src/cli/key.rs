@@ -200,7 +200,8 @@ impl RootArgs {
         let (home, fabric) = (self.target.home()?, self.target.open()?);
         let root = home.keys().root_key(self.root_key.as_deref())?;
         ensure!(root.public() == fabric.trust_root, "this is the root key of another fabric");
-        fabric.settings()?;
+        // Not the settings themselves: a stolen key may have replaced them with anything.
+        fabric.settings_id()?;
         let keys = keys(&home, &fabric);
         Ok((fabric, root, keys))
     }

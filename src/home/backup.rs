@@ -25,7 +25,7 @@ use fabric::store::{Blob, Item, Pin, Store, StoreOptions, WriteError};
 use fabric::trust::TrustRoot;
 use serde::{Deserialize, Serialize};
 
-use super::restore::{KeyFiles, Restore, read_key_files};
+use super::restore::{KeyFiles, OPERATOR_KEY, ROOT_KEY, Restore, read_key_files};
 use super::{Bars, Home, SETTINGS_HEAD};
 use crate::publish::now;
 
@@ -69,10 +69,22 @@ pub(crate) struct Snapshot {
     blobs: Vec<Arc<Blob>>,
 }
 
+/// Whether a backup may replace the file at `path`: it is empty, or a backup too.
+pub(crate) fn is_replaceable(path: &Path) -> std::io::Result<bool> {
+    let mut start = Vec::new();
+    File::open(path)?.take(MAGIC.len() as u64).read_to_end(&mut start)?;
+    Ok(MAGIC.as_bytes().starts_with(&start))
+}
+
 impl Snapshot {
     /// Reads the keys of `home` and the store at `path`, which a node may be writing to.
     pub(crate) fn take(home: &Home, path: &Path) -> anyhow::Result<Self> {
         let (trust_root, keys) = (home.trust_root()?, read_key_files(home.keys().path())?);
+        ensure!(
+            keys.contains_key(OPERATOR_KEY) || keys.contains_key(ROOT_KEY),
+            "{} has no private key that can be read, so a backup would be useless: is a link's target missing?",
+            home.keys().path().display()
+        );
         // Names are written after their content, so they are read before it.
         let names = Store::open_reader(path, StoreOptions::default())?;
         let (signed, mut heads, mut pins) = (names.signed_heads()?, names.heads()?, names.pins()?);
@@ -111,6 +123,11 @@ impl Snapshot {
             limit: store.limit(),
         };
         Ok(Self { manifest, keys, signed_heads, objects, blobs })
+    }
+
+    /// Whether it has the root key.
+    pub(crate) fn has_root_key(&self) -> bool {
+        self.keys.contains_key(ROOT_KEY)
     }
 
     /// Writes the backup to `file`. Every blob is verified on the way.

@@ -1,7 +1,7 @@
 //! Restores a fabric's directory completely or not at all.
 //!
-//! Keys and store are put together in the subdirectory `restoring`, and moved into place at the end. Existing keys
-//! and a store with any content are never replaced.
+//! Keys and store are put together in the subdirectory `.bootfabric-restoring`, and moved into place at the end.
+//! Existing keys and a store with any content are never replaced.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -17,9 +17,13 @@ use super::{Home, RESTORED_HEAD};
 use crate::publish::Fabric;
 
 /// The subdirectory for unfinished work.
-const STAGING: &str = "restoring";
+const STAGING: &str = ".bootfabric-restoring";
 /// Longest file among the keys (bytes). Keys have a few hundred; operators may keep notes beside them.
 const MAX_KEY_FILE: u64 = 1 << 20;
+
+/// The names of the two private keys.
+pub(super) const OPERATOR_KEY: &str = "operator.key";
+pub(super) const ROOT_KEY: &str = "root.key";
 
 /// The files of a directory of keys, by name.
 pub(crate) type KeyFiles = BTreeMap<String, Vec<u8>>;
@@ -58,7 +62,7 @@ impl Restore {
         let created = (!home.path().exists()).then(|| home.path().to_owned());
         let staged = Home(home.path().join(STAGING));
         let open = || Store::open(&staged.store_path(), StoreOptions::default());
-        if Store::exists(&staged.store_path()) {
+        if staged.path().exists() {
             // An interrupted restore left it. A running one holds the lock.
             let _lock = open()?;
             fs::remove_dir_all(staged.path())?;
@@ -95,6 +99,14 @@ impl Restore {
                 ours.fingerprint(),
                 trust_root.fingerprint()
             );
+            if files.contains_key(OPERATOR_KEY) {
+                let remedy = || {
+                    format!(
+                        "{path} has no key that can sign, and stays as it is: name a new directory with --fabric"
+                    )
+                };
+                own.operator().with_context(remedy)?;
+            }
             return Ok(());
         }
         let keys = self.staged.keys();

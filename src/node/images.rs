@@ -93,7 +93,10 @@ impl Join {
             }
         }
         // First, because the new images may need that memory.
-        self.drop_others(wanted, &releases, kept).await?;
+        // A revocation can arrive before the heads that replace those of its key: until then, too little is wanted.
+        if self.view.own_release().is_ok() && self.swarm.has_caught_up().await {
+            self.drop_others(wanted, &releases, kept).await?;
+        }
         for known in &releases {
             result = result.and(self.hold_boot_blobs(known).await);
         }

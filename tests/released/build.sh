@@ -3,9 +3,9 @@
 #
 #   tests/released/build.sh [COMMIT]     the default is the last release
 #
-# If BOOTFABRIC_RELEASED names a program, that one is used instead.
+# If BOOTFABRIC_RELEASED names a program, that one is used as the last release.
 set -euo pipefail
-if [ -n "${BOOTFABRIC_RELEASED:-}" ]; then
+if [ $# = 0 ] && [ -n "${BOOTFABRIC_RELEASED:-}" ]; then
     realpath -e "$BOOTFABRIC_RELEASED"
     exit
 fi

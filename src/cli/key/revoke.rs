@@ -105,7 +105,8 @@ fn explain(key: &Key, kept: &[&KnownHead], is_connected: bool) {
     if !is_connected {
         eprintln!(
             "warning: this computer has no node that is connected to the fabric. The revocation takes effect once \
-             `bootfabric up` reaches a machine, and undoes all changes by this key that are not listed here."
+             `bootfabric up` reaches a machine, and undoes all changes by this key that are not listed here. \
+             What the key has changed since returns to its state in this directory, even if other operators changed it in between."
         );
     }
     if key.own {

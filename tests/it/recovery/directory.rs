@@ -122,6 +122,28 @@ fn no_command_overwrites_keys_or_a_fabric() {
 }
 
 #[test]
+fn backup_and_restore_leave_other_files_alone_and_say_which_keys_they_have() {
+    let parent = tempfile::tempdir().unwrap();
+    let [ann, bob, eve] = computers(parent.path());
+    let (key, stick) = (ann.home().join("keys/root.key"), ann.path("root.key"));
+    fs::rename(&key, &stick).unwrap();
+    ann.refuses(&["backup", "--force", "root.key"], "is not a backup");
+    std::os::unix::fs::symlink("/unmounted/root.key", &key).unwrap();
+    assert!(ann.run(&["backup", "../ann.backup"]).contains("The root key is not in it"));
+
+    for directory in ["restoring", ".bootfabric-restoring"] {
+        fs::create_dir_all(bob.home().join(directory)).unwrap();
+    }
+    copy(&ann.home().join("store"), &bob.home().join("restoring"));
+    bob.run(&["restore", "../ann.backup"]);
+    assert!(bob.home().join("restoring/store").exists());
+
+    fs::create_dir_all(eve.home().join("keys")).unwrap();
+    fs::copy(ann.home().join("keys/root.pub"), eve.home().join("keys/root.pub")).unwrap();
+    eve.refuses(&["restore", "../ann.backup"], "no key that can sign");
+}
+
+#[test]
 fn with_only_keys_every_error_leads_to_restore() {
     let parent = tempfile::tempdir().unwrap();
     let [ann, bob, _] = computers(parent.path());

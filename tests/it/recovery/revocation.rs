@@ -125,8 +125,10 @@ fn a_backup_from_before_a_theft_undoes_what_the_thief_signed() {
 #[test]
 #[ignore = "soak: needs the program of the last release"]
 fn nodes_of_the_last_release_pass_on_a_revocation_and_serve_a_restore() {
-    let cached = || bootfabric::lab::assets_directory().join("released/2c3bb0f/bootfabric");
-    let program = std::env::var_os("BOOTFABRIC_RELEASED").map_or_else(cached, Into::into);
+    // The last release that knows no revocations.
+    let build = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/build.sh");
+    let built = crate::parts::run(std::process::Command::new(build).arg("2c3bb0f")).stdout;
+    let program = std::path::PathBuf::from(String::from_utf8(built).unwrap().trim());
     for private in [false, true] {
         let Some((site, ann)) = Site::new("mixed", private) else { return };
         let bob = site.computer("bob", 2);

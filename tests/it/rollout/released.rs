@@ -11,7 +11,8 @@ fn new_nodes_complete_a_rollout_that_the_last_release_has_half_done() -> anyhow:
     let old = crate::released::last_release()?;
     let Some(mut trial) = Trial::with_program("half", 3, &old)? else { return Ok(()) };
     let words = trial.words("test@2", &[]);
-    let signed = trial.cluster.command(&old, &words.iter().map(String::as_str).collect::<Vec<_>>()).output()?;
+    let signed =
+        trial.cluster.command(&old, &words.iter().map(String::as_str).collect::<Vec<_>>()).output()?;
     ensure!(signed.status.success(), "{signed:?}");
     trial.reboot("m01")?;
     trial.reaches("m02", "restarting")?;
