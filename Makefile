@@ -14,7 +14,7 @@ SHARE := $(DESTDIR)$(PREFIX)/share
 # Root's PATH may lack the directories of ip, tcpdump and depmod.
 export PATH := $(PATH):/usr/sbin:/sbin:$(BOOTFABRIC_ASSETS)/servers/bin
 # Some scripts pass commands to other shells in single quotes, on purpose (SC2016).
-SHELLCHECK := shellcheck --exclude=SC2016 $(wildcard .cargo/*.sh tests/*.sh tests/*/*.sh)
+SHELLCHECK := shellcheck --exclude=SC2016 $(wildcard .cargo/*.sh src/*/*/*.sh tests/*.sh tests/*/*.sh)
 
 .PHONY: help build install demo test check soak bench clean setup assets
 
