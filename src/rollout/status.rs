@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::progress::Standing;
 use crate::step::LAST_ROUND;
+use crate::upgrade::RESUME_FAILS;
 use crate::{Action, Mac, Progress, Rollout, State};
 
 /// Maximum number of waiting machines whose reason the status shows; each takes time to compute.
@@ -83,6 +84,12 @@ impl RolloutMachine {
     pub fn is_down(&self) -> bool {
         self.state.is_down() && !self.unhealthy
     }
+
+    /// Whether it is down only because its resume command fails.
+    #[must_use]
+    pub fn cannot_resume(&self) -> bool {
+        self.is_down() && self.why.starts_with(RESUME_FAILS)
+    }
 }
 
 impl RolloutStatus {
@@ -136,6 +143,7 @@ impl RolloutStatus {
             State::Unable => !machine.skipped && self.rollout.action != Action::Finished,
             _ if !self.is_pending(machine) => false,
             State::Returned => true,
+            State::Failed if machine.cannot_resume() => true,
             // It may drain first, and then prove that it is healthy.
             _ if machine.is_down() => machine.seconds > 2 * patience + MAX_BOOT_SECONDS,
             State::Waiting if !machine.why.is_empty() && machine.seconds > patience => true,

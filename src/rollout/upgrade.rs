@@ -30,6 +30,8 @@ const TRIAL_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) const SOAK_PAUSE: Duration = Duration::from_secs(10);
 /// How often a replaced rollout's resume command may fail before the machine uses that of the current one.
 const RESUME_ATTEMPTS: u32 = 3;
+/// Start of the reason of a machine whose resume command fails.
+pub(crate) const RESUME_FAILS: &str = "resume: ";
 /// Maximum length of a reason, in characters.
 const MAX_REASON: usize = 120;
 
@@ -476,7 +478,7 @@ impl Upgrade {
             (self.memory.exit, self.is_drained, self.loaded) = (None, false, None);
             return self.report(exit.step, &exit.why);
         };
-        let why = format!("resume: {failure}");
+        let why = format!("{RESUME_FAILS}{failure}");
         let current = seen.progress.as_ref().map(|progress| progress.rollout);
         if let Some(rollout) = current.filter(|_| exit.step.state == State::Healthy) {
             // The new version may be the cause, so this counts like a failed health check.

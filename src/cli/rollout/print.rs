@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use rollout::status::{RolloutMachine, RolloutStatus, Verdict};
-use rollout::{Action, Rollout, State};
+use rollout::{Action, RestartBy, Rollout, State};
 
 use super::super::output::{print_json, print_line};
 use super::super::target::TargetArgs;
@@ -77,8 +77,23 @@ fn remedies(known: &RolloutStatus) -> Vec<String> {
     let is_stuck = |it: &&RolloutMachine| known.is_stuck(it) || it.earlier && !it.online && !it.skipped;
     let skip = |machine| format!("`bootfabric rollout skip {0}` continues without {0}", name(machine));
     let mut lines: Vec<String> = known.machines.iter().filter(is_stuck).map(skip).collect();
+    if known.machines.iter().any(RolloutMachine::cannot_resume) {
+        lines.push(
+            "if the resume command is wrong, `bootfabric rollout start` with the right one frees them"
+                .to_owned(),
+        );
+    }
     if *action == Action::Finished {
+        let behind = known.machines.len() - known.healthy();
+        lines.extend(
+            (behind > 0)
+                .then(|| format!("{behind} did not complete it: `bootfabric rollout log` names them")),
+        );
         return lines;
+    }
+    if known.machines.iter().any(|machine| machine.state == State::Returned && !machine.skipped) {
+        let again = if known.rollout.is_back() { "back" } else { "start" };
+        lines.push(format!("another `bootfabric rollout {again}` lets failed machines try again"));
     }
     if has_alarm(known) {
         lines.push("`bootfabric rollout resume` checks the unhealthy machines again".to_owned());
@@ -101,11 +116,18 @@ fn line(known: &RolloutStatus, machine: &RolloutMachine) -> String {
     let state = match machine {
         RolloutMachine { skipped: true, .. } if machine.is_down() => format!("skipped, and down for {time}"),
         RolloutMachine { skipped: true, .. } => "skipped".to_owned(),
+        _ if machine.cannot_resume() => format!("FAILED, still drained, for {time}"),
         RolloutMachine { earlier: true, online: true, .. } => "still down from an earlier rollout".to_owned(),
         RolloutMachine { earlier: true, .. } => {
             format!("down from an earlier rollout and silent for {time}; reset it if it hangs")
         }
         RolloutMachine { online: false, .. } if !machine.is_down() => "does not answer".to_owned(),
+        RolloutMachine { online: false, state, .. } => {
+            format!("{state}, silent for {time}; reset it if it hangs")
+        }
+        RolloutMachine { state: State::Restarting, .. } if known.rollout.restart == RestartBy::External => {
+            format!("drained, waiting for its reboot for {time}")
+        }
         RolloutMachine { unhealthy: true, .. } => format!("FAILED, in service with {to}, for {time}"),
         RolloutMachine { state: State::Returned, .. } if known.rollout.is_back() => {
             format!("FAILED, still running {from}, for {time}")
@@ -158,6 +180,9 @@ pub(super) fn plan(group: &str, rollout: &Rollout, names: &[&str], order: bool) 
         "  first {}, then waves of {wave}; at most {max_down} are down at once",
         first.collect::<Vec<_>>().join(", ")
     ))?;
+    if rollout.soak > 0 {
+        print_line(&format!("  each wave must stay healthy for {}", human_seconds(rollout.soak.into())))?;
+    }
     print_line(&format!(
         "  if the version fails to boot, the rollout stops after {}; the rest follow once it works",
         match (*canary).min(*max_down) {

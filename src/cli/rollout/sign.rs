@@ -7,7 +7,7 @@ use std::io::IsTerminal;
 use anyhow::{Context, anyhow, bail, ensure};
 use rollout::operator::{Amount, Candidate, Change, Situation, finish_warning, is_open};
 use rollout::status::{Details, RolloutStatus};
-use rollout::{ALL, Action, HEAD, Knowledge, Progress, Reports, Rollout};
+use rollout::{ALL, Action, HEAD, Knowledge, Progress, Reports, Rollout, State};
 
 use super::super::output::{confirm, print_json, print_line};
 use super::super::target::TargetArgs;
@@ -151,7 +151,14 @@ pub(super) fn hold(args: &GroupArgs) -> anyhow::Result<()> {
 }
 
 pub(super) fn resume(args: &GroupArgs) -> anyhow::Result<()> {
-    change(args, Change::Resume, |_| Ok("the rollout continues".into()))
+    change(args, Change::Resume, |known| {
+        if known.machines.iter().any(|machine| machine.state == State::Returned && !machine.skipped) {
+            eprintln!(
+                "machines that have rolled back or failed to drain do not try again: see `bootfabric rollout status`"
+            );
+        }
+        Ok("the rollout continues".into())
+    })
 }
 
 pub(super) fn skip(args: &SkipArgs) -> anyhow::Result<()> {

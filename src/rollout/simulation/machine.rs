@@ -209,7 +209,7 @@ impl World {
         machine.node_mut().unwrap().ends = ends;
         match task {
             Task::Drain => {
-                (machine.drained_by, self.has_changed) = (Some(machine.written.step.rollout), true)
+                (machine.drained_by, self.has_changed) = (Some(machine.written.step.rollout), true);
             }
             // The driver unloads a kernel that is not needed.
             Task::Resume(_) => machine.loaded = None,

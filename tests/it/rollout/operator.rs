@@ -15,7 +15,7 @@ fn after_back_a_canary_that_hangs_gets_the_old_version_and_is_resumed() -> anyho
     let Some(mut trial) = Trial::new("back", 3)? else { return Ok(()) };
     // No machine proves the old version either, for now.
     trial.set("sick", true)?;
-    trial.start("test@2", &[])?;
+    trial.start("test@2", &[("--soak", "1h")])?;
     trial.reboot("m01")?;
     trial.shows(1, "checking health")?;
     trial.hang("m01")?;
