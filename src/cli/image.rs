@@ -65,7 +65,7 @@ affected; the configuration assigns images to machines.")]
     Set(set::SetArgs),
     /// Make a unified kernel image for UEFI
     Uki(uki::UkiArgs),
-    /// Remove an image or a version
+    /// Remove an image or a version from the whole fabric
     Rm(RemoveArgs),
 }
 

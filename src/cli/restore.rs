@@ -116,7 +116,9 @@ fn report(args: &Args, home: &Home, fabric: &Fabric, created: Option<u64>) -> an
     if !missing.is_empty() {
         let why = if args.peer.is_some() { "no machine that answered kept" } else { "the backup lacks" };
         print_line(&format!("missing        {}", list(&missing)))?;
-        print_line(&format!("               {why} these: `image rm` them, then build them again"))?;
+        print_line(&format!(
+            "               {why} these. If no other administrator has them, `image rm` removes them from the whole fabric"
+        ))?;
     }
     if home.keys().has_root_key() {
         print_line(&format!("The root key is in {}: keep it offline.", home.keys().path().display()))?;
