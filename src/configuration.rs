@@ -74,8 +74,6 @@ pub(crate) struct Configuration {
     systems: BTreeMap<String, SystemLayer>,
     /// System settings by group.
     groups: BTreeMap<String, Arc<SystemLayer>>,
-    /// The names of all groups.
-    all_groups: BTreeSet<String>,
     /// The machines by name.
     machines: BTreeMap<String, Machine>,
     /// Machine names by client identifier.
@@ -132,7 +130,6 @@ impl Configuration {
             system: None,
             systems: BTreeMap::new(),
             groups: BTreeMap::new(),
-            all_groups: BTreeSet::new(),
             machines: BTreeMap::new(),
             names: BTreeMap::new(),
             files: Arc::default(),

@@ -163,7 +163,6 @@ impl<'a> Checker<'a> {
         let groups: BTreeMap<String, Layer> = groups.collect();
         let systems = groups.iter().filter_map(|(name, layer)| Some((name.clone(), layer.system.clone()?)));
         base.groups = systems.collect();
-        base.all_groups = groups.keys().cloned().collect();
         Nodes::new(self, &groups, &all).read(written.nodes, &mut base);
         base
     }

@@ -1,6 +1,6 @@
 //! What a worker is told about a configuration, and about the machine that it renders a template for.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -120,8 +120,6 @@ pub(super) struct Cluster {
     pub(super) hosts: Vec<Host>,
     /// Stands for any unlisted machine.
     pub(super) stranger: Host,
-    /// All groups, including empty ones.
-    pub(super) groups: BTreeSet<String>,
 }
 
 impl Cluster {
@@ -154,6 +152,6 @@ impl Cluster {
         };
         let hosts = configuration.names_in_order().into_iter().map(|name| host(Some(name))).collect();
         let stranger = host(None);
-        Self { files: files.collect(), vars, hosts, stranger, groups: configuration.all_groups.clone() }
+        Self { files: files.collect(), vars, hosts, stranger }
     }
 }

@@ -31,8 +31,7 @@ impl World {
         let hosts =
             cluster.hosts.iter().enumerate().map(|(n, host)| (host.subject.name.clone(), n)).collect();
         let names: Vec<Value> = cluster.hosts.iter().map(|host| host.subject.name.as_str().into()).collect();
-        let mut members: BTreeMap<&str, Vec<Value>> =
-            cluster.groups.iter().map(|group| (group.as_str(), Vec::new())).collect();
+        let mut members: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
         let mut ungrouped = Vec::new();
         for (host, name) in cluster.hosts.iter().zip(&names) {
             for group in BTreeSet::from_iter(&host.groups) {
@@ -40,8 +39,7 @@ impl World {
             }
             ungrouped.extend(host.groups.is_empty().then(|| name.clone()));
         }
-        let listed = members.iter().filter(|(_, all)| !all.is_empty()).map(|(name, _)| Value::from(*name));
-        let listed = listed.collect();
+        let listed = members.keys().map(|name| Value::from(*name)).collect();
         members.entry("all").or_insert_with(|| names.clone());
         members.entry("ungrouped").or_insert(ungrouped);
         let members =
@@ -291,7 +289,7 @@ impl Object for Hosts {
     }
 }
 
-/// `groups`. A loop over it leaves out empty groups, `all` and `ungrouped`.
+/// `groups`, without empty ones. A loop over it also leaves out `all` and `ungrouped`.
 #[derive(Debug)]
 struct Groups {
     members: BTreeMap<String, Value>,
