@@ -92,7 +92,10 @@ impl Change<'_> {
             actions.extend(parameters(system));
         }
         let (now, nothing) = (Persistent::of(system), Persistent::default());
-        let unmounts = lasting.mounts_not_in(&now).filter(|point| !is_of_init(point));
+        let stays = |point: &str| {
+            is_of_init(point) || lasting.is_foreign(point) || lasting.is_same_tmpfs(&now, point)
+        };
+        let unmounts = lasting.mounts_not_in(&now).filter(|point| !stays(point));
         actions.extend(unmounts.map(|point| Action::Unmount(point.to_owned())));
         // Without a record of the actions, any mount may have failed at boot.
         actions.extend(mounts(system, if past.is_some() { lasting } else { &nothing }));
@@ -197,7 +200,7 @@ fn mounts(system: &System, known: &Persistent) -> Vec<Action> {
         let mount = system.mounts.get(point)?;
         if mount.has_option("noauto") && !mount.has_option("x-systemd.automount") {
             None
-        } else if is_of_init(point) {
+        } else if is_of_init(point) || known.is_same_tmpfs(&now, point) {
             Some(Action::Remount(point.to_owned(), mount.options.as_deref().unwrap_or_default().to_owned()))
         } else if mount.kind.as_deref() == Some("swap") {
             Some(Action::Swap(mount.what.as_deref()?.to_owned()))
@@ -219,6 +222,10 @@ fn is_still_needed(action: &Action, has_failed: bool, system: &System) -> bool {
         // Each change derives these from what is mounted.
         Action::Unmount(_) => false,
         Action::Reload | Action::StopIfDisabled(_) => true,
+        Action::Remount(point, options) => system
+            .mounts
+            .get(point)
+            .is_some_and(|mount| mount.options.as_deref().unwrap_or_default() == options),
         Action::Stop(unit) => !has_failed || is_off(system, unit),
         Action::Start(unit) | Action::Restart(unit) | Action::TryRestart(unit) => {
             !has_failed || Units::of(system).watched().any(|watched| watched == unit)
@@ -281,6 +288,34 @@ mod tests {
         let now = "mounts.'/stick' = {what = '/dev/sdb', options = 'noauto'}\n\
                    mounts.'/dev/shm' = {what = 'tmpfs', options = 'size=90%'}\nswap.'LABEL=swap' = true";
         assert_eq!(actions("", now, &["/etc/fstab"]), ["Remount(/dev/shm, size=90%)", "Swap(LABEL=swap)"]);
+    }
+
+    #[test]
+    fn a_tmpfs_keeps_its_files_when_its_size_changes() {
+        let [past, now] =
+            [1, 2].map(|size| format!("mounts.'/t' = {{what = 'tmpfs', options = 'size={size}G'}}"));
+        assert_eq!(actions(&past, &now, &["/etc/fstab"]), ["Remount(/t, size=2G)"]);
+    }
+
+    #[test]
+    fn what_something_else_has_mounted_is_never_unmounted() {
+        let (units, applied) = (Units::default(), Applied::default());
+        let mut lasting = Persistent::default();
+        lasting.add_foreign("/tmp");
+        for text in ["mounts.'/tmp'.what = '/dev/sdb'", "mounts.'/tmp'.what = '/dev/sdc'", ""] {
+            let system = system(&format!("[all]\n{text}"));
+            let change = Change {
+                past: Some(&units),
+                lasting: &lasting,
+                system: &system,
+                applied: &applied,
+                has_systemd: true,
+            };
+            assert!(!change.actions(|_| false).contains(&Action::Unmount("/tmp".into())), "{text}");
+            let now = Persistent::of(&system);
+            lasting.add(&now, &BTreeSet::new());
+            assert_eq!(lasting.not_in(&now).count(), usize::from(!text.is_empty()), "it needs a reboot");
+        }
     }
 
     #[test]

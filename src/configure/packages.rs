@@ -26,7 +26,7 @@ else exec tar -xf "$0" -C "$1" --no-same-owner --no-same-permissions
 fi"#;
 
 /// Installs `packages` in the order of their names. `state` is a directory that a reboot empties.
-/// Returns all failures, including earlier ones: nothing is retried before the next boot. `is_wanted` checks whether a
+/// Returns all failures, including earlier ones: see [`forget_failures`]. `is_wanted` checks whether a
 /// package is still configured, and `report` receives the first failure or the package being installed.
 pub(crate) async fn install(
     packages: BTreeMap<String, Package>,
@@ -66,6 +66,19 @@ pub(crate) async fn install(
         problems.extend(Some(problem).filter(|problem| !problem.is_empty()));
     }
     problems
+}
+
+/// Lets the packages that have failed run again; false if there are none.
+pub(crate) fn forget_failures(state: &Path) -> bool {
+    let records = std::fs::read_dir(state).into_iter().flatten().flatten().map(|entry| entry.path());
+    let has_failed = |path: &std::path::PathBuf| {
+        let record =
+            path.extension().filter(|it| *it == "done").and_then(|_| std::fs::read_to_string(path).ok());
+        record.is_some_and(|text| {
+            text.split_once('\n').is_some_and(|(_, result)| !["", RUNNING].contains(&result))
+        })
+    };
+    records.filter(has_failed).filter(|path| std::fs::remove_file(path).is_ok()).count() > 0
 }
 
 /// Returns what identifies a package in the record of its installation.
@@ -179,6 +192,9 @@ mod tests {
             "earlier failures are still reported"
         );
         assert_eq!(std::fs::read_to_string(&log).unwrap(), "a\nb\nc\n");
+
+        assert!(forget_failures(&state) && !forget_failures(&state));
+        assert_eq!([state.join("10-a.done").exists(), state.join("30-bad.done").exists()], [true, false]);
 
         // The node exited while it was installing the first package.
         let done = state.join("10-a.done");

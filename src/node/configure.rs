@@ -140,6 +140,7 @@ impl Join {
         let mut next = self.view.wait_new_configuration(None).await;
         loop {
             next = self.follow(next.0, &next.1, &mut workers).await;
+            workers.packages.retry();
         }
     }
 

@@ -31,7 +31,7 @@ pub(super) enum Action {
     Reload,
     /// Mounts a mount point of fstab, unless it is mounted.
     Mount(String),
-    /// Gives new options to a filesystem that init has mounted.
+    /// Gives new options to a filesystem that stays mounted.
     Remount(String, String),
     /// Starts swapping to a device or a file.
     Swap(String),

@@ -16,6 +16,8 @@ const MODULE: &str = "module ";
 const PACKAGE: &str = "package ";
 const MOUNT: &str = "mount ";
 const SWAP: &str = "swap ";
+/// The value of a mount point that something else had mounted before it was configured.
+const FOREIGN: &str = "";
 
 /// The settings by name, with the value to compare. A successor process reads both.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,13 +38,34 @@ impl Persistent {
 
     /// Adds the settings that are configured `now`. The mount points in `mounted` still have their previous filesystems.
     pub(super) fn add(&mut self, now: &Self, mounted: &BTreeSet<&str>) {
-        self.0.retain(|name, _| {
-            let stays = |point| mounted.contains(point) || is_of_init(point) && !now.0.contains_key(name);
+        self.0.retain(|name, value| {
+            let is_foreign = value == FOREIGN && now.0.contains_key(name);
+            let stays = |point| {
+                is_foreign || mounted.contains(point) || is_of_init(point) && !now.0.contains_key(name)
+            };
             name.strip_prefix(MOUNT).is_none_or(stays)
         });
         for (name, value) in &now.0 {
             self.0.entry(name.clone()).or_insert_with(|| value.clone());
         }
+    }
+
+    /// Notes that something else has mounted `point`. Its entry takes effect at the next boot.
+    pub(super) fn add_foreign(&mut self, point: &str) {
+        self.0.insert(format!("{MOUNT}{point}"), FOREIGN.to_owned());
+    }
+
+    pub(super) fn is_foreign(&self, point: &str) -> bool {
+        self.0.get(&format!("{MOUNT}{point}")).is_some_and(|line| line == FOREIGN)
+    }
+
+    /// Whether `point` is the same tmpfs in `other`, whatever its options.
+    pub(super) fn is_same_tmpfs(&self, other: &Self, point: &str) -> bool {
+        let [old, new] = [self, other].map(|settings| {
+            let line = settings.0.get(&format!("{MOUNT}{point}"));
+            line.map(|line| line.split(' ').take(3).collect::<Vec<_>>())
+        });
+        old == new && matches!(old.as_deref(), Some([_, _, "tmpfs"] | ["tmpfs", _, "auto"]))
     }
 
     /// Returns the mount points of these settings.

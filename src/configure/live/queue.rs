@@ -31,6 +31,8 @@ struct Entry {
     failures: u32,
     /// Why it failed the last time.
     error: Option<String>,
+    /// Whether it waits for [`Queue::retry_all`].
+    is_parked: bool,
 }
 
 /// The actions that have not succeeded yet.
@@ -85,6 +87,7 @@ impl Queue {
             due: Some(now),
             failures: 0,
             error: None,
+            is_parked: false,
         });
     }
 
@@ -97,6 +100,14 @@ impl Queue {
     pub(super) fn retry_all(&mut self, now: Instant) {
         for entry in &mut self.entries {
             (entry.error, entry.failures, entry.due) = (None, 0, entry.due.and(Some(now)));
+            entry.is_parked = false;
+        }
+    }
+
+    /// Stops retrying the failed actions for which `is_meant` returns true, until [`Queue::retry_all`].
+    pub(super) fn park(&mut self, is_meant: impl Fn(&Action) -> bool) {
+        for entry in &mut self.entries {
+            entry.is_parked |= entry.error.is_some() && is_meant(&entry.action);
         }
     }
 
@@ -114,10 +125,12 @@ impl Queue {
     /// Returns when an entry may start; `None` if it runs, or has to wait for another to end.
     fn due(&self, entry: &Entry) -> Option<Instant> {
         let mut others = self.entries.iter().filter(|other| other.id != entry.id);
-        others.try_fold(entry.due?, |due, other| match (need(&entry.action, &other.action), &other.error) {
-            (Need::Success, _) | (Need::Attempt, None) => None,
-            (Need::Briefly, None) => Some(due.max(other.added + GRACE)),
-            _ => Some(due),
+        others.try_fold(entry.due.filter(|_| !entry.is_parked)?, |due, other| {
+            match (need(&entry.action, &other.action), &other.error) {
+                (Need::Success, _) | (Need::Attempt, None) => None,
+                (Need::Briefly, None) => Some(due.max(other.added + GRACE)),
+                _ => Some(due),
+            }
         })
     }
 
@@ -158,6 +171,18 @@ mod tests {
 
     fn started(queue: &mut Queue, now: Instant) -> Vec<Id> {
         queue.start(now).into_iter().map(|(id, _)| id).collect()
+    }
+
+    #[test]
+    fn a_parked_action_waits_for_the_next_configuration() {
+        let now = Instant::now();
+        let mut queue = queue(&[Action::Mount("/a".into())], now);
+        assert_eq!(started(&mut queue, now), [1]);
+        queue.end(1, Err("no disk".into()), now);
+        queue.park(|_| true);
+        assert_eq!(queue.deadline(), None);
+        queue.retry_all(now);
+        assert_eq!(started(&mut queue, now), [1]);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::super::plan::is_of_init;
 use super::super::units::install::Name;
 use super::super::{Applied, mounted_at};
 use super::persistent::{Persistent, is_there};
@@ -64,6 +65,8 @@ pub(crate) struct Runner {
     lasting: Persistent,
     configured: Persistent,
     automounts: BTreeSet<String>,
+    /// The mount points that require a unit. Each attempt runs that unit again, which may format a disk.
+    prepared: BTreeSet<String>,
     /// The units that are not fine.
     health: BTreeMap<String, Health>,
     /// When to check units next; `None` during a check.
@@ -106,6 +109,7 @@ impl Runner {
             tasks: JoinSet::new(),
             running: BTreeMap::new(),
             automounts: BTreeSet::new(),
+            prepared: BTreeSet::new(),
             next_check: Some(Instant::now()),
             round: 0,
         }
@@ -120,6 +124,12 @@ impl Runner {
     pub(crate) fn change(&mut self, system: &System, applied: &Applied) {
         let (units, now) = (Units::of(system), Instant::now());
         let past = self.units.as_ref();
+        if past.is_some() {
+            let mut new = &Persistent::of(system).mount_points() - &self.lasting.mount_points();
+            new.retain(|point| !is_of_init(point));
+            let mounted = mounted_at(&new).unwrap_or_default();
+            mounted.intersection(&new).for_each(|point| self.lasting.add_foreign(point));
+        }
         let change = Change { past, lasting: &self.lasting, system, applied, has_systemd: self.has_systemd };
         let actions = change.actions(systemd::has_unit);
         self.queue.retain(|action, has_failed| is_still_needed(action, has_failed, system));
@@ -129,8 +139,10 @@ impl Runner {
         for dropped in past.iter().flat_map(|past| past.watched()).filter(|unit| !watched.contains(unit)) {
             self.health.remove(dropped);
         }
-        let automounts = system.mounts.iter().filter(|(_, mount)| mount.has_option("x-systemd.automount"));
-        self.automounts = automounts.map(|(point, _)| point.clone()).collect();
+        [self.automounts, self.prepared] = ["x-systemd.automount", "x-systemd.requires"].map(|option| {
+            let mounts = system.mounts.iter().filter(|(_, mount)| mount.has_option(option));
+            mounts.map(|(point, _)| point.clone()).collect()
+        });
         (self.units, self.configured) = (Some(units), Persistent::of(system));
         self.save();
         let _ = std::fs::remove_file(self.notes());
@@ -172,7 +184,11 @@ impl Runner {
 
     fn action_ended(&mut self, id: Id, result: Result<(), String>) {
         self.running.remove(&id);
-        let Some(action) = self.queue.end(id, result, Instant::now()) else { return };
+        let Some(action) = self.queue.end(id, result, Instant::now()) else {
+            return self
+                .queue
+                .park(|action| matches!(action, Action::Mount(point) if self.prepared.contains(point)));
+        };
         if let Some(unit) = action.started_unit().filter(|unit| !Name::of(unit).is_template()) {
             self.health.insert(unit.clone(), Health::Starting);
             self.check_in(CHECK_STARTING);

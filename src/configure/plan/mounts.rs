@@ -14,6 +14,11 @@ const OF_INIT: [&str; 7] = ["/dev", "/dev/pts", "/dev/shm", "/proc", "/run", "/r
 const DEVICES: [&str; 6] = ["/dev/", "UUID=", "LABEL=", "PARTUUID=", "PARTLABEL=", "ID="];
 /// Types that need neither a disk nor a server.
 const IN_MEMORY: [&str; 3] = ["tmpfs", "ramfs", "hugetlbfs"];
+/// Types on a disk that systemd mounts only when the network is up.
+const CLUSTERED: [&str; 4] = ["lustre", "gfs", "gfs2", "ocfs2"];
+/// Options that can make a mount wait for the network, or for a service.
+const WAITS: [&str; 4] =
+    ["_netdev", "x-systemd.after", "x-systemd.requires", "x-systemd.requires-mounts-for"];
 /// Options with which the operator decides what waits for a mount.
 const OWN_ORDER: [&str; 9] = [
     "nofail",
@@ -72,7 +77,8 @@ fn is_device(what: &str) -> bool {
 
 /// Whether a mount certainly needs neither the network nor another mount.
 fn is_local(what: &str, kind: &str, options: &str) -> bool {
-    (is_device(what) || IN_MEMORY.contains(&kind)) && !options.split(',').any(|option| option == "_netdev")
+    let waits = options.split(',').any(|option| WAITS.contains(&option.split('=').next().unwrap_or(option)));
+    (is_device(what) || IN_MEMORY.contains(&kind)) && !CLUSTERED.contains(&kind) && !waits
 }
 
 /// Returns the options that make services wait for a mount, which `nofail` alone would prevent. `late` are the mount

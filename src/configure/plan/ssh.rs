@@ -29,6 +29,8 @@ struct Server {
     exceptions: Vec<(String, Places)>,
     /// Whether the server reads [`SSHD`] before that first value.
     reads_ours_first: bool,
+    /// Whether it reads that file at all.
+    reads_ours: bool,
     files: usize,
 }
 
@@ -44,6 +46,7 @@ impl Server {
     fn read(&mut self, plan: &Planner<'_>, file: &str, mut criteria: Option<String>) {
         self.files += 1;
         if file == SSHD {
+            self.reads_ours = true;
             self.reads_ours_first |= criteria.is_none() && self.places.is_none();
             return;
         }
@@ -141,7 +144,8 @@ impl Planner<'_> {
             let places = words(value);
             if places.iter().any(|place| place == PLACE) {
                 self.want(format!("{DIRECTORY}/{name}"), Wanted::text(content));
-            } else if places.iter().any(|place| IN_HOME.contains(&place.as_str())) {
+            } else if !server.reads_ours && places.iter().any(|place| IN_HOME.contains(&place.as_str())) {
+                // This replaces the user's own keys, so it is only for servers that take no drop-in files.
                 self.keys_in_home(name, content);
             } else {
                 self.problem(format!(

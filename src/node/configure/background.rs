@@ -31,6 +31,9 @@ struct Progress {
 pub(super) struct Packages {
     wanted: watch::Sender<(u64, Wanted)>,
     progress: watch::Receiver<Progress>,
+    state: PathBuf,
+    /// Whether failed packages are to run again.
+    retries: bool,
 }
 
 impl Packages {
@@ -38,6 +41,7 @@ impl Packages {
     pub(super) fn start(state: PathBuf, has_systemd: bool) -> Self {
         let (sender, mut wanted) = watch::channel((0, Wanted::new()));
         let (reporter, progress) = watch::channel(Progress::default());
+        let packages = Self { wanted: sender, progress, state: state.clone(), retries: false };
         // It finishes the current package before it ends.
         tokio::spawn(async move {
             while wanted.changed().await.is_ok() {
@@ -49,12 +53,17 @@ impl Packages {
                 report(problems.into_iter().next().unwrap_or_default());
             }
         });
-        Self { wanted: sender, progress }
+        packages
+    }
+
+    /// Lets the next [`Packages::install`] run the failed packages again.
+    pub(super) fn retry(&mut self) {
+        self.retries |= packages::forget_failures(&self.state);
     }
 
     /// Installs these packages, unless they are those of the previous call.
-    pub(super) fn install(&self, packages: &Wanted) {
-        if self.wanted.borrow().1 != *packages {
+    pub(super) fn install(&mut self, packages: &Wanted) {
+        if std::mem::take(&mut self.retries) || self.wanted.borrow().1 != *packages {
             self.wanted.send_modify(|wanted| *wanted = (wanted.0 + 1, packages.clone()));
         }
     }
@@ -64,7 +73,7 @@ impl Packages {
         let Progress { round, report } = self.progress.borrow().clone();
         if let Some(package) = report.strip_suffix(INSTALLING) {
             waiting.push(package.to_owned());
-        } else if round != self.wanted.borrow().0 {
+        } else if self.retries || round != self.wanted.borrow().0 {
             waiting.push("packages".to_owned());
         } else if !report.is_empty() {
             problems.push(report);

@@ -36,7 +36,7 @@ fn sshd_reads_configured_keys_and_keeps_the_places_of_the_site() -> anyhow::Resu
             true,
         ),
         (format!("{INCLUDE}Match User git,!ann\n{site}"), "", true),
-        (format!("AuthorizedKeysFile .ssh/authorized_keys\n{INCLUDE}"), "", true),
+        (format!("AuthorizedKeysFile .ssh/authorized_keys\n{INCLUDE}"), "", false),
         (format!("#{INCLUDE}"), "", true),
         (format!("{site}{INCLUDE}"), "", false),
         (site.to_owned(), "", false),
