@@ -55,6 +55,8 @@ fn images_are_built_released_and_removed_while_the_node_runs() -> anyhow::Result
     }
     ensure!(image(&["rm", "test@1"]).is_err(), "machines boot it");
     image(&["rm", "test@2"])?;
-    ensure!(list()? == [old.clone()], "{:?}", list()?);
+    let mut left = old.clone();
+    left["newest"] = true.into();
+    ensure!(list()? == [left], "{:?}", list()?);
     Ok(())
 }

@@ -53,7 +53,9 @@ fn a_change_starts_only_the_units_that_a_boot_would_start() -> anyhow::Result<()
         machine.root.parent().unwrap(),
         &[("cluster/slow.sh", "#!/bin/sh\n"), ("cluster/all.toml", "all.packages.slow.run = 'slow.sh'\n")],
     )?;
-    put(&machine.root, &[("/bin/systemd-run", "#!/bin/sh\nwhile ! [ -e /run/go ]; do sleep 0.2; done\n")])?;
+    let start_late =
+        "#!/bin/sh\nfor script; do :; done\nuntil [ -e /run/go ]; do sleep 0.2; done\nsh \"$script\"\n";
+    put(&machine.root, &[("/bin/systemd-run", start_late)])?;
     printed(machine.config(&["set", "--yes"]).arg(machine.root.with_file_name("cluster")))?;
     machine.wait_for("applying", "waiting for packages.slow")?;
     put(&machine.root, &[("/run/go", "")])?;
