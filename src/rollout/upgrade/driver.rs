@@ -1,0 +1,78 @@
+//! What an [`Upgrade`](super::Upgrade) and its driver tell each other.
+
+use std::time::Duration;
+
+use crate::{Mac, Progress, Rollout, Step, Summary};
+
+/// What the machine sees.
+#[derive(Debug)]
+pub struct Observation<'a> {
+    /// This machine.
+    pub mac: Mac,
+    /// The version that it runs.
+    pub runs: &'a str,
+    /// The rollout that decides which version it boots.
+    pub progress: Option<Progress<'a>>,
+    /// The latest rollout of each group.
+    pub rollouts: &'a [&'a Rollout],
+    /// Whether the rollout's target exists for this machine's architecture.
+    pub has_target: bool,
+    /// Whether another node answers. A machine cannot boot without one.
+    pub has_peers: bool,
+}
+
+/// Work for the driver. Commands and versions that a task does not name are those of the observed rollout.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Task {
+    /// Downloads the target of the rollout with this id.
+    Download(u32),
+    /// Waits until other nodes have this step.
+    Announce(Step),
+    /// Runs the drain command.
+    Drain,
+    /// Loads the kernel of this version for kexec.
+    Load(String),
+    /// Reboots the machine. It ends only if that fails.
+    Reboot(Reboot),
+    /// Runs the health checks of the rollout with this id.
+    Check(u32),
+    /// Runs this rollout's resume command.
+    Resume(Summary),
+}
+
+/// How the machine reboots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reboot {
+    /// Into the loaded kernel.
+    Kexec,
+    /// Through its firmware.
+    Firmware,
+}
+
+/// Why a task did not succeed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Failure {
+    /// The drain command asks for a later turn.
+    #[error("it is busy")]
+    Busy,
+    /// The machine cannot run the version that it was to download.
+    #[error("{0}")]
+    Unable(String),
+    /// Any other reason.
+    #[error("{0}")]
+    Error(String),
+}
+
+/// How a task ended.
+pub type Outcome = Result<(), Failure>;
+
+/// What the driver does until the next poll.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Next {
+    /// It runs this task, or lets it continue.
+    Run(Task),
+    /// It runs nothing, and polls again at this time.
+    Sleep(Duration),
+    /// It runs nothing.
+    Idle,
+}
