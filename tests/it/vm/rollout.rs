@@ -137,12 +137,12 @@ fn a_canary_that_hangs_boots_the_old_version_after_back() -> anyhow::Result<()> 
     let hangs = Assets::kernel_line("panic=0 rdinit=/none");
     cluster.assets().image(&home, &["set", "busybox", "--cmdline", &hangs])?;
     let origin = cluster.start_host("origin", home, &[])?;
-    let power_on = |number: u8| {
-        let mut spec = cluster.spec(&format!("m{number}")).mac(Mac([0x52, 0x54, 0, 0, 9, number])).reboots();
+    let power_on = |name: &str, number: u8| {
+        let mut spec = cluster.spec(name).mac(Mac([0x52, 0x54, 0, 0, 9, number])).reboots();
         spec.failures.clear();
         cluster.power_on_as(&spec)
     };
-    let machines = [power_on(1)?, power_on(2)?, power_on(3)?];
+    let machines = [power_on("m1", 1)?, power_on("m2", 2)?, power_on("m3", 3)?];
     for machine in &machines {
         machine.booted(RootKind::Busybox)?;
     }
@@ -163,7 +163,7 @@ fn a_canary_that_hangs_boots_the_old_version_after_back() -> anyhow::Result<()> 
     shows(1, "down from an earlier rollout")?;
 
     canary.kill()?;
-    let canary = power_on(1)?;
+    let canary = power_on("m1-reset", 1)?;
     let Event::ReleaseVerified { version, .. } = canary.wait_for("release-verified")? else {
         anyhow::bail!("another event")
     };
