@@ -56,7 +56,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     raise_open_files();
-    super::runtime()?.block_on(run_async(args))
+    super::transfer_runtime()?.block_on(run_async(args))
 }
 
 async fn run_async(args: Args) -> anyhow::Result<()> {

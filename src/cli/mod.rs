@@ -195,6 +195,24 @@ fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the runtime")
 }
 
+/// Returns a runtime for `seed` and `fetch`, with a thread for every second core: the others hash and write.
+/// With few cores one thread is faster, because it wakes no other.
+fn transfer_runtime() -> anyhow::Result<tokio::runtime::Runtime> {
+    /// As many as a node has at most.
+    const MOST_WORKERS: usize = 8;
+    match std::thread::available_parallelism().map_or(1, usize::from) / 2 {
+        0 | 1 => runtime(),
+        workers => {
+            let mut builder = tokio::runtime::Builder::new_multi_thread();
+            builder
+                .worker_threads(workers.min(MOST_WORKERS))
+                .enable_all()
+                .build()
+                .context("cannot start the runtime")
+        }
+    }
+}
+
 /// Parses the name of a rack; empty if it is unknown.
 fn rack(text: &str) -> Result<String, String> {
     if text.is_empty() || fabric::swarm::is_rack(text) {

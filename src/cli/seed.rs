@@ -45,7 +45,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     raise_open_files();
-    super::runtime()?.block_on(seed(args))
+    super::transfer_runtime()?.block_on(seed(args))
 }
 
 async fn seed(args: &Args) -> anyhow::Result<()> {

@@ -14,7 +14,9 @@
 //! | [`grid`] | cells: the unit in which chunks are requested and counted |
 //! | `view`, `blob` | the chunks of one neighbour; the chunks of this node and of all neighbours |
 //! | `peer`, `rate` | the speed of a neighbour, and whether it may be asked |
-//! | `picker`, `fetch`, `schedule` | the choice of a cell, the requests under way, the choice of a neighbour |
+//! | `tempo` | delays and the length of requests, from the measured rate |
+//! | `picker`, `choice` | the rarest cell; the cells of one request |
+//! | `fetch`, `schedule` | the requests under way; the choice of a neighbour |
 //! | `imports`, `importing` | which cells must come from other racks, and which node of this rack fetches them |
 //! | `rank` | rendezvous hashing |
 //! | `governor`, `announce` | how a seeder serves a flash crowd; when to announce new cells |
@@ -24,6 +26,7 @@
 
 mod announce;
 mod blob;
+mod choice;
 mod fetch;
 mod governor;
 pub mod grid;
@@ -42,6 +45,7 @@ mod schedule;
 mod seek;
 mod share;
 mod spread;
+mod tempo;
 pub(crate) mod time;
 mod view;
 
@@ -239,7 +243,7 @@ impl Core {
         let id = grid.blob();
         if let Some(blob) = self.blobs.get_mut(&id) {
             for run in have.runs() {
-                blob.keep(now, run);
+                blob.keep(now, run, self.rate.per_second());
             }
             self.spread(now, id);
             return self.schedule(now);

@@ -11,6 +11,7 @@ use super::grid::Grid;
 use super::imports::Imports;
 use super::peer::Slot;
 use super::share::Share;
+use super::tempo::Tempo;
 use super::time::Time;
 use super::view::{Side, View};
 use crate::bitfield::Bitfield;
@@ -80,9 +81,9 @@ impl Blob {
         self.grid.size().saturating_sub(self.held)
     }
 
-    /// Returns the mean size of a cell in bytes.
-    pub(crate) fn cell_bytes(&self) -> u64 {
-        self.grid.size() / u64::from(self.grid.cells().max(1))
+    /// Returns the tempo of a fetch that receives `rate` bytes per second.
+    pub(crate) fn tempo(&self, rate: Option<u64>) -> Tempo {
+        Tempo::new(&self.grid, rate, self.missing_bytes(), self.views.len())
     }
 
     /// Returns the view of neighbour `slot`, a new one if there is none.
@@ -193,12 +194,14 @@ impl Blob {
     }
 
     /// Adds `chunks` to those of this node, and queues the cells that this completes for announcement.
-    pub(crate) fn keep(&mut self, now: Time, chunks: Range<u32>) {
+    /// This node receives `rate` bytes per second.
+    pub(crate) fn keep(&mut self, now: Time, chunks: Range<u32>, rate: Option<u64>) {
         for chunk in chunks.clone() {
             if self.have.insert(chunk) {
                 self.held += self.grid.length_of(chunk..chunk + 1);
             }
         }
+        let tempo = self.tempo(rate);
         for cell in self.grid.cells_of(chunks) {
             if !self.cells.has(cell) && self.have.has_all(self.grid.chunks_of(cell..cell + 1)) {
                 self.cells.insert(cell);
@@ -213,7 +216,7 @@ impl Blob {
                 let counted = near.map(|near| if near == 0 { 0 } else { near.saturating_add(1) });
                 let holders =
                     counted.or_else(|| self.holders.get(cell as usize).copied().map(|all| all.max(1)));
-                self.announcer.add(now, cell, holders.unwrap_or(1));
+                self.announcer.add(now, cell, holders.unwrap_or(1), &tempo);
             }
         }
     }

@@ -22,7 +22,8 @@ pub(crate) struct FetchState {
     /// The requested cells, and the number of duplicate requests for each cell that has any.
     pub(crate) busy: Bitfield,
     racing: BTreeMap<u32, u32>,
-    /// When bytes last arrived.
+    /// When the fetch began, and when bytes last arrived.
+    pub(crate) began: Time,
     pub(crate) progress: Time,
     /// When more neighbours were last requested: see [`seek`](super::seek).
     pub(crate) sought: Time,
@@ -39,6 +40,7 @@ impl FetchState {
             missing: held.complement(),
             busy: Bitfield::empty(held.len()),
             racing: BTreeMap::new(),
+            began: now,
             progress: now,
             sought: now,
             suppliers: None,

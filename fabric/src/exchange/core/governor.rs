@@ -12,35 +12,41 @@
 //! This only pays while the crowd passes its cells on. If no neighbour is left that may get offers, governing ends: all
 //! may request any cell.
 //!
-//! The offers under way take about [`AHEAD`] to send. More would delay each cell, because all share the uplink; with
-//! fewer the uplink would idle.
+//! An offer is a stripe of adjacent cells, whose length follows the pace. The offers under way cover the time until the
+//! seeder learns that they were fetched: with fewer its uplink would idle.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use super::grid::Grid;
 use super::peer::Slot;
 use super::rng::Rng;
+use super::tempo::Tempo;
 use super::time::{MS, SECOND, Time};
 use super::view::View;
 use crate::bitfield::Bitfield;
 
-/// How many bytes are offered in advance, in sending time.
-const AHEAD: u64 = 400 * MS;
+/// The bytes offered in advance, in horizons: see [`Tempo::horizon`]. Those that were fetched and are not announced yet
+/// count too.
+const AHEAD: u64 = 2;
+/// Cells are offered in blocks of adjacent ones, in random order: at least [`BLOCKS`], of at most the longest stripe.
+const BLOCKS: u32 = 64;
+const LONGEST_BLOCK: u32 = 32;
 /// Time between two measurements of the pace.
 const SAMPLE: u64 = 30 * MS;
-/// Fewest offers under way, in all and for each neighbour.
+/// Fewest stripes under way, in all and for each neighbour.
 /// With fewer the uplink idles until the first are fetched and announced; with two for each of 32 neighbours on slow
 /// links the last ones wait longer than [`MIN_PATIENCE`], and a third of a copy is sent twice (measured).
 const MIN_OFFERS: u32 = 12;
 const MIN_PER_PEER: u32 = 1;
-/// Most offers under way for each neighbour.
+/// Most stripes under way for each neighbour.
 const MAX_PER_PEER: u32 = 8;
 /// Shortest time after which an offer that was not taken is made to another neighbour. Governing ends when there has
 /// been nobody to make an offer to for this time.
 const MIN_PATIENCE: u64 = SECOND;
 /// Shortest time after which a cell that only one neighbour holds is stuck.
 const MIN_HOP: u64 = 500 * MS;
-/// Number of stuck cells or ignored offers after which a neighbour gets no more offers.
+/// Number of stuck stripes or ignored offers after which a neighbour gets no more offers.
 const MAX_FAULTS: u32 = 4;
 /// The timeouts of offers and of stuck cells are also at least this multiple of the average delay.
 const PATIENCE: u64 = 6;
@@ -66,7 +72,9 @@ struct Active {
     fresh: VecDeque<u32>,
     /// Cells offered and not announced yet: to which neighbour and when.
     given: BTreeMap<u32, (Slot, Time)>,
-    /// Offers under way for each neighbour that knows it is governed.
+    /// When each neighbour last got an offer. They take turns, so that all uplinks carry the same.
+    offered: BTreeMap<Slot, Time>,
+    /// Offered cells under way for each neighbour that knows it is governed.
     load: BTreeMap<Slot, u32>,
     /// Cells that the crowd holds.
     out: Bitfield,
@@ -112,11 +120,14 @@ impl Governor {
             self.done = true;
             return;
         }
-        let mut fresh: Vec<u32> = (0..out.len()).filter(|&cell| !out.has(cell)).collect();
-        rng.shuffle(&mut fresh);
+        let block = (out.len() / BLOCKS).clamp(1, LONGEST_BLOCK);
+        let mut firsts: Vec<u32> = (0..out.len()).step_by(block as usize).collect();
+        rng.shuffle(&mut firsts);
+        let cells = firsts.into_iter().flat_map(|first| first..out.len().min(first + block));
         self.active = Some(Active {
-            fresh: fresh.into(),
+            fresh: cells.filter(|&cell| !out.has(cell)).collect(),
             given: BTreeMap::new(),
+            offered: BTreeMap::new(),
             load: BTreeMap::new(),
             out,
             single: BTreeMap::new(),
@@ -162,6 +173,7 @@ impl Governor {
     /// Offers the cells of neighbour `slot`, which is gone, to others.
     pub(crate) fn lost(&mut self, slot: Slot) {
         let Some(active) = &mut self.active else { return };
+        active.offered.remove(&slot);
         active.load.remove(&slot);
         active.faults.remove(&slot);
         let back: Vec<u32> =
@@ -189,6 +201,7 @@ impl Governor {
         &mut self,
         now: Time,
         crowd: &BTreeMap<Slot, Fetcher<'_>>,
+        grid: &Grid,
     ) -> BTreeMap<Slot, Vec<u32>> {
         let mut offers = BTreeMap::new();
         let Some(active) = &mut self.active else { return offers };
@@ -200,26 +213,29 @@ impl Governor {
             }
         }
         let trusted = crowd.keys().filter(|&&slot| active.most(slot) > 0).count();
-        let limit = active.limit(u32::try_from(trusted).unwrap_or(u32::MAX));
+        let bytes = |cells: u64| cells.saturating_mul(grid.cell_bytes());
+        let tempo = Tempo::new(grid, Some(bytes(active.pace)), bytes(active.fresh.len() as u64), crowd.len());
+        let ahead = u32::try_from(tempo.horizon() * AHEAD / grid.cell_bytes()).unwrap_or(u32::MAX);
+        let (stripe, limit) = (tempo.stripe(), limit(trusted, tempo.stripe(), ahead));
+        let lacks = |slot, cell| crowd.get(&slot).is_some_and(|fetcher| !fetcher.view.cells.has(cell));
         while active.given.len() < limit as usize {
             let Some(cell) = active.next_fresh() else { break };
-            let willing = active.load.iter().filter(|&(&slot, &load)| {
-                load < active.most(slot)
-                    && crowd.get(&slot).is_some_and(|fetcher| !fetcher.view.cells.has(cell))
-            });
+            let willing = active
+                .load
+                .iter()
+                .filter(|&(&slot, &load)| load < active.most(slot) * stripe && lacks(slot, cell));
             let rack = |slot| crowd.get(&slot).map_or(0, |fetcher| fetcher.rack);
             let given = |slot| active.racks.get(&rack(slot)).copied().unwrap_or(0);
-            let next = willing.min_by_key(|&(&slot, &load)| (given(slot), load));
+            let next = willing.min_by_key(|&(&slot, &load)| (given(slot), load, active.offered.get(&slot)));
             let Some(slot) = next.map(|(&slot, _)| slot) else {
                 active.fresh.push_front(cell);
                 let since = *active.blocked.get_or_insert(now);
                 self.done = active.given.is_empty() || now.since(since) >= MIN_PATIENCE;
                 return offers;
             };
-            *active.racks.entry(rack(slot)).or_default() += 1;
-            active.given.insert(cell, (slot, now));
-            *active.load.entry(slot).or_default() += 1;
-            offers.entry(slot).or_default().push(cell);
+            let cells = active.give(now, slot, cell..cell + stripe, |cell| lacks(slot, cell));
+            *active.racks.entry(rack(slot)).or_default() += cells.end - cells.start;
+            offers.entry(slot).or_default().extend(cells);
         }
         active.blocked = None;
         offers
@@ -234,13 +250,20 @@ impl Governor {
 }
 
 impl Active {
-    fn limit(&self, crowd: u32) -> u32 {
-        let ahead = u32::try_from(self.pace.saturating_mul(AHEAD) / SECOND).unwrap_or(u32::MAX);
-        let least = crowd.saturating_mul(MIN_PER_PEER).max(MIN_OFFERS);
-        ahead.clamp(least, crowd.saturating_mul(MAX_PER_PEER).max(least))
+    /// Offers the first of `cells` to `slot`, and the following ones as far as they are next and it `lacks` them.
+    fn give(&mut self, now: Time, slot: Slot, cells: Range<u32>, lacks: impl Fn(u32) -> bool) -> Range<u32> {
+        let mut end = cells.start + 1;
+        let joins = |next: u32, end| next == end && end < cells.end && !self.out.has(end) && lacks(end);
+        while self.fresh.pop_front_if(|next| joins(*next, end)).is_some() {
+            end += 1;
+        }
+        self.given.extend((cells.start..end).map(|cell| (cell, (slot, now))));
+        *self.load.entry(slot).or_default() += end - cells.start;
+        self.offered.insert(slot, now);
+        cells.start..end
     }
 
-    /// Returns how many offers `slot` may have under way.
+    /// Returns how many stripes `slot` may have under way.
     fn most(&self, slot: Slot) -> u32 {
         let faults = self.faults.get(&slot).map_or(0, |faults| faults.stuck.max(faults.ignored));
         if faults < MAX_FAULTS { MAX_PER_PEER } else { 0 }
@@ -268,11 +291,14 @@ impl Active {
             .filter(|(_, (_, since))| now.since(*since) >= wait)
             .map(|(&cell, &(slot, _))| (cell, slot))
             .collect();
-        for (cell, slot) in stuck {
+        // Descending, so that a stripe is offered again in one piece.
+        let mut previous = None;
+        for (cell, slot) in stuck.into_iter().rev() {
             self.single.remove(&cell);
             self.out.remove(cell);
             self.fresh.push_front(cell);
-            self.faults.entry(slot).or_default().stuck += 1;
+            let is_new_stripe = previous.replace((cell, slot)) != Some((cell + 1, slot));
+            self.faults.entry(slot).or_default().stuck += u32::from(is_new_stripe);
         }
     }
 
@@ -288,6 +314,7 @@ impl Active {
                 over.push((cell, slot, None));
             }
         }
+        let mut next_of_stripe = None;
         for (cell, slot, delay) in over {
             self.given.remove(&cell);
             if let Some(load) = self.load.get_mut(&slot) {
@@ -300,7 +327,8 @@ impl Active {
                     self.delay = smooth(self.delay, delay);
                 }
                 None => {
-                    faults.ignored += 1;
+                    let is_new_stripe = next_of_stripe.replace((cell + 1, slot)) != Some((cell, slot));
+                    faults.ignored += u32::from(is_new_stripe);
                     self.fresh.push_back(cell);
                 }
             }
@@ -314,6 +342,14 @@ impl Active {
             self.sample = (now, 0);
         }
     }
+}
+
+/// Returns how many cells may be offered at once to a crowd of `trusted` neighbours; `ahead` if that is within limits.
+fn limit(trusted: usize, stripe: u32, ahead: u32) -> u32 {
+    let crowd = u32::try_from(trusted).unwrap_or(u32::MAX);
+    let least = crowd.saturating_mul(MIN_PER_PEER).max(MIN_OFFERS);
+    let most = crowd.saturating_mul(MAX_PER_PEER).max(least);
+    ahead.clamp(least.saturating_mul(stripe), most.saturating_mul(stripe))
 }
 
 fn smooth(old: u64, sample: u64) -> u64 {

@@ -71,6 +71,11 @@ impl Grid {
         u32::try_from(self.firsts.len().saturating_sub(1)).unwrap_or(u32::MAX)
     }
 
+    /// Returns the mean size of a cell in bytes, at least 1.
+    pub(crate) fn cell_bytes(&self) -> u64 {
+        (self.size() / u64::from(self.cells().max(1))).max(1)
+    }
+
     /// Returns the chunks of `cells`; empty for cells that do not exist.
     #[must_use]
     pub fn chunks_of(&self, cells: Range<u32>) -> Range<u32> {

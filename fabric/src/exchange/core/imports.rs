@@ -19,6 +19,8 @@ use crate::bitfield::Bitfield;
 /// Length of a node's turn. A claim takes longer than that where ports queue; a node that began at once then cancels
 /// ([`Core::cancel_crossed_imports`](super::Core::cancel_crossed_imports)). Waiting for the claims instead, 30 ms for
 /// each turn, still imports a tenth of the cells twice, and the last node finishes 4 per cent later.
+///
+/// It does not follow the rate, because a claim is no faster on a fast link. The first node in the order does not wait.
 const STEP: u64 = 5 * MS;
 /// Turns after which every node may import: most nodes see only some of the other racks, perhaps not those with the
 /// first turns.

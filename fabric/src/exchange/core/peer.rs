@@ -43,8 +43,11 @@ const MAX_WORK: u64 = 2_000_000;
 /// The state of a fetch that determines how much may be requested from one neighbour.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Work {
-    /// Mean bytes of a cell.
+    /// Mean bytes of a cell, and of a stripe.
     pub(crate) cell: u64,
+    pub(crate) stripe: u64,
+    /// Most bytes under way, over all neighbours.
+    pub(crate) budget: u64,
     /// Bytes missing.
     pub(crate) missing: u64,
     /// Bytes per second received from all neighbours.
@@ -114,7 +117,7 @@ impl Peer {
         let most = work.fair_part().min(self.fetched);
         self.ready(now)
             && self.requests < self.depth(work).max(least)
-            && self.bytes < most.max(work.cell.saturating_mul(u64::from(least.max(2))))
+            && self.bytes < most.max(work.stripe.saturating_mul(u64::from(least.max(2))))
     }
 
     /// Whether it may be asked at all.
@@ -126,7 +129,7 @@ impl Peer {
         if self.failures > 0 {
             return 1;
         }
-        let ahead = self.worth(work, LEAD) / work.cell.max(1);
+        let ahead = self.worth(work, LEAD) / work.stripe.max(1);
         // In a swarm all nodes have as many requests under way, and one that was slower once would stay behind to the
         // end.
         let floor = (MIN_SPREAD / work.suppliers.max(1)).max(1 + u32::from(work.behind));
@@ -135,7 +138,9 @@ impl Peer {
 
     /// Returns the maximum size in bytes of one request to it.
     pub(crate) fn request_size(&self, work: &Work) -> u64 {
-        self.worth(work, REQUEST_TIME).min(work.fair_part() / 2).min(super::grid::MAX_CELL).max(work.cell)
+        // Cells differ in size, and a stripe should not be split for that.
+        let stripe = work.stripe + work.cell / 2;
+        self.worth(work, REQUEST_TIME).min(work.fair_part() / 2).max(stripe).min(super::grid::MAX_CELL)
     }
 
     /// Returns the bytes that it can send in `time` microseconds: at its own speed, or at its part of the speed of all,

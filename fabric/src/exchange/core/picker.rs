@@ -58,6 +58,20 @@ impl Picker<'_> {
         best.map(|(_, cell)| cell)
     }
 
+    /// Returns `cell` and the adjacent cells that may be requested and are as rare, as far as `fits` accepts them.
+    pub(crate) fn stripe_around(&self, cell: u32, fits: impl Fn(Range<u32>) -> bool) -> Range<u32> {
+        let rarity = |cell: u32| self.holders.get(cell as usize);
+        let joins = |other: u32| self.allows(other) && rarity(other) == rarity(cell);
+        let mut cells = cell..cell + 1;
+        while joins(cells.end) && fits(cells.start..cells.end + 1) {
+            cells.end += 1;
+        }
+        while cells.start > 0 && joins(cells.start - 1) && fits(cells.start - 1..cells.end) {
+            cells.start -= 1;
+        }
+        cells
+    }
+
     /// Whether `cell` may be requested from the peer.
     pub(crate) fn allows(&self, cell: u32) -> bool {
         self.missing.has(cell)

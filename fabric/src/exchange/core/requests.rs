@@ -38,7 +38,7 @@ impl Core {
     pub fn stored(&mut self, now: Time, id: BlobId, run: Run) -> u64 {
         let Some(blob) = self.blobs.get_mut(&id).filter(|blob| blob.grid.contains(run)) else { return 0 };
         let before = blob.held;
-        blob.keep(now, run.chunks());
+        blob.keep(now, run.chunks(), self.rate.per_second());
         let new = blob.held - before;
         if let Some(fetch) = &mut blob.fetch {
             fetch.progress = now;
@@ -79,7 +79,7 @@ impl Core {
     /// Whether the bytes under way, including those of request `id`, have reached the budget.
     fn at_budget(&self, id: RequestId) -> bool {
         let blob = self.flights.get(&id).and_then(|flight| self.blobs.get(&flight.blob));
-        blob.is_none_or(|blob| self.in_flight >= self.budget(blob.cell_bytes()))
+        blob.is_none_or(|blob| self.in_flight >= self.budget(blob))
     }
 
     /// Ends the fetches that have no missing cells; true if there was one.

@@ -139,7 +139,7 @@ impl Blob {
             let chunks = self.grid.chunks_of(cells.clone());
             let back: Vec<_> = leaving.extract_if(.., |(_, left)| chunks.contains(&left.start)).collect();
             for (_, chunks) in back {
-                self.keep(now, chunks);
+                self.keep(now, chunks, None);
             }
         }
     }

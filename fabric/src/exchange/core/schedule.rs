@@ -2,33 +2,32 @@
 //!
 //! For each fetch, the highest priority first, every neighbour with room gets a request for the rarest cell that it
 //! holds. Peers with the fewest chunks are asked first: other nodes ask them least. So the seeder is asked last. A
-//! seeder that governs a crowd is asked only for the cells that it offers.
+//! seeder that governs a crowd is asked only for the cells that it offers. Afterwards it is spared: the crowd has
+//! each cell, and the seeder's link may be needed for machines that boot.
 
 use std::collections::BTreeSet;
 
 use super::blob::Blob;
+use super::choice::Asking;
 use super::fetch::{Flight, RequestId, patience, span};
 use super::peer::{Slot, Work};
-use super::picker::Picker;
-use super::time::{MS, SECOND, Time};
+use super::time::{SECOND, Time};
 use super::view::View;
 use super::{Core, Output};
 use crate::bitfield::Run;
 use crate::id::BlobId;
 
-/// Most bytes under way, over all peers and blobs: bounds the buffers.
-const MAX_IN_FLIGHT: u64 = 16 * 1024 * 1024;
-/// Most bytes under way over all peers, in sending time.
-/// Earlier requests would only wait in queues, and cells that wait cannot be served to others.
-const HORIZON: u64 = 400 * MS;
+/// Most bytes under way, over all peers and blobs: bounds the buffers. It is two of the longest requests for each of
+/// 32 neighbours, which only a link of several Gbit/s reaches.
+const MAX_IN_FLIGHT: u64 = 64 * 1024 * 1024;
 /// Fewest cells under way, so that a fetch can find out how fast it is.
 const MIN_CELLS: u64 = 16;
 /// After this time without bytes a governing seeder is also asked for cells that it did not offer.
 pub(super) const STARVING: u64 = SECOND;
 /// Most cells with several requests at the end of a fetch.
 const MAX_RACES: usize = 4;
-/// How much later than expected an answer must be before its cells are requested from another peer too.
-const RACE_GRACE: u64 = 100 * MS;
+/// A seeder that has sent its first copy is spared while the rest takes at most this part of the time so far.
+const SPARE_PART: u64 = 2;
 
 /// Neighbours are sorted by the part of the blob that they hold, in eighths.
 /// Of those with the same part the one with the fewest bytes under way is asked first.
@@ -84,7 +83,10 @@ impl Core {
         self.seen = self.seen.max(now);
         let Some(fetch) = &blob.fetch else { return };
         let work = self.work(blob, fetch.suppliers.unwrap_or_else(|| self.suppliers(now, blob)));
-        let candidates = self.candidate(now, blob, slot, &work).into_iter().collect();
+        // Whether a seeder is spared depends on the requests to all others.
+        let spared = blob.views.iter().filter(|(_, view)| view.opened).map(|(&slot, _)| slot);
+        let candidates =
+            spared.chain([slot]).filter_map(|slot| self.candidate(now, blob, slot, &work)).collect();
         self.ask_in_order(now, id, &work, candidates);
         self.race(now, id);
     }
@@ -118,7 +120,7 @@ impl Core {
         let Some(blob) = self.blobs.get(&id) else { return };
         let offered = |view: &View| view.governed && !view.offers.is_empty();
         let urgent = blob.imports_urgent() || blob.views.values().any(offered);
-        if !urgent && self.busy(self.budget(blob.cell_bytes())) {
+        if !urgent && self.busy(self.budget(blob)) {
             return;
         }
         let work = self.work(blob, self.suppliers(now, blob));
@@ -138,8 +140,11 @@ impl Core {
     }
 
     fn work(&self, blob: &Blob, suppliers: u32) -> Work {
+        let cell = blob.grid.cell_bytes();
         Work {
-            cell: blob.cell_bytes(),
+            cell,
+            stripe: cell * u64::from(blob.tempo(self.rate.per_second()).stripe()),
+            budget: self.budget(blob),
             missing: blob.missing_bytes(),
             rate: self.rate.per_second().unwrap_or(0),
             suppliers,
@@ -149,9 +154,8 @@ impl Core {
 
     /// Repeatedly asks the first candidate until none is left or enough bytes are under way.
     fn ask_in_order(&mut self, now: Time, id: BlobId, work: &Work, mut candidates: BTreeSet<Candidate>) {
-        let budget = self.budget(work.cell);
         while self.in_flight < MAX_IN_FLIGHT {
-            if candidates.first().is_none_or(|candidate| !candidate.urgent()) && self.busy(budget) {
+            if candidates.first().is_none_or(|candidate| !candidate.urgent()) && self.busy(work.budget) {
                 break;
             }
             let Some(Candidate { slot, .. }) = candidates.pop_first() else { break };
@@ -164,9 +168,9 @@ impl Core {
     }
 
     /// Returns how many bytes may be under way now.
-    pub(super) fn budget(&self, cell: u64) -> u64 {
-        let worth = self.rate.per_second().map_or(0, |rate| rate.saturating_mul(HORIZON) / SECOND);
-        worth.max(cell.saturating_mul(MIN_CELLS)).min(MAX_IN_FLIGHT)
+    pub(super) fn budget(&self, blob: &Blob) -> u64 {
+        let horizon = blob.tempo(self.rate.per_second()).horizon();
+        horizon.max(blob.grid.cell_bytes().saturating_mul(MIN_CELLS)).min(MAX_IN_FLIGHT)
     }
 
     /// Whether `budget` bytes are under way.
@@ -200,76 +204,34 @@ impl Core {
         })
     }
 
-    /// Makes one request to `slot`; false if it holds nothing that is needed.
+    /// Makes one request to `slot`; false if there is nothing to ask of it.
     fn ask(&mut self, now: Time, id: BlobId, slot: Slot, work: &Work) -> bool {
-        let start = self.rng.below(u32::MAX);
-        let Some(blob) = self.blobs.get_mut(&id) else { return false };
-        let (Some(fetch), Some(view)) = (&blob.fetch, blob.views.get_mut(&slot)) else { return false };
-        let offered = view.governed && !view.offers.is_empty();
-        let Some(peer) = self.peers.get(&slot).filter(|peer| peer.takes_more(now, work, offered)) else {
+        let (random, starving) = (self.rng.below(u32::MAX), self.starving(now, id));
+        let (Some(blob), Some(peer)) = (self.blobs.get(&id), self.peers.get(&slot)) else { return false };
+        let Some(view) = blob.views.get(&slot) else { return false };
+        if !peer.takes_more(now, work, view.governed && !view.offers.is_empty()) {
             return false;
-        };
-        // A cell that our own rack holds once is rare, however many nodes hold it in others.
-        let holders = match blob.imports.as_deref().filter(|_| !view.far) {
-            Some(imports) => imports.all_near(),
-            None => &blob.holders,
-        };
-        let starving = self.in_flight == 0 && now.since(fetch.progress) >= STARVING;
-        let imports = blob.imports.as_ref().filter(|_| view.far && !starving);
-        let choice = Picker {
-            missing: &fetch.missing,
-            busy: &fetch.busy,
-            held: &view.cells,
-            holders,
-            window: 0..blob.grid.cells(),
-            only: imports.map(|imports| imports.eligible()),
-        };
-        let start = start % blob.grid.cells().max(1);
-        let picked = if view.governed && !starving {
-            let choice = Picker { only: None, ..choice.clone() };
-            std::iter::from_fn(|| view.offers.pop_front()).find(|&cell| choice.allows(cell))
-        } else {
-            let first = Picker { window: blob.first.clone(), ..choice.clone() };
-            let first = (!blob.first.is_empty()).then(|| first.rarest(start)).flatten();
-            first.or_else(|| choice.rarest(start))
-        };
-        let mut cells = match picked {
-            Some(cell) => cell..cell + 1,
-            None => {
-                // Cells that no neighbour holds whole can still be fetched in parts.
-                let stray = (view.has_partial_cells() && imports.is_none()).then(|| {
-                    fetch.missing.iter().find(|&cell| {
-                        !fetch.busy.has(cell)
-                            && blob.holders.get(cell as usize) == Some(&0)
-                            && span(&blob.grid, &blob.have, view, cell..cell + 1).is_some()
-                    })
-                });
-                let Some(cell) = stray.flatten() else {
-                    view.exhausted = true;
-                    return false;
-                };
-                cell..cell + 1
-            }
-        };
-        // A fast peer gets a longer request, as long as the next cells are as rare.
-        let limit = peer.request_size(work);
-        let rarity = |cell: u32| holders.get(cell as usize).copied();
-        while !view.governed
-            && choice.allows(cells.end)
-            && rarity(cells.end) == rarity(cells.start)
-            && blob.grid.length_of(blob.grid.chunks_of(cells.start..cells.end + 1)) <= limit
-        {
-            cells.end += 1;
         }
-        let Some(run) = span(&blob.grid, &blob.have, view, cells.clone()) else { return false };
+        let spares = view.opened && !view.far && self.in_flight > peer.bytes && self.ends_soon(now, blob);
+        let asking = Asking { random, limit: peer.request_size(work), starving, spares };
+        let Some(blob) = self.blobs.get_mut(&id) else { return false };
+        let Some((cells, view)) = blob.choose(slot, asking).zip(blob.views.get(&slot)) else { return false };
+        let Some(run) = span(&blob.grid, &blob.have, view, cells) else { return false };
         // The run may cover fewer cells.
         let cells = blob.grid.cells_of(run.chunks());
         self.request(now, id, slot, cells, run);
         true
     }
 
+    /// Whether the fetch of `blob` is near its end. If the crowd is much slower than its seeder, it is not.
+    fn ends_soon(&self, now: Time, blob: &Blob) -> bool {
+        let left = blob.tempo(self.rate.per_second()).time_left();
+        left.zip(blob.fetch.as_ref()).is_some_and(|(left, fetch)| left < now.since(fetch.began) / SPARE_PART)
+    }
+
     fn request(&mut self, now: Time, blob: BlobId, slot: Slot, cells: std::ops::Range<u32>, run: Run) {
         let Some(entry) = self.blobs.get_mut(&blob) else { return };
+        let grace = entry.tempo(self.rate.per_second()).race_grace();
         let (Some(peer), Some(fetch)) = (self.peers.get_mut(&slot), &mut entry.fetch) else { return };
         let range = entry.grid.bytes_of(run.chunks());
         let size = range.end - range.start;
@@ -289,7 +251,7 @@ impl Core {
             run,
             bytes: size,
             asked: now,
-            expected: now.after(expected.saturating_mul(2).saturating_add(RACE_GRACE)),
+            expected: now.after(expected.saturating_mul(2).saturating_add(grace)),
             deadline: now.after(patience(expected)),
         };
         self.expiries.insert((flight.deadline, id));

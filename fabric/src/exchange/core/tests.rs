@@ -6,6 +6,7 @@ mod first;
 mod racks;
 mod shares;
 mod sharing;
+mod spare;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -128,8 +128,12 @@ impl Task {
         mut commands: mpsc::Receiver<Command>,
         mut messages: mpsc::Receiver<(NodeId, Message)>,
     ) {
+        let mut timer = std::pin::pin!(sleep_until(self.start));
         loop {
             let deadline = self.core.deadline().map(|at| self.start + Duration::from_micros(at.0));
+            if let Some(deadline) = deadline.filter(|&at| at != timer.deadline()) {
+                timer.as_mut().reset(deadline);
+            }
             tokio::select! {
                 command = commands.recv() => match command {
                     Some(Command::Shutdown) | None => break,
@@ -148,7 +152,7 @@ impl Task {
                         self.copied(copied);
                     }
                 }
-                () = sleep_until(deadline.unwrap_or(self.start)), if deadline.is_some() => self.core.tick(self.now()),
+                () = &mut timer, if deadline.is_some() => self.core.tick(self.now()),
             }
             self.act();
         }
@@ -304,10 +308,12 @@ impl Task {
         });
     }
 
+    /// Ends a fetch, and frees the buffers: it may have been the last one for weeks.
     fn end(&mut self, blob: &BlobId, end: Result<(), FetchError>) {
         if let Some(known) = self.blobs.get_mut(blob) {
             known.end(end);
         }
+        self.buffers = Buffers::default();
     }
 
     fn is_index_blob(&self, blob: &BlobId) -> bool {

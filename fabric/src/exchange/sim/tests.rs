@@ -29,6 +29,35 @@ fn a_flash_crowd_finishes_in_about_the_time_of_one_copy() {
     }
 }
 
+/// The same number of cells takes a hundredth of the time, so no delay may be fixed.
+#[test]
+fn a_crowd_on_fast_links_finishes_in_about_the_time_of_one_copy() {
+    for (size, gbit) in [(8 * S, 10), (16 * S, 25)] {
+        let scenario = Scenario { control: 500, ..Scenario::flash_crowd(16, size, gbit * 125_000_000) };
+        let outcome = scenario.run();
+        let (stretch, copies) = (outcome.stretch(1..=16), outcome.copies());
+        assert!(stretch <= 1.12 && copies <= 1.06, "{gbit} Gbit/s: stretch {stretch:.3}, {copies:.3} copies");
+    }
+}
+
+#[test]
+fn a_faster_link_needs_fewer_requests() {
+    let requests = |rate| Scenario::flash_crowd(8, S, rate).run().requests;
+    let (slow, fast) = (requests(B50 / 5), requests(20 * B50));
+    assert!(fast * 3 < slow, "{fast} requests at 1 Gbit/s, {slow} at 10 Mbit/s");
+}
+
+#[test]
+fn on_fast_links_the_origin_may_die_and_a_liar_is_found() {
+    let mut scenario = Scenario::flash_crowd(16, 8 * S, 1_250_000_000);
+    scenario.faults.push(Fault::OriginDiesAfterFirstCopy);
+    let outcome = scenario.run();
+    assert!(outcome.first_copy.is_some() && outcome.complete() == 16);
+    scenario.faults = vec![Fault::Lies { node: 16 }];
+    let outcome = scenario.run();
+    assert_eq!((outcome.complete(), outcome.bans), (15, 15));
+}
+
 #[test]
 fn latecomers_do_not_slow_down_those_before_them() {
     let mut scenario = Scenario::flash_crowd(16, S, B50);

@@ -1,0 +1,76 @@
+//! Chooses the cells of one request to one neighbour: a first cell, and the adjacent ones that travel with it.
+
+use std::ops::Range;
+
+use super::blob::Blob;
+use super::fetch::span;
+use super::grid::MAX_CELL;
+use super::peer::Slot;
+use super::picker::Picker;
+
+/// The circumstances of a request.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Asking {
+    /// A random number, which decides between equally rare cells.
+    pub(super) random: u32,
+    /// Most bytes, unless the neighbour has offered more at once.
+    pub(super) limit: u64,
+    /// Whether nothing has arrived for a while: then offers and racks do not restrict the choice.
+    pub(super) starving: bool,
+    /// Whether to ask only for cells that no other neighbour holds.
+    pub(super) spares: bool,
+}
+
+impl Blob {
+    /// Returns the cells to request from neighbour `slot`. Marks it as exhausted if it holds nothing that is needed.
+    pub(super) fn choose(&mut self, slot: Slot, asking: Asking) -> Option<Range<u32>> {
+        let (fetch, view, grid) = (self.fetch.as_ref()?, self.views.get_mut(&slot)?, &*self.grid);
+        // A cell that our own rack holds once is rare, however many nodes hold it in others.
+        let holders = match self.imports.as_deref().filter(|_| !view.far) {
+            Some(imports) => imports.all_near(),
+            None => &self.holders,
+        };
+        let imports = self.imports.as_ref().filter(|_| view.far && !asking.starving);
+        let any = Picker {
+            missing: &fetch.missing,
+            busy: &fetch.busy,
+            held: &view.cells,
+            holders,
+            window: 0..grid.cells(),
+            only: None,
+        };
+        let length = |cells: Range<u32>| grid.length_of(grid.chunks_of(cells));
+        if view.governed && !asking.starving {
+            if let Some(cell) = std::iter::from_fn(|| view.offers.pop_front()).find(|&cell| any.allows(cell))
+            {
+                let mut end = cell + 1;
+                let joins =
+                    |next: u32, end| next == end && any.allows(end) && length(cell..end + 1) <= MAX_CELL;
+                while view.offers.pop_front_if(|next| joins(*next, end)).is_some() {
+                    end += 1;
+                }
+                return Some(cell..end);
+            }
+        } else {
+            let picker = Picker { only: imports.map(|imports| imports.eligible()), ..any };
+            let start = asking.random % grid.cells().max(1);
+            let first = Picker { window: self.first.clone(), ..picker.clone() };
+            let first = (!self.first.is_empty()).then(|| first.rarest(start)).flatten();
+            if let Some(cell) = first.or_else(|| picker.rarest(start)) {
+                let is_elsewhere = self.holders.get(cell as usize).is_some_and(|&count| count > 1);
+                let fits = |cells| !view.governed && length(cells) <= asking.limit;
+                return (!(asking.spares && is_elsewhere)).then(|| picker.stripe_around(cell, fits));
+            }
+        }
+        // Cells that no neighbour holds whole can still be fetched in parts.
+        let is_stray = |&cell: &u32| {
+            !fetch.busy.has(cell)
+                && self.holders.get(cell as usize) == Some(&0)
+                && span(grid, &self.have, view, cell..cell + 1).is_some()
+        };
+        let has_parts = view.has_partial_cells() && imports.is_none();
+        let stray = has_parts.then(|| fetch.missing.iter().find(is_stray)).flatten();
+        view.exhausted = stray.is_none();
+        stray.map(|cell| cell..cell + 1)
+    }
+}

@@ -1,0 +1,142 @@
+//! Derives the delays of a transfer and the length of its requests from the measured rate.
+//!
+//! A delay is a part of the time that the whole blob takes, so it costs the same per cent on every link. The upper
+//! limits apply to slow links and large blobs, the lower ones are what timers and round trips allow.
+
+use super::grid::{Grid, MAX_CELL};
+use super::time::{MS, SECOND};
+
+/// The delay of a rare cell's announcement is the sending time of a hundredth of the blob.
+const RARE_PART: u64 = 100;
+/// At both ends of a transfer links idle while they wait for announcements. There the delay is the sending time of an
+/// eighth of what is done or left, down to [`LEAST_PART`] of the blob.
+const EDGE_PART: u64 = 8;
+const LEAST_PART: u64 = 3000;
+/// Limits of that delay. Timers have a resolution of 1 ms.
+const RARE_WAIT: (u64, u64) = (MS, 100 * MS);
+/// A common cell waits this many times as long as a rare one.
+const COMMON_FACTOR: u64 = 5;
+/// A cell that no other node of our rack holds waits this many times less: the rack waits for it, and such cells arrive
+/// one by one anyway.
+const SOLE_DIVISOR: u64 = 10;
+/// The bytes under way are this part of the blob, within [`HORIZON`] of sending time. Earlier requests would only wait
+/// in queues, and cells that wait cannot be served to others.
+const HORIZON_PART: u64 = 25;
+const HORIZON: (u64, u64) = (20 * MS, 400 * MS);
+/// Limits of the grace for a late answer. A busy machine may not run a process for as long as the lower one.
+const RACE_GRACE: (u64, u64) = (20 * MS, 100 * MS);
+/// Sending time of a stripe. Each request costs about 0.3 ms of CPU time, whatever its length.
+const STRIPE_TIME: u64 = 20 * MS;
+/// Fewest stripes for each neighbour, in the blob and in what is left of it. A node sends its stripe to all neighbours
+/// in turn, so at the end the last one waits for a stripe of each.
+const STRIPES: u64 = 32;
+const STRIPES_LEFT: u64 = 4;
+/// The number of neighbours that counts for that: more may come, and a node does not serve more than these at once.
+const NEIGHBOURS: (u64, u64) = (8, 32);
+
+/// The state of a transfer, as far as its tempo depends on it. Times are in microseconds.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Tempo {
+    /// Bytes per second; 0 before the first measurement.
+    rate: u64,
+    /// Bytes of the blob, of a mean cell, and those still to be transferred.
+    size: u64,
+    cell: u64,
+    left: u64,
+    neighbours: u64,
+}
+
+impl Tempo {
+    pub(crate) fn new(grid: &Grid, rate: Option<u64>, left: u64, neighbours: usize) -> Self {
+        let neighbours = (neighbours as u64).clamp(NEIGHBOURS.0, NEIGHBOURS.1);
+        Self { rate: rate.unwrap_or(0), size: grid.size(), cell: grid.cell_bytes(), left, neighbours }
+    }
+
+    /// Returns how long the announcement of a rare cell may wait for further cells.
+    pub(crate) fn rare_wait(&self) -> u64 {
+        let edge = self.left.min(self.size.saturating_sub(self.left));
+        self.time_for((edge / EDGE_PART).clamp(self.size / LEAST_PART, self.size / RARE_PART), RARE_WAIT)
+    }
+
+    /// Returns the same for a cell that many nodes hold.
+    pub(crate) fn common_wait(&self) -> u64 {
+        self.rare_wait() * COMMON_FACTOR
+    }
+
+    /// Returns the same for a cell that no other node of our rack holds.
+    pub(crate) fn sole_wait(&self) -> u64 {
+        (self.rare_wait() / SOLE_DIVISOR).max(RARE_WAIT.0)
+    }
+
+    /// Returns how many bytes should be under way, over all neighbours.
+    pub(crate) fn horizon(&self) -> u64 {
+        (self.size / HORIZON_PART).clamp(self.bytes_in(HORIZON.0), self.bytes_in(HORIZON.1))
+    }
+
+    /// Returns how much later than expected an answer must be before its cells are requested from another peer too.
+    pub(crate) fn race_grace(&self) -> u64 {
+        self.time_for(self.size / RARE_PART, RACE_GRACE)
+    }
+
+    /// Returns the cells of a stripe: adjacent cells that are offered and requested together.
+    pub(crate) fn stripe(&self) -> u32 {
+        let most = (self.size / STRIPES).min(self.left / STRIPES_LEFT) / self.neighbours;
+        let bytes = self.bytes_in(STRIPE_TIME).min(most).min(MAX_CELL);
+        u32::try_from((bytes + self.cell / 2) / self.cell).unwrap_or(u32::MAX).max(1)
+    }
+
+    /// Returns the time that the rest takes at the present rate; `None` if that is not known.
+    pub(crate) fn time_left(&self) -> Option<u64> {
+        self.left.saturating_mul(SECOND).checked_div(self.rate)
+    }
+
+    /// Returns the sending time of `bytes` within limits; the lower one if the rate is not known.
+    fn time_for(&self, bytes: u64, (least, most): (u64, u64)) -> u64 {
+        bytes.saturating_mul(SECOND).checked_div(self.rate).unwrap_or(0).clamp(least, most)
+    }
+
+    fn bytes_in(&self, time: u64) -> u64 {
+        self.rate.saturating_mul(time) / SECOND
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const MBIT: u64 = 125_000;
+
+    fn halfway(size: u64, cell: u64, rate: u64) -> Tempo {
+        Tempo { rate, size, cell, left: size / 2, neighbours: 16 }
+    }
+
+    #[test]
+    fn a_faster_link_has_shorter_delays_and_longer_stripes() {
+        let of = |rate| halfway(512 * MIB, MIB / 4, rate);
+        let (slow, fast, faster) = (of(50 * MBIT), of(10_000 * MBIT), of(20_000 * MBIT));
+        assert_eq!((slow.rare_wait(), slow.common_wait(), slow.stripe()), (100 * MS, 500 * MS, 1));
+        assert_eq!((fast.rare_wait() / MS, faster.rare_wait() / MS, fast.stripe()), (4, 2, 4));
+        assert!(fast.horizon() > 8 * slow.horizon());
+    }
+
+    #[test]
+    fn the_last_cells_are_announced_and_requested_one_by_one() {
+        let middle = halfway(64 * MIB, 32 * 1024, 50 * MBIT);
+        let end = Tempo { left: MIB / 8, ..middle };
+        assert_eq!((middle.stripe(), end.stripe()), (4, 1));
+        assert!(end.rare_wait() * 20 < middle.rare_wait());
+    }
+
+    proptest! {
+        #[test]
+        fn results_stay_within_their_limits(rate: u64, size in 0..=crate::content::MAX_BLOB, left: u64, cell in 1..=MAX_CELL) {
+            let tempo = Tempo { rate, size, cell, left, neighbours: 8 };
+            prop_assert!((MS..=100 * MS).contains(&tempo.rare_wait()));
+            prop_assert!(u64::from(tempo.stripe()) * cell <= MAX_CELL + cell / 2);
+            prop_assert!(tempo.horizon() <= rate);
+        }
+    }
+}
