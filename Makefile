@@ -49,6 +49,7 @@ check: ## check formatting and lints
 	cargo clippy --workspace --all-targets --profile ci -- -D warnings
 	@if command -v shellcheck >/dev/null; then $(SHELLCHECK); else echo "Scripts are not checked yet: that needs shellcheck."; fi
 	tests/page/lint.sh
+	pyflakes3 tests/bench/*.py
 
 # Installing packages and making the roots leaves a processor idle, so the lints run meanwhile.
 test: ## run all tests: core, simulation, loopback, namespaces, machines

@@ -15,6 +15,7 @@ musl-gcc                               musl-tools        static linking: the pro
 check='
 node                                   nodejs            checking the script of the page
 npm                                    npm               the tools for that: tsc and eslint
+pyflakes3                              pyflakes3         checking the Python script of a benchmark
 '
 packing='
 dpkg-deb                               dpkg              making the .deb
@@ -86,6 +87,8 @@ softhsm2-util                          softhsm2          a PKCS#11 token
 bench='
 b3sum                                  b3sum             hashing to compare with
 perfdhcp                               kea-admin         DHCP load
+udp-sender                             udpcast           multicast to compare with
+/usr/share/doc/python3-libtorrent      python3-libtorrent BitTorrent to compare with
 '
 
 # Debian starts these as services when they are installed, so they are unpacked into the cache:

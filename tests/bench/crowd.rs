@@ -1,4 +1,4 @@
-//! A flash crowd: each node has its own namespace on one switch, with links shaped in both directions.
+//! A flash crowd of `seed` and `fetch`, and its figures beside those of another program.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
@@ -6,14 +6,18 @@ use std::process::Child;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-use netlab::{Cidr, Host, Lab, LinkShape};
+use netlab::Host;
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use crate::measure::{Usage, median, spread, start, usage, write_noise};
+use crate::arena::{Arena, DEADLINE, Figures};
+use crate::counts::{self, Counts, Perf};
+use crate::measure::{Usage, median, signal, spread, start, usage};
+use crate::rivals::Rival;
 
-/// Deadline for the whole crowd.
-const DEADLINE: Duration = Duration::from_secs(300);
-/// Time between two samples of the links, if logs are kept.
+/// The port of the swarm; HTTP has the next one.
+const PORT: u16 = 7000;
+/// Time between two samples of the links.
 const SAMPLE: Duration = Duration::from_millis(100);
 
 /// When nodes start and end.
@@ -32,34 +36,49 @@ pub(crate) struct Crowd {
     pub(crate) when: When,
 }
 
-/// The results of one run. Times are divided by the time that one link needs for one copy.
+/// The results of one run.
 #[derive(Debug)]
 pub(crate) struct Run {
-    /// The last node, or the last of the first half if there are two.
-    pub(crate) last: f64,
+    /// `last` is the last node of the first half if there are two.
+    pub(crate) figures: Figures,
     /// The last node of the second half, from its start.
     late: Option<f64>,
-    /// Bytes that the seeder sent, divided by the size.
-    copies: f64,
-    /// CPU seconds of all processes for each GiB delivered.
-    cpu: f64,
     /// Highest memory use of a node in MiB.
     memory: f64,
+    /// For each MiB delivered.
+    counts: Counts,
 }
 
-/// Runs a crowd `runs` times and prints one line.
-pub(crate) fn report(name: &str, crowd: &Crowd, runs: usize) {
-    let runs: Vec<Run> = (0..runs).map(|_| run(crowd)).collect();
-    let of = |get: fn(&Run) -> f64| runs.iter().map(get).collect::<Vec<_>>();
+/// Runs a crowd `runs` times, in turn with `rival`, and prints their figures.
+pub(crate) fn report(name: &str, crowd: &Crowd, rival: Option<Rival>, runs: usize) {
+    let both = |_| {
+        let arena = Arena::new(crowd.nodes, crowd.rate_bit, crowd.size);
+        let ours = run_in(&arena, crowd);
+        arena.clear();
+        (ours, rival.map(|rival| rival.run(&arena)))
+    };
+    let (runs, theirs): (Vec<Run>, Vec<Option<Figures>>) = (0..runs).map(both).unzip();
+    let ours: Vec<Figures> = runs.iter().map(|run| run.figures).collect();
     let late: Vec<f64> = runs.iter().filter_map(|run| run.late).collect();
     let late = if late.is_empty() { String::new() } else { format!("  late half {}", spread(&late)) };
-    println!(
-        "{name:<10} last {}{late}  copies {}  CPU-s/GiB {:.2}  memory {:.1} MiB",
-        spread(&of(|run| run.last)),
-        spread(&of(|run| run.copies)),
-        median(of(|run| run.cpu)),
-        median(of(|run| run.memory)),
-    );
+    let memory = median(runs.iter().map(|run| run.memory).collect());
+    println!("{name:<12} {}{late}  memory {memory:.1} MiB", row(&ours));
+    let counts = counts::total(runs.iter().flat_map(|run| run.counts.clone()), runs.len() as f64);
+    let counts: Vec<String> = counts.iter().map(|(name, count)| format!("{count:.1} {name}")).collect();
+    println!("  {:<10} {}", "per MiB", counts.join(", "));
+    let Some(rival) = rival else { return };
+    let theirs: Vec<Figures> = theirs.into_iter().flatten().collect();
+    println!("  {:<10} {}", rival.name(), row(&theirs));
+    let ratio = |get: fn(&Figures) -> f64| {
+        spread(&ours.iter().zip(&theirs).map(|(ours, theirs)| get(ours) / get(theirs)).collect::<Vec<_>>())
+    };
+    println!("  {:<10} time {}  CPU {}", "ours ÷ it", ratio(|it| it.last), ratio(|it| it.cpu));
+}
+
+fn row(runs: &[Figures]) -> String {
+    let of = |get: fn(&Figures) -> f64| runs.iter().map(get).collect::<Vec<_>>();
+    let (last, copies) = (spread(&of(|run| run.last)), spread(&of(|run| run.copies)));
+    format!("last {last}  copies {copies}  CPU-s/GiB {:.2}", median(of(|run| run.cpu)))
 }
 
 enum Report {
@@ -79,26 +98,16 @@ struct Node {
 
 /// Runs a crowd once.
 pub(crate) fn run(crowd: &Crowd) -> Run {
-    let lab = Lab::new("bench").expect("the lab needs root");
-    let switch = lab.switch("sw0").unwrap();
-    let files = tempfile::tempdir().unwrap();
-    let source = files.path().join("source");
-    write_noise(&source, crowd.size);
-    let hosts: Vec<Host> = (0..=crowd.nodes)
-        .map(|number| {
-            let address: Cidr = format!("10.9.0.{}/24", number + 1).parse().unwrap();
-            let host = lab.host_at(&format!("n{number}"), address, &switch).unwrap();
-            host.port().shape(LinkShape::rate(crowd.rate_bit)).unwrap();
-            host
-        })
-        .collect();
+    run_in(&Arena::new(crowd.nodes, crowd.rate_bit, crowd.size), crowd)
+}
+
+fn run_in(arena: &Arena, crowd: &Crowd) -> Run {
+    let (hosts, keeps) = (&arena.hosts, std::env::var_os("KEEP").is_some());
     let (sender, reports) = channel();
-    let keep = std::env::var_os("KEEP").map(PathBuf::from);
-    let logs = keep.as_deref().unwrap_or(files.path());
+    let listen = |number| ["--listen".to_owned(), format!("{}:{PORT}", Arena::address(number))];
     let mut command = hosts[0].command(program());
-    let listen = "10.9.0.1:7000";
     let mut seeder =
-        start(command.arg("seed").arg(&source).args(["--listen", listen, "--json"]), &logs.join("n0.log"));
+        start(command.arg("seed").arg(arena.file(0)).args(listen(0)).arg("--json"), &arena.log("n0.log"));
     let mut lines = BufReader::new(seeder.stdout.take().unwrap()).lines();
     let first: Value = serde_json::from_str(&lines.next().expect("a ticket").unwrap()).unwrap();
     let ticket = first["ticket"].as_str().unwrap().to_owned();
@@ -110,20 +119,23 @@ pub(crate) fn run(crowd: &Crowd) -> Run {
             }
         }
     });
-    let before = hosts[0].port().counters().unwrap().from_node.bytes;
-    let sampling = keep.as_deref().map(|keep| sample(hosts.clone(), &keep.join("wire")));
+    // Indexing the file is not part of the transfer.
+    let indexing = usage(seeder.id()).cpu;
+    let before = arena.begin();
+    let sampling = std::env::var_os("WIRE").map(|_| sample(hosts.clone(), &arena.log("wire")));
     let join = |number: usize| {
-        let output = files.path().join(format!("out{number}"));
         let mut command = hosts[number].command(program());
-        command.args(["fetch", &ticket, "--json", "--seed-after", "-o"]).arg(&output);
+        command.args(["fetch", &ticket, "--json", "--seed-after"]).args(listen(number));
         let started = Instant::now();
-        let mut child = start(&mut command, &logs.join(format!("n{number}.log")));
-        let events = keep.as_ref().map(|keep| keep.join(format!("n{number}.events")));
+        let mut child =
+            start(command.arg("-o").arg(arena.file(number)), &arena.log(&format!("n{number}.log")));
+        let events = keeps.then(|| arena.log(&format!("n{number}.events")));
         follow(number, child.stdout.take().unwrap(), sender.clone(), events);
         Node { host: hosts[number].clone(), child, started, done: None, bytes: 0, memory: 0.0 }
     };
     let first_half = if crowd.when == When::HalfLate { crowd.nodes / 2 } else { crowd.nodes };
     let mut nodes: Vec<Node> = (1..=first_half).map(join).collect();
+    let perf = Perf::attach(nodes.iter().map(|node| node.child.id()).chain([seeder.id()]));
     let mut seeder_usage = Usage::default();
     let mut killed = false;
     let deadline = Instant::now() + DEADLINE;
@@ -159,38 +171,29 @@ pub(crate) fn run(crowd: &Crowd) -> Run {
     if !killed {
         seeder_usage = usage(seeder.id());
     }
-    let after = hosts[0].port().counters().unwrap().from_node.bytes;
     drop(sampling);
-    let used: Vec<Usage> = nodes.iter().map(|node| usage(node.child.id())).collect();
-    let cpu = used.iter().map(|usage| usage.cpu).sum::<f64>() + seeder_usage.cpu;
-    let memory = nodes.iter().map(|node| node.memory).chain([seeder_usage.anonymous_mib]).fold(0.0, f64::max);
-    for (number, node) in nodes.iter().enumerate() {
-        assert!(same(&source, &files.path().join(format!("out{}", number + 1))), "a node has a wrong file");
-        assert!(node.host.namespace().exists());
-    }
-    terminate(&seeder);
-    let _ = seeder.wait();
-    let bound = crowd.size as f64 * 8.0 / crowd.rate_bit as f64;
-    let stretch = |nodes: &[Node]| {
-        let first = nodes.iter().map(|node| node.started).min().unwrap();
-        let last = nodes.iter().filter_map(|node| node.done).max().unwrap();
-        last.duration_since(first).as_secs_f64() / bound
+    let cpu = nodes.iter().map(|node| usage(node.child.id()).cpu).sum::<f64>() + seeder_usage.cpu - indexing;
+    let traced = perf.map(Perf::finish).unwrap_or_default();
+    let all = nodes.iter().map(|node| (&node.host, &node.child)).chain([(&hosts[0], &seeder)]);
+    let counts = all.flat_map(|(host, child)| counts::of_node(host, child.id(), PORT)).chain(traced);
+    let took = |nodes: &[Node]| {
+        let first = nodes.iter().map(|node| node.started).min()?;
+        Some(nodes.iter().filter_map(|node| node.done).max()?.duration_since(first))
     };
     let (early, late) = nodes.split_at(first_half);
     let run = Run {
-        last: stretch(early),
-        late: (!late.is_empty()).then(|| stretch(late)),
-        copies: (after - before) as f64 / crowd.size as f64,
-        cpu: cpu / (crowd.size as f64 * crowd.nodes as f64 / (1u64 << 30) as f64),
-        memory,
+        counts: counts::total(counts, arena.delivered_mib()),
+        figures: arena.figures(before, took(early).unwrap(), cpu),
+        late: took(late).map(|took| took.as_secs_f64() / arena.one_copy()),
+        memory: nodes.iter().map(|node| node.memory).chain([seeder_usage.anonymous_mib]).fold(0.0, f64::max),
     };
-    for node in &nodes {
-        terminate(&node.child);
+    let mut children: Vec<Child> = nodes.into_iter().map(|node| node.child).collect();
+    children.push(seeder);
+    children.iter().for_each(|child| signal(child, Signal::SIGTERM));
+    for mut child in children {
+        let _ = child.wait();
     }
-    for mut node in nodes {
-        let _ = node.child.wait();
-    }
-    eprintln!("  {run:?}");
+    eprintln!("  {:?}", run.figures);
     run
 }
 
@@ -212,13 +215,6 @@ fn sample(hosts: Vec<Host>, file: &Path) -> Sender<()> {
         }
     });
     running
-}
-
-/// Sends SIGTERM to a process.
-fn terminate(child: &Child) {
-    let pid = nix::unistd::Pid::from_raw(child.id().cast_signed());
-    // Fails if it has ended.
-    let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM);
 }
 
 fn states(nodes: &[Node]) -> String {
@@ -245,10 +241,6 @@ fn follow(node: usize, output: impl Read + Send + 'static, sender: Sender<Report
             }
         }
     });
-}
-
-fn same(one: &Path, other: &Path) -> bool {
-    std::fs::read(one).unwrap() == std::fs::read(other).unwrap()
 }
 
 /// Returns the program to measure: that of this build, or `BOOTFABRIC_PROGRAM`.

@@ -1,8 +1,12 @@
 //! Resource usage of processes, and medians.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::signal::Signal;
+use nix::sys::time::TimeValLike;
 
 /// Resource usage of a process so far.
 #[derive(Debug, Clone, Copy, Default)]
@@ -23,6 +27,26 @@ pub(crate) fn usage(pid: u32) -> Usage {
     let anonymous = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap_or_default();
     let kib = anonymous.trim().trim_end_matches("kB").trim().parse::<f64>().unwrap_or(0.0);
     Usage { cpu: (ticks(11) + ticks(12)) / 100.0, anonymous_mib: kib / 1024.0 }
+}
+
+/// Returns the CPU seconds of all children that have been waited for.
+pub(crate) fn children_cpu() -> f64 {
+    let usage = getrusage(UsageWho::RUSAGE_CHILDREN).unwrap();
+    (usage.user_time() + usage.system_time()).num_microseconds() as f64 / 1e6
+}
+
+/// Uses and frees `size` bytes in `dir`. A hypervisor takes back memory that was free for some seconds, and getting it
+/// again is slow.
+pub(crate) fn claim_memory(dir: &Path, size: u64) {
+    let path = dir.join("claim");
+    let mut file = std::io::BufWriter::with_capacity(1 << 20, std::fs::File::create(&path).unwrap());
+    std::io::copy(&mut std::io::repeat(0).take(size), &mut file).unwrap();
+    std::fs::remove_file(path).unwrap();
+}
+
+/// Sends a signal to a process, unless it has ended.
+pub(crate) fn signal(child: &Child, signal: Signal) {
+    let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(child.id().cast_signed()), signal);
 }
 
 /// Bytes that do not compress or repeat, in a new file.

@@ -1,17 +1,13 @@
 //! One seeder and one fetcher on loopback, against nginx, curl and b3sum in the same run: wall and CPU of both ends.
 
-use std::fs::File;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use nix::sys::resource::{UsageWho, getrusage};
-use nix::sys::time::TimeValLike;
-
 use crate::crowd::program;
-use crate::measure::{median, spread, start, usage, write_noise};
+use crate::measure::{children_cpu, claim_memory, median, spread, start, usage, write_noise};
 
 /// Wall and CPU seconds of both ends.
 #[derive(Debug, Clone, Copy)]
@@ -40,14 +36,6 @@ pub(crate) fn report(size: u64, runs: usize) {
     );
 }
 
-/// Uses and frees as much memory as the copy of a file will take. A hypervisor takes back memory that was free for some
-/// seconds, and getting it again is slow.
-fn claim_memory(dir: &Path, source: &Path) {
-    let (size, path) = (source.metadata().unwrap().len(), dir.join("claim"));
-    std::io::copy(&mut std::io::repeat(0).take(size), &mut File::create(&path).unwrap()).unwrap();
-    std::fs::remove_file(path).unwrap();
-}
-
 fn ours(dir: &Path, source: &Path) -> Cost {
     let mut command = Command::new(program());
     let mut seeder =
@@ -55,7 +43,7 @@ fn ours(dir: &Path, source: &Path) -> Cost {
     let mut ticket = String::new();
     BufReader::new(seeder.stdout.as_mut().unwrap()).read_line(&mut ticket).unwrap();
     let output = dir.join("ours");
-    claim_memory(dir, source);
+    claim_memory(dir, source.metadata().unwrap().len());
     let (seeder_before, children, begun) = (usage(seeder.id()).cpu, children_cpu(), Instant::now());
     let mut fetch = Command::new(program());
     let done =
@@ -90,7 +78,7 @@ fn theirs(dir: &Path, source: &Path) -> Cost {
     let workers = children_of(nginx.id());
     let served = || workers.iter().map(|&pid| usage(pid).cpu).sum::<f64>() + usage(nginx.id()).cpu;
     let output = dir.join("theirs");
-    claim_memory(dir, source);
+    claim_memory(dir, source.metadata().unwrap().len());
     let (nginx_before, children, begun) = (served(), children_cpu(), Instant::now());
     let url = format!("http://{address}/{}", source.file_name().unwrap().to_str().unwrap());
     assert!(Command::new("curl").args(["-sS", "-o"]).arg(&output).arg(url).status().unwrap().success());
@@ -107,12 +95,6 @@ fn theirs(dir: &Path, source: &Path) -> Cost {
     nginx.wait().unwrap();
     std::fs::remove_file(output).unwrap();
     Cost { wall, cpu }
-}
-
-/// CPU seconds of the children that have ended and were waited for.
-fn children_cpu() -> f64 {
-    let usage = getrusage(UsageWho::RUSAGE_CHILDREN).unwrap();
-    (usage.user_time() + usage.system_time()).num_microseconds() as f64 / 1e6
 }
 
 fn children_of(pid: u32) -> Vec<u32> {

@@ -40,7 +40,7 @@ pub(crate) fn report(name: &str, nodes: usize, rate_bit: u64, root: u64, runs: u
             let stages = run(&home, nodes, rate_bit);
             eprintln!("  {stages:?}");
             let fetches = crowd::run(&Crowd { nodes, rate_bit, size: stages.size, when: When::AtOnce });
-            (stages, fetches.last)
+            (stages, fetches.figures.last)
         })
         .collect();
     let of = |get: fn(&(Run, f64)) -> f64| spread(&pairs.iter().map(get).collect::<Vec<_>>());

@@ -1,14 +1,24 @@
 //! Benchmarks of the real program: swarms in namespaces with shaped links, and pairs on the loopback interface.
 //!
 //! `cargo bench --bench swarm` runs all scenarios, or those whose names contain a word given after `--`. Environment:
-//! `RUNS`, the number of runs (default 3; medians are printed); `BOOTFABRIC_PROGRAM`, another program to measure; `KEEP`, a
-//! directory for logs and events; `PAIR_GIB`, the size of the file in `pair` (default 1; three times as much disk is
-//! needed). Needs root; `pair` also nginx, curl and b3sum, `stages-8` also `tests/assets.sh`. Only
-//! figures of the same run are comparable.
+//!
+//! | variable | meaning |
+//! |---|---|
+//! | `RUNS` | the number of runs (default 3; medians are printed) |
+//! | `BOOTFABRIC_PROGRAM` | another program to measure |
+//! | `KEEP` | a directory for logs and events |
+//! | `WIRE` | if set, the bytes of each link are logged to `KEEP`; that takes CPU time from the nodes |
+//! | `ALONE` | if set, udpcast and libtorrent do not run |
+//! | `PERF` | events for `perf stat` to count in the nodes of a crowd, such as `raw_syscalls:sys_enter` |
+//! | `PAIR_GIB` | the size of the file in `pair` (default 1; three times as much disk is needed) |
+//!
+//! Needs root and the programs of `tests/setup.sh bench`; `gigabit-4` also 5 GiB in `/dev/shm`, `stages-8` also
+//! `tests/assets.sh`. Only figures of the same run are comparable.
 //!
 //! | scenario | content |
 //! |---|---|
-//! | `crowd-1`, `crowd-16`, `crowd-32` | one seeder and 1, 16 or 32 fetching nodes that start at once, shaped links |
+//! | `crowd-1`, `crowd-16`, `crowd-32` | one seeder and 1, 16 or 32 fetching nodes that start at once, shaped links; the crowds beside udpcast |
+//! | `gigabit-4` | four nodes fetch 1 GiB at 1 Gbit/s, beside libtorrent |
 //! | `late-16` | the second half of the nodes starts when the first has half of the file |
 //! | `kill-16` | the seeder is killed when the others hold every chunk |
 //! | `stages-8` | eight agents of first stages start at once and fetch boot blobs and root, compared with `fetch` of as many bytes |
@@ -17,16 +27,20 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a benchmark stops at any error")]
 
+mod arena;
 #[path = "../cluster/mod.rs"]
 #[allow(dead_code, unreachable_pub, reason = "what only the tests take")]
 mod cluster;
+mod counts;
 mod crowd;
 mod measure;
 mod pair;
+mod rivals;
 mod stages;
 mod wire;
 
 use crowd::{Crowd, When};
+use rivals::Rival;
 
 const MIB: u64 = 1024 * 1024;
 const MBIT: u64 = 1_000_000;
@@ -36,15 +50,18 @@ fn main() {
     let names: Vec<String> = std::env::args().skip(1).filter(|word| !word.starts_with("--")).collect();
     let wanted = |name: &str| names.is_empty() || names.iter().any(|word| name.contains(word.as_str()));
     let runs = std::env::var("RUNS").ok().and_then(|text| text.parse().ok()).unwrap_or(3_usize);
+    let alone = std::env::var_os("ALONE").is_some();
+    let crowd = |nodes, mbit, mib, when| Crowd { nodes, rate_bit: mbit * MBIT, size: mib * MIB, when };
     let crowds = [
-        ("crowd-1", Crowd { nodes: 1, rate_bit: 50 * MBIT, size: 64 * MIB, when: When::AtOnce }),
-        ("crowd-16", Crowd { nodes: 16, rate_bit: 50 * MBIT, size: 64 * MIB, when: When::AtOnce }),
-        ("crowd-32", Crowd { nodes: 32, rate_bit: 25 * MBIT, size: 64 * MIB, when: When::AtOnce }),
-        ("late-16", Crowd { nodes: 16, rate_bit: 50 * MBIT, size: 64 * MIB, when: When::HalfLate }),
-        ("kill-16", Crowd { nodes: 16, rate_bit: 50 * MBIT, size: 64 * MIB, when: When::SeederKilled }),
+        ("crowd-1", crowd(1, 50, 64, When::AtOnce), None),
+        ("crowd-16", crowd(16, 50, 64, When::AtOnce), Some(Rival::Udpcast)),
+        ("crowd-32", crowd(32, 25, 64, When::AtOnce), Some(Rival::Udpcast)),
+        ("gigabit-4", crowd(4, 1000, 1024, When::AtOnce), Some(Rival::Libtorrent)),
+        ("late-16", crowd(16, 50, 64, When::HalfLate), None),
+        ("kill-16", crowd(16, 50, 64, When::SeederKilled), None),
     ];
-    for (name, crowd) in crowds.into_iter().filter(|(name, _)| wanted(name)) {
-        crowd::report(name, &crowd, runs);
+    for (name, crowd, rival) in crowds.into_iter().filter(|(name, ..)| wanted(name)) {
+        crowd::report(name, &crowd, rival.filter(|_| !alone), runs);
     }
     if wanted("stages-8") {
         stages::report("stages-8", 8, 50 * MBIT, 64 * MIB, runs);
