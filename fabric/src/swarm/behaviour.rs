@@ -3,7 +3,7 @@
 //! The transport is TCP, Noise and Yamux, in a private fabric with [`admission`](super::admission) before Yamux. The
 //! behaviours are identify (tells fabrics and versions apart), gossipsub (descriptions of members), mDNS, our own
 //! streams, and limits on connections. There is no Kademlia, which would connect all nodes to all others, and no libp2p
-//! ping: [`watch`](super::watch) costs less and notices dead peers sooner.
+//! ping: [`watch`](super::watch) costs less.
 
 use std::sync::Arc;
 use std::time::Duration;

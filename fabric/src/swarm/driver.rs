@@ -163,7 +163,10 @@ struct Replication {
 /// Deadlines of the driver itself; the cores have their own.
 struct Timers {
     publish_at: Option<Instant>,
-    republish_at: Instant,
+    /// When other nodes need a new revision of this node's description.
+    republish_at: Option<Instant>,
+    /// When the description is renewed for members that are no peers.
+    refresh_at: Instant,
     expire_at: Instant,
     neighbours_at: Option<Instant>,
     /// When the list of members may be published again.

@@ -2,7 +2,8 @@
 //!
 //! A member is live while it is connected, or while the description that it signed is younger than [`max_age`]. After
 //! its connection broke or it shut down, only a *newer* description makes the member live again: a dead peer disappears
-//! at once, and old gossip does not bring it back. Members publish their description again every [`refresh_after`].
+//! at once, and old gossip does not bring it back. Members publish their description again every [`refresh_after`],
+//! unless all that they know are their peers.
 //!
 //! Ages are measured with the local monotonic clock; the order comes from the revision in each description.
 //! Never owns: signatures (verified before), addresses to dial, sockets, clocks.
@@ -160,6 +161,11 @@ impl Members {
         self.entries.values().filter(|entry| entry.connected || !entry.doubted).map(|entry| &entry.info)
     }
 
+    /// Whether every known member is a peer. Those that are doubted count too: they may be beyond a network split.
+    pub(crate) fn are_all_connected(&self) -> bool {
+        self.entries.values().all(|entry| entry.connected)
+    }
+
     pub(crate) fn count(&self) -> usize {
         self.entries.len() + 1
     }
@@ -296,6 +302,21 @@ mod tests {
         assert_eq!(add(most, Ipv4Addr::new(10, 0, 0, 1)), Merged::Known);
         assert_eq!(add(most, Ipv4Addr::new(10, 0, 0, 2)), Merged::New);
         assert_eq!(members.count(), MAX_MEMBERS + 1);
+    }
+
+    #[test]
+    fn a_member_without_a_connection_needs_refreshes_until_it_expires() {
+        let (me, peer, now) = (NodeKey::generate(), NodeKey::generate(), Instant::now());
+        let mut members = Members::new(me.node_id());
+        let (info, count, signed) = description(&peer, 1);
+        members.merge(info.clone(), count, signed.clone(), now);
+        assert!(!members.are_all_connected());
+        members.connected(info, count, signed, now);
+        assert!(members.are_all_connected());
+        members.disconnected(peer.node_id(), false, now);
+        assert!(!members.are_all_connected());
+        members.expire(now + max_age(1));
+        assert!(members.are_all_connected());
     }
 
     #[test]

@@ -1,10 +1,19 @@
-//! Core: notices dead peers within a few seconds, at little cost.
+//! Core: notices dead peers, with few wake-ups.
 //!
-//! A machine that loses power sends nothing, so a node must ping its peers. Pinging all of them every second would cost
-//! an idle fabric more than everything else. Instead each node *watches* the [`WATCHED`] peers that follow it in the
-//! ring of node ids and pings them every [`WATCH_EVERY`]. If an answer is late, the watcher reports the suspect to all
-//! its peers, and each of them pings it too. A peer that does not answer within [`ANSWER_WITHIN`] is dead. All other
-//! peers are pinged every [`PING_EVERY`]. Any message counts as an answer. A false alarm costs one ping from each peer.
+//! A machine that loses power sends nothing, so a node must ping its peers. Each ping wakes two machines, which
+//! disturbs their jobs. So a node *watches* only the peers that follow it in the ring of node ids. If an answer is late,
+//! the watcher reports the suspect to all its peers, and each of them pings it too. A peer that does not answer within
+//! [`ANSWER_WITHIN`] is dead. Any message counts as an answer. A false alarm costs one ping from each peer.
+//!
+//! | peer | at rest | while alert, also |
+//! |---|---|---|
+//! | the first successor | pinged every [`BEAT`] | |
+//! | the first [`WATCHED`] successors | | pinged after [`WATCH_EVERY`] of silence |
+//! | one that pings this node regularly | pinged once after [`MISSED`] of silence | |
+//! | all others | pinged after [`IDLE`] of silence, by each end in turn | pinged after [`PING_EVERY`] of silence |
+//!
+//! The third row gives every node a watcher, even if it is nobody's successor in a sparse fabric. A node is alert for
+//! [`ALERT`] after a peer came, went or was suspected: machines often fail together.
 //!
 //! Never owns: sockets, clocks, the list of members.
 
@@ -13,16 +22,28 @@ use std::time::{Duration, Instant};
 
 use crate::id::NodeId;
 
-/// Peers watched closely.
-/// In a full mesh each node then has two watchers; if both die together with it, [`PING_EVERY`] applies.
+/// How long a node stays alert.
+const ALERT: Duration = Duration::from_secs(30);
+/// Peers that an alert node watches closely.
 const WATCHED: usize = 2;
 const WATCH_EVERY: Duration = Duration::from_millis(1500);
+/// Silence after which an alert node pings any peer: a ping and its answer are about 270 bytes with all headers.
+const PING_EVERY: Duration = Duration::from_secs(30);
+/// Interval of pings to the first successor. Other traffic does not replace them, because the successor expects them.
+/// Sending one and answering one wake a node's threads about nine times.
+const BEAT: Duration = Duration::from_secs(10);
+/// Longest time between two pings that count as regular.
+const MISSED: Duration = BEAT.saturating_add(Duration::from_secs(2));
+/// Silence after which a node at rest pings any peer, if it is its turn. Pings carry digests, so both ends send some.
+const IDLE: Duration = Duration::from_secs(240);
+/// Interval at which a node at rest sends those pings together.
+const ROUND: Duration = Duration::from_secs(60);
+/// The same as [`IDLE`] if it is the peer's turn, which has had its round by then.
+const IDLE_OUT_OF_TURN: Duration = IDLE.saturating_add(ROUND).saturating_add(ANSWER_WITHIN);
 /// Time without an answer after which the watcher reports a suspect.
 const SUSPECT_AFTER: Duration = Duration::from_millis(1500);
 /// Timeout of a ping: virtual machines on a busy host pause for a second or two.
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
-/// Interval of pings to all other peers: a ping and its answer are about 270 bytes with all headers.
-const PING_EVERY: Duration = Duration::from_secs(30);
 
 /// An action for the caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,9 +58,52 @@ pub(crate) enum Action {
 
 #[derive(Debug)]
 struct WatchedPeer {
+    /// When it last sent something.
     last: Instant,
-    pinged: Option<Instant>,
-    suspected: bool,
+    /// When this node last pinged it.
+    asked: Instant,
+    awaits_answer: bool,
+    /// Whether this node has yet to report it if the answer is late.
+    reports: bool,
+    /// When it last pinged this node.
+    pinged_us: Option<Instant>,
+    is_regular: bool,
+    is_our_turn: bool,
+}
+
+impl WatchedPeer {
+    fn ask(&mut self, reports: bool, now: Instant) {
+        (self.asked, self.awaits_answer, self.reports, self.is_our_turn) = (now, true, reports, false);
+    }
+}
+
+/// The times that apply to all peers.
+#[derive(Debug, Clone, Copy)]
+struct Schedule {
+    first_round: Instant,
+    alert_until: Instant,
+}
+
+impl Schedule {
+    /// Returns when the next action for `peer` is due. `place` is its place among the successors, from 0.
+    fn due(self, peer: &WatchedPeer, place: Option<usize>) -> Instant {
+        if peer.awaits_answer {
+            return peer.asked + if peer.reports { SUSPECT_AFTER } else { ANSWER_WITHIN };
+        }
+        let alert = peer.last + if place.is_some() { WATCH_EVERY } else { PING_EVERY };
+        let idle = self.round_after(peer.last + if peer.is_our_turn { IDLE } else { IDLE_OUT_OF_TURN });
+        let sooner = [
+            (alert <= self.alert_until).then_some(alert),
+            (place == Some(0)).then_some(peer.asked + BEAT),
+            peer.is_regular.then_some(peer.last + MISSED),
+        ];
+        sooner.into_iter().flatten().fold(idle, Instant::min)
+    }
+
+    fn round_after(self, time: Instant) -> Instant {
+        let rounds = time.duration_since(self.first_round).as_secs() / ROUND.as_secs() + 1;
+        self.first_round + Duration::from_secs(rounds * ROUND.as_secs())
+    }
 }
 
 /// The watch over all connected peers.
@@ -47,19 +111,31 @@ struct WatchedPeer {
 pub(crate) struct Watch {
     me: NodeId,
     peers: BTreeMap<NodeId, WatchedPeer>,
+    schedule: Schedule,
 }
 
 impl Watch {
-    pub(crate) fn new(me: NodeId) -> Self {
-        Self { me, peers: BTreeMap::new() }
+    pub(crate) fn new(me: NodeId, now: Instant) -> Self {
+        Self { me, peers: BTreeMap::new(), schedule: Schedule { first_round: now, alert_until: now } }
     }
 
     pub(crate) fn peer_up(&mut self, node: NodeId, now: Instant) {
-        self.peers.insert(node, WatchedPeer { last: now, pinged: None, suspected: false });
+        let peer = WatchedPeer {
+            last: now,
+            asked: now,
+            awaits_answer: false,
+            reports: false,
+            pinged_us: None,
+            is_regular: false,
+            is_our_turn: self.me < node,
+        };
+        self.peers.insert(node, peer);
+        self.alert(now);
     }
 
-    pub(crate) fn peer_down(&mut self, node: NodeId) {
+    pub(crate) fn peer_down(&mut self, node: NodeId, now: Instant) {
         self.peers.remove(&node);
+        self.alert(now);
     }
 
     /// Notes that the peer sent something at `at`.
@@ -68,19 +144,25 @@ impl Watch {
             && at >= peer.last
         {
             peer.last = at;
-            if peer.pinged.is_some_and(|pinged| at >= pinged) {
-                peer.pinged = None;
-                peer.suspected = false;
-            }
+            peer.awaits_answer &= at < peer.asked;
+        }
+    }
+
+    /// Notes that the peer has pinged this node.
+    pub(crate) fn pinged_by(&mut self, node: NodeId, now: Instant) {
+        self.received(node, now);
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.is_regular = peer.pinged_us.replace(now).is_some_and(|before| now < before + MISSED);
+            peer.is_our_turn = true;
         }
     }
 
     /// Notes that a peer suspects `node`; true if `node` must be pinged now.
     pub(crate) fn suspect(&mut self, node: NodeId, now: Instant) -> bool {
         match self.peers.get_mut(&node) {
-            Some(peer) if peer.pinged.is_none() && now.duration_since(peer.last) >= WATCH_EVERY => {
-                peer.pinged = Some(now);
-                peer.suspected = true;
+            Some(peer) if !peer.awaits_answer && now.duration_since(peer.last) >= WATCH_EVERY => {
+                peer.ask(false, now);
+                self.alert(now);
                 true
             }
             _ => false,
@@ -89,23 +171,27 @@ impl Watch {
 
     /// Returns what is due now.
     pub(crate) fn poll(&mut self, now: Instant) -> Vec<Action> {
-        let watched = self.watched();
+        let (watched, schedule) = (self.watched(), self.schedule);
         let mut actions = Vec::new();
         for (node, peer) in &mut self.peers {
-            let is_watched = watched.contains(node);
-            match peer.pinged {
-                Some(pinged) if now >= pinged + ANSWER_WITHIN => actions.push(Action::Dead(*node)),
-                Some(pinged) if is_watched && !peer.suspected && now >= pinged + SUSPECT_AFTER => {
-                    peer.suspected = true;
-                    actions.push(Action::Suspect(*node));
-                }
-                Some(_) => {}
-                None if now >= peer.last + pause(is_watched) => {
-                    peer.pinged = Some(now);
-                    actions.push(Action::Ping(*node));
-                }
-                None => {}
+            let place = watched.iter().position(|watched| watched == node);
+            if now < schedule.due(peer, place) {
+                continue;
             }
+            actions.push(if !peer.awaits_answer {
+                peer.ask(place.is_some() || peer.is_regular, now);
+                // It may have another successor by now.
+                peer.is_regular &= now < peer.last + MISSED;
+                Action::Ping(*node)
+            } else if now >= peer.asked + ANSWER_WITHIN {
+                Action::Dead(*node)
+            } else {
+                peer.reports = false;
+                Action::Suspect(*node)
+            });
+        }
+        if actions.iter().any(|action| matches!(action, Action::Suspect(_))) {
+            self.alert(now);
         }
         actions
     }
@@ -113,15 +199,12 @@ impl Watch {
     /// Returns when [`poll`](Self::poll) has more to do.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let watched = self.watched();
-        let due = |(node, peer): (&NodeId, &WatchedPeer)| {
-            let is_watched = watched.contains(node);
-            match peer.pinged {
-                Some(pinged) if is_watched && !peer.suspected => pinged + SUSPECT_AFTER,
-                Some(pinged) => pinged + ANSWER_WITHIN,
-                None => peer.last + pause(is_watched),
-            }
-        };
+        let due = |(node, peer)| self.schedule.due(peer, watched.iter().position(|watched| watched == node));
         self.peers.iter().map(due).min()
+    }
+
+    fn alert(&mut self, now: Instant) {
+        self.schedule.alert_until = now + ALERT;
     }
 
     fn watched(&self) -> Vec<NodeId> {
@@ -130,74 +213,5 @@ impl Watch {
     }
 }
 
-fn pause(is_watched: bool) -> Duration {
-    if is_watched { WATCH_EVERY } else { PING_EVERY }
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::id::Hash;
-
-    fn node(n: u8) -> NodeId {
-        NodeId(Hash::from_bytes([n; 32]))
-    }
-
-    #[test]
-    fn a_node_watches_its_two_successors_in_the_ring() {
-        let now = Instant::now();
-        let mut watch = Watch::new(node(5));
-        for n in [1, 2, 4, 7] {
-            watch.peer_up(node(n), now);
-        }
-        assert_eq!(watch.watched(), [node(7), node(1)]);
-        assert_eq!(watch.poll(now + WATCH_EVERY), [Action::Ping(node(1)), Action::Ping(node(7))]);
-        assert_eq!(watch.poll(now + PING_EVERY - Duration::from_millis(1)).len(), 2);
-    }
-
-    #[test]
-    fn a_silent_watched_peer_is_suspected_and_then_dead() {
-        let now = Instant::now();
-        let mut watch = Watch::new(node(0));
-        watch.peer_up(node(1), now);
-        let mut time = now;
-        let mut seen = Vec::new();
-        while !seen.contains(&Action::Dead(node(1))) {
-            time = watch.next_deadline().unwrap();
-            seen.extend(watch.poll(time));
-        }
-        assert_eq!(seen, [Action::Ping(node(1)), Action::Suspect(node(1)), Action::Dead(node(1))]);
-        assert_eq!(time - now, WATCH_EVERY + ANSWER_WITHIN);
-    }
-
-    #[test]
-    fn any_message_after_the_ping_is_an_answer_and_an_older_one_is_not() {
-        let now = Instant::now();
-        let mut watch = Watch::new(node(0));
-        watch.peer_up(node(1), now);
-        watch.received(node(1), now + Duration::from_millis(10));
-        let pinged = now + WATCH_EVERY + Duration::from_millis(10);
-        assert_eq!(watch.poll(pinged), [Action::Ping(node(1))]);
-        watch.received(node(1), pinged - Duration::from_millis(1));
-        assert_eq!(watch.poll(pinged + SUSPECT_AFTER), [Action::Suspect(node(1))]);
-        watch.received(node(1), pinged + SUSPECT_AFTER);
-        assert_eq!(watch.poll(pinged + ANSWER_WITHIN), [Action::Ping(node(1))]);
-    }
-
-    #[test]
-    fn a_suspicion_makes_every_peer_ping_once() {
-        let now = Instant::now();
-        let mut watch = Watch::new(node(0));
-        for n in 1..=9 {
-            watch.peer_up(node(n), now);
-        }
-        assert!(!watch.suspect(node(9), now), "it just sent something");
-        let later = now + WATCH_EVERY;
-        assert!(
-            watch.suspect(node(9), later)
-                && !watch.suspect(node(9), later)
-                && !watch.suspect(node(99), later)
-        );
-        assert!(watch.poll(later + ANSWER_WITHIN).contains(&Action::Dead(node(9))));
-    }
-}
+mod tests;

@@ -75,7 +75,8 @@ impl Driver {
         let revision = Revision(self.me.revision.0.saturating_add(1));
         let signed = SignedMember::sign(&self.key, self.tag, &info, revision)?;
         self.me = super::LocalMember { info, revision, signed };
-        self.timers.republish_at = now + self.jittered(refresh_after(self.discovery.members.count()));
+        self.timers.republish_at = None;
+        self.plan_refresh(now);
         self.publish(now);
         Ok(())
     }
@@ -91,7 +92,24 @@ impl Driver {
     /// successor have the same key for a moment, and would outbid each other as fast as they can.
     pub(super) fn republish_soon(&mut self, beyond: Revision, now: Instant) {
         self.me.revision = self.me.revision.max(beyond);
-        self.timers.republish_at = self.timers.republish_at.min(now + OUTBID);
+        self.republish_by(now + OUTBID);
+    }
+
+    /// Publishes a new revision at `latest`, or earlier.
+    pub(super) fn republish_by(&mut self, latest: Instant) {
+        self.timers.republish_at = Some(self.timers.republish_at.map_or(latest, |at| at.min(latest)));
+    }
+
+    /// Renews this node's description, unless all members are peers: their connections keep it live.
+    pub(super) fn refresh(&mut self, now: Instant) {
+        self.plan_refresh(now);
+        if !self.discovery.members.are_all_connected() {
+            self.republish_now(now);
+        }
+    }
+
+    fn plan_refresh(&mut self, now: Instant) {
+        self.timers.refresh_at = now + self.jittered(refresh_after(self.discovery.members.count()));
     }
 
     /// Varies a pause by up to 20 %, depending on this node and its revision.

@@ -145,7 +145,7 @@ impl Driver {
         self.replication.records.peer_up(node, hello.digests.records);
         if self.discovery.members.connected(info.clone(), revision, hello.member, now) {
             let soon = now + self.jittered(republish_after_split(self.discovery.members.count()));
-            self.timers.republish_at = self.timers.republish_at.min(soon);
+            self.republish_by(soon);
         }
         let peer_info = PeerInfo { member: info.clone(), remote };
         let (shared, channel) = (Connected { info: peer_info, link: link.clone() }, Channel(link.clone()));
@@ -186,7 +186,7 @@ impl Driver {
         }
         self.shared.peers.write().remove(&node);
         self.discovery.dial.disconnected(node, turned_away, now);
-        self.discovery.watch.peer_down(node);
+        self.discovery.watch.peer_down(node, now);
         self.replication.heads.peer_down(node);
         self.replication.records.peer_down(node);
         self.discovery.members.disconnected(node, alive, now);
@@ -198,11 +198,14 @@ impl Driver {
     fn on_frame(&mut self, from: NodeId, frame: Frame, now: Instant) {
         match frame {
             Frame::Ping(digests) => {
+                self.discovery.watch.pinged_by(from, now);
                 self.replication.heads.set_digest(from, digests.heads);
                 self.replication.records.set_digest(from, digests.records);
             }
+            // The watch would otherwise wake the node to look for the answer.
+            Frame::Pong => self.discovery.watch.received(from, now),
             // The session handles these itself.
-            Frame::Pong | Frame::Goodbye(_) | Frame::Exchange(_) => {}
+            Frame::Goodbye(_) | Frame::Exchange(_) => {}
             Frame::Suspect(node) => {
                 self.update_watch(now);
                 if self.discovery.watch.suspect(node, now) {

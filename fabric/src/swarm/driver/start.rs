@@ -113,7 +113,7 @@ pub(in crate::swarm) async fn start(
         discovery: Discovery {
             members: Members::new(node),
             dial,
-            watch: Watch::new(node),
+            watch: Watch::new(node, now),
             met: Bans::default(),
             listeners,
             mdns: None,
@@ -126,7 +126,8 @@ pub(in crate::swarm) async fn start(
         },
         timers: Timers {
             publish_at: None,
-            republish_at: now + refresh_after(1),
+            republish_at: None,
+            refresh_at: now + refresh_after(1),
             expire_at: now,
             neighbours_at: None,
             members_at: now,

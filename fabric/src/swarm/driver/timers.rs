@@ -15,7 +15,7 @@ use crate::swarm::watch::Action;
 
 /// Longest sleep of the driver.
 const LONGEST_SLEEP: Duration = Duration::from_secs(20);
-/// How often old members are removed; their ages are minutes.
+/// Shortest time between two removals of old members. Their ages are minutes, so the driver does not wake for it.
 const EXPIRE_EVERY: Duration = Duration::from_secs(5);
 /// Delay before mDNS changes its mode after peers came or went, which may be for a moment only.
 const MDNS_SETTLE: Duration = Duration::from_secs(3);
@@ -47,8 +47,11 @@ impl Driver {
         if self.timers.publish_at.is_some_and(|at| at <= now) {
             self.publish(now);
         }
-        if self.timers.republish_at <= now {
+        if self.timers.republish_at.take_if(|at| *at <= now).is_some() {
             self.republish_now(now);
+        }
+        if self.timers.refresh_at <= now {
+            self.refresh(now);
         }
         self.close_silent(now);
         self.settle_mdns(now);
@@ -75,8 +78,8 @@ impl Driver {
             self.timers.mdns_at,
             silent,
             Some(self.timers.members_at).filter(|_| self.discovery.members.is_changed()),
-            Some(self.timers.republish_at),
-            Some(self.timers.expire_at),
+            self.timers.republish_at,
+            Some(self.timers.refresh_at),
         ]
         .into_iter()
         .flatten()
