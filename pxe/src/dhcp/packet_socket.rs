@@ -28,6 +28,8 @@ pub(crate) enum Frames {
     Solicitations,
     /// ARP.
     Arp,
+    /// ARP without probes, whose senders have no address. The sweeps of all nodes would otherwise wake each of them.
+    ArpSenders,
 }
 
 /// An open packet socket.
@@ -93,7 +95,7 @@ impl Frames {
         let protocol = match self {
             Self::DhcpReplies => libc::ETH_P_IP,
             Self::Solicitations => libc::ETH_P_IPV6,
-            Self::Arp => libc::ETH_P_ARP,
+            Self::Arp | Self::ArpSenders => libc::ETH_P_ARP,
         };
         u16::try_from(protocol).unwrap_or_default()
     }
@@ -107,6 +109,7 @@ impl Frames {
             Self::DhcpReplies => DHCP_REPLIES,
             Self::Solicitations => SOLICITATIONS,
             Self::Arp => ARP,
+            Self::ArpSenders => ARP_SENDERS,
         }
     }
 }
@@ -162,6 +165,16 @@ const SOLICITATIONS: &[SockFilter] = &[
 
 const ARP: &[SockFilter] =
     &[LOAD_PACKET_TYPE, op(IF_GREATER, 1, 0, GROUP), op(RETURN, 0, 0, WHOLE_FRAME), op(RETURN, 0, 0, 0)];
+
+/// ARP whose sender's IPv4 address is not 0.0.0.0.
+const ARP_SENDERS: &[SockFilter] = &[
+    LOAD_PACKET_TYPE,
+    op(IF_GREATER, 3, 0, GROUP),
+    op(LOAD_WORD, 0, 0, 14),
+    op(IF_EQUAL, 1, 0, 0),
+    op(RETURN, 0, 0, WHOLE_FRAME),
+    op(RETURN, 0, 0, 0),
+];
 
 #[expect(unsafe_code, reason = "tokio has no safe constructor of AsyncFd")]
 fn register(socket: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {

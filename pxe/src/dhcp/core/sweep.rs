@@ -24,6 +24,9 @@ const FIRST_ADDRESSES: u32 = 25;
 /// Later rounds take half of [`TAKEN_HOLD`].
 const STEP: Duration = Duration::from_secs(1);
 const ROUND_STEPS: u32 = 300;
+/// Most steps that a later round takes at once, so that an idle node sleeps. It takes no further step once it has found
+/// [`FIRST_ADDRESSES`] to probe.
+const STEPS_AT_ONCE: u32 = 30;
 /// Most ARP probes per second outside of the sweep: a burst of clients must not cause a burst of broadcasts.
 const MAX_EXTRA_PROBES: u32 = 200;
 
@@ -88,18 +91,24 @@ impl Core {
         };
         let (first, size) = (self.sweep.first_round, served.pool.size());
         let count = if first { FIRST_ADDRESSES } else { size.div_ceil(ROUND_STEPS) };
-        let end = size.min(self.sweep.cursor.saturating_add(count));
         let ranking = self.ranking(served);
-        let asked: Vec<Ipv4Addr> = (self.sweep.cursor..end)
-            .filter(|&index| ranking.leader(served.pool.bucket_of(index)) == Some(self.me))
-            .filter_map(|index| served.pool.nth(index))
-            .filter(|&address| !self.has_known_user(address))
-            .collect();
+        let (mut asked, mut end, mut steps) = (Vec::<Ipv4Addr>::new(), self.sweep.cursor, 0);
+        let most_steps = if first { 1 } else { STEPS_AT_ONCE };
+        while steps == 0 || steps < most_steps && end < size && asked.len() < FIRST_ADDRESSES as usize {
+            let start = end;
+            (end, steps) = (size.min(start.saturating_add(count)), steps + 1);
+            asked.extend(
+                (start..end)
+                    .filter(|&index| ranking.leader(served.pool.bucket_of(index)) == Some(self.me))
+                    .filter_map(|index| served.pool.nth(index))
+                    .filter(|&address| !self.has_known_user(address)),
+            );
+        }
         self.packets.extend(asked.into_iter().map(Output::ArpProbe));
         let done = end >= size;
         self.sweep.cursor = if done { 0 } else { end };
         self.sweep.first_round = first && !done;
-        self.sweep.next = Some(self.now + if first { FIRST_STEP } else { STEP });
+        self.sweep.next = Some(self.now + if first { FIRST_STEP } else { STEP * steps });
     }
 
     /// Whether a client or node has the address. Addresses of unknown hosts are probed again.

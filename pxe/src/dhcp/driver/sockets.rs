@@ -119,7 +119,7 @@ impl Endpoints {
             boot: sockets.boot.map(|socket| endpoint(socket, BOOT_SERVER_PORT)).transpose()?,
             replies: Some(open_packet_socket(interface, Frames::DhcpReplies)?),
             solicitations: gives.then(|| open_packet_socket(interface, Frames::Solicitations)).transpose()?,
-            arp: gives.then(|| open_packet_socket(interface, Frames::Arp)).transpose()?,
+            arp: gives.then(|| open_packet_socket(interface, Frames::ArpSenders)).transpose()?,
         })
     }
 }

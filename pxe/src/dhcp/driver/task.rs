@@ -77,7 +77,7 @@ impl Task {
                 _ = udp_readable(self.endpoints.boot.as_ref()) => self.read_server(true),
                 _ = packet_readable(self.endpoints.replies.as_ref()) => self.read_frames(Frames::DhcpReplies),
                 _ = packet_readable(self.endpoints.solicitations.as_ref()) => self.read_frames(Frames::Solicitations),
-                _ = packet_readable(self.endpoints.arp.as_ref()) => self.read_frames(Frames::Arp),
+                _ = packet_readable(self.endpoints.arp.as_ref()) => self.read_frames(Frames::ArpSenders),
                 command = self.commands.recv() => {
                     let Some(command) = command else { return };
                     let now = self.now();
@@ -127,7 +127,7 @@ impl Task {
         let socket = match kind {
             Frames::DhcpReplies => self.endpoints.replies.as_ref()?,
             Frames::Solicitations => self.endpoints.solicitations.as_ref()?,
-            Frames::Arp => self.endpoints.arp.as_ref()?,
+            Frames::Arp | Frames::ArpSenders => self.endpoints.arp.as_ref()?,
         };
         let frame = socket.try_receive(&mut self.frame).inspect_err(log_error).ok()?;
         let (now, packet) = (self.now(), self.frame.get(..frame.length).unwrap_or_default());
@@ -148,7 +148,7 @@ impl Task {
                     }
                 }
             }
-            Frames::Arp => {
+            Frames::Arp | Frames::ArpSenders => {
                 if let Some((address, by)) = arp::sender(packet, self.interface.mac) {
                     self.core.address_taken(now, address, Some(ClientKey::ethernet(by)));
                 }

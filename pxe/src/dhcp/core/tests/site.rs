@@ -1,5 +1,6 @@
 //! Other DHCP servers, other fabrics, and addresses in foreign use.
 
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
@@ -311,4 +312,20 @@ fn arp_probes_beside_offers_are_limited() {
         })
         .sum();
     assert_eq!(asked, 200);
+}
+
+#[test]
+fn later_sweeps_wake_the_node_rarely_and_still_probe_each_address() {
+    let mut bench = sweeping();
+    let run = |bench: &mut Bench, seconds: u64| {
+        let (end, mut wakes, mut asked) = (bench.now + Duration::from_secs(seconds), 0, BTreeSet::new());
+        while let Some(at) = bench.core.deadline().filter(|at| *at <= end) {
+            asked.extend(bench.wait(at.since(bench.now)).asked);
+            wakes += 1;
+        }
+        (wakes, asked.len())
+    };
+    run(&mut bench, 10);
+    let (wakes, asked) = run(&mut bench, 300);
+    assert!(wakes <= 20 && asked == 100, "{wakes} wake-ups for {asked} addresses");
 }
