@@ -20,6 +20,11 @@ impl RateLimit {
         Self { bytes_per_second: bytes_per_second.max(1), booked_until: None }
     }
 
+    /// Changes the rate of later bookings.
+    pub(super) fn set(&mut self, bytes_per_second: u64) {
+        self.bytes_per_second = bytes_per_second.max(1);
+    }
+
     /// Books `bytes` and returns when they may be sent: `now` or later.
     pub fn book(&mut self, bytes: u64, now: Instant) -> Instant {
         let earliest = now.checked_sub(BURST).unwrap_or(now);
