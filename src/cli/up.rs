@@ -1,5 +1,7 @@
 //! `bootfabric up`, and the hidden `bootfabric agent` of booted machines.
 
+mod runtime;
+
 use std::io::Write;
 use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
@@ -7,7 +9,6 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 
-use anyhow::Context;
 use ipnet::Ipv4Net;
 use linux::interface;
 use model::event::text::Report;
@@ -83,15 +84,8 @@ pub(crate) struct AgentArgs {
     take_over: Option<PathBuf>,
 }
 
-/// Threads of a node's runtime: transfers need little CPU time, and small machines have few cores.
-const WORKERS: usize = 2;
 /// Environment variable by which `up` tells its next program to go on printing events. Older programs would refuse a flag.
 const PRINTS_EVENTS: &str = "BOOTFABRIC_PRINTS_EVENTS";
-
-fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.worker_threads(WORKERS).enable_all().build().context("cannot start the runtime")
-}
 
 pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     let home = Home::at(args.fabric.as_deref())?;
@@ -152,7 +146,7 @@ pub(crate) fn run_agent(args: AgentArgs) -> anyhow::Result<()> {
 /// Runs a node until its end, and executes the program that it was upgraded to. `prints` shows its events as text.
 pub(super) fn run_node(start: Start, events: Events, prints: bool) -> anyhow::Result<()> {
     raise_open_files();
-    let runtime = runtime()?;
+    let runtime = runtime::start()?;
     let run = |start, events: Events| {
         if prints {
             runtime.spawn(print_events(events.subscribe()));
