@@ -22,6 +22,8 @@ use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::cpus::unpin_child;
+
 /// Default `PATH`: the first stage starts the node without one.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Time between SIGTERM and SIGKILL.
@@ -169,7 +171,7 @@ async fn run_in_group(
         return Ok(Ended { code: Some(0), said: String::new() });
     };
     let (reader, writer) = io::pipe()?;
-    let mut child = Command::new(program.as_ref())
+    let mut child = unpin_child(&mut Command::new(program.as_ref()))
         .args(arguments.iter().map(AsRef::as_ref))
         .env("PATH", std::env::var_os("PATH").unwrap_or_else(|| PATH.into()))
         .envs(variables.iter().cloned())

@@ -3,10 +3,13 @@
 //! | module | owns |
 //! |---|---|
 //! | [`command`] | running operators' commands: hooks, health checks, packages |
+//! | [`cpus`] | the CPUs on which this process runs |
+//! | [`directory_watch`] | waiting for changes in a directory |
 //! | [`efi`] | UEFI variables |
 //! | [`elf`] | ELF files: machine, linkage, sections |
 //! | [`file_head`] | reading files with a limit on their size |
 //! | [`interface`] | network interfaces and their addresses |
+//! | [`jobs`] | whether jobs of a workload manager run |
 //! | [`kexec`] | reboots, with and without firmware |
 //! | [`little_endian`] | numbers in the headers of files |
 //! | [`mac`] | Ethernet addresses |
@@ -18,10 +21,13 @@
 //! | [`tool`] | running the programs that build images and disks |
 
 pub mod command;
+pub mod cpus;
+pub mod directory_watch;
 pub mod efi;
 pub mod elf;
 pub mod file_head;
 pub mod interface;
+pub mod jobs;
 pub mod kexec;
 pub mod little_endian;
 pub mod mac;

@@ -141,6 +141,7 @@ pub fn set_up(is_unit: bool) -> anyhow::Result<Outcome> {
 pub(crate) async fn attempt() -> Result<(), String> {
     let mut command = tokio::process::Command::new("/proc/self/exe");
     command.arg0("bootfabric").arg("scratch-up").stdin(std::process::Stdio::null());
+    linux::cpus::unpin_child(&mut command);
     let output = command.output().await.map_err(|error| format!("cannot start a process: {error}"))?;
     String::from_utf8_lossy(&output.stdout).lines().for_each(|done| tracing::info!("scratch: {done}"));
     match String::from_utf8_lossy(&output.stderr).lines().last() {

@@ -17,7 +17,9 @@ use anyhow::Context;
 use fabric::id::NodeId;
 use fabric::swarm::{MemberInfo, NewRecord, Record, SwarmHandle};
 use fabric::whole_file;
+use futures::future::OptionFuture;
 use ipnet::Ipv4Net;
+use linux::directory_watch::DirectoryWatch;
 use machine::system::{self, Root};
 use model::configuration::Configuration;
 use model::configuration::words::is_host_name;
@@ -37,7 +39,7 @@ const FILES: [&str; 2] = ["/etc/ssh/ssh_known_hosts", "/etc/ssh/ssh_known_hosts2
 const NOTE: &str = "# Written by the bootfabric node from the keys of all members.\n";
 /// How long changes are batched: many machines may start at once.
 const COLLECT: Duration = Duration::from_secs(1);
-/// How often a member looks for new keys of its own: the SSH server may make them after the node has started.
+/// How often a member looks for keys of its own while it cannot watch their directory.
 const KEYS_INTERVAL: Duration = Duration::from_secs(10);
 /// The directory of the SSH server's keys.
 const KEYS: &str = "/etc/ssh";
@@ -135,10 +137,16 @@ impl Hosts {
     }
 }
 
-/// Waits until this machine's keys are other ones than `known`.
+/// Waits until this machine's keys are other ones than `known`: the SSH server may make them after the node has started.
 async fn keys_differ(known: &[NewRecord]) {
-    while own_keys(Path::new(KEYS)) == known {
-        tokio::time::sleep(KEYS_INTERVAL).await;
+    loop {
+        let watch = DirectoryWatch::new(Path::new(KEYS)).ok();
+        if own_keys(Path::new(KEYS)) != known {
+            return;
+        }
+        if !matches!(OptionFuture::from(watch.map(DirectoryWatch::changed)).await, Some(Ok(()))) {
+            tokio::time::sleep(KEYS_INTERVAL).await;
+        }
     }
 }
 

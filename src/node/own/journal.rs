@@ -9,6 +9,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::Context;
+use futures::future::OptionFuture;
+use linux::cpus::unpin_child;
 use model::configuration::progress::retrying;
 use model::paths::replace_file;
 use rustix::net::sockopt::{set_socket_send_buffer_size, set_tcp_user_timeout, socket_send_buffer_size};
@@ -16,7 +18,7 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::Command;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 /// File in the state directory with the cursor of the last line that the server certainly has.
 const CURSOR: &str = "journal-cursor";
@@ -38,7 +40,7 @@ const FIELDS: &str =
 const BUFFER: usize = 16 << 10;
 /// How long the server may take to read what it has received. If it exits before then, the data is lost.
 const READ_WITHIN: Duration = Duration::from_secs(30);
-/// How often the cursor is written.
+/// Shortest time between two writes of the cursor.
 const CURSOR_INTERVAL: Duration = Duration::from_secs(3);
 /// How long sent bytes may stay without an acknowledgement.
 const ACK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -77,7 +79,7 @@ pub(super) async fn send(server: &str, state: &Path, report: impl Fn(Option<Stri
     }
 }
 
-/// Calls `works` repeatedly once the connection has lasted for [`WORKS_AFTER`].
+/// Calls `works` once the connection has lasted for [`WORKS_AFTER`].
 async fn send_until_error(server: &str, state: &Path, mut works: impl FnMut()) -> anyhow::Result<()> {
     let stream =
         tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(server)).await.context("no answer")??;
@@ -91,7 +93,7 @@ async fn send_until_error(server: &str, state: &Path, mut works: impl FnMut()) -
         Ok(cursor) => format!("--after-cursor={cursor}"),
         Err(_) => "--boot".to_owned(),
     };
-    let mut journal = Command::new("journalctl")
+    let mut journal = unpin_child(&mut Command::new("journalctl"))
         // Without `--all` it leaves out messages of more than 4 KB.
         .args(["--follow", "--no-tail", "--output=json", "--all", FIELDS, &from])
         .stdin(Stdio::null())
@@ -103,9 +105,9 @@ async fn send_until_error(server: &str, state: &Path, mut works: impl FnMut()) -
     let output = journal.stdout.take().context("no output")?;
     let mut lines = Lines { from: BufReader::new(output), line: Vec::new() };
     let mut sent = Sent::default();
-    let connected = Instant::now();
-    let mut timer = tokio::time::interval(CURSOR_INTERVAL);
+    let (mut works_at, mut written) = (Some(Instant::now() + WORKS_AFTER), Instant::now());
     loop {
+        let write_at = sent.next_received(buffered as u64).map(|at| at.max(written + CURSOR_INTERVAL));
         let line = tokio::select! {
             line = lines.next() => line.context("journalctl exited")?,
             // Log servers send nothing, so any read result means that the connection has ended.
@@ -113,11 +115,14 @@ async fn send_until_error(server: &str, state: &Path, mut works: impl FnMut()) -
                 end.context("the connection has ended")?;
                 anyhow::bail!("the server answers, so it is not a log server");
             }
-            _ = timer.tick() => {
-                if connected.elapsed() >= WORKS_AFTER {
-                    works();
-                }
-                if let Some(cursor) = sent.received(Instant::now(), buffered as u64) {
+            Some(()) = OptionFuture::from(works_at.map(sleep_until)) => {
+                works_at = None;
+                works();
+                continue;
+            }
+            Some(()) = OptionFuture::from(write_at.map(sleep_until)) => {
+                written = Instant::now();
+                if let Some(cursor) = sent.received(written, buffered as u64) {
                     replace_file(&file, cursor.as_bytes())?;
                 }
                 continue;
@@ -176,14 +181,18 @@ impl Sent {
 
     /// Returns the cursor of the last line that now counts as received, if any. `buffered` bytes may be in flight.
     fn received(&mut self, now: Instant, buffered: u64) -> Option<String> {
-        let limit = self.bytes.saturating_sub(buffered);
-        // Old lines are no longer buffered, unless the server hangs, in which case the connection times out.
-        let is_read = |(_, end, at): &(String, u64, Instant)| {
-            let age = now.saturating_duration_since(*at);
-            age >= READ_WITHIN && *end <= limit || age >= 10 * READ_WITHIN
-        };
-        let count = self.lines.iter().take_while(|line| is_read(line)).count();
+        let count = self.lines.iter().take_while(|line| self.received_at(line, buffered) <= now).count();
         self.lines.drain(..count).next_back().map(|(cursor, ..)| cursor)
+    }
+
+    /// Returns when the next line counts as received, unless more are sent.
+    fn next_received(&self, buffered: u64) -> Option<Instant> {
+        self.lines.front().map(|line| self.received_at(line, buffered))
+    }
+
+    fn received_at(&self, (_, end, at): &(String, u64, Instant), buffered: u64) -> Instant {
+        // Old lines are no longer buffered, unless the server hangs, in which case the connection times out.
+        *at + if *end <= self.bytes.saturating_sub(buffered) { READ_WITHIN } else { 10 * READ_WITHIN }
     }
 }
 
