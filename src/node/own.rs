@@ -4,6 +4,7 @@ pub(crate) mod download;
 pub(crate) mod firmware;
 pub(crate) mod hosts;
 mod init;
+pub(crate) mod job_limit;
 mod journal;
 pub(crate) mod network;
 pub mod next_boot;

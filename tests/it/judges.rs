@@ -2,6 +2,7 @@
 
 mod accounts;
 mod changes;
+mod footprint;
 mod generated;
 mod machine;
 mod services;

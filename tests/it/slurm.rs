@@ -129,7 +129,7 @@ impl Slurm {
     }
 
     fn start_job(&self) -> anyhow::Result<String> {
-        let job = "until [ -e done ]; do sleep 0.1; done";
+        let job = "echo $PPID >step; until [ -e done ]; do sleep 0.1; done";
         let id =
             self.run(&format!("sbatch --parsable -o job.log --nodelist=m01 --exclusive --wrap '{job}'"))?;
         self.becomes("m01", "allocated none")?;
@@ -141,6 +141,10 @@ impl Slurm {
 fn a_node_of_slurm_restarts_when_its_job_has_ended_and_a_broken_one_stays_out() -> anyhow::Result<()> {
     let Some((mut cluster, slurm)) = Slurm::start("slurm")? else { return Ok(()) };
     slurm.start_job()?;
+    // The upload limit recognises the job by the parent of its script.
+    let step = wait_until("the job's script", PATIENCE, || slurm.run("cat step").ok()?.parse::<u32>().ok())?;
+    let is_step = || linux::jobs::is_slurm_step(&Path::new("/proc").join(step.to_string()));
+    ensure!(is_step(), "{}", slurm.run(&format!("cat /proc/{step}/comm /proc/{step}/cmdline"))?);
     slurm.run("scontrol update nodename=m02 state=down reason='bad DIMM'")?;
 
     let mut progress = cluster.start_rollout(1, &["--drain", "slurm"])?;
@@ -152,6 +156,7 @@ fn a_node_of_slurm_restarts_when_its_job_has_ended_and_a_broken_one_stays_out() 
     progress.follow(&mut cluster, 2, PATIENCE)?;
     assert_eq!(progress.healthy.len(), 2, "{:?}", progress.healthy);
     slurm.becomes("m01", "idle none")?;
+    wait_until("the end of the job's step", PATIENCE, || (!is_step()).then_some(()))?;
     slurm.becomes("m02", "drained bad DIMM")
 }
 

@@ -11,7 +11,7 @@
 //! | all but `*.toml` | all | as written |
 //!
 //! The highest N is the earliest edition that has all the operator's fields, and its texts are those that were written.
-//! An edition below it gets one generated text, unless `cluster.toml` says the same.
+//! An edition below it gets one generated text, unless that of the edition before says the same.
 //!
 //! A program reads the highest edition that it knows. The hash reveals that a program of the first edition has exported,
 //! edited and signed `cluster.toml` again; then that text counts. A configuration within the first edition is signed as
@@ -19,6 +19,7 @@
 
 mod first_edition;
 mod second_edition;
+mod third_edition;
 mod uuids;
 mod write;
 
@@ -43,6 +44,8 @@ const GENERATED: &str = "cluster.toml";
 const LATER: &str = "bootfabric.edition-";
 /// The edition that [`second_edition`] describes.
 const SECOND: u32 = 2;
+/// The edition that [`third_edition`] describes.
+const THIRD: u32 = 3;
 /// First lines of the generated text.
 const NOTICE: &str = "\
 # Generated for older versions of bootfabric, without the fields that they do not know.
@@ -91,30 +94,40 @@ impl LeftOut {
 pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
     let written = as_written(written).into_owned();
     let mut whole = merged(&written)?;
+    let (third, third_lacks) = third_edition::reduce(whole.clone());
     let unidentified = remove_unidentified(&mut whole);
     let (first, lacks) = match first_edition::reduce(whole.clone()) {
         Some(reduced) => reduced,
         None if unidentified.is_empty() => return Ok(Signable { files: written, left_out: Vec::new() }),
         None => (whole.clone(), Vec::new()),
     };
-    let (second, mut later) = second_edition::reduce(whole);
-    later.extend(unidentified);
+    let (second, mut second_lacks) = second_edition::reduce(whole);
+    second_lacks.extend(unidentified);
     let document = |table| format!("{NOTICE}{}", write::document(table)).into_bytes();
     let generated = document(&first);
     let (texts, mut files): (ConfigurationFiles, ConfigurationFiles) =
         written.into_iter().partition(|(name, _)| is_text(name));
-    let mut editions = vec![(if later.is_empty() { SECOND } else { EDITION }, texts)];
-    if !later.is_empty() && document(&second) != generated {
-        editions.push((SECOND, [(GENERATED.to_owned(), document(&second))].into()));
+    let (mut editions, mut own_edition, mut previous) = (Vec::new(), SECOND, generated.clone());
+    let mut left_out: Vec<LeftOut> =
+        lacks.into_iter().map(|path| LeftOut { path, edition: SECOND }).collect();
+    for (edition, table, lacks) in [(SECOND, &second, second_lacks), (THIRD, &third, third_lacks)] {
+        if lacks.is_empty() {
+            break;
+        }
+        let text = document(table);
+        if std::mem::replace(&mut previous, text.clone()) != text {
+            editions.push((edition, [(GENERATED.to_owned(), text)].into()));
+        }
+        own_edition = edition + 1;
+        left_out.retain(|field| !lacks.contains(&field.path));
+        left_out.extend(lacks.into_iter().map(|path| LeftOut { path, edition: own_edition }));
     }
+    editions.push((own_edition, texts));
     for (edition, texts) in editions {
         let content = [&Hash::of(&generated).as_bytes()[..], &encode_configuration(&texts)?].concat();
         files.insert(format!("{LATER}{edition}"), content);
     }
     files.insert(GENERATED.to_owned(), generated);
-    let lacks = lacks.into_iter().filter(|path| !later.contains(path));
-    let mut left_out: Vec<LeftOut> = lacks.map(|path| LeftOut { path, edition: SECOND }).collect();
-    left_out.extend(later.into_iter().map(|path| LeftOut { path, edition: EDITION }));
     // No node uses these fields.
     left_out.retain(|field| !is_bmc(&field.path));
     left_out.sort_by(|a, b| a.path.cmp(&b.path));

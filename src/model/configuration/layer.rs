@@ -3,6 +3,7 @@
 //! Two rules: tables are merged by key, and any other value is replaced as a whole. `false` removes an entry that a
 //! lower layer made.
 
+mod agent;
 mod mounts;
 pub mod scratch;
 
@@ -23,6 +24,7 @@ use super::words::{
     ModuleName, Mtu, Offload, PackageName, PasswordHash, PortName, Router, SysctlName, TimeZone, UnitName,
     UserName, VlanId,
 };
+pub use agent::Agent;
 pub use mounts::Mount;
 pub(crate) use mounts::{MountPoint, Swap, SwapDevice};
 use scratch::{Scratch, ScratchName};
@@ -192,6 +194,8 @@ pub struct SystemLayer {
     pub(crate) packages: Entries<PackageName, Package>,
     /// The log server that receives the journal.
     pub(crate) syslog: Option<Collector>,
+    /// How much of the machine the node may use.
+    pub(crate) agent: Agent,
     /// Name of a file of the configuration for cloud-init.
     pub(crate) user_data: Option<Spanned<String>>,
     /// Values for templates.
@@ -205,7 +209,8 @@ pub struct SystemLayer {
 }
 
 layered!(SystemLayer: timezone ntp users groups files units mounts swap sysctl modules network packages syslog
-    scratch user_data vars admin_group unit_names time_sources);
+    scratch agent user_data vars admin_group unit_names time_sources);
+layered!(Agent: cpus job_upload_limit);
 
 /// A user (passwd(5)). Unset fields keep the image's values.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]

@@ -276,6 +276,11 @@ impl Configuration {
         present(layer.network).map(|(name, interface)| (name.0, interface)).collect()
     }
 
+    /// Returns how much of a machine its node may use.
+    pub fn agent(&self, machine: Option<&str>, os: &Os) -> layer::Agent {
+        self.system_layer(machine, os).agent
+    }
+
     /// Returns a machine's merged layers.
     pub(crate) fn system_layer(&self, machine: Option<&str>, os: &Os) -> SystemLayer {
         let mut whole = SystemLayer::default();

@@ -7,6 +7,7 @@
 //! packages and for the journal's forwarding. It alone writes `configured`.
 
 pub(crate) mod background;
+pub(crate) mod footprint;
 mod modules;
 
 use std::collections::BTreeSet;
@@ -29,6 +30,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use self::background::{Journal, Packages};
+use self::footprint::Footprint;
 use super::init;
 use super::network::NetworkClient;
 use crate::subjects::{ActiveSettings, Configured, Options, Phase, Reader, Shared, Writer};
@@ -128,6 +130,7 @@ pub(crate) struct OwnSystem {
     pub(crate) options: Arc<Options>,
     pub(crate) events: Events,
     pub(crate) network: NetworkClient,
+    pub(crate) footprint: Footprint,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) network_problems: Reader<Vec<String>>,
     pub(crate) firmware_problems: Reader<Vec<String>>,
@@ -161,6 +164,7 @@ impl OwnSystem {
     /// Applies one configuration, retries what fails, and reports the progress. Returns when there is another one.
     async fn follow(&self, settings: &Shared<ActiveSettings>, workers: &mut Workers<'_>) {
         let (generation, mut cards) = (settings.signed.generation, ports::all());
+        let footprint = self.footprint.apply(settings);
         let mut network = self.set_network(settings).await;
         let mut written = Written::default();
         self.write_files(settings, workers, &mut written).await;
@@ -177,6 +181,7 @@ impl OwnSystem {
             }
             let mut problems = [network.clone(), written.problems.clone(), runner.problems()].concat();
             problems.extend(journal.problem());
+            problems.extend(footprint.clone());
             let firmware = self.firmware_problems.get();
             problems.extend(firmware.clone());
             let modules = self.judge_modules(settings, written.system.as_ref());

@@ -1,19 +1,20 @@
 //! Starts swarm, services and tasks, and gives each its channels. This is the only place that sees all of them.
 
+mod own_machine;
+
 use std::net::SocketAddrV4;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use fabric::exchange::ExchangeHandle;
 use fabric::heads::Heads;
-use fabric::id::{BlobId, ObjectId};
+use fabric::id::ObjectId;
 use fabric::peering::Peering;
 use fabric::store::Store;
 use fabric::swarm::{FabricTag, MemberInfo, Swarm, SwarmConfig, SwarmHandle};
 use model::event::Events;
 use model::version::Version;
 use pxe::files::BootFiles;
-use pxe::http::{HttpServer, UploadLimit};
+use pxe::http::HttpServer;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -23,27 +24,15 @@ use super::prepare::{Prepared, StoredSettings, prepare};
 use super::running::{Node, Stop};
 use crate::content::choice::Catalog;
 use crate::content::fetch::Fetcher;
-use crate::content::images::Images;
-use crate::content::sharing::Sharing;
-use crate::content::unpack::Unpacker;
-use crate::control::commands::Commands;
 use crate::control::fleet::LiveFleet;
 use crate::control::fleet::reader::FleetReader;
 use crate::control::history::Historian;
 use crate::control::pages::Pages;
 use crate::control::requests::{Answers, Control, Successor};
 use crate::control::status::reader::StatusReader;
-use crate::own::download::Download;
-use crate::own::firmware::Firmware;
-use crate::own::hosts::Hosts;
-use crate::own::network::{Network, NetworkClient};
+use crate::own::job_limit::JobLimit;
 use crate::own::next_boot::BootPlanner;
 use crate::own::sources::RootSources;
-use crate::own::system::background::{Journal, Packages};
-use crate::own::system::{OwnSystem, SystemSync};
-use crate::own::upgrade::Upgrader;
-use crate::own::upgrade::tasks::Tasks;
-use crate::own::watchdog::TrialWatchdog;
 use crate::peers::announce::Announcer;
 use crate::peers::hardware::Inventory;
 use crate::peers::hardware::local::Local;
@@ -62,8 +51,8 @@ use crate::serve::signed_image::SignedBoots;
 use crate::serve::sockets::SocketRole;
 use crate::serve::steps::BootSteps;
 use crate::subjects::{
-    Configured, ContentWriters, FabricWriters, Link, MachineWriters, NeighbourWriters, ObservedWriters,
-    Options, Origin, OwnStep, Ownership, Phase, Readers, ServeWriters, Shared, Writer, Writers, requests,
+    FabricWriters, Link, NeighbourWriters, ObservedWriters, Options, Readers, ServeWriters, Shared, Writers,
+    requests,
 };
 use crate::supervisor::Supervisor;
 use crate::transfer::bulk::StoredRuns;
@@ -77,8 +66,8 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     let (write, stop) = (Writers::default(), Stop::default());
     let last_settings = set_first_values(&write, &options, &startup, settings);
 
-    let limits = startup.config.limits;
-    let upload = limits.upload_limit.map(|rate| Arc::new(UploadLimit::new(rate.bytes_per_second())));
+    let (limits, jobs) = (startup.config.limits, JobLimit::new(&options.state));
+    let upload = Some(jobs.combined(limits.upload_limit));
     let (bounds, me) = (Bounds { limits, upload }, describe(&startup, &options, http, swarm_port));
     let hardware = Local::new(&startup.config.interface, options.hardware_address());
     let (swarm, exchange, peering, bulk) =
@@ -93,7 +82,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         wiring.start_serving(write.serve, &mut startup, views.clone(), http, &bounds, &stop)?;
     wiring.start_neighbours(write.neighbours, peering, me);
     let (publisher, rollouts) = wiring.start_fabric(write.fabric, last_settings);
-    wiring.start_machine(write.machine, write.content);
+    wiring.start_machine(write.machine, write.content, jobs);
     let successors = wiring.start_control(control, views, publisher, rollouts, &stop);
     if let Some(added) = added_address {
         added.keep();
@@ -353,169 +342,6 @@ impl Wiring {
         (self.publisher(settings, lock), rollouts)
     }
 
-    /// Starts the tasks that download and keep blobs. Returns the way to start sharing the root.
-    fn start_content(&mut self, write: ContentWriters, network: NetworkClient) -> mpsc::Sender<()> {
-        let (read, options, (begin_sharing, begin)) = (&self.read, &self.options, mpsc::channel(1));
-        self.tasks.spawn(Download {
-            options: Arc::clone(options),
-            fetcher: self.fetcher(),
-            events: self.events.clone(),
-            catalog: self.catalog(),
-            planner: self.planner(),
-            phase: read.phase.clone(),
-            network,
-            begin_sharing: begin_sharing.clone(),
-            release: write.release,
-            downloaded: write.downloaded,
-            root: write.root,
-        });
-        self.tasks.spawn(Sharing {
-            options: Arc::clone(options),
-            store: self.store.clone(),
-            exchange: self.exchange.clone(),
-            events: self.events.clone(),
-            begin,
-            release: read.release.clone(),
-            share: write.share,
-        });
-        self.tasks.spawn(Images {
-            options: Arc::clone(options),
-            fetcher: self.fetcher(),
-            catalog: self.catalog(),
-            nodes: self.swarm.watch_members().into(),
-            release: read.release.clone(),
-            staged: read.staged.clone(),
-            downloaded: read.downloaded.clone(),
-            phase: read.phase.clone(),
-            share: read.share.clone(),
-            held: write.held,
-            offer: write.offer,
-        });
-        begin_sharing
-    }
-
-    /// Starts the tasks that change this machine, as far as this node may, and those that depend on them.
-    fn start_machine(&mut self, write: MachineWriters, content: ContentWriters) {
-        let (network, requests) = requests();
-        self.tasks.spawn(Network {
-            options: Arc::clone(&self.options),
-            swarm: self.swarm.clone(),
-            events: self.events.clone(),
-            requests,
-            members: self.read.members.clone(),
-            phase: self.read.phase.clone(),
-            link: write.link,
-            network_problems: write.network_problems,
-            applying: None,
-        });
-        self.tasks.spawn(Firmware {
-            options: Arc::clone(&self.options),
-            fetcher: self.fetcher(),
-            events: self.events.clone(),
-            heads: self.read.heads.clone(),
-            firmware_problems: write.firmware_problems,
-        });
-        let begin_sharing = self.start_content(content, network.clone());
-        let Options { origin, ownership, .. } = *self.options;
-        let manages = ownership == Ownership::Fabric && origin != Origin::StandIn;
-        if manages {
-            self.start_upgrade(write.step, write.staged);
-        }
-        if origin == Origin::FirstStage {
-            let configure = self.start_system(write.configured, network);
-            self.start_commands(write.phase, configure, begin_sharing);
-        } else if manages && origin.continues() {
-            self.start_system(write.configured, network);
-        }
-    }
-
-    /// Starts the tasks that apply the configuration. Returns the way to configure a root before its init starts.
-    fn start_system(
-        &mut self,
-        configured: Writer<Configured>,
-        network: NetworkClient,
-    ) -> mpsc::Sender<PathBuf> {
-        let (read, options, (configure, roots)) = (&self.read, &self.options, mpsc::channel(1));
-        let ((packages, installer), (journal, forwarder)) =
-            (Packages::new(&options.state), Journal::new(&options.state));
-        self.tasks.spawn(installer);
-        self.tasks.spawn(forwarder);
-        let system = OwnSystem {
-            options: Arc::clone(options),
-            events: self.events.clone(),
-            network,
-            settings: read.settings.clone(),
-            network_problems: read.network_problems.clone(),
-            firmware_problems: read.firmware_problems.clone(),
-            configured,
-        };
-        self.tasks.spawn(SystemSync { system, roots, phase: read.phase.clone(), packages, journal });
-        self.tasks.spawn(Hosts {
-            options: Arc::clone(options),
-            swarm: self.swarm.clone(),
-            nodes: self.swarm.watch_members().into(),
-            phase: read.phase.clone(),
-            settings: read.settings.clone(),
-            configured: read.configured.clone(),
-            heads: read.heads.clone(),
-            host_keys: read.host_keys.clone(),
-        });
-        configure
-    }
-
-    /// Starts the tasks that take this machine through rollouts.
-    fn start_upgrade(&mut self, step: Writer<OwnStep>, staged: Writer<Option<BlobId>>) {
-        let (read, options) = (&self.read, &self.options);
-        let tasks = Tasks {
-            options: Arc::clone(options),
-            fetcher: self.fetcher(),
-            planner: self.planner(),
-            settings: read.settings.clone(),
-            staged,
-            has_loaded: false.into(),
-        };
-        self.tasks.spawn(Upgrader {
-            options: Arc::clone(options),
-            events: self.events.clone(),
-            tasks,
-            catalog: self.catalog(),
-            phase: read.phase.clone(),
-            release: read.release.clone(),
-            members: read.members.clone(),
-            step,
-            trusts_file: options.origin.continues(),
-        });
-        self.tasks.spawn(TrialWatchdog {
-            options: Arc::clone(options),
-            phase: read.phase.clone(),
-            release: read.release.clone(),
-            step: read.step.clone(),
-            rollouts: read.rollouts.clone(),
-        });
-    }
-
-    /// Starts to carry out the commands of PID 1.
-    fn start_commands(
-        &mut self,
-        phase: Writer<Phase>,
-        configure: mpsc::Sender<PathBuf>,
-        begin_sharing: mpsc::Sender<()>,
-    ) {
-        self.tasks.spawn(Commands {
-            options: Arc::clone(&self.options),
-            events: self.events.clone(),
-            fetcher: self.fetcher(),
-            unpacker: Arc::new(Unpacker::new(
-                self.exchange.clone(),
-                self.events.clone(),
-                self.read.root.clone(),
-            )),
-            begin_sharing,
-            configure,
-            phase,
-        });
-    }
-
     /// Starts to answer on the control socket. Returns the processes that ask to take over.
     fn start_control(
         &mut self,
@@ -613,6 +439,7 @@ mod tests {
     use fabric::swarm::NodeKey;
 
     use super::*;
+    use crate::subjects::Origin;
 
     #[test]
     fn a_node_answers_while_its_subjects_are_updated() {

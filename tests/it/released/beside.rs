@@ -119,6 +119,14 @@ fn an_upgraded_node_shows_all_versions_and_an_old_one_applies_what_it_knows() ->
         mixed.configure(new, "third", &format!("{later}all.scratch.local.mount = '/scratch'\n"))?;
     let warning = messages.lines().find(|line| line.contains("too old"));
     ensure!(warning.is_some_and(|line| line.ends_with(": old")) == (edition < 3), "{messages}");
+    let fourth =
+        format!("{later}all.agent.cpus = '0'\nall.users.bob = {{uid = 1002, home = '/etc/home/bob'}}\n");
+    let messages = mixed.configure(new, "fourth", &fourth)?;
+    let warning = messages.lines().find(|line| line.contains("too old"));
+    ensure!(warning.is_some_and(|line| line.ends_with(": old")) == (edition < 4), "{messages}");
+    netlab::wait_until("bob on the old machine", crate::dhcp_lab::PATIENCE, || {
+        fs::read_to_string(operator.path("old.etc/passwd")).ok().filter(|all| all.contains("bob:"))
+    })?;
     Ok(())
 }
 

@@ -7,11 +7,12 @@ use anyhow::ensure;
 use super::operator::Operator;
 use super::{NEW, data, last_release};
 
-/// Fields of the first edition, the second, and the third.
-const FIELDS: [&str; 3] = [
+/// Fields of each edition, from the first to the fourth.
+const FIELDS: [&str; 4] = [
     "all.timezone = 'Etc/UTC'\n",
     "all.swap.'LABEL=swap' = true\n",
     "all.scratch.local = {disks = 'serial:no such disk', mount = '/scratch'}\n",
+    "all.agent = {cpus = '0', job-upload-limit = '100mbit'}\n",
 ];
 
 #[test]
@@ -29,16 +30,16 @@ fn the_last_release_gets_exactly_the_fields_that_it_knows() -> anyhow::Result<()
     let exported = fs::read_dir(new.path("exported"))?.flatten().map(|entry| entry.path());
     let texts = exported.filter(|path| path.extension().is_some_and(|end| end == "toml"));
     let text = texts.map(fs::read_to_string).collect::<Result<String, _>>()?;
-    let is_older = schema["definitions"]["scratch"].is_null();
+    let is_older = schema["definitions"]["agent"].is_null();
     ensure!(warning.contains("a newer bootfabric signed") == is_older, "{warning}");
-    for field in ["timezone", "swap", "scratch"] {
+    for field in ["timezone", "swap", "scratch", "agent"] {
         let is_known = !schema["definitions"]["layer"]["properties"][field].is_null();
         ensure!(text.contains(&format!("all.{field}")) == is_known, "{field}: {text}");
     }
     // All other later fields stay readable beside it.
     let later = fs::read_to_string(data("inputs/later.toml"))?;
     let scratch = "[group.compute.scratch.local]\ndisks = 'serial:no such disk'\nmount = '/scratch'\n";
-    fs::write(new.path("later.toml"), format!("{later}\n{scratch}"))?;
+    fs::write(new.path("later.toml"), format!("{later}\n{scratch}[group.compute.agent]\ncpus = '0'\n"))?;
     new.done("config set later.toml --yes")?;
     old.done("config get again")?;
     old.done("config check again")?;

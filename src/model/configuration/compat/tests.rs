@@ -66,7 +66,7 @@ fn all_texts_and_other_files_come_back() {
     written.insert("more/nodes.toml".into(), b"all.timezone = 'UTC'\n".into());
     written.insert("motd".into(), b"\xffhello".into());
     let signed = signable(&written).unwrap().files;
-    assert_eq!(signed.keys().collect::<Vec<_>>(), ["bootfabric.edition-3", "cluster.toml", "motd"]);
+    assert_eq!(signed.keys().collect::<Vec<_>>(), ["bootfabric.edition-4", "cluster.toml", "motd"]);
     assert_eq!(*as_written(&signed), written);
     // An older program exports all files, and a newer one signs them again.
     assert_eq!(signable(&signed).unwrap().files, signed);
@@ -80,17 +80,25 @@ fn each_edition_gets_all_that_it_knows() {
     assert_eq!(signed.files.keys().collect::<Vec<_>>(), ["bootfabric.edition-2", "cluster.toml"]);
     assert!(signed.left_out.iter().all(|field| field.edition == 2));
 
-    let written =
-        one_text(&format!("{second}group.g.scratch.a.disks = 'nvme'\ngroup.g.network.ib.later = 1\n"));
+    let third = format!(
+        "{second}admit = 'listed'\ngroup.g.scratch.a.disks = 'nvme'\nnode.b.bmc.address = '10.1.0.1'\n"
+    );
+    let names = signable(&one_text(&third)).unwrap().files.into_keys().collect::<Vec<_>>();
+    assert_eq!(names, ["bootfabric.edition-2", "bootfabric.edition-3", "cluster.toml"]);
+
+    let written = one_text(&format!("{third}all.agent.cpus = '0'\ngroup.g.network.ib.later = 1\n"));
     let Signable { mut files, left_out } = signable(&written).unwrap();
     assert_eq!(*as_written(&files), written);
-    let third: Vec<_> = left_out.iter().filter(|field| field.edition == 3).map(LeftOut::field).collect();
-    assert_eq!(third, ["group.g.network.ib.later", "group.g.scratch"]);
-    assert_eq!(left_out.len(), signed.left_out.len() + third.len());
+    let of = |edition| left_out.iter().filter(move |field| field.edition == edition).map(LeftOut::field);
+    assert_eq!(of(3).collect::<Vec<_>>(), ["admit", "group.g.scratch", "node.b"]);
+    assert_eq!(of(4).collect::<Vec<_>>(), ["all.agent", "group.g.network.ib.later"]);
+    assert_eq!(left_out.len(), signed.left_out.len() + 5);
     assert_eq!(files[GENERATED], signed.files[GENERATED]);
-    // A program of the second edition skips this file.
-    files.remove("bootfabric.edition-3").unwrap();
-    assert_eq!(merged(&as_written(&files)).unwrap(), second.parse().unwrap());
+    // A program of an earlier edition skips these files.
+    for (skipped, text) in [("bootfabric.edition-4", third.as_str()), ("bootfabric.edition-3", second)] {
+        files.remove(skipped).unwrap();
+        assert_eq!(merged(&as_written(&files)).unwrap(), text.parse().unwrap());
+    }
 }
 
 #[test]

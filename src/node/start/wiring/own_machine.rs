@@ -1,0 +1,199 @@
+//! Starts the tasks that download this machine's release, configure its system and upgrade it.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use fabric::id::BlobId;
+use tokio::sync::mpsc;
+
+use super::Wiring;
+use crate::content::images::Images;
+use crate::content::sharing::Sharing;
+use crate::content::unpack::Unpacker;
+use crate::control::commands::Commands;
+use crate::own::download::Download;
+use crate::own::firmware::Firmware;
+use crate::own::hosts::Hosts;
+use crate::own::job_limit::JobLimit;
+use crate::own::network::{Network, NetworkClient};
+use crate::own::system::background::{Journal, Packages};
+use crate::own::system::footprint::Footprint;
+use crate::own::system::{OwnSystem, SystemSync};
+use crate::own::upgrade::Upgrader;
+use crate::own::upgrade::tasks::Tasks;
+use crate::own::watchdog::TrialWatchdog;
+use crate::subjects::{
+    Configured, ContentWriters, MachineWriters, Options, Origin, OwnStep, Ownership, Phase, Writer, requests,
+};
+
+impl Wiring {
+    /// Starts the tasks that download and keep blobs. Returns the way to start sharing the root.
+    fn start_content(&mut self, write: ContentWriters, network: NetworkClient) -> mpsc::Sender<()> {
+        let (read, options, (begin_sharing, begin)) = (&self.read, &self.options, mpsc::channel(1));
+        self.tasks.spawn(Download {
+            options: Arc::clone(options),
+            fetcher: self.fetcher(),
+            events: self.events.clone(),
+            catalog: self.catalog(),
+            planner: self.planner(),
+            phase: read.phase.clone(),
+            network,
+            begin_sharing: begin_sharing.clone(),
+            release: write.release,
+            downloaded: write.downloaded,
+            root: write.root,
+        });
+        self.tasks.spawn(Sharing {
+            options: Arc::clone(options),
+            store: self.store.clone(),
+            exchange: self.exchange.clone(),
+            events: self.events.clone(),
+            begin,
+            release: read.release.clone(),
+            share: write.share,
+        });
+        self.tasks.spawn(Images {
+            options: Arc::clone(options),
+            fetcher: self.fetcher(),
+            catalog: self.catalog(),
+            nodes: self.swarm.watch_members().into(),
+            release: read.release.clone(),
+            staged: read.staged.clone(),
+            downloaded: read.downloaded.clone(),
+            phase: read.phase.clone(),
+            share: read.share.clone(),
+            held: write.held,
+            offer: write.offer,
+        });
+        begin_sharing
+    }
+
+    /// Starts the tasks that change this machine, as far as this node may, and those that depend on them.
+    pub(super) fn start_machine(
+        &mut self,
+        write: MachineWriters,
+        content: ContentWriters,
+        jobs: Arc<JobLimit>,
+    ) {
+        let (network, requests) = requests();
+        self.tasks.spawn(Network {
+            options: Arc::clone(&self.options),
+            swarm: self.swarm.clone(),
+            events: self.events.clone(),
+            requests,
+            members: self.read.members.clone(),
+            phase: self.read.phase.clone(),
+            link: write.link,
+            network_problems: write.network_problems,
+            applying: None,
+        });
+        self.tasks.spawn(Firmware {
+            options: Arc::clone(&self.options),
+            fetcher: self.fetcher(),
+            events: self.events.clone(),
+            heads: self.read.heads.clone(),
+            firmware_problems: write.firmware_problems,
+        });
+        let begin_sharing = self.start_content(content, network.clone());
+        let Options { origin, ownership, .. } = *self.options;
+        let manages = ownership == Ownership::Fabric && origin != Origin::StandIn;
+        if manages {
+            self.start_upgrade(write.step, write.staged);
+        }
+        if origin == Origin::FirstStage {
+            let configure = self.start_system(write.configured, network, jobs);
+            self.start_commands(write.phase, configure, begin_sharing);
+        } else if manages && origin.continues() {
+            self.start_system(write.configured, network, jobs);
+        }
+    }
+
+    /// Starts the tasks that apply the configuration. Returns the way to configure a root before its init starts.
+    fn start_system(
+        &mut self,
+        configured: Writer<Configured>,
+        network: NetworkClient,
+        jobs: Arc<JobLimit>,
+    ) -> mpsc::Sender<PathBuf> {
+        let (read, options, (configure, roots)) = (&self.read, &self.options, mpsc::channel(1));
+        let ((packages, installer), (journal, forwarder)) =
+            (Packages::new(&options.state), Journal::new(&options.state));
+        self.tasks.spawn(installer);
+        self.tasks.spawn(forwarder);
+        let system = OwnSystem {
+            options: Arc::clone(options),
+            events: self.events.clone(),
+            network,
+            footprint: Footprint(jobs),
+            settings: read.settings.clone(),
+            network_problems: read.network_problems.clone(),
+            firmware_problems: read.firmware_problems.clone(),
+            configured,
+        };
+        self.tasks.spawn(SystemSync { system, roots, phase: read.phase.clone(), packages, journal });
+        self.tasks.spawn(Hosts {
+            options: Arc::clone(options),
+            swarm: self.swarm.clone(),
+            nodes: self.swarm.watch_members().into(),
+            phase: read.phase.clone(),
+            settings: read.settings.clone(),
+            configured: read.configured.clone(),
+            heads: read.heads.clone(),
+            host_keys: read.host_keys.clone(),
+        });
+        configure
+    }
+
+    /// Starts the tasks that take this machine through rollouts.
+    fn start_upgrade(&mut self, step: Writer<OwnStep>, staged: Writer<Option<BlobId>>) {
+        let (read, options) = (&self.read, &self.options);
+        let tasks = Tasks {
+            options: Arc::clone(options),
+            fetcher: self.fetcher(),
+            planner: self.planner(),
+            settings: read.settings.clone(),
+            staged,
+            has_loaded: false.into(),
+        };
+        self.tasks.spawn(Upgrader {
+            options: Arc::clone(options),
+            events: self.events.clone(),
+            tasks,
+            catalog: self.catalog(),
+            phase: read.phase.clone(),
+            release: read.release.clone(),
+            members: read.members.clone(),
+            step,
+            trusts_file: options.origin.continues(),
+        });
+        self.tasks.spawn(TrialWatchdog {
+            options: Arc::clone(options),
+            phase: read.phase.clone(),
+            release: read.release.clone(),
+            step: read.step.clone(),
+            rollouts: read.rollouts.clone(),
+        });
+    }
+
+    /// Starts to carry out the commands of PID 1.
+    fn start_commands(
+        &mut self,
+        phase: Writer<Phase>,
+        configure: mpsc::Sender<PathBuf>,
+        begin_sharing: mpsc::Sender<()>,
+    ) {
+        self.tasks.spawn(Commands {
+            options: Arc::clone(&self.options),
+            events: self.events.clone(),
+            fetcher: self.fetcher(),
+            unpacker: Arc::new(Unpacker::new(
+                self.exchange.clone(),
+                self.events.clone(),
+                self.read.root.clone(),
+            )),
+            begin_sharing,
+            configure,
+            phase,
+        });
+    }
+}
