@@ -7,6 +7,7 @@ use super::fetch::span;
 use super::grid::MAX_CELL;
 use super::peer::Slot;
 use super::picker::Picker;
+use super::view::View;
 
 /// The circumstances of a request.
 #[derive(Debug, Clone, Copy)]
@@ -17,7 +18,7 @@ pub(super) struct Asking {
     pub(super) limit: u64,
     /// Whether nothing has arrived for a while: then offers and racks do not restrict the choice.
     pub(super) starving: bool,
-    /// Whether to ask only for cells that no other neighbour holds.
+    /// Whether to ask only for cells that the crowd cannot supply.
     pub(super) spares: bool,
 }
 
@@ -57,9 +58,10 @@ impl Blob {
             let first = Picker { window: self.first.clone(), ..picker.clone() };
             let first = (!self.first.is_empty()).then(|| first.rarest(start)).flatten();
             if let Some(cell) = first.or_else(|| picker.rarest(start)) {
-                let is_elsewhere = self.holders.get(cell as usize).is_some_and(|&count| count > 1);
-                let fits = |cells| !view.governed && length(cells) <= asking.limit;
-                return (!(asking.spares && is_elsewhere)).then(|| picker.stripe_around(cell, fits));
+                let cells =
+                    picker.stripe_around(cell, |cells| !view.governed && length(cells) <= asking.limit);
+                let supplies = |other: &View| !other.opened && !other.failing && other.cells.has(cell);
+                return (!(asking.spares && self.views.values().any(supplies))).then_some(cells);
             }
         }
         // Cells that no neighbour holds whole can still be fetched in parts.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::super::ban::{BadChunk, Ban};
 use super::super::event::ExchangeEvent;
+use super::blob::Blob;
 use super::fetch::{FetchState, Flight, RequestId};
 use super::peer::{Peer, Slot};
 use super::schedule::STARVING;
@@ -235,12 +236,16 @@ impl Core {
     /// Returns when the next request expires or may be raced, a backoff ends, or a fetch starves.
     pub(super) fn request_deadline(&self) -> Option<Time> {
         let flights = self.expiries.first().map(|&(deadline, _)| deadline);
-        let racing = |fetch: &&FetchState| fetch.all_asked();
+        // A late answer also ends the sparing of a seeder.
+        let minds_delays = |blob: &Blob| {
+            blob.fetch.as_ref().is_some_and(FetchState::all_asked)
+                || blob.views.values().any(|view| view.opened)
+        };
         let races = self
             .fetches
             .values()
-            .filter_map(|id| self.blobs.get(id)?.fetch.as_ref())
-            .any(|fetch| racing(&fetch))
+            .filter_map(|id| self.blobs.get(id))
+            .any(minds_delays)
             .then(|| self.flights.values().map(|flight| flight.expected).filter(|&at| at > self.seen).min())
             .flatten();
         let backoff = |peer: &Peer| Some(peer.backoff_until).filter(|&until| until > self.seen);

@@ -212,7 +212,7 @@ impl Core {
         if !peer.takes_more(now, work, view.governed && !view.offers.is_empty()) {
             return false;
         }
-        let spares = view.opened && !view.far && self.in_flight > peer.bytes && self.ends_soon(now, blob);
+        let spares = view.opened && !view.far && self.ends_soon(now, blob) && self.crowd_delivers(now, blob);
         let asking = Asking { random, limit: peer.request_size(work), starving, spares };
         let Some(blob) = self.blobs.get_mut(&id) else { return false };
         let Some((cells, view)) = blob.choose(slot, asking).zip(blob.views.get(&slot)) else { return false };
@@ -227,6 +227,15 @@ impl Core {
     fn ends_soon(&self, now: Time, blob: &Blob) -> bool {
         let left = blob.tempo(self.rate.per_second()).time_left();
         left.zip(blob.fetch.as_ref()).is_some_and(|(left, fetch)| left < now.since(fetch.began) / SPARE_PART)
+    }
+
+    /// Whether requests for `blob` are under way to others than its seeders, and none of them is late.
+    fn crowd_delivers(&self, now: Time, blob: &Blob) -> bool {
+        let is_of_crowd = |flight: &&Flight| {
+            flight.blob == blob.grid.blob() && blob.views.get(&flight.slot).is_some_and(|view| !view.opened)
+        };
+        let first_due = self.flights.values().filter(is_of_crowd).map(|flight| flight.expected).min();
+        first_due.is_some_and(|due| due > now)
     }
 
     fn request(&mut self, now: Time, blob: BlobId, slot: Slot, cells: std::ops::Range<u32>, run: Run) {

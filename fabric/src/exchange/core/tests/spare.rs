@@ -52,3 +52,15 @@ fn the_seeder_is_asked_at_once_when_the_other_holder_fails() {
     }
     assert!(request_of(&world, peer(SEEDER)).is_some());
 }
+
+#[test]
+fn the_seeder_is_asked_as_soon_as_the_other_holder_is_late() {
+    let mut world = opened_after(40);
+    let silent_since = world.now;
+    while request_of(&world, peer(SEEDER)).is_none() {
+        world.now = world.core.deadline().expect("a timer");
+        world.core.tick(world.now);
+        world.settle();
+    }
+    assert!(world.now.since(silent_since) < 500 * MS, "{} µs", world.now.since(silent_since));
+}
