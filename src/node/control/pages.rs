@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use pxe::files::{BootFiles, FileError, FileRequest, ServedFile};
+use pxe::http::RETRY_AFTER;
 use pxe::http::status::Status;
 use pxe::pages::{self, PageRequest};
 
@@ -12,6 +13,7 @@ use super::fleet::reader::FleetReader;
 use super::page::{self, Readers};
 use super::status::reader::StatusReader;
 use super::{exporters, metrics};
+use crate::own::job_limit::JobLimit;
 use crate::peers::hardware::Inventory;
 use crate::peers::identities::Applicants;
 use crate::serve::files::NodeFiles;
@@ -32,6 +34,7 @@ pub(crate) struct Pages {
     pub(crate) files: NodeFiles,
     pub(crate) applicants: Applicants,
     pub(crate) inventory: Inventory,
+    pub(crate) jobs: Arc<JobLimit>,
 }
 
 #[async_trait]
@@ -44,6 +47,12 @@ impl BootFiles for Pages {
                 Err(FileError::Forbidden(CLOSED.into()))
             }
             Route::Script => Ok(ServedFile::memory("text/plain", self.files.script(request).await)),
+            // The script tries other nodes next. If it comes back, it offers to wait.
+            Route::Boot(_)
+                if request.query.split('&').any(|it| it == "wait=0") && self.jobs.applies().await =>
+            {
+                Err(FileError::Busy { retry_after: RETRY_AFTER })
+            }
             Route::Boot(path) => self.files.boot_file(path),
             Route::Blob(id) => blob_for_peer(&self.files.store, id),
             // The report reaches the task `boot-steps` as this request's event.

@@ -11,6 +11,7 @@ use linux::jobs::JobFinder;
 use model::limits::Rate;
 use parking_lot::Mutex;
 use pxe::http::UploadLimit;
+use tokio::sync::Notify;
 
 /// Subdirectory of the state directory in which each entry stands for a running job.
 const MARKERS: &str = "jobs";
@@ -25,6 +26,7 @@ pub(crate) struct JobLimit {
     rate: AtomicU64,
     markers: PathBuf,
     search: Mutex<Search>,
+    searched: Notify,
 }
 
 struct Search {
@@ -43,7 +45,12 @@ impl JobLimit {
     fn with_processes(state: &Path, processes: &Path) -> Arc<Self> {
         let markers = state.join(MARKERS);
         let search = Search { finder: Some(JobFinder::new(processes, &markers)), result: None };
-        Arc::new(Self { rate: AtomicU64::new(0), markers, search: Mutex::new(search) })
+        Arc::new(Self {
+            rate: AtomicU64::new(0),
+            markers,
+            search: Mutex::new(search),
+            searched: Notify::new(),
+        })
     }
 
     /// Returns the limit for the node's services: the lower of this one and `always`.
@@ -61,6 +68,16 @@ impl JobLimit {
         }
     }
 
+    /// Whether a job limits the uploads now. Waits for the search, if one is due.
+    pub(crate) async fn applies(self: &Arc<Self>) -> bool {
+        let searched = self.searched.notified();
+        if self.current().is_some() && self.search.lock().finder.is_none() {
+            // A search that hangs counts as a job.
+            let _ = tokio::time::timeout(SEARCH_EVERY, searched).await;
+        }
+        self.current().is_some()
+    }
+
     /// Returns the bytes per second that apply now. Never blocks.
     fn current(self: &Arc<Self>) -> Option<u64> {
         let rate = Some(self.rate.load(Ordering::Relaxed)).filter(|rate| *rate > 0)?;
@@ -71,6 +88,7 @@ impl JobLimit {
             tokio::task::spawn_blocking(move || {
                 let found = finder.any();
                 *limit.search.lock() = Search { finder: Some(finder), result: Some((Instant::now(), found)) };
+                limit.searched.notify_waiters();
             });
         }
         (has_jobs || age >= TRUSTED).then_some(rate)
@@ -109,7 +127,9 @@ mod tests {
         grants(&alone, 20_000).await;
         grants(&above, 20_000).await;
         grants(&below, 10_000).await;
+        assert!(jobs.applies().await);
         jobs.set(None);
+        assert!(!jobs.applies().await);
         grants(&alone, 1 << 20).await;
     }
 }

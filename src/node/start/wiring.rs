@@ -74,7 +74,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         start_swarm(&mut startup, &store, &hardware, &me, &bounds, events, &stop).await?;
     let inventory = Inventory::new(swarm.clone(), startup.key.clone(), hardware.clone());
     let (read, tasks) = (write.readers(), Supervisor::new(events.clone()));
-    let mut wiring = Wiring { options, store, swarm, exchange, events: events.clone(), read, tasks };
+    let mut wiring = Wiring { options, store, swarm, exchange, events: events.clone(), jobs, read, tasks };
 
     wiring.tasks.spawn(hardware);
     let views = Views { fleet: wiring.start_observing(write.observed, inventory.clone()), inventory };
@@ -82,12 +82,12 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         wiring.start_serving(write.serve, &mut startup, views.clone(), http, &bounds, &stop)?;
     wiring.start_neighbours(write.neighbours, peering, me);
     let (publisher, rollouts) = wiring.start_fabric(write.fabric, last_settings);
-    wiring.start_machine(write.machine, write.content, jobs);
+    wiring.start_machine(write.machine, write.content);
     let successors = wiring.start_control(control, views, publisher, rollouts, &stop);
     if let Some(added) = added_address {
         added.keep();
     }
-    let Wiring { options, store, swarm, exchange, events, read, tasks } = wiring;
+    let Wiring { options, store, swarm, exchange, events, read, tasks, .. } = wiring;
     let Startup { key, sockets, own_files, .. } = startup;
     let (link, phase, http) = (read.link, read.phase, [server].into_iter().chain(bulk).collect());
     Ok(Node {
@@ -184,6 +184,7 @@ struct Wiring {
     swarm: SwarmHandle,
     exchange: ExchangeHandle,
     events: Events,
+    jobs: Arc<JobLimit>,
     read: Readers,
     tasks: Supervisor,
 }
@@ -243,8 +244,14 @@ impl Wiring {
             events: events.clone(),
             settings: read.settings.clone(),
         };
-        let files: Arc<dyn BootFiles> =
-            Arc::new(Pages { status: self.status(), fleet, files, applicants, inventory });
+        let files: Arc<dyn BootFiles> = Arc::new(Pages {
+            status: self.status(),
+            fleet,
+            files,
+            applicants,
+            inventory,
+            jobs: Arc::clone(&self.jobs),
+        });
         let http = Http { role: SocketRole::Http, at, files: Arc::clone(&files), wrapper: None };
         let http = http.start(&mut startup.sockets, bounds, events, stop.http.child_token())?;
         services.update(|services| services.http = Some(Shared(Arc::clone(http.counters()))));
@@ -473,7 +480,8 @@ mod tests {
             let (exchange, _peering) =
                 Peering::start(store.clone(), swarm.clone(), swarm_events, String::new());
             let (read, tasks) = (write.readers(), Supervisor::new(events.clone()));
-            let status = Wiring { options, store, swarm, exchange, events, read, tasks }.status();
+            let jobs = JobLimit::new(&options.state);
+            let status = Wiring { options, store, swarm, exchange, events, jobs, read, tasks }.status();
             for _ in 0..2000 {
                 assert_eq!(status.json().await["name"], "example");
             }

@@ -52,7 +52,7 @@ fn the_node_is_pinned_while_the_configuration_says_so_and_its_commands_are_not()
 }
 
 #[test]
-fn the_node_uploads_slowly_while_a_job_runs() -> anyhow::Result<()> {
+fn while_a_job_runs_the_node_uploads_slowly_and_sends_booting_machines_to_others() -> anyhow::Result<()> {
     /// The lowest limit, in bytes per second.
     const RATE: f64 = 125_000.0;
     let Some(machine) = Machine::boot("limited", &[("/etc/motd", "")])? else { return Ok(()) };
@@ -73,5 +73,18 @@ fn the_node_uploads_slowly_while_a_job_runs() -> anyhow::Result<()> {
         "{bytes} in {:?}",
         began.elapsed()
     );
+
+    // No release has this id, so a node that would serve it answers 404.
+    let status = |wait: u8| -> anyhow::Result<String> {
+        let mut stream = machine.host.run_in(|| TcpStream::connect("10.77.0.2:80"))??;
+        let path = format!("/boot/{}/kernel?part=1&wait={wait}", "0".repeat(64));
+        write!(stream, "GET {path} HTTP/1.1\r\nHost: 10.77.0.2\r\nConnection: close\r\n\r\n")?;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer)?;
+        Ok(answer.split(' ').nth(1).context("no status")?.to_owned())
+    };
+    assert_eq!([status(0)?, status(2)?], ["503", "404"]);
+    assert_eq!(machine.apply("")?, [""; 0]);
+    assert_eq!(status(0)?, "404");
     Ok(())
 }

@@ -14,7 +14,6 @@ use crate::control::commands::Commands;
 use crate::own::download::Download;
 use crate::own::firmware::Firmware;
 use crate::own::hosts::Hosts;
-use crate::own::job_limit::JobLimit;
 use crate::own::network::{Network, NetworkClient};
 use crate::own::system::background::{Journal, Packages};
 use crate::own::system::footprint::Footprint;
@@ -69,12 +68,7 @@ impl Wiring {
     }
 
     /// Starts the tasks that change this machine, as far as this node may, and those that depend on them.
-    pub(super) fn start_machine(
-        &mut self,
-        write: MachineWriters,
-        content: ContentWriters,
-        jobs: Arc<JobLimit>,
-    ) {
+    pub(super) fn start_machine(&mut self, write: MachineWriters, content: ContentWriters) {
         let (network, requests) = requests();
         self.tasks.spawn(Network {
             options: Arc::clone(&self.options),
@@ -101,10 +95,10 @@ impl Wiring {
             self.start_upgrade(write.step, write.staged);
         }
         if origin == Origin::FirstStage {
-            let configure = self.start_system(write.configured, network, jobs);
+            let configure = self.start_system(write.configured, network);
             self.start_commands(write.phase, configure, begin_sharing);
         } else if manages && origin.continues() {
-            self.start_system(write.configured, network, jobs);
+            self.start_system(write.configured, network);
         }
     }
 
@@ -113,7 +107,6 @@ impl Wiring {
         &mut self,
         configured: Writer<Configured>,
         network: NetworkClient,
-        jobs: Arc<JobLimit>,
     ) -> mpsc::Sender<PathBuf> {
         let (read, options, (configure, roots)) = (&self.read, &self.options, mpsc::channel(1));
         let ((packages, installer), (journal, forwarder)) =
@@ -124,7 +117,7 @@ impl Wiring {
             options: Arc::clone(options),
             events: self.events.clone(),
             network,
-            footprint: Footprint(jobs),
+            footprint: Footprint(Arc::clone(&self.jobs)),
             settings: read.settings.clone(),
             network_problems: read.network_problems.clone(),
             firmware_problems: read.firmware_problems.clone(),
