@@ -1,7 +1,5 @@
 //! `bootfabric up`, and the hidden `bootfabric agent` of booted machines.
 
-mod runtime;
-
 use std::io::Write;
 use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
@@ -9,6 +7,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 
+use anyhow::Context;
 use ipnet::Ipv4Net;
 use linux::interface;
 use model::event::text::Report;
@@ -84,8 +83,16 @@ pub(crate) struct AgentArgs {
     take_over: Option<PathBuf>,
 }
 
+/// Fewest and most threads of a node's runtime. A fast download uses several cores; an idle thread sleeps.
+const WORKERS: (usize, usize) = (2, 8);
 /// Environment variable by which `up` tells its next program to go on printing events. Older programs would refuse a flag.
 const PRINTS_EVENTS: &str = "BOOTFABRIC_PRINTS_EVENTS";
+
+fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let workers = std::thread::available_parallelism().map_or(0, usize::from).clamp(WORKERS.0, WORKERS.1);
+    builder.worker_threads(workers).enable_all().build().context("cannot start the runtime")
+}
 
 pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     let home = Home::at(args.fabric.as_deref())?;
@@ -146,7 +153,7 @@ pub(crate) fn run_agent(args: AgentArgs) -> anyhow::Result<()> {
 /// Runs a node until its end, and executes the program that it was upgraded to. `prints` shows its events as text.
 pub(super) fn run_node(start: Start, events: Events, prints: bool) -> anyhow::Result<()> {
     raise_open_files();
-    let runtime = runtime::start()?;
+    let runtime = runtime()?;
     let run = |start, events: Events| {
         if prints {
             runtime.spawn(print_events(events.subscribe()));
