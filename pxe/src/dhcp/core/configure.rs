@@ -59,7 +59,7 @@ impl Core {
         let settings = Settings::new(Config { mode, server, own, fabric, ..config })?;
         let link = |settings: &Settings| settings.subnets.first().map(|served| served.pool.clone());
         if link(&self.settings) != link(&settings) {
-            self.sweep.restart();
+            self.sweep.restart(self.now);
         }
         let is_lost = |lease: &&Lease| settings.subnet_of(lease.address).is_none();
         let lost: Vec<Holder> = self.table.iter().filter(is_lost).map(|lease| lease.holder).collect();

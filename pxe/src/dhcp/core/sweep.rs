@@ -70,7 +70,8 @@ impl Sweep {
     }
 
     /// Starts the first round of a new pool.
-    pub(super) fn restart(&mut self) {
+    pub(super) fn restart(&mut self, now: Time) {
+        self.next = self.next.map(|next| next.min(now));
         (self.cursor, self.first_round) = (0, true);
     }
 

@@ -328,4 +328,10 @@ fn later_sweeps_wake_the_node_rarely_and_still_probe_each_address() {
     run(&mut bench, 10);
     let (wakes, asked) = run(&mut bench, 300);
     assert!(wakes <= 20 && asked == 100, "{wakes} wake-ups for {asked} addresses");
+
+    // A new pool does not wait for the end of the pause.
+    let mut config = Config { sweep: true, ..config(1) };
+    config.subnets[0].ranges = vec![(Ipv4Addr::new(10, 0, 0, 10), Ipv4Addr::new(10, 0, 0, 59))];
+    bench.core.configure(bench.now, config).unwrap();
+    assert_eq!(run(&mut bench, 1).1, 50);
 }
