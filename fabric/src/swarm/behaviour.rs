@@ -40,6 +40,8 @@ const USER_TIMEOUT: Duration = Duration::from_secs(6);
 const MDNS_EAGER: Duration = Duration::from_secs(5);
 /// Interval of mDNS queries otherwise, which find the other half of a split fabric.
 const MDNS_CALM: Duration = Duration::from_secs(300);
+/// Longest time that a node adds to [`MDNS_CALM`].
+const MDNS_STAGGER: Duration = Duration::from_secs(60);
 
 /// All behaviours of a node.
 #[derive(NetworkBehaviour)]
@@ -123,10 +125,17 @@ pub(crate) enum MdnsMode {
     Calm,
 }
 
+/// Returns the part of [`MDNS_STAGGER`] of this node. Each answer restarts the timers of all nodes, so with equal
+/// intervals many would ask at once, and all would answer each of them.
+fn stagger(local: PeerId) -> Duration {
+    let part = local.to_bytes().last_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes));
+    MDNS_STAGGER * u32::from(part) / u32::from(u16::MAX)
+}
+
 pub(crate) fn mdns(mode: MdnsMode, local: PeerId) -> std::io::Result<mdns::tokio::Behaviour> {
     let query_interval = match mode {
         MdnsMode::Eager => MDNS_EAGER,
-        MdnsMode::Calm => MDNS_CALM,
+        MdnsMode::Calm => MDNS_CALM + stagger(local),
     };
     mdns::tokio::Behaviour::new(mdns::Config { ttl: MDNS_CALM, query_interval, enable_ipv6: false }, local)
 }

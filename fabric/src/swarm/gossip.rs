@@ -20,10 +20,8 @@ const MAX_MESSAGE: usize = 2048;
 const MESH: usize = 6;
 /// How long a message counts as seen: longer than it can travel, and short enough to save memory.
 const SEEN: Duration = Duration::from_secs(120);
-/// Interval of mesh maintenance, which wakes two threads. Messages do not wait for it, and neither does a new node's mesh.
-const HEARTBEAT: Duration = Duration::from_secs(30);
-/// Heartbeats for which a message is kept, and at which it is offered to peers outside the mesh.
-const HISTORY: (usize, usize) = (2, 1);
+/// Interval of mesh maintenance, which wakes two threads. A node whose peers have no room in their meshes waits for it.
+const HEARTBEAT: Duration = Duration::from_secs(10);
 /// Most messages that wait for one peer.
 const QUEUE: usize = 256;
 
@@ -51,8 +49,6 @@ pub(crate) fn behaviour(names: &Names) -> Result<Behaviour, String> {
         .gossip_lazy(2)
         .gossip_factor(0.1)
         .heartbeat_interval(HEARTBEAT)
-        .history_length(HISTORY.0)
-        .history_gossip(HISTORY.1)
         .heartbeat_initial_delay(Duration::from_millis(300))
         .duplicate_cache_time(SEEN)
         .connection_handler_queue_len(QUEUE)
