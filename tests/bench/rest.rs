@@ -42,10 +42,11 @@ const ROOT: u64 = 16 << 20;
 /// The addresses for clients, which the nodes probe all the time.
 const POOL: &str = "10.77.1.0-10.77.3.250";
 /// Runs the program `$1` in the root `$0`, with its events in the file `$2` and the remaining arguments.
+/// It runs from RAM, as on a booted machine: how much of a file on a disk is resident depends on the page cache.
 const START: &str = r#"cd "$0" && : >>"$2"
 mount -t proc proc proc && mount -t sysfs -o ro sysfs sys && mount --bind /dev/null dev/null
-mount --bind "$1" bootfabric && mount --bind "$2" events
-shift 2 && exec chroot . /bootfabric "$@""#;
+mount -t tmpfs tmpfs ram && cp "$1" ram/bootfabric && mount --bind "$2" events
+shift 2 && exec chroot . /ram/bootfabric "$@""#;
 /// The files of each machine's root. Its `systemctl` reports that all is well.
 const IMAGE: [(&str, &str); 12] = [
     ("etc/os-release", "ID=debian\n"),
@@ -58,7 +59,7 @@ const IMAGE: [(&str, &str); 12] = [
     ("proc/.keep", ""),
     ("sys/.keep", ""),
     ("dev/null", ""),
-    ("bootfabric", ""),
+    ("ram/.keep", ""),
     ("events", ""),
 ];
 const CONFIGURATION: &str = "all.users.ann.uid = 1001\nall.files.'/etc/motd'.text = 'at rest'\n";
