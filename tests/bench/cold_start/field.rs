@@ -1,0 +1,139 @@
+//! What both sides share: the switch, the links, the moment of power-on, and the figures.
+
+use std::fs::File;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::sync::Barrier;
+use std::time::{Duration, Instant};
+
+use fabric::trust::Release;
+use netlab::{Host, Lab, LinkShape};
+
+use crate::firmware::{self, Booted};
+
+/// Longest time until a server is ready.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// The address of the origin, or of the central server.
+pub(crate) const SERVER: &str = "10.77.0.1";
+
+/// What is measured.
+pub(crate) struct Setup {
+    pub(crate) machines: usize,
+    pub(crate) rate_bit: u64,
+    pub(crate) program: PathBuf,
+    /// The operator's directory.
+    pub(crate) home: PathBuf,
+    pub(crate) release: Release,
+    pub(crate) keep: Option<PathBuf>,
+}
+
+impl Setup {
+    /// Returns the bytes that a machine needs.
+    fn size(&self) -> u64 {
+        self.release.kernel.size + self.release.first_stage.size + self.release.root.size
+    }
+
+    /// Returns the longest time for a run: twice what one link needs for all machines.
+    pub(crate) fn deadline(&self) -> Duration {
+        PATIENCE + Duration::from_secs(2 * self.machines as u64 * self.size() * 8 / self.rate_bit)
+    }
+}
+
+/// The figures of a run. Times are seconds since power-on.
+pub(crate) struct Run {
+    /// When the last machine had kernel and first stage.
+    pub(crate) last_kernel: f64,
+    /// When each machine had the whole root, in ascending order.
+    pub(crate) ready: Vec<f64>,
+    /// Bytes that left the server, divided by those that one machine needs.
+    pub(crate) copies: f64,
+}
+
+impl Run {
+    pub(crate) fn last(&self) -> f64 {
+        *self.ready.last().unwrap()
+    }
+}
+
+/// A switch with a server, and machines that have no address.
+pub(crate) struct Field<'a> {
+    setup: &'a Setup,
+    lab: Lab,
+    pub(crate) server: Host,
+    machines: Vec<Host>,
+}
+
+/// A machine that is powered on.
+pub(crate) struct Machine<'a> {
+    pub(crate) host: &'a Host,
+    pub(crate) powered_on: Instant,
+    pub(crate) deadline: Instant,
+    timeline: File,
+}
+
+impl Machine<'_> {
+    /// Adds a line to the machine's timeline.
+    pub(crate) fn note(&self, text: &str) {
+        writeln!(
+            &self.timeline,
+            "{:8.3} {} {text}",
+            self.powered_on.elapsed().as_secs_f64(),
+            self.host.name()
+        )
+        .unwrap();
+    }
+}
+
+impl<'a> Field<'a> {
+    pub(crate) fn new(setup: &'a Setup) -> Self {
+        let lab = Lab::new("cold").expect("the lab needs root");
+        let switch = lab.switch("sw0").unwrap();
+        let server = lab.host_at("server", format!("{SERVER}/22").parse().unwrap(), &switch).unwrap();
+        let machines: Vec<Host> =
+            (1..=setup.machines).map(|number| lab.host(&format!("n{number}"), &switch).unwrap()).collect();
+        for host in machines.iter().chain([&server]) {
+            host.port().shape(LinkShape::rate(setup.rate_bit)).unwrap();
+        }
+        Self { setup, lab, server, machines }
+    }
+
+    /// Returns a directory that is deleted with the field.
+    pub(crate) fn scratch(&self) -> &Path {
+        self.lab.directory()
+    }
+
+    /// Returns the directory for logs.
+    pub(crate) fn logs(&self) -> &Path {
+        self.setup.keep.as_deref().unwrap_or(self.scratch())
+    }
+
+    /// Powers on all machines. `first_stage` runs in a machine's namespace, and returns when the root is complete.
+    pub(crate) fn power_on(&self, side: &str, first_stage: impl Fn(&Machine<'_>, &Booted) + Sync) -> Run {
+        let sent = || self.server.port().counters().unwrap().from_node.bytes;
+        let (before, together, powered_on) = (sent(), Barrier::new(self.machines.len()), Instant::now());
+        let Release { kernel, first_stage: initrd, .. } = &self.setup.release;
+        let boot = |host: &Host| {
+            let timeline =
+                File::create(self.logs().join(format!("{side}.{}.timeline", host.name()))).unwrap();
+            let machine =
+                Machine { host, powered_on, deadline: powered_on + self.setup.deadline(), timeline };
+            together.wait();
+            let booted = firmware::boot(&machine);
+            assert_eq!(booted.sizes, [kernel.size, initrd.size], "{} has wrong files", host.name());
+            let kernel = powered_on.elapsed().as_secs_f64();
+            first_stage(&machine, &booted);
+            machine.note("ready");
+            (kernel, powered_on.elapsed().as_secs_f64())
+        };
+        let (kernels, mut ready): (Vec<f64>, Vec<f64>) = std::thread::scope(|scope| {
+            let start = |host| scope.spawn(move || Host::run_in(host, || boot(host)).unwrap());
+            let threads: Vec<_> = self.machines.iter().map(start).collect();
+            threads.into_iter().map(|thread| thread.join().unwrap()).unzip()
+        });
+        ready.sort_by(f64::total_cmp);
+        let copies = (sent() - before) as f64 / self.setup.size() as f64;
+        let run = Run { last_kernel: kernels.into_iter().fold(0.0, f64::max), ready, copies };
+        eprintln!("  {side}: last kernel {:.1} s, last root {:.1} s", run.last_kernel, run.last());
+        run
+    }
+}

@@ -1,0 +1,134 @@
+//! Measures a cold start: machines that are powered on together, until each has the whole root.
+//!
+//! `cargo bench --bench cold_start`. Needs root, dnsmasq, nginx and `tests/assets.sh`. Each machine is a namespace that
+//! behaves as iPXE does ([`firmware`]). It then runs the real agent ([`swarm`]), or downloads the root from a central
+//! server ([`central`]). No kernel starts, so neither side has that time. Environment variables:
+//!
+//! | variable | meaning |
+//! |---|---|
+//! | `SIDE` | `fabric` or `central`: only that side |
+//! | `RUNS` | runs of the fabric, whose median counts; 3 by default. The central server is measured once |
+//! | `MACHINES`, `MBIT` | number of machines and rate of each link; 16 and 50 by default |
+//! | `PLOT` | file for the plot, as SVG |
+//! | `FABRIC` | an operator's directory whose image is booted, instead of the lab's Debian |
+//! | `BOOTFABRIC_PROGRAM` | another program than that of this build |
+//! | `KEEP` | a directory for logs, events, and the timeline of each machine |
+
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a benchmark stops where it cannot go on")]
+#![allow(clippy::cast_precision_loss, reason = "figures have three digits")]
+
+#[path = "../../cluster/assets.rs"]
+#[allow(dead_code, unreachable_pub, reason = "what only the tests take")]
+mod assets;
+mod central;
+mod dhcp;
+mod field;
+mod firmware;
+#[path = "../measure.rs"]
+#[allow(dead_code, reason = "what only other benchmarks take")]
+mod measure;
+mod swarm;
+
+use std::path::{Path, PathBuf};
+
+use assets::{Assets, RootKind};
+use bootfabric::home::Home;
+use bootfabric::image::versions;
+use bootfabric::lab::plot::{Mark, Plot, Series, Style};
+use bootfabric::publish::Fabric;
+use fabric::trust::Release;
+use field::{Run, Setup};
+use measure::spread;
+
+/// Highest time of the fabric, divided by that of the central server.
+const TARGET: f64 = 0.17;
+
+fn main() -> anyhow::Result<()> {
+    let number =
+        |name: &str, usual| std::env::var(name).map_or(usual, |text| text.parse::<usize>().expect(name));
+    let path = |name: &str| std::env::var_os(name).map(PathBuf::from);
+    let side = std::env::var("SIDE").unwrap_or_default();
+    anyhow::ensure!(matches!(side.as_str(), "" | "fabric" | "central"), "SIDE is `fabric` or `central`");
+    let program = path("BOOTFABRIC_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_bootfabric").into());
+    let files = tempfile::tempdir()?;
+    let home = files.path().join("home");
+    match path("FABRIC") {
+        Some(given) => Home::at(Some(&given))?.copy_to(&home)?,
+        None => Assets::find(&program)?.home(RootKind::Debian, &home)?,
+    }
+    let setup = Setup {
+        machines: number("MACHINES", 16),
+        rate_bit: number("MBIT", 50) as u64 * 1_000_000,
+        release: release(&home)?,
+        keep: path("KEEP"),
+        program,
+        home,
+    };
+    let megabytes = |bytes: u64| bytes as f64 / 1e6;
+    let Release { kernel, first_stage, root, .. } = &setup.release;
+    let title = format!("Cold start of {} machines at {} Mbit/s", setup.machines, setup.rate_bit / 1_000_000);
+    let sizes = format!(
+        "kernel {:.1} MB, first stage {:.1} MB, root {:.1} MB",
+        megabytes(kernel.size),
+        megabytes(first_stage.size),
+        megabytes(root.size)
+    );
+    println!("{title}: {sizes}");
+    let mut sides = Vec::new();
+    if side != "central" {
+        let runs = (0..number("RUNS", 3).max(1)).map(|_| swarm::run(&setup)).collect();
+        sides.push(("bootfabric", Style::Area, report("bootfabric", runs)));
+    }
+    if side != "fabric" {
+        let name = "dnsmasq and nginx";
+        sides.push((name, Style::Line, report(name, vec![central::run(&setup)])));
+    }
+    if let [(.., ours), (.., theirs)] = sides.as_slice() {
+        println!("ratio {:.3}, target {TARGET}", ours.last() / theirs.last());
+    }
+    if let Some(file) = path("PLOT") {
+        let subtitle = format!("Machines that have the whole root; measured. Image: {sizes}");
+        std::fs::write(file, plot(title, subtitle, &sides).svg())?;
+    }
+    Ok(())
+}
+
+/// Returns the released image of the operator's directory `home`.
+fn release(home: &Path) -> anyhow::Result<Release> {
+    let home = Home::at(Some(home))?;
+    let versions = versions::list(&Fabric::of(home.store()?, home.trust_root()?)?)?;
+    let released = versions.into_iter().find(|version| version.released).and_then(|version| version.release);
+    released.ok_or_else(|| anyhow::anyhow!("the directory has no released image"))
+}
+
+/// Prints the line of one side, and returns its median run.
+fn report(name: &str, mut runs: Vec<Run>) -> Run {
+    let of = |get: fn(&Run) -> f64| spread(&runs.iter().map(get).collect::<Vec<_>>());
+    println!(
+        "{name:<18} seconds until the last kernel {}, the last root {}  copies out of the server {}",
+        of(|run| run.last_kernel),
+        of(Run::last),
+        of(|run| run.copies),
+    );
+    runs.sort_by(|one, other| one.last().total_cmp(&other.last()));
+    runs.swap_remove((runs.len() - 1) / 2)
+}
+
+fn plot(title: String, subtitle: String, sides: &[(&str, Style, Run)]) -> Plot {
+    let series = |(name, style, run): &(&str, Style, Run)| {
+        let part = |machines: usize| machines as f64 / run.ready.len() as f64;
+        let steps = run.ready.iter().enumerate().flat_map(|(n, &at)| [(at, part(n)), (at, part(n + 1))]);
+        Series {
+            name: (*name).to_owned(),
+            style: *style,
+            points: [(0.0, 0.0)].into_iter().chain(steps).collect(),
+        }
+    };
+    let mark = |(.., run): &(&str, Style, Run)| Mark { at: run.last(), name: format!("{:.0} s", run.last()) };
+    Plot {
+        title,
+        subtitle,
+        series: sides.iter().map(series).collect(),
+        marks: sides.iter().map(mark).collect(),
+    }
+}
