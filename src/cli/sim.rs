@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
-use fabric::exchange::sim::{Fault, Loss, Scenario};
+use anyhow::{Context, ensure};
+use fabric::exchange::sim::{Fault, Loss, Outcome, Scenario};
+use lab::cold_start::{ColdStart, Machine};
 use lab::sim::Figures;
 use model::limits::Rate;
 
@@ -15,6 +16,12 @@ use super::transfer_bar::TransferBar;
 const HEADERS: u32 = 66;
 /// Neighbours outside its rack that a node has at least.
 const OUTSIDE: u32 = 16;
+/// The options that the models of firmware and of a central server do not know.
+const FAULTS: [&str; 9] =
+    ["racks", "spread", "loss", "resets", "churn", "leave", "late", "liars", "kill_origin"];
+/// The error if the simulation ends before all nodes are complete.
+const UNFINISHED: &str =
+    "some nodes did not finish within the simulated time: use fewer faults or a larger --degree";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -25,7 +32,8 @@ the same run. docs/design/simulator.md describes the model.
   bootfabric lab sim --nodes 10000 --plot swarm.svg
   bootfabric lab sim --nodes 999 --racks 25 --oversubscription 4
   bootfabric lab sim --nodes 200 --churn 20 --loss 0.1 --kill-origin
-  bootfabric lab sim --nodes 200 --liars 5")]
+  bootfabric lab sim --nodes 200 --liars 5
+  bootfabric lab sim --cold-start --rate 10gbit --size 1024 --queue 1")]
 pub(crate) struct Args {
     /// Nodes that download
     #[arg(long, default_value_t = 1000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
@@ -87,6 +95,21 @@ pub(crate) struct Args {
     /// Kill the origin after its first copy
     #[arg(long)]
     kill_origin: bool,
+    /// Start at power-on; the blob is the root
+    #[arg(long, conflicts_with_all = FAULTS)]
+    cold_start: bool,
+    /// Time until the boot script
+    #[arg(long, requires = "cold_start", default_value_t = 60, value_name = "SECONDS")]
+    firmware_time: u16,
+    /// Download rate of firmware
+    #[arg(long, requires = "cold_start", default_value = "500mbit", value_name = "RATE")]
+    firmware_rate: Rate,
+    /// Kernel and first stage in MiB
+    #[arg(long, requires = "cold_start", default_value_t = 24, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=4096))]
+    boot_size: u64,
+    /// Time until the agent starts
+    #[arg(long, requires = "cold_start", default_value_t = 5, value_name = "SECONDS")]
+    kernel_time: u16,
     /// Random seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -100,12 +123,10 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let scenario = scenario(args);
-    let total = scenario.size.saturating_mul(u64::from(scenario.nodes));
-    let begun = Instant::now();
-    let bar = TransferBar::new("simulating", total);
-    let outcome = scenario.run_watched(&mut |sample| bar.set(sample.held));
-    drop(bar);
-    let wall: Duration = begun.elapsed();
+    if args.cold_start {
+        return cold_start(args, scenario);
+    }
+    let (outcome, wall) = simulate(&scenario);
     let figures = Figures::new(&scenario, &outcome, wall);
     if let Some(file) = &args.plot {
         write_plot(file, &figures.plot(&outcome, &details(args)).svg())?;
@@ -115,11 +136,37 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     } else {
         print_line(&figures.table())?;
     }
-    if figures.all_done() {
-        Ok(())
-    } else {
-        bail!("some nodes did not finish within the simulated time: use fewer faults or a larger --degree")
+    ensure!(figures.all_done(), UNFINISHED);
+    Ok(())
+}
+
+fn cold_start(args: &Args, scenario: Scenario) -> anyhow::Result<()> {
+    let machine = Machine {
+        firmware: u64::from(args.firmware_time) * 1_000_000,
+        firmware_rate: args.firmware_rate.bytes_per_second(),
+        boot_size: args.boot_size << 20,
+        kernel: u64::from(args.kernel_time) * 1_000_000,
+    };
+    let cold = ColdStart::new(scenario, machine);
+    let (outcome, wall) = simulate(&cold.scenario);
+    let figures = cold.figures(&outcome, wall);
+    if let Some(file) = &args.plot {
+        write_plot(file, &figures.plot().svg())?;
     }
+    if args.json {
+        print_json(&figures)?;
+    } else {
+        print_line(&figures.table())?;
+    }
+    ensure!(figures.complete == args.nodes as usize, UNFINISHED);
+    Ok(())
+}
+
+/// Runs a scenario with a progress bar. Also returns how long that took.
+fn simulate(scenario: &Scenario) -> (Outcome, Duration) {
+    let begun = Instant::now();
+    let bar = TransferBar::new("simulating", scenario.size.saturating_mul(u64::from(scenario.nodes)));
+    (scenario.run_watched(&mut |sample| bar.set(sample.held)), begun.elapsed())
 }
 
 fn write_plot(file: &Path, svg: &str) -> anyhow::Result<()> {

@@ -3,6 +3,7 @@
 //! | module | owns |
 //! |---|---|
 //! | [`sim`], [`plot`] | figures and a plot of a simulated swarm |
+//! | [`cold_start`] | a simulated cluster from power-on until each machine has its root |
 //! | [`topology`], [`units`] | the topology file: switches, hosts, machines |
 //! | [`graph`] | a picture of it |
 //! | [`keeper`] | runs the lab and handles commands |
@@ -15,6 +16,7 @@
 //! Checks use events, captures and device hashes, never log text.
 
 pub mod boot_watch;
+pub mod cold_start;
 pub mod graph;
 pub mod keeper;
 pub mod page;

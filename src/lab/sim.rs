@@ -220,7 +220,7 @@ impl Figures {
 }
 
 /// Thins a curve to about [`POINTS`] points, the first and the last included.
-fn thin(points: Vec<(f64, f64)>) -> Vec<(f64, f64)> {
+pub(crate) fn thin(points: Vec<(f64, f64)>) -> Vec<(f64, f64)> {
     let step = points.len().div_ceil(POINTS).max(1);
     let last = points.len().saturating_sub(1);
     points
@@ -236,10 +236,10 @@ fn whole(scenario: &Scenario) -> u64 {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "shown with three digits")]
-fn ratio(part: u64, whole: u64) -> f64 {
+pub(crate) fn ratio(part: u64, whole: u64) -> f64 {
     part as f64 / whole.max(1) as f64
 }
 
-fn seconds(micros: u64) -> f64 {
+pub(crate) fn seconds(micros: u64) -> f64 {
     ratio(micros, 1_000_000)
 }

@@ -47,7 +47,37 @@ pub(super) fn neighbours(scenario: &Scenario, racks: &[u32], rng: &mut Rng) -> V
             }
         }
     }
+    dial_earlier(scenario, rng, &mut neighbours);
     neighbours
+}
+
+/// Gives each node that joins late `degree` neighbours among those that joined no later: a real node dials those that
+/// are present. It takes the less connected of two, so that the first nodes do not get all others.
+fn dial_earlier(scenario: &Scenario, rng: &mut Rng, neighbours: &mut [Vec<NodeIndex>]) {
+    let join = |node: NodeIndex| {
+        let at = (node as usize).checked_sub(1).and_then(|position| scenario.joins.get(position));
+        at.map_or(0, |at| at.0)
+    };
+    let mut order: Vec<NodeIndex> = (0..=scenario.nodes).collect();
+    order.sort_by_key(|&node| join(node));
+    for &node in order.iter().filter(|&&node| join(node) > 0) {
+        let present = order.partition_point(|&other| join(other) <= join(node));
+        let own = neighbours.get(node as usize).into_iter().flatten().copied();
+        let mut known: BTreeSet<NodeIndex> = own.filter(|&other| join(other) <= join(node)).collect();
+        while known.len() < (scenario.degree as usize).min(present - 1) {
+            let two = [(); 2].map(|()| order.get(usize::try_from(rng.within(present as u64)).ok()?).copied());
+            let new = two.into_iter().flatten().filter(|other| *other != node && !known.contains(other));
+            let Some(other) = new.min_by_key(|&other| neighbours.get(other as usize).map(Vec::len)) else {
+                continue;
+            };
+            known.insert(other);
+            for (from, to) in [(node, other), (other, node)] {
+                if let Some(list) = neighbours.get_mut(from as usize) {
+                    list.push(to);
+                }
+            }
+        }
+    }
 }
 
 /// Connects all nodes with each other, or gives each at least `degree` neighbours: the union of `degree / 2` random
@@ -138,6 +168,15 @@ mod tests {
             let near = others.iter().filter(|&&other| racks[other as usize] == racks[node]).count();
             assert_eq!(near, 9, "neighbours of node {node} in its own rack");
             assert!((5..=16).contains(&(others.len() - near)), "{} far ones of {node}", others.len() - near);
+        }
+    }
+
+    #[test]
+    fn a_late_node_has_its_neighbours_among_those_that_are_present() {
+        let joins = (1..=200).map(super::super::super::core::Time).collect();
+        let scenario = Scenario { degree: 8, joins, ..Scenario::flash_crowd(200, 1 << 20, 1 << 20) };
+        for (node, others) in neighbours(&scenario, &racks(&scenario), &mut Rng::new(1)).iter().enumerate() {
+            assert!(others.iter().filter(|&&other| (other as usize) < node).count() >= node.min(8), "{node}");
         }
     }
 

@@ -1,0 +1,241 @@
+//! Simulates a cold start for `bootfabric lab sim --cold-start`, beside a central server on the same link.
+//!
+//! [`firmware`] models the time until each machine's agent starts on its root. The exchange's core then fetches the root.
+
+mod firmware;
+
+use std::time::Duration;
+
+use fabric::exchange::core::Time;
+use fabric::exchange::sim::{Outcome, Scenario};
+use model::units::human_bytes;
+use serde::Serialize;
+
+use self::firmware::Boots;
+use crate::plot::{Mark, Plot, Series, Style};
+use crate::sim::{ratio, seconds, thin};
+
+/// Bytes of content in a full TCP segment.
+const SEGMENT: u64 = 1448;
+/// Microseconds in a second.
+const SECOND: u64 = 1_000_000;
+
+/// What a machine does before its agent starts.
+#[derive(Debug, Clone, Copy)]
+pub struct Machine {
+    /// Microseconds from power-on until the request for the boot script.
+    pub firmware: u64,
+    /// Bytes per second that the firmware downloads at most.
+    pub firmware_rate: u64,
+    /// Bytes of kernel and first stage.
+    pub boot_size: u64,
+    /// Microseconds from the last of those bytes until the agent starts.
+    pub kernel: u64,
+}
+
+/// A cold start whose firmware phase is simulated, and whose root is still to be fetched.
+#[derive(Debug)]
+pub struct ColdStart {
+    /// The download of the root. Its clock starts just before the first machine joins.
+    pub scenario: Scenario,
+    /// That moment, in microseconds since power-on.
+    offset: u64,
+    machine: Machine,
+    boots: Boots,
+}
+
+impl ColdStart {
+    /// Simulates the firmware of the nodes of `scenario`, whose blob is the root.
+    #[must_use]
+    pub fn new(mut scenario: Scenario, machine: Machine) -> Self {
+        let boots = firmware::run(&scenario, machine);
+        let offset = boots.joins.iter().min().map_or(0, |first| first.saturating_sub(1));
+        scenario.joins = boots.joins.iter().map(|at| Time(at - offset)).collect();
+        scenario.limit = scenario.limit.after(boots.joins.iter().max().map_or(0, |last| last - offset));
+        Self { scenario, offset, machine, boots }
+    }
+
+    /// Computes the figures from the `outcome` of the scenario. The simulation took `wall`.
+    #[must_use]
+    pub fn figures(&self, outcome: &Outcome, wall: Duration) -> Figures {
+        let Self { scenario, machine, boots, .. } = self;
+        let mut ends: Vec<u64> = outcome.ends.iter().flatten().map(|at| at.0 + self.offset).collect();
+        ends.sort_unstable();
+        let last = ends.last().copied().unwrap_or(0);
+        let (central_kernel, central) = self.central();
+        let origin_bytes = boots.from_origin * machine.boot_size + outcome.sent.first().copied().unwrap_or(0);
+        let nodes = u64::from(scenario.nodes);
+        let ready = (1..).zip(&ends).map(|(count, &at)| (seconds(at), ratio(count, nodes)));
+        Figures {
+            simulated: true,
+            nodes: scenario.nodes,
+            rate: scenario.rate,
+            size: scenario.size,
+            boot_size: machine.boot_size,
+            firmware_rate: machine.firmware_rate,
+            firmware: seconds(machine.firmware),
+            kernel: seconds(machine.kernel),
+            seed: scenario.seed,
+            complete: ends.len(),
+            fabric: Side {
+                last_kernel: seconds(boots.last_kernel),
+                last: seconds(last),
+                copies: ratio(origin_bytes, machine.boot_size + scenario.size),
+            },
+            central: Side {
+                last_kernel: seconds(central_kernel),
+                last: seconds(central),
+                copies: f64::from(scenario.nodes),
+            },
+            ratio: ratio(last, central),
+            wall: wall.as_secs_f64(),
+            ready: thin(ready.collect()),
+        }
+    }
+
+    /// Returns when the machines of a central server have their kernels, and their roots. They share its link evenly
+    /// and without loss, so all finish together.
+    fn central(&self) -> (u64, u64) {
+        let Self { scenario, machine, .. } = self;
+        let shared = |size: u64| time(size, content_rate(scenario)).saturating_mul(scenario.nodes.into());
+        let kernels =
+            machine.firmware + shared(machine.boot_size).max(time(machine.boot_size, machine.firmware_rate));
+        (kernels, kernels.saturating_add(machine.kernel).saturating_add(shared(scenario.size)))
+    }
+}
+
+/// Returns the bytes per second of a link, without headers.
+fn content_rate(scenario: &Scenario) -> u64 {
+    scenario.rate - scenario.rate / (SEGMENT + u64::from(scenario.headers)) * u64::from(scenario.headers)
+}
+
+/// Returns the microseconds that `size` bytes take at `rate`.
+fn time(size: u64, rate: u64) -> u64 {
+    size.saturating_mul(SECOND) / rate.max(1)
+}
+
+/// The figures of the fabric, or of the central server.
+#[derive(Debug, Clone, Serialize)]
+pub struct Side {
+    /// Seconds from power-on until the last machine has kernel and first stage.
+    pub last_kernel: f64,
+    /// Seconds from power-on until the last machine has the root.
+    pub last: f64,
+    /// Bytes that left the origin or the server, divided by those that one machine needs.
+    pub copies: f64,
+}
+
+/// The figures of a cold start.
+#[derive(Debug, Clone, Serialize)]
+pub struct Figures {
+    /// Always true: nothing here was measured.
+    pub simulated: bool,
+    /// Machines.
+    pub nodes: u32,
+    /// Bytes per second of a link.
+    pub rate: u64,
+    /// Bytes of the root.
+    pub size: u64,
+    /// Bytes of kernel and first stage.
+    pub boot_size: u64,
+    /// Bytes per second that firmware downloads at most.
+    pub firmware_rate: u64,
+    /// Seconds of the firmware.
+    pub firmware: f64,
+    /// Seconds of the kernel.
+    pub kernel: f64,
+    /// The seed.
+    pub seed: u64,
+    /// Machines that got the root from the fabric.
+    pub complete: usize,
+    /// With the fabric.
+    pub fabric: Side,
+    /// With a central server.
+    pub central: Side,
+    /// The time of the fabric, divided by that of the central server.
+    pub ratio: f64,
+    /// Seconds that the simulation took.
+    pub wall: f64,
+    /// Samples of the time in seconds, and of the fraction of the fabric's machines that have the root.
+    pub ready: Vec<(f64, f64)>,
+}
+
+impl Figures {
+    /// Formats the figures as a table.
+    #[must_use]
+    pub fn table(&self) -> String {
+        let row = |name: &str, side: &Side| {
+            format!("{name:<16}{:>12.1} s{:>12.1} s{:>16.1}", side.last_kernel, side.last, side.copies)
+        };
+        [
+            self.title(),
+            self.assumptions(),
+            String::new(),
+            format!("{:<16}{:>14}{:>14}{:>16}", "", "last kernel", "last root", "copies sent"),
+            row("bootfabric", &self.fabric),
+            row("central server", &self.central),
+            String::new(),
+            format!("{:<16}{:.3} times the central server", "last root", self.ratio),
+            format!("{:<16}{} of {}", "complete", self.complete, self.nodes),
+            format!("{:<16}{:.1} s", "simulated in", self.wall),
+        ]
+        .join("\n")
+    }
+
+    fn title(&self) -> String {
+        format!("Simulated cold start of {} machines at {} Mbit/s", self.nodes, megabits(self.rate))
+    }
+
+    fn assumptions(&self) -> String {
+        format!(
+            "root {}, kernel and first stage {} at {} Mbit/s; firmware {} s, kernel {} s",
+            human_bytes(self.size),
+            human_bytes(self.boot_size),
+            megabits(self.firmware_rate.min(self.rate)),
+            self.firmware,
+            self.kernel
+        )
+    }
+
+    /// Plots the machines that have the root, on both sides.
+    #[must_use]
+    pub fn plot(&self) -> Plot {
+        let series = |name: &str, style, ready: &[(f64, f64)]| {
+            let flat = [(0.0, 0.0)].into_iter().chain(ready.first().map(|&(at, _)| (at, 0.0)));
+            Series { name: name.to_owned(), style, points: flat.chain(ready.iter().copied()).collect() }
+        };
+        let mark = |side: &Side| Mark { at: side.last, name: format!("{:.0} s", side.last) };
+        Plot {
+            title: self.title(),
+            subtitle: format!("Machines that have the {}", self.assumptions()),
+            series: vec![
+                series("bootfabric", Style::Area, &self.ready),
+                series("central server", Style::Line, &[(self.central.last, 1.0)]),
+            ],
+            marks: vec![mark(&self.fabric), mark(&self.central)],
+        }
+    }
+}
+
+fn megabits(rate: u64) -> u64 {
+    rate.saturating_mul(8) / 1_000_000
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_machine_gets_its_root_after_firmware_and_kernel() {
+        let scenario = Scenario { degree: 4, ..Scenario::flash_crowd(40, 2_000_000, 1_000_000) };
+        let machine =
+            Machine { firmware: 30 * SECOND, firmware_rate: 250_000, boot_size: 500_000, kernel: SECOND };
+        let cold = ColdStart::new(scenario, machine);
+        let figures = cold.figures(&cold.scenario.run(), Duration::ZERO);
+        assert_eq!(figures.complete, 40);
+        assert!(figures.ready[0].0 >= 30.0 + 2.0 + 1.0 + 2.0, "{}", figures.table());
+        assert_eq!((figures.central.last_kernel, figures.central.last), (30.0 + 20.0, 50.0 + 1.0 + 80.0));
+        assert!(figures.ratio < 0.5 && figures.fabric.copies < 15.0, "{}", figures.table());
+        assert!(figures.plot().svg().contains("Simulated cold start of 40 machines"));
+    }
+}
