@@ -269,6 +269,11 @@ pub enum Event {
         /// Bytes of all boot blobs.
         bytes: u64,
     },
+    /// The node downloads the root before the boot blobs, because enough other nodes boot machines.
+    BootBlobsDeferred {
+        /// The number of those nodes.
+        servers: usize,
+    },
     /// The progress of a download.
     Progress {
         /// Role of the blob: `kernel`, `first-stage`, `root`, a loader's name. `store` while a machine checks its

@@ -9,12 +9,11 @@ use fabric::trust::TrustRoot;
 use model::node_options::NodeConfig;
 use model::paths::CONFIG;
 
-use crate::agent_view::Configured;
+use crate::agent_view::{AgentView, Configured};
 use crate::agent_wait::until;
 use crate::boot::{Boot, FROM_DISK};
 use crate::mounted::SYSROOT;
 use crate::phase::{Host, PhaseError};
-use crate::progress::mebibytes;
 use crate::{link, sealed};
 
 /// The fabric's trust root: part of the image, never on the kernel line.
@@ -110,13 +109,12 @@ pub(crate) fn memory(boot: &mut Boot, deadline: Duration) -> Result<String, Phas
     Ok(figures)
 }
 
-/// Waits for the blobs that other machines need to boot.
+/// Waits for the blobs that other machines need to boot, unless the agent fetches the root first.
 pub(crate) fn boot_blobs(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
     if boot.is_local() {
         return Ok(FROM_DISK.to_owned());
     }
-    let bytes = until(boot, deadline, |view| view.boot_blobs)?;
-    Ok(format!("{:.1} MiB; other machines can boot from this one now", mebibytes(bytes)))
+    until(boot, deadline, AgentView::boot_blobs_text)
 }
 
 /// Has the agent apply the configuration to the root. The boot continues even if that fails.

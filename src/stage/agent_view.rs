@@ -9,7 +9,7 @@ use fabric::id::BlobId;
 use fabric::trust::RootMode;
 use model::event::Event;
 
-use crate::progress::ProgressMeter;
+use crate::progress::{ProgressMeter, mebibytes};
 
 /// Most downloads that are tracked; a release has four or five blobs.
 const MAX_ROLES: usize = 16;
@@ -116,6 +116,8 @@ pub(crate) struct AgentView {
     pub(crate) memory: Option<Memory>,
     /// Size of the boot blobs, once all are here.
     pub(crate) boot_blobs: Option<u64>,
+    /// The number of nodes that boot machines, if the agent therefore fetches the root first.
+    pub(crate) other_servers: Option<usize>,
     /// The root's blob, once it is complete.
     pub(crate) root: Option<Blob>,
     /// The size of the arriving root, once it is known.
@@ -157,6 +159,7 @@ impl AgentView {
                 self.memory = Some(Memory { needed_mib: *needed_mib, available_mib: *available_mib });
             }
             Event::BootBlobsHeld { bytes } => self.boot_blobs = Some(*bytes),
+            Event::BootBlobsDeferred { servers } => self.other_servers = Some(*servers),
             Event::BlobComplete { role, blob, bytes, sources, .. } => {
                 // The id becomes part of a path.
                 if role == ROOT && blob.parse::<BlobId>().is_ok() {
@@ -219,6 +222,16 @@ impl AgentView {
         self.failure.take()
     }
 
+    /// Describes the boot blobs, once the boot need not wait for them any longer.
+    pub(crate) fn boot_blobs_text(&self) -> Option<String> {
+        match (self.boot_blobs, self.other_servers) {
+            (Some(bytes), _) => {
+                Some(format!("{:.1} MiB; other machines can boot from this one now", mebibytes(bytes)))
+            }
+            (None, servers) => Some(format!("after the root: {} other nodes serve them", servers?)),
+        }
+    }
+
     /// Returns the missing bytes of the download `role`, as far as known.
     pub(crate) fn missing(&self, role: &str) -> u64 {
         self.downloads.get(role).map_or(0, |download| download.progress.left())
@@ -278,6 +291,14 @@ mod tests {
         assert!(view.waiting.is_some() && view.take_failure().is_none());
         view.take(Duration::ZERO, &Event::PeerUp { node: "n".into(), address: String::new() });
         assert_eq!((view.waiting, view.steps), (None, 0));
+    }
+
+    #[test]
+    fn the_boot_does_not_wait_for_deferred_boot_blobs() {
+        let mut view = AgentView::default();
+        assert_eq!(view.boot_blobs_text(), None);
+        view.take(Duration::ZERO, &Event::BootBlobsDeferred { servers: 3 });
+        assert_eq!(view.boot_blobs_text().unwrap(), "after the root: 3 other nodes serve them");
     }
 
     #[test]

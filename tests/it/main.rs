@@ -16,6 +16,7 @@ mod bootable;
 mod cli;
 #[path = "../cluster/mod.rs"]
 mod cluster;
+mod cold_start;
 mod configuration;
 mod dhcp;
 mod dhcp_lab;

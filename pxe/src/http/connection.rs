@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::RETRY_AFTER;
 use super::answer::{Answer, Content, FileMeta, content_follows};
 use super::body::{BodySender, SendError};
-use super::downloads::{DownloadPermit, DownloadRequest};
+use super::downloads::{DownloadPermit, DownloadRequest, pace};
 use super::head::{MAX_HEAD, Method, Parsed, Refusal, RequestHead, parse};
 use super::pages;
 use super::shared::Shared;
@@ -185,14 +185,16 @@ impl Connection {
         let content = file.body.slice(range).await?;
         // Only files take turns: content in memory is small, and a stream may have to wait for its source.
         let short = matches!(content, Slice::File { .. }) && SendQueue::applies_to(length);
-        self.wire.limit_unsent(if short { turns::UNSENT } else { u32::MAX });
+        let pace = slot.as_ref().and_then(|(slot, _)| slot.pace());
+        let unsent = if pace.is_some() { pace::UNSENT } else { u32::MAX };
+        self.wire.limit_unsent(if short { turns::UNSENT } else { unsent });
         let turn = if short { self.shared.turns.next(self.client.ip()).await } else { None };
         let head = answer.encode(false, head.http_1_0, keep_alive);
         let waits_for_client = give_back_if_slow(turn, slot, &self.sent);
         let counters = [&self.sent, &self.shared.counters.bytes];
         let mut sender = BodySender::new(&mut self.wire, self.client.ip(), counters, &self.shared.config);
         let result = tokio::select! {
-            result = sender.answer(&head, content, length) => result,
+            result = pace::run(pace, sender.answer(&head, content, length)) => result,
             never = waits_for_client => match never {},
         };
         Ok((answer, result))
@@ -312,7 +314,7 @@ async fn give_back_if_slow(
     loop {
         tokio::time::sleep(SLOW_CHECK).await;
         let now = sent.load(Ordering::Relaxed);
-        if now - before < SLOW_BYTES {
+        if !slot.has_paused() && now - before < SLOW_BYTES {
             break;
         }
         before = now;
@@ -345,8 +347,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slow_download_gives_its_place_back() {
         let downloads = Downloads::new(Some(1), 5);
-        let ask =
-            DownloadRequest { client: [192, 0, 2, 1].into(), agent: Agent::Other, max_wait: Duration::ZERO };
+        let ask = DownloadRequest::new([192, 0, 2, 1].into(), Agent::Other, "");
         let slot = downloads.admit(u64::MAX, ask).await.unwrap();
         let sent = AtomicU64::new(0);
         let mut holds = std::pin::pin!(give_back_if_slow(None, slot, &sent));

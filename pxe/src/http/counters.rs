@@ -15,7 +15,7 @@ pub struct HttpCounters {
     /// The counters of connections and answers.
     pub(super) stats: Mutex<HttpStats>,
     /// Content bytes sent. Not behind the lock, because every write adds to it.
-    pub(super) bytes: AtomicU64,
+    pub(super) bytes: Arc<AtomicU64>,
     downloads: Arc<Downloads>,
 }
 
@@ -74,7 +74,7 @@ impl HttpCounters {
 
     /// Creates the counters of a service that has `downloads`.
     pub(super) fn new(downloads: Arc<Downloads>) -> Self {
-        Self { stats: Mutex::default(), bytes: AtomicU64::new(0), downloads }
+        Self { stats: Mutex::default(), bytes: Arc::clone(downloads.sent()), downloads }
     }
 
     /// Reads all counters.

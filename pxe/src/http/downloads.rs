@@ -9,17 +9,26 @@
 //! files of a boot. First come, first served without this memory took a simulated crowd twice as long
 //! (`downloads/crowd.rs`: 82.5 s instead of 41.5 s), because machines lost their turn between kernel and first stage.
 //!
+//! Even a few downloads at once finish late on a slow link. So those of boot scripts (`?part=`) are [paced](pace): only
+//! as many start and send as it takes to fill the link ([`window`]).
+//!
 //! One address may be a greedy machine, or many machines behind a router (NAT). It may use all slots while nobody else
 //! needs them. A client at another address takes over one of them, and the displaced download continues without a slot.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+pub(super) mod pace;
+mod window;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use self::pace::{Pace, Paced, Part};
+use self::window::Window;
 use super::head::Agent;
 use crate::files::FileError;
 use crate::slots::{Quota, QuotaGuard};
@@ -46,6 +55,8 @@ const MAX_REMEMBERED: usize = 4096;
 const REMEMBERED: Duration = Duration::from_secs(60);
 /// Large files of a boot: kernel and first stage. After them a client has to queue up again.
 const FILES: u8 = 2;
+/// How long a machine keeps its place in the window between its kernel and its first stage.
+const BETWEEN_PARTS: Duration = Duration::from_millis(250);
 
 /// A request for a large download.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,17 +65,24 @@ pub(super) struct DownloadRequest {
     pub(super) agent: Agent,
     /// How long the client waits for a slot.
     pub(super) max_wait: Duration,
+    /// `None` if the download is not paced.
+    pub(super) part: Option<Part>,
 }
 
 impl DownloadRequest {
-    /// Reads from the `query` how long the client waits.
+    /// Reads from the `query` how long the client waits, and which file of a boot it requests.
     pub(super) fn new(client: IpAddr, agent: Agent, query: &str) -> Self {
         let asked = query.split('&').find_map(|field| field.strip_prefix("wait=")?.parse().ok());
         let max_wait = match agent {
             Agent::Firmware => FIRMWARE_WAIT,
             Agent::Ipxe | Agent::Other => Duration::from_secs(asked.unwrap_or(0)).min(LONGEST_WAIT),
         };
-        Self { client, agent, max_wait }
+        let part = query.split('&').find_map(|field| match field {
+            "part=1" => Some(Part::Kernel),
+            "part=2" => Some(Part::FirstStage),
+            _ => None,
+        });
+        Self { client, agent, max_wait, part }
     }
 }
 
@@ -85,9 +103,18 @@ impl Downloads {
     /// Above it clients are told to retry after `retry_after` seconds.
     pub(super) fn new(max: Option<usize>, retry_after: u32) -> Self {
         let max = max.map(|max| max.max(1));
-        let queue = || Arc::new(Queue { max, state: Mutex::default() });
+        let sent = Arc::new(AtomicU64::new(0));
+        let queue = || {
+            let state = Mutex::new(State::new(max.unwrap_or(usize::MAX)));
+            Arc::new(Queue { max, sent: Arc::clone(&sent), state })
+        };
         let quota = Quota::new(MAX_PER_SLOT * max.unwrap_or(0));
         Self { firmware: queue(), others: queue(), quota, retry_after }
+    }
+
+    /// Returns the counter to which the service must add all bytes that it sends.
+    pub(super) fn sent(&self) -> &Arc<AtomicU64> {
+        &self.others.sent
     }
 
     /// Waits for a slot for an answer of `length` bytes; `None` if it needs none.
@@ -119,17 +146,24 @@ impl Downloads {
 #[derive(Debug)]
 struct Queue {
     max: Option<usize>,
+    sent: Arc<AtomicU64>,
     state: Mutex<State>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct State {
     /// The downloads that have a slot.
     running: BTreeSet<Priority>,
+    /// Those of them that are paced.
+    paced: BTreeMap<Priority, Paced>,
+    /// Until when each machine that has its kernel keeps its place in the window, earliest first.
+    reserved: VecDeque<Instant>,
+    window: Window,
     /// In the order in which they are served.
-    waiting: BTreeMap<Priority, (IpAddr, oneshot::Sender<DownloadSlot>)>,
+    waiting: BTreeMap<Priority, (DownloadRequest, oneshot::Sender<DownloadSlot>)>,
     first_requests: HashMap<IpAddr, FirstRequest>,
     requests: u64,
+    admissions: u64,
 }
 
 /// Sort key: the number of [quotas](QUOTA) that the address has used up, then the sequence numbers of its first request
@@ -147,6 +181,24 @@ struct FirstRequest {
 }
 
 impl State {
+    fn new(max: usize) -> Self {
+        Self {
+            running: BTreeSet::new(),
+            paced: BTreeMap::new(),
+            reserved: VecDeque::new(),
+            window: Window::new(max),
+            waiting: BTreeMap::new(),
+            first_requests: HashMap::new(),
+            requests: 0,
+            admissions: 0,
+        }
+    }
+
+    /// Whether the window lets a download start.
+    fn fits(&self, ask: &DownloadRequest) -> bool {
+        ask.part != Some(Part::Kernel) || self.paced.len() + self.reserved.len() < self.window.width()
+    }
+
     fn priority(&mut self, quotas: usize, client: IpAddr, now: Instant) -> Priority {
         self.requests += 1;
         let number = self.requests;
@@ -166,7 +218,15 @@ impl State {
 
     /// Frees a slot of an address that has used up more quotas. Its download continues.
     fn take_over(&mut self, priority: Priority) -> bool {
-        self.running.last().is_some_and(|last| last.0 > priority.0) && self.running.pop_last().is_some()
+        self.running.last().copied().is_some_and(|last| last.0 > priority.0 && self.end(last))
+    }
+
+    /// Frees the slot of a download; false if it has none.
+    fn end(&mut self, priority: Priority) -> bool {
+        if self.paced.remove(&priority).is_some_and(|paced| paced.order.0 == Part::Kernel) {
+            self.reserved.push_back(now() + BETWEEN_PARTS);
+        }
+        self.running.remove(&priority)
     }
 
     /// Evicts a waiting client whose address has used up more quotas.
@@ -176,8 +236,15 @@ impl State {
     }
 
     /// Gives a slot to a download.
-    fn begin(&mut self, priority: Priority, client: IpAddr) {
+    fn begin(&mut self, priority: Priority, DownloadRequest { client, part, .. }: DownloadRequest) {
         self.running.insert(priority);
+        if let Some(part) = part {
+            if part == Part::FirstStage {
+                self.reserved.pop_front();
+            }
+            self.admissions += 1;
+            self.paced.insert(priority, Paced { order: (part, self.admissions), has_paused: false });
+        }
         if let Some(first) = self.first_requests.get_mut(&client) {
             first.files += 1;
             if first.files >= FILES {
@@ -188,31 +255,68 @@ impl State {
 }
 
 impl Queue {
+    /// Updates the window, and gives free slots to the clients that wait.
+    fn advance(self: &Arc<Self>) {
+        let mut admitted = Vec::new();
+        {
+            let (state, now) = (&mut *self.state.lock(), now());
+            state.reserved.retain(|until| now < *until);
+            let clients =
+                state.paced.len() + state.waiting.values().filter(|(ask, _)| ask.part.is_some()).count();
+            state.window.update(now, self.sent.load(Ordering::Relaxed), clients);
+            while self.max.is_some_and(|max| state.running.len() < max)
+                && let Some((&priority, _)) = state.waiting.iter().find(|(_, (ask, _))| state.fits(ask))
+                && let Some((ask, sender)) = state.waiting.remove(&priority)
+            {
+                state.begin(priority, ask);
+                admitted.push((priority, sender));
+            }
+        }
+        for (priority, sender) in admitted {
+            // If the client has just left, the slot is dropped and passes on.
+            let _ = sender.send(DownloadSlot { queue: Arc::clone(self), priority });
+        }
+    }
+
     async fn enter(
         self: &Arc<Self>,
         max: usize,
         quotas: usize,
         ask: DownloadRequest,
     ) -> Option<DownloadSlot> {
-        let (priority, slot) = {
+        self.advance();
+        let (priority, mut slot) = {
             let mut state = self.state.lock();
-            // The runtime's clock, which is virtual in the simulation.
-            let priority = state.priority(quotas, ask.client, tokio::time::Instant::now().into_std());
-            // No client waits while a slot is free.
-            if state.running.len() < max || state.take_over(priority) {
-                state.begin(priority, ask.client);
+            let priority = state.priority(quotas, ask.client, now());
+            // No client waits that could have a slot.
+            if state.fits(&ask) && (state.running.len() < max || state.take_over(priority)) {
+                state.begin(priority, ask);
                 return Some(DownloadSlot { queue: Arc::clone(self), priority });
             }
             if ask.max_wait.is_zero() || state.waiting.len() >= MAX_WAITING && !state.evict_waiter(priority) {
                 return None;
             }
             let (sender, slot) = oneshot::channel();
-            state.waiting.insert(priority, (ask.client, sender));
+            state.waiting.insert(priority, (ask, sender));
             (priority, slot)
         };
         let _wait_guard = WaitGuard { queue: self, priority };
-        tokio::time::timeout(ask.max_wait, slot).await.ok()?.ok()
+        let admitted = async {
+            // If a machine never requests its first stage, no download may be left to pass its place on.
+            loop {
+                match tokio::time::timeout(BETWEEN_PARTS, &mut slot).await {
+                    Ok(slot) => return slot.ok(),
+                    Err(_) => self.advance(),
+                }
+            }
+        };
+        tokio::time::timeout(ask.max_wait, admitted).await.ok()?
     }
+}
+
+/// Returns the runtime's clock, which is virtual in the simulation.
+fn now() -> Instant {
+    tokio::time::Instant::now().into_std()
 }
 
 /// A download slot of a queue. When dropped it passes to the next client, unless it has been taken over.
@@ -222,22 +326,25 @@ pub(super) struct DownloadSlot {
     priority: Priority,
 }
 
+impl DownloadSlot {
+    /// Returns the pace of the download; `None` if it may always send.
+    pub(super) fn pace(&self) -> Option<Pace> {
+        let is_paced = self.queue.state.lock().paced.contains_key(&self.priority);
+        is_paced.then(|| Pace { queue: Arc::clone(&self.queue), priority: self.priority })
+    }
+
+    /// Whether the download had to pause since the last call.
+    pub(super) fn has_paused(&self) -> bool {
+        let mut state = self.queue.state.lock();
+        state.paced.get_mut(&self.priority).is_some_and(|paced| std::mem::take(&mut paced.has_paused))
+    }
+}
+
 impl Drop for DownloadSlot {
     fn drop(&mut self) {
-        let next = {
-            let mut state = self.queue.state.lock();
-            if !state.running.remove(&self.priority) {
-                return;
-            }
-            let next = state.waiting.pop_first();
-            next.map(|(priority, (client, sender))| {
-                state.begin(priority, client);
-                (priority, sender)
-            })
-        };
-        if let Some((priority, sender)) = next {
-            // If the client has just left, the slot is dropped and passes on.
-            let _ = sender.send(Self { queue: Arc::clone(&self.queue), priority });
+        let had_slot = self.queue.state.lock().end(self.priority);
+        if had_slot {
+            self.queue.advance();
         }
     }
 }
@@ -271,6 +378,7 @@ mod tests {
             client: [192, 0, 2, client].into(),
             agent: Agent::Ipxe,
             max_wait: Duration::from_secs(max_wait),
+            part: None,
         }
     }
 
@@ -387,9 +495,9 @@ mod tests {
 
     #[test]
     fn a_full_queue_turns_away_an_address_with_more_requests() {
-        let mut state = State::default();
+        let mut state = State::new(1);
         for priority in [(0, 1, 1), (1, 1, 2)] {
-            state.waiting.insert(priority, ([192, 0, 2, 1].into(), oneshot::channel().0));
+            state.waiting.insert(priority, (ask(1, 0), oneshot::channel().0));
         }
         assert!(
             !state.evict_waiter((1, 3, 3)) && state.evict_waiter((0, 3, 3)) && !state.evict_waiter((0, 4, 4))
@@ -427,6 +535,25 @@ mod tests {
         assert_eq!(downloads.load(), (2, 0));
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn the_window_holds_back_kernels_of_boot_scripts_and_nothing_else() {
+        let downloads = Downloads::new(Some(8), 5);
+        let of = |client, query| DownloadRequest::new([192, 0, 2, client].into(), Agent::Ipxe, query);
+        let _kernel = admit(&downloads, of(1, "part=1&wait=0")).await.unwrap();
+        assert_eq!(admit(&downloads, of(2, "part=1&wait=0")).await.unwrap_err(), BUSY);
+        let others = [admit(&downloads, of(3, "part=2")).await, admit(&downloads, of(4, "wait=0")).await];
+        assert_eq!(others.map(|permit| permit.unwrap().unwrap().0.pace().is_some()), [true, false]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_machine_keeps_its_place_between_its_files_but_not_for_long() {
+        let downloads = Downloads::new(Some(1), 5);
+        let kernel = |client, wait| DownloadRequest { part: Some(Part::Kernel), ..ask(client, wait) };
+        drop(admit(&downloads, kernel(1, 0)).await.unwrap());
+        assert_eq!(admit(&downloads, kernel(2, 0)).await.unwrap_err(), BUSY);
+        assert!(admit(&downloads, kernel(2, 1)).await.is_ok());
+    }
+
     #[test]
     fn the_wait_in_the_query_is_limited() {
         let of = |agent, query| DownloadRequest::new([192, 0, 2, 1].into(), agent, query).max_wait.as_secs();
@@ -440,7 +567,7 @@ mod tests {
 
     #[test]
     fn first_requests_are_forgotten_and_their_number_is_bounded() {
-        let mut state = State::default();
+        let mut state = State::new(1);
         let start = Instant::now();
         for client in 0..=MAX_REMEMBERED as u32 {
             state.priority(0, std::net::Ipv4Addr::from(client).into(), start);

@@ -51,6 +51,9 @@ fn describe(event: &Event) -> Option<(String, String)> {
         Event::BootBlobsHeld { bytes } => {
             about("boot", format!("kernel, first stage and loaders ready ({})", human_bytes(*bytes)))
         }
+        Event::BootBlobsDeferred { servers } => {
+            about("boot", format!("downloads the root first: {servers} other nodes boot machines"))
+        }
         Event::NodeStarted { address, dhcp, .. } => {
             about("node", format!("boots machines from {address}, {dhcp}. Power them on"))
         }

@@ -25,7 +25,8 @@ use tokio::time::sleep;
 use super::choice::Catalog;
 use super::fetch::Fetcher;
 use crate::subjects::{
-    Downloaded, HeldReleases, KnownRelease, Offer, Options, Phase, Reader, Shared, Writer, any_change,
+    Downloaded, HeldReleases, KnownRelease, Offer, Options, Origin, Phase, Reader, Shared, Storage, Writer,
+    any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 
@@ -56,6 +57,11 @@ pub(crate) fn keepers<'a>(
         .collect();
     ranked.sort_unstable();
     ranked.into_iter().map(|(_, node)| node).take(KEEPERS).collect()
+}
+
+/// Whether this is the first stage of a machine without a disk, which starts with an empty store.
+pub(crate) fn is_bare(options: &Options) -> bool {
+    options.origin == Origin::FirstStage && options.storage == Storage::Memory
 }
 
 /// Returns the part of `free` bytes that a node offers, in MiB: a power of two, so that it seldom changes.
@@ -138,6 +144,10 @@ impl Images {
         // First, because the new images may need that memory.
         if let Some(kept) = kept {
             self.drop_others(wanted, &releases, kept).await?;
+        }
+        // A bare machine's own download decides when the boot blobs come, and nothing else competes with it.
+        if is_bare(&self.options) && self.downloaded.get() == Downloaded::Nothing {
+            return result;
         }
         for known in &releases {
             result = result.and(self.hold_boot_blobs(known).await);

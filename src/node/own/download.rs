@@ -1,11 +1,13 @@
-//! Downloads this machine's release: the signed object, its verification, then its blobs, boot blobs first.
+//! Downloads this machine's release: the signed object, its verification, then its blobs.
+//!
+//! The boot blobs come first, unless a bare machine finds [enough nodes](super::demand) that serve them.
 //!
 //! The same steps serve a bare machine, a node with a full store, and a successor: blobs in the store are not fetched.
 //! Each failure becomes an event with a remedy, and the step is repeated for ever with growing pauses, because peers
 //! come and go.
 //!
-//! [`Download`] reads `heads`, `settings`, `rollouts` and `phase`, and asks for the network and for sharing. It alone
-//! writes `release`, `downloaded` and `root`. It ends when the root is here.
+//! [`Download`] reads `heads`, `settings`, `rollouts`, `members` and `phase`, and asks for the network and for sharing.
+//! It alone writes `release`, `downloaded` and `root`. It ends when all blobs are here.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +21,17 @@ use linux::memory;
 use model::event::{Event, Events};
 use model::settings::RELEASE_HEAD;
 use model::{root_memory, secure_boot};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::Instant;
 
+use super::demand::{self, Yield, needs_a_server};
 use super::network::NetworkClient;
 use super::next_boot::BootPlanner;
 use crate::content::choice::Catalog;
 use crate::content::fetch::{Fetcher, Role};
+use crate::content::images::is_bare;
 use crate::content::root_dropped::{drop_root, is_dropped};
+use crate::peers::machine_states;
 use crate::subjects::{
     Downloaded, KnownRelease, NotAdmitted, Options, Origin, Ownership, Phase, Reader, Shared, Storage, Writer,
 };
@@ -45,6 +51,8 @@ const REMEDY_IO: &str =
     "check the disk of the store (`dmesg` shows its errors), or move the store to another one";
 /// Pause between two reminders that this machine waits to be admitted.
 const REMIND: Duration = Duration::from_secs(30);
+/// How often a machine that has put off a download counts the machines that wait for a kernel.
+const DEMAND_CHECK: Duration = Duration::from_millis(500);
 
 pub(crate) struct Download {
     pub(crate) options: Arc<Options>,
@@ -213,7 +221,7 @@ impl Download {
         self.until_done("release", "reboot this machine, and check which node answered it", check).await;
     }
 
-    /// Fetches the boot blobs, which starts the boot services, and then the root.
+    /// Fetches the boot blobs, which starts the boot services, and the root.
     async fn blobs(&self, release: &Release) {
         let (options, root) = (&*self.options, &release.root);
         let is_stored = self.fetcher.store.blob(&root.blob).is_some();
@@ -222,15 +230,27 @@ impl Download {
         if options.storage.is_memory() && plan.fetches {
             self.wait_for_memory(release).await;
         }
-        self.boot_blobs(release).await;
-        self.downloaded.set(Downloaded::BootBlobs);
-        if !options.origin.continues() && self.fetcher.complete(root).is_some() {
-            // There is no download to report, but the first stage waits for this event.
-            let (role, blob, bytes) = (Role::Root.to_string(), root.blob.to_string(), root.size);
-            self.events.emit(Event::BlobComplete { role, blob, bytes, sources: vec![], reused: bytes });
-        }
-        if plan.fetches {
-            self.blob(root, Role::Root).await;
+        // A disk must hold the boot blobs before the system starts: the machine may boot from it next.
+        let may_reorder = is_bare(options) && plan.fetches && self.fetcher.complete(root).is_none();
+        // The boot script names only nodes that serve, and their descriptions may still be on the way.
+        let servers = self.servers().max(options.first_peers.len());
+        if may_reorder && !needs_a_server(servers, self.waiting().await) {
+            self.events.emit(Event::BootBlobsDeferred { servers });
+            self.root_first(release).await;
+        } else {
+            let began = Instant::now();
+            self.boot_blobs(release).await;
+            if may_reorder {
+                self.yield_to_kernels(began.elapsed()).await;
+            }
+            if !options.origin.continues() && self.fetcher.complete(root).is_some() {
+                // There is no download to report, but the first stage waits for this event.
+                let (role, blob, bytes) = (Role::Root.to_string(), root.blob.to_string(), root.size);
+                self.events.emit(Event::BlobComplete { role, blob, bytes, sources: vec![], reused: bytes });
+            }
+            if plan.fetches {
+                self.blob(root, Role::Root).await;
+            }
         }
         if matches!(options.origin, Origin::Successor | Origin::StandIn) {
             let fetched =
@@ -246,6 +266,41 @@ impl Download {
             None => {}
         }
         self.downloaded.set(Downloaded::Root);
+    }
+
+    /// Fetches the root. The boot blobs follow it, or overtake it as soon as other machines need them.
+    async fn root_first(&self, release: &Release) {
+        let root_done = Notify::new();
+        let root = async {
+            self.blob(&release.root, Role::Root).await;
+            root_done.notify_one();
+        };
+        let boot_blobs = async {
+            while tokio::time::timeout(DEMAND_CHECK, root_done.notified()).await.is_err()
+                && !needs_a_server(self.servers(), self.waiting().await)
+            {}
+            self.boot_blobs(release).await;
+        };
+        tokio::join!(root, boot_blobs);
+    }
+
+    /// Returns the number of other nodes that boot machines.
+    fn servers(&self) -> usize {
+        self.fetcher.members.read(|members| members.iter().filter(|member| member.info.boots).count())
+    }
+
+    /// Returns the number of machines that have no kernel yet.
+    async fn waiting(&self) -> usize {
+        demand::waiting(machine_states::all(&self.fetcher.swarm).await.values())
+    }
+
+    /// Waits while a crowd needs the links for its kernels. This node's boot blobs `took` that long.
+    async fn yield_to_kernels(&self, took: Duration) {
+        let Some(mut held) = Yield::begin(took, self.servers(), self.waiting().await) else { return };
+        let began = Instant::now();
+        while held.continues(began.elapsed(), self.waiting().await) {
+            tokio::time::sleep(DEMAND_CHECK).await;
+        }
     }
 
     /// Waits until the machine has the memory that `release` needs, before anything large is fetched.
@@ -285,6 +340,7 @@ impl Download {
         futures::future::join_all(parts.into_iter().chain(loaders(false))).await;
         futures::future::join_all(loaders(true)).await;
         self.events.emit(Event::BootBlobsHeld { bytes: release.boot_blobs().map(|blob| blob.size).sum() });
+        self.downloaded.set(Downloaded::BootBlobs);
     }
 
     /// Fetches a blob. The root is available to its readers as soon as its download starts.

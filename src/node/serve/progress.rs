@@ -22,6 +22,8 @@ pub(crate) const ELSEWHERE: &str = "elsewhere";
 pub(crate) const PLAIN: &str = "plain";
 /// The step for a file that belongs to no boot stage.
 const FILE: &str = "file";
+/// The beginning of the status of a request that found no free download slot.
+const BUSY: &str = "refused: 503 ";
 /// Longest name of a phase and longest error, in characters, that a machine can report.
 const LONGEST_PHASE: usize = 32;
 const LONGEST_ERROR: usize = 400;
@@ -165,7 +167,11 @@ fn loaded(boot: &mut Boot, name: &str, status: &str) {
     boot.has_kernel |= stage == Some(BootStage::Kernel) && !failed;
     boot.progress.is_firmware &= !boot.has_kernel;
     boot.step = if failed { format!("{shown}: {status}") } else { shown.to_owned() };
-    if let Some(stage) = stage {
+    if stage == Some(BootStage::Kernel) && status.starts_with(BUSY) {
+        // In a crowd most requests end like this. The machine still runs its script.
+        reach(&mut boot.progress, BootStage::Script, None);
+        boot.progress.last = last::FILE;
+    } else if let Some(stage) = stage {
         reach(&mut boot.progress, stage, failed.then_some((shown, status)));
         boot.progress.last = last::FILE;
         boot.progress.release = release_of(name).or(boot.progress.release);
@@ -282,6 +288,15 @@ mod tests {
             status: status.into(),
             millis: 7,
         }
+    }
+
+    #[test]
+    fn a_machine_that_waits_for_its_turn_has_not_failed() {
+        let (mut boots, now) = (Boots::default(), Instant::now());
+        record(&mut boots, &dhcp(MAC, "bios-ipxe", "ack", 30), now);
+        record(&mut boots, &file(30, "boot/ab/kernel", 0, "refused: 503 Service Unavailable: …"), now);
+        let BootProgress { stage, failure, .. } = &boots.0[MAC].progress;
+        assert_eq!((*stage, failure), (BootStage::Script, &None));
     }
 
     #[test]

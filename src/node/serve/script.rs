@@ -4,10 +4,10 @@
 //! needs on the kernel line, so that Linux needs no DHCP.
 //!
 //! - Round 0: a busy peer answers 503 at once, and the script goes on to the next peer.
-//! - Round 1: a busy peer keeps the client waiting for its turn (`?wait=`). After it the script requests a new script:
-//!   in a crowd, machines that booted meanwhile serve as well.
-//! - Further rounds follow with growing pauses, which differ between machines, and end with a new script too: there may
-//!   be a newer release.
+//! - Round 1: the client waits briefly for its turn (`?wait=`) at one of the peers. After it the script requests a new
+//!   script: in a crowd, machines that booted meanwhile serve as well, and a long wait would leave them idle.
+//! - Further rounds follow with long waits and growing pauses, which differ between machines, and end with a new script
+//!   too: there may be a newer release.
 
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -23,7 +23,7 @@ use crate::subjects::Member;
 pub(crate) const MAX_SCRIPT_PEERS: usize = 5;
 /// Rounds over all peers. The pauses after them are 0, 1, 2, 4 and 8 s, or up to twice as long.
 const ROUNDS: u32 = 5;
-/// The first round in which the client waits at busy peers.
+/// The first round in which the client waits at a busy peer.
 /// Loaders that know `--timeout` request a new script after it; older ones continue with [`PLAIN_ROUND`].
 const WAITING_ROUND: u32 = 1;
 /// The round without `--timeout`, which iPXE before 2013 does not know.
@@ -33,6 +33,9 @@ const PLAIN_ROUND: u32 = 2;
 /// How long the script waits for a byte of the kernel in round 0.
 /// Peers answer at once there, so a machine soon leaves a dead peer for the next one.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The wait in [`WAITING_ROUND`]: twice the time in which a peer finds that it can serve more machines at once.
+const SHORT_WAIT: Duration = Duration::from_secs(2);
 
 /// The iPXE setting with the kernel argument for the router of the loader's lease; unset if the lease names none.
 const LEASED_GATEWAY: &str = "${via}";
@@ -84,13 +87,13 @@ impl Script<'_> {
         let _ = writeln!(
             text,
             // UEFI kernels find their initrd by this name; it must be that of the `initrd` line.
-            "kernel ${{opts}} ${{base}}/kernel${{ask}} initrd=first-stage {} || goto ${{next}}",
+            "kernel ${{opts}} ${{base}}/kernel?part=1&wait=${{wait}} initrd=first-stage {} || goto ${{next}}",
             self.kernel_line("${netX/mac}", LEASED_GATEWAY)
         );
         // A client that has the kernel is among the next to be served by this peer, so waiting costs little.
         let _ = writeln!(
             text,
-            "initrd ${{more}} --name first-stage ${{base}}/first-stage?wait={wait} || goto ${{next}}"
+            "initrd ${{more}} --name first-stage ${{base}}/first-stage?part=2&wait={wait} || goto ${{next}}"
         );
         let _ = writeln!(text, "boot || goto ${{next}}");
         text
@@ -107,14 +110,17 @@ impl Script<'_> {
             _ => (timeout(NO_PROGRESS), timeout(NO_PROGRESS)),
         };
         let _ = writeln!(text, "set opts {kernel}\nset more {initrd}");
-        if round == WAITING_ROUND {
-            let _ = writeln!(text, "set ask ?wait={}", LONGEST_WAIT.as_secs());
-        }
+        let waits_at = usize::from(draw(self.client, 0)) % peers.len().max(1);
         for (n, peer) in peers.iter().enumerate() {
             let next =
                 if n + 1 < peers.len() { format!("r{round}p{}", n + 1) } else { format!("r{round}end") };
             let _ = writeln!(text, ":r{round}p{n}\nset base http://{peer}/boot/{}", self.release);
-            let _ = writeln!(text, "set next {next}\ngoto load");
+            let wait = match round {
+                WAITING_ROUND if n == waits_at => SHORT_WAIT,
+                ..=WAITING_ROUND => Duration::ZERO,
+                _ => LONGEST_WAIT,
+            };
+            let _ = writeln!(text, "set wait {}\nset next {next}\ngoto load", wait.as_secs());
         }
         let _ = writeln!(text, ":r{round}end");
         if let Some(least) = round.checked_sub(1) {
@@ -200,9 +206,13 @@ pub(crate) fn identify_script(base: &str) -> String {
 
 /// Picks a pause from `least` seconds to twice that by the client's address, so that machines do not retry all at once.
 fn pause(least: u32, client: Ipv4Addr, round: u32) -> u32 {
-    let seed = [&client.octets()[..], &round.to_be_bytes()].concat();
-    let [first, ..] = *Hash::of(&seed).as_bytes();
-    least + u32::from(first) % (least + 1)
+    least + u32::from(draw(client, round)) % (least + 1)
+}
+
+/// Returns a number that differs between clients and between rounds.
+fn draw(client: Ipv4Addr, round: u32) -> u8 {
+    let [first, ..] = *Hash::of(&[client.octets(), round.to_be_bytes()].concat()).as_bytes();
+    first
 }
 
 fn printable(text: &str) -> String {
@@ -271,9 +281,9 @@ mod tests {
                 ("sleep", seconds) => run.pauses.push((run.tried.len(), seconds.parse().unwrap())),
                 ("chain", rest) => run.chained.push((run.tried.len(), expand(rest))),
                 ("kernel", rest) => {
-                    // iPXE splits before it expands, so a word stays one word; `ask` is part of a word.
+                    // iPXE splits before it expands, so a word stays one word.
                     assert!(set["opts"].split(' ').count() == 1 && !set["opts"].is_empty(), "{set:?}");
-                    let rest = expand(rest).replace("${ask}", "");
+                    let rest = expand(rest);
                     run.tried.push(rest.split(" initrd=").next().unwrap().trim().to_owned());
                     at = label(&set["next"]);
                 }
@@ -312,8 +322,19 @@ mod tests {
     #[test]
     fn all_peers_are_tried_before_the_client_waits_at_one() {
         let ran = run(&script(3), 12);
-        assert!(ran.tried[..3].iter().all(|tried| tried.ends_with("/kernel")), "{:?}", ran.tried);
-        assert!(ran.tried[3..].iter().all(|tried| tried.ends_with("/kernel?wait=25")), "{:?}", ran.tried);
+        let waits: Vec<_> =
+            ran.tried.iter().map(|url| url.split_once("/kernel?part=1&wait=").unwrap().1).collect();
+        assert_eq!((&waits[..3], &waits[6..]), (&["0"; 3][..], &["25"; 6][..]));
+        let at = |client| {
+            let ran = run(&Script { client: [10, 77, 0, client].into(), ..make(3) }.render(), 6);
+            assert_eq!(ran.tried.iter().filter(|url| url.ends_with("wait=0")).count(), 5);
+            ran.tried.iter().position(|url| url.ends_with("wait=2")).unwrap()
+        };
+        assert_eq!(
+            (0..50).map(at).collect::<std::collections::BTreeSet<_>>(),
+            [3, 4, 5].into(),
+            "they spread"
+        );
         assert_eq!(ran.pauses[0].0, 6, "no pause between the first two rounds");
     }
 

@@ -4,47 +4,73 @@
 //! client follows the boot script (`src/node/serve/script.rs`) and serves once it has booted.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::super::MAX_DOWNLOADS;
-use super::{DownloadRequest, Downloads, LONGEST_WAIT};
+use super::{DownloadRequest, Downloads, LONGEST_WAIT, pace};
 use crate::http::head::Agent;
 
-/// 1 Gbit/s.
-const LINK: u64 = 125_000_000;
 const KERNEL: u64 = 8_000_000;
 const FIRST_STAGE: u64 = 22_000_000;
-/// Time from the last byte until the machine serves.
-const BOOT: Duration = Duration::from_secs(8);
-/// Bytes that a link carries of one download before it turns to the next.
-const PIECE: u64 = 250_000;
-/// In the boot script: the number of peers, and the rounds over them before it requests a new script.
+/// In the boot script: the number of peers, and the wait at one of them.
 const SCRIPT_PEERS: usize = 5;
-const ROUNDS: u32 = 2;
+const WAIT: u64 = 2;
+
+/// The machines.
+#[derive(Clone, Copy)]
+struct Crowd {
+    machines: u32,
+    /// Bytes per second of a link.
+    link: u64,
+    /// Bytes per second that firmware takes at most.
+    firmware: u64,
+    /// Time from the last byte until the machine serves.
+    boot: Duration,
+    is_paced: bool,
+}
+
+const GIGABIT: Crowd = Crowd {
+    machines: 1000,
+    link: 125_000_000,
+    firmware: u64::MAX,
+    boot: Duration::from_secs(8),
+    is_paced: true,
+};
 
 struct Server {
     downloads: Downloads,
-    link: Mutex<()>,
+    /// When the link has carried all pieces so far.
+    free: parking_lot::Mutex<Instant>,
 }
 
 impl Server {
     fn new() -> Arc<Self> {
-        Arc::new(Self { downloads: Downloads::new(Some(MAX_DOWNLOADS), 5), link: Mutex::default() })
+        Arc::new(Self { downloads: Downloads::new(Some(MAX_DOWNLOADS), 5), free: Instant::now().into() })
     }
 
-    /// Downloads a file after a wait of at most `max_wait`; false if the server is busy.
-    async fn download(&self, client: u32, length: u64, max_wait: Duration) -> bool {
-        let ask =
-            DownloadRequest { client: std::net::Ipv4Addr::from(client).into(), agent: Agent::Ipxe, max_wait };
-        let Ok(_slot) = self.downloads.admit(length, ask).await else { return false };
-        for _ in 0..length / PIECE {
-            let _turn = self.link.lock().await;
-            sleep(Duration::from_secs(1) * u32::try_from(PIECE).unwrap() / u32::try_from(LINK).unwrap())
-                .await;
-        }
+    /// Downloads file number `part` after a wait of at most `wait` seconds; false if the server is busy.
+    async fn download(&self, crowd: Crowd, client: u32, part: u8, wait: u64) -> bool {
+        let query = format!("part={}&wait={wait}", if crowd.is_paced { part } else { 0 });
+        let ask = DownloadRequest::new(std::net::Ipv4Addr::from(client).into(), Agent::Ipxe, &query);
+        let length = if part == 1 { KERNEL } else { FIRST_STAGE };
+        let Ok(Some((slot, _quota))) = self.downloads.admit(length, ask).await else { return false };
+        // Bytes that a link carries of one download before it turns to the next.
+        let piece = crowd.link / 500;
+        let time = |rate: u64| Duration::from_micros(piece * 1_000_000 / rate);
+        let send = async {
+            for _ in 0..length / piece {
+                let now = Instant::now();
+                let carried = (*self.free.lock()).max(now) + time(crowd.link);
+                *self.free.lock() = carried;
+                sleep_until(carried.max(now + time(crowd.firmware))).await;
+                self.downloads.sent().fetch_add(piece, Ordering::Relaxed);
+            }
+        };
+        pace::run(slot.pace(), send).await;
         true
     }
 }
@@ -71,50 +97,67 @@ async fn script(servers: &Servers, maker: &Arc<Server>, state: &mut u64) -> Vec<
     peers
 }
 
-async fn boot(servers: Servers, client: u32) {
+async fn boot(crowd: Crowd, servers: Servers, client: u32) {
     let mut state = 0x9e37_79b9_7f4a_7c15 ^ u64::from(client + 1) << 20;
     sleep(Duration::from_millis(random(&mut state) % 1000)).await;
-    let mut maker = Arc::clone(&servers.lock().await[0]);
+    let maker = Arc::clone(&servers.lock().await[0]);
     loop {
         let peers = script(&servers, &maker, &mut state).await;
-        for round in 0..ROUNDS {
-            let max_wait = if round == 0 { Duration::ZERO } else { LONGEST_WAIT };
-            for peer in &peers {
-                if peer.download(client, KERNEL, max_wait).await
-                    && peer.download(client, FIRST_STAGE, LONGEST_WAIT).await
+        let waits_at = usize::try_from(random(&mut state) % peers.len() as u64).unwrap();
+        for round in 0..2 {
+            for (n, peer) in peers.iter().enumerate() {
+                let wait = if round == 1 && n == waits_at { WAIT } else { 0 };
+                if peer.download(crowd, client, 1, wait).await
+                    && peer.download(crowd, client, 2, LONGEST_WAIT.as_secs()).await
                 {
-                    sleep(BOOT).await;
+                    sleep(crowd.boot).await;
                     return servers.lock().await.push(Server::new());
                 }
             }
         }
         sleep(Duration::from_secs(1 + random(&mut state) % 2)).await;
-        maker = Arc::clone(&peers[0]);
     }
+}
+
+/// Returns the time until all machines serve.
+async fn run(crowd: Crowd) -> Duration {
+    let servers: Servers = Arc::new(Mutex::new(vec![Server::new()]));
+    let began = Instant::now();
+    let boots: Vec<_> =
+        (0..crowd.machines).map(|client| tokio::spawn(boot(crowd, Arc::clone(&servers), client))).collect();
+    for boot in boots {
+        boot.await.unwrap();
+    }
+    began.elapsed()
 }
 
 /// Computes the time of all generations. Each multiplies the number of servers by (slots per server + 1).
 fn bound(machines: u32) -> Duration {
     let generations = (f64::from(machines).ln() / (1.0 + MAX_DOWNLOADS as f64).ln()).ceil();
-    let download = (MAX_DOWNLOADS as u64 * (KERNEL + FIRST_STAGE)) as f64 / LINK as f64;
-    Duration::from_secs_f64(generations * (download + BOOT.as_secs_f64()))
+    let download = (MAX_DOWNLOADS as u64 * (KERNEL + FIRST_STAGE)) as f64 / GIGABIT.link as f64;
+    Duration::from_secs_f64(generations * (download + GIGABIT.boot.as_secs_f64()))
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_thousand_machines_boot_in_little_more_than_their_generations_take() {
-    const MACHINES: u32 = 1000;
-    let servers: Servers = Arc::new(Mutex::new(vec![Server::new()]));
-    let began = Instant::now();
-    let boots: Vec<_> =
-        (0..MACHINES).map(|client| tokio::spawn(boot(Arc::clone(&servers), client))).collect();
-
-    for boot in boots {
-        boot.await.unwrap();
-    }
-    let (took, bound) = (began.elapsed(), bound(MACHINES));
-    println!(
-        "{MACHINES} machines in {took:.1?}: {:.2} of the bound, {bound:.1?}",
-        took.as_secs_f64() / bound.as_secs_f64()
-    );
+    let (took, bound) = (run(GIGABIT).await, bound(GIGABIT.machines));
+    println!("{took:.1?}: {:.2} of the bound, {bound:.1?}", took.div_duration_f64(bound));
     assert!(took <= bound.mul_f64(1.3), "{took:?}, {bound:?}");
+}
+
+/// Returns the time of a crowd, divided by its time without pacing.
+async fn paced_over_unpaced(crowd: Crowd) -> f64 {
+    let (paced, unpaced) = (run(crowd).await, run(Crowd { is_paced: false, ..crowd }).await);
+    println!("paced {paced:.1?}, unpaced {unpaced:.1?}");
+    paced.div_duration_f64(unpaced)
+}
+
+#[tokio::test(start_paused = true)]
+async fn pacing_shortens_a_crowd_on_slow_links() {
+    assert!(paced_over_unpaced(Crowd { machines: 16, link: 6_250_000, ..GIGABIT }).await < 0.85);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pacing_does_not_hold_back_slow_firmware() {
+    assert!(paced_over_unpaced(Crowd { machines: 64, firmware: 4_000_000, ..GIGABIT }).await < 1.15);
 }

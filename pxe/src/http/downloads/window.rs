@@ -1,0 +1,185 @@
+//! Finds how many machines a node should send to at once: as few as fill its link.
+//!
+//! On a slow link one download fills it, and the first machine serves others while the second one still loads. Slow
+//! firmware on a fast link needs many. The window doubles while that raises the rate of all bytes sent, and halves while
+//! that does not lower it. A stalled client lowers the rate, so the window widens past it.
+//!
+//! A core: it takes the time and a byte counter.
+
+use std::time::{Duration, Instant};
+
+/// Time in which a rate is measured: several times the queue of a slow link.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// Time between two trials while the rate stays the same.
+const REST: Duration = Duration::from_secs(2);
+/// The same with a window of one. A trial binds a client to this node, while others may become free.
+const LONG_REST: Duration = Duration::from_secs(20);
+/// A measurement of this length had no clients for some time, and does not count.
+const GAP: Duration = Duration::from_millis(750);
+/// Time without a measurement after which the next clients start with a window of one.
+const FORGET: Duration = Duration::from_secs(10);
+
+/// The number of downloads that may send.
+#[derive(Debug)]
+pub(super) struct Window {
+    width: usize,
+    max: usize,
+    /// The beginning of the current measurement, and the bytes sent until then.
+    since: Option<(Instant, u64)>,
+    step: Step,
+    /// The highest rate so far.
+    peak: u128,
+}
+
+/// What the current measurement is for. Rates are bytes per second.
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    /// Nothing is known about the link.
+    Start,
+    /// It tries more downloads than `width`, with which it had `rate`.
+    Wider { width: usize, rate: u128 },
+    /// It tries fewer.
+    Narrower { width: usize, rate: u128 },
+    /// The link was full at `rate`.
+    Rest { until: Instant, rate: u128 },
+}
+
+impl Window {
+    /// Creates a window of one download, which grows to `max` at most.
+    pub(super) fn new(max: usize) -> Self {
+        Self { width: 1, max, since: None, step: Step::Start, peak: 0 }
+    }
+
+    pub(super) fn width(&self) -> usize {
+        self.width
+    }
+
+    /// Takes the bytes `sent` in total until `now`, and the number of `clients` that download or wait.
+    /// Call it more often than [`INTERVAL`] while there are clients, and before one is added.
+    pub(super) fn update(&mut self, now: Instant, sent: u64, clients: usize) {
+        let (began, before) = *self.since.get_or_insert((now, sent));
+        let elapsed = now.saturating_duration_since(began);
+        if elapsed >= FORGET {
+            *self = Self::new(self.max);
+        } else if elapsed >= GAP {
+            self.step = Step::Start;
+        } else if elapsed >= INTERVAL {
+            self.measured(now, u128::from(sent.saturating_sub(before)) * 1000 / elapsed.as_millis(), clients);
+        } else {
+            return;
+        }
+        self.since = Some((now, sent));
+    }
+
+    fn measured(&mut self, now: Instant, measured: u128, clients: usize) {
+        let rest = |width, rate| Step::Rest { until: now + if width > 1 { REST } else { LONG_REST }, rate };
+        let is_known = (self.peak / 2 + 1..=self.peak + self.peak / 4).contains(&measured);
+        self.peak = self.peak.max(measured);
+        match self.step {
+            Step::Wider { width, rate } if !is_gain((width, rate), (self.width, measured)) => {
+                self.width = width.div_ceil(2);
+                self.step = if width > 1 { Step::Narrower { width, rate } } else { rest(1, rate) };
+            }
+            // The link has had this rate before, so the gain may be the end of a hiccup: measure again.
+            Step::Wider { width, .. } if is_known => {
+                self.step = Step::Narrower { width: self.width, rate: measured };
+                self.width = width;
+            }
+            Step::Narrower { width, rate } => {
+                // An eighth is noise.
+                if measured < rate - rate / 8 {
+                    self.width = width;
+                }
+                self.step = rest(self.width, rate);
+            }
+            Step::Rest { until, rate } if now < until && measured > rate / 2 => {}
+            _ if self.width < clients.min(self.max) => {
+                self.step = Step::Wider { width: self.width, rate: measured };
+                self.width = (2 * self.width).min(clients).min(self.max);
+            }
+            _ => self.step = Step::Start,
+        }
+    }
+}
+
+/// Whether each added download brought at least half the rate of an earlier one. Takes pairs of width and rate.
+fn is_gain((few, before): (usize, u128), (many, after): (usize, u128)) -> bool {
+    after * 2 * few as u128 >= before * (few + many) as u128
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A window with twenty clients.
+    struct Link {
+        window: Window,
+        now: Instant,
+        sent: u64,
+    }
+
+    impl Link {
+        fn new() -> Self {
+            let mut link = Self { window: Window::new(8), now: Instant::now(), sent: 0 };
+            link.window.update(link.now, 0, 0);
+            link
+        }
+
+        /// Sends `bytes(width)` in each of some `intervals`, and returns their widths.
+        fn run(&mut self, intervals: usize, bytes: impl Fn(u64) -> u64) -> Vec<usize> {
+            let interval = |_| {
+                let width = self.window.width();
+                (self.now, self.sent) = (self.now + INTERVAL, self.sent + bytes(width as u64));
+                self.window.update(self.now, self.sent, 20);
+                width
+            };
+            (0..intervals).map(interval).collect()
+        }
+    }
+
+    #[test]
+    fn a_link_that_one_download_fills_has_one_except_in_trials() {
+        let widths = Link::new().run(100, |_| 1000).into_iter().enumerate();
+        assert_eq!(widths.filter(|(_, width)| *width > 1).collect::<Vec<_>>(), [(1, 2), (82, 2)]);
+    }
+
+    #[test]
+    fn slow_clients_get_all_slots_within_a_second_and_keep_them() {
+        let widths = Link::new().run(100, |width| width * 1000);
+        assert_eq!(widths[..3], [1, 2, 4]);
+        assert!(widths[3..].iter().all(|width| *width == 8), "{widths:?}");
+    }
+
+    #[test]
+    fn the_window_follows_the_clients_in_both_directions() {
+        let mut link = Link::new();
+        for needed in [4, 1, 2, 1] {
+            let widths = link.run(60, |width| 1200 * width.min(needed) / needed).split_off(30);
+            let exact = widths.iter().filter(|width| **width as u64 == needed).count();
+            assert!(exact >= 22, "{needed}: {widths:?}");
+        }
+    }
+
+    #[test]
+    fn stalled_clients_do_not_block_the_next() {
+        let mut link = Link::new();
+        link.run(3, |_| 1000);
+        assert_eq!(link.run(3, |width| if width > 3 { 1000 } else { 0 }), [1, 2, 4]);
+    }
+
+    #[test]
+    fn a_hiccup_does_not_widen_the_window() {
+        let mut link = Link::new();
+        link.run(3, |_| 1000);
+        link.run(1, |_| 100);
+        assert_eq!(link.run(4, |_| 1000), [2, 1, 1, 1]);
+    }
+
+    #[test]
+    fn the_next_crowd_starts_with_one() {
+        let mut link = Link::new();
+        link.run(10, |width| width * 1000);
+        link.window.update(link.now + FORGET, link.sent, 0);
+        assert_eq!(link.window.width(), 1);
+    }
+}
