@@ -273,6 +273,8 @@ pub enum Event {
     BootBlobsDeferred {
         /// The number of those nodes.
         servers: usize,
+        /// Bytes of all boot blobs.
+        bytes: u64,
     },
     /// The progress of a download.
     Progress {

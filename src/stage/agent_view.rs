@@ -118,6 +118,8 @@ pub(crate) struct AgentView {
     pub(crate) boot_blobs: Option<u64>,
     /// The number of nodes that boot machines, if the agent therefore fetches the root first.
     pub(crate) other_servers: Option<usize>,
+    /// Bytes of the boot blobs that will still take memory after the root.
+    pub(crate) deferred_bytes: u64,
     /// The root's blob, once it is complete.
     pub(crate) root: Option<Blob>,
     /// The size of the arriving root, once it is known.
@@ -158,8 +160,10 @@ impl AgentView {
             Event::MemoryChecked { needed_mib, available_mib } => {
                 self.memory = Some(Memory { needed_mib: *needed_mib, available_mib: *available_mib });
             }
-            Event::BootBlobsHeld { bytes } => self.boot_blobs = Some(*bytes),
-            Event::BootBlobsDeferred { servers } => self.other_servers = Some(*servers),
+            Event::BootBlobsHeld { bytes } => (self.boot_blobs, self.deferred_bytes) = (Some(*bytes), 0),
+            Event::BootBlobsDeferred { servers, bytes } => {
+                (self.other_servers, self.deferred_bytes) = (Some(*servers), *bytes)
+            }
             Event::BlobComplete { role, blob, bytes, sources, .. } => {
                 // The id becomes part of a path.
                 if role == ROOT && blob.parse::<BlobId>().is_ok() {
@@ -297,8 +301,11 @@ mod tests {
     fn the_boot_does_not_wait_for_deferred_boot_blobs() {
         let mut view = AgentView::default();
         assert_eq!(view.boot_blobs_text(), None);
-        view.take(Duration::ZERO, &Event::BootBlobsDeferred { servers: 3 });
+        view.take(Duration::ZERO, &Event::BootBlobsDeferred { servers: 3, bytes: 9 });
         assert_eq!(view.boot_blobs_text().unwrap(), "after the root: 3 other nodes serve them");
+        assert_eq!(view.deferred_bytes, 9);
+        view.take(Duration::ZERO, &Event::BootBlobsHeld { bytes: 9 });
+        assert_eq!(view.deferred_bytes, 0);
     }
 
     #[test]

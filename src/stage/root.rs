@@ -83,7 +83,7 @@ pub(crate) fn mount(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
     mount_on("squashfs", &node, Path::new(LOWER), MsFlags::MS_RDONLY, "")
         .context("this kernel cannot read the root's squashfs")?;
     let memory = memory::available().context("cannot read how much memory is available")?;
-    let written = overlay::mount(boot, memory)?;
+    let written = overlay::mount(boot, memory.saturating_sub(boot.view.deferred_bytes))?;
     let init = init::find(Path::new(SYSROOT), boot.line.init.as_deref()).map_err(|error| {
         PhaseError::from(error).with_remedy(
             "build the image from a root that can start a machine (on Debian: with the package systemd-sysv)",

@@ -16,6 +16,7 @@ use nix::errno::Errno;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::timeout;
 
+use super::downloads::pace::Pace;
 use super::wire::Wire;
 use super::{HttpConfig, SOURCE_STALL, UploadLimit};
 use crate::files::Slice;
@@ -56,6 +57,7 @@ pub(super) struct BodySender<'a> {
     since_yield: usize,
     /// Counters of the content bytes that the socket accepted.
     counters: [&'a AtomicU64; 2],
+    pub(super) pace: Option<Pace>,
 }
 
 impl<'a> BodySender<'a> {
@@ -66,7 +68,7 @@ impl<'a> BodySender<'a> {
         config: &'a HttpConfig,
     ) -> Self {
         let limit = config.upload_limit.as_deref();
-        Self { wire, limit, client, stall: config.stall, granted: 0, since_yield: 0, counters }
+        Self { wire, limit, client, stall: config.stall, granted: 0, since_yield: 0, counters, pace: None }
     }
 
     /// Sends a head, or an answer that is whole in memory.
@@ -175,8 +177,11 @@ impl<'a> BodySender<'a> {
         Ok(())
     }
 
-    /// Waits for the upload limit, and returns how many of `left` bytes to offer to the socket.
+    /// Waits for pace and upload limit, and returns how many of `left` bytes to offer to the socket.
     async fn step(&mut self, left: usize) -> usize {
+        if let Some(pace) = &mut self.pace {
+            pace.wait().await;
+        }
         let Some(limit) = self.limit else { return left.min(STEP) };
         if self.granted == 0 {
             self.granted = limit.turn(self.client, left).await;
@@ -187,6 +192,9 @@ impl<'a> BodySender<'a> {
     async fn account(&mut self, wrote: usize) {
         for counter in self.counters {
             counter.fetch_add(wrote as u64, Ordering::Relaxed);
+        }
+        if let Some(pace) = &self.pace {
+            pace.count(wrote as u64);
         }
         self.granted = self.granted.saturating_sub(wrote);
         self.since_yield += wrote;

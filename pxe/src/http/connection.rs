@@ -193,8 +193,9 @@ impl Connection {
         let waits_for_client = give_back_if_slow(turn, slot, &self.sent);
         let counters = [&self.sent, &self.shared.counters.bytes];
         let mut sender = BodySender::new(&mut self.wire, self.client.ip(), counters, &self.shared.config);
+        sender.pace = pace;
         let result = tokio::select! {
-            result = pace::run(pace, sender.answer(&head, content, length)) => result,
+            result = sender.answer(&head, content, length) => result,
             never = waits_for_client => match never {},
         };
         Ok((answer, result))

@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use self::pace::{Pace, Paced, Part};
-use self::window::Window;
+use self::window::{Sent, Window};
 use super::head::Agent;
 use crate::files::FileError;
 use crate::slots::{Quota, QuotaGuard};
@@ -106,7 +106,7 @@ impl Downloads {
         let sent = Arc::new(AtomicU64::new(0));
         let queue = || {
             let state = Mutex::new(State::new(max.unwrap_or(usize::MAX)));
-            Arc::new(Queue { max, sent: Arc::clone(&sent), state })
+            Arc::new(Queue { max, sent: Arc::clone(&sent), sent_paced: AtomicU64::new(0), state })
         };
         let quota = Quota::new(MAX_PER_SLOT * max.unwrap_or(0));
         Self { firmware: queue(), others: queue(), quota, retry_after }
@@ -147,6 +147,7 @@ impl Downloads {
 struct Queue {
     max: Option<usize>,
     sent: Arc<AtomicU64>,
+    sent_paced: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -263,7 +264,9 @@ impl Queue {
             state.reserved.retain(|until| now < *until);
             let clients =
                 state.paced.len() + state.waiting.values().filter(|(ask, _)| ask.part.is_some()).count();
-            state.window.update(now, self.sent.load(Ordering::Relaxed), clients);
+            let [all, paced] =
+                [&*self.sent, &self.sent_paced].map(|sent| sent.load(Ordering::Relaxed).into());
+            state.window.update(now, Sent { all, paced }, clients);
             while self.max.is_some_and(|max| state.running.len() < max)
                 && let Some((&priority, _)) = state.waiting.iter().find(|(_, (ask, _))| state.fits(ask))
                 && let Some((ask, sender)) = state.waiting.remove(&priority)
@@ -302,7 +305,7 @@ impl Queue {
         };
         let _wait_guard = WaitGuard { queue: self, priority };
         let admitted = async {
-            // If a machine never requests its first stage, no download may be left to pass its place on.
+            // The others may be stalled, or never request their first stage.
             loop {
                 match tokio::time::timeout(BETWEEN_PARTS, &mut slot).await {
                     Ok(slot) => return slot.ok(),
@@ -330,7 +333,7 @@ impl DownloadSlot {
     /// Returns the pace of the download; `None` if it may always send.
     pub(super) fn pace(&self) -> Option<Pace> {
         let is_paced = self.queue.state.lock().paced.contains_key(&self.priority);
-        is_paced.then(|| Pace { queue: Arc::clone(&self.queue), priority: self.priority })
+        is_paced.then(|| Pace::new(Arc::clone(&self.queue), self.priority))
     }
 
     /// Whether the download had to pause since the last call.

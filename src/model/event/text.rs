@@ -51,7 +51,7 @@ fn describe(event: &Event) -> Option<(String, String)> {
         Event::BootBlobsHeld { bytes } => {
             about("boot", format!("kernel, first stage and loaders ready ({})", human_bytes(*bytes)))
         }
-        Event::BootBlobsDeferred { servers } => {
+        Event::BootBlobsDeferred { servers, .. } => {
             about("boot", format!("downloads the root first: {servers} other nodes boot machines"))
         }
         Event::NodeStarted { address, dhcp, .. } => {

@@ -235,11 +235,11 @@ impl Download {
         // The boot script names only nodes that serve, and their descriptions may still be on the way.
         let servers = self.servers().max(options.first_peers.len());
         if may_reorder && !needs_a_server(servers, self.waiting().await) {
-            self.events.emit(Event::BootBlobsDeferred { servers });
+            self.events.emit(Event::BootBlobsDeferred { servers, bytes: boot_bytes(release) });
             self.root_first(release).await;
         } else {
             let began = Instant::now();
-            self.boot_blobs(release).await;
+            self.boot_blobs(release, false).await;
             if may_reorder {
                 self.yield_to_kernels(began.elapsed()).await;
             }
@@ -279,7 +279,7 @@ impl Download {
             while tokio::time::timeout(DEMAND_CHECK, root_done.notified()).await.is_err()
                 && !needs_a_server(self.servers(), self.waiting().await)
             {}
-            self.boot_blobs(release).await;
+            self.boot_blobs(release, true).await;
         };
         tokio::join!(root, boot_blobs);
     }
@@ -330,17 +330,28 @@ impl Download {
     }
 
     /// Fetches the boot blobs of `release`. The signed ones come last, because they reuse the chunks of the others.
-    async fn boot_blobs(&self, release: &Release) {
+    async fn boot_blobs(&self, release: &Release, is_deferred: bool) {
+        let fetch = |blob, role| self.boot_blob(blob, role, is_deferred);
         let loaders = |are_signed| {
             let loaders = release.loaders.iter().filter(move |it| secure_boot::is_signed(it) == are_signed);
-            loaders.map(|loader| self.blob(&loader.blob, Role::Loader(&loader.name)))
+            loaders.map(|loader| fetch(&loader.blob, Role::Loader(&loader.name)))
         };
-        let parts =
-            [self.blob(&release.kernel, Role::Kernel), self.blob(&release.first_stage, Role::FirstStage)];
+        let parts = [fetch(&release.kernel, Role::Kernel), fetch(&release.first_stage, Role::FirstStage)];
         futures::future::join_all(parts.into_iter().chain(loaders(false))).await;
         futures::future::join_all(loaders(true)).await;
-        self.events.emit(Event::BootBlobsHeld { bytes: release.boot_blobs().map(|blob| blob.size).sum() });
+        self.events.emit(Event::BootBlobsHeld { bytes: boot_bytes(release) });
         self.downloaded.set(Downloaded::BootBlobs);
+    }
+
+    /// Fetches a boot blob. Failures of a deferred one are only logged: as events, they would fail the current phase.
+    async fn boot_blob(&self, reference: &BlobRef, role: Role<'_>, is_deferred: bool) {
+        if !is_deferred {
+            return self.blob(reference, role).await;
+        }
+        while let Err(error) = self.fetcher.blob(reference, role, |_| ()).await {
+            tracing::warn!("cannot download `{role}` for other machines: {error:#}");
+            tokio::time::sleep(LONGEST_PAUSE).await;
+        }
     }
 
     /// Fetches a blob. The root is available to its readers as soon as its download starts.
@@ -404,6 +415,10 @@ impl Download {
             pause = (pause * 2).min(LONGEST_PAUSE);
         }
     }
+}
+
+fn boot_bytes(release: &Release) -> u64 {
+    release.boot_blobs().map(|blob| blob.size).sum()
 }
 
 /// Whether a full store is the cause of `error`.

@@ -40,8 +40,9 @@ pub(crate) fn empty_root(boot: &mut Boot, deadline: Duration) -> Result<String, 
     boot.zram = None;
     boot.agent.list_root()?;
     let listed = answer(boot, deadline, |view| view.listed)?;
-    // The part of the blob that is still to come takes memory as well.
-    let coming = if boot.disks.store { 0 } else { boot.view.missing(ROOT) };
+    // The blobs that are still to come take memory as well.
+    let coming =
+        if boot.disks.store { 0 } else { boot.view.missing(ROOT).saturating_add(boot.view.deferred_bytes) };
     let available = memory::available().context("cannot read how much memory is available")?;
     make(boot, kind, available.saturating_sub(coming), content(listed))?;
     boot.agent.fill(SYSROOT)?;

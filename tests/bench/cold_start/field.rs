@@ -20,6 +20,8 @@ pub(crate) const SERVER: &str = "10.77.0.1";
 pub(crate) struct Setup {
     pub(crate) machines: usize,
     pub(crate) rate_bit: u64,
+    /// The time that a kernel would take to start.
+    pub(crate) kernel: Duration,
     pub(crate) program: PathBuf,
     /// The operator's directory.
     pub(crate) home: PathBuf,
@@ -35,7 +37,9 @@ impl Setup {
 
     /// Returns the longest time for a run: twice what one link needs for all machines.
     pub(crate) fn deadline(&self) -> Duration {
-        PATIENCE + Duration::from_secs(2 * self.machines as u64 * self.size() * 8 / self.rate_bit)
+        PATIENCE
+            + 4 * self.kernel
+            + Duration::from_secs(2 * self.machines as u64 * self.size() * 8 / self.rate_bit)
     }
 }
 
@@ -121,6 +125,7 @@ impl<'a> Field<'a> {
             let booted = firmware::boot(&machine);
             assert_eq!(booted.sizes, [kernel.size, initrd.size], "{} has wrong files", host.name());
             let kernel = powered_on.elapsed().as_secs_f64();
+            std::thread::sleep(self.setup.kernel);
             first_stage(&machine, &booted);
             machine.note("ready");
             (kernel, powered_on.elapsed().as_secs_f64())

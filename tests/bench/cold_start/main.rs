@@ -2,13 +2,15 @@
 //!
 //! `cargo bench --bench cold_start`. Needs root, dnsmasq, nginx and `tests/assets.sh`. Each machine is a namespace that
 //! behaves as iPXE does ([`firmware`]). It then runs the real agent ([`swarm`]), or downloads the root from a central
-//! server ([`central`]). No kernel starts, so neither side has that time. Environment variables:
+//! server ([`central`]). No kernel starts: a pause stands for it. Its default of 0 favours the fabric, which pays that
+//! time in each generation of servers, while the central server pays it once. Environment variables:
 //!
 //! | variable | meaning |
 //! |---|---|
 //! | `SIDE` | `fabric` or `central`: only that side |
 //! | `RUNS` | runs of the fabric, whose median counts; 3 by default. The central server is measured once |
 //! | `MACHINES`, `MBIT` | number of machines and rate of each link; 16 and 50 by default |
+//! | `KERNEL_SECONDS` | the pause between the last byte of the first stage and its start, on both sides |
 //! | `PLOT` | file for the plot, as SVG |
 //! | `FABRIC` | an operator's directory whose image is booted, instead of the lab's Debian |
 //! | `BOOTFABRIC_PROGRAM` | another program than that of this build |
@@ -59,6 +61,7 @@ fn main() -> anyhow::Result<()> {
     let setup = Setup {
         machines: number("MACHINES", 16),
         rate_bit: number("MBIT", 50) as u64 * 1_000_000,
+        kernel: std::time::Duration::from_secs(number("KERNEL_SECONDS", 0) as u64),
         release: release(&home)?,
         keep: path("KEEP"),
         program,
@@ -68,10 +71,11 @@ fn main() -> anyhow::Result<()> {
     let Release { kernel, first_stage, root, .. } = &setup.release;
     let title = format!("Cold start of {} machines at {} Mbit/s", setup.machines, setup.rate_bit / 1_000_000);
     let sizes = format!(
-        "kernel {:.1} MB, first stage {:.1} MB, root {:.1} MB",
+        "kernel {:.1} MB, first stage {:.1} MB, root {:.1} MB; kernel starts in {} s",
         megabytes(kernel.size),
         megabytes(first_stage.size),
-        megabytes(root.size)
+        megabytes(root.size),
+        setup.kernel.as_secs()
     );
     println!("{title}: {sizes}");
     let mut sides = Vec::new();
@@ -87,7 +91,7 @@ fn main() -> anyhow::Result<()> {
         println!("ratio {:.3}, target {TARGET}", ours.last() / theirs.last());
     }
     if let Some(file) = path("PLOT") {
-        let subtitle = format!("Machines that have the whole root; measured. Image: {sizes}");
+        let subtitle = format!("Machines with the whole root, measured: {sizes}");
         std::fs::write(file, plot(title, subtitle, &sides).svg())?;
     }
     Ok(())

@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::super::MAX_DOWNLOADS;
-use super::{DownloadRequest, Downloads, LONGEST_WAIT, pace};
+use super::{DownloadRequest, Downloads, LONGEST_WAIT};
 use crate::http::head::Agent;
 
 const KERNEL: u64 = 8_000_000;
@@ -61,16 +61,18 @@ impl Server {
         // Bytes that a link carries of one download before it turns to the next.
         let piece = crowd.link / 500;
         let time = |rate: u64| Duration::from_micros(piece * 1_000_000 / rate);
-        let send = async {
-            for _ in 0..length / piece {
-                let now = Instant::now();
-                let carried = (*self.free.lock()).max(now) + time(crowd.link);
-                *self.free.lock() = carried;
-                sleep_until(carried.max(now + time(crowd.firmware))).await;
-                self.downloads.sent().fetch_add(piece, Ordering::Relaxed);
+        let mut pace = slot.pace();
+        for _ in 0..length / piece {
+            if let Some(pace) = &mut pace {
+                pace.wait().await;
+                pace.count(piece);
             }
-        };
-        pace::run(slot.pace(), send).await;
+            self.downloads.sent().fetch_add(piece, Ordering::Relaxed);
+            let now = Instant::now();
+            let carried = (*self.free.lock()).max(now) + time(crowd.link);
+            *self.free.lock() = carried;
+            sleep_until(carried.max(now + time(crowd.firmware))).await;
+        }
         true
     }
 }
@@ -158,6 +160,6 @@ async fn pacing_shortens_a_crowd_on_slow_links() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pacing_does_not_hold_back_slow_firmware() {
+async fn pacing_costs_slow_firmware_little() {
     assert!(paced_over_unpaced(Crowd { machines: 64, firmware: 4_000_000, ..GIGABIT }).await < 1.15);
 }

@@ -1,9 +1,10 @@
 //! Pauses the downloads of boot scripts that lie outside of the [window](super::window).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::{Priority, Queue};
 
@@ -33,26 +34,33 @@ pub(super) struct Paced {
 /// Tells a download when to send. It no longer pauses once it has lost its slot.
 #[derive(Debug)]
 pub(in crate::http) struct Pace {
-    pub(super) queue: Arc<Queue>,
-    pub(super) priority: Priority,
-}
-
-/// Runs `send`. With a `pace`, it pauses while enough earlier clients fill the link.
-pub(in crate::http) async fn run<T>(pace: Option<Pace>, send: impl Future<Output = T>) -> T {
-    let mut send = std::pin::pin!(send);
-    let Some(pace) = pace else { return send.await };
-    loop {
-        if let Ok(done) = timeout(CHECK, &mut send).await {
-            return done;
-        }
-        let paused = Instant::now();
-        while pace.must_pause() && paused.elapsed() < LONGEST_PAUSE {
-            sleep(CHECK).await;
-        }
-    }
+    queue: Arc<Queue>,
+    priority: Priority,
+    next_check: Instant,
 }
 
 impl Pace {
+    pub(super) fn new(queue: Arc<Queue>, priority: Priority) -> Self {
+        Self { queue, priority, next_check: Instant::now() }
+    }
+
+    /// Waits while enough earlier clients fill the link. The caller must hold nothing that other downloads need.
+    pub(in crate::http) async fn wait(&mut self) {
+        let began = Instant::now();
+        if began < self.next_check {
+            return;
+        }
+        while self.must_pause() && began.elapsed() < LONGEST_PAUSE {
+            sleep(CHECK).await;
+        }
+        self.next_check = Instant::now() + CHECK;
+    }
+
+    /// Counts `bytes` that the download has sent.
+    pub(in crate::http) fn count(&self, bytes: u64) {
+        self.queue.sent_paced.fetch_add(bytes, Ordering::Relaxed);
+    }
+
     fn must_pause(&self) -> bool {
         self.queue.advance();
         let mut state = self.queue.state.lock();

@@ -2,9 +2,10 @@
 //!
 //! On a slow link one download fills it, and the first machine serves others while the second one still loads. Slow
 //! firmware on a fast link needs many. The window doubles while that raises the rate of all bytes sent, and halves while
-//! that does not lower it. A stalled client lowers the rate, so the window widens past it.
+//! that does not lower it. A stalled client lowers the rate, so the window widens past it. A link that has shown itself
+//! to be fast keeps a wide window, because other traffic blurs the measurements.
 //!
-//! A core: it takes the time and a byte counter.
+//! A core: it takes the time and two byte counters.
 
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,17 @@ const LONG_REST: Duration = Duration::from_secs(20);
 const GAP: Duration = Duration::from_millis(750);
 /// Time without a measurement after which the next clients start with a window of one.
 const FORGET: Duration = Duration::from_secs(10);
+/// Bytes per second of the link that justify one download without a trial: 100 Mbit/s.
+const FAST: u128 = 12_500_000;
+
+/// Bytes that a service has sent, in total or per second.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Sent {
+    /// In all answers, those to other nodes included.
+    pub(super) all: u128,
+    /// In paced downloads.
+    pub(super) paced: u128,
+}
 
 /// The number of downloads that may send.
 #[derive(Debug)]
@@ -25,7 +37,7 @@ pub(super) struct Window {
     width: usize,
     max: usize,
     /// The beginning of the current measurement, and the bytes sent until then.
-    since: Option<(Instant, u64)>,
+    since: Option<(Instant, Sent)>,
     step: Step,
     /// The highest rate so far.
     peak: u128,
@@ -37,11 +49,11 @@ enum Step {
     /// Nothing is known about the link.
     Start,
     /// It tries more downloads than `width`, with which it had `rate`.
-    Wider { width: usize, rate: u128 },
+    Wider { width: usize, rate: Sent },
     /// It tries fewer.
-    Narrower { width: usize, rate: u128 },
+    Narrower { width: usize, rate: Sent },
     /// The link was full at `rate`.
-    Rest { until: Instant, rate: u128 },
+    Rest { until: Instant, rate: Sent },
 }
 
 impl Window {
@@ -56,7 +68,7 @@ impl Window {
 
     /// Takes the bytes `sent` in total until `now`, and the number of `clients` that download or wait.
     /// Call it more often than [`INTERVAL`] while there are clients, and before one is added.
-    pub(super) fn update(&mut self, now: Instant, sent: u64, clients: usize) {
+    pub(super) fn update(&mut self, now: Instant, sent: Sent, clients: usize) {
         let (began, before) = *self.since.get_or_insert((now, sent));
         let elapsed = now.saturating_duration_since(began);
         if elapsed >= FORGET {
@@ -64,17 +76,21 @@ impl Window {
         } else if elapsed >= GAP {
             self.step = Step::Start;
         } else if elapsed >= INTERVAL {
-            self.measured(now, u128::from(sent.saturating_sub(before)) * 1000 / elapsed.as_millis(), clients);
+            let rate = |after: u128, before| after.saturating_sub(before) * 1000 / elapsed.as_millis();
+            let rate = Sent { all: rate(sent.all, before.all), paced: rate(sent.paced, before.paced) };
+            self.measured(now, rate, clients);
+            self.width = usize::try_from(self.peak / FAST).unwrap_or(usize::MAX).clamp(self.width, self.max);
         } else {
             return;
         }
         self.since = Some((now, sent));
     }
 
-    fn measured(&mut self, now: Instant, measured: u128, clients: usize) {
+    fn measured(&mut self, now: Instant, measured: Sent, clients: usize) {
         let rest = |width, rate| Step::Rest { until: now + if width > 1 { REST } else { LONG_REST }, rate };
-        let is_known = (self.peak / 2 + 1..=self.peak + self.peak / 4).contains(&measured);
-        self.peak = self.peak.max(measured);
+        let is_known = measured.paced > 0
+            && (self.peak / 2 + 1..=self.peak + measured.paced / 5).contains(&measured.all);
+        self.peak = self.peak.max(measured.all);
         match self.step {
             Step::Wider { width, rate } if !is_gain((width, rate), (self.width, measured)) => {
                 self.width = width.div_ceil(2);
@@ -87,12 +103,12 @@ impl Window {
             }
             Step::Narrower { width, rate } => {
                 // An eighth is noise.
-                if measured < rate - rate / 8 {
+                if measured.all + rate.paced / 8 < rate.all {
                     self.width = width;
                 }
                 self.step = rest(self.width, rate);
             }
-            Step::Rest { until, rate } if now < until && measured > rate / 2 => {}
+            Step::Rest { until, rate } if now < until && measured.paced > rate.paced / 2 => {}
             _ if self.width < clients.min(self.max) => {
                 self.step = Step::Wider { width: self.width, rate: measured };
                 self.width = (2 * self.width).min(clients).min(self.max);
@@ -103,8 +119,9 @@ impl Window {
 }
 
 /// Whether each added download brought at least half the rate of an earlier one. Takes pairs of width and rate.
-fn is_gain((few, before): (usize, u128), (many, after): (usize, u128)) -> bool {
-    after * 2 * few as u128 >= before * (few + many) as u128
+fn is_gain((few, before): (usize, Sent), (many, after): (usize, Sent)) -> bool {
+    let expected = before.paced * many.saturating_sub(few) as u128 / few as u128;
+    before.paced == 0 || after.all >= before.all + expected / 2
 }
 
 #[cfg(test)]
@@ -115,13 +132,16 @@ mod tests {
     struct Link {
         window: Window,
         now: Instant,
-        sent: u64,
+        sent: Sent,
+        /// Bytes to other nodes in each interval.
+        background: u128,
     }
 
     impl Link {
         fn new() -> Self {
-            let mut link = Self { window: Window::new(8), now: Instant::now(), sent: 0 };
-            link.window.update(link.now, 0, 0);
+            let mut link =
+                Self { window: Window::new(8), now: Instant::now(), sent: Sent::default(), background: 0 };
+            link.window.update(link.now, link.sent, 0);
             link
         }
 
@@ -129,7 +149,10 @@ mod tests {
         fn run(&mut self, intervals: usize, bytes: impl Fn(u64) -> u64) -> Vec<usize> {
             let interval = |_| {
                 let width = self.window.width();
-                (self.now, self.sent) = (self.now + INTERVAL, self.sent + bytes(width as u64));
+                let paced = u128::from(bytes(width as u64));
+                self.sent =
+                    Sent { all: self.sent.all + paced + self.background, paced: self.sent.paced + paced };
+                self.now += INTERVAL;
                 self.window.update(self.now, self.sent, 20);
                 width
             };
@@ -173,6 +196,18 @@ mod tests {
         link.run(3, |_| 1000);
         link.run(1, |_| 100);
         assert_eq!(link.run(4, |_| 1000), [2, 1, 1, 1]);
+    }
+
+    #[test]
+    fn traffic_to_other_nodes_does_not_hide_a_gain() {
+        let widths = Link { background: 4000, ..Link::new() }.run(30, |width| width * 1000);
+        assert!(widths[3..].iter().all(|width| *width == 8), "{widths:?}");
+    }
+
+    #[test]
+    fn a_fast_link_keeps_all_slots() {
+        let widths = Link { background: 60_000_000, ..Link::new() }.run(100, |_| 1000);
+        assert!(widths[1..].iter().all(|width| *width == 8), "{widths:?}");
     }
 
     #[test]
