@@ -88,8 +88,8 @@ impl Window {
 
     fn measured(&mut self, now: Instant, measured: Sent, clients: usize) {
         let rest = |width, rate| Step::Rest { until: now + if width > 1 { REST } else { LONG_REST }, rate };
-        let is_known = measured.paced > 0
-            && (self.peak / 2 + 1..=self.peak + measured.paced / 5).contains(&measured.all);
+        let is_known =
+            measured.paced > 0 && (self.peak / 2 + 1..=self.peak + measured.all / 6).contains(&measured.all);
         self.peak = self.peak.max(measured.all);
         match self.step {
             Step::Wider { width, rate } if !is_gain((width, rate), (self.width, measured)) => {
@@ -103,7 +103,7 @@ impl Window {
             }
             Step::Narrower { width, rate } => {
                 // An eighth is noise.
-                if measured.all + rate.paced / 8 < rate.all {
+                if measured.all + rate.all / 8 < rate.all {
                     self.width = width;
                 }
                 self.step = rest(self.width, rate);
@@ -118,10 +118,11 @@ impl Window {
     }
 }
 
-/// Whether each added download brought at least half the rate of an earlier one. Takes pairs of width and rate.
+/// Whether each added download brought at least half the rate of an earlier one, and all more than noise.
+/// Takes pairs of width and rate.
 fn is_gain((few, before): (usize, Sent), (many, after): (usize, Sent)) -> bool {
     let expected = before.paced * many.saturating_sub(few) as u128 / few as u128;
-    before.paced == 0 || after.all >= before.all + expected / 2
+    before.paced == 0 || after.all >= before.all + (expected / 2).max(before.all / 6)
 }
 
 #[cfg(test)]
@@ -200,8 +201,14 @@ mod tests {
 
     #[test]
     fn traffic_to_other_nodes_does_not_hide_a_gain() {
-        let widths = Link { background: 4000, ..Link::new() }.run(30, |width| width * 1000);
+        let widths = Link { background: 3000, ..Link::new() }.run(30, |width| width * 1000);
         assert!(widths[3..].iter().all(|width| *width == 8), "{widths:?}");
+    }
+
+    #[test]
+    fn noise_of_other_traffic_is_no_gain() {
+        let mut link = Link { background: 5000, ..Link::new() };
+        assert_eq!(link.run(4, |width| width * 300), [1, 2, 1, 1]);
     }
 
     #[test]
