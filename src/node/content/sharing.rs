@@ -16,6 +16,7 @@ use linux::memory;
 use model::event::{Event, Events};
 use model::root_memory;
 use tokio::sync::mpsc;
+use tokio::time::MissedTickBehavior;
 
 use super::root_dropped::note_dropped;
 use super::unpack;
@@ -24,8 +25,6 @@ use crate::supervisor::{OnFailure, Stops, Task};
 
 /// Pause between two reviews of the share: chunks that enough other nodes hold are deleted.
 const REVIEW: Duration = Duration::from_secs(5);
-/// The pause doubles up to this while the share stays the same, and is complete.
-const RARE_REVIEW: Duration = Duration::from_secs(30);
 /// Memory that stays free for programs.
 const SPARE: u64 = root_memory::BESIDE_BLOBS_MIB << 20;
 
@@ -68,31 +67,26 @@ impl Sharing {
         ensure!(self.exchange.share(&root.blob, copies).await?, "the store does not hold the blob");
         let held = self.store.blob(&root.blob).map_or(0, |blob| blob.held_bytes());
         self.report(root, ShareReport { sharers: 1, copies, held, wanted: held, ..ShareReport::default() });
-        let mut pause = REVIEW;
+        let mut reviews = tokio::time::interval(REVIEW);
+        reviews.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            reviews.tick().await;
             let room = memory::available().unwrap_or(0).saturating_sub(SPARE);
             match self.exchange.review_share(&root.blob, room).await {
-                Ok(Some(report)) => {
-                    let is_settled = !self.report(root, report) && report.lacking == 0;
-                    pause = if is_settled { RARE_REVIEW.min(2 * pause) } else { REVIEW };
-                }
+                Ok(Some(report)) => self.report(root, report),
                 Ok(None) | Err(FetchError::Stopped) => return Ok(()),
                 Err(error) => {
                     tracing::warn!(%error, "cannot change the share of the root's blob; `bootfabric store verify` checks the store");
                 }
             }
-            tokio::time::sleep(pause).await;
         }
     }
 
-    /// Returns whether the report is new.
-    fn report(&self, root: BlobRef, report: ShareReport) -> bool {
-        let is_new = self.share.set(Some((root.blob, report)));
-        if is_new {
+    fn report(&self, root: BlobRef, report: ShareReport) {
+        if self.share.set(Some((root.blob, report))) {
             let ShareReport { sharers, copies, held, lacking, no_room, .. } = report;
             let (blob, bytes) = (root.blob.to_string(), root.size);
             self.events.emit(Event::RootShared { blob, bytes, held, sharers, copies, lacking, no_room });
         }
-        is_new
     }
 }
