@@ -162,7 +162,7 @@ impl AgentView {
             }
             Event::BootBlobsHeld { bytes } => (self.boot_blobs, self.deferred_bytes) = (Some(*bytes), 0),
             Event::BootBlobsDeferred { servers, bytes } => {
-                (self.other_servers, self.deferred_bytes) = (Some(*servers), *bytes)
+                (self.other_servers, self.deferred_bytes) = (Some(*servers), *bytes);
             }
             Event::BlobComplete { role, blob, bytes, sources, .. } => {
                 // The id becomes part of a path.
