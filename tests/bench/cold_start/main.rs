@@ -16,7 +16,7 @@
 //! | `BOOTFABRIC_PROGRAM` | another program than that of this build |
 //! | `KEEP` | a directory for logs, events, and the timeline of each machine |
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a benchmark stops where it cannot go on")]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a benchmark stops at any error")]
 #![allow(clippy::cast_precision_loss, reason = "figures have three digits")]
 
 #[path = "../../cluster/assets.rs"]
