@@ -1,7 +1,7 @@
 //! Peers, messages, members, signed heads and small replicated records, over libp2p.
 //!
 //! A node joins the fabric through the address of any other node. It learns the other members, stays connected to about
-//! 32 of them (in a fabric of up to 33 nodes: to all), and notices dead peers within a few seconds. It trusts none of
+//! 32 of them (in a fabric of up to 33 nodes: to all), and notices dead peers within seconds. It trusts none of
 //! them: it verifies objects by hash and members' descriptions by signature, and drops peers that violate the protocol.
 //! A peer that sends something unknown may have a later version and is not dropped.
 //!
@@ -33,8 +33,7 @@
 //! many keys does not keep the others out. The table of replicated records gives each author a share instead.
 //!
 //! # Cost
-//! Measured with fifty nodes at rest, 38 neighbours each (`tests/it/swarm_rest.rs`): 1.75 kB/s per node, both
-//! directions and all headers counted; 5 MiB resident each in a development build.
+//! `tests/it/swarm_rest.rs` bounds the traffic and the memory of fifty nodes at rest. `docs/benchmarks.md` has figures.
 //!
 //! Never owns: blobs and their transfer (the exchange does), the meaning of records.
 

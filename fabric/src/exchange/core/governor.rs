@@ -98,7 +98,7 @@ struct Active {
 /// The failures of one neighbour.
 #[derive(Debug, Default)]
 struct Faults {
-    /// Consecutive cells that no other node fetched from it in time.
+    /// Consecutive stripes that no other node fetched from it in time.
     stuck: u32,
     /// Consecutive offers that it ignored.
     ignored: u32,
