@@ -17,8 +17,20 @@ const HEADERS: u32 = 66;
 /// Neighbours outside its rack that a node has at least.
 const OUTSIDE: u32 = 16;
 /// The options that the models of firmware and of a central server do not know.
-const FAULTS: [&str; 9] =
-    ["racks", "spread", "loss", "resets", "churn", "leave", "late", "liars", "kill_origin"];
+const FAULTS: [&str; 12] = [
+    "racks",
+    "oversubscription",
+    "origin_apart",
+    "rack_blind",
+    "spread",
+    "loss",
+    "resets",
+    "churn",
+    "leave",
+    "late",
+    "liars",
+    "kill_origin",
+];
 /// The error if the simulation ends before all nodes are complete.
 const UNFINISHED: &str =
     "some nodes did not finish within the simulated time: use fewer faults or a larger --degree";
@@ -33,7 +45,12 @@ the same run. docs/design/simulator.md describes the model.
   bootfabric lab sim --nodes 999 --racks 25 --oversubscription 4
   bootfabric lab sim --nodes 200 --churn 20 --loss 0.1 --kill-origin
   bootfabric lab sim --nodes 200 --liars 5
-  bootfabric lab sim --cold-start --rate 10gbit --size 1024 --queue 1")]
+
+--cold-start powers on all machines at once, and compares the time until each has
+its root with that of a central server. --size is the root. The defaults of --rate
+and --queue are then 10gbit and 1.
+
+  bootfabric lab sim --cold-start --nodes 200 --size 1024 --firmware-time 90")]
 pub(crate) struct Args {
     /// Nodes that download
     #[arg(long, default_value_t = 1000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
@@ -42,7 +59,12 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 64, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=65_536))]
     size: u64,
     /// Rate of each link
-    #[arg(long, default_value = "50mbit", value_name = "RATE")]
+    #[arg(
+        long,
+        default_value = "50mbit",
+        default_value_if("cold_start", "true", "10gbit"),
+        value_name = "RATE"
+    )]
     rate: Rate,
     /// Neighbours of each node
     #[arg(long, default_value_t = 32, value_name = "N", value_parser = clap::value_parser!(u32).range(2..=1000))]
@@ -90,12 +112,12 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 350, value_name = "MS")]
     start: u64,
     /// Queueing delay of busy links
-    #[arg(long, default_value_t = 26, value_name = "MS")]
+    #[arg(long, default_value_t = 26, default_value_if("cold_start", "true", "1"), value_name = "MS")]
     queue: u64,
     /// Kill the origin after its first copy
     #[arg(long)]
     kill_origin: bool,
-    /// Start at power-on; the blob is the root
+    /// Boot a whole cluster, see below
     #[arg(long, conflicts_with_all = FAULTS)]
     cold_start: bool,
     /// Time until the boot script
@@ -128,13 +150,13 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     }
     let (outcome, wall) = simulate(&scenario);
     let figures = Figures::new(&scenario, &outcome, wall);
-    if let Some(file) = &args.plot {
-        write_plot(file, &figures.plot(&outcome, &details(args)).svg())?;
-    }
     if args.json {
         print_json(&figures)?;
     } else {
         print_line(&figures.table())?;
+    }
+    if let Some(file) = &args.plot {
+        write_plot(file, &figures.plot(&outcome, &details(args)).svg())?;
     }
     ensure!(figures.all_done(), UNFINISHED);
     Ok(())
@@ -150,13 +172,13 @@ fn cold_start(args: &Args, scenario: Scenario) -> anyhow::Result<()> {
     let cold = ColdStart::new(scenario, machine);
     let (outcome, wall) = simulate(&cold.scenario);
     let figures = cold.figures(&outcome, wall);
-    if let Some(file) = &args.plot {
-        write_plot(file, &figures.plot().svg())?;
-    }
     if args.json {
         print_json(&figures)?;
     } else {
         print_line(&figures.table())?;
+    }
+    if let Some(file) = &args.plot {
+        write_plot(file, &figures.plot().svg())?;
     }
     ensure!(figures.complete == args.nodes as usize, UNFINISHED);
     Ok(())

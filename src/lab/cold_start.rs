@@ -9,6 +9,7 @@ use std::time::Duration;
 use fabric::exchange::core::Time;
 use fabric::exchange::sim::{Outcome, Scenario};
 use model::units::human_bytes;
+use pxe::http::MAX_DOWNLOADS;
 use serde::Serialize;
 
 use self::firmware::Boots;
@@ -19,6 +20,9 @@ use crate::sim::{ratio, seconds, thin};
 const SEGMENT: u64 = 1448;
 /// Microseconds in a second.
 const SECOND: u64 = 1_000_000;
+
+/// The warning for a case that the model does not cover.
+const FULL_LINKS: &str = "\nFirmware can fill these links. The model ignores that it competes with the root, so bootfabric will be slower.";
 
 /// What a machine does before its agent starts.
 #[derive(Debug, Clone, Copy)]
@@ -165,21 +169,26 @@ impl Figures {
     #[must_use]
     pub fn table(&self) -> String {
         let row = |name: &str, side: &Side| {
-            format!("{name:<16}{:>12.1} s{:>12.1} s{:>16.1}", side.last_kernel, side.last, side.copies)
+            format!("{name:<16}{:>16.1} s{:>14.1} s{:>20.1}", side.last_kernel, side.last, side.copies)
         };
-        [
+        let fills_links = self.firmware_rate.saturating_mul(MAX_DOWNLOADS as u64) > self.rate;
+        let warning = fills_links.then(|| FULL_LINKS.to_owned());
+        let lines = [
             self.title(),
             self.assumptions(),
             String::new(),
-            format!("{:<16}{:>14}{:>14}{:>16}", "", "last kernel", "last root", "copies sent"),
+            format!(
+                "{:<16}{:>18}{:>16}{:>20}",
+                "since power-on", "all have a kernel", "and the root", "copies from server"
+            ),
             row("bootfabric", &self.fabric),
             row("central server", &self.central),
             String::new(),
-            format!("{:<16}{:.3} times the central server", "last root", self.ratio),
+            format!("{:<16}{:.3} times the central server", "time", self.ratio),
             format!("{:<16}{} of {}", "complete", self.complete, self.nodes),
             format!("{:<16}{:.1} s", "simulated in", self.wall),
-        ]
-        .join("\n")
+        ];
+        lines.into_iter().chain(warning).collect::<Vec<_>>().join("\n")
     }
 
     fn title(&self) -> String {
@@ -204,15 +213,15 @@ impl Figures {
             let flat = [(0.0, 0.0)].into_iter().chain(ready.first().map(|&(at, _)| (at, 0.0)));
             Series { name: name.to_owned(), style, points: flat.chain(ready.iter().copied()).collect() }
         };
-        let mark = |side: &Side| Mark { at: side.last, name: format!("{:.0} s", side.last) };
+        let mark = |name, side: &Side| Mark { at: side.last, name: format!("{name}: {:.0} s", side.last) };
         Plot {
             title: self.title(),
-            subtitle: format!("Machines that have the {}", self.assumptions()),
+            subtitle: format!("Machines ready; {}", self.assumptions()),
             series: vec![
                 series("bootfabric", Style::Area, &self.ready),
                 series("central server", Style::Line, &[(self.central.last, 1.0)]),
             ],
-            marks: vec![mark(&self.fabric), mark(&self.central)],
+            marks: vec![mark("bootfabric", &self.fabric), mark("server", &self.central)],
         }
     }
 }
@@ -236,6 +245,7 @@ mod tests {
         assert!(figures.ready[0].0 >= 30.0 + 2.0 + 1.0 + 2.0, "{}", figures.table());
         assert_eq!((figures.central.last_kernel, figures.central.last), (30.0 + 20.0, 50.0 + 1.0 + 80.0));
         assert!(figures.ratio < 0.5 && figures.fabric.copies < 15.0, "{}", figures.table());
+        assert!(figures.table().ends_with(FULL_LINKS));
         assert!(figures.plot().svg().contains("Simulated cold start of 40 machines"));
     }
 }
