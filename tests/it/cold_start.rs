@@ -55,7 +55,11 @@ fn a_machine_fetches_its_root_first_if_enough_nodes_serve_kernels() -> anyhow::R
 fn the_simulator_compares_a_cold_start_with_a_central_server() {
     let sim = |more: &str| {
         let mut command = Command::new(PROGRAM);
-        command.args("lab sim --nodes 20 --size 2".split(' ')).args(more.split(' ')).output().unwrap()
+        command
+            .args("lab sim --nodes 20 --size 2 --rate 50mbit".split(' '))
+            .args(more.split(' '))
+            .output()
+            .unwrap()
     };
     let output = sim("--cold-start --firmware-time 7 --json");
     done(&output);
