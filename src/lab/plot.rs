@@ -10,6 +10,8 @@ const LEFT: f64 = 58.0;
 const RIGHT: f64 = 22.0;
 const TOP: f64 = 78.0;
 const BOTTOM: f64 = 54.0;
+/// Mean width of a letter.
+const LETTER: f64 = 7.0;
 /// Maximum number of ticks on the time axis.
 const TICKS: f64 = 9.0;
 
@@ -90,7 +92,7 @@ impl Plot {
             let _ = curve(&mut out, series, end);
         }
         let _ = self.marks(&mut out, end);
-        let _ = self.key(&mut out);
+        let _ = self.key(&mut out, end);
         out.push_str("</svg>\n");
         out
     }
@@ -121,18 +123,24 @@ impl Plot {
             let x = horizontal(mark.at, end);
             line(out, "mark", (x, TOP), (x, HEIGHT - BOTTOM))?;
             let down = if place % 2 == 0 { 60.0 } else { 84.0 };
-            text(out, x - 7.0, TOP + down, "mark", "end", &mark.name)?;
+            // A long label has no room between the axis and an early mark.
+            let fits = x - LEFT > LETTER * mark.name.len() as f64;
+            let (x, anchor) = if fits { (x - 7.0, "end") } else { (x + 7.0, "start") };
+            text(out, x, TOP + down, "mark", anchor, &mark.name)?;
         }
         Ok(())
     }
 
-    fn key(&self, out: &mut String) -> std::fmt::Result {
+    /// Draws the legend at the left, or beyond a mark there: a curve ends at it.
+    fn key(&self, out: &mut String, end: f64) -> std::fmt::Result {
+        let early = self.marks.iter().map(|mark| mark.at).filter(|&at| at < end / 3.0).fold(0.0, f64::max);
+        let left = horizontal(early, end);
         let drawn = self.series.iter().filter(|series| series.style != Style::Ideal);
         for (place, series) in (0_u8..).zip(drawn) {
             let y = TOP + 22.0 * (1.0 + f64::from(place)) - 4.0;
             let class = if series.style == Style::Area { "one" } else { "two" };
-            line(out, class, (LEFT + 14.0, y - 4.5), (LEFT + 36.0, y - 4.5))?;
-            text(out, LEFT + 44.0, y, &format!("key {class}"), "start", &series.name)?;
+            line(out, class, (left + 14.0, y - 4.5), (left + 36.0, y - 4.5))?;
+            text(out, left + 44.0, y, &format!("key {class}"), "start", &series.name)?;
         }
         Ok(())
     }
