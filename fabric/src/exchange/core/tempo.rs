@@ -27,6 +27,9 @@ const HORIZON: (u64, u64) = (20 * MS, 400 * MS);
 const RACE_GRACE: (u64, u64) = (20 * MS, 100 * MS);
 /// Sending time of a stripe. Each request costs about 0.3 ms of CPU time, whatever its length.
 const STRIPE_TIME: u64 = 20 * MS;
+/// The same for a node with all its neighbours. The swarm may be larger then, and each further hop costs a stripe for
+/// each neighbour: with the longer time, the last of 1,000 simulated nodes finishes 4 per cent later.
+const RELAYED_STRIPE_TIME: u64 = 5 * MS;
 /// Fewest stripes for each neighbour, in the blob and in what is left of it. A node sends its stripe to all neighbours
 /// in turn, so at the end the last one waits for a stripe of each.
 const STRIPES: u64 = 32;
@@ -81,7 +84,8 @@ impl Tempo {
     /// Returns the cells of a stripe: adjacent cells that are offered and requested together.
     pub(crate) fn stripe(&self) -> u32 {
         let most = (self.size / STRIPES).min(self.left / STRIPES_LEFT) / self.neighbours;
-        let bytes = self.bytes_in(STRIPE_TIME).min(most).min(MAX_CELL);
+        let time = if self.neighbours < NEIGHBOURS.1 { STRIPE_TIME } else { RELAYED_STRIPE_TIME };
+        let bytes = self.bytes_in(time).min(most).min(MAX_CELL);
         u32::try_from((bytes + self.cell / 2) / self.cell).unwrap_or(u32::MAX).max(1)
     }
 
@@ -128,6 +132,12 @@ mod tests {
         let end = Tempo { left: MIB / 8, ..middle };
         assert_eq!((middle.stripe(), end.stripe()), (4, 1));
         assert!(end.rare_wait() * 20 < middle.rare_wait());
+    }
+
+    #[test]
+    fn a_large_swarm_on_slow_links_passes_on_single_cells() {
+        let of = |rate| Tempo { neighbours: 32, ..halfway(64 * MIB, 32 * 1024, rate) }.stripe();
+        assert_eq!((of(50 * MBIT), of(1000 * MBIT)), (1, 2));
     }
 
     proptest! {
