@@ -100,8 +100,9 @@ mod tests {
     #[test]
     fn only_old_nodes_that_a_new_field_applies_to_are_named() {
         let node = |name, edition| serde_json::json!({"name": name, "version": "0.1.0", "edition": edition});
-        let mut status = node("laptop", 3);
-        status["peers"] = [node("n1", 1), node("n2", 3), node("m1", 2), node("m2", 3)].as_slice().into();
+        let own = model::version::Version::own().edition;
+        let mut status = node("laptop", own);
+        status["peers"] = [node("n1", 1), node("n2", own), node("m1", 2), node("m2", own)].as_slice().into();
         let versions: Versions = serde_json::from_value(status).unwrap();
         for (text, machines, fields) in [
             ("all.later = 1", "m1, n1", "all.later"),
