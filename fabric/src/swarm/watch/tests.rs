@@ -68,7 +68,7 @@ struct Fabric {
     watches: BTreeMap<NodeId, Watch>,
     /// Sender and receiver of each ping.
     pings: Vec<(NodeId, NodeId)>,
-    /// Who has found whom dead, and when.
+    /// The watcher, the dead peer and the time of each verdict.
     verdicts: Vec<(NodeId, NodeId, Instant)>,
 }
 
