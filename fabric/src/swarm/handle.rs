@@ -23,6 +23,7 @@ use super::records::{NewRecord, Record, RecordError};
 use super::session::Link;
 use super::shared_heads::SharedHeads;
 use super::streams::Opened;
+use super::watch::ANSWER_WITHIN;
 use crate::exchange::{Ban, Message, Messenger};
 use crate::heads::{HeadError, Heads, merge_batch};
 use crate::id::{NodeId, ObjectId};
@@ -71,6 +72,13 @@ pub(super) enum Command {
     /// Heads were merged outside of the driver.
     HeadsChanged(oneshot::Sender<()>),
     HasCaughtUp(oneshot::Sender<bool>),
+    HasAllRecords(oneshot::Sender<bool>),
+    /// Sends a record of this node to all peers, and then a ping. The reply has the number of each link's ping.
+    ConfirmRecord {
+        topic: u8,
+        key: Vec<u8>,
+        reply: oneshot::Sender<Vec<(Arc<Link>, u64)>>,
+    },
     PutRecords {
         records: Vec<NewRecord>,
         reply: oneshot::Sender<Result<(), RecordError>>,
@@ -250,6 +258,20 @@ impl SwarmHandle {
     /// replicated.
     pub async fn put_records(&self, records: Vec<NewRecord>) -> Result<(), RecordError> {
         self.ask(|reply| Command::PutRecords { records, reply }).await.unwrap_or(Err(RecordError::Closed))
+    }
+
+    /// Sends this node's record with this topic and key to all peers, and returns how many have confirmed its arrival.
+    /// A peer that does not answer delays the result by four seconds.
+    pub async fn confirm_record(&self, topic: u8, key: Vec<u8>) -> usize {
+        let pings = self.ask(|reply| Command::ConfirmRecord { topic, key, reply }).await.unwrap_or_default();
+        let answers =
+            pings.iter().map(|(link, ping)| tokio::time::timeout(ANSWER_WITHIN, link.answered(*ping)));
+        futures::future::join_all(answers).await.iter().flatten().count()
+    }
+
+    /// Whether this node has peers, and has received the records of each.
+    pub async fn has_all_records(&self) -> bool {
+        self.ask(Command::HasAllRecords).await.unwrap_or(false)
     }
 
     /// Returns all known records of a topic.

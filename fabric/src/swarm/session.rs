@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, SetOnce, mpsc};
+use tokio::sync::{Notify, SetOnce, mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -83,6 +83,8 @@ pub(crate) struct Link {
     received_nanos: AtomicU64,
     /// Whether the reader waits for this node, not for the peer.
     blocked: AtomicBool,
+    pings_sent: AtomicU64,
+    pongs_received: watch::Sender<u64>,
     cancel: CancellationToken,
 }
 
@@ -96,12 +98,27 @@ impl Link {
             started: now,
             received_nanos: AtomicU64::new(0),
             blocked: AtomicBool::new(false),
+            pings_sent: AtomicU64::new(0),
+            pongs_received: watch::Sender::new(0),
             cancel: CancellationToken::new(),
         }
     }
 
     pub(crate) fn send_frame(&self, frame: Bytes) -> Result<(), TooSlow> {
         self.push(|outbox| outbox.push_frame(frame))
+    }
+
+    /// Sends an encoded ping, and returns its number.
+    pub(crate) fn send_ping(&self, ping: Bytes) -> u64 {
+        // A peer that is too slow never answers, and its session ends by itself.
+        let _ = self.send_frame(ping);
+        self.pings_sent.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Waits until the peer has answered the ping with this number. It has then read all frames before that ping.
+    pub(crate) async fn answered(&self, ping: u64) {
+        // The sender lives as long as `self`.
+        let _ = self.pongs_received.subscribe().wait_for(|pongs| *pongs >= ping).await;
     }
 
     pub(crate) fn send_exchange(&self, message: Message) -> Result<(), TooSlow> {
@@ -304,6 +321,9 @@ impl Session {
                 Ok(Some(frame)) => {
                     if matches!(frame, Frame::Ping { .. }) && self.link.send_frame(pong.clone()).is_err() {
                         return Err(Ended::Stalled);
+                    }
+                    if frame == Frame::Pong {
+                        self.link.pongs_received.send_modify(|pongs| *pongs += 1);
                     }
                     self.pass(FromSession::Frame(frame)).await?;
                 }

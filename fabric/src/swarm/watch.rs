@@ -43,7 +43,7 @@ const IDLE_OUT_OF_TURN: Duration = IDLE.saturating_add(ROUND).saturating_add(ANS
 /// Time without an answer after which the watcher reports a suspect.
 const SUSPECT_AFTER: Duration = Duration::from_millis(1500);
 /// Timeout of a ping: virtual machines on a busy host pause for a second or two.
-const ANSWER_WITHIN: Duration = Duration::from_secs(4);
+pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(4);
 
 /// An action for the caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

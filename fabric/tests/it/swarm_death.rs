@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use fabric::swarm::NewRecord;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
@@ -38,6 +39,24 @@ async fn a_peer_that_falls_silent_is_noticed() {
     a.until_gone(b.id()).await;
     b.until_gone(a.id()).await;
     a.until_members(&[a.id()]).await;
+}
+
+#[tokio::test]
+async fn only_a_peer_that_has_received_a_record_confirms_it() {
+    let unknown = Ipv4Addr::UNSPECIFIED;
+    let a = Node::start(Spec { address: unknown, ..Spec::default() }).await;
+    let record = NewRecord { topic: 2, key: vec![7], value: vec![1], lifetime: None };
+    a.handle.put_records(vec![record]).await.unwrap();
+    assert_eq!(a.handle.confirm_record(2, vec![7]).await, 0, "it has no peer");
+    let freeze = CancellationToken::new();
+    let proxy = freezing_proxy(a.address(), freeze.clone()).await;
+    let b = Node::start(Spec { address: unknown, ..Spec::knowing([proxy]) }).await;
+    a.until_peer(b.id()).await;
+    assert_eq!(a.handle.confirm_record(2, vec![7]).await, 1);
+    assert_eq!(a.handle.confirm_record(2, vec![8]).await, 0, "there is no such record");
+    freeze.cancel();
+    tokio::task::yield_now().await;
+    assert_eq!(a.handle.confirm_record(2, vec![7]).await, 0, "the connection only seems to work");
 }
 
 #[test]

@@ -5,7 +5,8 @@
 //! version with the real rule, and the operator signs with the real commands. [`checks`] compares with the truth after
 //! each event. A failure prints its seed and history; `SEED=N` runs that seed alone.
 //!
-//! One thing is assumed: a machine that boots finds the last step, and the last rollout, that it has passed on.
+//! A machine that boots knows only what a kexec carries, and what the nodes in its reach know. If it boots through its
+//! firmware and none of them has its last step, the checks allow that it stays drained.
 
 mod checks;
 mod machine;
@@ -16,7 +17,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use world::World;
+use world::{Defect, World};
 
 /// Much faster than musl's allocator.
 #[global_allocator]
@@ -51,6 +52,18 @@ fn simulate_all(seeds: Range<u64>) {
 #[test]
 fn ten_thousand_rollouts_do_no_harm() {
     simulate_all(0..10_000);
+}
+
+#[test]
+fn the_checks_find_a_driver_that_loses_steps() {
+    for defect in [Defect::CarriesNoStep, Defect::AssumesDelivery] {
+        let fails = |seed| {
+            let mut world = World::new(seed, false);
+            world.defect = Some(defect);
+            catch_unwind(AssertUnwindSafe(|| world.run())).is_err()
+        };
+        assert!((0..10_000).any(fails), "no simulation fails with {defect:?}");
+    }
 }
 
 #[test]

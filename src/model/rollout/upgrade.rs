@@ -27,7 +27,7 @@ pub use driver::{Failure, Next, Observation, Outcome, Reboot, Task};
 /// First pause after a task has failed, or the machine was busy. It doubles up to [`LONGEST_PAUSE`].
 pub(crate) const FIRST_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(300);
-/// Pause between health checks while the machine is down.
+/// Pause between health checks while the machine is down, and between attempts to announce a step.
 const TRIAL_PAUSE: Duration = Duration::from_secs(2);
 /// Longest pause between health checks during the soak time.
 pub(crate) const SOAK_PAUSE: Duration = Duration::from_secs(10);
@@ -56,6 +56,15 @@ impl Memory {
     #[must_use]
     pub fn after_boot(step: Step, why: String) -> Self {
         Self { step, why, has_rebooted: true, exit: None }
+    }
+
+    /// Returns the memory that [`Task::Load`] passes to the kernel that it loads.
+    #[must_use]
+    pub fn after_kexec(&self) -> Self {
+        match self.step.state {
+            State::Failed => Self::after_boot(self.step, self.why.clone()),
+            _ => Self::after_boot(self.step.with(State::Starting), String::new()),
+        }
     }
 }
 
@@ -88,8 +97,8 @@ pub struct Upgrade {
     is_drained: bool,
     /// The version that the machine is ready to boot, and how.
     loaded: Option<(String, Reboot)>,
-    /// The last step that other nodes are known to have.
-    announced: Option<Step>,
+    /// The step that was announced last, and whether another node has confirmed it.
+    announced: Option<(Step, Outcome)>,
     /// The steps of the last poll, with their failures.
     steps: Vec<(Step, String)>,
 }
@@ -279,6 +288,7 @@ impl Upgrade {
         if is_external {
             return Break(Next::Idle);
         }
+        self.announce()?;
         let why = self.reboot(how)?;
         self.leave(step.with(State::Returned), &why, seen)
     }
@@ -316,15 +326,16 @@ impl Upgrade {
         Continue(how)
     }
 
-    /// Reboots once other nodes know the step. Continues only if that fails, with the reason.
+    /// Reboots. Continues only if that fails, with the reason.
     fn reboot(&mut self, how: Reboot) -> Flow<String> {
-        self.announce()?;
         let failure = self.run(Task::Reboot(how))?.err();
         Continue(format!("it cannot reboot: {}", failure.map(|it| it.to_string()).unwrap_or_default()))
     }
 
     fn roll_back(&mut self, rollout: &Rollout) -> Flow {
         let how = self.load(rollout, rollout.safe_version())?;
+        // One attempt is enough: a version that breaks the network must still roll back.
+        let _ = self.try_to_announce()?;
         let why = self.reboot(how)?;
         self.retry_later(&why);
         Continue(())
@@ -431,15 +442,26 @@ impl Upgrade {
         Continue(())
     }
 
-    /// Waits until other nodes know the current step.
+    /// Waits until another node has confirmed the current step, however long that takes.
     fn announce(&mut self) -> Flow {
+        let Err(failure) = self.try_to_announce()? else {
+            self.memory.why.clear();
+            return Continue(());
+        };
+        (self.memory.why, self.announced, self.pause_until) =
+            (failure.to_string(), None, self.now + TRIAL_PAUSE);
+        Break(Next::Sleep(self.pause_until))
+    }
+
+    /// Announces the current step once, and continues with the outcome.
+    fn try_to_announce(&mut self) -> Flow<Outcome> {
         let step = self.memory.step;
-        if self.announced != Some(step) {
-            // It cannot fail: a machine whose network is broken must still roll back.
-            let _ = self.run(Task::Announce(step))?;
-            self.announced = Some(step);
+        if let Some((_, outcome)) = self.announced.as_ref().filter(|(announced, _)| *announced == step) {
+            return Continue(outcome.clone());
         }
-        Continue(())
+        let outcome = self.run(Task::Announce(step))?;
+        self.announced = Some((step, outcome.clone()));
+        Continue(outcome)
     }
 
     /// Continues with the outcome of `task` if it has just ended; otherwise asks the driver for it.

@@ -17,7 +17,7 @@ use fabric::heads::Heads;
 use fabric::id::{BlobId, ObjectId};
 use fabric::trust::Release;
 use linux::{efi, kexec, memory};
-use machine::carry;
+use machine::carry::{self, Carried};
 use model::identity::KeepIdentity;
 use model::kernel_line::installed::words;
 use model::kernel_line::sealed::{self, NotEnrolled};
@@ -94,10 +94,15 @@ impl HeldFile {
 impl NextBoot {
     /// Loads it into the running kernel; a reboot by kexec starts it. `state` is the node's state directory.
     pub fn load(&self, state: &Path) -> anyhow::Result<()> {
+        self.load_with_step(state, None)
+    }
+
+    /// Loads it with the encoded `step` in a rollout, which the node in the new kernel continues from.
+    pub(crate) fn load_with_step(&self, state: &Path, step: Option<&[u8]>) -> anyhow::Result<()> {
         let (kernel, mut first_stage) = (self.kernel.open()?, self.first_stage.open()?);
         let root = self.root.as_ref().map(|root| root.path.as_path());
         let key = self.keeps_key.then(|| Options::key_file(state));
-        let initramfs = carry::archive(state, &mut first_stage, root, key.as_deref());
+        let initramfs = carry::archive(state, &mut first_stage, Carried { root, key: key.as_deref(), step });
         let initramfs = initramfs.context("cannot build the initramfs for kexec")?;
         kexec::load(&kernel, &initramfs, &self.line)
     }

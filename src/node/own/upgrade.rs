@@ -2,8 +2,8 @@
 //! [tasks], one at a time.
 //!
 //! [`Upgrader`] reads `phase`, `release`, `heads`, `settings`, `rollouts` and `members`. It alone writes `step` and
-//! `staged`. Aborting it loses nothing: the next process of the node continues from the saved memory, and a machine
-//! that has rebooted from the step that other nodes know.
+//! `staged`. Aborting it loses nothing: the next process of the node continues from the saved memory. A kexec carries
+//! the memory into the next kernel. After any other boot the machine waits for the step that other nodes know.
 
 mod health;
 pub(crate) mod tasks;
@@ -15,10 +15,11 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use linux::mac::Mac;
+use machine::carry;
 use model::event::{Event, Events};
 use rollout::upgrade::{Memory, Next, Observation, Outcome, Task, Upgrade};
 use rollout::{Action, State, Step};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use self::tasks::{Assignment, Tasks};
@@ -30,8 +31,6 @@ use crate::subjects::{
 };
 use crate::supervisor::{self, OnFailure, Stops};
 
-/// How long a machine that has just booted waits for its last step from other nodes.
-const LAST_STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The file in the state directory that keeps the [`Memory`].
 const MEMORY: &str = "upgrade.json";
 
@@ -64,10 +63,13 @@ impl supervisor::Task for Upgrader {
         let Some(mac) = self.options.mac else { return Ok(()) };
         let file = self.options.state.join(MEMORY);
         let trusts_file = std::mem::replace(&mut self.trusts_file, true);
-        let saved = if trusts_file { load(&file) } else { std::fs::remove_file(&file).ok().and(None) };
-        let memory = match saved {
+        if !trusts_file {
+            let _ = std::fs::remove_file(&file);
+        }
+        let saved = std::fs::read(&file).ok().or_else(carry::step);
+        let memory = match saved.and_then(|saved| serde_json::from_slice(&saved).ok()) {
             Some(memory) => memory,
-            None => timeout(LAST_STEP_TIMEOUT, self.last_step(mac)).await.unwrap_or_default(),
+            None => self.last_step(mac).await,
         };
         // The service finds the step even if the new version cuts the machine off from the network.
         save(&file, &memory);
@@ -81,10 +83,12 @@ impl supervisor::Task for Upgrader {
 impl Upgrader {
     /// Waits until other nodes have sent the step that this machine reported before it booted.
     async fn last_step(&self, mac: Mac) -> Memory {
-        let step = self.catalog.rollouts.wait(|rollouts| rollouts.step_of(mac)).await;
+        // A peer that has just booted too knows nothing yet. One that sends the settings is further.
+        self.catalog.settings.until(Option::is_some).await;
+        machine_states::caught_up(&self.catalog.swarm).await;
         let known = machine_states::all(&self.catalog.swarm).await.remove(&mac);
-        let why = known.as_ref().and_then(|known| known.state.rollout_failure());
-        Memory::after_boot(step, why.unwrap_or_default().to_owned())
+        let state = known.map(|known| known.state).unwrap_or_default();
+        Memory::after_boot(state.step, state.rollout_failure().unwrap_or_default().to_owned())
     }
 
     /// Takes this machine through its rollouts. Never returns.
@@ -122,7 +126,8 @@ impl Upgrader {
                 match next {
                     Next::Run(task) if running.is_none() => {
                         let cancel = CancellationToken::new();
-                        let work = self.tasks.run(task.clone(), assignment, cancel.clone()).boxed();
+                        let work =
+                            self.tasks.run(task.clone(), saved.clone(), assignment, cancel.clone()).boxed();
                         running = Some(Running { task, cancel, work });
                     }
                     Next::Sleep(until) => deadline = Some(began + until),
@@ -206,10 +211,6 @@ fn observe<T>(
         })
     });
     Some((decided, assignment))
-}
-
-fn load(file: &Path) -> Option<Memory> {
-    serde_json::from_slice(&std::fs::read(file).ok()?).ok()
 }
 
 /// Saves a memory, unless it is empty: the next process must then ask other nodes.

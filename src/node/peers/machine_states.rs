@@ -3,13 +3,13 @@
 //! States are records of the swarm. A machine's own node writes its state; before the machine has one, the node from
 //! which it boots does. Each writer starts from the newest state that it knows, so that nothing is lost between them.
 //!
-//! This file has the format and the rules, without I/O. [`writer`] is the task.
+//! This file has the format and the rules. [`writer`] is the task.
 
 pub(crate) mod writer;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use fabric::codec;
 use fabric::id::{NodeId, ObjectId};
@@ -36,6 +36,9 @@ const MAX_NAME: usize = 48;
 const MAX_IMAGE: usize = 40;
 /// After a pause of this length, a machine's next step begins a new series of attempts.
 const NEW_ATTEMPT: Duration = Duration::from_secs(600);
+/// How long a node with peers waits for their states, so that one peer that sends none cannot hold it up for ever.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+const CATCH_UP_POLL: Duration = Duration::from_millis(100);
 
 /// The state of a machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -238,6 +241,20 @@ pub(crate) fn newest(records: &[Record]) -> BTreeMap<Mac, KnownState> {
 /// Returns the newest state of each machine that the swarm knows.
 pub(crate) async fn all(swarm: &SwarmHandle) -> BTreeMap<Mac, KnownState> {
     newest(&swarm.records(STATES).await)
+}
+
+/// Waits until this node has peers, and has received the states that each of them knows.
+pub(crate) async fn caught_up(swarm: &SwarmHandle) {
+    let mut members = swarm.watch_members();
+    let mut since = Instant::now();
+    while !swarm.has_all_records().await && since.elapsed() < CATCH_UP_TIMEOUT {
+        if swarm.peers().is_empty() {
+            // Without peers there is no timeout, and no reason to wake.
+            let _ = members.changed().await;
+            since = Instant::now();
+        }
+        tokio::time::sleep(CATCH_UP_POLL).await;
+    }
 }
 
 /// Whether a node other than `node` wrote one of these records about the machine `mac`.

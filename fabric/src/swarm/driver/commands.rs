@@ -8,6 +8,7 @@ use crate::swarm::frame::Frame;
 use crate::swarm::handle::{Command, Purpose};
 use crate::swarm::member::{MemberError, MemberInfo};
 use crate::swarm::protocol::ProtocolRange;
+use crate::swarm::replicate::Message;
 
 impl Driver {
     /// Handles a command. Sending the reply fails if the caller has given up, which is ignored.
@@ -39,6 +40,16 @@ impl Driver {
             Command::Offence { node, why } => self.offence(node, why, now),
             Command::HasCaughtUp(reply) => {
                 let _ = reply.send(self.replication.heads.has_caught_up());
+            }
+            Command::HasAllRecords(reply) => {
+                let _ = reply.send(self.replication.records.has_caught_up());
+            }
+            Command::ConfirmRecord { topic, key, reply } => {
+                // A peer that has connected since the record was written may not have pulled it yet.
+                let Some(batch) = self.replication.records.table.own_batch((topic, key), now) else { return };
+                let peers = self.links.peers.keys();
+                self.send_all(peers.clone(), &Frame::Records(Message::Items(vec![batch])));
+                let _ = reply.send(peers.filter_map(|node| self.ping(*node)).collect());
             }
             Command::HeadsChanged(reply) => {
                 self.on_heads(now);

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use libp2p::swarm::ConnectionId;
@@ -26,7 +27,7 @@ use crate::swarm::members::{Merged, republish_after_split};
 use crate::swarm::pace::TokenBucket;
 use crate::swarm::records::batch::Batch;
 use crate::swarm::replicate::{self, Action};
-use crate::swarm::session::{Channel, Ended, FromSession, Greeting, SessionId};
+use crate::swarm::session::{Channel, Ended, FromSession, Greeting, Link, SessionId};
 use crate::swarm::streams::OpenError;
 
 /// Two connections to one node count as dialled simultaneously if the first is younger than this.
@@ -279,9 +280,10 @@ impl Driver {
         TableDigests { heads: self.replication.heads.digest(), records: self.replication.records.digest() }
     }
 
-    /// Pings a peer.
-    pub(super) fn ping(&self, node: NodeId) {
-        self.send(node, &Frame::Ping(self.digests()));
+    /// Pings a peer. Returns its link, and the number of the ping there.
+    pub(super) fn ping(&self, node: NodeId) -> Option<(Arc<Link>, u64)> {
+        let link = &self.links.peers.get(&node)?.link;
+        Some((Arc::clone(link), link.send_ping(Frame::Ping(self.digests()).encode().ok()?)))
     }
 
     /// Counts one description against the rate limit of the peer that sent it; false if it exceeds the limit.

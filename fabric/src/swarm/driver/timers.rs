@@ -93,7 +93,7 @@ impl Driver {
         self.update_watch(now);
         for action in self.discovery.watch.poll(now) {
             match action {
-                Action::Ping(node) => self.ping(node),
+                Action::Ping(node) => drop(self.ping(node)),
                 Action::Suspect(node) => {
                     let others: Vec<_> =
                         self.links.peers.keys().filter(|peer| **peer != node).copied().collect();

@@ -343,6 +343,11 @@ impl Table {
         self.put(due, now).0
     }
 
+    /// Returns the batch with this node's own record of `key`.
+    pub(crate) fn own_batch(&self, key: Key, now: Instant) -> Option<Batch> {
+        Some(self.batches.get(&self.newest(self.me, key)?.batch)?.batch(now))
+    }
+
     /// Returns all records of a topic.
     pub(crate) fn topic(&self, topic: u8, now: Instant) -> Vec<Record> {
         let record = |(author, stored): (NodeId, &Stored)| {

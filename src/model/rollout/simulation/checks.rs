@@ -9,7 +9,7 @@ use crate::upgrade::{FIRST_PAUSE, LONGEST_PAUSE, Next, Reboot, SOAK_PAUSE, Task}
 use crate::{Action, Rollout, State, Step};
 
 /// What the simulations must reach between them, so that they cannot pass by doing nothing.
-pub(super) const NOTABLE: [&str; 9] = [
+pub(super) const NOTABLE: [&str; 11] = [
     "a boot after `back`",
     "a busy machine",
     "a complete rollout",
@@ -17,6 +17,8 @@ pub(super) const NOTABLE: [&str; 9] = [
     "a failure during the soak time",
     "a resume for a replaced rollout",
     "a settled machine",
+    "a step that nobody confirms",
+    "a step that only the kexec has kept",
     "an early finish",
     "several machines down",
 ];
@@ -115,8 +117,11 @@ impl World {
     }
 
     /// Whether the operator has said that the others shall not wait for a drained machine: by `skip`, or by `finish` and a
-    /// rollout without it.
+    /// rollout without it. Nor can the others wait for one that has lost its step.
     fn is_excused(&self, me: usize) -> bool {
+        if self.machines[me].has_lost_step {
+            return true;
+        }
         let Some(id) = self.machines[me].drained_by else { return false };
         let mut is_finished = false;
         self.signed.iter().skip_while(|rollout| rollout.id != id).any(|rollout| {
@@ -142,7 +147,7 @@ impl World {
                 assert!(shown.is_some_and(RolloutMachine::is_down), "m{me} is drained: {status:?}");
                 assert_ne!(status.verdict(), Verdict::Done, "m{me} is drained");
             }
-            if shown.is_some_and(|shown| shown.state.is_done() && shown.online) {
+            if shown.is_some_and(|shown| shown.state.is_done() && shown.online) && !machine.has_lost_step {
                 let is_true = machine.runs == status.rollout.to && machine.drained_by.is_none();
                 assert!(
                     is_true,
@@ -157,7 +162,7 @@ impl World {
     pub(super) fn check_rest(&mut self) {
         let status = self.current_status();
         for (me, machine) in self.machines.iter().enumerate() {
-            assert_eq!(machine.drained_by, None, "m{me} stays drained");
+            assert!(machine.drained_by.is_none() || machine.has_lost_step, "m{me} stays drained");
             assert!(machine.node().is_some_and(|node| node.next == Next::Idle), "m{me} is not idle");
         }
         let has_failed = |machine: &RolloutMachine| {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::world::{Quality, VERSIONS, World, mac, trace};
+use super::world::{Defect, Quality, VERSIONS, World, mac, trace};
 use crate::upgrade::{Failure, Memory, Next, Observation, Outcome, Reboot, Task, Upgrade};
 use crate::{Knowledge, Mac, Progress, Report, Reports, RestartBy, Rollout, State, Step};
 
@@ -82,19 +82,33 @@ pub(super) struct Node {
     pub(super) checked: Option<Duration>,
 }
 
+/// A kernel, with what it gets from the node or the kernel that has loaded it.
+#[derive(Default)]
+struct Kernel {
+    version: String,
+    /// How many of the operator's statements were known. The machine waits for as many.
+    epoch: usize,
+    /// The memory that a kexec carries.
+    carried: Option<Memory>,
+}
+
 pub(super) struct Machine {
     pub(super) power: Power,
     pub(super) runs: String,
     booted: Duration,
-    loaded: Option<String>,
+    loaded: Option<Kernel>,
+    /// What the running kernel was started with.
+    kernel: Kernel,
     /// The rollout whose drain command has started, until its resume command succeeds.
     pub(super) drained_by: Option<u32>,
     /// Whether that drain command has succeeded.
     pub(super) is_empty: bool,
     pub(super) is_busy: bool,
     pub(super) is_sick: bool,
-    /// What other nodes have learned from it.
-    pub(super) passed_on: View,
+    /// The newest record of it that another node has ever had. Only the checks know this.
+    pub(super) passed_on: Record,
+    /// Whether it has booted through its firmware while no node in reach had that record.
+    pub(super) has_lost_step: bool,
     /// The record that it wrote last.
     pub(super) written: Record,
 }
@@ -106,11 +120,13 @@ impl Machine {
             runs: VERSIONS[0].to_owned(),
             booted: Duration::ZERO,
             loaded: None,
+            kernel: Kernel::default(),
             drained_by: None,
             is_empty: false,
             is_busy: false,
             is_sick: false,
-            passed_on: View::default(),
+            passed_on: Record::default(),
+            has_lost_step: false,
             written: Record::default(),
         }
     }
@@ -245,7 +261,7 @@ impl World {
         let (now, error) = (self.now, || Err(Failure::Error("bad luck".into())));
         let fails = self.is_unlucky(5);
         match task {
-            Task::Announce(_) => drop(self.machines[me].passed_on.merge(&self.views[me])),
+            Task::Announce(_) => return self.announce(me),
             Task::Check(_) if !self.is_healthy(me) => {
                 self.machines[me].node_mut().unwrap().checked = None;
                 return error();
@@ -260,20 +276,40 @@ impl World {
                 return Err(Failure::Busy);
             }
             Task::Drain => self.machines[me].is_empty = true,
-            Task::Load(version) => self.machines[me].loaded = Some(version.clone()),
+            Task::Load(version) => {
+                let carried = self.machines[me].node().map(|node| node.upgrade.memory().after_kexec());
+                let epoch = self.views[me].signed;
+                self.machines[me].loaded = Some(Kernel { version: version.clone(), epoch, carried });
+            }
             Task::Reboot(Reboot::Firmware) => self.reset(me),
             Task::Reboot(Reboot::Kexec) => {
-                let version = self.machines[me].loaded.take().expect("no kernel is loaded");
-                self.start_kernel(me, version);
+                let kernel = self.machines[me].loaded.take().expect("no kernel is loaded");
+                self.start_kernel(me, kernel);
             }
             Task::Resume(by) => {
                 let drained_by = self.machines[me].drained_by;
                 let owed = self.signed.iter().find(|rollout| Some(rollout.id) == drained_by);
                 // A command that has failed several times may be replaced.
-                let is_right =
-                    owed.is_none_or(|owed| owed.resume == by.resume) || self.machines[me].written.has_failure;
+                let is_right = owed.is_none_or(|owed| owed.resume == by.resume)
+                    || self.machines[me].written.has_failure
+                    || self.machines[me].has_lost_step;
                 assert!(is_right, "m{me} runs {by:?} after the drain of {owed:?}");
                 (self.machines[me].drained_by, self.machines[me].is_empty) = (None, false);
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends a machine's step to the nodes that it can reach.
+    fn announce(&mut self, me: usize) -> Outcome {
+        let neighbours = self.neighbours(me);
+        if neighbours.is_empty() && self.defect != Some(Defect::AssumesDelivery) {
+            self.reached.insert("a step that nobody confirms");
+            return Err(Failure::Error("no other node has confirmed its step".into()));
+        }
+        for other in neighbours {
+            if self.learn(other, me) {
+                self.poll(other, None);
             }
         }
         Ok(())
@@ -326,7 +362,8 @@ impl World {
             return;
         };
         let Some(rollout) = self.known_by(responder) else {
-            return self.start_kernel(me, VERSIONS[0].into());
+            self.note_lost_step(me, responder);
+            return self.start_kernel(me, Kernel { version: VERSIONS[0].into(), ..Kernel::default() });
         };
         let version = rollout.version_for(Some(mac(me)), true, &self.views[responder].reports()).to_owned();
         let Record { order, step, has_failure } = self.views[responder].records[me];
@@ -335,36 +372,76 @@ impl World {
             seen = seen.after_new_kernel();
         }
         self.check_version(responder, &version);
+        self.note_lost_step(me, responder);
         if seen != step {
             self.views[responder].records[me] =
                 Record { order: (order.0, order.1 + 1), step: seen, has_failure };
         }
-        self.machines[me].passed_on.merge(&self.views[responder]);
-        self.start_kernel(me, version);
+        self.note_passed_on(me, responder);
+        self.start_kernel(me, Kernel { version, epoch: self.views[responder].signed, carried: None });
     }
 
-    fn start_kernel(&mut self, me: usize, version: String) {
-        trace!(self, "m{me} boots {version}");
+    fn start_kernel(&mut self, me: usize, kernel: Kernel) {
+        trace!(self, "m{me} boots {}", kernel.version);
         let power = Power::Kernel(self.now + self.seconds(10));
         let machine = &mut self.machines[me];
-        (machine.runs, machine.power, machine.loaded) = (version, power, None);
+        (machine.runs, machine.power, machine.loaded) = (kernel.version.clone(), power, None);
+        machine.kernel = kernel;
     }
 
     fn start_system(&mut self, me: usize) {
-        let neighbours = self.neighbours(me);
-        match (self.quality(&self.machines[me].runs), self.random.choice(&neighbours)) {
-            (Quality::Panics, _) => self.reset(me),
-            (Quality::Hangs, _) => self.machines[me].power = Power::Hung,
-            (_, None) => self.machines[me].power = Power::Kernel(self.now + Duration::from_secs(30)),
-            (_, Some(peer)) => {
-                self.views[me] = self.machines[me].passed_on.clone();
-                self.learn(me, *peer);
-                self.notice(me, &neighbours);
-                let memory = Memory::after_boot(self.views[me].records[me].step, String::new());
-                let machine = &mut self.machines[me];
-                (machine.power, machine.booted) = (Power::Up(Node::start(memory, self.now)), self.now);
-                self.poll(me, None);
+        let (neighbours, epoch) = (self.neighbours(me), self.machines[me].kernel.epoch);
+        match self.quality(&self.machines[me].runs) {
+            Quality::Panics => self.reset(me),
+            Quality::Hangs => self.machines[me].power = Power::Hung,
+            _ if neighbours.iter().any(|other| self.views[*other].signed >= epoch) => {
+                self.join(me, &neighbours)
             }
+            _ => self.machines[me].power = Power::Kernel(self.now + Duration::from_secs(30)),
+        }
+    }
+
+    /// Starts the node of a machine that has booted. It knows only what its kernel and its `neighbours` tell it.
+    fn join(&mut self, me: usize, neighbours: &[usize]) {
+        self.views[me] = View::default();
+        for other in neighbours {
+            self.learn(me, *other);
+        }
+        self.notice(me, neighbours);
+        let known = self.views[me].records[me];
+        let memory = match self.machines[me].kernel.carried.take() {
+            Some(carried) if self.defect != Some(Defect::CarriesNoStep) => {
+                if !known.step.is_down() {
+                    self.reached.insert("a step that only the kexec has kept");
+                }
+                carried
+            }
+            carried => {
+                if carried.is_none() {
+                    self.note_lost_step(me, me);
+                }
+                Memory::after_boot(known.step, String::new())
+            }
+        };
+        let machine = &mut self.machines[me];
+        (machine.power, machine.booted) = (Power::Up(Node::start(memory, self.now)), self.now);
+        self.poll(me, None);
+    }
+
+    /// Notes the record of the machine `me` that another node has.
+    pub(super) fn note_passed_on(&mut self, me: usize, other: usize) {
+        let known = self.views[other].records[me];
+        if let Some(machine) = self.machines.get_mut(me).filter(|it| it.passed_on.order < known.order) {
+            machine.passed_on = known;
+        }
+    }
+
+    /// Notes whether a machine that boots through its firmware gets an outdated step from `node`.
+    fn note_lost_step(&mut self, me: usize, node: usize) {
+        let (known, newest) = (self.views[node].records[me], self.machines[me].passed_on);
+        if known.order < newest.order && known.step != newest.step {
+            trace!(self, "m{me} has lost {:?}", newest.step);
+            self.machines[me].has_lost_step = true;
         }
     }
 }

@@ -25,6 +25,15 @@ pub(super) enum Quality {
     Relapses,
 }
 
+/// A defect of the driver, which a test puts in to see that the checks find it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Defect {
+    /// After a kexec the machine takes its step from other nodes.
+    CarriesNoStep,
+    /// The machine goes on although no other node has its step.
+    AssumesDelivery,
+}
+
 /// Prints a line of the history, if that is wanted.
 macro_rules! trace {
     ($world:expr, $($text:tt)*) => {
@@ -38,6 +47,7 @@ pub(super) use trace;
 pub(super) struct World {
     pub(super) random: Rng,
     pub(super) traces: bool,
+    pub(super) defect: Option<Defect>,
     pub(super) now: Duration,
     /// Whether the faults have ended.
     pub(super) is_calm: bool,
@@ -70,6 +80,7 @@ impl World {
         Self {
             random,
             traces,
+            defect: None,
             now: Duration::ZERO,
             is_calm: false,
             machines: (0..count).map(|_| Machine::new()).collect(),
@@ -216,9 +227,7 @@ impl World {
     pub(super) fn learn(&mut self, me: usize, other: usize) -> bool {
         let [mine, theirs] = self.views.get_disjoint_mut([me, other]).unwrap();
         let is_new = mine.merge(theirs);
-        if let Some(machine) = self.machines.get_mut(other) {
-            machine.passed_on.merge(theirs);
-        }
+        self.note_passed_on(other, me);
         is_new
     }
 }

@@ -26,11 +26,11 @@ pub struct Observation<'a> {
 pub enum Task {
     /// Downloads the target of the rollout with this id.
     Download(u32),
-    /// Waits until other nodes have this step.
+    /// Sends this step to other nodes. It fails unless one of them confirms it.
     Announce(Step),
     /// Runs the drain command.
     Drain,
-    /// Loads the kernel of this version for kexec.
+    /// Loads the kernel of this version for kexec, with [the memory](super::Memory::after_kexec) for the next boot.
     Load(String),
     /// Reboots the machine. It ends only if that fails.
     Reboot(Reboot),

@@ -11,7 +11,7 @@ use linux::kexec::{self, Restart, has_systemd};
 use linux::memory;
 use machine::carry;
 use model::root_memory;
-use rollout::upgrade::{Failure, Outcome, Reboot, Task};
+use rollout::upgrade::{Failure, Memory, Outcome, Reboot, Task};
 use rollout::{Rollout, Step, Summary};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -20,14 +20,13 @@ use tokio_util::sync::CancellationToken;
 use super::health;
 use crate::content::fetch::Fetcher;
 use crate::own::next_boot::{self, BootPlanner};
-use crate::peers::machine_states;
+use crate::peers::machine_states::{self, KnownState};
 use crate::peers::rollouts::PACE;
+use crate::peers::topic;
 use crate::subjects::{ActiveSettings, Options, Reader, Shared, Writer};
 
 /// How long the node may take to sign a step.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a machine waits after its step was signed, so that others have it.
-const REPLICATION_DELAY: Duration = Duration::from_millis(700);
 /// Timeout of a health check and of the resume command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Exit status of a drain command that means "busy, retry later".
@@ -61,6 +60,7 @@ impl Tasks {
     pub(super) async fn run(
         &self,
         task: Task,
+        memory: Memory,
         current: Option<Assignment>,
         cancel: CancellationToken,
     ) -> Outcome {
@@ -70,18 +70,17 @@ impl Tasks {
             Task::Download(_) => {
                 cancel.run_until_cancelled(self.download(assigned()?)).await.unwrap_or(Ok(()))
             }
-            Task::Announce(step) => {
-                cancel.run_until_cancelled(self.announce(step)).await;
-                Ok(())
-            }
+            Task::Announce(step) => cancel.run_until_cancelled(self.announce(step)).await.unwrap_or(Ok(())),
             Task::Drain => self.drain(assigned()?, &cancel).await,
             Task::Load(version) => {
                 let image = format!("{}@{version}", assigned()?.rollout.image);
-                self.load(image, &cancel).await.map_err(failure).inspect_err(|failure| {
-                    tracing::warn!(
-                        "kexec is not possible, so this machine reboots through its firmware: {failure}"
-                    );
-                })
+                self.load(image, &memory.after_kexec(), &cancel).await.map_err(failure).inspect_err(
+                    |failure| {
+                        tracing::warn!(
+                            "kexec is not possible, so this machine reboots through its firmware: {failure}"
+                        );
+                    },
+                )
             }
             Task::Reboot(how) => reboot(how).await.map_err(failure),
             Task::Check(_) => self.check(assigned()?, &cancel).await,
@@ -116,20 +115,20 @@ impl Tasks {
         self.fetcher.prefetch(&release.root).await.map_err(failure)
     }
 
-    /// Waits until other nodes have this machine's step.
-    async fn announce(&self, step: Step) {
-        let Some(mac) = self.options.mac else { return };
-        let is_signed = async {
-            while machine_states::all(&self.fetcher.swarm)
-                .await
-                .get(&mac)
-                .is_none_or(|it| it.state.step != step)
-            {
+    /// Sends this machine's step to all peers. Fails unless one of them confirms it.
+    async fn announce(&self, step: Step) -> Outcome {
+        let (Some(mac), swarm) = (self.options.mac, &self.fetcher.swarm) else { return Ok(()) };
+        let is_ours = |known: &KnownState| known.author == self.options.node && known.state.step == step;
+        let signed = async {
+            while !machine_states::all(swarm).await.get(&mac).is_some_and(is_ours) {
                 sleep(PACE).await;
             }
         };
-        let _ = timeout(SIGN_TIMEOUT, is_signed).await;
-        sleep(REPLICATION_DELAY).await;
+        let is_signed = timeout(SIGN_TIMEOUT, signed).await.is_ok();
+        if is_signed && swarm.confirm_record(topic::STATES, mac.0.to_vec()).await > 0 {
+            return Ok(());
+        }
+        Err(Failure::Error("no other node has confirmed its step: check its network".to_owned()))
     }
 
     async fn drain(
@@ -201,12 +200,12 @@ impl Tasks {
         Runner::new(&self.options.state, has_systemd())
     }
 
-    async fn load(&self, image: String, cancel: &CancellationToken) -> anyhow::Result<()> {
+    async fn load(&self, image: String, memory: &Memory, cancel: &CancellationToken) -> anyhow::Result<()> {
         let Some(next) = cancel.run_until_cancelled(self.planner.next_boot(Some(image))).await else {
             return Ok(());
         };
-        let (next, state) = (next?, self.options.state.clone());
-        spawn_blocking(move || next.load(&state)).await??;
+        let (next, state, step) = (next?, self.options.state.clone(), serde_json::to_vec(memory)?);
+        spawn_blocking(move || next.load_with_step(&state, Some(&step))).await??;
         self.has_loaded.store(true, Ordering::Relaxed);
         Ok(())
     }

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use fabric::swarm::{MAX_AGE, NewRecord, SwarmHandle};
 use linux::mac::Mac;
 use pxe::dhcp::ClientKey;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use super::{KnownState, MachineState, ROLLOUT, all, next};
+use super::{KnownState, MachineState, ROLLOUT, all, caught_up, next};
 use crate::subjects::boots::{BootProgress, BootStage, Boots};
 use crate::subjects::{
     ActiveSettings, Configured, Fetched, Offer, Options, OwnStep, Ownership, Phase, Reader, Releases,
@@ -21,7 +21,7 @@ use crate::subjects::{
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 
-/// How long a machine waits to recover its previous state from peers.
+/// How long a machine whose init has started waits to recover its previous state from peers.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long changes are batched, so that machines that are powered on together share signatures.
 const COLLECT: Duration = Duration::from_millis(300);
@@ -50,7 +50,8 @@ impl Task for StateWriter {
     const STOPS: Stops = Stops::Last;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        let recovery = wait_for_earlier_state(Arc::clone(&self.options), self.swarm.clone());
+        let recovery =
+            wait_for_earlier_state(Arc::clone(&self.options), self.swarm.clone(), self.phase.clone());
         tokio::pin!(recovery);
         let mut has_recovered = false;
         let mut written = (None, Revision::default());
@@ -153,19 +154,21 @@ impl StateWriter {
     }
 }
 
-/// Waits up to [`RECOVERY_TIMEOUT`] for peers to return the state that this machine wrote before rebooting with the
-/// same key. That state contains its rollout step, and the next state replaces it.
-async fn wait_for_earlier_state(options: Arc<Options>, swarm: SwarmHandle) {
+/// Waits for peers to return the state that this machine wrote before rebooting with the same key. That state contains
+/// its rollout step, and the next state replaces it. Only a machine that has booted without peers gives up.
+async fn wait_for_earlier_state(options: Arc<Options>, swarm: SwarmHandle, phase: Reader<Phase>) {
     // An operator's node takes no part in rollouts.
     if options.release.is_none() {
         return;
     }
-    let known = async {
-        while !all(&swarm).await.values().any(|known| known.author == options.node) {
-            sleep(COLLECT).await;
-        }
+    let alone = async {
+        phase.until(|phase| *phase != Phase::FirstStage).await;
+        sleep(RECOVERY_TIMEOUT).await;
     };
-    let _ = timeout(RECOVERY_TIMEOUT, known).await;
+    tokio::select! {
+        () = caught_up(&swarm) => {}
+        () = alone => {}
+    }
 }
 
 /// New progress of a machine that boots from this node.
