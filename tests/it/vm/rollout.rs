@@ -174,6 +174,52 @@ fn a_canary_that_hangs_boots_the_old_version_after_back() -> anyhow::Result<()> 
     Ok(())
 }
 
+#[test]
+#[ignore = "soak: three boots and two partitions"]
+fn a_canary_that_is_cut_off_keeps_its_step_and_rolls_back() -> anyhow::Result<()> {
+    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let Some(cluster) = Cluster::in_test(program, "cut-off", RootKind::Busybox, Boot::Bios)? else {
+        return Ok(());
+    };
+    let home = cluster.make_home("origin")?;
+    cluster.assets().image(&home, &["set", "busybox", "--cmdline", &Assets::kernel_line("lab.bad=1")])?;
+    let origin = cluster.start_host("origin", home, &[])?;
+    let canary = cluster.power_on_as(&cluster.spec("a").reboots())?;
+    canary.booted(RootKind::Busybox)?;
+    let (events, console) = (canary.later_events(), canary.machine.console());
+    let split = || cluster.switch().split(&[canary.machine.port()]);
+    let commands = [
+        ["--drain", "echo drain began >/dev/console; until [ -e /run/empty ]; do sleep 1; done"],
+        ["--resume", "echo resumed from $BOOTFABRIC_TO >/dev/console"],
+        ["--health", "false"],
+        ["--patience", "20"],
+    ];
+    origin.operate(&[&["rollout", "start", "busybox@2", "--yes"], commands.as_flattened()].concat())?;
+
+    // No other node learns that the drain is over, so the machine must not reboot.
+    console.wait_for("drain began", PATIENCE)?;
+    split()?;
+    console.send(": >/run/empty\n")?;
+    reaches(&canary, &events, "starting")?;
+    events.wait_for_name("peer-down", PATIENCE)?;
+    ensure!(!console.contains("lab.bad=1"), "it rebooted alone: {}", canary.machine.describe());
+    cluster.switch().heal()?;
+
+    // The new kernel starts alone, and the only node that has the step forgets it.
+    console.wait_for("lab.bad=1", PATIENCE)?;
+    split()?;
+    origin.process.kill()?;
+    events.wait_for_name("phase-failed", PATIENCE)?;
+    let origin = cluster.start_host("origin-again", origin.home.clone(), &[])?;
+    cluster.switch().heal()?;
+    let why = reaches(&canary, &events, "returned")?;
+    ensure!(why.contains("not healthy") && console.contains("resumed from 2"), "{why}");
+    wait_until("the failure in the status", PATIENCE, || {
+        origin.command(&["rollout", "status"]).output().ok().filter(|status| status.status.code() == Some(2))
+    })?;
+    Ok(())
+}
+
 /// The new version simulates a hang by stopping the program that feeds the watchdog.
 #[test]
 #[ignore = "soak: waits a minute for a watchdog"]
