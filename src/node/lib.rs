@@ -57,7 +57,7 @@
 //! Two subjects never change at the same instant. Values that a reader needs together belong into one subject.
 //!
 //! # Shutdown
-//! 1. The control socket, and the tasks that stop first: nothing changes the machine after this.
+//! 1. The control socket, and the tasks that stop first. Their changes of the machine get 30 s to end; none begins after this.
 //! 2. DHCP, so that no machine starts to boot from this node.
 //! 3. The swarm, which notifies the peers, and the exchange.
 //! 4. HTTP and TFTP, which finish their transfers within their own deadlines.

@@ -10,14 +10,27 @@ use std::time::Duration;
 use anyhow::anyhow;
 use futures::FutureExt;
 use model::event::{Event, Events};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 /// Pause before the first restart. It doubles with each failure in a row.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 /// Longest pause. A task that has run for this long starts again with the first pause.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// How long a shutdown waits for changes of the machine. A successor waits a minute for the handover.
+const CHANGES_TIMEOUT: Duration = Duration::from_secs(30);
+
+tokio::task_local! {
+    /// The changes that the tasks of this task's supervisor have begun.
+    static CHANGES: TaskTracker;
+}
+
+/// Runs blocking work that changes the machine. Aborting a task does not stop such work, so a shutdown waits for it.
+pub(crate) fn spawn_change<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    CHANGES.try_with(Clone::clone).unwrap_or_default().spawn_blocking(work)
+}
 
 /// Work that runs beside the rest of the node.
 pub(crate) trait Task: Send + 'static {
@@ -55,15 +68,23 @@ pub(crate) struct Supervisor {
     last: JoinSet<anyhow::Result<()>>,
     /// Cancelled when the shutdown begins. Tasks then lose their services, which is no failure.
     stopping: CancellationToken,
+    changes: TaskTracker,
 }
 
 impl Supervisor {
     pub(crate) fn new(events: Events) -> Self {
-        Self { events, first: JoinSet::new(), last: JoinSet::new(), stopping: CancellationToken::new() }
+        Self {
+            events,
+            first: JoinSet::new(),
+            last: JoinSet::new(),
+            stopping: CancellationToken::new(),
+            changes: TaskTracker::new(),
+        }
     }
 
     pub(crate) fn spawn<T: Task>(&mut self, task: T) {
         let supervised = supervise(task, self.events.clone(), self.stopping.clone());
+        let supervised = CHANGES.scope(self.changes.clone(), supervised);
         match T::STOPS {
             Stops::First => self.first.spawn(supervised),
             Stops::Last => self.last.spawn(supervised),
@@ -84,10 +105,15 @@ impl Supervisor {
         }
     }
 
-    /// Aborts the tasks that stop [first](Stops::First), and waits for their end. No task restarts after this.
+    /// Aborts the tasks that stop [first](Stops::First), and waits for their end and that of their [changes](spawn_change).
+    /// No task restarts after this.
     pub(crate) async fn begin_shutdown(&mut self) {
         self.stopping.cancel();
         self.first.shutdown().await;
+        self.changes.close();
+        if timeout(CHANGES_TIMEOUT, self.changes.wait()).await.is_err() {
+            tracing::warn!("a change of this machine has not ended, and the node stops all the same");
+        }
     }
 }
 
@@ -135,6 +161,32 @@ mod tests {
     use crate::subjects::Writer;
 
     const PATIENCE: Duration = Duration::from_secs(60);
+
+    /// Begins a change that lasts until the test lets it end.
+    struct Changing(Option<(oneshot::Sender<()>, oneshot::Receiver<()>)>);
+
+    impl Task for Changing {
+        const NAME: &'static str = "changing";
+        const ON_FAILURE: OnFailure = OnFailure::Exit;
+        const STOPS: Stops = Stops::First;
+
+        async fn run(&mut self) -> anyhow::Result<()> {
+            let (begun, may_end) = self.0.take().unwrap();
+            Ok(spawn_change(move || drop((begun.send(()), may_end.blocking_recv()))).await?)
+        }
+    }
+
+    #[tokio::test]
+    async fn a_shutdown_waits_for_a_change_of_an_aborted_task() {
+        let ((begun, has_begun), (end, may_end)) = (oneshot::channel(), oneshot::channel());
+        let mut supervisor = Supervisor::new(Events::default());
+        supervisor.spawn(Changing(Some((begun, may_end))));
+        has_begun.await.unwrap();
+        let mut shutdown = std::pin::pin!(supervisor.begin_shutdown());
+        assert!(timeout(Duration::from_millis(100), &mut shutdown).await.is_err());
+        end.send(()).unwrap();
+        timeout(PATIENCE, shutdown).await.unwrap();
+    }
 
     /// Panics in its first run.
     struct Flaky<const EXITS: bool>(Writer<u32>);

@@ -15,7 +15,7 @@ use model::secure_boot;
 
 use crate::content::fetch::Fetcher;
 use crate::subjects::{Options, Ownership, Reader, Revision, Writer};
-use crate::supervisor::{OnFailure, Stops, Task};
+use crate::supervisor::{OnFailure, Stops, Task, spawn_change};
 
 /// Pause after an update could not be fetched.
 const RETRY: Duration = Duration::from_secs(30);
@@ -61,7 +61,7 @@ impl Task for Firmware {
                 };
                 done.push((hash, id));
                 let Some(variables) = variables.clone() else { continue };
-                match tokio::task::spawn_blocking(move || revoke(&variables, hash, &update)).await? {
+                match spawn_change(move || revoke(&variables, hash, &update)).await? {
                     Ok(true) => self.events.emit(Event::ImageRevoked { sha256: hash.to_string() }),
                     Ok(false) => {}
                     Err(error) => problems.push(explain(hash, &error)),

@@ -29,7 +29,7 @@ use pxe::dhcp::ClientKey;
 use super::init;
 use crate::peers::topic::HOST_KEYS;
 use crate::subjects::{ActiveSettings, Configured, Options, Phase, Reader, Revision, Shared, any_change};
-use crate::supervisor::{OnFailure, Stops, Task};
+use crate::supervisor::{OnFailure, Stops, Task, spawn_change};
 
 /// Types of keys, which are also the names of their files. Others are too long for a record.
 const KINDS: [&str; 2] = ["ed25519", "ecdsa"];
@@ -133,7 +133,7 @@ impl Hosts {
             keys.as_deref().map(write_known_hosts).transpose()?;
             named.context("cannot add the other machines to /etc/hosts")
         };
-        tokio::task::spawn_blocking(write).await?
+        spawn_change(write).await?
     }
 }
 

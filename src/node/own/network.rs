@@ -30,7 +30,7 @@ use crate::peers::machine_states;
 use crate::subjects::{
     ActiveSettings, Client, Link, Member, Options, Phase, Reader, Requests, Shared, Writer,
 };
-use crate::supervisor::{OnFailure, Stops, Task};
+use crate::supervisor::{OnFailure, Stops, Task, spawn_change};
 
 /// How long all peers may be unreachable after a change.
 const REVERT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -151,7 +151,7 @@ impl Network {
         let Some(trial) = state.trial.clone() else { return Ok(()) };
         if !trial.is_set {
             let half = state.clone();
-            tokio::task::spawn_blocking(move || half.restore(&trial.next)).await?;
+            spawn_change(move || half.restore(&trial.next)).await?;
         } else if !answer_again(&trial.witnesses).await {
             state.refused = Some(trial.generation);
             let bad = state.links.clone();
@@ -159,7 +159,7 @@ impl Network {
                 tracing::error!("the previous network configuration was only partly restored: {error:#}");
                 state.links = trial.before;
                 let half = state.clone();
-                tokio::task::spawn_blocking(move || half.restore(&bad)).await?;
+                spawn_change(move || half.restore(&bad)).await?;
                 self.announce(state)?;
             }
         }
@@ -176,8 +176,7 @@ impl Network {
             notify_managers(&both.collect()).await;
         }
         let mut changing = state.clone();
-        let (refused, changed) =
-            tokio::task::spawn_blocking(move || (changing.change(next), changing)).await?;
+        let (refused, changed) = spawn_change(move || (changing.change(next), changing)).await?;
         *state = changed;
         if has_manager {
             notify_managers(&state.links).await;

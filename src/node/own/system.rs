@@ -34,7 +34,7 @@ use self::footprint::Footprint;
 use super::init;
 use super::network::NetworkClient;
 use crate::subjects::{ActiveSettings, Configured, Options, Phase, Reader, Shared, Writer};
-use crate::supervisor::{OnFailure, Stops, Task};
+use crate::supervisor::{OnFailure, Stops, Task, spawn_change};
 
 /// Begins a machine's problem if nothing has failed, and a step has not ended yet.
 pub const WAITING: &str = "waiting for ";
@@ -264,7 +264,7 @@ impl OwnSystem {
             "this program is too old for the configuration: build the image again with a newer one"
         );
         let (settings, node) = (settings.clone(), Arc::clone(&self.options));
-        let done = tokio::task::spawn_blocking(move || {
+        let done = spawn_change(move || {
             let (os, machine) = (distribution(&root), settings.own_name.as_deref());
             let query = SystemQuery {
                 machine,

@@ -24,6 +24,7 @@ use crate::peers::machine_states::{self, KnownState};
 use crate::peers::rollouts::PACE;
 use crate::peers::topic;
 use crate::subjects::{ActiveSettings, Options, Reader, Shared, Writer};
+use crate::supervisor::spawn_change;
 
 /// How long the node may take to sign a step.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -205,7 +206,7 @@ impl Tasks {
             return Ok(());
         };
         let (next, state, step) = (next?, self.options.state.clone(), serde_json::to_vec(memory)?);
-        spawn_blocking(move || next.load_with_step(&state, Some(&step))).await??;
+        spawn_change(move || next.load_with_step(&state, Some(&step))).await??;
         self.has_loaded.store(true, Ordering::Relaxed);
         Ok(())
     }
