@@ -180,8 +180,12 @@ impl SignedMember {
         if self.body.len() > MAX_BODY {
             return Err(MemberError::TooLong { what: "description", max: MAX_BODY });
         }
-        let (revision, info): (Revision, MemberInfo) = codec::decode_prefix("member", &self.body)?;
+        let (revision, mut info): (Revision, MemberInfo) = codec::decode_prefix("member", &self.body)?;
         info.check()?;
+        // These texts end up on terminals and in logs. A released node may have any, and stays a member.
+        for text in [&mut info.name, &mut info.rack, &mut info.version] {
+            text.retain(|letter| !letter.is_control());
+        }
         Ok((revision, info))
     }
 
@@ -205,6 +209,14 @@ mod tests {
 
     fn member(key: &NodeKey) -> MemberInfo {
         MemberInfo { node: key.node_id(), ..MemberInfo::new("n1", Ipv4Addr::LOCALHOST) }
+    }
+
+    #[test]
+    fn a_description_cannot_forge_a_line() {
+        let (key, tag) = (NodeKey::generate(), FabricTag::of(b"a"));
+        let hostile = MemberInfo { name: "n1\nn2 running".into(), rack: "\x1b[2Jr".into(), ..member(&key) };
+        let (_, info) = SignedMember::sign(&key, tag, &hostile, Revision(1)).unwrap().verify(tag).unwrap();
+        assert_eq!((info.name.as_str(), info.rack.as_str()), ("n1n2 running", "[2Jr"));
     }
 
     #[test]
