@@ -190,6 +190,16 @@ pub trait BootFiles: Send + Sync + 'static {
         false
     }
 
+    /// Whether a browser gets the file `name` only by a `Host` that [`Self::accepts_host`].
+    fn checks_host(&self, _name: &str) -> bool {
+        false
+    }
+
+    /// Whether no other site can control the name in this `Host` field.
+    fn accepts_host(&self, _host: &str) -> bool {
+        true
+    }
+
     /// Answers a request for a page. It has one of few places meanwhile, so it must end by itself. It may be dropped.
     async fn page(&self, _request: &PageRequest) -> Page {
         Page::error(Status::NotFound, "no such page is served here")

@@ -105,6 +105,11 @@ impl Connection {
                             PageRequest { name, query, host, origin, local: self.local },
                         ));
                     }
+                    Parsed::Request { head, .. } if self.is_rebound(&head.name, buffer) => {
+                        let reason =
+                            format!("a browser gets this only by the node's address: http://{}/", self.local);
+                        return Ok(Next::Refused(Refusal { status: Status::Forbidden, reason }));
+                    }
                     Parsed::Request { head, consumed } => {
                         buffer.advance(consumed);
                         return Ok(Next::Request(head));
@@ -133,6 +138,15 @@ impl Connection {
                 Ok(_) => {}
             }
         }
+    }
+
+    /// Whether a browser asks for the file `name` by a host name that another site may have pointed here.
+    fn is_rebound(&self, name: &str, head: &[u8]) -> bool {
+        let files = &self.shared.files;
+        // Browsers send this field with every request, and a script cannot remove it. It can change `User-Agent`.
+        files.checks_host(name)
+            && pages::field(head, "accept-language").is_some()
+            && pages::field(head, "host").is_some_and(|host| !files.accepts_host(&host))
     }
 
     /// Answers one request. `Ok` if the connection stays open.

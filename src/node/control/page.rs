@@ -29,7 +29,7 @@ pub(crate) struct Readers<'a> {
 }
 
 impl Readers<'_> {
-    fn accepts_host(&self, host: &str) -> bool {
+    pub(crate) fn accepts_host(&self, host: &str) -> bool {
         let (name, port) = match host.rsplit_once(':') {
             Some((name, port)) if !host.ends_with(']') => (name, port),
             _ => (host, ""),

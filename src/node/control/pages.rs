@@ -74,6 +74,14 @@ impl BootFiles for Pages {
         matches!(Route::of(name), Route::View(_))
     }
 
+    fn checks_host(&self, name: &str) -> bool {
+        matches!(Route::of(name), Route::Page(_) | Route::Hardware)
+    }
+
+    fn accepts_host(&self, host: &str) -> bool {
+        Readers { names: &self.own_names(), is_node: None }.accepts_host(host)
+    }
+
     async fn page(&self, request: &PageRequest) -> pages::Page {
         match Route::of(&request.name) {
             Route::View(view) if !self.status.options.private => {
