@@ -219,6 +219,7 @@ impl BootPlanner {
             prefix: configuration.prefix_of(address.addr()),
             gateway: configuration.gateway_of(address.addr(), name),
             peers,
+            waits_at: 0,
             swarm_port: settings.swarm_port,
         };
         let line = script.kernel_line(options.hardware_address(), &gateway_word(booted));

@@ -103,6 +103,7 @@ impl NodeFiles {
             prefix: configuration.prefix_of(client),
             gateway: configuration.gateway_of(client, machine.as_deref()),
             peers,
+            waits_at: fastrand::usize(..),
             swarm_port: settings.signed.swarm_port,
         }
         .render()

@@ -63,6 +63,9 @@ pub(crate) struct Script<'a> {
     pub gateway: Option<Ipv4Addr>,
     /// HTTP services to load from, best first; at most [`MAX_SCRIPT_PEERS`] are used.
     pub peers: Vec<SocketAddrV4>,
+    /// Chooses the peer at which the client waits first. It must differ between the scripts of one client: that peer may
+    /// be dead, while the others refuse requests that do not wait.
+    pub waits_at: usize,
     /// Port of the swarm.
     pub swarm_port: u16,
 }
@@ -110,7 +113,7 @@ impl Script<'_> {
             _ => (timeout(NO_PROGRESS), timeout(NO_PROGRESS)),
         };
         let _ = writeln!(text, "set opts {kernel}\nset more {initrd}");
-        let waits_at = usize::from(draw(self.client, 0)) % peers.len().max(1);
+        let waits_at = self.waits_at % peers.len().max(1);
         for (n, peer) in peers.iter().enumerate() {
             let next =
                 if n + 1 < peers.len() { format!("r{round}p{}", n + 1) } else { format!("r{round}end") };
@@ -242,6 +245,7 @@ mod tests {
             prefix: 24,
             gateway: None,
             peers: peers.collect(),
+            waits_at: 0,
             swarm_port: 7744,
         }
     }
@@ -325,8 +329,8 @@ mod tests {
         let waits: Vec<_> =
             ran.tried.iter().map(|url| url.split_once("/kernel?part=1&wait=").unwrap().1).collect();
         assert_eq!((&waits[..3], &waits[6..]), (&["0"; 3][..], &["25"; 6][..]));
-        let at = |client| {
-            let ran = run(&Script { client: [10, 77, 0, client].into(), ..make(3) }.render(), 6);
+        let at = |waits_at| {
+            let ran = run(&Script { waits_at, ..make(3) }.render(), 6);
             assert_eq!(ran.tried.iter().filter(|url| url.ends_with("wait=0")).count(), 5);
             ran.tried.iter().position(|url| url.ends_with("wait=2")).unwrap()
         };
