@@ -12,6 +12,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context;
+use linux::root_dir::RootDir;
 use model::event::Event;
 use model::paths::{PROGRAM, STATE};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -44,6 +45,9 @@ pub(crate) fn hand_over(boot: &mut Boot, deadline: Duration) -> Result<String, P
     let labels = selinux::own_labels();
     keep_program(labels.is_some()).with_context(|| format!("cannot copy this program to {PROGRAM}"))?;
     if init.is_systemd {
+        RootDir::open(Path::new(SYSROOT))
+            .and_then(|root| systemd::mask_measurements(Path::new("/run"), &root))
+            .context("cannot write units for systemd")?;
         // Without an interface there is no node.
         if let Some(nic) = &boot.nic {
             systemd::write_units(Path::new("/run"), Path::new(STATE), nic)

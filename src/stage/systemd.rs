@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
+use linux::root_dir::RootDir;
 use machine::network::{self, managers};
 use model::network::links::{Link, Links};
 use model::paths::{PROGRAM, STATE, STORE};
@@ -16,6 +17,11 @@ use crate::selinux::OwnLabels;
 
 /// The service that takes over from the agent of the first stage.
 const SERVICE: &str = include_str!("bootfabric.service");
+/// The units that extend a register of the TPM at each boot, and the libraries that they need for that.
+const MEASUREMENTS: [&str; 3] =
+    ["systemd-pcrphase.service", "systemd-pcrphase-sysinit.service", "systemd-pcrmachine.service"];
+const TPM_LIBRARIES: [&str; 4] =
+    ["libtss2-esys.so.0", "libtss2-mu.so.0", "libtss2-rc.so.0", "libtss2-tcti-device.so.0"];
 
 /// Writes the units below `run`, the machine's `/run`. Safe to repeat.
 ///
@@ -25,12 +31,33 @@ pub(crate) fn write_units(run: &Path, state: &Path, nic: &Nic) -> io::Result<()>
     let wants = units.join("multi-user.target.wants");
     fs::create_dir_all(&wants)?;
     fs::write(units.join("bootfabric.service"), SERVICE)?;
-    match symlink("../bootfabric.service", wants.join("bootfabric.service")) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-        _ => {}
-    }
+    link("../bootfabric.service", &wants.join("bootfabric.service"))?;
     let links = network::State::read(state).map(|state| state.links);
     managers::write(run, &links.unwrap_or_else(|| Links::from([(nic.name.clone(), Link::port())])))
+}
+
+/// Masks the units that measure the boot into the TPM, if `root` lacks the libraries that they load.
+///
+/// They start whenever systemd's stub has started the kernel on a machine with a TPM. Without the libraries, those of
+/// systemd 252 fail, and the system is degraded. Debian does not install the libraries with systemd.
+pub(crate) fn mask_measurements(run: &Path, root: &RootDir) -> io::Result<()> {
+    let multiarch = format!("/{}-linux-gnu", std::env::consts::ARCH);
+    let directories =
+        ["/usr/lib", "/lib"].map(|base| ["", "64", &multiarch].map(|end| format!("{base}{end}")));
+    let has =
+        |name: &&str| directories.as_flattened().iter().any(|it| root.file(format!("{it}/{name}")).is_ok());
+    if TPM_LIBRARIES.iter().all(has) {
+        return Ok(());
+    }
+    let units = run.join("systemd/system");
+    fs::create_dir_all(&units)?;
+    MEASUREMENTS.iter().try_for_each(|unit| link("/dev/null", &units.join(unit)))
+}
+
+/// Makes a symbolic link, unless it exists.
+fn link(target: &str, path: &Path) -> io::Result<()> {
+    symlink(target, path)
+        .or_else(|error| if error.kind() == io::ErrorKind::AlreadyExists { Ok(()) } else { Err(error) })
 }
 
 /// Makes the service label the node's files, which are on a tmpfs and older than the SELinux policy.
@@ -81,6 +108,20 @@ mod tests {
             overlay.contains("chcon run_t") && overlay.ends_with(&format!("chcon -R bin_t {STATE}/bin\n")),
             "{overlay}"
         );
+    }
+
+    #[test]
+    fn measurements_are_masked_only_in_a_root_that_lacks_a_library() {
+        let is_masked = |directory: &str, libraries: &[&str]| {
+            let (run, system) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+            let root = RootDir::open(system.path()).unwrap();
+            libraries.iter().for_each(|name| root.write(format!("{directory}/{name}"), b"", 0o644).unwrap());
+            (0..2).for_each(|_| mask_measurements(run.path(), &root).unwrap());
+            run.path().join("systemd/system/systemd-pcrphase.service").is_symlink()
+        };
+        assert!(is_masked("/usr/lib64", &[]) && is_masked("/usr/lib64", &TPM_LIBRARIES[..2]));
+        let debian = format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH);
+        assert!(!is_masked("/usr/lib64", &TPM_LIBRARIES) && !is_masked(&debian, &TPM_LIBRARIES));
     }
 
     #[test]
