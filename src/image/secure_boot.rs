@@ -13,7 +13,7 @@ use linux::efi::signatures::{self, Entry};
 use linux::tool::HASH_TO_LIST;
 use model::kernel_line::sealed;
 use model::publish::Fabric;
-use model::secure_boot::{self, ENROLMENT, SIGNED_IMAGE, SIGNED_KERNEL, SignedImage};
+use model::secure_boot::{self, ENROLMENT, SIGNED_IMAGE, SIGNED_KERNEL, SIGNED_LINE, SignedImage};
 
 pub use self::keys::{Enrolment, Keys, Role, Token};
 pub use self::option_roms::read as read_option_roms;
@@ -56,8 +56,8 @@ pub fn sign(
     let file = |blob| place.file(blob).context("the kernel or the first stage is missing in the store");
     let (kernel, first_stage) = (uki::part(&file(&release.kernel)?)?, file(&release.first_stage)?);
     check_sealable(&first_stage)?;
-    let initrd = with_enrolment(uki::part(&first_stage)?, enrolment)?;
     let line = sealed::line(release, &fabric.settings()?, &fabric.heads);
+    let initrd = with_additions(uki::part(&first_stage)?, &line, enrolment)?;
     let work = place.directory()?;
     let programs = [
         (SIGNED_KERNEL, uki::only_for_kexec(&kernel)?),
@@ -102,11 +102,16 @@ fn stub() -> anyhow::Result<Vec<u8>> {
         .context("signed images need systemd's UEFI stub (Debian: apt install systemd-boot-efi)")
 }
 
-/// Appends an archive with the updates of `enrolment`. Only the signed image has it, so no other boot enrols keys.
-fn with_enrolment(mut first_stage: Vec<u8>, enrolment: Option<&Enrolment>) -> anyhow::Result<Vec<u8>> {
-    let Some(Enrolment(updates)) = enrolment else { return Ok(first_stage) };
+/// Appends an archive with a copy of the kernel `line`, and with the updates of `enrolment`.
+/// Only the signed image has it, so no other boot enrols keys.
+fn with_additions(
+    mut first_stage: Vec<u8>,
+    line: &str,
+    enrolment: Option<&Enrolment>,
+) -> anyhow::Result<Vec<u8>> {
     let mut archive = Archive::default();
-    for (role, update) in updates {
+    archive.file(SIGNED_LINE.trim_start_matches('/'), 0o644, line.as_bytes().to_vec())?;
+    for (role, update) in enrolment.into_iter().flat_map(|Enrolment(updates)| updates) {
         archive.file(&format!("{}/{role}.auth", ENROLMENT.trim_start_matches('/')), 0o644, update.clone())?;
     }
     // The kernel expects each archive at a multiple of four bytes.

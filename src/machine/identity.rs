@@ -58,6 +58,11 @@ pub fn save(state: &Path, identity: &Identity, key: Option<&NodeKey>) -> anyhow:
     replace_file(&state.join(carry::IDENTITY), &serde_json::to_vec(identity)?)
 }
 
+/// Changes the card in the identity, when the machine boots over another one after all.
+pub fn set_mac(state: &Path, mac: String) -> anyhow::Result<()> {
+    read(state).map_or(Ok(()), |identity| save(state, &Identity { mac, ..identity }, None))
+}
+
 /// Copies the node's key from one directory to another, with the mark of a key from the list.
 pub fn copy_key(from: &Path, to: &Path) -> std::io::Result<()> {
     if from.join(LIST_MARK).exists() {

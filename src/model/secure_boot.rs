@@ -31,6 +31,8 @@ pub const SIGNED_IMAGE: &str = "signed.efi";
 pub const SIGNED_KERNEL: &str = "signed-kernel";
 /// The directory of the first stage with the updates that enrol the fabric's keys: `db.auth`, `KEK.auth`, `PK.auth`.
 pub const ENROLMENT: &str = "/etc/bootfabric/enrol";
+/// The file of the first stage with a copy of the signed image's kernel line.
+pub const SIGNED_LINE: &str = "/etc/bootfabric/signed-line";
 
 /// Returns the hash of the certificate that signs the fabric's images; `None` if Secure Boot is off.
 #[must_use]

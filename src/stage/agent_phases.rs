@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 use fabric::trust::TrustRoot;
 use model::node_options::NodeConfig;
-use model::paths::CONFIG;
+use model::paths::{CONFIG, STATE};
 
 use crate::agent_view::{AgentView, Configured};
 use crate::agent_wait::until;
@@ -89,7 +89,17 @@ pub(crate) fn release(boot: &mut Boot, deadline: Duration) -> Result<String, Pha
         return Ok(FROM_DISK.to_owned());
     }
     while sealed::is_unchecked(boot) {
-        sealed::check(boot, deadline)?;
+        if sealed::needs_lease(boot) {
+            link::address(boot, deadline)?;
+            machine::identity::set_mac(Path::new(STATE), boot.nic()?.mac.to_string())?;
+            agent(boot, deadline)?;
+        }
+        if let Err(error) = sealed::check(boot, deadline) {
+            if !boot.view.has_met_node {
+                link::give_up_card(boot)?;
+            }
+            return Err(error);
+        }
         link::set_name(boot)?;
         agent(boot, deadline)?;
     }

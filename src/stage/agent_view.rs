@@ -140,6 +140,8 @@ pub(crate) struct AgentView {
     pub(crate) steps: u64,
     /// Set while the agent cannot continue without being admitted.
     pub(crate) waiting: Option<Waiting>,
+    /// Whether a node of this fabric has answered the agent.
+    pub(crate) has_met_node: bool,
     failure: Option<Failure>,
     downloads: BTreeMap<String, Download>,
 }
@@ -191,10 +193,11 @@ impl AgentView {
             }
             Event::PhaseWaiting { reason, remedy, .. } => {
                 self.waiting = Some(Waiting { reason: reason.clone(), remedy: remedy.clone(), at: now });
+                self.has_met_node = true;
                 return;
             }
             Event::PeerUp { .. } => {
-                self.waiting = None;
+                (self.waiting, self.has_met_node) = (None, true);
                 return;
             }
             _ => return,

@@ -16,6 +16,7 @@ use crate::console::Console;
 use crate::event_sink::EventSink;
 use crate::found_disks::Disks;
 use crate::init::Init;
+use crate::link::CardSearch;
 use crate::modules::Modules;
 use crate::mount_point::unmount;
 use crate::mounted::{LOWER, MountedRoot, RootKind, SYSROOT, UPPER};
@@ -56,8 +57,10 @@ pub(crate) struct Boot {
     pub(crate) events: EventSink,
     /// The kernel's modules, from the phase `modules` on.
     pub(crate) modules: Option<Modules>,
-    /// The network interface, from the phase `link` on.
+    /// The network interface, from the phase `link` on. If DHCP chooses it, from the phase `address` on.
     pub(crate) nic: Option<Nic>,
+    /// Which cards were tried, if the firmware has named none.
+    pub(crate) card_search: CardSearch,
     /// The agent, from the phase `agent` on.
     pub(crate) agent: Agent,
     /// What the agent has reported.
@@ -91,6 +94,7 @@ impl Boot {
             events: EventSink::default(),
             modules: None,
             nic: None,
+            card_search: CardSearch::default(),
             agent: Agent::default(),
             view: AgentView::default(),
             stalls: 0,

@@ -1,57 +1,170 @@
 //! Gets an address by DHCP, for a machine that has started a signed image: no boot script has named one.
+//!
+//! If the firmware has not named the card either, it asks on all cards at once.
 
+mod choice;
 mod client;
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::Context;
+use ipnet::Ipv4Net;
+use machine::network::netlink;
+use model::network::links::Route;
 use socket2::{Domain, Socket, Type};
 
-use self::client::{Client, Lease, Next};
+use self::choice::Merits;
+pub(crate) use self::client::Lease;
+use self::client::{Client, Next};
 use crate::boot::Boot;
-use crate::nic::Nic;
+use crate::nic::{Nic, candidates, nics};
 use crate::phase::{Host, PhaseError};
 
-/// Pauses between packets, after which the phase fails. dnsmasq pings an address for 3 s before it offers it.
-const PAUSES: [u64; 5] = [1, 2, 4, 4, 8];
-/// How long PID 1 waits for a packet before it does its other duties.
-const POLL: Duration = Duration::from_millis(100);
+/// Pauses between the packets on one card; the last one repeats. dnsmasq pings an address for 3 s before it offers it.
+const PAUSES: [u64; 4] = [1, 2, 4, 4];
+/// Time without any lease after which the phase fails.
+const TIMEOUT: Duration = Duration::from_secs(19);
+/// How often PID 1 looks for packets and for cards.
+const POLL: Duration = Duration::from_millis(20);
+const CARDS_POLL: Duration = Duration::from_millis(500);
+/// How long a node may take to accept a connection, and how many servers of one lease are tried.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_SERVERS: usize = 4;
+/// Most packets that are read from one card at a time.
+const MAX_PACKETS: usize = 64;
 const UUID_FILE: &str = "/sys/class/dmi/id/product_uuid";
 
-/// Asks for a lease on `nic`.
-pub(crate) fn get(boot: &mut Boot, nic: &Nic) -> Result<Lease, PhaseError> {
-    let socket = open(nic).with_context(|| format!("cannot use DHCP on {}", nic.name))?;
-    let uuid = std::fs::read_to_string(UUID_FILE).unwrap_or_default().trim().replace('-', "");
-    let uuid = hex::decode(uuid).ok().and_then(|uuid| uuid.try_into().ok());
-    // The kernel may not have random bytes yet, and the number only tells this machine's boots apart.
-    let transaction = boot.now().subsec_nanos()
-        ^ u32::from_be_bytes([nic.mac.0[2], nic.mac.0[3], nic.mac.0[4], nic.mac.0[5]]);
-    let (mut client, began, mut buffer) = (Client::new(nic.mac, uuid, transaction), boot.now(), [0; 1500]);
-    let send = |client: &mut Client| {
-        socket.send_to(&client.packet(), (Ipv4Addr::BROADCAST, 67)).context("cannot send a DHCP request")
-    };
-    for pause in PAUSES {
-        send(&mut client)?;
-        let end = boot.now() + Duration::from_secs(pause);
-        while boot.now() < end {
-            match socket.recv(&mut buffer).map(|length| client.receive(&buffer[..length])) {
-                Ok(Next::Done(lease)) => return Ok(lease),
-                Ok(Next::Send) => drop(send(&mut client)?),
-                Ok(Next::Wait) | Err(_) => drop(boot.turn(Duration::ZERO)),
-            }
-            boot.show_waiting("address", boot.now() - began, "a DHCP server");
+/// A card with a link, on which the machine asks.
+struct Asking {
+    nic: Nic,
+    socket: UdpSocket,
+    client: Client,
+    sent: usize,
+    send_at: Duration,
+    lease: Option<(Lease, Merits)>,
+}
+
+/// Asks on each card that the machine may boot over, and returns the best one with its lease.
+/// `failed` has a network once for each time that the agent has found no node there.
+pub(crate) fn get(boot: &mut Boot, failed: &[Ipv4Net]) -> Result<(Nic, Lease), PhaseError> {
+    let (began, mut first_lease, mut list_at) = (boot.now(), None, Duration::ZERO);
+    let (mut cards, mut asking) = (Vec::new(), Vec::<Asking>::new());
+    while first_lease.is_some() || boot.now() < began + TIMEOUT {
+        if boot.now() >= list_at {
+            list_at = boot.now() + CARDS_POLL;
+            cards = cards_up(boot)?;
         }
+        for nic in cards.iter().filter(|nic| nic.carrier) {
+            if asking.iter().all(|it| it.nic.index != nic.index) {
+                asking.push(Asking::new(nic, boot.now())?);
+            }
+        }
+        for card in asking.iter_mut().filter(|card| card.lease.is_none()) {
+            let Some(lease) = card.poll(boot.now()) else { continue };
+            let merits = Merits {
+                failures: failed.iter().filter(|network| **network == lease.address.trunc()).count(),
+                reaches_node: cards.len() > 1 && reaches_node(boot, &card.nic, &lease),
+                is_named: lease.name.is_some(),
+            };
+            card.lease = Some((lease, merits));
+            first_lease.get_or_insert(boot.now());
+        }
+        let leased = |nic: &Nic| asking.iter().find(|it| it.nic.index == nic.index)?.lease.as_ref();
+        let leases: Vec<_> = cards.iter().map(leased).collect();
+        let merits: Vec<_> = leases.iter().map(|lease| lease.map(|(_, merits)| *merits)).collect();
+        let best = first_lease.and_then(|first| choice::choose(&merits, boot.now() - first));
+        if let Some((nic, (lease, _))) = best.and_then(|best| cards.get(best).zip(*leases.get(best)?)) {
+            return Ok((nic.clone(), lease.clone()));
+        }
+        // The card with the lease may have been unplugged.
+        first_lease = first_lease.filter(|_| leases.iter().any(Option::is_some));
+        boot.show_waiting("address", boot.now() - began, "a DHCP server");
+        boot.turn(POLL);
     }
-    Err(PhaseError::message(format!("no DHCP server gave {} ({}) an address", nic.name, nic.mac))
+    let names: Vec<_> = asking.iter().map(|it| format!("{} ({})", it.nic.name, it.nic.mac)).collect();
+    if names.is_empty() {
+        return Err(
+            PhaseError::message("the link is gone").with_remedy("check the cable and the switch port")
+        );
+    }
+    Err(PhaseError::message(format!("no DHCP server gave an address to {}", names.join(" or ")))
         .with_remedy("check that a node runs on this switch, and that its pool has a free address"))
+}
+
+/// Returns the cards that the machine may boot over, and sets them up. Some drivers find their cards late.
+fn cards_up(boot: &mut Boot) -> Result<Vec<Nic>, PhaseError> {
+    boot.modules()?.load_for_devices();
+    let cards: Vec<Nic> = candidates(&nics(), boot.line.mac).cloned().collect();
+    for nic in cards.iter().filter(|nic| !nic.carrier) {
+        // A broken card gets no link, and must not stop the others.
+        let _ = netlink::set_up(nic.index, true);
+    }
+    Ok(cards)
+}
+
+impl Asking {
+    fn new(nic: &Nic, now: Duration) -> anyhow::Result<Self> {
+        let socket = open(nic).with_context(|| format!("cannot use DHCP on {}", nic.name))?;
+        let uuid = std::fs::read_to_string(UUID_FILE).unwrap_or_default().trim().replace('-', "");
+        let uuid = hex::decode(uuid).ok().and_then(|uuid| uuid.try_into().ok());
+        // The kernel may not have random bytes yet, and the number only tells this machine's boots apart.
+        let [_, _, card @ ..] = nic.mac.0;
+        let client = Client::new(nic.mac, uuid, now.subsec_nanos() ^ u32::from_be_bytes(card));
+        Ok(Self { nic: nic.clone(), socket, client, sent: 0, send_at: now, lease: None })
+    }
+
+    /// Reads the answers, and sends what is due. Returns the lease once a server has granted one.
+    fn poll(&mut self, now: Duration) -> Option<Lease> {
+        let mut buffer = [0; 1500];
+        for _ in 0..MAX_PACKETS {
+            let Ok(length) = self.socket.recv(&mut buffer) else { break };
+            match self.client.receive(&buffer[..length]) {
+                Next::Done(lease) => return Some(lease),
+                Next::Send => self.send(),
+                Next::Wait => {}
+            }
+        }
+        if now >= self.send_at {
+            self.send_at = now + Duration::from_secs(PAUSES[self.sent.min(PAUSES.len() - 1)]);
+            self.sent += 1;
+            self.send();
+        }
+        None
+    }
+
+    fn send(&mut self) {
+        // A card that loses its link is like one that gets no answer.
+        let _ = self.socket.send_to(&self.client.packet(), (Ipv4Addr::BROADCAST, 67));
+    }
 }
 
 fn open(nic: &Nic) -> std::io::Result<UdpSocket> {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
     socket.bind_device(Some(nic.name.as_bytes()))?;
     socket.set_broadcast(true)?;
-    socket.set_read_timeout(Some(POLL))?;
+    socket.set_nonblocking(true)?;
     socket.bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, 68)).into())?;
     Ok(socket.into())
+}
+
+/// Whether a server of the lease, or a peer of the signed line, accepts a connection on the swarm's port over `nic`.
+fn reaches_node(boot: &Boot, nic: &Nic, lease: &Lease) -> bool {
+    let connect = |server: &Ipv4Addr| {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+        socket.bind_device(Some(nic.name.as_bytes()))?;
+        socket.connect_timeout(&SocketAddr::from((*server, boot.line.swarm_port)).into(), CONNECT_TIMEOUT)
+    };
+    if netlink::add_address(nic.index, lease.address.into()).is_err() {
+        return false;
+    }
+    if let Some(gateway) = lease.gateway {
+        // Without the route, only the servers on the link answer.
+        let _ = netlink::set_route(nic.index, &Route::default_via(gateway.into()));
+    }
+    let mut servers = lease.servers.iter().chain(&boot.line.peers).take(MAX_SERVERS);
+    let is_reached = servers.any(|server| connect(server).is_ok());
+    // The kernel removes the route with the card's last address.
+    let _ = netlink::remove_address(nic.index, lease.address.into());
+    is_reached
 }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
+use ipnet::Ipv4Net;
 use linux::mac::Mac;
 use machine::network::netlink::{self, LinkIndex};
 use model::kernel_line::value::default_name;
@@ -12,8 +13,8 @@ use crate::boot::Boot;
 use crate::modules::Modules;
 use crate::nic::{Nic, candidates, choose, nics};
 use crate::phase::PhaseError;
-use crate::sealed;
 use crate::uevent::Uevents;
+use crate::{lease, sealed};
 
 /// The loopback interface, which the kernel makes first.
 const LOOPBACK: LinkIndex = LinkIndex(1);
@@ -23,6 +24,15 @@ const POLL: Duration = Duration::from_millis(100);
 
 /// How long a machine with its root on a disk waits for a link. The agent needs it to check that its address is free.
 const LOCAL_LINK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The search for the right card, on a machine with several whose firmware names none.
+#[derive(Default)]
+pub(crate) struct CardSearch {
+    /// The kernel line without the card and its lease; `None` if there is nothing to search.
+    pub(crate) line: Option<String>,
+    /// A network once for each time that the agent has found no node there.
+    failed: Vec<Ipv4Net>,
+}
 
 /// Waits for the interface, sets it up and waits for its link.
 pub(crate) fn link(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
@@ -41,15 +51,11 @@ pub(crate) fn link(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
             }
         }
         if let Some(nic) = choose(&present, wanted) {
-            // The others may be connected to networks that this machine must not use.
-            for other in
-                present.iter().filter(|other| other.index != nic.index && brought_up.contains(&other.index))
-            {
-                up(other, false)?;
+            if sealed::needs_lease(boot) && candidates(&present, wanted).count() > 1 {
+                return Ok(format!("{} and other cards; DHCP decides", nic.name));
             }
-            let note = format!("{}  {}", nic.name, nic.mac);
-            boot.nic = Some(nic.clone());
-            return Ok(note);
+            use_only(boot, nic)?;
+            return Ok(format!("{}  {}", nic.name, nic.mac));
         }
         if boot.is_local() && began.elapsed() >= LOCAL_LINK_TIMEOUT {
             return Ok(without_link(boot, &present));
@@ -60,6 +66,15 @@ pub(crate) fn link(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
         boot.show_waiting("link", began.elapsed(), "a link");
         uevents.wait(POLL);
     }
+}
+
+/// Boots over `nic`, and sets the other candidates down: they may be connected to networks that this machine must not use.
+pub(crate) fn use_only(boot: &mut Boot, nic: &Nic) -> anyhow::Result<()> {
+    candidates(&nics(), boot.line.mac)
+        .filter(|other| other.index != nic.index)
+        .try_for_each(|other| up(other, false))?;
+    boot.nic = Some(nic.clone());
+    Ok(())
 }
 
 /// Continues without a link, as the root is on a disk. The machine becomes a node as soon as it has a link.
@@ -114,8 +129,12 @@ fn explain(present: &[Nic], wanted: Option<Mac>, modules: &Modules) -> PhaseErro
 
 /// Sets address and default route from the kernel line, and the host name.
 pub(crate) fn address(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
-    if boot.line.address.is_none() && sealed::is_unchecked(boot) {
-        sealed::add_address(boot)?;
+    if sealed::needs_lease(boot) {
+        let (nic, lease) = lease::get(boot, &boot.card_search.failed.clone())?;
+        let has_choice = candidates(&nics(), boot.line.mac).count() > 1;
+        boot.card_search.line = has_choice.then(|| boot.raw_line.clone());
+        use_only(boot, &nic)?;
+        sealed::add_lease(boot, nic.mac, &lease)?;
     }
     if boot.line.address.is_none() && boot.disks.store {
         return own_address(boot);
@@ -136,8 +155,23 @@ pub(crate) fn address(boot: &mut Boot, _: Duration) -> Result<String, PhaseError
         netlink::set_route(nic.index, &Route::default_via(gateway.into())).with_context(context)?;
         note.push_str(&format!(" via {gateway}"));
     }
+    if boot.card_search.line.is_some() {
+        note.push_str(&format!(" on {}", nic.name));
+    }
     let name = set_name(boot)?;
     Ok(format!("{note}  {name}"))
+}
+
+/// Gives up the card that DHCP has chosen among several, because the agent finds no node over it.
+/// The phase `address` must run again. Does nothing if there was no choice.
+pub(crate) fn give_up_card(boot: &mut Boot) -> Result<(), PhaseError> {
+    let (Some(line), Some(address)) = (boot.card_search.line.clone(), boot.line.address) else {
+        return Ok(());
+    };
+    boot.end_agent();
+    netlink::remove_address(boot.nic()?.index, address.into())?;
+    boot.card_search.failed.push(address.trunc());
+    Ok(sealed::set_line(boot, line)?)
 }
 
 /// Leaves the address to the agent, which takes a free one from the pool.

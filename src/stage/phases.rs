@@ -8,7 +8,9 @@ use model::kernel_line::{self, Parsed};
 use crate::boot::Boot;
 use crate::modules::Modules;
 use crate::phase::{Phase, PhaseError, Retry};
-use crate::{adapt, agent_phases, disk, firmware, hand_over, hash, identity, link, mounts, root, selinux};
+use crate::{
+    adapt, agent_phases, disk, firmware, hand_over, hash, identity, link, mounts, root, sealed, selinux,
+};
 
 /// For work on the machine itself, where a failure seldom goes away by itself.
 const LOCAL: Retry = Retry { first: Duration::from_secs(2), most: Duration::from_secs(60) };
@@ -199,6 +201,7 @@ pub(crate) const PHASES: &[Phase<Boot>] = &[
 fn kernel_line(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
     let bytes = file_head::read("/proc/cmdline", kernel_line::MAX_LINE as u64)?;
     boot.raw_line = String::from_utf8_lossy(&bytes).into_owned();
+    sealed::restore_line(boot)?;
     let Parsed { line, errors, unknown } = Parsed::read(&boot.raw_line);
     boot.line = line;
     match &boot.line.events {

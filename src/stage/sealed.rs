@@ -10,15 +10,17 @@ use std::time::Duration;
 
 use anyhow::Context;
 use linux::kexec::{self, Restart};
+use linux::mac::Mac;
 use model::kernel_line::Parsed;
 use model::kernel_line::sealed::{self, NotEnrolled};
 use model::paths::STATE;
+use model::secure_boot::SIGNED_LINE;
 
 use self::enrol::enrol;
 use crate::agent_view::Checked;
 use crate::agent_wait::until;
 use crate::boot::Boot;
-use crate::lease;
+use crate::lease::Lease;
 use crate::phase::PhaseError;
 
 /// How long the event device may take to accept the last events.
@@ -36,11 +38,26 @@ pub(crate) fn set_line(boot: &mut Boot, line: String) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Adds a lease to the line. It comes first, so that the signed arguments take precedence.
-pub(crate) fn add_address(boot: &mut Boot) -> Result<(), PhaseError> {
-    let nic = boot.nic()?.clone();
-    let line = format!("{} {}", lease::get(boot, &nic)?.words(), boot.raw_line);
-    Ok(set_line(boot, line)?)
+/// Returns to the line of the signed image, if the firmware has replaced it with the options of its boot entry.
+/// systemd's stub allows that while Secure Boot is off.
+pub(crate) fn restore_line(boot: &mut Boot) -> anyhow::Result<()> {
+    let Ok(signed) = std::fs::read_to_string(SIGNED_LINE) else { return Ok(()) };
+    if is_unchecked(boot) || Parsed::read(&boot.raw_line).line.release.is_some() {
+        return Ok(());
+    }
+    boot.console.print("the firmware has replaced the kernel line; using that of the signed image");
+    sealed::note_replaced(Path::new(STATE))?;
+    set_line(boot, signed)
+}
+
+/// Whether the machine must get its address by DHCP.
+pub(crate) fn needs_lease(boot: &Boot) -> bool {
+    boot.line.address.is_none() && is_unchecked(boot)
+}
+
+/// Adds a card and its lease to the line. They come first, so that the signed arguments take precedence.
+pub(crate) fn add_lease(boot: &mut Boot, mac: Mac, lease: &Lease) -> anyhow::Result<()> {
+    set_line(boot, format!("bootfabric.mac={mac} {} {}", lease.words(), boot.raw_line))
 }
 
 /// Waits for the first agent's result, and ends that agent. Does not return if the machine needs another kernel, or

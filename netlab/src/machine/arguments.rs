@@ -92,6 +92,10 @@ pub(super) fn arguments(
         args.add("-tpmdev", "emulator,id=tpm,chardev=tpm");
         args.add("-device", "tpm-crb,tpmdev=tpm");
     }
+    if let Some((program, options)) = &hardware.program {
+        args.path("-kernel", program);
+        args.add("-append", options);
+    }
     firmware(&mut args, &spec.firmware, files);
     args.0
 }

@@ -42,6 +42,7 @@ pub struct Hardware {
     pub(super) card: Card,
     pub(super) disks: Vec<Disk>,
     pub(super) tpm: Option<PathBuf>,
+    pub(super) program: Option<(PathBuf, String)>,
 }
 
 impl Hardware {
@@ -72,6 +73,12 @@ impl Hardware {
     #[must_use]
     pub fn tpm(self, state: &Path) -> Hardware {
         Hardware { tpm: Some(state.into()), ..self }
+    }
+
+    /// Lets UEFI firmware start the `program` with these load options, from a boot entry that names no network card.
+    #[must_use]
+    pub fn boot_program(self, program: &Path, options: &str) -> Hardware {
+        Hardware { program: Some((program.into(), options.into())), ..self }
     }
 
     /// Checks that a machine can have this hardware. `has_taps` tells whether taps connect its cards.

@@ -240,6 +240,21 @@ impl Machine {
         Ok(())
     }
 
+    /// Plugs the network card with this number, counted from 0, into another switch.
+    ///
+    /// # Errors
+    /// When there is no such card, or it was moved before.
+    pub fn move_card(&self, number: u8, switch: &Switch) -> Result<Port> {
+        let (namespace, bridge, cable) =
+            (&self.0.namespace, format!("br{}", number + 1), format!("{UPLINK}{number}"));
+        add_bridge(namespace, &bridge)?;
+        let port = switch.plug(&format!("{}-{number}", self.name()), namespace, &cable, None)?;
+        for interface in [&cable, &arguments::tap(number)] {
+            namespace.ip(&["link", "set", interface, "master", &bridge])?;
+        }
+        Ok(port)
+    }
+
     /// Returns the switch port that it is plugged into.
     #[must_use]
     pub fn port(&self) -> &Port {

@@ -20,6 +20,8 @@ use crate::secure_boot::seal;
 
 /// The file in the state directory with the completed line.
 const COMPLETED: &str = "kernel-line";
+/// Exists in the state directory if the kernel was started with another line than the signed one.
+const REPLACED: &str = "kernel-line.replaced";
 /// Keys that open a shell or write to disks. Anybody can give any signed image to any machine, for ever.
 const NEVER_SEALED: [&str; 4] = ["shell", "break", "disk", "disk-wipe"];
 /// Keys that nothing reads before the agent has its release.
@@ -94,6 +96,20 @@ pub fn booted(state: &Path) -> anyhow::Result<String> {
 /// If it cannot be written.
 pub fn complete(state: &Path, line: &str) -> anyhow::Result<()> {
     replace_file(&state.join(COMPLETED), line.as_bytes())
+}
+
+/// Records that the running kernel lacks the signed arguments.
+///
+/// # Errors
+/// If the state directory cannot be written.
+pub fn note_replaced(state: &Path) -> anyhow::Result<()> {
+    replace_file(&state.join(REPLACED), b"")
+}
+
+/// Whether the running kernel lacks the signed arguments, so that only a kexec can apply them.
+#[must_use]
+pub fn is_replaced(state: &Path) -> bool {
+    state.join(REPLACED).exists()
 }
 
 /// Why an image that enrols the fabric's keys runs without Secure Boot. It is on the line, so that it survives a kexec.

@@ -16,6 +16,7 @@ use model::secure_boot::{seal, signed_image_of};
 use super::firmware::is_revoked;
 use super::next_boot::BootPlanner;
 use crate::subjects::NOT_KNOWN;
+use crate::supervisor::spawn_change;
 
 /// How often the node looks whether the signed data are complete. Nothing announces that a peer has nothing newer.
 const POLL: Duration = Duration::from_millis(50);
@@ -67,11 +68,12 @@ impl BootPlanner {
             (sealed::booted(&self.options.state)?, self.catalog.settings.get().context(NOT_KNOWN)?);
         let line = self.fresh_line(known.id, &known.release, &booted)?;
         let arguments = settings.configuration.boot_args(settings.own_name.as_deref());
-        let kexec = running.is_none() || sealed::needs_kexec(&arguments);
+        let kexec =
+            running.is_none() || sealed::needs_kexec(&arguments) || sealed::is_replaced(&self.options.state);
         let image = format!("{}@{}", known.release.name, known.release.version);
         if kexec {
             let (next, state) = (self.fetch(known, line.clone()).await?, self.options.state.clone());
-            let loaded = tokio::task::spawn_blocking(move || next.load(&state)).await?;
+            let loaded = spawn_change(move || next.load(&state)).await?;
             loaded.with_context(|| format!("cannot start {image} by kexec"))?;
         }
         Ok(Event::BootChecked { image, line, runs: running.is_some(), kexec })

@@ -17,11 +17,11 @@ const MAX_REQUESTS: u32 = 3;
 /// What a server has granted. Anybody can send it, so none of it decides what the machine runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lease {
-    address: Ipv4Net,
-    gateway: Option<Ipv4Addr>,
+    pub(super) address: Ipv4Net,
+    pub(super) gateway: Option<Ipv4Addr>,
     /// The machines that may be nodes: the DHCP server, and the boot server that it names.
-    servers: Vec<Ipv4Addr>,
-    name: Option<String>,
+    pub(super) servers: Vec<Ipv4Addr>,
+    pub(super) name: Option<String>,
 }
 
 impl Lease {

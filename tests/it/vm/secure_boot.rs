@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use netlab::{EventLog, Firmware, Hardware, Mac, MachineSpec, Uefi, UefiBoot, wait_until};
+use netlab::{EventLog, Firmware, Hardware, Mac, MachineSpec, Process, Switch, Uefi, UefiBoot, wait_until};
 
 use crate::cluster::assets::{Assets, RootKind};
 use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE};
@@ -125,6 +125,65 @@ fn a_machine_starts_the_signed_image_and_gets_its_arguments_from_the_configurati
     assert_eq!(count(&machine, LOCKED_DOWN), 2, "{}", machine.machine.describe());
     ensure!(machine.machine.console().contains(" lab.own=1 "), "the kernel lacks the machine's arguments");
     ensure!(!site.origin.host.events().all().iter().any(|event| event.text("name") == Some("snponly.efi")));
+    Ok(())
+}
+
+/// Starts a DHCP server that names no node, on a new host of `switch`. `range` is the value of dnsmasq's option.
+fn site_dhcp(site: &Site, switch: &Switch, address: &str, range: &str) -> anyhow::Result<Process> {
+    let host = site.cluster.lab().host_at(&format!("dhcp-{}", switch.name()), address.parse()?, switch)?;
+    let mut dnsmasq = host.command("dnsmasq");
+    dnsmasq.args(["--keep-in-foreground", "--log-facility=-", "--conf-file=/dev/null", "--pid-file="]);
+    dnsmasq.args(["--user=root", "--port=0", "--no-ping", "--leasefile-ro", "--bind-interfaces"]);
+    let server =
+        host.spawn("dnsmasq", dnsmasq.args(["--interface", host.interface(), "--dhcp-range", range]))?;
+    server.wait_for_log("DHCP, IP range", STEP_DEADLINE)?;
+    Ok(server)
+}
+
+/// Boots the signed image as a vendor's server does: the boot entry names no card, and replaces the kernel line.
+/// The machine's first card is on a storage network with a DHCP server. Returns the errors of its first stage.
+fn boot_with_two_cards(site: &Site, name: &str) -> anyhow::Result<Vec<String>> {
+    site.part("busybox@2", "signed.efi")?;
+    let hardware = Hardware::default().boot_program(&site.path("busybox@2.signed.efi"), "boot.efi \"x -- y");
+    // The second card gets the address that the configuration knows.
+    let first = Mac([0x52, 0x54, 0, 0x5b ^ 1, 0, 1]);
+    let spec = MachineSpec::new(name, Firmware::uefi()).memory_mib(MEMORY_MIB).mac(first).cards(2).reboots();
+    let machine = site.cluster.lab().machine_with(&spec, &hardware, site.cluster.switch())?;
+    let machine = MachineNode { name: name.to_owned(), machine };
+    let storage = site.cluster.lab().switch(&format!("{name}-storage"))?;
+    machine.machine.move_card(0, &storage)?;
+    let server = site_dhcp(site, &storage, "10.88.0.1/24", "10.88.0.10,10.88.0.20")?;
+
+    assert_eq!(checked(&machine, machine.events())?, ("busybox@2".into(), true));
+    server.wait_for_log("DHCPACK", STEP_DEADLINE)?;
+    machine.booted(RootKind::Busybox)?;
+    let words = format!("bootfabric.mac={} ", mac(1));
+    let console = machine.machine.console();
+    ensure!(
+        console.contains(&words) && console.contains("bootfabric.name=n1"),
+        "{}",
+        machine.machine.describe()
+    );
+    let events = machine.events().all();
+    let errors =
+        events.iter().filter(|event| event.is("phase-failed")).filter_map(|event| event.text("error"));
+    let errors = errors.map(str::to_owned).collect();
+    machine.machine.kill()?;
+    Ok(errors)
+}
+
+#[test]
+#[ignore = "soak: two boots, each with a kexec"]
+fn a_machine_finds_its_card_and_its_line_without_help_from_the_firmware() -> anyhow::Result<()> {
+    let Some(site) = Site::new("cards", "")? else { return Ok(()) };
+    assert_eq!(boot_with_two_cards(&site, "direct")?, Vec::<String>::new());
+
+    // Now neither lease names a node, so the machine has to try the wrong card first.
+    site.origin.process.kill()?;
+    let _node = site.cluster.start_host("quiet", site.origin.home.clone(), &["--dhcp", "off"])?;
+    site_dhcp(&site, site.cluster.switch(), "10.77.3.254/22", "10.77.3.241,10.77.3.249,255.255.252.0")?;
+    let errors = boot_with_two_cards(&site, "second-try")?;
+    assert_eq!(errors.len(), 1, "{errors:?}");
     Ok(())
 }
 

@@ -1,0 +1,64 @@
+//! Core: chooses the card to boot over, if several have a lease and the firmware has named none.
+//!
+//! Another cabled card may belong to a storage network with its own DHCP server, or to the same switch. In the second
+//! case the configuration knows the machine by one card, and a node gives only that card a name.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+/// How long after the first lease a better one may still come: links come up at different times.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// What speaks for a card that has a lease.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Merits {
+    /// How often the agent has found no node in this card's network.
+    pub(super) failures: usize,
+    /// Whether a server of the lease accepts a connection on the swarm's port.
+    pub(super) reaches_node: bool,
+    /// Whether the lease has a host name.
+    pub(super) is_named: bool,
+}
+
+/// Returns the position of the best card, once no better one is expected. A card without a lease is `None`.
+/// `waited` is the time since the first lease.
+pub(super) fn choose(cards: &[Option<Merits>], waited: Duration) -> Option<usize> {
+    let leased = cards.iter().enumerate().filter_map(|(position, merits)| Some((position, (*merits)?)));
+    let (position, best) =
+        leased.min_by_key(|(_, it)| (it.failures, Reverse(it.reaches_node), Reverse(it.is_named)))?;
+    let is_ideal = best == Merits { failures: 0, reaches_node: true, is_named: true };
+    (is_ideal || waited >= GRACE || cards.iter().all(Option::is_some)).then_some(position)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FOREIGN: Merits = Merits { failures: 0, reaches_node: false, is_named: true };
+    const STRANGER: Merits = Merits { failures: 0, reaches_node: true, is_named: false };
+    const KNOWN: Merits = Merits { failures: 0, reaches_node: true, is_named: true };
+    const NOW: Duration = Duration::ZERO;
+
+    #[test]
+    fn a_card_that_reaches_a_node_wins_and_among_those_the_one_with_a_name() {
+        assert_eq!(choose(&[Some(FOREIGN), Some(STRANGER)], NOW), Some(1));
+        assert_eq!(choose(&[Some(STRANGER), Some(KNOWN), None], NOW), Some(1));
+        assert_eq!(choose(&[Some(STRANGER), Some(STRANGER)], NOW), Some(0));
+    }
+
+    #[test]
+    fn a_doubtful_lease_waits_for_the_other_cards() {
+        for first in [FOREIGN, STRANGER] {
+            assert_eq!([NOW, GRACE].map(|waited| choose(&[Some(first), None], waited)), [None, Some(0)]);
+            assert_eq!(choose(&[Some(first)], NOW), Some(0), "there is no other card");
+        }
+        assert_eq!(choose(&[None, None], GRACE), None);
+    }
+
+    #[test]
+    fn cards_take_turns_while_the_agent_finds_no_node() {
+        let failed = |merits, failures| Some(Merits { failures, ..merits });
+        assert_eq!(choose(&[failed(KNOWN, 1), Some(FOREIGN)], NOW), Some(1));
+        assert_eq!(choose(&[failed(KNOWN, 1), failed(FOREIGN, 1)], NOW), Some(0));
+    }
+}
