@@ -91,7 +91,7 @@ udp-sender                             udpcast           multicast to compare wi
 /usr/share/doc/python3-libtorrent      python3-libtorrent BitTorrent to compare with
 '
 
-# Debian starts these as services when they are installed, so they are unpacked into the cache:
+# Installing these would start services, or add rules for udev and the initramfs, so they are unpacked into the cache:
 # program | Debian package | what it is for
 test_servers='
 kea-dhcp4                              kea-dhcp4-server  a DHCP server
@@ -114,6 +114,10 @@ slurmd                                 slurmd            its nodes
 slurmstepd                             slurmd            its jobs
 ipmitool                               ipmitool          an IPMI client
 ipmi_sim                               openipmi          an emulated BMC
+mdadm                                  mdadm             RAID members that scratch must not erase
+lvm                                    lvm2              LVM volumes, for the same
+cryptsetup                             cryptsetup-bin    LUKS volumes, for the same
+mkfs.btrfs                             btrfs-progs       btrfs, for the same
 '
 soak_servers='
 '

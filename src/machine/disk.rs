@@ -10,6 +10,7 @@
 //! |---|---|
 //! | [`device`] | finds disks by name |
 //! | [`probe`], [`check`] | what a disk holds, and whether it may be erased |
+//! | [`signature`], [`tables`] | the signatures and partition tables of other programs |
 //! | [`layout`], [`gpt`] | the plan, and the partition table |
 //! | [`mke2fs`], [`loader`], [`partitions`] | filesystems, boot loader, the kernel's partitions |
 //! | `fstab` | `/etc/fstab` of a root that was made for another machine |
@@ -39,8 +40,10 @@ mod partitions;
 mod prepare;
 mod probe;
 pub mod scratch;
+mod signature;
 mod snapshot;
 mod step;
+mod tables;
 
 pub use check::{Installed, check, earlier_store, installed};
 pub use device::{is_removable, present, volumes};
@@ -48,7 +51,7 @@ pub use error::DiskError;
 pub use image::Image;
 pub use install::{Request, install};
 pub use prepare::Prepared;
-pub use probe::{Ext, ext};
+pub use probe::{Ext, ext, member_of};
 pub use step::{Sizes, Step};
 
 /// Label of the filesystem with a node's store.

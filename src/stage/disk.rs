@@ -164,16 +164,25 @@ fn find(
 ) -> Option<PathBuf> {
     let uevents = Uevents::open();
     let began = Instant::now();
+    let mut members = Vec::new();
     loop {
         if let Ok(modules) = boot.modules() {
             modules.load_for_devices();
         }
-        let holds = |path: &PathBuf| {
-            let ext = File::open(path).and_then(|file| disk::ext(&file)).ok().flatten();
-            ext.is_some_and(|ext| wanted(path, &ext))
-        };
-        if let Some(found) = disk::volumes().into_iter().find(holds) {
-            return Some(found);
+        for path in disk::volumes() {
+            let Ok(file) = File::open(&path) else { continue };
+            if !disk::ext(&file).ok().flatten().is_some_and(|ext| wanted(&path, &ext)) {
+                continue;
+            }
+            // Writing to one half of a mirror would damage the array.
+            let Ok(Some(what)) = disk::member_of(&file) else { return Some(path) };
+            if !members.contains(&path) {
+                boot.console.print(&format!(
+                    "warning: ignoring the filesystem on {}, which is {what}",
+                    path.display()
+                ));
+                members.push(path);
+            }
         }
         if began.elapsed() >= deadline {
             return None;

@@ -1,6 +1,7 @@
 //! Decides whether an image may be installed on a disk.
 
-use std::os::unix::fs::FileExt;
+use std::fs::File;
+use std::io;
 use std::path::PathBuf;
 
 use anyhow::Context;
@@ -10,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::device::Disk;
 use super::error::{DiskError, cannot_read};
 use super::gpt::Table;
-use super::layout;
-use super::probe::{self, Content};
+use super::layout::{self, Extent};
+use super::probe::{self, Content, Ext};
 
 /// An installation on a disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,10 +66,14 @@ pub fn earlier_store(name: &DiskName) -> anyhow::Result<Option<String>> {
 /// UUID of the filesystem on the partition `name`.
 fn uuid_on(disk: &Disk, table: &Table, name: &str) -> anyhow::Result<Option<String>> {
     let Some(part) = table.partitions.iter().find(|part| part.name == name) else { return Ok(None) };
-    let mut head = vec![0; 4096];
-    let read = disk.file.read_exact_at(&mut head, part.start);
-    read.with_context(cannot_read(&disk.path))?;
-    Ok(probe::parse_ext(&head).map(|ext| ext.uuid))
+    let found = ext_on(&disk.file, Extent { start: part.start, length: part.length });
+    Ok(found.with_context(cannot_read(&disk.path))?.map(|ext| ext.uuid))
+}
+
+/// Returns the ext filesystem in `place`, unless that has become a member of a RAID.
+pub(super) fn ext_on(disk: &File, place: Extent) -> io::Result<Option<Ext>> {
+    let ext = probe::parse_ext(&probe::read(disk, place.start, 4096)?);
+    Ok(if ext.is_some() && probe::container(disk, place)?.is_none() { ext } else { None })
 }
 
 /// Does what [`check`] does, on an open disk. Returns the table of an earlier installation, whose store can be kept.

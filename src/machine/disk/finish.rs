@@ -3,7 +3,7 @@
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use model::disk_name::DiskName;
 
 use super::check::{Installed, installed};
@@ -60,6 +60,11 @@ impl Finish<'_> {
         file.sync_all().with_context(cannot_write(disk))?;
         file.write_all_at(&vec![0; MARK.len()], MARK_AT).with_context(cannot_write(disk))?;
         file.sync_all().with_context(cannot_write(disk))?;
+        ensure!(
+            self.is_finished(&installed)?,
+            "{} does not hold what was written to it: the disk is failing, or another program uses it",
+            disk.display()
+        );
         Ok(installed)
     }
 

@@ -11,7 +11,8 @@ use crate::disk::check::{check, installed};
 use crate::disk::device::Disk;
 use crate::disk::layout::TooSmall;
 use crate::disk::probe::{self, Content, ext};
-use crate::disk::{DiskError, ROOT_LABEL, STORE_LABEL};
+use crate::disk::scratch::tests::others::make_md;
+use crate::disk::{DiskError, ROOT_LABEL, STORE_LABEL, earlier_store, member_of, partitions};
 
 #[path = "step_tests.rs"]
 mod steps;
@@ -297,6 +298,72 @@ fn a_disk_that_is_too_small_or_in_use_or_has_data_is_not_changed() {
     assert!(error.to_string().contains("is in use"), "{error}");
     drop(mounted);
     run("fsck.ext4", &["-fn", disk.path.to_str().unwrap()]);
+}
+
+#[test]
+fn a_damaged_blob_is_not_installed() {
+    let Some(disk) = Loop::new(400) else { return };
+    let material = Material::new();
+    let request = Request { root: None, ..material.request(&disk.path) };
+    fs::write(request.store.join("blobs").join(&request.image.kernel), "a kennel").unwrap();
+    let error = install(&request, &quiet).unwrap_err().to_string();
+    assert!(error.contains("is damaged in the store"), "{error}");
+    check(&request.disk.parse().unwrap(), false).unwrap();
+}
+
+#[test]
+fn a_disk_that_loses_a_filesystem_is_no_success() {
+    let Some(disk) = Loop::new(400) else { return };
+    let material = Material::new();
+    let request = Request { root: None, ..material.request(&disk.path) };
+    let lose = |step: &str| {
+        if step == "partition table" {
+            // Below the cache of the disk, where the store begins.
+            disk.file.as_file().write_all_at(&[0; 4096], 66 << 20).unwrap();
+        }
+    };
+    let error = install(&request, &lose).unwrap_err().to_string();
+    assert!(error.contains("does not hold what was written"), "{error}");
+}
+
+/// A virtual machine opens its partition without a claim.
+#[test]
+fn a_disk_with_an_open_partition_is_not_changed() {
+    let Some(disk) = Loop::with(400, &["--partscan"]) else { return };
+    let whole = fs::File::options().write(true).open(&disk.path).unwrap();
+    whole.write_all_at(b"a table", 0).unwrap();
+    for number in [1_u8, 2] {
+        let place = crate::disk::layout::Extent { start: u64::from(number) << 20, length: 1 << 20 };
+        partitions::add(&whole, number.into(), place).unwrap();
+    }
+    let _user = fs::File::open(format!("{}p2", disk.node())).unwrap();
+    let material = Material::new();
+    let error =
+        install(&Request { wipe: true, root: None, ..material.request(&disk.path) }, &quiet).unwrap_err();
+    assert!(format!("{error:#}").contains("p2 is in use"), "{error:#}");
+    assert_eq!(probe::read(&fs::File::open(&disk.path).unwrap(), 0, 7).unwrap(), b"a table");
+    assert_eq!(partitions::known(&disk.path).len(), 2);
+}
+
+#[test]
+fn a_raid_member_is_neither_a_store_nor_an_installation() {
+    let Some(disk) = Loop::new(400) else { return };
+    let material = Material::new();
+    let request = Request { wipe: true, root: None, ..material.request(&disk.path) };
+    let name: DiskName = request.disk.parse().unwrap();
+    for version in ["0.90", "1.0", "1.2"] {
+        // Each installation also clears the RAID of the one before.
+        install(&request, &quiet).unwrap();
+        let store = disk.part(3);
+        let member = || member_of(&fs::File::open(store.node()).unwrap()).unwrap();
+        assert_eq!(member(), None);
+        make_md(version, store.node());
+        assert_eq!(member(), Some("a RAID member"));
+        assert_eq!(
+            (installed(&name, &material.release).unwrap(), earlier_store(&name).unwrap()),
+            (None, None)
+        );
+    }
 }
 
 /// After a power cut during the installation the disk is not bootable, and may be installed again without permission to

@@ -1,12 +1,15 @@
-//! Tells the kernel about partitions.
+//! Reads and changes the kernel's list of partitions.
 
 use std::ffi::{c_int, c_longlong};
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
 
+use anyhow::Context;
 use nix::errno::Errno;
 
+use super::device::{CLASS, attribute};
 use super::layout::Extent;
 
 nix::ioctl_none!(
@@ -44,6 +47,33 @@ struct Partition {
 const ADD: c_int = 1;
 const DELETE: c_int = 2;
 
+/// A partition that the kernel knows.
+#[derive(Debug)]
+pub(super) struct Known {
+    pub(super) number: c_int,
+    /// Its device file.
+    pub(super) path: PathBuf,
+    pub(super) place: Extent,
+}
+
+/// Returns the partitions that the kernel knows on the disk with this device file, by number.
+pub(super) fn known(disk: &Path) -> Vec<Known> {
+    let describe = |entry: fs::DirEntry| {
+        let sys = entry.path();
+        // The kernel counts sectors of 512 bytes, whatever the block size is.
+        let bytes = |name| attribute(&sys, name)?.parse::<u64>().ok()?.checked_mul(512);
+        Some(Known {
+            number: attribute(&sys, "partition")?.parse().ok()?,
+            path: Path::new("/dev").join(entry.file_name()),
+            place: Extent { start: bytes("start")?, length: bytes("size")? },
+        })
+    };
+    let entries = fs::read_dir(Path::new(CLASS).join(disk.file_name().unwrap_or_default()));
+    let mut all: Vec<Known> = entries.into_iter().flatten().flatten().filter_map(describe).collect();
+    all.sort_by_key(|part| part.number);
+    all
+}
+
 /// Makes the kernel read the partition table of `disk` again. The device files exist when this returns.
 #[expect(unsafe_code, reason = "an ioctl of block devices")]
 pub(super) fn reread(disk: &File) -> io::Result<()> {
@@ -61,9 +91,21 @@ pub(super) fn add(disk: &File, number: c_int, place: Extent) -> io::Result<()> {
     change(disk, ADD, number, place)
 }
 
-/// Removes the partition `number` from the kernel's list. Fails if any program has it open.
-pub(super) fn remove(disk: &File, number: c_int) -> io::Result<()> {
-    change(disk, DELETE, number, Extent { start: 0, length: 0 })
+/// Removes all partitions of `disks`, each with its open file, from the kernel's list, or none.
+///
+/// Fails if any program has one open, even without a claim, as a virtual machine has.
+pub(super) fn remove_all<'a>(disks: impl IntoIterator<Item = (&'a Path, &'a File)>) -> anyhow::Result<()> {
+    let mut removed: Vec<(&File, Known)> = Vec::new();
+    for (path, file) in disks {
+        for part in known(path) {
+            if let Err(error) = change(file, DELETE, part.number, Extent { start: 0, length: 0 }) {
+                removed.iter().for_each(|(file, part)| drop(add(file, part.number, part.place)));
+                return Err(error).with_context(|| format!("{} is in use", part.path.display()));
+            }
+            removed.push((file, part));
+        }
+    }
+    Ok(())
 }
 
 #[expect(unsafe_code, reason = "an ioctl of block devices")]

@@ -14,12 +14,13 @@ use linux::tool::MKE2FS;
 use model::disk_name::DiskName;
 use serde::{Deserialize, Serialize};
 
-use super::check::check_content;
+use super::check::{check_content, ext_on};
 use super::device::Disk;
 use super::error::{DiskError, cannot_read, cannot_write};
 use super::gpt::{self, Table};
 use super::layout::{Layout, Needs};
-use super::probe::{ENDS, MARK, MARK_AT, is_marked, parse_ext};
+use super::probe::{MARK, MARK_AT, is_marked};
+use super::signature::{HEAD, TAIL};
 use super::{ROOT_LABEL, STORE_LABEL, mke2fs, partitions};
 
 /// A disk with empty filesystems.
@@ -116,6 +117,8 @@ impl Preparation<'_> {
     pub(super) fn prepare(self, step: &dyn Fn(&str)) -> anyhow::Result<Prepared> {
         MKE2FS.find().context("cannot make the filesystem for the root")?;
         let disk = Disk::claim(self.disk)?;
+        // udev opens the partitions whenever it likes, unless the disk is locked.
+        disk.file.lock().with_context(cannot_write(&disk.path))?;
         let earlier = check_content(&disk, self.wipe)?.filter(|_| self.store.is_none());
         let kept = earlier.and_then(|table| earlier_store(&disk.file, &table, self.needs));
         let small = || format!("{} is too small; nothing was written", disk.path.display());
@@ -123,6 +126,7 @@ impl Preparation<'_> {
             Some((layout, _)) => *layout,
             None => Layout::plan(disk.size, disk.block, self.needs).with_context(small)?,
         };
+        partitions::remove_all([(disk.path.as_path(), &disk.file)]).context("nothing was written")?;
         begin(&disk, kept.is_some()).with_context(cannot_write(&disk.path))?;
         let Disk { path, file, size, block } = disk;
         // `mke2fs` opens the disk exclusively.
@@ -150,27 +154,24 @@ impl Preparation<'_> {
 /// Returns the layout of an earlier installation and the UUID of its store, if a new root can go beside that store.
 fn earlier_store(disk: &File, table: &Table, needs: Needs) -> Option<(Layout, String)> {
     let layout = Layout::reuse(table, needs)?;
-    let mut head = vec![0; 4096];
-    disk.read_exact_at(&mut head, layout.store.start).ok()?;
-    let store = parse_ext(&head).filter(|ext| ext.label == STORE_LABEL)?;
+    let store = ext_on(disk, layout.store).ok()?.filter(|ext| ext.label == STORE_LABEL)?;
     Some((layout, store.uuid))
 }
 
 /// Marks the disk as one that is being installed, and makes it unbootable.
-/// Clears its partition table unless a store is kept.
+/// Clears its partition table and all signatures, unless a store is kept.
 fn begin(disk: &Disk, keep_table: bool) -> io::Result<()> {
     let Disk { file, size, block, .. } = disk;
+    if !keep_table {
+        // Beside the mark, a signature here would count as somebody's new data.
+        clear(file, MARK_AT + MARK.len() as u64..HEAD)?;
+        clear(file, size - TAIL..*size)?;
+        file.sync_all()?;
+    }
     file.write_all_at(MARK, MARK_AT)?;
     file.sync_all()?;
-    if keep_table {
-        clear(file, 0..*block)?;
-    } else {
-        clear(file, 0..ENDS / 2)?;
-        clear(file, size - ENDS / 2..*size)?;
-    }
-    file.sync_all()?;
-    // Removes the device files of earlier partitions.
-    partitions::reread(file)
+    clear(file, 0..if keep_table { *block } else { MARK_AT })?;
+    file.sync_all()
 }
 
 /// Writes zeros to a short `range`.

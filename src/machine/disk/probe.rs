@@ -1,19 +1,25 @@
 //! Recognises what a disk or partition holds, without mounting it.
 //!
-//! Owns the signatures. Everything that is not zero counts as data.
+//! Owns what "empty" means. Everything that is not zero counts as data.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Seek, SeekFrom};
+use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt;
 
 use linux::little_endian::u32_at;
 use uuid::Uuid;
 
 use super::gpt::{self, Table};
-use super::layout::NAME;
+use super::layout::{Extent, NAME};
+use super::signature::{self, Ends, Weight};
 
-/// Bytes at either end of a disk that must be zero for it to be empty: partition tables, superblocks, RAID metadata.
+/// Bytes at either end of a disk that are outside of its partitions. They hold the partition table and the mark.
 pub(super) const ENDS: u64 = 1 << 20;
+/// Bytes at the end of a disk that must be zero for it to be empty. At the start, [`signature::HEAD`] must be.
+const EMPTY_TAIL: u64 = 4 << 20;
+/// The largest unit of the kernel's cache. It drops only whole ones.
+const FOLIO: u64 = 2 << 20;
 /// Number of samples between the ends, evenly spaced.
 const SAMPLES: u64 = 64;
 /// Size of a sample.
@@ -24,26 +30,6 @@ const EXT: usize = 1024;
 pub(super) const MARK_AT: u64 = 512 << 10;
 /// The mark of an installation in progress.
 pub(super) const MARK: &[u8] = b"bootfabric installs here, undone\n";
-
-/// Signatures: offset, bytes, description.
-const SIGNATURES: [(usize, &[u8], &str); 13] = [
-    (512, b"EFI PART", "a GPT partition table"),
-    (4096, b"EFI PART", "a GPT partition table"),
-    (EXT + 56, b"\x53\xef", "an ext filesystem"),
-    (0x1_0040, b"_BHRfS_M", "a btrfs filesystem"),
-    (0, b"XFSB", "an xfs filesystem"),
-    (0, b"LUKS\xba\xbe", "a LUKS volume"),
-    (512, b"LABELONE", "an LVM volume"),
-    (4096, b"\xfc\x4e\x2b\xa9", "a RAID member"),
-    (4086, b"SWAPSPACE2", "swap space"),
-    (3, b"NTFS    ", "an NTFS filesystem"),
-    (0, b"hsqs", "a squashfs"),
-    (0x8001, b"CD001", "an ISO 9660 filesystem"),
-    (510, b"\x55\xaa", "a partition table or boot sector"),
-];
-
-/// Bytes that are read to find signatures.
-const HEAD: usize = 128 << 10;
 
 /// The content of a disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,21 +46,24 @@ pub(super) enum Content {
 
 /// Finds out what a disk of `size` bytes in blocks of `block` bytes holds.
 pub(super) fn content(disk: &File, size: u64, block: u64) -> io::Result<Content> {
-    let head = read(disk, 0, HEAD)?;
+    let ends = ends(disk, Extent { start: 0, length: size })?;
     let is_ours = |table: &Table| table.partitions.iter().any(|part| part.name.starts_with(NAME));
-    let table = Table::read(&head, block).filter(is_ours);
-    if gpt::has_protective_mbr(&head)
+    let table = Table::read(&ends.head, block).filter(is_ours);
+    if gpt::has_protective_mbr(&ends.head)
         && let Some(table) = table
     {
         return Ok(Content::Installed(table));
     }
+    let found = ends.signatures();
+    // The mark vouches for the table. An installation writes no other signature.
+    let beyond_table = found.iter().find(|it| it.at >= ENDS / 2);
     if is_marked(disk, size, block)? {
-        return Ok(Content::Unfinished(table));
+        return Ok(beyond_table.map_or(Content::Unfinished(table), |it| Content::Foreign(it.what)));
     }
-    if let Some(what) = signature(&head) {
-        return Ok(Content::Foreign(what));
+    if let Some(found) = found.first() {
+        return Ok(Content::Foreign(found.what));
     }
-    Ok(if is_zero(disk, size)? { Content::Nothing } else { Content::Foreign("data of an unknown kind") })
+    Ok(if is_empty(disk, size)? { Content::Nothing } else { Content::Foreign("data of an unknown kind") })
 }
 
 /// Whether an installation has begun on the disk and nobody has used the disk since.
@@ -89,26 +78,52 @@ pub(super) fn is_marked(disk: &File, size: u64, block: u64) -> io::Result<bool> 
     Ok(gpt::is_part_of_table(&head, &tail, block, NAME))
 }
 
-/// Describes what begins with `head`, if it has a known signature.
-pub(super) fn signature(head: &[u8]) -> Option<&'static str> {
-    let found =
-        SIGNATURES.iter().find(|(at, bytes, _)| head.get(*at..).is_some_and(|rest| rest.starts_with(bytes)));
-    found.map(|(_, _, what)| *what)
-}
-
-fn is_zero(disk: &File, size: u64) -> io::Result<bool> {
-    let ends = usize::try_from(ENDS.min(size)).unwrap_or(SAMPLE);
-    let places = (1..SAMPLES).map(|number| (size / SAMPLES * number, SAMPLE));
-    for (at, length) in [(0, ends), (size.saturating_sub(ENDS), ends)].into_iter().chain(places) {
-        if read(disk, at, length)?.iter().any(|byte| *byte != 0) {
+fn is_empty(disk: &File, size: u64) -> io::Result<bool> {
+    let ends = [(0, signature::HEAD as usize), (size.saturating_sub(EMPTY_TAIL), EMPTY_TAIL as usize)];
+    let samples = (1..SAMPLES).map(|number| (size / SAMPLES * number, SAMPLE));
+    for (at, length) in ends.into_iter().chain(samples) {
+        if !is_zero(&read(disk, at, length)?) {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-/// Reads `length` bytes at `at`, or fewer at the end of the disk.
+pub(super) fn is_zero(bytes: &[u8]) -> bool {
+    bytes.iter().all(|byte| *byte == 0)
+}
+
+/// Reads the parts of `place` that can hold a signature.
+pub(super) fn ends(disk: &File, Extent { start, length }: Extent) -> io::Result<Ends> {
+    let (head, tail) = (signature::HEAD.min(length), signature::TAIL.min(length));
+    Ok(Ends {
+        head: read(disk, start, head as usize)?,
+        tail: read(disk, start + length - tail, tail as usize)?,
+        size: length,
+    })
+}
+
+/// Describes the RAID that `place` is a member of. A filesystem that is visible there belongs to the array, or is a
+/// remnant: mounting it would damage the array.
+pub(super) fn container(disk: &File, place: Extent) -> io::Result<Option<&'static str>> {
+    Ok(ends(disk, place)?.signatures().iter().find(|it| it.weight == Weight::Proof).map(|it| it.what))
+}
+
+/// Describes the RAID that a disk or partition is a member of, if any. Its filesystem must not be mounted then.
+///
+/// # Errors
+/// If it cannot be read.
+pub fn member_of(mut device: &File) -> io::Result<Option<&'static str>> {
+    let length = device.seek(SeekFrom::End(0))?;
+    container(device, Extent { start: 0, length })
+}
+
+/// Reads `length` bytes at `at` from the disk itself, or fewer at its end.
 pub(super) fn read(disk: &File, at: u64, length: usize) -> io::Result<Vec<u8>> {
+    // The cache of the whole disk does not see writes to a partition.
+    let first = at / FOLIO * FOLIO;
+    let cached = NonZeroU64::new((at - first + length as u64 + 1).next_multiple_of(FOLIO));
+    let _ = rustix::fs::fadvise(disk, first, cached, rustix::fs::Advice::DontNeed);
     let mut bytes = vec![0; length];
     let mut done = 0;
     while let Some(rest) = bytes.get_mut(done..).filter(|rest| !rest.is_empty()) {
@@ -159,9 +174,10 @@ mod tests {
     use std::process::{Command, Stdio};
 
     use super::*;
-    use crate::disk::layout::{Extent, Layout};
+    use crate::disk::layout::Layout;
+    use crate::disk::signature::AT_START;
 
-    const SIZE: u64 = 8 << 20;
+    const SIZE: u64 = 64 << 20;
 
     fn disk(content: &[(u64, &[u8])]) -> File {
         let file = tempfile::tempfile().unwrap();
@@ -175,10 +191,10 @@ mod tests {
     #[test]
     fn everything_but_zeros_counts_as_data() {
         assert_eq!(content(&disk(&[]), SIZE, 512).unwrap(), Content::Nothing);
-        for (at, bytes, what) in SIGNATURES {
-            assert_eq!(content(&disk(&[(at as u64, bytes)]), SIZE, 512).unwrap(), Content::Foreign(what));
+        for (at, bytes, what) in AT_START {
+            assert_eq!(content(&disk(&[(at, bytes)]), SIZE, 512).unwrap(), Content::Foreign(what));
         }
-        for at in [0, 1000, SIZE - 1, SIZE / SAMPLES * 7] {
+        for at in [0, 1000, 3500 << 10, (4 << 20) + 1, SIZE - (3500 << 10), SIZE - 1, SIZE / SAMPLES * 7] {
             let found = content(&disk(&[(at, b"x")]), SIZE, 512).unwrap();
             assert!(matches!(found, Content::Foreign(what) if what.starts_with("data")), "{at}");
         }
@@ -193,8 +209,8 @@ mod tests {
         // Between its ends the disk has what the interrupted installation wrote.
         assert_eq!(found(&[(1 << 22, b"x")]), Content::Unfinished(None));
         // The header of an empty partition table can be our own.
-        for (at, bytes, what) in SIGNATURES.into_iter().skip(1) {
-            assert_eq!(found(&[(at as u64, bytes)]), Content::Foreign(what));
+        for (at, bytes, what) in AT_START.into_iter().skip(1) {
+            assert_eq!(found(&[(at, bytes)]), Content::Foreign(what));
         }
         for at in [0, 1000, 300 << 10, SIZE - 1, SIZE - (300 << 10)] {
             assert!(matches!(found(&[(at, b"x")]), Content::Foreign(_)), "{at}");

@@ -3,7 +3,8 @@
 //! | part | owns |
 //! |---|---|
 //! | [`survey`] | the disks of this machine, and what uses them; writes nothing |
-//! | [`label`] | how a scratch disk is marked and recognised |
+//! | [`label`], [`content`] | how a scratch disk is marked, and how it is recognised |
+//! | [`code`] | the erase code of a disk with data |
 //! | [`decide`] | which disks each entry gets, and which may be erased; no I/O |
 //! | [`volume`] | partitions, stripes, filesystems and mounts, by the system's own programs |
 //! | [`needs`] | the programs and modules that an entry needs |
@@ -13,6 +14,8 @@
 //! before `local-fs.target`, and from the node after each change and until it succeeds. An entry that is set up stays
 //! as it is until the next boot. Nothing here unmounts a filesystem or turns swap off.
 
+mod code;
+mod content;
 mod decide;
 mod label;
 pub(crate) mod needs;
@@ -122,7 +125,7 @@ pub fn set_up(is_unit: bool) -> anyhow::Result<Outcome> {
     }
     let attempt = Attempt {
         state,
-        fabric: label::digest(&[&serde_json::to_vec(&node.trust_root)?]),
+        fabric: code::digest(&[&serde_json::to_vec(&node.trust_root)?]),
         boot: fs::read_to_string(BOOT_ID).context("cannot identify this boot")?.trim().to_owned(),
         is_unit,
         is_early: is_unit && needs::is_initializing(),
@@ -196,9 +199,27 @@ impl Attempt<'_> {
                     .failures
                     .push(format!("{name}: it was turned off: `systemctl restart {UNIT}`, or reboot"));
             }
-            outcome.notes.extend(active.notes.iter().map(|note| format!("{name}: {note}")));
+            let notes = active.notes.iter().filter(|note| !self.is_about_busy_disk(note));
+            outcome.notes.extend(notes.map(|note| format!("{name}: {note}")));
         }
         Ok(outcome)
+    }
+
+    /// Whether a recorded note offers the code of a disk that something has begun to use since.
+    fn is_about_busy_disk(&self, note: &str) -> bool {
+        let disk = (self.disks)().into_iter().find(|disk| decide::is_offer(note, disk));
+        disk.is_some_and(|mut disk| {
+            self.look_for_claim(&mut disk);
+            disk.is_spoken_for()
+        })
+    }
+
+    /// Looks for a claim, unless init may be mounting and assembling disks. No service has claimed one then, and
+    /// [`volume`] claims each disk before it writes.
+    fn look_for_claim(&self, disk: &mut Disk) {
+        if !self.is_early {
+            disk.look_for_claim();
+        }
     }
 
     /// Writes `keep` to the disks of entries that were made without it. Returns what has failed.
@@ -231,10 +252,10 @@ impl Attempt<'_> {
                 let entries: Entries = load(&self.state.join(ENTRIES))?.unwrap_or_default();
                 let is_open = |name: &str| !record.contains_key(name);
                 let open = || entries.iter().filter(|(name, _)| is_open(name)).map(|(_, entry)| entry);
-                disks
-                    .iter_mut()
-                    .filter(|disk| open().any(|it| decide::selects(it, disk)))
-                    .for_each(Disk::read);
+                for disk in disks.iter_mut().filter(|disk| open().any(|it| decide::selects(it, disk))) {
+                    disk.read();
+                    self.look_for_claim(disk);
+                }
                 let facts = decide::Facts {
                     fabric: &self.fabric,
                     boot: &self.boot,
@@ -298,4 +319,4 @@ impl Attempt<'_> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use fabric::content::BlobIndex;
-use fabric::id::ObjectId;
+use fabric::id::{BlobId, ObjectId};
 use fabric::store::{Store, StoreOptions};
 use model::settings::RELEASE_HEAD;
 
@@ -17,6 +17,8 @@ use model::settings::RELEASE_HEAD;
 const BY_BLOB: [&str; 2] = ["blobs", "indexes"];
 /// Small directories that are copied completely.
 const WHOLE: [&str; 2] = ["objects", "heads"];
+/// Bytes read at a time.
+const PIECE: usize = 1 << 18;
 /// The file with the version of the store's format.
 const FORMAT: &str = "format";
 /// The file with the heads that operators have signed.
@@ -33,6 +35,7 @@ pub(super) fn snapshot(from: &Path, to: &Path, release: &str, blobs: &[String]) 
             link(&source, &to.join(name).join(blob))?;
         }
     }
+    blobs.iter().try_for_each(|blob| verify(&to.join("blobs").join(blob), blob))?;
     for name in WHOLE {
         make(&to.join(name))?;
         let directory = from.join(name);
@@ -46,6 +49,19 @@ pub(super) fn snapshot(from: &Path, to: &Path, release: &str, blobs: &[String]) 
     let id: ObjectId = release.parse()?;
     let store = Store::open(to, StoreOptions { durable: false, ..StoreOptions::default() })?;
     store.set_head(RELEASE_HEAD, &id)?;
+    Ok(())
+}
+
+/// Checks that the file at `path` has the content of `blob`. No peer repairs the kernel that a disk boots.
+fn verify(path: &Path, blob: &str) -> anyhow::Result<()> {
+    let mut hasher = blake3::Hasher::new();
+    fs::File::open(path)
+        .and_then(|file| io::copy(&mut io::BufReader::with_capacity(PIECE, file), &mut hasher))
+        .with_context(|| cannot_copy(path))?;
+    ensure!(
+        BlobId(hasher.finalize().into()).to_string() == blob,
+        "the blob {blob} is damaged in the store, so nothing was written: `bootfabric store verify` shows what can be repaired"
+    );
     Ok(())
 }
 

@@ -136,6 +136,71 @@ fn stripes_and_swap_are_set_up_and_foreign_data_stays() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The entries on whose disks `mdadm` makes a RAID 1: name, disks, further fields, and the version of the metadata.
+const RAIDS: [(&str, &[&str], &str, &str); 6] = [
+    ("a", &["A"], "mount = '/a'", "0.90"),
+    ("b", &["B"], "mount = '/b', keep = true", "1.0"),
+    ("c", &["C"], "mount = '/c'", "1.1"),
+    ("d", &["D"], "mount = '/d'", "1.2"),
+    ("e", &["E"], "type = 'swap'", "1.2"),
+    ("f", &["F", "G"], "mount = '/f'", "1.0"),
+];
+
+#[test]
+#[ignore = "soak: two boots of a Debian; tests on loop devices write md's superblocks themselves"]
+fn arrays_that_mdadm_makes_on_former_scratch_stay() -> anyhow::Result<()> {
+    let Some(bench) = Debian::new("scratch-md", Boot::Bios, &[])? else { return Ok(()) };
+    let Debian { cluster, origin } = &bench;
+    let serials = || RAIDS.iter().flat_map(|(_, serials, ..)| serials.iter().copied());
+    let disks = || serials().map(|serial| (DiskBus::Virtio, serial));
+    let entry = |(name, serials, fields, _): (&str, &[&str], &str, &str)| {
+        let names: Vec<_> = serials.iter().map(|serial| format!("serial:{serial}")).collect();
+        format!("all.scratch.{name} = {{disks = {names:?}, {fields}}}\n")
+    };
+    set(origin, &RAIDS.map(entry).concat())?;
+    let first = power_on(cluster, origin, "first", disks())?;
+    bench.sound(&first)?;
+    wait_for(origin, "done")?;
+
+    // The image has no mdadm, so the next boot assembles nothing.
+    let unpacked = bootfabric::lab::assets_directory().join("servers/mdadm");
+    let mdadm = [unpacked.join("sbin/mdadm"), unpacked.join("usr/sbin/mdadm"), "/usr/sbin/mdadm".into()];
+    let mdadm = mdadm.iter().find_map(|path| File::open(path).ok()).context("run tests/setup.sh test")?;
+    let copy =
+        bench.ssh_command(&first)?.arg("cat >/root/mdadm && chmod +x /root/mdadm").stdin(mdadm).status()?;
+    ensure!(copy.success());
+    bench.ssh(&first, "umount /a /b /c /d /f && swapoff -a && dmsetup remove --retry bootfabric-scratch-f && modprobe raid1")?;
+    for (number, (_, serials, _, version)) in RAIDS.into_iter().enumerate() {
+        let members: String = serials
+            .iter()
+            .map(|it| format!(" /dev/$(grep -lx {it} /sys/block/*/serial | cut -d/ -f4)1"))
+            .collect();
+        let options =
+            format!("--run --force --assume-clean --level 1 --metadata {version} -n {}", serials.len());
+        bench.ssh(
+            &first,
+            &format!("MDADM_NO_UDEV=1 /root/mdadm --create /dev/md{number} {options}{members}"),
+        )?;
+    }
+    let listed: Vec<Value> = serde_json::from_str(&bench.ssh(&first, "bootfabric disks --json")?)?;
+    let busy = listed.iter().filter(|disk| disk["obstacle"] == "is in use" && disk["erase"].is_null());
+    ensure!(busy.count() == serials().count(), "{listed:?}");
+    bench.ssh(&first, "udevadm settle; /root/mdadm --stop /dev/md[0-5] && sync")?;
+    first.machine.kill()?;
+    let contents = || serials().map(|it| Ok(blake3::hash(&fs::read(disk(cluster, it)?)?))).collect();
+    let before: anyhow::Result<Vec<_>> = contents();
+
+    let second = power_on(cluster, origin, "second", disks())?;
+    let journal =
+        bench.ssh(&second, "systemctl is-system-running --wait; journalctl -o cat -u bootfabric-scratch")?;
+    bench.log(&journal);
+    ensure!(journal.matches("set erase = ").count() >= RAIDS.len(), "{journal}");
+    bench.ssh(&second, "sync")?;
+    second.machine.kill()?;
+    ensure!(contents()? == before?, "a member of an array was written to");
+    Ok(())
+}
+
 #[test]
 #[ignore = "soak: tests on loop devices show the same, except that the node does the work of the unit"]
 fn a_machine_without_systemd_swaps_to_a_disk() -> anyhow::Result<()> {

@@ -3,7 +3,7 @@
 //! A disk is erased only if the entry selects it, it has no [`Obstacle`], and one of these is true:
 //!
 //! - it is empty;
-//! - it is scratch of this fabric with no files to keep: unfinished, or made in an earlier boot and not kept;
+//! - it is unchanged scratch of this fabric with no files to keep: unfinished, or made in an earlier boot and not kept;
 //! - the entry lists the code of its present content in `erase`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::configuration::layer::scratch::{Disks, Kind, Rule, Volume};
 use model::disk_name::DiskName;
 
-use super::label::{Content, Label};
+use super::content::{Change, Content};
+use super::label::Label;
 use super::survey::{Disk, Medium, Obstacle, paths};
 
 /// Everything that decisions depend on.
@@ -93,11 +94,28 @@ fn label(disk: &Disk) -> Option<&Label> {
 }
 
 fn code(disk: &Disk) -> Option<&String> {
-    disk.content.as_ref()?.code()
+    Some(&disk.content.as_ref()?.code()?.valid)
 }
 
-fn is_altered(disk: &Disk) -> bool {
-    matches!(disk.content, Some(Content::Scratch { is_altered: true, .. }))
+fn change(disk: &Disk) -> Option<Change> {
+    match &disk.content {
+        Some(Content::Scratch { change, .. }) => *change,
+        _ => None,
+    }
+}
+
+/// Explains why a code of the entry has no effect on a disk, if it stands for a part of the content.
+fn partial_code(entry: &Volume, disk: &Disk) -> String {
+    let codes = disk.content.as_ref().and_then(Content::code).into_iter().flat_map(|code| &code.partial);
+    let mut listed = codes.filter(|code| entry.erase.contains(code));
+    listed.next().map_or_else(String::new, |code| {
+        format!(" (the code {code} does not cover all that is on it: look at it with `lsblk -f`)")
+    })
+}
+
+/// Whether a note of a [`Decision`] offers the code of `disk`.
+pub(super) fn is_offer(note: &str, disk: &Disk) -> bool {
+    note.starts_with(&format!("{} holds ", disk.path.display()))
 }
 
 fn is_permitted(entry: &Volume, disk: &Disk) -> bool {
@@ -195,7 +213,12 @@ impl<'a> Facts<'a> {
 
     /// Whether a disk is scratch of this fabric that holds nothing of value.
     fn is_disposable(&self, disk: &Disk) -> bool {
-        label(disk).filter(|label| label.fabric == self.fabric && !is_altered(disk)).is_some_and(|label| {
+        self.is_spent(disk) && change(disk).is_none()
+    }
+
+    /// Whether a disk has the label of a filesystem of this fabric whose files need not stay.
+    fn is_spent(&self, disk: &Disk) -> bool {
+        label(disk).filter(|label| label.fabric == self.fabric).is_some_and(|label| {
             let is_wanted = self.entries.get(&label.entry).is_some_and(|entry| entry.keep);
             let is_kept = self.siblings(label).any(|it| it.keep) || is_wanted && label.kind != Kind::Swap;
             self.siblings(label).any(|it| !it.is_ready) || !is_kept && label.boot != self.boot
@@ -205,7 +228,7 @@ impl<'a> Facts<'a> {
     /// Whether a disk holds files of the entry `name` that must stay.
     fn has_files_of(&self, name: &str, disk: &Disk) -> bool {
         label(disk).is_some_and(|label| label.fabric == self.fabric && label.entry == name)
-            && !self.is_disposable(disk)
+            && (!self.is_spent(disk) || change(disk) == Some(Change::Reformatted))
     }
 
     fn decide_one(&self, name: &str, entry: &Volume, disks: &[Placed<'_>]) -> Decision {
@@ -228,11 +251,18 @@ impl<'a> Facts<'a> {
         own.sort_by_key(|(_, disk)| label(disk).map(|label| label.index));
         let labels = || own.iter().filter_map(|(_, disk)| label(disk));
         let (erase, paths) = (permission(&own), listed(&own));
-        if let Some((_, disk)) = own.iter().find(|(_, disk)| is_altered(disk)) {
-            let path = disk.path.display();
-            return Decision::refusal(format!(
-                "{path} is damaged or was reformatted: repair it, or set {erase}"
-            ));
+        let changed =
+            || own.iter().map(|(_, disk)| *disk).filter(|it| change(it).is_some_and(Change::is_certain));
+        if let Some(disk) = changed().find(|disk| disk.is_spoken_for()).or_else(|| changed().next()) {
+            let (path, partial) = (disk.path.display(), partial_code(entry, disk));
+            let what = match change(disk) {
+                Some(Change::Added(_)) => format!("holds {}", disk.holds()),
+                _ => "is damaged or was reformatted".to_owned(),
+            };
+            return Decision::refusal(match disk.obstacle.as_ref().filter(|_| disk.is_spoken_for()) {
+                Some(obstacle) => format!("{path} {what}, and {obstacle}: leave it out"),
+                None => format!("{path} {what}{partial}: repair it, or set {erase}"),
+            });
         }
         let places: BTreeSet<usize> = labels().map(|label| label.index).collect();
         if labels().any(|label| label.set != first.set) || places.len() < own.len() {
@@ -291,7 +321,7 @@ impl<'a> Facts<'a> {
             .iter()
             .partition(|(_, disk)| disk.obstacle.is_none() && (is_free(disk) || is_permitted(entry, disk)));
         let reasons =
-            |left: &[Placed<'_>]| left.iter().map(|(_, disk)| self.reason(disk)).collect::<Vec<_>>();
+            |left: &[Placed<'_>]| left.iter().map(|(_, disk)| self.reason(entry, disk)).collect::<Vec<_>>();
         let Some(Disks::Rule(rule)) = &entry.disks else {
             return match left.is_empty() {
                 true => Decision::of(Step::Make(usable.iter().map(|(index, _)| *index).collect())),
@@ -338,14 +368,15 @@ impl<'a> Facts<'a> {
     }
 
     /// Says why a disk stays untouched, with the remedy.
-    fn reason(&self, disk: &Disk) -> String {
+    fn reason(&self, entry: &Volume, disk: &Disk) -> String {
         let path = disk.path.display();
         if let Some(obstacle) = &disk.obstacle {
             return format!("{path} {obstacle}");
         }
         let whose =
             label(disk).filter(|label| label.fabric != self.fabric).map_or("", |_| " of another fabric");
-        format!("{path} holds {}{whose}: leave it out, or set {}", disk.holds(), permission(&[(0, disk)]))
+        let (holds, partial) = (disk.holds(), partial_code(entry, disk));
+        format!("{path} holds {holds}{whose}{partial}: leave it out, or set {}", permission(&[(0, disk)]))
     }
 }
 

@@ -1,16 +1,22 @@
 //! Describes the disks of this machine: their names, their kind, and what uses them. Writes nothing.
 //!
-//! It opens no disk exclusively, because that could make a mount fail that init attempts at the same moment.
+//! Only [`Disk::look_for_claim`] opens a disk exclusively, which can make a mount fail that begins at the same moment.
 
 use std::fmt;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use model::configuration::layer::scratch::Kind;
+use nix::fcntl::OFlag;
 use serde::Serialize;
 
 use super::super::device::{self, CLASS, attribute};
-use super::label::{self, Content};
+use super::super::partitions;
+use super::code::Shape;
+use super::content::{Change, Content};
 
 /// Prefix of the names that the device mapper has for stripes.
 pub(super) const STRIPE: &str = "bootfabric-scratch-";
@@ -18,6 +24,9 @@ pub(super) const STRIPE: &str = "bootfabric-scratch-";
 const MIN_SIZE: u64 = 16 << 20;
 /// Prefixes of the kernel's names for SCSI, SATA, SAS and virtual disks. Flash cards and persistent memory have others.
 const ORDINARY: [&str; 3] = ["sd", "vd", "xvd"];
+/// How often a disk must be found claimed, and the pause in between. Another survey claims it for an instant too.
+const CLAIM_TRIES: usize = 3;
+const CLAIM_PAUSE: Duration = Duration::from_millis(20);
 
 /// A disk.
 #[derive(Debug, Clone)]
@@ -50,6 +59,8 @@ pub(super) enum Medium {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Obstacle {
     InUse,
+    /// In use by a program that the kernel's tables do not name, such as Ceph, or in another mount namespace.
+    Claimed,
     InFstab,
     /// Other machines may see it too.
     Shared,
@@ -60,7 +71,7 @@ pub(super) enum Obstacle {
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::InUse => f.write_str("is in use"),
+            Self::InUse | Self::Claimed => f.write_str("is in use"),
             Self::InFstab => f.write_str("is listed in fstab or crypttab"),
             Self::Shared => f.write_str("is on a SAN or has several paths"),
             Self::Unsuitable => f.write_str("is read-only, zoned, too small or has unusual blocks"),
@@ -95,13 +106,6 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 
 fn node(sys: &Path) -> PathBuf {
     Path::new("/dev").join(sys.file_name().unwrap_or_default())
-}
-
-/// Returns the partitions that the kernel knows on a disk: number and device file.
-pub(super) fn partitions(disk: &Path) -> Vec<(i32, PathBuf)> {
-    entries(&sys(disk))
-        .filter_map(|it| Some((attribute(&it, "partition")?.parse().ok()?, node(&it))))
-        .collect()
 }
 
 /// Returns the device file of the stripe of the entry `name`, if it exists.
@@ -164,11 +168,36 @@ fn is_used(device: &Path) -> bool {
     let is_idle_stripe = |holder: &PathBuf| {
         attribute(holder, "dm/name").is_some_and(|name| name.starts_with(STRIPE)) && !is_used(&node(holder))
     };
+    let name = device.file_name().unwrap_or_default();
     !mount_points(Some(device)).is_empty()
         // btrfs has device numbers of its own.
         || !lines_about("/proc/thread-self/mounts", device).is_empty()
+        // The table names only one device of a btrfs.
+        || entries(Path::new("/sys/fs/btrfs")).any(|it| it.join("devices").join(name).exists())
         || is_swapping(device)
         || !entries(&sys(device).join("holders")).all(|holder| is_idle_stripe(&holder))
+}
+
+/// Opens a device exclusively, for reading. Fails with `ResourceBusy` if anything has claimed it or a partition of it.
+pub(super) fn claim(device: &Path) -> io::Result<File> {
+    File::options().read(true).custom_flags(OFlag::O_EXCL.bits()).open(device)
+}
+
+/// Whether something has claimed or locked a device.
+///
+/// The claim ends at once. udev does not react, because it watches only for writers, and shares the lock. A program that
+/// locks the disk while it formats it, as systemd asks for, is not disturbed at all.
+fn is_claimed(device: &Path) -> bool {
+    let is_busy = |number: usize| {
+        if number > 0 {
+            std::thread::sleep(CLAIM_PAUSE);
+        }
+        File::open(device).is_ok_and(|file| {
+            matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock))
+                || claim(device).is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy)
+        })
+    };
+    (0..CLAIM_TRIES).all(is_busy)
 }
 
 /// Whether the way to a disk, a real path in `/sys`, leads over Fibre Channel, iSCSI, SRP or NVMe over Fabrics.
@@ -197,7 +226,7 @@ impl Disk {
         // The kernel counts sectors of 512 bytes, whatever the block size is.
         let size = number("size").unwrap_or(0).saturating_mul(512);
         let block = number("queue/logical_block_size").unwrap_or(0);
-        let parts = partitions(path).into_iter().map(|(_, part)| part);
+        let parts = partitions::known(path).into_iter().map(|part| part.path);
         let devices: Vec<PathBuf> = parts.chain([path.to_owned()]).collect();
         let is_zoned = attribute(&sys, "queue/zoned").is_some_and(|model| model == "host-managed");
         let ways = device::ways(&sys);
@@ -244,9 +273,30 @@ impl Disk {
         }
     }
 
+    /// Finds the users that only the kernel's claim reveals. Leaves a disk alone that has an obstacle, such as one
+    /// that init is about to mount.
+    pub(super) fn look_for_claim(&mut self) {
+        if self.obstacle.is_some() {
+            return;
+        }
+        // Without an obstacle, a holder is an idle stripe of ours. It claims its partitions itself.
+        let mut holders = partitions::known(&self.path)
+            .into_iter()
+            .flat_map(|part| entries(&sys(&part.path).join("holders")));
+        let device = holders.next().map_or_else(|| self.path.clone(), |stripe| node(&stripe));
+        self.obstacle = is_claimed(&device).then_some(Obstacle::Claimed);
+    }
+
+    /// Whether something uses it, or init is going to.
+    pub(super) fn is_spoken_for(&self) -> bool {
+        matches!(self.obstacle, Some(Obstacle::InUse | Obstacle::Claimed | Obstacle::InFstab))
+    }
+
     /// Reads what it holds from its open device `file`.
-    pub(super) fn content_of(&self, file: &File) -> std::io::Result<Content> {
-        label::content(file, self.size, self.block, self.serials.first().map_or("", String::as_str))
+    pub(super) fn content_of(&self, file: &File) -> io::Result<Content> {
+        let partitions: Vec<_> = partitions::known(&self.path).iter().map(|part| part.place).collect();
+        let serial = self.serials.first().map_or("", String::as_str);
+        Content::read(file, Shape { serial, size: self.size, block: self.block, partitions: &partitions })
     }
 
     /// Describes what it holds.
@@ -255,9 +305,11 @@ impl Disk {
             None => "unknown data".to_owned(),
             Some(Content::Empty) => "nothing".to_owned(),
             Some(Content::Foreign { what, .. }) => (*what).to_owned(),
-            Some(Content::Scratch { label, is_altered: true, .. }) => {
-                format!("scratch.{}, damaged or reformatted", label.entry)
-            }
+            Some(Content::Scratch { label, change: Some(change), .. }) => match change {
+                Change::Reformatted => format!("scratch.{}, damaged or reformatted", label.entry),
+                Change::Added(what) => format!("{what} over scratch.{}", label.entry),
+                Change::Possible(what) => format!("scratch.{} with the signature of {what}", label.entry),
+            },
             Some(Content::Scratch { label, .. }) if label.kind == Kind::Swap => {
                 format!("scratch.{} (swap)", label.entry)
             }
@@ -290,22 +342,29 @@ pub struct Listed {
     pub obstacle: Option<String>,
     /// The entry whose scratch it is.
     pub scratch: Option<String>,
-    /// The code that allows erasing it, if it holds scratch, or other data that is not in use.
+    /// The code that allows erasing it, if it holds unchanged scratch, or other data that is not in use.
     pub erase: Option<String>,
 }
 
 /// Describes all disks of this machine with their content.
 pub fn list() -> Vec<Listed> {
-    let describe = |mut disk: Disk| {
+    disks().into_iter().map(Listed::of).collect()
+}
+
+impl Listed {
+    pub(super) fn of(mut disk: Disk) -> Self {
         disk.read();
+        disk.look_for_claim();
         let serial = disk.serials.first().map(|serial| format!("serial:{serial}"));
         let address = disk.addresses.last().map(|address| format!("pci:{address}"));
-        let code = disk.content.as_ref().and_then(Content::code);
-        let scratch = match &disk.content {
-            Some(Content::Scratch { label, .. }) => Some(label.entry.clone()),
-            _ => None,
+        let code = disk.content.as_ref().and_then(Content::code).map(|code| &code.valid);
+        let (scratch, is_unchanged) = match &disk.content {
+            Some(Content::Scratch { label, change, .. }) => (Some(label.entry.clone()), change.is_none()),
+            _ => (None, false),
         };
-        Listed {
+        // Kept scratch is always mounted, so its code could never be seen otherwise.
+        let has_code = disk.obstacle.as_ref().is_none_or(|it| is_unchanged && *it != Obstacle::Claimed);
+        Self {
             size: disk.size,
             rule: disk.medium.filter(|_| !disk.is_removable).map(|medium| match medium {
                 Medium::Nvme => "nvme",
@@ -315,12 +374,11 @@ pub fn list() -> Vec<Listed> {
             names: serial.into_iter().chain(address).collect(),
             holds: disk.holds(),
             obstacle: disk.obstacle.as_ref().map(ToString::to_string),
-            erase: code.filter(|_| scratch.is_some() || disk.obstacle.is_none()).cloned(),
+            erase: code.filter(|_| has_code).cloned(),
             scratch,
             device: disk.path,
         }
-    };
-    disks().into_iter().map(describe).collect()
+    }
 }
 
 #[cfg(test)]

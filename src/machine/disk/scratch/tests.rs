@@ -9,9 +9,15 @@ use model::configuration::layer::scratch::Kind;
 use model::configuration::system::{Os, SystemQuery};
 use model::configuration::{Configuration, one_text};
 
-use super::label::{Content, Label};
+use super::code::Shape;
+use super::content::Content;
+use super::label::Label;
 use super::survey::Medium;
 use super::*;
+
+mod judged;
+pub(in crate::disk) mod others;
+mod released;
 
 /// Returns the entries in the section `[all.scratch]`.
 pub(super) fn entries(text: &str) -> Entries {
@@ -59,12 +65,20 @@ impl Machine {
         Disk { medium: Some(Medium::Nvme), ..Disk::at(Path::new(&self.disk)) }
     }
 
+    fn content(&self) -> Content {
+        self.describe().content_of(&File::open(&self.disk).unwrap()).unwrap()
+    }
+
     fn digest(&self) -> blake3::Hash {
         blake3::hash(&fs::read(&self.disk).unwrap())
     }
 
     /// Configures the entry `a` with these further fields, and makes an attempt. Returns all that it reports.
     fn attempt(&self, fields: &str) -> String {
+        self.attempt_on(fields, &|| vec![self.describe()])
+    }
+
+    fn attempt_on(&self, fields: &str, disks: &dyn Fn() -> Vec<Disk>) -> String {
         let mount =
             if fields.contains("swap") { String::new() } else { format!("a.mount = {:?}", self.point()) };
         let fields: String = fields.split_terminator("; ").map(|field| format!("a.{field}\n")).collect();
@@ -76,7 +90,7 @@ impl Machine {
             boot: self.boots.to_string(),
             is_unit: false,
             is_early: false,
-            disks: &|| vec![self.describe()],
+            disks,
             waits: Default::default(),
         };
         let Outcome { done, failures, notes } = attempt.run().unwrap();
@@ -232,14 +246,17 @@ fn a_disk_is_recognised_at_each_stage_of_an_attempt() {
         keep: false,
         boot: uuid::Uuid::max().to_string(),
         is_ready,
+        swap: Some(uuid::Uuid::max().to_string()),
     };
     let disk = tempfile::tempfile().unwrap();
     disk.set_len(SIZE).unwrap();
-    let content = || label::content(&disk, SIZE, 512, "S1").unwrap();
-    let is = |wanted: &Label, altered: bool| matches!(content(), Content::Scratch { label, is_altered, .. } if label == *wanted && is_altered == altered);
+    let read =
+        |serial| Content::read(&disk, Shape { serial, size: SIZE, block: 512, partitions: &[] }).unwrap();
+    let content = || read("S1");
+    let is = |wanted: &Label, altered: bool| matches!(content(), Content::Scratch { label, change, .. } if label == *wanted && change.is_some() == altered);
     disk.write_all_at(b"data", 4096).unwrap();
     let before = content();
-    assert_ne!(label::content(&disk, SIZE, 512, "S2").unwrap().code(), before.code());
+    assert_ne!(read("S2").code(), before.code());
     label(false).write(&disk).unwrap();
     assert_eq!(content(), before, "the code still fits");
     disk.write_all_at(&[0; 4], 4096).unwrap();

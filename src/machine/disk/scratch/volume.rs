@@ -4,22 +4,20 @@
 //! assemble by themselves, possibly with a disk missing.
 
 use std::fs::{self, File, OpenOptions, Permissions};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use model::configuration::layer::scratch::{Kind, Volume};
-use nix::fcntl::OFlag;
 
 use super::super::error::{cannot_read, cannot_write};
 use super::super::probe::ENDS;
 use super::super::{gpt, partitions};
-use super::label::{Content, GUARD, Label};
+use super::content::{Change, Content, swap_uuid};
+use super::label::{CHUNK, GUARD, Label};
 use super::needs::{find, output, run};
 use super::survey::{self, Disk, STRIPE};
 
-/// Sectors of 512 bytes that go to one disk of a stripe before the next. Kept stripes depend on it.
-const CHUNK: u64 = 1024;
 /// The permissions that a mount point loses: without the disk, jobs must not fill the memory instead.
 const WRITE: u32 = 0o222;
 /// Mount points that the system needs even if the disk fails.
@@ -44,7 +42,7 @@ pub(super) fn device_of(name: &str, disks: &[&Disk]) -> Option<PathBuf> {
 }
 
 fn partition(disk: &Disk) -> Option<PathBuf> {
-    survey::partitions(&disk.path).into_iter().find(|(number, _)| *number == 1).map(|(_, path)| path)
+    partitions::known(&disk.path).into_iter().find(|part| part.number == 1).map(|part| part.path)
 }
 
 /// Creates a mount point and closes it to users. Fails if a mount would hide something that may be in use.
@@ -94,7 +92,7 @@ fn claim(name: &str, disks: &[&Disk]) -> anyhow::Result<Vec<File>> {
     let claim = |disk: &&Disk| {
         let path = disk.path.display();
         // With O_EXCL the kernel refuses a disk that is used anywhere, also in another mount namespace.
-        let file = match OpenOptions::new().read(true).custom_flags(OFlag::O_EXCL.bits()).open(&disk.path) {
+        let file = match survey::claim(&disk.path) {
             Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy => bail!("{path} is in use"),
             other => other.with_context(cannot_read(&disk.path))?,
         };
@@ -114,11 +112,7 @@ pub(super) fn make(
 ) -> anyhow::Result<PathBuf> {
     let files = lock(disks)?;
     let claims = claim(name, disks)?;
-    for (disk, file) in disks.iter().zip(&files) {
-        for (number, path) in survey::partitions(&disk.path) {
-            partitions::remove(file, number).with_context(|| format!("{} is in use", path.display()))?;
-        }
-    }
+    partitions::remove_all(disks.iter().map(|disk| disk.path.as_path()).zip(&files))?;
     let smallest = disks.iter().map(|disk| disk.size).min().context("there is no disk")?;
     let set = gpt::random_guid()?.to_string();
     let label = |index, is_ready| Label {
@@ -132,6 +126,7 @@ pub(super) fn make(
         keep: entry.keep,
         boot: boot.to_owned(),
         is_ready,
+        swap: None,
     };
     let members = || disks.iter().zip(&files).enumerate();
     for (index, (disk, file)) in members() {
@@ -140,14 +135,20 @@ pub(super) fn make(
     drop(claims);
     let device = assemble(&label(0, false), disks, &files)?;
     let path = &*device.to_string_lossy();
+    let kib = label(0, false).filesystem_size() >> 10;
     match entry.kind {
-        Kind::Ext4 => run("mkfs.ext4", &["-q", "-F", "-m", "0", "-U", &set, path]),
-        Kind::Xfs => run("mkfs.xfs", &["-q", "-f", "-m", &format!("uuid={set}"), path]),
-        Kind::Swap => run("mkswap", &[path]),
+        Kind::Ext4 => run("mkfs.ext4", &["-q", "-F", "-m", "0", "-U", &set, path, &format!("{kib}k")]),
+        Kind::Xfs => {
+            run("mkfs.xfs", &["-q", "-f", "-m", &format!("uuid={set}"), "-d", &format!("size={kib}k"), path])
+        }
+        Kind::Swap => run("mkswap", &[path, &kib.to_string()]),
     }?;
-    File::open(&device).and_then(|file| file.sync_all()).with_context(cannot_write(&device))?;
+    let swap = File::open(&device).and_then(|file| file.sync_all().and_then(|()| swap_uuid(&file)));
+    let swap = swap.with_context(cannot_write(&device))?.filter(|_| entry.kind == Kind::Swap);
     for (index, (disk, file)) in members() {
-        label(index, true).write(file).with_context(cannot_write(&disk.path))?;
+        Label { swap: swap.clone(), ..label(index, true) }
+            .write(file)
+            .with_context(cannot_write(&disk.path))?;
     }
     start(entry, path).map(|()| device.clone())
 }
@@ -156,8 +157,9 @@ pub(super) fn make(
 ///
 /// From then on, no later or earlier configuration erases it without its code.
 pub(super) fn keep(name: &str, fabric: &str, disk: &Disk) -> anyhow::Result<()> {
-    let Some(Content::Scratch { label, is_altered: false, .. }) = &disk.content else { return Ok(()) };
-    if label.fabric == fabric
+    let Some(Content::Scratch { label, change, .. }) = &disk.content else { return Ok(()) };
+    if !change.is_some_and(Change::is_certain)
+        && label.fabric == fabric
         && label.entry == name
         && label.is_ready
         && !label.keep
@@ -199,9 +201,9 @@ fn assemble(label: &Label, disks: &[&Disk], files: &[File]) -> anyhow::Result<Pa
     if let [only] = parts.as_slice() {
         return Ok(only.clone());
     }
-    let sectors = (label.length - GUARD) / 512 * parts.len() as u64;
+    let sectors = label.volume_size() / 512;
     let places: String = parts.iter().map(|part| format!(" {} {}", part.display(), GUARD / 512)).collect();
-    let table = format!("0 {sectors} striped {} {CHUNK}{places}", parts.len());
+    let table = format!("0 {sectors} striped {} {}{places}", parts.len(), CHUNK / 512);
     run("dmsetup", &["create", &format!("{STRIPE}{}", label.entry), "--table", &table])?;
     survey::stripe(&label.entry).context("the stripe has not appeared")
 }

@@ -23,7 +23,7 @@ fn empty() -> Disk {
 }
 
 fn data() -> Disk {
-    Disk { content: Some(Content::Foreign { what: "data", code: DATA.into() }), ..empty() }
+    Disk { content: Some(Content::Foreign { what: "data", code: DATA.to_owned().into() }), ..empty() }
 }
 
 /// Returns a disk of the entry `a` from an earlier boot, after `change`.
@@ -39,9 +39,13 @@ fn member(index: usize, count: usize, change: impl Fn(&mut Label)) -> Disk {
         keep: false,
         boot: "earlier".into(),
         is_ready: true,
+        swap: None,
     };
     change(&mut label);
-    Disk { content: Some(Content::Scratch { code: label.set.clone(), label, is_altered: false }), ..empty() }
+    Disk {
+        content: Some(Content::Scratch { code: label.set.clone().into(), label, change: None }),
+        ..empty()
+    }
 }
 
 fn fresh(index: usize, count: usize) -> Disk {
@@ -52,11 +56,16 @@ fn kept(index: usize, count: usize) -> Disk {
     member(index, count, |label| label.keep = true)
 }
 
-fn altered(mut disk: Disk) -> Disk {
-    if let Some(Content::Scratch { is_altered, .. }) = &mut disk.content {
-        *is_altered = true;
+fn changed(mut disk: Disk, how: Change) -> Disk {
+    if let Some(Content::Scratch { change, code, .. }) = &mut disk.content {
+        *change = Some(how);
+        code.partial.push(std::mem::replace(&mut code.valid, DATA.into()));
     }
     disk
+}
+
+fn altered(disk: Disk) -> Disk {
+    changed(disk, Change::Reformatted)
 }
 
 fn erasing(text: &str, code: &str) -> String {
@@ -111,7 +120,8 @@ fn a_rule_takes_the_empty_disks_of_its_kind_and_reports_data() {
 
 #[test]
 fn no_name_and_no_code_overcomes_an_obstacle() {
-    let obstacles = [Obstacle::InUse, Obstacle::InFstab, Obstacle::Shared, Obstacle::Unsuitable];
+    let obstacles =
+        [Obstacle::InUse, Obstacle::Claimed, Obstacle::InFstab, Obstacle::Shared, Obstacle::Unsuitable];
     for obstacle in obstacles {
         for disk in [empty(), data(), fresh(0, 1)] {
             let disk = Disk { obstacle: Some(obstacle.clone()), ..disk };
@@ -206,6 +216,33 @@ fn a_kept_stripe_is_opened_in_its_own_order_or_not_at_all() {
 }
 
 #[test]
+fn former_scratch_with_a_second_signature_is_data() {
+    for how in [Change::Added("a RAID member"), Change::Possible("a RAID member")] {
+        let disk = changed(fresh(0, 1), how);
+        let decision = decide(FRESH, &[disk.clone(), empty()]);
+        assert!(decision.starts_with("Make([1]) | d0 holds") && decision.contains(DATA), "{decision}");
+        assert_refused(
+            &erasing(FRESH, SET),
+            std::slice::from_ref(&disk),
+            &format!("code {SET} does not cover"),
+        );
+        assert_eq!(decide(&erasing(FRESH, DATA), std::slice::from_ref(&disk)), "Make([0])");
+        assert_eq!(decide(FRESH, &[Disk { obstacle: Some(Obstacle::InUse), ..disk }, empty()]), "Make([1])");
+    }
+}
+
+#[test]
+fn kept_files_are_mounted_unless_a_change_is_certain() {
+    assert_eq!(decide(KEPT, &[kept(0, 2), changed(kept(1, 2), Change::Possible("data"))]), "Open([0, 1])");
+    for how in [Change::Added("a RAID member"), Change::Reformatted] {
+        let disk = changed(kept(0, 1), how);
+        assert_refused(KEPT, &[disk.clone(), empty()], &format!("repair it, or set erase = \"{DATA}\""));
+        let decision = decide(KEPT, &[Disk { obstacle: Some(Obstacle::InUse), ..disk }]);
+        assert!(decision.ends_with("is in use: leave it out") && !decision.contains(DATA), "{decision}");
+    }
+}
+
+#[test]
 fn kept_files_survive_changes_of_the_entry() {
     let erase = format!("erase = \"{SET}\"");
     let unkept = decide(FRESH, &[kept(0, 1)]);
@@ -251,6 +288,8 @@ fn any_disk() -> impl Strategy<Value = (Disk, bool)> {
         (kept(0, 2), true),
         (kept(1, 2), true),
         (altered(member(0, 1, set("c"))), true),
+        (changed(member(0, 1, set("c")), Change::Added("data")), true),
+        (changed(member(0, 1, set("c")), Change::Possible("data")), true),
         (member(0, 1, |label| label.fabric = "theirs".into()), true),
         (Disk { obstacle: Some(Obstacle::InUse), ..empty() }, true),
     ])
