@@ -6,7 +6,7 @@
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -152,11 +152,19 @@ enum Output {
 
 impl Target {
     fn new(path: &Path, size: u64) -> anyhow::Result<Self> {
+        let directory = directory_of(path);
+        let is_device =
+            |it: std::fs::Metadata| it.file_type().is_block_device() || it.file_type().is_char_device();
+        // The name of an absent disk would become a file in memory.
+        ensure!(
+            !path.metadata().is_ok_and(is_device)
+                && !directory.canonicalize().is_ok_and(|it| it == Path::new("/dev")),
+            "`{}` is the name of a device: export to a file, or write a disk with `bootfabric image install`",
+            path.display()
+        );
         if path.symlink_metadata().is_ok() {
             return Err(exists(path));
         }
-        let directory =
-            path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let unnamed = File::options().write(true).custom_flags(nix::libc::O_TMPFILE).open(directory);
         let file = unnamed.map(Output::Unnamed).or_else(|_| {
             // Permissions of any new file, which the umask restricts.
@@ -195,12 +203,18 @@ impl Target {
             }
             Output::Temporary(file) => file.persist_noclobber(&path).map(drop).map_err(|error| error.error),
         };
+        // Without this, a power failure could lose the name. Not every directory can be opened or synced.
+        let _ = File::open(directory_of(&path)).and_then(|directory| directory.sync_all());
         match named {
             Ok(()) => Ok(bytes),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(exists(&path)),
             Err(source) => Err(space::cannot_write(&path, size, source)),
         }
     }
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 fn exists(path: &Path) -> anyhow::Error {

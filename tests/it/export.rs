@@ -160,6 +160,8 @@ fn an_exported_root_equals_the_original() {
         String::from_utf8(output.stderr).unwrap()
     };
     assert!(refused(&["test"], "out.tar").contains("exists already"));
+    std::os::unix::fs::symlink("/dev/null", bench.path("disk")).unwrap();
+    assert!(refused(&["test", "--blob", "root"], "disk").contains("is the name of a device"));
     assert!(refused(&["test"], "out.zip").contains("must end in .tar"));
     assert!(refused(&["test", "--blob", "core"], "x").contains("has root, kernel, first-stage, "));
     let blobs = bench.path("fabric/store/blobs");
