@@ -37,7 +37,9 @@ pub(in crate::disk) fn shell(script: &str, device: &str) -> String {
 
 /// Returns the signatures that libblkid finds on a device, one in each line.
 pub(super) fn signatures(device: &str) -> String {
-    shell("blockdev --flushbufs $0; wipefs --noheadings --parsable --output OFFSET,TYPE,UUID $0", device)
+    let wipefs = "blockdev --flushbufs $0; wipefs --noheadings --parsable --output OFFSET,TYPE,UUID $0";
+    // `wipefs` does not tell two partition tables apart.
+    shell(&format!("{wipefs}; blkid --probe --match-tag PTUUID --output value $0 || true"), device)
 }
 
 pub(super) fn write(device: &str, at: u64, bytes: &[u8]) {
