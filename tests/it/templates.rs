@@ -95,6 +95,17 @@ fn the_own_variables_and_the_documented_differences_hold() {
 }
 
 #[test]
+fn a_group_without_machines_is_an_empty_list_whatever_settings_it_has() {
+    let template = "{{ groups.new.nodes | join(',') }}{{ groups['new'] }} {{ 'some' if groups.new else 'none' }} \
+                    {{ groups | list }}";
+    for setting in ["", "kernel-args = 'quiet'", "sysctl.'vm.swappiness' = 1"] {
+        let operator = with_template(&format!("{CLUSTER}\n[group.new]\n{setting}\n"), template);
+        operator.done(&["config", "check", "cluster"]);
+        assert_eq!(operator.rendered("cluster", "/etc/x"), "[] none ['compute', 'gpu']");
+    }
+}
+
+#[test]
 fn errors_name_the_value_the_file_and_the_line() {
     let operator = with_template(CLUSTER, "");
     operator.write("cluster/inner.j2", "\n\n{{ node.vars.inner }}");

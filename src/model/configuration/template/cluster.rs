@@ -118,6 +118,8 @@ pub(super) struct Cluster {
     pub(super) vars: Vec<Table>,
     /// The machines in natural order.
     pub(super) hosts: Vec<Host>,
+    /// The names of all groups, with or without machines.
+    pub(super) groups: Vec<String>,
     /// Stands for any unlisted machine.
     pub(super) stranger: Host,
 }
@@ -152,6 +154,7 @@ impl Cluster {
         };
         let hosts = configuration.names_in_order().into_iter().map(|name| host(Some(name))).collect();
         let stranger = host(None);
-        Self { files: files.collect(), vars, hosts, stranger }
+        let groups = configuration.group_sections.iter().cloned().collect();
+        Self { files: files.collect(), vars, hosts, groups, stranger }
     }
 }

@@ -42,6 +42,9 @@ impl World {
         let listed = members.keys().map(|name| Value::from(*name)).collect();
         members.entry("all").or_insert_with(|| names.clone());
         members.entry("ungrouped").or_insert(ungrouped);
+        for group in &cluster.groups {
+            members.entry(group).or_default();
+        }
         let members =
             members.into_iter().map(|(name, all)| (name.to_owned(), Value::from_object(Members(all))));
         let groups = Value::from_object(Groups { members: members.collect(), listed });
@@ -289,7 +292,7 @@ impl Object for Hosts {
     }
 }
 
-/// `groups`, without empty ones. A loop over it also leaves out `all` and `ungrouped`.
+/// `groups`. A loop over it leaves out empty ones, `all` and `ungrouped`.
 #[derive(Debug)]
 struct Groups {
     members: BTreeMap<String, Value>,
