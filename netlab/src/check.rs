@@ -47,12 +47,9 @@ pub fn check() -> std::result::Result<(), Vec<Missing>> {
         missing.push(Missing { what, needed_for: "network namespaces".into(), package: None });
     }
     missing.extend(self::missing(&PROGRAMS));
-    for (files, needed_for, package) in FILES {
-        if !files.iter().any(|file| Path::new(file).exists()) {
-            let what = format!("the file {}", files.join(" or "));
-            missing.push(Missing { what, needed_for: needed_for.into(), package: Some(package.into()) });
-        }
-    }
+    missing.extend(
+        FILES.iter().filter_map(|(files, needed_for, package)| missing_file(files, needed_for, package)),
+    );
     if missing.is_empty() { Ok(()) } else { Err(missing) }
 }
 
@@ -66,6 +63,16 @@ pub fn missing(programs: &[(&str, &str, &str)]) -> Vec<Missing> {
         package: Some((*package).into()),
     };
     missing.map(describe).collect()
+}
+
+/// Describes a file that is at none of its `paths`, with its purpose and its Debian package.
+#[must_use]
+pub fn missing_file(paths: &[&str], needed_for: &str, package: &str) -> Option<Missing> {
+    (!paths.iter().any(|path| Path::new(path).exists())).then(|| Missing {
+        what: format!("the file {}", paths.join(" or ")),
+        needed_for: needed_for.into(),
+        package: Some(package.into()),
+    })
 }
 
 /// Returns whether a test that needs a lab should run: `false` only with `BOOTFABRIC_SKIP_LAB=1`.

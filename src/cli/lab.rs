@@ -143,16 +143,26 @@ fn check(json: bool) -> anyhow::Result<()> {
     if json {
         return super::output::print_json(&prerequisites);
     }
-    prerequisites.require()?;
-    if !prerequisites.missing_for_recipes.is_empty() {
-        let missing: Vec<String> =
-            prerequisites.missing_for_recipes.iter().map(|missing| format!("\n  {missing}")).collect();
-        let lacks = missing.concat() + &sandbox::install_command(prerequisites.missing_for_recipes.iter());
-        print_line(&format!("a lab works here; to build images this computer lacks:{lacks}"))?;
-        return Ok(());
+    let optional = [
+        ("to build images", &prerequisites.missing_for_recipes),
+        ("for some labs", &prerequisites.missing_for_features),
+    ];
+    let verdict = prerequisites.require();
+    if verdict.is_ok() {
+        let is_complete = optional.iter().all(|(_, missing)| missing.is_empty());
+        let state = if is_complete { "nothing is missing" } else { "a lab works here" };
+        let speed = match prerequisites.accelerator.as_str() {
+            "kvm" => "KVM works, so a small Debian boots in seconds",
+            _ => "without KVM a small Debian takes one to two minutes to boot",
+        };
+        print_line(&format!("{state}; {speed}"))?;
     }
-    print_line(match prerequisites.accelerator.as_str() {
-        "kvm" => "nothing is missing; KVM works, so a small Debian boots in seconds",
-        _ => "nothing is missing; without KVM a small Debian takes one to two minutes to boot",
-    })
+    for (purpose, missing) in optional.iter().filter(|(_, missing)| !missing.is_empty()) {
+        let lines: String = missing.iter().map(|missing| format!("\n  {missing}")).collect();
+        print_line(&format!(
+            "{purpose} this computer lacks:{lines}{}",
+            sandbox::install_command(missing.iter())
+        ))?;
+    }
+    verdict
 }

@@ -5,6 +5,7 @@
 mod check;
 pub mod configuration;
 pub mod devices;
+pub mod needs;
 pub mod secure_boot;
 mod sources;
 

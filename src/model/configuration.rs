@@ -353,6 +353,17 @@ impl Configuration {
     }
 }
 
+/// Returns how many bytes `[all]` can add to the kernel arguments of every machine in `files`.
+pub fn room_for_kernel_args(files: &ConfigurationFiles) -> usize {
+    let longest = || {
+        let (texts, settings) = (Texts::of(files).ok()?, Settings::default_for_bare_switch("any"));
+        let (read, _) = Configuration::valid_part(files, &texts, Written::read(&texts), &settings).ok()?;
+        read.names().map(Some).chain([None]).map(|name| read.kernel_args(name).len()).max()
+    };
+    // One byte is the space behind them.
+    words::MAX_KERNEL_ARGS.saturating_sub(longest().unwrap_or(0) + 1)
+}
+
 /// Returns a configuration of a single text.
 pub fn one_text(text: &str) -> ConfigurationFiles {
     [("cluster.toml".to_owned(), text.into())].into()

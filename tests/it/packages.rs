@@ -138,6 +138,38 @@ fn a_lab_that_lacks_programs_names_their_packages_and_no_file_of_the_repository(
 }
 
 #[test]
+fn programs_that_only_some_labs_need_are_listed_and_stop_only_those() {
+    if !netlab::ready_or_skip().unwrap() {
+        return;
+    }
+    let tools = tempfile::tempdir().unwrap();
+    shell(tools.path(), "ln -s $(command -v unshare sh mount ip tc tcpdump nft qemu-system-x86_64) .");
+    let run = |arguments: &[&str]| {
+        let mut command = Command::new(PROGRAM);
+        command.args(arguments).current_dir(&tools).env("PATH", tools.path()).env("NETLAB_ACCEL", "tcg");
+        command.output().unwrap()
+    };
+    let check = run(&["lab", "check"]);
+    let said = String::from_utf8_lossy(&check.stdout);
+    assert!(
+        check.status.success() && ["swtpm", "ipmi_sim", "sbsign"].iter().all(|it| said.contains(it)),
+        "{check:?}"
+    );
+    let json: serde_json::Value = serde_json::from_slice(&run(&["lab", "check", "--json"]).stdout).unwrap();
+    assert!(
+        json["missing"] == serde_json::json!([])
+            && json["missing_for_features"].to_string().contains("swtpm")
+    );
+    for has_tpm in [false, true] {
+        let text = format!("[switch.s]\n[machine.a]\nswitch = 's'\nmemory = '128M'\ntpm = {has_tpm}\n");
+        std::fs::write(tools.path().join("lab.toml"), text).unwrap();
+        let output = run(&["lab", "validate"]);
+        let names_swtpm = String::from_utf8_lossy(&output.stderr).contains("swtpm");
+        assert_eq!((output.status.success(), names_swtpm), (!has_tpm, has_tpm), "{output:?}");
+    }
+}
+
+#[test]
 #[ignore = "soak: needs lintian and rpm"]
 fn lintian_and_rpm_accept_the_packages_and_all_have_the_files_of_make_install() {
     let directory = tempfile::tempdir().unwrap();

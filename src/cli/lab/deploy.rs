@@ -121,7 +121,7 @@ pub(super) fn require_memory(needed: u64, remedy: &str) -> anyhow::Result<()> {
 
 /// Checks the recipes, the options of `init` and the configuration that the topology in `file` names.
 fn check_named_files(topology: &Topology, file: &Path) -> anyhow::Result<()> {
-    topology.check_emulators()?;
+    lab::topology::needs::require(&topology.features(), image::uki::STUB)?;
     prepare::check_sources(topology, file.parent().unwrap_or(Path::new("")))?;
     let scratch = tempfile::tempdir()?;
     let home = match &topology.fabric {

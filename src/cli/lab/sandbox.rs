@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, bail, ensure};
+use lab::topology::needs::Feature;
 use model::paths::assets_directory;
 use netlab::{Accel, Missing};
 use serde::{Deserialize, Serialize};
@@ -33,7 +34,8 @@ const FIRST: &str = r#"mount -t tmpfs tmpfs /run && exec "$@""#;
 pub(super) const STOPPED: i32 = 130;
 
 /// What recipes need: program, use, Debian package.
-const FOR_RECIPES: [(&str, &str, &str); 3] = [
+const FOR_RECIPES: [(&str, &str, &str); 4] = [
+    ("mksquashfs", "the roots of images", "squashfs-tools"),
     ("mmdebstrap", "images from recipes", "mmdebstrap"),
     ("newuidmap", "recipes without root", "uidmap"),
     ("depmod", "kernels of images", "kmod"),
@@ -67,6 +69,9 @@ pub(super) struct Prerequisites {
     /// What it lacks to build images from recipes, which a lab itself does not need.
     #[serde(default)]
     pub(super) missing_for_recipes: Vec<Missing>,
+    /// What it lacks for features that only some labs use.
+    #[serde(default)]
+    pub(super) missing_for_features: Vec<Missing>,
     /// `kvm`, or `tcg` if machines must be emulated, which takes 10 to 30 times as long.
     pub(super) accelerator: String,
 }
@@ -77,8 +82,19 @@ impl Prerequisites {
         let missing = netlab::check().err().unwrap_or_default();
         let has_qemu = missing.is_empty();
         let accelerator = if has_qemu { Accel::detect()? } else { Accel::Tcg };
-        let missing_for_recipes = netlab::missing(&FOR_RECIPES);
-        Ok(Self { missing, missing_for_recipes, accelerator: accelerator.label().to_owned() })
+        let mut missing_for_recipes = netlab::missing(&FOR_RECIPES);
+        missing_for_recipes.extend(netlab::missing_file(
+            &["/usr/lib/ipxe/snponly.efi"],
+            "boot loaders",
+            "ipxe",
+        ));
+        let missing_for_features = Feature::ALL.iter().flat_map(|it| it.missing(image::uki::STUB)).collect();
+        Ok(Self {
+            missing,
+            missing_for_recipes,
+            missing_for_features,
+            accelerator: accelerator.label().to_owned(),
+        })
     }
 
     /// Checks the prerequisites as a lab run by this user would see them.

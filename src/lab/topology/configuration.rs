@@ -8,13 +8,15 @@ use std::net::Ipv4Addr;
 use fabric::trust::ConfigurationFiles;
 use model::configuration::bmc::Protocol;
 use model::configuration::folder;
-use toml::de::{DeTable, DeValue};
+use toml::de::DeTable;
 
 use super::Topology;
 use crate::probe::{KERNEL_ARGS, health_files};
 
 /// The configuration file for the settings that the lab adds.
 const OWN: &str = "lab-machines.toml";
+/// Those of the lab's kernel arguments without which it cannot watch a machine.
+const NEEDED_KERNEL_ARGS: &str = "console=ttyS0 bootfabric.events=/dev/ttyS1";
 /// The address before that of the first machine's BMC, in a range for tests (RFC 2544).
 const BMCS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
 
@@ -22,11 +24,16 @@ impl Topology {
     /// Returns the files of the configuration.
     ///
     /// # Errors
-    /// If the cluster's configuration cannot be read.
+    /// If the cluster's configuration cannot be read, or leaves no room for the lab's kernel arguments.
     pub fn configuration(&self) -> anyhow::Result<ConfigurationFiles> {
         let mut files =
             self.config.as_ref().map(|path| folder::read(path.get_ref())).transpose()?.unwrap_or_default();
-        let mut own = add_all_kernel_args(&mut files);
+        anyhow::ensure!(
+            own_kernel_args(&files).is_some(),
+            "the lab adds `{NEEDED_KERNEL_ARGS}` to `kernel-args`, and some machine has no room for that: move some \
+             arguments into `--cmdline` of the image"
+        );
+        let mut own = add_kernel_args(&mut files);
         if self.config.is_none() {
             let groups: BTreeSet<&String> =
                 self.machine.values().filter_map(|it| it.group.as_ref()).collect();
@@ -83,7 +90,7 @@ pub fn keep_own_entries(files: &mut ConfigurationFiles, active: &ConfigurationFi
     let is_set = |name: &str, field: &str| {
         nodes.iter().any(|(list, node)| node.get(field).is_some() && names(list).iter().any(|it| it == name))
     };
-    let (earlier, mut own) = (parse(earlier), add_all_kernel_args(files));
+    let (earlier, mut own) = (parse(earlier), add_kernel_args(files));
     for group in sections(&earlier, "group").keys() {
         // Writing to a string cannot fail.
         let _ = writeln!(own, "[group.\"{group}\"]");
@@ -107,47 +114,36 @@ pub fn keep_own_entries(files: &mut ConfigurationFiles, active: &ConfigurationFi
     }
 }
 
-/// Adds the lab's kernel arguments to all `files`. Returns the beginning of the lab's own file.
-fn add_all_kernel_args(files: &mut ConfigurationFiles) -> String {
-    let mut has_arguments = false;
+/// Returns the lab's kernel arguments that fit beside those of every machine in `files`.
+fn own_kernel_args(files: &ConfigurationFiles) -> Option<&'static str> {
+    let room = model::configuration::room_for_kernel_args(files);
+    [KERNEL_ARGS, NEEDED_KERNEL_ARGS].into_iter().find(|arguments| arguments.len() <= room)
+}
+
+/// Adds the lab's kernel arguments to `[all]`, from which every machine gets them. Returns the beginning of the lab's
+/// own file.
+fn add_kernel_args(files: &mut ConfigurationFiles) -> String {
+    let arguments = own_kernel_args(files).unwrap_or(NEEDED_KERNEL_ARGS);
     for (_, content) in files.iter_mut().filter(|(name, _)| name.ends_with(".toml")) {
-        let (text, in_all) = add_kernel_args(&String::from_utf8_lossy(content));
-        *content = text.into_bytes();
-        has_arguments |= in_all;
-    }
-    if has_arguments { String::new() } else { format!("[all]\nkernel-args = \"{KERNEL_ARGS}\"\n") }
-}
-
-/// Adds the lab's kernel arguments to every `kernel-args` in a TOML file. Also returns whether `[all]` sets any.
-fn add_kernel_args(text: &str) -> (String, bool) {
-    let (table, _) = DeTable::parse_recoverable(text);
-    let table = table.into_inner();
-    let mut places = Vec::new();
-    let in_all = table.get("all").is_some_and(|all| find(all.get_ref(), &mut places));
-    for kind in ["group", "node"] {
-        let sections = table.get(kind).and_then(|sections| sections.get_ref().as_table());
-        for section in sections.into_iter().flat_map(|sections| sections.values()) {
-            find(section.get_ref(), &mut places);
+        let mut text = String::from_utf8_lossy(content).into_owned();
+        let Some(value) = kernel_args_of_all(&text) else { continue };
+        // The opening quotes, with the line break that TOML skips behind them.
+        let written = text.get(value..).unwrap_or_default();
+        let opening =
+            ["\"\"\"\n", "'''\n", "\"\"\"", "'''", "\"", "'"].into_iter().find(|it| written.starts_with(it));
+        if let Some(opening) = opening {
+            text.insert_str(value + opening.len(), &format!("{arguments} "));
+            *content = text.into_bytes();
         }
+        return String::new();
     }
-    places.sort_unstable();
-    let mut text = text.to_owned();
-    for place in places.into_iter().rev() {
-        // After the opening quotes, of which there are one or three.
-        let quotes = text.get(place..).map_or(0, |value| {
-            let long = value.starts_with("\"\"\"") || value.starts_with("'''");
-            if long { 3 } else { 1 }
-        });
-        text.insert_str(place + quotes, &format!("{KERNEL_ARGS} "));
-    }
-    (text, in_all)
+    format!("[all]\nkernel-args = \"{arguments}\"\n")
 }
 
-/// Records the location of a section's kernel arguments, if any.
-fn find(section: &DeValue<'_>, places: &mut Vec<usize>) -> bool {
-    let value = section.as_table().and_then(|section| section.get("kernel-args"));
-    places.extend(value.filter(|value| value.get_ref().is_str()).map(|value| value.span().start));
-    value.is_some()
+/// Returns where the value of `all.kernel-args` begins in a TOML file.
+fn kernel_args_of_all(text: &str) -> Option<usize> {
+    let (table, _) = DeTable::parse_recoverable(text);
+    Some(table.get_ref().get("all")?.get_ref().as_table()?.get("kernel-args")?.span().start)
 }
 
 #[cfg(test)]
@@ -156,15 +152,38 @@ mod tests {
 
     use super::*;
 
+    /// Returns the kernel arguments of n1 in a lab with this configuration.
+    fn kernel_args(cluster: &str) -> anyhow::Result<String> {
+        let directory = tempfile::tempdir()?;
+        std::fs::write(directory.path().join("cluster.toml"), cluster)?;
+        let text = "config = 'cluster.toml'\n[switch.s]\n[machine.a]\nswitch = 's'";
+        let files = Topology::parse("lab.toml", text, directory.path())?.configuration()?;
+        let settings = fabric::trust::Settings::default_for_bare_switch("test");
+        Ok(model::configuration::Configuration::read(&files, &settings)?.kernel_args(Some("n1")).to_owned())
+    }
+
     #[test]
-    fn kernel_arguments_of_the_cluster_are_kept() {
-        let text =
-            "[all]\nkernel-args = \"quiet\"\n[node.n1]\nkernel-args = '''a=1'''\n[group.g]\nrack = 'r'\n";
-        let (text, in_all) = add_kernel_args(text);
-        assert!(in_all);
-        assert!(text.contains(&format!("kernel-args = \"{KERNEL_ARGS} quiet\"")), "{text}");
-        assert!(text.contains(&format!("kernel-args = '''{KERNEL_ARGS} a=1'''")), "{text}");
-        assert_eq!(add_kernel_args("[node.n1]\nrack = 'r'\n"), ("[node.n1]\nrack = 'r'\n".to_owned(), false));
+    fn a_machine_gets_the_lab_s_kernel_arguments_once_before_those_of_all_its_layers() {
+        let groups: String = (1..=5).map(|n| format!("group.g{n}.kernel-args = 'g={n}'\n")).collect();
+        let node =
+            "[node.n1]\nmac = '52:54:00:00:00:01'\ngroup = ['g1', 'g2', 'g3', 'g4', 'g5']\nkernel-args = 'n'";
+        for (all, own) in [("", ""), ("all.kernel-args = \"a\"", " a"), ("all.kernel-args = '''\na'''", " a")]
+        {
+            let found = kernel_args(&format!("{all}\n{groups}{node}")).unwrap();
+            assert_eq!(found, format!("{KERNEL_ARGS}{own} g=1 g=2 g=3 g=4 g=5 n"));
+        }
+    }
+
+    #[test]
+    fn long_kernel_arguments_get_only_those_that_the_lab_needs() {
+        let with = |length| {
+            kernel_args(&format!(
+                "[node.n1]\nmac = '52:54:00:00:00:01'\nkernel-args = '{}'",
+                "a".repeat(length)
+            ))
+        };
+        assert_eq!(with(469).unwrap(), format!("{NEEDED_KERNEL_ARGS} {}", "a".repeat(469)));
+        assert!(with(470).unwrap_err().to_string().contains("--cmdline"));
     }
 
     #[test]

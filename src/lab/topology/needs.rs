@@ -1,0 +1,119 @@
+//! The programs and files that only some labs need.
+
+use model::configuration::bmc::Protocol;
+use netlab::{Missing, Uefi, missing, missing_file};
+
+use super::Topology;
+
+/// Something that a lab may use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Feature {
+    /// Machines with a TPM.
+    Tpm,
+    /// Firmware with Secure Boot.
+    SecureBoot,
+    /// Making keys for Secure Boot, and signing images.
+    Signing,
+    /// BMCs of either protocol.
+    Bmc,
+    /// BMCs with Redfish.
+    Redfish,
+    /// `lab ssh`.
+    Ssh,
+}
+
+impl Feature {
+    /// All of them.
+    pub const ALL: [Self; 6] =
+        [Self::Tpm, Self::SecureBoot, Self::Signing, Self::Bmc, Self::Redfish, Self::Ssh];
+
+    /// Returns what this computer lacks for it. `stub` is the path of the UEFI stub of signed images.
+    #[must_use]
+    pub fn missing(self, stub: &str) -> Vec<Missing> {
+        const SIGNING: &str = "images for Secure Boot";
+        match self {
+            Self::Tpm => missing(&[("swtpm", "machines with a TPM", "swtpm")]),
+            Self::SecureBoot => {
+                let firmware = Uefi::secure_boot().code;
+                missing_file(&[&firmware.to_string_lossy()], "machines with Secure Boot", "ovmf")
+                    .into_iter()
+                    .collect()
+            }
+            Self::Signing => {
+                let mut all = missing(&[
+                    ("openssl", SIGNING, "openssl"),
+                    ("sbsign", SIGNING, "sbsigntool"),
+                    ("sbverify", SIGNING, "sbsigntool"),
+                    ("sign-efi-sig-list", SIGNING, "efitools"),
+                ]);
+                all.extend(missing_file(&[stub], SIGNING, "systemd-boot-efi"));
+                all
+            }
+            Self::Bmc => missing(&[("ipmi_sim", "a BMC", "openipmi"), ("ipmitool", "a BMC", "ipmitool")]),
+            Self::Redfish => {
+                let mut all = missing(&[("openssl", "Redfish", "openssl"), ("curl", "Redfish", "curl")]);
+                let sushy = missing(&[("sushy-emulator", "Redfish (pipx install sushy-tools)", "")]);
+                all.extend(sushy.into_iter().map(|sushy| Missing { package: None, ..sushy }));
+                all
+            }
+            Self::Ssh => missing(&[("ssh", "`lab ssh`", "openssh-client")]),
+        }
+    }
+}
+
+/// Checks that this computer has all that `features` need. `stub` is the path of the UEFI stub of signed images.
+///
+/// # Errors
+/// Everything that is missing.
+pub fn require(features: &[Feature], stub: &str) -> anyhow::Result<()> {
+    let missing = features.iter().flat_map(|feature| feature.missing(stub));
+    let missing: String = missing.map(|missing| format!("\n  {missing}")).collect();
+    anyhow::ensure!(missing.is_empty(), "this computer lacks prerequisites for this lab:{missing}");
+    Ok(())
+}
+
+impl Topology {
+    /// Returns what this lab needs to start.
+    #[must_use]
+    pub fn features(&self) -> Vec<Feature> {
+        let machines = || self.machine.values();
+        let is_used = |feature: &Feature| match feature {
+            Feature::Tpm => machines().any(|machine| machine.tpm.or(self.defaults.tpm) == Some(true)),
+            Feature::SecureBoot => self.needs_secure_boot(),
+            // The images of an operator's fabric are signed already.
+            Feature::Signing => self.needs_secure_boot() && self.fabric.is_none() && !self.image.is_empty(),
+            Feature::Bmc => machines().any(|machine| self.bmc_of(machine).is_some()),
+            Feature::Redfish => machines().any(|machine| self.bmc_of(machine) == Some(Protocol::Redfish)),
+            Feature::Ssh => false,
+        };
+        Feature::ALL.into_iter().filter(is_used).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    #[test]
+    fn a_lab_needs_only_what_its_machines_use() {
+        for (fields, expected) in [
+            ("", &[][..]),
+            ("tpm = true", &[Feature::Tpm]),
+            ("secure-boot = true", &[Feature::SecureBoot, Feature::Signing]),
+            ("bmc = 'redfish'", &[Feature::Bmc, Feature::Redfish]),
+        ] {
+            let text = format!(
+                "image.x.source = 'x'\n[switch.s]\n[host.h]\nswitch = 's'\nnode = true\n[machine.a]\nswitch = 's'\n{fields}"
+            );
+            assert_eq!(Topology::parse("lab.toml", &text, Path::new("/")).unwrap().features(), expected);
+        }
+    }
+
+    #[test]
+    fn a_missing_stub_is_named_with_its_package() {
+        let why = require(&[Feature::Signing], "/no/stub").unwrap_err().to_string();
+        assert!(why.contains("/no/stub") && why.contains("systemd-boot-efi"), "{why}");
+    }
+}
