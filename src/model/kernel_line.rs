@@ -16,10 +16,13 @@ use fabric::id::ObjectId;
 use fabric::trust::RootMode;
 use ipnet::Ipv4Net;
 use linux::mac::Mac;
+use linux::module_index::rules::parameters as words;
 
 use crate::disk_name::DiskName;
 use crate::identity::KeepIdentity;
 use crate::limits::Limits;
+pub use crate::line_end::{appendable, check_quotes};
+use crate::line_end::{check_end, is_end_marker};
 use disk::{DiskOptions, DiskRoot, uuid};
 use root::{RootOptions, Seed};
 use value::{ValueError, address, gateway, mac, node_name};
@@ -208,11 +211,17 @@ impl Parsed {
     }
 }
 
-/// Checks arguments that an operator adds to the kernel line: a wrong value would stop every machine that gets it.
+/// Checks arguments that an operator adds to the kernel line: a mistake would stop every machine that gets it.
 ///
 /// # Errors
-/// The first wrong value or unknown `bootfabric.*` key.
+/// Why no other arguments can follow them, or the first wrong value or unknown `bootfabric.*` key.
 pub fn check(text: &str) -> Result<(), String> {
+    check_end(text)?;
+    check_values(text)
+}
+
+/// Finds the first wrong value or unknown `bootfabric.*` key.
+pub(crate) fn check_values(text: &str) -> Result<(), String> {
     let Parsed { errors, unknown, .. } = Parsed::read(text);
     match (errors.first(), unknown.first()) {
         (Some(LineError { key, value, cause }), _) => Err(format!("`{key}={value}`: {cause}")),
@@ -256,14 +265,7 @@ struct Parameter {
 /// `=`. Quotes may enclose the value or the whole word. Words after `--` are for init.
 fn parameters(text: &str) -> impl Iterator<Item = Parameter> {
     let text = text.get(..text.floor_char_boundary(MAX_LINE)).unwrap_or("");
-    let mut quoted = false;
-    text.split(move |c: char| {
-        quoted ^= c == '"';
-        !quoted && c.is_ascii_whitespace()
-    })
-    .filter(|word| !word.is_empty())
-    .take_while(|word| *word != "--")
-    .map(|word| {
+    words(text).take_while(|word| !is_end_marker(word)).map(|word| {
         let (key, value) = match word.split_once('=') {
             Some((key, value)) => (key, Some(value)),
             None => (word, None),
@@ -475,7 +477,28 @@ mod tests {
         assert_eq!(module_parameters(line, "none"), "");
     }
 
+    #[test]
+    fn arguments_that_would_hide_later_ones_are_refused_or_left_out() {
+        for (text, why, kept) in [
+            ("quiet -- single", "`--`", "quiet"),
+            ("quiet \"--\" single", "`--`", "quiet"),
+            ("a=\"1 2\" acpi_osi=\"Windows 2020 b", "`acpi_osi=\"Windows 2020 b`", "a=\"1 2\""),
+        ] {
+            assert!(check(text).unwrap_err().contains(why), "{text}");
+            assert_eq!(appendable(text), kept);
+        }
+        let fine = "a=\"1 -- 2\" --b c=-- d='";
+        assert_eq!((check(fine), appendable(fine).as_str()), (Ok(()), fine));
+    }
+
     proptest! {
+        #[test]
+        fn the_fabric_s_arguments_are_read_behind_any_others(text in "(--|[ \"a=])*") {
+            let rack = |text: &str| Parsed::read(&format!("{text} bootfabric.rack=r1")).line.rack;
+            prop_assert_eq!(rack(&appendable(&text)), "r1");
+            prop_assert_eq!(check_end(&text).is_ok(), rack(&text) == "r1");
+        }
+
         #[test]
         fn any_line_is_parsed(text in "\\PC*") {
             let parsed = Parsed::read(&text);

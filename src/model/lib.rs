@@ -10,6 +10,7 @@
 //! | [`identity`] | where a machine's key comes from; admission by the configuration's list |
 //! | [`kernel_features`] | what a kernel can do, and the root modes in which an image can boot |
 //! | [`kernel_line`] | the kernel arguments `bootfabric.*` |
+//! | `line_end` | arguments that would hide later ones on the kernel line |
 //! | [`limits`] | limits of a node: upload rate, connections, open files |
 //! | [`network`] | the interfaces that the configuration gives a machine |
 //! | [`node_options`] | the options that a node starts with |
@@ -32,6 +33,7 @@ pub mod identity;
 pub mod kernel_features;
 pub mod kernel_line;
 pub mod limits;
+mod line_end;
 pub mod network;
 pub mod node_options;
 pub mod paths;

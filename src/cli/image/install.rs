@@ -33,7 +33,7 @@ pub(crate) struct InstallArgs {
     #[arg(long)]
     no_root: bool,
     /// Extra kernel arguments
-    #[arg(long, value_name = "ARGS", default_value = "", hide_default_value = true)]
+    #[arg(long, value_name = "ARGS", default_value = "", hide_default_value = true, value_parser = super::parts::kernel_arguments)]
     cmdline: String,
     #[command(flatten)]
     target: TargetArgs,
@@ -63,7 +63,7 @@ pub(crate) fn run(args: &InstallArgs) -> anyhow::Result<()> {
     let request = Request {
         disk: args.disk.to_string(),
         wipe: args.wipe,
-        line: format!("{} {}", release.cmdline, args.cmdline),
+        line: format!("{} {}", model::kernel_line::appendable(&release.cmdline), args.cmdline),
         image,
         store,
         loader,

@@ -40,6 +40,7 @@ pub(super) struct UkiArgs {
 
 pub(super) fn run(args: UkiArgs) -> anyhow::Result<()> {
     let UkiArgs { kernel, initrd, cmdline, stub, output } = args;
+    model::kernel_line::check_quotes(&cmdline).map_err(anyhow::Error::msg).context("--cmdline")?;
     let program = Uki { stub, kernel, initrd, cmdline }.build()?;
     std::fs::write(&output, &program).with_context(|| format!("cannot write {}", output.display()))?;
     print_line(&format!("{}  {}", output.display(), human_bytes(program.len() as u64)))

@@ -17,6 +17,7 @@ use super::nodes::Nodes;
 use super::text::{Mistake, Texts};
 use super::words::{FilePath, domain, group_name, kernel_args, network, rack, range};
 use super::{Configuration, Problem, bmc, hints, options};
+use crate::line_end::appendable;
 
 /// Valid lease times in seconds.
 const LEASES: std::ops::RangeInclusive<u32> = 30..=7 * 24 * 3600;
@@ -47,7 +48,8 @@ pub(super) struct Layer {
     pub(super) lease: Option<u32>,
     pub(super) rack: Option<String>,
     pub(super) image: Option<String>,
-    pub(super) kernel_args: String,
+    /// The kernel arguments of each layer, as they are written.
+    kernel_args: Vec<String>,
     pub(super) bmc: bmc::Fields,
     /// `None` if it has no system settings.
     pub(crate) system: Option<Arc<SystemLayer>>,
@@ -63,15 +65,23 @@ impl Layer {
         self.rack.override_with(&above.rack);
         self.image.override_with(&above.image);
         self.bmc.override_with(&above.bmc);
-        let args = [self.kernel_args.as_str(), above.kernel_args.as_str()];
-        self.kernel_args = args.iter().filter(|args| !args.is_empty()).copied().collect::<Vec<_>>().join(" ");
+        self.kernel_args.extend_from_slice(&above.kernel_args);
     }
 
-    /// Returns the arguments for the kernel line, including `bootfabric.rack`.
+    /// Returns the arguments for the kernel line, including `bootfabric.rack`, without those that would hide later ones.
     pub(super) fn kernel_line(&self) -> String {
+        self.joined(appendable)
+    }
+
+    /// Returns the length of all arguments. Nodes of every release refuse a configuration in which it is too large.
+    pub(super) fn written_length(&self) -> usize {
+        self.joined(str::to_owned).len()
+    }
+
+    fn joined(&self, of_layer: impl Fn(&str) -> String) -> String {
         let rack = self.rack.as_ref().map(|rack| format!("bootfabric.rack={rack}"));
-        let args = Some(self.kernel_args.clone()).filter(|args| !args.is_empty());
-        args.into_iter().chain(rack).collect::<Vec<_>>().join(" ")
+        let args = self.kernel_args.iter().map(|args| of_layer(args)).filter(|args| !args.is_empty());
+        args.chain(rack).collect::<Vec<_>>().join(" ")
     }
 
     pub(super) fn times(&self, usual: LeaseTimes) -> LeaseTimes {
@@ -290,8 +300,7 @@ impl<'a> Checker<'a> {
         layer.image = boot.image.map(Spanned::into_inner);
         if let Some(args) = boot.kernel_args {
             let read = kernel_args(args.get_ref());
-            layer.kernel_args =
-                self.take(args.span(), &format!("{place}.kernel-args"), read).unwrap_or_default();
+            layer.kernel_args.extend(self.take(args.span(), &format!("{place}.kernel-args"), read));
         }
         layer
     }

@@ -10,6 +10,7 @@ use super::Configuration;
 use super::layer::Entry;
 use super::system::Os;
 use super::words::{MAX_KERNEL_ARGS, kernel_args};
+use crate::line_end::check_end;
 
 impl Configuration {
     /// Returns all that the configuration adds to the kernel line of a node, or of unlisted machines: the parameters of
@@ -33,8 +34,7 @@ impl Configuration {
             let words: Vec<_> =
                 parameters(&options.0.0).map(|word| format!("{STAGE}{}.{word}", module.0)).collect();
             let text = words.join(" ");
-            // An open quote would swallow the rest of the line.
-            let is_safe = kernel_args(&text).is_ok() && text.matches('"').count() % 2 == 0;
+            let is_safe = kernel_args(&text).is_ok() && check_end(&text).is_ok();
             if !text.is_empty() && is_safe && !is_per_os && text.len() < room {
                 room -= text.len() + 1;
                 all.insert(module.0, text);
@@ -61,6 +61,17 @@ mod tests {
         let text = "[all]\nkernel-args = 'quiet'\nmodules = { igb = 'a=1,2  b=\"x y\"', loop = true }";
         assert_eq!(boot_args(text, None), "stage.igb.a=1,2 stage.igb.b=\"x y\" quiet");
         assert_eq!(boot_args(text, Some("n1")), "stage.ice.c=3 quiet");
+    }
+
+    #[test]
+    fn a_layer_that_would_hide_later_arguments_ends_early() {
+        for wrong in ["quiet -- single", "quiet acpi_osi=\"Windows 2020"] {
+            let text = format!(
+                "all.kernel-args = '{wrong}'\n[node.n2]\nmac = '52:54:00:00:00:02'\nkernel-args = 'a=1'\nrack = 'r'"
+            );
+            assert_eq!(boot_args(&text, None), "quiet");
+            assert_eq!(boot_args(&text, Some("n2")), "quiet a=1 bootfabric.rack=r");
+        }
     }
 
     #[test]

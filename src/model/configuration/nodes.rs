@@ -162,12 +162,9 @@ impl<'a, 'b> Nodes<'a, 'b> {
         layers.chain(sections().map(|section| &section.layer)).for_each(|layer| own.override_with(layer));
         let mut whole = self.all.clone();
         whole.override_with(&own);
-        let kernel_args = whole.kernel_line();
-        if kernel_args.len() > MAX_KERNEL_ARGS {
-            let why = format!(
-                "its kernel arguments total {} bytes; the limit is {MAX_KERNEL_ARGS}",
-                kernel_args.len()
-            );
+        let (kernel_args, length) = (whole.kernel_line(), whole.written_length());
+        if length > MAX_KERNEL_ARGS {
+            let why = format!("its kernel arguments total {length} bytes; the limit is {MAX_KERNEL_ARGS}");
             self.checker.problem(last.args_at.clone(), field(&last.place, "kernel-args"), why);
         }
         if own.boot_lease.is_some() || own.lease.is_some() {

@@ -14,7 +14,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 use fabric::id::{Hash, ObjectId};
-use model::kernel_line::ALWAYS;
+use model::kernel_line::{ALWAYS, appendable};
 use pxe::http::{LONGEST_WAIT, NO_PROGRESS};
 
 use crate::subjects::Member;
@@ -143,7 +143,7 @@ impl Script<'_> {
         let more = if self.more_args.is_empty() { String::new() } else { format!(" {}", self.more_args) };
         let mut line = format!(
             "{ALWAYS} {}{more} bootfabric.release={} bootfabric.epoch={} bootfabric.address={}/{} bootfabric.mac={mac} bootfabric.peers={}",
-            self.cmdline,
+            appendable(self.cmdline),
             self.release,
             self.epoch,
             self.client,
@@ -389,6 +389,14 @@ mod tests {
 
         script.more_args = "bootfabric.gateway=0.0.0.0";
         assert_eq!(line_of(&script).0.matches("gateway").count(), 1);
+    }
+
+    #[test]
+    fn the_first_stage_reads_its_arguments_behind_any_of_the_release() {
+        for cmdline in ["quiet -- single", "quiet a=\"b"] {
+            let line = Script { cmdline, ..make(1) }.kernel_line("52:54:00:00:00:01", "");
+            assert_eq!(model::kernel_line::Parsed::read(&line).line.release, Some(make(1).release), "{line}");
+        }
     }
 
     #[test]
