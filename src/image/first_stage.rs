@@ -206,6 +206,15 @@ pub(crate) fn read_file(path: &Path, name: &str) -> anyhow::Result<Option<Vec<u8
     }
 }
 
+/// Reads which modules the first stage `path` has, and which are built into its kernel `version`.
+pub fn module_index(path: &Path, version: &str) -> anyhow::Result<linux::module_index::ModuleIndex> {
+    let read = |name: &str| {
+        let bytes = read_file(path, &format!("lib/modules/{version}/{name}"))?.unwrap_or_default();
+        anyhow::Ok(String::from_utf8_lossy(&bytes).into_owned())
+    };
+    Ok(linux::module_index::ModuleIndex::parse(&read("modules.dep")?, "", "", &read("modules.builtin")?))
+}
+
 /// The archive, with the sizes of its parts.
 #[derive(Default)]
 struct Layout {

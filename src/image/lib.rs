@@ -48,6 +48,8 @@ pub mod uki;
 pub mod update;
 pub mod versions;
 
+pub use first_stage::module_index as first_stage_modules;
+
 pub use first_stage::{Part, parts};
 pub use kernel::KernelSource;
 pub use modules::{Absent, ModuleSet, SETS};

@@ -18,7 +18,7 @@ use crate::file_head;
 pub const LEFT_OUT: &str = "modules.left-out";
 
 /// Largest index file that is read, in bytes; `modules.alias` of a distribution's kernel has about 2 MB.
-const MAX_FILE: u64 = 32 << 20;
+pub const MAX_FILE: u64 = 32 << 20;
 
 /// How deep soft dependencies may refer to one another; real ones are one or two deep.
 const MAX_DEPTH: usize = 16;

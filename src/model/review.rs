@@ -6,7 +6,7 @@
 //! | [`secrets`] | private keys that everybody could read |
 //! | [`machines`], [`network`] | the templates, IDs and interfaces of every machine |
 //! | [`faults`], [`image`] | entries that machines could not apply |
-//! | [`accounts`], [`infiniband`], [`modules`], [`mounts`], [`ssh_keys`], [`units`] | such entries of one kind each |
+//! | [`accounts`], [`infiniband`], [`kernel_args`], [`modules`], [`mounts`], [`ssh_keys`], [`sysctl`], [`units`] | such entries of one kind each |
 //!
 //! Nodes make none of them. A signed configuration keeps applying when images come and go, and when checks are added.
 
@@ -14,6 +14,7 @@ mod accounts;
 pub mod faults;
 pub mod image;
 mod infiniband;
+mod kernel_args;
 mod machines;
 mod modules;
 mod mounts;
@@ -21,6 +22,7 @@ mod network;
 mod places;
 mod secrets;
 mod ssh_keys;
+mod sysctl;
 mod units;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +40,7 @@ use crate::configuration::text::Texts;
 use crate::configuration::{Configuration, Problem, Problems, names};
 use crate::kernel_line;
 pub use faults::faults;
+pub use kernel_args::Signed;
 use machines::Trials;
 use places::Places;
 pub use units::NO_INSTALL;
@@ -102,6 +105,40 @@ impl<'a> Kind<'a> {
     fn layers(&self, configuration: &'a Configuration) -> Vec<&'a str> {
         let groups = configuration.groups_of(self.first()).iter().map(String::as_str);
         std::iter::once("").chain(groups).chain(self.first()).collect()
+    }
+
+    /// Sorts the machines by their kernel arguments, which may differ within a kind.
+    fn by_kernel_args(&self, configuration: &'a Configuration) -> BTreeMap<&'a str, Self> {
+        let mut sorted = BTreeMap::new();
+        for machine in &self.machines {
+            let kind = sorted.entry(configuration.kernel_args(*machine));
+            kind.or_insert(Self { machines: Vec::new() }).machines.push(*machine);
+        }
+        sorted
+    }
+
+    /// Describes an error that these machines have in the field `path`.
+    fn problem(
+        &self,
+        configuration: &'a Configuration,
+        places: &Places<'_>,
+        path: &str,
+        why: String,
+    ) -> Problem {
+        let problem = places.problem(path, &self.layers(configuration), why);
+        for_machines(problem, self.machines.iter().copied())
+    }
+
+    /// Describes an error in the kernel argument that contains `word`.
+    fn argument_problem(
+        &self,
+        configuration: &'a Configuration,
+        places: &Places<'_>,
+        word: &str,
+        why: String,
+    ) -> Problem {
+        let problem = places.problem_at_word("kernel-args", &self.layers(configuration), word, why);
+        for_machines(problem, self.machines.iter().copied())
     }
 }
 
@@ -334,7 +371,7 @@ fn of_fields(texts: &Texts<'_>, written: &Written, checks: &Checks<'_>) -> Vec<P
             };
         if let Some(boot) = boot {
             check(&boot.image, "image", checks.image);
-            check(&boot.kernel_args, "kernel-args", &kernel_line::check);
+            check(&boot.kernel_args, "kernel-args", &kernel_line::check_values);
         }
         for (path, file) in present(&system.files).filter(|_| !checks.settings.private) {
             check(&file.secret, &field(&field("files", path), "secret"), &|_| {

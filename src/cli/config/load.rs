@@ -2,15 +2,19 @@
 
 use std::path::Path;
 
-use fabric::trust::Settings;
+use fabric::content::BlobRef;
+use fabric::trust::{Release, Settings};
 use lab::topology::configuration::keep_own_entries;
 use machine::system::trial;
 use model::configuration::folder::Folder;
 use model::configuration::{Configuration, Problem, Problems};
+use model::identity::KeepIdentity;
+use model::kernel_line::sealed;
 use model::publish::Fabric;
 use model::release::find_release;
-use model::review::image::Opened;
-use model::review::{self, Checks, Findings};
+use model::review::image::Image;
+use model::review::{self, Checks, Findings, Signed};
+use model::secure_boot::{self, SIGNED_IMAGE};
 use model::settings;
 
 use super::{LoadedConfig, too_old};
@@ -78,9 +82,17 @@ impl Checked {
 
     /// Finds the entries that machines could not apply, with the images that the store has.
     pub(super) fn faults(&self, fabric: &Fabric, settings: &Settings) -> Findings {
-        let root_of = |image: Option<&str>| root_of(fabric, image.or(settings.image.as_deref())?);
+        let release_of = |image: Option<&str>| {
+            let image = image.or(settings.image.as_deref())?;
+            Some((image.to_owned(), fabric.release(find_release(&fabric.heads, image, None).ok()?).ok()??))
+        };
+        let root_of = |image: Option<&str>| {
+            let (name, release) = release_of(image)?;
+            Some((name, open(fabric, &release)?))
+        };
+        let signed_of = |image: Option<&str>| signed(fabric, settings, &release_of(image)?.1);
         let LoadedConfig { files, configuration } = &self.loaded;
-        let mut findings = review::faults(configuration, files, &root_of, self.is_thorough);
+        let mut findings = review::faults(configuration, files, &root_of, &signed_of, self.is_thorough);
         findings.notes.extend(self.notes.iter().cloned());
         self.folder.name_as_given(&mut findings.problems);
         self.folder.name_as_given(&mut findings.notes);
@@ -88,11 +100,24 @@ impl Checked {
     }
 }
 
-/// Opens the root of an image, if the store has all of it.
-fn root_of(fabric: &Fabric, image: &str) -> Option<Opened> {
-    let release = fabric.release(find_release(&fabric.heads, image, None).ok()?).ok()??;
-    let root = fabric.store.blob(&release.root.blob).filter(|root| root.is_complete())?;
-    Some((image.to_owned(), trial::open(&root.path())))
+/// Opens an image, if the store has all of its root.
+fn open(fabric: &Fabric, release: &Release) -> Option<anyhow::Result<Box<dyn Image>>> {
+    let path = |blob: &BlobRef| Some(fabric.store.blob(&blob.blob).filter(|blob| blob.is_complete())?.path());
+    let (root, version) = (path(&release.root)?, &release.kernel_version);
+    // Without it, only the root tells which modules exist.
+    let first_stage =
+        path(&release.first_stage).and_then(|path| image::first_stage_modules(&path, version).ok());
+    let kernel = trial::Kernel { version: version.clone(), arguments: release.cmdline.clone(), first_stage };
+    Some(trial::open(&root, kernel))
+}
+
+/// Describes how firmware starts a release, if it is signed for Secure Boot.
+fn signed(fabric: &Fabric, settings: &Settings, release: &Release) -> Option<Signed> {
+    secure_boot::loader(release, SIGNED_IMAGE).map(|_| Signed {
+        line: sealed::line(release, settings, &fabric.heads),
+        is_private: settings.private,
+        keep_identity: KeepIdentity::of(&fabric.heads),
+    })
 }
 
 /// Prints each problem behind `label` to standard error.

@@ -72,6 +72,29 @@ impl Excerpt {
         self.resolve(Path::new(path), &mut Vec::new()).is_some_and(|found| self.entry(&found).is_none())
     }
 
+    /// Whether two paths lead to one file, by hard or symbolic links.
+    pub fn is_same_file(&self, one: &str, other: &str) -> bool {
+        let index = |path: &str| *self.names.get(&self.resolve(Path::new(path), &mut Vec::new())?)?;
+        index(one).is_some_and(|one| index(other) == Some(one))
+    }
+
+    /// Returns the names below the directory `path`, relative to it. Leaves out directories, and links that stay inside.
+    pub fn files_below(&self, path: &str) -> Vec<&Path> {
+        let Some(top) = self.resolve(Path::new(path), &mut Vec::new()) else { return Vec::new() };
+        let below = self.names.range(top.clone()..).skip(1).take_while(|(name, _)| name.starts_with(&top));
+        let is_content = |name: &&PathBuf| match self.entry(name) {
+            Some(Entry { node: Node::Symlink(_), .. }) => {
+                self.resolve(name, &mut Vec::new()).is_some_and(|target| !target.starts_with(&top))
+            }
+            entry => entry.is_some(),
+        };
+        below
+            .map(|(name, _)| name)
+            .filter(is_content)
+            .filter_map(|name| name.strip_prefix(&top).ok())
+            .collect()
+    }
+
     /// Whether any file has extended attributes.
     pub fn has_attributes(&self) -> bool {
         self.tree.entries.iter().chain(&self.tree.directories).any(|entry| !entry.attributes.is_empty())
@@ -120,6 +143,14 @@ impl Excerpt {
     /// # Errors
     /// If reading or writing fails.
     pub fn add(&mut self, path: &str, with_content: bool) -> io::Result<()> {
+        self.add_up_to(path, with_content.then_some(MAX_CONTENT))
+    }
+
+    /// Like [`Self::add`], with the content of the files that have at most `most` bytes.
+    ///
+    /// # Errors
+    /// If reading or writing fails.
+    pub fn add_up_to(&mut self, path: &str, most: Option<u64>) -> io::Result<()> {
         let mut all = Vec::new();
         let Some(top) = self.resolve(Path::new(path), &mut all) else { return Ok(()) };
         let below = self.names.range(top.clone()..).map(|(name, _)| name);
@@ -132,8 +163,9 @@ impl Excerpt {
         let mut wanted: BTreeMap<usize, BTreeSet<PathBuf>> = BTreeMap::new();
         for name in all {
             self.create(&name)?;
-            if let (Some(Some(index)), Some(Entry { node: Node::File { size: ..=MAX_CONTENT, .. }, .. })) =
-                (self.names.get(&name).filter(|_| with_content), self.entry(&name))
+            if let (Some(Some(index)), Some(Entry { node: Node::File { size, .. }, .. })) =
+                (self.names.get(&name), self.entry(&name))
+                && Some(*size) <= most
             {
                 wanted.entry(*index).or_default().insert(self.directory.join(name));
             }

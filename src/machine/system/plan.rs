@@ -1,7 +1,7 @@
 //! Computes the desired state of each path in a system. Reads the root, changes nothing.
 
 mod mounts;
-pub(super) mod scratch;
+mod scratch;
 mod sources;
 mod ssh;
 mod time;
@@ -15,7 +15,7 @@ use model::configuration::system::{Content, File, System};
 use super::lines::{Changed, Format, decode, encode, leave, redo, undo};
 use super::present::{self, HOSTS};
 use super::{Backup, Root, accounts, units};
-pub(super) use mounts::{is_of_init, mount_line};
+pub(super) use mounts::{is_of_init, mount_line, mount_point};
 pub(super) use sources::link_target;
 
 /// Default owner and mode of a file outside of home directories.

@@ -1,19 +1,31 @@
 //! Tries systems on an image, for `config check`.
 //!
 //! The code that configures a machine plans its changes on an excerpt of the root, and reports what it could not do.
-//! This module adds what fails only later: restarts, scripts and `sudo`.
+//! The modules below add what fails only later.
+//!
+//! | module | checks |
+//! |---|---|
+//! | [`modules`] | which kernel modules the image has |
+//! | [`mounts`] | the helpers and modules of filesystems, and the files that mounts and scratch would hide |
+//! | [`programs`] | scripts, shells, units, and the programs that other fields need |
 
+mod modules;
+mod mounts;
+mod programs;
+
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use linux::root_dir::{Node, RootDir};
-use linux::squashfs::SquashfsError;
+use linux::root_dir::Node;
 use linux::squashfs::excerpt::Excerpt;
-use model::configuration::file::field;
-use model::configuration::system::{Content, Install, Os, System};
-use model::review::image::{Fault, Image, Script, check_sudoers};
+use model::configuration::system::{Os, System};
+use model::review::image::{Image, Module, Verdict};
 use tempfile::TempDir;
 
+use super::plan::is_below;
 use super::{Root, distribution, plan};
+pub use modules::Kernel;
+use modules::Modules;
 
 /// What planning reads.
 const READ: [&str; 7] = [
@@ -27,34 +39,29 @@ const READ: [&str; 7] = [
 ];
 /// Where planning looks for programs. Only the names count.
 const PROGRAMS: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
-/// Where units are (systemd.unit(5)), and the scripts that systemd turns into units.
-const UNITS: [&str; 5] = [
-    "/etc/systemd/system",
-    "/usr/local/lib/systemd/system",
-    "/usr/lib/systemd/system",
-    "/lib/systemd/system",
-    "/etc/init.d",
-];
-
-/// Where the modules of each kernel are.
-const MODULES: [&str; 2] = ["/usr/lib/modules", "/lib/modules"];
+/// Where systemd's own programs are.
+const OF_SYSTEMD: [&str; 2] = ["/usr/lib/systemd", "/lib/systemd"];
+/// Directories that a running machine fills.
+const VOLATILE: [&str; 5] = ["/dev", "/proc", "/run", "/sys", "/tmp"];
 
 /// The parts of an image that planning reads, unpacked into a directory.
 struct Unpacked {
     excerpt: Excerpt,
     directory: TempDir,
+    modules: Modules,
 }
 
 /// Opens the image whose squashfs is the file `root`.
 ///
 /// # Errors
 /// If it cannot be read, or its excerpt cannot be written.
-pub fn open(root: &Path) -> anyhow::Result<Box<dyn Image>> {
+pub fn open(root: &Path, kernel: Kernel) -> anyhow::Result<Box<dyn Image>> {
     let directory = tempfile::tempdir()?;
     let mut excerpt = Excerpt::open(root, directory.path())?;
     READ.iter().try_for_each(|path| excerpt.add(path, true))?;
     PROGRAMS.iter().try_for_each(|path| excerpt.add(path, false))?;
-    Ok(Box::new(Unpacked { excerpt, directory }))
+    let modules = Modules::read(&mut excerpt, directory.path(), kernel)?;
+    Ok(Box::new(Unpacked { excerpt, directory, modules }))
 }
 
 impl Image for Unpacked {
@@ -62,114 +69,91 @@ impl Image for Unpacked {
         distribution(self.directory.path())
     }
 
-    fn lacks_module(&mut self, name: &str) -> anyhow::Result<bool> {
-        let (mut kernels, file) = (Vec::new(), format!("{name}.ko"));
-        for top in MODULES {
-            self.excerpt.add(top, false)?;
-            let names = RootDir::open(self.directory.path())?.names(top).unwrap_or_default();
-            kernels.extend(names.iter().map(|kernel| format!("{top}/{}", kernel.to_string_lossy())));
-        }
-        let root = RootDir::open(self.directory.path())?;
-        for kernel in &kernels {
-            let list = format!("{kernel}/modules.builtin");
-            self.excerpt.add(&list, true)?;
-            let is_built_in =
-                root.read(&list).unwrap_or_default().lines().any(|line| line.ends_with(&format!("/{file}")));
-            if is_built_in || has_file(&root, kernel, &file) {
-                return Ok(false);
-            }
-        }
-        Ok(!kernels.is_empty())
+    fn kernel_args(&self) -> &str {
+        &self.modules.kernel.arguments
     }
 
-    fn try_system(&mut self, system: &System) -> anyhow::Result<(Vec<Fault>, Vec<Fault>)> {
-        let (mut faults, doubts) = of_system(system, &mut self.excerpt, self.directory.path())?;
-        faults.extend(plan::scratch::missing_modules(system, self)?);
-        Ok((faults, doubts))
+    fn module(&self, name: &str) -> Module {
+        self.modules.find(name)
     }
-}
 
-/// Returns what cannot work with the image, whose excerpt is in `directory`, and what works only if a package helps.
-fn of_system(
-    system: &System,
-    image: &mut Excerpt,
-    directory: &Path,
-) -> Result<(Vec<Fault>, Vec<Fault>), SquashfsError> {
-    let zone = system.timezone.iter().map(|zone| format!("/usr/share/zoneinfo/{zone}"));
-    let shells = system.users.values().filter_map(|user| Some(user.shell.as_ref()?.0.clone()));
-    let directories: Vec<String> =
-        system.files.keys().filter(|path| image.is_directory(path)).cloned().collect();
-    zone.chain(shells).chain(directories).try_for_each(|path| image.add_name(&path))?;
-    let (planned, problems) = plan::preview(system, &Root::with_own_run(directory)?);
-    let split = |problem: String| match problem.split_once(": ") {
-        Some((path, why)) if !path.contains(' ') || path.ends_with('"') => (path.to_owned(), why.to_owned()),
-        _ => (String::new(), problem),
-    };
-    let mut faults: Vec<Fault> = problems.into_iter().map(split).collect();
-    let exists = |path: &str| image.has(path) || planned.iter().any(|(planned, _)| planned == path);
-    let has_program = |name: &str| match name.contains('/') {
-        true => exists(name),
-        false => PROGRAMS.iter().any(|directory| exists(&format!("{directory}/{name}"))),
-    };
-    faults.extend(plan::scratch::missing_programs(system, has_program));
-    let interpreter = |path: String, content: &[u8]| match Script::of(content) {
-        Script::Interpreted(programs) => {
-            let missing = programs.into_iter().find(|program| !has_program(program))?;
-            Some((
-                path,
-                format!("the script cannot start, because there is no {missing}: add it to the image"),
-            ))
-        }
-        _ => None,
-    };
-    let mut doubts = Vec::new();
-    for (number, (name, package)) in system.packages.iter().enumerate() {
-        let path = field("packages", name);
-        let missing = match &package.what {
-            Install::Run(program) => interpreter(path, program),
-            Install::Container(_) if !has_program("podman") => {
-                Some((path, "there is no podman: add it to the image".into()))
+    fn has_program(&self, name: &str) -> bool {
+        places_of(name).iter().any(|path| self.excerpt.has(path))
+    }
+
+    fn try_system(&mut self, system: &System) -> anyhow::Result<Verdict> {
+        let zone = system.timezone.iter().map(|zone| format!("/usr/share/zoneinfo/{zone}"));
+        let directories: Vec<String> =
+            system.files.keys().filter(|path| self.excerpt.is_directory(path)).cloned().collect();
+        zone.chain(directories).try_for_each(|path| self.excerpt.add_name(&path))?;
+        let root = Root::with_own_run(self.directory.path())?;
+        let (planned, problems) = plan::preview(system, &root);
+        let split = |problem: String| match problem.split_once(": ") {
+            Some((path, why)) if !path.contains(' ') || path.ends_with('"') => {
+                (path.to_owned(), why.to_owned())
             }
-            Install::Unpack(_) if !has_program("tar") => {
-                Some((path, "there is no tar: add it to the image".into()))
-            }
-            _ => None,
+            _ => (String::new(), problem),
         };
-        if number == 0 { &mut faults } else { &mut doubts }.extend(missing);
+        let mut verdict = Verdict { faults: problems.into_iter().map(split).collect(), ..Verdict::default() };
+        let trial = Trial { system, image: self, root: &root, planned: planned.into_iter().collect() };
+        trial.modules(&mut verdict);
+        trial.mounts(&mut verdict);
+        trial.programs(&mut verdict);
+        Ok(verdict)
     }
-    for (path, file) in system.files.iter().filter_map(|(path, file)| Some((path, file.as_ref()?))) {
-        let place = || field("files", path);
-        if let Some(unit) = file.restart.as_ref().filter(|unit| !has_unit(unit, &exists)) {
-            doubts.push((field(&place(), "restart"), format!("there is no unit {unit}: correct the name")));
-        }
-        let (Content::Bytes(content) | Content::Secret(content)) = &file.content else { continue };
-        if file.mode.is_some_and(|mode| mode & 0o111 != 0) {
-            doubts.extend(interpreter(place(), content));
-        }
-        faults.extend(check_sudoers(path, content).err().map(|why| (place(), why)));
-    }
-    for (name, _) in system.users.iter().filter(|(_, user)| user.admin == Some(true) && !has_program("sudo"))
-    {
-        doubts.push((field(&field("users", name), "admin"), "there is no sudo: add it to the image".into()));
-    }
-    Ok((faults, doubts))
 }
 
-/// Whether a name below `directory` begins with `prefix`. Follows no links.
-fn has_file(root: &RootDir, directory: &str, prefix: &str) -> bool {
-    root.names(directory).unwrap_or_default().iter().filter_map(|name| name.to_str()).any(|name| {
-        let path = format!("{directory}/{name}");
-        name.starts_with(prefix)
-            || matches!(root.node(&path), Ok(Node::Directory(_))) && has_file(root, &path, prefix)
-    })
+/// Returns where a program may be.
+fn places_of(program: &str) -> Vec<String> {
+    match program.contains('/') {
+        true => vec![program.to_owned()],
+        false => {
+            PROGRAMS.iter().chain(&OF_SYSTEMD).map(|directory| format!("{directory}/{program}")).collect()
+        }
+    }
 }
 
-/// Whether a unit has a file, or may be generated at boot.
-fn has_unit(unit: &str, exists: &dyn Fn(&str) -> bool) -> bool {
-    let (stem, kind) = unit.rsplit_once('.').unwrap_or((unit, ""));
-    let template = stem.split_once('@').map(|(name, _)| format!("{name}@.{kind}"));
-    let container = format!("/etc/containers/systemd/{stem}.container");
-    let names = [Some(unit), template.as_deref(), Some(stem)];
-    let is_in = |directory: &&str| names.iter().flatten().any(|name| exists(&format!("{directory}/{name}")));
-    ["mount", "automount", "swap", "slice"].contains(&kind) || UNITS.iter().any(is_in) || exists(&container)
+/// An image with the files that a system adds to it.
+struct Trial<'a> {
+    system: &'a System,
+    image: &'a Unpacked,
+    root: &'a Root,
+    planned: BTreeMap<String, Node>,
+}
+
+impl Trial<'_> {
+    fn exists(&self, path: &str) -> bool {
+        self.image.excerpt.has(path) || self.planned.contains_key(path)
+    }
+
+    fn has_program(&self, name: &str) -> bool {
+        places_of(name).iter().any(|path| self.exists(path))
+    }
+
+    /// Whether a program is BusyBox, which does the work of some helpers itself.
+    fn is_busybox(&self, program: &str) -> bool {
+        let (busybox, excerpt) = (places_of("busybox"), &self.image.excerpt);
+        places_of(program)
+            .iter()
+            .any(|path| busybox.iter().any(|busybox| excerpt.is_same_file(path, busybox)))
+    }
+
+    /// Returns the text that a file below `/etc` will have.
+    fn text(&self, path: &str) -> String {
+        match self.planned.get(path) {
+            Some(Node::File { content, .. }) => String::from_utf8_lossy(content).into_owned(),
+            _ => self.root.root.read(path).unwrap_or_default(),
+        }
+    }
+
+    /// Whether a file may be on another filesystem than the root, so that the image cannot tell whether it exists.
+    fn is_elsewhere(&self, path: &str) -> bool {
+        let table = self.text(plan::FSTAB);
+        let mounted = table
+            .lines()
+            .filter_map(plan::mount_point)
+            .filter(|point| point.starts_with('/') && *point != "/");
+        let scratch = self.system.scratch.values().filter_map(|entry| entry.mount.as_deref());
+        mounted.chain(scratch).chain(VOLATILE).any(|point| is_below(path, point))
+    }
 }

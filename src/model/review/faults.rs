@@ -12,9 +12,11 @@ use fabric::trust::ConfigurationFiles;
 use super::image::{self, Opened, Script};
 use super::places::Places;
 use super::{
-    Findings, Kind, Remark, accounts, for_machines, infiniband, modules, mounts, present, ssh_keys, units,
+    Findings, Kind, Remark, Signed, accounts, infiniband, kernel_args, modules, mounts, network, present,
+    ssh_keys, sysctl, units,
 };
 use crate::configuration::file::field;
+use crate::configuration::interfaces::Interfaces;
 use crate::configuration::layer::{File, SystemLayer, UnitState};
 use crate::configuration::system::Os;
 use crate::configuration::text::Texts;
@@ -23,26 +25,39 @@ use crate::configuration::{Configuration, Problem};
 
 /// Opens an image that is in the store. `None` asks for the default image.
 type RootOf<'a> = &'a dyn Fn(Option<&str>) -> Option<Opened>;
+/// Describes an image if it is signed for Secure Boot.
+type SignedOf<'a> = &'a dyn Fn(Option<&str>) -> Option<Signed>;
 
 /// Returns the faults of a `configuration` that was read from `files`.
 pub fn faults(
     configuration: &Arc<Configuration>,
     files: &ConfigurationFiles,
     root_of: RootOf<'_>,
+    signed_of: SignedOf<'_>,
     is_thorough: bool,
 ) -> Findings {
     let Ok(texts) = Texts::of(files) else { return Findings::default() };
     let places = Places::new(&texts);
     let mut findings = of_layers(configuration, &places, files);
+    findings.problems.extend(kernel_args::that_end_the_line(&texts));
     let mut by_image: BTreeMap<Option<&str>, Vec<Kind<'_>>> = BTreeMap::new();
     for kind in configuration.kinds() {
         by_image.entry(configuration.image_of(kind.first())).or_default().push(kind);
     }
     for (name, kinds) in by_image {
-        let opened = root_of(name);
+        let (opened, signed) = (root_of(name), signed_of(name));
         let has_image = opened.as_ref().is_some_and(|(_, image)| image.is_ok());
         for kind in &kinds {
-            of_kind(configuration, &places, kind, has_image, &mut findings);
+            let layer = configuration.system_layer(kind.first(), &Os::default());
+            for (path, remark) in of_kind(configuration, &layer, has_image) {
+                findings.add(remark, |why| kind.problem(configuration, &places, &path, why));
+            }
+            of_kernel_args(configuration, &places, (kind, &layer), signed.as_ref(), &mut findings);
+            for (kind, interfaces) in network::distinct(configuration, kind) {
+                for (path, remark) in of_network(&layer, &interfaces) {
+                    findings.add(remark, |why| kind.problem(configuration, &places, &path, why));
+                }
+            }
         }
         if let Some(opened) = opened {
             let found = image::check(configuration, &places, kinds, opened, is_thorough);
@@ -77,6 +92,11 @@ fn of_layers(configuration: &Configuration, places: &Places<'_>, files: &Configu
         findings.problems.extend(of_layer(layer, files).into_iter().map(problem));
         findings.problems.extend(decimal_keys(layer, |path| places.after(path, &[name])).map(problem));
         findings.notes.extend(windows_files(layer, files).map(problem));
+        for (name, remark) in
+            present(&layer.sysctl).filter_map(|(name, _)| Some((name, sysctl::check(name)?)))
+        {
+            findings.add(remark, |why| problem((field("sysctl", name), why)));
+        }
         for (path, unit, text) in unit_texts(layer, files) {
             for remark in units::check(unit, text) {
                 findings.add(remark, |why| problem((path.clone(), why)));
@@ -167,14 +187,7 @@ fn windows_files<'a>(
 }
 
 /// Finds entries that conflict once the layers of a machine are merged, whatever its image is.
-fn of_kind(
-    configuration: &Configuration,
-    places: &Places<'_>,
-    kind: &Kind<'_>,
-    has_image: bool,
-    findings: &mut Findings,
-) {
-    let layer = configuration.system_layer(kind.first(), &Os::default());
+fn of_kind(configuration: &Configuration, layer: &SystemLayer, has_image: bool) -> Vec<(String, Remark)> {
     let files = present(&layer.files).filter(|(_, file)| file.contents().next().is_some());
     let files: BTreeMap<&str, &File> = files.map(|(path, file)| (&**path, file)).collect();
     let mut faults = Vec::new();
@@ -197,7 +210,8 @@ fn of_kind(
         if mount.what.is_none() {
             faults.push((field("mounts", point), "set `what`, the device or the share".to_owned()));
         }
-        faults.extend(mounts::check_source(mount).err().map(|why| (field("mounts", point), why)));
+        let checked = mounts::check_type(mount).and_then(|()| mounts::check_source(mount));
+        faults.extend(checked.err().map(|why| (field("mounts", point), why)));
         for path in files.keys().filter(|path| Path::new(path).starts_with(&**point)) {
             faults.push((
                 field("files", path),
@@ -205,39 +219,54 @@ fn of_kind(
             ));
         }
     }
-    let kernel_args = configuration.kernel_args(kind.first());
-    faults.extend(modules::check_blacklists(kernel_args).err().map(|why| ("kernel-args".to_owned(), why)));
-    for (name, options) in present(&layer.modules) {
-        faults.extend(
-            modules::check(name, &options.0, kernel_args).err().map(|why| (field("modules", name), why)),
-        );
-    }
     if configuration.systems.values().all(|system| system.scratch.is_empty()) {
         faults.extend(layer.scratch_faults());
     }
     let mut remarks: Vec<_> = faults.into_iter().map(|(path, why)| (path, Remark::Fault(why))).collect();
-    remarks.extend(never_started(configuration, &layer, has_image));
+    remarks.extend(never_started(configuration, layer, has_image));
     // A distribution's layer may define any user or group.
     let is_whole =
         configuration.systems.values().all(|system| system.users.is_empty() && system.groups.is_empty());
     if !has_image && is_whole {
-        remarks.extend(accounts::check(&layer));
+        remarks.extend(accounts::check(layer));
     }
-    let mut add = |path: &str, remark, machines: &[Option<&str>]| {
-        let first = Kind { machines: machines.iter().copied().take(1).collect() };
-        let problem = |why| places.problem(path, &first.layers(configuration), why);
-        findings.add(remark, |why| for_machines(problem(why), machines.iter().copied()));
-    };
-    remarks.into_iter().for_each(|(path, remark)| add(&path, remark, &kind.machines));
-    let is_loaded = present(&layer.modules).any(|(name, _)| name.replace('-', "_") == infiniband::MODULE);
-    for network in infiniband::networks(configuration, &kind.machines) {
-        network.faults().for_each(|(path, why)| add(&path, Remark::Fault(why), &network.machines));
-        if let Some(path) = network.path().filter(|_| !is_loaded) {
-            let why =
-                format!("add `modules.{} = true`, unless the image loads that module", infiniband::MODULE);
-            add(&path, Remark::Note(why), &network.machines);
+    remarks
+}
+
+/// Checks the kernel arguments of the machines of a `kind`, with their merged `layer` and their image.
+fn of_kernel_args(
+    configuration: &Configuration,
+    places: &Places<'_>,
+    (kind, layer): (&Kind<'_>, &SystemLayer),
+    signed: Option<&Signed>,
+    findings: &mut Findings,
+) {
+    for (arguments, kind) in kind.by_kernel_args(configuration) {
+        let blacklist =
+            modules::check_blacklists(arguments).err().map(|why| ("blacklist=", Remark::Fault(why)));
+        for (word, remark) in signed.iter().flat_map(|signed| signed.too_late(arguments)).chain(blacklist) {
+            findings.add(remark, |why| kind.argument_problem(configuration, places, word, why));
+        }
+        for (name, options) in present(&layer.modules) {
+            let problem = |why| kind.problem(configuration, places, &field("modules", name), why);
+            findings.problems.extend(modules::check(name, &options.0, arguments).err().map(problem));
         }
     }
+}
+
+/// Checks the `interfaces` of a machine, with its merged `layer`.
+fn of_network(layer: &SystemLayer, interfaces: &Interfaces) -> Vec<(String, Remark)> {
+    let network = infiniband::Network { interfaces };
+    let mut remarks: Vec<_> = network.faults().map(|(path, why)| (path, Remark::Fault(why))).collect();
+    let is_loaded = present(&layer.modules).any(|(name, _)| name.replace('-', "_") == infiniband::MODULE);
+    if let Some(path) = network.path().filter(|_| !is_loaded) {
+        let why = format!("add `modules.{} = true`, unless the image loads that module", infiniband::MODULE);
+        remarks.push((path, Remark::Note(why)));
+    }
+    for (name, _) in present(&layer.sysctl) {
+        remarks.extend(sysctl::check_card(name, interfaces).map(|remark| (field("sysctl", name), remark)));
+    }
+    remarks
 }
 
 /// Finds the units of a machine's merged `layer` that are meant to start with it, but have no `[Install]` section.

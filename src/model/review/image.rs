@@ -6,9 +6,13 @@ use std::sync::Arc;
 
 use super::machines::Trials;
 use super::places::Places;
-use super::{Findings, Kind, for_machines, host_name, infiniband};
+use super::{Findings, Kind, host_name, infiniband, modules, network};
+use crate::configuration::file::field;
+use crate::configuration::interfaces::{Interfaces, is_complete};
 use crate::configuration::system::{Os, System, SystemQuery};
+use crate::configuration::words::InterfaceAddress;
 use crate::configuration::{Configuration, Problem};
+use crate::kernel_line::Parsed;
 
 /// Maximum number of kinds of machines to check against one image, unless the operator asks for all.
 const MAX_KINDS: usize = 32;
@@ -16,22 +20,62 @@ const MAX_KINDS: usize = 32;
 /// A field, and what is wrong with it.
 pub type Fault = (String, String);
 
+/// What does not work with an image.
+#[derive(Debug, Default)]
+pub struct Verdict {
+    /// What cannot work.
+    pub faults: Vec<Fault>,
+    /// What works only if a package helps.
+    pub doubts: Vec<Fault>,
+    /// What may not work.
+    pub notes: Vec<Fault>,
+}
+
+/// How an image has a kernel module.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Module {
+    /// The kernel contains it.
+    BuiltIn,
+    /// The root or the first stage has its file.
+    Loadable,
+    /// The kernel's modules are in the root, and this is none of them.
+    Missing,
+    /// It is not found, for this reason. The kernel may have its feature in another way.
+    NotFound(String),
+}
+
+impl Verdict {
+    /// Records that the field `path` needs the feature of the module `name`, which the image has as `found`.
+    pub fn needs_module(&mut self, path: String, name: &str, found: Module) {
+        match found {
+            Module::BuiltIn | Module::Loadable => {}
+            Module::Missing => {
+                self.doubts.push((path, format!("there is no module {name}: add it to the image")))
+            }
+            Module::NotFound(why) => self.notes.push((path, format!("there is no module {name}: {why}"))),
+        }
+    }
+}
+
 /// An image that systems can be tried on.
 pub trait Image {
     /// Returns its distribution.
     fn os(&self) -> Os;
 
-    /// Whether its root has kernel modules, but not this one.
-    ///
-    /// # Errors
-    /// If the image cannot be read.
-    fn lacks_module(&mut self, name: &str) -> anyhow::Result<bool>;
+    /// Returns its own kernel arguments.
+    fn kernel_args(&self) -> &str;
 
-    /// Returns what cannot work with the image, and what works only if a package helps.
+    /// Looks up a kernel module by its name or an alias.
+    fn module(&self, name: &str) -> Module;
+
+    /// Whether it has a program, by path or by name.
+    fn has_program(&self, name: &str) -> bool;
+
+    /// Tries a system.
     ///
     /// # Errors
     /// If the image cannot be read.
-    fn try_system(&mut self, system: &System) -> anyhow::Result<(Vec<Fault>, Vec<Fault>)>;
+    fn try_system(&mut self, system: &System) -> anyhow::Result<Verdict>;
 }
 
 /// The name of an image, and the result of opening it.
@@ -56,23 +100,29 @@ pub(super) fn check<'a>(
             kinds.split_at(if is_thorough { kinds.len() } else { kinds.len().min(MAX_KINDS) });
         for kind in checked {
             let system = system_of(configuration, kind, &os);
-            // A package may install what the image lacks.
-            let (faults, mut doubts) = image.try_system(&system)?;
-            let networks = infiniband::networks(configuration, &kind.machines);
-            if let Some(path) = networks.iter().find_map(infiniband::Network::path)
-                && image.lacks_module(infiniband::MODULE)?
-            {
-                doubts
-                    .push((path, format!("there is no module {}: add it to the image", infiniband::MODULE)));
+            let label = |why| format!("{why}; image {name}");
+            let mut verdicts = vec![(kind.clone(), image.try_system(&system)?)];
+            for (kind, interfaces) in network::distinct(configuration, kind) {
+                verdicts.push((kind, of_network(&*image, &interfaces)));
             }
-            let problem = |(path, why): Fault| {
-                let problem =
-                    places.problem(&path, &kind.layers(configuration), format!("{why}; image {name}"));
-                for_machines(problem, kind.machines.iter().copied())
-            };
-            findings.problems.extend(faults.into_iter().map(problem));
-            let list = if system.packages.is_empty() { &mut findings.problems } else { &mut findings.notes };
-            list.extend(doubts.into_iter().map(problem));
+            for (arguments, kind) in kind.by_kernel_args(configuration) {
+                let init = Parsed::read(arguments).line.init.map(|init| init.to_string_lossy().into_owned());
+                if let Some(init) = init.filter(|init| !image.has_program(init)) {
+                    let why =
+                        label(format!("there is no {init}, so the machine cannot boot: correct `init=`"));
+                    findings.problems.push(kind.argument_problem(configuration, places, "init=", why));
+                }
+                verdicts.push((kind, of_built_in_modules(&*image, &system, arguments)));
+            }
+            for (kind, Verdict { faults, doubts, notes }) in verdicts {
+                let problem = |(path, why): Fault| kind.problem(configuration, places, &path, label(why));
+                findings.problems.extend(faults.into_iter().map(problem));
+                findings.notes.extend(notes.into_iter().map(problem));
+                // A package may install what the image lacks.
+                let list =
+                    if system.packages.is_empty() { &mut findings.problems } else { &mut findings.notes };
+                list.extend(doubts.into_iter().map(problem));
+            }
         }
         if let count @ 1.. = rest.iter().map(|kind| kind.machines.len()).sum::<usize>() {
             findings.notes.push(note(format!(
@@ -86,6 +136,46 @@ pub(super) fn check<'a>(
         let why = format!("not checked against the image {name}: {error:#}");
         Findings { problems: Vec::new(), notes: vec![note(why)] }
     })
+}
+
+/// Checks that an image has the modules and the network manager that `interfaces` need.
+fn of_network(image: &dyn Image, interfaces: &Interfaces) -> Verdict {
+    let mut verdict = Verdict::default();
+    if let Some(path) = (infiniband::Network { interfaces }).path() {
+        verdict.needs_module(path, infiniband::MODULE, image.module(infiniband::MODULE));
+    }
+    for (name, interface) in interfaces.iter().filter(|(_, interface)| is_complete(interface)) {
+        let kinds = [
+            ("bonding", interface.bond.is_some()),
+            ("8021q", interface.vlan.is_some()),
+            ("bridge", interface.bridge == Some(true)),
+        ];
+        for (module, _) in kinds.iter().filter(|(_, is_needed)| *is_needed) {
+            verdict.needs_module(field("network", name), module, image.module(module));
+        }
+        let is_card = interface.on.is_none() && kinds.iter().all(|(_, is)| !is);
+        let has_manager =
+            image.has_program("systemd-networkd") || is_card && image.has_program("NetworkManager");
+        if interface.address.iter().any(|all| all.0.contains(&InterfaceAddress::Dhcp)) && !has_manager {
+            let why = "\"dhcp\" needs systemd-networkd, or NetworkManager for a card: add it to the image";
+            // The image's own settings may start another client.
+            let has_client =
+                ["dhclient", "dhcpcd", "udhcpc", "wicked"].iter().any(|it| image.has_program(it));
+            let list = if has_client { &mut verdict.notes } else { &mut verdict.doubts };
+            list.push((field("network", name), why.to_owned()));
+        }
+    }
+    verdict
+}
+
+/// Finds the parameters of built-in modules that are not among a machine's kernel `arguments`.
+fn of_built_in_modules(image: &dyn Image, system: &System, arguments: &str) -> Verdict {
+    let line = format!("{} {arguments}", image.kernel_args());
+    let faults = system.modules.iter().filter_map(|(name, options)| {
+        let why = modules::check_built_in(name, options, &line).err()?;
+        (image.module(name) == Module::BuiltIn).then(|| (field("modules", name), why))
+    });
+    Verdict { faults: faults.collect(), ..Verdict::default() }
 }
 
 fn system_of(configuration: &Arc<Configuration>, kind: &Kind<'_>, os: &Os) -> System {

@@ -1,10 +1,6 @@
 //! Checks the interfaces of IP over InfiniBand (the kernel's Documentation/infiniband/ipoib.rst).
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use super::image::Fault;
-use crate::configuration::Configuration;
 use crate::configuration::file::field;
 use crate::configuration::interfaces::{Interfaces, is_complete};
 use crate::configuration::layer::Interface;
@@ -16,26 +12,9 @@ pub(super) const MODULE: &str = "ib_ipoib";
 const DATAGRAM_MTU: u32 = 4092;
 const CONNECTED_MTU: u32 = 65_520;
 
-/// Machines that have the same interfaces, some of them on InfiniBand.
+/// The interfaces of a machine, some of which may be on InfiniBand.
 pub(super) struct Network<'a> {
-    pub(super) machines: Vec<Option<&'a str>>,
-    interfaces: Interfaces,
-}
-
-/// Returns the networks of those `machines` that have InfiniBand.
-pub(super) fn networks<'a>(configuration: &Configuration, machines: &[Option<&'a str>]) -> Vec<Network<'a>> {
-    let mut entries = configuration.layers().flat_map(|layer| super::present(&layer.network));
-    if !entries.any(|(_, interface)| has_sign(interface)) {
-        return Vec::new();
-    }
-    let mut networks = BTreeMap::new();
-    for machine in machines {
-        let layers = configuration.layers_of(*machine).filter(|layer| !layer.network.is_empty());
-        let new =
-            || Network { machines: Vec::new(), interfaces: super::network::merged(configuration, *machine) };
-        networks.entry(Vec::from_iter(layers.map(Arc::as_ptr))).or_insert_with(new).machines.push(*machine);
-    }
-    networks.into_values().filter(|network| network.path().is_some()).collect()
+    pub(super) interfaces: &'a Interfaces,
 }
 
 /// Whether a card is named by a GUID or by an address of 20 bytes.

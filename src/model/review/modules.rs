@@ -23,6 +23,9 @@ pub(super) fn check(name: &str, options: &str, kernel_args: &str) -> Result<(), 
         _ if parameters(options).any(|word| word.starts_with('=')) => {
             "remove the spaces around `=`".to_owned()
         }
+        _ if options.matches('"').count() % 2 == 1 => {
+            "a quote in its parameters is open: close it".to_owned()
+        }
         _ => return Ok(()),
     };
     Err(why)
@@ -32,6 +35,16 @@ pub(super) fn check(name: &str, options: &str, kernel_args: &str) -> Result<(), 
 pub(super) fn check_blacklists(kernel_args: &str) -> Result<(), String> {
     match blacklists(kernel_args).find(|list| list.ends_with(',')) {
         Some(list) => Err(format!("the blacklist ends after `{list}`: remove the space after the comma")),
+        None => Ok(()),
+    }
+}
+
+/// Checks the `options` of a module that is built into the kernel, which reads them only from its `line`.
+pub(super) fn check_built_in(name: &str, options: &str, line: &str) -> Result<(), String> {
+    let key = |word: &str| word.split('=').next().unwrap_or(word).replace('-', "_");
+    let of_line = kernel_line::module_parameters(line, name);
+    match parameters(options).find(|word| !parameters(&of_line).any(|given| key(given) == key(word))) {
+        Some(word) => Err(format!("it is built into the kernel: write {name}.{word} in kernel-args")),
         None => Ok(()),
     }
 }
@@ -51,6 +64,7 @@ mod tests {
             ("blacklist", "", "modprobe.blacklist=mlx4-en"),
             ("options mlx4_en a=1", "", "only the parameters"),
             ("a = 1", "", "spaces"),
+            ("a=\"1 2", "", "close it"),
             ("", "quiet modprobe.blacklist=nouveau,mlx4_en", "one of the two"),
         ] {
             assert!(check("mlx4-en", options, kernel_args).unwrap_err().contains(remedy), "{options}");

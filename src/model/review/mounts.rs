@@ -1,4 +1,4 @@
-//! Checks the sources of mounts and the options of swap devices (nfs(5), mount.cifs(8), swapon(8)).
+//! Checks the sources and types of mounts and the options of swap devices (nfs(5), mount.cifs(8), swapon(8)).
 
 use crate::configuration::layer::Mount;
 
@@ -29,6 +29,18 @@ pub(super) fn check_source(mount: &Mount) -> Result<(), String> {
         _ => None,
     };
     why.map_or(Ok(()), |why| Err(format!("`{what}` {why}")))
+}
+
+/// Checks the spelling of a mount's type. The kernel compares it exactly.
+pub(super) fn check_type(mount: &Mount) -> Result<(), String> {
+    let Some(kind) = mount.kind.as_deref() else { return Ok(()) };
+    // What follows a dot is the name of a FUSE program.
+    let base = kind.split('.').next().unwrap_or(kind);
+    let is_plain = base.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-' | b','));
+    if is_plain && !kind.ends_with('.') {
+        return Ok(());
+    }
+    Err(format!("`{kind}` is not a type of filesystem: write it in lower-case ASCII, like nfs or xfs"))
 }
 
 /// Checks the options of a swap device. `swapon` ignores those that it does not know.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use ipnet::{IpNet, Ipv4Net};
 use linux::mac::Mac;
 
+use super::Kind;
 use super::places::Places;
 use crate::configuration::file::field;
 use crate::configuration::interfaces::{Interfaces, is_complete, own};
@@ -17,10 +18,21 @@ use crate::network::Base;
 use crate::network::resolve::{Mistake, not_a_card, resolve};
 
 /// Returns the interfaces of a machine, without merging the rest of its layers.
-pub(super) fn merged(configuration: &Configuration, machine: Option<&str>) -> Interfaces {
+fn merged(configuration: &Configuration, machine: Option<&str>) -> Interfaces {
     let mut entries = BTreeMap::new();
     configuration.layers_of(machine).for_each(|layer| entries.override_with(&layer.network));
     super::present(&entries).map(|(name, interface)| (name.0.clone(), interface.clone())).collect()
+}
+
+/// Sorts the machines of a `kind` by their interfaces.
+pub(super) fn distinct<'a>(configuration: &Configuration, kind: &Kind<'a>) -> Vec<(Kind<'a>, Interfaces)> {
+    let mut networks = BTreeMap::new();
+    for machine in &kind.machines {
+        let layers = configuration.layers_of(*machine).filter(|layer| !layer.network.is_empty());
+        let new = || (Kind { machines: Vec::new() }, merged(configuration, *machine));
+        networks.entry(Vec::from_iter(layers.map(Arc::as_ptr))).or_insert_with(new).0.machines.push(*machine);
+    }
+    networks.into_values().collect()
 }
 
 impl Configuration {

@@ -28,6 +28,28 @@ impl<'a> Places<'a> {
         Problem::new(self.texts, &self.find(path, layers), path.to_owned(), why)
     }
 
+    /// Like [`Self::problem`] for a field that layers add to. It is placed in a layer whose line has `word`.
+    pub(super) fn problem_at_word(&self, path: &str, layers: &[&str], word: &str, why: String) -> Problem {
+        let has_word = |at: &Range<usize>| {
+            self.texts.around(at.end).1.lines().next().is_some_and(|it| it.contains(word))
+        };
+        let at = self.fields.get_or_init(|| self.index()).get(path).and_then(|all| {
+            // A section for a range of machines is not among `layers`.
+            layers
+                .iter()
+                .rev()
+                .filter_map(|layer| all.get(*layer))
+                .chain(all.values())
+                .find(|at| has_word(at))
+        });
+        Problem::new(
+            self.texts,
+            &at.cloned().unwrap_or_else(|| self.find(path, layers)),
+            path.to_owned(),
+            why,
+        )
+    }
+
     /// Returns the text that follows the key `path` in the last of `layers` that has it.
     pub(super) fn after(&self, path: &str, layers: &[&str]) -> &'a str {
         self.texts.around(self.find(path, layers).end).1

@@ -201,6 +201,7 @@ fn entries_that_a_machine_would_refuse_or_ignore_fail_the_check_but_can_be_signe
         ("mounts.'/c'.what = '10.77.0.21:/home'".into(), ":", "", "neither a device nor a share"),
         ("mounts.'/d' = {what = '//nas/home', type = 'cifs'}".into(), "//", "", "//SERVER/SHARE"),
         ("mounts.'/e' = {what = '/a/e', options = 'bind'}".into(), "'/a", "'a", "begin it with /"),
+        ("mounts.'/f' = {what = 'LABEL=f', type = 'xfs'}".into(), "xfs", "XFS", "lower-case"),
         ("swap.'/swapfile' = true".into(), "true", "'8G'", "the whole device"),
         (
             "swap.'/dev/sdb' = 'pri=5,discard=once,x-systemd.makefs'".into(),

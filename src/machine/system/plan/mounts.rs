@@ -41,7 +41,7 @@ pub(in crate::system) fn is_of_init(point: &str) -> bool {
 }
 
 /// Returns the mount point in a line of fstab.
-pub(super) fn mount_point(line: &str) -> Option<&str> {
+pub(in crate::system) fn mount_point(line: &str) -> Option<&str> {
     first_word(line).and(line.split_whitespace().nth(1))
 }
 

@@ -5,13 +5,11 @@
 use super::super::units;
 use super::mounts::mount_point;
 use super::{FSTAB, Planner, Wanted};
-use crate::disk::scratch::{ENTRIES, UNIT, UNIT_TIMEOUT, needs};
+use crate::disk::scratch::{ENTRIES, UNIT, UNIT_TIMEOUT};
 use linux::root_dir::Node;
 use model::configuration::file::field;
 use model::configuration::layer::scratch::are_nested;
-use model::configuration::system::System;
 use model::paths::{PROGRAM, STATE};
-use model::review::image::{Fault, Image};
 
 /// Where units for this boot are.
 const UNITS: &str = "/run/systemd/system";
@@ -73,41 +71,12 @@ impl Planner<'_> {
     }
 }
 
-/// Returns the programs that the entries of `system` need and that the image lacks.
-pub(in crate::system) fn missing_programs(system: &System, has_program: impl Fn(&str) -> bool) -> Vec<Fault> {
-    let mut faults = Vec::new();
-    for (name, entry) in system.scratch.iter().filter(|(_, entry)| entry.fault.is_none()) {
-        let programs = needs::programs(entry.kind, entry.may_be_striped(), entry.keep).into_iter();
-        let missing = programs.filter(|(program, _)| !has_program(program));
-        faults.extend(missing.map(|missing| (field("scratch", name), needs::lacks(missing))));
-    }
-    faults
-}
-
-/// Returns the same for kernel modules.
-pub(in crate::system) fn missing_modules(
-    system: &System,
-    image: &mut impl Image,
-) -> anyhow::Result<Vec<Fault>> {
-    let mut faults = Vec::new();
-    for (name, entry) in system.scratch.iter().filter(|(_, entry)| entry.fault.is_none()) {
-        for (module, ..) in needs::modules(entry.kind, entry.may_be_striped()) {
-            if image.lacks_module(module)? {
-                let why = format!("there is no module {module}: use a kernel that has it");
-                faults.push((field("scratch", name), why));
-            }
-        }
-    }
-    Ok(faults)
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::process::Command;
 
     use super::super::super::tests::system;
-    use super::super::super::{Options, Root, apply_with, trial};
+    use super::super::super::{Options, Root, apply_with};
     use super::*;
 
     fn image(files: &[(&str, &str)]) -> tempfile::TempDir {
@@ -136,31 +105,5 @@ mod tests {
         assert!(fs::read_to_string(&entries).unwrap().contains("mounts /var"));
         apply("");
         assert!(!unit.is_symlink() && !entries.exists());
-    }
-
-    #[test]
-    fn a_check_names_what_the_image_lacks() {
-        let image = image(&[
-            ("usr/bin/mount", ""),
-            ("usr/sbin/mkfs.ext4", ""),
-            ("usr/lib/modules/6.1/modules.builtin", "kernel/fs/ext4/ext4.ko\n"),
-            ("usr/lib/modules/6.1/kernel/drivers/md/dm-mod.ko.xz", ""),
-        ]);
-        std::os::unix::fs::symlink("usr/lib", image.path().join("lib")).unwrap();
-        let packed = tempfile::NamedTempFile::new().unwrap();
-        let mut pack = Command::new("mksquashfs");
-        pack.arg(image.path()).arg(packed.path()).args(["-noappend", "-comp", "zstd"]);
-        assert!(pack.output().unwrap().status.success());
-        let mut image = trial::open(packed.path()).unwrap();
-        for (fields, missing) in [
-            ("disks = 'serial:1'", &[][..]),
-            ("disks = 'nvme', keep = true", &["e2fsck:", "dmsetup:"]),
-            ("disks = 'nvme', count = 1, type = 'xfs'", &["mkfs.xfs:", "module xfs:"]),
-        ] {
-            let system = system(&format!("all.scratch.a = {{mount = '/a', {fields}}}"));
-            let (faults, _) = image.try_system(&system).unwrap();
-            let is_named = |((field, why), name): (&Fault, &&str)| field == "scratch.a" && why.contains(name);
-            assert!(faults.len() == missing.len() && faults.iter().zip(missing).all(is_named), "{faults:?}");
-        }
     }
 }
