@@ -243,6 +243,13 @@ impl Store {
         self.shared.blobs.lock().get(id).cloned()
     }
 
+    /// Whether the directory has any file of the blob `id`, even if the blob is partial or too damaged to open.
+    #[must_use]
+    pub fn has_files_of(&self, id: &BlobId) -> bool {
+        let dir = self.dir();
+        [dir.index(id), dir.blob(id), dir.partial(id)].iter().any(|path| path.exists())
+    }
+
     /// Lists all blobs, sorted by id.
     #[must_use]
     pub fn blobs(&self) -> Vec<BlobInfo> {

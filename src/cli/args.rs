@@ -62,7 +62,7 @@ pub(super) struct NodeArgs {
     #[arg(
         long,
         value_name = "DIR",
-        default_value = "/run/bootfabric",
+        default_value_os_t = model::home::service::state(),
         env = "BOOTFABRIC_STATE",
         hide_env = true
     )]

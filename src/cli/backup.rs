@@ -1,10 +1,11 @@
 //! `bootfabric backup`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use image::versions::{self, Version};
 use model::home::backup::{Snapshot, is_replaceable};
+use model::home::gaps::{Gap, refuse_lost};
 use model::publish::Fabric;
 use model::units::human_bytes;
 
@@ -18,6 +19,10 @@ The file holds the keys, settings, configuration with its history, and images.
 The node may keep running. `bootfabric restore FILE` reads it. The passwords of
 BMCs are not in it.
 
+The command reads the file back, and fails if anything is damaged or lost.
+--force replaces only a backup of this fabric, and only if no key, image or
+newer change is lost with it.
+
 The file is not encrypted: anybody who can read it controls the fabric.")]
 pub(crate) struct Args {
     /// File to create
@@ -26,6 +31,9 @@ pub(crate) struct Args {
     /// Replace the backup in FILE once the new one is complete
     #[arg(long)]
     force: bool,
+    /// Save the rest of a store that has lost something
+    #[arg(long)]
+    allow_missing: bool,
     #[command(flatten)]
     target: TargetArgs,
 }
@@ -42,7 +50,17 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let name = fabric.settings()?.name;
     let (complete, incomplete) = labels(&fabric)?;
     let snapshot = Snapshot::take(&home, fabric.store.path())?;
-    let bytes = write(&snapshot, &args.file, args.force).with_context(|| format!("cannot write {file}"))?;
+    if !args.allow_missing {
+        let remedy = "nothing was written. Let `bootfabric up` fetch what running machines have, or restore an \
+                      earlier backup. --allow-missing saves the rest";
+        refuse_lost(snapshot.gaps(), &format!("the store {}", fabric.store.path().display()), remedy)?;
+    }
+    snapshot
+        .check_replaces(&args.file)
+        .with_context(|| format!("{file} stays as it is, so name another file"))?;
+    let bytes =
+        snapshot.save(&args.file, args.force, &bar).with_context(|| format!("cannot write {file}"))?;
+    warn_of_lost(snapshot.gaps(), "the backup");
     let root_key = snapshot.has_root_key();
     if home.bmc_path().exists() {
         let directory = home.bmc_path();
@@ -68,14 +86,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     })
 }
 
-/// Writes the backup beside `path` with mode 0600, then renames it. Returns its length.
-fn write(snapshot: &Snapshot, path: &Path, replace: bool) -> anyhow::Result<u64> {
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let unfinished = tempfile::Builder::new().prefix("unfinished-backup-").tempfile_in(directory)?;
-    snapshot.write(unfinished.as_file(), &bar)?;
-    let file = if replace { unfinished.persist(path) } else { unfinished.persist_noclobber(path) }?;
-    std::fs::File::open(directory)?.sync_all()?;
-    Ok(file.metadata()?.len())
+/// Names the losses among the `gaps` of `whose`.
+pub(super) fn warn_of_lost(gaps: &[Gap], whose: &str) {
+    for gap in gaps.iter().filter(|gap| gap.is_lost) {
+        eprintln!("warning: {whose} lacks {}", gap.what);
+    }
 }
 
 /// Shows the progress of `total` bytes until the result is dropped.

@@ -6,6 +6,7 @@ mod assign;
 mod import;
 mod load;
 mod old_templates;
+mod parent;
 mod print;
 mod replace;
 mod status;
@@ -42,6 +43,10 @@ enum Command {
     #[command(after_help = "\
 PATH is a TOML file, or a directory of TOML files, templates and other files. It
 replaces the whole configuration. See docs/guide/config.md for the format.
+
+If PATH lacks changes that were made since it was copied, the command names them
+and their operator before it asks. --yes undoes them with a warning. To fail
+instead, give --parent the `id` from `config get --json`.
 
 Example:
   [all]
@@ -97,6 +102,9 @@ struct SetArgs {
     /// Skip confirmation
     #[arg(short, long)]
     yes: bool,
+    /// Fail unless this id or generation is active
+    #[arg(long, value_name = "ID")]
+    parent: Option<String>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -203,37 +211,43 @@ fn set(args: &SetArgs) -> anyhow::Result<()> {
     let findings = next.faults(&fabric, &settings);
     warn("note", &findings.notes);
     warn("warning", &findings.problems);
-    sign(target, &fabric, &settings, &next.loaded, args.yes)
+    sign(args, &fabric, &settings, &next.loaded)
 }
 
 /// Shows the changes, asks for confirmation, then signs and publishes the configuration.
-fn sign(
-    target: &TargetArgs,
-    fabric: &Fabric,
-    settings: &Settings,
-    next: &LoadedConfig,
-    yes: bool,
-) -> anyhow::Result<()> {
-    let operator = target.home()?.operator()?;
+fn sign(args: &SetArgs, fabric: &Fabric, settings: &Settings, next: &LoadedConfig) -> anyhow::Result<()> {
+    let FileArgs { path, target, .. } = &args.files;
+    let (home, nodes) = (target.home()?, next.configuration.len());
+    let operator = home.operator()?;
     // This version may be unable to read the active configuration; then no changes are shown.
     if let Ok(now) = LoadedConfig::of(fabric, settings) {
         if now.files == next.files && super::member::matches_list(fabric, &next.configuration) {
-            return report(target, settings.generation, false, next.configuration.len());
+            let unchanged = Outcome::unchanged(fabric, settings, nodes)?;
+            parent::remember(&home, path, unchanged.id);
+            return unchanged.print(target);
         }
         if !target.common.json {
             print::difference(&now.changes_to(next), std::io::stderr().lock())?;
         }
     }
+    // An operator who names the parent has seen it.
+    let undone = match &args.parent {
+        Some(parent) => parent::expect(fabric, parent).map(|()| Vec::new())?,
+        None => parent::losses(&home, fabric, path, &next.files)?,
+    };
     let mut files = too_old::signable(target, fabric, &next.files, &next.configuration)?;
     old_templates::warn(target, fabric, &next.configuration)?;
     let members = super::member::listed_members(target, fabric, &next.configuration, &mut files)?;
-    ensure!(yes || confirm("Sign it?")?, "nothing was changed");
+    let question =
+        if parent::warn(fabric, path, &undone) { "Undo these changes, and sign it?" } else { "Sign it?" };
+    ensure!(args.yes || confirm(question)?, "nothing was changed");
     let mut signer = Signer::new(fabric, &operator);
     let object = signer.object(&encode_configuration(&files)?);
-    let settings = signer.change_settings(|settings| settings.configuration = Some(object))?;
+    let (id, settings) = signer.next_settings(|settings| settings.configuration = Some(object))?;
     members.into_iter().try_for_each(|head| signer.sign(head))?;
     target.publish(fabric, signer.publication)?;
-    report(target, settings.generation, true, next.configuration.len())
+    parent::remember(&home, path, id);
+    Outcome { generation: settings.generation, id, set: true, nodes, undone }.print(target)
 }
 
 fn check(args: &FileArgs) -> anyhow::Result<()> {
@@ -248,7 +262,7 @@ fn check(args: &FileArgs) -> anyhow::Result<()> {
         Ok(checked.loaded.configuration)
     });
     match checked {
-        Ok(configuration) => report(&args.target, settings.generation, false, configuration.len()),
+        Ok(configuration) => Outcome::unchanged(&fabric, &settings, configuration.len())?.print(&args.target),
         Err(error) => {
             if let (true, Some(Problems(problems))) = (args.target.common.json, error.downcast_ref()) {
                 print_json(&serde_json::json!({ "problems": problems }))?;
@@ -258,16 +272,39 @@ fn check(args: &FileArgs) -> anyhow::Result<()> {
     }
 }
 
-fn report(target: &TargetArgs, generation: u64, set: bool, nodes: usize) -> anyhow::Result<()> {
-    if target.common.json {
-        return print_json(&serde_json::json!({ "generation": generation, "set": set, "nodes": nodes }));
+/// The result of `config set` and `config check`. Field names are an interface.
+#[derive(serde::Serialize)]
+struct Outcome {
+    generation: u64,
+    id: ObjectId,
+    set: bool,
+    nodes: usize,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    undone: Vec<parent::Loss>,
+}
+
+impl Outcome {
+    fn unchanged(fabric: &Fabric, settings: &Settings, nodes: usize) -> anyhow::Result<Self> {
+        Ok(Self {
+            generation: settings.generation,
+            id: fabric.settings_id()?,
+            set: false,
+            nodes,
+            undone: Vec::new(),
+        })
     }
-    let what = if set {
-        format!("configuration {generation} is active")
-    } else {
-        "the configuration is valid; nothing was changed".to_owned()
-    };
-    print_line(&format!("{what} ({nodes} machines)"))
+
+    fn print(&self, target: &TargetArgs) -> anyhow::Result<()> {
+        if target.common.json {
+            return print_json(self);
+        }
+        let what = if self.set {
+            format!("configuration {} is active", self.generation)
+        } else {
+            "the configuration is valid; nothing was changed".to_owned()
+        };
+        print_line(&format!("{what} ({} machines)", self.nodes))
+    }
 }
 
 fn show(args: &ShowArgs) -> anyhow::Result<()> {
@@ -365,26 +402,22 @@ fn find_earlier(fabric: &Fabric, wanted: &str) -> anyhow::Result<(ObjectId, Sett
 fn log(target: &TargetArgs) -> anyhow::Result<()> {
     let fabric = target.open()?;
     let all = settings::earlier_settings(&fabric.store, &fabric.trust_root)?;
-    let mut in_force = Vec::new();
-    let mut next = Some(fabric.settings_id()?);
-    while let Some((id, known)) = next.and_then(|next| all.iter().find(|(id, _)| *id == next)) {
-        in_force.push(*id);
-        next = known.statement.previous;
-    }
+    let in_force: Vec<ObjectId> = parent::in_force(&fabric)?.into_iter().map(|(id, _)| id).collect();
     print::log(target, &fabric, &all, &in_force)
 }
 
 fn get(args: &GetArgs) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
-    let settings = match &args.at {
-        Some(wanted) => find_earlier(&fabric, wanted)?.1,
-        None => fabric.settings()?,
+    let (id, settings) = match &args.at {
+        Some(wanted) => find_earlier(&fabric, wanted)?,
+        None => (fabric.settings_id()?, fabric.settings()?),
     };
     let files = too_old::written(&settings::configuration_files(&fabric.store, &settings)?);
     folder::write(&args.folder, &files)?;
+    parent::remember(&args.target.home()?, &args.folder, id);
     let (count, generation) = (files.len(), settings.generation);
     if args.target.common.json {
-        return print_json(&serde_json::json!({ "generation": generation, "files": count }));
+        return print_json(&serde_json::json!({ "generation": generation, "id": id, "files": count }));
     }
     print_line(&format!("{count} files of configuration {generation} are in {}", args.folder.display()))
 }

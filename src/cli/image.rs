@@ -316,6 +316,12 @@ fn release(args: &NameArgs) -> anyhow::Result<()> {
     let mut signer = Signer::new(&fabric, &operator);
     let released = versions::release(&mut signer, &args.name)?;
     args.target.publish(&fabric, signer.publication)?;
+    for version in released.iter().filter(|version| !version.complete) {
+        eprintln!(
+            "Warning: {} is incomplete in this store. Machines can boot it only if another node has all of it.",
+            version.label()
+        );
+    }
     if args.target.common.json {
         return print_json(&released);
     }

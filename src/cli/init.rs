@@ -16,7 +16,8 @@ use super::output::{print_json, print_line};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The default directory is /var/lib/bootfabric for root, else
-~/.local/share/bootfabric; BOOTFABRIC_DIR sets another.
+~/.local/share/bootfabric. BOOTFABRIC_DIR sets another: in the environment, or
+for root in the service's settings, /etc/default/bootfabric.
 
 The directory holds the fabric's keys: anyone who can read them can sign images.
 Daily work needs keys/operator.key only; keep keys/root.key in a safe place.

@@ -13,7 +13,7 @@ use clap::Subcommand;
 use fabric::id::NodeId;
 use fabric::trust::Head;
 use model::identity::list::{self, machine_name};
-use model::identity::{KeepIdentity, KeySource};
+use model::identity::{KeepIdentity, KeySource, revoked};
 use model::publish::{Fabric, Signer};
 use node::peers::members::{WaitingStatus, plain_name};
 
@@ -43,7 +43,8 @@ enum Command {
 A waiting machine shows its id on its console; `bootfabric member ls` lists it.
 Only the id is proven, so compare it where name and address are not enough.
 
-A name belongs to one machine. --replace takes it from a running one.")]
+A name belongs to one machine. --replace takes it from a running one.
+--waiting skips revoked keys and names: name such a machine to admit it again.")]
     Admit(AdmitArgs),
     /// Revoke a membership
     Revoke(RevokeArgs),
@@ -169,12 +170,15 @@ struct MembershipChange {
 
 fn admit(args: &AdmitArgs) -> anyhow::Result<()> {
     let operator = args.target.home()?.operator()?;
-    let (fabric, members) = open(&args.target)?;
+    let (fabric, mut members) = open(&args.target)?;
     let mut chosen = match &args.machine {
         Some(machine) => vec![choose(machine, args.name.as_deref(), &members)?],
-        None => all_waiting(&members)?,
+        None => {
+            ensure!(!members.waiting.is_empty(), "no machine waits to be admitted");
+            skip_revoked(&mut members);
+            all_waiting(&members)?
+        }
     };
-    ensure!(!chosen.is_empty(), "no machine waits to be admitted");
     if let Some((name, _)) = chosen.iter().find(|(name, _)| list::is_listed(name)) {
         bail!("the name `{name}` is reserved for the configuration's list: choose another with --name");
     }
@@ -186,9 +190,13 @@ fn admit(args: &AdmitArgs) -> anyhow::Result<()> {
     let asked: Vec<_> = members.waiting.iter().filter(is_chosen).collect();
     let mut said = identities::ask(&asked, fabric.settings()?.http_port);
     chosen.retain(|(name, node)| {
-        let is_revoked = args.waiting && list::is_revoked(&fabric.heads, name);
-        let objection = said.get(node).and_then(|identity| objection(identity.source, is_revoked));
-        objection.inspect(|why| eprintln!("{name} is not admitted: {why}")).is_none()
+        let is_withdrawn = said.get(node).is_some_and(|identity| identity.source == KeySource::List);
+        if is_withdrawn {
+            eprintln!("{name} is not admitted: {WITHDRAWN_KEY}");
+        } else if let Some(why) = members.revoked.get(node) {
+            eprintln!("Warning: {name} is admitted again, although {why}");
+        }
+        !is_withdrawn
     });
     ensure!(!chosen.is_empty(), "nothing was changed");
     let mut signer = Signer::new(&fabric, &operator);
@@ -199,12 +207,58 @@ fn admit(args: &AdmitArgs) -> anyhow::Result<()> {
             secret.membership(&fabric.heads, machine)?.map(|head| signer.sign(head)).transpose()?;
         }
     }
+    for (_, node) in &chosen {
+        revoked::record(&fabric.heads, *node, false).map(|head| signer.sign(head)).transpose()?;
+    }
+    let displaced = displaced(&chosen, args.waiting, &members);
     let admitted = chosen.into_iter().map(|(name, node)| MembershipChange { name, node: Some(node) });
     let admitted: Vec<_> = admitted.collect();
     change(&args.target, signer, &admitted)?;
+    record_revoked(&args.target, displaced);
     said.extend(members.members.into_iter().filter_map(|member| member.node.zip(member.identity)));
     identities::remember(&args.target.home()?, &said);
     report(&admitted, args.target.common.json, "admitted")
+}
+
+/// Takes the revoked machines out of those that wait, and names them.
+fn skip_revoked(members: &mut Members) {
+    members.waiting.retain(|WaitingStatus { name, node, .. }| {
+        let Some(why) = members.revoked.get(node) else { return true };
+        eprintln!(
+            "{} is not admitted: {why}. To admit it: bootfabric member admit {node}",
+            plain_name(name, *node)
+        );
+        false
+    });
+}
+
+/// Returns the keys from which an operator takes their names for the `chosen` ones, and which could ask for them again.
+/// Routine admissions of `all` replace only keys that a reboot has ended, unless their machines are running.
+fn displaced(chosen: &[(String, NodeId)], all: bool, members: &Members) -> Vec<NodeId> {
+    let lasts = |member: &MemberStatus| member.source.is_some_and(|source| source != KeySource::Memory);
+    let is_taken = |member: &MemberStatus| chosen.iter().any(|(name, _)| *name == member.name);
+    let taken = members.members.iter().filter(|it| is_taken(it) && (it.live || !all && lasts(it)));
+    taken.filter_map(|member| member.node).collect()
+}
+
+/// Records the keys of those `nodes` as revoked that are no members any more.
+/// A failure is only a warning: it must not hold up the revocation itself.
+pub(super) fn record_revoked(target: &TargetArgs, nodes: Vec<NodeId>) {
+    let record = |nodes: BTreeSet<NodeId>| {
+        let (fabric, operator) = (target.open()?, target.home()?.operator()?);
+        let mut signer = Signer::new(&fabric, &operator);
+        for node in nodes.into_iter().filter(|node| !fabric.heads.admits(*node)) {
+            revoked::record(&fabric.heads, node, true).map(|head| signer.sign(head)).transpose()?;
+        }
+        target.publish(&fabric, signer.publication)
+    };
+    if !nodes.is_empty()
+        && let Err(error) = record(nodes.into_iter().collect())
+    {
+        eprintln!(
+            "warning: `member admit --waiting` will not recognise this key under another name: {error:#}"
+        );
+    }
 }
 
 fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
@@ -216,8 +270,11 @@ fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
         "no member is called `{}`: `bootfabric member ls` shows the members",
         args.member
     );
+    let keys =
+        members.members.iter().filter(|it| revoked.contains(&it.name)).filter_map(|it| it.node).collect();
     let revoked: Vec<_> = revoked.into_iter().map(|name| MembershipChange { name, node: None }).collect();
     change(&args.target, Signer::new(&fabric, &operator), &revoked)?;
+    record_revoked(&args.target, keys);
     if listed::active(&fabric).is_some() {
         eprintln!(
             "Warning: every member could read the keys of all listed machines. If this one is in the wrong hands, \
@@ -227,7 +284,7 @@ fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
     report(&revoked, args.target.common.json, "revoked")
 }
 
-/// Returns the names to withdraw for the machine `wanted`: its own, and that under which the list admits it.
+/// Returns the names to withdraw for the machine `wanted`: all that its key has, and that of the list.
 /// The withdrawal of its own name keeps the next configuration from admitting it again.
 fn to_revoke(wanted: &str, members: &Members) -> BTreeSet<String> {
     let valid = || members.members.iter().filter(|member| member.node.is_some());
@@ -235,8 +292,11 @@ fn to_revoke(wanted: &str, members: &Members) -> BTreeSet<String> {
         [&member.name, machine_name(&member.name)].contains(&wanted)
             || member.node.is_some_and(|node| node.to_string() == wanted)
     };
-    let machines: BTreeSet<&str> =
-        valid().filter(is_meant).map(|member| machine_name(&member.name)).collect();
+    let keys: BTreeSet<_> = valid().filter(is_meant).map(|member| member.node).collect();
+    let machines: BTreeSet<&str> = valid()
+        .filter(|member| keys.contains(&member.node))
+        .map(|member| machine_name(&member.name))
+        .collect();
     let names =
         valid().map(|member| member.name.as_str()).filter(|name| machines.contains(machine_name(name)));
     names.chain(machines.iter().copied()).map(str::to_owned).collect()
@@ -252,6 +312,8 @@ fn change(target: &TargetArgs, mut signer: Signer<'_>, changes: &[MembershipChan
 
 /// Finds the machine that `machine` names, and the member name for it.
 fn choose(machine: &str, name: Option<&str>, members: &Members) -> anyhow::Result<(String, NodeId)> {
+    // It would be a prefix of every id.
+    ensure!(!machine.is_empty(), "the machine's name is empty: `bootfabric member ls` lists them");
     let is_meant = |waiting: &&WaitingStatus| {
         waiting.name == machine
             || members.reported.get(&waiting.node).is_some_and(|name| name == machine)
@@ -313,17 +375,6 @@ fn refuse_running_by_list(name: &str, members: &Members) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Says why a key that others may have is not admitted. `is_revoked` is for a revoked machine that was not named.
-fn objection(source: KeySource, is_revoked: bool) -> Option<&'static str> {
-    match source {
-        KeySource::List => Some(WITHDRAWN_KEY),
-        KeySource::Tpm | KeySource::Variable if is_revoked => {
-            Some("it was revoked, and may have the same key as then. Name it to admit it")
-        }
-        _ => None,
-    }
-}
-
 fn report(done: &[MembershipChange], json: bool, what: &str) -> anyhow::Result<()> {
     if json {
         return print_json(&done);
@@ -374,6 +425,7 @@ mod tests {
         assert_eq!(choose(&id, Some("x"), &members).unwrap().0, "x");
         assert!(choose("twin", None, &members).unwrap_err().to_string().contains("whole id"));
         assert!(choose("nobody", None, &members).unwrap_err().to_string().contains("member ls"));
+        assert!(choose("", None, &members).unwrap_err().to_string().contains("empty"));
         let elsewhere = node(9).to_string();
         assert!(choose(&elsewhere, None, &members).unwrap_err().to_string().contains("--name"));
         assert_eq!(choose(&elsewhere, Some("x"), &members).unwrap(), ("x".into(), node(9)));
@@ -416,10 +468,22 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_others_may_have_is_not_admitted_by_accident() {
-        let objects = |source| [false, true].map(|is_revoked| objection(source, is_revoked).is_some());
-        let sources = [KeySource::List, KeySource::Tpm, KeySource::Memory];
-        assert_eq!(sources.map(objects), [[true, true], [false, true], [false, false]]);
+    fn a_key_is_revoked_under_all_its_names() {
+        let mut members = members(&[]);
+        members.members.push(MemberStatus { name: "renamed".into(), ..members.members[0].clone() });
+        assert_eq!(Vec::from_iter(to_revoke("renamed", &members)), ["origin", "renamed"]);
+    }
+
+    #[test]
+    fn a_key_that_loses_its_name_is_recorded_unless_a_reboot_has_ended_it() {
+        let mut members = members(&[]);
+        let mut recorded = |live, source| {
+            members.members[0] = MemberStatus { live, source: Some(source), ..members.members[0].clone() };
+            [false, true].map(|all| displaced(&[("origin".into(), node(1))], all, &members) == [node(0)])
+        };
+        assert_eq!(recorded(true, KeySource::Memory), [true, true]);
+        assert_eq!(recorded(false, KeySource::Disk), [true, false]);
+        assert_eq!(recorded(false, KeySource::Memory), [false, false]);
     }
 
     #[test]

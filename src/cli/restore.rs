@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use fabric::trust::{KeyDir, Operator, Settings};
 use model::home::restore::{Restore, read_key_files};
-use model::home::{Home, backup};
+use model::home::{Home, backup, gaps};
 use model::publish::{Fabric, utc};
 use model::settings;
 use node::recover::download;
 
-use super::backup::{bar, labels, list};
+use super::backup::{bar, labels, list, warn_of_lost};
 use super::output::{print_json, print_line};
 
 #[derive(Debug, clap::Args)]
@@ -37,6 +37,9 @@ pub(crate) struct Args {
     /// Copy of the directory `keys` [default: the fabric's]
     #[arg(long, value_name = "DIR", conflicts_with = "file")]
     keys: Option<PathBuf>,
+    /// Restore the rest of a backup that lacks something
+    #[arg(long, requires = "file")]
+    allow_missing: bool,
     /// The fabric's directory [default: see `init --help`]
     #[arg(long, value_name = "DIR")]
     fabric: Option<PathBuf>,
@@ -54,10 +57,10 @@ fn parse_peer(text: &str) -> Result<SocketAddrV4, String> {
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let home = Home::at(args.fabric.as_deref())?;
-    let restore = Restore::begin(&home)?;
+    let mut restore = Restore::begin(&home)?;
     let (trust_root, created, operator) = match &args.file {
         Some(file) => {
-            let (trust_root, created) = backup::unpack(file, &restore, &bar)?;
+            let (trust_root, created) = backup::unpack(file, &mut restore, &bar)?;
             (trust_root, created, None)
         }
         None => {
@@ -69,7 +72,15 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         let operator = operator.map_or_else(|| restore.keys().operator(), Ok)?;
         super::runtime()?.block_on(download(restore.store(), &operator, peer, &bar))?;
     }
+    let gaps = gaps::of_store(restore.store(), trust_root)?;
+    // A download fails by itself without the configuration, and there is no better source for the rest.
+    if let Some(file) = args.file.as_ref().filter(|_| args.peer.is_none() && !args.allow_missing) {
+        let remedy = "nothing was restored. Use another backup, or add --peer ADDRESS to fetch that from a running \
+                      machine. --allow-missing restores the rest";
+        gaps::refuse_lost(&gaps, &format!("the backup {}", file.display()), remedy)?;
+    }
     let fabric = restore.finish(trust_root, args.peer.is_some())?;
+    warn_of_lost(&gaps, "the restored fabric");
     report(args, &home, &fabric, created)
 }
 

@@ -120,6 +120,7 @@ pub(super) fn switch_on(home: &Home, fabric: &Fabric, token: Option<&Token>) -> 
             "there are keys already: to make new ones, move {} and the files beside it away",
             old.display()
         );
+        keys.check_key().context("Secure Boot stays off: restore its keys from a backup")?;
     } else {
         keys.create(&fabric.settings()?.name, token)?;
     }
@@ -206,8 +207,9 @@ fn status(target: &TargetArgs) -> anyhow::Result<()> {
 }
 
 fn export(ExportArgs { directory, target }: &ExportArgs) -> anyhow::Result<()> {
-    open(target)?;
+    let certificate = secure_boot::certificate(&open(target)?.heads);
     let (keys, mut files) = (Keys::of(&target.home()?), Vec::new());
+    certificate.map(|certificate| keys.check_certificate(certificate)).transpose()?;
     for role in Role::ALL {
         let der = keys.certificate(role)?;
         let (pem, list) =

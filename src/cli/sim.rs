@@ -192,6 +192,7 @@ fn simulate(scenario: &Scenario) -> (Outcome, Duration) {
 }
 
 fn write_plot(file: &Path, svg: &str) -> anyhow::Result<()> {
+    model::home::precious::refuse_as_output(file)?;
     std::fs::write(file, svg).with_context(|| format!("cannot write the plot to {}", file.display()))
 }
 

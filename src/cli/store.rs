@@ -55,7 +55,7 @@ Damaged chunks and objects are removed; the next `up` with a peer downloads them
 again. While a node has the store open, damage is only reported, and the node
 repairs it at its next start.
 
-Exit status: 0 no damage; 1 damage, or something could not be read.")]
+Exit status: 0 no damage; 1 something is damaged, lost or unreadable.")]
 struct VerifyArgs {
     #[command(flatten)]
     common: FabricArgs,

@@ -76,9 +76,24 @@ impl TargetArgs {
         node.map(|_| ask_node(&self.node.state, &Request::Status, None)).transpose()
     }
 
+    /// Refuses a node of another fabric, for commands that take their machines from this machine's node.
+    pub(super) fn refuse_other_node(&self, fabric: &Fabric) -> anyhow::Result<()> {
+        let Some(other) = self.other_node(fabric) else { return Ok(()) };
+        anyhow::bail!("{other}: name its directory with --fabric, or this fabric's node with --state")
+    }
+
+    /// Describes this machine's node if it belongs to another fabric.
+    fn other_node(&self, fabric: &Fabric) -> Option<String> {
+        let node: NodeFabric = self.node.ask(&Request::Fabric, None).ok()?;
+        (node.trust_root != fabric.trust_root).then(|| {
+            format!("the node on this machine runs another fabric, with the store {}", node.store.display())
+        })
+    }
+
     /// Publishes what an operator signed for `fabric`, and warns of what that changes for machines with Secure Boot.
     pub(super) fn publish(&self, fabric: &Fabric, publication: Publication) -> anyhow::Result<Published> {
         let known = certificate(&fabric.heads).map(|_| boot_warnings::list(fabric));
+        publication.check_conflicts(fabric, &self.open()?.heads)?;
         let published = self.deliver(fabric, publication)?;
         if let Some(known) = known
             && let Ok(changed) = self.open()
@@ -94,6 +109,12 @@ impl TargetArgs {
         // The node may have started or ended since the fabric was read.
         if self.node(&fabric.trust_root)?.is_some() {
             return self.node.ask(&Request::Publish(publication), Some(PUBLISH_TIMEOUT));
+        }
+        if let Some(other) = self.other_node(fabric) {
+            eprintln!(
+                "Warning: {other}. This change is in {}, and does not reach it.",
+                fabric.store.path().display()
+            );
         }
         let options = StoreOptions { lock: LockMode::Wait(LOCK_TIMEOUT), ..StoreOptions::default() };
         let store = Store::open(fabric.store.path(), options).map_err(|error| match error {

@@ -13,6 +13,7 @@ use linux::interface;
 use model::event::text::Report;
 use model::event::{self, Events};
 use model::home::Home;
+use model::home::precious::refuse_as_output;
 use model::limits::{Limits, raise_open_files};
 use model::node_options::{DhcpMode, NodeConfig};
 use model::settings::not_restored;
@@ -97,6 +98,8 @@ fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
 pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     let home = Home::at(args.fabric.as_deref())?;
     let trust_root = home.trust_root()?;
+    args.events.as_deref().map(refuse_as_output).transpose()?;
+    args.files.as_deref().map(|directory| home.refuse_to_serve(directory)).transpose()?;
     let mac = interface::hardware_address(&args.interface)?;
     let events = Events::new();
     let store = args.store.unwrap_or_else(|| home.store_path());

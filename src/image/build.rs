@@ -170,6 +170,11 @@ pub fn build_with(
     // Opens a separate kernel first: it is read quickly, and is the most frequent mistake.
     let own_kernel = request.kernel.as_ref().map(Kernel::open).transpose()?;
     let mut root = Root::survey(&request.root, true, &place.target, progress)?;
+    if let Some(Secret { path, kind }) = root.secrets().iter().find(|it| it.signs() && !request.private) {
+        anyhow::bail!(
+            "/{path} in the root is a {kind}, and everybody on the switch could sign with it: remove it from the root"
+        );
+    }
     let mut kernel = match own_kernel {
         Some(kernel) => kernel,
         None => Kernel::in_directory(&root.kernel_directory(), "the root")?,

@@ -3,7 +3,7 @@
 //! Owns finding the kernel and its modules where distributions keep them, and making the module index where it is
 //! missing. What has to be written goes into a temporary directory; the operator's files stay as they are.
 
-mod bzimage;
+pub(crate) mod bzimage;
 mod find;
 
 use std::fs;

@@ -12,6 +12,7 @@
 //! | `first_stage`, `cpio`, `closure` | the initramfs with this program as `/init` |
 //! | [`firmware`] | the firmware files that modules request |
 //! | [`loaders`], [`grub`] | boot loaders for the network and for disks |
+//! | [`inputs`] | whether the files that an operator names are what their options say |
 //! | [`uki`] | a kernel that firmware starts by itself |
 //! | [`secure_boot`] | the keys of Secure Boot, and signing releases with them |
 //! | [`versions`] | the versions of images: listing, adding, releasing, removing |
@@ -33,6 +34,7 @@ pub mod diff;
 pub mod export;
 pub mod firmware;
 mod first_stage;
+pub mod inputs;
 mod kernel;
 pub mod loaders;
 mod modules;

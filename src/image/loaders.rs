@@ -48,7 +48,9 @@ pub(crate) fn read(named: &[LoaderFile]) -> anyhow::Result<Vec<(String, Vec<u8>)
         }
     }
     for loader in named {
-        loaders.push((loader.name.clone(), content(&loader.path)?));
+        let file = content(&loader.path)?;
+        crate::inputs::check_loader(&loader.name, &loader.path, &file)?;
+        loaders.push((loader.name.clone(), file));
     }
     Ok(loaders)
 }

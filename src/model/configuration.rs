@@ -12,6 +12,7 @@
 //! | [`system`], [`template`] | the resolved system settings of one machine |
 //! | [`admission`] | whether members admit the listed machines |
 //! | [`compare`] | what changes from one configuration to the next |
+//! | [`undone`] | the changes that an older copy would undo |
 //! | [`compat`] | what is signed, so that nodes of earlier releases can read it |
 //! | [`folder`], [`saved`] | the files on an operator's disk, as editors save them |
 //! | [`progress`] | how a machine says that it retries a step |
@@ -43,6 +44,7 @@ mod select;
 pub mod system;
 pub(crate) mod template;
 pub(crate) mod text;
+pub mod undone;
 pub mod words;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,12 +4,17 @@
 //! |---|---|
 //! | `keys/` | root key, operator key, trust root |
 //! | `store/` | blobs, signed releases, signed settings |
+//! | `copies.json` | which configuration each of the operator's copies was |
 //! | `bmc/` | passwords and pinned keys of BMCs; in no backup and no copy |
 //!
 //! Booted machines have no such directory. `restore` recreates it from a `backup`, or by a `download` from them.
 
 pub mod backup;
+mod copies;
+pub mod gaps;
+pub mod precious;
 pub mod restore;
+pub mod service;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -35,8 +40,8 @@ const BMC: &str = "bmc";
 pub struct Home(PathBuf);
 
 impl Home {
-    /// Returns the directory at `path`. The default is that in `BOOTFABRIC_DIR`, else `/var/lib/bootfabric` for root,
-    /// else one below the user's data directory.
+    /// Returns the directory at `path`. The default is that in `BOOTFABRIC_DIR`. Without it, root gets that of the
+    /// [`service`] or `/var/lib/bootfabric`, and other users one below their data directory.
     ///
     /// # Errors
     /// If no directory is given and there is no `HOME`.
@@ -46,7 +51,7 @@ impl Home {
             return Ok(Self(path));
         }
         if nix::unistd::geteuid().is_root() {
-            return Ok(Self("/var/lib/bootfabric".into()));
+            return Ok(Self(service::directory().unwrap_or_else(|| "/var/lib/bootfabric".into())));
         }
         let data = std::env::var_os("XDG_DATA_HOME").map(PathBuf::from);
         let data = data.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/share")));
@@ -154,6 +159,7 @@ impl Home {
     /// Explains why `init` does not use this directory, if it has keys or a fabric.
     fn refuse_existing(&self) -> anyhow::Result<()> {
         let path = self.0.display();
+        ensure!(self.0.is_dir() || !self.0.exists(), "{path} is not a directory: name one with --fabric");
         match (self.keys().trust_root().is_ok() || self.keys().has_root_key(), self.has_content()?) {
             (true, true) => {
                 bail!(

@@ -10,6 +10,7 @@
 
 pub mod claim;
 pub mod list;
+pub mod revoked;
 
 use std::fmt;
 

@@ -11,11 +11,12 @@ use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use fabric::heads::{Heads, merge_batch};
+use fabric::heads::{Heads, may_lose, merge_batch};
 use fabric::id::{BlobId, Hash, ObjectId};
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{
-    Arch, DatedHead, Head, Operator, Release, Settings, Signed, SignedRelease, SignedSettings, TrustRoot,
+    Arch, DatedHead, Head, Operator, Release, Settings, Signed, SignedHead, SignedRelease, SignedSettings,
+    TrustRoot,
 };
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +30,8 @@ pub use signature::utc;
 
 /// Prefix of the store's own heads for releases: `release.ID` keeps the release ID and its blobs.
 const KEPT_RELEASE: &str = "release.";
+/// The same for rollouts.
+const KEPT_ROLLOUT: &str = "rollout.";
 
 /// A fabric's state in one store.
 #[derive(Debug)]
@@ -104,6 +107,31 @@ pub struct Publication {
     pub blobs: Option<PathBuf>,
 }
 
+impl Publication {
+    /// Refuses to replace a head that has changed between `before`, for which it was signed, and `now`.
+    /// Both would have the same generation, and their hashes would decide which one is lost.
+    ///
+    /// # Errors
+    /// If there is such a head.
+    pub fn check_conflicts(&self, before: &Fabric, now: &Heads) -> anyhow::Result<()> {
+        // The usual case needs no signature checks.
+        if before.heads.signed().eq(now.signed()) {
+            return Ok(());
+        }
+        for signed in self.heads.iter().filter(|signed| !may_lose(signed)) {
+            let name = SignedHead::decode(signed)?.verify(&before.trust_root)?.name;
+            let old = before.heads.get(&name).map(|old| &old.head);
+            if let Some(new) = now.get(&name).filter(|new| old != Some(&new.head)) {
+                anyhow::bail!(
+                    "`{}` changed `{name}` while this command ran, so nothing was changed: review that, and try again",
+                    new.operator_name
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
 /// What changed in a store.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Published {
@@ -172,9 +200,14 @@ impl<'a> Signer<'a> {
     /// # Errors
     /// If they are invalid.
     pub fn settings(&mut self, settings: &Settings) -> anyhow::Result<()> {
+        self.sign_settings(settings).map(drop)
+    }
+
+    fn sign_settings(&mut self, settings: &Settings) -> anyhow::Result<ObjectId> {
         let id = self.object(SignedSettings::sign(self.operator, settings)?.bytes());
         self.head(Head::CONFIG.into(), Some(id.0))?;
-        self.head(signature::log_head(settings.generation, self.operator.grant().operator()), Some(id.0))
+        self.head(signature::log_head(settings.generation, self.operator.grant().operator()), Some(id.0))?;
+        Ok(id)
     }
 
     /// Applies `change` to the current settings, and signs the result as the next generation.
@@ -182,13 +215,23 @@ impl<'a> Signer<'a> {
     /// # Errors
     /// If the current settings are missing, or the new ones are invalid.
     pub fn change_settings(&mut self, change: impl FnOnce(&mut Settings)) -> anyhow::Result<Settings> {
+        self.next_settings(change).map(|(_, settings)| settings)
+    }
+
+    /// As [`Self::change_settings`], and also returns the id of the signed settings.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn next_settings(
+        &mut self,
+        change: impl FnOnce(&mut Settings),
+    ) -> anyhow::Result<(ObjectId, Settings)> {
         let previous = self.fabric.settings_id()?;
         let mut settings = self.fabric.settings()?;
         settings.generation = settings.generation.saturating_add(1);
         settings.previous = Some(previous);
         change(&mut settings);
-        self.settings(&settings)?;
-        Ok(settings)
+        Ok((self.sign_settings(&settings)?, settings))
     }
 }
 
@@ -199,7 +242,23 @@ impl<'a> Signer<'a> {
 pub fn publish(store: &Store, trust_root: TrustRoot, publication: &Publication) -> anyhow::Result<Published> {
     let mut heads = Heads::of(trust_root, &store.signed_heads()?);
     let added = add_content(store, &mut heads, &trust_root, publication)?;
+    keep_rollouts(store, &heads)?;
     Ok(Published { added, ..keep(store, trust_root, &heads, &[])? })
+}
+
+/// Keeps the current rollouts from garbage collection, as a running node does.
+fn keep_rollouts(store: &Store, heads: &Heads) -> anyhow::Result<()> {
+    let current: BTreeSet<ObjectId> =
+        heads.below(rollout::HEAD).filter_map(|known| known.head.object()).collect();
+    for id in current.iter().filter(|id| store.object(id).is_some()) {
+        store.set_head(&format!("{KEPT_ROLLOUT}{id}"), id)?;
+    }
+    for (name, id) in store.heads()? {
+        if name.starts_with(KEPT_ROLLOUT) && !current.contains(&id) {
+            store.remove_head(&name)?;
+        }
+    }
+    Ok(())
 }
 
 /// Merges the heads of `publication` into `heads`, then adds its objects and blobs to `store`. Returns the new blobs,

@@ -51,3 +51,4 @@ mod slurm;
 mod templates;
 mod upgrade;
 mod vm;
+mod wrong_files;

@@ -1,8 +1,12 @@
 //! A fabric survives the loss of its operator's directory, and the theft of an operator key.
 
+mod backup;
+mod copies;
 mod directory;
+mod members;
 mod restore;
 mod revocation;
+mod service;
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};

@@ -46,6 +46,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         return by_bmc::run(&args.by_bmc, &args.names, &args.target);
     }
     let fabric = args.target.open()?;
+    args.target.refuse_other_node(&fabric)?;
     let settings = fabric.settings()?;
     let known = LoadedConfig::of(&fabric, &settings)?;
     let mut waiting = Waiting {

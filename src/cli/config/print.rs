@@ -17,10 +17,10 @@ use super::super::output::{print_json, print_line};
 use super::super::target::TargetArgs;
 
 /// Maximum number of fields and names to list.
-const MAX_LISTED: usize = 40;
+pub(super) const MAX_LISTED: usize = 40;
 
 /// Formats a value on one line.
-fn value(value: &toml::Value) -> String {
+pub(super) fn value(value: &toml::Value) -> String {
     let text = match value {
         toml::Value::String(text) => text.clone(),
         toml::Value::Array(all) => all.iter().map(self::value).collect::<Vec<_>>().join(" "),

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::Write;
 use std::ops::Range;
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -13,12 +15,14 @@ use linux::mac::Mac;
 use model::configuration::file::field;
 use model::configuration::folder::Folder;
 use model::identity::list::{self, Secret};
+use model::identity::revoked;
 use model::publish::{Fabric, Signer};
 use node::control::Request;
 use node::control::status::Status;
 use node::peers::members::MemberPresence;
 use toml::de::DeTable;
 
+use super::super::member::record_revoked;
 use super::super::output::confirm;
 use super::super::target::TargetArgs;
 use super::load::listed;
@@ -81,12 +85,13 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     }
     let edits = edit(path, name, &new, args.uuid.as_deref())?;
     let write = |file: &Path, text: &str| {
-        fs::write(file, text).with_context(|| format!("cannot write {}", file.display()))
+        rewrite(file, text).with_context(|| format!("cannot write {}", file.display()))
     };
     let written = edits.iter().try_for_each(|edit| write(&edit.file, &edit.after));
     let checked = written.and_then(|()| check_rest(&active, &fabric, path, name));
     if let Err(error) = checked.and_then(|()| set(&args.set)) {
-        edits.iter().try_for_each(|edit| write(&edit.file, &edit.before))?;
+        let is_changed = |edit: &&Edit| fs::read_to_string(&edit.file).is_ok_and(|now| now == edit.after);
+        edits.iter().filter(is_changed).try_for_each(|edit| write(&edit.file, &edit.before))?;
         return Err(error.context(format!("{name} was not replaced, and {} is as before", path.display())));
     }
     for lease in status.iter().flat_map(|status| &status.leases) {
@@ -112,6 +117,19 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         eprintln!("power on the new {name}");
     }
     Ok(())
+}
+
+/// Replaces the text of one of the operator's files. A full disk leaves the old one; owner, mode and links to it stay.
+fn rewrite(file: &Path, text: &str) -> std::io::Result<()> {
+    let file = file.canonicalize()?;
+    let old = fs::File::options().write(true).open(&file)?.metadata()?;
+    let mut new = tempfile::NamedTempFile::new_in(file.parent().unwrap_or(&file))?;
+    new.write_all(text.as_bytes())?;
+    // Only root can keep another owner, and a colleague may still keep the group.
+    let _ = fchown(&new, Some(old.uid()), Some(old.gid())).or_else(|_| fchown(&new, None, Some(old.gid())));
+    new.as_file().set_permissions(old.permissions())?;
+    new.as_file().sync_all()?;
+    Ok(new.persist(&file).map(drop)?)
 }
 
 /// Checks that the files at `path` change only the machine `name`. They replace the whole configuration.
@@ -224,7 +242,9 @@ fn move_membership(
              \"After a theft\" in docs/guide/private-fabric.md"
         );
     }
+    let former = changes.keys().copied().filter_map(holder).collect();
     sign_members(target, &fabric, &changes.into_iter().collect::<Vec<_>>())?;
+    record_revoked(target, former);
     let is_listed = renew_listing(target, &args.node)?;
     if running.is_some() {
         return Ok(());
@@ -267,6 +287,9 @@ fn sign_members(
     let mut signer = Signer::new(fabric, &operator);
     for (name, node) in changes {
         signer.head(Head::member(name), node.map(|node| node.0))?;
+        node.and_then(|node| revoked::record(&fabric.heads, node, false))
+            .map(|head| signer.sign(head))
+            .transpose()?;
     }
     target.publish(fabric, signer.publication)?;
     for (name, node) in changes {
@@ -302,6 +325,21 @@ fn wait_for(target: &TargetArgs, macs: &[String], timeout: Duration) -> anyhow::
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_is_replaced_as_a_whole_and_keeps_its_mode_and_its_link() {
+        let directory = tempfile::tempdir().unwrap();
+        let [file, link] = ["file", "link"].map(|name| directory.path().join(name));
+        fs::write(&file, "old").unwrap();
+        std::os::unix::fs::symlink(&file, &link).unwrap();
+        let (old, mode) = (fs::File::open(&file).unwrap(), file.metadata().unwrap().mode());
+        rewrite(&link, "new").unwrap();
+        assert_eq!(std::io::read_to_string(old).unwrap(), "old", "it was never truncated");
+        assert_eq!(
+            (fs::read_to_string(&file).unwrap(), file.metadata().unwrap().mode()),
+            ("new".into(), mode)
+        );
+    }
 
     #[test]
     fn only_the_identifiers_change_however_the_file_is_written() {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use fabric::id::ObjectId;
 use model::configuration::Configuration;
 use model::configuration::progress::{is_retrying, retried_step};
 use model::settings;
@@ -162,7 +163,7 @@ impl Summary {
         Ok(())
     }
 
-    fn json(&self) -> serde_json::Value {
+    fn json(&self, id: ObjectId) -> serde_json::Value {
         let machines = self.machines.iter().map(|(machine, state)| {
             serde_json::json!({
                 "name": machine.name,
@@ -175,7 +176,7 @@ impl Summary {
             })
         });
         let (done, machines) = (self.count(&[State::Done]), machines.collect::<Vec<_>>());
-        serde_json::json!({ "generation": self.generation, "done": done, "machines": machines })
+        serde_json::json!({ "generation": self.generation, "id": id, "done": done, "machines": machines })
     }
 
     /// Fails unless all machines have applied the configuration.
@@ -220,11 +221,13 @@ fn when(is_true: bool, note: String) -> String {
 
 pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
+    args.target.refuse_other_node(&fabric)?;
     let settings = fabric.settings()?;
     // This version may be unable to read the configuration; the node still lists the machines that it has seen.
     let files = settings::configuration_files(&fabric.store, &settings);
     let configuration = files.and_then(|files| Configuration::read(&files, &settings));
     let names = configuration.iter().flat_map(Configuration::names).map(str::to_owned).collect();
+    let id = fabric.settings_id()?;
     drop(fabric);
     let (began, mut shown, mut retries) = (Instant::now(), String::new(), Retries::default());
     let summary = loop {
@@ -248,7 +251,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         }
         std::thread::sleep(POLL);
     };
-    if args.target.common.json { print_json(&summary.json()) } else { summary.print() }?;
+    if args.target.common.json { print_json(&summary.json(id)) } else { summary.print() }?;
     if args.wait { summary.verdict(args) } else { Ok(()) }
 }
 

@@ -84,6 +84,8 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
     let private = fabric.settings()?.private;
     let mut request = args.parts.request(name, version, pending, private)?;
     check(&request)?;
+    let loaders = request.loaders.iter().map(|loader| (loader.name.as_str(), loader.path.as_path()));
+    image::inputs::doubts(&request.program, loaders)?.iter().for_each(|doubt| eprintln!("Warning: {doubt}"));
     secure_boot::check(&fabric, &Keys::of(&args.target.home()?), &request.cmdline)?;
     versions::check_new(&fabric, &request.name, &request.version, Arch::X86_64)?;
     let wish = if named_mode { Wish::Named(request.root_mode) } else { Wish::Any };

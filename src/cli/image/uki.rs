@@ -1,9 +1,13 @@
 //! `bootfabric image uki`: makes a unified kernel image.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
+use fabric::whole_file;
+use image::inputs::check_uki;
 use image::uki::{STUB, Uki};
+use model::home::precious::refuse_as_output;
 use model::units::human_bytes;
 
 use crate::cli::output::print_line;
@@ -41,7 +45,25 @@ pub(super) struct UkiArgs {
 pub(super) fn run(args: UkiArgs) -> anyhow::Result<()> {
     let UkiArgs { kernel, initrd, cmdline, stub, output } = args;
     model::kernel_line::check_quotes(&cmdline).map_err(anyhow::Error::msg).context("--cmdline")?;
-    let program = Uki { stub, kernel, initrd, cmdline }.build()?;
-    std::fs::write(&output, &program).with_context(|| format!("cannot write {}", output.display()))?;
+    refuse_as_output(&output)?;
+    // A link stays, and its target is replaced.
+    let place = output.canonicalize().unwrap_or_else(|_| output.clone());
+    ensure!(
+        [&kernel, &initrd, &stub].iter().all(|part| part.canonicalize().ok().as_ref() != Some(&place)),
+        "{} is also a part of the image: name another output file",
+        output.display()
+    );
+    let uki = Uki { stub, kernel, initrd, cmdline };
+    if let Some(doubt) = check_uki(&uki)? {
+        eprintln!("Warning: {doubt}");
+    }
+    let program = uki.build()?;
+    // A node may be serving the old file. A pipe or a device is written in place.
+    let written = if place.exists() && !place.is_file() {
+        std::fs::write(&place, &program)
+    } else {
+        whole_file::replace(&place, &program, place.metadata().map_or(0o666, |old| old.mode() & 0o777))
+    };
+    written.with_context(|| format!("cannot write {}", output.display()))?;
     print_line(&format!("{}  {}", output.display(), human_bytes(program.len() as u64)))
 }

@@ -6,7 +6,7 @@ use fabric::heads::KnownHead;
 use fabric::id::NodeId;
 use model::configuration::Configuration;
 use model::identity::list::{is_listed, machine_name};
-use model::identity::{Identity, KeySource};
+use model::identity::{Identity, KeySource, revoked};
 use model::publish::Fabric;
 use node::control::Request;
 use node::peers::members::{MemberPresence, WaitingStatus, plain_name};
@@ -28,6 +28,8 @@ pub(super) struct Members {
     pub(super) waiting: Vec<WaitingStatus>,
     /// The names that some of them report instead.
     pub(super) reported: BTreeMap<NodeId, String>,
+    /// Why some of them count as revoked.
+    pub(super) revoked: BTreeMap<NodeId, String>,
 }
 
 /// A member. Field names are an interface.
@@ -98,9 +100,14 @@ impl Members {
             })
         };
         let members = fabric.heads.below("member/").filter_map(member).collect();
-        let mut members = Self { members, waiting, reported: BTreeMap::new() };
+        let mut members = Self { members, waiting, ..Self::default() };
         if let Ok(configuration) = fabric.configuration(&settings) {
             members.name_by(&configuration);
+        }
+        for WaitingStatus { node, name, .. } in &members.waiting {
+            let reported = members.reported.get(node).map(|name| plain_name(name, *node));
+            let why = revoked::objection(&fabric.heads, *node, &plain_name(name, *node), reported.as_deref());
+            members.revoked.extend(why.map(|why| (*node, why)));
         }
         Ok(members)
     }
@@ -136,8 +143,10 @@ impl Members {
         let has_own_key =
             identity.is_some_and(|it| !matches!(it.source, KeySource::Memory | KeySource::List));
         let is_withdrawn = identity.is_some_and(|it| it.source == KeySource::List);
+        let revoked = self.revoked.get(&machine.node);
         let why = match known {
             _ if is_withdrawn => Some(WITHDRAWN_KEY.to_owned()),
+            _ if revoked.is_some() => revoked.cloned(),
             None => noted.cloned(),
             Some(member) if member.live => Some(format!("another machine is running as {}", member.name)),
             Some(member) if member.node.is_none() => Some(format!("{} was revoked", member.name)),
@@ -151,7 +160,9 @@ impl Members {
             }
         };
         let command = known_as
-            .filter(|_| !is_withdrawn && known.is_some_and(|it| !it.live && it.node.is_some()))
+            .filter(|_| {
+                !is_withdrawn && revoked.is_none() && known.is_some_and(|it| !it.live && it.node.is_some())
+            })
             .map(|name| {
                 let rename = if name == own_name { String::new() } else { format!(" --name {name}") };
                 format!("bootfabric member admit {}{rename}", machine.node)

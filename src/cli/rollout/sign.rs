@@ -42,7 +42,7 @@ pub(super) fn start(args: &StartArgs) -> anyhow::Result<()> {
          configuration, and reboot them",
         args.image
     );
-    let status = node_status(target)?;
+    let status = node_status(target, &fabric)?;
     let members = Members::of(&status.machines, &fabric.configuration(&fabric.settings()?)?, image, group)?;
     ensure!(
         members.pinned.is_empty(),
@@ -117,7 +117,7 @@ fn warn_about_start(situation: &Situation<'_>, rollout: &Rollout) {
 
 pub(super) fn back(BackArgs { health, group: args }: &BackArgs) -> anyhow::Result<()> {
     let (target, fabric) = (&args.target, args.target.open()?);
-    let status = node_status(target)?;
+    let status = node_status(target, &fabric)?;
     let rollouts = statuses(target, &fabric);
     let known = args.select(&rollouts)?;
     let (group, image) = (&known.group, &known.rollout.image);
@@ -266,7 +266,8 @@ impl GroupArgs {
 }
 
 /// Asks this machine's node for the list of machines.
-fn node_status(target: &TargetArgs) -> anyhow::Result<Status> {
+fn node_status(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<Status> {
+    target.refuse_other_node(fabric)?;
     ask_node(&target.node.state, &Request::Status, None)
         .context("a rollout needs the list of machines: run this command on a running node of the fabric")
 }

@@ -4,6 +4,7 @@ use std::io;
 
 use anyhow::bail;
 use fabric::store::{LockMode, Store, StoreOptions, VerifyReport};
+use model::home::gaps::{self, Gap};
 use model::units::human_bytes;
 
 use super::{FabricArgs, StoreError, print_json, print_line};
@@ -15,13 +16,22 @@ pub(super) fn run(common: &FabricArgs) -> anyhow::Result<()> {
     let bar = TransferBar::new("checking blobs", total);
     let report = store.verify(&|bytes| bar.set(bytes))?;
     drop(bar);
+    let gaps = gaps_of(common, &store)?;
+    let names =
+        |is_lost| gaps.iter().filter(|gap| gap.is_lost == is_lost).map(|gap| &gap.what).collect::<Vec<_>>();
+    let (lost, absent) = (names(true), names(false));
     if common.json {
-        print_json(&report)?;
+        let mut value = serde_json::to_value(&report)?;
+        (value["lost"], value["absent"]) = (serde_json::json!(lost), serde_json::json!(absent));
+        print_json(&value)?;
     } else {
-        show(&report)?;
+        show(&report, lost.is_empty())?;
+        lost.iter().try_for_each(|what| print_line(&format!("  lost    {what}")))?;
+        absent.iter().try_for_each(|what| print_line(&format!("  absent  {what}")))?;
     }
     if report.is_clean() {
-        return Ok(());
+        let remedy = "`bootfabric up --peer …` fetches what running machines have, or restore a backup";
+        return gaps::refuse_lost(&gaps, &format!("the store {}", store.path().display()), remedy);
     }
     let found = format!(
         "damage in the store {}: {} blobs and {} objects",
@@ -37,6 +47,16 @@ pub(super) fn run(common: &FabricArgs) -> anyhow::Result<()> {
     bail!(
         "{found}. The damaged parts were removed: `bootfabric up --peer …` downloads them again, or build the image again"
     )
+}
+
+/// Returns what the heads name and `store` lacks, if it is the store of the fabric's directory.
+fn gaps_of(common: &FabricArgs, store: &Store) -> anyhow::Result<Vec<Gap>> {
+    let trust_root = common.home().and_then(|home| home.trust_root()).ok().filter(|_| common.store.is_none());
+    // A store of the first release has no signed heads until a command converts it.
+    match trust_root.filter(|_| !store.signed_heads().is_ok_and(|signed| signed.is_empty())) {
+        Some(trust_root) => gaps::of_store(store, trust_root),
+        None => Ok(Vec::new()),
+    }
 }
 
 /// Opens the store for writing if possible, so that damage can be removed.
@@ -63,8 +83,8 @@ fn open(common: &FabricArgs) -> anyhow::Result<Store> {
     }
 }
 
-fn show(report: &VerifyReport) -> anyhow::Result<()> {
-    let verdict = if report.is_clean() { "no damage" } else { "DAMAGED" };
+fn show(report: &VerifyReport, is_whole: bool) -> anyhow::Result<()> {
+    let verdict = if report.is_clean() && is_whole { "no damage" } else { "DAMAGED" };
     print_line(&format!("{} blobs, {}: {verdict}", report.blobs, human_bytes(report.bytes)))?;
     for damage in &report.damaged {
         print_line(&format!(

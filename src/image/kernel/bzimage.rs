@@ -18,7 +18,7 @@ const MAX_VERSION: usize = 256;
 pub(super) const HEAD: u64 = 0x200 + 0xffff + MAX_VERSION as u64;
 
 /// Reads the version of the kernel that begins with `bytes`, as `uname -r` will print it.
-pub(super) fn version(bytes: &[u8]) -> anyhow::Result<String> {
+pub(crate) fn version(bytes: &[u8]) -> anyhow::Result<String> {
     let has = |at: usize, magic: &[u8]| bytes.get(at..).is_some_and(|rest| rest.starts_with(magic));
     let other = |machine| format!("it is a kernel for {machine}: images are for 64-bit x86");
     ensure!(!has(0x38, b"ARM\x64"), other("arm64"));

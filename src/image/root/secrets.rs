@@ -1,5 +1,6 @@
 //! Finds files of a root that look secret: everybody who can fetch the image can read them.
 
+use model::home::precious::Precious;
 use serde::Serialize;
 
 /// Something in an image that looks secret.
@@ -9,6 +10,13 @@ pub struct Secret {
     pub path: String,
     /// What it is.
     pub kind: &'static str,
+}
+
+impl Secret {
+    /// Whether it lets its readers sign for a fabric.
+    pub(crate) fn signs(&self) -> bool {
+        [Precious::FabricKey, Precious::Backup].map(Precious::words).contains(&self.kind)
+    }
 }
 
 /// How many bytes of a file are examined.
@@ -87,7 +95,8 @@ pub(super) fn find(path: &[u8], head: &[u8]) -> Option<Secret> {
         let starts = |start: &str| line.strip_prefix(start).is_some_and(|value| !value.is_empty());
         LINES.iter().find(|(start, _)| starts(start)).map(|(_, kind)| *kind)
     };
-    named.or_else(|| text.lines().find_map(in_line)).map(|kind| Secret { path, kind })
+    let of_fabric = Precious::of(head).filter(|kind| *kind != Precious::PrivateKey).map(Precious::words);
+    of_fabric.or(named).or_else(|| text.lines().find_map(in_line)).map(|kind| Secret { path, kind })
 }
 
 #[cfg(test)]

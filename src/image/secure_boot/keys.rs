@@ -186,14 +186,32 @@ impl Keys {
         Ok(path)
     }
 
-    /// Checks that images can be signed with the certificate that has this hash.
-    pub(super) fn check_signer(&self, certificate: Hash) -> anyhow::Result<()> {
+    /// Checks that a db key in a file belongs to its certificate.
+    ///
+    /// # Errors
+    /// If it cannot sign.
+    pub fn check_key(&self) -> anyhow::Result<()> {
+        if self.file(Role::Db, "key").exists() { self.try_signing() } else { Ok(()) }
+    }
+
+    /// Checks that the db certificate has this hash.
+    ///
+    /// # Errors
+    /// If it is missing, or is another one.
+    pub fn check_certificate(&self, certificate: Hash) -> anyhow::Result<()> {
         let path = self.file(Role::Db, "crt");
         ensure!(
             Hash::of(&self.certificate(Role::Db)?) == certificate,
             "{} is not the certificate that this fabric's machines trust: restore the keys from a backup",
             path.display()
         );
+        Ok(())
+    }
+
+    /// Checks that images can be signed with the certificate that has this hash.
+    pub(super) fn check_signer(&self, certificate: Hash) -> anyhow::Result<()> {
+        self.check_certificate(certificate)?;
+        let path = self.file(Role::Db, "crt");
         if !self.file(Role::Db, "uri").exists() {
             self.require(self.file(Role::Db, "key"))?;
         }

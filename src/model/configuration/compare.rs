@@ -210,7 +210,7 @@ fn named_by(files: &ConfigurationFiles, endings: &[&str]) -> BTreeSet<String> {
 }
 
 /// Returns all fields of the text with their full paths.
-fn fields(files: &ConfigurationFiles) -> BTreeMap<String, toml::Value> {
+pub(super) fn fields(files: &ConfigurationFiles) -> BTreeMap<String, toml::Value> {
     let mut all = BTreeMap::new();
     // An unparsable configuration cannot have been published.
     if let Ok(texts) = Texts::of(files) {

@@ -9,44 +9,45 @@
 //!
 //! The manifest leads to a hash of every member, so a restore finds any damage and any missing part.
 
+mod read;
+mod replace;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, ensure};
 use bytes::{Buf, Bytes};
-use fabric::bitfield::Run;
 use fabric::codec;
 use fabric::content::BlobRef;
 use fabric::id::{Hash, ObjectId};
-use fabric::store::{Blob, Item, Pin, Store, StoreOptions, WriteError};
-use fabric::trust::TrustRoot;
+use fabric::store::{Blob, Item, Pin, Store, StoreOptions};
+use fabric::trust::{KeyDir, TrustRoot};
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use serde::{Deserialize, Serialize};
 
-use super::restore::{KeyFiles, OPERATOR_KEY, ROOT_KEY, Restore, read_key_files};
+use super::copies::KnownCopy;
+use super::gaps::{self, Gap, Holdings};
+use super::restore::{KeyFiles, OPERATOR_KEY, ROOT_KEY, read_key_files};
 use super::{Bars, Home};
 use crate::publish::now;
 use crate::settings::SETTINGS_HEAD;
+pub use read::unpack;
+pub use replace::is_replaceable;
 
 /// Start of the first member's name; the format follows.
-const MAGIC: &str = "bootfabric-backup-";
+pub(super) const MAGIC: &str = "bootfabric-backup-";
 /// The format that this program writes and reads.
 const FORMAT: &str = "1";
 /// Name of the member with the signed heads.
 const SIGNED_HEADS: &str = "signed-heads";
-/// Longest member that is read into memory (bytes): a full table of signed heads has a third of it.
-const MAX_SMALL: u64 = 64 << 20;
-/// Chunks that are verified at a time: about a mebibyte.
-const CHUNKS: u32 = 32;
 /// Bytes of a blob that are read at a time.
 const PIECE: u64 = 4 << 20;
-/// A tar archive consists of blocks of this length, and ends with two empty ones.
-const BLOCK: u64 = 512;
 
 /// What a backup contains.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Manifest {
     trust_root: TrustRoot,
     /// Seconds since 1970.
@@ -59,39 +60,36 @@ struct Manifest {
     heads: Vec<(String, ObjectId)>,
     pins: Vec<Pin>,
     limit: Option<u64>,
+    #[serde(default)]
+    copies: Vec<KnownCopy>,
+}
+
+/// All of a backup but its blobs.
+#[derive(PartialEq)]
+struct Contents {
+    manifest: Manifest,
+    keys: KeyFiles,
+    signed: Vec<Bytes>,
+    objects: BTreeMap<ObjectId, Bytes>,
 }
 
 /// A fabric at one moment. Its blobs stay readable when a node removes them.
 pub struct Snapshot {
-    manifest: Manifest,
-    keys: KeyFiles,
-    signed_heads: Vec<u8>,
-    objects: BTreeMap<ObjectId, Bytes>,
+    contents: Contents,
     blobs: Vec<Arc<Blob>>,
-}
-
-/// Whether a backup may replace the file at `path`: it is empty, or a backup too.
-pub fn is_replaceable(path: &Path) -> std::io::Result<bool> {
-    let mut start = Vec::new();
-    File::open(path)?.take(MAGIC.len() as u64).read_to_end(&mut start)?;
-    Ok(MAGIC.as_bytes().starts_with(&start))
+    gaps: Vec<Gap>,
 }
 
 impl Snapshot {
     /// Reads the keys of `home` and the store at `path`, which a node may be writing to.
     pub fn take(home: &Home, path: &Path) -> anyhow::Result<Self> {
         let (trust_root, keys) = (home.trust_root()?, read_key_files(home.keys().path())?);
-        ensure!(
-            keys.contains_key(OPERATOR_KEY) || keys.contains_key(ROOT_KEY),
-            "{} has no private key that can be read, so a backup would be useless: is a link's target missing?",
-            home.keys().path().display()
-        );
+        check_keys(home, &keys)?;
         // Names are written after their content, so they are read before it.
         let names = Store::open_reader(path, StoreOptions::default())?;
         let (signed, mut heads, mut pins) = (names.signed_heads()?, names.heads()?, names.pins()?);
         let store = Store::open_reader(path, StoreOptions::default())?;
-        let objects = store.objects()?.into_iter().filter_map(|id| Some((id, store.object(&id)?)));
-        let objects: BTreeMap<ObjectId, Bytes> = objects.collect();
+        let objects = gaps::objects_of(&store)?;
 
         let listed = store.blobs().into_iter();
         let listed = listed.filter(|info| info.complete && objects.contains_key(&info.reference.index));
@@ -100,6 +98,16 @@ impl Snapshot {
         blobs.retain(|blob| blob.index().index_blob().is_none_or(|index| held.contains(&index)));
         blobs.sort_by_key(|blob| blob.index().index_blob().is_some());
 
+        let held = blobs.iter().map(|blob| blob.id()).collect();
+        let holdings = Holdings {
+            trust_root,
+            signed: &signed,
+            heads: &heads,
+            pins: &pins,
+            objects: &objects,
+            blobs: held,
+        };
+        let gaps = holdings.gaps(&|blob| store.has_files_of(blob));
         heads.retain(|(_, object)| objects.contains_key(object));
         pins.retain(|pin| match pin.item {
             Item::Blob(id) => blobs.iter().any(|blob| blob.id() == id),
@@ -110,29 +118,65 @@ impl Snapshot {
             "cannot read the fabric's settings in {}: `bootfabric store verify` checks the store",
             path.display()
         );
-        let signed_heads =
-            codec::encode(SIGNED_HEADS, &signed.iter().map(|head| &head[..]).collect::<Vec<_>>())?;
         let manifest = Manifest {
             trust_root,
             created: now(),
             keys: keys.iter().map(|(name, content)| (name.clone(), Hash::of(content))).collect(),
-            signed_heads: Hash::of(&signed_heads),
+            signed_heads: Hash::of(&encode_heads(&signed)?),
             objects: objects.keys().copied().collect(),
             blobs: blobs.iter().map(|blob| blob.reference()).collect(),
             heads,
             pins,
             limit: store.limit(),
+            copies: home.copies(),
         };
-        Ok(Self { manifest, keys, signed_heads, objects, blobs })
+        Ok(Self { contents: Contents { manifest, keys, signed, objects }, blobs, gaps })
     }
 
     /// Whether it has the root key.
     pub fn has_root_key(&self) -> bool {
-        self.keys.contains_key(ROOT_KEY)
+        self.contents.keys.contains_key(ROOT_KEY)
+    }
+
+    /// Returns what the heads name and the snapshot lacks.
+    pub fn gaps(&self) -> &[Gap] {
+        &self.gaps
+    }
+
+    /// Writes the backup beside `path` with mode 0600, reads it back, and renames it. Returns its length.
+    ///
+    /// # Errors
+    /// If a blob is damaged, the file does not hold the snapshot, or there is a file at `path` that it may not
+    /// `replace`. That file then stays as it is.
+    pub fn save(&self, path: &Path, replace: bool, bars: Bars<'_>) -> anyhow::Result<u64> {
+        let directory =
+            path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let unfinished = tempfile::Builder::new().prefix("unfinished-backup-").tempfile_in(directory)?;
+        self.write(unfinished.as_file(), bars)?;
+        // Read from the medium, not from the cache. A filesystem that refuses the advice is read all the same.
+        let _ = posix_fadvise(unfinished.as_file(), 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+        self.read_back(unfinished.path(), bars)?;
+        let file = if replace {
+            // Another backup may have been written there meanwhile.
+            self.check_replaces(path)?;
+            unfinished.persist(path)
+        } else {
+            unfinished.persist_noclobber(path)
+        }?;
+        File::open(directory)?.sync_all()?;
+        Ok(file.metadata()?.len())
+    }
+
+    /// Checks that the file at `path` holds exactly this snapshot.
+    fn read_back(&self, path: &Path, bars: Bars<'_>) -> anyhow::Result<()> {
+        const WRONG: &str = "the file reads back differently from what was written: use another disk";
+        ensure!(read::verify(path, bars).context(WRONG)? == self.contents, WRONG);
+        Ok(())
     }
 
     /// Writes the backup to `file`. Every blob is verified on the way.
-    pub fn write(&self, file: &File, bars: Bars<'_>) -> anyhow::Result<()> {
+    fn write(&self, file: &File, bars: Bars<'_>) -> anyhow::Result<()> {
+        let Contents { manifest, keys, signed, objects } = &self.contents;
         let mut archive = tar::Builder::new(BufWriter::new(file));
         let mut add = |name: &str, len: u64, content: &mut dyn Read| {
             let mut header = tar::Header::new_gnu();
@@ -140,19 +184,19 @@ impl Snapshot {
             header.set_mode(0o600);
             header.set_uid(0);
             header.set_gid(0);
-            header.set_mtime(self.manifest.created.unwrap_or(0));
+            header.set_mtime(manifest.created.unwrap_or(0));
             archive.append_data(&mut header, name, content)
         };
-        let manifest = serde_json::to_vec(&self.manifest)?;
-        let small = [(format!("{MAGIC}{FORMAT}/{}", Hash::of(&manifest)), manifest.as_slice())]
+        let (list, signed) = (serde_json::to_vec(manifest)?, encode_heads(signed)?);
+        let small = [(format!("{MAGIC}{FORMAT}/{}", Hash::of(&list)), list.as_slice())]
             .into_iter()
-            .chain(self.keys.iter().map(|(name, content)| (format!("keys/{name}"), content.as_slice())))
-            .chain([(SIGNED_HEADS.to_owned(), self.signed_heads.as_slice())])
-            .chain(self.objects.iter().map(|(id, content)| (format!("objects/{id}"), &content[..])));
+            .chain(keys.iter().map(|(name, content)| (format!("keys/{name}"), content.as_slice())))
+            .chain([(SIGNED_HEADS.to_owned(), signed.as_slice())])
+            .chain(objects.iter().map(|(id, content)| (format!("objects/{id}"), &content[..])));
         for (name, mut content) in small {
             add(&name, content.len() as u64, &mut content)?;
         }
-        let bar = bars("writing images", self.manifest.blobs.iter().map(|blob| blob.size).sum());
+        let bar = bars("writing images", manifest.blobs.iter().map(|blob| blob.size).sum());
         let mut done = 0;
         for blob in &self.blobs {
             let (size, progress) = (blob.index().size(), |bytes| bar(done + bytes));
@@ -163,6 +207,28 @@ impl Snapshot {
         archive.into_inner()?.flush()?;
         Ok(file.sync_all()?)
     }
+}
+
+fn encode_heads(signed: &[Bytes]) -> anyhow::Result<Vec<u8>> {
+    Ok(codec::encode(SIGNED_HEADS, &signed.iter().map(|head| &head[..]).collect::<Vec<_>>())?)
+}
+
+/// Checks that the `files` of the keys of `home` have a private key, and that each is this fabric's.
+fn check_keys(home: &Home, files: &KeyFiles) -> anyhow::Result<()> {
+    let keys = KeyDir::backup(home.keys().path());
+    let path = keys.path().display();
+    ensure!(
+        files.contains_key(OPERATOR_KEY) || files.contains_key(ROOT_KEY),
+        "{path} has no private key that can be read, so a backup would be useless: is a link's target missing?"
+    );
+    let damaged = || format!("a key in {path} is damaged: copy it from a backup, or move it away");
+    if files.contains_key(ROOT_KEY) {
+        keys.root_key(None).with_context(damaged)?;
+    }
+    if files.contains_key(OPERATOR_KEY) {
+        keys.operator().with_context(damaged)?;
+    }
+    Ok(())
 }
 
 /// Reads a blob and verifies it.
@@ -190,117 +256,29 @@ impl Read for BlobReader<'_> {
     }
 }
 
-/// Unpacks the backup at `path` into `restore`. Returns its fabric, and when it was made in seconds since 1970.
-pub fn unpack(path: &Path, restore: &Restore, bars: Bars<'_>) -> anyhow::Result<(TrustRoot, Option<u64>)> {
-    ensure!(
-        !path.is_dir(),
-        "{} is a directory: to restore from keys, use --keys DIR --peer ADDRESS",
-        path.display()
-    );
-    let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
-    let mut archive = tar::Archive::new(BufReader::new(file));
-    let mut members = Members { path, entries: archive.entries()? };
-    let manifest = members.manifest()?;
-    let mut keys = KeyFiles::new();
-    for (name, hash) in &manifest.keys {
-        keys.insert(name.clone(), members.small(&format!("keys/{name}"), *hash)?);
-    }
-    restore.add_keys(manifest.trust_root, &keys)?;
+#[cfg(test)]
+mod tests {
+    use fabric::trust::Settings;
 
-    let store = restore.store();
-    let signed: Vec<Vec<u8>> =
-        codec::decode(SIGNED_HEADS, &members.small(SIGNED_HEADS, manifest.signed_heads)?)?;
-    for id in &manifest.objects {
-        store.put_object(&members.small(&format!("objects/{id}"), id.0)?)?;
-    }
-    let bar =
-        bars("reading images", manifest.blobs.iter().fold(0, |sum, blob| blob.size.saturating_add(sum)));
-    let mut done = 0;
-    for blob in &manifest.blobs {
-        members.blob(store, blob, &|bytes| bar(done + bytes))?;
-        done += blob.size;
-    }
-    // This reads the first of the two empty blocks.
-    let is_last = members.entries.next().is_none();
-    let rest = io::copy(&mut archive.into_inner().take(BLOCK), &mut io::sink())?;
-    ensure!(is_last && rest == BLOCK, damaged(path, "its end is missing"));
+    use super::*;
 
-    store.keep_signed_heads(&signed.into_iter().map(Bytes::from).collect::<Vec<_>>())?;
-    manifest.heads.iter().try_for_each(|(name, object)| store.set_head(name, object))?;
-    manifest.pins.iter().try_for_each(|pin| store.pin(pin))?;
-    store.set_limit(manifest.limit)?;
-    Ok((manifest.trust_root, manifest.created))
-}
-
-fn damaged(path: &Path, why: &str) -> anyhow::Error {
-    anyhow!(
-        "the backup {} is truncated or damaged ({why}): copy it again, or use another backup",
-        path.display()
-    )
-}
-
-/// The members of a backup that are still to be read.
-struct Members<'a> {
-    path: &'a Path,
-    entries: tar::Entries<'a, BufReader<File>>,
-}
-
-impl<'a> Members<'a> {
-    fn manifest(&mut self) -> anyhow::Result<Manifest> {
-        let first = self.entries.next().and_then(Result::ok);
-        let name = first.as_ref().map(|entry| String::from_utf8_lossy(&entry.path_bytes()).into_owned());
-        let parts = name.as_deref().and_then(|name| name.strip_prefix(MAGIC)?.split_once('/'));
-        let path = self.path.display();
-        let (Some(entry), Some((format, hash))) = (first, parts) else {
-            bail!(
-                "{path} is not a file from `bootfabric backup`, or is truncated. If you compressed it, decompress it"
-            );
-        };
-        ensure!(format == FORMAT, "a later version of bootfabric wrote {path}: restore it with that version");
-        Ok(serde_json::from_slice(&self.read("the list of contents", entry, hash.parse().ok())?)?)
-    }
-
-    fn next(&mut self, name: &str) -> anyhow::Result<tar::Entry<'a, BufReader<File>>> {
-        let entry =
-            self.entries.next().and_then(Result::ok).filter(|entry| *entry.path_bytes() == *name.as_bytes());
-        entry.ok_or_else(|| damaged(self.path, &format!("{name} is missing")))
-    }
-
-    fn small(&mut self, name: &str, hash: Hash) -> anyhow::Result<Vec<u8>> {
-        let entry = self.next(name)?;
-        self.read(name, entry, Some(hash))
-    }
-
-    fn read(&self, name: &str, entry: impl Read, hash: Option<Hash>) -> anyhow::Result<Vec<u8>> {
-        let mut content = Vec::new();
-        let read = entry.take(MAX_SMALL).read_to_end(&mut content);
-        read.with_context(|| format!("cannot read {}", self.path.display()))?;
-        ensure!(
-            Some(Hash::of(&content)) == hash,
-            damaged(self.path, &format!("{name} has a wrong checksum"))
-        );
-        Ok(content)
-    }
-
-    /// Adds the next member to `store` under its original index, which this program might compute differently.
-    fn blob(&mut self, store: &Store, reference: &BlobRef, progress: &dyn Fn(u64)) -> anyhow::Result<()> {
-        let (name, path) = (format!("blobs/{}", reference.blob), self.path);
-        let mut entry = self.next(&name)?;
-        let bad = |why: &str| damaged(path, &format!("{name} {why}"));
-        let index = store.index(reference).ok_or_else(|| bad("has no index"))?;
-        let blob = store.begin(Arc::unwrap_or_clone(index))?;
-        let (index, mut bytes) = (blob.index(), Vec::new());
-        for first in (0..index.count()).step_by(CHUNKS as usize) {
-            let run = Run { first, count: CHUNKS.min(index.count() - first) };
-            let range = index.byte_range(run).ok_or_else(|| bad("has a wrong index"))?;
-            bytes.resize(usize::try_from(range.end - range.start)?, 0);
-            entry.read_exact(&mut bytes).map_err(|_| bad("is incomplete"))?;
-            match blob.write_run(first, &bytes) {
-                Ok(_) => progress(range.end),
-                Err(WriteError::Store(error)) => return Err(error.into()),
-                Err(_) => return Err(bad("has a wrong checksum")),
-            }
+    #[test]
+    fn a_file_that_reads_back_differently_is_found() {
+        let directory = tempfile::tempdir().unwrap();
+        let (home, path) = (Home(directory.path().join("fabric")), directory.path().join("backup"));
+        home.init(&Settings::default_for_bare_switch("test")).unwrap();
+        home.store().unwrap().add_bytes(b"the bytes of a blob").unwrap();
+        let snapshot = Snapshot::take(&home, &home.store_path()).unwrap();
+        let bars: Bars<'_> = &|_, _| Box::new(|_| ());
+        snapshot.save(&path, false, bars).unwrap();
+        let whole = std::fs::read(&path).unwrap();
+        for text in [&b"of a blob"[..], b"root key", b"BFSIGNED"] {
+            let mut damaged = whole.clone();
+            damaged[whole.windows(text.len()).position(|window| window == text).unwrap()] ^= 1;
+            std::fs::write(&path, damaged).unwrap();
+            assert!(snapshot.read_back(&path, bars).is_err());
         }
-        Ok(())
+        std::fs::write(&path, &whole[..whole.len() - 512]).unwrap();
+        assert!(snapshot.read_back(&path, bars).is_err());
     }
 }

@@ -14,6 +14,7 @@ use fabric::trust::{KeyDir, TrustRoot};
 use fabric::whole_file;
 
 use super::Home;
+use super::copies::KnownCopy;
 use crate::publish::Fabric;
 use crate::settings::RESTORED_HEAD;
 
@@ -51,6 +52,7 @@ pub struct Restore {
     store: Store,
     /// The fabric's directory, if the restore created it.
     created: Option<PathBuf>,
+    pub(super) copies: Vec<KnownCopy>,
 }
 
 impl Restore {
@@ -71,7 +73,7 @@ impl Restore {
         fs::create_dir_all(home.path()).with_context(|| format!("cannot make {}", home.path().display()))?;
         private_directory(staged.path())?;
         let store = open()?;
-        Ok(Self { home: home.clone(), staged, store, created })
+        Ok(Self { home: home.clone(), staged, store, created, copies: Vec::new() })
     }
 
     /// Returns the new store.
@@ -145,6 +147,9 @@ impl Restore {
         // With the keys first, a restore that is interrupted here can be repeated.
         if self.staged.has_keys() {
             rename(self.staged.keys().path(), home.keys().path())?;
+        }
+        if !self.copies.is_empty() {
+            home.write_copies(&self.copies)?;
         }
         rename(&self.staged.store_path(), &store)?;
         File::open(home.path())?.sync_all()?;

@@ -64,7 +64,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     let options = Arc::new(Options::new(startup.config.clone(), startup.origin, startup.key.node_id())?);
     options.save(&startup.config.interface)?;
     let (write, stop) = (Writers::default(), Stop::default());
-    let last_settings = set_first_values(&write, &options, &startup, settings);
+    let last_settings = set_first_values(&write, &options, &startup, &store, settings);
 
     let (limits, jobs) = (startup.config.limits, JobLimit::new(&options.state));
     let upload = Some(jobs.combined(limits.upload_limit));
@@ -109,18 +109,21 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     })
 }
 
-/// Gives the subjects what is known before any task runs. Returns the id of the stored settings.
+/// Gives the subjects what is known before any task runs. Returns the id of the stored settings, unless their
+/// configuration is lost and has to be fetched again.
 fn set_first_values(
     write: &Writers,
     options: &Options,
     startup: &Startup,
+    store: &Store,
     settings: Option<StoredSettings>,
 ) -> Option<ObjectId> {
     write.machine.link.set(Link::named(&startup.config.interface));
     write.machine.phase.set(startup.phase);
     let StoredSettings { id, signed, configuration } = settings?;
+    let is_whole = signed.configuration.is_none_or(|files| store.object(&files).is_some());
     write.fabric.settings.set(Some(activate(signed, configuration, false, options)));
-    Some(id)
+    is_whole.then_some(id)
 }
 
 /// Returns the description with which the node joins the swarm.

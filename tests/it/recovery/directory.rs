@@ -13,14 +13,14 @@ use super::{Computer, copy, list};
 use crate::parts::run;
 
 /// Returns a computer with a fabric, and two empty ones.
-fn computers(parent: &Path) -> [Computer; 3] {
+pub(super) fn computers(parent: &Path) -> [Computer; 3] {
     let computers = ["ann", "bob", "eve"].map(|name| Computer::alone(parent, name));
     computers[0].init(false);
     computers
 }
 
 /// Returns all files below `path` but locks.
-fn files(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(super) fn files(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let found =
         run(Command::new("find").arg(path).args(["-type", "f", "!", "-name", "lock", "-printf", "%P\n"]));
     let names = String::from_utf8(found.stdout).unwrap();

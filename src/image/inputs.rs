@@ -1,0 +1,109 @@
+//! Checks that the files which an operator names are what their options say.
+//!
+//! A file that is clearly something else is an error. One that is only unknown gets a warning: operators have loaders
+//! and programs of their own.
+
+use std::path::Path;
+
+use anyhow::{Context, bail, ensure};
+use model::home::precious::Precious;
+use object::FileKind;
+use object::read::pe::PeFile64;
+
+use crate::kernel;
+use crate::uki::{Uki, part};
+
+/// The endings of loaders that a BIOS starts.
+const FOR_BIOS: [&str; 4] = [".kpxe", ".kkpxe", ".pxe", ".0"];
+/// A path that every release of this program contains.
+const OWN_MARK: &[u8] = b"/run/bootfabric";
+/// How an initramfs begins: cpio, gzip, bzip2, LZMA, xz, LZO, LZ4, zstd (Linux, `lib/decompress.c`).
+const INITRAMFS: [&[u8]; 8] =
+    [b"07070", b"\x1f\x8b", b"BZ", b"\x5d\0", b"\xfd7", b"\x89L", b"\x02\x21", b"\x28\xb5"];
+
+fn is_uefi_program(file: &[u8]) -> bool {
+    matches!(FileKind::parse(file), Ok(FileKind::Pe32 | FileKind::Pe64))
+}
+
+fn contains(file: &[u8], text: &[u8]) -> bool {
+    file.windows(text.len()).any(|window| window == text)
+}
+
+/// Refuses a key or a backup as a part that everybody can download.
+fn refuse_precious(path: &Path, file: &[u8]) -> anyhow::Result<()> {
+    let Some(kind) = Precious::of(file) else { return Ok(()) };
+    bail!(
+        "`{}` is a {}, and everybody on the switch could read it: name another file",
+        path.display(),
+        kind.words()
+    )
+}
+
+/// Refuses the `file` at `path` as the loader `name` if it is clearly none.
+pub(crate) fn check_loader(name: &str, path: &Path, file: &[u8]) -> anyhow::Result<()> {
+    refuse_precious(path, file)?;
+    ensure!(
+        ![model::secure_boot::SIGNED_IMAGE, model::secure_boot::SIGNED_KERNEL].contains(&name),
+        "the name `{name}` is reserved for the images that Secure Boot signs: give the loader another"
+    );
+    ensure!(
+        !(FOR_BIOS.iter().any(|ending| name.ends_with(ending)) && is_uefi_program(file)),
+        "`{}` is a UEFI program, and a BIOS cannot start it as {name}: name a PXE program",
+        path.display()
+    );
+    Ok(())
+}
+
+/// Returns warnings about the `program` of a first stage, and about `loaders` with their names.
+///
+/// # Errors
+/// If one of them cannot be read.
+pub fn doubts<'a>(
+    program: &Path,
+    loaders: impl Iterator<Item = (&'a str, &'a Path)>,
+) -> anyhow::Result<Vec<String>> {
+    let mut doubts = Vec::new();
+    let is_this = std::env::current_exe().is_ok_and(|own| own == program);
+    if !is_this && !contains(&part(program)?, OWN_MARK) {
+        let path = program.display();
+        doubts
+            .push(format!("`{path}` is not bootfabric, so machines cannot boot this image: check --program"));
+    }
+    for (name, path) in loaders.filter(|(name, _)| name.ends_with(".efi")) {
+        if !is_uefi_program(&part(path)?) {
+            let path = path.display();
+            doubts.push(format!(
+                "`{path}` is no UEFI program, so firmware cannot start it as {name}: check --loader"
+            ));
+        }
+    }
+    Ok(doubts)
+}
+
+/// Checks the parts of a unified kernel image. Returns a warning if the initramfs has an unknown format.
+///
+/// # Errors
+/// If a part cannot be read, or is clearly something else.
+pub fn check_uki(uki: &Uki) -> anyhow::Result<Option<String>> {
+    let (kernel, initrd, stub) = (part(&uki.kernel)?, part(&uki.initrd)?, part(&uki.stub)?);
+    kernel::bzimage::version(&kernel)
+        .with_context(|| format!("`{}` cannot be booted: check --kernel", uki.kernel.display()))?;
+    let path = uki.stub.display();
+    // A stub finds the kernel by the name of its section.
+    let program = PeFile64::parse(stub.as_slice()).ok().filter(|_| contains(&stub, b".linux"));
+    let program = program.with_context(|| {
+        format!("`{path}` is not a UEFI stub: use systemd's (Debian: apt install systemd-boot-efi)")
+    })?;
+    ensure!(
+        program.section_table().iter().all(|section| section.raw_name() != b".linux"),
+        "`{path}` has a kernel already: give --stub the stub alone"
+    );
+    refuse_precious(&uki.initrd, &initrd)?;
+    let path = uki.initrd.display();
+    ensure!(
+        kernel::bzimage::version(&initrd).is_err() && !is_uefi_program(&initrd),
+        "`{path}` is a kernel or a UEFI program: check --initrd"
+    );
+    let is_known = INITRAMFS.iter().any(|start| initrd.starts_with(start));
+    Ok((!is_known).then(|| format!("`{path}` is neither a cpio archive nor compressed: check --initrd")))
+}

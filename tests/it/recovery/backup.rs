@@ -1,0 +1,184 @@
+//! A backup is whole or fails, and replaces no file that has more.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use bootfabric::publish::{Fabric, Signer, publish};
+use fabric::store::{Store, StoreOptions};
+use proptest::prelude::*;
+use proptest::sample::Index;
+use proptest::test_runner::{Config, TestRunner};
+use serde_json::json;
+
+use super::directory::{computers, files};
+use super::{Computer, Site, copy, stop};
+
+/// Returns the file in the store of `computer` that contains `text`.
+fn file_with(computer: &Computer, text: &str) -> PathBuf {
+    let store = computer.home().join("store");
+    let has = |content: &[u8]| content.windows(text.len()).any(|window| window == text.as_bytes());
+    store.join(files(&store).into_iter().find(|(_, content)| has(content)).unwrap().0)
+}
+
+fn change(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
+    let mut content = fs::read(path).unwrap();
+    change(&mut content);
+    fs::set_permissions(path, Permissions::from_mode(0o600)).unwrap();
+    fs::write(path, content).unwrap();
+}
+
+#[derive(Debug, Clone)]
+enum Damage {
+    Flip(Index, u8),
+    Truncate(Index),
+    Remove,
+}
+
+#[test]
+fn after_any_damage_a_backup_fails_or_restores_whole() {
+    let parent = tempfile::tempdir().unwrap();
+    let [ann, ..] = computers(parent.path());
+    ann.configure("first");
+    ann.configure("second");
+    ann.run(&["store", "pin", "test@1"]);
+    ann.run(&["backup", "../good"]);
+    let whole = files(&ann.home().join("store"));
+    let is_content = |path: &&PathBuf| {
+        ["objects", "blobs", "indexes"].iter().any(|top| path.starts_with(top))
+            || path.to_string_lossy().starts_with("signed")
+    };
+    let targets: Vec<PathBuf> = whole.keys().filter(is_content).cloned().collect();
+    let damage = prop_oneof![
+        (any::<Index>(), 0..8u8).prop_map(|(at, bit)| Damage::Flip(at, bit)),
+        any::<Index>().prop_map(Damage::Truncate),
+        Just(Damage::Remove),
+    ];
+    let mut runner = TestRunner::new(Config { cases: 96, failure_persistence: None, ..Config::default() });
+    let outcome =
+        runner.run(&(prop::sample::select(targets), damage, any::<bool>()), |(file, damage, replaces)| {
+            let work = tempfile::tempdir_in(parent.path()).unwrap();
+            let [damaged, restored] = ["damaged", "restored"].map(|name| Computer::alone(work.path(), name));
+            copy(&ann.home(), &damaged.home());
+            let (path, backup) = (damaged.home().join("store").join(&file), work.path().join("backup"));
+            let len = whole[&file].len();
+            match damage {
+                Damage::Flip(at, bit) => change(&path, |content| content[at.index(len)] ^= 1 << bit),
+                Damage::Truncate(at) => change(&path, |content| content.truncate(at.index(len))),
+                Damage::Remove => fs::remove_file(path).unwrap(),
+            }
+            if replaces {
+                copy(&parent.path().join("good"), &backup);
+            }
+            let before = fs::read(&backup).ok();
+            let status = damaged.output(&["backup", "--force", "../backup"]).status;
+            if status.success() {
+                restored.run(&["restore", "../backup"]);
+                prop_assert!(files(&restored.home().join("store")) == whole, "the restored store differs");
+            } else {
+                prop_assert_eq!(status.code(), Some(1));
+                prop_assert!(fs::read(&backup).ok() == before, "the file has changed");
+            }
+            Ok(())
+        });
+    outcome.unwrap();
+}
+
+#[test]
+fn the_rest_of_a_damaged_store_is_saved_and_restored_only_on_request() {
+    let parent = tempfile::tempdir().unwrap();
+    let [ann, bob, _] = computers(parent.path());
+    ann.configure("a line to find");
+    ann.run(&["backup", "good"]);
+    change(&file_with(&ann, "a line to find"), |content| content.push(0));
+    ann.refuses(&["backup", "../rest"], "lacks the active configuration");
+    ann.refuses(&["backup", "good", "--force", "--allow-missing"], "holds the active configuration");
+    ann.run(&["backup", "../rest", "--allow-missing"]);
+    // The first check removes the object.
+    ann.refuses(&["store", "verify"], "were removed");
+    ann.refuses(&["store", "verify"], "lacks the active configuration");
+
+    bob.refuses(&["restore", "../rest"], "lacks the active configuration");
+    assert!(!bob.home().exists());
+    bob.run(&["restore", "../rest", "--allow-missing"]);
+    bob.configure("written again");
+    bob.run(&["backup", "whole"]);
+}
+
+#[test]
+fn force_replaces_no_backup_that_has_more() {
+    let parent = tempfile::tempdir().unwrap();
+    let [ann, bob, eve] = computers(parent.path());
+    let (replace, path) = (["backup", "--force", "../ann.backup"], parent.path().join("ann.backup"));
+    fs::write(&path, "").unwrap();
+    ann.run(&replace);
+    bob.run(&["restore", "../ann.backup"]);
+    // The old key stays under another name, and a removed version is no loss.
+    ann.run(&["key", "replace", "ann"]);
+    ann.run(&["image", "rm", "test@2"]);
+    ann.run(&replace);
+    let before = fs::read(&path).unwrap();
+
+    eve.init(false);
+    eve.refuses(&replace, "another fabric");
+    bob.refuses(&replace, "holds operator.key");
+    fs::remove_dir_all(bob.home().join("keys")).unwrap();
+    copy(&ann.home().join("keys"), &bob.home());
+    bob.refuses(&replace, "that this directory does not have");
+
+    let (key, stick) = (ann.home().join("keys/root.key"), ann.path("root.key"));
+    fs::rename(&key, &stick).unwrap();
+    ann.refuses(&replace, "holds root.key");
+    fs::write(&key, format!("bootfabric root key 1 {}\n", "0".repeat(64))).unwrap();
+    ann.refuses(&replace, "is damaged");
+    fs::rename(&stick, &key).unwrap();
+
+    // The store of an administrator who never downloaded this root.
+    let root = file_with(&ann, "root 1").file_name().unwrap().to_str().unwrap().parse().unwrap();
+    Store::open(&ann.home().join("store"), StoreOptions::default()).unwrap().forget(&root).unwrap();
+    ann.refuses(&replace, "holds the root of test@1");
+    assert_eq!(ann.json(&["backup", "other"])["missing"], json!(["test@1"]));
+    assert!(fs::read(&path).unwrap() == before);
+    assert_eq!(ann.json(&["store", "verify"])["absent"], json!(["the root of test@1"]));
+    let released = ann.output(&["image", "release", "test@1"]);
+    assert!(String::from_utf8_lossy(&released.stderr).contains("test@1 is incomplete"), "{released:?}");
+
+    for start in [&b"boot"[..], &before[..600]] {
+        fs::write(&path, start).unwrap();
+        ann.refuses(&replace, "name another file");
+    }
+}
+
+#[test]
+fn a_rollout_that_was_signed_without_a_node_is_no_garbage() {
+    let parent = tempfile::tempdir().unwrap();
+    let [ann, ..] = computers(parent.path());
+    let home = bootfabric::home::Home::at(Some(&ann.home())).unwrap();
+    for plan in ["an earlier plan", "a plan"] {
+        let (fabric, operator) =
+            (Fabric::of(home.store().unwrap(), ann.trust_root()).unwrap(), home.operator().unwrap());
+        let mut signer = Signer::new(&fabric, &operator);
+        let object = signer.object(plan.as_bytes());
+        signer.head("rollout/all".into(), Some(object.0)).unwrap();
+        publish(&fabric.store, fabric.trust_root, &signer.publication).unwrap();
+    }
+    assert_eq!(super::list(&ann.json(&["store", "gc"])["freed"]).len(), 1);
+    ann.run(&["backup", "whole"]);
+    fs::remove_file(file_with(&ann, "a plan")).unwrap();
+    ann.refuses(&["backup", "other"], "lacks the plan of `rollout/all`");
+}
+
+#[test]
+fn a_machine_repairs_the_store_for_the_next_backup() {
+    let Some((site, ann)) = Site::new("repair", false) else { return };
+    ann.configure("a line to find");
+    let node = ann.up("10.77.0.11");
+    let machine = site.boot(11, 1, &ann);
+    machine.computer.wait_configured("a line to find");
+    stop(&node);
+    change(&file_with(&ann, "a line to find"), |content| content.push(0));
+    ann.refuses(&["backup", "file"], "lacks the active configuration");
+    let _node = ann.up("10.77.0.11");
+    ann.wait_configured("a line to find");
+    ann.run(&["backup", "file"]);
+}
