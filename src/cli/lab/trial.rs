@@ -19,6 +19,7 @@ use lab::page::{escape, page};
 use lab::rehearsal::{Attempt, Rehearsal, WITH_SECURE_BOOT, topology};
 use lab::topology::Topology;
 use lab::topology::devices::{CardModel, Disk, check_disks};
+use lab::topology::needs::{self, Feature};
 use model::home::Home;
 use model::publish::Fabric;
 use model::root_memory;
@@ -170,6 +171,11 @@ fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
     } else {
         "Two"
     };
+    if args.secure_boot {
+        let signing = is_source(&args.image).then_some(Feature::Signing);
+        let features: Vec<_> = [Feature::Tpm, Feature::SecureBoot].into_iter().chain(signing).collect();
+        needs::require(&features, image::uki::STUB)?;
+    }
     eprintln!("{build} machines boot, in {time}");
     let work = WorkDir::create(&std::env::temp_dir())?;
     // On the filesystem of the fabric, so that its blobs need not be copied.

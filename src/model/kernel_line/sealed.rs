@@ -13,7 +13,7 @@ use fabric::trust::{Release, Settings};
 use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Serialize};
 
-use super::{ALWAYS, HTTP_PORT, Parameter, Parsed, SWARM_PORT, parameters, values};
+use super::{ALWAYS, HTTP_PORT, Parameter, Parsed, SWARM_PORT, appendable, parameters, values};
 use crate::identity::KeepIdentity;
 use crate::paths::replace_file;
 use crate::secure_boot::seal;
@@ -50,9 +50,9 @@ pub fn check(arguments: &str) -> anyhow::Result<()> {
 /// Returns the line of the signed image of `release`. A machine obeys no heads that are older than `heads`.
 #[must_use]
 pub fn line(release: &Release, settings: &Settings, heads: &Heads) -> String {
-    let epoch = heads.epoch();
+    let (epoch, arguments) = (heads.epoch(), appendable(&release.cmdline));
     let mut line =
-        format!("{ALWAYS} {} bootfabric.epoch={epoch} bootfabric.sealed={}", release.cmdline, seal(release));
+        format!("{ALWAYS} {arguments} bootfabric.epoch={epoch} bootfabric.sealed={}", seal(release));
     // A machine needs it before it is admitted, and can read the heads.
     if KeepIdentity::of(heads) != KeepIdentity::default() {
         line.push_str(&format!(" {}", KeepIdentity::of(heads).argument()));

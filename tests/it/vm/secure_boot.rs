@@ -143,7 +143,6 @@ fn site_dhcp(site: &Site, switch: &Switch, address: &str, range: &str) -> anyhow
 /// Boots the signed image as a vendor's server does: the boot entry names no card, and replaces the kernel line.
 /// The machine's first card is on a storage network with a DHCP server. Returns the errors of its first stage.
 fn boot_with_two_cards(site: &Site, name: &str) -> anyhow::Result<Vec<String>> {
-    site.part("busybox@2", "signed.efi")?;
     let hardware = Hardware::default().boot_program(&site.path("busybox@2.signed.efi"), "boot.efi \"x -- y");
     // The second card gets the address that the configuration knows.
     let first = Mac([0x52, 0x54, 0, 0x5b ^ 1, 0, 1]);
@@ -176,6 +175,7 @@ fn boot_with_two_cards(site: &Site, name: &str) -> anyhow::Result<Vec<String>> {
 #[ignore = "soak: two boots, each with a kexec"]
 fn a_machine_finds_its_card_and_its_line_without_help_from_the_firmware() -> anyhow::Result<()> {
     let Some(site) = Site::new("cards", "")? else { return Ok(()) };
+    site.part("busybox@2", "signed.efi")?;
     assert_eq!(boot_with_two_cards(&site, "direct")?, Vec::<String>::new());
 
     // Now neither lease names a node, so the machine has to try the wrong card first.

@@ -150,6 +150,23 @@ fn a_verdict_names_why_an_image_fails() {
     assert!(printed.contains("has no init"), "{printed}");
 }
 
+/// systemd measures the boot only with a signed image and a TPM. The verdict needs a system that is not degraded, as a
+/// rollout's health check does.
+#[test]
+#[ignore = "soak: installs a Debian, and boots it three times"]
+fn the_recipe_of_the_readme_is_healthy_with_secure_boot() {
+    if !netlab::ready_or_skip().unwrap() {
+        return;
+    }
+    let user = User::new();
+    let recipe =
+        include_str!("../../../README.md").split("```toml\n").nth(1).unwrap().split("```").next().unwrap();
+    fs::write(user.path("node.toml"), recipe).unwrap();
+    let tried = user.with_ids(&["lab", "try", "node.toml", "--secure-boot", "--json"]);
+    let shown = verdict(&tried);
+    assert!(tried.status.success() && shown["works"] == true, "{shown}");
+}
+
 /// The first thing that a newcomer tries. Recipes need a range of user ids, which most distributions give to each user.
 #[test]
 #[ignore = "soak: installs a Debian, and boots it twice"]
