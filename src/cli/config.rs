@@ -27,7 +27,7 @@ use model::configuration::{Configuration, Problems, compat, folder};
 use model::publish::{Fabric, Signer};
 use model::settings;
 
-use super::output::{confirm, print_json, print_line};
+use super::output::{confirm, has_terminal, print_json, print_line};
 use super::target::TargetArgs;
 use load::{CheckArgs, Checked, listed, warn};
 
@@ -45,8 +45,8 @@ PATH is a TOML file, or a directory of TOML files, templates and other files. It
 replaces the whole configuration. See docs/guide/config.md for the format.
 
 If PATH lacks changes that were made since it was copied, the command names them
-and their operator before it asks. --yes undoes them with a warning. To fail
-instead, give --parent the `id` from `config get --json`.
+and their operator. On a terminal it then asks, even with --yes. A script only
+gets the warning: to fail instead, give --parent the `id` of `config get --json`.
 
 Example:
   [all]
@@ -238,9 +238,11 @@ fn sign(args: &SetArgs, fabric: &Fabric, settings: &Settings, next: &LoadedConfi
     let mut files = too_old::signable(target, fabric, &next.files, &next.configuration)?;
     old_templates::warn(target, fabric, &next.configuration)?;
     let members = super::member::listed_members(target, fabric, &next.configuration, &mut files)?;
-    let question =
-        if parent::warn(fabric, path, &undone) { "Undo these changes, and sign it?" } else { "Sign it?" };
-    ensure!(args.yes || confirm(question)?, "nothing was changed");
+    let undoes = parent::warn(fabric, path, &undone);
+    let question = if undoes { "Undo these changes, and sign it?" } else { "Sign it?" };
+    // `--yes` was typed before the warning, so it is no answer to it.
+    let asks = !args.yes || undoes && has_terminal();
+    ensure!(!asks || confirm(question)?, "nothing was changed");
     let mut signer = Signer::new(fabric, &operator);
     let object = signer.object(&encode_configuration(&files)?);
     let (id, settings) = signer.next_settings(|settings| settings.configuration = Some(object))?;

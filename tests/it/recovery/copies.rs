@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::directory::computers;
 use super::{Computer, copy};
-use crate::parts::{done, refused};
+use crate::parts::done;
 
 const FIRST: &str = "[all]\ntimezone = 'UTC'\n";
 const BOBS: &str = "users.eve.uid = 1003\n";
@@ -76,17 +76,27 @@ fn a_script_names_the_parent_that_it_expects() {
 }
 
 /// Starts `config set` on a terminal, and returns it with the terminal and its output once it asks.
-fn asking(operator: &Computer, file: &str) -> (Child, File, String) {
-    let terminal = nix::pty::openpty(None, None).unwrap();
-    let mut command = operator.command(&["config", "set", file]);
-    let mut child =
-        command.stdin(terminal.slave).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+fn asking(operator: &Computer, arguments: &[&str]) -> (Child, File, String) {
+    let pty = nix::pty::openpty(None, None).unwrap();
+    let child = (operator.command(&["config", "set"]).args(arguments))
+        .stdin(pty.slave.try_clone().unwrap())
+        .stderr(pty.slave)
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap();
+    let mut terminal = File::from(pty.master);
+    let said = read_until(&mut terminal, "[y/N] ");
+    (child, terminal, said)
+}
+
+/// Reads from a terminal up to `end`. Fails if the program exits before it writes that.
+fn read_until(terminal: &mut File, end: &str) -> String {
     let (mut said, mut byte) = (Vec::new(), [0]);
-    while !said.ends_with(b"[y/N] ") {
-        child.stderr.as_mut().unwrap().read_exact(&mut byte).unwrap();
+    while !said.ends_with(end.as_bytes()) {
+        terminal.read_exact(&mut byte).unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&said)));
         said.extend(byte);
     }
-    (child, terminal.master.into(), String::from_utf8(said).unwrap())
+    String::from_utf8(said).unwrap()
 }
 
 #[test]
@@ -94,15 +104,18 @@ fn a_terminal_is_asked_and_a_change_during_the_question_stays() {
     let parent = tempfile::tempdir().unwrap();
     let (ann, bob) = colleagues(parent.path());
     fs::write(ann.path("git.toml"), [FIRST, ANNS].concat()).unwrap();
-    let (child, mut terminal, said) = asking(&ann, "git.toml");
+    let (mut child, mut terminal, said) = asking(&ann, &["git.toml"]);
     assert!(said.ends_with("Sign it? [y/N] "), "{said}");
     set(&bob, "bob.toml", &[FIRST, BOBS]);
     terminal.write_all(b"y\n").unwrap();
-    assert!(refused(&child.wait_with_output().unwrap()).contains("`bob` changed `config`"));
+    read_until(&mut terminal, "`bob` changed `config`");
+    assert_eq!(child.wait().unwrap().code(), Some(1));
 
-    let (child, mut terminal, said) = asking(&ann, "git.toml");
-    assert!(said.contains("`bob`") && said.contains("Undo these changes"), "{said}");
-    terminal.write_all(b"\n").unwrap();
-    refused(&child.wait_with_output().unwrap());
+    for arguments in [&["git.toml"][..], &["git.toml", "--yes"]] {
+        let (mut child, mut terminal, said) = asking(&ann, arguments);
+        assert!(said.contains("`bob`") && said.contains("Undo these changes"), "{said}");
+        terminal.write_all(b"\n").unwrap();
+        assert_eq!(child.wait().unwrap().code(), Some(1));
+    }
     ann.wait_configured("eve");
 }
