@@ -8,6 +8,8 @@ use std::time::Duration;
 
 /// How long after the first lease a better one may still come: links come up at different times.
 const GRACE: Duration = Duration::from_secs(5);
+/// The same if the best lease is from a network where the agent has found no node. Spanning tree blocks a port for 30 s.
+const LONG_GRACE: Duration = Duration::from_secs(45);
 
 /// What speaks for a card that has a lease.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -27,7 +29,8 @@ pub(super) fn choose(cards: &[Option<Merits>], waited: Duration) -> Option<usize
     let (position, best) =
         leased.min_by_key(|(_, it)| (it.failures, Reverse(it.reaches_node), Reverse(it.is_named)))?;
     let is_ideal = best == Merits { failures: 0, reaches_node: true, is_named: true };
-    (is_ideal || waited >= GRACE || cards.iter().all(Option::is_some)).then_some(position)
+    let grace = if best.failures == 0 { GRACE } else { LONG_GRACE };
+    (is_ideal || waited >= grace || cards.iter().all(Option::is_some)).then_some(position)
 }
 
 #[cfg(test)]
@@ -53,6 +56,13 @@ mod tests {
             assert_eq!(choose(&[Some(first)], NOW), Some(0), "there is no other card");
         }
         assert_eq!(choose(&[None, None], GRACE), None);
+    }
+
+    #[test]
+    fn a_network_without_a_node_does_not_win_again_while_a_port_may_be_blocked() {
+        let cards = [Some(Merits { failures: 1, ..FOREIGN }), None];
+        assert_eq!(choose(&cards, Duration::from_secs(35)), None);
+        assert_eq!(choose(&cards, LONG_GRACE), Some(0));
     }
 
     #[test]
