@@ -158,8 +158,11 @@ fn a_small_root_is_told_what_it_lacks() {
     parts::make(&operator.path("parts"));
     let modules = format!("lib/modules/{}", parts::KERNEL);
     let root = operator.root(&format!(
-        "bin/mount bin/tar sbin/mkfs.ext4 opt/mpi/bin/mpirun srv/.keep data {modules}/ext4.ko lib/modules/5.0/nvidia.ko"
+        "bin/mount bin/tar sbin/mkfs.ext4 opt/mpi/bin/mpirun srv/.keep data {modules}/ext4.ko lib/modules/5.0/nvidia.ko \
+         lib/modules/5.0/drbd.ko {modules}/weak-updates/.keep"
     ));
+    let link = operator.path(&format!("root/{modules}/weak-updates/drbd.ko"));
+    std::os::unix::fs::symlink("/lib/modules/5.0/drbd.ko", link).unwrap();
     operator.write(&format!("root/{modules}/modules.dep"), "ext4.ko:\n");
     operator.write(&format!("root/{modules}/modules.builtin"), "kernel/drivers/md/dm-mod.ko\n");
     operator.build(&root, &operator.path("parts/kernel"), "--no-root-modules");
@@ -174,6 +177,7 @@ fn a_small_root_is_told_what_it_lacks() {
         ("scratch.f = {disks = 'serial:5', mount = '/f', type = 'xfs'}", "no mkfs.xfs"),
         ("scratch.g = {disks = 'serial:6', mount = '/g', type = 'xfs'}", "no module xfs"),
         ("modules.nvidia = true", "not for 5.0"),
+        ("modules.drbd = true", "note: no modprobe"),
         ("modules.virtio-net = true", "note: no modprobe"),
         ("modules.loop = true", ""),
         ("network.b = {ports = 'boot', bond = '802.3ad'}", "no module bonding"),

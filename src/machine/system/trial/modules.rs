@@ -44,7 +44,11 @@ impl Modules {
     /// Reads the modules of the root, whose `excerpt` is in `directory`.
     pub(super) fn read(excerpt: &mut Excerpt, directory: &Path, kernel: Kernel) -> anyhow::Result<Self> {
         let mut files: BTreeMap<ModuleName, Vec<String>> = BTreeMap::new();
-        for path in MODULES.iter().flat_map(|top| excerpt.files_below(top)).filter_map(Path::to_str) {
+        let all = MODULES.iter().flat_map(|top| excerpt.files_below(top)).map(Path::to_path_buf);
+        // Enterprise Linux links the modules of a compatible kernel into `weak-updates`.
+        let own = MODULES.iter().flat_map(|top| excerpt.files_below(&format!("{top}/{}", kernel.version)));
+        let paths: Vec<_> = all.chain(own.map(|path| Path::new(&kernel.version).join(path))).collect();
+        for path in paths.iter().filter_map(|path| path.to_str()) {
             let is_module =
                 path.ends_with(".ko") || path.rsplit_once('.').is_some_and(|it| it.0.ends_with(".ko"));
             if let (true, Some((version, _)), Some(name)) =

@@ -79,14 +79,16 @@ fn is_bound(mount: &Mount) -> bool {
 
 /// Whether the kernel may mount a share without its helper, which looks up names and reads files with passwords.
 fn may_do_without_helper(kind: &str, mount: &Mount) -> bool {
-    let server =
-        mount.what.as_deref().unwrap_or_default().split(['/', ':', ',']).find(|part| !part.is_empty());
-    let is_address = server.is_some_and(|server| server.parse::<IpAddr>().is_ok());
+    let host = mount.what.as_deref().unwrap_or_default().split(['/', ',']).find(|part| !part.is_empty());
+    let is_address = host.is_some_and(|host| {
+        let without_port = host.split_once(':').map_or(host, |(address, _)| address);
+        host.starts_with('[') || [host, without_port].iter().any(|it| it.parse::<IpAddr>().is_ok())
+    });
     let has_any = |options: &[&str]| options.iter().any(|option| mount.has_option(option));
     match kind {
         "nfs" | "nfs4" => has_any(&["addr"]),
         "cifs" | "smb3" => (is_address || has_any(&["ip", "addr"])) && !has_any(&["credentials", "cred"]),
-        "ceph" => is_address && !has_any(&["secretfile"]),
+        "ceph" => (is_address || has_any(&["mon_addr"])) && !has_any(&["secretfile"]),
         _ => false,
     }
 }
@@ -207,5 +209,27 @@ impl Trial<'_> {
         );
         let is_state = point == "/usr" || STATE.iter().any(|top| is_below(point, top));
         if is_state { &mut verdict.notes } else { &mut verdict.faults }.push((path.to_owned(), why));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_share_needs_no_helper_if_the_kernel_gets_an_address() {
+        for (kind, what, options, expected) in [
+            ("ceph", "10.77.0.21:6789,10.77.0.22:/", "ro", true),
+            ("ceph", "[2001:db8::1]:6789:/", "ro", true),
+            ("ceph", "ann@1234.cephfs=/", "mon_addr=10.77.0.21", true),
+            ("ceph", "ann@1234.cephfs=/", "ro", false),
+            ("ceph", "mon1:/", "ro", false),
+            ("cifs", "//2001:db8::1/share", "guest", true),
+            ("cifs", "//nas/share", "guest", false),
+        ] {
+            let mount = serde_json::json!({ "what": what, "options": options });
+            let mount: Mount = serde_json::from_value(mount).unwrap();
+            assert_eq!(may_do_without_helper(kind, &mount), expected, "{what} {options}");
+        }
     }
 }
