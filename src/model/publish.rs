@@ -73,7 +73,7 @@ impl Fabric {
     }
 
     fn settings_at(&self, id: ObjectId) -> anyhow::Result<Settings> {
-        let signed = self.store.object(&id).context("the store has lost the fabric's settings")?;
+        let signed = self.store.object(&id).context(settings::LOST)?;
         Ok(SignedSettings::decode(&signed)?.verify(&self.trust_root)?)
     }
 

@@ -34,13 +34,17 @@ pub fn not_restored(path: &Path) -> String {
     )
 }
 
+/// The error of a store that names settings which it does not have.
+pub(crate) const LOST: &str = "the store has lost the fabric's settings: restore into a new directory, with `bootfabric \
+                               restore BACKUP --fabric DIR`; `--peer` fetches what is newer than the backup";
+
 /// Returns the settings in `store`, verified.
 ///
 /// # Errors
 /// If the store has lost them, or `trust_root` did not sign them.
 pub fn read(store: &Store, trust_root: &TrustRoot) -> anyhow::Result<Option<Settings>> {
     let Some(id) = store.head(SETTINGS_HEAD)? else { return Ok(None) };
-    let bytes = store.object(&id).context("the store has lost the fabric's settings")?;
+    let bytes = store.object(&id).context(LOST)?;
     Ok(Some(SignedSettings::decode(&bytes)?.verify(trust_root)?))
 }
 

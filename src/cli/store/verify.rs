@@ -45,7 +45,8 @@ pub(super) fn run(common: &FabricArgs) -> anyhow::Result<()> {
         );
     }
     bail!(
-        "{found}. The damaged parts were removed: `bootfabric up --peer …` downloads them again, or build the image again"
+        "{found}. The damaged parts were removed: `bootfabric up --peer …` downloads them again, or build the image again, \
+         or restore a backup into a new directory"
     )
 }
 

@@ -50,7 +50,7 @@ impl Verdict {
         match found {
             Module::BuiltIn | Module::Loadable => {}
             Module::Missing => {
-                self.doubts.push((path, format!("there is no module {name}: add it to the image")))
+                self.doubts.push((path, format!("there is no module {name}: add it to the image")));
             }
             Module::NotFound(why) => self.notes.push((path, format!("there is no module {name}: {why}"))),
         }

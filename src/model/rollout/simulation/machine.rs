@@ -395,7 +395,7 @@ impl World {
             Quality::Panics => self.reset(me),
             Quality::Hangs => self.machines[me].power = Power::Hung,
             _ if neighbours.iter().any(|other| self.views[*other].signed >= epoch) => {
-                self.join(me, &neighbours)
+                self.join(me, &neighbours);
             }
             _ => self.machines[me].power = Power::Kernel(self.now + Duration::from_secs(30)),
         }
