@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
-use ipnet::Ipv4Net;
 use linux::mac::Mac;
 use machine::network::netlink::{self, LinkIndex};
 use model::kernel_line::value::default_name;
@@ -24,15 +23,6 @@ const POLL: Duration = Duration::from_millis(100);
 
 /// How long a machine with its root on a disk waits for a link. The agent needs it to check that its address is free.
 const LOCAL_LINK_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The search for the right card, on a machine with several whose firmware names none.
-#[derive(Default)]
-pub(crate) struct CardSearch {
-    /// The kernel line without the card and its lease; `None` if there is nothing to search.
-    pub(crate) line: Option<String>,
-    /// A network once for each time that the agent has found no node there.
-    failed: Vec<Ipv4Net>,
-}
 
 /// Waits for the interface, sets it up and waits for its link.
 pub(crate) fn link(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {

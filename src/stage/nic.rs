@@ -3,11 +3,21 @@
 use std::fs;
 use std::path::Path;
 
+use ipnet::Ipv4Net;
 use linux::mac::Mac;
 use machine::network::netlink::LinkIndex;
 
 /// ARPHRD_ETHER (linux/if_arp.h).
 const ETHERNET: &str = "1";
+
+/// The search for the right card, on a machine with several whose firmware names none.
+#[derive(Default)]
+pub(crate) struct CardSearch {
+    /// The kernel line without the card and its lease; `None` if there is nothing to search.
+    pub(crate) line: Option<String>,
+    /// A network once for each time that the agent has found no node there.
+    pub(crate) failed: Vec<Ipv4Net>,
+}
 
 /// A physical Ethernet interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
