@@ -11,6 +11,7 @@ use linux::kexec::{self, Restart, has_systemd};
 use linux::memory;
 use machine::carry;
 use model::root_memory;
+use parking_lot::Mutex;
 use rollout::upgrade::{Failure, Memory, Outcome, Reboot, Task};
 use rollout::{Rollout, Step, Summary};
 use tokio::task::spawn_blocking;
@@ -54,6 +55,8 @@ pub(crate) struct Tasks {
     pub(crate) staged: Writer<Option<BlobId>>,
     /// Whether a task has loaded a kernel.
     pub(crate) has_loaded: AtomicBool,
+    /// The last root that a task has brought into memory, with its release.
+    pub(crate) fetched: Mutex<Option<(ObjectId, BlobId)>>,
 }
 
 impl Tasks {
@@ -106,14 +109,27 @@ impl Tasks {
                     format!("the new version needs {needed} MiB of memory, and this machine has {total} MiB");
                 return Err(Failure::Unable(why));
             }
+            self.drop_leftover(release.root.blob).await.map_err(failure)?;
             let is_here = self.fetcher.store.blob(&release.root.blob).is_some();
             if !is_here && !carry::has_room(release.root.size, memory::available().map_err(failure)?) {
                 // It downloads the root from its neighbours when it boots.
                 return Ok(());
             }
+            if !is_here {
+                *self.fetched.lock() = Some((target, release.root.blob));
+            }
         }
         self.staged.set(Some(release.root.blob));
         self.fetcher.prefetch(&release.root).await.map_err(failure)
+    }
+
+    /// Drops the root of a rollout that was replaced before the task `images` saw it, unless it is `needed` again.
+    async fn drop_leftover(&self, needed: BlobId) -> anyhow::Result<()> {
+        let earlier = self.fetched.lock().take_if(|(_, root)| *root != needed);
+        match earlier.filter(|(release, _)| self.fetcher.releases.get(*release).is_none()) {
+            Some((_, root)) => self.fetcher.forget(root).await,
+            None => Ok(()),
+        }
     }
 
     /// Sends this machine's step to all peers. Fails unless one of them confirms it.

@@ -147,6 +147,7 @@ impl Wiring {
             settings: read.settings.clone(),
             staged,
             has_loaded: false.into(),
+            fetched: None.into(),
         };
         self.tasks.spawn(Upgrader {
             options: Arc::clone(options),
