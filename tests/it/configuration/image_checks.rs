@@ -185,7 +185,7 @@ fn a_small_root_is_told_what_it_lacks() {
         ("network.w = {ports = 'v', bridge = true}", "no module bridge"),
         ("network.x = {ports = 'pci:0000:3b:00.1', address = 'dhcp'}", "systemd-networkd"),
         ("syslog = 'tcp:10.77.0.5:514'", "no journalctl"),
-        ("users.ann = {}", "no /etc/passwd"),
+        ("users.ann = {}", "note: no /etc/passwd"),
     ]);
     operator.expect(&[("packages.a.unpack = 'tools.tar.zst'", "no zstd")]);
 }

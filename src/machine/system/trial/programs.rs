@@ -101,7 +101,10 @@ impl Trial<'_> {
         let users = self.system.users.keys().map(|name| field("users", name));
         let first = users.chain(self.system.groups.keys().map(|name| field("groups", name))).next();
         if let Some((path, file)) = first.zip([PASSWD, GROUP].into_iter().find(|file| !self.exists(file))) {
-            verdict.faults.push((path, format!("no user or group is created, because {}", lacks(file))));
+            // Such an image is not meant for logins, and may share `[all]` with images that are.
+            return verdict
+                .notes
+                .push((path, format!("no user or group is created, because {}", lacks(file))));
         }
         for (name, user) in &self.system.users {
             let path = |own: &str| field(&field("users", name), own);
