@@ -1,4 +1,4 @@
-//! Finds the partitions in any GPT or MBR table, whoever wrote it.
+//! Finds the partitions in a GPT or MBR table, also in one that another program wrote.
 //!
 //! The kernel's list would not do: it depends on the kernel's options, and on when it last read the disk. Checksums are
 //! ignored, because the partitions of a damaged table still hold data.
