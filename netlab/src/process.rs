@@ -115,13 +115,24 @@ impl Process {
         }
     }
 
-    /// Sends SIGKILL and waits until it has ended.
+    /// Sends SIGKILL and waits until its whole process group has ended, so that their sockets and locks are free.
     ///
     /// # Errors
     /// When it cannot be killed.
     pub fn kill(&self) -> Result<ExitStatus> {
+        if let Some(status) = self.exit_status()? {
+            return Ok(status);
+        }
         self.signal(Signal::SIGKILL)?;
-        self.wait(KILL_WAIT)
+        let status = self.wait(KILL_WAIT)?;
+        wait_progress(&format!("the children of {} to end", self.name()), KILL_WAIT, || {
+            let left = running_in_group(self.pid())?;
+            Ok(if left.is_empty() {
+                Progress::Done(status)
+            } else {
+                Progress::Pending(format!("alive: {left:?}"))
+            })
+        })
     }
 
     /// Waits until it has ended.
@@ -170,6 +181,22 @@ impl Process {
     }
 }
 
+/// Returns the ids of a group's processes that can still hold files. A zombie without further threads holds none.
+fn running_in_group(group: u32) -> Result<Vec<u32>> {
+    let is_running = |pid: &u32| {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        // After the name: `state` is field 3 of proc_pid_stat(5), `pgrp` field 5, and `num_threads` field 20.
+        let fields: Vec<_> = stat.rsplit_once(") ").map_or("", |(_, rest)| rest).split(' ').collect();
+        let field = |number: usize| fields.get(number - 3).copied().unwrap_or_default();
+        field(5).parse() == Ok(group) && !(field(3) == "Z" && field(20) == "1")
+    };
+    let entries = fs::read_dir("/proc").map_err(Error::file("list", Path::new("/proc")))?;
+    Ok(entries
+        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+        .filter(is_running)
+        .collect())
+}
+
 /// Returns the last lines of a file.
 pub(crate) fn tail(path: &Path) -> String {
     let read = || -> std::io::Result<Vec<u8>> {
@@ -214,16 +241,15 @@ mod tests {
     }
 
     #[test]
-    fn kill_ends_the_whole_group() {
-        let (_directory, process) = start("sleep 1000 & echo child=$!; wait");
-        process.wait_for_log("child=", LONG).unwrap();
-        let child: u32 = process.log_tail().trim().strip_prefix("child=").unwrap().parse().unwrap();
+    fn kill_returns_when_the_whole_group_has_ended() {
+        // The kernel frees the child's memory before its files, so the child holds the lock longer than the shell lives.
+        let locked = tempfile::NamedTempFile::new().unwrap();
+        let child = "dd if=/dev/zero bs=200M count=1 | { head -c 1 >/dev/null; echo filled; sleep 1000; }";
+        let (_directory, process) = start(&format!("exec 9<{}; flock 9; {child}", locked.path().display()));
+        process.wait_for_log("filled", LONG).unwrap();
+        assert!(locked.as_file().try_lock().is_err());
         assert!(!process.kill().unwrap().success());
-        crate::wait_until("the grandchild to be gone", LONG, || {
-            let stat = fs::read_to_string(format!("/proc/{child}/stat"));
-            stat.map_or(true, |stat| stat.contains(") Z ")).then_some(())
-        })
-        .unwrap();
+        locked.as_file().try_lock().unwrap();
     }
 
     #[test]
