@@ -1,7 +1,7 @@
 //! Peers, messages, members, signed heads and small replicated records, over libp2p.
 //!
 //! A node joins the fabric through the address of any other node. It learns the other members, stays connected to about
-//! 32 of them (in a fabric of up to 33 nodes: to all), and notices dead peers within seconds. It trusts none of
+//! 32 of them (in a fabric of up to 33 nodes: to all), and all nodes learn of a death within half a minute. It trusts none of
 //! them: it verifies objects by hash and members' descriptions by signature, and drops peers that violate the protocol.
 //! A peer that sends something unknown may have a later version and is not dropped.
 //!
@@ -11,7 +11,7 @@
 //! | part | owns |
 //! |---|---|
 //! | `protocol`, `member`, `frame`, `gossip` | messages and their checks |
-//! | `members`, `dial`, `watch`, `records`, `replicate`, `outbox`, `pace` | cores: state machines without I/O, clock or randomness |
+//! | `membership`, `members`, `dial`, `watch`, `records`, `replicate`, `outbox`, `pace` | cores: state machines without I/O, clock or randomness |
 //! | `shared_heads` | the table of signed heads, for driver, admission and handles |
 //! | `bans` | core: banned nodes |
 //! | `fair` | core: shares of addresses in bounded tables |
@@ -55,6 +55,7 @@ mod key;
 mod limits;
 mod member;
 mod members;
+mod membership;
 mod objects;
 mod outbox;
 mod pace;

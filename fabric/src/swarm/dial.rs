@@ -9,6 +9,9 @@
 //! Inbound peers cannot take all slots: the node [always dials some peers itself](MIN_DIALLED_PART), from
 //! as many IP addresses as possible. So one machine with many keys cannot eclipse it.
 //!
+//! Two kinds of dials happen however many peers there are: to this node's successor in the ring of ids, and now and then
+//! to the address of a member that is gone, so that the parts of a split fabric [find each other](DialPolicy::reunite).
+//!
 //! Never owns: sockets, timers, peer ids of libp2p, the list of members.
 
 use std::collections::{HashMap, HashSet};
@@ -51,8 +54,11 @@ const LONGEST_BACK_OFF: Duration = Duration::from_secs(30);
 const WAIT: Duration = Duration::from_secs(10);
 /// Pause after another fabric, or another program, was found at an address.
 const FOREIGN_PAUSE: Duration = Duration::from_secs(600);
-/// Failures after which an address from gossip or mDNS is forgotten: a network may be split for a quarter of an hour.
+/// Failures after which a stranger is forgotten, and a member's address is only dialled to reunite: a quarter of an hour.
 const MAX_FAILURES: u32 = 32;
+/// Dials to lost addresses that the whole fabric makes in each [`REUNITE_EVERY`], on average.
+const REUNITING: u64 = 4;
+const REUNITE_EVERY: Duration = Duration::from_secs(10);
 
 /// Where an address comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,6 +78,10 @@ pub(crate) enum Source {
 struct Address {
     first: bool,
     stranger: bool,
+    /// Whether its next dial does not depend on the number of peers.
+    urgent: bool,
+    /// Its place in this node's own order of all addresses.
+    order: u64,
     node: Option<NodeId>,
     failures: u32,
     not_before: Instant,
@@ -91,22 +101,71 @@ pub(crate) struct DialPolicy {
     connected: HashMap<NodeId, bool>,
     /// Nodes that dialled this one and have not greeted it yet.
     arriving: HashSet<NodeId>,
+    /// When to draw next whether this node dials a lost address, and the number of draws so far.
+    reunite_at: Option<Instant>,
+    draws: u64,
 }
 
 impl DialPolicy {
     pub(crate) fn new(me: NodeId, target: usize) -> Self {
-        let addresses = HashMap::new();
-        Self { me, target, sought: None, addresses, connected: HashMap::new(), arriving: HashSet::new() }
+        let (addresses, connected, arriving) = Default::default();
+        Self { me, target, sought: None, addresses, connected, arriving, reunite_at: None, draws: 0 }
+    }
+
+    /// Returns a number that depends on this node and on `what`.
+    fn draw(&self, what: &[u8]) -> u64 {
+        Hash::of(&[self.me.0.as_bytes().as_slice(), what].concat()).first_bits()
     }
 
     /// Learns an address. If it is known, only its node and its source may change.
     pub(crate) fn learn(&mut self, at: SocketAddr, source: Source, now: Instant) {
+        self.add(at, source, false, now);
+    }
+
+    /// Dials a member once, however many peers this node has.
+    pub(crate) fn insist(&mut self, at: SocketAddr, node: NodeId, now: Instant) {
+        self.add(at, Source::Gossip(node), true, now);
+        if let Some(address) = self.addresses.get_mut(&at) {
+            address.urgent = true;
+            address.not_before = address.not_before.min(now + 2 * YIELD);
+        }
+    }
+
+    /// Now and then dials a first peer or a member that is not live. In a fabric of more `members`, each does so less often.
+    /// It needs no timer: a node with peers wakes as often as this is due.
+    pub(crate) fn reunite(&mut self, members: usize, is_live: impl Fn(NodeId) -> bool, now: Instant) {
+        if self.reunite_at.is_some_and(|at| now < at) {
+            return;
+        }
+        (self.reunite_at, self.draws) = (Some(now + REUNITE_EVERY - YIELD), self.draws + 1);
+        if self.draw(&self.draws.to_be_bytes()) % (members.max(1) as u64) >= REUNITING {
+            return;
+        }
+        let is_lost = |it: &Address| !it.stranger && it.not_before <= now && !it.node.is_some_and(&is_live);
+        let lost = self.candidates_that(is_lost);
+        let next = lost.min_by_key(|(_, address)| (address.failures, address.order)).map(|(at, _)| *at);
+        if let Some(address) = next.and_then(|at| self.addresses.get_mut(&at)) {
+            address.urgent = true;
+        }
+    }
+
+    fn add(&mut self, at: SocketAddr, source: Source, is_needed: bool, now: Instant) {
         let node = match source {
             Source::Listed(node) | Source::Gossip(node) | Source::Stranger(node) if node == self.me => return,
             Source::Listed(node) | Source::Gossip(node) | Source::Stranger(node) => Some(node),
             Source::First => None,
         };
+        let wait = match source {
+            Source::Gossip(node) if node < self.me => 2 * YIELD,
+            Source::Gossip(_) => YIELD,
+            Source::Stranger(node) if node < self.me => YIELD,
+            Source::First | Source::Listed(_) | Source::Stranger(_) => Duration::ZERO,
+        };
         if let Some(known) = self.addresses.get_mut(&at) {
+            if known.failures >= MAX_FAILURES && !known.first && node.is_some() {
+                // Its machine is back.
+                (known.failures, known.not_before) = (0, now + wait);
+            }
             if matches!(source, Source::Listed(_)) && known.failures == 0 {
                 known.not_before = known.not_before.min(now);
             }
@@ -115,20 +174,17 @@ impl DialPolicy {
             known.node = node.or(known.node);
             return;
         }
-        if at.port() == 0 || at.ip().is_unspecified() || !self.make_room(at.ip()) {
+        let order = self.draw(at.to_string().as_bytes());
+        if at.port() == 0 || at.ip().is_unspecified() || !self.make_room(at.ip(), order, is_needed) {
             return;
         }
-        let wait = match source {
-            Source::Gossip(node) if node < self.me => 2 * YIELD,
-            Source::Gossip(_) => YIELD,
-            Source::Stranger(node) if node < self.me => YIELD,
-            Source::First | Source::Listed(_) | Source::Stranger(_) => Duration::ZERO,
-        };
         self.addresses.insert(
             at,
             Address {
                 first: source == Source::First,
                 stranger: matches!(source, Source::Stranger(_)),
+                urgent: false,
+                order,
                 node,
                 failures: 0,
                 not_before: now + wait,
@@ -138,15 +194,24 @@ impl DialPolicy {
         );
     }
 
-    /// If the table is full, evicts an entry of an IP address with more entries than `newcomer`; false if there is
-    /// none.
-    fn make_room(&mut self, newcomer: IpAddr) -> bool {
+    /// Finds room for an address. If the table is full, it evicts an entry of an IP address with more entries than `newcomer`.
+    /// Failing that, it keeps those that come first in this node's `order`, so that nodes know different members.
+    fn make_room(&mut self, newcomer: IpAddr, order: u64, is_needed: bool) -> bool {
         if self.addresses.len() < MAX_ADDRESSES {
             return true;
         }
-        let removable = self.addresses.iter().filter(|(_, address)| !address.first && !address.dialing);
-        let entries = removable.map(|(at, address)| (at.ip(), (address.failures, *at)));
-        eviction_victim(entries, &newcomer).is_some_and(|(_, at)| self.addresses.remove(&at).is_some())
+        let removable = || self.addresses.iter().filter(|(_, it)| !it.first && !it.dialing && !it.urgent);
+        let machines: HashSet<IpAddr> = self.addresses.keys().map(SocketAddr::ip).collect();
+        let entries = removable().map(|(at, address)| (at.ip(), (address.failures, *at)));
+        let crowded = (machines.len() < self.addresses.len()).then(|| eviction_victim(entries, &newcomer));
+        let last = || {
+            let (at, last) = removable().max_by_key(|(_, it)| (it.failures >= MAX_FAILURES, it.order))?;
+            let is_better =
+                !machines.contains(&newcomer) && (order < last.order || last.failures >= MAX_FAILURES);
+            (is_needed || is_better).then_some(*at)
+        };
+        let evicted = crowded.flatten().map(|(_, at)| at).or_else(last);
+        evicted.is_some_and(|at| self.addresses.remove(&at).is_some())
     }
 
     /// Notes that a node has dialled this one and is about to greet it: it is not dialled meanwhile.
@@ -168,6 +233,9 @@ impl DialPolicy {
             address.failures = 0;
             address.dialing = false;
         }
+        for address in self.addresses.values_mut().filter(|address| address.node == Some(node)) {
+            address.urgent = false;
+        }
     }
 
     /// Notes that a peer is gone. It is dialled again after a short pause, or a long one if it turned this node away.
@@ -188,7 +256,7 @@ impl DialPolicy {
         let doublings = address.failures.saturating_sub(1).min(16);
         let pause = (BACK_OFF * (1 << doublings)).min(LONGEST_BACK_OFF);
         address.not_before = address.not_before.max(now + pause);
-        if address.failures >= MAX_FAILURES && !address.first && !address.ourselves {
+        if address.failures >= MAX_FAILURES && address.stranger && !address.first && !address.ourselves {
             self.addresses.remove(&at);
         }
     }
@@ -235,11 +303,8 @@ impl DialPolicy {
     pub(crate) fn poll(&mut self, now: Instant) -> Vec<SocketAddr> {
         self.sought = self.sought.filter(|&(_, until)| until > now);
         let (mut wanted, mut room) = (self.wanted(), self.room());
-        let mut due: Vec<_> = self.candidates().filter(|(_, address)| address.not_before <= now).collect();
-        let own_order = |at: &SocketAddr| {
-            Hash::of(&[self.me.0.as_bytes().as_slice(), at.to_string().as_bytes()].concat())
-        };
-        due.sort_by_cached_key(|(at, address)| (rank(address), own_order(at)));
+        let mut due: Vec<_> = self.possible().filter(|(_, address)| address.not_before <= now).collect();
+        due.sort_by_key(|(_, address)| (rank(address), address.order));
         // The second address of a machine comes after the first addresses of all others.
         let mut earlier: HashMap<IpAddr, usize> = HashMap::new();
         due.sort_by_cached_key(|(at, address)| {
@@ -248,16 +313,16 @@ impl DialPolicy {
             (rank(address), *earlier)
         });
         due.retain(|(_, address)| {
-            let take = (address.stranger || wanted > 0) && room.take(address);
+            let take = address.urgent || (address.stranger || wanted > 0) && room.take(address);
             if take && !address.stranger {
-                wanted -= 1;
+                wanted = wanted.saturating_sub(1);
             }
             take
         });
         let due: Vec<SocketAddr> = due.into_iter().map(|(at, _)| *at).collect();
         for at in &due {
             if let Some(address) = self.addresses.get_mut(at) {
-                address.dialing = true;
+                (address.dialing, address.urgent) = (true, false);
             }
         }
         due
@@ -265,12 +330,17 @@ impl DialPolicy {
 
     /// Returns when [`poll`](Self::poll) may return more, if nothing else happens.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.possible().map(|(_, address)| address.not_before).min()
+    }
+
+    /// Returns the addresses that only wait for their time.
+    fn possible(&self) -> impl Iterator<Item = (&SocketAddr, &Address)> {
         let (wanted, room) = (self.wanted() > 0, self.room());
-        let possible = |address: &Address| (wanted || address.stranger) && room.has(address);
-        self.candidates()
-            .filter(|(_, address)| possible(address))
-            .map(|(_, address)| address.not_before)
-            .min()
+        let is_possible = move |it: &Address| {
+            let is_wanted = wanted && (it.failures < MAX_FAILURES || it.first);
+            it.urgent || (is_wanted || it.stranger) && room.has(it)
+        };
+        self.candidates_that(is_possible)
     }
 
     fn dialing(&self, which: impl Fn(&Address) -> bool) -> usize {
@@ -294,7 +364,11 @@ impl DialPolicy {
         missing.max(missing_dialled).saturating_sub(self.dialing(|_| true))
     }
 
-    fn candidates(&self) -> impl Iterator<Item = (&SocketAddr, &Address)> {
+    /// Returns the addresses that `fit`, and with whose nodes there is no connection.
+    fn candidates_that(
+        &self,
+        fit: impl Fn(&Address) -> bool,
+    ) -> impl Iterator<Item = (&SocketAddr, &Address)> {
         let under_way: HashSet<NodeId> = self
             .addresses
             .values()
@@ -307,7 +381,7 @@ impl DialPolicy {
                     || self.arriving.contains(&node)
                     || under_way.contains(&node)
             };
-            !address.dialing && !address.ourselves && !address.node.is_some_and(known)
+            fit(address) && !address.dialing && !address.ourselves && !address.node.is_some_and(known)
         })
     }
 }

@@ -5,12 +5,14 @@
 //! [`EVENTS`](super::EVENTS) events wait for the user it reads no frames, so that sessions, and then peers, wait too.
 //! All branches are cancel safe: `recv`, `join_next`, `reserve`, `changed` and `select_next_some` lose nothing.
 //!
-//! Its parts: [`connections`] (libp2p events), [`peers`] (greetings and frames), [`admitting`], [`gossiping`],
-//! [`commands`], [`timers`].
+//! Its parts: [`connections`] (libp2p events), [`peers`] (greetings and frames), [`admitting`], [`describing`],
+//! [`gossiping`], [`finding`], [`commands`], [`timers`].
 
 mod admitting;
 mod commands;
 mod connections;
+mod describing;
+mod finding;
 mod gossiping;
 mod peers;
 mod start;
@@ -33,20 +35,18 @@ use tokio_util::sync::CancellationToken;
 use super::admission::AdmissionControl;
 use super::bans::Bans;
 use super::behaviour::{Behaviour, MdnsMode};
-use super::dial::DialPolicy;
 use super::fair::Slots;
 use super::frame::{Frame, Goodbye};
 use super::handle::{Command, SwarmState};
 use super::key::NodeKey;
-use super::member::{MemberInfo, Revision, SignedMember};
-use super::members::Members;
+use super::member::{Presence, Revision};
+use super::membership::Membership;
 use super::pace::TokenBucket;
 use super::protocol::{FabricTag, Names};
 use super::records::table::Table;
 use super::replicate::Replica;
 use super::session::{Ended, FromSession, Link, SessionId};
 use super::shared_heads::SharedHeads;
-use super::watch::Watch;
 use super::{EVENTS, SwarmEvent};
 use crate::id::NodeId;
 use admitting::changed;
@@ -87,14 +87,10 @@ struct ConnectedPeer {
     link: Arc<Link>,
     since: Instant,
     dialled_by_us: bool,
+    presence: Presence,
+    /// Limits the descriptions that it sends in lists and by gossip, and those in news that must be verified.
     gossip_pace: TokenBucket,
-}
-
-/// This node's description of itself.
-struct LocalMember {
-    info: MemberInfo,
-    revision: Revision,
-    signed: SignedMember,
+    news_pace: TokenBucket,
 }
 
 struct Driver {
@@ -103,7 +99,6 @@ struct Driver {
     tag: FabricTag,
     names: Names,
     topic: IdentTopic,
-    me: LocalMember,
     shared: Arc<SwarmState>,
     /// `None` in an open fabric.
     admission: Option<Arc<AdmissionControl>>,
@@ -142,32 +137,29 @@ struct Serving {
 
 /// Finding peers, and noticing when they are gone.
 struct Discovery {
-    members: Members,
-    dial: DialPolicy,
-    watch: Watch,
+    members: Membership,
     /// Nodes of other fabrics that were reported already.
     met: Bans<()>,
     listeners: Vec<(ListenerId, Multiaddr)>,
     mdns: Option<MdnsMode>,
     mdns_wanted: bool,
+    /// Whether this node is one of the few on its link that use mDNS although they have peers.
+    is_beacon: bool,
 }
 
 /// State that all nodes share.
 struct Replication {
     heads: Replica<SharedHeads>,
     records: Replica<Table>,
-    /// Whether no peer has accepted this node's description yet.
+    /// Whether this node's description has yet to go out by gossip, for released nodes.
     me_unpublished: bool,
 }
 
 /// Deadlines of the driver itself; the cores have their own.
 struct Timers {
     publish_at: Option<Instant>,
-    /// When other nodes need a new revision of this node's description.
-    republish_at: Option<Instant>,
     /// When the description is renewed for members that are no peers.
     refresh_at: Instant,
-    expire_at: Instant,
     neighbours_at: Option<Instant>,
     /// When the list of members may be published again.
     members_at: Instant,
@@ -191,6 +183,11 @@ impl Driver {
                 Some((session, what)) = self.frames.recv(), if room => self.on_session(session, what, Instant::now()),
                 Some(ended) = self.links.tasks.join_next(), if !self.links.tasks.is_empty() => {
                     if let Ok((session, why)) = ended {
+                        // Its last frames say why it ends, or whom to dial instead.
+                        for _ in 0..self.frames.len() {
+                            let Ok((session, what)) = self.frames.try_recv() else { break };
+                            self.on_session(session, what, Instant::now());
+                        }
                         self.on_session_end(session, &why, Instant::now());
                     }
                 }
@@ -213,6 +210,7 @@ impl Driver {
     /// Says goodbye to all peers and waits a moment for them to receive it.
     async fn farewell(mut self) {
         self.frames.close();
+        self.announce_leaving();
         if let Ok(goodbye) = Frame::Goodbye(Goodbye::Leaving).encode() {
             for session in self.links.sessions.values() {
                 let _ = session.link.send_frame(goodbye.clone());

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::member::SignedMember;
+use super::members::News;
 use super::protocol::ProtocolRange;
 use super::records::batch::Batch;
 use super::replicate;
@@ -24,7 +25,7 @@ use crate::id::NodeId;
 pub(crate) const MAX_FRAME: usize = 1024 * 1024;
 /// Longest [`Hello`] (bytes): the other end may be anybody.
 pub(crate) const MAX_HELLO: usize = 1024;
-/// Members sent to a new peer at once, 200 bytes each. It learns the others by gossip.
+/// Members sent at once to a node that does not pull the table: a released one, or one that is turned away.
 pub(crate) const MAX_LISTED: usize = 256;
 /// Most neighbours that a node may claim: well above what it accepts.
 const MAX_NEIGHBOURS: usize = 512;
@@ -70,6 +71,7 @@ pub(crate) enum Frame {
     Heads(replicate::Message<Vec<u8>>),
     Records(replicate::Message<Batch>),
     Exchange(Message),
+    Membership(replicate::Message<News<SignedMember>>),
 }
 
 /// Why a frame cannot be sent or read.
@@ -97,13 +99,16 @@ enum Kind {
     Records = 9,
     Exchange = 10,
     Sharing = 11,
+    Membership = 12,
 }
 
 impl Kind {
     fn of(byte: u8) -> Option<Self> {
         use Kind::*;
-        let kinds =
-            [Hello, Ping, Pong, Suspect, Goodbye, Members, Neighbours, Heads, Records, Exchange, Sharing];
+        let kinds = [
+            Hello, Ping, Pong, Suspect, Goodbye, Members, Neighbours, Heads, Records, Exchange, Sharing,
+            Membership,
+        ];
         kinds.into_iter().find(|kind| *kind as u8 == byte)
     }
 }
@@ -149,6 +154,7 @@ impl Frame {
             Self::Neighbours(nodes) => encode(Kind::Neighbours, nodes),
             Self::Heads(message) => encode(Kind::Heads, message),
             Self::Records(message) => encode(Kind::Records, message),
+            Self::Membership(message) => encode(Kind::Membership, message),
             Self::Exchange(Message::Sharing { blob, rule }) => encode(Kind::Sharing, &(blob, rule)),
             Self::Exchange(message) => encode(Kind::Exchange, message),
         }
@@ -168,6 +174,7 @@ impl Frame {
             Kind::Neighbours => Self::Neighbours(codec::decode_prefix("neighbours", body)?),
             Kind::Heads => Self::Heads(codec::decode_prefix("heads", body)?),
             Kind::Records => Self::Records(codec::decode_prefix("records", body)?),
+            Kind::Membership => Self::Membership(codec::decode_prefix("membership", body)?),
             Kind::Exchange => Self::Exchange(codec::decode_prefix("exchange message", body)?),
             Kind::Sharing => {
                 let (blob, rule) = codec::decode_prefix("exchange hint", body)?;

@@ -1,6 +1,7 @@
 //! The description that a node publishes of itself, and its signed form.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +9,7 @@ use super::key::{self, NodeKey};
 use super::protocol::{FabricTag, ProtocolRange};
 use crate::codec;
 use crate::exchange::PeerHint;
-use crate::id::{NodeId, ObjectId};
+use crate::id::{Hash, NodeId, ObjectId};
 
 /// Longest name of a node (bytes): a label of a host name has at most 63 (RFC 1035 section 2.3.4).
 pub const MAX_NAME: usize = 64;
@@ -60,7 +61,7 @@ impl MemberInfo {
     #[must_use]
     pub fn new(name: impl Into<String>, address: Ipv4Addr) -> Self {
         Self {
-            node: NodeId(crate::id::Hash::from_bytes([0; 32])),
+            node: NodeId(Hash::from_bytes([0; 32])),
             name: name.into(),
             address,
             http_port: 0,
@@ -81,7 +82,7 @@ impl MemberInfo {
     /// should fetch one copy. For a node that has no rack itself, nobody is far.
     #[must_use]
     pub fn hint_from(&self, rack: &str) -> PeerHint {
-        let number = crate::id::Hash::of(self.rack.as_bytes()).first_bits();
+        let number = Hash::of(self.rack.as_bytes()).first_bits();
         PeerHint { far: !rack.is_empty() && self.rack != rack, rack: number }
     }
 
@@ -147,6 +148,71 @@ impl MemberError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Revision(pub(crate) u64);
 
+impl Revision {
+    pub(crate) fn next(self) -> Self {
+        Self(self.0.saturating_add(1))
+    }
+}
+
+/// How a node shows that it lives. One byte after the [`MemberInfo`] says so; released nodes ignore it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Presence {
+    /// It runs release 41a109a or an earlier one, which write no such byte, and renews its description by gossip.
+    Released = 0,
+    /// It replicates the table of members, and refutes suspicions.
+    Refutes = 1,
+    /// It has shut down.
+    Left = 2,
+}
+
+/// A verified description.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Description {
+    pub(crate) info: MemberInfo,
+    pub(crate) revision: Revision,
+    pub(crate) presence: Presence,
+    pub(crate) signed: SignedMember,
+    /// Stands for it in the digests of the table of members.
+    pub(crate) digest: u64,
+}
+
+impl Description {
+    /// Signs this node's own description.
+    pub(crate) fn sign(
+        key: &NodeKey,
+        tag: FabricTag,
+        info: MemberInfo,
+        revision: Revision,
+        presence: Presence,
+    ) -> Result<Arc<Self>, MemberError> {
+        info.check()?;
+        let body = codec::encode("member", &(revision, &info, presence as u8))?;
+        let signature = key.sign(&signed_bytes(tag, &body)).map_err(|_| MemberError::Signature)?;
+        Ok(Self::new(
+            info,
+            revision,
+            presence,
+            SignedMember { key: *key.public().as_bytes(), body, signature },
+        ))
+    }
+
+    /// Returns a description of the usual length whose signature is worthless, for tests of the cores.
+    #[cfg(test)]
+    pub(crate) fn unsigned(info: MemberInfo, revision: Revision, presence: Presence) -> Arc<Self> {
+        let body = codec::encode("member", &(revision, &info, presence as u8)).unwrap();
+        Self::new(info, revision, presence, SignedMember { key: [0; 32], body, signature: vec![0; 64] })
+    }
+
+    fn new(info: MemberInfo, revision: Revision, presence: Presence, signed: SignedMember) -> Arc<Self> {
+        Arc::new(Self { digest: Hash::of(&signed.body).first_bits(), info, revision, presence, signed })
+    }
+
+    /// Whether its predecessor in the ring of ids answers for it. That takes an address to dial.
+    pub(crate) fn is_watched(&self) -> bool {
+        self.presence != Presence::Released && self.info.swarm_address().is_some()
+    }
+}
+
 /// A [`MemberInfo`] that its node signed for one fabric, so that others can pass it on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SignedMember {
@@ -163,6 +229,8 @@ fn signed_bytes(tag: FabricTag, body: &[u8]) -> Vec<u8> {
 }
 
 impl SignedMember {
+    /// Signs a description as release 41a109a does.
+    #[cfg(test)]
     pub(crate) fn sign(
         key: &NodeKey,
         tag: FabricTag,
@@ -173,6 +241,11 @@ impl SignedMember {
         let body = codec::encode("member", &(revision, info))?;
         let signature = key.sign(&signed_bytes(tag, &body)).map_err(|_| MemberError::Signature)?;
         Ok(Self { key: *key.public().as_bytes(), body, signature })
+    }
+
+    /// Returns its approximate length on the wire (bytes).
+    pub(crate) fn wire_len(&self) -> usize {
+        self.key.len() + self.body.len() + self.signature.len() + 3
     }
 
     /// Decodes the description without verifying it, to find out cheaply whether it is new.
@@ -190,7 +263,7 @@ impl SignedMember {
     }
 
     /// Returns the description if the node that it describes has signed it.
-    pub(crate) fn verify(&self, tag: FabricTag) -> Result<(Revision, MemberInfo), MemberError> {
+    pub(crate) fn verify(&self, tag: FabricTag) -> Result<Arc<Description>, MemberError> {
         let (revision, info) = self.claim()?;
         let key = key::public_key(&self.key).ok_or(MemberError::Signature)?;
         if key::node_id(&key.to_peer_id()) != info.node {
@@ -199,7 +272,13 @@ impl SignedMember {
         if !key.verify(&signed_bytes(tag, &self.body), &self.signature) {
             return Err(MemberError::Signature);
         }
-        Ok((revision, info))
+        let padded = [&self.body[..], &[Presence::Released as u8]].concat();
+        let presence = match codec::decode_prefix::<(Revision, MemberInfo, u8)>("member", &padded)?.2 {
+            0 => Presence::Released,
+            2 => Presence::Left,
+            _ => Presence::Refutes,
+        };
+        Ok(Description::new(info, revision, presence, self.clone()))
     }
 }
 
@@ -215,7 +294,7 @@ mod tests {
     fn a_description_cannot_forge_a_line() {
         let (key, tag) = (NodeKey::generate(), FabricTag::of(b"a"));
         let hostile = MemberInfo { name: "n1\nn2 running".into(), rack: "\x1b[2Jr".into(), ..member(&key) };
-        let (_, info) = SignedMember::sign(&key, tag, &hostile, Revision(1)).unwrap().verify(tag).unwrap();
+        let info = &SignedMember::sign(&key, tag, &hostile, Revision(1)).unwrap().verify(tag).unwrap().info;
         assert_eq!((info.name.as_str(), info.rack.as_str()), ("n1n2 running", "[2Jr"));
     }
 
@@ -223,7 +302,13 @@ mod tests {
     fn a_description_is_valid_only_with_its_nodes_signature_and_in_one_fabric() {
         let (key, other, tag) = (NodeKey::generate(), NodeKey::generate(), FabricTag::of(b"a"));
         let signed = SignedMember::sign(&key, tag, &member(&key), Revision(7)).unwrap();
-        assert_eq!(signed.verify(tag), Ok((Revision(7), member(&key))));
+        let Description { info, revision, presence, .. } = &*signed.verify(tag).unwrap();
+        assert_eq!((info, *revision, *presence), (&member(&key), Revision(7), Presence::Released));
+        for presence in [Presence::Refutes, Presence::Left] {
+            let own = Description::sign(&key, tag, member(&key), Revision(7), presence).unwrap();
+            assert_eq!(own.signed.claim(), signed.claim(), "a released node reads it");
+            assert_eq!(own.signed.verify(tag), Ok(own));
+        }
         assert_eq!(signed.verify(FabricTag::of(b"b")), Err(MemberError::Signature));
         let forged = SignedMember::sign(&other, tag, &member(&key), Revision(8)).unwrap();
         assert_eq!(forged.verify(tag), Err(MemberError::OtherNode));
@@ -250,7 +335,8 @@ mod tests {
         let body = codec::encode("member", &(Revision(1), member(&key), "a new field", 7u64)).unwrap();
         let signature = key.sign(&signed_bytes(tag, &body)).unwrap();
         let signed = SignedMember { key: *key.public().as_bytes(), body, signature };
-        assert_eq!(signed.verify(tag), Ok((Revision(1), member(&key))));
+        let description = signed.verify(tag).unwrap();
+        assert_eq!((description.revision, &description.info), (Revision(1), &member(&key)));
     }
 
     #[test]

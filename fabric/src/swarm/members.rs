@@ -1,328 +1,344 @@
-//! Core: the list of live nodes.
+//! Core: the table of members, which all nodes replicate.
 //!
-//! A member is live while it is connected, or while the description that it signed is younger than [`max_age`]. After
-//! its connection broke or it shut down, only a *newer* description makes the member live again: a dead peer disappears
-//! at once, and old gossip does not bring it back. Members publish their description again every [`refresh_after`],
-//! unless all that they know are their peers.
+//! It follows the rules of SWIM (Das, Gupta, Motivala, DSN 2002). The revision of a signed description is the
+//! incarnation number: a higher one replaces all that is known about its node, and for one revision the [`State`] only
+//! rises. So only a member itself can refute a suspicion or return from the dead.
 //!
-//! Ages are measured with the local monotonic clock; the order comes from the revision in each description.
-//! Never owns: signatures (verified before), addresses to dial, sockets, clocks.
+//! - A suspect counts as live. Each node declares it dead after [`suspicion_timeout`], unless it refutes that.
+//! - Another node's verdict is only a suspicion here, because it may come from the far side of a partition.
+//! - A member that shuts down signs a last description, which says so.
+//! - A member that is not [watched](Description::is_watched) renews its description, and is dead after [`max_age`].
+//!
+//! The digests cover the live members. The dead are kept for [`KEEP_DEAD`], so that old news does not bring them back.
+//! Never owns: signatures (verified before), connections, sockets, clocks.
 
 use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
+
 use super::fair::eviction_victim;
-use super::member::{MemberInfo, Revision, SignedMember};
+use super::member::{Description, Presence, Revision};
+use super::replicate::{Refused, Replicated};
+use crate::digests::{BUCKETS, Digests};
 use crate::id::NodeId;
 
-/// Most members known, 0.5 KiB each: a cluster of 10,000 machines.
+/// Most live members, 0.6 KiB each: a cluster of 10,000 machines. As many dead ones are kept.
 pub(crate) const MAX_MEMBERS: usize = 16_384;
+/// How long a dead member is remembered: longer than released nodes pass its description on.
+const KEEP_DEAD: Duration = Duration::from_secs(3600);
+/// Shortest time between two searches for expired entries.
+const EXPIRE_EVERY: Duration = Duration::from_millis(250);
 
-/// Target interval between two descriptions that an idle node receives. Each costs about 3 kB on a node's links (a mesh
-/// of six, some duplicates), and an idle node should use less than 2 kB/s in total.
+/// Target interval between two renewed descriptions that a node receives. Each costs about 3 kB on a node's links.
 const REFRESH_EVERY: Duration = Duration::from_secs(4);
 const SHORTEST_REFRESH: Duration = Duration::from_secs(30);
 const LONGEST_REFRESH: Duration = Duration::from_secs(600);
 
-/// Returns how long a member waits before it publishes its description again, in a fabric of `members`.
+/// Returns how long a member waits before it renews its description, in a fabric of `members`.
+/// Released nodes rely on these times.
 pub(crate) fn refresh_after(members: usize) -> Duration {
     let members = u32::try_from(members).unwrap_or(u32::MAX);
     REFRESH_EVERY.saturating_mul(members).clamp(SHORTEST_REFRESH, LONGEST_REFRESH)
 }
 
-/// Returns how long a member waits before it republishes its description after a network split has healed. All members
-/// do so then, so the delay grows with the fabric.
-pub(crate) fn republish_after_split(members: usize) -> Duration {
-    Duration::from_secs(1) + Duration::from_millis(20) * u32::try_from(members).unwrap_or(u32::MAX)
-}
-
-/// Returns how long a description keeps its member live: three of them may be lost.
+/// Returns how long a renewed description keeps its member live: three of them may be lost.
 pub(crate) fn max_age(members: usize) -> Duration {
     refresh_after(members) * 4
 }
 
-/// The effect of a description.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Merged {
-    /// It is newer than the known one.
-    New,
-    /// It is known, or there is no room for another member.
-    Known,
-    /// It describes this node, from an earlier run: the next revision must be higher.
-    Ourselves(Revision),
+/// Returns how long a suspect has to refute: 8 s among 200 members, 11 s among 10,000.
+pub(crate) fn suspicion_timeout(members: usize) -> Duration {
+    Duration::from_millis(4500) + Duration::from_millis(500) * members.max(1).ilog2()
 }
 
-#[derive(Debug)]
-struct Entry {
-    info: MemberInfo,
-    revision: Revision,
-    signed: SignedMember,
-    updated: Instant,
-    connected: bool,
-    doubted: bool,
+/// What is known about one revision of a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum State {
+    Alive,
+    Suspect,
+    Dead,
 }
 
-/// The known members.
-#[derive(Debug)]
+/// What nodes tell each other about a member. On the wire, `M` is its signed description.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct News<M = Arc<Description>> {
+    pub(crate) member: M,
+    pub(crate) state: State,
+    /// Seconds until the sender's entry expires, so that passing it on does not renew it.
+    pub(crate) seconds: u32,
+}
+
+impl News {
+    /// Returns the news that a member has just signed this description.
+    pub(crate) fn fresh(member: Arc<Description>) -> Self {
+        Self { member, state: State::Alive, seconds: u32::MAX }
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Entry {
+    pub(crate) member: Arc<Description>,
+    pub(crate) state: State,
+    /// When a live member is dead, or a dead one forgotten. `None` for one that is watched and alive.
+    expires: Option<Instant>,
+}
+
+impl Entry {
+    pub(crate) fn is_live(&self) -> bool {
+        self.state != State::Dead
+    }
+
+    fn news(&self, now: Instant) -> News {
+        let left = self.expires.map_or(u64::MAX, |at| at.saturating_duration_since(now).as_secs());
+        News {
+            member: Arc::clone(&self.member),
+            state: self.state,
+            seconds: left.try_into().unwrap_or(u32::MAX),
+        }
+    }
+}
+
+/// The known members, this node included.
+#[derive(Debug, Clone)]
 pub(crate) struct Members {
-    me: NodeId,
-    entries: BTreeMap<NodeId, Entry>,
-    changed: bool,
+    me: Arc<Description>,
+    /// Divided by the first bits of the ids. The nodes of a simulation share the buckets that they have not changed.
+    buckets: [Arc<BTreeMap<NodeId, Entry>>; BUCKETS],
+    digests: Digests,
+    live: usize,
+    dead: usize,
+    /// Live members of release 41a109a or earlier.
+    released: usize,
+    expire_at: Option<Instant>,
+    /// The revision that this node must exceed, because it is suspected or an earlier run has used that revision.
+    to_exceed: Option<Revision>,
+    /// Suspicions that have arisen here, and that all nodes must learn.
+    raised: Vec<News>,
+}
+
+fn bucket_of(node: NodeId) -> usize {
+    usize::from(node.0.as_bytes()[0]) * BUCKETS / 256
 }
 
 impl Members {
-    pub(crate) fn new(me: NodeId) -> Self {
-        Self { me, entries: BTreeMap::new(), changed: false }
+    pub(crate) fn new(me: Arc<Description>) -> Self {
+        let mut members = Self {
+            me: Arc::clone(&me),
+            buckets: std::array::from_fn(|_| Arc::default()),
+            digests: Digests::default(),
+            live: 0,
+            dead: 0,
+            released: 0,
+            expire_at: None,
+            to_exceed: None,
+            raised: Vec::new(),
+        };
+        members.set_own(me);
+        members
     }
 
-    /// Whether a description is newer than the known one. Called before its signature is verified.
-    pub(crate) fn is_newer(&self, node: NodeId, revision: Revision) -> bool {
-        self.entries.get(&node).is_none_or(|known| revision > known.revision)
+    pub(crate) fn own(&self) -> &Arc<Description> {
+        &self.me
     }
 
-    /// Merges a verified description that came by gossip or in a peer's list.
-    pub(crate) fn merge(
-        &mut self,
-        info: MemberInfo,
-        revision: Revision,
-        signed: SignedMember,
-        now: Instant,
-    ) -> Merged {
-        if info.node == self.me {
-            return Merged::Ourselves(revision);
+    /// Replaces this node's description.
+    pub(crate) fn set_own(&mut self, me: Arc<Description>) {
+        self.to_exceed = self.to_exceed.filter(|revision| *revision >= me.revision);
+        if self.get(me.info.node).is_none_or(|known| !Arc::ptr_eq(&known.member, &me)) {
+            self.put(Entry { member: Arc::clone(&me), state: State::Alive, expires: None });
         }
-        if !self.is_newer(info.node, revision) || !self.make_room(&info) {
-            return Merged::Known;
-        }
-        let connected = self.entries.get(&info.node).is_some_and(|known| known.connected);
-        self.put(Entry { info, revision, signed, updated: now, connected, doubted: false });
-        Merged::New
+        self.me = me;
     }
 
-    /// Notes a new peer. Its description replaces the known one whatever its revision, because it came over the peer's
-    /// own authenticated connection.
-    ///
-    /// Returns whether other members may consider this node dead: this peer has reconnected after its connection broke,
-    /// and others have not. That indicates a network split, and members that do not reconnect need a new description.
-    pub(crate) fn connected(
-        &mut self,
-        info: MemberInfo,
-        revision: Revision,
-        signed: SignedMember,
-        now: Instant,
-    ) -> bool {
-        if info.node == self.me {
+    pub(crate) fn get(&self, node: NodeId) -> Option<&Entry> {
+        self.buckets[bucket_of(node)].get(&node)
+    }
+
+    /// Returns all entries by id.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.buckets.iter().flat_map(|bucket| bucket.values())
+    }
+
+    /// Returns the other entries in the order of the ring of ids, beginning after this node.
+    pub(crate) fn successors(&self) -> impl Iterator<Item = &Entry> {
+        let (me, own) = (self.me.info.node, bucket_of(self.me.info.node));
+        let others = (1..BUCKETS).flat_map(move |step| self.buckets[(own + step) % BUCKETS].iter());
+        let ring = self.buckets[own].range((Excluded(me), Unbounded)).chain(others);
+        ring.chain(self.buckets[own].range(..me)).map(|(_, entry)| entry)
+    }
+
+    /// Returns the number of live members.
+    pub(crate) fn count(&self) -> usize {
+        self.live
+    }
+
+    /// Whether a live member runs release 41a109a or an earlier one.
+    pub(crate) fn has_released(&self) -> bool {
+        self.released > 0
+    }
+
+    pub(crate) fn to_exceed(&self) -> Option<Revision> {
+        self.to_exceed
+    }
+
+    pub(crate) fn take_raised(&mut self) -> Vec<News> {
+        std::mem::take(&mut self.raised)
+    }
+
+    /// Raises a suspicion against a member that counts as alive.
+    pub(crate) fn suspect(&mut self, node: NodeId, now: Instant) {
+        let Some(member) = self.get(node).map(|known| Arc::clone(&known.member)) else { return };
+        let raised = self.add(&News { member, state: State::Suspect, seconds: 0 }, now);
+        self.raised.extend(raised);
+    }
+
+    /// Forgets all other live members. A node without peers cannot tell which of them still run.
+    pub(crate) fn forget_live(&mut self) {
+        let others = self.successors().filter(|entry| entry.is_live()).map(|entry| entry.member.info.node);
+        for node in others.collect::<Vec<_>>() {
+            self.remove(node);
+        }
+        self.raised.clear();
+    }
+
+    /// Returns when [`Self::expire_due`] has more to do.
+    pub(crate) fn next_expiry(&self) -> Option<Instant> {
+        self.expire_at
+    }
+
+    /// Declares members dead, and forgets dead ones, whose time has come. Returns whether one has died.
+    /// A connection renews a description.
+    pub(crate) fn expire_due(&mut self, is_peer: impl Fn(NodeId) -> bool, now: Instant) -> bool {
+        if self.expire_at.is_none_or(|at| now < at) {
             return false;
         }
-        if !self.make_room(&info) {
-            self.forget_oldest();
+        let (due, later): (Vec<_>, Vec<_>) =
+            self.entries().filter_map(|entry| Some((entry.expires?, entry))).partition(|(at, _)| *at <= now);
+        let next = later.iter().map(|(at, _)| *at).min().map(|at| at.max(now + EXPIRE_EVERY));
+        let due: Vec<Entry> = due.into_iter().map(|(_, entry)| entry.clone()).collect();
+        self.expire_at = next;
+        let live = self.live;
+        for entry in due {
+            let node = entry.member.info.node;
+            if !entry.is_live() {
+                self.remove(node);
+            } else if is_peer(node) && !entry.member.is_watched() {
+                self.put(Entry { state: State::Alive, expires: Some(now + max_age(live)), ..entry });
+            } else if self.dead < MAX_MEMBERS {
+                self.put(Entry { state: State::Dead, expires: Some(now + KEEP_DEAD), ..entry });
+            } else {
+                self.remove(node);
+            }
         }
-        let node = info.node;
-        let is_back = self.entries.get(&node).is_some_and(|old| old.doubted);
-        self.put(Entry { info, revision, signed, updated: now, connected: true, doubted: false });
-        is_back && self.entries.values().any(|entry| entry.doubted && !entry.connected)
+        self.live != live
     }
 
-    /// Notes that a connection ended; `alive` if the member is believed to be still running.
-    pub(crate) fn disconnected(&mut self, node: NodeId, alive: bool, now: Instant) {
-        if let Some(entry) = self.entries.get_mut(&node) {
-            entry.connected = false;
-            entry.doubted = !alive;
-            entry.updated = now;
-            self.changed = true;
+    /// Merges news, and returns the new entry if it has changed.
+    fn add(&mut self, News { member, state, seconds }: &News, now: Instant) -> Option<News> {
+        let (node, has_left) = (member.info.node, member.presence == Presence::Left);
+        if node == self.me.info.node {
+            let is_wrong = *state != State::Alive || member.signed != self.me.signed;
+            if is_wrong && member.revision >= self.me.revision {
+                self.to_exceed = self.to_exceed.max(Some(member.revision));
+            }
+            return None;
         }
+        let known = self.get(node).map(|known| (known.member.revision, known.state));
+        let was_live = known.is_some_and(|(_, state)| state != State::Dead);
+        let is_hearsay = *state == State::Dead && was_live && !has_left;
+        let state = match *state {
+            _ if has_left => State::Dead,
+            // It cannot refute, and expires by itself.
+            _ if is_hearsay && member.presence == Presence::Released => return None,
+            _ if is_hearsay => State::Suspect,
+            state => state,
+        };
+        if known >= Some((member.revision, state)) {
+            return None;
+        }
+        let at_most = |longest: Duration| now + longest.min(Duration::from_secs((*seconds).into()));
+        let expires = match state {
+            State::Alive => (!member.is_watched()).then(|| at_most(max_age(self.live))),
+            State::Suspect => Some(now + suspicion_timeout(self.live)),
+            State::Dead => Some(at_most(KEEP_DEAD)),
+        };
+        let entry = Entry { member: Arc::clone(member), state, expires };
+        if !self.make_room(&entry, was_live, known.is_some()) {
+            return None;
+        }
+        let news = entry.news(now);
+        self.raised.extend(is_hearsay.then(|| news.clone()));
+        self.put(entry);
+        Some(news)
     }
 
-    /// Forgets members whose description is too old.
-    pub(crate) fn expire(&mut self, now: Instant) {
-        let max_age = max_age(self.entries.len());
-        let before = self.entries.len();
-        self.entries.retain(|_, entry| entry.connected || now.duration_since(entry.updated) < max_age);
-        self.changed |= self.entries.len() != before;
-    }
-
-    /// Marks the list as changed for an external reason, such as a change of memberships.
-    pub(crate) fn mark_changed(&mut self) {
-        self.changed = true;
-    }
-
-    /// Whether [`Self::take_changed`] would return true.
-    pub(crate) fn is_changed(&self) -> bool {
-        self.changed
-    }
-
-    /// Whether the list may have changed since the last call.
-    pub(crate) fn take_changed(&mut self) -> bool {
-        std::mem::take(&mut self.changed)
-    }
-
-    /// Returns the live members except this node, by id.
-    pub(crate) fn live(&self) -> impl Iterator<Item = &MemberInfo> {
-        self.entries.values().filter(|entry| entry.connected || !entry.doubted).map(|entry| &entry.info)
-    }
-
-    /// Whether every known member is a peer. Those that are doubted count too: they may be beyond a network split.
-    pub(crate) fn are_all_connected(&self) -> bool {
-        self.entries.values().all(|entry| entry.connected)
-    }
-
-    pub(crate) fn count(&self) -> usize {
-        self.entries.len() + 1
-    }
-
-    /// Returns the signed descriptions of live members for a new peer: at most `limit`, an even sample if there are
-    /// more.
-    pub(crate) fn signed(&self, limit: usize) -> Vec<SignedMember> {
-        let live = || self.entries.values().filter(|entry| entry.connected || !entry.doubted);
-        let step = live().count().div_ceil(limit.max(1)).max(1);
-        live().step_by(step).map(|entry| entry.signed.clone()).collect()
+    /// Finds room for an entry. A live one takes the place of a member whose address has more entries than its own.
+    fn make_room(&mut self, new: &Entry, was_live: bool, is_known: bool) -> bool {
+        if !new.is_live() {
+            return is_known || self.dead < MAX_MEMBERS;
+        }
+        if was_live || self.live <= MAX_MEMBERS {
+            return true;
+        }
+        let others = self.successors().filter(|entry| entry.is_live()).map(|entry| &entry.member.info);
+        let evicted = eviction_victim(others.map(|info| (info.address, info.node)), &new.member.info.address);
+        evicted.inspect(|node| self.remove(*node)).is_some()
     }
 
     fn put(&mut self, entry: Entry) {
-        let news = self.entries.get(&entry.info.node).is_none_or(|old| {
-            old.info != entry.info || (old.doubted && !old.connected) || old.connected != entry.connected
-        });
-        self.changed |= news;
-        self.entries.insert(entry.info.node, entry);
+        let node = entry.member.info.node;
+        self.remove(node);
+        self.account(&entry, 1);
+        self.expire_at = self.expire_at.into_iter().chain(entry.expires).min();
+        Arc::make_mut(&mut self.buckets[bucket_of(node)]).insert(node, entry);
     }
 
-    /// If the list is full, evicts a member whose address has more entries than the newcomer's; false if there is none.
-    fn make_room(&mut self, newcomer: &MemberInfo) -> bool {
-        if self.entries.len() < MAX_MEMBERS || self.entries.contains_key(&newcomer.node) {
-            return true;
+    fn remove(&mut self, node: NodeId) {
+        if let Some(entry) = Arc::make_mut(&mut self.buckets[bucket_of(node)]).remove(&node) {
+            self.account(&entry, -1);
         }
-        let unconnected = self.entries.values().filter(|entry| !entry.connected);
-        let entries = unconnected.map(|entry| (entry.info.address, (entry.updated, entry.info.node)));
-        let removed = eviction_victim(entries, &newcomer.address);
-        removed.is_some_and(|(_, node)| self.entries.remove(&node).is_some())
     }
 
-    fn forget_oldest(&mut self) {
-        let oldest =
-            self.entries.iter().filter(|(_, entry)| !entry.connected).min_by_key(|(_, entry)| entry.updated);
-        if let Some(node) = oldest.map(|(node, _)| *node) {
-            self.entries.remove(&node);
+    /// Adds an entry to the counts and the digests, or takes it out.
+    fn account(&mut self, entry: &Entry, change: isize) {
+        if !entry.is_live() {
+            self.dead = self.dead.saturating_add_signed(change);
+            return;
         }
+        self.live = self.live.saturating_add_signed(change);
+        if entry.member.presence == Presence::Released {
+            self.released = self.released.saturating_add_signed(change);
+        }
+        self.digests.0[bucket_of(entry.member.info.node)] ^= entry.member.digest;
+    }
+}
+
+impl Replicated for Members {
+    type Item = News;
+
+    fn merge(&mut self, news: &News, now: Instant) -> Result<Option<News>, Refused> {
+        Ok(self.add(news, now))
+    }
+
+    fn digests(&self) -> Digests {
+        self.digests
+    }
+
+    /// Begins with this node's own bucket, so that newcomers do not all learn and dial the same members first.
+    fn differing(&self, theirs: &Digests, now: Instant) -> impl Iterator<Item = News> {
+        let (differs, own) = (self.digests.differences(theirs), bucket_of(self.me.info.node));
+        let buckets =
+            (0..BUCKETS).map(move |step| (own + step) % BUCKETS).filter(move |number| differs[*number]);
+        buckets.flat_map(|number| self.buckets[number].values()).map(move |entry| entry.news(now))
+    }
+
+    fn wire_len(news: &News) -> usize {
+        news.member.signed.wire_len() + 6
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use std::net::Ipv4Addr;
-
-    use super::*;
-    use crate::swarm::key::NodeKey;
-    use crate::swarm::protocol::FabricTag;
-
-    fn description(key: &NodeKey, count: u64) -> (MemberInfo, Revision, SignedMember) {
-        let info = MemberInfo { node: key.node_id(), ..MemberInfo::new("n", Ipv4Addr::LOCALHOST) };
-        let signed = SignedMember::sign(key, FabricTag::of(b"t"), &info, Revision(count)).unwrap();
-        (info, Revision(count), signed)
-    }
-
-    fn live(members: &Members) -> Vec<NodeId> {
-        members.live().map(|info| info.node).collect()
-    }
-
-    #[test]
-    fn a_dead_peer_disappears_at_once_and_returns_only_with_a_newer_description() {
-        let (me, peer, now) = (NodeKey::generate(), NodeKey::generate(), Instant::now());
-        let mut members = Members::new(me.node_id());
-        let (info, count, signed) = description(&peer, 3);
-        members.connected(info.clone(), count, signed.clone(), now);
-        assert!(members.take_changed());
-        assert_eq!(live(&members), [peer.node_id()]);
-        members.disconnected(peer.node_id(), false, now);
-        assert!(members.take_changed());
-        assert!(live(&members).is_empty());
-        assert_eq!(members.merge(info, count, signed, now), Merged::Known);
-        assert!(live(&members).is_empty());
-        let (info, count, signed) = description(&peer, 4);
-        assert_eq!(members.merge(info, count, signed, now), Merged::New);
-        assert_eq!(live(&members), [peer.node_id()]);
-    }
-
-    #[test]
-    fn the_first_reconnection_after_losing_all_peers_is_reported() {
-        let (me, now) = (NodeKey::generate(), Instant::now());
-        let mut members = Members::new(me.node_id());
-        let peers = [NodeKey::generate(), NodeKey::generate()];
-        let connect = |members: &mut Members, peer: &NodeKey| {
-            let (info, count, signed) = description(peer, 1);
-            members.connected(info, count, signed, now)
-        };
-        assert!(peers.iter().all(|peer| !connect(&mut members, peer)));
-        members.disconnected(peers[0].node_id(), false, now);
-        assert!(!connect(&mut members, &peers[0]), "only one connection broke, and it is back");
-        peers.iter().for_each(|peer| members.disconnected(peer.node_id(), false, now));
-        assert!(connect(&mut members, &peers[0]), "the other peer may consider this node dead");
-        assert!(!connect(&mut members, &peers[1]));
-    }
-
-    #[test]
-    fn after_a_goodbye_a_member_stays_until_its_description_is_old() {
-        let (me, peer, now) = (NodeKey::generate(), NodeKey::generate(), Instant::now());
-        let mut members = Members::new(me.node_id());
-        let (info, count, signed) = description(&peer, 3);
-        members.connected(info, count, signed, now);
-        members.disconnected(peer.node_id(), true, now);
-        members.expire(now + max_age(1) - Duration::from_secs(1));
-        assert_eq!(live(&members), [peer.node_id()]);
-        members.take_changed();
-        members.expire(now + max_age(1));
-        assert!(live(&members).is_empty() && members.take_changed());
-    }
-
-    #[test]
-    fn a_renewed_description_is_no_change_and_the_nodes_own_is_recognised() {
-        let (me, peer, now) = (NodeKey::generate(), NodeKey::generate(), Instant::now());
-        let mut members = Members::new(me.node_id());
-        let (info, count, signed) = description(&peer, 1);
-        assert_eq!(members.merge(info, count, signed, now), Merged::New);
-        assert!(members.take_changed());
-        let (info, count, signed) = description(&peer, 2);
-        assert_eq!(members.merge(info, count, signed, now), Merged::New);
-        assert!(!members.take_changed());
-        let (info, count, signed) = description(&me, 9);
-        assert_eq!(members.merge(info, count, signed, now), Merged::Ourselves(Revision(9)));
-        assert_eq!((members.count(), members.signed(10).len()), (2, 1));
-    }
-
-    #[test]
-    fn fake_members_at_one_address_are_evicted_for_others() {
-        let (me, now) = (NodeKey::generate(), Instant::now());
-        let mut members = Members::new(me.node_id());
-        let (info, revision, signed) = description(&me, 1);
-        let mut add = |n: u32, address| {
-            let node = NodeId(crate::id::Hash::of(&n.to_be_bytes()));
-            members.merge(MemberInfo { node, address, ..info.clone() }, revision, signed.clone(), now)
-        };
-        let most = u32::try_from(MAX_MEMBERS).unwrap();
-        assert!((0..most).all(|n| add(n, Ipv4Addr::new(10, 0, 0, 1)) == Merged::New));
-        assert_eq!(add(most, Ipv4Addr::new(10, 0, 0, 1)), Merged::Known);
-        assert_eq!(add(most, Ipv4Addr::new(10, 0, 0, 2)), Merged::New);
-        assert_eq!(members.count(), MAX_MEMBERS + 1);
-    }
-
-    #[test]
-    fn a_member_without_a_connection_needs_refreshes_until_it_expires() {
-        let (me, peer, now) = (NodeKey::generate(), NodeKey::generate(), Instant::now());
-        let mut members = Members::new(me.node_id());
-        let (info, count, signed) = description(&peer, 1);
-        members.merge(info.clone(), count, signed.clone(), now);
-        assert!(!members.are_all_connected());
-        members.connected(info, count, signed, now);
-        assert!(members.are_all_connected());
-        members.disconnected(peer.node_id(), false, now);
-        assert!(!members.are_all_connected());
-        members.expire(now + max_age(1));
-        assert!(members.are_all_connected());
-    }
-
-    #[test]
-    fn refreshing_gets_rarer_as_the_fabric_grows() {
-        assert_eq!(refresh_after(1), SHORTEST_REFRESH);
-        assert_eq!(refresh_after(50), Duration::from_secs(200));
-        assert_eq!(refresh_after(usize::MAX), LONGEST_REFRESH);
-    }
-}
+mod tests;

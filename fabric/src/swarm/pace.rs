@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 /// Allows `burst` messages at once and `per_second` in the long run.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct TokenBucket {
     per_second: u32,
     burst: u32,

@@ -3,7 +3,8 @@
 //! There are two such [tables](Replicated): signed heads, and the records that machines write. A node sends a new item
 //! to all its neighbours within [`BATCH`]. They pass it on to those of their neighbours that
 //! are not neighbours of the sender, since each node knows the neighbours of its neighbours. So in a full mesh nothing
-//! is sent twice, and in a sparse one everything floods. Lost items are found by digests, which every greeting and
+//! is sent twice, and in a sparse one everything floods. A [sparse](Replica::sparse) replica passes an item on to a few of
+//! them, and to its successor in the ring of ids, which makes sure that it reaches all. Lost items are found by digests, which every greeting and
 //! every ping carries: a node whose digest differs *pulls* the differing buckets, from one neighbour at a time, and
 //! from each at most once per [`PULL_AGAIN`]. Pulled items are not flooded. Instead the node sends its new digest,
 //! and its neighbours pull in turn, so that a new node with thirty neighbours fetches the table once.
@@ -16,7 +17,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use crate::digests::Digests;
-use crate::id::NodeId;
+use crate::id::{Hash, NodeId};
 
 /// How long a new item waits for others to be sent with: a tenth of the delay of a standby responder.
 pub(crate) const BATCH: Duration = Duration::from_millis(5);
@@ -32,6 +33,10 @@ const PULL_AGAIN: Duration = Duration::from_secs(5);
 const NEXT_PART: Duration = Duration::from_millis(50);
 /// Pause before a neighbour is asked again although its digest did not change since the last pull.
 const PULL_ANYWAY: Duration = Duration::from_secs(60);
+/// Well connected neighbours to which a sparse replica passes an item on, besides its successor.
+const FANOUT: usize = 3;
+/// Neighbours that make a node well connected: it gets each item from somebody, even if most leave it out.
+pub(crate) const WELL_CONNECTED: usize = 16;
 /// How often old items are removed.
 const EXPIRE_EVERY: Duration = Duration::from_secs(60);
 
@@ -83,6 +88,19 @@ pub(crate) enum Message<Item> {
     Digest(u64),
 }
 
+impl<Item> Message<Item> {
+    /// Converts the items, and leaves out those for which `convert` returns `None`.
+    pub(crate) fn filter_map<New>(self, convert: impl FnMut(Item) -> Option<New>) -> Message<New> {
+        match self {
+            Self::Items(items) => Message::Items(items.into_iter().filter_map(convert).collect()),
+            Self::Pulled(items) => Message::Pulled(items.into_iter().filter_map(convert).collect()),
+            Self::Pull(digests) => Message::Pull(digests),
+            Self::PullEnd { complete, digest } => Message::PullEnd { complete, digest },
+            Self::Digest(digest) => Message::Digest(digest),
+        }
+    }
+}
+
 /// An action for the caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Action<Item> {
@@ -97,7 +115,10 @@ pub(crate) enum Action<Item> {
 #[derive(Debug, Default)]
 struct Neighbour {
     neighbours: BTreeSet<NodeId>,
+    is_well_connected: bool,
     digest: u64,
+    /// Whether its digest was equal to ours when it arrived. It sends what it has got since, or a new digest.
+    agreed: bool,
     /// Its digest at the last pull from it.
     pulled: Option<u64>,
     last_pull: Option<Instant>,
@@ -112,6 +133,10 @@ struct Neighbour {
 #[derive(Debug)]
 pub(crate) struct Replica<T: Replicated> {
     pub(crate) table: T,
+    /// This node's id, if the replica is sparse.
+    ring: Option<NodeId>,
+    /// Counts the choices of neighbours, so that each differs.
+    choices: u64,
     neighbours: BTreeMap<NodeId, Neighbour>,
     /// Items to send, by the neighbour that they came from.
     pending: BTreeMap<Option<NodeId>, Vec<T::Item>>,
@@ -126,6 +151,8 @@ impl<T: Replicated> Replica<T> {
     pub(crate) fn new(table: T) -> Self {
         Self {
             table,
+            ring: None,
+            choices: 0,
             neighbours: BTreeMap::new(),
             pending: BTreeMap::new(),
             flush_at: None,
@@ -134,6 +161,11 @@ impl<T: Replicated> Replica<T> {
             last_ticket: 0,
             expire_at: None,
         }
+    }
+
+    /// Returns the replica of the node `me` for a table with many changes: each item arrives about four times.
+    pub(crate) fn sparse(table: T, me: NodeId) -> Self {
+        Self { ring: Some(me), ..Self::new(table) }
     }
 
     pub(crate) fn digest(&self) -> u64 {
@@ -147,7 +179,8 @@ impl<T: Replicated> Replica<T> {
 
     pub(crate) fn peer_up(&mut self, node: NodeId, digest: u64) {
         self.last_ticket += 1;
-        self.neighbours.insert(node, Neighbour { digest, ticket: self.last_ticket, ..Neighbour::default() });
+        self.neighbours.insert(node, Neighbour { ticket: self.last_ticket, ..Neighbour::default() });
+        self.set_digest(node, digest);
     }
 
     pub(crate) fn peer_down(&mut self, node: NodeId) {
@@ -164,10 +197,18 @@ impl<T: Replicated> Replica<T> {
         }
     }
 
+    /// Sets whether a neighbour has [many](WELL_CONNECTED) neighbours, and is in the ring.
+    pub(crate) fn set_well_connected(&mut self, node: NodeId, is_well_connected: bool) {
+        if let Some(neighbour) = self.neighbours.get_mut(&node) {
+            neighbour.is_well_connected = is_well_connected;
+        }
+    }
+
     /// Sets the digest of a neighbour.
     pub(crate) fn set_digest(&mut self, node: NodeId, digest: u64) {
+        let agreed = digest == self.digest();
         if let Some(neighbour) = self.neighbours.get_mut(&node) {
-            neighbour.digest = digest;
+            (neighbour.digest, neighbour.agreed) = (digest, agreed);
         }
     }
 
@@ -282,12 +323,33 @@ impl<T: Replicated> Replica<T> {
             let lacks = |node: &NodeId| {
                 Some(*node) != from && source.is_none_or(|source| !source.neighbours.contains(node))
             };
-            let to: Vec<NodeId> = self.neighbours.keys().filter(|node| lacks(node)).copied().collect();
+            let mut to: Vec<NodeId> = self.neighbours.keys().filter(|node| lacks(node)).copied().collect();
+            if let Some(me) = self.ring.filter(|_| from.is_some() && !to.is_empty()) {
+                to = self.thin_out(to, me);
+                to.retain(|node| Some(*node) != from);
+            }
             if !to.is_empty() {
                 let batches = batches::<T>(items).into_iter().map(Message::Items);
                 actions.extend(batches.map(|message| Action::Send(to.clone(), message)));
             }
         }
+    }
+
+    /// Keeps [`FANOUT`] of the well connected nodes among `all`, and adds the successor of `me`.
+    fn thin_out(&mut self, all: Vec<NodeId>, me: NodeId) -> Vec<NodeId> {
+        let is_well_connected =
+            |node: &NodeId| self.neighbours.get(node).is_some_and(|it| it.is_well_connected);
+        let (mut many, mut chosen): (Vec<_>, Vec<_>) = all.into_iter().partition(is_well_connected);
+        let ring = self.neighbours.range(me..).chain(self.neighbours.range(..me));
+        let successor = ring.map(|(node, _)| *node).find(is_well_connected);
+        many.retain(|node| Some(*node) != successor);
+        self.choices += 1;
+        let draws = Hash::of(&[me.0.as_bytes().as_slice(), &self.choices.to_le_bytes()].concat());
+        for draw in draws.as_bytes().iter().take(FANOUT.min(many.len())) {
+            chosen.push(many.swap_remove(usize::from(*draw) % many.len()));
+        }
+        chosen.extend(successor);
+        chosen
     }
 
     fn answer(&mut self, to: NodeId, theirs: &Digests, now: Instant) -> Vec<Action<T::Item>> {
@@ -316,8 +378,8 @@ impl<T: Replicated> Replica<T> {
         }
         self.pulling = None;
         let news = std::mem::take(&mut self.pulled_news);
+        self.set_digest(from, digest);
         if let Some(neighbour) = self.neighbours.get_mut(&from) {
-            neighbour.digest = digest;
             neighbour.pulled = complete.then_some(digest);
             neighbour.partial = !complete && news;
         }
@@ -332,14 +394,16 @@ impl<T: Replicated> Replica<T> {
     /// empty, and their digest differs from ours.
     fn wanted(&self) -> impl Iterator<Item = (NodeId, Option<Instant>)> {
         let ours = self.digest();
-        self.neighbours.iter().filter(move |(_, n)| n.digest != 0 && n.digest != ours).map(|(node, n)| {
-            let pause = match n.pulled {
-                _ if n.partial => NEXT_PART * 2,
-                Some(digest) if digest == n.digest => PULL_ANYWAY,
-                _ => PULL_AGAIN,
-            };
-            (*node, n.last_pull.map(|last| last + pause))
-        })
+        self.neighbours.iter().filter(move |(_, n)| !n.agreed && n.digest != 0 && n.digest != ours).map(
+            |(node, n)| {
+                let pause = match n.pulled {
+                    _ if n.partial => NEXT_PART * 2,
+                    Some(digest) if digest == n.digest => PULL_ANYWAY,
+                    _ => PULL_AGAIN,
+                };
+                (*node, n.last_pull.map(|last| last + pause))
+            },
+        )
     }
 
     /// Chooses among the neighbours that are due in turn, so that those that never answer cannot starve the others.

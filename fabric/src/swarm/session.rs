@@ -24,7 +24,8 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::frame::{Frame, FrameError, Goodbye, Hello, LENGTH_LEN, MAX_FRAME, MAX_HELLO};
-use super::member::{MemberError, MemberInfo, Revision};
+use super::member::{Description, MemberError};
+use super::membership::Parting;
 use super::outbox::{Outbox, Outgoing, TooSlow};
 use super::pace::TokenBucket;
 use super::protocol::{FabricTag, ProtocolRange};
@@ -188,8 +189,7 @@ pub(crate) enum FromSession {
 #[derive(Debug)]
 pub(crate) struct Greeting {
     pub(crate) hello: Hello,
-    pub(crate) info: MemberInfo,
-    pub(crate) revision: Revision,
+    pub(crate) member: Arc<Description>,
 }
 
 /// Why a session ended.
@@ -218,9 +218,13 @@ pub(crate) enum Ended {
 }
 
 impl Ended {
-    /// Whether the peer is still alive.
-    pub(crate) fn peer_lives(&self) -> bool {
-        matches!(self, Self::Goodbye(Goodbye::Full) | Self::Cancelled)
+    /// Returns what this says about the peer.
+    pub(crate) fn parting(&self) -> Parting {
+        match self {
+            Self::Goodbye(Goodbye::Full) => Parting::Full,
+            Self::Cancelled => Parting::Dropped,
+            _ => Parting::Broken,
+        }
     }
 
     /// Whether the peer is hostile. One that sends something unknown may have a later version.
@@ -337,12 +341,12 @@ impl Session {
         if hello.protocols.common(ProtocolRange::OURS).is_none() {
             return Err(Ended::Version(hello.protocols));
         }
-        let (revision, info) = hello.member.verify(self.tag)?;
-        if info.node != self.node {
+        let member = hello.member.verify(self.tag)?;
+        if member.info.node != self.node {
             return Err(MemberError::OtherNode.into());
         }
         self.link.note_received();
-        Ok(Greeting { hello, info, revision })
+        Ok(Greeting { hello, member })
     }
 
     async fn pass(&self, what: FromSession) -> Result<(), Ended> {

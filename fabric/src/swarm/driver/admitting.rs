@@ -8,6 +8,7 @@ use super::Driver;
 use crate::id::NodeId;
 use crate::swarm::SwarmEvent;
 use crate::swarm::admission::{AdmissionControl, AdmissionEvent, Report};
+use crate::swarm::membership::Parting;
 use crate::swarm::shared_heads::NewHeads;
 
 /// Waits until admission has changes; for ever in an open fabric. Cancel safe.
@@ -53,10 +54,12 @@ impl Driver {
                     tracing::info!(node = ?waiting.node, name = waiting.name, "a machine asks to be admitted");
                     self.emit(SwarmEvent::Admission(AdmissionEvent::Requested(waiting)));
                 }
-                Report::Admitted(waiting) => self.discovery.dial.dial_now(waiting.address, waiting.node, now),
+                Report::Admitted(waiting) => {
+                    self.discovery.members.dial.dial_now(waiting.address, waiting.node, now)
+                }
                 Report::Refused { by, at, why, member } => {
                     if let Some(at) = at {
-                        self.discovery.dial.waits(at, now);
+                        self.discovery.members.dial.waits(at, now);
                     }
                     if member {
                         self.emit(SwarmEvent::Admission(AdmissionEvent::Refused { by, why }));
@@ -71,7 +74,7 @@ impl Driver {
         let strangers = self.links.peers.keys().filter(|node| !self.admits(**node));
         for node in strangers.copied().collect::<Vec<_>>() {
             tracing::warn!(?node, "a peer is no longer a member and is dropped");
-            self.drop_peer(node, true, now);
+            self.drop_peer(node, Parting::Dropped, now);
         }
         let connections = self.links.connections.iter().filter(|(_, known)| !self.admits(known.node));
         for id in connections.map(|(id, _)| *id).collect::<Vec<_>>() {

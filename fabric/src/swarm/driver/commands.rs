@@ -6,8 +6,6 @@ use super::Driver;
 use crate::swarm::dial::Source;
 use crate::swarm::frame::Frame;
 use crate::swarm::handle::{Command, Purpose};
-use crate::swarm::member::{MemberError, MemberInfo};
-use crate::swarm::protocol::ProtocolRange;
 use crate::swarm::replicate::Message;
 
 impl Driver {
@@ -35,8 +33,8 @@ impl Driver {
             Command::Topic { topic, reply } => {
                 let _ = reply.send(self.replication.records.table.topic(topic, now));
             }
-            Command::Dial(address) => self.discovery.dial.learn(address, Source::First, now),
-            Command::Seek => self.discovery.dial.seek(now),
+            Command::Dial(address) => self.discovery.members.dial.learn(address, Source::First, now),
+            Command::Seek => self.discovery.members.dial.seek(now),
             Command::Offence { node, why } => self.offence(node, why, now),
             Command::HasCaughtUp(reply) => {
                 let _ = reply.send(self.replication.heads.has_caught_up());
@@ -64,20 +62,5 @@ impl Driver {
     ) -> Option<(libp2p::PeerId, libp2p::swarm::ConnectionId)> {
         let connection = self.links.peers.get(&node)?.connection;
         Some((self.links.connections.get(&connection)?.peer, connection))
-    }
-
-    fn update_me(&mut self, mut me: MemberInfo, now: Instant) -> Result<(), MemberError> {
-        me.node = self.shared.node;
-        me.protocols = ProtocolRange::OURS;
-        if me.swarm_port == 0 {
-            me.swarm_port = self.me.info.swarm_port;
-        }
-        if me == self.me.info {
-            return Ok(());
-        }
-        self.republish(me, now)?;
-        self.send_all(self.links.peers.keys(), &Frame::Members(vec![self.me.signed.clone()]));
-        self.discovery.members.mark_changed();
-        Ok(())
     }
 }

@@ -1,54 +1,115 @@
-//! Publishes this node's description by gossip, and handles those of others.
+//! Exchanges descriptions with nodes of release 41a109a and earlier: by gossip, and in the list after a greeting.
 //!
-//! A peer subscribes only after it has connected. If no peer has subscribed yet, the description is published again a
-//! moment later.
+//! Those nodes have no table of members. While one is live, this node also publishes its description by gossip, and
+//! renews it. A peer subscribes only after it has connected, so a description that none accepts is published again.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use libp2p::PeerId;
 use libp2p::gossipsub::{MessageAcceptance, MessageId, PublishError};
 
 use super::Driver;
-use crate::id::Hash;
+use crate::id::{Hash, NodeId};
+use crate::swarm::frame::MAX_LISTED;
 use crate::swarm::gossip;
 use crate::swarm::key::node_id;
-use crate::swarm::member::{MemberError, MemberInfo, Revision, SignedMember};
+use crate::swarm::member::{Description, MemberError, Presence, Revision, SignedMember};
 use crate::swarm::members::refresh_after;
 
-/// Delay before republishing a description that no peer accepted.
-const RETRY: Duration = Duration::from_secs(1);
-/// Pause before this node publishes a higher revision than another process with its key.
-const OUTBID: Duration = Duration::from_secs(1);
+/// Delay before a description is published, so that peers have subscribed.
+const SUBSCRIBING: Duration = Duration::from_millis(250);
 
 impl Driver {
     pub(super) fn on_gossip(&mut self, from: PeerId, id: &MessageId, bytes: &[u8], now: Instant) {
-        let verdict = self.judge(from, bytes, now);
+        let verdict = self.judge(node_id(&from), bytes, now);
         if matches!(verdict, MessageAcceptance::Reject) {
             self.offence(node_id(&from), "it forwarded forged gossip", now);
         }
         self.swarm.behaviour_mut().gossip.report_message_validation_result(id, &from, verdict);
     }
 
-    fn judge(&mut self, from: PeerId, bytes: &[u8], now: Instant) -> MessageAcceptance {
-        if !self.may_describe(node_id(&from), now) {
+    fn judge(&mut self, from: NodeId, bytes: &[u8], now: Instant) -> MessageAcceptance {
+        // What cannot be decoded may come from a later version.
+        let Some(signed) = self.may_describe(from, now).then(|| gossip::decode(bytes).ok()).flatten() else {
             return MessageAcceptance::Ignore;
-        }
-        match gossip::decode(bytes) {
-            Ok(member) => match self.receive_member(member, false, now) {
-                Ok(true) => MessageAcceptance::Accept,
-                Err(error) if error.is_offence() => MessageAcceptance::Reject,
-                Ok(false) | Err(_) => MessageAcceptance::Ignore,
-            },
-            // It may come from a later version.
-            Err(_) => MessageAcceptance::Ignore,
+        };
+        match self.receive_member(&signed, false, now) {
+            Ok(true) => MessageAcceptance::Accept,
+            Err(error) if error.is_offence() => MessageAcceptance::Reject,
+            Ok(false) | Err(_) => MessageAcceptance::Ignore,
         }
     }
 
-    /// Publishes this node's description.
-    pub(super) fn publish(&mut self, now: Instant) {
-        self.timers.publish_at = None;
-        self.replication.me_unpublished = false;
-        let bytes = match gossip::encode(&self.me.signed) {
+    /// Handles a list of members.
+    pub(super) fn on_members(&mut self, from: NodeId, members: Vec<SignedMember>, now: Instant) {
+        let is_older = self.links.peers.get(&from).is_some_and(|peer| peer.dialled_by_us);
+        for member in members {
+            if !self.may_describe(from, now) {
+                return;
+            }
+            if let Err(error) = self.receive_member(&member, is_older, now) {
+                tracing::debug!(?from, %error, "a member's description is not accepted");
+                if error.is_offence() {
+                    return self.offence(from, "it sent a forged description of a member", now);
+                }
+            }
+        }
+    }
+
+    /// Returns the list of members for a node that has greeted this one. `greeted` is the revision in this node's greeting.
+    pub(super) fn introductions(
+        &self,
+        to: &Description,
+        greeted: Revision,
+        is_full: bool,
+    ) -> Vec<SignedMember> {
+        let (members, mut list) = (&self.discovery.members, Vec::new());
+        if is_full || to.presence == Presence::Released {
+            let mut live = members.live();
+            live.retain(|member| ![self.shared.node, to.info.node].contains(&member.info.node));
+            let step = live.len().div_ceil(MAX_LISTED - 1).max(1);
+            list.extend(live.into_iter().step_by(step));
+            // It must exceed the revisions of its earlier run, even if that counts as dead.
+            list.extend(members.table().get(to.info.node).map(|known| &known.member));
+        }
+        list.extend(Some(members.own()).filter(|own| own.revision != greeted));
+        list.into_iter().map(|member: &Arc<Description>| member.signed.clone()).collect()
+    }
+
+    /// Counts one description against the rate limit of the peer that sent it; false if it exceeds the limit.
+    fn may_describe(&mut self, from: NodeId, now: Instant) -> bool {
+        self.links.peers.get_mut(&from).is_some_and(|peer| peer.gossip_pace.try_take(now))
+    }
+
+    /// Merges a description. Returns whether it is the current one of a live member, which gossip must pass on even if
+    /// it came as news first.
+    fn receive_member(
+        &mut self,
+        signed: &SignedMember,
+        is_older: bool,
+        now: Instant,
+    ) -> Result<bool, MemberError> {
+        let Some(member) = self.verify(signed, || true)? else { return Ok(false) };
+        let members = &mut self.discovery.members;
+        members.merge_description(Arc::clone(&member), is_older, now);
+        Ok(members
+            .table()
+            .get(member.info.node)
+            .is_some_and(|it| it.is_live() && it.member.signed == *signed))
+    }
+
+    /// Publishes this node's description by gossip, if a released node needs it.
+    pub(super) fn gossip_if_due(&mut self, now: Instant) {
+        if !self.replication.me_unpublished || !self.discovery.members.has_released() {
+            self.timers.publish_at = None;
+            return;
+        }
+        if *self.timers.publish_at.get_or_insert(now + SUBSCRIBING) > now {
+            return;
+        }
+        (self.timers.publish_at, self.replication.me_unpublished) = (None, false);
+        let bytes = match gossip::encode(&self.discovery.members.own().signed) {
             Ok(bytes) => bytes,
             Err(error) => return tracing::warn!(%error, "this node's description cannot be published"),
         };
@@ -56,67 +117,21 @@ impl Driver {
             Ok(_) | Err(PublishError::Duplicate) => {}
             Err(error) => {
                 tracing::debug!(%error, "no peer accepts this node's description yet");
-                self.replication.me_unpublished = true;
-                // If there is no peer, the timer is set when the next one connects.
-                self.timers.publish_at = (!self.links.peers.is_empty()).then_some(now + RETRY);
+                (self.timers.publish_at, self.replication.me_unpublished) =
+                    (Some(now + 4 * SUBSCRIBING), true);
             }
         }
     }
 
-    /// Publishes this node's description once there is a peer.
-    pub(super) fn publish_soon(&mut self, now: Instant) {
-        if self.links.peers.len() == 1 || self.replication.me_unpublished {
-            self.timers.publish_at.get_or_insert(now + RETRY / 4);
-        }
-    }
-
-    /// Publishes this node's description, changed or not, with a new revision.
-    pub(super) fn republish(&mut self, info: MemberInfo, now: Instant) -> Result<(), MemberError> {
-        let revision = Revision(self.me.revision.0.saturating_add(1));
-        let signed = SignedMember::sign(&self.key, self.tag, &info, revision)?;
-        self.me = super::LocalMember { info, revision, signed };
-        self.timers.republish_at = None;
-        self.plan_refresh(now);
-        self.publish(now);
-        Ok(())
-    }
-
-    /// Publishes this node's description again.
-    pub(super) fn republish_now(&mut self, now: Instant) {
-        if let Err(error) = self.republish(self.me.info.clone(), now) {
-            tracing::warn!(%error, "this node's description cannot be signed");
-        }
-    }
-
-    /// Publishes a revision beyond that of another process with this node's key. Not at once: the first stage and its
-    /// successor have the same key for a moment, and would outbid each other as fast as they can.
-    pub(super) fn republish_soon(&mut self, beyond: Revision, now: Instant) {
-        self.me.revision = self.me.revision.max(beyond);
-        self.republish_by(now + OUTBID);
-    }
-
-    /// Publishes a new revision at `latest`, or earlier.
-    pub(super) fn republish_by(&mut self, latest: Instant) {
-        self.timers.republish_at = Some(self.timers.republish_at.map_or(latest, |at| at.min(latest)));
-    }
-
-    /// Renews this node's description, unless all members are peers: their connections keep it live.
+    /// Renews this node's description, if some member would let it expire.
     pub(super) fn refresh(&mut self, now: Instant) {
-        self.plan_refresh(now);
-        if !self.discovery.members.are_all_connected() {
-            self.republish_now(now);
+        let own = self.discovery.members.own();
+        // Up to 20 % more or less, so that nodes which started together do not stay together.
+        let [part, ..] = *Hash::of(&own.digest.to_be_bytes()).as_bytes();
+        let pause = refresh_after(self.discovery.members.table().count());
+        self.timers.refresh_at = now + pause * 4 / 5 + pause * u32::from(part) * 2 / (5 * 255);
+        if self.discovery.members.must_refresh() {
+            self.renew(own.revision.next(), now);
         }
-    }
-
-    fn plan_refresh(&mut self, now: Instant) {
-        self.timers.refresh_at = now + self.jittered(refresh_after(self.discovery.members.count()));
-    }
-
-    /// Varies a pause by up to 20 %, depending on this node and its revision.
-    pub(super) fn jittered(&self, pause: Duration) -> Duration {
-        let seed =
-            Hash::of(&[self.shared.node.0.as_bytes().as_slice(), &self.me.revision.0.to_be_bytes()].concat());
-        let part = seed.as_bytes().first().copied().unwrap_or(0);
-        pause * 4 / 5 + pause * u32::from(part) * 2 / (5 * 255)
     }
 }

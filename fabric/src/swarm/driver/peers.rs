@@ -18,15 +18,15 @@ use super::{ConnectedPeer, Driver, MAX_ACCEPTED};
 use crate::exchange::Ban;
 use crate::id::NodeId;
 use crate::swarm::SwarmEvent;
-use crate::swarm::dial::Source;
 use crate::swarm::fair::eviction_victim;
-use crate::swarm::frame::{Frame, Goodbye, MAX_LISTED, TableDigests};
+use crate::swarm::frame::{Frame, Goodbye, TableDigests};
 use crate::swarm::handle::{Connected, PeerInfo};
-use crate::swarm::member::{MemberError, MemberInfo, SignedMember};
-use crate::swarm::members::{Merged, republish_after_split};
+use crate::swarm::member::Presence;
+use crate::swarm::members::MAX_MEMBERS;
+use crate::swarm::membership::Parting;
 use crate::swarm::pace::TokenBucket;
 use crate::swarm::records::batch::Batch;
-use crate::swarm::replicate::{self, Action};
+use crate::swarm::replicate::{self, Action, WELL_CONNECTED};
 use crate::swarm::session::{Channel, Ended, FromSession, Greeting, Link, SessionId};
 use crate::swarm::streams::OpenError;
 
@@ -37,6 +37,11 @@ const SEND_NEIGHBOURS: Duration = Duration::from_millis(200);
 /// Descriptions that one peer may send, per second and at once: as many as when 4096 nodes restart together.
 const GOSSIP_PER_SECOND: u32 = 100;
 const GOSSIP_BURST: u32 = 5000;
+/// New descriptions that one peer may send as news, per second and at once: the whole table, with the dead.
+const NEWS_PER_SECOND: u32 = 1000;
+const NEWS_BURST: u32 = 2 * MAX_MEMBERS as u32;
+/// Further places for peers that dial this node because they answer for it.
+const FOR_PREDECESSORS: usize = 8;
 
 impl Driver {
     pub(super) fn on_session(&mut self, id: SessionId, what: FromSession, now: Instant) {
@@ -61,8 +66,7 @@ impl Driver {
             self.offence(node, "it violated the protocol", now);
         }
         if self.links.peers.get(&node).is_some_and(|peer| peer.session == id) {
-            let turned_away = matches!(why, Ended::Goodbye(Goodbye::Full));
-            self.peer_down(node, why.peer_lives(), turned_away, now);
+            self.peer_down(node, why.parting(), now);
         }
         // A node without our protocol reports its fabric and version in `identify`, so keep its connection until the
         // deadline.
@@ -76,15 +80,15 @@ impl Driver {
         if self.shared.bans.lock().add(node, Ban { why: why.to_owned(), proof: None }, now) {
             tracing::warn!(?node, why, "a peer is dropped and banned for ten minutes");
         }
-        self.drop_peer(node, false, now);
+        self.drop_peer(node, Parting::Broken, now);
     }
 
     /// Ends a peer's session and connection at once.
-    pub(super) fn drop_peer(&mut self, node: NodeId, alive: bool, now: Instant) {
+    pub(super) fn drop_peer(&mut self, node: NodeId, how: Parting, now: Instant) {
         if let Some(peer) = self.links.peers.get(&node) {
             peer.link.cancel();
             let connection = peer.connection;
-            self.peer_down(node, alive, false, now);
+            self.peer_down(node, how, now);
             self.swarm.close_connection(connection);
         }
     }
@@ -115,20 +119,15 @@ impl Driver {
                 && by_lower_id(old.dialled_by_us);
             if keep_old {
                 if let Some(at) = dialled {
-                    self.discovery.dial.connected(node, Some(at));
+                    self.discovery.members.dial.connected(node, Some(at));
                 }
                 return link.cancel();
             }
-            self.drop_peer(node, true, now);
+            self.drop_peer(node, Parting::Dropped, now);
         }
-        let full = dialled.is_none() && !self.make_room(remote.ip(), now);
-        self.learn_address(&greeting.info, false, now);
-        let mut members = self.discovery.members.signed(MAX_LISTED);
-        if revision != self.me.revision {
-            // This node's description has changed since its greeting.
-            members.push(self.me.signed.clone());
-        }
-        let members = Frame::Members(members);
+        let Greeting { hello, member } = greeting;
+        let full = dialled.is_none() && !self.make_room(node, remote.ip(), now);
+        let members = Frame::Members(self.introductions(&member, revision, full));
         for frame in [Some(members), full.then_some(Frame::Goodbye(Goodbye::Full))].into_iter().flatten() {
             match frame.encode() {
                 Ok(frame) => drop(link.send_frame(frame)),
@@ -139,35 +138,42 @@ impl Driver {
             return link.finish();
         }
 
-        let Greeting { hello, info, revision } = greeting;
-        self.discovery.dial.connected(node, dialled);
-        self.discovery.watch.peer_up(node, now);
+        self.discovery.members.peer_up(&member, dialled, now);
         self.replication.heads.peer_up(node, hello.digests.heads);
         self.replication.records.peer_up(node, hello.digests.records);
-        if self.discovery.members.connected(info.clone(), revision, hello.member, now) {
-            let soon = now + self.jittered(republish_after_split(self.discovery.members.count()));
-            self.republish_by(soon);
-        }
+        let info = member.info.clone();
         let peer_info = PeerInfo { member: info.clone(), remote };
         let (shared, channel) = (Connected { info: peer_info, link: link.clone() }, Channel(link.clone()));
         self.shared.peers.write().insert(node, shared);
-        let gossip_pace = TokenBucket::new(GOSSIP_PER_SECOND, GOSSIP_BURST);
         let (address, dialled_by_us) = (remote.ip(), dialled.is_some());
         self.links.peers.insert(
             node,
-            ConnectedPeer { session: id, connection, address, link, since: now, dialled_by_us, gossip_pace },
+            ConnectedPeer {
+                session: id,
+                connection,
+                address,
+                link,
+                since: now,
+                dialled_by_us,
+                presence: member.presence,
+                gossip_pace: TokenBucket::new(GOSSIP_PER_SECOND, GOSSIP_BURST),
+                news_pace: TokenBucket::new(NEWS_PER_SECOND, NEWS_BURST),
+            },
         );
         tracing::info!(?node, name = info.name, %remote, "peer up");
         self.emit(SwarmEvent::PeerUp(node, info, remote, channel));
         self.send(node, &Frame::Neighbours(self.links.peers.keys().copied().collect()));
         self.timers.neighbours_at.get_or_insert(now + SEND_NEIGHBOURS);
-        self.publish_soon(now);
+        self.send_digest(node);
     }
 
-    /// Finds room for a peer that dialled this node from `address`; false if there is none.
-    fn make_room(&mut self, address: IpAddr, now: Instant) -> bool {
+    /// Finds room for `newcomer`, which dialled this node from `address`; false if there is none.
+    fn make_room(&mut self, newcomer: NodeId, address: IpAddr, now: Instant) -> bool {
         let accepted = || self.links.peers.iter().filter(|(_, peer)| !peer.dialled_by_us);
-        if accepted().count() < MAX_ACCEPTED {
+        // One machine can make keys for any place in the ring.
+        let is_needed = self.discovery.members.is_predecessor(newcomer)
+            && accepted().all(|(_, it)| it.address != address);
+        if accepted().count() < MAX_ACCEPTED + if is_needed { FOR_PREDECESSORS } else { 0 } {
             return true;
         }
         let entries = accepted().map(|(node, peer)| (peer.address, (peer.since, *node)));
@@ -177,20 +183,18 @@ impl Driver {
             peer.link.finish();
         }
         tracing::debug!(?node, %address, "evicting a peer to make room for one from another address");
-        self.peer_down(node, true, true, now);
+        self.peer_down(node, Parting::Full, now);
         true
     }
 
-    fn peer_down(&mut self, node: NodeId, alive: bool, turned_away: bool, now: Instant) {
+    fn peer_down(&mut self, node: NodeId, how: Parting, now: Instant) {
         if self.links.peers.remove(&node).is_none() {
             return;
         }
         self.shared.peers.write().remove(&node);
-        self.discovery.dial.disconnected(node, turned_away, now);
-        self.discovery.watch.peer_down(node, now);
         self.replication.heads.peer_down(node);
         self.replication.records.peer_down(node);
-        self.discovery.members.disconnected(node, alive, now);
+        self.discovery.members.peer_down(node, how, now);
         self.timers.neighbours_at.get_or_insert(now + SEND_NEIGHBOURS);
         tracing::info!(?node, "peer down");
         self.emit(SwarmEvent::PeerDown(node));
@@ -199,40 +203,33 @@ impl Driver {
     fn on_frame(&mut self, from: NodeId, frame: Frame, now: Instant) {
         match frame {
             Frame::Ping(digests) => {
-                self.discovery.watch.pinged_by(from, now);
+                self.discovery.members.watch.pinged_by(from, now);
                 self.replication.heads.set_digest(from, digests.heads);
                 self.replication.records.set_digest(from, digests.records);
             }
             // The watch would otherwise wake the node to look for the answer.
-            Frame::Pong => self.discovery.watch.received(from, now),
+            Frame::Pong => self.discovery.members.watch.received(from, now),
             // The session handles these itself.
             Frame::Goodbye(_) | Frame::Exchange(_) => {}
             Frame::Suspect(node) => {
                 self.update_watch(now);
-                if self.discovery.watch.suspect(node, now) {
+                if self.discovery.members.watch.suspect(node, now) {
                     self.ping(node);
                 }
             }
-            Frame::Members(members) => {
-                let before_us = self.links.peers.get(&from).is_some_and(|peer| peer.dialled_by_us);
-                for member in members {
-                    if !self.may_describe(from, now) {
-                        return;
-                    }
-                    if let Err(error) = self.receive_member(member, before_us, now) {
-                        tracing::debug!(?from, %error, "a member's description is not accepted");
-                        if error.is_offence() {
-                            return self.offence(from, "it sent a forged description of a member", now);
-                        }
-                    }
-                }
-            }
+            Frame::Members(members) => self.on_members(from, members, now),
             Frame::Neighbours(nodes) => {
+                let is_in_ring =
+                    self.links.peers.get(&from).is_some_and(|it| it.presence != Presence::Released);
+                let has_many = is_in_ring && nodes.len() >= WELL_CONNECTED;
                 let known: BTreeSet<NodeId> =
                     nodes.into_iter().filter(|node| self.links.peers.contains_key(node)).collect();
                 self.replication.heads.set_neighbours(from, known.clone());
-                self.replication.records.set_neighbours(from, known);
+                self.replication.records.set_neighbours(from, known.clone());
+                self.replication.records.set_well_connected(from, has_many);
+                self.discovery.members.set_neighbours(from, known, has_many);
             }
+            Frame::Membership(message) => self.on_news(from, message, now),
             Frame::Heads(message) => {
                 let actions = self.replication.heads.receive(from, message, now);
                 self.replicate_heads(actions, now);
@@ -283,55 +280,14 @@ impl Driver {
     /// Pings a peer. Returns its link, and the number of the ping there.
     pub(super) fn ping(&self, node: NodeId) -> Option<(Arc<Link>, u64)> {
         let link = &self.links.peers.get(&node)?.link;
+        self.send_digest(node);
         Some((Arc::clone(link), link.send_ping(Frame::Ping(self.digests()).encode().ok()?)))
-    }
-
-    /// Counts one description against the rate limit of the peer that sent it; false if it exceeds the limit.
-    pub(super) fn may_describe(&mut self, from: NodeId, now: Instant) -> bool {
-        self.links.peers.get_mut(&from).is_some_and(|peer| peer.gossip_pace.try_take(now))
-    }
-
-    /// Merges a member's description; `before_us` if the member was there before this node. True if it is new.
-    pub(super) fn receive_member(
-        &mut self,
-        signed: SignedMember,
-        before_us: bool,
-        now: Instant,
-    ) -> Result<bool, MemberError> {
-        let (revision, claimed) = signed.claim()?;
-        if !self.discovery.members.is_newer(claimed.node, revision) {
-            return Ok(false);
-        }
-        let (revision, info) = signed.verify(self.tag)?;
-        let node_info = info.clone();
-        Ok(match self.discovery.members.merge(info, revision, signed, now) {
-            Merged::New => {
-                self.learn_address(&node_info, before_us, now);
-                true
-            }
-            Merged::Known => false,
-            Merged::Ourselves(revision) => {
-                // An earlier run of this node, or another process with its key, published this.
-                let outdated = revision == self.me.revision && node_info != self.me.info;
-                if revision > self.me.revision || outdated {
-                    self.republish_soon(revision, now);
-                }
-                false
-            }
-        })
-    }
-
-    fn learn_address(&mut self, info: &MemberInfo, before_us: bool, now: Instant) {
-        if let Some(at) = info.swarm_address() {
-            let source = if before_us { Source::Listed(info.node) } else { Source::Gossip(info.node) };
-            self.discovery.dial.learn(at, source, now);
-        }
     }
 
     /// Tells the watch when each peer last sent something.
     pub(super) fn update_watch(&mut self, now: Instant) {
         for (node, peer) in &self.links.peers {
-            self.discovery.watch.received(*node, peer.link.last_received(now));
+            self.discovery.members.watch.received(*node, peer.link.last_received(now));
         }
     }
 }

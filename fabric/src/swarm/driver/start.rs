@@ -13,26 +13,27 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::task::TaskTracker;
 
-use super::{Discovery, Driver, FRAMES, Links, LocalMember, Replication, Serving, Timers};
+use super::finding::MDNS_SETTLE;
+use super::{Discovery, Driver, FRAMES, Links, Replication, Serving, Timers};
 use crate::swarm::address::{multiaddr, socket_addr};
 use crate::swarm::admission::AdmissionControl;
 use crate::swarm::admission::waiting::Applicant;
 use crate::swarm::bans::Bans;
 use crate::swarm::behaviour::{self, BuildError};
 use crate::swarm::bulk::MAX_SERVING_BULK;
-use crate::swarm::dial::{DialPolicy, MAX_FIRST_PEERS, Source, TARGET_DEGREE};
+use crate::swarm::dial::{MAX_FIRST_PEERS, Source};
 use crate::swarm::fair::Slots;
 use crate::swarm::gossip;
 use crate::swarm::handle::{COMMANDS, SwarmHandle, SwarmState};
-use crate::swarm::member::{Revision, SignedMember};
+use crate::swarm::member::{Description, Presence, Revision};
 use crate::swarm::members::{Members, refresh_after};
+use crate::swarm::membership::Membership;
 use crate::swarm::objects::{MAX_FETCHING, MAX_REQUESTS, MAX_SERVING};
 use crate::swarm::protocol::{Names, ProtocolRange};
 use crate::swarm::records::batch::Signer;
 use crate::swarm::records::table::Table;
 use crate::swarm::replicate::Replica;
 use crate::swarm::shared_heads::SharedHeads;
-use crate::swarm::watch::Watch;
 use crate::swarm::{EVENTS, StartError, SwarmConfig, SwarmEvent};
 
 /// Timeout for listening, which usually works at once.
@@ -64,18 +65,20 @@ pub(in crate::swarm) async fn start(
     if let Some(admission) = &admission {
         admission.listens_on(me.swarm_port);
     }
-    let signed = SignedMember::sign(&key, tag, &me, Revision(0))?;
+    let own = Description::sign(&key, tag, me.clone(), Revision(0), Presence::Refutes)?;
 
     let now = Instant::now();
-    let mut dial = DialPolicy::new(node, TARGET_DEGREE);
+    // Its first peers get the first chance.
+    let mdns_at = mdns.then(|| if first_peers.is_empty() { now } else { now + MDNS_SETTLE });
+    let mut members = Membership::new(Members::new(own), now);
     for peer in first_peers {
-        dial.learn(peer, Source::First, now);
+        members.dial.learn(peer, Source::First, now);
     }
     let tasks = TaskTracker::new();
     let shared = Arc::new(SwarmState {
         node,
         peers: parking_lot::RwLock::default(),
-        members: watch::Sender::new([me.clone()].into()),
+        members: watch::Sender::new([me].into()),
         listening,
         bans: parking_lot::Mutex::default(),
         objects,
@@ -94,7 +97,6 @@ pub(in crate::swarm) async fn start(
         key,
         tag,
         names,
-        me: LocalMember { info: me, revision: Revision(0), signed },
         shared: shared.clone(),
         admission,
         commands,
@@ -111,27 +113,24 @@ pub(in crate::swarm) async fn start(
             bulk: Slots::new(MAX_SERVING_BULK),
         },
         discovery: Discovery {
-            members: Members::new(node),
-            dial,
-            watch: Watch::new(node, now),
+            members,
             met: Bans::default(),
             listeners,
             mdns: None,
             mdns_wanted: mdns,
+            is_beacon: true,
         },
         replication: Replication {
             heads: Replica::new(heads),
-            records: Replica::new(records),
-            me_unpublished: false,
+            records: Replica::sparse(records, node),
+            me_unpublished: true,
         },
         timers: Timers {
             publish_at: None,
-            republish_at: None,
             refresh_at: now + refresh_after(1),
-            expire_at: now,
             neighbours_at: None,
             members_at: now,
-            mdns_at: mdns.then_some(now),
+            mdns_at,
         },
     };
     tasks.spawn(driver.run());

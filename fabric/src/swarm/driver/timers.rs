@@ -2,23 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-use libp2p::swarm::behaviour::toggle::Toggle;
-use libp2p::swarm::behaviour::{FromSwarm, NewListenAddr};
-use libp2p::swarm::{ConnectionId, NetworkBehaviour};
+use libp2p::swarm::ConnectionId;
 
 use super::Driver;
 use crate::swarm::SwarmEvent;
-use crate::swarm::behaviour::{self, MdnsMode};
 use crate::swarm::frame::Frame;
 use crate::swarm::member::MemberInfo;
+use crate::swarm::membership::Parting;
 use crate::swarm::watch::Action;
 
 /// Longest sleep of the driver.
 const LONGEST_SLEEP: Duration = Duration::from_secs(20);
-/// Shortest time between two removals of old members. Their ages are minutes, so the driver does not wake for it.
-const EXPIRE_EVERY: Duration = Duration::from_secs(5);
-/// Delay before mDNS changes its mode after peers came or went, which may be for a moment only.
-const MDNS_SETTLE: Duration = Duration::from_secs(3);
 
 /// Minimum interval between two updates of the member list, per member. When 10,000 machines start together, each of
 /// them changes the list.
@@ -34,9 +28,8 @@ impl Driver {
         }
         let actions = self.replication.records.poll(now);
         self.replicate_records(actions, now);
-        for at in self.discovery.dial.poll(now) {
-            self.dial_at(at, now);
-        }
+        let actions = self.discovery.members.poll(now);
+        self.act_for_members(actions, now);
         if self.timers.neighbours_at.is_some_and(|at| at <= now) {
             self.timers.neighbours_at = None;
             self.send_all(
@@ -44,41 +37,31 @@ impl Driver {
                 &Frame::Neighbours(self.links.peers.keys().copied().collect()),
             );
         }
-        if self.timers.publish_at.is_some_and(|at| at <= now) {
-            self.publish(now);
-        }
-        if self.timers.republish_at.take_if(|at| *at <= now).is_some() {
-            self.republish_now(now);
-        }
+        self.gossip_if_due(now);
         if self.timers.refresh_at <= now {
             self.refresh(now);
         }
         self.close_silent(now);
-        self.settle_mdns(now);
-        if self.timers.expire_at <= now {
-            self.timers.expire_at = now + EXPIRE_EVERY;
-            self.discovery.members.expire(now);
-        }
         if self.timers.members_at <= now && self.discovery.members.take_changed() {
-            let members = u32::try_from(self.discovery.members.count()).unwrap_or(u32::MAX);
+            let members = u32::try_from(self.discovery.members.table().count()).unwrap_or(u32::MAX);
             self.timers.members_at = now + LISTING.saturating_mul(members);
             self.publish_members();
         }
+        self.settle_mdns(now);
     }
 
     pub(super) fn next_deadline(&self, now: Instant) -> Instant {
         let silent = self.ungreeted().map(|(_, greet_by)| greet_by).min();
         [
-            self.discovery.watch.next_deadline(),
+            self.discovery.members.watch.next_deadline(),
             self.replication.heads.next_deadline(now),
             self.replication.records.next_deadline(now),
-            self.discovery.dial.next_deadline(),
+            self.discovery.members.next_deadline(now),
             self.timers.neighbours_at,
             self.timers.publish_at,
             self.timers.mdns_at,
             silent,
             Some(self.timers.members_at).filter(|_| self.discovery.members.is_changed()),
-            self.timers.republish_at,
             Some(self.timers.refresh_at),
         ]
         .into_iter()
@@ -87,11 +70,11 @@ impl Driver {
     }
 
     fn act_on_watch(&mut self, now: Instant) {
-        if self.discovery.watch.next_deadline().is_none_or(|at| at > now) {
+        if self.discovery.members.watch.next_deadline().is_none_or(|at| at > now) {
             return;
         }
         self.update_watch(now);
-        for action in self.discovery.watch.poll(now) {
+        for action in self.discovery.members.watch.poll(now) {
             match action {
                 Action::Ping(node) => drop(self.ping(node)),
                 Action::Suspect(node) => {
@@ -101,7 +84,7 @@ impl Driver {
                 }
                 Action::Dead(node) => {
                     tracing::info!(?node, "a peer no longer answers");
-                    self.drop_peer(node, false, now);
+                    self.drop_peer(node, Parting::Broken, now);
                 }
             }
         }
@@ -129,49 +112,16 @@ impl Driver {
         }
     }
 
-    fn settle_mdns(&mut self, now: Instant) {
-        if !self.discovery.mdns_wanted {
-            return;
-        }
-        let mode = if self.links.peers.is_empty() { MdnsMode::Eager } else { MdnsMode::Calm };
-        if self.discovery.mdns == Some(mode) {
-            self.timers.mdns_at = None;
-            return;
-        }
-        if *self.timers.mdns_at.get_or_insert(now + MDNS_SETTLE) > now {
-            return;
-        }
-        self.timers.mdns_at = None;
-        self.discovery.mdns = Some(mode);
-        match behaviour::mdns(mode, *self.swarm.local_peer_id()) {
-            Ok(mut mdns) => {
-                for (listener_id, addr) in &self.discovery.listeners {
-                    mdns.on_swarm_event(FromSwarm::NewListenAddr(NewListenAddr {
-                        listener_id: *listener_id,
-                        addr,
-                    }));
-                }
-                self.swarm.behaviour_mut().mdns = Toggle::from(Some(mdns));
-            }
-            Err(error) => {
-                tracing::warn!(%error, "mDNS does not work: only first peers and their peers are found");
-            }
-        }
-    }
-
     fn publish_members(&mut self) {
-        let mut live: Vec<MemberInfo> = self
-            .discovery
-            .members
-            .live()
-            .filter(|member| self.admits(member.node))
-            .cloned()
-            .chain([self.me.info.clone()])
-            .collect();
-        live.sort_unstable_by_key(|member| member.node);
-        if **self.shared.members.borrow() != *live {
-            let live: std::sync::Arc<[MemberInfo]> = live.into();
+        let all = self.discovery.members.live();
+        let live = all
+            .iter()
+            .map(|member| &member.info)
+            .filter(|it| it.node == self.shared.node || self.admits(it.node));
+        if !live.clone().eq(self.shared.members.borrow().iter()) {
+            let live: std::sync::Arc<[MemberInfo]> = live.cloned().collect();
             self.shared.members.send_replace(live.clone());
+            self.choose_beacon(&live);
             self.emit(SwarmEvent::Members(live));
         }
     }

@@ -1,0 +1,115 @@
+//! Signs this node's description, verifies those in the news of peers, and carries out what the membership decides.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::Driver;
+use crate::id::NodeId;
+use crate::swarm::frame::Frame;
+use crate::swarm::member::{Description, MemberError, MemberInfo, Presence, Revision, SignedMember};
+use crate::swarm::members::News;
+use crate::swarm::membership::Action;
+use crate::swarm::protocol::ProtocolRange;
+use crate::swarm::replicate::Message;
+
+impl Driver {
+    pub(super) fn act_for_members(&mut self, actions: Vec<Action>, now: Instant) {
+        for action in actions {
+            match action {
+                Action::Send(to, message) => self.send_all(&to, &frame(message)),
+                Action::Dial(at) => self.dial_at(at, now),
+                Action::Renew(revision) => self.renew(revision, now),
+            }
+        }
+    }
+
+    /// Sends the digest of the table of members to a peer that has one.
+    pub(super) fn send_digest(&self, to: NodeId) {
+        if self.links.peers.get(&to).is_some_and(|peer| peer.presence != Presence::Released) {
+            self.send(to, &frame(Message::Digest(self.discovery.members.digest())));
+        }
+    }
+
+    pub(super) fn on_news(&mut self, from: NodeId, message: Message<News<SignedMember>>, now: Instant) {
+        let Some(peer) = self.links.peers.get(&from) else { return };
+        let (is_dialled, mut pace, mut is_forged) = (peer.dialled_by_us, peer.news_pace.clone(), false);
+        let message = message.filter_map(|News { member, state, seconds }| {
+            let verified = self.verify(&member, || !is_forged && pace.try_take(now));
+            is_forged |= verified.as_ref().is_err_and(MemberError::is_offence);
+            Some(News { member: verified.ok()??, state, seconds })
+        });
+        if is_forged {
+            return self.offence(from, "it sent a forged description of a member", now);
+        }
+        if let Some(peer) = self.links.peers.get_mut(&from) {
+            peer.news_pace = pace;
+        }
+        let actions = self.discovery.members.receive(from, is_dialled, message, now);
+        self.act_for_members(actions, now);
+    }
+
+    /// Returns the verified description; `None` if it is outdated, or `may_verify` refuses the work.
+    pub(super) fn verify(
+        &self,
+        signed: &SignedMember,
+        may_verify: impl FnOnce() -> bool,
+    ) -> Result<Option<Arc<Description>>, MemberError> {
+        let (revision, claimed) = signed.claim()?;
+        match self.discovery.members.table().get(claimed.node).map(|known| &known.member) {
+            Some(known) if known.signed == *signed => Ok(Some(Arc::clone(known))),
+            Some(known) if known.revision > revision => Ok(None),
+            _ => may_verify().then(|| signed.verify(self.tag)).transpose(),
+        }
+    }
+
+    /// Changes this node's description.
+    pub(super) fn update_me(&mut self, mut me: MemberInfo, now: Instant) -> Result<(), MemberError> {
+        let own = self.discovery.members.own();
+        me.node = self.shared.node;
+        me.protocols = ProtocolRange::OURS;
+        if me.swarm_port == 0 {
+            me.swarm_port = own.info.swarm_port;
+        }
+        if me == own.info {
+            return Ok(());
+        }
+        self.describe(me, self.next_revision(), now)?;
+        let released = self.links.peers.iter().filter(|(_, peer)| peer.presence == Presence::Released);
+        let members = Frame::Members(vec![self.discovery.members.own().signed.clone()]);
+        self.send_all(released.map(|(node, _)| node), &members);
+        Ok(())
+    }
+
+    /// Publishes this node's description again, with a higher revision.
+    pub(super) fn renew(&mut self, revision: Revision, now: Instant) {
+        if let Err(error) = self.describe(self.discovery.members.own().info.clone(), revision, now) {
+            tracing::warn!(%error, "this node's description cannot be signed");
+        }
+    }
+
+    /// Tells the peers that this node shuts down. They pass it on to all.
+    pub(super) fn announce_leaving(&self) {
+        let info = self.discovery.members.own().info.clone();
+        if let Ok(last) = Description::sign(&self.key, self.tag, info, self.next_revision(), Presence::Left) {
+            self.send_all(self.links.peers.keys(), &frame(Message::Items(vec![News::fresh(last)])));
+        }
+    }
+
+    fn next_revision(&self) -> Revision {
+        let table = self.discovery.members.table();
+        table.to_exceed().unwrap_or(table.own().revision).next()
+    }
+
+    fn describe(&mut self, info: MemberInfo, revision: Revision, now: Instant) -> Result<(), MemberError> {
+        let own = Description::sign(&self.key, self.tag, info, revision, Presence::Refutes)?;
+        self.discovery.members.set_own(own, now);
+        self.replication.me_unpublished = true;
+        Ok(())
+    }
+}
+
+fn frame(message: Message<News>) -> Frame {
+    Frame::Membership(message.filter_map(|News { member, state, seconds }| {
+        Some(News { member: member.signed.clone(), state, seconds })
+    }))
+}

@@ -1,0 +1,98 @@
+//! Decides when this node uses mDNS.
+//!
+//! Every node that uses it answers every query, to all. So only nodes without peers do, and a few *beacons* on each link.
+//! They let a node without first peers join, and two fabrics with one trust root merge.
+
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+use libp2p::swarm::NetworkBehaviour;
+use libp2p::swarm::behaviour::toggle::Toggle;
+use libp2p::swarm::behaviour::{FromSwarm, NewListenAddr};
+
+use super::Driver;
+use crate::swarm::behaviour::{self, MdnsMode};
+use crate::swarm::member::MemberInfo;
+
+/// Delay before mDNS changes its mode after peers came or went, which may be for a moment only.
+pub(super) const MDNS_SETTLE: Duration = Duration::from_secs(3);
+/// Beacons on a link: the members with the lowest ids.
+const BEACONS: usize = 3;
+
+impl Driver {
+    /// Finds out whether this node is a beacon among the `live` members, which are sorted by id.
+    pub(super) fn choose_beacon(&mut self, live: &[MemberInfo]) {
+        if self.discovery.mdns_wanted {
+            let me = &self.discovery.members.own().info;
+            self.discovery.is_beacon = is_beacon(me, || netmask_of(me.address), live);
+        }
+    }
+
+    pub(super) fn settle_mdns(&mut self, now: Instant) {
+        let mode = match self.links.peers.is_empty() {
+            true => Some(MdnsMode::Eager),
+            false => self.discovery.is_beacon.then_some(MdnsMode::Calm),
+        };
+        if !self.discovery.mdns_wanted || self.discovery.mdns == mode {
+            self.timers.mdns_at = None;
+            return;
+        }
+        if *self.timers.mdns_at.get_or_insert(now + MDNS_SETTLE) > now {
+            return;
+        }
+        (self.timers.mdns_at, self.discovery.mdns) = (None, mode);
+        let started = mode.map(|mode| behaviour::mdns(mode, *self.swarm.local_peer_id())).transpose();
+        let mut mdns = started.unwrap_or_else(|error| {
+            tracing::warn!(%error, "mDNS does not work: only first peers and their peers are found");
+            None
+        });
+        if let Some(mdns) = &mut mdns {
+            for (listener_id, addr) in &self.discovery.listeners {
+                mdns.on_swarm_event(FromSwarm::NewListenAddr(NewListenAddr {
+                    listener_id: *listener_id,
+                    addr,
+                }));
+            }
+        }
+        self.swarm.behaviour_mut().mdns = Toggle::from(mdns);
+    }
+}
+
+/// Whether fewer than [`BEACONS`] members on the link of `me` have a lower id. Without a `netmask` there is no telling.
+fn is_beacon(me: &MemberInfo, netmask: impl FnOnce() -> Option<Ipv4Addr>, live: &[MemberInfo]) -> bool {
+    let before = live.iter().take_while(|member| member.node < me.node);
+    if before.clone().nth(BEACONS - 1).is_none() {
+        return true;
+    }
+    netmask().is_none_or(|mask| {
+        before.filter(|it| it.address & mask == me.address & mask).nth(BEACONS - 1).is_none()
+    })
+}
+
+/// Returns the netmask of the interface that has `address`.
+fn netmask_of(address: Ipv4Addr) -> Option<Ipv4Addr> {
+    let ip = |it: Option<nix::sys::socket::SockaddrStorage>| Some(it?.as_sockaddr_in()?.ip());
+    nix::ifaddrs::getifaddrs().ok()?.find(|it| ip(it.address) == Some(address)).and_then(|it| ip(it.netmask))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::{Hash, NodeId};
+
+    #[test]
+    fn each_link_has_three_beacons() {
+        let member = |number: u8| MemberInfo {
+            node: NodeId(Hash::from_bytes([number; 32])),
+            ..MemberInfo::new("n", Ipv4Addr::new(10, 0, number / 10, number))
+        };
+        let live: Vec<_> = (0..20).map(member).collect();
+        let beacons = |mask: Option<[u8; 4]>| -> Vec<u8> {
+            (0..20).filter(|number| is_beacon(&member(*number), || mask.map(Into::into), &live)).collect()
+        };
+        assert_eq!(beacons(Some([255, 255, 0, 0])), [0, 1, 2]);
+        assert_eq!(beacons(Some([255, 255, 255, 0])), [0, 1, 2, 10, 11, 12]);
+        assert_eq!(beacons(None).len(), 20);
+        assert_eq!(netmask_of(Ipv4Addr::LOCALHOST), Some(Ipv4Addr::new(255, 0, 0, 0)));
+    }
+}

@@ -1,0 +1,424 @@
+//! Core: keeps the list of live members, and decides whom to dial.
+//!
+//! It joins the [table of members](super::members), the [watch](super::watch) over the peers, and the
+//! [dial policy](super::dial). Each node answers for the member that follows it in the ring of ids: it stays connected to
+//! it, and suspects it when the connection breaks or cannot be made. So every member has a watcher, also after many have
+//! died together, and a node at rest sends one ping at a time, however large the fabric is.
+//!
+//! Never owns: signatures, sockets, clocks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::dial::{DialPolicy, Source, TARGET_DEGREE};
+use super::member::{Description, MemberInfo, Presence, Revision};
+use super::members::{Entry, Members, News, State};
+use super::replicate::{self, Message, Replica, Replicated};
+use super::watch::Watch;
+use crate::id::NodeId;
+
+/// How long a peer has to connect again before it is suspected. A released node gets longer, because it cannot refute.
+const RECONNECT: Duration = Duration::from_secs(1);
+const RELEASED_RECONNECT: Duration = Duration::from_secs(5);
+/// How long a successor has to become a peer. The dial may wait two seconds for it to dial first.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(6);
+/// Factor by which more successors are tried at once after each failure, and the most.
+const WIDENING: usize = 4;
+const MAX_PROBES: usize = 64;
+/// Pauses before a successor is tried again that lives, but cannot be a peer. They double.
+const FIRST_PAUSE: Duration = Duration::from_secs(30);
+const LONGEST_PAUSE: Duration = Duration::from_secs(600);
+/// Shortest time between two refutations. Two processes with one key would outbid each other as fast as they can.
+const REFUTE_EVERY: Duration = Duration::from_secs(1);
+
+/// An action for the caller.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Action {
+    /// Send the message to these peers.
+    Send(Vec<NodeId>, Message<News>),
+    /// Dial this address, and note the outcome in [`Membership::dial`].
+    Dial(SocketAddr),
+    /// Sign this node's description with this revision, and call [`Membership::set_own`].
+    Renew(Revision),
+}
+
+/// How a connection has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Parting {
+    /// The peer may be dead.
+    Broken,
+    /// This node has closed it.
+    Dropped,
+    /// One of the two has no room for the other.
+    Full,
+}
+
+/// A member whose connection broke. It does not count as live here, although others may still believe in it.
+#[derive(Debug)]
+struct Lost {
+    revision: Revision,
+    suspect_at: Option<Instant>,
+}
+
+/// The search for this node's live successor.
+#[derive(Debug)]
+struct Search {
+    /// The successors that are being dialled, and their deadlines.
+    probes: BTreeMap<NodeId, Instant>,
+    /// Those that this search has suspected.
+    suspected: BTreeSet<NodeId>,
+    width: usize,
+    pause: Duration,
+    paused_until: Option<Instant>,
+}
+
+impl Default for Search {
+    fn default() -> Self {
+        Self {
+            probes: BTreeMap::new(),
+            suspected: BTreeSet::new(),
+            width: 1,
+            pause: FIRST_PAUSE,
+            paused_until: None,
+        }
+    }
+}
+
+impl Search {
+    fn rest(&mut self, now: Instant) {
+        *self = Self {
+            pause: (self.pause * 2).min(LONGEST_PAUSE),
+            paused_until: Some(now + self.pause),
+            ..Self::default()
+        };
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
+        self.probes.values().copied().chain(self.paused_until).min()
+    }
+}
+
+/// One node's part in the membership.
+#[derive(Debug)]
+pub(crate) struct Membership {
+    pub(crate) dial: DialPolicy,
+    pub(crate) watch: Watch,
+    replica: Replica<Members>,
+    /// The peers, as they described themselves in their greetings.
+    peers: BTreeMap<NodeId, Arc<Description>>,
+    lost: BTreeMap<NodeId, Lost>,
+    search: Search,
+    refute_at: Option<Instant>,
+    /// Whether the successor may have changed.
+    is_ring_changed: bool,
+    /// Whether the list of live members may have changed.
+    is_changed: bool,
+}
+
+impl Membership {
+    pub(crate) fn new(members: Members, now: Instant) -> Self {
+        let me = members.own().info.node;
+        Self {
+            dial: DialPolicy::new(me, TARGET_DEGREE),
+            watch: Watch::new(me, now),
+            replica: Replica::sparse(members, me),
+            peers: BTreeMap::new(),
+            lost: BTreeMap::new(),
+            search: Search::default(),
+            refute_at: None,
+            is_ring_changed: true,
+            is_changed: false,
+        }
+    }
+
+    pub(crate) fn table(&self) -> &Members {
+        &self.replica.table
+    }
+
+    pub(crate) fn own(&self) -> &Arc<Description> {
+        self.table().own()
+    }
+
+    pub(crate) fn digest(&self) -> u64 {
+        self.replica.digest()
+    }
+
+    /// Replaces this node's description, and sends it to all nodes.
+    pub(crate) fn set_own(&mut self, me: Arc<Description>, now: Instant) {
+        self.is_changed |= me.info != self.own().info;
+        self.replica.table.set_own(Arc::clone(&me));
+        self.replica.send(News::fresh(me), now);
+    }
+
+    /// Notes a new peer; `dialled` is its address if this node dialled it.
+    pub(crate) fn peer_up(&mut self, peer: &Arc<Description>, dialled: Option<SocketAddr>, now: Instant) {
+        let node = peer.info.node;
+        self.learn_address(&peer.info, false, now);
+        self.dial.connected(node, dialled);
+        self.watch.peer_up(node, now);
+        self.lost.remove(&node);
+        self.merge_description(Arc::clone(peer), false, now);
+        if peer.presence != Presence::Released {
+            // It sends its digest next.
+            self.replica.peer_up(node, 0);
+        }
+        self.peers.insert(node, Arc::clone(peer));
+        self.mark_changed();
+    }
+
+    /// Notes that a peer is gone.
+    pub(crate) fn peer_down(&mut self, node: NodeId, how: Parting, now: Instant) {
+        if how == Parting::Full && self.successors().next().is_some_and(|it| it.member.info.node == node) {
+            self.search.rest(now);
+        }
+        self.peers.remove(&node);
+        self.dial.disconnected(node, how == Parting::Full, now);
+        self.watch.peer_down(node, now);
+        self.replica.peer_down(node);
+        if self.peers.is_empty() {
+            self.replica.table.forget_live();
+            (self.lost, self.search) = Default::default();
+        } else if let Some(known) = self.table().get(node).filter(|it| how == Parting::Broken && it.is_live())
+        {
+            let wait =
+                if known.member.presence == Presence::Released { RELEASED_RECONNECT } else { RECONNECT };
+            self.lost.insert(node, Lost { revision: known.member.revision, suspect_at: Some(now + wait) });
+        }
+        self.mark_changed();
+    }
+
+    /// Sets the peers that a peer has in common with this node, and whether it has many.
+    pub(crate) fn set_neighbours(&mut self, node: NodeId, common: BTreeSet<NodeId>, has_many: bool) {
+        self.replica.set_neighbours(node, common);
+        self.replica.set_well_connected(node, has_many);
+    }
+
+    /// Handles a message from a peer. `is_dialled` says whether this node dialled that peer.
+    pub(crate) fn receive(
+        &mut self,
+        from: NodeId,
+        is_dialled: bool,
+        message: Message<News>,
+        now: Instant,
+    ) -> Vec<Action> {
+        // What a newcomer pulls from the peer that it dialled was there before it.
+        let is_older = is_dialled && matches!(message, Message::Pulled(_));
+        let actions = self.replica.receive(from, message, now);
+        self.carry_out(actions, is_older, now)
+    }
+
+    /// Merges a description that came without a state: in a greeting, or from a released node. Returns whether it is new.
+    /// `is_older` says whether its member was there before this node.
+    pub(crate) fn merge_description(
+        &mut self,
+        member: Arc<Description>,
+        is_older: bool,
+        now: Instant,
+    ) -> bool {
+        let Ok(Some(news)) = self.replica.table.merge(&News::fresh(member), now) else { return false };
+        self.note(&news, is_older, now);
+        self.replica.send(news, now);
+        true
+    }
+
+    /// Returns what is due now.
+    pub(crate) fn poll(&mut self, now: Instant) -> Vec<Action> {
+        let Self { replica, peers, lost, .. } = self;
+        let has_died = replica.table.expire_due(|node| peers.contains_key(&node), now);
+        lost.retain(|node, lost| {
+            replica.table.get(*node).is_some_and(|it| it.is_live() && it.member.revision <= lost.revision)
+        });
+        for (node, lost) in lost {
+            if lost.suspect_at.take_if(|at| *at <= now).is_some() {
+                replica.table.suspect(*node, now);
+            }
+        }
+        if has_died {
+            self.mark_changed();
+        }
+        if std::mem::take(&mut self.is_ring_changed)
+            || self.search.next_deadline().is_some_and(|at| at <= now)
+        {
+            self.seek_successor(now);
+        }
+        for news in self.replica.table.take_raised() {
+            self.replica.send(news, now);
+        }
+        let actions = self.replica.poll(now);
+        let mut actions = self.carry_out(actions, false, now);
+        if let Some(revision) = self.table().to_exceed().filter(|_| self.refute_at.is_none_or(|at| at <= now))
+        {
+            self.refute_at = Some(now + REFUTE_EVERY);
+            actions.push(Action::Renew(revision.next()));
+        }
+        let table = &self.replica.table;
+        self.dial.reunite(table.count(), |node| table.get(node).is_some_and(Entry::is_live), now);
+        actions.extend(self.dial.poll(now).into_iter().map(Action::Dial));
+        actions
+    }
+
+    /// Returns when [`poll`](Self::poll) has more to do. The watch has a deadline of its own.
+    pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        let refute_at = self.table().to_exceed().map(|_| self.refute_at.unwrap_or(now));
+        let others = [
+            self.table().next_expiry(),
+            self.search.next_deadline(),
+            self.replica.next_deadline(now),
+            self.dial.next_deadline(),
+            refute_at,
+        ];
+        self.lost.values().map(|lost| lost.suspect_at).chain(others).flatten().min()
+    }
+
+    /// Returns the live members, this node included, by id. A peer is live whatever the table says.
+    pub(crate) fn live(&self) -> Vec<&Arc<Description>> {
+        let listed = self.table().entries().filter(|entry| self.is_listed(entry)).map(|entry| &entry.member);
+        let mut live: BTreeMap<NodeId, _> = listed.map(|member| (member.info.node, member)).collect();
+        for (node, greeted) in &self.peers {
+            let known = live.entry(*node).or_insert(greeted);
+            // A node that has restarted begins with low revisions, and exceeds its earlier ones within a moment.
+            if known.revision <= greeted.revision {
+                *known = greeted;
+            }
+        }
+        live.into_values().collect()
+    }
+
+    pub(crate) fn is_live(&self, node: NodeId) -> bool {
+        self.peers.contains_key(&node) || self.table().get(node).is_some_and(|entry| self.is_listed(entry))
+    }
+
+    fn is_listed(&self, entry: &Entry) -> bool {
+        entry.is_live()
+            && self.lost.get(&entry.member.info.node).is_none_or(|lost| lost.revision < entry.member.revision)
+    }
+
+    /// Whether this node must renew its description regularly: some member is no peer, and would let it expire.
+    pub(crate) fn must_refresh(&self) -> bool {
+        (self.has_released() || !self.own().is_watched()) && self.table().count() > self.peers.len() + 1
+    }
+
+    /// Whether a live member runs release 41a109a or an earlier one, and so learns descriptions only by gossip.
+    pub(crate) fn has_released(&self) -> bool {
+        self.table().has_released() || self.peers.values().any(|peer| peer.presence == Presence::Released)
+    }
+
+    /// Whether `node` answers for this node, so that it must get a place among the peers.
+    pub(crate) fn is_predecessor(&self, node: NodeId) -> bool {
+        let me = self.own().info.node;
+        let place = |other: NodeId| (other < me, other);
+        let mut watchers = self.peers.values().filter(|peer| peer.is_watched());
+        watchers.all(|peer| place(peer.info.node) < place(node))
+    }
+
+    /// Marks the list as changed, also for an external reason such as a change of memberships.
+    pub(crate) fn mark_changed(&mut self) {
+        (self.is_changed, self.is_ring_changed) = (true, true);
+    }
+
+    /// Whether [`Self::take_changed`] would return true.
+    pub(crate) fn is_changed(&self) -> bool {
+        self.is_changed
+    }
+
+    /// Whether the list may have changed since the last call.
+    pub(crate) fn take_changed(&mut self) -> bool {
+        std::mem::take(&mut self.is_changed)
+    }
+
+    fn carry_out(
+        &mut self,
+        actions: Vec<replicate::Action<News>>,
+        is_older: bool,
+        now: Instant,
+    ) -> Vec<Action> {
+        let mut sends = Vec::new();
+        for action in actions {
+            match action {
+                replicate::Action::Send(to, message) => sends.push(Action::Send(to, message)),
+                replicate::Action::NewItems(all) => {
+                    all.iter().for_each(|news| self.note(news, is_older, now))
+                }
+                // The table refuses nothing.
+                replicate::Action::Offence(..) => {}
+            }
+        }
+        sends
+    }
+
+    /// Acts on an entry that has changed.
+    fn note(&mut self, News { member, state, .. }: &News, is_older: bool, now: Instant) {
+        self.mark_changed();
+        if *state == State::Dead {
+            return;
+        }
+        let (info, own) = (&member.info, &self.own().info);
+        let has_our_address = member.is_watched() && info.swarm_address() == own.swarm_address();
+        if !has_our_address {
+            self.learn_address(info, is_older, now);
+        } else if is_older {
+            // This machine has rebooted under a new key.
+            self.replica.table.suspect(info.node, now);
+        }
+    }
+
+    fn learn_address(&mut self, info: &MemberInfo, is_older: bool, now: Instant) {
+        if let Some(at) = info.swarm_address() {
+            self.dial.learn(
+                at,
+                if is_older { Source::Listed(info.node) } else { Source::Gossip(info.node) },
+                now,
+            );
+        }
+    }
+
+    /// Returns the live members that a node can answer for, in the order of the ring.
+    fn successors(&self) -> impl Iterator<Item = &Entry> {
+        self.table().successors().filter(|entry| entry.is_live() && entry.member.is_watched())
+    }
+
+    /// Dials the members between this node and its next peer in the ring, and suspects those that do not answer.
+    fn seek_successor(&mut self, now: Instant) {
+        let mut gap =
+            self.successors().take_while(|it| !self.peers.contains_key(&it.member.info.node)).peekable();
+        if gap.peek().is_none() || self.peers.is_empty() {
+            drop(gap);
+            self.search = Search::default();
+            return;
+        }
+        if self.search.paused_until.is_some_and(|until| now < until) {
+            return;
+        }
+        let is_open = |it: &&Entry| it.state == State::Alive && self.is_listed(it);
+        let open: Vec<_> =
+            gap.filter(is_open).take(2 * MAX_PROBES).map(|it| Arc::clone(&it.member)).collect();
+        let Self { search, replica, dial, .. } = self;
+        if open.iter().any(|member| search.suspected.contains(&member.info.node)) {
+            // It has refuted, so a firewall or a switch is in the way.
+            return search.rest(now);
+        }
+        let probes = std::mem::take(&mut search.probes);
+        let is_late = |member: &&Arc<Description>| probes.get(&member.info.node).is_some_and(|at| *at <= now);
+        let (late, others): (Vec<_>, Vec<_>) = open.iter().partition(is_late);
+        for member in &late {
+            replica.table.suspect(member.info.node, now);
+            search.suspected.insert(member.info.node);
+        }
+        if !late.is_empty() {
+            search.width = (search.width * WIDENING).min(MAX_PROBES);
+        }
+        search.paused_until = None;
+        for info in others.into_iter().take(search.width).map(|member| &member.info) {
+            let deadline = probes.get(&info.node).copied().unwrap_or_else(|| {
+                info.swarm_address().inspect(|at| dial.insist(*at, info.node, now));
+                now + PROBE_TIMEOUT
+            });
+            search.probes.insert(info.node, deadline);
+        }
+    }
+}
+
+#[cfg(test)]
+mod simulation;
