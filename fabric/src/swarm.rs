@@ -11,7 +11,7 @@
 //! | part | owns |
 //! |---|---|
 //! | `protocol`, `member`, `frame`, `gossip` | messages and their checks |
-//! | `membership`, `members`, `dial`, `watch`, `records`, `replicate`, `outbox`, `pace` | cores: state machines without I/O, clock or randomness |
+//! | `membership`, `members`, `dial`, `places`, `watch`, `records`, `replicate`, `outbox`, `pace` | cores: state machines without I/O, clock or randomness |
 //! | `shared_heads` | the table of signed heads, for driver, admission and handles |
 //! | `bans` | core: banned nodes |
 //! | `fair` | core: shares of addresses in bounded tables |
@@ -21,6 +21,7 @@
 //! | `objects`, `bulk` | requests for objects and for parts of blobs |
 //! | `driver` | the task that owns the swarm and the cores |
 //! | `handle`, `bulk_source` | the interface |
+//! | [`sim`] | the cores of many nodes in virtual time |
 //!
 //! # Tasks and channels
 //! The driver task owns everything. It spawns one task for each session (at most one per connection) and one for each
@@ -59,11 +60,13 @@ mod membership;
 mod objects;
 mod outbox;
 mod pace;
+mod places;
 mod protocol;
 mod records;
 mod replicate;
 mod session;
 mod shared_heads;
+pub mod sim;
 mod streams;
 mod watch;
 

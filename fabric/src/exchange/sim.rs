@@ -16,7 +16,7 @@ mod loss;
 mod net;
 mod node;
 mod outcome;
-mod queue;
+pub(crate) mod queue;
 mod scenario;
 mod swarm;
 mod topology;

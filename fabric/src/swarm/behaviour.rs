@@ -32,10 +32,10 @@ const MAX_NEGOTIATING: usize = 16;
 /// How long a connection without streams stays open. A peer's connection always has one: the channel.
 const IDLE: Duration = Duration::from_secs(10);
 /// Timeout of a connection's handshake, on a machine that is busy booting.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+pub(super) const HANDSHAKE: Duration = Duration::from_secs(10);
 /// TCP user timeout (RFC 5482): the kernel closes a connection whose bytes stay unacknowledged, as when a machine loses
 /// power.
-const USER_TIMEOUT: Duration = Duration::from_secs(6);
+pub(super) const USER_TIMEOUT: Duration = Duration::from_secs(6);
 /// Interval of mDNS queries without peers; the first answer usually comes within 100 ms.
 const MDNS_EAGER: Duration = Duration::from_secs(5);
 /// Interval of mDNS queries otherwise, which find the other half of a split fabric.

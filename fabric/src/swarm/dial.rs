@@ -132,21 +132,19 @@ impl DialPolicy {
     }
 
     /// Now and then dials a first peer or a member that is not live. In a fabric of more `members`, each does so less often.
-    /// It needs no timer: a node with peers wakes as often as this is due.
-    pub(crate) fn reunite(&mut self, members: usize, is_live: impl Fn(NodeId) -> bool, now: Instant) {
+    /// It needs no timer: a node with peers wakes as often as this is due. Returns whether it has chosen an address.
+    pub(crate) fn reunite(&mut self, members: usize, is_live: impl Fn(NodeId) -> bool, now: Instant) -> bool {
         if self.reunite_at.is_some_and(|at| now < at) {
-            return;
+            return false;
         }
         (self.reunite_at, self.draws) = (Some(now + REUNITE_EVERY - YIELD), self.draws + 1);
         if self.draw(&self.draws.to_be_bytes()) % (members.max(1) as u64) >= REUNITING {
-            return;
+            return false;
         }
         let is_lost = |it: &Address| !it.stranger && it.not_before <= now && !it.node.is_some_and(&is_live);
         let lost = self.candidates_that(is_lost);
         let next = lost.min_by_key(|(_, address)| (address.failures, address.order)).map(|(at, _)| *at);
-        if let Some(address) = next.and_then(|at| self.addresses.get_mut(&at)) {
-            address.urgent = true;
-        }
+        next.and_then(|at| self.addresses.get_mut(&at)).map(|address| address.urgent = true).is_some()
     }
 
     fn add(&mut self, at: SocketAddr, source: Source, is_needed: bool, now: Instant) {

@@ -19,7 +19,7 @@ mod start;
 mod timers;
 
 use std::collections::{HashMap, VecDeque};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -42,6 +42,7 @@ use super::key::NodeKey;
 use super::member::{Presence, Revision};
 use super::membership::Membership;
 use super::pace::TokenBucket;
+use super::places::Place;
 use super::protocol::{FabricTag, Names};
 use super::records::table::Table;
 use super::replicate::Replica;
@@ -52,8 +53,8 @@ use crate::id::NodeId;
 use admitting::changed;
 pub(super) use start::start;
 
-/// Most peers that dialled this node. Twice the number that a node wants, because it cannot choose who dials it.
-pub(super) const MAX_ACCEPTED: usize = 64;
+/// Longest sleep of the driver.
+pub(super) const LONGEST_SLEEP: Duration = Duration::from_secs(20);
 /// Frames that may wait for the driver.
 const FRAMES: usize = 256;
 /// Time for peers to receive the goodbye at shutdown.
@@ -83,10 +84,8 @@ struct SessionState {
 struct ConnectedPeer {
     session: SessionId,
     connection: ConnectionId,
-    address: IpAddr,
     link: Arc<Link>,
-    since: Instant,
-    dialled_by_us: bool,
+    place: Place,
     presence: Presence,
     /// Limits the descriptions that it sends in lists and by gossip, and those in news that must be verified.
     gossip_pace: TokenBucket,

@@ -15,11 +15,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::address::multiaddr;
 use super::behaviour::{self, Behaviour};
-use super::driver::MAX_ACCEPTED;
 use super::frame::{Frame, Goodbye, Hello, MAX_FRAME, MAX_HELLO, MAX_LISTED, TableDigests};
 use super::key::NodeKey;
 use super::member::{MemberInfo, Revision, SignedMember};
 use super::objects;
+use super::places::MAX_ACCEPTED;
 use super::protocol::{FabricTag, Names, ProtocolRange};
 use super::records::NewRecord;
 use super::records::batch::{Batch, Leaf, Signer};

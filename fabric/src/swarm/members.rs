@@ -12,7 +12,7 @@
 //! The digests cover the live members. The dead are kept for [`KEEP_DEAD`], so that old news does not bring them back.
 //! Never owns: signatures (verified before), connections, sockets, clocks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -29,8 +29,6 @@ use crate::id::NodeId;
 pub(crate) const MAX_MEMBERS: usize = 16_384;
 /// How long a dead member is remembered: longer than released nodes pass its description on.
 const KEEP_DEAD: Duration = Duration::from_secs(3600);
-/// Shortest time between two searches for expired entries.
-const EXPIRE_EVERY: Duration = Duration::from_millis(250);
 
 /// Target interval between two renewed descriptions that a node receives. Each costs about 3 kB on a node's links.
 const REFRESH_EVERY: Duration = Duration::from_secs(4);
@@ -112,7 +110,7 @@ pub(crate) struct Members {
     dead: usize,
     /// Live members of release 41a109a or earlier.
     released: usize,
-    expire_at: Option<Instant>,
+    expiries: BTreeSet<(Instant, NodeId)>,
     /// The revision that this node must exceed, because it is suspected or an earlier run has used that revision.
     to_exceed: Option<Revision>,
     /// Suspicions that have arisen here, and that all nodes must learn.
@@ -132,7 +130,7 @@ impl Members {
             live: 0,
             dead: 0,
             released: 0,
-            expire_at: None,
+            expiries: BTreeSet::new(),
             to_exceed: None,
             raised: Vec::new(),
         };
@@ -206,23 +204,15 @@ impl Members {
 
     /// Returns when [`Self::expire_due`] has more to do.
     pub(crate) fn next_expiry(&self) -> Option<Instant> {
-        self.expire_at
+        self.expiries.first().map(|(at, _)| *at)
     }
 
     /// Declares members dead, and forgets dead ones, whose time has come. Returns whether one has died.
     /// A connection renews a description.
     pub(crate) fn expire_due(&mut self, is_peer: impl Fn(NodeId) -> bool, now: Instant) -> bool {
-        if self.expire_at.is_none_or(|at| now < at) {
-            return false;
-        }
-        let (due, later): (Vec<_>, Vec<_>) =
-            self.entries().filter_map(|entry| Some((entry.expires?, entry))).partition(|(at, _)| *at <= now);
-        let next = later.iter().map(|(at, _)| *at).min().map(|at| at.max(now + EXPIRE_EVERY));
-        let due: Vec<Entry> = due.into_iter().map(|(_, entry)| entry.clone()).collect();
-        self.expire_at = next;
         let live = self.live;
-        for entry in due {
-            let node = entry.member.info.node;
+        while let Some(&(_, node)) = self.expiries.first().filter(|(at, _)| *at <= now) {
+            let Some(entry) = self.get(node).cloned() else { break };
             if !entry.is_live() {
                 self.remove(node);
             } else if is_peer(node) && !entry.member.is_watched() {
@@ -254,6 +244,8 @@ impl Members {
             // It cannot refute, and expires by itself.
             _ if is_hearsay && member.presence == Presence::Released => return None,
             _ if is_hearsay => State::Suspect,
+            // It either refutes or dies. Until then it must not come back, or get more time on a newcomer.
+            State::Suspect if !was_live => State::Dead,
             state => state,
         };
         if known >= Some((member.revision, state)) {
@@ -292,13 +284,14 @@ impl Members {
         let node = entry.member.info.node;
         self.remove(node);
         self.account(&entry, 1);
-        self.expire_at = self.expire_at.into_iter().chain(entry.expires).min();
+        self.expiries.extend(entry.expires.map(|at| (at, node)));
         Arc::make_mut(&mut self.buckets[bucket_of(node)]).insert(node, entry);
     }
 
     fn remove(&mut self, node: NodeId) {
         if let Some(entry) = Arc::make_mut(&mut self.buckets[bucket_of(node)]).remove(&node) {
             self.account(&entry, -1);
+            entry.expires.inspect(|at| _ = self.expiries.remove(&(*at, node)));
         }
     }
 

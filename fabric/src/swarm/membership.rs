@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::dial::{DialPolicy, Source, TARGET_DEGREE};
+use super::frame::MAX_LISTED;
 use super::member::{Description, MemberInfo, Presence, Revision};
 use super::members::{Entry, Members, News, State};
 use super::replicate::{self, Message, Replica, Replicated};
@@ -103,7 +104,10 @@ impl Search {
 /// One node's part in the membership.
 #[derive(Debug)]
 pub(crate) struct Membership {
-    pub(crate) dial: DialPolicy,
+    dial: DialPolicy,
+    /// The deadline of the dial policy, unless that has changed. Finding it takes a look at each address.
+    dial_at: Option<Instant>,
+    is_dial_changed: bool,
     pub(crate) watch: Watch,
     replica: Replica<Members>,
     /// The peers, as they described themselves in their greetings.
@@ -122,6 +126,8 @@ impl Membership {
         let me = members.own().info.node;
         Self {
             dial: DialPolicy::new(me, TARGET_DEGREE),
+            dial_at: None,
+            is_dial_changed: false,
             watch: Watch::new(me, now),
             replica: Replica::sparse(members, me),
             peers: BTreeMap::new(),
@@ -131,6 +137,11 @@ impl Membership {
             is_ring_changed: true,
             is_changed: false,
         }
+    }
+
+    pub(crate) fn dial(&mut self) -> &mut DialPolicy {
+        self.is_dial_changed = true;
+        &mut self.dial
     }
 
     pub(crate) fn table(&self) -> &Members {
@@ -145,6 +156,34 @@ impl Membership {
         self.replica.digest()
     }
 
+    /// Returns the revision for this node's next description.
+    pub(crate) fn next_revision(&self) -> Revision {
+        self.table().to_exceed().unwrap_or(self.own().revision).next()
+    }
+
+    /// Returns the list of members for a node that has greeted this one, and will not pull the table if this one `is_full`.
+    /// `greeted` is the revision in this node's greeting.
+    pub(crate) fn introductions(
+        &self,
+        to: &Description,
+        greeted: Revision,
+        is_full: bool,
+    ) -> Vec<Arc<Description>> {
+        let mut list = Vec::new();
+        if is_full || to.presence == Presence::Released {
+            let mut live = self.live();
+            live.retain(|member| ![self.own().info.node, to.info.node].contains(&member.info.node));
+            let step = live.len().div_ceil(MAX_LISTED - 2).max(1);
+            // Each newcomer gets another sample.
+            let first = usize::from(to.info.node.0.as_bytes()[0]) % step;
+            list.extend(live.into_iter().skip(first).step_by(step));
+            // It must exceed the revisions of its earlier run, even if that counts as dead.
+            list.extend(self.table().get(to.info.node).map(|known| &known.member));
+        }
+        list.extend(Some(self.own()).filter(|own| own.revision != greeted));
+        list.into_iter().cloned().collect()
+    }
+
     /// Replaces this node's description, and sends it to all nodes.
     pub(crate) fn set_own(&mut self, me: Arc<Description>, now: Instant) {
         self.is_changed |= me.info != self.own().info;
@@ -156,7 +195,7 @@ impl Membership {
     pub(crate) fn peer_up(&mut self, peer: &Arc<Description>, dialled: Option<SocketAddr>, now: Instant) {
         let node = peer.info.node;
         self.learn_address(&peer.info, false, now);
-        self.dial.connected(node, dialled);
+        self.dial().connected(node, dialled);
         self.watch.peer_up(node, now);
         self.lost.remove(&node);
         self.merge_description(Arc::clone(peer), false, now);
@@ -174,7 +213,7 @@ impl Membership {
             self.search.rest(now);
         }
         self.peers.remove(&node);
-        self.dial.disconnected(node, how == Parting::Full, now);
+        self.dial().disconnected(node, how == Parting::Full, now);
         self.watch.peer_down(node, now);
         self.replica.peer_down(node);
         if self.peers.is_empty() {
@@ -254,8 +293,12 @@ impl Membership {
             actions.push(Action::Renew(revision.next()));
         }
         let table = &self.replica.table;
-        self.dial.reunite(table.count(), |node| table.get(node).is_some_and(Entry::is_live), now);
-        actions.extend(self.dial.poll(now).into_iter().map(Action::Dial));
+        self.is_dial_changed |=
+            self.dial.reunite(table.count(), |node| table.get(node).is_some_and(Entry::is_live), now);
+        if std::mem::take(&mut self.is_dial_changed) || self.dial_at.is_some_and(|at| at <= now) {
+            actions.extend(self.dial.poll(now).into_iter().map(Action::Dial));
+            self.dial_at = self.dial.next_deadline();
+        }
         actions
     }
 
@@ -266,7 +309,7 @@ impl Membership {
             self.table().next_expiry(),
             self.search.next_deadline(),
             self.replica.next_deadline(now),
-            self.dial.next_deadline(),
+            if self.is_dial_changed { Some(now) } else { self.dial_at },
             refute_at,
         ];
         self.lost.values().map(|lost| lost.suspect_at).chain(others).flatten().min()
@@ -366,7 +409,7 @@ impl Membership {
 
     fn learn_address(&mut self, info: &MemberInfo, is_older: bool, now: Instant) {
         if let Some(at) = info.swarm_address() {
-            self.dial.learn(
+            self.dial().learn(
                 at,
                 if is_older { Source::Listed(info.node) } else { Source::Gossip(info.node) },
                 now,
@@ -394,7 +437,7 @@ impl Membership {
         let is_open = |it: &&Entry| it.state == State::Alive && self.is_listed(it);
         let open: Vec<_> =
             gap.filter(is_open).take(2 * MAX_PROBES).map(|it| Arc::clone(&it.member)).collect();
-        let Self { search, replica, dial, .. } = self;
+        let Self { search, replica, dial, is_dial_changed, .. } = self;
         if open.iter().any(|member| search.suspected.contains(&member.info.node)) {
             // It has refuted, so a firewall or a switch is in the way.
             return search.rest(now);
@@ -413,12 +456,10 @@ impl Membership {
         for info in others.into_iter().take(search.width).map(|member| &member.info) {
             let deadline = probes.get(&info.node).copied().unwrap_or_else(|| {
                 info.swarm_address().inspect(|at| dial.insist(*at, info.node, now));
+                *is_dial_changed = true;
                 now + PROBE_TIMEOUT
             });
             search.probes.insert(info.node, deadline);
         }
     }
 }
-
-#[cfg(test)]
-mod simulation;

@@ -11,19 +11,19 @@ const BUCKETS: usize = 64;
 
 /// The queue. Times are in microseconds.
 #[derive(Debug)]
-pub(super) struct Queue<T> {
+pub(crate) struct Queue<T> {
     now: u64,
     due: VecDeque<T>,
     buckets: [Vec<(u64, T)>; BUCKETS],
 }
 
 impl<T> Queue<T> {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { now: 0, due: VecDeque::new(), buckets: std::array::from_fn(|_| Vec::new()) }
     }
 
     /// Adds `item` for the time `at`, or for now if that has passed.
-    pub(super) fn push(&mut self, at: u64, item: T) {
+    pub(crate) fn push(&mut self, at: u64, item: T) {
         let differing = (at.max(self.now) ^ self.now).checked_ilog2();
         match differing.and_then(|bit| self.buckets.get_mut(bit as usize)) {
             Some(bucket) => bucket.push((at, item)),
@@ -32,7 +32,7 @@ impl<T> Queue<T> {
     }
 
     /// Takes the next item and its time.
-    pub(super) fn pop(&mut self) -> Option<(u64, T)> {
+    pub(crate) fn pop(&mut self) -> Option<(u64, T)> {
         if self.due.is_empty() {
             let lowest = self.buckets.iter().position(|bucket| !bucket.is_empty())?;
             let mut items = self.buckets.get_mut(lowest).map(std::mem::take)?;

@@ -55,11 +55,11 @@ impl Driver {
                     self.emit(SwarmEvent::Admission(AdmissionEvent::Requested(waiting)));
                 }
                 Report::Admitted(waiting) => {
-                    self.discovery.members.dial.dial_now(waiting.address, waiting.node, now)
+                    self.discovery.members.dial().dial_now(waiting.address, waiting.node, now)
                 }
                 Report::Refused { by, at, why, member } => {
                     if let Some(at) = at {
-                        self.discovery.members.dial.waits(at, now);
+                        self.discovery.members.dial().waits(at, now);
                     }
                     if member {
                         self.emit(SwarmEvent::Admission(AdmissionEvent::Refused { by, why }));

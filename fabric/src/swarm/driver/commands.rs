@@ -33,8 +33,8 @@ impl Driver {
             Command::Topic { topic, reply } => {
                 let _ = reply.send(self.replication.records.table.topic(topic, now));
             }
-            Command::Dial(address) => self.discovery.members.dial.learn(address, Source::First, now),
-            Command::Seek => self.discovery.members.dial.seek(now),
+            Command::Dial(address) => self.discovery.members.dial().learn(address, Source::First, now),
+            Command::Seek => self.discovery.members.dial().seek(now),
             Command::Offence { node, why } => self.offence(node, why, now),
             Command::HasCaughtUp(reply) => {
                 let _ = reply.send(self.replication.heads.has_caught_up());

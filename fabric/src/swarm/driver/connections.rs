@@ -53,8 +53,8 @@ impl Driver {
                 if let Some(at) = self.links.dials.remove(&connection_id) {
                     tracing::debug!(%at, %error, "dial failed");
                     match error {
-                        DialError::LocalPeerId { .. } => self.discovery.members.dial.ourselves(at),
-                        _ => self.discovery.members.dial.failed(at, now),
+                        DialError::LocalPeerId { .. } => self.discovery.members.dial().ourselves(at),
+                        _ => self.discovery.members.dial().failed(at, now),
                     }
                 }
             }
@@ -77,7 +77,7 @@ impl Driver {
             }
             Err(error) => {
                 tracing::debug!(%at, %error, "cannot dial");
-                self.discovery.members.dial.failed(at, now);
+                self.discovery.members.dial().failed(at, now);
             }
         }
     }
@@ -90,7 +90,7 @@ impl Driver {
         let Some(remote) = remote.filter(|_| stays) else {
             self.swarm.close_connection(id);
             if let Some(at) = dialled {
-                self.discovery.members.dial.foreign(at, now);
+                self.discovery.members.dial().foreign(at, now);
             }
             return;
         };
@@ -103,19 +103,19 @@ impl Driver {
             let opened = self.swarm.behaviour_mut().streams.open(peer, id, channel);
             self.start_session(id, Origin::Dialled(opened), now);
         } else {
-            self.discovery.members.dial.arriving(node);
+            self.discovery.members.dial().arriving(node);
         }
     }
 
     fn on_disconnected(&mut self, id: ConnectionId, now: Instant) {
         let Some(connection) = self.links.connections.remove(&id) else { return };
         if !self.links.connections.values().any(|other| other.node == connection.node) {
-            self.discovery.members.dial.left(connection.node);
+            self.discovery.members.dial().left(connection.node);
         }
         if let Some(at) = connection.dialled
             && self.links.peers.get(&connection.node).is_none_or(|peer| peer.connection != id)
         {
-            self.discovery.members.dial.failed(at, now);
+            self.discovery.members.dial().failed(at, now);
         }
     }
 
@@ -196,7 +196,7 @@ impl Driver {
         };
         connection.greet_by = now + LINGER;
         if let Some(at) = dialled {
-            self.discovery.members.dial.foreign(at, now);
+            self.discovery.members.dial().foreign(at, now);
         }
         match why {
             Some(why) if self.discovery.met.add(node, (), now) => {
@@ -214,7 +214,7 @@ impl Driver {
             return;
         }
         let known = self.discovery.members.is_live(node);
-        self.discovery.members.dial.learn(
+        self.discovery.members.dial().learn(
             address,
             if known { Source::Gossip(node) } else { Source::Stranger(node) },
             now,

@@ -32,7 +32,7 @@ impl Driver {
 
     pub(super) fn on_news(&mut self, from: NodeId, message: Message<News<SignedMember>>, now: Instant) {
         let Some(peer) = self.links.peers.get(&from) else { return };
-        let (is_dialled, mut pace, mut is_forged) = (peer.dialled_by_us, peer.news_pace.clone(), false);
+        let (is_dialled, mut pace, mut is_forged) = (peer.place.dialled_by_us, peer.news_pace.clone(), false);
         let message = message.filter_map(|News { member, state, seconds }| {
             let verified = self.verify(&member, || !is_forged && pace.try_take(now));
             is_forged |= verified.as_ref().is_err_and(MemberError::is_offence);
@@ -73,7 +73,7 @@ impl Driver {
         if me == own.info {
             return Ok(());
         }
-        self.describe(me, self.next_revision(), now)?;
+        self.describe(me, self.discovery.members.next_revision(), now)?;
         let released = self.links.peers.iter().filter(|(_, peer)| peer.presence == Presence::Released);
         let members = Frame::Members(vec![self.discovery.members.own().signed.clone()]);
         self.send_all(released.map(|(node, _)| node), &members);
@@ -90,14 +90,15 @@ impl Driver {
     /// Tells the peers that this node shuts down. They pass it on to all.
     pub(super) fn announce_leaving(&self) {
         let info = self.discovery.members.own().info.clone();
-        if let Ok(last) = Description::sign(&self.key, self.tag, info, self.next_revision(), Presence::Left) {
+        if let Ok(last) = Description::sign(
+            &self.key,
+            self.tag,
+            info,
+            self.discovery.members.next_revision(),
+            Presence::Left,
+        ) {
             self.send_all(self.links.peers.keys(), &frame(Message::Items(vec![News::fresh(last)])));
         }
-    }
-
-    fn next_revision(&self) -> Revision {
-        let table = self.discovery.members.table();
-        table.to_exceed().unwrap_or(table.own().revision).next()
     }
 
     fn describe(&mut self, info: MemberInfo, revision: Revision, now: Instant) -> Result<(), MemberError> {

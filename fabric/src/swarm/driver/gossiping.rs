@@ -11,10 +11,9 @@ use libp2p::gossipsub::{MessageAcceptance, MessageId, PublishError};
 
 use super::Driver;
 use crate::id::{Hash, NodeId};
-use crate::swarm::frame::MAX_LISTED;
 use crate::swarm::gossip;
 use crate::swarm::key::node_id;
-use crate::swarm::member::{Description, MemberError, Presence, Revision, SignedMember};
+use crate::swarm::member::{MemberError, SignedMember};
 use crate::swarm::members::refresh_after;
 
 /// Delay before a description is published, so that peers have subscribed.
@@ -43,7 +42,7 @@ impl Driver {
 
     /// Handles a list of members.
     pub(super) fn on_members(&mut self, from: NodeId, members: Vec<SignedMember>, now: Instant) {
-        let is_older = self.links.peers.get(&from).is_some_and(|peer| peer.dialled_by_us);
+        let is_older = self.links.peers.get(&from).is_some_and(|peer| peer.place.dialled_by_us);
         for member in members {
             if !self.may_describe(from, now) {
                 return;
@@ -55,26 +54,6 @@ impl Driver {
                 }
             }
         }
-    }
-
-    /// Returns the list of members for a node that has greeted this one. `greeted` is the revision in this node's greeting.
-    pub(super) fn introductions(
-        &self,
-        to: &Description,
-        greeted: Revision,
-        is_full: bool,
-    ) -> Vec<SignedMember> {
-        let (members, mut list) = (&self.discovery.members, Vec::new());
-        if is_full || to.presence == Presence::Released {
-            let mut live = members.live();
-            live.retain(|member| ![self.shared.node, to.info.node].contains(&member.info.node));
-            let step = live.len().div_ceil(MAX_LISTED - 1).max(1);
-            list.extend(live.into_iter().step_by(step));
-            // It must exceed the revisions of its earlier run, even if that counts as dead.
-            list.extend(members.table().get(to.info.node).map(|known| &known.member));
-        }
-        list.extend(Some(members.own()).filter(|own| own.revision != greeted));
-        list.into_iter().map(|member: &Arc<Description>| member.signed.clone()).collect()
     }
 
     /// Counts one description against the rate limit of the peer that sent it; false if it exceeds the limit.

@@ -1,47 +1,35 @@
 //! Peers: their greetings and frames.
 //!
-//! A node becomes a peer when its greeting is verified. If there are two connections to one node (both dialled at once,
-//! or it restarted), both ends make the same choice: the newer one if the older has existed for a while, else the one
-//! that the node with the lower id dialled.
-//!
-//! The number of peers that dialled this node is bounded. If there are too many, a new one takes the place of a peer
-//! whose IP address has more of them.
+//! A node becomes a peer when its greeting is verified, and there is a [place](crate::swarm::places) for it.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use libp2p::swarm::ConnectionId;
 
-use super::{ConnectedPeer, Driver, MAX_ACCEPTED};
+use super::{ConnectedPeer, Driver};
 use crate::exchange::Ban;
 use crate::id::NodeId;
 use crate::swarm::SwarmEvent;
-use crate::swarm::fair::eviction_victim;
 use crate::swarm::frame::{Frame, Goodbye, TableDigests};
 use crate::swarm::handle::{Connected, PeerInfo};
 use crate::swarm::member::Presence;
 use crate::swarm::members::MAX_MEMBERS;
 use crate::swarm::membership::Parting;
 use crate::swarm::pace::TokenBucket;
+use crate::swarm::places::{Place, Room, SEND_NEIGHBOURS};
 use crate::swarm::records::batch::Batch;
 use crate::swarm::replicate::{self, Action, WELL_CONNECTED};
 use crate::swarm::session::{Channel, Ended, FromSession, Greeting, Link, SessionId};
 use crate::swarm::streams::OpenError;
 
-/// Two connections to one node count as dialled simultaneously if the first is younger than this.
-const SAME_MOMENT: Duration = Duration::from_secs(5);
-/// Delay before peers are sent the new set of neighbours, which may change again.
-const SEND_NEIGHBOURS: Duration = Duration::from_millis(200);
 /// Descriptions that one peer may send, per second and at once: as many as when 4096 nodes restart together.
 const GOSSIP_PER_SECOND: u32 = 100;
 const GOSSIP_BURST: u32 = 5000;
 /// New descriptions that one peer may send as news, per second and at once: the whole table, with the dead.
 const NEWS_PER_SECOND: u32 = 1000;
 const NEWS_BURST: u32 = 2 * MAX_MEMBERS as u32;
-/// Further places for peers that dial this node because they answer for it.
-const FOR_PREDECESSORS: usize = 8;
 
 impl Driver {
     pub(super) fn on_session(&mut self, id: SessionId, what: FromSession, now: Instant) {
@@ -112,22 +100,16 @@ impl Driver {
         if self.shared.bans.lock().has(node, now) {
             return link.cancel();
         }
-        if let Some(old) = self.links.peers.get(&node) {
-            let by_lower_id = |dialled_by_us| dialled_by_us == (self.shared.node < node);
-            let keep_old = now.duration_since(old.since) < SAME_MOMENT
-                && old.dialled_by_us != dialled.is_some()
-                && by_lower_id(old.dialled_by_us);
-            if keep_old {
-                if let Some(at) = dialled {
-                    self.discovery.members.dial.connected(node, Some(at));
-                }
-                return link.cancel();
-            }
-            self.drop_peer(node, Parting::Dropped, now);
+        let place = Place { node, address: remote.ip(), since: now, dialled_by_us: dialled.is_some() };
+        if self.links.peers.get(&node).is_some_and(|old| old.place.outlasts(&place, self.shared.node)) {
+            self.discovery.members.dial().connected(node, dialled);
+            return link.cancel();
         }
+        self.drop_peer(node, Parting::Dropped, now);
         let Greeting { hello, member } = greeting;
-        let full = dialled.is_none() && !self.make_room(node, remote.ip(), now);
-        let members = Frame::Members(self.introductions(&member, revision, full));
+        let full = !self.make_room(&place);
+        let members = self.discovery.members.introductions(&member, revision, full);
+        let members = Frame::Members(members.iter().map(|member| member.signed.clone()).collect());
         for frame in [Some(members), full.then_some(Frame::Goodbye(Goodbye::Full))].into_iter().flatten() {
             match frame.encode() {
                 Ok(frame) => drop(link.send_frame(frame)),
@@ -145,16 +127,13 @@ impl Driver {
         let peer_info = PeerInfo { member: info.clone(), remote };
         let (shared, channel) = (Connected { info: peer_info, link: link.clone() }, Channel(link.clone()));
         self.shared.peers.write().insert(node, shared);
-        let (address, dialled_by_us) = (remote.ip(), dialled.is_some());
         self.links.peers.insert(
             node,
             ConnectedPeer {
                 session: id,
                 connection,
-                address,
                 link,
-                since: now,
-                dialled_by_us,
+                place,
                 presence: member.presence,
                 gossip_pace: TokenBucket::new(GOSSIP_PER_SECOND, GOSSIP_BURST),
                 news_pace: TokenBucket::new(NEWS_PER_SECOND, NEWS_BURST),
@@ -167,23 +146,19 @@ impl Driver {
         self.send_digest(node);
     }
 
-    /// Finds room for `newcomer`, which dialled this node from `address`; false if there is none.
-    fn make_room(&mut self, newcomer: NodeId, address: IpAddr, now: Instant) -> bool {
-        let accepted = || self.links.peers.iter().filter(|(_, peer)| !peer.dialled_by_us);
-        // One machine can make keys for any place in the ring.
-        let is_needed = self.discovery.members.is_predecessor(newcomer)
-            && accepted().all(|(_, it)| it.address != address);
-        if accepted().count() < MAX_ACCEPTED + if is_needed { FOR_PREDECESSORS } else { 0 } {
-            return true;
-        }
-        let entries = accepted().map(|(node, peer)| (peer.address, (peer.since, *node)));
-        let Some((_, node)) = eviction_victim(entries, &address) else { return false };
+    /// Finds room for a new peer; false if there is none.
+    fn make_room(&mut self, new: &Place) -> bool {
+        let places = self.links.peers.values().map(|peer| peer.place);
+        let node = match new.room(places, self.discovery.members.is_predecessor(new.node)) {
+            Room::InsteadOf(node) => node,
+            room => return room == Room::Free,
+        };
         self.send(node, &Frame::Goodbye(Goodbye::Full));
         if let Some(peer) = self.links.peers.get(&node) {
             peer.link.finish();
         }
-        tracing::debug!(?node, %address, "evicting a peer to make room for one from another address");
-        self.peer_down(node, Parting::Full, now);
+        tracing::debug!(?node, address = %new.address, "evicting a peer to make room for one from another address");
+        self.peer_down(node, Parting::Full, new.since);
         true
     }
 

@@ -72,7 +72,7 @@ pub(in crate::swarm) async fn start(
     let mdns_at = mdns.then(|| if first_peers.is_empty() { now } else { now + MDNS_SETTLE });
     let mut members = Membership::new(Members::new(own), now);
     for peer in first_peers {
-        members.dial.learn(peer, Source::First, now);
+        members.dial().learn(peer, Source::First, now);
     }
     let tasks = TaskTracker::new();
     let shared = Arc::new(SwarmState {

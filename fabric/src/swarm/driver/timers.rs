@@ -4,15 +4,12 @@ use std::time::{Duration, Instant};
 
 use libp2p::swarm::ConnectionId;
 
-use super::Driver;
+use super::{Driver, LONGEST_SLEEP};
 use crate::swarm::SwarmEvent;
 use crate::swarm::frame::Frame;
 use crate::swarm::member::MemberInfo;
 use crate::swarm::membership::Parting;
 use crate::swarm::watch::Action;
-
-/// Longest sleep of the driver.
-const LONGEST_SLEEP: Duration = Duration::from_secs(20);
 
 /// Minimum interval between two updates of the member list, per member. When 10,000 machines start together, each of
 /// them changes the list.

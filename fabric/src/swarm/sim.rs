@@ -1,0 +1,318 @@
+//! The simulator of the swarm: the cores of many nodes in one process, in virtual time.
+//!
+//! Each node runs the shipped rules of membership, dialling, watching, places and records. The same seed gives the same
+//! run. `docs/design/membership.md` lists what the model leaves out.
+//!
+//! | file | concept |
+//! |---|---|
+//! | `node` | one node: joins the cores as the driver does |
+//! | `wires` | TCP connections with delay, loss and partitions |
+
+mod node;
+#[cfg(test)]
+mod tests;
+mod wires;
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::dial::{Source, TARGET_DEGREE};
+use super::key::NodeKey;
+use super::member::{Description, MemberInfo, Presence, Revision};
+use super::members::{Members, News};
+use super::protocol::FabricTag;
+use super::replicate::Replicated;
+use crate::exchange::core::rng::Rng;
+use crate::exchange::sim::queue::Queue;
+use crate::id::{Hash, NodeId};
+use node::{Input, Node, Output};
+use wires::{Event, Wires};
+
+/// The address of machine 0.
+const FIRST_ADDRESS: u32 = Ipv4Addr::new(10, 0, 0, 1).to_bits();
+const PORT: u16 = 7744;
+
+/// Two machines have become peers, or have parted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LinkChange {
+    /// The time since the start of the simulation.
+    pub at: Duration,
+    /// The machines.
+    pub ends: [usize; 2],
+    /// Whether they have become peers.
+    pub is_up: bool,
+}
+
+#[derive(Default)]
+struct Machine {
+    node: Option<Box<Node>>,
+    /// Counts its boots, so that it gets no input that was meant for an earlier one.
+    boot: u32,
+    /// When it next wakes by itself (microseconds).
+    wake_at: Option<u64>,
+    /// Until when its node does not run (microseconds).
+    paused_until: u64,
+    /// The part of a split network that it is in.
+    part: u8,
+    sent: u64,
+}
+
+/// Machines on one network. They are numbered from 0.
+pub struct Network {
+    start: Instant,
+    /// Microseconds since the start.
+    now: u64,
+    rng: Rng,
+    queue: Queue<Event>,
+    machines: Vec<Machine>,
+    wires: Wires,
+    links: Vec<LinkChange>,
+}
+
+fn address(machine: usize) -> Ipv4Addr {
+    Ipv4Addr::from_bits(FIRST_ADDRESS.saturating_add(machine.try_into().unwrap_or(u32::MAX)))
+}
+
+fn machine_at(address: Ipv4Addr) -> usize {
+    address.to_bits().saturating_sub(FIRST_ADDRESS) as usize
+}
+
+fn micros(time: Duration) -> u64 {
+    time.as_nanos().div_ceil(1000).try_into().unwrap_or(u64::MAX)
+}
+
+fn tag() -> FabricTag {
+    FabricTag::of(b"simulation")
+}
+
+impl Network {
+    /// Returns a network on which no machine runs.
+    #[must_use]
+    pub fn new(seed: u64) -> Self {
+        Self {
+            start: Instant::now(),
+            now: 0,
+            rng: Rng::new(seed),
+            queue: Queue::new(),
+            machines: Vec::new(),
+            wires: Wires::default(),
+            links: Vec::new(),
+        }
+    }
+
+    /// Returns a network whose machines know each other from the start, have no records, and are about to connect.
+    /// They share the memory of their tables, so there can be thousands.
+    #[must_use]
+    pub fn acquainted(seed: u64, count: usize) -> Self {
+        let mut network = Self::new(seed);
+        let all: Vec<_> = (0..count).filter_map(|machine| network.describe(machine)).collect();
+        let Some((_, first)) = all.first() else { return network };
+        let (mut table, now) = (Members::new(Arc::clone(first)), network.start);
+        all.iter().for_each(|(_, member)| drop(table.merge(&News::fresh(Arc::clone(member)), now)));
+        for (machine, (key, member)) in all.iter().enumerate() {
+            let mut own = table.clone();
+            own.set_own(Arc::clone(member));
+            let mut node = Node::new(key.clone(), own, now);
+            for _ in 0..2 * TARGET_DEGREE {
+                let Some((_, other)) = all.get(network.draw(count)) else { continue };
+                let at = (other.info.address, PORT).into();
+                node.members.dial().learn(at, Source::Listed(other.info.node), now);
+            }
+            network.power_on(machine, node);
+        }
+        network
+    }
+
+    /// Boots a machine with a new key. It dials `first_peers`, and writes the records of a boot.
+    pub fn start(&mut self, machine: usize, first_peers: &[usize]) {
+        let Some((key, member)) = self.describe(machine) else { return };
+        let now = self.instant();
+        let mut node = Node::new(key, Members::new(member), now);
+        for peer in first_peers {
+            node.members.dial().learn((address(*peer), PORT).into(), Source::First, now);
+        }
+        node.write_records(now);
+        self.power_on(machine, node);
+    }
+
+    /// Makes a machine announce that it boots others.
+    pub fn set_boots(&mut self, machine: usize) {
+        self.give(machine, Input::Boots);
+    }
+
+    /// Cuts the power of a machine.
+    pub fn power_off(&mut self, machine: usize) {
+        let Some(it) = self.machines.get_mut(machine) else { return };
+        (it.boot, it.node, it.wake_at, it.paused_until) = (it.boot + 1, None, None, 0);
+    }
+
+    /// Shuts a machine down in order.
+    pub fn shut_down(&mut self, machine: usize) {
+        self.give(machine, Input::Shutdown);
+        self.power_off(machine);
+    }
+
+    /// Stops the node of a machine for a while. Its kernel keeps acknowledging what arrives.
+    pub fn pause(&mut self, machine: usize, time: Duration) {
+        if let Some(it) = self.machines.get_mut(machine) {
+            it.paused_until = it.paused_until.max(self.now + micros(time));
+        }
+    }
+
+    /// Puts each machine into a part of the network. Packets pass only within a part.
+    pub fn split(&mut self, part_of: impl Fn(usize) -> u8) {
+        self.machines.iter_mut().enumerate().for_each(|(machine, it)| it.part = part_of(machine));
+    }
+
+    /// Sets how many of a thousand packets are lost.
+    pub fn set_loss(&mut self, per_mille: u32) {
+        self.wires.loss = per_mille.min(999);
+    }
+
+    /// Runs until `at`, a time since the start.
+    pub fn run_until(&mut self, at: Duration) {
+        self.queue.push(micros(at), Event::Stop);
+        while let Some((now, event)) = self.queue.pop() {
+            self.now = now;
+            match event {
+                Event::Stop => return,
+                Event::Wake(machine) => self.wake(machine),
+                Event::Input { machine, boot, input } => {
+                    if self.machines.get(machine).is_some_and(|it| it.boot == boot) {
+                        self.give(machine, input);
+                    }
+                }
+                Event::Wire(event) => self.on_wire(event),
+            }
+        }
+    }
+
+    /// Returns the time since the start.
+    #[must_use]
+    pub fn now(&self) -> Duration {
+        Duration::from_micros(self.now)
+    }
+
+    /// Returns the peers of a machine.
+    #[must_use]
+    pub fn peers(&self, machine: usize) -> Vec<usize> {
+        self.node(machine).map(|node| node.peers().collect()).unwrap_or_default()
+    }
+
+    /// Returns the machines that `machine` lists as live, itself included. One that is listed under two keys is there twice.
+    #[must_use]
+    pub fn live(&self, machine: usize) -> Vec<usize> {
+        self.listed(machine, |_| true)
+    }
+
+    /// Returns those of the [live](Self::live) machines that have announced that they boot others.
+    #[must_use]
+    pub fn booting(&self, machine: usize) -> Vec<usize> {
+        self.listed(machine, |info| info.boots)
+    }
+
+    /// Returns the id of the node that runs on a machine.
+    #[must_use]
+    pub fn id(&self, machine: usize) -> Option<NodeId> {
+        Some(self.node(machine)?.members.own().info.node)
+    }
+
+    /// Whether `machine` lists the node as live.
+    #[must_use]
+    pub fn lists(&self, machine: usize, node: NodeId) -> bool {
+        self.node(machine).is_some_and(|it| it.members.is_live(node))
+    }
+
+    /// Returns the changes of peers since the last call, as the machine that dialled saw them.
+    pub fn take_links(&mut self) -> Vec<LinkChange> {
+        std::mem::take(&mut self.links)
+    }
+
+    /// Returns the bytes that a machine has sent, with headers and acknowledgements.
+    #[must_use]
+    pub fn sent(&self, machine: usize) -> u64 {
+        self.machines.get(machine).map_or(0, |it| it.sent)
+    }
+
+    fn node(&self, machine: usize) -> Option<&Node> {
+        self.machines.get(machine)?.node.as_deref()
+    }
+
+    fn listed(&self, machine: usize, fits: impl Fn(&MemberInfo) -> bool) -> Vec<usize> {
+        let live = self.node(machine).into_iter().flat_map(|node| node.members.live());
+        let mut all: Vec<_> =
+            live.filter(|it| fits(&it.info)).map(|it| machine_at(it.info.address)).collect();
+        all.sort_unstable();
+        all
+    }
+
+    fn instant(&self) -> Instant {
+        self.start + self.now()
+    }
+
+    fn draw(&mut self, bound: usize) -> usize {
+        self.rng.below(bound.try_into().unwrap_or(u32::MAX)) as usize
+    }
+
+    /// Makes a key and a description for a machine.
+    fn describe(&mut self, machine: usize) -> Option<(NodeKey, Arc<Description>)> {
+        let secret = Hash::of(&self.rng.next().to_be_bytes());
+        let key = NodeKey::from_bytes(secret.as_bytes()).ok()?;
+        let [a, b, c, d] = address(machine).octets();
+        let info = MemberInfo {
+            node: key.node_id(),
+            http_port: 80,
+            swarm_port: PORT,
+            mac: Some([2, 0, a, b, c, d]),
+            release: Some(crate::id::ObjectId(Hash::of(b"release"))),
+            ..MemberInfo::new(format!("node{machine}"), address(machine))
+        };
+        let member = Description::sign(&key, tag(), info, Revision(0), Presence::Refutes).ok()?;
+        Some((key, member))
+    }
+
+    fn power_on(&mut self, machine: usize, node: Node) {
+        self.machines.resize_with(self.machines.len().max(machine + 1), Machine::default);
+        self.power_off(machine);
+        if let Some(it) = self.machines.get_mut(machine) {
+            (it.node, it.wake_at) = (Some(Box::new(node)), Some(self.now));
+        }
+        self.queue.push(self.now, Event::Wake(machine));
+    }
+
+    fn wake(&mut self, machine: usize) {
+        let now = self.now;
+        if self.machines.get_mut(machine).and_then(|it| it.wake_at.take_if(|at| *at <= now)).is_some() {
+            self.give(machine, Input::Time);
+        }
+    }
+
+    /// Lets the node of a machine handle an input, now or after its pause.
+    fn give(&mut self, machine: usize, input: Input) {
+        let now = self.instant();
+        let Some(it) = self.machines.get_mut(machine) else { return };
+        let Some(node) = &mut it.node else { return };
+        if self.now < it.paused_until {
+            return self.queue.push(it.paused_until, Event::Input { machine, boot: it.boot, input });
+        }
+        let outputs = node.handle(input, now);
+        let wake_at = micros(node.next_deadline(now) - self.start).max(self.now + 1);
+        if it.wake_at.is_none_or(|at| wake_at < at) {
+            it.wake_at = Some(wake_at);
+            self.queue.push(wake_at, Event::Wake(machine));
+        }
+        for output in outputs {
+            match output {
+                Output::Dial(SocketAddr::V4(at)) => self.dial(machine, machine_at(*at.ip())),
+                Output::Dial(SocketAddr::V6(_)) => {}
+                Output::Send(end, message) => self.send(end, Some(message)),
+                Output::Close(end) => self.send(end, None),
+                Output::Busy(time) => self.pause(machine, time),
+                Output::Link { to, is_up } => {
+                    self.links.push(LinkChange { at: self.now(), ends: [machine, to], is_up });
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! All times are virtual, so their bounds hold on any computer.
+
+use std::collections::BTreeSet;
+
+use super::*;
+
+const STEP: Duration = Duration::from_millis(250);
+
+fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+impl Network {
+    /// Returns a fabric whose machines have booted within ten seconds, and have then rested.
+    fn booted(seed: u64, count: usize) -> Self {
+        let mut network = Self::new(seed);
+        network.start(0, &[]);
+        network.boot_all(1..count);
+        network.agree_within(seconds(10));
+        network.run_for(seconds(60));
+        network
+    }
+
+    fn boot_all(&mut self, machines: std::ops::Range<usize>) {
+        let pause = seconds(10) / u32::try_from(machines.len()).unwrap();
+        for machine in machines {
+            self.start(machine, &[0]);
+            self.run_for(pause);
+        }
+    }
+
+    fn run_for(&mut self, time: Duration) {
+        self.run_until(self.now() + time);
+    }
+
+    fn running(&self) -> Vec<usize> {
+        (0..self.machines.len()).filter(|machine| self.node(*machine).is_some()).collect()
+    }
+
+    /// Runs until `wrong` finds nothing on any running machine. Returns how long that took.
+    #[track_caller]
+    fn until(&mut self, limit: Duration, wrong: impl Fn(&Self, usize) -> Option<String>) -> Duration {
+        let start = self.now();
+        while let Some((machine, what)) =
+            self.running().into_iter().find_map(|it| Some((it, wrong(self, it)?)))
+        {
+            assert!(self.now() < start + limit, "after {limit:?}, machine {machine} {what}");
+            self.run_for(STEP);
+        }
+        self.now() - start
+    }
+
+    /// Runs until each machine lists exactly the running machines of its part, each once.
+    #[track_caller]
+    fn agree_within(&mut self, limit: Duration) -> Duration {
+        self.until(limit, |network, machine| {
+            let (live, mut truth) = (network.live(machine), network.running());
+            truth.retain(|other| network.machines[*other].part == network.machines[machine].part);
+            let times = |all: &[usize], other: usize| all.iter().filter(|it| **it == other).count();
+            let wrong =
+                live.iter().chain(&truth).filter(|other| times(&live, **other) != times(&truth, **other));
+            (live != truth).then(|| format!("is wrong about {:?}", wrong.collect::<BTreeSet<_>>()))
+        })
+    }
+
+    /// Runs until no machine lists one of the nodes.
+    #[track_caller]
+    fn forget_within(&mut self, limit: Duration, nodes: &[NodeId]) -> Duration {
+        self.until(limit, |network, machine| {
+            nodes.iter().find(|node| network.lists(machine, **node)).map(|node| format!("lists {node}"))
+        })
+    }
+
+    /// Returns the most bytes that a machine sends in a second, over ten minutes.
+    fn traffic(&mut self) -> u64 {
+        let before: Vec<_> = self.machines.iter().map(|it| it.sent).collect();
+        self.run_for(seconds(600));
+        self.machines.iter().zip(before).map(|(it, before)| (it.sent - before) / 600).max().unwrap()
+    }
+
+    /// Runs for a while, in which no machine may lose one of its members or gain one.
+    #[track_caller]
+    fn stays_right(&mut self, time: Duration) {
+        for _ in 0..time.as_secs() {
+            self.run_for(seconds(1));
+            self.agree_within(Duration::ZERO);
+        }
+    }
+}
+
+/// Measures the targets of `docs/design/membership.md`, and prints the results.
+fn meets_targets(mut network: Network, deaths: usize, [loss, shutdown, newcomer]: [u64; 3], bytes: u64) {
+    let count = network.machines.len();
+    let traffic = network.traffic();
+    assert!(traffic <= bytes, "{traffic} bytes a second");
+
+    let dead: Vec<_> = (1..=deaths).filter_map(|machine| network.id(machine)).collect();
+    (1..=deaths).for_each(|machine| network.power_off(machine));
+    let loss = network.forget_within(seconds(loss), &dead);
+
+    let leaving = network.id(count - 1).unwrap();
+    network.shut_down(count - 1);
+    let shutdown = network.forget_within(seconds(shutdown), &[leaving]);
+
+    network.start(count, &[0]);
+    let (new, running) = (network.id(count).unwrap(), network.running());
+    let newcomer = network.until(seconds(newcomer), |network, machine| {
+        let is_right =
+            if machine == count { network.live(count) == running } else { network.lists(machine, new) };
+        (!is_right).then(|| "and the newcomer do not know all".into())
+    });
+    println!(
+        "{count} nodes: power loss {loss:?}, shutdown {shutdown:?}, newcomer {newcomer:?}, {traffic} B/s"
+    );
+}
+
+#[test]
+fn two_hundred_nodes_meet_the_targets() {
+    meets_targets(Network::booted(1, 200), 20, [30, 5, 5], 1500);
+}
+
+#[test]
+#[ignore = "takes five minutes and 5 GB"]
+fn soak_ten_thousand_nodes_meet_the_targets() {
+    let mut network = Network::acquainted(1, 10_000);
+    network.run_for(seconds(120));
+    meets_targets(network, 10, [45, 10, 10], 2000);
+}
+
+#[test]
+fn large_parts_find_each_other_after_an_hour_and_a_half() {
+    let mut network = Network::booted(2, 90);
+    network.split(|machine| (machine % 2) as u8);
+    network.agree_within(seconds(45));
+    network.run_for(seconds(5400));
+    network.split(|_| 0);
+    network.agree_within(seconds(60));
+    network.stays_right(seconds(60));
+}
+
+#[test]
+fn the_first_node_lists_each_machine_once_after_all_others_have_rebooted() {
+    let mut network = Network::booted(3, 100);
+    (1..100).for_each(|machine| network.power_off(machine));
+    network.boot_all(1..100);
+    network.agree_within(seconds(30));
+    network.stays_right(seconds(60));
+}
+
+#[test]
+fn newcomers_do_not_keep_a_dead_machine_alive() {
+    let mut network = Network::booted(4, 50);
+    let dead = network.id(1).unwrap();
+    network.power_off(1);
+    for second in 0..120 {
+        network.start(50 + second % 20, &[50 + (second + 19) % 20, 0]);
+        network.run_for(seconds(1));
+        if second >= 30 {
+            network.forget_within(Duration::ZERO, &[dead]);
+        }
+    }
+}
+
+#[test]
+fn short_pauses_and_lost_packets_kill_nobody() {
+    let mut network = Network::booted(5, 60);
+    network.set_loss(20);
+    for _ in 0..100 {
+        let machine = network.draw(60);
+        network.pause(machine, seconds(2));
+        network.stays_right(seconds(3));
+    }
+}
+
+#[test]
+fn the_same_seed_gives_the_same_run() {
+    let run = || {
+        let mut network = Network::booted(6, 40);
+        (network.take_links(), network.traffic())
+    };
+    assert_eq!(run(), run());
+}
+
+/// Causes random faults. Then all must agree on the members and the records, and no dead key may come back.
+fn survives(seed: u64) {
+    println!("seed {seed}");
+    let count = [5, 20, 45, 80][(seed % 4) as usize];
+    let (mut network, mut dead) = (Network::booted(seed, count), Vec::new());
+    network.set_loss([0, 10, 50][(seed % 3) as usize]);
+    for _ in 0..30 {
+        let (machine, time) = (1 + network.draw(count - 1), STEP * (network.rng.below(160) + 1));
+        let (fault, old, now) = (network.draw(7), network.id(machine), network.now());
+        match fault {
+            0 => network.power_off(machine),
+            1 => network.shut_down(machine),
+            2 | 3 => network.start(machine, &[0]),
+            4 => network.pause(machine, time),
+            5 => network.split(|other| u8::from(other >= machine)),
+            _ => network.split(|_| 0),
+        }
+        dead.extend(old.filter(|_| fault < 4).map(|node| (node, now)));
+        network.run_for(time);
+        // A part that is cut off, or a node that is paused, notices later.
+        let long_dead = dead.iter().filter(|(_, since)| *since + seconds(120) < network.now());
+        network.forget_within(Duration::ZERO, &long_dead.map(|(node, _)| *node).collect::<Vec<_>>());
+    }
+    network.split(|_| 0);
+    network.run_for(seconds(40));
+    network.agree_within(seconds(120));
+    network.run_for(seconds(30));
+    network.set_loss(0);
+    network.stays_right(seconds(120));
+    let digests = |network: &Network, machine| {
+        network.node(machine).map(|it| (it.members.digest(), it.records.digest()))
+    };
+    network.until(Duration::ZERO, |network, machine| {
+        (digests(network, machine) != digests(network, 0)).then(|| "has other tables".into())
+    });
+}
+
+#[test]
+fn all_agree_after_loss_pauses_partitions_and_reboots() {
+    (0..12).for_each(survives);
+}
+
+#[test]
+#[ignore = "takes four minutes"]
+fn soak_all_agree_with_many_seeds() {
+    (12..400).for_each(survives);
+}

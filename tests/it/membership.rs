@@ -1,0 +1,155 @@
+//! Real nodes know who runs. `fabric::swarm::sim` has the bounds on times and traffic.
+
+mod cluster;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use cluster::Cluster;
+use netlab::{Process, wait_until};
+
+use crate::dhcp_lab::PATIENCE;
+use crate::released::{NEW, last_release};
+
+#[test]
+fn forty_nodes_learn_of_deaths_while_others_keep_booting() -> anyhow::Result<()> {
+    let Some(cluster) = Cluster::new("deaths", 40)? else { return Ok(()) };
+    let mut cluster = cluster.without_multicast()?;
+    (2..=37).try_for_each(|number| cluster.boot(number, NEW))?;
+    cluster.agree(|_| true)?;
+    cluster.power_off(2..=5)?;
+    // They join before the others have noticed, and one of them has the address of a dead one.
+    [38, 39, 40, 5].into_iter().try_for_each(|number| cluster.boot(number, NEW))?;
+    cluster.running.remove(&6).context("no such node")?.terminate()?;
+    cluster.agree(|_| true)?;
+    cluster.boot(2, NEW)?;
+    cluster.agree(|_| true)?;
+    Ok(())
+}
+
+#[test]
+fn a_machine_that_has_first_peers_does_not_ask_all_nodes_by_mdns() -> anyhow::Result<()> {
+    let Some(mut cluster) = Cluster::new("mdns", 12)? else { return Ok(()) };
+    let capture = cluster.link.switch.capture("mdns", "udp port 5353")?;
+    for number in 2..=12 {
+        cluster.boot(number, NEW)?;
+        cluster.agree(|_| true)?;
+    }
+    // A release in which all answer all has 150.
+    let packets = capture.stop()?.captured;
+    ensure!(packets <= 60, "{packets} packets of mDNS");
+    Ok(())
+}
+
+#[test]
+#[ignore = "soak: needs the program of the last release"]
+fn nodes_of_the_last_release_and_new_ones_list_each_other() -> anyhow::Result<()> {
+    let Some(cluster) = Cluster::new("mixed-members", 60)? else { return Ok(()) };
+    let (mut cluster, old) = (cluster.without_multicast()?, last_release()?);
+    let is_old = |number: u8| number.is_multiple_of(3);
+    for number in 2..=60 {
+        if is_old(number) { cluster.boot(number, &old) } else { cluster.boot(number, NEW) }?;
+    }
+    cluster.agree(|_| true)?;
+    cluster.power_off(2..=7)?;
+    // An old node learns of the death of its neighbours only.
+    let running: BTreeSet<u8> = cluster.running.keys().copied().collect();
+    cluster.agree_on(&running.iter().copied().filter(|number| !is_old(*number)).collect(), &running)?;
+    for &number in &running {
+        let online = cluster.online(number)?;
+        ensure!(running.iter().skip(1).all(|other| online.contains(other)), "node {number} has {online:?}");
+    }
+    Ok(())
+}
+
+/// Returns how often the threads of a process and of its children have been scheduled.
+fn wake_ups(pid: u32) -> u64 {
+    let count = |task: fs::DirEntry| {
+        let read = |name| fs::read_to_string(task.path().join(name)).unwrap_or_default();
+        let switches = |line: &str| line.split_once("ctxt_switches:")?.1.trim().parse::<u64>().ok();
+        let children =
+            read("children").split(' ').filter_map(|pid| pid.parse().ok()).map(wake_ups).sum::<u64>();
+        read("status").lines().filter_map(switches).sum::<u64>() + children
+    };
+    fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().map(count).sum()
+}
+
+/// Prints what the median node costs at rest.
+fn measure_rest(cluster: &Cluster) -> anyhow::Result<()> {
+    const WINDOW: u64 = 120;
+    let counts = |(number, process): (&u8, &Process)| {
+        let cable = cluster.hosts[number].port().counters()?;
+        anyhow::Ok([cable.from_node.bytes, cable.to_node.bytes, wake_ups(process.pid())])
+    };
+    sleep(Duration::from_secs(60));
+    let before = cluster.running.iter().map(counts).collect::<anyhow::Result<Vec<_>>>()?;
+    sleep(Duration::from_secs(WINDOW));
+    let after = cluster.running.iter().map(counts).collect::<anyhow::Result<Vec<_>>>()?;
+    for (index, what) in ["bytes sent", "bytes received", "wake-ups"].into_iter().enumerate() {
+        let mut all: Vec<_> =
+            before.iter().zip(&after).map(|(old, new)| new[index].saturating_sub(old[index])).collect();
+        all.sort_unstable();
+        println!("at rest: {:.1} {what} a second", all[all.len() / 2] as f64 / WINDOW as f64);
+    }
+    Ok(())
+}
+
+/// Boots one more machine, and prints how soon it knows all, and how many packets went to all meanwhile.
+fn measure_newcomer(cluster: &mut Cluster, number: u8) -> anyhow::Result<()> {
+    cluster.cable(number)?;
+    let filter = format!("ether multicast and (ether src {} or not arp)", cluster.hosts[&number].mac());
+    let (capture, start) = (cluster.link.switch.capture("to-all", &filter)?, Instant::now());
+    cluster.boot(number, NEW)?;
+    let knows_all = || (cluster.online(number).ok()?.len() + 1 == cluster.running.len()).then_some(());
+    wait_until("the newcomer to know all", PATIENCE, knows_all)?;
+    println!("newcomer: {:.1?}", start.elapsed());
+    sleep(Duration::from_secs(20));
+    println!("newcomer: {} broadcast and multicast packets", capture.stop()?.captured);
+    Ok(())
+}
+
+/// Prints the figures of `docs/benchmarks.md`.
+#[test]
+#[ignore = "soak: takes a quarter of an hour"]
+fn soak_two_hundred_nodes_agree_after_deaths_a_split_and_a_power_cycle() -> anyhow::Result<()> {
+    let Some(cluster) = Cluster::new("members", 200)? else { return Ok(()) };
+    let mut cluster = cluster.without_multicast()?;
+    let report = |step: &str, start: Instant, end: Instant| println!("{step}: {:.1?}", end - start);
+
+    let start = Instant::now();
+    (2..=200).try_for_each(|number| cluster.boot(number, NEW))?;
+    report("cold start", start, cluster.agree(|_| true)?);
+    report("asking all nodes once", Instant::now(), cluster.agree(|_| true)?);
+    measure_rest(&cluster)?;
+    measure_newcomer(&mut cluster, 201)?;
+
+    let start = Instant::now();
+    cluster.running.remove(&201).context("no such node")?.terminate()?;
+    report("shutdown", start, cluster.agree(|_| true)?);
+
+    let start = Instant::now();
+    cluster.power_off((10..=200).step_by(10))?;
+    report("power loss", start, cluster.agree(|_| true)?);
+
+    let is_away = |number: u8| number > 100;
+    let away: Vec<_> =
+        cluster.hosts.iter().filter(|(it, _)| is_away(**it)).map(|(_, host)| host.port()).collect();
+    let start = Instant::now();
+    cluster.link.switch.split(&away)?;
+    cluster.agree(is_away)?;
+    report("split", start, cluster.agree(|number| !is_away(number))?);
+    sleep(Duration::from_secs(300).saturating_sub(start.elapsed()));
+    let start = Instant::now();
+    cluster.link.switch.heal()?;
+    report("heal", start, cluster.agree(|_| true)?);
+
+    let machines: Vec<u8> = cluster.running.keys().copied().skip(1).collect();
+    cluster.power_off(machines.iter().copied())?;
+    let start = Instant::now();
+    machines.iter().skip(10).try_for_each(|number| cluster.boot(*number, NEW))?;
+    report("power cycle", start, cluster.agree(|_| true)?);
+    Ok(())
+}
