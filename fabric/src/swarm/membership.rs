@@ -229,7 +229,7 @@ impl Membership {
     }
 
     /// Sets the peers that a peer has in common with this node, and whether it has many.
-    pub(crate) fn set_neighbours(&mut self, node: NodeId, common: BTreeSet<NodeId>, has_many: bool) {
+    pub(crate) fn set_neighbours(&mut self, node: NodeId, common: Arc<BTreeSet<NodeId>>, has_many: bool) {
         self.replica.set_neighbours(node, common);
         self.replica.set_well_connected(node, has_many);
     }
@@ -348,12 +348,12 @@ impl Membership {
         self.table().has_released() || self.peers.values().any(|peer| peer.presence == Presence::Released)
     }
 
-    /// Whether `node` answers for this node, so that it must get a place among the peers.
-    pub(crate) fn is_predecessor(&self, node: NodeId) -> bool {
-        let me = self.own().info.node;
+    /// Whether `member` answers for this node, so that it must get a place among the peers.
+    pub(crate) fn is_predecessor(&self, member: &Description) -> bool {
+        let (me, node) = (self.own().info.node, member.info.node);
         let place = |other: NodeId| (other < me, other);
         let mut watchers = self.peers.values().filter(|peer| peer.is_watched());
-        watchers.all(|peer| place(peer.info.node) < place(node))
+        member.is_watched() && watchers.all(|peer| place(peer.info.node) < place(node))
     }
 
     /// Marks the list as changed, also for an external reason such as a change of memberships.

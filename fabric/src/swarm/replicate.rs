@@ -12,6 +12,7 @@
 //! Never owns: sockets, clocks, connections.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -114,7 +115,7 @@ pub(crate) enum Action<Item> {
 
 #[derive(Debug, Default)]
 struct Neighbour {
-    neighbours: BTreeSet<NodeId>,
+    neighbours: Arc<BTreeSet<NodeId>>,
     is_well_connected: bool,
     digest: u64,
     /// Whether its digest was equal to ours when it arrived. It sends what it has got since, or a new digest.
@@ -191,9 +192,9 @@ impl<T: Replicated> Replica<T> {
     }
 
     /// Sets the neighbours of a neighbour.
-    pub(crate) fn set_neighbours(&mut self, node: NodeId, neighbours: BTreeSet<NodeId>) {
+    pub(crate) fn set_neighbours(&mut self, node: NodeId, neighbours: impl Into<Arc<BTreeSet<NodeId>>>) {
         if let Some(neighbour) = self.neighbours.get_mut(&node) {
-            neighbour.neighbours = neighbours;
+            neighbour.neighbours = neighbours.into();
         }
     }
 

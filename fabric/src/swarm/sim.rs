@@ -9,8 +9,6 @@
 //! | `wires` | TCP connections with delay, loss and partitions |
 
 mod node;
-#[cfg(test)]
-mod tests;
 mod wires;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -32,6 +30,8 @@ use wires::{Event, Wires};
 /// The address of machine 0.
 const FIRST_ADDRESS: u32 = Ipv4Addr::new(10, 0, 0, 1).to_bits();
 const PORT: u16 = 7744;
+/// How long after an input a node does what is due. A real one does it at once, which would take most of the time here.
+const ACT_AFTER: Duration = Duration::from_millis(5);
 
 /// Two machines have become peers, or have parted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -224,6 +224,29 @@ impl Network {
         self.node(machine).is_some_and(|it| it.members.is_live(node))
     }
 
+    /// Returns the digests of a machine's tables of members and of records.
+    #[must_use]
+    pub fn digests(&self, machine: usize) -> Option<[u64; 2]> {
+        self.node(machine).map(|node| [node.members.digest(), node.records.digest()])
+    }
+
+    /// Returns the part of the network that a machine is in.
+    #[must_use]
+    pub fn part(&self, machine: usize) -> u8 {
+        self.machines.get(machine).map_or(0, |it| it.part)
+    }
+
+    /// Returns the machines that are on.
+    #[must_use]
+    pub fn running(&self) -> Vec<usize> {
+        (0..self.machines.len()).filter(|machine| self.node(*machine).is_some()).collect()
+    }
+
+    /// Returns a random number below `bound`, which depends on the seed.
+    pub fn draw(&mut self, bound: usize) -> usize {
+        self.rng.below(bound.try_into().unwrap_or(u32::MAX)) as usize
+    }
+
     /// Returns the changes of peers since the last call, as the machine that dialled saw them.
     pub fn take_links(&mut self) -> Vec<LinkChange> {
         std::mem::take(&mut self.links)
@@ -249,10 +272,6 @@ impl Network {
 
     fn instant(&self) -> Instant {
         self.start + self.now()
-    }
-
-    fn draw(&mut self, bound: usize) -> usize {
-        self.rng.below(bound.try_into().unwrap_or(u32::MAX)) as usize
     }
 
     /// Makes a key and a description for a machine.
@@ -296,8 +315,10 @@ impl Network {
         if self.now < it.paused_until {
             return self.queue.push(it.paused_until, Event::Input { machine, boot: it.boot, input });
         }
+        let has_acted = matches!(input, Input::Time);
         let outputs = node.handle(input, now);
-        let wake_at = micros(node.next_deadline(now) - self.start).max(self.now + 1);
+        let deadline = if has_acted { node.next_deadline(now) } else { now + ACT_AFTER };
+        let wake_at = micros(deadline - self.start).max(self.now + 1);
         if it.wake_at.is_none_or(|at| wake_at < at) {
             it.wake_at = Some(wake_at);
             self.queue.push(wake_at, Event::Wake(machine));

@@ -44,6 +44,7 @@ mod swarm_peers;
 mod swarm_private;
 mod swarm_records;
 mod swarm_rest;
+mod swarm_simulation;
 mod swarm_support;
 mod trust_keys;
 mod trust_statements;

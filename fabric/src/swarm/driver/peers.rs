@@ -107,7 +107,7 @@ impl Driver {
         }
         self.drop_peer(node, Parting::Dropped, now);
         let Greeting { hello, member } = greeting;
-        let full = !self.make_room(&place);
+        let full = !self.make_room(&place, self.discovery.members.is_predecessor(&member));
         let members = self.discovery.members.introductions(&member, revision, full);
         let members = Frame::Members(members.iter().map(|member| member.signed.clone()).collect());
         for frame in [Some(members), full.then_some(Frame::Goodbye(Goodbye::Full))].into_iter().flatten() {
@@ -147,9 +147,9 @@ impl Driver {
     }
 
     /// Finds room for a new peer; false if there is none.
-    fn make_room(&mut self, new: &Place) -> bool {
+    fn make_room(&mut self, new: &Place, is_predecessor: bool) -> bool {
         let places = self.links.peers.values().map(|peer| peer.place);
-        let node = match new.room(places, self.discovery.members.is_predecessor(new.node)) {
+        let node = match new.room(places, is_predecessor) {
             Room::InsteadOf(node) => node,
             room => return room == Room::Free,
         };
@@ -197,8 +197,8 @@ impl Driver {
                 let is_in_ring =
                     self.links.peers.get(&from).is_some_and(|it| it.presence != Presence::Released);
                 let has_many = is_in_ring && nodes.len() >= WELL_CONNECTED;
-                let known: BTreeSet<NodeId> =
-                    nodes.into_iter().filter(|node| self.links.peers.contains_key(node)).collect();
+                let known = nodes.into_iter().filter(|node| self.links.peers.contains_key(node));
+                let known: Arc<BTreeSet<NodeId>> = Arc::new(known.collect());
                 self.replication.heads.set_neighbours(from, known.clone());
                 self.replication.records.set_neighbours(from, known.clone());
                 self.replication.records.set_well_connected(from, has_many);

@@ -35,7 +35,7 @@ pub(super) enum Message {
     Suspect(NodeId),
     Goodbye(Goodbye),
     Members(Vec<Arc<Description>>),
-    Neighbours(Arc<[NodeId]>),
+    Neighbours(Arc<BTreeSet<NodeId>>),
     Records(Arc<replicate::Message<Batch>>),
     Membership(replicate::Message<News>),
 }
@@ -133,7 +133,7 @@ impl Node {
 
     pub(super) fn handle(&mut self, input: Input, now: Instant) -> Vec<Output> {
         match input {
-            Input::Time => {}
+            Input::Time => self.act(now),
             Input::Boots => {
                 let info = MemberInfo { boots: true, ..self.members.own().info.clone() };
                 self.describe(info, self.members.next_revision(), now);
@@ -156,7 +156,6 @@ impl Node {
             }
             Input::Closed(end) => self.close(end, Parting::Broken, now),
         }
-        self.act(now);
         std::mem::take(&mut self.outputs)
     }
 
@@ -179,7 +178,7 @@ impl Node {
         let actions = self.members.poll(now);
         self.act_for_members(actions, now);
         if self.neighbours_at.take_if(|at| *at <= now).is_some() {
-            self.send(self.others(None), &Message::Neighbours(self.others(None).into()));
+            self.send(self.others(None), &self.neighbours());
         }
     }
 
@@ -214,7 +213,7 @@ impl Node {
         }
         self.drop_peer(node, Parting::Dropped, now);
         let room =
-            place.room(self.peers.values().map(|(_, place)| *place), self.members.is_predecessor(node));
+            place.room(self.peers.values().map(|(_, place)| *place), self.members.is_predecessor(member));
         let list = self.members.introductions(member, revision, room == Room::Full);
         self.outputs.push(Output::Send(end, Message::Members(list)));
         if room != Room::Free {
@@ -228,7 +227,7 @@ impl Node {
         self.members.peer_up(member, dialled, now);
         self.records.peer_up(node, digest);
         self.outputs.extend(dialled.map(|_| Output::Link { to: remote, is_up: true }));
-        self.send([node], &Message::Neighbours(self.others(None).into()));
+        self.send([node], &self.neighbours());
         self.neighbours_at.get_or_insert(now + SEND_NEIGHBOURS);
         self.send_digest(node);
     }
@@ -256,11 +255,10 @@ impl Node {
                 }
             }
             Message::Neighbours(all) => {
-                let known: BTreeSet<_> =
-                    all.iter().filter(|it| self.peers.contains_key(it)).copied().collect();
-                self.records.set_neighbours(from, known.clone());
-                self.records.set_well_connected(from, all.len() >= WELL_CONNECTED);
-                self.members.set_neighbours(from, known, all.len() >= WELL_CONNECTED);
+                let has_many = all.len() >= WELL_CONNECTED;
+                self.records.set_neighbours(from, Arc::clone(&all));
+                self.records.set_well_connected(from, has_many);
+                self.members.set_neighbours(from, all, has_many);
             }
             Message::Records(message) => {
                 let actions = self.records.receive(from, Arc::unwrap_or_clone(message), now);
@@ -323,6 +321,10 @@ impl Node {
 
     fn send_digest(&mut self, node: NodeId) {
         self.send([node], &Message::Membership(replicate::Message::Digest(self.members.digest())));
+    }
+
+    fn neighbours(&self) -> Message {
+        Message::Neighbours(Arc::new(self.peers.keys().copied().collect()))
     }
 
     /// Returns the peers, apart from one.
