@@ -43,6 +43,8 @@ pub(super) enum WireEvent {
     Connect(End, u64),
     /// A message of this end arrives. `None` closes the connection.
     Arrive(End, Option<Message>),
+    /// The reset arrives that answers a message of this end.
+    Reset(End),
     /// Repeat what this end has tried to send since this time.
     Repeat(End, u64),
 }
@@ -106,6 +108,7 @@ impl Network {
                     self.queue.push(self.now + RETRANSMIT, Event::Wire(WireEvent::Repeat(end, self.now)));
                 }
             }
+            WireEvent::Reset(end) => self.reset(end),
             WireEvent::Repeat(end, since) => self.repeat(end, since),
         }
     }
@@ -150,7 +153,10 @@ impl Network {
             Some(message) if self.runs(to) && self.wires.sockets[to.0].is_open => {
                 self.tell(to, Input::Message(to, message));
             }
-            Some(_) => self.reset(from),
+            Some(_) => {
+                let at = self.wires.sockets[to.0].last_arrival;
+                self.queue.push(at, Event::Wire(WireEvent::Reset(from)));
+            }
         }
     }
 
