@@ -90,7 +90,8 @@ impl Entry {
     }
 
     fn news(&self, now: Instant) -> News {
-        let left = self.expires.map_or(u64::MAX, |at| at.saturating_duration_since(now).as_secs());
+        let left = |at: Instant| at.saturating_duration_since(now).as_millis().div_ceil(1000);
+        let left = self.expires.map_or(u128::MAX, left);
         News {
             member: Arc::clone(&self.member),
             state: self.state,
@@ -189,7 +190,7 @@ impl Members {
     /// Raises a suspicion against a member that counts as alive.
     pub(crate) fn suspect(&mut self, node: NodeId, now: Instant) {
         let Some(member) = self.get(node).map(|known| Arc::clone(&known.member)) else { return };
-        let raised = self.add(&News { member, state: State::Suspect, seconds: 0 }, now);
+        let raised = self.add(&News { member, state: State::Suspect, seconds: u32::MAX }, now);
         self.raised.extend(raised);
     }
 
@@ -254,7 +255,10 @@ impl Members {
         let at_most = |longest: Duration| now + longest.min(Duration::from_secs((*seconds).into()));
         let expires = match state {
             State::Alive => (!member.is_watched()).then(|| at_most(max_age(self.live))),
-            State::Suspect => Some(now + suspicion_timeout(self.live)),
+            State::Suspect => {
+                let timeout = suspicion_timeout(self.live);
+                Some(if is_hearsay { now + timeout } else { at_most(timeout).max(now + timeout / 2) })
+            }
             State::Dead => Some(at_most(KEEP_DEAD)),
         };
         let entry = Entry { member: Arc::clone(member), state, expires };
@@ -305,7 +309,8 @@ impl Members {
         if entry.member.presence == Presence::Released {
             self.released = self.released.saturating_add_signed(change);
         }
-        self.digests.0[bucket_of(entry.member.info.node)] ^= entry.member.digest;
+        self.digests.0[bucket_of(entry.member.info.node)] ^=
+            entry.member.digest.rotate_left(entry.state as u32);
     }
 }
 

@@ -1,13 +1,15 @@
 //! Core: replicates a table to all nodes.
 //!
-//! There are two such [tables](Replicated): signed heads, and the records that machines write. A node sends a new item
+//! There are three such [tables](Replicated): signed heads, members, and the records of machines. A node sends a new item
 //! to all its neighbours within [`BATCH`]. They pass it on to those of their neighbours that
 //! are not neighbours of the sender, since each node knows the neighbours of its neighbours. So in a full mesh nothing
 //! is sent twice, and in a sparse one everything floods. A [sparse](Replica::sparse) replica passes an item on to a few of
-//! them, and to its successor in the ring of ids, which makes sure that it reaches all. Lost items are found by digests, which every greeting and
-//! every ping carries: a node whose digest differs *pulls* the differing buckets, from one neighbour at a time, and
-//! from each at most once per [`PULL_AGAIN`]. Pulled items are not flooded. Instead the node sends its new digest,
-//! and its neighbours pull in turn, so that a new node with thirty neighbours fetches the table once.
+//! them, and to its successor in the ring of ids. When its table has [settled](SETTLE), it sends its digest to a few more.
+//!
+//! Lost items are found by digests, which every greeting and every ping carries: a node whose digest differs *pulls* the
+//! differing buckets, from one neighbour at a time, and from each at most once per [`PULL_AGAIN`]. Pulled items are not
+//! flooded. Instead the node sends its new digest, and its neighbours pull in turn, so that a new node with thirty
+//! neighbours fetches the table once.
 //!
 //! Never owns: sockets, clocks, connections.
 
@@ -36,6 +38,8 @@ const NEXT_PART: Duration = Duration::from_millis(50);
 const PULL_ANYWAY: Duration = Duration::from_secs(60);
 /// Well connected neighbours to which a sparse replica passes an item on, besides its successor.
 const FANOUT: usize = 3;
+/// Time without new items after which all nodes have them, unless a dead neighbour has swallowed one.
+const SETTLE: Duration = Duration::from_millis(500);
 /// Neighbours that make a node well connected: it gets each item from somebody, even if most leave it out.
 pub(crate) const WELL_CONNECTED: usize = 16;
 /// How often old items are removed.
@@ -142,6 +146,7 @@ pub(crate) struct Replica<T: Replicated> {
     /// Items to send, by the neighbour that they came from.
     pending: BTreeMap<Option<NodeId>, Vec<T::Item>>,
     flush_at: Option<Instant>,
+    settled_at: Option<Instant>,
     pulling: Option<(NodeId, Instant)>,
     pulled_news: bool,
     last_ticket: u64,
@@ -157,6 +162,7 @@ impl<T: Replicated> Replica<T> {
             neighbours: BTreeMap::new(),
             pending: BTreeMap::new(),
             flush_at: None,
+            settled_at: None,
             pulling: None,
             pulled_news: false,
             last_ticket: 0,
@@ -239,7 +245,13 @@ impl<T: Replicated> Replica<T> {
     pub(crate) fn poll(&mut self, now: Instant) -> Vec<Action<T::Item>> {
         let mut actions = Vec::new();
         if self.flush_at.is_some_and(|at| at <= now) {
-            self.flush(&mut actions);
+            self.flush(&mut actions, now);
+        }
+        if let Some(me) = self.ring
+            && self.settled_at.take_if(|at| *at <= now).is_some()
+        {
+            let all = self.neighbours.iter().filter(|(_, it)| it.is_well_connected).map(|(node, _)| *node);
+            actions.push(Action::Send(self.thin_out(all.collect(), me), Message::Digest(self.digest())));
         }
         if let Some((node, until)) = self.pulling
             && until <= now
@@ -282,7 +294,7 @@ impl<T: Replicated> Replica<T> {
             Some((_, until)) => Some(until),
             None => self.wanted().map(|(_, at)| at.unwrap_or(now)).min(),
         };
-        [self.flush_at, pull, self.expire_at].into_iter().flatten().min()
+        [self.flush_at, self.settled_at, pull, self.expire_at].into_iter().flatten().min()
     }
 
     fn merge(&mut self, from: NodeId, items: &[T::Item], pulled: bool, now: Instant) -> Vec<Action<T::Item>> {
@@ -317,7 +329,7 @@ impl<T: Replicated> Replica<T> {
     }
 
     /// Sends the pending items, in one batch to all neighbours that lack the same ones.
-    fn flush(&mut self, actions: &mut Vec<Action<T::Item>>) {
+    fn flush(&mut self, actions: &mut Vec<Action<T::Item>>, now: Instant) {
         self.flush_at = None;
         for (from, items) in std::mem::take(&mut self.pending) {
             let source = from.and_then(|from| self.neighbours.get(&from));
@@ -328,6 +340,7 @@ impl<T: Replicated> Replica<T> {
             if let Some(me) = self.ring.filter(|_| from.is_some() && !to.is_empty()) {
                 to = self.thin_out(to, me);
                 to.retain(|node| Some(*node) != from);
+                self.settled_at = Some(now + SETTLE);
             }
             if !to.is_empty() {
                 let batches = batches::<T>(items).into_iter().map(Message::Items);
