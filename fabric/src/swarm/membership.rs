@@ -41,6 +41,8 @@ pub(crate) enum Action {
     Send(Vec<NodeId>, Message<News>),
     /// Dial this address, and note the outcome in [`Membership::dial`].
     Dial(SocketAddr),
+    /// Ping this peer, and let [`Membership::watch`] see its answer.
+    Ping(NodeId),
     /// Sign this node's description with this revision, and call [`Membership::set_own`].
     Renew(Revision),
 }
@@ -382,7 +384,16 @@ impl Membership {
             match action {
                 replicate::Action::Send(to, message) => sends.push(Action::Send(to, message)),
                 replicate::Action::NewItems(all) => {
-                    all.iter().for_each(|news| self.note(news, is_older, now))
+                    {
+                        for news in all {
+                            self.note(&news, is_older, now);
+                            // A peer is listed for as long as its connection lasts.
+                            let node = news.member.info.node;
+                            if news.state != State::Alive && self.watch.suspect(node, now) {
+                                sends.push(Action::Ping(node));
+                            }
+                        }
+                    }
                 }
                 // The table refuses nothing.
                 replicate::Action::Offence(..) => {}

@@ -195,6 +195,7 @@ impl Node {
             match action {
                 membership::Action::Send(to, message) => self.send(to, &Message::Membership(message)),
                 membership::Action::Dial(at) => self.outputs.push(Output::Dial(at)),
+                membership::Action::Ping(node) => self.ping(node),
                 membership::Action::Renew(revision) => {
                     self.describe(self.members.own().info.clone(), revision, now)
                 }
