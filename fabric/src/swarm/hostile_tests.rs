@@ -17,7 +17,8 @@ use super::address::multiaddr;
 use super::behaviour::{self, Behaviour};
 use super::frame::{Frame, Goodbye, Hello, MAX_FRAME, MAX_HELLO, MAX_LISTED, TableDigests};
 use super::key::NodeKey;
-use super::member::{MemberInfo, Revision, SignedMember};
+use super::member::{Description, MemberInfo, Presence, Revision, SignedMember};
+use super::members::{News, State};
 use super::objects;
 use super::places::MAX_ACCEPTED;
 use super::protocol::{FabricTag, Names, ProtocolRange};
@@ -291,6 +292,40 @@ async fn too_long_frames_and_forged_members_end_the_connection() {
         attacker.is_dropped().await;
     }
     victim.end_well().await;
+}
+
+#[tokio::test]
+async fn a_peer_cannot_declare_a_running_member_dead() {
+    let mut victim = victim().await;
+    let member = victim_with(Heads::default(), vec![victim.address()]).await;
+    let node = member.handle.node();
+    victim.until("the member", |event| matches!(event, SwarmEvent::PeerUp(..))).await;
+    let mut spy = Attacker::connect(&member).await;
+    let described = spy.receive(|body| Hello::decode(body).unwrap()).await.member;
+    let (revision, info) = described.claim().unwrap();
+
+    let mut attacker = Attacker::connect(&victim).await;
+    let own = attacker.hello().member.claim().unwrap().1;
+    let own = Description::sign(&attacker.key, tag(), own, Revision(0), Presence::Refutes).unwrap();
+    attacker.send_bytes(&Hello { member: own.signed.clone(), ..attacker.hello() }.encode().unwrap()).await;
+    let frame = |member, state| {
+        Frame::Membership(Message::Items(vec![News { member, state, seconds: 0 }])).encode().unwrap()
+    };
+    attacker.send_bytes(&frame(described, State::Dead)).await;
+    let refutes = |news: &News<SignedMember>| {
+        let (newer, about) = news.member.claim().unwrap();
+        about.node == node && newer > revision && news.state == State::Alive
+    };
+    let refutation = |body: &[u8]| match Frame::decode(body) {
+        Ok(Some(Frame::Membership(Message::Items(all)))) => all.iter().any(refutes).then_some(()),
+        _ => None,
+    };
+    attacker.receive(refutation).await;
+
+    let forged = Description::sign(&attacker.key, tag(), info, Revision(99), Presence::Left).unwrap();
+    attacker.send_bytes(&frame(forged.signed.clone(), State::Dead)).await;
+    attacker.is_dropped().await;
+    assert!(victim.handle.members().iter().any(|member| member.node == node));
 }
 
 /// Returns a frame with `count` copies of a valid description of a member, and then a forged one.
