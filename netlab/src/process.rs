@@ -115,7 +115,7 @@ impl Process {
         }
     }
 
-    /// Sends SIGKILL and waits until its whole process group has ended, so that their sockets and locks are free.
+    /// Sends SIGKILL and waits until its whole process group has ended, so that its sockets and locks are free.
     ///
     /// # Errors
     /// When it cannot be killed.
@@ -245,11 +245,16 @@ mod tests {
         // The kernel frees the child's memory before its files, so the child holds the lock longer than the shell lives.
         let locked = tempfile::NamedTempFile::new().unwrap();
         let child = "dd if=/dev/zero bs=200M count=1 | { head -c 1 >/dev/null; echo filled; sleep 1000; }";
-        let (_directory, process) = start(&format!("exec 9<{}; flock 9; {child}", locked.path().display()));
-        process.wait_for_log("filled", LONG).unwrap();
-        assert!(locked.as_file().try_lock().is_err());
-        assert!(!process.kill().unwrap().success());
-        locked.as_file().try_lock().unwrap();
+        // It is a race, which a kill that waits only for the shell loses about once in seven rounds.
+        for _ in 0..30 {
+            let (_directory, process) =
+                start(&format!("exec 9<{}; flock 9; {child}", locked.path().display()));
+            process.wait_for_log("filled", LONG).unwrap();
+            assert!(locked.as_file().try_lock().is_err());
+            assert!(!process.kill().unwrap().success());
+            locked.as_file().try_lock().unwrap();
+            locked.as_file().unlock().unwrap();
+        }
     }
 
     #[test]
