@@ -82,7 +82,7 @@ pub use key::{KeyError, MalformedKey, NodeKey, NodePublicKey};
 pub use member::{MAX_NAME, MAX_RACK, MAX_VERSION, MemberError, MemberInfo, is_rack};
 pub use objects::{ObjectError, ObjectSource};
 pub use protocol::{FabricTag, ProtocolRange};
-pub use records::{MAX_AGE, MAX_KEY, MAX_RECORDS, MAX_VALUE, NewRecord, Record, RecordError};
+pub use records::{MAX_AGE, MAX_KEY, MAX_RECORDS, MAX_VALUE, NewRecord, Record, RecordError, Succession};
 pub use session::Channel;
 
 use crate::heads::Heads;

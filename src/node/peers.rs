@@ -7,6 +7,7 @@ pub(crate) mod identities;
 pub(crate) mod machine_states;
 pub mod members;
 pub(crate) mod neighbours;
+pub(crate) mod own_records;
 pub(crate) mod publish;
 pub(crate) mod rollouts;
 pub(crate) mod settings;

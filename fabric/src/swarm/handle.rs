@@ -19,7 +19,7 @@ use super::bans::Bans;
 use super::bulk::BulkReader;
 use super::member::{MemberError, MemberInfo};
 use super::objects::{self, ObjectError, ObjectSource, RequestError};
-use super::records::{NewRecord, Record, RecordError};
+use super::records::{Draft, NewRecord, Record, RecordError, Succession};
 use super::session::Link;
 use super::shared_heads::SharedHeads;
 use super::streams::Opened;
@@ -80,7 +80,7 @@ pub(super) enum Command {
         reply: oneshot::Sender<Vec<(Arc<Link>, u64)>>,
     },
     PutRecords {
-        records: Vec<NewRecord>,
+        records: Vec<Draft>,
         reply: oneshot::Sender<Result<(), RecordError>>,
     },
     Topic {
@@ -257,6 +257,18 @@ impl SwarmHandle {
     /// The first [`RecordError`], if a record is too long or the table is full. The other records are
     /// replicated.
     pub async fn put_records(&self, records: Vec<NewRecord>) -> Result<(), RecordError> {
+        self.put_drafts(records.into_iter().map(Draft::from).collect()).await
+    }
+
+    /// Replicates records in this node's name, which give way to their successors when this node is dead.
+    ///
+    /// # Errors
+    /// As [`Self::put_records`].
+    pub async fn put_replaceable(&self, records: Vec<(NewRecord, Succession)>) -> Result<(), RecordError> {
+        self.put_drafts(records.into_iter().map(Draft::from).collect()).await
+    }
+
+    async fn put_drafts(&self, records: Vec<Draft>) -> Result<(), RecordError> {
         self.ask(|reply| Command::PutRecords { records, reply }).await.unwrap_or(Err(RecordError::Closed))
     }
 

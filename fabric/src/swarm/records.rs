@@ -2,7 +2,8 @@
 //!
 //! Each node writes records of its own, which map (topic, key) to a value. The record that a node wrote last replaces
 //! its earlier one with the same topic and key on all nodes, whatever the order, repetition or loss of messages. No
-//! node can replace the record of another one. The readers of records decide which authors to trust.
+//! node can replace the record of a live one. That of a dead one gives way to its [successor](Succession), so a machine
+//! that reboots under a new key leaves nothing behind. The readers of records decide which authors to trust.
 //!
 //! Authors sign their records in batches ([`batch`]). Ages are not signed. Nodes have no common clock, so records carry
 //! their age, as OSPF's advertisements do (RFC 2328 section 12.1.1), and each node removes those that have reached the
@@ -11,9 +12,13 @@
 //! The core [`table`] keeps and merges records; [`replicate`](super::replicate) sends them.
 
 pub(crate) mod batch;
+mod rivals;
+mod shares;
 pub(crate) mod table;
 
 use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
 
@@ -54,6 +59,36 @@ pub struct NewRecord {
     /// The time after which the other nodes remove it. If `None`, the swarm renews it while this node runs, and the
     /// others remove it [`MAX_AGE`] later.
     pub lifetime: Option<Duration>,
+}
+
+/// Says which records of other nodes replace a record once its author is dead. They have the same topic and key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Succession {
+    /// Those with a higher counter, or with the same counter and a higher author. For records of which readers use
+    /// only the latest.
+    Counter(u64),
+    /// Those that a live node wrote on the machine with this hardware address. For records about their author.
+    Machine([u8; 6]),
+}
+
+/// A record that this node is about to sign.
+#[derive(Debug, Clone)]
+pub(crate) struct Draft {
+    pub(crate) record: NewRecord,
+    pub(crate) succession: Option<Succession>,
+}
+
+impl From<NewRecord> for Draft {
+    fn from(record: NewRecord) -> Self {
+        Self { record, succession: None }
+    }
+}
+
+impl From<(NewRecord, Succession)> for Draft {
+    fn from((record, succession): (NewRecord, Succession)) -> Self {
+        Self { record, succession: Some(succession) }
+    }
 }
 
 /// Why a record is not accepted.

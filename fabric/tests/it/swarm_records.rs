@@ -1,7 +1,7 @@
 //! Replicated records reach every node, also one that joins later.
 
 use fabric::id::NodeId;
-use fabric::swarm::{NewRecord, Record};
+use fabric::swarm::{NewRecord, Record, Succession};
 
 use crate::swarm_support::{DEADLINE, Node, Spec, nodes_around_one};
 
@@ -72,5 +72,31 @@ async fn two_halves_of_a_split_fabric_merge_their_records() {
     left[2].handle.dial(right[2].address()).await;
     for node in left.iter().chain(&right) {
         until_records(node, 2, &expected).await;
+    }
+}
+
+#[tokio::test]
+async fn a_new_key_replaces_the_record_of_a_dead_one() {
+    let write = async |node: &Node, counter: u8| {
+        let record = NewRecord { topic: 1, key: vec![7], value: vec![counter], lifetime: None };
+        node.handle.put_replaceable(vec![(record, Succession::Counter(counter.into()))]).await.unwrap();
+        (node.id(), vec![7], vec![counter])
+    };
+    let mut nodes = nodes_around_one(4).await;
+    let ids: Vec<_> = nodes.iter().map(Node::id).collect();
+    for node in &nodes {
+        node.until_members(&ids).await;
+    }
+    let old = nodes.pop().unwrap();
+    let latest = write(&nodes[1], 2).await;
+    let mut both = [write(&old, 1).await, latest.clone()];
+    both.sort_unstable();
+    for node in &nodes {
+        until_records(node, 1, &both).await;
+    }
+    old.stop().await;
+    nodes.push(Node::start(Spec::knowing([nodes[0].address()])).await);
+    for node in &nodes {
+        until_records(node, 1, std::slice::from_ref(&latest)).await;
     }
 }

@@ -27,6 +27,7 @@ use model::identity::list::machine_name;
 use pxe::dhcp::ClientKey;
 
 use super::init;
+use crate::peers::own_records;
 use crate::peers::topic::HOST_KEYS;
 use crate::subjects::{ActiveSettings, Configured, Options, Phase, Reader, Revision, Shared, any_change};
 use crate::supervisor::{OnFailure, Stops, Task, spawn_change};
@@ -74,7 +75,7 @@ impl Task for Hosts {
         loop {
             let own = own_keys(Path::new(KEYS));
             if self.options.private && own != published {
-                match self.swarm.put_records(own.clone()).await {
+                match own_records::put(&self.swarm, self.options.mac, own.clone()).await {
                     Ok(()) => published.clone_from(&own),
                     Err(error) => tracing::warn!(%error, "cannot publish this machine's SSH host keys"),
                 }

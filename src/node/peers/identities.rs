@@ -20,6 +20,7 @@ use pxe::files::{FileError, FileRequest, ServedFile};
 use serde::Serialize;
 use serde_json::Value;
 
+use super::own_records;
 use super::topic::IDENTITIES;
 use crate::subjects::{ActiveSettings, Options, Ownership, Reader, Shared};
 use crate::supervisor::{OnFailure, Stops, Task};
@@ -55,7 +56,7 @@ impl Task for IdentityWriter {
         if self.options.private || identity.keeps {
             let value = codec::encode(IDENTITY, &identity)?;
             let record = NewRecord { topic: IDENTITIES, key: Vec::new(), value, lifetime: None };
-            if let Err(error) = self.swarm.put_records(vec![record]).await {
+            if let Err(error) = own_records::put(&self.swarm, self.options.mac, vec![record]).await {
                 tracing::warn!(%error, "cannot publish where this machine's key comes from");
             }
         }
@@ -63,7 +64,7 @@ impl Task for IdentityWriter {
     }
 }
 
-/// Returns the identities of the nodes that have run in the last three days.
+/// Returns the identities of the nodes that have run in the last three days, and that no new key has replaced.
 pub(crate) async fn all(swarm: &SwarmHandle) -> BTreeMap<NodeId, Identity> {
     let records = swarm.records(IDENTITIES).await.into_iter();
     let read = |value: &[u8]| codec::decode_prefix(IDENTITY, value).ok().map(Identity::sanitized);

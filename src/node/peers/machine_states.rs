@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use fabric::codec;
 use fabric::id::{NodeId, ObjectId};
-use fabric::swarm::{MAX_VALUE, NewRecord, Record, SwarmHandle};
+use fabric::swarm::{MAX_VALUE, NewRecord, Record, Succession, SwarmHandle};
 use linux::mac::Mac;
 use model::configuration::words::is_host_name;
 use model::identity::waiting_reason;
@@ -113,7 +113,7 @@ impl MachineState {
     }
 
     /// Returns the record, shortened to its limit.
-    fn record(mut self, mac: Mac, lifetime: Option<Duration>) -> Option<NewRecord> {
+    fn record(mut self, mac: Mac, lifetime: Option<Duration>) -> Option<(NewRecord, Succession)> {
         shorten(&mut self.name, MAX_NAME);
         shorten(&mut self.image, MAX_IMAGE);
         shorten(&mut self.version, MAX_IMAGE);
@@ -128,7 +128,10 @@ impl MachineState {
             }
             value = codec::encode(STATE, &self).ok()?;
         }
-        Some(NewRecord { topic: STATES, key: mac.0.to_vec(), value, lifetime })
+        Some((
+            NewRecord { topic: STATES, key: mac.0.to_vec(), value, lifetime },
+            Succession::Counter(self.change),
+        ))
     }
 
     /// Whether the machine's own init has started.
@@ -277,7 +280,7 @@ mod tests {
     const MAC: Mac = Mac([2, 0, 0, 0, 0, 1]);
 
     fn record(state: MachineState, author: &[u8]) -> Record {
-        let NewRecord { topic, key, value, .. } = state.record(MAC, None).unwrap();
+        let NewRecord { topic, key, value, .. } = state.record(MAC, None).unwrap().0;
         Record { topic, key, value, author: NodeId(Hash::of(author)), age: Duration::ZERO }
     }
 

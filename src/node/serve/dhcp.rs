@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use fabric::codec;
 use fabric::id::NodeId;
-use fabric::swarm::{NewRecord, Record, SwarmHandle};
+use fabric::swarm::{NewRecord, Record, Succession, SwarmHandle};
 use model::event::{Event, Events};
 use pxe::dhcp::core::LeasedClient;
 use pxe::dhcp::driver::{self, BootEvents, DhcpHandle, Replication, Sockets as DhcpSockets};
@@ -119,23 +119,24 @@ async fn replicate(replication: &mut Replication, swarm: &SwarmHandle) {
             leases.extend(more);
         }
         let records = leases.iter().filter_map(new_record).collect();
-        if let Err(error) = swarm.put_records(records).await {
+        if let Err(error) = swarm.put_replaceable(records).await {
             tracing::debug!(%error, "leases were not replicated");
         }
     }
 }
 
-fn new_record(lease: &LeaseRecord) -> Option<NewRecord> {
+fn new_record(lease: &LeaseRecord) -> Option<(NewRecord, Succession)> {
     let LeaseRecord { holder, address, state, counter, since, remaining_ms, .. } = *lease;
     let value: Value = (address, state, counter, since, remaining_ms);
     // A node keeps its own address while it runs. Other nodes remember a lease for a while after its end.
     let lifetime = Duration::from_millis(remaining_ms.into()) + STALE_KEEP;
-    Some(NewRecord {
+    let record = NewRecord {
         topic: LEASES,
         key: codec::encode(LEASE, &holder).ok()?,
         value: codec::encode(LEASE, &value).ok()?,
         lifetime: (state != LeaseState::Member).then_some(lifetime),
-    })
+    };
+    Some((record, Succession::Counter(counter)))
 }
 
 async fn forward(stages: &mut BootEvents, events: &Events) {

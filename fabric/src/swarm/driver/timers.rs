@@ -114,6 +114,8 @@ impl Driver {
 
     fn publish_members(&mut self) {
         let all = self.discovery.members.live();
+        let has_released = self.discovery.members.has_released();
+        self.replication.records.table.set_live(all.iter().map(|member| member.info.node), has_released);
         let live = all
             .iter()
             .map(|member| &member.info)

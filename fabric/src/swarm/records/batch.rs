@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{MAX_AGE, NewRecord, Record, RecordError, check};
+use super::{Draft, MAX_AGE, NewRecord, Record, RecordError, Succession, check};
 use crate::codec;
 use crate::id::{Hash, NodeId};
 use crate::swarm::key::{NodeKey, NodePublicKey};
@@ -27,7 +27,7 @@ const MAX_BODY: usize = 512;
 pub(crate) struct LeafHash(pub(super) [u8; 16]);
 
 impl LeafHash {
-    fn of(parts: &[&[u8]]) -> Self {
+    pub(super) fn of(parts: &[&[u8]]) -> Self {
         let mut half = [0; 16];
         half.copy_from_slice(&Hash::of(&parts.concat()).as_bytes()[..16]);
         Self(half)
@@ -53,6 +53,9 @@ pub(super) struct Body {
     /// The lifetime in seconds.
     pub(super) lifetime: u32,
     pub(super) value: Vec<u8>,
+    /// It follows the other fields if there is one. Release 41a109a passes it on unread.
+    #[serde(skip)]
+    pub(super) succession: Option<Succession>,
 }
 
 /// A record of a batch, or only its hash.
@@ -85,8 +88,7 @@ pub(crate) struct Signer {
 impl Signer {
     pub(super) fn sign<'a>(&self, bodies: impl Iterator<Item = &'a Body>) -> Result<Batch, RecordError> {
         let author = *self.key.public().as_bytes();
-        let encode = |body| codec::encode("record", body).map_err(|_| RecordError::Signing);
-        let leaves = bodies.map(|body| Ok(Leaf::Record { body: encode(body)?, age: 0 }));
+        let leaves = bodies.map(|body| Ok(Leaf::Record { body: body.encode()?, age: 0 }));
         let leaves = leaves.collect::<Result<Vec<_>, RecordError>>()?;
         let batch = Batch { author, signature: Vec::new(), leaves };
         let signature = self.key.sign(&signed_bytes(self.tag, &batch.hashes()));
@@ -137,16 +139,29 @@ impl Batch {
 }
 
 impl Body {
-    pub(super) fn new(record: NewRecord, revision: u64) -> Result<Self, RecordError> {
+    pub(super) fn new(Draft { record, succession }: Draft, revision: u64) -> Result<Self, RecordError> {
         let NewRecord { topic, key, value, lifetime } = record;
         check(&key, &value)?;
         let lifetime = lifetime.unwrap_or(MAX_AGE).as_secs();
-        Ok(Self { topic, key, revision, lifetime: u32::try_from(lifetime).unwrap_or(u32::MAX), value })
+        let lifetime = u32::try_from(lifetime).unwrap_or(u32::MAX);
+        Ok(Self { topic, key, revision, lifetime, value, succession })
+    }
+
+    fn encode(&self) -> Result<Vec<u8>, RecordError> {
+        let encoded = match self.succession {
+            Some(succession) => codec::encode("record", &(self, succession)),
+            None => codec::encode("record", self),
+        };
+        encoded.map_err(|_| RecordError::Signing)
     }
 
     /// Decodes a record; `None` if it is too long, or of a later format.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let body: Self = codec::decode_prefix("record", bytes).ok().filter(|_| bytes.len() <= MAX_BODY)?;
+        let body = match codec::decode_prefix::<(Self, Succession)>("record", bytes) {
+            Ok((body, succession)) => Ok(Self { succession: Some(succession), ..body }),
+            Err(_) => codec::decode_prefix("record", bytes),
+        };
+        let body = body.ok().filter(|_| bytes.len() <= MAX_BODY)?;
         check(&body.key, &body.value).ok().map(|()| body)
     }
 

@@ -1,8 +1,9 @@
 //! Core: the table of records, a state-based CRDT with a bound.
 //!
-//! For each author, topic and key, the record with the highest revision is the current one. Each author has a share
-//! of the table: if it is full, the author with the most records loses the last of them. So the table depends on the
-//! set of records received, not on their order, and full tables converge too.
+//! For each author, topic and key, the record with the highest revision is the current one. The table drops and
+//! refuses [obsolete](super::rivals) records of dead authors. Each author has a [share](super::shares) of the table: if
+//! it is full, the author with the most records loses the last of them, dead authors first. So the table depends on the
+//! set of records received and on who is live, not on the order of events. Tables converge when the lists of members do.
 //!
 //! The table keeps records in the batches in which they were signed, because only a whole batch can be verified. The
 //! digests divide the batches into buckets.
@@ -11,7 +12,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::batch::{Batch, Body, Key, Leaf, LeafHash, MAX_LEAVES, Signer};
-use super::{MAX_AGE, MAX_KEY, MAX_RECORDS, NewRecord, Record, RecordError};
+use super::rivals::{Live, Rival, Rivals};
+use super::shares::Shares;
+use super::{Draft, MAX_AGE, MAX_KEY, MAX_RECORDS, NewRecord, Record, RecordError, Succession};
 use crate::digests::{BUCKETS, Digests};
 use crate::id::NodeId;
 use crate::swarm::replicate::{Refused, Replicated};
@@ -79,6 +82,7 @@ struct Newest {
     batch: BatchId,
     position: usize,
     authorship: Authorship,
+    succession: Option<Succession>,
 }
 
 /// Whether this node wrote a record since it started.
@@ -99,8 +103,9 @@ pub(crate) struct Table {
     revision: u64,
     /// One map for all authors: most have few records, and a map of their own would cost each a kilobyte.
     newest: BTreeMap<(NodeId, Key), Newest>,
-    /// How many records each author has.
-    counts: BTreeMap<NodeId, usize>,
+    shares: Shares,
+    rivals: Rivals,
+    live: Live,
     batches: BTreeMap<BatchId, StoredBatch>,
     capacity: usize,
     digests: Digests,
@@ -121,7 +126,9 @@ impl Table {
             signer,
             revision: 0,
             newest: BTreeMap::new(),
-            counts: BTreeMap::new(),
+            shares: Shares::default(),
+            rivals: Rivals::default(),
+            live: Live::default(),
             batches: BTreeMap::new(),
             capacity,
             digests: Digests::default(),
@@ -130,19 +137,35 @@ impl Table {
         }
     }
 
+    /// Sets the live nodes, and drops the records that are obsolete then. At first all nodes count as live.
+    ///
+    /// They also do if `has_released`: a node of release 41a109a keeps all records, and would pull for ever from a table
+    /// that differs from its own.
+    pub(crate) fn set_live(&mut self, nodes: impl Iterator<Item = NodeId>, has_released: bool) {
+        self.live = if has_released { Live::default() } else { Live::only(nodes.chain([self.me])) };
+        let changed =
+            self.shares.authors().filter(|(author, was_live)| self.live.contains(*author) != *was_live);
+        for (author, was_live) in changed.collect::<Vec<_>>() {
+            self.shares.set(author, self.shares.count(author), !was_live);
+            for key in self.of(author).map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+                self.drop_obsolete(author, &key);
+            }
+        }
+    }
+
     /// Signs and adds records of this node. If several have the same key, the last one wins.
     /// Returns the batches for the other nodes, and the first error.
     pub(crate) fn put(
         &mut self,
-        records: Vec<NewRecord>,
+        records: Vec<impl Into<Draft>>,
         now: Instant,
     ) -> (Vec<Batch>, Result<(), RecordError>) {
         let mut result = Ok(());
         let mut news = BTreeMap::new();
-        for record in records {
+        for draft in records.into_iter().map(Into::<Draft>::into) {
             let authorship =
-                if record.lifetime.is_none() { Authorship::Renewed } else { Authorship::Written };
-            match Body::new(record, self.revision.saturating_add(1)) {
+                if draft.record.lifetime.is_none() { Authorship::Renewed } else { Authorship::Written };
+            match Body::new(draft, self.revision.saturating_add(1)) {
                 Ok(body) => {
                     self.revision = body.revision;
                     news.insert((body.topic, body.key.clone()), (body, authorship));
@@ -182,6 +205,7 @@ impl Table {
                 && let Some(body) = Body::decode(body)
                 && Duration::from_millis((*age).into()) < body.lifetime()
                 && self.is_newer(author, &body, *hash)
+                && !self.is_obsolete(author, &body)
             {
                 news.push((position, (body, Authorship::NotWritten)));
             }
@@ -216,6 +240,19 @@ impl Table {
     fn is_newer(&self, author: NodeId, body: &Body, hash: LeafHash) -> bool {
         let known = self.newest(author, body.full_key());
         known.is_none_or(|known| (known.revision, known.hash) < (body.revision, hash))
+    }
+
+    fn is_obsolete(&self, author: NodeId, body: &Body) -> bool {
+        let rival = body.succession.map(|succession| Rival::new(author, &body.full_key(), succession));
+        rival.is_some_and(|rival| self.rivals.is_obsolete(&rival, &self.live))
+    }
+
+    /// Removes the records that this one makes obsolete, and itself if it is obsolete.
+    fn drop_obsolete(&mut self, author: NodeId, key: &Key) {
+        let Some(succession) = self.newest(author, key.clone()).and_then(|it| it.succession) else { return };
+        for loser in self.rivals.losers(&Rival::new(author, key, succession), &self.live) {
+            self.remove(loser, key.clone());
+        }
     }
 
     /// Whether to accept one of this node's own records from a peer. If this node has written the key since it started,
@@ -264,10 +301,15 @@ impl Table {
                 records: Vec::with_capacity(1),
             });
             held.records.push((position, stored));
-            let newest = Newest { revision: body.revision, hash, batch: id, position, authorship };
+            let Body { revision, succession, .. } = body;
+            let newest = Newest { revision, hash, batch: id, position, authorship, succession };
             self.newest.insert((author, key.clone()), newest);
-            *self.counts.entry(author).or_default() += 1;
+            self.shares.set(author, self.shares.count(author) + 1, self.live.contains(author));
             self.flip(id, hash);
+            if let Some(succession) = succession {
+                self.rivals.insert(Rival::new(author, &key, succession));
+                self.drop_obsolete(author, &key);
+            }
             if self.newest.len() > self.capacity {
                 self.make_room();
             }
@@ -293,22 +335,21 @@ impl Table {
         }
     }
 
-    /// Removes the last record of the author with the most.
+    /// Removes the last record of the author with the largest share.
     fn make_room(&mut self) {
-        let largest = self.counts.iter().max_by_key(|(author, count)| (**count, **author));
-        let last = largest.and_then(|(author, _)| Some((*author, self.of(*author).next_back()?.0.clone())));
+        let loser = self.shares.loser(self.capacity);
+        let last = loser.and_then(|author| Some((author, self.of(author).next_back()?.0.clone())));
         if let Some((author, key)) = last {
             self.remove(author, key);
         }
     }
 
     fn remove(&mut self, author: NodeId, key: Key) {
-        let Some(Newest { hash, batch, position, .. }) = self.newest.remove(&(author, key)) else { return };
-        if let Some(count) = self.counts.get_mut(&author) {
-            *count -= 1;
-            if *count == 0 {
-                self.counts.remove(&author);
-            }
+        let Some(((_, key), newest)) = self.newest.remove_entry(&(author, key)) else { return };
+        let Newest { hash, batch, position, succession, .. } = newest;
+        self.shares.set(author, self.shares.count(author) - 1, self.live.contains(author));
+        if let Some(succession) = succession {
+            self.rivals.remove(&Rival::new(author, &key, succession));
         }
         self.flip(batch, hash);
         if let Some(held) = self.batches.get_mut(&batch) {
@@ -335,9 +376,9 @@ impl Table {
                 return None;
             }
             let left = stored.expires.saturating_duration_since(now);
-            let Body { topic, key, value, .. } = Body::decode(&stored.body)?;
+            let Body { topic, key, value, succession, .. } = Body::decode(&stored.body)?;
             let lifetime = (newest.authorship != Authorship::Renewed).then_some(left);
-            Some(NewRecord { topic, key, value, lifetime })
+            Some(Draft { record: NewRecord { topic, key, value, lifetime }, succession })
         });
         let due: Vec<_> = due.collect();
         self.put(due, now).0

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use fabric::swarm::{MAX_AGE, NewRecord, SwarmHandle};
+use fabric::swarm::{MAX_AGE, NewRecord, Succession, SwarmHandle};
 use linux::mac::Mac;
 use pxe::dhcp::ClientKey;
 use tokio::time::sleep;
@@ -98,7 +98,7 @@ impl StateWriter {
         }
         records.extend(own.and_then(|(mac, state)| self.own_record(*mac, state, known.get(mac))));
         if !records.is_empty()
-            && let Err(error) = self.swarm.put_records(records).await
+            && let Err(error) = self.swarm.put_replaceable(records).await
         {
             tracing::debug!(%error, "the states of machines were not replicated");
         }
@@ -106,7 +106,12 @@ impl StateWriter {
     }
 
     /// Returns the record with this machine's `state`, unless the swarm has it.
-    fn own_record(&self, mac: Mac, state: &MachineState, known: Option<&KnownState>) -> Option<NewRecord> {
+    fn own_record(
+        &self,
+        mac: Mac,
+        state: &MachineState,
+        known: Option<&KnownState>,
+    ) -> Option<(NewRecord, Succession)> {
         let new = state.after(known.map(|known| &known.state));
         // An equal state of another author does not count: the swarm renews only this node's own record.
         let old = known.filter(|known| known.author == self.options.node);
