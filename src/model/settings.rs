@@ -59,10 +59,11 @@ pub fn configuration_files(store: &Store, settings: &Settings) -> anyhow::Result
 }
 
 /// Makes the signed settings `id` current. The store must already contain them and their configuration.
+/// Returns the objects that have left the log.
 ///
 /// # Errors
 /// If the store cannot be written.
-pub fn keep_settings(store: &Store, id: ObjectId, settings: &Settings) -> anyhow::Result<()> {
+pub fn keep_settings(store: &Store, id: ObjectId, settings: &Settings) -> anyhow::Result<Vec<ObjectId>> {
     // In this order a crash leaves no settings without their configuration.
     if let Some(configuration) = settings.configuration {
         store.set_head(CONFIGURATION_HEAD, &configuration)?;
@@ -75,13 +76,14 @@ pub fn keep_settings(store: &Store, id: ObjectId, settings: &Settings) -> anyhow
 }
 
 /// Keeps the signed settings `id` and their configuration for the log, in place of the oldest ones.
+/// Returns the objects that have left the log. They stay in the store.
 ///
 /// # Errors
 /// If the store cannot be written.
-pub fn remember_settings(store: &Store, id: ObjectId, settings: &Settings) -> anyhow::Result<()> {
+pub fn remember_settings(store: &Store, id: ObjectId, settings: &Settings) -> anyhow::Result<Vec<ObjectId>> {
     let name = format!("{EARLIER}{:08}.{id}", settings.generation);
     if store.head(&name)?.is_some() {
-        return Ok(());
+        return Ok(Vec::new());
     }
     // The configuration's head has the same name plus a suffix, so it sorts after its settings.
     if let Some(configuration) = settings.configuration {
@@ -97,12 +99,15 @@ pub fn remember_settings(store: &Store, id: ObjectId, settings: &Settings) -> an
     let active = active.and_then(|name| generation(name)).unwrap_or(u64::MAX);
     settings.sort_by_key(|name| (generation(name) <= Some(active), generation(name)));
     let forgotten = settings.len().saturating_sub(MAX_EARLIER);
+    let mut objects = Vec::new();
     for name in settings.iter().take(forgotten) {
-        store.remove_head(name)?;
         let files = files.iter().find(|files| files.strip_suffix(FILES) == Some(name));
-        files.map(|files| store.remove_head(files)).transpose()?;
+        for name in std::iter::once(name).chain(files) {
+            objects.extend(store.head(name)?);
+            store.remove_head(name)?;
+        }
     }
-    Ok(())
+    Ok(objects)
 }
 
 /// Returns the settings that the store keeps for the log, the newest first.

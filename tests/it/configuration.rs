@@ -1,6 +1,7 @@
 //! The configuration: set on one node, applied by all nodes, also by those that start later.
 
 mod checks;
+mod history;
 mod image_checks;
 mod import;
 pub(crate) mod operator;

@@ -100,6 +100,20 @@ impl Store {
         })
     }
 
+    /// Removes those of these objects that are garbage, and nothing else. None of them may be the index of a blob.
+    ///
+    /// # Errors
+    /// As [`Store::gc`].
+    pub fn gc_objects(&self, objects: &[ObjectId]) -> Result<(), StoreError> {
+        self.change(|| {
+            let dir = self.dir();
+            dir.check_lock()?;
+            let plan = self.plan()?;
+            let mut garbage = plan.garbage_objects().filter(|object| objects.contains(object));
+            garbage.try_for_each(|object| dir.remove(&dir.object(&object)))
+        })
+    }
+
     /// Removes garbage. Called during a [`change`](Store::change).
     pub(super) fn sweep(&self) -> Result<GcReport, StoreError> {
         loop {

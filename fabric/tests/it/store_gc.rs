@@ -109,6 +109,19 @@ fn recently_added_items_are_kept_until_something_names_them() {
 }
 
 #[test]
+fn collecting_single_objects_spares_those_in_use_and_all_other_garbage() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_fast(dir.path());
+    let [old, other, named] = ["old", "other", "named"].map(|name| {
+        let object = store.put_object(&naming(name, &[])).unwrap();
+        store.set_head("one", &object).unwrap();
+        object
+    });
+    store.gc_objects(&[old, named]).unwrap();
+    assert_eq!([old, other, named].map(|id| store.object(&id).is_some()), [false, true, true]);
+}
+
+#[test]
 fn a_collected_blob_stays_readable_through_its_open_file() {
     let dir = tempfile::tempdir().unwrap();
     open_fast(dir.path()).add_bytes(&noise(1, MIB)).unwrap();

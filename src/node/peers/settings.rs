@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use fabric::id::ObjectId;
-use fabric::trust::{ConfigurationFiles, Head, Settings, SignedSettings, decode_configuration};
+use fabric::trust::{Head, Settings, SignedSettings, decode_configuration};
+use futures::future::OptionFuture;
 use model::configuration::Configuration;
 use model::event::{Event, Events};
 use model::{secure_boot, settings};
@@ -82,6 +83,8 @@ impl Applier {
     /// Applies new settings whenever an operator signs some. Never returns.
     async fn follow(&self) {
         let mut pause = FIRST_PAUSE;
+        // The settings that were active before a history that was not fetched to its end.
+        let mut unchecked = None;
         loop {
             let id = tokio::select! {
                 id = self.heads.wait(|_| self.signed().filter(|id| self.last() != Some(*id))) => id,
@@ -94,8 +97,14 @@ impl Applier {
             match self.apply(id).await {
                 Ok(()) => {
                     pause = FIRST_PAUSE;
-                    if let Err(error) = self.remember_earlier(id, before).await {
-                        tracing::warn!("cannot fetch the history of the settings: {error:#}");
+                    let before = unchecked.take().or(before);
+                    tokio::select! {
+                        biased;
+                        done = self.remember_earlier(id, before) => if let Err(error) = done {
+                            tracing::warn!("cannot fetch the history of the settings: {error:#}");
+                        },
+                        // Peers that have applied the newer settings have dropped the oldest of this history.
+                        () = self.heads.until(|_| self.signed() != Some(id)) => unchecked = before,
                     }
                 }
                 Err(error) => {
@@ -155,7 +164,7 @@ impl Applier {
             if let Some(configuration) = settings.configuration {
                 self.fetcher.object(configuration).await?;
             }
-            settings::remember_settings(&self.fetcher.store, id, &settings)?;
+            self.free(&settings::remember_settings(&self.fetcher.store, id, &settings)?);
             lost = lost.filter(|lost| *lost != id);
             oldest = settings.generation;
             next = settings.previous;
@@ -173,14 +182,23 @@ impl Applier {
         Ok(())
     }
 
+    /// Frees the memory of settings and configurations that have left the log. A store on a disk keeps them.
+    fn free(&self, objects: &[ObjectId]) {
+        if self.options.storage.is_memory()
+            && !objects.is_empty()
+            && let Err(error) = self.fetcher.store.gc_objects(objects)
+        {
+            tracing::warn!(%error, "cannot remove old configurations");
+        }
+    }
+
     /// Fetches, checks, stores and applies the signed settings `id`, unless newer ones arrive meanwhile.
     async fn apply(&self, id: ObjectId) -> anyhow::Result<()> {
         let settings =
             SignedSettings::decode(&self.fetcher.object(id).await?)?.verify(&self.options.trust_root)?;
-        let files = match settings.configuration {
-            Some(configuration) => decode_configuration(&self.fetcher.object(configuration).await?)?,
-            None => ConfigurationFiles::new(),
-        };
+        let text =
+            OptionFuture::from(settings.configuration.map(|id| self.fetcher.object(id))).await.transpose()?;
+        let files = text.as_deref().map(decode_configuration).transpose()?.unwrap_or_default();
         ensure!(
             settings.private == self.options.private,
             "a fabric cannot change between open and private: create a new one"
@@ -201,7 +219,9 @@ impl Applier {
                 Configuration::known_only(&settings)?
             }
         };
-        settings::keep_settings(&self.fetcher.store, id, &settings)?;
+        // A change may return to the oldest configuration of the log, which can have left it meanwhile.
+        text.map(|text| self.fetcher.store.put_object(&text)).transpose()?;
+        self.free(&settings::keep_settings(&self.fetcher.store, id, &settings)?);
         let nodes = configuration.len();
         let active = activate(settings, configuration, self.has_secure_boot(), &self.options);
         *self.last.lock() = Some(id);
