@@ -11,6 +11,7 @@ mod choose;
 mod configure;
 mod confirmed;
 mod decide;
+mod probing;
 mod replicate;
 mod site;
 mod solicit;
@@ -33,6 +34,7 @@ use super::time::Time;
 
 use configure::Identified;
 use confirmed::Confirmed;
+use probing::Probing;
 use site::Site;
 use solicit::Booting;
 use standby::{SeenReplies, Server, Standby};
@@ -111,6 +113,7 @@ pub struct Core {
     identified: Identified,
     booting: Booting,
     site: Site,
+    probing: Probing,
     sweep: Sweep,
     changed: BTreeSet<Holder>,
     packets: VecDeque<Output>,
@@ -158,6 +161,7 @@ impl Core {
         let settings = Settings::new(config)?;
         let table = Table::new(settings.subnets.iter().map(|served| served.pool.clone()));
         let site = Site::new(settings.config.mode, settings.is_on_its_subnet());
+        let probing = site.listening(Time::ZERO).map_or_else(Probing::default, |_| Probing::starting());
         let sweep = Sweep::new(settings.config.sweep && site.acting() == Mode::Full);
         let mut core = Self {
             me,
@@ -172,6 +176,7 @@ impl Core {
             identified: Identified::default(),
             booting: Booting::default(),
             site,
+            probing,
             sweep,
             changed: BTreeSet::new(),
             packets: VecDeque::new(),
@@ -347,8 +352,12 @@ impl Core {
     /// Returns the time of the next [`Core::handle_timeout`].
     #[must_use]
     pub fn deadline(&self) -> Option<Time> {
-        let all =
-            [self.standby.next_due(), self.table.next_purge(), self.site.next_due(), self.sweep.next_due()];
+        let all = [
+            self.standby.next_due(),
+            self.table.next_purge(),
+            self.probing.next_due(),
+            self.sweep.next_due(),
+        ];
         all.into_iter().flatten().min()
     }
 

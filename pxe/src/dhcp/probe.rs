@@ -5,7 +5,9 @@
 //! address; a node of the same fabric is silent.
 
 use std::net::Ipv4Addr;
+use std::sync::LazyLock;
 
+use blake3::hazmat::{ContextKey, HasherExt, hash_derive_key_context};
 use dhcproto::v4::{DhcpOption, Encodable, Flags, MIN_PACKET_SIZE, Message, Opcode};
 
 use super::packet::{MessageType, OptionCode, Packet};
@@ -17,6 +19,43 @@ pub type FabricId = [u8; 8];
 /// The vendor class of probes and their answers.
 const VENDOR_CLASS: &[u8] = b"bootfabric";
 
+/// What a probe means to the other nodes of its fabric. Its option "message" says so; release 41a109a ignores that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// Nothing: the sender asks for itself.
+    Own,
+    /// The sender asks for all nodes of the link, and tells them if it yields.
+    Shared,
+    /// The sender has yielded to a server that answered its shared probe.
+    Yielded,
+}
+
+impl Kind {
+    pub(super) fn of(probe: &Packet) -> Self {
+        let message = probe.option(OptionCode::Message);
+        let is_named = |kind: &Self| kind.message().map(str::as_bytes) == message;
+        [Self::Shared, Self::Yielded].into_iter().find(is_named).unwrap_or(Self::Own)
+    }
+
+    fn message(self) -> Option<&'static str> {
+        match self {
+            Self::Own => None,
+            Self::Shared => Some("shared"),
+            Self::Yielded => Some("yielded"),
+        }
+    }
+}
+
+/// Returns the transaction id of all shared probes from this Ethernet address.
+/// By it a node recognises an answer, even if it has not heard the probe.
+pub(super) fn shared_transaction(fabric: FabricId, mac: &[u8]) -> u32 {
+    static CONTEXT: LazyLock<ContextKey> =
+        LazyLock::new(|| hash_derive_key_context("bootfabric 2026 dhcp shared probe transaction"));
+    let hash = blake3::Hasher::new_from_context_key(&CONTEXT).update(&fabric).update(mac).finalize();
+    let [a, b, c, d, ..] = *hash.as_bytes();
+    u32::from_be_bytes([a, b, c, d])
+}
+
 /// Derives a transaction id that differs between nodes and probes.
 pub(super) fn transaction(me: MemberId, counter: u64) -> u32 {
     let mut hasher = blake3::Hasher::new_derive_key("bootfabric 2026 dhcp probe transaction");
@@ -27,14 +66,27 @@ pub(super) fn transaction(me: MemberId, counter: u64) -> u32 {
 
 /// Encodes the probe of the node at `server` with this Ethernet address. It asks for broadcast answers.
 pub(super) fn discover(mac: [u8; 6], xid: u32, fabric: FabricId, server: Ipv4Addr) -> Vec<u8> {
+    discover_as(Kind::Own, mac, xid, fabric, server)
+}
+
+/// Encodes a probe of any kind.
+pub(super) fn discover_as(kind: Kind, mac: [u8; 6], xid: u32, fabric: FabricId, server: Ipv4Addr) -> Vec<u8> {
+    let message = kind.message().map(|text| DhcpOption::Message(text.to_owned()));
     let wanted = DhcpOption::ParameterRequestList(vec![OptionCode::SubnetMask, OptionCode::Router]);
-    encode(Opcode::BootRequest, MessageType::Discover, &mac, xid, (fabric, server), wanted)
+    encode(
+        Opcode::BootRequest,
+        MessageType::Discover,
+        &mac,
+        xid,
+        (fabric, server),
+        message.into_iter().chain([wanted]),
+    )
 }
 
 /// Encodes the answer of the node at `server` to a probe of another fabric.
 pub(super) fn answer(probe: &Packet, server: Ipv4Addr, fabric: FabricId) -> Vec<u8> {
     let id = DhcpOption::ServerIdentifier(server);
-    encode(Opcode::BootReply, MessageType::Offer, probe.chaddr(), probe.xid, (fabric, server), id)
+    encode(Opcode::BootReply, MessageType::Offer, probe.chaddr(), probe.xid, (fabric, server), [id])
 }
 
 fn encode(
@@ -43,18 +95,18 @@ fn encode(
     mac: &[u8],
     xid: u32,
     (fabric, server): (FabricId, Ipv4Addr),
-    option: DhcpOption,
+    options: impl IntoIterator<Item = DhcpOption>,
 ) -> Vec<u8> {
     let none = Ipv4Addr::UNSPECIFIED;
     let mut message = Message::new_with_id(xid, none, none, none, none, mac);
     message.set_opcode(opcode).set_flags(Flags::default().set_broadcast());
     let sender = [&fabric[..], &server.octets()].concat();
-    for option in [
+    let common = [
         DhcpOption::MessageType(kind),
         DhcpOption::ClassIdentifier(VENDOR_CLASS.to_vec()),
         DhcpOption::VendorExtensions(sender),
-        option,
-    ] {
+    ];
+    for option in common.into_iter().chain(options) {
         message.opts_mut().insert(option);
     }
     // Encoding fails only where an option is longer than a packet.

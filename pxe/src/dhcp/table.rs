@@ -102,6 +102,11 @@ impl Table {
         self.leases.get(holder)
     }
 
+    /// Returns the number of nodes whose own addresses are known.
+    pub(super) fn node_count(&self) -> usize {
+        self.nodes.len()
+    }
+
     /// Returns all leases by holder.
     pub fn iter(&self) -> impl Iterator<Item = &Lease> {
         self.leases.values()

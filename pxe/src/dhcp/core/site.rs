@@ -1,12 +1,12 @@
 //! Detects other DHCP servers on this link: the site's own one, to which mode auto yields, and those of other fabrics.
 //!
 //! A node sends a DISCOVER of its own ([`probe`](super::super::probe)). No node of a fabric answers it with an address,
-//! only the site's server does. The node probes at its start, while it holds the clients' requests; then every few
-//! minutes; and at once when an unknown server is named on the link. A server that ignores unknown clients is detected
-//! by the clients that choose it. A node that has yielded stays a proxy: if the site's server fails for an hour, its
-//! clients must not be moved to another network.
+//! only the site's server does. The node holds the clients' requests while it probes at its start;
+//! [`probing`](super::probing) says when it probes later. A server that ignores unknown clients is detected by the clients
+//! that choose it. A node that has yielded stays a proxy: if the site's server fails for an hour, its clients must not be
+//! moved to another network.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
@@ -15,21 +15,13 @@ use super::super::config::Mode;
 use super::super::event::{BootEvent, Stage, yielded_reason};
 use super::super::lease::{Holder, LeaseState};
 use super::super::packet::{MessageType, Packet};
-use super::super::probe;
+use super::super::probe::{self, Kind};
 use super::super::time::Time;
 use super::{Core, Output, Request};
 
 /// How long the clients' requests are held at the start. Most servers offer within milliseconds.
 /// A server that pings the address first takes longer; the node then yields when that OFFER arrives.
 pub const LISTEN_TIME: Duration = Duration::from_millis(500);
-/// Time between the first two probes: the first may be lost.
-const SECOND_PROBE: Duration = Duration::from_millis(200);
-/// Time between two probes of a node that gives addresses.
-const PROBE_EVERY: Duration = Duration::from_secs(300);
-/// Shortest time between two probes that are sent because an unknown server was named.
-const PROBE_AGAIN: Duration = Duration::from_secs(2);
-/// Number of recent probes whose answers are accepted. They cover at least 16 s.
-const MAX_PROBES: usize = 8;
 /// Number of clients that must choose a server that answers no probe before this node yields to it.
 const CONVINCING_CLIENTS: usize = 3;
 /// Shortest time from first seeing such a server to yielding to it. Within this time, a node that has just joined this
@@ -57,12 +49,6 @@ pub(super) struct Site {
     yielded_to: Option<Ipv4Addr>,
     /// End of the initial period in which the clients' requests are held.
     listening: Option<Time>,
-    /// When the latest probe was sent.
-    probed: Option<Time>,
-    /// The transactions of the latest probes, the newest last.
-    /// A server that pings first, or is busy, answers an older one.
-    probes: VecDeque<u32>,
-    next_probe: Option<Time>,
     others: BTreeMap<Ipv4Addr, OtherServer>,
 }
 
@@ -77,9 +63,6 @@ impl Site {
             acting,
             yielded_to: None,
             listening: listens.then_some(Time::ZERO + LISTEN_TIME),
-            probed: None,
-            probes: VecDeque::new(),
-            next_probe: listens.then_some(Time::ZERO),
             others: BTreeMap::new(),
         }
     }
@@ -98,10 +81,6 @@ impl Site {
     pub(super) fn listening(&self, now: Time) -> Option<Time> {
         self.listening.filter(|&until| now < until)
     }
-
-    pub(super) fn next_due(&self) -> Option<Time> {
-        self.next_probe
-    }
 }
 
 impl Core {
@@ -111,40 +90,21 @@ impl Core {
         self.site.acting()
     }
 
-    /// Sends the probe that is due.
-    pub(super) fn probe_if_due(&mut self) {
-        if self.site.next_probe.is_none_or(|at| at > self.now) {
-            return;
-        }
-        let first = self.site.probed.is_none();
-        self.send_probe();
-        let again = if first { SECOND_PROBE } else { PROBE_EVERY };
-        self.site.next_probe = (self.settings.config.mode == Mode::Auto).then_some(self.now + again);
-    }
-
-    fn send_probe(&mut self) {
-        let Some(mac) = self.settings.config.own.mac() else { return };
-        self.counter = self.counter.wrapping_add(1);
-        let xid = probe::transaction(self.me, self.counter);
-        self.site.probed = Some(self.now);
-        if self.site.probes.len() >= MAX_PROBES {
-            self.site.probes.pop_front();
-        }
-        self.site.probes.push_back(xid);
-        let packet = probe::discover(mac, xid, self.settings.config.fabric, self.settings.config.server);
-        let to = SocketAddrV4::new(Ipv4Addr::BROADCAST, 67);
-        self.packets.push_back(Output::Send { packet, to, from_port: 67 });
+    /// Whether this node gives addresses until it finds the site's server.
+    pub(super) fn may_yield(&self) -> bool {
+        self.settings.config.mode == Mode::Auto && self.acting() == Mode::Full
     }
 
     /// Handles a probe; returns false for other packets. Nodes of the sender's fabric stay silent. In another fabric
     /// the node with the first rank answers, so that both fabrics know of each other.
     pub(super) fn handle_probe(&mut self, packet: &Packet) -> bool {
         let Some((fabric, server)) = probe::sender(packet) else { return false };
+        if self.acting() == Mode::Off || packet.message_type != MessageType::Discover {
+            return true;
+        }
         let config = &self.settings.config;
-        if fabric == config.fabric
-            || self.acting() == Mode::Off
-            || packet.message_type != MessageType::Discover
-        {
+        if fabric == config.fabric {
+            self.hear_probe(packet);
             return true;
         }
         let link = self.settings.subnets.first();
@@ -157,16 +117,17 @@ impl Core {
         true
     }
 
-    /// Handles a reply to this node's own probe; returns false for other packets.
+    /// Handles a reply to this node's own probe, or to a shared one; returns false for other packets.
     pub(super) fn handle_probe_answer(&mut self, packet: &Packet, server: Ipv4Addr) -> bool {
-        let own = self.settings.config.own.mac();
-        if !self.site.probes.contains(&packet.xid) || own.is_none_or(|mac| packet.chaddr() != mac) {
-            return false;
-        }
+        let Some(kind) = self.answered_probe(packet, server) else { return false };
         if probe::sender(packet).is_some() {
             self.note_fabric(server);
         } else if packet.message_type == MessageType::Offer && !packet.yiaddr.is_unspecified() {
             self.report(server, Stage::OtherServer, "another DHCP server gives addresses on this link");
+            if kind == Kind::Shared && self.may_yield() && self.is_for_this_node(packet) {
+                // The server or a switch may have sent the answer to this node alone.
+                self.send_probe(Kind::Yielded);
+            }
             self.yield_to(server);
         }
         true
@@ -185,7 +146,7 @@ impl Core {
         }
         let why = "another DHCP server gives addresses on this link: stop it, or run this fabric's nodes with --dhcp proxy";
         self.report(server, Stage::OtherServer, why);
-        if self.settings.config.mode != Mode::Auto || self.acting() != Mode::Full {
+        if !self.may_yield() {
             return;
         }
         let now = self.now;
@@ -197,8 +158,8 @@ impl Core {
             other.clients.len() >= CONVINCING_CLIENTS && now.since(other.first) >= CONVINCING_TIME;
         if convinced {
             self.yield_to(server);
-        } else if self.site.probed.is_none_or(|at| now.since(at) >= PROBE_AGAIN) {
-            self.send_probe();
+        } else {
+            self.probe_soon();
         }
     }
 
@@ -212,13 +173,13 @@ impl Core {
 
     /// Becomes a proxy. Clients keep the addresses that this node gave them until their leases expire.
     fn yield_to(&mut self, server: Ipv4Addr) {
-        if self.settings.config.mode != Mode::Auto || self.acting() != Mode::Full {
+        if !self.may_yield() {
             return;
         }
         self.site.acting = Mode::Proxy;
         self.site.yielded_to = Some(server);
         self.site.listening = None;
-        self.site.next_probe = None;
+        self.probing.stop();
         let reason = Some(yielded_reason(server));
         let event = BootEvent::new(Stage::Yielded, Holder::Foreign(server));
         self.emit(BootEvent { address: Some(server), reason, ..event });

@@ -1,9 +1,12 @@
 //! Finds addresses of the pool that unknown hosts use, by ARP probes in the background.
 //!
-//! Each address is probed by one node, the leader of its bucket: soon after the start, then often enough to renew a
-//! block before it expires. An offered address is also probed if its last holder may still use it, or if the first
-//! round is not complete. If an answer comes after the offer, the client is refused and starts again. Some firmware
-//! gives up then, so its offer waits for the answer.
+//! Each address is probed by one node, the leader of its bucket. A node that is alone probes the whole pool at its start.
+//! One that joins others gets their findings, so a boot causes no sweep. Slow rounds follow, often enough to renew a block
+//! before it expires. In a large pool each of them covers the blocked addresses and a part of the others.
+//!
+//! An offered address is also probed if its last holder may still use it, or if the latest round may have missed it.
+//! If an answer comes after the offer, the client is refused and starts again. Some firmware gives up then, so
+//! its offer waits for the answer.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -18,13 +21,15 @@ use super::super::table::Occupancy;
 use super::super::time::Time;
 use super::{Core, Output, Request, TAKEN_HOLD};
 
-/// The first round probes 25 addresses every 50 ms: 500 a second.
+/// A fast round probes 25 addresses every 50 ms: 500 a second.
 const FIRST_STEP: Duration = Duration::from_millis(50);
 const FIRST_ADDRESSES: u32 = 25;
-/// Later rounds take half of [`TAKEN_HOLD`].
+/// Slow rounds take half of [`TAKEN_HOLD`].
 const STEP: Duration = Duration::from_secs(1);
 const ROUND_STEPS: u32 = 300;
-/// Most steps that a later round takes at once, so that an idle node sleeps. It takes no further step once it has found
+/// Most free addresses that a slow round probes: four broadcasts a second on the link, whatever the size of the pool.
+const ROUND_ADDRESSES: u32 = 4 * ROUND_STEPS;
+/// Most steps that a slow round takes at once, so that an idle node sleeps. It takes no further step once it has found
 /// [`FIRST_ADDRESSES`] to probe.
 const STEPS_AT_ONCE: u32 = 30;
 /// Most ARP probes per second outside of the sweep: a burst of clients must not cause a burst of broadcasts.
@@ -44,13 +49,23 @@ struct Delayed {
     as_standby: bool,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Pace {
+    /// Fast while this node knows of no other one.
+    Starting,
+    Fast,
+    Slow,
+}
+
 /// The progress of the sweep.
 #[derive(Debug)]
 pub(super) struct Sweep {
     next: Option<Time>,
     /// Index of the next address in the link's pool.
     cursor: u32,
-    first_round: bool,
+    pace: Pace,
+    /// The number of complete rounds over this pool.
+    rounds: u32,
     /// Start of the current one-second window, and the number of probes outside of the sweep in it.
     asked: (Time, u32),
     /// The offers that were delayed in the last second. Each has sent a probe, which limits their number.
@@ -61,9 +76,11 @@ impl Sweep {
     pub(super) fn new(enabled: bool) -> Self {
         let asked = (Time::ZERO, 0);
         Self {
-            next: enabled.then_some(Time::ZERO),
+            // The first step leaves time to learn of other nodes.
+            next: enabled.then_some(Time::ZERO + FIRST_STEP),
             cursor: 0,
-            first_round: true,
+            pace: Pace::Starting,
+            rounds: 0,
             asked,
             delayed: BTreeMap::new(),
         }
@@ -72,7 +89,7 @@ impl Sweep {
     /// Starts the first round of a new pool.
     pub(super) fn restart(&mut self, now: Time) {
         self.next = self.next.map(|next| next.min(now));
-        (self.cursor, self.first_round) = (0, true);
+        (self.cursor, self.pace, self.rounds) = (0, Pace::Fast, 0);
     }
 
     pub(super) fn next_due(&self) -> Option<Time> {
@@ -90,26 +107,36 @@ impl Core {
             self.sweep.next = None;
             return;
         };
-        let (first, size) = (self.sweep.first_round, served.pool.size());
-        let count = if first { FIRST_ADDRESSES } else { size.div_ceil(ROUND_STEPS) };
+        if self.sweep.pace == Pace::Starting && (self.members.len() > 1 || self.table.node_count() > 1) {
+            (self.sweep.pace, self.sweep.next) = (Pace::Slow, Some(self.now + STEP * STEPS_AT_ONCE));
+            return;
+        }
+        let (is_fast, size) = (self.sweep.pace != Pace::Slow, served.pool.size());
+        let parts = if is_fast { 1 } else { size.div_ceil(ROUND_ADDRESSES).max(1) };
+        let is_due = |index: u32, address| {
+            index % parts == self.sweep.rounds % parts || self.table.get(&Holder::Foreign(address)).is_some()
+        };
+        let count = if is_fast { FIRST_ADDRESSES } else { size.div_ceil(ROUND_STEPS) };
         let ranking = self.ranking(served);
         let (mut asked, mut end, mut steps) = (Vec::<Ipv4Addr>::new(), self.sweep.cursor, 0);
-        let most_steps = if first { 1 } else { STEPS_AT_ONCE };
+        let most_steps = if is_fast { 1 } else { STEPS_AT_ONCE };
         while steps == 0 || steps < most_steps && end < size && asked.len() < FIRST_ADDRESSES as usize {
             let start = end;
             (end, steps) = (size.min(start.saturating_add(count)), steps + 1);
             asked.extend(
                 (start..end)
                     .filter(|&index| ranking.leader(served.pool.bucket_of(index)) == Some(self.me))
-                    .filter_map(|index| served.pool.nth(index))
+                    .filter_map(|index| served.pool.nth(index).filter(|&address| is_due(index, address)))
                     .filter(|&address| !self.has_known_user(address)),
             );
         }
         self.packets.extend(asked.into_iter().map(Output::ArpProbe));
         let done = end >= size;
         self.sweep.cursor = if done { 0 } else { end };
-        self.sweep.first_round = first && !done;
-        self.sweep.next = Some(self.now + if first { FIRST_STEP } else { STEP * steps });
+        if done {
+            (self.sweep.pace, self.sweep.rounds) = (Pace::Slow, self.sweep.rounds.saturating_add(1));
+        }
+        self.sweep.next = Some(self.now + if is_fast { FIRST_STEP } else { STEP * steps });
     }
 
     /// Whether a client or node has the address. Addresses of unknown hosts are probed again.
@@ -122,7 +149,8 @@ impl Core {
     /// Whether an unknown host may use an address that is about to be offered.
     fn is_in_doubt(&self, address: Ipv4Addr, holder: &Holder) -> bool {
         let stale = || self.table.occupancy(address, holder, self.now) != Occupancy::Free;
-        self.sweep.next.is_some() && (self.sweep.first_round || stale())
+        let is_large = self.settings.subnets.first().is_some_and(|link| link.pool.size() > ROUND_ADDRESSES);
+        self.sweep.next.is_some() && (self.sweep.rounds == 0 || is_large || stale())
     }
 
     /// Probes an address that is about to be offered, if it may be in use.
@@ -132,8 +160,9 @@ impl Core {
         }
     }
 
-    /// Probes a doubtful address before firmware is offered it, and returns `None`: the request comes again after the
-    /// answer. Otherwise the offer may go out, and the result says whether it is that of a standby.
+    /// Probes a doubtful address before firmware is offered it, or the link for the site's server, and returns `None`: the
+    /// request comes again after the answer.
+    /// Otherwise the offer may go out, and the result says whether it is that of a standby.
     pub(super) fn clear_offer(
         &mut self,
         request: &Request,
@@ -151,7 +180,8 @@ impl Core {
             && earlier.is_none_or(|offer| offer.address != address)
             && self.is_in_doubt(address, &request.holder())
             && !self.has_known_user(address);
-        if !may_wait || !self.send_arp_probe(address) {
+        let asks_address = may_wait && self.send_arp_probe(address);
+        if !self.probe_before_offer() && !asks_address {
             return Some(as_standby);
         }
         self.sweep

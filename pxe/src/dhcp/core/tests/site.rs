@@ -227,8 +227,8 @@ fn the_nodes_together_probe_each_address_once() {
         core.set_members(crate::dhcp::time::Time::ZERO, (1..=3).map(member));
         drain(&mut core);
         let mut bench = Bench { core, now: crate::dhcp::time::Time::ZERO };
-        for _ in 0..4 {
-            asked.extend(bench.wait(Duration::from_millis(50)).asked);
+        for _ in 0..125 {
+            asked.extend(bench.wait(SECOND).asked);
         }
     }
     asked.sort_unstable();

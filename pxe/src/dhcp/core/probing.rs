@@ -1,0 +1,158 @@
+//! Decides when this node probes for [other servers](super::site), so that the probes do not grow with the fabric.
+//!
+//! Each node probes twice at its start. Later probes are *shared*: all nodes of the link take the answer as their own,
+//! and a node that hears one puts off its own. If the sender yields, it says so, and each node that has missed the
+//! answer probes for itself.
+//!
+//! A node never relies on others when it offers an address. It probes first, unless it has just done so.
+
+use std::collections::VecDeque;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::time::Duration;
+
+use super::super::client::ClientKey;
+use super::super::config::Mode;
+use super::super::packet::Packet;
+use super::super::probe::{self, Kind};
+use super::super::time::Time;
+use super::{Core, Output};
+
+/// Time between the first two probes: the first may be lost.
+const SECOND_PROBE: Duration = Duration::from_millis(200);
+/// Longest time between two probes on a link, and the greatest age of a node's own probe when it offers an address.
+const PROBE_EVERY: Duration = Duration::from_secs(300);
+/// Each node's regular probe is due up to this much earlier, so that the others hear the first one in time.
+const EARLIER: Duration = Duration::from_secs(30);
+/// Shortest time between two probes that are sent because an unknown server was named.
+const PROBE_AGAIN: Duration = Duration::from_secs(2);
+/// Number of recent probes whose answers are accepted.
+const MAX_PROBES: usize = 8;
+
+/// The probes of this node and of its link.
+#[derive(Debug, Default)]
+pub(super) struct Probing {
+    /// When the next probe is due that this node sends whatever others do.
+    own_at: Option<Time>,
+    /// When the next shared probe is due, unless another node sends it.
+    shared_at: Option<Time>,
+    /// When this node sent its latest probe, and when any node did whose answer counts here.
+    sent: Option<Time>,
+    covered: Option<Time>,
+    /// Whether an unknown server was named since this node's latest probe.
+    has_doubt: bool,
+    /// The transactions of the latest unshared probes, the newest last.
+    /// A server that pings first, or is busy, answers an older one.
+    transactions: VecDeque<u32>,
+}
+
+impl Probing {
+    /// Starts with a probe at once.
+    pub(super) fn starting() -> Self {
+        Self { own_at: Some(Time::ZERO), ..Self::default() }
+    }
+
+    pub(super) fn stop(&mut self) {
+        (self.own_at, self.shared_at) = (None, None);
+    }
+
+    pub(super) fn next_due(&self) -> Option<Time> {
+        self.own_at.into_iter().chain(self.shared_at).min()
+    }
+}
+
+impl Core {
+    /// Sends the probe that is due.
+    pub(super) fn probe_if_due(&mut self) {
+        let now = self.now;
+        if self.probing.own_at.is_some_and(|at| at <= now) {
+            self.probing.own_at = self.probing.sent.is_none().then_some(now + SECOND_PROBE);
+            self.send_probe(Kind::Own);
+        } else if self.probing.shared_at.is_some_and(|at| at <= now) {
+            self.send_probe(Kind::Shared);
+        }
+    }
+
+    /// Probes if this node's own probe is too old for an offer. Returns whether it did.
+    pub(super) fn probe_before_offer(&mut self) -> bool {
+        let longest = if self.probing.has_doubt { PROBE_AGAIN } else { PROBE_EVERY };
+        let is_due = self.may_yield() && self.probing.sent.is_none_or(|at| self.now.since(at) >= longest);
+        if is_due {
+            self.send_probe(Kind::Shared);
+        }
+        is_due
+    }
+
+    /// Has the link probed, because an unknown server was named. All nodes hear that together, so one goes first.
+    pub(super) fn probe_soon(&mut self) {
+        self.probing.has_doubt = true;
+        if self.probing.covered.is_some_and(|at| self.now.since(at) < PROBE_AGAIN) {
+            return;
+        }
+        if self.rank_in(self.settings.subnets.first(), &ClientKey::LOWEST) == 0 {
+            return self.send_probe(Kind::Shared);
+        }
+        let at = self.now + self.settings.config.step + self.part_of(PROBE_AGAIN);
+        self.probing.shared_at = self.probing.shared_at.into_iter().chain([at]).min();
+    }
+
+    /// Handles a probe of this fabric. One that came through a relay says nothing about this link.
+    pub(super) fn hear_probe(&mut self, packet: &Packet) {
+        if !self.may_yield() || !packet.giaddr.is_unspecified() {
+            return;
+        }
+        match Kind::of(packet) {
+            Kind::Own => {}
+            Kind::Shared => self.put_off_probe(),
+            Kind::Yielded => {
+                let at = self.now + self.part_of(PROBE_AGAIN);
+                self.probing.own_at.get_or_insert(at);
+                self.probing.has_doubt = true;
+            }
+        }
+    }
+
+    /// Returns the kind of probe that a reply answers, if its answer counts for this node.
+    pub(super) fn answered_probe(&self, reply: &Packet, server: Ipv4Addr) -> Option<Kind> {
+        let is_shared = reply.xid == probe::shared_transaction(self.settings.config.fabric, reply.chaddr());
+        if is_shared && self.settings.config.mode == Mode::Auto && !self.is_node(server) {
+            return Some(Kind::Shared);
+        }
+        (self.is_for_this_node(reply) && self.probing.transactions.contains(&reply.xid)).then_some(Kind::Own)
+    }
+
+    pub(super) fn is_for_this_node(&self, reply: &Packet) -> bool {
+        self.settings.config.own.mac().is_some_and(|mac| reply.chaddr() == mac)
+    }
+
+    pub(super) fn send_probe(&mut self, kind: Kind) {
+        (self.probing.sent, self.probing.has_doubt) = (Some(self.now), false);
+        self.put_off_probe();
+        let config = &self.settings.config;
+        let Some(mac) = config.own.mac() else { return };
+        let xid = if kind == Kind::Own {
+            self.counter = self.counter.wrapping_add(1);
+            let xid = probe::transaction(self.me, self.counter);
+            if self.probing.transactions.len() >= MAX_PROBES {
+                self.probing.transactions.pop_front();
+            }
+            self.probing.transactions.push_back(xid);
+            xid
+        } else {
+            probe::shared_transaction(config.fabric, &mac)
+        };
+        let packet = probe::discover_as(kind, mac, xid, config.fabric, config.server);
+        let to = SocketAddrV4::new(Ipv4Addr::BROADCAST, 67);
+        self.packets.push_back(Output::Send { packet, to, from_port: 67 });
+    }
+
+    fn put_off_probe(&mut self) {
+        self.probing.covered = Some(self.now);
+        self.probing.shared_at = Some(self.now + PROBE_EVERY.saturating_sub(self.part_of(EARLIER)));
+    }
+
+    /// Returns a part of `time` that differs between nodes and moments.
+    fn part_of(&self, time: Duration) -> Duration {
+        let draw = probe::transaction(self.me, self.now.since_start().as_secs());
+        time.mul_f64(f64::from(draw) / f64::from(u32::MAX))
+    }
+}
