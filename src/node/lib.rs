@@ -43,6 +43,7 @@
 //! | `dhcp` | `serve/dhcp` | leases in the swarm | exit | last |
 //! | `boot-steps` | `serve/steps` | `boots` | restart | last |
 //! | `network` | `own/network` | `link`, `network_problems` | restart | first |
+//! | `neighbour-table` | `own/neighbour_table` | | restart | first |
 //! | `firmware` | `own/firmware` | `firmware_problems` | restart | first |
 //! | `system` | `own/system` | `configured` | restart | first |
 //! | `packages` | `own/system/background` | its progress, for `system` | restart | first |

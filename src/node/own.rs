@@ -7,6 +7,7 @@ pub(crate) mod hosts;
 mod init;
 pub(crate) mod job_limit;
 mod journal;
+pub(crate) mod neighbour_table;
 pub(crate) mod network;
 pub mod next_boot;
 mod sealed;

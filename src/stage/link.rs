@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use linux::mac::Mac;
+use linux::neighbour_table;
 use machine::network::netlink::{self, LinkIndex};
 use model::kernel_line::value::default_name;
 use model::network::links::Route;
@@ -23,6 +24,9 @@ const POLL: Duration = Duration::from_millis(100);
 
 /// How long a machine with its root on a disk waits for a link. The agent needs it to check that its address is free.
 const LOCAL_LINK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The prefix length that is assumed for a machine whose agent chooses the address: room for the largest fabric.
+const ASSUMED_PREFIX: u8 = 18;
 
 /// Waits for the interface, sets it up and waits for its link.
 pub(crate) fn link(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
@@ -126,6 +130,7 @@ pub(crate) fn address(boot: &mut Boot, _: Duration) -> Result<String, PhaseError
         use_only(boot, &nic)?;
         sealed::add_lease(boot, nic.mac, &lease)?;
     }
+    size_neighbour_table(boot);
     if boot.line.address.is_none() && boot.disks.store {
         return own_address(boot);
     }
@@ -150,6 +155,16 @@ pub(crate) fn address(boot: &mut Boot, _: Duration) -> Result<String, PhaseError
     }
     let name = set_name(boot)?;
     Ok(format!("{note}  {name}"))
+}
+
+/// Makes room for all hosts of the subnet: any of them may boot from this machine. The root's init applies the `sysctl`
+/// settings of image and configuration later, so they take precedence.
+fn size_neighbour_table(boot: &mut Boot) {
+    let prefix = boot.line.address.map_or(ASSUMED_PREFIX, |address| address.prefix_len());
+    let hosts = u32::MAX.checked_shr(prefix.into()).unwrap_or(0);
+    if let Err(error) = neighbour_table::raise(neighbour_table::DIRECTORY.as_ref(), hosts) {
+        boot.console.print(&format!("warning: cannot enlarge the kernel's neighbour table: {error}"));
+    }
 }
 
 /// Gives up the card that DHCP has chosen among several, because the agent finds no node over it.

@@ -32,6 +32,7 @@ mod judges;
 mod lab;
 mod layers;
 mod machine_states;
+mod neighbour_table;
 mod networkd;
 mod nodes;
 mod packages;

@@ -3,6 +3,7 @@
 mod boot_files;
 mod cargo_install;
 mod configured;
+mod crowd;
 mod debian;
 mod disk;
 mod disk_fails;

@@ -21,6 +21,7 @@ timezone = "Etc/UTC"
 users.ann = {uid = 1234, admin = true, ssh-keys = "ssh-ed25519 AAAA ann"}
 groups.sudo = {}
 sysctl."vm.swappiness" = 7
+sysctl."net.ipv4.neigh.default.gc_thresh1" = 100
 modules.dummy = true
 files."/etc/greeting" = {template = "greeting", mode = "0640", group = "ann"}
 units."first.service".text = """
@@ -128,6 +129,9 @@ pub(super) fn check(bench: &Debian, machine: &MachineNode, server: &Process) -> 
     ] {
         ensure!(answers.contains(expected), "{answers}");
     }
+    // The first stage has raised the limits for the /22, and the configuration has the last word.
+    let limits = bench.ssh(machine, "cat /proc/sys/net/ipv4/neigh/default/gc_thresh[123]")?;
+    ensure!(limits == "100\n1024\n2048", "{limits}");
     let places =
         bench.ssh(machine, "sshd -T | grep -i ^authorizedkeysfile; cat /etc/ssh/authorized_keys.d/ann")?;
     ensure!(places.contains("/etc/ssh/authorized_keys.d/%u") && places.ends_with("AAAA ann"), "{places}");

@@ -14,6 +14,7 @@ use crate::control::commands::Commands;
 use crate::own::download::Download;
 use crate::own::firmware::Firmware;
 use crate::own::hosts::Hosts;
+use crate::own::neighbour_table::NeighbourTable;
 use crate::own::network::{Network, NetworkClient};
 use crate::own::system::background::{Journal, Packages};
 use crate::own::system::footprint::Footprint;
@@ -93,6 +94,9 @@ impl Wiring {
         let manages = ownership == Ownership::Fabric && origin != Origin::StandIn;
         if manages {
             self.start_upgrade(write.step, write.staged);
+        }
+        if ownership == Ownership::Operator {
+            self.tasks.spawn(NeighbourTable { settings: self.read.settings.clone() });
         }
         if origin == Origin::FirstStage {
             let configure = self.start_system(write.configured, network);

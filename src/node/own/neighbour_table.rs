@@ -1,0 +1,72 @@
+//! Warns if the kernel's neighbour table of an operator's computer is too small for the fabric. The node does not change
+//! that computer's settings; booted machines get a larger table from their first stage.
+//!
+//! [`NeighbourTable`] reads `settings`. It writes no subject.
+
+use linux::neighbour_table::{DIRECTORY, Shortage, shortage};
+use model::configuration::Configuration;
+use pxe::dhcp::pool::Pool;
+
+use crate::subjects::{ActiveSettings, Reader, Shared, any_change};
+use crate::supervisor::{OnFailure, Stops, Task};
+
+pub(crate) struct NeighbourTable {
+    pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
+}
+
+impl Task for NeighbourTable {
+    const NAME: &'static str = "neighbour-table";
+    const ON_FAILURE: OnFailure = OnFailure::Restart;
+    const STOPS: Stops = Stops::First;
+
+    async fn run(&mut self) -> anyhow::Result<()> {
+        let mut reported = None;
+        loop {
+            let machines = self.settings.get().map_or(0, |settings| most_machines(&settings.configuration));
+            let found = shortage(DIRECTORY.as_ref(), machines);
+            if let Some(Shortage { size, settings }) = found.as_ref().filter(|_| found != reported) {
+                tracing::warn!(
+                    "this computer's neighbour table holds {size} addresses, but the fabric has room for {machines} \
+                     machines on its subnet. If more than {size} boot at once, some cannot reach this node. Run `sysctl \
+                     -w {settings}`, and put these settings into /etc/sysctl.d to keep them"
+                );
+            }
+            reported = found;
+            any_change([&mut self.settings]).await;
+        }
+    }
+}
+
+/// Returns how many machines the fabric's own subnet can have. Those behind a router need no entry.
+fn most_machines(configuration: &Configuration) -> u32 {
+    let (link, pool) = (configuration.link(), Pool::new(configuration.link()));
+    let (mut fixed, mut pooled) = (0, 0);
+    for name in configuration.names() {
+        match configuration.addresses_of(name).first() {
+            Some(address) if pool.contains(*address) => pooled += 1,
+            Some(address) => fixed += u32::from(link.network.contains(*address)),
+            None => pooled += 1,
+        }
+    }
+    fixed + if configuration.allows_strangers() { pool.size() } else { pool.size().min(pooled) }
+}
+
+#[cfg(test)]
+mod tests {
+    use fabric::trust::Settings;
+    use model::configuration::one_text;
+
+    use super::*;
+
+    #[test]
+    fn the_pool_counts_only_as_far_as_machines_may_use_it() {
+        let most = |text: &str| {
+            let settings = Settings::default_for_bare_switch("test");
+            most_machines(&Configuration::read(&one_text(text), &settings).unwrap())
+        };
+        let nodes =
+            "node.a = {mac = '52:54:00:00:00:01', address = '10.77.0.9'}\nnode.b.mac = '52:54:00:00:00:02'\n";
+        assert!((500..1024).contains(&most(nodes)), "the kernel's default is enough for the default subnet");
+        assert_eq!(most(&format!("strangers = 'no'\n{nodes}")), 2);
+    }
+}
