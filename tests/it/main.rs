@@ -33,6 +33,7 @@ mod lab;
 mod layers;
 mod machine_states;
 mod neighbour_table;
+mod membership;
 mod networkd;
 mod nodes;
 mod packages;
