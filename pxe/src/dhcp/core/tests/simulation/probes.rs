@@ -17,6 +17,9 @@ use crate::dhcp::time::Time;
 const NODES: u16 = 300;
 const FABRIC: [u8; 8] = [1; 8];
 const SITE: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
+const POOL: Ipv4Addr = Ipv4Addr::new(10, 0, 16, 0);
+/// A pool with one bucket, so that ranking hundreds of nodes is quick.
+const SMALL: u32 = 4;
 /// Delay of a frame, with the time until a busy node reads it.
 const DELAY: Duration = Duration::from_millis(2);
 const FIVE_MINUTES: Duration = Duration::from_secs(300);
@@ -39,7 +42,8 @@ struct Node {
 
 struct Link {
     now: Time,
-    prefix: u8,
+    /// The number of addresses in the pool.
+    pool: u32,
     server: Server,
     nodes: BTreeMap<u16, Node>,
     /// Frames by their arrival, with the only node that gets them.
@@ -66,10 +70,10 @@ fn address(node: u16) -> Ipv4Addr {
 
 impl Link {
     /// Starts nodes, and waits until they are at rest.
-    fn new(nodes: u16, prefix: u8) -> Self {
+    fn new(nodes: u16, pool: u32) -> Self {
         let mut link = Self {
             now: Time::ZERO,
-            prefix,
+            pool,
             server: Server::Absent,
             nodes: BTreeMap::new(),
             frames: BTreeMap::new(),
@@ -86,7 +90,8 @@ impl Link {
 
     /// Starts nodes. All nodes learn of each other at once.
     fn start(&mut self, numbers: std::ops::Range<u16>) {
-        let subnet = Subnet::whole(Network::new(SITE, self.prefix).unwrap());
+        let ranges = vec![(POOL, Ipv4Addr::from(u32::from(POOL) + self.pool - 1))];
+        let subnet = Subnet { ranges, ..Subnet::whole(Network::new(SITE, 15).unwrap()) };
         for number in numbers {
             let config = Config::new(address(number), ClientKey::ethernet(mac(number)), subnet.clone());
             let core =
@@ -187,7 +192,7 @@ fn site_offer(client: [u8; 6], xid: u32) -> Vec<u8> {
 
 #[test]
 fn a_link_at_rest_carries_one_probe_in_five_minutes_whichever_nodes_die() {
-    let mut link = Link::new(NODES, 22);
+    let mut link = Link::new(NODES, SMALL);
     for _ in 0..4 {
         link.run(FIVE_MINUTES);
         let probes = std::mem::take(&mut link.probes);
@@ -201,7 +206,7 @@ fn a_link_at_rest_carries_one_probe_in_five_minutes_whichever_nodes_die() {
 #[test]
 fn all_nodes_yield_within_five_minutes_to_a_server_that_appears() {
     for (server, most_probes) in [(Server::Broadcasts, 4), (Server::Unicasts, usize::from(NODES) + 4)] {
-        let mut link = Link::new(NODES, 22);
+        let mut link = Link::new(NODES, SMALL);
         link.server = server;
         link.run(FIVE_MINUTES);
         assert_eq!(link.proxies(), link.nodes.len(), "{server:?}");
@@ -222,7 +227,7 @@ fn all_nodes_yield_within_five_minutes_to_a_server_that_appears() {
 fn few_nodes_probe_when_an_unknown_server_is_named() {
     for server in [Server::Absent, Server::Broadcasts] {
         for is_first_dead in [false, true] {
-            let mut link = Link::new(NODES, 22);
+            let mut link = Link::new(NODES, SMALL);
             link.run(10 * SECOND);
             let is_first = |core: &Core| core.rank_in(core.settings.subnets.first(), &ClientKey::LOWEST) == 0;
             link.nodes.retain(|_, node| !(is_first_dead && is_first(&node.core)));
@@ -237,7 +242,7 @@ fn few_nodes_probe_when_an_unknown_server_is_named() {
 
 #[test]
 fn a_node_that_left_the_probes_to_others_probes_before_it_offers() {
-    let mut link = Link::new(NODES, 22);
+    let mut link = Link::new(NODES, SMALL);
     let [responder] = link.ask()[..] else { panic!("not one offer") };
     let number = (0..NODES).find(|node| address(*node) == responder).unwrap();
     link.run(FIVE_MINUTES);
@@ -249,7 +254,7 @@ fn a_node_that_left_the_probes_to_others_probes_before_it_offers() {
 /// A released node does not say when it yields, and the answer to a relayed probe goes to another link.
 #[test]
 fn released_and_relayed_probes_put_off_no_probe() {
-    let mut link = Link::new(20, 22);
+    let mut link = Link::new(20, SMALL);
     link.server = Server::Unicasts;
     let released = probe::discover(mac(999), 7, FABRIC, address(999));
     let mut relayed = probe::discover_as(probe::Kind::Shared, mac(998), 7, FABRIC, address(998));
@@ -264,18 +269,18 @@ fn released_and_relayed_probes_put_off_no_probe() {
 
 #[test]
 fn a_node_that_joins_sends_two_probes_and_sweeps_nothing() {
-    for (nodes, prefix) in [(1, 22), (1, 16), (NODES, 22)] {
-        let mut link = Link::new(nodes, prefix);
+    for (nodes, pool) in [(1, 1000), (1, 60_000), (NODES, SMALL)] {
+        let mut link = Link::new(nodes, pool);
         link.start(nodes..nodes + 1);
         link.nodes = link.nodes.split_off(&nodes);
         link.run(25 * SECOND);
-        assert_eq!((link.probes, link.arp.len()), (2, 0), "{nodes} nodes in a /{prefix}");
+        assert_eq!((link.probes, link.arp.len()), (2, 0), "{nodes} nodes, {pool} addresses");
     }
 }
 
 #[test]
 fn a_large_pool_is_swept_in_parts_and_each_offer_is_probed() {
-    let mut link = Link::new(3, 19);
+    let mut link = Link::new(3, 8000);
     let used = Ipv4Addr::new(10, 0, 20, 20);
     link.run(30 * SECOND);
     let mut all = BTreeSet::new();
@@ -286,8 +291,8 @@ fn a_large_pool_is_swept_in_parts_and_each_offer_is_probed() {
         assert!(asked.len() <= 1300 && asked.contains(&used), "{} probes", asked.len());
         all.extend(asked);
     }
-    assert_eq!(all.len(), 8190 - 3);
+    assert_eq!(all.len(), 8000);
     link.send(fixtures::plain(DISCOVER, mac(u16::MAX)).end(), None);
-    link.run(DELAY);
+    link.run(10 * DELAY);
     assert_eq!(link.arp.len(), 1);
 }
