@@ -230,6 +230,31 @@ fn beside_kea_a_node_is_a_proxy() -> anyhow::Result<()> {
 }
 
 #[test]
+fn all_nodes_yield_when_kea_answers_a_shared_probe() -> anyhow::Result<()> {
+    let Some(link) = Link::new("shared")? else { return Ok(()) };
+    let nodes = link.nodes(&link.make_home("shared", POOL)?, 3)?;
+    let farm = Farm::new(&link.host("early", "10.77.3.252/22")?)?;
+    start_kea(&link, SITE)?;
+    // Kea sends each offer to its client's hardware address, so the nodes hear only a REQUEST name it.
+    let chosen = Offer { address: SITE.pool[0].parse()?, server: Ipv4Addr::new(10, 77, 3, 254) };
+    let has_yielded =
+        |node: &Node| node.host.events().all().iter().any(|it| it.text("stage") == Some("yielded"));
+    let mut asked = None;
+    wait_until("all nodes yield", PATIENCE, || {
+        if asked.is_none_or(|at: Instant| at.elapsed() > RETRY) {
+            farm.request(78, chosen).ok()?;
+            asked = Some(Instant::now());
+        }
+        nodes.iter().all(has_yielded).then_some(())
+    })?;
+    let says_yielded = |seen: &DhcpMessage| seen.options.get(&56).is_some_and(|text| text == b"yielded");
+    wait_until("the prober says that it has yielded", PATIENCE, || {
+        link.capture.trace().ok()?.dhcp.iter().any(|seen| says_yielded(seen)).then_some(())
+    })?;
+    Ok(())
+}
+
+#[test]
 fn a_node_yields_to_a_dhcp_server_that_starts_later() -> anyhow::Result<()> {
     let Some(link) = Link::new("later")? else { return Ok(()) };
     let node = link.start("node", 1, &link.make_home("later", POOL)?, &[])?;
