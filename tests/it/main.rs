@@ -33,6 +33,7 @@ mod lab;
 mod layers;
 mod machine_states;
 mod membership;
+mod neighbour_table;
 mod networkd;
 mod nodes;
 mod packages;
