@@ -31,7 +31,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use counters::{HttpCounters, HttpStats};
-pub use downloads::{LARGE_DOWNLOAD, LONGEST_WAIT, NO_PROGRESS};
+pub use downloads::slots::LONGEST_WAIT;
+pub use downloads::{LARGE_DOWNLOAD, NO_PROGRESS, slots as download_slots};
 pub use pages::MAX_PAGES;
 pub use server::HttpServer;
 pub use upload::UploadLimit;

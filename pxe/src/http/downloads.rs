@@ -14,12 +14,13 @@
 //!
 //! One address may be a greedy machine, or many machines behind a router (NAT). It may use all slots while nobody else
 //! needs them. A client at another address takes over one of them, and the displaced download continues without a slot.
+//!
+//! [`slots`] has the rules. This file is their driver: the lock, the clock, and the tasks that wait.
 
 pub(super) mod pace;
+pub mod slots;
 mod window;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -27,8 +28,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use self::pace::{Pace, Paced, Part};
-use self::window::{Sent, Window};
+use self::pace::Pace;
+use self::slots::{BETWEEN_PARTS, DownloadRequest, Entry, Priority, Sent, Slots};
 use super::head::Agent;
 use crate::files::FileError;
 use crate::slots::{Quota, QuotaGuard};
@@ -36,56 +37,13 @@ use crate::slots::{Quota, QuotaGuard};
 /// Answers of at least this many bytes are large downloads: kernels and images.
 /// Loaders, scripts and the runs that peers fetch (about 1 MiB) are smaller.
 pub const LARGE_DOWNLOAD: u64 = 4 * 1024 * 1024;
-/// Longest wait for a slot, shorter than [`NO_PROGRESS`].
-pub const LONGEST_WAIT: Duration = Duration::from_secs(25);
 /// The timeout for the first byte that a client should use when it waits for a slot.
 pub const NO_PROGRESS: Duration = Duration::from_secs(40);
-/// Longest wait of UEFI HTTP boot, which gives up after 5 s (EDK2 `PcdHttpIoTimeout`).
-const FIRMWARE_WAIT: Duration = Duration::from_secs(3);
 /// Number of large downloads that one address may have at full priority: a machine loads one file after the other,
 /// and may leave a dead connection behind.
 const QUOTA: usize = 2;
 /// Most large downloads of one address per slot, waiting ones included. Bounds those that continue without a slot.
 const MAX_PER_SLOT: usize = 2;
-/// Clients that may wait at once: five switches of 48 ports.
-const MAX_WAITING: usize = 256;
-/// Clients whose first request is remembered.
-const MAX_REMEMBERED: usize = 4096;
-/// How long a client is remembered after its last request: longer than the longest pause of a boot script.
-const REMEMBERED: Duration = Duration::from_secs(60);
-/// Large files of a boot: kernel and first stage. After them a client has to queue up again.
-const FILES: u8 = 2;
-/// How long a machine keeps its place in the window between its kernel and its first stage.
-const BETWEEN_PARTS: Duration = Duration::from_millis(250);
-
-/// A request for a large download.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct DownloadRequest {
-    pub(super) client: IpAddr,
-    pub(super) agent: Agent,
-    /// How long the client waits for a slot.
-    pub(super) max_wait: Duration,
-    /// `None` if the download is not paced.
-    pub(super) part: Option<Part>,
-}
-
-impl DownloadRequest {
-    /// Reads from the `query` how long the client waits, and which file of a boot it requests.
-    pub(super) fn new(client: IpAddr, agent: Agent, query: &str) -> Self {
-        let asked = query.split('&').find_map(|field| field.strip_prefix("wait=")?.parse().ok());
-        let max_wait = match agent {
-            Agent::Firmware => FIRMWARE_WAIT,
-            Agent::Ipxe | Agent::Other => Duration::from_secs(asked.unwrap_or(0)).min(LONGEST_WAIT),
-        };
-        let part = query.split('&').find_map(|field| match field {
-            "part=1" => Some(Part::Kernel),
-            "part=2" => Some(Part::FirstStage),
-            _ => None,
-        });
-        Self { client, agent, max_wait, part }
-    }
-}
-
 /// The slot and the quota of a large download. Released when dropped.
 pub(super) type DownloadPermit = (DownloadSlot, QuotaGuard);
 
@@ -105,7 +63,7 @@ impl Downloads {
         let max = max.map(|max| max.max(1));
         let sent = Arc::new(AtomicU64::new(0));
         let queue = || {
-            let state = Mutex::new(State::new(max.unwrap_or(usize::MAX)));
+            let state = Mutex::new(Slots::new(max.unwrap_or(usize::MAX)));
             Arc::new(Queue { max, sent: Arc::clone(&sent), sent_paced: AtomicU64::new(0), state })
         };
         let quota = Quota::new(MAX_PER_SLOT * max.unwrap_or(0));
@@ -124,10 +82,12 @@ impl Downloads {
         ask: DownloadRequest,
     ) -> Result<Option<DownloadPermit>, FileError> {
         let queue = if ask.agent == Agent::Firmware { &self.firmware } else { &self.others };
-        let Some(max) = queue.max.filter(|_| length >= LARGE_DOWNLOAD) else { return Ok(None) };
+        if queue.max.is_none() || length < LARGE_DOWNLOAD {
+            return Ok(None);
+        }
         let busy = FileError::Busy { retry_after: self.retry_after };
         let Some(guard) = self.quota.take(ask.client) else { return Err(busy) };
-        match queue.enter(max, guard.before / QUOTA, ask).await {
+        match queue.enter(guard.before / QUOTA, ask).await {
             Some(slot) => Ok(Some((slot, guard))),
             None if ask.agent == Agent::Firmware => {
                 Ok(Some((DownloadSlot { queue: Arc::clone(queue), priority: NO_SLOT }, guard)))
@@ -138,8 +98,8 @@ impl Downloads {
 
     /// Returns the numbers of large downloads under way and of clients that wait.
     pub(super) fn load(&self) -> (usize, usize) {
-        let (firmware, others) = (self.firmware.state.lock(), self.others.state.lock());
-        (firmware.running.len() + others.running.len(), firmware.waiting.len() + others.waiting.len())
+        let (firmware, others) = (self.firmware.state.lock().load(), self.others.state.lock().load());
+        (firmware.0 + others.0, firmware.1 + others.1)
     }
 }
 
@@ -148,160 +108,35 @@ struct Queue {
     max: Option<usize>,
     sent: Arc<AtomicU64>,
     sent_paced: AtomicU64,
-    state: Mutex<State>,
+    state: Mutex<Slots<oneshot::Sender<DownloadSlot>>>,
 }
-
-#[derive(Debug)]
-struct State {
-    /// The downloads that have a slot.
-    running: BTreeSet<Priority>,
-    /// Those of them that are paced.
-    paced: BTreeMap<Priority, Paced>,
-    /// Until when each machine that has its kernel keeps its place in the window, earliest first.
-    reserved: VecDeque<Instant>,
-    window: Window,
-    /// In the order in which they are served.
-    waiting: BTreeMap<Priority, (DownloadRequest, oneshot::Sender<DownloadSlot>)>,
-    first_requests: HashMap<IpAddr, FirstRequest>,
-    requests: u64,
-    admissions: u64,
-}
-
-/// Sort key: the number of [quotas](QUOTA) that the address has used up, then the sequence numbers of its first request
-/// and of this one.
-type Priority = (usize, u64, u64);
 
 /// The priority of a download that has no slot: requests are numbered from 1.
 const NO_SLOT: Priority = (0, 0, 0);
 
-#[derive(Debug)]
-struct FirstRequest {
-    number: u64,
-    last: Instant,
-    files: u8,
-}
-
-impl State {
-    fn new(max: usize) -> Self {
-        Self {
-            running: BTreeSet::new(),
-            paced: BTreeMap::new(),
-            reserved: VecDeque::new(),
-            window: Window::new(max),
-            waiting: BTreeMap::new(),
-            first_requests: HashMap::new(),
-            requests: 0,
-            admissions: 0,
-        }
-    }
-
-    /// Whether the window lets a download start.
-    fn fits(&self, ask: &DownloadRequest) -> bool {
-        ask.part != Some(Part::Kernel) || self.paced.len() + self.reserved.len() < self.window.width()
-    }
-
-    fn priority(&mut self, quotas: usize, client: IpAddr, now: Instant) -> Priority {
-        self.requests += 1;
-        let number = self.requests;
-        let fresh = |first: &FirstRequest| now.saturating_duration_since(first.last) < REMEMBERED;
-        if self.first_requests.len() >= MAX_REMEMBERED {
-            self.first_requests.retain(|_, first| fresh(first));
-        }
-        if let Some(first) = self.first_requests.get_mut(&client).filter(|first| fresh(first)) {
-            first.last = now;
-            return (quotas, first.number, number);
-        }
-        if self.first_requests.len() < MAX_REMEMBERED {
-            self.first_requests.insert(client, FirstRequest { number, last: now, files: 0 });
-        }
-        (quotas, number, number)
-    }
-
-    /// Frees a slot of an address that has used up more quotas. Its download continues.
-    fn take_over(&mut self, priority: Priority) -> bool {
-        self.running.last().copied().is_some_and(|last| last.0 > priority.0 && self.end(last))
-    }
-
-    /// Frees the slot of a download; false if it has none.
-    fn end(&mut self, priority: Priority) -> bool {
-        if self.paced.remove(&priority).is_some_and(|paced| paced.order.0 == Part::Kernel) {
-            self.reserved.push_back(now() + BETWEEN_PARTS);
-        }
-        self.running.remove(&priority)
-    }
-
-    /// Evicts a waiting client whose address has used up more quotas.
-    fn evict_waiter(&mut self, priority: Priority) -> bool {
-        let last = self.waiting.last_key_value();
-        last.is_some_and(|(last, _)| last.0 > priority.0) && self.waiting.pop_last().is_some()
-    }
-
-    /// Gives a slot to a download.
-    fn begin(&mut self, priority: Priority, DownloadRequest { client, part, .. }: DownloadRequest) {
-        self.running.insert(priority);
-        if let Some(part) = part {
-            if part == Part::FirstStage {
-                self.reserved.pop_front();
-            }
-            self.admissions += 1;
-            self.paced.insert(priority, Paced { order: (part, self.admissions), has_paused: false });
-        }
-        if let Some(first) = self.first_requests.get_mut(&client) {
-            first.files += 1;
-            if first.files >= FILES {
-                self.first_requests.remove(&client);
-            }
-        }
-    }
-}
-
 impl Queue {
     /// Updates the window, and gives free slots to the clients that wait.
     fn advance(self: &Arc<Self>) {
-        let mut admitted = Vec::new();
-        {
-            let (state, now) = (&mut *self.state.lock(), now());
-            state.reserved.retain(|until| now < *until);
-            let clients =
-                state.paced.len() + state.waiting.values().filter(|(ask, _)| ask.part.is_some()).count();
+        let admitted = {
+            let mut state = self.state.lock();
             let [all, paced] =
                 [&*self.sent, &self.sent_paced].map(|sent| sent.load(Ordering::Relaxed).into());
-            state.window.update(now, Sent { all, paced }, clients);
-            while self.max.is_some_and(|max| state.running.len() < max)
-                && let Some((&priority, _)) = state.waiting.iter().find(|(_, (ask, _))| state.fits(ask))
-                && let Some((ask, sender)) = state.waiting.remove(&priority)
-            {
-                state.begin(priority, ask);
-                admitted.push((priority, sender));
-            }
-        }
+            state.advance(now(), Sent { all, paced })
+        };
         for (priority, sender) in admitted {
             // If the client has just left, the slot is dropped and passes on.
             let _ = sender.send(DownloadSlot { queue: Arc::clone(self), priority });
         }
     }
 
-    async fn enter(
-        self: &Arc<Self>,
-        max: usize,
-        quotas: usize,
-        ask: DownloadRequest,
-    ) -> Option<DownloadSlot> {
+    async fn enter(self: &Arc<Self>, quotas: usize, ask: DownloadRequest) -> Option<DownloadSlot> {
         self.advance();
-        let (priority, mut slot) = {
-            let mut state = self.state.lock();
-            let priority = state.priority(quotas, ask.client, now());
-            // No client waits that could have a slot.
-            if state.fits(&ask) && (state.running.len() < max || state.take_over(priority)) {
-                state.begin(priority, ask);
-                return Some(DownloadSlot { queue: Arc::clone(self), priority });
-            }
-            if ask.max_wait.is_zero() || state.waiting.len() >= MAX_WAITING && !state.evict_waiter(priority) {
-                return None;
-            }
-            let (sender, slot) = oneshot::channel();
-            state.waiting.insert(priority, (ask, sender));
-            (priority, slot)
+        let (sender, mut slot) = oneshot::channel();
+        let entry = self.state.lock().enter(now(), quotas, ask, sender);
+        let priority = match entry {
+            Entry::Admitted(priority) => return Some(DownloadSlot { queue: Arc::clone(self), priority }),
+            Entry::Waits(priority) => priority,
+            Entry::Refused => return None,
         };
         let _wait_guard = WaitGuard { queue: self, priority };
         let admitted = async {
@@ -332,20 +167,19 @@ pub(super) struct DownloadSlot {
 impl DownloadSlot {
     /// Returns the pace of the download; `None` if it may always send.
     pub(super) fn pace(&self) -> Option<Pace> {
-        let is_paced = self.queue.state.lock().paced.contains_key(&self.priority);
+        let is_paced = self.queue.state.lock().is_paced(self.priority);
         is_paced.then(|| Pace::new(Arc::clone(&self.queue), self.priority))
     }
 
     /// Whether the download had to pause since the last call.
     pub(super) fn has_paused(&self) -> bool {
-        let mut state = self.queue.state.lock();
-        state.paced.get_mut(&self.priority).is_some_and(|paced| std::mem::take(&mut paced.has_paused))
+        self.queue.state.lock().take_has_paused(self.priority)
     }
 }
 
 impl Drop for DownloadSlot {
     fn drop(&mut self) {
-        let had_slot = self.queue.state.lock().end(self.priority);
+        let had_slot = self.queue.state.lock().end(now(), self.priority);
         if had_slot {
             self.queue.advance();
         }
@@ -360,7 +194,7 @@ struct WaitGuard<'a> {
 
 impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
-        let left = self.queue.state.lock().waiting.remove(&self.priority);
+        let left = self.queue.state.lock().leave(self.priority);
         drop(left);
     }
 }
@@ -372,6 +206,7 @@ mod crowd;
 mod tests {
     use tokio::task::JoinHandle;
 
+    use super::slots::{FIRMWARE_WAIT, LONGEST_WAIT, Part};
     use super::*;
 
     const BUSY: FileError = FileError::Busy { retry_after: 5 };
@@ -496,18 +331,6 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_full_queue_turns_away_an_address_with_more_requests() {
-        let mut state = State::new(1);
-        for priority in [(0, 1, 1), (1, 1, 2)] {
-            state.waiting.insert(priority, (ask(1, 0), oneshot::channel().0));
-        }
-        assert!(
-            !state.evict_waiter((1, 3, 3)) && state.evict_waiter((0, 3, 3)) && !state.evict_waiter((0, 4, 4))
-        );
-        assert_eq!(state.waiting.len(), 1);
-    }
-
     #[tokio::test]
     async fn a_client_waits_until_its_timeout_and_later_ones_do_not_overtake_it() {
         let downloads = Arc::new(Downloads::new(Some(1), 5));
@@ -566,18 +389,5 @@ mod tests {
         assert_eq!(of(Agent::Other, "wait=-1"), 0);
         assert_eq!(of(Agent::Firmware, ""), FIRMWARE_WAIT.as_secs());
         assert!(NO_PROGRESS > LONGEST_WAIT);
-    }
-
-    #[test]
-    fn first_requests_are_forgotten_and_their_number_is_bounded() {
-        let mut state = State::new(1);
-        let start = Instant::now();
-        for client in 0..=MAX_REMEMBERED as u32 {
-            state.priority(0, std::net::Ipv4Addr::from(client).into(), start);
-        }
-        assert_eq!(state.first_requests.len(), MAX_REMEMBERED);
-        let number = MAX_REMEMBERED as u64 + 2;
-        assert_eq!(state.priority(0, [192, 0, 2, 1].into(), start + REMEMBERED), (0, number, number));
-        assert_eq!(state.first_requests.len(), 1);
     }
 }

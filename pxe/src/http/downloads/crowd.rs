@@ -11,7 +11,8 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::super::MAX_DOWNLOADS;
-use super::{DownloadRequest, Downloads, LONGEST_WAIT};
+use super::Downloads;
+use super::slots::{DownloadRequest, LONGEST_WAIT};
 use crate::http::head::Agent;
 
 const KERNEL: u64 = 8_000_000;

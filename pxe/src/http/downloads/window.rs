@@ -24,11 +24,11 @@ const FAST: u128 = 12_500_000;
 
 /// Bytes that a service has sent, in total or per second.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Sent {
+pub struct Sent {
     /// In all answers, those to other nodes included.
-    pub(super) all: u128,
+    pub all: u128,
     /// In paced downloads.
-    pub(super) paced: u128,
+    pub paced: u128,
 }
 
 /// The number of downloads that may send.
