@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`agent_command`] | the commands that PID 1 gives the node of the first stage |
 //! | [`configuration`] | the operators' description of all machines: subnets, groups, nodes, their systems |
+//! | [`crowd`] | how many machines boot at once: the peers of a boot script, and what a machine downloads first |
 //! | [`disk_name`] | the names that operators use for disks |
 //! | [`event`] | events of a node, for programs and for people |
 //! | [`home`] | an operator's directory: keys, store, backups |
@@ -26,6 +27,7 @@
 
 pub mod agent_command;
 pub mod configuration;
+pub mod crowd;
 pub mod disk_name;
 pub mod event;
 pub mod home;

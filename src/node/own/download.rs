@@ -1,6 +1,6 @@
 //! Downloads this machine's release: the signed object, its verification, then its blobs.
 //!
-//! The boot blobs come first, unless a bare machine finds [enough nodes](super::demand) that serve them.
+//! The boot blobs come first, unless a bare machine finds [enough nodes](model::crowd::demand) that serve them.
 //!
 //! The same steps serve a bare machine, a node with a full store, and a successor: blobs in the store are not fetched.
 //! Each failure becomes an event with a remedy, and the step is repeated for ever with growing pauses, because peers
@@ -18,13 +18,14 @@ use fabric::id::{Hash, ObjectId};
 use fabric::store::{Blob, StoreError};
 use fabric::trust::{Release, RootMode, SignedRelease};
 use linux::memory;
+use model::crowd::demand::{DEMAND_CHECK, Yield, needs_a_server};
 use model::event::{Event, Events};
 use model::settings::RELEASE_HEAD;
 use model::{root_memory, secure_boot};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-use super::demand::{self, Yield, needs_a_server};
+use super::demand;
 use super::network::NetworkClient;
 use super::next_boot::BootPlanner;
 use crate::content::choice::Catalog;
@@ -51,8 +52,6 @@ const REMEDY_IO: &str =
     "check the disk of the store (`dmesg` shows its errors), or move the store to another one";
 /// Pause between two reminders that this machine waits to be admitted.
 const REMIND: Duration = Duration::from_secs(30);
-/// How often a machine that has put off a download counts the machines that wait for a kernel.
-const DEMAND_CHECK: Duration = Duration::from_millis(500);
 
 pub(crate) struct Download {
     pub(crate) options: Arc<Options>,

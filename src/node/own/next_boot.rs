@@ -202,7 +202,7 @@ impl BootPlanner {
         let (options, active) = (&self.options, self.catalog.settings.get().context(NOT_KNOWN)?);
         let ActiveSettings { signed: settings, configuration, own_name, .. } = &*active;
         let (address, name) = (options.address, own_name.as_deref());
-        let mut peers = boot_peers(&self.members.get(), address.addr());
+        let mut peers = boot_peers(None, &self.members.get(), address.addr());
         if peers.is_empty() {
             let port = options.http_port.unwrap_or(settings.http_port);
             peers = options.first_peers.iter().map(|peer| std::net::SocketAddrV4::new(*peer, port)).collect();

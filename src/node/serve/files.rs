@@ -87,8 +87,7 @@ impl NodeFiles {
             return wait("this node is downloading the kernel of this machine's image");
         };
         let me = SocketAddrV4::new(local, request.local.port());
-        let mut peers = vec![me];
-        peers.extend(boot_peers(&self.members.get(), client).into_iter().filter(|peer| *peer != me));
+        let peers = boot_peers(Some(me), &self.members.get(), client);
         let Release { name, version, generation, .. } = &current.release;
         let keep = self.catalog.swarm.heads(KeepIdentity::of);
         let more_args = keep.before(&configuration.boot_args(machine.as_deref()));

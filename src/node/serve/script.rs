@@ -13,29 +13,22 @@ use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-use fabric::id::{Hash, ObjectId};
+use fabric::id::ObjectId;
+use model::crowd::script::{MAX_SCRIPT_PEERS, WAITING_ROUND, choose_peers, pause_after, wait_at};
 use model::kernel_line::{ALWAYS, appendable};
 use pxe::http::{LONGEST_WAIT, NO_PROGRESS};
 
 use crate::subjects::Member;
 
-/// Peers in a script: enough to survive several failures, few enough for a kernel line of 2048 bytes.
-pub(crate) const MAX_SCRIPT_PEERS: usize = 5;
 /// Rounds over all peers. The pauses after them are 0, 1, 2, 4 and 8 s, or up to twice as long.
 const ROUNDS: u32 = 5;
-/// The first round in which the client waits at a busy peer.
-/// Loaders that know `--timeout` request a new script after it; older ones continue with [`PLAIN_ROUND`].
-const WAITING_ROUND: u32 = 1;
-/// The round without `--timeout`, which iPXE before 2013 does not know.
+/// The round without `--timeout`, which iPXE before 2013 does not know: it continues here after [`WAITING_ROUND`].
 /// In this round, a peer that dies in the middle of a file stops the machine until somebody resets it.
 const PLAIN_ROUND: u32 = 2;
 
 /// How long the script waits for a byte of the kernel in round 0.
 /// Peers answer at once there, so a machine soon leaves a dead peer for the next one.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The wait in [`WAITING_ROUND`]: twice the time in which a peer finds that it can serve more machines at once.
-const SHORT_WAIT: Duration = Duration::from_secs(2);
 
 /// The iPXE setting with the kernel argument for the router of the loader's lease; unset if the lease names none.
 const LEASED_GATEWAY: &str = "${via}";
@@ -118,16 +111,11 @@ impl Script<'_> {
             let next =
                 if n + 1 < peers.len() { format!("r{round}p{}", n + 1) } else { format!("r{round}end") };
             let _ = writeln!(text, ":r{round}p{n}\nset base http://{peer}/boot/{}", self.release);
-            let wait = match round {
-                WAITING_ROUND if n == waits_at => SHORT_WAIT,
-                ..=WAITING_ROUND => Duration::ZERO,
-                _ => LONGEST_WAIT,
-            };
+            let wait = wait_at(round, n == waits_at);
             let _ = writeln!(text, "set wait {}\nset next {next}\ngoto load", wait.as_secs());
         }
         let _ = writeln!(text, ":r{round}end");
-        if let Some(least) = round.checked_sub(1) {
-            let pause = pause(1 << least, self.client, round);
+        if let Some(pause) = pause_after(round, self.client) {
             let _ = writeln!(text, "echo No peer answered, trying again in {pause} s\nsleep {pause}");
         }
         if round == WAITING_ROUND {
@@ -173,14 +161,18 @@ impl Script<'_> {
     }
 }
 
-/// Returns the HTTP services from which `client` can boot. The order differs between clients but is the same on all
-/// nodes, so the load is spread and all scripts name the same alternatives.
-pub(crate) fn boot_peers(members: &[Member], client: Ipv4Addr) -> Vec<SocketAddrV4> {
-    let mut servers: Vec<_> = members.iter().map(|member| &member.info).filter(|info| info.boots).collect();
-    servers.sort_by_cached_key(|info| {
-        std::cmp::Reverse(Hash::of(&[info.node.0.as_bytes().as_slice(), &client.octets()].concat()))
-    });
-    servers.into_iter().map(|info| SocketAddrV4::new(info.address, info.http_port)).collect()
+/// Returns the HTTP services that the script of `client` names, beginning with `first`.
+pub(crate) fn boot_peers(
+    first: Option<SocketAddrV4>,
+    members: &[Member],
+    client: Ipv4Addr,
+) -> Vec<SocketAddrV4> {
+    let servers = members.iter().map(|member| &member.info).filter(|info| info.boots);
+    choose_peers(
+        first,
+        servers.map(|info| (info.node, SocketAddrV4::new(info.address, info.http_port))),
+        client,
+    )
 }
 
 /// Renders the lines that request a new script from each peer in turn.
@@ -205,17 +197,6 @@ pub(crate) fn identify_script(base: &str) -> String {
     format!(
         "#!ipxe\n:again\nchain --replace {base}/boot.ipxe?mac=${{netX/mac}}&uuid=${{uuid}}&arch=${{buildarch}} || sleep 2\ngoto again\n"
     )
-}
-
-/// Picks a pause from `least` seconds to twice that by the client's address, so that machines do not retry all at once.
-fn pause(least: u32, client: Ipv4Addr, round: u32) -> u32 {
-    least + u32::from(draw(client, round)) % (least + 1)
-}
-
-/// Returns a number that differs between clients and between rounds.
-fn draw(client: Ipv4Addr, round: u32) -> u8 {
-    let [first, ..] = *Hash::of(&[client.octets(), round.to_be_bytes()].concat()).as_bytes();
-    first
 }
 
 fn printable(text: &str) -> String {
@@ -308,8 +289,8 @@ mod tests {
             ((0..5).map(member).collect(), (0..5).rev().map(member).collect());
         let mut firsts = std::collections::BTreeSet::new();
         for client in (0..100).map(|n| Ipv4Addr::new(10, 77, 1, n)) {
-            assert_eq!(boot_peers(&members, client), boot_peers(&turned, client));
-            firsts.insert(boot_peers(&members, client)[0].ip().octets()[3]);
+            assert_eq!(boot_peers(None, &members, client), boot_peers(None, &turned, client));
+            firsts.insert(boot_peers(None, &members, client)[0].ip().octets()[3]);
         }
         assert_eq!(firsts, [1, 2, 3, 4].into(), "node 0 boots no machine");
     }
@@ -363,7 +344,7 @@ mod tests {
         let asked = [(4, again(1)), (4, again(2)), (10, again(1)), (10, again(2))];
         assert_eq!(ran.chained[..4], asked, "a newer release and newer peers are found");
         let pauses: std::collections::BTreeSet<_> =
-            (0..100).map(|client| pause(8, [10, 77, 0, client].into(), 4)).collect();
+            (0..100).map(|client| pause_after(4, [10, 77, 0, client].into()).unwrap()).collect();
         assert_eq!(pauses.into_iter().collect::<Vec<_>>(), (8..=16).collect::<Vec<_>>());
     }
 

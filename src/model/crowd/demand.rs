@@ -1,0 +1,72 @@
+//! Decides what a bare machine downloads first, from the machines that wait for a kernel.
+
+use std::time::Duration;
+
+/// Nodes that boot machines, at least: two remain if one fails.
+const ENOUGH_SERVERS: usize = 3;
+/// If the boot blobs take longer, links bound how fast machines get their kernels.
+const SLOW_LINK: Duration = Duration::from_secs(2);
+/// The root starts if no waiting machine has got its kernel for this long.
+const NO_PROGRESS: Duration = Duration::from_secs(10);
+/// The root starts after this time in any case. PID 1 reports a failure after 60 s.
+const LONGEST_YIELD: Duration = Duration::from_secs(40);
+/// How often a machine that has put off a download counts the machines that wait for a kernel.
+pub const DEMAND_CHECK: Duration = Duration::from_millis(500);
+
+/// Whether `servers` nodes are too few for `waiting` machines.
+/// In the time that a node needs to become a server, each of the others finishes one machine and begins the next.
+#[must_use]
+pub fn needs_a_server(servers: usize, waiting: usize) -> bool {
+    servers < ENOUGH_SERVERS || waiting > 2 * servers
+}
+
+/// Holds back the root while a crowd loads its kernels over slow links.
+///
+/// The exchange would take most of each server's link, although the last machine needs the time of a whole root after
+/// its kernel in any case.
+#[derive(Debug)]
+pub struct Yield {
+    /// The fewest waiting machines so far, and since when.
+    fewest: (usize, Duration),
+}
+
+impl Yield {
+    /// Begins to yield, if that helps. The node's own boot blobs `took` that long.
+    #[must_use]
+    pub fn begin(took: Duration, servers: usize, waiting: usize) -> Option<Self> {
+        (took > SLOW_LINK && waiting > servers.max(1)).then_some(Self { fewest: (waiting, Duration::ZERO) })
+    }
+
+    /// Whether the root still waits, `elapsed` after the beginning.
+    pub fn continues(&mut self, elapsed: Duration, waiting: usize) -> bool {
+        if waiting < self.fewest.0 {
+            self.fewest = (waiting, elapsed);
+        }
+        waiting > 0 && elapsed < LONGEST_YIELD.min(self.fewest.1 + NO_PROGRESS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_is_needed_while_there_are_few_or_machines_queue_for_them() {
+        assert!(needs_a_server(2, 0) && !needs_a_server(3, 0));
+        assert!(needs_a_server(5, 11) && !needs_a_server(5, 10));
+    }
+
+    #[test]
+    fn the_root_yields_on_slow_links_while_the_queue_shrinks_and_not_for_ever() {
+        let slow = 2 * SLOW_LINK;
+        assert!(Yield::begin(SLOW_LINK, 3, 100).is_none() && Yield::begin(slow, 3, 3).is_none());
+        let ends = |waiting: fn(usize) -> usize| {
+            let mut held = Yield::begin(slow, 3, waiting(0)).unwrap();
+            (0..100).find(|&second| !held.continues(Duration::from_secs(second as u64), waiting(second)))
+        };
+        assert_eq!(
+            [ends(|second| 15 - second), ends(|_| 15), ends(|second| 99 - second)],
+            [15, 10, 40].map(Some)
+        );
+    }
+}

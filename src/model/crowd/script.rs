@@ -1,0 +1,65 @@
+//! Decides which peers a boot script names, and how long the machine waits for them.
+//!
+//! A script tries its peers in turn, round after round.
+
+use std::cmp::Reverse;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use fabric::id::{Hash, NodeId};
+use pxe::http::LONGEST_WAIT;
+
+/// Peers in a script: enough to survive several failures, few enough for a kernel line of 2048 bytes.
+pub const MAX_SCRIPT_PEERS: usize = 5;
+/// The first round in which the client waits at a busy peer. It requests a new script after it.
+pub const WAITING_ROUND: u32 = 1;
+/// The wait in [`WAITING_ROUND`]: twice the time in which a peer finds that it can serve more machines at once.
+const SHORT_WAIT: Duration = Duration::from_secs(2);
+
+/// Returns the peers of the script of `client`: `first`, then some of the `servers`.
+///
+/// Their order differs between clients but is the same on all nodes, so the load is spread and all scripts name the same
+/// alternatives.
+pub fn choose_peers<P: Copy + PartialEq>(
+    first: Option<P>,
+    servers: impl Iterator<Item = (NodeId, P)>,
+    client: Ipv4Addr,
+) -> Vec<P> {
+    let mut others: Vec<_> = servers.filter(|(_, peer)| Some(*peer) != first).collect();
+    others.sort_by_cached_key(|(node, _)| {
+        Reverse(Hash::of(&[node.0.as_bytes().as_slice(), &client.octets()].concat()))
+    });
+    first.into_iter().chain(others.into_iter().map(|(_, peer)| peer)).take(MAX_SCRIPT_PEERS).collect()
+}
+
+/// Returns how long the client waits for its kernel at a busy peer. In [`WAITING_ROUND`], one peer `is_chosen` for that.
+#[must_use]
+pub fn wait_at(round: u32, is_chosen: bool) -> Duration {
+    match round {
+        WAITING_ROUND if is_chosen => SHORT_WAIT,
+        ..=WAITING_ROUND => Duration::ZERO,
+        _ => LONGEST_WAIT,
+    }
+}
+
+/// Returns the seconds of the pause after `round`. They differ between clients, so that machines do not retry all at once.
+#[must_use]
+pub fn pause_after(round: u32, client: Ipv4Addr) -> Option<u32> {
+    let least = 1 << round.checked_sub(1)?;
+    let [draw, ..] = *Hash::of(&[client.octets(), round.to_be_bytes()].concat()).as_bytes();
+    Some(least + u32::from(draw) % (least + 1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_names_its_author_first_and_only_once() {
+        let servers = |count| (0..count).map(|n: u8| (NodeId(Hash::of(&[n])), n));
+        for (count, named) in [(0, 1), (3, 3), (20, MAX_SCRIPT_PEERS)] {
+            let peers = choose_peers(Some(2), servers(count), Ipv4Addr::new(10, 77, 1, 1));
+            assert_eq!((peers.iter().rposition(|&peer| peer == 2), peers.len()), (Some(0), named));
+        }
+    }
+}
