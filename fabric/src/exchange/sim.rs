@@ -26,6 +26,6 @@ mod tests;
 
 pub use loss::Loss;
 pub use outcome::{Outcome, Sample};
-pub use scenario::{Fault, Racks, Scenario};
+pub use scenario::{Fault, Link, Racks, Scenario};
 #[cfg(test)]
 pub(crate) use topology::grid;

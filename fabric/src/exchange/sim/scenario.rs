@@ -63,6 +63,17 @@ pub struct Racks {
     pub origin_apart: bool,
 }
 
+/// Two nodes become neighbours, or cease to be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Link {
+    /// The time.
+    pub at: Time,
+    /// The nodes.
+    pub ends: [u32; 2],
+    /// Whether they are neighbours afterwards.
+    pub is_up: bool,
+}
+
 /// A fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
@@ -118,13 +129,25 @@ impl Scenario {
     }
 
     /// Puts the nodes into `count` racks, the origin into the first.
-    /// A rack's uplink has the total bandwidth of its links divided by `oversubscription`. Each node has all nodes of
-    /// its rack as neighbours, and as many others as the degree allows.
+    /// A rack's uplink has the total bandwidth of its links divided by `oversubscription`. Neighbours are chosen
+    /// without regard to racks, as the dial policy does.
     #[must_use]
     pub fn in_racks(mut self, count: u32, oversubscription: u64) -> Self {
         let largest = (self.nodes + 1).div_ceil(count.max(1));
         let uplink = self.rate * u64::from(largest) / oversubscription.max(1);
-        self.racks = Racks { count, uplink, near: largest, known: true, origin_apart: false };
+        self.racks = Racks { count, uplink, near: 0, known: true, origin_apart: false };
+        // Each node of a rack may import a copy of its own.
+        self.limit = Time(self.limit.0.saturating_mul(oversubscription.max(1)));
+        self
+    }
+
+    /// Makes all nodes of a rack neighbours, and gives each as many others as the degree allows.
+    ///
+    /// This is the best case for the exchange's rack rules, and serves their tests. Real nodes have it only in a fabric so
+    /// small that all are neighbours.
+    #[must_use]
+    pub fn with_all_rack_mates(mut self) -> Self {
+        self.racks.near = (self.nodes + 1).div_ceil(self.racks.count.max(1));
         self
     }
 
@@ -202,6 +225,12 @@ impl Scenario {
     /// Runs the simulation and calls `watch` about 200 times in the time that one copy takes.
     #[must_use]
     pub fn run_watched(&self, watch: &mut dyn FnMut(&Sample)) -> Outcome {
-        Swarm::new(self).run(watch)
+        Swarm::new(self, None).run(watch)
+    }
+
+    /// Does the same with the neighbours that `links` give, which are sorted by time, instead of random ones.
+    #[must_use]
+    pub fn run_linked(&self, links: &[Link], watch: &mut dyn FnMut(&Sample)) -> Outcome {
+        Swarm::new(self, Some(links)).run(watch)
     }
 }

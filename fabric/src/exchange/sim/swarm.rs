@@ -7,7 +7,7 @@ use super::net::{Net, NetEvent, NodeIndex, Plan};
 use super::node::{Envelope, Incarnation, Node, PendingRequest};
 use super::outcome::{Outcome, Sample};
 use super::queue::Queue;
-use super::{Fault, Scenario, topology};
+use super::{Fault, Link, Scenario, topology};
 use crate::bitfield::Bitfield;
 use crate::exchange::core::grid::Grid;
 use crate::exchange::core::rng::Rng;
@@ -35,6 +35,8 @@ pub(super) enum Event {
     },
     Wake(Incarnation),
     Join(NodeIndex),
+    /// Two nodes become neighbours (true), or cease to be.
+    Link([NodeIndex; 2], bool),
     Die(NodeIndex),
     /// A node that died restarts.
     Return(NodeIndex),
@@ -45,6 +47,7 @@ pub(super) enum Event {
 
 pub(super) struct Swarm<'a> {
     pub(super) scenario: &'a Scenario,
+    links: &'a [Link],
     pub(super) now: Time,
     events: Queue<Event>,
     pub(super) net: Net,
@@ -62,12 +65,15 @@ pub(super) struct Swarm<'a> {
 }
 
 impl<'a> Swarm<'a> {
-    pub(super) fn new(scenario: &'a Scenario) -> Self {
+    pub(super) fn new(scenario: &'a Scenario, links: Option<&'a [Link]>) -> Self {
         let mut rng = Rng::new(scenario.seed);
         let grid = topology::grid(BlobId(Hash::of(b"simulated")), topology::chunks(scenario, &mut rng));
         let racks = topology::racks(scenario);
         let seeds: Vec<u64> = (0..=scenario.nodes).map(|_| rng.next()).collect();
-        let neighbours = topology::neighbours(scenario, &racks, &mut rng);
+        let neighbours = match links {
+            Some(_) => vec![Vec::new(); seeds.len()],
+            None => topology::neighbours(scenario, &racks, &mut rng),
+        };
         let nodes = (0..)
             .zip(seeds)
             .zip(neighbours)
@@ -94,6 +100,7 @@ impl<'a> Swarm<'a> {
         };
         Self {
             scenario,
+            links: links.unwrap_or_default(),
             now: Time(0),
             events: Queue::new(),
             net: Net::new(plan, losses),
@@ -136,6 +143,9 @@ impl<'a> Swarm<'a> {
         for node in 1..=self.scenario.nodes {
             let at = self.scenario.joins.get(node as usize - 1).copied().unwrap_or_default();
             self.at(at.after(self.scenario.start), Event::Join(node));
+        }
+        for link in self.links {
+            self.at(link.at, Event::Link(link.ends, link.is_up));
         }
         for &fault in &self.scenario.faults {
             match fault {
@@ -186,6 +196,7 @@ impl<'a> Swarm<'a> {
                 node.core.tick(now);
             }),
             Event::Join(index) => self.join(index),
+            Event::Link(ends, is_up) => self.link(ends, is_up),
             Event::Die(index) => self.die(index),
             Event::Return(index) => self.come_back(index),
             Event::Notice(life) => self.noticed(life),
@@ -241,6 +252,35 @@ impl<'a> Swarm<'a> {
         }
     }
 
+    /// Changes a link. A node that has not joined yet meets its neighbours when it does.
+    fn link(&mut self, [one, other]: [NodeIndex; 2], is_up: bool) {
+        if self.nodes.get(one as usize).is_none_or(|node| node.neighbours.contains(&other) == is_up) {
+            return;
+        }
+        for (one, other) in [(one, other), (other, one)] {
+            if let Some(node) = self.nodes.get_mut(one as usize) {
+                node.neighbours.retain(|&neighbour| neighbour != other);
+                node.neighbours.extend(is_up.then_some(other));
+            }
+        }
+        let Some((one, other)) = self.life(one).zip(self.life(other)) else { return };
+        if is_up {
+            self.meet(one, other);
+        } else {
+            self.lose(one, other);
+            self.lose(other, one);
+        }
+    }
+
+    /// Takes the neighbour `gone` from `life`.
+    fn lose(&mut self, life: Incarnation, gone: Incarnation) {
+        let now = self.now;
+        self.with(life, |node| {
+            node.requests.retain(|_, asked| asked.server != gone);
+            node.core.peer_down(now, gone.key());
+        });
+    }
+
     /// Makes two nodes neighbours.
     fn meet(&mut self, one: Incarnation, other: Incarnation) {
         let now = self.now;
@@ -289,15 +329,11 @@ impl<'a> Swarm<'a> {
 
     /// Removes a dead node from its neighbours; those with few left get others.
     fn noticed(&mut self, gone: Incarnation) {
-        let now = self.now;
         let Some(node) = self.nodes.get(gone.node as usize) else { return };
         let (neighbours, stays_away) = (node.neighbours.clone(), node.dead);
         for other in neighbours {
             let Some(life) = self.life(other) else { continue };
-            self.with(life, |node| {
-                node.requests.retain(|_, asked| asked.server != gone);
-                node.core.peer_down(now, gone.key());
-            });
+            self.lose(life, gone);
             if stays_away {
                 self.replace(life);
             }

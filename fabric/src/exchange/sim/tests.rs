@@ -2,7 +2,7 @@
 //!
 //! Stretch values include payload, HTTP headers and messages, but not TCP/IP headers (another 4.6 % on a real link).
 
-use super::{Fault, Scenario};
+use super::{Fault, Link, Scenario};
 use crate::exchange::core::Time;
 
 const S: u64 = 64 << 20;
@@ -107,6 +107,17 @@ fn a_mesh_of_few_neighbours_finishes() {
 }
 
 #[test]
+fn chunks_travel_only_over_the_given_links() {
+    let scenario = Scenario::flash_crowd(3, S / 16, B50);
+    let (half, late) = (Time(scenario.bound() / 2), Time(3 * scenario.bound()));
+    let links =
+        [(Time(0), [0, 1], true), (Time(0), [1, 2], true), (half, [2, 1], false), (late, [3, 1], true)];
+    let links = links.map(|(at, ends, is_up)| Link { at, ends, is_up });
+    let ends = scenario.run_linked(&links, &mut |_| {}).ends;
+    assert!(ends[0].is_some_and(|end| end < late) && ends[1].is_none() && ends[2] > Some(late), "{ends:?}");
+}
+
+#[test]
 fn the_same_seed_gives_the_same_outcome() {
     let scenario = Scenario { degree: 8, ..Scenario::flash_crowd(30, S / 16, B50) };
     assert_eq!(scenario.run(), scenario.run());
@@ -125,9 +136,9 @@ fn five_per_cent_of_liars_cost_one_chunk_per_offence_and_at_most_a_tenth_more_ti
 }
 
 #[test]
-fn each_rack_imports_about_one_copy() {
+fn each_rack_imports_about_one_copy_if_all_its_nodes_are_neighbours() {
     let scenario = Scenario { degree: 36, ..Scenario::flash_crowd(99, S / 4, B50) }.in_racks(5, 4);
-    let outcome = scenario.run();
+    let outcome = scenario.with_all_rack_mates().run();
     let imports = outcome.imports();
     let (most, mean) = (imports.iter().copied().fold(0.0, f64::max), imports.iter().sum::<f64>() / 5.0);
     assert!(mean <= 1.0 && most <= 1.1, "{mean:.3} copies on average, {most:.3} at most");
@@ -138,7 +149,7 @@ fn each_rack_imports_about_one_copy() {
 /// A small cluster whose only seeder is an operator's computer. In this case the seeder stops governing early.
 #[test]
 fn racks_share_what_they_import_from_an_origin_outside() {
-    let mut scenario = Scenario::flash_crowd(6, S / 4, B50).in_racks(2, 4);
+    let mut scenario = Scenario::flash_crowd(6, S / 4, B50).in_racks(2, 4).with_all_rack_mates();
     scenario.racks.origin_apart = true;
     for seed in 1..=5 {
         let outcome = Scenario { seed, ..scenario.clone() }.run();

@@ -160,7 +160,9 @@ mod tests {
 
     #[test]
     fn a_node_connects_to_its_whole_rack_and_some_nodes_of_other_racks() {
-        let scenario = Scenario { degree: 20, ..Scenario::flash_crowd(99, 1 << 20, 1 << 20) }.in_racks(10, 4);
+        let scenario = Scenario { degree: 20, ..Scenario::flash_crowd(99, 1 << 20, 1 << 20) }
+            .in_racks(10, 4)
+            .with_all_rack_mates();
         let racks = racks(&scenario);
         assert!((0..10).all(|rack| racks.iter().filter(|&&of| of == rack).count() == 10));
         let neighbours = neighbours(&scenario, &racks, &mut Rng::new(1));
@@ -169,6 +171,13 @@ mod tests {
             assert_eq!(near, 9, "neighbours of node {node} in its own rack");
             assert!((5..=16).contains(&(others.len() - near)), "{} far ones of {node}", others.len() - near);
         }
+    }
+
+    #[test]
+    fn racks_do_not_change_the_neighbours() {
+        let flat = Scenario { degree: 20, ..Scenario::flash_crowd(99, 1 << 20, 1 << 20) };
+        let of = |scenario: &Scenario| neighbours(scenario, &racks(scenario), &mut Rng::new(1));
+        assert_eq!(of(&flat), of(&flat.clone().in_racks(10, 4)));
     }
 
     #[test]
