@@ -20,6 +20,7 @@ use std::ops::Range;
 
 use super::grid::Grid;
 use super::peer::Slot;
+use super::rank::rank;
 use super::rng::Rng;
 use super::tempo::Tempo;
 use super::time::{MS, SECOND, Time};
@@ -70,6 +71,9 @@ pub(crate) struct Governor {
 struct Active {
     /// Cells to offer, in random order; lost and stuck cells come first.
     fresh: VecDeque<u32>,
+    /// The seed of that order, and the number of adjacent cells that it keeps together.
+    order: u64,
+    block: u32,
     /// Cells offered and not announced yet: to which neighbour and when.
     given: BTreeMap<u32, (Slot, Time)>,
     /// When each neighbour last got an offer. They take turns, so that all uplinks carry the same.
@@ -120,12 +124,10 @@ impl Governor {
             self.done = true;
             return;
         }
-        let block = (out.len() / BLOCKS).clamp(1, LONGEST_BLOCK);
-        let mut firsts: Vec<u32> = (0..out.len()).step_by(block as usize).collect();
-        rng.shuffle(&mut firsts);
-        let cells = firsts.into_iter().flat_map(|first| first..out.len().min(first + block));
         self.active = Some(Active {
-            fresh: cells.filter(|&cell| !out.has(cell)).collect(),
+            fresh: out.complement().iter().collect(),
+            order: rng.next(),
+            block: 0,
             given: BTreeMap::new(),
             offered: BTreeMap::new(),
             load: BTreeMap::new(),
@@ -217,6 +219,7 @@ impl Governor {
         let tempo = Tempo::new(grid, Some(bytes(active.pace)), bytes(active.fresh.len() as u64), crowd.len());
         let ahead = u32::try_from(tempo.horizon() * AHEAD / grid.cell_bytes()).unwrap_or(u32::MAX);
         let (stripe, limit) = (tempo.stripe(), limit(trusted, tempo.stripe(), ahead));
+        active.arrange(stripe);
         let lacks = |slot, cell| crowd.get(&slot).is_some_and(|fetcher| !fetcher.view.cells.has(cell));
         while active.given.len() < limit as usize {
             let Some(cell) = active.next_fresh() else { break };
@@ -250,6 +253,18 @@ impl Governor {
 }
 
 impl Active {
+    /// Shuffles the fresh cells: in blocks for stripes of several cells, else one by one.
+    ///
+    /// Among equally rare cells a node picks the first after a random one. Where the cells under way are adjacent, most
+    /// nodes pick the same, and the others spread late: 1,000 simulated nodes in racks take 3 per cent longer.
+    fn arrange(&mut self, stripe: u32) {
+        let is_single = stripe == 1 && self.pace > 0;
+        let block = if is_single { 1 } else { (self.out.len() / BLOCKS).clamp(1, LONGEST_BLOCK) };
+        if std::mem::replace(&mut self.block, block) != block {
+            self.fresh.make_contiguous().sort_by_cached_key(|&cell| (rank(self.order, cell / block), cell));
+        }
+    }
+
     /// Offers the first of `cells` to `slot`, and the following ones as far as they are next and it `lacks` them.
     fn give(&mut self, now: Time, slot: Slot, cells: Range<u32>, lacks: impl Fn(u32) -> bool) -> Range<u32> {
         let mut end = cells.start + 1;
@@ -365,4 +380,22 @@ pub(crate) fn crowd_has(views: &BTreeMap<Slot, View>, grid: &Grid) -> Bitfield {
         });
     }
     out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_stripes_keep_adjacent_cells_together() {
+        let mut governor = Governor::default();
+        governor.start(Time(0), Bitfield::empty(2048), &mut Rng::new(1));
+        let mut active = Active { pace: 200, ..governor.active.unwrap() };
+        for (stripe, expected) in [(4, 1984..2048), (1, 0..20), (2, 1984..2048)] {
+            active.arrange(stripe);
+            let pairs = active.fresh.iter().zip(active.fresh.iter().skip(1));
+            let adjacent = pairs.filter(|&(&cell, &next)| cell + 1 == next).count();
+            assert!(expected.contains(&adjacent), "{adjacent} adjacent cells with stripes of {stripe}");
+        }
+    }
 }
