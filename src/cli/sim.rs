@@ -1,10 +1,10 @@
 //! `bootfabric lab sim`.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, ensure};
-use fabric::exchange::sim::{Fault, Loss, Outcome, Scenario};
+use fabric::exchange::sim::{Fault, Loss, Sample, Scenario};
 use lab::cold_start::{ColdStart, Machine};
 use lab::sim::Figures;
 use model::limits::Rate;
@@ -14,8 +14,6 @@ use super::transfer_bar::TransferBar;
 
 /// Bytes of headers in a full segment on Ethernet: Ethernet, IPv4, TCP with timestamps.
 const HEADERS: u32 = 66;
-/// Neighbours outside its rack that a node has at least.
-const OUTSIDE: u32 = 16;
 /// The options that the models of firmware and of a central server do not know.
 const FAULTS: [&str; 12] = [
     "racks",
@@ -48,7 +46,8 @@ the same run. docs/design/simulator.md describes the model.
 
 --cold-start powers on all machines at once, and compares the time until each has
 its root with that of a central server. --size is the root. The defaults of --rate
-and --queue are then 10gbit and 1.
+and --queue are then 10gbit and 1. Up to 1000 machines, and with the default --degree,
+it also runs membership, dialling and records. Otherwise neighbours are random.
 
   bootfabric lab sim --cold-start --nodes 200 --size 1024 --firmware-time 90")]
 pub(crate) struct Args {
@@ -148,8 +147,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     if args.cold_start {
         return cold_start(args, scenario);
     }
-    let (outcome, wall) = simulate(&scenario);
-    let figures = Figures::new(&scenario, &outcome, wall);
+    let begun = Instant::now();
+    let outcome = scenario.run_watched(&mut progress(&scenario));
+    let figures = Figures::new(&scenario, &outcome, begun.elapsed());
     if args.json {
         print_json(&figures)?;
     } else {
@@ -169,9 +169,10 @@ fn cold_start(args: &Args, scenario: Scenario) -> anyhow::Result<()> {
         boot_size: args.boot_size << 20,
         kernel: u64::from(args.kernel_time) * 1_000_000,
     };
+    let (begun, watch) = (Instant::now(), progress(&scenario));
     let cold = ColdStart::new(scenario, machine);
-    let (outcome, wall) = simulate(&cold.scenario);
-    let figures = cold.figures(&outcome, wall);
+    let outcome = cold.run(&mut { watch });
+    let figures = cold.figures(&outcome, begun.elapsed());
     if args.json {
         print_json(&figures)?;
     } else {
@@ -184,11 +185,10 @@ fn cold_start(args: &Args, scenario: Scenario) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs a scenario with a progress bar. Also returns how long that took.
-fn simulate(scenario: &Scenario) -> (Outcome, Duration) {
-    let begun = Instant::now();
+/// Returns a function that shows samples on a progress bar, until it is dropped.
+fn progress(scenario: &Scenario) -> impl FnMut(&Sample) + use<> {
     let bar = TransferBar::new("simulating", scenario.size.saturating_mul(u64::from(scenario.nodes)));
-    (scenario.run_watched(&mut |sample| bar.set(sample.held)), begun.elapsed())
+    move |sample| bar.set(sample.held)
 }
 
 fn write_plot(file: &Path, svg: &str) -> anyhow::Result<()> {
@@ -213,7 +213,6 @@ fn scenario(args: &Args) -> Scenario {
         scenario = scenario.in_racks(args.racks, args.oversubscription);
         scenario.racks.known = !args.rack_blind;
         scenario.racks.origin_apart = args.origin_apart;
-        scenario.degree = scenario.degree.max(scenario.racks.near + OUTSIDE);
     }
     if args.churn > 0 {
         scenario = scenario.with_churn(args.churn, Some(args.down.saturating_mul(1_000_000)));

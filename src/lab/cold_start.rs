@@ -1,25 +1,29 @@
 //! Simulates a cold start for `bootfabric lab sim --cold-start`, beside a central server on the same link.
 //!
-//! [`firmware`] models the time until each machine's agent starts on its root. The exchange's core then fetches the root.
+//! `firmware` simulates the time until each machine's agent starts on its root, and which nodes become peers. The
+//! exchange's core then fetches the root from those.
 
 mod firmware;
+mod members;
+mod server;
+mod time;
 
 use std::time::Duration;
 
 use fabric::exchange::core::Time;
-use fabric::exchange::sim::{Outcome, Scenario};
+use fabric::exchange::sim::{Link, Outcome, Sample, Scenario};
 use model::units::human_bytes;
 use pxe::http::MAX_DOWNLOADS;
 use serde::Serialize;
 
 use self::firmware::Boots;
+pub use self::members::{DIALLED_DEGREE, MAX_SWARM, Swarm};
+use self::time::{micros, time};
 use crate::plot::{Mark, Plot, Series, Style};
 use crate::sim::{ratio, seconds, thin};
 
 /// Bytes of content in a full TCP segment.
 const SEGMENT: u64 = 1448;
-/// Microseconds in a second.
-const SECOND: u64 = 1_000_000;
 
 /// The warning for a case that the model does not cover.
 const FULL_LINKS: &str = "\nFirmware can fill these links. The model ignores that it competes with the root, so bootfabric will be slower.";
@@ -41,7 +45,7 @@ pub struct Machine {
 #[derive(Debug)]
 pub struct ColdStart {
     /// The download of the root. Its clock starts just before the first machine joins.
-    pub scenario: Scenario,
+    scenario: Scenario,
     /// That moment, in microseconds since power-on.
     offset: u64,
     machine: Machine,
@@ -59,6 +63,18 @@ impl ColdStart {
         Self { scenario, offset, machine, boots }
     }
 
+    /// Simulates the download of the root, and calls `watch` with its progress.
+    #[must_use]
+    pub fn run(&self, watch: &mut dyn FnMut(&Sample)) -> Outcome {
+        let Some((changes, _)) = &self.boots.swarm else { return self.scenario.run_watched(watch) };
+        let links = changes.iter().map(|change| Link {
+            at: Time(micros(change.at).saturating_sub(self.offset)),
+            ends: change.ends.map(|machine| machine.try_into().unwrap_or(u32::MAX)),
+            is_up: change.is_up,
+        });
+        self.scenario.run_linked(&links.collect::<Vec<_>>(), watch)
+    }
+
     /// Computes the figures from the `outcome` of the scenario. The simulation took `wall`.
     #[must_use]
     pub fn figures(&self, outcome: &Outcome, wall: Duration) -> Figures {
@@ -67,11 +83,14 @@ impl ColdStart {
         ends.sort_unstable();
         let last = ends.last().copied().unwrap_or(0);
         let (central_kernel, central) = self.central();
-        let origin_bytes = boots.from_origin * machine.boot_size + outcome.sent.first().copied().unwrap_or(0);
+        let origin_bytes = boots.from_origin + outcome.sent.first().copied().unwrap_or(0);
         let nodes = u64::from(scenario.nodes);
         let ready = (1..).zip(&ends).map(|(count, &at)| (seconds(at), ratio(count, nodes)));
+        let swarm = boots.swarm.as_ref().map(|(_, swarm)| *swarm);
         Figures {
             simulated: true,
+            neighbours: if swarm.is_some() { "dialled" } else { "random" },
+            swarm,
             nodes: scenario.nodes,
             rate: scenario.rate,
             size: scenario.size,
@@ -113,11 +132,6 @@ fn content_rate(scenario: &Scenario) -> u64 {
     scenario.rate - scenario.rate / (SEGMENT + u64::from(scenario.headers)) * u64::from(scenario.headers)
 }
 
-/// Returns the microseconds that `size` bytes take at `rate`.
-fn time(size: u64, rate: u64) -> u64 {
-    size.saturating_mul(SECOND) / rate.max(1)
-}
-
 /// The figures of the fabric, or of the central server.
 #[derive(Debug, Clone, Serialize)]
 pub struct Side {
@@ -134,6 +148,10 @@ pub struct Side {
 pub struct Figures {
     /// Always true: nothing here was measured.
     pub simulated: bool,
+    /// `dialled` if the swarm was simulated, else `random`.
+    pub neighbours: &'static str,
+    /// The figures of the swarm, if it was simulated.
+    pub swarm: Option<Swarm>,
     /// Machines.
     pub nodes: u32,
     /// Bytes per second of a link.
@@ -186,13 +204,31 @@ impl Figures {
             String::new(),
             format!("{:<16}{:.3} times the central server", "time", self.ratio),
             format!("{:<16}{} of {}", "complete", self.complete, self.nodes),
+            format!("{:<16}{}", "swarm", self.swarm_summary()),
             format!("{:<16}{:.1} s", "simulated in", self.wall),
         ];
         lines.into_iter().chain(warning).collect::<Vec<_>>().join("\n")
     }
 
+    fn swarm_summary(&self) -> String {
+        match self.swarm {
+            Some(Swarm { fewest_peers, most_peers, most_sent }) => {
+                format!(
+                    "{fewest_peers} to {most_peers} peers; a node sent {} at most",
+                    human_bytes(most_sent)
+                )
+            }
+            None => format!(
+                "left out: neighbours are random, and all nodes know each other at once\n\
+                 {:<16}(it is simulated up to {MAX_SWARM} machines, with --degree {DIALLED_DEGREE})",
+                ""
+            ),
+        }
+    }
+
     fn title(&self) -> String {
-        format!("Simulated cold start of {} machines at {} Mbit/s", self.nodes, megabits(self.rate))
+        let swarm = if self.swarm.is_some() { "" } else { ", without the swarm" };
+        format!("Simulated cold start of {} machines at {} Mbit/s{swarm}", self.nodes, megabits(self.rate))
     }
 
     fn assumptions(&self) -> String {
@@ -232,6 +268,7 @@ fn megabits(rate: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use super::time::SECOND;
     use super::*;
 
     #[test]
@@ -240,7 +277,7 @@ mod tests {
         let machine =
             Machine { firmware: 30 * SECOND, firmware_rate: 250_000, boot_size: 500_000, kernel: SECOND };
         let cold = ColdStart::new(scenario, machine);
-        let figures = cold.figures(&cold.scenario.run(), Duration::ZERO);
+        let figures = cold.figures(&cold.run(&mut |_| {}), Duration::ZERO);
         assert_eq!(figures.complete, 40);
         assert!(figures.ready[0].0 >= 30.0 + 2.0 + 1.0 + 2.0, "{}", figures.table());
         assert_eq!((figures.central.last_kernel, figures.central.last), (30.0 + 20.0, 50.0 + 1.0 + 80.0));

@@ -67,6 +67,21 @@ fn the_simulator_compares_a_cold_start_with_a_central_server() {
     assert!(figures["simulated"] == true && figures["complete"] == 20, "{figures}");
     let last = |side: &str| figures[side]["last"].as_f64().unwrap();
     assert!(7.0 < last("fabric") && last("fabric") < last("central"), "{figures}");
+    assert!(figures["neighbours"] == "dialled" && figures["swarm"]["fewest_peers"] == 20, "{figures}");
+
+    let figures: Value = serde_json::from_slice(&sim("--cold-start --degree 4 --json").stdout).unwrap();
+    assert!(figures["neighbours"] == "random" && figures["complete"] == 20, "{figures}");
+    let text = String::from_utf8(sim("--cold-start --degree 4 --boot-size 1").stdout).unwrap();
+    assert!(text.contains("neighbours are random") && text.contains("20 of 20"), "{text}");
     assert!(refused(&sim("--cold-start --racks 2")).contains("--racks"));
     assert!(refused(&sim("--kernel-time 3")).contains("--cold-start"));
+}
+
+#[test]
+fn racks_do_not_give_simulated_nodes_more_neighbours() {
+    let arguments = "lab sim --nodes 39 --size 1 --degree 4 --racks 2 --oversubscription 100 --json";
+    let output = Command::new(PROGRAM).args(arguments.split(' ')).output().unwrap();
+    done(&output);
+    let figures: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert!(figures["degree"] == 4 && figures["imports"][1].as_f64().unwrap() > 2.0, "{figures}");
 }

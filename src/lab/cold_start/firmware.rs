@@ -1,25 +1,32 @@
-//! Models how a crowd gets its kernels: boot scripts, download slots, and machines that become servers.
+//! Simulates how a crowd gets its kernels, and when each agent begins its root.
 //!
-//! It follows the rules of `node/serve/script.rs`, `node/own/demand.rs` and `pxe/src/http/downloads.rs`, but runs none
-//! of their code. Times are microseconds since power-on.
+//! The rules are the shipped ones: [`model::crowd`], the download slots of each [`Server`], and the swarm of [`Members`].
+//! This file stands in for iPXE and for the agent's download task. Times are microseconds since power-on.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, BinaryHeap};
+use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use fabric::exchange::sim::Scenario;
-use fabric::id::Hash;
-use pxe::http::MAX_DOWNLOADS;
+use fabric::id::{Hash, NodeId};
+use fabric::swarm::sim::LinkChange;
+use model::crowd::demand::{DEMAND_CHECK, Yield, needs_a_server};
+use model::crowd::script::{WAITING_ROUND, choose_peers, pause_after, wait_at};
+use pxe::http::LONGEST_WAIT;
+use pxe::http::download_slots::Part;
 
-use super::{Machine, SECOND, content_rate, time};
+use super::members::{Members, Swarm};
+use super::server::{Request, Server};
+use super::time::{SECOND, micros, time};
+use super::{Machine, content_rate};
 
-/// Peers in a boot script, of which the origin is the first.
-const SCRIPT_PEERS: usize = 5;
-/// How long a client waits at one of them.
-const WAIT: u64 = 2 * SECOND;
-/// With fewer servers, each new node fetches the boot blobs first.
-const ENOUGH_SERVERS: usize = 3;
-/// Time in which a server doubles its downloads.
-const DOUBLING: u64 = SECOND / 4;
+/// The machine that runs from the start. The first script comes from it, and names it first, so all others do too.
+const ORIGIN: usize = 0;
+/// The kernel's part of the boot size, as in the lab's Debian: 14 of 24 MB.
+const KERNEL_PART: (u64, u64) = (14, 24);
+/// Latencies of a link for each request: the round trips of TCP and HTTP.
+const LATENCIES: u64 = 4;
 
 /// The result.
 #[derive(Debug, Default)]
@@ -28,164 +35,298 @@ pub(super) struct Boots {
     pub(super) joins: Vec<u64>,
     /// When the last machine has kernel and first stage.
     pub(super) last_kernel: u64,
-    /// Copies of kernel and first stage that the origin sent.
+    /// Bytes of kernels and first stages that the origin sent.
     pub(super) from_origin: u64,
+    /// The links and figures of the swarm, if it was simulated.
+    pub(super) swarm: Option<(Vec<LinkChange>, Swarm)>,
 }
 
+/// What happens to a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
-    /// A machine runs a new script.
+    /// It gets a new script.
     Script,
-    /// The wait of a server's first waiting client may be over.
-    Timeout(usize),
-    /// A server can send to one more machine.
-    Slot(usize),
+    /// Its request reaches the script's present peer.
+    Request(Part),
+    /// Its agent starts.
     Agent,
-    /// A machine has the boot blobs.
+    /// The agent has the release, and decides what to download first.
+    Release,
+    /// It has put off the boot blobs, and checks whether they are needed.
+    Demand,
+    /// It has the boot blobs.
     Serves,
+    /// It checks whether its root still waits.
+    Yields,
+    /// Something is due in its server.
+    Wake,
 }
 
 #[derive(Debug, Default)]
-struct Server {
-    free: u64,
-    has_begun: bool,
-    /// When the wait of each client ends.
-    waiting: VecDeque<u64>,
+struct Client {
+    /// The peers of its script, the one at which it waits, and the attempts so far.
+    peers: Vec<usize>,
+    waits_at: usize,
+    attempts: usize,
+    has_kernel: bool,
+    has_begun_root: bool,
+    /// Since when its root waits for the kernels of others.
+    yields: Option<(u64, Yield)>,
 }
 
-struct Crowd {
+impl Client {
+    /// Returns the round of its script, and the position of the peer in that.
+    fn place(&self) -> (u32, usize) {
+        let count = self.peers.len().max(1);
+        (u32::try_from(self.attempts / count).unwrap_or(u32::MAX), self.attempts % count)
+    }
+}
+
+struct Crowd<'a> {
+    scenario: &'a Scenario,
     machine: Machine,
-    /// Downloads of a server at once: as few as fill its link.
-    slots: u64,
-    /// Time of one of them.
-    download: u64,
     /// Time in which an agent fetches the boot blobs.
     fetch: u64,
-    start: u64,
     now: u64,
-    events: BinaryHeap<Reverse<(u64, Event)>>,
-    servers: Vec<Server>,
-    /// Machines whose download has not begun.
-    unserved: usize,
-    random: (u64, u64),
+    events: BinaryHeap<Reverse<(u64, Event, usize)>>,
+    members: Members,
+    clients: Vec<Client>,
+    /// The ids by which scripts rank the machines.
+    ids: Vec<NodeId>,
+    servers: BTreeMap<usize, Server>,
+    /// Machines without a kernel.
+    waiting: usize,
+    draws: u64,
     boots: Boots,
 }
 
 /// Powers on the nodes of `scenario` within one second.
 pub(super) fn run(scenario: &Scenario, machine: Machine) -> Boots {
-    let link = content_rate(scenario);
-    let slots = link.div_ceil(machine.firmware_rate.max(1)).clamp(1, MAX_DOWNLOADS as u64);
+    let count = scenario.nodes as usize;
+    let id = |machine: usize| NodeId(Hash::of(format!("{} {machine}", scenario.seed).as_bytes()));
     let mut crowd = Crowd {
+        scenario,
         machine,
-        slots,
-        download: time(machine.boot_size, machine.firmware_rate.min(link / slots)),
-        fetch: time(machine.boot_size, link),
-        start: scenario.start,
+        fetch: time(machine.boot_size, content_rate(scenario)),
         now: 0,
         events: BinaryHeap::new(),
-        servers: Vec::new(),
-        unserved: scenario.nodes as usize,
-        random: (scenario.seed, 0),
-        boots: Boots::default(),
+        members: Members::new(scenario),
+        clients: (0..=count).map(|_| Client::default()).collect(),
+        ids: (0..=count).map(id).collect(),
+        servers: BTreeMap::new(),
+        waiting: count,
+        draws: 0,
+        boots: Boots { joins: vec![0; count], ..Boots::default() },
     };
-    crowd.handle(Event::Serves);
-    for _ in 0..scenario.nodes {
-        let delay = machine.firmware + crowd.below(SECOND);
-        crowd.after(delay, Event::Script);
+    crowd.members.start(ORIGIN, &[]);
+    crowd.serve(ORIGIN);
+    for client in 1..=count {
+        let delay = machine.firmware + crowd.draw() % SECOND;
+        crowd.after(delay, Event::Script, client);
     }
-    while let Some(Reverse((at, event))) = crowd.events.pop() {
+    while let Some(Reverse((at, event, machine))) = crowd.events.pop() {
         crowd.now = at;
-        crowd.handle(event);
+        crowd.members.run_until(Duration::from_micros(at));
+        crowd.handle(event, machine);
     }
-    crowd.boots
+    let Crowd { mut boots, servers, members, .. } = crowd;
+    boots.from_origin += servers.get(&ORIGIN).map_or(0, |it| it.sent().all.try_into().unwrap_or(u64::MAX));
+    let last = boots.joins.iter().max().copied().unwrap_or(0);
+    boots.swarm = members.finish(count, Duration::from_micros(last));
+    boots
 }
 
-impl Crowd {
-    fn after(&mut self, delay: u64, event: Event) {
-        self.events.push(Reverse((self.now + delay, event)));
+fn address(machine: usize) -> Ipv4Addr {
+    Ipv4Addr::from_bits(machine.try_into().unwrap_or(u32::MAX))
+}
+
+impl Crowd<'_> {
+    fn after(&mut self, delay: u64, event: Event, machine: usize) {
+        self.events.push(Reverse((self.now + delay, event, machine)));
     }
 
-    /// Returns a random number below `bound`.
-    fn below(&mut self, bound: u64) -> u64 {
-        self.random.1 += 1;
-        let hash = Hash::of(&[self.random.0.to_le_bytes(), self.random.1.to_le_bytes()].concat());
-        hash.as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes)) % bound
+    /// Returns a random number.
+    fn draw(&mut self) -> u64 {
+        self.draws += 1;
+        let hash = Hash::of(&[self.scenario.seed.to_le_bytes(), self.draws.to_le_bytes()].concat());
+        hash.as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
     }
 
-    fn index_below(&mut self, bound: usize) -> usize {
-        usize::try_from(self.below(bound as u64)).unwrap_or(0)
-    }
-
-    fn handle(&mut self, event: Event) {
+    fn handle(&mut self, event: Event, machine: usize) {
         match event {
-            Event::Script => self.script(),
-            Event::Timeout(server) => {
-                if self.servers[server].waiting.pop_front_if(|end| *end <= self.now).is_some() {
-                    let pause = SECOND * (1 + self.below(2));
-                    self.after(pause, Event::Script);
+            Event::Script => self.script(machine),
+            Event::Request(part) => self.request(machine, part),
+            Event::Agent => {
+                self.members.start(machine, &self.clients[machine].peers);
+                self.after(self.scenario.start, Event::Release, machine);
+            }
+            Event::Release => {
+                let servers = self.known_servers(machine).max(self.clients[machine].peers.len());
+                if needs_a_server(servers, self.waiting) {
+                    self.fetch_boot_blobs(machine);
+                } else {
+                    self.begin_root(machine);
+                    self.after(micros(DEMAND_CHECK), Event::Demand, machine);
                 }
             }
-            Event::Slot(server) => {
-                self.servers[server].free += 1;
-                if self.servers[server].waiting.pop_front().is_some() {
-                    self.begin(server);
+            Event::Demand if self.waiting == 0 => {}
+            Event::Demand if needs_a_server(self.known_servers(machine), self.waiting) => {
+                self.fetch_boot_blobs(machine);
+            }
+            Event::Demand => self.after(micros(DEMAND_CHECK), Event::Demand, machine),
+            Event::Serves => {
+                self.serve(machine);
+                if !self.clients[machine].has_begun_root {
+                    let took = Duration::from_micros(self.fetch);
+                    let held = Yield::begin(took, self.known_servers(machine), self.waiting);
+                    self.clients[machine].yields = held.map(|held| (self.now, held));
+                    self.yield_to_kernels(machine);
                 }
             }
-            Event::Agent if self.servers.len() < ENOUGH_SERVERS || self.unserved > 2 * self.servers.len() => {
-                self.boots.from_origin += u64::from(self.servers.len() == 1);
-                self.boots.joins.push(self.now + self.fetch);
-                self.after(self.start + self.fetch, Event::Serves);
+            Event::Yields => self.yield_to_kernels(machine),
+            Event::Wake => {
+                let now = self.now;
+                if self.servers.get(&machine).and_then(Server::deadline) == Some(now) {
+                    self.at_server(machine, |server| server.run_until(now));
+                }
             }
-            Event::Agent => self.boots.joins.push(self.now),
-            Event::Serves => self.servers.push(Server { free: 1, ..Server::default() }),
         }
     }
 
-    /// Tries each peer of a script, then waits at one of them.
-    fn script(&mut self) {
-        let mut peers = vec![0];
-        while peers.len() < SCRIPT_PEERS.min(self.servers.len()) {
-            let peer = self.index_below(self.servers.len());
-            if !peers.contains(&peer) {
-                peers.push(peer);
-            }
-        }
-        if let Some(&free) = peers.iter().find(|&&peer| self.servers[peer].free > 0) {
-            return self.begin(free);
-        }
-        let peer = peers[self.index_below(peers.len())];
-        self.servers[peer].waiting.push_back(self.now + WAIT);
-        self.after(WAIT, Event::Timeout(peer));
+    fn script(&mut self, machine: usize) {
+        let servers = self.members.servers(ORIGIN).into_iter().map(|server| (self.ids[server], server));
+        let peers = choose_peers(Some(ORIGIN), servers, address(machine));
+        let waits_at = usize::try_from(self.draw() % peers.len() as u64).unwrap_or(0);
+        let client = &mut self.clients[machine];
+        (client.peers, client.waits_at, client.attempts) = (peers, waits_at, 0);
+        self.ask(machine, Part::Kernel);
     }
 
-    /// Begins a machine's download from `server`.
-    fn begin(&mut self, server: usize) {
-        self.servers[server].free -= 1;
-        if !std::mem::replace(&mut self.servers[server].has_begun, true) {
-            for slot in 1..self.slots {
-                self.after(DOUBLING * u64::from(1 + slot.ilog2()), Event::Slot(server));
+    fn ask(&mut self, machine: usize, part: Part) {
+        self.after(LATENCIES * self.scenario.latency, Event::Request(part), machine);
+    }
+
+    fn request(&mut self, machine: usize, part: Part) {
+        let (client, now) = (&self.clients[machine], self.now);
+        let (round, position) = client.place();
+        let kernel = self.machine.boot_size * KERNEL_PART.0 / KERNEL_PART.1;
+        let (size, wait) = match part {
+            Part::Kernel => (kernel, wait_at(round, position == client.waits_at)),
+            Part::FirstStage => (self.machine.boot_size - kernel, LONGEST_WAIT),
+        };
+        let request = Request { machine, client: address(machine), part, size };
+        self.at_server(client.peers[position], |server| server.request(now, request, wait));
+    }
+
+    /// Changes the server of a machine, and lets the clients go on whose requests have ended.
+    fn at_server(&mut self, machine: usize, change: impl FnOnce(&mut Server)) {
+        let Some(server) = self.servers.get_mut(&machine) else { return };
+        let before = server.deadline().filter(|&at| at > self.now);
+        change(server);
+        if let Some(at) = server.deadline().filter(|&at| Some(at) != before) {
+            self.events.push(Reverse((at, Event::Wake, machine)));
+        }
+        for (Request { machine, part, .. }, is_whole) in std::mem::take(&mut server.ended) {
+            match part {
+                _ if !is_whole => self.try_next(machine),
+                Part::Kernel => {
+                    self.waiting -=
+                        usize::from(!std::mem::replace(&mut self.clients[machine].has_kernel, true));
+                    self.ask(machine, Part::FirstStage);
+                }
+                Part::FirstStage => {
+                    self.boots.last_kernel = self.now;
+                    self.after(self.machine.kernel, Event::Agent, machine);
+                }
             }
         }
-        self.unserved -= 1;
-        self.boots.from_origin += u64::from(server == 0);
-        self.boots.last_kernel = self.now + self.download;
-        self.after(self.download, Event::Slot(server));
-        self.after(self.download + self.machine.kernel, Event::Agent);
+    }
+
+    /// Goes on to the next peer of the script, or to a new script.
+    fn try_next(&mut self, machine: usize) {
+        self.clients[machine].attempts += 1;
+        if self.clients[machine].place().0 <= WAITING_ROUND {
+            return self.ask(machine, Part::Kernel);
+        }
+        let pause = pause_after(WAITING_ROUND, address(machine)).unwrap_or(0);
+        self.after(u64::from(pause) * SECOND, Event::Script, machine);
+    }
+
+    fn known_servers(&self, machine: usize) -> usize {
+        self.members.servers(machine).len()
+    }
+
+    fn fetch_boot_blobs(&mut self, machine: usize) {
+        if self.servers.len() == 1 {
+            self.boots.from_origin += self.machine.boot_size;
+        }
+        self.after(self.fetch, Event::Serves, machine);
+    }
+
+    fn serve(&mut self, machine: usize) {
+        self.servers.insert(machine, Server::new(content_rate(self.scenario), self.machine.firmware_rate));
+        self.members.set_boots(machine);
+    }
+
+    fn yield_to_kernels(&mut self, machine: usize) {
+        let (now, waiting) = (self.now, self.waiting);
+        let yields = self.clients[machine].yields.as_mut();
+        if yields.is_some_and(|(since, held)| held.continues(Duration::from_micros(now - *since), waiting)) {
+            self.after(micros(DEMAND_CHECK), Event::Yields, machine);
+        } else {
+            self.begin_root(machine);
+        }
+    }
+
+    fn begin_root(&mut self, machine: usize) {
+        self.clients[machine].has_begun_root = true;
+        self.boots.joins[machine - 1] = self.now - self.scenario.start;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use super::super::members::DIALLED_DEGREE;
     use super::*;
+
+    const MACHINE: Machine =
+        Machine { firmware: 0, firmware_rate: 50_000_000, boot_size: 25_000_000, kernel: 5 * SECOND };
+
+    fn crowd(nodes: u32, degree: u32, rate: u64) -> Boots {
+        run(&Scenario { degree, ..Scenario::flash_crowd(nodes, 1, rate) }, MACHINE)
+    }
 
     #[test]
     fn ten_times_the_machines_take_less_than_twice_as_long() {
-        let machine =
-            Machine { firmware: 0, firmware_rate: 50_000_000, boot_size: 25_000_000, kernel: 5 * SECOND };
-        let of = |nodes| run(&Scenario::flash_crowd(nodes, 1, 1_250_000_000), machine);
+        let of = |nodes| crowd(nodes, 8, 1_250_000_000);
         let (few, many) = (of(200), of(2000));
-        assert_eq!((few.joins.len(), many.joins.len()), (200, 2000));
+        assert!(many.joins.iter().all(|&join| join > MACHINE.kernel) && many.swarm.is_none());
         assert!((few.last_kernel..2 * few.last_kernel).contains(&many.last_kernel), "{few:?}");
-        assert_eq!(of(200).joins, few.joins, "the same seed gives the same run");
+    }
+
+    #[test]
+    fn on_slow_links_the_root_waits_for_the_kernels_of_others() {
+        let boots = crowd(16, 8, 6_250_000);
+        let first = boots.joins.iter().min().unwrap();
+        assert!(*first > boots.last_kernel / 2, "{boots:?}");
+    }
+
+    #[test]
+    fn the_swarm_gives_each_node_its_peers_and_the_same_seed_the_same_run() {
+        let of = || crowd(50, DIALLED_DEGREE, 1_250_000_000);
+        let (boots, again) = (of(), of());
+        let (links, swarm) = boots.swarm.unwrap();
+        let mut up = BTreeSet::new();
+        for &LinkChange { ends: [one, other], is_up, .. } in &links {
+            for pair in [(one, other), (other, one)] {
+                let _ = if is_up { up.insert(pair) } else { up.remove(&pair) };
+            }
+        }
+        let peers = (0..=50).map(|node| up.iter().filter(|pair| pair.0 == node).count());
+        assert_eq!((peers.clone().min(), peers.max()), (Some(swarm.fewest_peers), Some(swarm.most_peers)));
+        assert!((DIALLED_DEGREE as usize..50).contains(&swarm.fewest_peers), "{swarm:?}");
+        assert_eq!((boots.joins, links), (again.joins, again.swarm.unwrap().0));
     }
 }
