@@ -16,6 +16,7 @@
 //! | `signed-heads` | the signed heads of the fabric ([`crate::heads`]) |
 //! | `pins/NAME` | a blob or an object to keep although no head names it, and why |
 //! | `limit` | the size limit in bytes; unlimited without this file |
+//! | `peers.json` | where an operator's node has seen other nodes; this module does not use it |
 //! | `tmp/` | unfinished imports; emptied when the store is opened |
 //! | `builds/` | stores of images that are being built, each with its own lock |
 //!

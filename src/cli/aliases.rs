@@ -66,7 +66,7 @@ pub(crate) fn machines(args: &MachinesArgs) -> anyhow::Result<()> {
 }
 
 fn run_config(command: &[&str], args: &FileArgs) -> anyhow::Result<()> {
-    let TargetArgs { common, node } = &args.target;
+    let TargetArgs { common, node, .. } = &args.target;
     let mut words: Vec<OsString> = command.iter().map(OsString::from).collect();
     let option = |name: &str, path: &Path| OsString::from_iter([name.as_ref(), path.as_os_str()]);
     words.extend(common.fabric.as_deref().map(|path| option("--fabric=", path)));

@@ -298,7 +298,7 @@ impl Outcome {
 
     fn print(&self, target: &TargetArgs) -> anyhow::Result<()> {
         if target.common.json {
-            return print_json(self);
+            return target.print_json(self);
         }
         let what = if self.set {
             format!("configuration {} is active", self.generation)

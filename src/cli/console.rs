@@ -50,7 +50,7 @@ enum Event {
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let common = FabricArgs { fabric: args.fabric.clone(), store: None, json: false };
-    let bmcs = Bmcs::open(&TargetArgs { common, node: args.node.clone() })?;
+    let bmcs = Bmcs::open(&TargetArgs::new(common, args.node.clone()))?;
     let names = bmcs.select(&args.name)?;
     let name =
         names.first().filter(|_| names.len() == 1).context("a console shows one machine: name only one")?;

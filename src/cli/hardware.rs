@@ -9,11 +9,12 @@ use anyhow::{Context, ensure};
 use model::configuration::{Configuration, names};
 use node::control::Request;
 use node::control::status::MachineStatus;
+use node::fleet::overview::LOST_PEERS;
 use node::peers::hardware::{MAX_MACHINES, Report, State, TIMEOUT};
 use serde::Serialize;
 
 use super::output::{print_json, print_line};
-use super::target::TargetArgs;
+use super::target::{TargetArgs, has_known_peers};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -65,7 +66,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         lines.iter().try_for_each(|line| print_line(line))?;
     }
     if machines.is_empty() {
-        eprintln!("No machine has booted yet.");
+        let is_lost = status.peers.is_empty() && has_known_peers(&fabric);
+        eprintln!("{}", if is_lost { LOST_PEERS } else { "No machine has booted yet." });
     }
     let mut problems = BTreeMap::<&str, Vec<&str>>::new();
     for Machine { name, report } in machines.iter().filter(|it| it.report.state != State::Reported) {

@@ -135,8 +135,9 @@ pub(super) fn add(
     }
     let publication = Publication { blobs: Some(build_store.path().to_owned()), ..signer.publication };
     progress.begin(Step::Publish, None);
-    let published = target.publish(&fabric, publication);
+    let published = target.publish_quietly(&fabric, publication);
     progress.end();
+    target.report_reach();
     published.map(|_| id)
 }
 
@@ -165,11 +166,11 @@ pub(super) fn print_what_boots(target: &TargetArgs, id: ObjectId) -> anyhow::Res
 }
 
 /// Prints the new image to standard output, and remarks to standard error.
-fn report(id: ObjectId, built: &Built, request: &BuildRequest, json: bool) -> anyhow::Result<()> {
-    if json {
+fn report(id: ObjectId, built: &Built, request: &BuildRequest, target: &TargetArgs) -> anyhow::Result<()> {
+    if target.common.json {
         let mut value = serde_json::to_value(built)?;
         value["id"] = serde_json::to_value(id)?;
-        return print_json(&value);
+        return target.print_json(&value);
     }
     let release = &built.release;
     print_line(&format!("image {} {}", release.name, release.version))?;
@@ -323,7 +324,7 @@ fn release(args: &NameArgs) -> anyhow::Result<()> {
         );
     }
     if args.target.common.json {
-        return print_json(&released);
+        return args.target.print_json(&released);
     }
     let of_image = |rollout: &Rollout| released.iter().any(|version| version.name == rollout.image);
     for Version { name, version, arch, .. } in &released {
@@ -347,7 +348,7 @@ fn remove(args: &RemoveArgs) -> anyhow::Result<()> {
     let freed = args.target.publish(&fabric, signer.publication)?.freed;
     let removed: Vec<String> = removed.iter().map(Version::label).collect();
     if args.target.common.json {
-        return print_json(&serde_json::json!({ "removed": removed, "freed": freed }));
+        return args.target.print_json(&serde_json::json!({ "removed": removed, "freed": freed }));
     }
     print_line(&format!("{} removed, {} freed", removed.join(", "), human_bytes(freed)))
 }

@@ -262,7 +262,7 @@ fn add(args: &AddArgs) -> anyhow::Result<()> {
     args.root.target.publish(&fabric, listing(&root, &keys)?)?;
     let (name, fingerprint) = (&args.name, args.key.fingerprint());
     if args.root.target.common.json {
-        return print_json(
+        return args.root.target.print_json(
             &serde_json::json!({ "name": name, "key": args.key, "fingerprint": fingerprint, "grant": grant }),
         );
     }
@@ -318,7 +318,7 @@ fn replace(args: &ReplaceArgs) -> anyhow::Result<()> {
             .context("the new key works, but other nodes do not list it yet")?;
     }
     if target.common.json {
-        return print_json(&Key { own: true, ..Key::new(&args.name, key) });
+        return target.print_json(&Key { own: true, ..Key::new(&args.name, key) });
     }
     print_line(&format!("this computer signs as `{}` ({})", args.name, key.fingerprint()))?;
     if fabric.is_none() {

@@ -139,7 +139,7 @@ fn keep_identity(args: &KeepArgs) -> anyhow::Result<()> {
         args.target.publish(&fabric, signer.publication)?;
     }
     if args.target.common.json {
-        return print_json(&serde_json::json!({ "keep_identity": when, "set": when != active }));
+        return args.target.print_json(&serde_json::json!({ "keep_identity": when, "set": when != active }));
     }
     let meaning = match when {
         KeepIdentity::Always => "machines with a TPM or UEFI keep their key",
@@ -217,7 +217,7 @@ fn admit(args: &AdmitArgs) -> anyhow::Result<()> {
     record_revoked(&args.target, displaced);
     said.extend(members.members.into_iter().filter_map(|member| member.node.zip(member.identity)));
     identities::remember(&args.target.home()?, &said);
-    report(&admitted, args.target.common.json, "admitted")
+    report(&admitted, &args.target, "admitted")
 }
 
 /// Takes the revoked machines out of those that wait, and names them.
@@ -250,7 +250,7 @@ pub(super) fn record_revoked(target: &TargetArgs, nodes: Vec<NodeId>) {
         for node in nodes.into_iter().filter(|node| !fabric.heads.admits(*node)) {
             revoked::record(&fabric.heads, node, true).map(|head| signer.sign(head)).transpose()?;
         }
-        target.publish(&fabric, signer.publication)
+        target.publish_quietly(&fabric, signer.publication)
     };
     if !nodes.is_empty()
         && let Err(error) = record(nodes.into_iter().collect())
@@ -281,7 +281,7 @@ fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
              see \"After a theft\" in docs/guide/private-fabric.md."
         );
     }
-    report(&revoked, args.target.common.json, "revoked")
+    report(&revoked, &args.target, "revoked")
 }
 
 /// Returns the names to withdraw for the machine `wanted`: all that its key has, and that of the list.
@@ -375,9 +375,9 @@ fn refuse_running_by_list(name: &str, members: &Members) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn report(done: &[MembershipChange], json: bool, what: &str) -> anyhow::Result<()> {
-    if json {
-        return print_json(&done);
+fn report(done: &[MembershipChange], target: &TargetArgs, what: &str) -> anyhow::Result<()> {
+    if target.common.json {
+        return target.print_json(&done);
     }
     for MembershipChange { name, node } in done {
         match node {

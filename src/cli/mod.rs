@@ -28,6 +28,7 @@ pub mod output;
 mod own_program;
 mod page;
 mod power;
+mod reach;
 mod restore;
 mod rollout;
 mod secure_boot;

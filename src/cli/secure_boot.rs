@@ -172,7 +172,7 @@ fn status(target: &TargetArgs) -> anyhow::Result<()> {
     let can_sign = certificate.is_some() && image::secure_boot::check(&fabric, &keys, "").is_ok();
     if target.common.json {
         let on = certificate.is_some();
-        return print_json(
+        return target.print_json(
             &json!({ "on": on, "can_sign": can_sign, "signed": signed, "unsigned": unsigned, "old_nodes": old }),
         );
     }

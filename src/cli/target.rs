@@ -2,21 +2,28 @@
 //! if no node has it open.
 
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use fabric::store::{LockMode, Store, StoreError, StoreOptions};
 use fabric::trust::TrustRoot;
 use model::home::Home;
+use model::home::peers::KnownPeers;
 use model::publish::{self, Fabric, Publication, Published};
 use model::secure_boot::certificate;
 use model::settings::not_restored;
 use node::control::status::Status;
 use node::control::{NodeFabric, Request, ask_node, is_served, socket_path};
+use node::peers::publish::{Delivered, Reach};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use super::args::{FabricArgs, NodeArgs};
 use super::boot_warnings;
 use super::convert::convert_old;
+use super::output::print_json;
+use super::reach::Delivery;
 
 /// How long a node may take to hash and store a new image: a root of some gigabytes on a slow disk.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -30,9 +37,21 @@ pub(super) struct TargetArgs {
     pub(super) common: FabricArgs,
     #[command(flatten)]
     pub(super) node: NodeArgs,
+    /// What became of the command's last change.
+    #[arg(skip)]
+    delivery: Arc<Mutex<Option<Delivery>>>,
+}
+
+/// Whether a node with the store of `fabric` has ever seen another one. A damaged list was written for one, too.
+pub(super) fn has_known_peers(fabric: &Fabric) -> bool {
+    !KnownPeers::read(fabric.store.path()).is_ok_and(|known| known.addresses().is_empty())
 }
 
 impl TargetArgs {
+    pub(super) fn new(common: FabricArgs, node: NodeArgs) -> Self {
+        Self { common, node, delivery: Arc::default() }
+    }
+
     pub(super) fn home(&self) -> anyhow::Result<Home> {
         self.common.home()
     }
@@ -90,8 +109,60 @@ impl TargetArgs {
         })
     }
 
-    /// Publishes what an operator signed for `fabric`, and warns of what that changes for machines with Secure Boot.
+    /// Publishes what an operator signed for `fabric`, and says how many machines it reached.
     pub(super) fn publish(&self, fabric: &Fabric, publication: Publication) -> anyhow::Result<Published> {
+        self.publish_quietly(fabric, publication).inspect(|_| self.report_reach())
+    }
+
+    /// Says how many machines the last change reached. With `--json` it only warns: the numbers are in the output.
+    pub(super) fn report_reach(&self) {
+        if let Some(delivery) = self.delivery().filter(|it| !self.common.json || it.is_warning()) {
+            eprintln!("{}", delivery.line());
+        }
+    }
+
+    /// Prints a command's result as JSON. After a change, the object, or each object of the list, gets the field `reach`.
+    pub(super) fn print_json(&self, result: &impl Serialize) -> anyhow::Result<()> {
+        let Some(delivery) = self.delivery() else { return print_json(result) };
+        let (mut result, reach) = (serde_json::to_value(result)?, serde_json::to_value(delivery.reach)?);
+        let objects = match &mut result {
+            Value::Array(list) => list.as_mut_slice(),
+            one => std::slice::from_mut(one),
+        };
+        for object in objects.iter_mut().filter_map(Value::as_object_mut) {
+            object.insert("reach".to_owned(), reach.clone());
+        }
+        print_json(&result)
+    }
+
+    fn delivery(&self) -> Option<Delivery> {
+        self.delivery.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set_delivery(&self, delivery: Delivery) {
+        *self.delivery.lock().unwrap_or_else(PoisonError::into_inner) = Some(delivery);
+    }
+
+    /// Notes the `reach` that this machine's node reported for a change, and finds out why if it is none.
+    pub(super) fn note_reach(&self, fabric: &Fabric, reach: Option<Reach>) {
+        self.set_delivery(match reach {
+            Some(reach @ Reach { confirmed: Some(1..), .. }) => {
+                Delivery { reach, obstacle: None, knows_machines: true }
+            }
+            // The change is made, so a node that has ended since is no error.
+            _ => match self.status(fabric) {
+                Ok(Some(status)) => Delivery::unconfirmed(reach, &status, has_known_peers(fabric)),
+                _ => Delivery::without_node(has_known_peers(fabric)),
+            },
+        });
+    }
+
+    /// Publishes what an operator signed for `fabric`, and warns of what that changes for machines with Secure Boot.
+    pub(super) fn publish_quietly(
+        &self,
+        fabric: &Fabric,
+        publication: Publication,
+    ) -> anyhow::Result<Published> {
         let known = certificate(&fabric.heads).map(|_| boot_warnings::list(fabric));
         publication.check_conflicts(fabric, &self.open()?.heads)?;
         let published = self.deliver(fabric, publication)?;
@@ -108,7 +179,10 @@ impl TargetArgs {
     fn deliver(&self, fabric: &Fabric, publication: Publication) -> anyhow::Result<Published> {
         // The node may have started or ended since the fabric was read.
         if self.node(&fabric.trust_root)?.is_some() {
-            return self.node.ask(&Request::Publish(publication), Some(PUBLISH_TIMEOUT));
+            let Delivered { published, reach } =
+                self.node.ask(&Request::Publish(publication), Some(PUBLISH_TIMEOUT))?;
+            self.note_reach(fabric, reach);
+            return Ok(published);
         }
         if let Some(other) = self.other_node(fabric) {
             eprintln!(
@@ -125,7 +199,9 @@ impl TargetArgs {
             }
             error => error.into(),
         })?;
-        publish::publish(&store, fabric.trust_root, &publication)
+        let published = publish::publish(&store, fabric.trust_root, &publication)?;
+        self.set_delivery(Delivery::without_node(has_known_peers(fabric)));
+        Ok(published)
     }
 
     /// Returns the store of this machine's node, if it belongs to the fabric and no other store was named.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `keys/` | root key, operator key, trust root |
 //! | `store/` | blobs, signed releases, signed settings |
+//! | `store/peers.json` | addresses of other nodes; in no backup and no copy |
 //! | `copies.json` | which configuration each of the operator's copies was |
 //! | `bmc/` | passwords and pinned keys of BMCs; in no backup and no copy |
 //!
@@ -12,6 +13,7 @@
 pub mod backup;
 mod copies;
 pub mod gaps;
+pub mod peers;
 pub mod precious;
 pub mod restore;
 pub mod service;
@@ -174,8 +176,8 @@ impl Home {
         }
     }
 
-    /// Copies it into the new directory `to`, without the passwords of BMCs. Complete blobs never change, so they
-    /// are linked if possible.
+    /// Copies it into the new directory `to`, without the passwords of BMCs and the known peers. Complete blobs
+    /// never change, so they are linked if possible.
     ///
     /// # Errors
     /// If a file cannot be read or written.
@@ -206,7 +208,7 @@ fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     for entry in std::fs::read_dir(from).with_context(|| format!("cannot read {}", from.display()))? {
         let entry = entry?;
         // Files in `tmp` come and go while a node is running.
-        if entry.file_name() == "tmp" || entry.file_name() == BMC {
+        if ["tmp", BMC, peers::FILE].iter().any(|name| entry.file_name() == *name) {
             continue;
         }
         let (kind, target) = (entry.file_type()?, to.join(entry.file_name()));

@@ -75,6 +75,9 @@ pub enum Request {
     HoldRollout {
         /// Its group.
         group: String,
+        /// Whether to answer with the [`Reach`](crate::peers::publish::Reach). Old commands expect `null`.
+        #[serde(default)]
+        confirm: bool,
     },
     /// Fetch what this machine would boot now, and return the paths of its files.
     NextBoot {

@@ -28,6 +28,7 @@
 //! | task | file | alone writes | on failure | stops |
 //! |---|---|---|---|---|
 //! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `heads`, `states_received`, `contradicted`, `host_keys` | exit | last |
+//! | `peer-search` | `peers/search` | `has_known_peers` | restart | first |
 //! | `announcer` | `peers/announce` | the node's description in the swarm | restart | last |
 //! | `head-writer` | `peers/heads` | | restart | last |
 //! | `settings` | `peers/settings` | `settings` | restart | last |

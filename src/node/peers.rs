@@ -7,8 +7,9 @@ pub(crate) mod identities;
 pub(crate) mod machine_states;
 pub mod members;
 pub(crate) mod neighbours;
-pub(crate) mod publish;
+pub mod publish;
 pub(crate) mod rollouts;
+pub(crate) mod search;
 pub(crate) mod settings;
 
 /// The topics of the swarm's records, after [leases](crate::serve::dhcp::LEASES).

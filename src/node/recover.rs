@@ -19,6 +19,7 @@ use fabric::swarm::ObjectError;
 use fabric::trust::{Head, Operator, Release, SignedRelease, SignedSettings, TrustRoot};
 use futures::future::try_join_all;
 use model::home::Bars;
+use model::home::peers::{KnownPeers, address_of};
 use model::publish::{Fabric, keep};
 use model::settings::{MAX_EARLIER, remember_settings};
 use tokio::time::{Instant, sleep, timeout};
@@ -50,6 +51,13 @@ pub async fn download(
     let fabric = Fabric::of(store.clone(), operator.trust_root())?;
     let visitor = Visitor::join(&fabric, operator, peer).await?;
     let mut heads = Download { visitor: &visitor, store, trust_root: fabric.trust_root, bars }.run().await;
+    // The next `up` then finds the fabric too.
+    let members = visitor.swarm.members();
+    let others = members.iter().filter(|member| member.node != visitor.swarm.node()).filter_map(address_of);
+    let known = KnownPeers::read(store.path()).unwrap_or_default().updated(others);
+    if let Some(Err(error)) = known.filter(|_| heads.is_ok()).map(|known| known.write(store.path())) {
+        tracing::warn!("{error:#}; `bootfabric up` may need --peer");
+    }
     visitor.leave(heads.as_mut().ok()).await;
     keep(store, fabric.trust_root, &heads?, &[]).map(drop)
 }

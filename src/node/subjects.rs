@@ -68,6 +68,10 @@ subjects! {
         /// Changes when SSH host keys arrive. The swarm holds them.
         host_keys: Revision,
     }
+    search: SearchWriters {
+        /// Whether an operator's node has ever seen another node, in this run or an earlier one.
+        has_known_peers: bool,
+    }
     fabric: FabricWriters {
         /// Changes when this node has written states of machines.
         states_written: Revision,

@@ -5,6 +5,7 @@ mod copies;
 mod directory;
 mod members;
 mod restore;
+mod returning;
 mod revocation;
 mod service;
 
@@ -223,7 +224,8 @@ impl Site {
         if self.private {
             operator
                 .wait_for(&["member", "ls"], |it| list(&it["waiting"]).iter().any(|it| it["name"] == *name));
-            operator.run(&["member", "admit", &name]);
+            let admitted = operator.json(&["member", "admit", &name]);
+            assert_ne!(admitted[0]["reach"]["confirmed"], 0, "even the first admission reaches a machine");
         }
         Machine { computer, agent }
     }

@@ -79,6 +79,11 @@ pub(super) enum Command {
         key: Vec<u8>,
         reply: oneshot::Sender<Vec<(Arc<Link>, u64)>>,
     },
+    /// Likewise for signed heads.
+    ConfirmHeads {
+        signed: Vec<Bytes>,
+        reply: oneshot::Sender<Vec<(Arc<Link>, u64)>>,
+    },
     PutRecords {
         records: Vec<NewRecord>,
         reply: oneshot::Sender<Result<(), RecordError>>,
@@ -88,6 +93,7 @@ pub(super) enum Command {
         reply: oneshot::Sender<Vec<Record>>,
     },
     Dial(SocketAddr),
+    TryAddress(SocketAddr),
     Seek,
     Offence {
         node: NodeId,
@@ -263,10 +269,13 @@ impl SwarmHandle {
     /// Sends this node's record with this topic and key to all peers, and returns how many have confirmed its arrival.
     /// A peer that does not answer delays the result by four seconds.
     pub async fn confirm_record(&self, topic: u8, key: Vec<u8>) -> usize {
-        let pings = self.ask(|reply| Command::ConfirmRecord { topic, key, reply }).await.unwrap_or_default();
-        let answers =
-            pings.iter().map(|(link, ping)| tokio::time::timeout(ANSWER_WITHIN, link.answered(*ping)));
-        futures::future::join_all(answers).await.iter().flatten().count()
+        count_answers(self.ask(|reply| Command::ConfirmRecord { topic, key, reply }).await).await
+    }
+
+    /// Sends signed heads to all peers once more, after [`Self::put_heads`], and returns how many have confirmed their
+    /// arrival. A peer that does not answer delays the result by four seconds.
+    pub async fn confirm_heads(&self, signed: &[Bytes]) -> usize {
+        count_answers(self.ask(|reply| Command::ConfirmHeads { signed: signed.to_vec(), reply }).await).await
     }
 
     /// Whether this node has peers, and has received the records of each.
@@ -282,6 +291,11 @@ impl SwarmHandle {
     /// Adds a first peer.
     pub async fn dial(&self, address: SocketAddr) {
         let _ = self.commands.send(Command::Dial(address)).await;
+    }
+
+    /// Dials an address once, at once and beside all other dials, and does not remember it. The caller limits the rate.
+    pub async fn try_address(&self, address: SocketAddr) {
+        let _ = self.commands.send(Command::TryAddress(address)).await;
     }
 
     /// Dials more members than usual for a while, because no peer has what this node needs.
@@ -367,6 +381,13 @@ impl SwarmHandle {
         let peers = self.shared.peers.read();
         peers.get(&to).map(|peer| peer.link.clone())
     }
+}
+
+/// Returns how many of these pings are answered in time.
+async fn count_answers(pings: Option<Vec<(Arc<Link>, u64)>>) -> usize {
+    let answers = pings.iter().flatten();
+    let answers = answers.map(|(link, ping)| tokio::time::timeout(ANSWER_WITHIN, link.answered(*ping)));
+    futures::future::join_all(answers).await.iter().flatten().count()
 }
 
 impl Messenger for SwarmHandle {

@@ -104,6 +104,6 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
     }
     let mut built = build_with(&request, wish, &fabric.trust_root, &build_store, &bars)?;
     let id = add(&args.target, &operator, &build_store, &mut built.release, None, &bars)?;
-    report(id, &built, &request, args.target.common.json)?;
+    report(id, &built, &request, &args.target)?;
     print_what_boots(&args.target, id)
 }

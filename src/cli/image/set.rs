@@ -5,7 +5,7 @@ use image::build_store::BuildStore;
 use image::update::{Update, update_with_notes};
 use image::versions;
 
-use super::super::output::{print_json, print_line};
+use super::super::output::print_line;
 use super::super::target::TargetArgs;
 use super::parts::kernel_arguments;
 use super::progress::Bars;
@@ -44,7 +44,7 @@ pub(super) fn run(args: SetArgs) -> anyhow::Result<()> {
     let (mut release, notes) = update_with_notes(release, changes, &build_store, &bars)?;
     let id = add(&args.target, &operator, &build_store, &mut release, None, &bars)?;
     if args.target.common.json {
-        return print_json(&serde_json::json!({ "id": id, "release": release, "notes": notes }));
+        return args.target.print_json(&serde_json::json!({ "id": id, "release": release, "notes": notes }));
     }
     print_line(&format!("image {} {}", release.name, release.version))?;
     print_line(&format!(

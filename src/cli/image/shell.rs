@@ -70,7 +70,7 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
     let (mut release, notes) = update_with_notes(release, changed, &build_store, &bars)?;
     let id = add(&args.target, &operator, &build_store, &mut release, None, &bars)?;
     if args.target.common.json {
-        return print_json(
+        return args.target.print_json(
             &serde_json::json!({ "id": id, "release": release, "notes": notes, "changes": changes }),
         );
     }

@@ -9,7 +9,7 @@ use node::control::status::versions::Versions;
 use node::control::{Request, ask_node};
 
 use super::{Key, RootArgs, listing};
-use crate::cli::output::{confirm, print_json, print_line};
+use crate::cli::output::{confirm, print_line};
 
 /// Fewest digits that select a key by its fingerprint.
 const MIN_DIGITS: usize = 8;
@@ -71,7 +71,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     }
     if target.common.json {
         let kept: Vec<&str> = kept.iter().map(|known| known.head.name.as_str()).collect();
-        return print_json(
+        return target.print_json(
             &serde_json::json!({ "name": key.name, "key": key.key, "revoked": true, "kept": kept }),
         );
     }

@@ -152,8 +152,13 @@ pub(super) fn hold(args: &GroupArgs) -> anyhow::Result<()> {
         });
     }
     // Members of a private fabric may pause a rollout. Only an operator can resume it.
-    let group = args.select(&statuses(&args.target, &args.target.open()?))?.group.clone();
-    args.target.node.ask::<()>(&Request::HoldRollout { group: group.clone() }, None)?;
+    let (target, fabric) = (&args.target, args.target.open()?);
+    let group = args.select(&statuses(target, &fabric))?.group.clone();
+    target.note_reach(
+        &fabric,
+        target.node.ask(&Request::HoldRollout { group: group.clone(), confirm: true }, None)?,
+    );
+    target.report_reach();
     print_line(&format!("{group}: the rollout is paused for an hour, or until an operator resumes it"))
 }
 
@@ -227,7 +232,7 @@ fn sign(
     signer.head(format!("{HEAD}{group}"), Some(object.0))?;
     target.publish(fabric, signer.publication)?;
     if target.common.json {
-        return print_json(&serde_json::json!({ "group": group, "rollout": rollout }));
+        return target.print_json(&serde_json::json!({ "group": group, "rollout": rollout }));
     }
     print_line(message)
 }

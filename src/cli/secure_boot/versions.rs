@@ -13,7 +13,7 @@ use serde_json::json;
 use super::open;
 use crate::cli::image::progress::Bars;
 use crate::cli::image::{add, print_what_boots};
-use crate::cli::output::{confirm, print_json, print_line};
+use crate::cli::output::{confirm, print_line};
 use crate::cli::target::TargetArgs;
 
 /// The value of `--option-roms` that allows none.
@@ -102,7 +102,7 @@ fn add_version(SignArgs { name, target }: &SignArgs, enrolment: Option<&Enrolmen
     let id =
         add(target, &operator, &BuildStore::create(&fabric)?, &mut release, enrolment, &Bars::default())?;
     if target.common.json {
-        return print_json(&json!({ "id": id, "release": release }));
+        return target.print_json(&json!({ "id": id, "release": release }));
     }
     let (name, version) = (&release.name, &release.version);
     if enrolment.is_none() {
@@ -159,9 +159,8 @@ pub(super) fn revoke(RevokeArgs { label, kek, target }: &RevokeArgs) -> anyhow::
 
 fn print_revoked(label: &str, signed: &[SignedImage], target: &TargetArgs) -> anyhow::Result<()> {
     if target.common.json {
-        return print_json(
-            &json!({ "revoked": signed.iter().map(|image| image.sha256).collect::<Vec<_>>() }),
-        );
+        return target
+            .print_json(&json!({ "revoked": signed.iter().map(|image| image.sha256).collect::<Vec<_>>() }));
     }
     print_line(&format!(
         "{label} is revoked; `bootfabric config status` names machines whose firmware did not take that"

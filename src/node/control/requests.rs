@@ -108,7 +108,9 @@ impl Answers {
             }
             Request::Members => answer(to, &outcome(Ok(members::seen(&self.swarm).await))).await,
             Request::Hardware { macs } => answer(to, &outcome(self.inventory.reports(&macs).await)).await,
-            Request::HoldRollout { group } => answer(to, &outcome(self.rollouts.hold(&group).await)).await,
+            Request::HoldRollout { group, confirm } => {
+                answer(to, &outcome(self.rollouts.hold(&group, confirm).await)).await
+            }
             Request::Rollouts => answer(to, &outcome(Ok(self.rollouts.list().await))).await,
             Request::NextBoot { image } => answer(to, &outcome(self.planner.next_boot(image).await)).await,
             Request::Fabric => {

@@ -23,6 +23,8 @@ pub struct Facts {
     pub generation: u64,
     /// Why machines may get no answer to DHCP.
     pub dhcp: DhcpFacts,
+    /// Whether the node is alone, but has had peers.
+    pub lost_peers: bool,
     /// All machines.
     pub machines: Vec<MachineFacts>,
     /// All rollouts.

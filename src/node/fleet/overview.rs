@@ -18,6 +18,8 @@ const MAX_CLAUSES: usize = 3;
 const SHORT_NAMES: usize = 24;
 /// Longest list of names of a problem, in bytes.
 const LONG_NAMES: usize = 60;
+/// The sentence of a node that knows nothing of the machines, because it has lost its peers.
+pub const LOST_PEERS: &str = "This node has not found its earlier peers; if machines are running, name one with `bootfabric up --peer ADDRESS`.";
 
 /// The fabric at a glance.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,11 +72,16 @@ impl Overview {
         let rollouts = rollouts::summaries(&facts.rollouts);
         let mut problems = problems(machines);
         problems.truncate(MAX_PROBLEMS);
+        let knows_none = machines.iter().all(|it| matches!(it.state, State::Operator | State::Unseen));
         Self {
             fabric: facts.fabric.clone(),
             node: facts.node.clone(),
             others: facts.others.clone(),
-            sentence: sentence(machines, &rollouts, facts.dhcp.no_responder),
+            sentence: if facts.lost_peers && knows_none {
+                LOST_PEERS.to_owned()
+            } else {
+                sentence(machines, &rollouts, facts.dhcp.no_responder)
+            },
             counts: State::ALL.into_iter().map(|state| (state, count(state))).collect(),
             config_errors: facts.machines.iter().filter(|machine| machine.has_config_error()).count(),
             problems,

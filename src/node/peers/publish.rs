@@ -11,6 +11,7 @@ use fabric::store::Store;
 use fabric::swarm::SwarmHandle;
 use fabric::trust::{Head, SignedHead, TrustRoot};
 use model::publish::{Publication, Published, add_content, keep};
+use serde::{Deserialize, Serialize};
 
 use super::heads::HeadsLock;
 use super::settings::SettingsClient;
@@ -19,6 +20,33 @@ use crate::subjects::{KnownRelease, Reader, Shared};
 
 /// How long another operator's head of the same generation may take to arrive.
 const CONFLICT_WINDOW: Duration = Duration::from_millis(300);
+/// How long a node without peers waits for one that it expects: it has just started, or has admitted a machine.
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How far a change has come. Field names are an interface.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reach {
+    /// The peers that have confirmed its arrival; `None` if the node is too old to ask them.
+    pub confirmed: Option<usize>,
+    /// The other nodes that are online. The peers pass the change on to them.
+    pub online: usize,
+}
+
+impl Reach {
+    pub(crate) fn new(swarm: &SwarmHandle, confirmed: usize) -> Self {
+        Self { confirmed: Some(confirmed), online: swarm.members().len().saturating_sub(1).max(confirmed) }
+    }
+}
+
+/// A node's answer to a publication. Old commands read it as [`Published`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Delivered {
+    /// What changed in the node's store.
+    #[serde(flatten)]
+    pub published: Published,
+    /// How far the change has come; `None` from an old node.
+    pub reach: Option<Reach>,
+}
 
 /// Carries out an operator's publications. It writes no subject: their writers learn of the new heads from the swarm.
 pub(crate) struct Publisher {
@@ -30,6 +58,8 @@ pub(crate) struct Publisher {
     pub(crate) settings: SettingsClient,
     pub(crate) catalog: Catalog,
     pub(crate) release: Reader<Option<Shared<KnownRelease>>>,
+    pub(crate) connected: Reader<usize>,
+    pub(crate) has_known_peers: Reader<bool>,
 }
 
 impl Publisher {
@@ -37,13 +67,14 @@ impl Publisher {
     ///
     /// # Errors
     /// If another operator was quicker, something is missing, or the store cannot be written.
-    pub(crate) async fn publish(&self, publication: Publication) -> anyhow::Result<Published> {
+    pub(crate) async fn publish(&self, publication: Publication) -> anyhow::Result<Delivered> {
         let signed: Vec<Bytes> = publication.heads.iter().cloned().map(Bytes::from).collect();
         let (store, trust_root) = (self.store.clone(), self.trust_root);
         let mut heads = self.swarm.heads(Heads::clone);
         let adding =
             tokio::task::spawn_blocking(move || add_content(&store, &mut heads, &trust_root, &publication));
         let added = adding.await??;
+        let waiting = self.swarm.waiting();
         self.swarm.put_heads(&signed).await?;
 
         let lock = self.lock.lock().await;
@@ -63,8 +94,14 @@ impl Publisher {
         if let Some(config) = config {
             self.settings.ask(config).await??;
         }
+        if self.has_known_peers.get()
+            || waiting.iter().any(|machine| self.swarm.heads(|it| it.admits(machine.node)))
+        {
+            let _ = tokio::time::timeout(PEER_TIMEOUT, self.connected.until(|peers| *peers > 0)).await;
+        }
         self.check_outcome(&signed).await?;
-        Ok(Published { added, ..kept })
+        let reach = Reach::new(&self.swarm, self.swarm.confirm_heads(&signed).await);
+        Ok(Delivered { published: Published { added, ..kept }, reach: Some(reach) })
     }
 
     /// Fails if another operator signed one of these heads concurrently, and that version won.

@@ -17,6 +17,7 @@ use rollout::{HEAD, Report, Reports, Rollout};
 use tokio::time::sleep;
 
 use super::machine_states::{self, KnownState};
+use super::publish::Reach;
 use super::topic;
 use crate::content::fetch::Fetcher;
 use crate::subjects::{
@@ -154,17 +155,22 @@ pub(crate) struct RolloutRequests {
 
 impl RolloutRequests {
     /// Pauses a rollout for an hour, or until an operator signs a change to it.
-    pub(crate) async fn hold(&self, group: &str) -> anyhow::Result<()> {
+    /// With `confirm` it waits for the peers, and returns how many it reached.
+    pub(crate) async fn hold(&self, group: &str, confirm: bool) -> anyhow::Result<Option<Reach>> {
         ensure!(
             self.options.private,
             "in an open fabric pausing a rollout needs the operator's key: run this on the computer that has it"
         );
         let object = self.rollouts.get().by_group.get(group).map(|known| known.object);
         let key = object.context("there is no such rollout")?.0.as_bytes().to_vec();
-        let hold = NewRecord { topic: topic::HOLDS, key, value: Vec::new(), lifetime: Some(HOLD) };
+        let hold =
+            NewRecord { topic: topic::HOLDS, key: key.clone(), value: Vec::new(), lifetime: Some(HOLD) };
         self.swarm.put_records(vec![hold]).await?;
         self.holds_written.advance();
-        Ok(())
+        if !confirm {
+            return Ok(None);
+        }
+        Ok(Some(Reach::new(&self.swarm, self.swarm.confirm_record(topic::HOLDS, key).await)))
     }
 
     /// Returns all rollouts for display.

@@ -43,6 +43,7 @@ use crate::peers::members;
 use crate::peers::neighbours::Neighbours;
 use crate::peers::publish::Publisher;
 use crate::peers::rollouts::{RolloutRequests, RolloutTracker};
+use crate::peers::search::PeerSearch;
 use crate::peers::settings::{Applier, SettingsClient, SettingsSync, activate};
 use crate::serve::boot::BootServices;
 use crate::serve::files::NodeFiles;
@@ -51,8 +52,8 @@ use crate::serve::signed_image::SignedBoots;
 use crate::serve::sockets::SocketRole;
 use crate::serve::steps::BootSteps;
 use crate::subjects::{
-    FabricWriters, Link, NeighbourWriters, ObservedWriters, Options, Readers, ServeWriters, Shared, Writers,
-    requests,
+    FabricWriters, Link, NeighbourWriters, ObservedWriters, Options, Ownership, Readers, SearchWriters,
+    ServeWriters, Shared, Storage, Writers, requests,
 };
 use crate::supervisor::Supervisor;
 use crate::transfer::bulk::StoredRuns;
@@ -80,6 +81,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     let views = Views { fleet: wiring.start_observing(write.observed, inventory.clone()), inventory };
     let (boot, server) =
         wiring.start_serving(write.serve, &mut startup, views.clone(), http, &bounds, &stop)?;
+    wiring.start_search(write.search, SocketAddrV4::new(me.address, swarm_port));
     wiring.start_neighbours(write.neighbours, peering, me);
     let (publisher, rollouts) = wiring.start_fabric(write.fabric, last_settings);
     wiring.start_machine(write.machine, write.content);
@@ -208,7 +210,8 @@ impl Wiring {
             fetched,
         });
         self.tasks.spawn(Historian { records: events.subscribe(), members: members.clone(), history });
-        Arc::new(LiveFleet::new(FleetReader::new(self.status(), self.read.history.clone(), inventory)))
+        let (history, has_known_peers) = (self.read.history.clone(), self.read.has_known_peers.clone());
+        Arc::new(LiveFleet::new(FleetReader::new(self.status(), history, has_known_peers, inventory)))
     }
 
     /// Starts the HTTP service, and prepares the other boot services.
@@ -273,6 +276,22 @@ impl Wiring {
             started: None,
         };
         Ok((boot, http))
+    }
+
+    /// Starts to look for the fabric, on an operator's computer. Machines get their first peers when they boot.
+    fn start_search(&mut self, SearchWriters { has_known_peers }: SearchWriters, own: SocketAddrV4) {
+        if (self.options.ownership, self.options.storage) == (Ownership::Operator, Storage::Disk) {
+            self.tasks.spawn(PeerSearch {
+                swarm: self.swarm.clone(),
+                own,
+                store: self.store.path().to_owned(),
+                records: self.events.subscribe(),
+                members: self.read.members.clone(),
+                connected: self.read.connected.clone(),
+                settings: self.read.settings.clone(),
+                has_known_peers,
+            });
+        }
     }
 
     /// Starts the tasks that follow other nodes.
@@ -421,6 +440,8 @@ impl Wiring {
             settings,
             catalog: self.catalog(),
             release: self.read.release.clone(),
+            connected: self.read.connected.clone(),
+            has_known_peers: self.read.has_known_peers.clone(),
         }
     }
 

@@ -60,8 +60,10 @@ fn configurations_and_rollouts_of_each_program_reach_the_nodes_of_both() -> anyh
     let (old, new) = (&*last_release()?, Path::new(NEW));
     for (first, second, private) in [(old, new, false), (new, old, true)] {
         let Some(mixed) = Mixed::start(first, old, private)? else { return Ok(()) };
-        mixed.configure(first, "first", "")?;
-        mixed.configure(second, "second", "")?;
+        // A released node may be unable to ask for confirmation, but it gives one.
+        let messages = mixed.configure(first, "first", "")? + &mixed.configure(second, "second", "")?;
+        let is_sent = first == old && messages.contains("The change was sent to 2 machines.");
+        ensure!(is_sent || messages.contains("The change reached 2 machines."), "{messages}");
         let start = "rollout start test@2 --yes --restart external --health true --wave 2 --max-down 2";
         mixed.operator.using(second).done(start)?;
         for program in [first, second] {

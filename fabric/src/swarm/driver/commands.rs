@@ -5,8 +5,11 @@ use std::time::Instant;
 use super::Driver;
 use crate::swarm::dial::Source;
 use crate::swarm::frame::Frame;
-use crate::swarm::handle::{Command, Purpose};
+use crate::swarm::handle::{Command, Connected, Purpose};
 use crate::swarm::replicate::Message;
+
+/// Signed heads in one frame; each has less than 1 KiB.
+const HEADS_PER_FRAME: usize = 64;
 
 impl Driver {
     /// Handles a command. Sending the reply fails if the caller has given up, which is ignored.
@@ -34,6 +37,14 @@ impl Driver {
                 let _ = reply.send(self.replication.records.table.topic(topic, now));
             }
             Command::Dial(address) => self.discovery.members.dial.learn(address, Source::First, now),
+            Command::TryAddress(address) => {
+                let is_peer = |peer: &Connected| peer.info.member.swarm_address() == Some(address);
+                let is_peer = self.shared.peers.read().values().any(is_peer);
+                let greeting = self.links.connections.values().filter_map(|it| it.dialled.as_ref());
+                if !is_peer && !self.links.dials.values().chain(greeting).any(|at| *at == address) {
+                    self.dial_at(address, now);
+                }
+            }
             Command::Seek => self.discovery.members.dial.seek(now),
             Command::Offence { node, why } => self.offence(node, why, now),
             Command::HasCaughtUp(reply) => {
@@ -47,6 +58,14 @@ impl Driver {
                 let Some(batch) = self.replication.records.table.own_batch((topic, key), now) else { return };
                 let peers = self.links.peers.keys();
                 self.send_all(peers.clone(), &Frame::Records(Message::Items(vec![batch])));
+                let _ = reply.send(peers.filter_map(|node| self.ping(*node)).collect());
+            }
+            Command::ConfirmHeads { signed, reply } => {
+                let peers = self.links.peers.keys();
+                for part in signed.chunks(HEADS_PER_FRAME) {
+                    let items = part.iter().map(|head| head.to_vec()).collect();
+                    self.send_all(peers.clone(), &Frame::Heads(Message::Items(items)));
+                }
                 let _ = reply.send(peers.filter_map(|node| self.ping(*node)).collect());
             }
             Command::HeadsChanged(reply) => {

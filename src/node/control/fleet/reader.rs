@@ -36,6 +36,7 @@ const RACK: &str = "bootfabric.rack=";
 pub(crate) struct FleetReader {
     status: Arc<StatusReader>,
     history: Reader<History>,
+    has_known_peers: Reader<bool>,
     inventory: Inventory,
     /// The node's start by both clocks. The time of the model does not jump when somebody sets the clock.
     started: (Instant, Time),
@@ -56,9 +57,20 @@ impl Observer for FleetReader {
 }
 
 impl FleetReader {
-    pub(crate) fn new(status: StatusReader, history: Reader<History>, inventory: Inventory) -> Self {
+    pub(crate) fn new(
+        status: StatusReader,
+        history: Reader<History>,
+        has_known_peers: Reader<bool>,
+        inventory: Inventory,
+    ) -> Self {
         let unix = SystemTime::UNIX_EPOCH.elapsed().ok().and_then(|time| time.as_secs().try_into().ok());
-        Self { status: Arc::new(status), history, inventory, started: (Instant::now(), unix.unwrap_or(0)) }
+        Self {
+            status: Arc::new(status),
+            history,
+            has_known_peers,
+            inventory,
+            started: (Instant::now(), unix.unwrap_or(0)),
+        }
     }
 
     async fn dhcp(&self) -> DhcpFacts {
@@ -124,6 +136,7 @@ impl FleetReader {
             others: if options.private { Vec::new() } else { self.others(&nodes) },
             generation: settings.as_ref().map_or(0, |settings| settings.signed.generation),
             dhcp,
+            lost_peers: self.has_known_peers.get() && members.get().is_empty(),
             machines,
             rollouts: rollouts::describe(
                 &catalog.rollouts.get(),

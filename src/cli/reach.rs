@@ -1,0 +1,116 @@
+//! Tells the operator how many machines a signed change has reached, and what to do if it reached none.
+
+use node::control::status::Status;
+use node::peers::publish::Reach;
+
+/// What became of a change.
+#[derive(Debug, Clone)]
+pub(super) struct Delivery {
+    pub(super) reach: Reach,
+    /// Why it reached no machine; `None` if it reached one.
+    pub(super) obstacle: Option<Obstacle>,
+    /// Whether this computer knows that the fabric has had other nodes.
+    pub(super) knows_machines: bool,
+}
+
+/// Why a change reached no machine.
+#[derive(Debug, Clone)]
+pub(super) enum Obstacle {
+    /// No node of the fabric runs on this computer.
+    NoNode,
+    /// The private fabric refuses the node, with this reason and remedy.
+    Refused(String),
+    /// The node has no peers.
+    Alone,
+    /// Its peers did not answer in time.
+    Silence,
+}
+
+impl Delivery {
+    /// Describes a change that is only in the store.
+    pub(super) fn without_node(knows_machines: bool) -> Self {
+        let reach = Reach { confirmed: Some(0), online: 0 };
+        Self { reach, obstacle: Some(Obstacle::NoNode), knows_machines }
+    }
+
+    /// Describes a change for which the node with this `status` has no confirmation. Old nodes report no `reach`.
+    pub(super) fn unconfirmed(reach: Option<Reach>, status: &Status, has_known_peers: bool) -> Self {
+        // The list of an old node can be out of date while it has no connection.
+        let online = if status.peers.iter().any(|peer| peer.connected) { status.peers.len() } else { 0 };
+        let reach = reach.unwrap_or(Reach { confirmed: (online == 0).then_some(0), online });
+        let obstacle = reach.confirmed.map(|_| match &status.refused {
+            Some(why) => Obstacle::Refused(why.clone()),
+            None if reach.online == 0 => Obstacle::Alone,
+            None => Obstacle::Silence,
+        });
+        let has_seen = status.machines.iter().any(|it| it.stage == "running" && it.mac != status.mac);
+        Self { reach, obstacle, knows_machines: has_known_peers || has_seen }
+    }
+
+    /// Whether the operator has to do something.
+    pub(super) fn is_warning(&self) -> bool {
+        match self.obstacle {
+            None => false,
+            Some(Obstacle::NoNode | Obstacle::Alone) => self.knows_machines,
+            Some(Obstacle::Refused(_) | Obstacle::Silence) => true,
+        }
+    }
+
+    /// Returns the line for the operator.
+    pub(super) fn line(&self) -> String {
+        const NONE: &str = "Warning: the change reached no machine";
+        let Reach { confirmed, online } = self.reach;
+        let machines = |count| format!("{count} {}", if count == 1 { "machine" } else { "machines" });
+        match (&self.obstacle, confirmed) {
+            (None, Some(count)) if count >= online => format!("The change reached {}.", machines(count)),
+            (None, Some(count)) => {
+                format!(
+                    "The change reached {} directly, and spreads to all {online} online.",
+                    machines(count)
+                )
+            }
+            (None, None) => format!(
+                "The change was sent to {}. The node confirms its arrival after `bootfabric node upgrade`.",
+                machines(online)
+            ),
+            (Some(Obstacle::NoNode), _) if self.knows_machines => format!(
+                "{NONE}: no node of this fabric runs on this computer. Start one with `bootfabric up`, or name its \
+                 directory with --state."
+            ),
+            (Some(Obstacle::NoNode), _) => {
+                "The change has reached no machine yet. Machines get it once `bootfabric up` runs.".to_owned()
+            }
+            (Some(Obstacle::Alone), _) if self.knows_machines => format!(
+                "{NONE}: the node has no peers, and sends it when it finds one. If machines are running, check the \
+                 link, or restart `bootfabric up` with --peer ADDRESS."
+            ),
+            (Some(Obstacle::Alone), _) => {
+                "The change has reached no machine yet. Machines get it when they boot; if \
+                 some are running, restart `bootfabric up` with --peer ADDRESS."
+                    .to_owned()
+            }
+            (Some(Obstacle::Refused(why)), _) => format!("{NONE}: {why}"),
+            (Some(Obstacle::Silence), _) => format!(
+                "{NONE}: no peer confirmed it in time. Keep the node running, and check the link and `bootfabric status`."
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_line_names_the_machines_online_only_if_some_did_not_confirm() {
+        let line = |confirmed, online| {
+            Delivery { reach: Reach { confirmed, online }, obstacle: None, knows_machines: true }.line()
+        };
+        assert_eq!(line(Some(1), 1), "The change reached 1 machine.");
+        assert_eq!(
+            line(Some(32), 200),
+            "The change reached 32 machines directly, and spreads to all 200 online."
+        );
+        assert!(line(None, 3).starts_with("The change was sent to 3 machines."));
+    }
+}

@@ -1,0 +1,162 @@
+//! Lets an operator's node find its fabric without multicast and without `--peer`.
+//!
+//! [`PeerSearch`] reads `members`, `connected`, `settings` and the node's events. It alone writes `has_known_peers`,
+//! and the file of [`KnownPeers`]. While the node has no peers, it dials the remembered addresses, the fixed addresses of
+//! the configuration, and every DHCP server that it hears. These are guesses, so they are
+//! [tried once](SwarmHandle::try_address) in each round, and never delay a first peer.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddrV4;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fabric::swarm::SwarmHandle;
+use model::event::{self, Event, Record};
+use model::home::peers::{KnownPeers, address_of, spread};
+use pxe::dhcp::Stage;
+use tokio::sync::broadcast::Receiver;
+use tokio::time::sleep;
+
+use crate::serve::dhcp::stage_name;
+use crate::subjects::{ActiveSettings, Member, Reader, Shared, Writer};
+use crate::supervisor::{OnFailure, Stops, Task};
+
+/// Time between two dials. A live node answers within it, and a dead one delays no other.
+const DIAL_PACE: Duration = Duration::from_millis(100);
+/// Fixed addresses in one round; the next round takes the next ones. Each dead address costs three ARP broadcasts.
+const FIXED_PER_ROUND: usize = 32;
+/// First and longest pause between rounds. It doubles.
+const ROUND_PAUSES: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
+/// First and longest pause between writes of the file. It doubles.
+const WRITE_PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(60));
+/// Time in which a node gets the list of members from its first peer.
+const SETTLE: Duration = Duration::from_secs(5);
+/// Time without a peer after which the operator gets a warning: more than a round and the timeout of a dial.
+const WARN_AFTER: Duration = Duration::from_secs(20);
+
+pub(crate) struct PeerSearch {
+    pub(crate) swarm: SwarmHandle,
+    /// The address of this node's swarm. Other nodes use the same port.
+    pub(crate) own: SocketAddrV4,
+    /// The store's directory.
+    pub(crate) store: PathBuf,
+    pub(crate) records: Receiver<Arc<Record>>,
+    pub(crate) members: Reader<Arc<[Member]>>,
+    pub(crate) connected: Reader<usize>,
+    pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
+    pub(crate) has_known_peers: Writer<bool>,
+}
+
+impl Task for PeerSearch {
+    const NAME: &'static str = "peer-search";
+    const ON_FAILURE: OnFailure = OnFailure::Restart;
+    const STOPS: Stops = Stops::First;
+
+    async fn run(&mut self) -> anyhow::Result<()> {
+        let known = Writer::default();
+        known.set(KnownPeers::read(&self.store).unwrap_or_else(|error| {
+            tracing::warn!("{error:#}; if this node finds no peer, name one with --peer");
+            KnownPeers::default()
+        }));
+        self.has_known_peers.set(!known.get().addresses().is_empty());
+        let (fresh, reader) = (self.records.resubscribe(), known.reader());
+        let records = std::mem::replace(&mut self.records, fresh);
+        tokio::select! {
+            () = self.remember(&known) => {}
+            () = self.search(&reader) => {}
+            () = self.dial_servers(records) => {}
+        }
+        anyhow::bail!("the node's events have ended")
+    }
+}
+
+impl PeerSearch {
+    /// Keeps the file up to date. Never returns.
+    async fn remember(&self, known: &Writer<KnownPeers>) {
+        let (mut members, mut pause) = (self.members.clone(), WRITE_PAUSES.0);
+        loop {
+            if let Some(next) = known.get().updated(self.live()) {
+                known.set(next.clone());
+                self.has_known_peers.set(true);
+                let store = self.store.clone();
+                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || next.write(&store)).await {
+                    tracing::warn!("{error:#}; the next `bootfabric up` may need --peer");
+                }
+                pause = (pause * 2).min(WRITE_PAUSES.1);
+            }
+            sleep(pause).await;
+            members.changed().await;
+        }
+    }
+
+    /// Dials whenever the node is alone. Never returns.
+    async fn search(&self, known: &Reader<KnownPeers>) {
+        loop {
+            let earlier = known.get();
+            tokio::select! {
+                biased;
+                () = self.connected.until(|peers| *peers > 0) => {}
+                _ = async { tokio::join!(self.dial_in_rounds(&earlier), warn_later(&earlier)) } => {}
+            }
+            // The first peer may be as cut off as this node was: a machine that has just booted from it.
+            sleep(SETTLE).await;
+            let live = self.live();
+            self.dial(earlier.addresses().iter().copied().filter(|at| !live.contains(at)).collect()).await;
+            self.connected.until(|peers| *peers == 0).await;
+        }
+    }
+
+    async fn dial_in_rounds(&self, known: &KnownPeers) {
+        let (mut pause, mut next) = (ROUND_PAUSES.0, 0);
+        loop {
+            let mut fixed = self.fixed();
+            fixed.retain(|at| !known.addresses().contains(at));
+            if next >= fixed.len() {
+                next = 0;
+            }
+            let fixed = fixed.into_iter().skip(next).take(FIXED_PER_ROUND);
+            self.dial(known.addresses().iter().copied().chain(fixed).collect()).await;
+            sleep(pause).await;
+            (pause, next) = ((pause * 2).min(ROUND_PAUSES.1), next + FIXED_PER_ROUND);
+        }
+    }
+
+    /// Dials the DHCP servers that the node reports while it is alone: they may be nodes of its own fabric.
+    async fn dial_servers(&self, mut records: Receiver<Arc<Record>>) {
+        while let Some(record) = event::next(&mut records).await {
+            if let Event::Dhcp { stage, address: Some(server), .. } = &record.event
+                && stage == stage_name(Stage::OtherServer)
+                && self.connected.get() == 0
+            {
+                self.dial(vec![SocketAddrV4::new(*server, self.own.port())]).await;
+            }
+        }
+    }
+
+    async fn dial(&self, addresses: Vec<SocketAddrV4>) {
+        for at in addresses.into_iter().filter(|at| *at != self.own) {
+            self.swarm.try_address(at.into()).await;
+            sleep(DIAL_PACE).await;
+        }
+    }
+
+    fn live(&self) -> BTreeSet<SocketAddrV4> {
+        self.members.get().iter().filter_map(|member| address_of(&member.info)).collect()
+    }
+
+    fn fixed(&self) -> Vec<SocketAddrV4> {
+        let Some(settings) = self.settings.get() else { return Vec::new() };
+        let addresses = settings.configuration.names().flat_map(|it| settings.configuration.addresses_of(it));
+        spread(addresses.map(|address| SocketAddrV4::new(*address, self.own.port())))
+    }
+}
+
+async fn warn_later(known: &KnownPeers) {
+    if !known.addresses().is_empty() {
+        sleep(WARN_AFTER).await;
+        tracing::warn!(
+            "this node has not found its earlier peers: if machines are running, check the link, or name one with --peer"
+        );
+    }
+}
