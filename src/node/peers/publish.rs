@@ -1,5 +1,6 @@
 //! Publishing for an operator: the node stores what a command built and signed, applies it, and passes it on.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -8,7 +9,7 @@ use fabric::exchange::ExchangeHandle;
 use fabric::heads::{Heads, may_lose};
 use fabric::id::ObjectId;
 use fabric::store::Store;
-use fabric::swarm::SwarmHandle;
+use fabric::swarm::{MemberInfo, SwarmHandle};
 use fabric::trust::{Head, SignedHead, TrustRoot};
 use model::publish::{Publication, Published, add_content, keep};
 use serde::{Deserialize, Serialize};
@@ -34,7 +35,9 @@ pub struct Reach {
 
 impl Reach {
     pub(crate) fn new(swarm: &SwarmHandle, confirmed: usize) -> Self {
-        Self { confirmed: Some(confirmed), online: swarm.members().len().saturating_sub(1).max(confirmed) }
+        // A machine that has just rebooted is listed under its old key too.
+        let addresses: BTreeSet<_> = swarm.members().iter().map(MemberInfo::swarm_address).collect();
+        Self { confirmed: Some(confirmed), online: addresses.len().saturating_sub(1).max(confirmed) }
     }
 }
 
