@@ -370,7 +370,8 @@ fn other_nodes_learn_that_a_member_has_paused_a_rollout() -> anyhow::Result<()> 
     let mut events = timeline.subscribe_from(timeline.next_index());
     wait_until("the nodes to be idle", PATIENCE, || events.next_within(RETRY).is_none().then_some(()))?;
     let hold = cluster.run_on(one, &["rollout", "hold"])?;
-    ensure!(hold.status.success(), "{hold:?}");
+    let is_confirmed = String::from_utf8_lossy(&hold.stderr).contains("The change reached ");
+    ensure!(hold.status.success() && is_confirmed, "{hold:?}");
     shows(other, "why", "until the rollout is resumed")?;
     let status = cluster.run_on(other, &["rollout", "status"])?;
     let is_shown = String::from_utf8_lossy(&status.stdout).contains("ON HOLD");
