@@ -169,9 +169,10 @@ fn cold_start(args: &Args, scenario: Scenario) -> anyhow::Result<()> {
         boot_size: args.boot_size << 20,
         kernel: u64::from(args.kernel_time) * 1_000_000,
     };
-    let (begun, watch) = (Instant::now(), progress(&scenario));
+    let (begun, mut watch) = (Instant::now(), progress(&scenario));
     let cold = ColdStart::new(scenario, machine);
-    let outcome = cold.run(&mut { watch });
+    let outcome = cold.run(&mut watch);
+    drop(watch);
     let figures = cold.figures(&outcome, begun.elapsed());
     if args.json {
         print_json(&figures)?;

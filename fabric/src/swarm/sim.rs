@@ -230,6 +230,12 @@ impl Network {
         self.node(machine).map(|node| [node.members.digest(), node.records.digest()])
     }
 
+    /// Returns the number of records that a machine holds.
+    #[must_use]
+    pub fn records(&self, machine: usize) -> usize {
+        self.node(machine).map_or(0, |node| node.records.table.len())
+    }
+
     /// Returns the part of the network that a machine is in.
     #[must_use]
     pub fn part(&self, machine: usize) -> u8 {

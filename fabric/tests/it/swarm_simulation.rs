@@ -136,7 +136,7 @@ fn two_hundred_nodes_meet_the_targets() {
 }
 
 #[test]
-#[ignore = "takes five minutes and 5 GB"]
+#[ignore = "takes three minutes and 5 GB"]
 fn soak_ten_thousand_nodes_meet_the_targets() {
     let mut network = Network(sim::Network::acquainted(1, 10_000));
     network.run_for(seconds(120));
@@ -157,10 +157,12 @@ fn large_parts_find_each_other_after_they_have_forgotten_each_other() {
 #[test]
 fn the_first_node_lists_each_machine_once_after_all_others_have_rebooted() {
     let mut network = Network::booted(3, 100);
+    let records = network.records(0);
     (1..100).for_each(|machine| network.power_off(machine));
     network.boot_all(1..100);
     network.agree_within(seconds(30));
     network.stays_right(seconds(60));
+    assert!((0..100).all(|machine| network.records(machine) == records), "records of old keys stay");
 }
 
 #[test]
@@ -239,5 +241,5 @@ fn all_agree_after_loss_pauses_partitions_and_reboots() {
 #[test]
 #[ignore = "takes four minutes"]
 fn soak_all_agree_with_many_seeds() {
-    (6..120).for_each(survives);
+    (std::env::var("S").map_or(6, |s| s.parse().unwrap())..120).for_each(survives);
 }

@@ -8,8 +8,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use bootfabric::node::control::{Request, ask_node};
+
 use netlab::{Host, Process, wait_until};
+use node::control::{Request, ask_node};
 use serde_json::Value;
 
 use crate::dhcp_lab::{Link, Node, PATIENCE};

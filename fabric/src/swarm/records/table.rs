@@ -153,6 +153,11 @@ impl Table {
         }
     }
 
+    /// Returns the number of records.
+    pub(crate) fn len(&self) -> usize {
+        self.newest.len()
+    }
+
     /// Signs and adds records of this node. If several have the same key, the last one wins.
     /// Returns the batches for the other nodes, and the first error.
     pub(crate) fn put(

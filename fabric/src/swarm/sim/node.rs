@@ -15,14 +15,16 @@ use crate::swarm::member::{Description, MemberInfo, Presence, Revision};
 use crate::swarm::members::{Members, News};
 use crate::swarm::membership::{self, Membership, Parting};
 use crate::swarm::places::{Place, Room, SEND_NEIGHBOURS};
-use crate::swarm::records::NewRecord;
 use crate::swarm::records::batch::{Batch, Signer};
 use crate::swarm::records::table::Table;
+use crate::swarm::records::{NewRecord, Succession};
 use crate::swarm::replicate::{self, Replica, Replicated, WELL_CONNECTED};
 use crate::swarm::watch;
 
 /// Time to verify and merge a description that was pulled.
 const VERIFYING: Duration = Duration::from_micros(100);
+/// Delay until the records learn of a change of the members. A real node is quicker, which would take most of the time here.
+const LISTING: Duration = Duration::from_secs(1);
 /// Bytes of the values of a boot's records: state, lease, host keys.
 const RECORDS: [usize; 3] = [120, 30, 60];
 
@@ -69,6 +71,7 @@ pub(super) enum Input {
     Boots,
     Shutdown,
     DialFailed(Ipv4Addr),
+    DialledItself(Ipv4Addr),
     Connected { end: End, remote: usize, dialled: bool },
     Message(End, Message),
     Closed(End),
@@ -102,6 +105,8 @@ pub(super) struct Node {
     connections: BTreeMap<End, Connection>,
     peers: BTreeMap<NodeId, (End, Place)>,
     neighbours_at: Option<Instant>,
+    /// When the records next learn who is live.
+    listing_at: Option<Instant>,
     outputs: Vec<Output>,
 }
 
@@ -114,14 +119,17 @@ impl Node {
             connections: BTreeMap::new(),
             peers: BTreeMap::new(),
             neighbours_at: None,
+            listing_at: None,
             outputs: Vec::new(),
         }
     }
 
     pub(super) fn write_records(&mut self, now: Instant) {
-        let key = self.members.own().info.mac.unwrap_or_default().to_vec();
-        let record =
-            |(topic, len)| NewRecord { topic, key: key.clone(), value: vec![0; len], lifetime: None };
+        let mac = self.members.own().info.mac.unwrap_or_default();
+        let record = |(topic, len)| {
+            let record = NewRecord { topic, key: mac.to_vec(), value: vec![0; len], lifetime: None };
+            (record, Succession::Machine(mac))
+        };
         for batch in self.records.table.put((0..).zip(RECORDS).map(record).collect(), now).0 {
             self.records.send(batch, now);
         }
@@ -140,6 +148,7 @@ impl Node {
             }
             Input::Shutdown => self.leave(),
             Input::DialFailed(address) => self.members.dial().failed((address, PORT).into(), now),
+            Input::DialledItself(address) => self.members.dial().ourselves((address, PORT).into()),
             Input::Connected { end, remote, dialled } => {
                 let (own, dialled) = (self.members.own(), dialled.then(|| (address(remote), PORT).into()));
                 self.connections
@@ -147,7 +156,7 @@ impl Node {
                 self.outputs.push(Output::Send(end, Message::Hello(Arc::clone(own), self.records.digest())));
             }
             Input::Message(end, Message::Hello(member, digest)) => {
-                self.on_greeting(end, &member, digest, now)
+                self.on_greeting(end, &member, digest, now);
             }
             Input::Message(end, message) => {
                 if let Some(from) = self.connections.get(&end).and_then(|it| it.peer) {
@@ -162,7 +171,10 @@ impl Node {
     pub(super) fn next_deadline(&self, now: Instant) -> Instant {
         let (members, records) = (&self.members, &self.records);
         let all = [members.watch.next_deadline(), members.next_deadline(now), records.next_deadline(now)];
-        all.into_iter().chain([self.neighbours_at]).flatten().fold(now + LONGEST_SLEEP, Instant::min)
+        all.into_iter()
+            .chain([self.neighbours_at, self.listing_at])
+            .flatten()
+            .fold(now + LONGEST_SLEEP, Instant::min)
     }
 
     fn act(&mut self, now: Instant) {
@@ -179,6 +191,12 @@ impl Node {
         self.act_for_members(actions, now);
         if self.neighbours_at.take_if(|at| *at <= now).is_some() {
             self.send(self.others(None), &self.neighbours());
+        }
+        if self.members.take_changed() && self.records.table.len() > 0 {
+            self.listing_at.get_or_insert(now + LISTING);
+        }
+        if self.listing_at.take_if(|at| *at <= now).is_some() {
+            self.records.table.set_live(self.members.live().iter().map(|it| it.info.node), false);
         }
     }
 
@@ -197,7 +215,7 @@ impl Node {
                 membership::Action::Dial(at) => self.outputs.push(Output::Dial(at)),
                 membership::Action::Ping(node) => self.ping(node),
                 membership::Action::Renew(revision) => {
-                    self.describe(self.members.own().info.clone(), revision, now)
+                    self.describe(self.members.own().info.clone(), revision, now);
                 }
             }
         }

@@ -118,7 +118,9 @@ impl Network {
         if !self.runs(end) {
             return;
         }
-        if self.passes(end) && self.machines[to].paused_until <= self.now + RETRANSMIT {
+        if from == to {
+            self.give(from, Input::DialledItself(address(to)));
+        } else if self.passes(end) && self.machines[to].paused_until <= self.now + RETRANSMIT {
             self.wires.sockets[end.other().0].boot = self.machines[to].boot;
             for (end, machine, remote) in [(end, from, to), (end.other(), to, from)] {
                 self.wires.sockets[end.0].is_open = true;
