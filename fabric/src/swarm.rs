@@ -17,6 +17,7 @@
 //! | `fair` | core: shares of addresses in bounded tables |
 //! | `admission` | admission to a private fabric |
 //! | `behaviour`, `limits`, `streams`, `address` | the libp2p swarm, its limits, streams and addresses |
+//! | `mdns` | the thread that finds nodes by multicast |
 //! | `session` | the task of one peer's channel |
 //! | `objects`, `bulk` | requests for objects and for parts of blobs |
 //! | `driver` | the task that owns the swarm and the cores |
@@ -54,6 +55,7 @@ mod handle;
 mod hostile_tests;
 mod key;
 mod limits;
+mod mdns;
 mod member;
 mod members;
 mod membership;

@@ -38,9 +38,28 @@ fn a_machine_that_has_first_peers_does_not_ask_all_nodes_by_mdns() -> anyhow::Re
         cluster.boot(number, NEW)?;
         cluster.agree(|_| true)?;
     }
-    // A release in which all answer all has 150.
     let packets = capture.stop()?.captured;
+    println!("{packets} packets of mDNS");
     ensure!(packets <= 60, "{packets} packets of mDNS");
+    Ok(())
+}
+
+#[test]
+fn a_node_stops_its_mdns_when_it_has_peers_although_nobody_has_answered() -> anyhow::Result<()> {
+    let Some(cluster) = Cluster::new("leak", 2)? else { return Ok(()) };
+    let mut cluster = cluster.without_multicast()?;
+    let first = cluster.hosts[&1].clone();
+    // The inodes of its UDP sockets at port 5353.
+    let sockets = || {
+        let table = first.run_in(|| fs::read_to_string("/proc/thread-self/net/udp")).ok()?.ok()?;
+        let of_mdns = table.lines().filter(|line| line.contains(":14E9 "));
+        of_mdns.map(|line| line.split_whitespace().nth(9).map(str::to_owned)).collect::<Option<Vec<_>>>()
+    };
+    let eager = wait_until("mDNS to start", PATIENCE, || sockets()?.pop())?;
+    cluster.boot(2, NEW)?;
+    wait_until("only the mDNS of a beacon", PATIENCE, || {
+        sockets().filter(|all| all.len() == 1 && !all.contains(&eager))
+    })?;
     Ok(())
 }
 

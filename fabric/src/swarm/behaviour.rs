@@ -1,7 +1,7 @@
 //! The libp2p swarm: its transport, its behaviours and their settings.
 //!
 //! The transport is TCP, Noise and Yamux, in a private fabric with [`admission`](super::admission) before Yamux. The
-//! behaviours are identify (tells fabrics and versions apart), gossipsub (descriptions of members, for released nodes), mDNS, our own
+//! behaviours are identify (tells fabrics and versions apart), gossipsub (descriptions of members, for released nodes), our own
 //! streams, and limits on connections. There is no Kademlia, which would connect all nodes to all others, and no libp2p
 //! ping: [`watch`](super::watch) costs less.
 
@@ -11,9 +11,8 @@ use std::time::Duration;
 use libp2p::core::muxing::StreamMuxerBox;
 use libp2p::core::upgrade::Version;
 use libp2p::core::{ConnectedPoint, Transport};
-use libp2p::swarm::behaviour::toggle::Toggle;
 use libp2p::swarm::{self, NetworkBehaviour};
-use libp2p::{PeerId, gossipsub, identify, mdns, noise, tcp, yamux};
+use libp2p::{PeerId, gossipsub, identify, noise, tcp, yamux};
 use nix::sys::socket::{setsockopt, sockopt};
 
 use super::address::socket_addr;
@@ -36,12 +35,6 @@ pub(super) const HANDSHAKE: Duration = Duration::from_secs(10);
 /// TCP user timeout (RFC 5482): the kernel closes a connection whose bytes stay unacknowledged, as when a machine loses
 /// power.
 pub(super) const USER_TIMEOUT: Duration = Duration::from_secs(6);
-/// Interval of mDNS queries without peers; the first answer usually comes within 100 ms.
-const MDNS_EAGER: Duration = Duration::from_secs(5);
-/// Interval of mDNS queries otherwise, which find the other half of a split fabric.
-const MDNS_CALM: Duration = Duration::from_secs(300);
-/// Longest time that a node adds to [`MDNS_CALM`].
-const MDNS_STAGGER: Duration = Duration::from_secs(60);
 
 /// All behaviours of a node.
 #[derive(NetworkBehaviour)]
@@ -49,7 +42,6 @@ pub(crate) struct Behaviour {
     limits: limits::Behaviour,
     identify: identify::Behaviour,
     pub(crate) gossip: gossipsub::Behaviour,
-    pub(crate) mdns: Toggle<mdns::tokio::Behaviour>,
     pub(crate) streams: streams::Behaviour,
 }
 
@@ -79,7 +71,6 @@ pub(crate) fn build(
         limits: limits::Behaviour::new(),
         identify: identify::Behaviour::new(identity),
         gossip: gossip::behaviour(names).map_err(BuildError::Setup)?,
-        mdns: Toggle::from(None),
         streams: streams::Behaviour::new([names.channel.clone(), names.object.clone(), names.bulk.clone()]),
     };
     let config = swarm::Config::with_tokio_executor()
@@ -114,28 +105,4 @@ fn transport(
         AdmissionUpgrade { control, protocol, streams, remote }
     };
     Ok(authenticated.multiplex_ext(upgrade).timeout(HANDSHAKE).boxed())
-}
-
-/// How often mDNS sends queries.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum MdnsMode {
-    /// Without peers: every few seconds.
-    Eager,
-    /// With peers: every few minutes.
-    Calm,
-}
-
-/// Returns the part of [`MDNS_STAGGER`] of this node. Each answer restarts the timers of all nodes, so with equal
-/// intervals many would ask at once, and all would answer each of them.
-fn stagger(local: PeerId) -> Duration {
-    let part = local.to_bytes().last_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes));
-    MDNS_STAGGER * u32::from(part) / u32::from(u16::MAX)
-}
-
-pub(crate) fn mdns(mode: MdnsMode, local: PeerId) -> std::io::Result<mdns::tokio::Behaviour> {
-    let query_interval = match mode {
-        MdnsMode::Eager => MDNS_EAGER,
-        MdnsMode::Calm => MDNS_CALM + stagger(local),
-    };
-    mdns::tokio::Behaviour::new(mdns::Config { ttl: MDNS_CALM, query_interval, enable_ipv6: false }, local)
 }

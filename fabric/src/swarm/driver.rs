@@ -1,7 +1,7 @@
 //! The driver: the task that owns the libp2p swarm and the cores.
 //!
 //! It waits for the first of: a libp2p event, a command, a frame from a session, the end of a session or of a serving
-//! task, room in the channel of events, a deadline of a core, shutdown. It handles each without waiting. While
+//! task, a finding of mDNS, room in the channel of events, a deadline of a core, shutdown. It handles each without waiting. While
 //! [`EVENTS`](super::EVENTS) events wait for the user it reads no frames, so that sessions, and then peers, wait too.
 //! All branches are cancel safe: `recv`, `join_next`, `reserve`, `changed` and `select_next_some` lose nothing.
 //!
@@ -24,21 +24,21 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
-use libp2p::core::transport::ListenerId;
+use libp2p::PeerId;
 use libp2p::gossipsub::IdentTopic;
 use libp2p::swarm::ConnectionId;
-use libp2p::{Multiaddr, PeerId};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::admission::AdmissionControl;
 use super::bans::Bans;
-use super::behaviour::{Behaviour, MdnsMode};
+use super::behaviour::Behaviour;
 use super::fair::Slots;
 use super::frame::{Frame, Goodbye};
 use super::handle::{Command, SwarmState};
 use super::key::NodeKey;
+use super::mdns::{self, Listeners, Mdns};
 use super::member::{Presence, Revision};
 use super::membership::Membership;
 use super::pace::TokenBucket;
@@ -139,8 +139,9 @@ struct Discovery {
     members: Membership,
     /// Nodes of other fabrics that were reported already.
     met: Bans<()>,
-    listeners: Vec<(ListenerId, Multiaddr)>,
-    mdns: Option<MdnsMode>,
+    listeners: watch::Sender<Listeners>,
+    mdns: Option<Mdns>,
+    mdns_mode: Option<mdns::Mode>,
     mdns_wanted: bool,
     /// Whether this node is one of the few on its link that use mDNS although they have peers.
     is_beacon: bool,
@@ -191,6 +192,7 @@ impl Driver {
                     }
                 }
                 Some(_) = self.serving.tasks.join_next(), if !self.serving.tasks.is_empty() => {}
+                Some(found) = mdns::next(self.discovery.mdns.as_mut()) => self.on_found(found, Instant::now()),
                 () = changed(self.admission.as_deref()) => self.on_admission(Instant::now()),
                 permit = events.reserve(), if !self.backlog.is_empty() => match permit {
                     Ok(permit) => {

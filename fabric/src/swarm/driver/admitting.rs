@@ -55,7 +55,7 @@ impl Driver {
                     self.emit(SwarmEvent::Admission(AdmissionEvent::Requested(waiting)));
                 }
                 Report::Admitted(waiting) => {
-                    self.discovery.members.dial().dial_now(waiting.address, waiting.node, now)
+                    self.discovery.members.dial().dial_now(waiting.address, waiting.node, now);
                 }
                 Report::Refused { by, at, why, member } => {
                     if let Some(at) = at {

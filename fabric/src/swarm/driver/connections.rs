@@ -1,4 +1,4 @@
-//! Handles libp2p events: connections, inbound streams, nodes of other fabrics, mDNS.
+//! Handles libp2p events: connections, inbound streams, nodes of other fabrics.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -7,13 +7,12 @@ use std::time::{Duration, Instant};
 use libp2p::core::ConnectedPoint;
 use libp2p::swarm::dial_opts::DialOpts;
 use libp2p::swarm::{ConnectionId, DialError, SwarmEvent as Libp2pEvent};
-use libp2p::{PeerId, gossipsub, identify, mdns};
+use libp2p::{PeerId, gossipsub, identify};
 
 use super::{Connection, Driver, SessionState};
 use crate::swarm::address::{multiaddr, socket_addr};
 use crate::swarm::behaviour::BehaviourEvent;
 use crate::swarm::bulk;
-use crate::swarm::dial::Source;
 use crate::swarm::frame::Hello;
 use crate::swarm::key::node_id;
 use crate::swarm::objects;
@@ -39,11 +38,6 @@ impl Driver {
                 info,
                 ..
             })) => self.on_identity(connection_id, &info.protocol_version, now),
-            Libp2pEvent::Behaviour(BehaviourEvent::Mdns(mdns::Event::Discovered(found))) => {
-                for (peer, address) in found {
-                    self.on_discovered(peer, socket_addr(&address), now);
-                }
-            }
             Libp2pEvent::Behaviour(_) => {}
             Libp2pEvent::ConnectionEstablished { peer_id, connection_id, endpoint, .. } => {
                 self.on_connected(peer_id, connection_id, &endpoint, now);
@@ -59,10 +53,11 @@ impl Driver {
                 }
             }
             Libp2pEvent::NewListenAddr { listener_id, address } => {
-                self.discovery.listeners.push((listener_id, address));
+                self.discovery.listeners.send_modify(|all| all.push((listener_id, address)));
             }
             Libp2pEvent::ExpiredListenAddr { listener_id, address } => {
-                self.discovery.listeners.retain(|listener| *listener != (listener_id, address.clone()));
+                let expired = (listener_id, address);
+                self.discovery.listeners.send_modify(|all| all.retain(|listener| *listener != expired));
             }
             _ => {}
         }
@@ -205,19 +200,5 @@ impl Driver {
             }
             _ => tracing::debug!(?node, %address, text, "not a node of this fabric"),
         }
-    }
-
-    fn on_discovered(&mut self, peer: PeerId, address: Option<SocketAddr>, now: Instant) {
-        let node = node_id(&peer);
-        let Some(address) = address else { return };
-        if self.links.peers.contains_key(&node) {
-            return;
-        }
-        let known = self.discovery.members.is_live(node);
-        self.discovery.members.dial().learn(
-            address,
-            if known { Source::Gossip(node) } else { Source::Stranger(node) },
-            now,
-        );
     }
 }

@@ -6,12 +6,11 @@
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use libp2p::swarm::NetworkBehaviour;
-use libp2p::swarm::behaviour::toggle::Toggle;
-use libp2p::swarm::behaviour::{FromSwarm, NewListenAddr};
-
 use super::Driver;
-use crate::swarm::behaviour::{self, MdnsMode};
+use crate::swarm::address::socket_addr;
+use crate::swarm::dial::Source;
+use crate::swarm::key::node_id;
+use crate::swarm::mdns::{self, Found, Mdns, Mode};
 use crate::swarm::member::MemberInfo;
 
 /// Delay before mDNS changes its mode after peers came or went, which may be for a moment only.
@@ -30,31 +29,31 @@ impl Driver {
 
     pub(super) fn settle_mdns(&mut self, now: Instant) {
         let mode = match self.links.peers.is_empty() {
-            true => Some(MdnsMode::Eager),
-            false => self.discovery.is_beacon.then_some(MdnsMode::Calm),
+            true => Some(Mode::Eager),
+            false => self.discovery.is_beacon.then_some(Mode::Calm),
         };
-        if !self.discovery.mdns_wanted || self.discovery.mdns == mode {
+        if !self.discovery.mdns_wanted || self.discovery.mdns_mode == mode {
             self.timers.mdns_at = None;
             return;
         }
         if *self.timers.mdns_at.get_or_insert(now + MDNS_SETTLE) > now {
             return;
         }
-        (self.timers.mdns_at, self.discovery.mdns) = (None, mode);
-        let started = mode.map(|mode| behaviour::mdns(mode, *self.swarm.local_peer_id())).transpose();
-        let mut mdns = started.unwrap_or_else(|error| {
-            tracing::warn!(%error, "mDNS does not work: only first peers and their peers are found");
-            None
-        });
-        if let Some(mdns) = &mut mdns {
-            for (listener_id, addr) in &self.discovery.listeners {
-                mdns.on_swarm_event(FromSwarm::NewListenAddr(NewListenAddr {
-                    listener_id: *listener_id,
-                    addr,
-                }));
-            }
+        (self.timers.mdns_at, self.discovery.mdns_mode) = (None, mode);
+        let start =
+            |mode| Mdns::start(mode, *self.swarm.local_peer_id(), self.discovery.listeners.subscribe());
+        self.discovery.mdns = mode.and_then(|mode| start(mode).inspect_err(mdns::warn).ok());
+    }
+
+    pub(super) fn on_found(&mut self, found: Found, now: Instant) {
+        for (peer, address) in found {
+            let node = node_id(&peer);
+            let Some(at) = socket_addr(&address).filter(|_| !self.links.peers.contains_key(&node)) else {
+                continue;
+            };
+            let source = if self.discovery.members.is_live(node) { Source::Gossip } else { Source::Stranger };
+            self.discovery.members.dial().learn(at, source(node), now);
         }
-        self.swarm.behaviour_mut().mdns = Toggle::from(mdns);
     }
 }
 

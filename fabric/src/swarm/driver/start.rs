@@ -115,8 +115,9 @@ pub(in crate::swarm) async fn start(
         discovery: Discovery {
             members,
             met: Bans::default(),
-            listeners,
+            listeners: watch::Sender::new(listeners),
             mdns: None,
+            mdns_mode: None,
             mdns_wanted: mdns,
             is_beacon: true,
         },
