@@ -247,7 +247,8 @@ fn all_nodes_yield_when_kea_answers_a_shared_probe() -> anyhow::Result<()> {
         }
         nodes.iter().all(has_yielded).then_some(())
     })?;
-    let says_yielded = |seen: &DhcpMessage| seen.options.get(&56).is_some_and(|text| text == b"yielded");
+    let says_yielded =
+        |seen: &DhcpMessage| seen.options.get(&77).is_some_and(|class| class == b"\x07yielded");
     wait_until("the prober says that it has yielded", PATIENCE, || {
         link.capture.trace().ok()?.dhcp.iter().any(|seen| says_yielded(seen)).then_some(())
     })?;

@@ -19,7 +19,7 @@ pub type FabricId = [u8; 8];
 /// The vendor class of probes and their answers.
 const VENDOR_CLASS: &[u8] = b"bootfabric";
 
-/// What a probe means to the other nodes of its fabric. Its option "message" says so; release 41a109a ignores that.
+/// What a probe means to the other nodes of its fabric. Its user class (RFC 3004) says so; release 41a109a ignores that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     /// Nothing: the sender asks for itself.
@@ -32,16 +32,16 @@ pub(super) enum Kind {
 
 impl Kind {
     pub(super) fn of(probe: &Packet) -> Self {
-        let message = probe.option(OptionCode::Message);
-        let is_named = |kind: &Self| kind.message().map(str::as_bytes) == message;
+        let is_named = |kind: &Self| kind.user_class() == probe.option(OptionCode::UserClass);
         [Self::Shared, Self::Yielded].into_iter().find(is_named).unwrap_or(Self::Own)
     }
 
-    fn message(self) -> Option<&'static str> {
+    /// Each class begins with its length.
+    fn user_class(self) -> Option<&'static [u8]> {
         match self {
             Self::Own => None,
-            Self::Shared => Some("shared"),
-            Self::Yielded => Some("yielded"),
+            Self::Shared => Some(b"\x06shared"),
+            Self::Yielded => Some(b"\x07yielded"),
         }
     }
 }
@@ -71,7 +71,7 @@ pub(super) fn discover(mac: [u8; 6], xid: u32, fabric: FabricId, server: Ipv4Add
 
 /// Encodes a probe of any kind.
 pub(super) fn discover_as(kind: Kind, mac: [u8; 6], xid: u32, fabric: FabricId, server: Ipv4Addr) -> Vec<u8> {
-    let message = kind.message().map(|text| DhcpOption::Message(text.to_owned()));
+    let class = kind.user_class().map(|class| DhcpOption::UserClass(class.to_vec()));
     let wanted = DhcpOption::ParameterRequestList(vec![OptionCode::SubnetMask, OptionCode::Router]);
     encode(
         Opcode::BootRequest,
@@ -79,7 +79,7 @@ pub(super) fn discover_as(kind: Kind, mac: [u8; 6], xid: u32, fabric: FabricId, 
         &mac,
         xid,
         (fabric, server),
-        message.into_iter().chain([wanted]),
+        class.into_iter().chain([wanted]),
     )
 }
 
