@@ -47,7 +47,7 @@ pub(crate) fn max_age(members: usize) -> Duration {
     refresh_after(members) * 4
 }
 
-/// Returns how long a suspect has to refute: 8 s among 200 members, 11 s among 10,000.
+/// Returns how long a suspect has to refute: 5 s among 2 members, 8 s among 200, 11 s among 10,000.
 pub(crate) fn suspicion_timeout(members: usize) -> Duration {
     Duration::from_millis(4500) + Duration::from_millis(500) * members.max(1).ilog2()
 }
@@ -239,7 +239,8 @@ impl Members {
         }
         let known = self.get(node).map(|known| (known.member.revision, known.state));
         let was_live = known.is_some_and(|(_, state)| state != State::Dead);
-        let is_hearsay = *state == State::Dead && was_live && !has_left;
+        let is_verdict = *state == State::Dead;
+        let is_hearsay = is_verdict && was_live && !has_left;
         let state = match *state {
             _ if has_left => State::Dead,
             // It cannot refute, and expires by itself.
@@ -259,7 +260,7 @@ impl Members {
                 let timeout = suspicion_timeout(self.live);
                 Some(if is_hearsay { now + timeout } else { at_most(timeout).max(now + timeout / 2) })
             }
-            State::Dead => Some(at_most(KEEP_DEAD)),
+            State::Dead => Some(if is_verdict { at_most(KEEP_DEAD) } else { now + KEEP_DEAD }),
         };
         let entry = Entry { member: Arc::clone(member), state, expires };
         if !self.make_room(&entry, was_live, known.is_some()) {

@@ -74,7 +74,8 @@ struct Search {
     suspected: BTreeSet<NodeId>,
     width: usize,
     pause: Duration,
-    paused_until: Option<Instant>,
+    /// The successor that cannot be a peer, and when it is tried again.
+    paused: Option<(NodeId, Instant)>,
 }
 
 impl Default for Search {
@@ -84,22 +85,22 @@ impl Default for Search {
             suspected: BTreeSet::new(),
             width: 1,
             pause: FIRST_PAUSE,
-            paused_until: None,
+            paused: None,
         }
     }
 }
 
 impl Search {
-    fn rest(&mut self, now: Instant) {
+    fn rest(&mut self, successor: NodeId, now: Instant) {
         *self = Self {
             pause: (self.pause * 2).min(LONGEST_PAUSE),
-            paused_until: Some(now + self.pause),
+            paused: Some((successor, now + self.pause)),
             ..Self::default()
         };
     }
 
     fn next_deadline(&self) -> Option<Instant> {
-        self.probes.values().copied().chain(self.paused_until).min()
+        self.probes.values().copied().chain(self.paused.map(|(_, until)| until)).min()
     }
 }
 
@@ -199,6 +200,9 @@ impl Membership {
         self.learn_address(&peer.info, false, now);
         self.dial().connected(node, dialled);
         self.watch.peer_up(node, now);
+        if !peer.is_watched() {
+            self.watch.set_outside_ring(node);
+        }
         self.lost.remove(&node);
         self.merge_description(Arc::clone(peer), false, now);
         if peer.presence != Presence::Released {
@@ -212,7 +216,7 @@ impl Membership {
     /// Notes that a peer is gone.
     pub(crate) fn peer_down(&mut self, node: NodeId, how: Parting, now: Instant) {
         if how == Parting::Full && self.successors().next().is_some_and(|it| it.member.info.node == node) {
-            self.search.rest(now);
+            self.search.rest(node, now);
         }
         self.peers.remove(&node);
         self.dial().disconnected(node, how == Parting::Full, now);
@@ -384,14 +388,12 @@ impl Membership {
             match action {
                 replicate::Action::Send(to, message) => sends.push(Action::Send(to, message)),
                 replicate::Action::NewItems(all) => {
-                    {
-                        for news in all {
-                            self.note(&news, is_older, now);
-                            // A peer is listed for as long as its connection lasts.
-                            let node = news.member.info.node;
-                            if news.state != State::Alive && self.watch.suspect(node, now) {
-                                sends.push(Action::Ping(node));
-                            }
+                    for news in all {
+                        self.note(&news, is_older, now);
+                        // A peer is listed for as long as its connection lasts.
+                        let node = news.member.info.node;
+                        if news.state != State::Alive && self.watch.suspect(node, now) {
+                            sends.push(Action::Ping(node));
                         }
                     }
                 }
@@ -437,12 +439,12 @@ impl Membership {
     fn seek_successor(&mut self, now: Instant) {
         let mut gap =
             self.successors().take_while(|it| !self.peers.contains_key(&it.member.info.node)).peekable();
-        if gap.peek().is_none() || self.peers.is_empty() {
+        let Some(first) = gap.peek().map(|it| it.member.info.node).filter(|_| !self.peers.is_empty()) else {
             drop(gap);
             self.search = Search::default();
             return;
-        }
-        if self.search.paused_until.is_some_and(|until| now < until) {
+        };
+        if self.search.paused.is_some_and(|(successor, until)| successor == first && now < until) {
             return;
         }
         let is_open = |it: &&Entry| it.state == State::Alive && self.is_listed(it);
@@ -451,7 +453,7 @@ impl Membership {
         let Self { search, replica, dial, is_dial_changed, .. } = self;
         if open.iter().any(|member| search.suspected.contains(&member.info.node)) {
             // It has refuted, so a firewall or a switch is in the way.
-            return search.rest(now);
+            return search.rest(first, now);
         }
         let probes = std::mem::take(&mut search.probes);
         let is_late = |member: &&Arc<Description>| probes.get(&member.info.node).is_some_and(|at| *at <= now);
@@ -463,7 +465,7 @@ impl Membership {
         if !late.is_empty() {
             search.width = (search.width * WIDENING).min(MAX_PROBES);
         }
-        search.paused_until = None;
+        search.paused = None;
         for info in others.into_iter().take(search.width).map(|member| &member.info) {
             let deadline = probes.get(&info.node).copied().unwrap_or_else(|| {
                 info.swarm_address().inspect(|at| dial.insist(*at, info.node, now));
@@ -472,5 +474,34 @@ impl Membership {
             });
             search.probes.insert(info.node, deadline);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::Hash;
+
+    fn member(number: u8) -> Arc<Description> {
+        let node = NodeId(Hash::from_bytes([number; 32]));
+        let info = MemberInfo { node, swarm_port: 1, ..MemberInfo::new("n", [10, 0, 0, number].into()) };
+        Description::unsigned(info, Revision(1), Presence::Refutes)
+    }
+
+    #[test]
+    fn the_pause_for_one_successor_does_not_hold_for_the_next() {
+        let (now, [full, new]) = (Instant::now(), [5, 3].map(|number| member(number).info.node));
+        let mut membership = Membership::new(Members::new(member(1)), now);
+        membership.peer_up(&member(9), None, now);
+        membership.peer_up(&member(5), None, now);
+        membership.peer_down(full, Parting::Full, now);
+        let state_after_probe = |membership: &mut Membership, node, start| {
+            membership.poll(start);
+            membership.poll(start + PROBE_TIMEOUT);
+            membership.table().get(node).unwrap().state
+        };
+        assert_eq!(state_after_probe(&mut membership, full, now), State::Alive);
+        membership.merge_description(member(3), false, now + PROBE_TIMEOUT);
+        assert_eq!(state_after_probe(&mut membership, new, now + PROBE_TIMEOUT), State::Suspect);
     }
 }

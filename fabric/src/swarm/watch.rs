@@ -7,7 +7,7 @@
 //!
 //! | peer | at rest | while alert, also |
 //! |---|---|---|
-//! | the first successor | pinged every [`BEAT`] | |
+//! | the first successor, and the first that this node [answers for](super::membership) | pinged every [`BEAT`] | |
 //! | the first [`WATCHED`] successors | | pinged after [`WATCH_EVERY`] of silence |
 //! | one that pings this node regularly | pinged once after [`MISSED`] of silence | |
 //! | all others | pinged after [`IDLE`] of silence, by each end in turn | pinged after [`PING_EVERY`] of silence |
@@ -69,6 +69,7 @@ struct WatchedPeer {
     pinged_us: Option<Instant>,
     is_regular: bool,
     is_our_turn: bool,
+    is_in_ring: bool,
 }
 
 impl WatchedPeer {
@@ -128,9 +129,15 @@ impl Watch {
             pinged_us: None,
             is_regular: false,
             is_our_turn: self.me < node,
+            is_in_ring: true,
         };
         self.peers.insert(node, peer);
         self.alert(now);
+    }
+
+    /// Notes that no node answers for this peer, so that it does not hide the member after it.
+    pub(crate) fn set_outside_ring(&mut self, node: NodeId) {
+        self.peers.entry(node).and_modify(|peer| peer.is_in_ring = false);
     }
 
     pub(crate) fn peer_down(&mut self, node: NodeId, now: Instant) {
@@ -171,10 +178,10 @@ impl Watch {
 
     /// Returns what is due now.
     pub(crate) fn poll(&mut self, now: Instant) -> Vec<Action> {
-        let (watched, schedule) = (self.watched(), self.schedule);
+        let (place_of, schedule) = (self.places(), self.schedule);
         let mut actions = Vec::new();
         for (node, peer) in &mut self.peers {
-            let place = watched.iter().position(|watched| watched == node);
+            let place = place_of(node);
             if now < schedule.due(peer, place) {
                 continue;
             }
@@ -198,18 +205,20 @@ impl Watch {
 
     /// Returns when [`poll`](Self::poll) has more to do.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let watched = self.watched();
-        let due = |(node, peer)| self.schedule.due(peer, watched.iter().position(|watched| watched == node));
-        self.peers.iter().map(due).min()
+        let place_of = self.places();
+        self.peers.iter().map(|(node, peer)| self.schedule.due(peer, place_of(node))).min()
     }
 
     fn alert(&mut self, now: Instant) {
         self.schedule.alert_until = now + ALERT;
     }
 
-    fn watched(&self) -> Vec<NodeId> {
+    /// Returns a function that gives the place of a peer among the successors.
+    fn places(&self) -> impl Fn(&NodeId) -> Option<usize> + use<> {
         let after = self.peers.range(self.me..).chain(self.peers.range(..self.me));
-        after.take(WATCHED).map(|(node, _)| *node).collect()
+        let in_ring = after.clone().find(|(_, peer)| peer.is_in_ring).map(|(node, _)| *node);
+        let watched: Vec<_> = after.take(WATCHED).map(|(node, _)| *node).collect();
+        move |node| if in_ring == Some(*node) { Some(0) } else { watched.iter().position(|it| it == node) }
     }
 }
 

@@ -239,7 +239,7 @@ fn all_agree_after_loss_pauses_partitions_and_reboots() {
 }
 
 #[test]
-#[ignore = "takes four minutes"]
+#[ignore = "takes three minutes"]
 fn soak_all_agree_with_many_seeds() {
-    (std::env::var("S").map_or(6, |s| s.parse().unwrap())..120).for_each(survives);
+    (6..120).for_each(survives);
 }

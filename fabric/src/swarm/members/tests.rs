@@ -61,6 +61,16 @@ fn the_verdict_of_another_node_is_only_a_suspicion() {
 }
 
 #[test]
+fn a_newcomer_remembers_a_suspect_for_longer_than_the_suspicion_lasts() {
+    let (mut members, now) = table();
+    members.add(&News { seconds: 3, ..news(1, 5, State::Suspect) }, now);
+    let later = now + KEEP_DEAD / 2;
+    members.expire_due(|_| false, later);
+    members.add(&news(1, 5, State::Alive), later);
+    assert_eq!(state(&members, 1), Some(State::Dead));
+}
+
+#[test]
 fn a_node_exceeds_each_revision_that_says_something_wrong_about_it() {
     let to_exceed = |news: News| {
         let (mut members, now) = table();

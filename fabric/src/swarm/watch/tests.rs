@@ -12,9 +12,18 @@ fn a_node_watches_its_two_successors_in_the_ring() {
     for n in [1, 2, 4, 7] {
         watch.peer_up(node(n), now);
     }
-    assert_eq!(watch.watched(), [node(7), node(1)]);
     assert_eq!(watch.poll(now + WATCH_EVERY), [Action::Ping(node(1)), Action::Ping(node(7))]);
     assert_eq!(watch.poll(now + PING_EVERY - Duration::from_millis(1)).len(), 2);
+}
+
+#[test]
+fn released_peers_do_not_hide_the_member_that_a_node_answers_for() {
+    let now = Instant::now();
+    let mut watch = Watch::new(node(0), now);
+    (1..=4).for_each(|n| watch.peer_up(node(n), now));
+    (1..=2).for_each(|n| watch.set_outside_ring(node(n)));
+    (1..=4).for_each(|n| watch.received(node(n), now + ALERT));
+    assert_eq!(watch.poll(now + ALERT), [Action::Ping(node(1)), Action::Ping(node(3))]);
 }
 
 #[test]
