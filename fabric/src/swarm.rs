@@ -11,7 +11,7 @@
 //! | part | owns |
 //! |---|---|
 //! | `protocol`, `member`, `frame`, `gossip` | messages and their checks |
-//! | `membership`, `members`, `dial`, `places`, `watch`, `records`, `replicate`, `outbox`, `pace` | cores: state machines without I/O, clock or randomness |
+//! | `membership`, `members`, `dial`, `places`, `watch`, `health`, `records`, `replicate`, `outbox`, `pace` | cores: state machines without I/O, clock or randomness |
 //! | `shared_heads` | the table of signed heads, for driver, admission and handles |
 //! | `bans` | core: banned nodes |
 //! | `fair` | core: shares of addresses in bounded tables |
@@ -51,6 +51,7 @@ mod fair;
 mod frame;
 mod gossip;
 mod handle;
+mod health;
 #[cfg(test)]
 mod hostile_tests;
 mod key;

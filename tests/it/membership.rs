@@ -39,7 +39,7 @@ fn a_machine_that_has_first_peers_does_not_ask_all_nodes_by_mdns() -> anyhow::Re
         cluster.agree(|_| true)?;
     }
     let packets = capture.stop()?.captured;
-    println!("{packets} packets of mDNS");
+    // Each of the first three nodes becomes a beacon, and so does a newcomer with a low id.
     ensure!(packets <= 60, "{packets} packets of mDNS");
     Ok(())
 }

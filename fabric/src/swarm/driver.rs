@@ -169,9 +169,12 @@ struct Timers {
 impl Driver {
     async fn run(mut self) {
         let events = self.events.clone();
+        let mut due = Instant::now();
         loop {
+            self.discovery.members.woke(due, Instant::now());
             self.act(Instant::now());
-            let deadline = tokio::time::Instant::from_std(self.next_deadline(Instant::now()));
+            let now = Instant::now();
+            due = self.next_deadline(now).max(now);
             let room = self.backlog.len() < EVENTS;
             tokio::select! {
                 () = self.shutdown.cancelled() => break,
@@ -202,7 +205,7 @@ impl Driver {
                     }
                     Err(_) => break,
                 },
-                () = tokio::time::sleep_until(deadline) => {}
+                () = tokio::time::sleep_until(due.into()) => {}
             }
         }
         self.farewell().await;

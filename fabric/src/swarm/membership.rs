@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use super::dial::{DialPolicy, Source, TARGET_DEGREE};
 use super::frame::MAX_LISTED;
+use super::health::Health;
 use super::member::{Description, MemberInfo, Presence, Revision};
 use super::members::{Entry, Members, News, State};
 use super::replicate::{self, Message, Replica, Replicated};
@@ -112,6 +113,9 @@ pub(crate) struct Membership {
     dial_at: Option<Instant>,
     is_dial_changed: bool,
     pub(crate) watch: Watch,
+    health: Health,
+    /// What is added to all timeouts, because this node is slow.
+    grace: Duration,
     replica: Replica<Members>,
     /// The peers, as they described themselves in their greetings.
     peers: BTreeMap<NodeId, Arc<Description>>,
@@ -132,6 +136,8 @@ impl Membership {
             dial_at: None,
             is_dial_changed: false,
             watch: Watch::new(me, now),
+            health: Health::new(now),
+            grace: Duration::ZERO,
             replica: Replica::sparse(members, me),
             peers: BTreeMap::new(),
             lost: BTreeMap::new(),
@@ -268,15 +274,23 @@ impl Membership {
         true
     }
 
+    /// Notes that this node, which was to run at `due`, does so `now`.
+    pub(crate) fn woke(&mut self, due: Instant, now: Instant) {
+        self.grace = self.health.update(now.saturating_duration_since(due), now);
+        self.watch.set_grace(self.grace);
+    }
+
     /// Returns what is due now.
     pub(crate) fn poll(&mut self, now: Instant) -> Vec<Action> {
-        let Self { replica, peers, lost, .. } = self;
-        let has_died = replica.table.expire_due(|node| peers.contains_key(&node), now);
+        let Self { replica, peers, lost, grace, .. } = self;
+        let has_died = now
+            .checked_sub(*grace)
+            .is_some_and(|overdue| replica.table.expire_due(|node| peers.contains_key(&node), overdue));
         lost.retain(|node, lost| {
             replica.table.get(*node).is_some_and(|it| it.is_live() && it.member.revision <= lost.revision)
         });
         for (node, lost) in lost {
-            if lost.suspect_at.take_if(|at| *at <= now).is_some() {
+            if lost.suspect_at.take_if(|at| *at + *grace <= now).is_some() {
                 replica.table.suspect(*node, now);
             }
         }
@@ -284,7 +298,7 @@ impl Membership {
             self.mark_changed();
         }
         if std::mem::take(&mut self.is_ring_changed)
-            || self.search.next_deadline().is_some_and(|at| at <= now)
+            || self.search.next_deadline().is_some_and(|at| at + self.grace <= now)
         {
             self.seek_successor(now);
         }
@@ -311,14 +325,15 @@ impl Membership {
     /// Returns when [`poll`](Self::poll) has more to do. The watch has a deadline of its own.
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let refute_at = self.table().to_exceed().map(|_| self.refute_at.unwrap_or(now));
-        let others = [
-            self.table().next_expiry(),
-            self.search.next_deadline(),
+        let lost = self.lost.values().map(|lost| lost.suspect_at);
+        let timeout = lost.chain([self.table().next_expiry(), self.search.next_deadline()]).flatten().min();
+        let all = [
+            timeout.map(|at| at + self.grace),
             self.replica.next_deadline(now),
             if self.is_dial_changed { Some(now) } else { self.dial_at },
             refute_at,
         ];
-        self.lost.values().map(|lost| lost.suspect_at).chain(others).flatten().min()
+        all.into_iter().flatten().min()
     }
 
     /// Returns the live members, this node included, by id. A peer is live whatever the table says.
@@ -450,13 +465,14 @@ impl Membership {
         let is_open = |it: &&Entry| it.state == State::Alive && self.is_listed(it);
         let open: Vec<_> =
             gap.filter(is_open).take(2 * MAX_PROBES).map(|it| Arc::clone(&it.member)).collect();
-        let Self { search, replica, dial, is_dial_changed, .. } = self;
+        let Self { search, replica, dial, is_dial_changed, grace, .. } = self;
         if open.iter().any(|member| search.suspected.contains(&member.info.node)) {
             // It has refuted, so a firewall or a switch is in the way.
             return search.rest(first, now);
         }
         let probes = std::mem::take(&mut search.probes);
-        let is_late = |member: &&Arc<Description>| probes.get(&member.info.node).is_some_and(|at| *at <= now);
+        let is_late =
+            |member: &&Arc<Description>| probes.get(&member.info.node).is_some_and(|at| *at + *grace <= now);
         let (late, others): (Vec<_>, Vec<_>) = open.iter().partition(is_late);
         for member in &late {
             replica.table.suspect(member.info.node, now);

@@ -9,6 +9,7 @@
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use super::dial::TARGET_DEGREE;
 use super::fair::eviction_victim;
 use crate::id::NodeId;
 
@@ -18,8 +19,15 @@ pub(super) const MAX_ACCEPTED: usize = 64;
 const FOR_PREDECESSORS: usize = 8;
 /// Two connections to one node count as dialled simultaneously if the first is younger than this.
 const SAME_MOMENT: Duration = Duration::from_secs(5);
-/// Delay before peers are sent the new set of neighbours, which may change again.
-pub(super) const SEND_NEIGHBOURS: Duration = Duration::from_millis(200);
+/// Delays before the peers are sent the new set of neighbours, which may change again: in a small fabric, and in a large one.
+const SEND_NEIGHBOURS: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(10)];
+
+/// Notes that the `peers` have changed, and must be sent their set `at` the latest. In a large fabric each boot changes it on
+/// 32 nodes, and an old set only causes a few more copies of an item.
+pub(super) fn plan_neighbours(at: &mut Option<Instant>, peers: usize, now: Instant) {
+    let latest = now + SEND_NEIGHBOURS[usize::from(peers > TARGET_DEGREE)];
+    *at = Some(at.map_or(latest, |at| at.min(latest)));
+}
 
 /// The connection to a peer.
 #[derive(Debug, Clone, Copy)]

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use super::dial::TARGET_DEGREE;
 use crate::digests::Digests;
 use crate::id::{Hash, NodeId};
 
@@ -400,7 +401,11 @@ impl<T: Replicated> Replica<T> {
         if !news {
             return Vec::new();
         }
-        let to: Vec<NodeId> = self.neighbours.keys().copied().collect();
+        let mut to: Vec<NodeId> = self.neighbours.keys().copied().collect();
+        if let Some(me) = self.ring.filter(|_| to.len() >= TARGET_DEGREE) {
+            // Under constant change most pulls bring news, and each would cause a pull by every neighbour.
+            to = self.thin_out(to, me);
+        }
         vec![Action::Send(to, Message::Digest(self.digest()))]
     }
 

@@ -51,6 +51,8 @@ struct Machine {
     boot: u32,
     /// When it next wakes by itself (microseconds).
     wake_at: Option<u64>,
+    /// The last such time, which a pause can make it miss.
+    due: u64,
     /// Until when its node does not run (microseconds).
     paused_until: u64,
     /// The part of a split network that it is in.
@@ -301,7 +303,7 @@ impl Network {
         self.machines.resize_with(self.machines.len().max(machine + 1), Machine::default);
         self.power_off(machine);
         if let Some(it) = self.machines.get_mut(machine) {
-            (it.node, it.wake_at) = (Some(Box::new(node)), Some(self.now));
+            (it.node, it.wake_at, it.due) = (Some(Box::new(node)), Some(self.now), self.now);
         }
         self.queue.push(self.now, Event::Wake(machine));
     }
@@ -321,12 +323,13 @@ impl Network {
         if self.now < it.paused_until {
             return self.queue.push(it.paused_until, Event::Input { machine, boot: it.boot, input });
         }
+        node.members.woke(self.start + Duration::from_micros(it.due), now);
         let has_acted = matches!(input, Input::Time);
         let outputs = node.handle(input, now);
         let deadline = if has_acted { node.next_deadline(now) } else { now + ACT_AFTER };
         let wake_at = micros(deadline - self.start).max(self.now + 1);
         if it.wake_at.is_none_or(|at| wake_at < at) {
-            it.wake_at = Some(wake_at);
+            (it.wake_at, it.due) = (Some(wake_at), wake_at);
             self.queue.push(wake_at, Event::Wake(machine));
         }
         for output in outputs {

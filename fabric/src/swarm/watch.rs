@@ -83,20 +83,22 @@ impl WatchedPeer {
 struct Schedule {
     first_round: Instant,
     alert_until: Instant,
+    /// What is added to the short times while this node is [slow](super::health).
+    grace: Duration,
 }
 
 impl Schedule {
     /// Returns when the next action for `peer` is due. `place` is its place among the successors, from 0.
     fn due(self, peer: &WatchedPeer, place: Option<usize>) -> Instant {
         if peer.awaits_answer {
-            return peer.asked + if peer.reports { SUSPECT_AFTER } else { ANSWER_WITHIN };
+            return peer.asked + self.grace + if peer.reports { SUSPECT_AFTER } else { ANSWER_WITHIN };
         }
-        let alert = peer.last + if place.is_some() { WATCH_EVERY } else { PING_EVERY };
+        let alert = peer.last + self.grace + if place.is_some() { WATCH_EVERY } else { PING_EVERY };
         let idle = self.round_after(peer.last + if peer.is_our_turn { IDLE } else { IDLE_OUT_OF_TURN });
         let sooner = [
             (alert <= self.alert_until).then_some(alert),
             (place == Some(0)).then_some(peer.asked + BEAT),
-            peer.is_regular.then_some(peer.last + MISSED),
+            peer.is_regular.then_some(peer.last + self.grace + MISSED),
         ];
         sooner.into_iter().flatten().fold(idle, Instant::min)
     }
@@ -117,7 +119,11 @@ pub(crate) struct Watch {
 
 impl Watch {
     pub(crate) fn new(me: NodeId, now: Instant) -> Self {
-        Self { me, peers: BTreeMap::new(), schedule: Schedule { first_round: now, alert_until: now } }
+        Self {
+            me,
+            peers: BTreeMap::new(),
+            schedule: Schedule { first_round: now, alert_until: now, grace: Duration::ZERO },
+        }
     }
 
     pub(crate) fn peer_up(&mut self, node: NodeId, now: Instant) {
@@ -138,6 +144,10 @@ impl Watch {
     /// Notes that no node answers for this peer, so that it does not hide the member after it.
     pub(crate) fn set_outside_ring(&mut self, node: NodeId) {
         self.peers.entry(node).and_modify(|peer| peer.is_in_ring = false);
+    }
+
+    pub(crate) fn set_grace(&mut self, grace: Duration) {
+        self.schedule.grace = grace;
     }
 
     pub(crate) fn peer_down(&mut self, node: NodeId, now: Instant) {
@@ -190,7 +200,7 @@ impl Watch {
                 // It may have another successor by now.
                 peer.is_regular &= now < peer.last + MISSED;
                 Action::Ping(*node)
-            } else if now >= peer.asked + ANSWER_WITHIN {
+            } else if now >= peer.asked + schedule.grace + ANSWER_WITHIN {
                 Action::Dead(*node)
             } else {
                 peer.reports = false;

@@ -191,6 +191,25 @@ fn short_pauses_and_lost_packets_kill_nobody() {
 }
 
 #[test]
+fn nodes_that_are_all_slow_keep_their_connections() {
+    let mut network = Network::booted(7, 40);
+    network.take_links();
+    for round in 0..60 {
+        // Each node stands still for six seconds of eight, at its own time.
+        (0..40)
+            .filter(|machine| machine % 4 == round % 4)
+            .for_each(|machine| network.pause(machine, seconds(6)));
+        network.run_for(seconds(2));
+        // They need a deadline within a pause to notice.
+        if round == 20 {
+            network.take_links();
+        }
+    }
+    assert_eq!(network.take_links().iter().filter(|link| !link.is_up).count(), 0);
+    network.agree_within(Duration::ZERO);
+}
+
+#[test]
 fn the_same_seed_gives_the_same_run() {
     let run = || {
         let mut network = Network::booted(6, 20);

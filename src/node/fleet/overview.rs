@@ -20,6 +20,8 @@ const SHORT_NAMES: usize = 24;
 const LONG_NAMES: usize = 60;
 /// The sentence of a node that knows nothing of the machines, because it has lost its peers.
 pub const LOST_PEERS: &str = "This node has not found its earlier peers; if machines are running, name one with `bootfabric up --peer ADDRESS`.";
+/// What it adds if it takes all machines for down, which may be its own fault.
+const NO_PEERS: &str = "This node has no peers; if machines are running, check its link.";
 
 /// The fabric at a glance.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +81,8 @@ impl Overview {
             others: facts.others.clone(),
             sentence: if facts.lost_peers && knows_none {
                 LOST_PEERS.to_owned()
+            } else if facts.lost_peers && count(State::Down) > 1 {
+                format!("{} {NO_PEERS}", sentence(machines, &rollouts, facts.dhcp.no_responder))
             } else {
                 sentence(machines, &rollouts, facts.dhcp.no_responder)
             },

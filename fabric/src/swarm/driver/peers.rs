@@ -18,7 +18,7 @@ use crate::swarm::member::Presence;
 use crate::swarm::members::MAX_MEMBERS;
 use crate::swarm::membership::Parting;
 use crate::swarm::pace::TokenBucket;
-use crate::swarm::places::{Place, Room, SEND_NEIGHBOURS};
+use crate::swarm::places::{Place, Room, plan_neighbours};
 use crate::swarm::records::batch::Batch;
 use crate::swarm::replicate::{self, Action, WELL_CONNECTED};
 use crate::swarm::session::{Channel, Ended, FromSession, Greeting, Link, SessionId};
@@ -142,7 +142,7 @@ impl Driver {
         tracing::info!(?node, name = info.name, %remote, "peer up");
         self.emit(SwarmEvent::PeerUp(node, info, remote, channel));
         self.send(node, &Frame::Neighbours(self.links.peers.keys().copied().collect()));
-        self.timers.neighbours_at.get_or_insert(now + SEND_NEIGHBOURS);
+        plan_neighbours(&mut self.timers.neighbours_at, self.links.peers.len(), now);
         self.send_digest(node);
     }
 
@@ -170,7 +170,7 @@ impl Driver {
         self.replication.heads.peer_down(node);
         self.replication.records.peer_down(node);
         self.discovery.members.peer_down(node, how, now);
-        self.timers.neighbours_at.get_or_insert(now + SEND_NEIGHBOURS);
+        plan_neighbours(&mut self.timers.neighbours_at, self.links.peers.len(), now);
         tracing::info!(?node, "peer down");
         self.emit(SwarmEvent::PeerDown(node));
     }

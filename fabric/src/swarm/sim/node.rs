@@ -14,7 +14,7 @@ use crate::swarm::key::NodeKey;
 use crate::swarm::member::{Description, MemberInfo, Presence, Revision};
 use crate::swarm::members::{Members, News};
 use crate::swarm::membership::{self, Membership, Parting};
-use crate::swarm::places::{Place, Room, SEND_NEIGHBOURS};
+use crate::swarm::places::{Place, Room, plan_neighbours};
 use crate::swarm::records::batch::{Batch, Signer};
 use crate::swarm::records::table::Table;
 use crate::swarm::records::{NewRecord, Succession};
@@ -247,7 +247,7 @@ impl Node {
         self.records.peer_up(node, digest);
         self.outputs.extend(dialled.map(|_| Output::Link { to: remote, is_up: true }));
         self.send([node], &self.neighbours());
-        self.neighbours_at.get_or_insert(now + SEND_NEIGHBOURS);
+        plan_neighbours(&mut self.neighbours_at, self.peers.len(), now);
         self.send_digest(node);
     }
 
@@ -308,7 +308,7 @@ impl Node {
             self.peers.remove(&node);
             self.records.peer_down(node);
             self.members.peer_down(node, how, now);
-            self.neighbours_at.get_or_insert(now + SEND_NEIGHBOURS);
+            plan_neighbours(&mut self.neighbours_at, self.peers.len(), now);
             self.outputs.extend(dialled.map(|_| Output::Link { to: remote, is_up: false }));
         }
         if let Some(at) = dialled {
