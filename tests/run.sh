@@ -3,11 +3,12 @@
 #
 #   tests/run.sh [--soak] [ARGUMENT...]     arguments go to `cargo nextest run`, for example the name of a test
 #
-# --soak runs only the tests that are marked `ignored` because they take long, about three hours on two processors:
+# --soak runs only the tests that are marked `ignored` because they take long, about four hours on two processors:
 #
 #  100 min   virtual machines (Debians, SELinux, drivers, disks, rollouts, the examples of the lab's guide), large files, large simulated swarms
 #   30 min   the packages in a virtual machine, and a release build by `cargo install`
 #    4 min   a million simulated rollouts
+#   25 min   the membership of 200 nodes
 #   20 min   simulated DHCP clients in a nearly full pool
 #   10 min   the last release beside this program; `make soak` builds it once, which takes 10 minutes more
 #    7 min   a rollout over 64 machines, and tests that compare times

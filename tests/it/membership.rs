@@ -132,7 +132,7 @@ fn measure_newcomer(cluster: &mut Cluster, number: u8) -> anyhow::Result<()> {
 
 /// Prints the figures of `docs/benchmarks.md`.
 #[test]
-#[ignore = "soak: takes a quarter of an hour"]
+#[ignore = "soak: takes 25 minutes"]
 fn soak_two_hundred_nodes_agree_after_deaths_a_split_and_a_power_cycle() -> anyhow::Result<()> {
     let Some(cluster) = Cluster::new("members", 200)? else { return Ok(()) };
     let mut cluster = cluster.without_multicast()?;

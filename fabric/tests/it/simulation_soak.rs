@@ -39,7 +39,7 @@ fn ten_thousand_nodes() {
 }
 
 #[test]
-#[ignore = "takes two minutes"]
+#[ignore = "takes four minutes"]
 fn twenty_five_racks_of_forty_replay() {
     let scenario = Scenario { degree: 56, ..crowd(999) }.in_racks(25, 4).with_all_rack_mates();
     let outcome = scenario.run();

@@ -40,7 +40,7 @@ impl Cluster {
         let Some(link) = Link::new(name)? else { return Ok(None) };
         let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
         operator.make_parts()?;
-        operator.done("init --pool 10.77.1.0-10.77.3.250")?;
+        operator.done("init --subnet 10.77.0.0/22 --pool 10.77.1.0-10.77.3.250")?;
         operator.done(&format!("image build --name test --version 1 {PARTS}"))?;
         let Node { host, process, .. } = operator.up(&link, "origin", 1)?;
         let (release, running) = (release_for(&host, ORIGIN)?, BTreeMap::from([(1, process)]));

@@ -40,8 +40,11 @@ const SAMPLE: u64 = 30 * MS;
 /// links the last ones wait longer than [`MIN_PATIENCE`], and a third of a copy is sent twice (measured).
 const MIN_OFFERS: u32 = 12;
 const MIN_PER_PEER: u32 = 1;
-/// Most stripes under way for each neighbour.
+/// Most stripes under way for each neighbour, on average.
 const MAX_PER_PEER: u32 = 8;
+/// Most for one neighbour. Each rack gets the same part, so the few neighbours in other racks take nearly all offers.
+/// What they cannot take goes to the seeder's own rack, whose uplink must then carry it to all others.
+const MAX_FOR_ONE: u32 = 3 * MAX_PER_PEER;
 /// Shortest time after which an offer that was not taken is made to another neighbour. Governing ends when there has
 /// been nobody to make an offer to for this time.
 const MIN_PATIENCE: u64 = SECOND;
@@ -256,7 +259,7 @@ impl Active {
     /// Shuffles the fresh cells: in blocks for stripes of several cells, else one by one.
     ///
     /// Among equally rare cells a node picks the first after a random one. Where the cells under way are adjacent, most
-    /// nodes pick the same, and the others spread late: 1,000 simulated nodes in racks take 3 per cent longer.
+    /// nodes pick the same, and the others spread late: 400 simulated nodes in racks take 3 per cent longer.
     fn arrange(&mut self, stripe: u32) {
         let is_single = stripe == 1 && self.pace > 0;
         let block = if is_single { 1 } else { (self.out.len() / BLOCKS).clamp(1, LONGEST_BLOCK) };
@@ -281,7 +284,7 @@ impl Active {
     /// Returns how many stripes `slot` may have under way.
     fn most(&self, slot: Slot) -> u32 {
         let faults = self.faults.get(&slot).map_or(0, |faults| faults.stuck.max(faults.ignored));
-        if faults < MAX_FAULTS { MAX_PER_PEER } else { 0 }
+        if faults < MAX_FAULTS { MAX_FOR_ONE } else { 0 }
     }
 
     fn patience(&self) -> u64 {
