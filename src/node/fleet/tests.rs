@@ -205,6 +205,14 @@ fn a_machine_that_a_rollout_reboots_is_not_down_until_it_stays_away() {
 }
 
 #[test]
+fn a_node_that_has_lost_all_machines_doubts_its_own_link() {
+    let lost = |number| MachineFacts { online: false, offline_for: Some(30), ..running(number) };
+    let sentence = |lost_peers| overview(&Facts { lost_peers, ..facts([1, 2].map(lost)) }).sentence;
+    assert_eq!(sentence(false), "0 of 2 machines are up; n[01-02] went down.");
+    assert!(sentence(true).starts_with(&sentence(false)) && sentence(true).ends_with("check its link."));
+}
+
+#[test]
 fn the_summary_of_64_machines_has_a_few_lines() {
     let mut facts = facts((1..=64).map(running));
     assert_eq!(overview(&facts).sentence, "All 64 machines are up.");
