@@ -136,7 +136,7 @@ fn two_hundred_nodes_meet_the_targets() {
 }
 
 #[test]
-#[ignore = "takes three minutes and 5 GB"]
+#[ignore = "takes two minutes and 3 GB"]
 fn soak_ten_thousand_nodes_meet_the_targets() {
     let mut network = Network(sim::Network::acquainted(1, 10_000));
     network.run_for(seconds(120));
