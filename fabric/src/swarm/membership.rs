@@ -313,6 +313,11 @@ impl Membership {
             actions.push(Action::Renew(revision.next()));
         }
         let table = &self.replica.table;
+        if has_died {
+            // A peer that had just sent something when it was suspected has not been pinged.
+            let dead = self.peers.keys().filter(|node| table.get(**node).is_some_and(|it| !it.is_live()));
+            actions.extend(dead.filter(|node| self.watch.suspect(**node, now)).copied().map(Action::Ping));
+        }
         self.is_dial_changed |=
             self.dial.reunite(table.count(), |node| table.get(node).is_some_and(Entry::is_live), now);
         if std::mem::take(&mut self.is_dial_changed) || self.dial_at.is_some_and(|at| at <= now) {
@@ -502,6 +507,19 @@ mod tests {
         let node = NodeId(Hash::from_bytes([number; 32]));
         let info = MemberInfo { node, swarm_port: 1, ..MemberInfo::new("n", [10, 0, 0, number].into()) };
         Description::unsigned(info, Revision(1), Presence::Refutes)
+    }
+
+    #[test]
+    fn a_peer_is_pinged_when_it_dies_in_the_table() {
+        let (now, peer) = (Instant::now(), member(5));
+        let mut membership = Membership::new(Members::new(member(1)), now);
+        membership.peer_up(&peer, None, now);
+        let suspicion = News { state: State::Suspect, ..News::fresh(Arc::clone(&peer)) };
+        let ping = Action::Ping(peer.info.node);
+        assert!(
+            !membership.receive(peer.info.node, false, Message::Items(vec![suspicion]), now).contains(&ping)
+        );
+        assert!(membership.poll(membership.table().next_expiry().unwrap()).contains(&ping));
     }
 
     #[test]
