@@ -11,10 +11,13 @@ use crate::exchange_support::{Switch, arrives, connect, noise};
 
 const MIB: usize = 1024 * 1024;
 
+/// The links are equal. On a bare loopback interface, the seeder that gets more processor time is the faster one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_equal_seeders_each_send_a_fair_part() {
     let switch = Switch::default();
-    let (b, c, d) = (switch.node("b").await, switch.node("c").await, switch.node("d").await);
+    let (b, c) =
+        (switch.node_that("b", Behaviour::Paced).await, switch.node_that("c", Behaviour::Paced).await);
+    let d = switch.node("d").await;
     let bytes = noise(1, 24 * MIB);
     let blob = b.seed(&bytes).await;
     c.seed(&bytes).await;

@@ -21,6 +21,8 @@ use super::PATIENCE;
 pub enum Behaviour {
     /// Correctly.
     Honest,
+    /// Correctly, over a link of 16 MB/s.
+    Paced,
     /// Correctly, until it stops during the twentieth request.
     Dies,
     /// Answers with one bit wrong.
@@ -112,11 +114,13 @@ impl Server {
         let (stop, connections) = (CancellationToken::new(), Arc::new(AtomicU32::new(0)));
         let (stopped, count, requests) =
             (stop.clone(), Arc::clone(&connections), Arc::new(AtomicU32::new(0)));
+        let link = Arc::default();
         tokio::spawn(async move {
             while let Some(Ok((stream, _))) = stopped.run_until_cancelled(listener.accept()).await {
                 count.fetch_add(1, Ordering::Relaxed);
                 let (store, stopped, private) = (store.clone(), stopped.clone(), private.clone());
-                let life = Life { stop: stopped.clone(), requests: Arc::clone(&requests) };
+                let life =
+                    Life { link: Arc::clone(&link), stop: stopped.clone(), requests: Arc::clone(&requests) };
                 let serve = async move {
                     match private {
                         None => serve(stream, store, behaviour, None, life).await,
@@ -146,8 +150,10 @@ impl Drop for Server {
     }
 }
 
-/// Stops a server after some requests.
+/// What the connections of a server share.
 struct Life {
+    /// Held while an answer is on the link.
+    link: Arc<tokio::sync::Mutex<()>>,
     stop: CancellationToken,
     requests: Arc<AtomicU32>,
 }
@@ -195,6 +201,10 @@ async fn serve(
                 return Ok(());
             }
             Behaviour::Honest | Behaviour::Dies | Behaviour::OneShot => {}
+            Behaviour::Paced => {
+                let _link = life.link.lock().await;
+                tokio::time::sleep(Duration::from_micros(length / 16)).await;
+            }
             Behaviour::Damaged => body[length as usize / 2] ^= 4,
             Behaviour::TooFew => body.truncate(body.len() / 2),
             Behaviour::TooMany => body.push(7),
