@@ -66,7 +66,7 @@ pub use machine::{
 };
 pub use missing::Missing;
 pub use netns::Namespace;
-pub use port::{Counters, Port, Traffic};
+pub use port::{Counters, Port, PortFilter, Traffic};
 pub use process::Process;
 pub use shape::LinkShape;
 pub use sweep::sweep_stale;

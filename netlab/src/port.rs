@@ -21,6 +21,15 @@ use crate::{Capture, CaptureOptions, Error, LinkShape, Result, tool};
 const LISTENING: &str = "1";
 const FORWARDING: &str = "3";
 
+/// What a switch drops at a port.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct PortFilter {
+    /// Multicast, but not broadcast.
+    pub multicast: bool,
+    /// The replies of DHCP servers, as DHCP snooping does at an untrusted port.
+    pub dhcp_replies: bool,
+}
+
 /// A port of a [`crate::Switch`] with the cable in it. Clones are handles to the same port.
 #[derive(Clone)]
 pub struct Port(Arc<Inner>);
@@ -218,6 +227,27 @@ impl Port {
         }
         tool::finish(self.0.far.command("nft").arg(rules))?;
         self.timeline().note(&self.0.node, json!({"event": "silence", "ports": ports}));
+        Ok(())
+    }
+
+    /// Makes the switch drop more frames that come in at this port. They pass while the link is impaired.
+    ///
+    /// # Errors
+    /// When the port is gone.
+    pub fn filter(&self, filter: PortFilter) -> Result<()> {
+        if filter == PortFilter::default() {
+            return Ok(());
+        }
+        let port = self.interface();
+        let mut rules = format!(
+            "add table netdev filter; add chain netdev filter {port} {{ type filter hook ingress device \"{port}\" priority 0; }}"
+        );
+        for (drops, frames) in
+            [(filter.multicast, "meta pkttype multicast"), (filter.dhcp_replies, "udp sport 67 @th,64,8 2")]
+        {
+            rules.extend(drops.then(|| format!("; add rule netdev filter {port} {frames} drop")));
+        }
+        tool::finish(self.switch_namespace().command("nft").arg(rules))?;
         Ok(())
     }
 
