@@ -45,7 +45,7 @@ mod bans;
 mod behaviour;
 mod bulk;
 mod bulk_source;
-mod dial;
+pub(crate) mod dial;
 mod driver;
 mod fair;
 mod frame;

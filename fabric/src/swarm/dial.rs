@@ -9,6 +9,9 @@
 //! Inbound peers cannot take all slots: the node [always dials some peers itself](MIN_DIALLED_PART), from
 //! as many IP addresses as possible. So one machine with many keys cannot eclipse it.
 //!
+//! Nodes of the same rack are counted apart: a node wants [nearly all of them](rack_degree), so that the rack imports each
+//! chunk once, and at least half of its usual number of peers elsewhere.
+//!
 //! Two kinds of dials happen however many peers there are: to this node's successor in the ring of ids, and now and then
 //! to the address of a member that is gone, so that the parts of a split fabric [find each other](DialPolicy::reunite).
 //!
@@ -60,6 +63,19 @@ const MAX_FAILURES: u32 = 32;
 const REUNITING: u64 = 4;
 const REUNITE_EVERY: Duration = Duration::from_secs(10);
 
+/// Returns how many peers a node wants in its own rack, if it wants `degree` without racks: 40 for 32.
+pub(crate) fn rack_degree(degree: usize) -> usize {
+    degree + degree / 4
+}
+
+/// Returns how many peers a node wants elsewhere, if it has so many `mates`.
+pub(crate) fn degree_elsewhere(degree: usize, mates: usize) -> usize {
+    degree - mates.min(degree / 2)
+}
+
+/// A number for each side: nodes elsewhere, then those of this node's rack.
+type BySide = [usize; 2];
+
 /// Where an address comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
@@ -78,6 +94,8 @@ pub(crate) enum Source {
 struct Address {
     first: bool,
     stranger: bool,
+    /// Whether its node is in this node's rack.
+    mate: bool,
     /// Whether its next dial does not depend on the number of peers.
     urgent: bool,
     /// Its place in this node's own order of all addresses.
@@ -89,16 +107,22 @@ struct Address {
     ourselves: bool,
 }
 
+#[derive(Debug, Clone, Copy)]
+struct Peer {
+    /// Whether this node dialled it.
+    dialled: bool,
+    mate: bool,
+}
+
 /// The dial policy.
 #[derive(Debug)]
 pub(crate) struct DialPolicy {
     me: NodeId,
     target: usize,
     /// A higher number of peers that is wanted, and until when.
-    sought: Option<(usize, Instant)>,
+    sought: Option<(BySide, Instant)>,
     addresses: HashMap<SocketAddr, Address>,
-    /// The peers, and whether this node dialled them.
-    connected: HashMap<NodeId, bool>,
+    connected: HashMap<NodeId, Peer>,
     /// Nodes that dialled this one and have not greeted it yet.
     arriving: HashSet<NodeId>,
     /// When to draw next whether this node dials a lost address, and the number of draws so far.
@@ -120,6 +144,14 @@ impl DialPolicy {
     /// Learns an address. If it is known, only its node and its source may change.
     pub(crate) fn learn(&mut self, at: SocketAddr, source: Source, now: Instant) {
         self.add(at, source, false, now);
+    }
+
+    /// Learns the address of a member, and whether it is in this node's rack.
+    pub(crate) fn learn_member(&mut self, at: SocketAddr, source: Source, is_mate: bool, now: Instant) {
+        self.add(at, source, is_mate, now);
+        if let Some(address) = self.addresses.get_mut(&at) {
+            address.mate = is_mate;
+        }
     }
 
     /// Dials a member once, however many peers this node has.
@@ -181,6 +213,7 @@ impl DialPolicy {
             Address {
                 first: source == Source::First,
                 stranger: matches!(source, Source::Stranger(_)),
+                mate: false,
                 urgent: false,
                 order,
                 node,
@@ -203,7 +236,8 @@ impl DialPolicy {
         let entries = removable().map(|(at, address)| (at.ip(), (address.failures, *at)));
         let crowded = (machines.len() < self.addresses.len()).then(|| eviction_victim(entries, &newcomer));
         let last = || {
-            let (at, last) = removable().max_by_key(|(_, it)| (it.failures >= MAX_FAILURES, it.order))?;
+            let (at, last) =
+                removable().max_by_key(|(_, it)| (it.failures >= MAX_FAILURES, !it.mate, it.order))?;
             let is_better =
                 !machines.contains(&newcomer) && (order < last.order || last.failures >= MAX_FAILURES);
             (is_needed || is_better).then_some(*at)
@@ -225,7 +259,7 @@ impl DialPolicy {
     /// Notes a new peer; `dialled` is its address if this node dialled it.
     pub(crate) fn connected(&mut self, node: NodeId, dialled: Option<SocketAddr>) {
         // A peer may be known already, if this node dialled it while it dialled this node.
-        self.connected.entry(node).or_insert(dialled.is_some());
+        let peer = self.connected.entry(node).or_insert(Peer { dialled: dialled.is_some(), mate: false });
         if let Some(address) = dialled.and_then(|at| self.addresses.get_mut(&at)) {
             address.node = Some(node);
             address.failures = 0;
@@ -233,6 +267,7 @@ impl DialPolicy {
         }
         for address in self.addresses.values_mut().filter(|address| address.node == Some(node)) {
             address.urgent = false;
+            peer.mate |= address.mate;
         }
     }
 
@@ -294,7 +329,8 @@ impl DialPolicy {
 
     /// Raises the number of peers wanted for a while. Peers that connect meanwhile are kept.
     pub(crate) fn seek(&mut self, now: Instant) {
-        self.sought = Some(((self.connected.len() + SOUGHT).min(MOST_SOUGHT), now + SEEKING));
+        self.sought =
+            Some((self.peers(|_| true).map(|peers| (peers + SOUGHT).min(MOST_SOUGHT)), now + SEEKING));
     }
 
     /// Returns the addresses to dial now; each counts as being dialled until its outcome is noted.
@@ -311,9 +347,10 @@ impl DialPolicy {
             (rank(address), *earlier)
         });
         due.retain(|(_, address)| {
-            let take = address.urgent || (address.stranger || wanted > 0) && room.take(address);
+            let wanted = &mut wanted[usize::from(address.mate)];
+            let take = address.urgent || (address.stranger || *wanted > 0) && room.take(address);
             if take && !address.stranger {
-                wanted = wanted.saturating_sub(1);
+                *wanted = wanted.saturating_sub(1);
             }
             take
         });
@@ -333,9 +370,9 @@ impl DialPolicy {
 
     /// Returns the addresses that only wait for their time.
     fn possible(&self) -> impl Iterator<Item = (&SocketAddr, &Address)> {
-        let (wanted, room) = (self.wanted() > 0, self.room());
+        let (wanted, room) = (self.wanted(), self.room());
         let is_possible = move |it: &Address| {
-            let is_wanted = wanted && (it.failures < MAX_FAILURES || it.first);
+            let is_wanted = wanted[usize::from(it.mate)] > 0 && (it.failures < MAX_FAILURES || it.first);
             it.urgent || (is_wanted || it.stranger) && room.has(it)
         };
         self.candidates_that(is_possible)
@@ -353,13 +390,22 @@ impl DialPolicy {
         }
     }
 
+    fn peers(&self, which: impl Fn(&Peer) -> bool) -> BySide {
+        [false, true]
+            .map(|mate| self.connected.values().filter(|peer| peer.mate == mate && which(peer)).count())
+    }
+
     /// Returns how many more nodes to dial.
-    fn wanted(&self) -> usize {
-        let target = self.target.max(self.sought.map_or(0, |(sought, _)| sought));
-        let dialled = self.connected.values().filter(|dialled| **dialled).count();
-        let missing = target.saturating_sub(self.connected.len());
-        let missing_dialled = (self.target / MIN_DIALLED_PART).saturating_sub(dialled);
-        missing.max(missing_dialled).saturating_sub(self.dialing(|_| true))
+    fn wanted(&self) -> BySide {
+        let (peers, dialled) = (self.peers(|_| true), self.peers(|peer| peer.dialled));
+        let targets = [degree_elsewhere(self.target, peers[1]), rack_degree(self.target)];
+        let sought = self.sought.map_or([0; 2], |(sought, _)| sought);
+        [false, true].map(|mate| {
+            let side = usize::from(mate);
+            let missing = targets[side].max(sought[side]).saturating_sub(peers[side]);
+            let missing_dialled = (self.target / MIN_DIALLED_PART).saturating_sub(dialled[side]);
+            missing.max(missing_dialled).saturating_sub(self.dialing(|address| address.mate == mate))
+        })
     }
 
     /// Returns the addresses that `fit`, and with whose nodes there is no connection.

@@ -442,11 +442,9 @@ impl Membership {
 
     fn learn_address(&mut self, info: &MemberInfo, is_older: bool, now: Instant) {
         if let Some(at) = info.swarm_address() {
-            self.dial().learn(
-                at,
-                if is_older { Source::Listed(info.node) } else { Source::Gossip(info.node) },
-                now,
-            );
+            let source = if is_older { Source::Listed(info.node) } else { Source::Gossip(info.node) };
+            let is_mate = !info.rack.is_empty() && info.rack == self.own().info.rack;
+            self.dial().learn_member(at, source, is_mate, now);
         }
     }
 

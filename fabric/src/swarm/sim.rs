@@ -70,6 +70,8 @@ pub struct Network {
     machines: Vec<Machine>,
     wires: Wires,
     links: Vec<LinkChange>,
+    /// Machines in each rack; 0 if there are no racks.
+    rack_size: usize,
 }
 
 fn address(machine: usize) -> Ipv4Addr {
@@ -100,7 +102,13 @@ impl Network {
             machines: Vec::new(),
             wires: Wires::default(),
             links: Vec::new(),
+            rack_size: 0,
         }
+    }
+
+    /// Puts the machines that start from now on into racks of this size, in the order of their numbers.
+    pub fn set_racks(&mut self, size: usize) {
+        self.rack_size = size;
     }
 
     /// Returns a network whose machines know each other from the start, have no records, and are about to connect.
@@ -292,6 +300,7 @@ impl Network {
             http_port: 80,
             swarm_port: PORT,
             mac: Some([2, 0, a, b, c, d]),
+            rack: machine.checked_div(self.rack_size).map(|rack| format!("r{rack}")).unwrap_or_default(),
             release: Some(crate::id::ObjectId(Hash::of(b"release"))),
             ..MemberInfo::new(format!("node{machine}"), address(machine))
         };

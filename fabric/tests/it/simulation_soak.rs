@@ -41,7 +41,7 @@ fn ten_thousand_nodes() {
 #[test]
 #[ignore = "takes four minutes"]
 fn twenty_five_racks_of_forty_replay() {
-    let scenario = Scenario { degree: 56, ..crowd(999) }.in_racks(25, 4).with_all_rack_mates();
+    let scenario = crowd(999).in_racks(25, 4).with_dialled_rack_mates();
     let outcome = scenario.run();
     all_done_within(&outcome, 1.22);
     let imports = outcome.imports();

@@ -262,3 +262,21 @@ fn all_agree_after_loss_pauses_partitions_and_reboots() {
 fn soak_all_agree_with_many_seeds() {
     (6..120).for_each(survives);
 }
+
+#[test]
+fn nodes_have_their_whole_rack_as_neighbours_and_some_nodes_elsewhere() {
+    const RACK: usize = 30;
+    let mut network = sim::Network::new(1);
+    network.set_racks(RACK);
+    for machine in 0..4 * RACK {
+        network.start(machine, &[0][..machine.min(1)]);
+        network.run_until(network.now() + Duration::from_millis(200));
+    }
+    network.run_until(network.now() + Duration::from_secs(60));
+    for machine in 0..4 * RACK {
+        let peers = network.peers(machine);
+        let mates = peers.iter().filter(|peer| *peer / RACK == machine / RACK).count();
+        // The first nodes are dialled by so many that they turn some away.
+        assert!(mates >= RACK - 4 && peers.len() - mates >= 16, "node {machine}: {mates} of {peers:?}");
+    }
+}

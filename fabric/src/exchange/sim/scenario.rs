@@ -6,6 +6,7 @@ use super::loss::Loss;
 use super::net::SEGMENT;
 use super::outcome::{Outcome, Sample};
 use super::swarm::Swarm;
+use crate::swarm::dial;
 
 /// A swarm to simulate. Node 0 is the origin, which holds the blob from the start.
 #[derive(Debug, Clone)]
@@ -130,7 +131,7 @@ impl Scenario {
 
     /// Puts the nodes into `count` racks, the origin into the first.
     /// A rack's uplink has the total bandwidth of its links divided by `oversubscription`. Neighbours are chosen
-    /// without regard to racks, as the dial policy does.
+    /// without regard to racks, until [`Scenario::with_dialled_rack_mates`].
     #[must_use]
     pub fn in_racks(mut self, count: u32, oversubscription: u64) -> Self {
         let largest = (self.nodes + 1).div_ceil(count.max(1));
@@ -141,10 +142,20 @@ impl Scenario {
         self
     }
 
+    /// Gives each node as many neighbours in its rack and elsewhere as the dial policy wants. That raises the degree.
+    #[must_use]
+    pub fn with_dialled_rack_mates(mut self) -> Self {
+        if self.nodes > self.degree {
+            let (degree, size) =
+                (self.degree as usize, (self.nodes + 1).div_ceil(self.racks.count.max(1)) as usize);
+            let near = size.min(dial::rack_degree(degree));
+            let all = near + dial::degree_elsewhere(degree, near);
+            [self.racks.near, self.degree] = [near, all].map(|count| count.try_into().unwrap_or(u32::MAX));
+        }
+        self
+    }
+
     /// Makes all nodes of a rack neighbours, and gives each as many others as the degree allows.
-    ///
-    /// This is the best case for the exchange's rack rules, and serves their tests. Real nodes have it only in a fabric so
-    /// small that all are neighbours.
     #[must_use]
     pub fn with_all_rack_mates(mut self) -> Self {
         self.racks.near = (self.nodes + 1).div_ceil(self.racks.count.max(1));

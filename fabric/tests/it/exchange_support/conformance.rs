@@ -110,9 +110,11 @@ async fn reports_the_right_error(transport: &impl Transport, store: &Store, blob
         let result = source.fetch(&blob, 1000..301_000, &mut sink).await;
         let expected = match behaviour {
             // The store verifies the content.
-            Behaviour::Honest | Behaviour::Paced | Behaviour::Dies | Behaviour::Damaged | Behaviour::OneShot => {
-                result.is_ok() && sink.len() == 300_000
-            }
+            Behaviour::Honest
+            | Behaviour::Paced
+            | Behaviour::Dies
+            | Behaviour::Damaged
+            | Behaviour::OneShot => result.is_ok() && sink.len() == 300_000,
             // Additional bytes may be noticed at once or only in the next answer.
             Behaviour::TooMany => match &result {
                 Ok(()) => sink == bytes[1000..301_000],
