@@ -3,7 +3,7 @@
 //! | question | file |
 //! |---|---|
 //! | What kind of client sent this packet? | [`class`], [`client`] |
-//! | Does this node answer it? | [`rank`], `core/standby.rs` |
+//! | Does this node answer it? | [`rank`], `core/responders.rs`, `core/standby.rs` |
 //! | With which address? | `core/decide.rs`, `core/choose.rs`, [`pool`], [`table`] |
 //! | With which options and boot file? | `reply.rs`, [`loader`] |
 //!

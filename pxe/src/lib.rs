@@ -10,6 +10,7 @@ pub mod dhcp;
 pub mod files;
 pub mod http;
 pub mod pages;
+pub mod ping;
 pub mod ra;
 pub mod service_event;
 mod shutdown;

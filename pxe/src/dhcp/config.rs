@@ -24,7 +24,7 @@ pub enum Mode {
     #[default]
     Full,
     /// Full until another DHCP server is found on the link, at the start or later; from then on a proxy.
-    /// A proxy from the start if this node's address lies outside of the link's subnet.
+    /// A proxy from the start if this node's address lies outside of all subnets.
     Auto,
     /// Serves only boot files, next to another DHCP server (PXE 2.1 §2.2, ports 67 and 4011).
     Proxy,
@@ -57,7 +57,7 @@ pub struct Config {
     pub own: ClientKey,
     /// Port of this node's HTTP service.
     pub http_port: u16,
-    /// The link's own subnet first, then those that relays serve.
+    /// All subnets. The link's own is the one that contains `server`, else the first; relays serve the others.
     pub subnets: Vec<Subnet>,
     /// Clients with an address, name or settings of their own.
     pub reservations: Vec<Reservation>,
@@ -123,7 +123,8 @@ impl Settings {
     ///
     /// # Errors
     /// [`ConfigError`] if the configuration is inconsistent.
-    pub fn new(config: Config) -> Result<Self, ConfigError> {
+    pub fn new(mut config: Config) -> Result<Self, ConfigError> {
+        config.subnets.sort_by_key(|subnet| !subnet.network.contains(config.server));
         let subnets: Vec<_> =
             config.subnets.iter().map(|s| ServedSubnet { subnet: s.clone(), pool: Pool::new(s) }).collect();
         let link = config.subnets.first().ok_or(ConfigError::NoSubnet)?;
@@ -159,6 +160,11 @@ impl Settings {
     #[must_use]
     pub fn subnet_of(&self, address: Ipv4Addr) -> Option<&ServedSubnet> {
         self.subnets.iter().find(|served| served.subnet.network.contains(address))
+    }
+
+    /// Whether a subnet is that of this node's link.
+    pub(super) fn is_link(&self, served: &ServedSubnet) -> bool {
+        self.subnets.first().is_some_and(|link| link.subnet.network == served.subnet.network)
     }
 
     /// Whether this node's address lies in the link's subnet. Otherwise it cannot assign addresses there.

@@ -13,34 +13,37 @@ mod confirmed;
 mod decide;
 mod probing;
 mod replicate;
+mod responders;
 mod site;
 mod solicit;
 mod standby;
 mod sweep;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 use super::class::Client;
 use super::client::ClientKey;
-use super::config::{Config, ConfigError, Mode, Network, ServedSubnet, Settings};
+use super::config::{Config, ConfigError, Mode, ServedSubnet, Settings};
 use super::event::{BootEvent, Counters, ServiceState};
-use super::lease::{Holder, Lease, LeaseRecord};
+use super::lease::{Holder, Lease, LeaseRecord, LeaseState};
 use super::packet::{BOOT_REQUEST, MessageType, OptionCode, Packet, PacketError};
-use super::rank::{MemberId, Ranking};
+use super::rank::MemberId;
 use super::table::Table;
 use super::time::Time;
 
 use configure::Identified;
 use confirmed::Confirmed;
 use probing::Probing;
+use responders::Responders;
 use site::Site;
 use solicit::Booting;
 use standby::{SeenReplies, Server, Standby};
 use sweep::Sweep;
 
 pub use configure::LeasedClient;
+pub use responders::Node;
 pub use site::LISTEN_TIME;
 
 /// Most records in one [`Output::Replicate`]: a record has at most 100 bytes, and a message of the swarm 32 KiB.
@@ -53,6 +56,8 @@ pub const MEMBER_GRACE: Duration = Duration::from_secs(120);
 pub const MAX_MEMBERS: usize = 16_384;
 /// Shortest time between two reports of a full pool.
 const REPORT_FULL_AGAIN: Duration = Duration::from_secs(60);
+/// Least age of an offer that its client has missed. Copies of one DISCOVER arrive sooner, and no client retries sooner.
+const MISSED_OFFER: Duration = Duration::from_millis(250);
 
 /// How a packet arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,10 +108,7 @@ pub struct Core {
     table: Table,
     /// The latest logical counter seen or used.
     counter: u64,
-    /// Live members in order, this node included.
-    members: Vec<MemberId>,
-    /// The top-ranked members of each bucket, for each subnet.
-    rankings: BTreeMap<Network, Ranking>,
+    responders: Responders,
     standby: Standby,
     seen: SeenReplies,
     confirmed: Confirmed,
@@ -131,6 +133,8 @@ struct Request {
     packet: Packet,
     client: Client,
     arrival: Arrival,
+    /// Whether it is a DISCOVER although a node has made an offer. A switch with DHCP snooping may have dropped that.
+    is_repeated: bool,
 }
 
 impl Request {
@@ -168,8 +172,7 @@ impl Core {
             settings,
             table,
             counter: 0,
-            members: Vec::new(),
-            rankings: BTreeMap::new(),
+            responders: Responders::default(),
             standby: Standby::default(),
             seen: SeenReplies::default(),
             confirmed: Confirmed::default(),
@@ -210,7 +213,8 @@ impl Core {
             self.counters.malformed += 1;
             return;
         };
-        let mut request = Request { packet, client, arrival };
+        let is_repeated = packet.message_type == MessageType::Discover && self.has_missed_offer(client.key);
+        let mut request = Request { packet, client, arrival, is_repeated };
         self.identify(&mut request.client);
         if self.is_left_to_others(&request) {
             self.counters.ignored_unknown += 1;
@@ -229,7 +233,36 @@ impl Core {
             // Lease queries and the like: no boot client sends them.
             _ => return,
         }
+        let chosen = self.chosen_across_relay(&request);
+        let (key, xid) = (request.key(), request.packet.xid);
         self.answer_in_turn(request);
+        if let Some(address) = chosen {
+            self.seen.add_requested(self.now, key, xid, address);
+        }
+    }
+
+    fn has_missed_offer(&self, key: ClientKey) -> bool {
+        let offer = self.table.get(&Holder::Client(key)).filter(|lease| lease.state == LeaseState::Offered);
+        let latest = self.now + self.settings.config.times.offer.saturating_sub(MISSED_OFFER);
+        offer.and_then(|offer| offer.expires).is_some_and(|end| self.now < end && end <= latest)
+    }
+
+    /// Returns the free address that a client requests from another server, if a router is between this node and one of them.
+    ///
+    /// Such servers see none of each other's replies, and a partition may keep their records apart. But they all get the
+    /// REQUESTs, so the first REQUEST for an address decides.
+    fn chosen_across_relay(&self, request: &Request) -> Option<Ipv4Addr> {
+        let packet = Some(&request.packet).filter(|packet| packet.message_type == MessageType::Request)?;
+        let server = packet.address_option(OptionCode::ServerIdentifier).filter(|it| *it != self.server())?;
+        let (address, served) =
+            (packet.address_option(OptionCode::RequestedIpAddress)?, self.settings.subnet_for(packet)?);
+        let is_across = !self.settings.is_link(served) || !served.subnet.network.contains(server);
+        let is_given = |lease: &Lease| lease.state != LeaseState::Offered && lease.is_live(self.now);
+        let is_free = served.subnet.network.contains(address)
+            && self.settings.allows(&request.client.identity(), address)
+            && !self.table.rivals(address, request.holder()).any(is_given)
+            && !self.seen.is_requested_by_another(self.now, &request.key(), address);
+        (is_across && is_free).then_some(address)
     }
 
     /// Answers at once or stands by, depending on this node's rank for the client.
@@ -294,16 +327,6 @@ impl Core {
 
     fn rank(&self, request: &Request) -> usize {
         self.rank_in(self.settings.subnet_for(&request.packet), &request.key())
-    }
-
-    fn rank_in(&self, served: Option<&ServedSubnet>, key: &ClientKey) -> usize {
-        let Some(served) = served else { return 0 };
-        self.ranking(served).rank_of(served.pool.buckets().of(key), self.me)
-    }
-
-    fn ranking(&self, served: &ServedSubnet) -> &Ranking {
-        static NONE: Ranking = Ranking::none();
-        self.rankings.get(&served.subnet.network).unwrap_or(&NONE)
     }
 
     /// Handles a reply that another server sent on the link: records that the client has been answered, and which

@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::config::{Config, ConfigError, Mode};
-use super::core::{Core, LeasedClient};
+use super::core::{Core, LeasedClient, Node};
 use super::event::{BootEvent, ServiceState};
 use super::interface::{Interface, InterfaceError};
 use super::lease::LeaseRecord;
@@ -137,6 +137,14 @@ impl DhcpHandle {
     /// [`Stopped`].
     pub async fn set_members(&self, members: Vec<MemberId>) -> Result<(), Stopped> {
         self.send(|core, now| core.set_members(now, members)).await
+    }
+
+    /// Sets the live nodes, which may be in any subnet; this node is always included.
+    ///
+    /// # Errors
+    /// [`Stopped`].
+    pub async fn set_nodes(&self, nodes: Vec<Node>) -> Result<(), Stopped> {
+        self.send(|core, now| core.set_nodes(now, nodes)).await
     }
 
     /// Merges lease records of other nodes.

@@ -102,9 +102,9 @@ impl Table {
         self.leases.get(holder)
     }
 
-    /// Returns the number of nodes whose own addresses are known.
-    pub(super) fn node_count(&self) -> usize {
-        self.nodes.len()
+    /// Returns the nodes' own addresses.
+    pub(super) fn node_addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
+        self.nodes.values().filter_map(|holder| Some(self.get(holder)?.address))
     }
 
     /// Returns all leases by holder.

@@ -150,6 +150,11 @@ impl Service {
     }
 
     fn on_datagram(self: &Arc<Self>, datagram: &[u8], arrival: Arrival) {
+        if datagram == crate::ping::PING {
+            // The neighbour asks again.
+            let _ = self.listener.try_send_to(crate::ping::PONG, arrival.client);
+            return;
+        }
         match Packet::parse(datagram) {
             Ok(Packet::Rrq(_) | Packet::Wrq) => {}
             Ok(Packet::Ack(_) | Packet::Error { .. } | Packet::Unexpected) | Err(_) => {

@@ -27,7 +27,7 @@ impl Core {
             _ => Some(as_standby),
         };
         let Some(as_standby) = cleared else { return };
-        if !matches!(plan, Plan::Silent | Plan::OtherServerChosen | Plan::Unanswered(_) | Plan::PoolFull) {
+        if !matches!(plan, Plan::Silent | Plan::OtherServerChosen | Plan::UnknownRelay | Plan::PoolFull) {
             self.standby.remove(&request.key());
             self.counters.standby_answers += u64::from(as_standby);
             let stage = match request.packet.message_type {
@@ -39,8 +39,14 @@ impl Core {
         }
         match *plan {
             Plan::Silent => {}
-            Plan::OtherServerChosen => self.free_own_offer(request),
-            Plan::Unanswered(why) => self.leave_unanswered(request, why),
+            Plan::OtherServerChosen => {
+                self.standby.remove(&request.key());
+                self.free_own_offer(request);
+            }
+            Plan::UnknownRelay => {
+                let relay = request.packet.selected_link().unwrap_or(request.packet.giaddr);
+                self.leave_unanswered(request, &format!("no subnet is configured for its relay {relay}"));
+            }
             Plan::PoolFull => {
                 self.counters.pool_full += 1;
                 self.leave_unanswered(request, "every address of the pool is held");
@@ -86,7 +92,10 @@ impl Core {
         let hold = self.settings.config.times.offer;
         let until = self.now + hold;
         let lasts = self.table.get(&request.holder()).is_some_and(|lease| {
-            let longer = lease.expires.is_none_or(|expires| expires >= until);
+            // Behind untrusted ports every node makes this offer, and one record is enough.
+            let is_shared = request.is_repeated && lease.version.author != self.me;
+            let needed = if is_shared { self.now + hold * 3 / 4 } else { until };
+            let longer = lease.expires.is_none_or(|expires| expires >= needed);
             lease.address == address && lease.is_live(self.now) && longer
         });
         self.hold_offer(request.key(), address, until);

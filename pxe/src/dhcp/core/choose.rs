@@ -38,8 +38,13 @@ impl Core {
             self.seen.is_offered_to_another(self.now, &key, address)
                 || self.confirmed.is_used_by_another(address, &key)
         };
-        let occupancy =
-            |address| (!in_use(address)).then(|| self.table.occupancy(address, &holder, self.now));
+        let last = || self.table.get(&holder).map(|lease| lease.address);
+        // A machine that reboots may still be listed as a node.
+        let is_of_node = |address: Ipv4Addr| self.is_address_of_a_node(address) && last() != Some(address);
+        let occupancy = |address| {
+            (!in_use(address) && !is_of_node(address))
+                .then(|| self.table.occupancy(address, &holder, self.now))
+        };
         let free = |address: Ipv4Addr| occupancy(address) == Some(Occupancy::Free);
         let not_held =
             |address: Ipv4Addr| matches!(occupancy(address), Some(Occupancy::Free | Occupancy::Stale));
@@ -48,7 +53,6 @@ impl Core {
         let reserved = self.settings.reservation(&client).and_then(|reservation| reservation.address);
         let used = self.confirmed.address_of(&key);
         let own = [reserved, used].into_iter().flatten().find(|&a| allowed(a) && unconfirmed(a));
-        let last = || self.table.get(&holder).map(|lease| lease.address);
         let seen = || self.seen.address_of(self.now, &key);
         let known = || [last(), seen()].into_iter().flatten().find(|&a| allowed(a) && not_held(a));
         let requested = || {
@@ -66,11 +70,7 @@ impl Core {
             || self.table.oldest_stale(self.now, |a| not_held(a) && allowed(a)).map(|lease| lease.address);
         // Only on this link can ARP show that the address is in use after all.
         let claimed = || {
-            let on_link = self
-                .settings
-                .subnets
-                .first()
-                .is_some_and(|link| link.subnet.network == served.subnet.network);
+            let on_link = self.settings.is_link(served);
             probe().take(CLAIM_SEARCH).find(|&a| on_link && unconfirmed(a) && allowed(a))
         };
         own.or_else(known)
@@ -112,6 +112,13 @@ impl Core {
             Some(_) if self.has_lease(request, address) => true,
             _ => self.settings.allows(&client, address),
         }
+    }
+
+    /// Whether another client was first to request an address that this one does not use yet.
+    pub(super) fn is_requested_by_another(&self, request: &Request, address: Ipv4Addr) -> bool {
+        let is_bound = |lease: &Lease| lease.address == address && lease.state == LeaseState::Bound;
+        self.seen.is_requested_by_another(self.now, &request.key(), address)
+            && !self.table.get(&request.holder()).is_some_and(is_bound)
     }
 
     /// Whether this address is leased to or reserved for another client.

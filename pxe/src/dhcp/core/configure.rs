@@ -67,7 +67,11 @@ impl Core {
             self.table.remove(&holder);
         }
         self.table.set_pools(settings.subnets.iter().map(|served| served.pool.clone()));
+        let has_moved = settings.is_on_its_subnet() != self.settings.is_on_its_subnet();
         self.settings = settings;
+        if has_moved {
+            self.follow_own_subnet();
+        }
         self.rank_members();
         Ok(())
     }

@@ -18,8 +18,8 @@ use super::{Core, Request};
 pub(super) enum Plan {
     /// No answer: another server's client, or the standard demands silence.
     Silent,
-    /// No answer, although this node is responsible for the client. The reason is reported to the operator.
-    Unanswered(&'static str),
+    /// No answer, because the configuration has no subnet for the client's relay.
+    UnknownRelay,
     /// No answer, because no address is free.
     PoolFull,
     /// Offer an address.
@@ -95,7 +95,7 @@ impl Core {
 
     fn decide_discover(&self, request: &Request) -> Plan {
         let Some(served) = self.settings.subnet_for(&request.packet) else {
-            return Plan::Unanswered("no subnet is configured for its relay");
+            return Plan::UnknownRelay;
         };
         self.choose(request, served).map_or(Plan::PoolFull, Plan::Offer)
     }
@@ -115,7 +115,7 @@ impl Core {
     fn decide_selecting(&self, request: &Request, address: Ipv4Addr) -> Plan {
         if !self.is_on_its_network(request, address) {
             Plan::Nak("the address belongs to another network")
-        } else if self.may_have(request, address) {
+        } else if self.may_have(request, address) && !self.is_requested_by_another(request, address) {
             Plan::Ack(address)
         } else {
             Plan::Nak("the address is not available")

@@ -1,63 +1,20 @@
-//! Synchronises this node with the others: live members, lease records in both directions, replies seen on the link,
+//! Synchronises this node with the others: lease records in both directions, replies seen on the link,
 //! and this node's own address.
 
-use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use super::super::client::ClientKey;
-use super::super::config::{ClientIdentity, MachineId, Mode, Network, ServedSubnet};
+use super::super::config::{ClientIdentity, MachineId, Mode};
 use super::super::event::{BootEvent, Stage};
 use super::super::lease::{Holder, Lease, LeaseRecord, LeaseState, MAX_REMAINING, compare_counters};
 use super::super::packet::{BOOT_REPLY, MessageType, OptionCode, Packet};
-use super::super::rank::{MemberId, Ranking};
 use super::super::table::Merge;
 use super::super::time::Time;
 use super::standby::Server;
-use super::{Core, MAX_BATCH, MAX_MEMBERS, MEMBER_GRACE};
+use super::{Core, MAX_BATCH};
 
 impl Core {
-    /// Sets the live members; this node is always included.
-    /// The addresses of nodes that left stay theirs for [`MEMBER_GRACE`].
-    pub fn set_members(&mut self, now: Time, members: impl IntoIterator<Item = MemberId>) {
-        self.advance(now);
-        let members: BTreeSet<_> = members.into_iter().take(MAX_MEMBERS).chain([self.me]).collect();
-        let members: Vec<_> = members.into_iter().collect();
-        if self.members == members {
-            return;
-        }
-        let old = std::mem::replace(&mut self.members, members);
-        self.rankings.values_mut().for_each(|ranking| ranking.update(&old, &self.members));
-        let affected: Vec<_> = self
-            .table
-            .iter()
-            .filter(|lease| lease.state == LeaseState::Member)
-            .filter(|lease| lease.expires.is_none() != self.is_member(lease.version.author))
-            .copied()
-            .collect();
-        for lease in affected {
-            let expires = self.member_expiry(lease.version.author);
-            self.table.put(Lease { expires, ..lease });
-        }
-    }
-
-    /// Returns when the address of a node becomes free: never while it is alive.
-    fn member_expiry(&self, author: MemberId) -> Option<Time> {
-        (!self.is_member(author)).then(|| self.now + MEMBER_GRACE)
-    }
-
-    fn is_member(&self, node: MemberId) -> bool {
-        self.members.binary_search(&node).is_ok()
-    }
-
-    pub(super) fn rank_members(&mut self) {
-        self.rankings = self.settings.subnets.iter().map(|served| self.ranking_of(served)).collect();
-    }
-
-    fn ranking_of(&self, served: &ServedSubnet) -> (Network, Ranking) {
-        (served.subnet.network, Ranking::new(served.pool.buckets(), &self.members))
-    }
-
     /// Merges lease records of other nodes, in any order and any number of times.
     /// Refuses addresses outside of all subnets, so that a peer cannot fill the table.
     pub fn merge(&mut self, now: Time, records: &[LeaseRecord]) {
@@ -80,14 +37,16 @@ impl Core {
         }
         if let Holder::Client(key) = lease.holder {
             self.compare_with_use(key, &lease);
+            self.note_responder(&lease);
         }
         let Merge::Applied { new_claim } = self.table.merge(lease, self.now) else { return };
         if new_claim {
             self.report_conflict(lease.address);
         }
         if let Holder::Client(key) = lease.holder {
-            self.seen.forget_address(&key);
-            if matches!(lease.state, LeaseState::Offered | LeaseState::Bound) {
+            self.seen.note_record(&key, lease.state);
+            let is_offer = lease.state == LeaseState::Offered;
+            if lease.state == LeaseState::Bound || is_offer && !self.standby.is_repeated(&key) {
                 // Another node has answered. Its reply may not have been seen here.
                 self.standby.remove(&key);
             }
@@ -120,7 +79,7 @@ impl Core {
         }
         self.changed.insert(lease.holder);
         if let Holder::Client(key) = lease.holder {
-            self.seen.forget_address(&key);
+            self.seen.note_record(&key, lease.state);
         }
     }
 

@@ -17,6 +17,8 @@ use super::super::lease::{Holder, LeaseState};
 use super::super::packet::{MessageType, Packet};
 use super::super::probe::{self, Kind};
 use super::super::time::Time;
+use super::probing::Probing;
+use super::sweep::Sweep;
 use super::{Core, Output, Request};
 
 /// How long the clients' requests are held at the start. Most servers offer within milliseconds.
@@ -90,6 +92,21 @@ impl Core {
         self.site.acting()
     }
 
+    /// Starts or stops giving addresses, because the subnet of this node's address was added or removed.
+    pub(super) fn follow_own_subnet(&mut self) {
+        if self.settings.config.mode != Mode::Auto || self.site.yielded_to.is_some() {
+            return;
+        }
+        if self.settings.is_on_its_subnet() {
+            (self.site.acting, self.site.listening) = (Mode::Full, Some(self.now + LISTEN_TIME));
+            (self.probing, self.sweep) = (Probing::starting(), Sweep::new(self.settings.config.sweep));
+            self.claim_own_address();
+        } else {
+            (self.site.acting, self.site.listening) = (Mode::Proxy, None);
+            self.probing.stop();
+        }
+    }
+
     /// Whether this node gives addresses until it finds the site's server.
     pub(super) fn may_yield(&self) -> bool {
         self.settings.config.mode == Mode::Auto && self.acting() == Mode::Full
@@ -105,6 +122,10 @@ impl Core {
         let config = &self.settings.config;
         if fabric == config.fabric {
             self.hear_probe(packet);
+            return true;
+        }
+        if !packet.giaddr.is_unspecified() {
+            // That fabric is on another link.
             return true;
         }
         let link = self.settings.subnets.first();
@@ -135,7 +156,9 @@ impl Core {
 
     /// Whether another node of this fabric has this address.
     pub(super) fn is_node(&self, server: Ipv4Addr) -> bool {
-        self.table.at(server).any(|lease| lease.state == LeaseState::Member)
+        self.is_address_of_a_node(server)
+            && !self.settings.subnet_of(server).is_some_and(|it| self.settings.is_link(it))
+            || self.table.at(server).any(|lease| lease.state == LeaseState::Member)
     }
 
     /// Notes that `server` gave an address, or that `client` chose it.

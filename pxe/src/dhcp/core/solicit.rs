@@ -69,7 +69,8 @@ impl Core {
 
     fn turns_before(&self, key: &ClientKey) -> usize {
         let lease = self.table.get(&Holder::Client(*key)).filter(|lease| lease.is_live(self.now));
-        let author = lease.map(|lease| lease.version.author).filter(|author| self.members.contains(author));
+        let author =
+            lease.map(|lease| lease.version.author).filter(|author| self.nodes_on_link().contains(author));
         let rank = self.rank_in(self.settings.subnets.first(), key);
         match author {
             Some(author) if author == self.me => 0,

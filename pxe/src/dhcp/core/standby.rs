@@ -5,6 +5,8 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use super::super::client::ClientKey;
+use super::super::lease::LeaseState;
+use super::super::table::STALE_KEEP;
 use super::super::time::Time;
 use super::Request;
 
@@ -60,6 +62,11 @@ impl Standby {
         }
     }
 
+    /// Whether the waiting request of a client [is repeated](Request::is_repeated).
+    pub(super) fn is_repeated(&self, key: &ClientKey) -> bool {
+        self.waiting.get(key).is_some_and(|waiting| waiting.request.is_repeated)
+    }
+
     pub(super) fn pop_due(&mut self, now: Time) -> Option<Request> {
         let &(due, key) = self.by_due.first()?;
         if due > now {
@@ -87,6 +94,8 @@ struct Reply {
     xid: u32,
     server: Server,
     address: Option<Ipv4Addr>,
+    /// Whether the client has requested the address. The reply itself was not seen then.
+    is_requested: bool,
     seen: Time,
     until: Time,
 }
@@ -111,6 +120,12 @@ impl SeenReplies {
         address: Option<Ipv4Addr>,
         life: Duration,
     ) {
+        if life.is_zero()
+            && self.by_client.get(&key).is_some_and(|known| known.is_requested && known.xid == xid)
+        {
+            // An offer that came too late.
+            return;
+        }
         self.remove(&key);
         if self.by_client.len() >= MAX_REPLIES
             && let Some(&(_, first)) = self.by_end.first()
@@ -122,7 +137,15 @@ impl SeenReplies {
         if let Some(address) = address {
             self.by_address.insert(address, key);
         }
-        self.by_client.insert(key, Reply { xid, server, address, seen: now, until });
+        self.by_client.insert(key, Reply { xid, server, address, is_requested: false, seen: now, until });
+    }
+
+    /// Notes that a client has requested `address` from another server.
+    pub(super) fn add_requested(&mut self, now: Time, key: ClientKey, xid: u32, address: Ipv4Addr) {
+        self.add(now, key, xid, Server::Unknown, Some(address), STALE_KEEP);
+        if let Some(reply) = self.by_client.get_mut(&key) {
+            reply.is_requested = true;
+        }
     }
 
     fn remove(&mut self, key: &ClientKey) {
@@ -132,8 +155,15 @@ impl SeenReplies {
         }
     }
 
-    /// Forgets the address of a client's reply, because a lease record of the client is known now.
-    pub(super) fn forget_address(&mut self, key: &ClientKey) {
+    /// Lets a lease record of a client replace its reply. A requested address stays until a record confirms one.
+    pub(super) fn note_record(&mut self, key: &ClientKey, state: LeaseState) {
+        let is_requested = self.by_client.get(key).is_some_and(|reply| reply.is_requested);
+        if !is_requested || matches!(state, LeaseState::Bound | LeaseState::Member) {
+            self.forget_address(key);
+        }
+    }
+
+    fn forget_address(&mut self, key: &ClientKey) {
         if let Some(address) = self.by_client.get_mut(key).and_then(|reply| reply.address.take())
             && self.by_address.get(&address) == Some(key)
         {
@@ -161,10 +191,17 @@ impl SeenReplies {
             .is_some_and(|other| other != key && self.address_of(now, other) == Some(address))
     }
 
+    /// Whether another client has requested this address from another server.
+    pub(super) fn is_requested_by_another(&self, now: Time, key: &ClientKey, address: Ipv4Addr) -> bool {
+        let reply = self.by_address.get(&address).and_then(|other| self.by_client.get(other));
+        reply.is_some_and(|reply| reply.is_requested) && self.is_offered_to_another(now, key, address)
+    }
+
     /// Returns who answered this request already.
     /// The answer may be read before the request, because they arrive at different sockets.
     pub(super) fn answered_just_now(&self, now: Time, request: &Request, within: Duration) -> Option<Server> {
         let reply = self.by_client.get(&request.key())?;
-        (reply.xid == request.packet.xid && now.since(reply.seen) < within).then_some(reply.server)
+        let is_answer = reply.xid == request.packet.xid && !reply.is_requested;
+        (is_answer && now.since(reply.seen) < within).then_some(reply.server)
     }
 }

@@ -1,8 +1,8 @@
 //! Finds addresses of the pool that unknown hosts use, by ARP probes in the background.
 //!
-//! Each address is probed by one node, the leader of its bucket. A node that is alone probes the whole pool at its start.
+//! Each address is probed by one node, the leader of its bucket. A node that is alone on its link makes a fast round at its start.
 //! One that joins others gets their findings, so a boot causes no sweep. Slow rounds follow, often enough to renew a block
-//! before it expires. In a large pool each of them covers the blocked addresses and a part of the others.
+//! before it expires. In a large pool each round covers the blocked addresses and a part of the others.
 //!
 //! An offered address is also probed if its last holder may still use it, or if the latest round may have missed it.
 //! If an answer comes after the offer, the client is refused and starts again. Some firmware gives up then, so
@@ -21,17 +21,18 @@ use super::super::table::Occupancy;
 use super::super::time::Time;
 use super::{Core, Output, Request, TAKEN_HOLD};
 
-/// A fast round probes 25 addresses every 50 ms: 500 a second.
+/// A fast round probes 2 addresses every 50 ms: 40 a second. Storm control may shut a port down at 100 broadcasts a second.
 const FIRST_STEP: Duration = Duration::from_millis(50);
-const FIRST_ADDRESSES: u32 = 25;
+const FIRST_ADDRESSES: u32 = 2;
 /// Slow rounds take half of [`TAKEN_HOLD`].
 const STEP: Duration = Duration::from_secs(1);
 const ROUND_STEPS: u32 = 300;
 /// Most free addresses that a slow round probes: four broadcasts a second on the link, whatever the size of the pool.
 const ROUND_ADDRESSES: u32 = 4 * ROUND_STEPS;
 /// Most steps that a slow round takes at once, so that an idle node sleeps. It takes no further step once it has found
-/// [`FIRST_ADDRESSES`] to probe.
+/// [`BURST`] addresses to probe.
 const STEPS_AT_ONCE: u32 = 30;
+const BURST: usize = 25;
 /// Most ARP probes per second outside of the sweep: a burst of clients must not cause a burst of broadcasts.
 const MAX_EXTRA_PROBES: u32 = 200;
 
@@ -107,20 +108,20 @@ impl Core {
             self.sweep.next = None;
             return;
         };
-        if self.sweep.pace == Pace::Starting && (self.members.len() > 1 || self.table.node_count() > 1) {
+        if self.sweep.pace == Pace::Starting && !self.is_alone_on_link() {
             (self.sweep.pace, self.sweep.next) = (Pace::Slow, Some(self.now + STEP * STEPS_AT_ONCE));
             return;
         }
         let (is_fast, size) = (self.sweep.pace != Pace::Slow, served.pool.size());
-        let parts = if is_fast { 1 } else { size.div_ceil(ROUND_ADDRESSES).max(1) };
+        let parts = size.div_ceil(ROUND_ADDRESSES).max(1);
         let is_due = |index: u32, address| {
             index % parts == self.sweep.rounds % parts || self.table.get(&Holder::Foreign(address)).is_some()
         };
-        let count = if is_fast { FIRST_ADDRESSES } else { size.div_ceil(ROUND_STEPS) };
+        let count = if is_fast { FIRST_ADDRESSES * parts } else { size.div_ceil(ROUND_STEPS) };
         let ranking = self.ranking(served);
         let (mut asked, mut end, mut steps) = (Vec::<Ipv4Addr>::new(), self.sweep.cursor, 0);
         let most_steps = if is_fast { 1 } else { STEPS_AT_ONCE };
-        while steps == 0 || steps < most_steps && end < size && asked.len() < FIRST_ADDRESSES as usize {
+        while steps == 0 || steps < most_steps && end < size && asked.len() < BURST {
             let start = end;
             (end, steps) = (size.min(start.saturating_add(count)), steps + 1);
             asked.extend(
@@ -191,8 +192,11 @@ impl Core {
         None
     }
 
-    /// Sends an ARP request, unless there were too many in this second. Returns whether it did.
+    /// Sends an ARP request, unless the address is behind a router or there were too many in this second. Returns whether it did.
     pub(super) fn send_arp_probe(&mut self, address: Ipv4Addr) -> bool {
+        if !self.settings.subnet_of(address).is_some_and(|served| self.settings.is_link(served)) {
+            return false;
+        }
         let (since, count) = &mut self.sweep.asked;
         if self.now.since(*since) >= Duration::from_secs(1) {
             (*since, *count) = (self.now, 0);

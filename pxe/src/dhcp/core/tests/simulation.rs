@@ -4,6 +4,7 @@
 //! The oracle is the view of the clients: after an ACK a client has the address until its lease expires.
 
 mod probes;
+mod routed;
 mod world;
 
 use std::collections::BTreeMap;

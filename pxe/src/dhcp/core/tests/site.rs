@@ -333,5 +333,5 @@ fn later_sweeps_wake_the_node_rarely_and_still_probe_each_address() {
     let mut config = Config { sweep: true, ..config(1) };
     config.subnets[0].ranges = vec![(Ipv4Addr::new(10, 0, 0, 10), Ipv4Addr::new(10, 0, 0, 59))];
     bench.core.configure(bench.now, config).unwrap();
-    assert_eq!(run(&mut bench, 1).1, 50);
+    assert_eq!(run(&mut bench, 1).1, 42, "two at once, then forty a second");
 }

@@ -1,13 +1,14 @@
 //! The simulated switch, with its nodes, clients and packets.
 
 mod clients;
+mod layout;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-use super::super::super::{Arrival, Core, Output};
-use super::super::bench::{config, member};
+use super::super::super::{Arrival, Core, Node as Member, Output};
+use super::super::bench::member;
 use crate::dhcp::client::ClientKey;
 use crate::dhcp::event::Stage;
 use crate::dhcp::lease::LeaseRecord;
@@ -15,6 +16,7 @@ use crate::dhcp::packet::{MessageType, Packet};
 use crate::dhcp::rank::MemberId;
 use crate::dhcp::time::Time;
 pub(super) use clients::Client;
+pub(super) use layout::Layout;
 
 /// Delay of a frame.
 const LINK: Duration = Duration::from_micros(200);
@@ -36,6 +38,12 @@ pub(super) enum Fault {
     PowerOnAll,
     /// Frames lost from now on, in percent.
     Loss(u8),
+    /// The same for DISCOVERs alone.
+    LossOfDiscovers(u8),
+    /// The router fails, and its relay with it; the nodes notice.
+    SpineDown,
+    /// The nodes of different racks lose each other, but the relay reaches all its targets.
+    SwarmCut,
 }
 
 struct Node {
@@ -79,7 +87,11 @@ pub(super) struct World {
     now: Time,
     random: u64,
     loss: u8,
+    loss_of_discovers: u8,
     split: bool,
+    spine_down: bool,
+    swarm_cut: bool,
+    layout: Layout,
     pool: u8,
     nodes: Vec<Node>,
     clients: Vec<Client>,
@@ -98,13 +110,21 @@ impl World {
     }
 
     pub(super) fn with_pool(seed: u64, nodes: usize, clients: usize, pool: u8) -> Self {
+        Self::laid_out(seed, nodes, clients, pool, Layout::flat())
+    }
+
+    pub(super) fn laid_out(seed: u64, nodes: usize, clients: usize, pool: u8, layout: Layout) -> Self {
         let mut world = Self {
             now: Time::ZERO,
             random: seed,
             loss: 0,
+            loss_of_discovers: 0,
             split: false,
+            spine_down: false,
+            swarm_cut: false,
             pool,
-            nodes: (0..nodes).map(|node| new_node(node, pool)).collect(),
+            nodes: (0..nodes).map(|node| layout.new_node(node, pool)).collect(),
+            layout,
             clients: (0..clients).map(Client::new).collect(),
             queue: BTreeMap::new(),
             sequence: 0,
@@ -149,12 +169,10 @@ impl World {
     pub(super) fn fault(&mut self, fault: Fault) {
         match fault {
             Fault::Kill(node) => {
-                self.nodes[node].alive = self.nodes[node].alive && self.reachable(self.side(node)) == [node];
+                self.nodes[node].alive = self.nodes[node].alive && self.peers_of(node) == [node];
             }
-            Fault::Restart(node)
-                if !self.nodes[node].alive && !self.reachable(self.side(node)).is_empty() =>
-            {
-                self.nodes[node] = new_node(node, self.pool);
+            Fault::Restart(node) if !self.nodes[node].alive && !self.peers_of(node).is_empty() => {
+                self.nodes[node] = self.layout.new_node(node, self.pool);
                 self.drain(node);
                 self.notice();
                 self.exchange_all_leases();
@@ -166,13 +184,19 @@ impl World {
                 self.notice();
             }
             Fault::Heal => {
-                self.split = false;
+                (self.split, self.spine_down, self.swarm_cut) = (false, false, false);
                 self.notice();
                 self.exchange_all_leases();
             }
             Fault::PowerOn(client) => self.power_on(client),
             Fault::PowerOnAll => self.power_on_all(),
             Fault::Loss(percent) => self.loss = percent,
+            Fault::LossOfDiscovers(percent) => self.loss_of_discovers = percent,
+            Fault::SpineDown | Fault::SwarmCut => {
+                *if matches!(fault, Fault::SpineDown) { &mut self.spine_down } else { &mut self.swarm_cut } =
+                    true;
+                self.notice();
+            }
         }
     }
 
@@ -187,9 +211,11 @@ impl World {
 
     fn notice(&mut self) {
         for node in 0..self.nodes.len() {
-            let members: Vec<MemberId> = self.reachable(self.side(node)).into_iter().map(member_of).collect();
+            let member =
+                |n| Member { id: member_of(n), address: Some(self.layout.address_of(n)), answers: true };
+            let members: Vec<Member> = self.peers_of(node).into_iter().map(member).collect();
             let now = self.now;
-            self.nodes[node].core.set_members(now, members);
+            self.nodes[node].core.set_nodes(now, members);
             self.drain(node);
         }
     }
@@ -277,7 +303,7 @@ impl World {
                 Output::ArpProbe(address) => {
                     let users = (0..self.clients.len()).filter(|&client| {
                         self.clients[client].address() == Some(address)
-                            && self.side(client) == self.side(node)
+                            && self.link_of(client).contains(&node)
                     });
                     for client in users.collect::<Vec<_>>() {
                         self.send(2 * LINK, Event::Arp { node, address, client });
@@ -295,12 +321,20 @@ impl World {
     fn node_sends(&mut self, node: usize, bytes: Vec<u8>, to: SocketAddrV4) {
         let packet = Packet::parse(&bytes).unwrap();
         self.offers += u64::from(packet.message_type == MessageType::Offer);
+        let client = self.clients.iter().position(|client| client.mac[..] == *packet.chaddr()).unwrap();
+        let is_routed = self.layout.rack_of_node(node) != self.layout.rack_of_client(client);
+        if self.layout.trusted.is_some_and(|trusted| trusted != node) || is_routed && self.spine_down {
+            return;
+        }
+        // A relay sends the reply to the client alone.
         if to.ip().is_broadcast() {
-            for other in self.reachable(self.side(node)).into_iter().filter(|&other| other != node) {
+            let is_near = |other: &usize| {
+                *other != node && self.layout.rack_of_node(*other) == self.layout.rack_of_node(node)
+            };
+            for other in self.reachable(self.side(node)).into_iter().filter(is_near).collect::<Vec<_>>() {
                 self.send(LINK, Event::Observe { node: other, bytes: bytes.clone() });
             }
         }
-        let client = self.clients.iter().position(|client| client.mac[..] == *packet.chaddr()).unwrap();
         if self.side(client) == self.side(node) {
             self.send(LINK, Event::Reply { client, bytes });
         }
@@ -308,7 +342,7 @@ impl World {
 
     /// Sends records to the other nodes. They use reliable connections, so that none is lost.
     fn replicate(&mut self, node: usize, records: &[LeaseRecord]) {
-        for other in self.reachable(self.side(node)).into_iter().filter(|&other| other != node) {
+        for other in self.peers_of(node).into_iter().filter(|&other| other != node) {
             self.schedule(PEER, Event::Records { node: other, records: records.to_vec() });
         }
     }
@@ -334,21 +368,10 @@ impl World {
     }
 }
 
-fn new_node(n: usize, pool: u8) -> Node {
-    let mut config = config(number(n));
-    config.subnets[0].ranges = vec![(Ipv4Addr::new(10, 0, 0, 100), Ipv4Addr::new(10, 0, 0, 99 + pool))];
-    let core = Core::new(config, member_of(n)).unwrap();
-    Node { core, alive: true, deadline: None }
-}
-
 fn number(n: usize) -> u8 {
     u8::try_from(n + 1).unwrap()
 }
 
 fn member_of(n: usize) -> MemberId {
     member(number(n))
-}
-
-fn address_of(n: usize) -> Ipv4Addr {
-    Ipv4Addr::new(10, 0, 0, number(n))
 }

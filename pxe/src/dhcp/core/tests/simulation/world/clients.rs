@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::{Event, LINK, World, address_of};
+use super::{Event, LINK, World};
 use crate::dhcp::fixtures::{self, Build, DISCOVER, REQUEST};
 use crate::dhcp::packet::{MessageType, OptionCode, Packet};
 use crate::dhcp::time::Time;
@@ -57,11 +57,22 @@ impl World {
         self.discover(client);
     }
 
-    fn client_sends(&mut self, client: usize, build: Build, only: Option<Ipv4Addr>) {
-        let bytes = build.xid(self.clients[client].xid).end();
-        for node in self.reachable(self.side(client)) {
-            if only.is_none_or(|server| server == address_of(node)) {
-                self.send(LINK, Event::Packet { node, bytes: bytes.clone(), unicast: only.is_some() });
+    /// Sends a packet that arrives `after` some time, to the server `only` or to all. Each copy is lost with `more_loss`.
+    fn client_sends(
+        &mut self,
+        client: usize,
+        build: &Build,
+        only: Option<Ipv4Addr>,
+        after: Duration,
+        more_loss: u8,
+    ) {
+        for (node, relay) in self.receivers(client, only) {
+            if more_loss == 0 || self.roll(100) >= more_loss.into() {
+                let bytes = build.clone().xid(self.clients[client].xid).giaddr(relay).end();
+                self.send(
+                    after,
+                    Event::Packet { node, bytes, unicast: only.is_some() || !relay.is_unspecified() },
+                );
             }
         }
     }
@@ -78,7 +89,7 @@ impl World {
         (one.xid, one.state, one.rounds) = (xid, State::Selecting, one.rounds + 1);
         let mac = one.mac;
         self.discovers += 1;
-        self.client_sends(client, fixtures::bios_ipxe(DISCOVER, mac), None);
+        self.client_sends(client, &fixtures::bios_ipxe(DISCOVER, mac), None, LINK, self.loss_of_discovers);
         self.timer(client, RETRY + jitter);
     }
 
@@ -93,11 +104,11 @@ impl World {
             State::Bound { until, .. } if until <= now => self.discover(client),
             // It renews at its server first, and later at any.
             State::Bound { server, address, until } if until.since(now) > 60 * RETRY => {
-                self.client_sends(client, extend(address), Some(server));
+                self.client_sends(client, &extend(address), Some(server), LINK, 0);
                 self.timer(client, 20 * RETRY);
             }
             State::Bound { address, until, .. } => {
-                self.client_sends(client, extend(address), None);
+                self.client_sends(client, &extend(address), None, LINK, 0);
                 self.timer(client, (10 * RETRY).min(until.since(now)));
             }
         }
@@ -116,11 +127,7 @@ impl World {
                 let request = fixtures::bios_ipxe(REQUEST, mac)
                     .address(OptionCode::ServerIdentifier, server)
                     .address(OptionCode::RequestedIpAddress, address);
-                let bytes = request.xid(packet.xid).end();
-                for node in self.reachable(self.side(client)) {
-                    let event = Event::Packet { node, bytes: bytes.clone(), unicast: false };
-                    self.send(THINK, event);
-                }
+                self.client_sends(client, &request, None, THINK, 0);
             }
             (MessageType::Ack, State::Requesting { address: asked, .. }) if asked == address => {
                 self.check_new(client, address);

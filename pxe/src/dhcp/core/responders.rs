@@ -1,0 +1,180 @@
+//! Knows the live nodes and their subnets, and so decides in which order they answer a client.
+//!
+//! The nodes of the client's subnet come first. Nodes elsewhere hear it only if its relay forwards to them. They follow
+//! the first local ones, in an order among those that are known to have answered for this subnet.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use super::super::client::ClientKey;
+use super::super::config::{Network, ServedSubnet};
+use super::super::lease::{Lease, LeaseState};
+use super::super::rank::{MemberId, Ranking, rank};
+use super::super::time::Time;
+use super::{Core, MAX_MEMBERS, MEMBER_GRACE};
+
+/// Most nodes of a subnet that a relay's target waits for. All of them may be dead, or behind untrusted ports.
+const LOCAL_FIRST: usize = 4;
+/// Most known targets of one subnet's relay. Routers take 8 to 16.
+const MAX_TARGETS: usize = 16;
+
+/// A live node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Node {
+    /// Its id.
+    pub id: MemberId,
+    /// Its address. A node without one, or with one outside of all subnets, counts as being on this node's link.
+    pub address: Option<Ipv4Addr>,
+    /// Whether it answers DHCP.
+    pub answers: bool,
+}
+
+/// The live nodes.
+#[derive(Debug, Default)]
+pub(super) struct Responders {
+    /// Those that answer, this node included, with their addresses.
+    answering: BTreeMap<MemberId, Option<Ipv4Addr>>,
+    /// The addresses of all other nodes.
+    addresses: BTreeSet<Ipv4Addr>,
+    subnets: BTreeMap<Network, OfSubnet>,
+}
+
+/// The nodes that answer for one subnet.
+#[derive(Debug)]
+struct OfSubnet {
+    /// Those that live in it, in order.
+    local: Vec<MemberId>,
+    ranking: Ranking,
+    /// Those that have given its addresses from elsewhere.
+    targets: BTreeSet<MemberId>,
+}
+
+impl Core {
+    /// Sets the live members, which are all on this node's link. See [`Core::set_nodes`].
+    pub fn set_members(&mut self, now: Time, members: impl IntoIterator<Item = MemberId>) {
+        self.set_nodes(now, members.into_iter().map(|id| Node { id, address: None, answers: true }));
+    }
+
+    /// Sets the live nodes; this node is always included.
+    /// The addresses of nodes that left stay theirs for [`MEMBER_GRACE`].
+    pub fn set_nodes(&mut self, now: Time, nodes: impl IntoIterator<Item = Node>) {
+        self.advance(now);
+        let nodes: Vec<Node> =
+            nodes.into_iter().filter(|node| node.id != self.me).take(MAX_MEMBERS).collect();
+        self.responders.addresses = nodes.iter().filter_map(|node| node.address).collect();
+        let answering = nodes.iter().filter(|node| node.answers).map(|node| (node.id, node.address));
+        let answering: BTreeMap<_, _> = answering.chain([(self.me, None)]).collect();
+        if self.responders.answering == answering {
+            return;
+        }
+        self.responders.answering = answering;
+        self.sort_into_subnets();
+        let affected: Vec<_> = self
+            .table
+            .iter()
+            .filter(|lease| lease.state == LeaseState::Member)
+            .filter(|lease| lease.expires.is_none() != self.is_member(lease.version.author))
+            .copied()
+            .collect();
+        for lease in affected {
+            let expires = self.member_expiry(lease.version.author);
+            self.table.put(Lease { expires, ..lease });
+        }
+    }
+
+    /// Ranks the nodes for new settings.
+    pub(super) fn rank_members(&mut self) {
+        let mut old = std::mem::take(&mut self.responders.subnets);
+        for ServedSubnet { subnet, pool } in &self.settings.subnets {
+            let targets = old.remove(&subnet.network).map(|old| old.targets).unwrap_or_default();
+            let empty = OfSubnet { local: Vec::new(), ranking: Ranking::new(pool.buckets(), &[]), targets };
+            self.responders.subnets.insert(subnet.network, empty);
+        }
+        self.sort_into_subnets();
+    }
+
+    fn sort_into_subnets(&mut self) {
+        let mut sorted = BTreeMap::<Network, Vec<MemberId>>::new();
+        for (id, address) in &self.responders.answering {
+            let served = address.and_then(|address| self.settings.subnet_of(address));
+            if let Some(served) = served.or(self.settings.subnets.first()) {
+                sorted.entry(served.subnet.network).or_default().push(*id);
+            }
+        }
+        for (network, known) in &mut self.responders.subnets {
+            let local = sorted.remove(network).unwrap_or_default();
+            if known.local != local {
+                known.ranking.update(&known.local, &local);
+                known.local = local;
+            }
+        }
+    }
+
+    /// Notes that the author of a lease answers for the lease's subnet.
+    pub(super) fn note_responder(&mut self, lease: &Lease) {
+        let Responders { answering, subnets, .. } = &mut self.responders;
+        let served = self.settings.subnet_of(lease.address);
+        let Some(known) = served.and_then(|served| subnets.get_mut(&served.subnet.network)) else { return };
+        let is_given = matches!(lease.state, LeaseState::Offered | LeaseState::Bound);
+        if !is_given || known.local.binary_search(&lease.version.author).is_ok() {
+            return;
+        }
+        if known.targets.len() >= MAX_TARGETS {
+            known.targets.retain(|id| answering.contains_key(id) && known.local.binary_search(id).is_err());
+        }
+        if known.targets.len() < MAX_TARGETS {
+            known.targets.insert(lease.version.author);
+        }
+    }
+
+    /// Returns this node's rank for a client of a subnet.
+    pub(super) fn rank_in(&self, served: Option<&ServedSubnet>, key: &ClientKey) -> usize {
+        let Some((served, known)) =
+            served.and_then(|it| Some((it, self.responders.subnets.get(&it.subnet.network)?)))
+        else {
+            return 0;
+        };
+        if self.settings.is_link(served) {
+            return known.ranking.rank_of(served.pool.buckets().of(key), self.me);
+        }
+        let is_remote = |id: &MemberId| self.is_member(*id) && known.local.binary_search(id).is_err();
+        let targets: Vec<_> = known.targets.iter().copied().filter(is_remote).chain([self.me]).collect();
+        let before = rank(&targets, key, served.pool.size()).into_iter().take_while(|id| *id != self.me);
+        known.local.len().min(LOCAL_FIRST) + before.count()
+    }
+
+    /// Returns the ranking of the nodes that live in a subnet.
+    pub(super) fn ranking(&self, served: &ServedSubnet) -> &Ranking {
+        static NONE: Ranking = Ranking::none();
+        self.responders.subnets.get(&served.subnet.network).map_or(&NONE, |known| &known.ranking)
+    }
+
+    /// Returns the nodes that answer on this node's link.
+    pub(super) fn nodes_on_link(&self) -> &[MemberId] {
+        let link =
+            self.settings.subnets.first().and_then(|link| self.responders.subnets.get(&link.subnet.network));
+        link.map_or(&[], |known| &known.local)
+    }
+
+    /// Whether this node knows of no other one on its link.
+    pub(super) fn is_alone_on_link(&self) -> bool {
+        let is_on_link = |address: &Ipv4Addr| {
+            self.settings.subnet_of(*address).is_some_and(|it| self.settings.is_link(it))
+        };
+        self.nodes_on_link().len() <= 1 && self.table.node_addresses().filter(is_on_link).count() <= 1
+    }
+
+    /// Whether another live node says that it has this address. Its lease may have expired in a long partition.
+    pub(super) fn is_address_of_a_node(&self, address: Ipv4Addr) -> bool {
+        self.responders.addresses.contains(&address)
+    }
+
+    /// Returns when the address of a node becomes free: never while it is alive.
+    pub(super) fn member_expiry(&self, author: MemberId) -> Option<Time> {
+        (!self.is_member(author)).then(|| self.now + MEMBER_GRACE)
+    }
+
+    fn is_member(&self, node: MemberId) -> bool {
+        self.responders.answering.contains_key(&node)
+    }
+}
