@@ -212,6 +212,9 @@ fn scenario(args: &Args) -> Scenario {
     };
     if args.racks > 1 {
         scenario = scenario.in_racks(args.racks, args.oversubscription);
+        if !args.rack_blind {
+            scenario = scenario.with_dialled_rack_mates();
+        }
         scenario.racks.known = !args.rack_blind;
         scenario.racks.origin_apart = args.origin_apart;
     }

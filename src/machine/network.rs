@@ -20,8 +20,8 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
-use model::network::Base;
 use model::network::links::{Link, Links, Step, Tuning, steps};
+use model::network::{BOOT_VLAN, Base};
 use model::paths::replace_file;
 use serde::{Deserialize, Serialize};
 
@@ -43,6 +43,9 @@ pub struct State {
     pub trial: Option<Trial>,
     /// Generation of the settings whose network was undone.
     pub refused: Option<u64>,
+    /// Whether that was because large packets were lost.
+    #[serde(default)]
+    pub lost_large_packets: bool,
 }
 
 /// A change of the network that is undone if no other node answers afterwards.
@@ -63,7 +66,7 @@ pub struct Trial {
 impl State {
     /// Returns the state of a machine on which nothing was set yet.
     pub fn new(base: Base) -> Self {
-        Self { links: base.links(), base, trial: None, refused: None }
+        Self { links: base.links(), base, trial: None, refused: None, lost_large_packets: false }
     }
 
     /// Reads the state from the node's state directory; `None` if there is none.
@@ -80,6 +83,11 @@ impl State {
     pub fn interface(&self) -> &str {
         let has_it = |link: &Link| link.addresses.contains(&self.base.address.into());
         self.links.iter().find(|(_, link)| has_it(link)).map_or(&self.base.port, |(name, _)| name)
+    }
+
+    /// Returns the MTU of that interface among `links`.
+    pub fn mtu_in(&self, links: &Links) -> Option<u32> {
+        links.values().find(|link| link.addresses.contains(&self.base.address.into())).map(|link| link.mtu)
     }
 
     /// Applies `next`, and reverts the earlier steps if one fails. Returns the ring sizes and offloads that cards
@@ -138,6 +146,18 @@ impl State {
     }
 }
 
+/// Returns the card of the first stage's `interface`, and the tag if that is a boot VLAN.
+pub fn card_of(interface: &str) -> (String, Option<u16>) {
+    let tagged = || {
+        let id = interface.strip_prefix(BOOT_VLAN)?.parse().ok()?;
+        let mut entries = std::fs::read_dir(Path::new("/sys/class/net").join(interface)).ok()?.flatten();
+        let card =
+            entries.find_map(|entry| Some(entry.file_name().to_str()?.strip_prefix("lower_")?.to_owned()))?;
+        Some((card, Some(id)))
+    };
+    tagged().unwrap_or_else(|| (interface.to_owned(), None))
+}
+
 /// Returns the default router on `interface`.
 pub fn gateway(interface: &str) -> io::Result<Option<Ipv4Addr>> {
     Ok(gateway_in(&std::fs::read_to_string(ROUTES)?, interface))
@@ -167,6 +187,7 @@ mod tests {
         let base = Base {
             port: host.interface().into(),
             mac: linux::mac::Mac([2; 6]),
+            vlan: None,
             address: "10.77.0.9/22".parse().unwrap(),
             gateway: None,
         };

@@ -241,7 +241,7 @@ pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result
     let users = root.root.change(USERS_LOCK).ok();
     let may_change_users = users.as_ref().is_none_or(lock_users);
     let backup = root.backup()?;
-    let Plan { texts, nodes, mut problems, lacks_users } = plan::plan(system, root, &backup);
+    let Plan { texts, nodes, mut problems, lacks_users, .. } = plan::plan(system, root, &backup);
     if lacks_users {
         return Err(io::Error::other(problems.join("; ")));
     }

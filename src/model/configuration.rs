@@ -7,6 +7,7 @@
 //! | [`words`], [`options`], [`names`] | the values: names, addresses, DHCP options, `n[01-32]` |
 //! | [`check`], [`nodes`], [`problem`], [`hints`] | validation, which reports all errors at once |
 //! | [`bmc`] | the BMC of each machine |
+//! | [`racks`] | the default rack of a subnet |
 //! | [`select`] | the machines that a command names: `n[01-32],@gpu` |
 //! | [`review`] | additional checks when an operator sets a configuration |
 //! | [`system`], [`template`] | the resolved system settings of one machine |
@@ -67,6 +68,8 @@ pub use template::LaterTemplate;
 pub use template::worker::isolate_templates;
 use text::{Mistake, Texts};
 
+use crate::ports::Ports;
+
 /// A valid configuration.
 #[derive(Debug, Clone)]
 pub struct Configuration {
@@ -80,6 +83,7 @@ pub struct Configuration {
     pub(crate) link: Subnet,
     /// Subnets behind relays.
     relayed: Vec<Subnet>,
+    ports: Ports,
     reservations: Vec<Reservation>,
     loaders: LoaderTable,
     times: LeaseTimes,
@@ -148,6 +152,7 @@ impl Configuration {
             list_secret: None,
             link: own_subnet(settings)?,
             relayed: Vec::new(),
+            ports: Ports::of(settings),
             reservations: Vec::new(),
             loaders: LoaderTable::default(),
             times: times(settings),
@@ -301,7 +306,17 @@ impl Configuration {
 
     /// Returns the configured subnet that contains `address`.
     pub fn subnet_of(&self, address: Ipv4Addr) -> Option<&Subnet> {
-        std::iter::once(&self.link).chain(&self.relayed).find(|subnet| subnet.network.contains(address))
+        self.subnets().find(|subnet| subnet.network.contains(address))
+    }
+
+    /// Returns all subnets, the fabric's own first.
+    pub fn subnets(&self) -> impl Iterator<Item = &Subnet> {
+        std::iter::once(&self.link).chain(&self.relayed)
+    }
+
+    /// Whether some machines open the node's ports in their firewalls.
+    pub fn opens_ports(&self) -> bool {
+        self.layers().any(|layer| layer.agent.opens_ports())
     }
 
     /// Whether nodes may have kernel arguments of their own.

@@ -10,6 +10,7 @@
 //!
 //! Booted machines have no such directory. `restore` recreates it from a `backup`, or by a `download` from them.
 
+pub mod address;
 pub mod backup;
 mod copies;
 pub mod gaps;

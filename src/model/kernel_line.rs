@@ -62,6 +62,8 @@ pub struct KernelLine {
     pub gateway: Option<Ipv4Addr>,
     /// `bootfabric.mac`: the interface that the firmware booted over.
     pub mac: Option<Mac>,
+    /// `bootfabric.vlan`: the tag of the boot network on that interface.
+    pub vlan: Option<u16>,
     /// `bootfabric.peers`: first peers, best first.
     pub peers: Vec<Ipv4Addr>,
     /// `bootfabric.swarm-port`.
@@ -100,6 +102,7 @@ impl Default for KernelLine {
             address: None,
             gateway: None,
             mac: None,
+            vlan: None,
             peers: Vec::new(),
             swarm_port: SWARM_PORT,
             http_port: HTTP_PORT,
@@ -164,6 +167,10 @@ impl Parsed {
             "address" => line.address = Some(address(required(value)?)?),
             "gateway" => line.gateway = gateway(required(value)?)?,
             "mac" => line.mac = Some(mac(required(value)?)?),
+            "vlan" => {
+                let id = required(value)?.parse().ok().filter(|id| (1..=4094).contains(id));
+                line.vlan = Some(id.ok_or(ValueError::Vlan)?);
+            }
             "peers" => line.peers = peers(required(value)?)?,
             "swarm-port" => line.swarm_port = port(required(value)?)?,
             "http-port" => line.http_port = port(required(value)?)?,
@@ -509,7 +516,7 @@ mod tests {
 
         #[test]
         fn a_value_is_taken_or_reported_and_spoils_no_other(
-            key in "(release|address|gateway|mac|peers|name|events|hash|http-port|upload-limit|max-downloads)",
+            key in "(release|address|gateway|mac|vlan|peers|name|events|hash|http-port|upload-limit|max-downloads)",
             value in "[!#-~]{0,100}|[1-9]{1,4}|[a-z]{1,8}",
         ) {
             let parsed = Parsed::read(&format!("bootfabric.{key}={value} bootfabric.rack=r1"));

@@ -16,7 +16,9 @@
 //! | [`network`] | the interfaces that the configuration gives a machine |
 //! | [`node_options`] | the options that a node starts with |
 //! | [`paths`] | the paths that several processes have in common |
+//! | [`ports`] | the ports that a node listens on |
 //! | [`publish`] | what operators publish: signed heads, objects, blobs |
+//! | [`racks`] | the rack of a machine |
 //! | [`release`], [`root_memory`] | which release a machine boots, and the memory that it needs |
 //! | [`review`] | the checks of a configuration before it is signed |
 //! | [`rollouts`] | reading the rollouts of a fabric; their rules are the crate in `rollout/` |
@@ -39,7 +41,9 @@ mod line_end;
 pub mod network;
 pub mod node_options;
 pub mod paths;
+pub mod ports;
 pub mod publish;
+pub mod racks;
 pub mod release;
 pub mod review;
 mod rollouts;

@@ -15,7 +15,10 @@ use ipnet::Ipv4Net;
 use linux::mac::Mac;
 use serde::{Deserialize, Serialize};
 
-use links::{Link, Links, Route};
+use links::{Kind, Link, Links, Route};
+
+/// The name of the interface of a tagged boot network, without the tag.
+pub const BOOT_VLAN: &str = "boot.";
 
 /// The boot network, as configured by the first stage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +27,9 @@ pub struct Base {
     pub port: String,
     /// Its hardware address.
     pub mac: Mac,
+    /// The tag of the boot network on that card.
+    #[serde(default)]
+    pub vlan: Option<u16>,
     /// The machine's address in the fabric.
     pub address: Ipv4Net,
     /// The default router.
@@ -33,9 +39,22 @@ pub struct Base {
 impl Base {
     /// Returns the network without any configuration.
     pub fn links(&self) -> Links {
-        let mut link = Link::port();
-        self.assign_fabric_address(&mut link);
-        BTreeMap::from([(self.port.clone(), link)])
+        let mut links = BTreeMap::from([(self.port.clone(), Link::port())]);
+        let name = self.boot_network(&mut links, self.port.clone());
+        links.entry(name).and_modify(|link| self.assign_fabric_address(link));
+        links
+    }
+
+    /// Returns the interface of the boot network, if `top` has the boot card's traffic. Adds a VLAN that `links` lack.
+    fn boot_network(&self, links: &mut Links, top: String) -> String {
+        let Some(id) = self.vlan else { return top };
+        let (mtu, kind) = (links.get(&top).map(|link| link.mtu), Kind::Vlan { on: top, id });
+        if let Some((name, _)) = links.iter().find(|(_, link)| link.kind == kind) {
+            return topmost(links, name.clone());
+        }
+        let (name, link) = (format!("{BOOT_VLAN}{id}"), Link::new(kind));
+        links.insert(name.clone(), Link { mtu: mtu.unwrap_or(link.mtu), ..link });
+        name
     }
 
     /// Gives `link` the machine's address in the fabric, and the default route.
@@ -43,4 +62,12 @@ impl Base {
         link.addresses.insert(self.address.into());
         link.routes.extend(self.gateway.map(|gateway| Route::default_via(gateway.into())));
     }
+}
+
+/// Returns the last bond or bridge above an interface, else the interface itself.
+fn topmost(links: &Links, mut name: String) -> String {
+    while let Some(master) = links.get(&name).and_then(|link| link.master.clone()) {
+        name = master;
+    }
+    name
 }

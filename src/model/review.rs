@@ -5,6 +5,7 @@
 //! | this one | images that do not exist, kernel arguments without effect, entries without content |
 //! | [`secrets`] | private keys that everybody could read |
 //! | [`machines`], [`network`] | the templates, IDs and interfaces of every machine |
+//! | [`subnets`] | subnets without a router |
 //! | [`faults`], [`image`] | entries that machines could not apply |
 //! | [`accounts`], [`infiniband`], [`kernel_args`], [`modules`], [`mounts`], [`ssh_keys`], [`sysctl`], [`units`] | such entries of one kind each |
 //!
@@ -22,6 +23,7 @@ mod network;
 mod places;
 mod secrets;
 mod ssh_keys;
+mod subnets;
 mod sysctl;
 mod units;
 

@@ -49,7 +49,7 @@ pub enum State {
     Down,
     /// It waits to be admitted to a private fabric.
     Waiting,
-    /// It runs, but a part of its configuration failed.
+    /// It runs, but a part of its configuration failed, or its neighbours cannot reach it.
     Misconfigured,
     /// Its boot advances.
     Booting,

@@ -27,8 +27,9 @@
 //!
 //! | task | file | alone writes | on failure | stops |
 //! |---|---|---|---|---|
-//! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `heads`, `states_received`, `contradicted`, `host_keys` | exit | last |
+//! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `heads`, `states_received`, `contradicted`, `host_keys`, `obstacles_received` | exit | last |
 //! | `peer-search` | `peers/search` | `has_known_peers` | restart | first |
+//! | `reach` | `peers/reach` | `obstacles` | restart | first |
 //! | `announcer` | `peers/announce` | the node's description in the swarm | restart | last |
 //! | `head-writer` | `peers/heads` | | restart | last |
 //! | `settings` | `peers/settings` | `settings` | restart | last |

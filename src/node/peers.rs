@@ -9,6 +9,7 @@ pub mod members;
 pub(crate) mod neighbours;
 pub(crate) mod own_records;
 pub mod publish;
+pub(crate) mod reach;
 pub(crate) mod rollouts;
 pub(crate) mod search;
 pub(crate) mod settings;
@@ -24,4 +25,6 @@ pub(crate) mod topic {
     pub(crate) const HOLDS: u8 = 4;
     /// Where the author's key comes from.
     pub(crate) const IDENTITIES: u8 = 7;
+    /// The neighbours that the author cannot reach.
+    pub(crate) const OBSTACLES: u8 = 8;
 }

@@ -9,6 +9,7 @@
 
 pub(crate) mod begin;
 mod handover;
+mod installed;
 mod own_address;
 mod prepare;
 pub(crate) mod running;

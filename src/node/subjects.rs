@@ -16,12 +16,13 @@ use ::fabric::id::BlobId;
 use ::fabric::store::Blob;
 
 pub(crate) use self::channel::{Client, Reader, Requests, Revision, Shared, Writer, any_change, requests};
+pub use self::fabric::Obstacle;
 pub(crate) use self::fabric::{
     ActiveSettings, HeldReleases, History, KnownRelease, KnownRollout, Member, NOT_KNOWN, NotAdmitted,
-    Releases, Rollouts, online,
+    Obstacles, Releases, Rollouts, online,
 };
 pub(crate) use self::machine::{Configured, Downloaded, Fetched, Link, Offer, OwnStep, Phase};
-pub(crate) use self::options::{Options, Origin, Ownership, Storage};
+pub(crate) use self::options::{Options, Origin, Ownership, Storage, name_in};
 pub(crate) use self::services::{Dhcp, Identity, Services};
 
 /// Declares the subjects, in groups. Each becomes a field of its group's writers, and of [`Readers`].
@@ -67,6 +68,12 @@ subjects! {
         contradicted: Revision,
         /// Changes when SSH host keys arrive. The swarm holds them.
         host_keys: Revision,
+        /// Changes when a node reports which neighbours it cannot reach. The swarm holds the reports.
+        obstacles_received: Revision,
+    }
+    reach: ReachWriters {
+        /// The nodes that a neighbour cannot reach.
+        obstacles: Obstacles,
     }
     search: SearchWriters {
         /// Whether an operator's node has ever seen another node, in this run or an earlier one.

@@ -1,4 +1,5 @@
 //! Gets an address by DHCP, for a machine that has started a signed image: no boot script has named one.
+//! One that starts from its disk asks briefly.
 //!
 //! If the firmware has not named the card either, it asks on all cards at once.
 
@@ -25,6 +26,8 @@ use crate::phase::{Host, PhaseError};
 const PAUSES: [u64; 4] = [1, 2, 4, 4];
 /// Time without any lease after which the phase fails.
 const TIMEOUT: Duration = Duration::from_secs(19);
+/// The same for a start from the disk: two DISCOVERs, and the last standby of the second.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(2500);
 /// How often PID 1 looks for packets and for cards.
 const POLL: Duration = Duration::from_millis(20);
 const CARDS_POLL: Duration = Duration::from_millis(500);
@@ -92,8 +95,24 @@ pub(crate) fn get(boot: &mut Boot, failed: &[Ipv4Net]) -> Result<(Nic, Lease), P
         .with_remedy("check that a node runs on this switch, and that its pool has a free address"))
 }
 
+/// Asks on one card for the address `last`, or for any other; `None` if no server answers soon.
+pub(crate) fn get_again(boot: &mut Boot, nic: &Nic, last: Option<Ipv4Addr>) -> Option<Lease> {
+    let (mut asking, end) = (Asking::new(nic, boot.now()).ok()?, boot.now() + SHORT_TIMEOUT);
+    asking.client.wanted = last;
+    while boot.now() < end {
+        if let Some(lease) = asking.poll(boot.now()) {
+            return Some(lease);
+        }
+        boot.turn(POLL);
+    }
+    None
+}
+
 /// Returns the cards that the machine may boot over, and sets them up. Some drivers find their cards late.
 fn cards_up(boot: &mut Boot) -> Result<Vec<Nic>, PhaseError> {
+    if boot.line.vlan.is_some() {
+        return Ok(vec![boot.nic()?.clone()]);
+    }
     boot.modules()?.load_for_devices();
     let cards: Vec<Nic> = candidates(&nics(), boot.line.mac).cloned().collect();
     for nic in cards.iter().filter(|nic| !nic.carrier) {

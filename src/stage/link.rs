@@ -6,8 +6,11 @@ use anyhow::{Context, anyhow};
 use linux::mac::Mac;
 use linux::neighbour_table;
 use machine::network::netlink::{self, LinkIndex};
+use model::home::address::LastAddress;
 use model::kernel_line::value::default_name;
-use model::network::links::Route;
+use model::network::BOOT_VLAN;
+use model::network::links::{Kind, Route};
+use model::paths::STORE;
 
 use crate::boot::Boot;
 use crate::modules::Modules;
@@ -45,11 +48,12 @@ pub(crate) fn link(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
             }
         }
         if let Some(nic) = choose(&present, wanted) {
-            if sealed::needs_lease(boot) && candidates(&present, wanted).count() > 1 {
+            if sealed::needs_lease(boot) && has_choice(boot) {
                 return Ok(format!("{} and other cards; DHCP decides", nic.name));
             }
             use_only(boot, nic)?;
-            return Ok(format!("{}  {}", nic.name, nic.mac));
+            let tag = boot.line.vlan.map(|id| format!("  VLAN {id}")).unwrap_or_default();
+            return Ok(format!("{}  {}{tag}", nic.name, nic.mac));
         }
         if boot.is_local() && began.elapsed() >= LOCAL_LINK_TIMEOUT {
             return Ok(without_link(boot, &present));
@@ -67,8 +71,31 @@ pub(crate) fn use_only(boot: &mut Boot, nic: &Nic) -> anyhow::Result<()> {
     candidates(&nics(), boot.line.mac)
         .filter(|other| other.index != nic.index)
         .try_for_each(|other| up(other, false))?;
-    boot.nic = Some(nic.clone());
+    boot.nic = Some(tagged(boot, nic)?);
     Ok(())
+}
+
+/// Whether DHCP has to choose among several cards. A tagged network is looked for on the first card that has a link.
+fn has_choice(boot: &Boot) -> bool {
+    boot.line.vlan.is_none() && candidates(&nics(), boot.line.mac).count() > 1
+}
+
+/// Returns the interface of the boot network on `card`: a new VLAN if the kernel line names one, else the card.
+fn tagged(boot: &mut Boot, card: &Nic) -> anyhow::Result<Nic> {
+    let Some(id) = boot.line.vlan else { return Ok(card.clone()) };
+    if let Ok(modules) = boot.modules() {
+        // The driver may be built into the kernel.
+        let _ = modules.load("8021q");
+    }
+    let name = format!("{BOOT_VLAN}{id}");
+    if LinkIndex::of(&name).is_err() {
+        netlink::create(&name, &Kind::Vlan { on: card.name.clone(), id }).with_context(|| {
+            format!("cannot add VLAN {id} to {}; does the image have the module 8021q?", card.name)
+        })?;
+    }
+    let vlan = Nic { index: LinkIndex::of(&name)?, name, ..card.clone() };
+    up(&vlan, true)?;
+    Ok(vlan)
 }
 
 /// Continues without a link, as the root is on a disk. The machine becomes a node as soon as it has a link.
@@ -81,7 +108,7 @@ fn without_link(boot: &mut Boot, present: &[Nic]) -> String {
     let note = nic
         .as_ref()
         .map_or("no interface".to_owned(), |nic| format!("{}  {}, no link yet", nic.name, nic.mac));
-    boot.nic = nic;
+    boot.nic = nic.map(|nic| tagged(boot, &nic).unwrap_or(nic));
     note
 }
 
@@ -125,10 +152,13 @@ fn explain(present: &[Nic], wanted: Option<Mac>, modules: &Modules) -> PhaseErro
 pub(crate) fn address(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
     if sealed::needs_lease(boot) {
         let (nic, lease) = lease::get(boot, &boot.card_search.failed.clone())?;
-        let has_choice = candidates(&nics(), boot.line.mac).count() > 1;
-        boot.card_search.line = has_choice.then(|| boot.raw_line.clone());
-        use_only(boot, &nic)?;
+        boot.card_search.line = has_choice(boot).then(|| boot.raw_line.clone());
+        if boot.line.vlan.is_none() {
+            use_only(boot, &nic)?;
+        }
         sealed::add_lease(boot, nic.mac, &lease)?;
+    } else if boot.line.address.is_none() && boot.disks.store {
+        ask_for_last_address(boot);
     }
     size_neighbour_table(boot);
     if boot.line.address.is_none() && boot.disks.store {
@@ -179,13 +209,23 @@ pub(crate) fn give_up_card(boot: &mut Boot) -> Result<(), PhaseError> {
     Ok(sealed::set_line(boot, line)?)
 }
 
-/// Leaves the address to the agent, which takes a free one from the pool.
+/// Asks DHCP for the address that a machine with a store on its disk had last. It may have been moved to another subnet.
+fn ask_for_last_address(boot: &mut Boot) {
+    let Some(nic) = boot.nic.clone().filter(|nic| nic.carrier) else { return };
+    let last = LastAddress::read(STORE.as_ref(), nic.mac).map(|last| last.address.addr());
+    let Some(lease) = lease::get_again(boot, &nic, last) else { return };
+    let line = &mut boot.line;
+    line.gateway = lease.gateway.or(line.gateway.filter(|gateway| lease.address.contains(gateway)));
+    (line.address, line.peers) = (Some(lease.address), lease.servers);
+}
+
+/// Leaves the address to the agent, which knows the configuration.
 fn own_address(boot: &mut Boot) -> Result<String, PhaseError> {
     if boot.nic.is_none() {
         return Ok("no interface".to_owned());
     }
     let name = set_name(boot)?;
-    Ok(format!("the agent takes one from the pool  {name}"))
+    Ok(format!("no DHCP server; the agent takes the fixed or the last address  {name}"))
 }
 
 /// Sets the host name from the kernel line.

@@ -33,7 +33,9 @@ pub(crate) fn write_units(run: &Path, state: &Path, nic: &Nic) -> io::Result<()>
     fs::write(units.join("bootfabric.service"), SERVICE)?;
     link("../bootfabric.service", &wants.join("bootfabric.service"))?;
     let links = network::State::read(state).map(|state| state.links);
-    managers::write(run, &links.unwrap_or_else(|| Links::from([(nic.name.clone(), Link::port())])))
+    let of_stage =
+        || Links::from([nic.name.clone(), network::card_of(&nic.name).0].map(|name| (name, Link::port())));
+    managers::write(run, &links.unwrap_or_else(of_stage))
 }
 
 /// Masks the units that measure the boot into the TPM, if `root` lacks the libraries that they load.

@@ -78,10 +78,14 @@ fn the_simulator_compares_a_cold_start_with_a_central_server() {
 }
 
 #[test]
-fn racks_do_not_give_simulated_nodes_more_neighbours() {
-    let arguments = "lab sim --nodes 39 --size 1 --degree 4 --racks 2 --oversubscription 100 --json";
-    let output = Command::new(PROGRAM).args(arguments.split(' ')).output().unwrap();
-    done(&output);
-    let figures: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert!(figures["degree"] == 4 && figures["imports"][1].as_f64().unwrap() > 2.0, "{figures}");
+fn simulated_nodes_that_know_their_rack_import_about_one_copy() {
+    let imports = |more: &str| {
+        let arguments =
+            format!("lab sim --nodes 39 --size 4 --degree 8 --racks 4 --oversubscription 10 --json{more}");
+        let output = Command::new(PROGRAM).args(arguments.split(' ')).output().unwrap();
+        done(&output);
+        serde_json::from_slice::<Value>(&output.stdout).unwrap()["imports"][1].as_f64().unwrap()
+    };
+    let (known, blind) = (imports(""), imports(" --rack-blind"));
+    assert!(known < 1.5 && blind > 2.0, "{known} and {blind} copies");
 }

@@ -11,6 +11,12 @@ use image::{KernelSource, RootSource, versions};
 use model::kernel_features::modes::Wish;
 
 use super::super::target::TargetArgs;
+use fabric::trust::Release;
+use machine::system::trial;
+use model::configuration::Configuration;
+use model::ports::Ports;
+use model::publish::Fabric;
+
 use super::parts::Parts;
 use super::progress::Bars;
 use super::{add, print_what_boots, report};
@@ -105,5 +111,22 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
     let mut built = build_with(&request, wish, &fabric.trust_root, &build_store, &bars)?;
     let id = add(&args.target, &operator, &build_store, &mut built.release, None, &bars)?;
     report(id, &built, &request, &args.target)?;
+    match firewall_warning(&args.target.open()?, &built.release) {
+        Ok(warning) => warning.iter().for_each(|warning| eprintln!("Warning: {warning}")),
+        Err(error) => eprintln!("Warning: cannot look for a firewall in the image: {error:#}"),
+    }
     print_what_boots(&args.target, id)
+}
+
+/// Returns a warning if a firewall of the image would block the node, and the configuration does not open it.
+fn firewall_warning(fabric: &Fabric, release: &Release) -> anyhow::Result<Option<String>> {
+    let settings = fabric.settings()?;
+    let Some(root) = fabric.store.blob(&release.root.blob).filter(|blob| blob.is_complete()) else {
+        return Ok(None);
+    };
+    let is_open = || {
+        let files = model::settings::configuration_files(&fabric.store, &settings);
+        files.and_then(|files| Configuration::read(&files, &settings)).is_ok_and(|it| it.opens_ports())
+    };
+    Ok(trial::firewall_warning(&root.path(), Ports::of(&settings))?.filter(|_| !is_open()))
 }

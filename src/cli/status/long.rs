@@ -169,7 +169,7 @@ fn dhcp_line(dhcp: &DhcpStatus) -> String {
         0 => String::new(),
         count => format!("; {count} requests went unanswered because the pool was full"),
     };
-    format!("DHCP: {pool_held} of {pool_size} addresses are in use{refused}")
+    format!("DHCP: {pool_held} of {pool_size} addresses of this subnet are in use{refused}")
 }
 
 /// Describes the share that the node keeps of a blob.

@@ -98,7 +98,7 @@ pub fn set_up(link: LinkIndex, up: bool) -> Result<(), NetlinkError> {
 }
 
 /// Makes a bond, a bridge, a VLAN or an InfiniBand partition.
-pub(super) fn create(name: &str, kind: &Kind) -> Result<(), NetlinkError> {
+pub fn create(name: &str, kind: &Kind) -> Result<(), NetlinkError> {
     let mut message = LinkMessage::default();
     message.attributes.push(LinkAttribute::IfName(name.to_owned()));
     let own = |mac: &Option<Mac>| mac.map(|mac| LinkAttribute::Address(mac.0.to_vec()));

@@ -182,6 +182,9 @@ impl Change<'_> {
                 named.entry(path.to_owned()).or_insert_with(|| (*name).to_owned());
             }
         }
+        for (path, unit) in super::plan::firewall::READERS.into_iter().filter(|(_, unit)| has_unit(unit)) {
+            named.entry(path.to_owned()).or_insert_with(|| unit.to_owned());
+        }
         named.into_iter().filter(|(path, _)| self.has_changed(path)).map(|(_, unit)| unit)
     }
 }

@@ -1,5 +1,6 @@
 //! Computes the desired state of each path in a system. Reads the root, changes nothing.
 
+pub(super) mod firewall;
 mod mounts;
 mod scratch;
 mod sources;
@@ -56,6 +57,8 @@ pub(crate) struct Plan {
     pub(super) problems: Vec<String>,
     /// Whether the user database is unreadable. In that case no files of users may be removed.
     pub(super) lacks_users: bool,
+    /// The firewall that would block the node.
+    pub(super) firewall: Option<&'static str>,
 }
 
 /// A file that is edited line by line.
@@ -111,7 +114,10 @@ impl Wanted {
 
 /// Returns a preview of a system: each path with its content.
 pub fn preview(system: &System, root: &Root) -> (Vec<(String, Node)>, Vec<String>) {
-    let Plan { texts, nodes, problems, .. } = plan(system, root, &Backup::default());
+    contents(plan(system, root, &Backup::default()))
+}
+
+pub(super) fn contents(Plan { texts, nodes, problems, .. }: Plan) -> (Vec<(String, Node)>, Vec<String>) {
     let texts = texts.into_iter().filter(|text| text.now != text.found);
     let texts = texts
         .map(|text| (text.path.to_owned(), Node::File { content: encode(&text.now), owner: text.owner }));
@@ -141,6 +147,7 @@ pub(super) fn plan(system: &System, root: &Root, backup: &Backup) -> Plan {
     units::plan(&mut planner);
     planner.cloud_init();
     planner.files();
+    planner.firewall();
     planner.plan
 }
 

@@ -19,11 +19,12 @@ use std::path::Path;
 use linux::root_dir::Node;
 use linux::squashfs::excerpt::Excerpt;
 use model::configuration::system::{Os, System};
+use model::ports::Ports;
 use model::review::image::{Image, Module, Verdict};
 use tempfile::TempDir;
 
 use super::plan::is_below;
-use super::{Root, distribution, plan};
+use super::{Backup, Root, distribution, plan};
 pub use modules::Kernel;
 use modules::Modules;
 
@@ -64,6 +65,24 @@ pub fn open(root: &Path, kernel: Kernel) -> anyhow::Result<Box<dyn Image>> {
     Ok(Box::new(Unpacked { excerpt, directory, modules }))
 }
 
+/// Returns a warning if the image whose squashfs is the file `root` starts a firewall that would block the node's `ports`.
+///
+/// # Errors
+/// If it cannot be read, or its excerpt cannot be written.
+pub fn firewall_warning(root: &Path, ports: Ports) -> anyhow::Result<Option<String>> {
+    let directory = tempfile::tempdir()?;
+    Excerpt::open(root, directory.path())?.add("/etc", true)?;
+    let (system, root) = (System { ports, ..System::default() }, Root::with_own_run(directory.path())?);
+    Ok(plan::plan(&system, &root, &Backup::default()).firewall.map(blocked_by))
+}
+
+fn blocked_by(firewall: &str) -> String {
+    format!(
+        "the firewall {firewall} starts with the system and blocks the node's ports, so the machine cannot boot others: set \
+         `agent.open-ports = true` in [all] of the configuration"
+    )
+}
+
 impl Image for Unpacked {
     fn os(&self) -> Os {
         distribution(self.directory.path())
@@ -87,7 +106,9 @@ impl Image for Unpacked {
             system.files.keys().filter(|path| self.excerpt.is_directory(path)).cloned().collect();
         zone.chain(directories).try_for_each(|path| self.excerpt.add_name(&path))?;
         let root = Root::with_own_run(self.directory.path())?;
-        let (planned, problems) = plan::preview(system, &root);
+        let plan = plan::plan(system, &root, &Backup::default());
+        let firewall = plan.firewall.map(|name| ("agent.open-ports".to_owned(), blocked_by(name)));
+        let (planned, problems) = plan::contents(plan);
         let split = |problem: String| match problem.split_once(": ") {
             Some((path, why)) if !path.contains(' ') || path.ends_with('"') => {
                 (path.to_owned(), why.to_owned())
@@ -96,6 +117,7 @@ impl Image for Unpacked {
         };
         let mut verdict = Verdict { faults: problems.into_iter().map(split).collect(), ..Verdict::default() };
         let trial = Trial { system, image: self, root: &root, planned: planned.into_iter().collect() };
+        verdict.notes.extend(firewall);
         trial.modules(&mut verdict);
         trial.mounts(&mut verdict);
         trial.programs(&mut verdict);

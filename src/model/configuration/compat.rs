@@ -18,6 +18,7 @@
 //! it is.
 
 mod first_edition;
+mod fourth_edition;
 mod second_edition;
 mod third_edition;
 mod uuids;
@@ -46,6 +47,8 @@ const LATER: &str = "bootfabric.edition-";
 const SECOND: u32 = 2;
 /// The edition that [`third_edition`] describes.
 const THIRD: u32 = 3;
+/// The edition that [`fourth_edition`] describes.
+const FOURTH: u32 = 4;
 /// First lines of the generated text.
 const NOTICE: &str = "\
 # Generated for older versions of bootfabric, without the fields that they do not know.
@@ -95,6 +98,7 @@ pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
     let written = as_written(written).into_owned();
     let mut whole = merged(&written)?;
     let (third, third_lacks) = third_edition::reduce(whole.clone());
+    let (fourth, fourth_lacks) = fourth_edition::reduce(whole.clone());
     let unidentified = remove_unidentified(&mut whole);
     let (first, lacks) = match first_edition::reduce(whole.clone()) {
         Some(reduced) => reduced,
@@ -110,7 +114,9 @@ pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
     let (mut editions, mut own_edition, mut previous) = (Vec::new(), SECOND, generated.clone());
     let mut left_out: Vec<LeftOut> =
         lacks.into_iter().map(|path| LeftOut { path, edition: SECOND }).collect();
-    for (edition, table, lacks) in [(SECOND, &second, second_lacks), (THIRD, &third, third_lacks)] {
+    for (edition, table, lacks) in
+        [(SECOND, &second, second_lacks), (THIRD, &third, third_lacks), (FOURTH, &fourth, fourth_lacks)]
+    {
         if lacks.is_empty() {
             break;
         }

@@ -210,7 +210,7 @@ pub struct SystemLayer {
 
 layered!(SystemLayer: timezone ntp users groups files units mounts swap sysctl modules network packages syslog
     scratch agent user_data vars admin_group unit_names time_sources);
-layered!(Agent: cpus job_upload_limit);
+layered!(Agent: cpus job_upload_limit open_ports);
 
 /// A user (passwd(5)). Unset fields keep the image's values.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]

@@ -61,6 +61,10 @@ pub struct System {
     pub syslog: Option<String>,
     /// User data for cloud-init.
     pub user_data: Option<Vec<u8>>,
+    /// The node's ports.
+    pub ports: crate::ports::Ports,
+    /// Whether to open them in the image's firewall.
+    pub opens_ports: bool,
 }
 
 /// A package to install after boot.
@@ -266,6 +270,8 @@ impl Configuration {
                 .collect(),
             syslog: layer.syslog.map(|collector| collector.0.trim_start_matches("tcp:").to_owned()),
             user_data: layer.user_data.map(|name| self.file_content(name.get_ref())),
+            ports: self.ports,
+            opens_ports: layer.agent.opens_ports(),
         };
         (system, problems)
     }

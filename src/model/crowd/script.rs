@@ -15,6 +15,30 @@ pub const MAX_SCRIPT_PEERS: usize = 5;
 pub const WAITING_ROUND: u32 = 1;
 /// The wait in [`WAITING_ROUND`]: twice the time in which a peer finds that it can serve more machines at once.
 const SHORT_WAIT: Duration = Duration::from_secs(2);
+/// The wait in [`WAITING_ROUND`] at a rack mate, before the client turns to other racks: a few kernels on a slow link.
+pub const RACK_WAIT: Duration = Duration::from_secs(10);
+
+/// Returns the peers of the script of `client` in a fabric with racks, and how many of them are its rack mates.
+///
+/// Those come first. One place is kept for a server elsewhere, in case none of them has the client's image.
+pub fn choose_by_rack<P: Copy + PartialEq>(
+    first: Option<(P, bool)>,
+    servers: &[(NodeId, P, bool)],
+    client: Ipv4Addr,
+) -> (Vec<P>, usize) {
+    let [mut peers, others] = [true, false].map(|side| {
+        let servers = servers
+            .iter()
+            .copied()
+            .filter(|(.., is_mate)| *is_mate == side)
+            .map(|(node, peer, _)| (node, peer));
+        choose_peers(first.filter(|(_, is_mate)| *is_mate == side).map(|(peer, _)| peer), servers, client)
+    });
+    peers.truncate(MAX_SCRIPT_PEERS - others.len().min(1));
+    let mates = peers.len();
+    peers.extend(others.into_iter().take(MAX_SCRIPT_PEERS - mates));
+    (peers, mates)
+}
 
 /// Returns the peers of the script of `client`: `first`, then some of the `servers`.
 ///
@@ -53,6 +77,16 @@ pub fn pause_after(round: u32, client: Ipv4Addr) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rack_mates_come_first_and_leave_a_place_for_the_author() {
+        for (mates, named) in [(0, 0), (2, 2), (9, MAX_SCRIPT_PEERS - 1)] {
+            let servers = (0..20).map(|n: u8| (NodeId(Hash::of(&[n])), n, n < mates)).collect::<Vec<_>>();
+            let (peers, count) = choose_by_rack(Some((99, false)), &servers, Ipv4Addr::new(10, 77, 1, 1));
+            assert_eq!((count, peers[count], peers.len()), (named, 99, MAX_SCRIPT_PEERS));
+            assert!(peers[..count].iter().all(|peer| *peer < mates));
+        }
+    }
 
     #[test]
     fn a_script_names_its_author_first_and_only_once() {

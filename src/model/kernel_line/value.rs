@@ -35,6 +35,9 @@ pub enum ValueError {
     /// Not a host name.
     #[error("a host name is expected: up to 63 letters, digits and hyphens, not starting with a hyphen")]
     Name,
+    /// Not the id of a VLAN.
+    #[error("the id of a VLAN is expected: 1 to 4094")]
+    Vlan,
     /// Not the name of a rack.
     #[error("the name of a rack is expected: up to 32 letters, digits, dots, hyphens and underscores")]
     Rack,

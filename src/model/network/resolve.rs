@@ -2,9 +2,9 @@
 
 use ipnet::{IpNet, Ipv4Net};
 
-use super::Base;
 use super::links::kernel_names;
 use super::links::{Kind, Link, Links, Route, Rule, Tuning, is_in_loop, order};
+use super::{Base, topmost};
 use crate::configuration::interfaces::{Interfaces, is_complete, own};
 use crate::configuration::layer::{Entry, Interface};
 use crate::configuration::modes::BondOptions;
@@ -272,19 +272,13 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
     }
 
     /// Assigns the machine's fabric address to the interface that lists it, else to the topmost bond or bridge above
-    /// the boot card, else to that card.
+    /// the boot card, else to that card, or to the boot VLAN on either.
     fn assign_fabric_address(&mut self) -> Result<(), Mistake> {
         let address: IpNet = self.base.address.into();
         let is_named = |link: &Link| link.addresses.iter().any(|own| own.addr() == address.addr());
-        let mut name = self.links.iter().find(|(_, link)| is_named(link)).map(|(name, _)| name.clone());
-        if name.is_none() {
-            let mut top = self.base.port.clone();
-            while let Some(master) = self.links.get(&top).and_then(|link| link.master.clone()) {
-                top = master;
-            }
-            name = Some(top);
-        }
-        let name = name.unwrap_or_default();
+        let named = self.links.iter().find(|(_, link)| is_named(link)).map(|(name, _)| name.clone());
+        let top = topmost(&self.links, self.base.port.clone());
+        let name = named.unwrap_or_else(|| self.base.boot_network(&mut self.links, top));
         let mut base = self.base.clone();
         let default: IpNet = Ipv4Net::default().into();
         let mut routes = self.links.values().flat_map(|link| &link.routes);
@@ -315,8 +309,30 @@ mod tests {
     use super::*;
     use crate::configuration::layer::Entries;
 
+    #[test]
+    fn a_boot_vlan_moves_onto_the_bond_of_its_card() {
+        let base = Base { vlan: Some(100), ..base() };
+        let with_address = |text: &str| {
+            let (links, mistakes) =
+                resolve(&toml::from_str(text).unwrap(), &base, |card| Ok(card.to_owned()));
+            assert_eq!(mistakes, []);
+            let (name, link) =
+                links.into_iter().find(|(_, link)| link.addresses.contains(&base.address.into())).unwrap();
+            (name, link.kind, link.mtu)
+        };
+        let on = |parent: &str| Kind::Vlan { on: parent.into(), id: 100 };
+        let bond = "bond0 = {ports = ['boot'], bond = 'active-backup', mtu = 9000}";
+        assert_eq!(with_address(""), ("boot.100".into(), on(&base.port), 1500));
+        assert_eq!(with_address(bond), ("boot.100".into(), on("bond0"), 9000));
+        assert_eq!(
+            with_address(&format!("{bond}\nown = {{on = 'bond0', vlan = 100}}")),
+            ("own".into(), on("bond0"), 9000)
+        );
+    }
+
     fn base() -> Base {
         Base {
+            vlan: None,
             port: "eth0".into(),
             mac: linux::mac::Mac([2, 0, 0, 0, 0, 1]),
             address: "10.77.1.7/22".parse().unwrap(),

@@ -13,7 +13,7 @@ use super::image::{self, Opened, Script};
 use super::places::Places;
 use super::{
     Findings, Kind, Remark, Signed, accounts, infiniband, kernel_args, modules, mounts, network, present,
-    ssh_keys, sysctl, units,
+    ssh_keys, subnets, sysctl, units,
 };
 use crate::configuration::file::field;
 use crate::configuration::interfaces::Interfaces;
@@ -39,6 +39,7 @@ pub fn faults(
     let Ok(texts) = Texts::of(files) else { return Findings::default() };
     let places = Places::new(&texts);
     let mut findings = of_layers(configuration, &places, files);
+    subnets::check(configuration, &places, &mut findings);
     findings.problems.extend(kernel_args::that_end_the_line(&texts));
     let mut by_image: BTreeMap<Option<&str>, Vec<Kind<'_>>> = BTreeMap::new();
     for kind in configuration.kinds() {

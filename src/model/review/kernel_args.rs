@@ -55,6 +55,7 @@ impl Signed {
                 later.gateway != first.gateway,
                 "DHCP must name a router if it needs one for that",
             ),
+            ("bootfabric.vlan", later.vlan != first.vlan, movable),
             ("bootfabric.store", later.disk.store != first.disk.store, movable),
             ("bootfabric.events", later.events != first.events, movable),
             ("bootfabric.shell", later.shell, never_signed),

@@ -1,7 +1,7 @@
 //! The likely causes of each finding, and their remedies. `docs/guide/troubleshooting.md` has the long form.
 
 use super::explain::Cause;
-use super::facts::{DhcpFacts, MachineFacts};
+use super::facts::{DhcpFacts, MachineFacts, Obstacle};
 use super::finding::{Finding, Gap, Pace};
 use crate::subjects::boots::{BootStage, last};
 
@@ -39,7 +39,10 @@ const DOWN: [Text; 3] = [
 const ADDRESS_TAKEN: Text =
     ("Another host uses its address.", "Find that host, or take the address out of the pool.");
 const NO_REQUEST: [Text; 3] = [
-    ("The switch drops the offer.", "Let DHCP snooping trust the ports of all nodes."),
+    (
+        "The switch drops the offer.",
+        "Let DHCP snooping trust the port of a running node, or the uplink to one.",
+    ),
     (
         "It took the offer of another DHCP server.",
         "Remove that server, or leave the addresses to it with `up --dhcp proxy`.",
@@ -127,6 +130,26 @@ const CONFIGURATION: Text = (
     "An entry of the configuration is wrong for this machine, or something that it needs is missing.",
     "Correct the entry and run `bootfabric config set`. The machine has applied all other entries.",
 );
+const FIREWALL: Text = (
+    "A firewall on the machine blocks the node's ports.",
+    "Set `agent.open-ports = true` in [all] of the configuration, and run `bootfabric config set`.",
+);
+const OWN_FIREWALL: Text = (
+    "A firewall on this computer blocks the node's ports.",
+    "Open them (docs/guide/networks.md lists them).",
+);
+const ACCESS_LIST: Text = (
+    "An access list on a switch or a router blocks them.",
+    "Allow them between all machines (docs/guide/networks.md).",
+);
+const ISOLATION: Text = (
+    "The switch isolates the ports of machines from each other (protected ports, private VLAN).",
+    "Turn that off for the boot network (docs/guide/networks.md).",
+);
+const MTU: Text = (
+    "The port of one of the two machines drops frames of their MTU.",
+    "Allow jumbo frames on the switch, or lower `mtu` in the configuration.",
+);
 const ROLLOUT: Text = (
     "The new version does not work on this machine, or a command of the rollout fails.",
     "Read its log or its console. Then repair it, continue without it, or go back.",
@@ -206,6 +229,11 @@ pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
         Finding::Unseen => [unanswered(machine, dhcp).as_slice(), &NO_DISCOVER].concat(),
         Finding::Down => [unanswered(machine, dhcp).as_slice(), &DOWN].concat(),
         Finding::Misconfigured => vec![CONFIGURATION],
+        Finding::Unreachable { obstacle, is_operator, .. } => match obstacle {
+            Obstacle::Firewall { .. } => vec![if is_operator { OWN_FIREWALL } else { FIREWALL }, ACCESS_LIST],
+            Obstacle::Isolation => vec![ISOLATION],
+            Obstacle::Mtu(_) => vec![MTU],
+        },
         Finding::Waiting { is_revoked, .. } => vec![if is_revoked { REVOKED } else { ADMISSION }],
         Finding::StuckInRollout(..) => vec![ROLLOUT],
         Finding::Failed { step, error } => of_failure(step, error),
@@ -248,7 +276,7 @@ fn of_failure(step: &str, error: &str) -> Vec<Text> {
     match BootStage::named(step) {
         Some(BootStage::Dhcp) => vec![(
             "It is behind a relay for which the configuration has no subnet.",
-            "Add a [subnet] section for its network (docs/guide/addresses.md).",
+            "Add a [subnet] section for its network, or name the relay in `relays` (docs/guide/networks.md).",
         )],
         Some(BootStage::Loader) if is_missing => vec![MISSING_LOADER],
         Some(BootStage::Kernel | BootStage::FirstStage) if is_missing => vec![NO_KERNEL],

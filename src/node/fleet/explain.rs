@@ -6,7 +6,7 @@ use linux::mac::Mac;
 use model::configuration::words::is_host_name;
 use serde::{Deserialize, Serialize};
 
-use super::facts::{Facts, MachineFacts};
+use super::facts::{Facts, MachineFacts, Obstacle};
 use super::finding::{Finding, Findings, Gap, Pace};
 use super::{Machine, Time, causes, rollouts};
 use crate::subjects::boots::BootStage;
@@ -114,6 +114,9 @@ fn gap(finding: &Finding<'_>) -> String {
         Finding::Operator | Finding::Running { .. } | Finding::Upgrading(_) => "",
         Finding::Unseen | Finding::Down => "discover",
         Finding::Misconfigured => "configuration",
+        Finding::Unreachable { obstacle: Obstacle::Firewall { .. }, .. } => "firewall",
+        Finding::Unreachable { obstacle: Obstacle::Isolation, .. } => "isolation",
+        Finding::Unreachable { obstacle: Obstacle::Mtu(_), .. } => "mtu",
         Finding::Waiting { .. } => "admission",
         Finding::StuckInRollout(..) => "rollout",
         Finding::Failed { step, .. } => {
@@ -148,6 +151,7 @@ fn reached(finding: &Finding<'_>, machine: &MachineFacts) -> String {
         }
         Finding::Running { .. } => "It booted, and its system runs.",
         Finding::Misconfigured => "It booted and runs, but a part of its configuration failed.",
+        Finding::Unreachable { .. } => "Its node runs, but a neighbour's test of its ports failed.",
         Finding::Waiting { .. } => "Its node started, and asked to be admitted to the private fabric.",
         Finding::Upgrading(_) => "A rollout has taken it out of service.",
         Finding::StuckInRollout(status, _) => {

@@ -6,6 +6,7 @@ use rollout::status::RolloutStatus;
 
 use super::Time;
 use crate::own::system::WAITING;
+pub use crate::subjects::Obstacle;
 use crate::subjects::boots::BootStage;
 
 /// What a node knows.
@@ -102,6 +103,8 @@ pub struct MachineFacts {
     pub waiting: String,
     /// Why its key will not last until its next boot, with the remedy; empty if there is no problem.
     pub key_problem: String,
+    /// What keeps a neighbour from reaching its node, and that in words.
+    pub obstacle: Option<(Obstacle, String)>,
     /// How much of its root it has downloaded.
     pub percent: u8,
     /// The nodes that sent the most of its root, each with its part in percent.

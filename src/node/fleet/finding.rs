@@ -7,7 +7,7 @@ use rollout::State as Step;
 use rollout::status::{RolloutMachine, RolloutStatus};
 
 use super::State;
-use super::facts::{Facts, MachineFacts};
+use super::facts::{Facts, MachineFacts, Obstacle};
 use crate::own::system::WAITING;
 use crate::subjects::boots::{BootStage, last};
 
@@ -63,6 +63,12 @@ pub(super) enum Finding<'a> {
         is_applying: bool,
     },
     Misconfigured,
+    /// A neighbour cannot reach it. It is a machine that runs, or an operator's computer.
+    Unreachable {
+        obstacle: &'a Obstacle,
+        detail: &'a str,
+        is_operator: bool,
+    },
     /// `id` is empty if the machine's report was cut short.
     Waiting {
         id: &'a str,
@@ -106,8 +112,14 @@ impl<'a> Findings<'a> {
         if !machine.is_running() {
             return boot(machine);
         }
-        if machine.is_operator() {
-            return Finding::Operator;
+        let is_operator = machine.is_operator();
+        let unreachable = machine.obstacle.as_ref().map(|(obstacle, detail)| Finding::Unreachable {
+            obstacle,
+            detail,
+            is_operator,
+        });
+        if is_operator {
+            return unreachable.unwrap_or(Finding::Operator);
         }
         if let Some((status, step)) = self.rollouts.get(machine.id.as_str()).copied() {
             if status.is_stuck(step) && (machine.online || step.is_down()) {
@@ -123,6 +135,8 @@ impl<'a> Findings<'a> {
             Finding::Down
         } else if machine.has_config_error() {
             Finding::Misconfigured
+        } else if let Some(unreachable) = unreachable {
+            unreachable
         } else {
             Finding::Running { is_applying: waits || (1..self.generation).contains(&machine.configured) }
         }
@@ -207,11 +221,11 @@ fn gap(machine: &MachineFacts) -> Gap {
 impl<'a> Finding<'a> {
     pub(super) fn state(&self) -> State {
         match self {
-            Self::Operator => State::Operator,
+            Self::Operator | Self::Unreachable { is_operator: true, .. } => State::Operator,
             Self::Unseen => State::Unseen,
             Self::Down => State::Down,
             Self::Running { .. } => State::Running,
-            Self::Misconfigured => State::Misconfigured,
+            Self::Misconfigured | Self::Unreachable { .. } => State::Misconfigured,
             Self::Waiting { .. } => State::Waiting,
             Self::Booting(_, Pace::Advancing) => State::Booting,
             Self::Booting(Gap::Address, _) | Self::Booting(_, Pace::Looping) => State::Failed,
@@ -225,6 +239,7 @@ impl<'a> Finding<'a> {
     pub(super) fn seconds(&self, machine: &MachineFacts) -> Option<u64> {
         match self {
             Self::Down => machine.offline_for,
+            Self::Unreachable { .. } => None,
             Self::Booting(Gap::Root, Pace::Silent) => {
                 machine.offline_for.into_iter().chain(machine.age).min()
             }
@@ -241,6 +256,11 @@ impl<'a> Finding<'a> {
             Self::Running { .. } if !machine.key_problem.is_empty() => "cannot keep its key",
             Self::Operator | Self::Unseen | Self::Running { .. } => "",
             Self::Down => "went down",
+            Self::Unreachable { obstacle, .. } => match obstacle {
+                Obstacle::Firewall { .. } => "could not boot others because of a firewall",
+                Obstacle::Isolation => "could not boot others because of port isolation",
+                Obstacle::Mtu(_) => "lost large packets because of a wrong MTU",
+            },
             Self::Misconfigured => "could not apply the configuration",
             Self::Waiting { is_revoked: true, .. } => "came back with a revoked key",
             Self::Waiting { .. } => "asked to be admitted",
@@ -275,7 +295,7 @@ impl<'a> Finding<'a> {
     /// Returns the error in the machine's own words.
     pub(super) fn detail(&self, machine: &'a MachineFacts) -> &'a str {
         match *self {
-            Self::Failed { error, .. } => error,
+            Self::Failed { error: detail, .. } | Self::Unreachable { detail, .. } => detail,
             Self::Waiting { .. } => waiting_reason(&machine.failure).unwrap_or_default(),
             Self::Running { .. } if machine.config_problem.is_empty() => &machine.key_problem,
             Self::Misconfigured | Self::Running { .. } => &machine.config_problem,

@@ -9,6 +9,7 @@
 //! [`Download`] reads `heads`, `settings`, `rollouts`, `members` and `phase`, and asks for the network and for sharing.
 //! It alone writes `release`, `downloaded` and `root`. It ends when all blobs are here.
 
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -232,7 +233,8 @@ impl Download {
         // A disk must hold the boot blobs before the system starts: the machine may boot from it next.
         let may_reorder = is_bare(options) && plan.fetches && self.fetcher.complete(root).is_none();
         // The boot script names only nodes that serve, and their descriptions may still be on the way.
-        let servers = self.servers().max(options.first_peers.len());
+        let servers =
+            self.servers().max(options.first_peers.iter().filter(|peer| self.is_near(**peer)).count());
         if may_reorder && !needs_a_server(servers, self.waiting().await) {
             self.events.emit(Event::BootBlobsDeferred { servers, bytes: boot_bytes(release) });
             self.root_first(release).await;
@@ -283,14 +285,22 @@ impl Download {
         tokio::join!(root, boot_blobs);
     }
 
-    /// Returns the number of other nodes that boot machines.
-    fn servers(&self) -> usize {
-        self.fetcher.members.read(|members| members.iter().filter(|member| member.info.boots).count())
+    /// Whether an address is on this side of the routers. Each rack needs servers of its own.
+    fn is_near(&self, address: Ipv4Addr) -> bool {
+        self.options.rack().is_empty() || self.options.address.contains(&address)
     }
 
-    /// Returns the number of machines that have no kernel yet.
+    /// Returns the number of near nodes that boot machines.
+    fn servers(&self) -> usize {
+        self.fetcher.members.read(|members| {
+            members.iter().filter(|it| it.info.boots && self.is_near(it.info.address)).count()
+        })
+    }
+
+    /// Returns the number of near machines that have no kernel yet.
     async fn waiting(&self) -> usize {
-        demand::waiting(machine_states::all(&self.fetcher.swarm).await.values())
+        let states = machine_states::all(&self.fetcher.swarm).await;
+        demand::waiting(states.values().filter(|known| known.state.address.is_none_or(|it| self.is_near(it))))
     }
 
     /// Waits while a crowd needs the links for its kernels. This node's boot blobs `took` that long.

@@ -2,10 +2,13 @@
 //! configuration changes.
 //!
 //! The node has its own connections over this network. If other nodes answered before a change and none does for
-//! [`REVERT_TIMEOUT`] after it, the change is undone and not tried again until the configuration changes.
+//! [`REVERT_TIMEOUT`] after it, the change is undone and not tried again until the configuration changes. So is a larger MTU
+//! whose packets are lost.
 //!
 //! [`Network`] takes requests to apply a configuration, and reads `members` and `phase`. It alone writes `link` and
 //! `network_problems`.
+
+mod witnesses;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -15,28 +18,24 @@ use std::time::Duration;
 use anyhow::Context;
 use fabric::swarm::{MemberInfo, SwarmHandle};
 use futures::future::join_all;
-use futures::stream::{FuturesUnordered, StreamExt};
 use linux::mac::Mac;
-use machine::network::{State, Trial, gateway, managers, ports};
+use machine::network::{State, Trial, card_of, gateway, managers, ports};
 use model::event::{Event, Events};
 use model::network::Base;
 use model::network::links::{Links, steps};
 use model::network::resolve::resolve;
-use tokio::net::TcpStream;
 use tokio::process::Command;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
+use self::witnesses::{ANSWER_TIMEOUT, REVERT_TIMEOUT, answer_again, answers, lose_large_packets};
 use crate::peers::machine_states;
 use crate::subjects::{
     ActiveSettings, Client, Link, Member, Options, Phase, Reader, Requests, Shared, Writer,
 };
 use crate::supervisor::{OnFailure, Stops, Task, spawn_change};
 
-/// How long all peers may be unreachable after a change.
-const REVERT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long one node may take to answer, and the pause before the next attempt.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-const PAUSE: Duration = Duration::from_millis(500);
+/// How long a running machine looks for a node with a large MTU. The others apply the same change at about the same time.
+const MTU_PATIENCE: Duration = Duration::from_secs(5);
 /// How long a newly started node waits to discover peers.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of nodes to probe.
@@ -102,8 +101,9 @@ impl Network {
             Some(state) => state,
             None => {
                 let mac = options.mac.context("the card has no Ethernet address")?;
-                let port = self.link.get().name;
-                State::new(Base { gateway: gateway(&port)?, port, mac, address: options.address })
+                let interface = self.link.get().name;
+                let (port, vlan) = card_of(&interface);
+                State::new(Base { gateway: gateway(&interface)?, port, vlan, mac, address: options.address })
             }
         };
         // The node was restarted in the middle of a change.
@@ -121,7 +121,7 @@ impl Network {
             return Ok(problems);
         }
         if state.refused == Some(generation) {
-            problems.push(undone());
+            problems.push(undone(&state));
             return Ok(problems);
         }
         let witnesses = self.witnesses().await;
@@ -139,7 +139,7 @@ impl Network {
         problems.extend(changed?);
         self.confirm_or_revert(&mut state).await?;
         if state.refused.is_some() {
-            problems.push(undone());
+            problems.push(undone(&state));
         }
         let links = state.links.keys().cloned().collect();
         self.events.emit(Event::NetworkSet { links, undone: state.refused.is_some() });
@@ -152,7 +152,7 @@ impl Network {
         if !trial.is_set {
             let half = state.clone();
             spawn_change(move || half.restore(&trial.next)).await?;
-        } else if !answer_again(&trial.witnesses).await {
+        } else if !self.works(state, &trial).await {
             state.refused = Some(trial.generation);
             let bad = state.links.clone();
             if let Err(error) = self.change(state, trial.before.clone()).await {
@@ -165,6 +165,29 @@ impl Network {
         }
         state.trial = None;
         state.write(&self.options.state)
+    }
+
+    /// Whether other nodes can be reached after a change, also with the packets of a larger MTU.
+    async fn works(&self, state: &mut State, trial: &Trial) -> bool {
+        state.lost_large_packets = false;
+        if !answer_again(&trial.witnesses).await {
+            return false;
+        }
+        let Some(before) = state.mtu_in(&trial.before).filter(|mtu| Some(*mtu) < state.mtu_in(&state.links))
+        else {
+            return true;
+        };
+        // A router tells the sender that a packet is too large. A switch does not.
+        let members = self.members.get();
+        let near = members
+            .iter()
+            .map(|it| &it.info)
+            .filter(|it| it.http_port > 0 && self.options.address.contains(&it.address));
+        let near: Vec<SocketAddr> =
+            near.take(MAX_ASKED).map(|it| (it.address, it.http_port).into()).collect();
+        let patience = if self.phase.get() == Phase::FirstStage { Duration::ZERO } else { MTU_PATIENCE };
+        state.lost_large_packets = lose_large_packets(&near, before, patience).await;
+        !state.lost_large_packets
     }
 
     /// Changes the interfaces, and notifies the rest of the system. Returns the settings that cards rejected.
@@ -220,27 +243,12 @@ impl Network {
     }
 }
 
-async fn answers(address: SocketAddr) -> bool {
-    matches!(timeout(ANSWER_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
-}
-
-/// Whether one of the nodes answers within [`REVERT_TIMEOUT`]. True if there are none.
-async fn answer_again(nodes: &[SocketAddr]) -> bool {
-    let ask = async {
-        loop {
-            let mut asked: FuturesUnordered<_> = nodes.iter().map(|node| answers(*node)).collect();
-            while let Some(answers) = asked.next().await {
-                if answers {
-                    return;
-                }
-            }
-            sleep(PAUSE).await;
-        }
-    };
-    nodes.is_empty() || timeout(REVERT_TIMEOUT, ask).await.is_ok()
-}
-
-fn undone() -> String {
+fn undone(state: &State) -> String {
+    if state.lost_large_packets {
+        return "network: packets of the new MTU do not reach other nodes, so the change was undone: allow jumbo frames on \
+                the switch, or lower `mtu`"
+            .to_owned();
+    }
     format!(
         "network: no other node answered for {} s after the change, so it was undone: correct it, or check the switch",
         REVERT_TIMEOUT.as_secs()

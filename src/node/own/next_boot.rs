@@ -202,7 +202,9 @@ impl BootPlanner {
         let (options, active) = (&self.options, self.catalog.settings.get().context(NOT_KNOWN)?);
         let ActiveSettings { signed: settings, configuration, own_name, .. } = &*active;
         let (address, name) = (options.address, own_name.as_deref());
-        let mut peers = boot_peers(None, &self.members.get(), address.addr());
+        let rack = configuration.rack_of(name, Some(address.addr()));
+        let (mut peers, mates) =
+            boot_peers(None, &self.members.get(), (address.addr(), &rack), configuration);
         if peers.is_empty() {
             let port = options.http_port.unwrap_or(settings.http_port);
             peers = options.first_peers.iter().map(|peer| std::net::SocketAddrV4::new(*peer, port)).collect();
@@ -219,6 +221,8 @@ impl BootPlanner {
             prefix: configuration.prefix_of(address.addr()),
             gateway: configuration.gateway_of(address.addr(), name),
             peers,
+            mates,
+            rack: &rack,
             waits_at: 0,
             swarm_port: settings.swarm_port,
         };

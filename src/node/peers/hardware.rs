@@ -16,6 +16,7 @@ use fabric::tls::{TlsClient, pass};
 use futures::future::{join_all, select_ok};
 use linux::mac::Mac;
 use machine::hardware::{Detail, Hardware, Line, name_cards};
+use model::ports::bulk_port;
 use model::version::Version;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -23,7 +24,6 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
 use self::local::Local;
-use super::members::bulk_port;
 use crate::serve::route::HARDWARE;
 
 /// Most machines in one request. They are all asked at once.

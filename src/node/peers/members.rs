@@ -27,16 +27,13 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::hardware::local::Local;
+use model::ports::bulk_port;
+
 use super::identities;
 use crate::serve::route::HARDWARE;
 use crate::serve::services;
 use crate::serve::sockets::{SocketRole, Sockets};
 use crate::transfer::blobs::blob_for_peer;
-
-/// Port of the members' HTTP service: the one after the swarm's.
-pub(super) fn bulk_port(swarm_port: u16) -> u16 {
-    swarm_port.saturating_add(1)
-}
 
 /// Signs this node's own membership as `operator`, if it has none.
 pub(crate) fn admit_self(store: &Store, operator: &Operator, name: &str, node: NodeId) -> anyhow::Result<()> {

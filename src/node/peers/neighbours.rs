@@ -1,7 +1,7 @@
 //! Handles the events of swarm and exchange: passes them to the subjects and the DHCP service, and reports them.
 //!
 //! [`Neighbours`] reads `services`. It alone writes `members`, `connected`, `refused`, `heads`, `states_received`,
-//! `contradicted` and `host_keys`. The swarm stalls while this task waits, so it waits only for the DHCP service,
+//! `contradicted`, `host_keys` and `obstacles_received`. The swarm stalls while this task waits, so it waits only for the DHCP service,
 //! which never waits for it.
 
 use std::collections::BTreeSet;
@@ -74,6 +74,9 @@ impl Neighbours {
         if records.iter().any(|record| matches!(record.topic, topic::STATES | topic::HOLDS)) {
             self.write.states_received.advance();
         }
+        if records.iter().any(|record| record.topic == topic::OBSTACLES) {
+            self.write.obstacles_received.advance();
+        }
         if self.mac.is_some_and(|mac| machine_states::contradict(records, self.swarm.node(), mac)) {
             self.write.contradicted.advance();
         }
@@ -91,7 +94,7 @@ impl Neighbours {
         self.write.members.set(others.collect());
         if let Some(dhcp) = self.services.get().dhcp {
             // Fails if the service has ended.
-            let _ = dhcp.handle.set_members(dhcp::responders(&self.write.members.get())).await;
+            let _ = dhcp.handle.set_nodes(dhcp::nodes(&self.write.members.get())).await;
         }
     }
 

@@ -1,4 +1,4 @@
-//! Lets an operator's node find its fabric without multicast and without `--peer`.
+//! Lets a node with a store on a disk find its fabric without multicast and without `--peer`.
 //!
 //! [`PeerSearch`] reads `members`, `connected`, `settings` and the node's events. It alone writes `has_known_peers`,
 //! and the file of [`KnownPeers`]. While the node has no peers, it dials the remembered addresses, the fixed addresses of
@@ -32,6 +32,8 @@ const ROUND_PAUSES: (Duration, Duration) = (Duration::from_secs(2), Duration::fr
 const WRITE_PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(60));
 /// Time in which a node gets the list of members from its first peer.
 const SETTLE: Duration = Duration::from_secs(5);
+/// Remembered addresses that are tried in each of the longest pauses, while their subnets have no live member.
+const OTHER_SUBNETS_PER_ROUND: usize = 8;
 /// Time without a peer after which the operator gets a warning: more than a round and the timeout of a dial.
 const WARN_AFTER: Duration = Duration::from_secs(20);
 
@@ -103,7 +105,33 @@ impl PeerSearch {
             sleep(SETTLE).await;
             let live = self.live();
             self.dial(earlier.addresses().iter().copied().filter(|at| !live.contains(at)).collect()).await;
-            self.connected.until(|peers| *peers == 0).await;
+            tokio::select! {
+                () = self.connected.until(|peers| *peers == 0) => {}
+                () = self.dial_other_subnets(&earlier) => {}
+            }
+        }
+    }
+
+    /// Dials the remembered addresses of subnets without a live member. Never returns.
+    /// After a power failure each rack may start before the router does, and then no member knows of the other racks.
+    async fn dial_other_subnets(&self, known: &KnownPeers) {
+        let (mut members, mut pause, mut next) = (self.members.clone(), ROUND_PAUSES.0, 0);
+        loop {
+            let settings = self.settings.known().await;
+            let subnet_of = |at: &SocketAddrV4| Some(settings.configuration.subnet_of(*at.ip())?.network);
+            let live: BTreeSet<_> = self.live().iter().chain([&self.own]).filter_map(subnet_of).collect();
+            let lost =
+                known.addresses().iter().filter(|at| subnet_of(at).is_some_and(|it| !live.contains(&it)));
+            let lost: Vec<_> = lost.copied().collect();
+            if lost.is_empty() {
+                members.changed().await;
+            } else {
+                let round =
+                    lost.iter().cycle().skip(next % lost.len()).take(OTHER_SUBNETS_PER_ROUND.min(lost.len()));
+                self.dial(round.copied().collect()).await;
+            }
+            sleep(pause).await;
+            (pause, next) = ((pause * 2).min(ROUND_PAUSES.1), next + OTHER_SUBNETS_PER_ROUND);
         }
     }
 

@@ -80,8 +80,7 @@ impl BootServices {
         }
         self.services.update(|services| services.serves_boot = true);
         let address = *self.http.ip();
-        let in_subnet =
-            self.settings.get().is_some_and(|it| it.configuration.link().network.contains(address));
+        let in_subnet = self.settings.get().is_some_and(|it| it.configuration.subnet_of(address).is_some());
         self.events.emit(Event::NodeStarted {
             node: self.options.node.to_string(),
             name: self.options.name.clone(),
@@ -131,7 +130,7 @@ impl BootServices {
         dhcp.handle.merge(dhcp::leases(&self.swarm.records(dhcp::LEASES).await)).await?;
         loop {
             let members = self.members.get();
-            dhcp.handle.set_members(dhcp::responders(&members)).await?;
+            dhcp.handle.set_nodes(dhcp::nodes(&members)).await?;
             if members == self.members.get() {
                 return Ok(());
             }

@@ -11,7 +11,7 @@ use fabric::codec;
 use fabric::id::NodeId;
 use fabric::swarm::{NewRecord, Record, Succession, SwarmHandle};
 use model::event::{Event, Events};
-use pxe::dhcp::core::LeasedClient;
+use pxe::dhcp::core::{LeasedClient, Node};
 use pxe::dhcp::driver::{self, BootEvents, DhcpHandle, Replication, Sockets as DhcpSockets};
 use pxe::dhcp::table::STALE_KEEP;
 use pxe::dhcp::{Config, LeaseRecord, LeaseState, MemberId, Stage};
@@ -83,9 +83,14 @@ fn keep(sockets: &mut Sockets, bound: &DhcpSockets) -> std::io::Result<()> {
     }
 }
 
-/// Returns the members that answer DHCP.
-pub(crate) fn responders(members: &[Member]) -> Vec<MemberId> {
-    members.iter().filter(|member| member.info.boots).map(|member| member_id(member.info.node)).collect()
+/// Returns the members as the DHCP service needs them.
+pub(crate) fn nodes(members: &[Member]) -> Vec<Node> {
+    let node = |Member { info, .. }: &Member| Node {
+        id: member_id(info.node),
+        address: Some(info.address),
+        answers: info.boots,
+    };
+    members.iter().map(node).collect()
 }
 
 /// The value of a lease record: address, state, counter, counter of the claim, milliseconds left. The holder is the

@@ -42,6 +42,8 @@ enum Machine {
 
 /// The files of one node.
 pub(crate) struct NodeFiles {
+    /// The node's rack.
+    pub(crate) rack: String,
     pub(crate) store: Store,
     pub(crate) exchange: ExchangeHandle,
     pub(crate) own: Option<OwnFiles>,
@@ -87,7 +89,9 @@ impl NodeFiles {
             return wait("this node is downloading the kernel of this machine's image");
         };
         let me = SocketAddrV4::new(local, request.local.port());
-        let peers = boot_peers(Some(me), &self.members.get(), client);
+        let rack = configuration.rack_of(machine.as_deref(), Some(client));
+        let (peers, mates) =
+            boot_peers(Some((me, &self.rack)), &self.members.get(), (client, &rack), configuration);
         let Release { name, version, generation, .. } = &current.release;
         let keep = self.catalog.swarm.heads(KeepIdentity::of);
         let more_args = keep.before(&configuration.boot_args(machine.as_deref()));
@@ -102,6 +106,8 @@ impl NodeFiles {
             prefix: configuration.prefix_of(client),
             gateway: configuration.gateway_of(client, machine.as_deref()),
             peers,
+            mates,
+            rack: &rack,
             waits_at: fastrand::usize(..),
             swarm_port: settings.signed.swarm_port,
         }

@@ -8,14 +8,20 @@
 //!   script: in a crowd, machines that booted meanwhile serve as well, and a long wait would leave them idle.
 //! - Further rounds follow with long waits and growing pauses, which differ between machines, and end with a new script
 //!   too: there may be a newer release.
+//!
+//! A client with rack mates leaves out the other racks in round 0, and waits longer for a mate in round 1.
 
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 use fabric::id::ObjectId;
-use model::crowd::script::{MAX_SCRIPT_PEERS, WAITING_ROUND, choose_peers, pause_after, wait_at};
+use model::configuration::Configuration;
+use model::crowd::script::{
+    MAX_SCRIPT_PEERS, RACK_WAIT, WAITING_ROUND, choose_by_rack, pause_after, wait_at,
+};
 use model::kernel_line::{ALWAYS, appendable};
+use model::racks;
 use pxe::http::{LONGEST_WAIT, NO_PROGRESS};
 
 use crate::subjects::Member;
@@ -56,6 +62,10 @@ pub(crate) struct Script<'a> {
     pub gateway: Option<Ipv4Addr>,
     /// HTTP services to load from, best first; at most [`MAX_SCRIPT_PEERS`] are used.
     pub peers: Vec<SocketAddrV4>,
+    /// How many of the first peers are in the client's rack.
+    pub mates: usize,
+    /// The client's rack; empty if it has none.
+    pub rack: &'a str,
     /// Chooses the peer at which the client waits first. It must differ between the scripts of one client: that peer may
     /// be dead, while the others refuse requests that do not wait.
     pub waits_at: usize,
@@ -106,12 +116,15 @@ impl Script<'_> {
             _ => (timeout(NO_PROGRESS), timeout(NO_PROGRESS)),
         };
         let _ = writeln!(text, "set opts {kernel}\nset more {initrd}");
-        let waits_at = self.waits_at % peers.len().max(1);
+        let mates = Some(self.mates).filter(|mates| (1..peers.len()).contains(mates));
+        let waits_at = self.waits_at % mates.unwrap_or(peers.len().max(1));
+        let peers = mates.filter(|_| round == 0).and_then(|mates| peers.get(..mates)).unwrap_or(peers);
         for (n, peer) in peers.iter().enumerate() {
             let next =
                 if n + 1 < peers.len() { format!("r{round}p{}", n + 1) } else { format!("r{round}end") };
             let _ = writeln!(text, ":r{round}p{n}\nset base http://{peer}/boot/{}", self.release);
-            let wait = wait_at(round, n == waits_at);
+            let is_patient = mates.is_some() && round == WAITING_ROUND && n == waits_at;
+            let wait = if is_patient { RACK_WAIT } else { wait_at(round, n == waits_at) };
             let _ = writeln!(text, "set wait {}\nset next {next}\ngoto load", wait.as_secs());
         }
         let _ = writeln!(text, ":r{round}end");
@@ -151,6 +164,9 @@ impl Script<'_> {
         if let Some(name) = self.name.filter(|_| !self.more_args.contains("bootfabric.name=")) {
             let _ = write!(line, " bootfabric.name={name}");
         }
+        if !self.rack.is_empty() && !line.contains(racks::ARGUMENT) {
+            let _ = write!(line, " {}={}", racks::ARGUMENT, self.rack);
+        }
         if http_port != 80 {
             let _ = write!(line, " bootfabric.http-port={http_port}");
         }
@@ -161,18 +177,25 @@ impl Script<'_> {
     }
 }
 
-/// Returns the HTTP services that the script of `client` names, beginning with `first`.
+/// Returns the HTTP services that the script of `client` names, and how many of them are in its `rack`.
+/// `author` is that of this node, with its rack.
 pub(crate) fn boot_peers(
-    first: Option<SocketAddrV4>,
+    author: Option<(SocketAddrV4, &str)>,
     members: &[Member],
-    client: Ipv4Addr,
-) -> Vec<SocketAddrV4> {
-    let servers = members.iter().map(|member| &member.info).filter(|info| info.boots);
-    choose_peers(
-        first,
-        servers.map(|info| (info.node, SocketAddrV4::new(info.address, info.http_port))),
-        client,
-    )
+    (client, rack): (Ipv4Addr, &str),
+    configuration: &Configuration,
+) -> (Vec<SocketAddrV4>, usize) {
+    // A node keeps the rack that it started with, and may be older than its subnet's section.
+    let by_subnet = racks::is_default(rack).then(|| configuration.subnet_of(client)).flatten();
+    let is_mate = |at: SocketAddrV4, own: &str| match by_subnet {
+        Some(subnet) => subnet.network.contains(*at.ip()),
+        None => !rack.is_empty() && own == rack,
+    };
+    let servers = members.iter().map(|member| &member.info).filter(|info| info.boots).map(|info| {
+        let at = SocketAddrV4::new(info.address, info.http_port);
+        (info.node, at, is_mate(at, &info.rack))
+    });
+    choose_by_rack(author.map(|(at, own)| (at, is_mate(at, own))), &servers.collect::<Vec<_>>(), client)
 }
 
 /// Renders the lines that request a new script from each peer in turn.
@@ -226,6 +249,8 @@ mod tests {
             prefix: 24,
             gateway: None,
             peers: peers.collect(),
+            mates: 0,
+            rack: "",
             waits_at: 0,
             swarm_port: 7744,
         }
@@ -287,12 +312,26 @@ mod tests {
         };
         let (members, turned): (Vec<_>, Vec<_>) =
             ((0..5).map(member).collect(), (0..5).rev().map(member).collect());
+        let configuration =
+            Configuration::known_only(&fabric::trust::Settings::default_for_bare_switch("a")).unwrap();
+        let peers = |members, client| boot_peers(None, members, (client, ""), &configuration).0;
         let mut firsts = std::collections::BTreeSet::new();
         for client in (0..100).map(|n| Ipv4Addr::new(10, 77, 1, n)) {
-            assert_eq!(boot_peers(None, &members, client), boot_peers(None, &turned, client));
-            firsts.insert(boot_peers(None, &members, client)[0].ip().octets()[3]);
+            assert_eq!(peers(&members, client), peers(&turned, client));
+            firsts.insert(peers(&members, client)[0].ip().octets()[3]);
         }
         assert_eq!(firsts, [1, 2, 3, 4].into(), "node 0 boots no machine");
+    }
+
+    #[test]
+    fn a_client_waits_for_a_rack_mate_before_it_asks_another_rack() {
+        let ran = run(&Script { mates: 1, ..make(2) }.render(), 3);
+        for (tried, (peer, wait)) in ran.tried.iter().zip([(1, 0), (1, 10), (2, 0)]) {
+            assert!(
+                tried.contains(&format!("10.77.0.{peer}:")) && tried.ends_with(&format!("wait={wait}")),
+                "{tried}"
+            );
+        }
     }
 
     #[test]

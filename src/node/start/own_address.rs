@@ -1,7 +1,7 @@
-//! Chooses the address that `bootfabric up` serves from, and configures it on the interface.
+//! Chooses the address that `bootfabric up` or an installed machine serves from, and configures it on the interface.
 //!
-//! Bare machines reach a node only if they and the node are in one subnet. Where this node gives addresses, that is the
-//! fabric's subnet; next to another DHCP server it is that server's. A missing address is added; existing ones
+//! Bare machines reach a node only if they and the node are in one subnet. Where this node gives addresses, that is one of the
+//! fabric's subnets; next to another DHCP server it is that server's. A missing address is added; existing ones
 //! are never replaced.
 
 use std::collections::BTreeSet;
@@ -10,6 +10,7 @@ use std::net::Ipv4Addr;
 use anyhow::Context;
 use ipnet::Ipv4Net;
 use machine::network::netlink::{self, LinkIndex};
+use model::configuration::Configuration;
 use model::event::{Event, Events};
 use model::node_options::{DhcpMode, NodeConfig};
 use pxe::dhcp::arp::{PROBE_TIME, probe};
@@ -32,8 +33,10 @@ type Chosen = (Ipv4Net, Option<String>);
 /// The inputs for choosing the address.
 pub(crate) struct AddressChooser<'a> {
     pub(crate) config: &'a NodeConfig,
-    /// The fabric's subnet, if the settings are known.
-    pub(crate) subnet: Option<&'a Subnet>,
+    /// The fabric's configuration, if the settings are known.
+    pub(crate) configuration: Option<&'a Configuration>,
+    /// The addresses that an installed machine should have, the best first.
+    pub(crate) preferred: Vec<Ipv4Net>,
     /// Sockets to look for a DHCP server with; `None` if DHCP is off.
     pub(crate) sockets: Option<DhcpSockets>,
     pub(crate) node: MemberId,
@@ -61,12 +64,22 @@ impl AddressChooser<'_> {
             .iter()
             .map(|&(address, prefix)| Ipv4Net::new(address, prefix))
             .collect::<Result<_, _>>()?;
-        let Some(subnet) = self.subnet else {
+        let Some(configuration) = self.configuration else {
             let address = self.config.address.or_else(|| present.first().copied());
             let address =
                 address.context("no settings in the store: make a fabric with `bootfabric init`")?;
             return configure(&interface, &present, address, None);
         };
+        let mut known = self.config.address.iter().chain(&self.preferred).chain(&present);
+        let subnet = known.find_map(|own| configuration.subnet_of(own.addr()));
+        let has_own = self.config.address.is_none()
+            && present.iter().any(|own| configuration.link().network.contains(own.addr()));
+        let subnet = subnet.filter(|_| !has_own).unwrap_or(configuration.link());
+        if let Some(address) = first_free(&interface, &present, &self.preferred).await? {
+            let is_new = !present.contains(&address);
+            is_new.then(|| add(&interface, address)).transpose()?;
+            return Ok((address, is_new.then(|| "this machine's fixed or last address".to_owned())));
+        }
         if let Some(address) = self.config.address {
             return configure(&interface, &present, address, Some(subnet.network));
         }
@@ -139,6 +152,24 @@ fn configure(
     };
     add(interface, wanted)?;
     Ok((wanted, Some(added)))
+}
+
+/// Returns the first of `addresses` that no other host uses (RFC 5227).
+async fn first_free(
+    interface: &Interface,
+    present: &[Ipv4Net],
+    addresses: &[Ipv4Net],
+) -> anyhow::Result<Option<Ipv4Net>> {
+    for address in addresses {
+        let context = || format!("cannot probe on {}", interface.name);
+        if present.contains(address)
+            || !probe(interface, address.addr(), PROBE_TIME).await.with_context(context)?
+        {
+            return Ok(Some(*address));
+        }
+        tracing::warn!("another host uses this machine's address {}", address.addr());
+    }
+    Ok(None)
 }
 
 /// Takes a free address of the fabric's pool, after asking the link whether another host uses it (RFC 5227).

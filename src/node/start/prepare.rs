@@ -15,10 +15,12 @@ use machine::carry;
 use model::configuration::Configuration;
 use model::event::{Event, Events};
 use model::node_options::NodeConfig;
+use model::racks;
 use model::settings::{self, RELEASE_HEAD, SETTINGS_HEAD};
 use tokio::net::UnixListener;
 
 use super::begin::Startup;
+use super::installed;
 use super::own_address::{AddedAddress, AddressChooser};
 use crate::content::fetch::PROGRESS_PACE;
 use crate::serve::dhcp;
@@ -77,12 +79,33 @@ pub(super) async fn prepare(startup: &mut Startup, events: &Events) -> anyhow::R
     let http_port = config.http_port.or(signed.map(|signed| signed.http_port)).unwrap_or(80);
     let swarm_port = config.swarm_port.or(signed.map(|signed| signed.swarm_port)).unwrap_or(7744);
     choose_address(startup, node, settings.as_ref(), events).await?;
+    settle_in(startup, settings.as_ref());
     let added_address = (startup.origin == Origin::Operator).then(|| AddedAddress::of(&startup.config));
     let http =
         SocketAddrV4::new(startup.config.address.context("the node has no address")?.addr(), http_port);
     startup.sockets.bind_http(http)?;
     let control = first.map_or_else(|| control_socket(startup), Ok)?;
     Ok(Prepared { control, store, settings, http, swarm_port, added_address })
+}
+
+/// Gives a new node with a store on a disk the rack of its subnet, and lets a machine remember its address.
+fn settle_in(Startup { config, origin, .. }: &mut Startup, settings: Option<&StoredSettings>) {
+    if origin.continues() || Storage::of(config) != Storage::Disk {
+        return;
+    }
+    // An installed machine has the kernel line of its installation, and may have been moved since.
+    let may_follow =
+        config.rack.is_empty() || *origin == Origin::FirstStage && racks::is_default(&config.rack);
+    let rack =
+        settings.zip(config.address).and_then(|(it, address)| it.configuration.rack_at(address.addr()));
+    if let Some(rack) = rack.filter(|_| may_follow) {
+        config.rack = rack;
+    }
+    if *origin == Origin::FirstStage
+        && let Err(error) = installed::remember(config)
+    {
+        tracing::warn!("{error:#}; a start from the disk may get another address");
+    }
 }
 
 /// Returns the control socket: the predecessor's, or a new one.
@@ -171,15 +194,21 @@ async fn choose_address(
     if config.address.is_some() && *origin != Origin::Operator && !may_be_lost {
         return Ok(());
     }
+    let configuration = settings.map(|stored| &stored.configuration);
+    let of_installed = configuration.filter(|_| *origin == Origin::FirstStage);
     let chooser = AddressChooser {
         config,
-        subnet: settings.map(|stored| stored.configuration.link()),
+        configuration,
+        preferred: of_installed.map(|it| installed::addresses(config, it)).unwrap_or_default(),
         sockets: sockets.copy_dhcp().context("cannot duplicate a socket")?,
         node: dhcp::member_id(node),
         fabric: *FabricTag::of(config.trust_root.as_bytes()).as_bytes(),
         events,
     };
     let (address, is_added) = chooser.choose().await?;
+    if let Some(Err(error)) = of_installed.map(|it| installed::set_router(config, it, address)) {
+        tracing::warn!("{error:#}");
+    }
     config.address = Some(address);
     config.added_address = (may_be_lost || is_added && *origin == Origin::Operator).then_some(address);
     Ok(())

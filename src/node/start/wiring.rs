@@ -42,6 +42,7 @@ use crate::peers::machine_states::writer::{Reported, StateWriter};
 use crate::peers::members;
 use crate::peers::neighbours::Neighbours;
 use crate::peers::publish::Publisher;
+use crate::peers::reach::Reach;
 use crate::peers::rollouts::{RolloutRequests, RolloutTracker};
 use crate::peers::search::PeerSearch;
 use crate::peers::settings::{Applier, SettingsClient, SettingsSync, activate};
@@ -52,7 +53,7 @@ use crate::serve::signed_image::SignedBoots;
 use crate::serve::sockets::SocketRole;
 use crate::serve::steps::BootSteps;
 use crate::subjects::{
-    FabricWriters, Link, NeighbourWriters, ObservedWriters, Options, Ownership, Readers, SearchWriters,
+    FabricWriters, Link, NeighbourWriters, ObservedWriters, Options, ReachWriters, Readers, SearchWriters,
     ServeWriters, Shared, Storage, Writers, requests,
 };
 use crate::supervisor::Supervisor;
@@ -83,6 +84,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         wiring.start_serving(write.serve, &mut startup, views.clone(), http, &bounds, &stop)?;
     wiring.start_search(write.search, SocketAddrV4::new(me.address, swarm_port));
     wiring.start_neighbours(write.neighbours, peering, me);
+    wiring.start_reach(write.reach);
     let (publisher, rollouts) = wiring.start_fabric(write.fabric, last_settings);
     wiring.start_machine(write.machine, write.content);
     let successors = wiring.start_control(control, views, publisher, rollouts, &stop);
@@ -234,6 +236,7 @@ impl Wiring {
             signed: SignedBoots::default(),
         });
         let files = NodeFiles {
+            rack: self.options.rack().to_owned(),
             store: self.store.clone(),
             exchange: self.exchange.clone(),
             own: startup.own_files.clone(),
@@ -278,9 +281,9 @@ impl Wiring {
         Ok((boot, http))
     }
 
-    /// Starts to look for the fabric, on an operator's computer. Machines get their first peers when they boot.
+    /// Starts to look for the fabric, if the store is on a disk. Other machines get their first peers when they boot.
     fn start_search(&mut self, SearchWriters { has_known_peers }: SearchWriters, own: SocketAddrV4) {
-        if (self.options.ownership, self.options.storage) == (Ownership::Operator, Storage::Disk) {
+        if self.options.storage == Storage::Disk {
             self.tasks.spawn(PeerSearch {
                 swarm: self.swarm.clone(),
                 own,
@@ -306,8 +309,27 @@ impl Wiring {
             write,
         });
         let (services, offer) = (read.services.clone(), read.offer.clone());
-        self.tasks.spawn(Announcer { swarm: swarm.clone(), me, services, offer });
+        self.tasks.spawn(Announcer {
+            swarm: swarm.clone(),
+            me,
+            services,
+            offer,
+            obstacles: read.obstacles.clone(),
+        });
         self.tasks.spawn(IdentityWriter { options: Arc::clone(&self.options), swarm: swarm.clone() });
+    }
+
+    /// Starts to test the ports of a neighbour.
+    fn start_reach(&mut self, ReachWriters { obstacles }: ReachWriters) {
+        self.tasks.spawn(Reach {
+            options: Arc::clone(&self.options),
+            swarm: self.swarm.clone(),
+            members: self.read.members.clone(),
+            link: self.read.link.clone(),
+            settings: self.read.settings.clone(),
+            received: self.read.obstacles_received.clone(),
+            obstacles,
+        });
     }
 
     /// Starts the tasks that follow what operators sign and what machines report.
@@ -457,6 +479,7 @@ impl Wiring {
             refused: self.read.refused.clone(),
             services: self.read.services.clone(),
             share: self.read.share.clone(),
+            obstacles: self.read.obstacles.clone(),
             boots: self.read.boots.clone(),
         }
     }

@@ -10,6 +10,7 @@ use fabric::trust::{Release, Settings};
 use linux::mac::Mac;
 use model::configuration::Configuration;
 use rollout::{Knowledge, Progress, Reports, Rollout, Step};
+use serde::{Deserialize, Serialize};
 
 use super::{Reader, Shared};
 
@@ -29,6 +30,45 @@ pub(crate) struct Member {
 pub(crate) fn online(members: &[Member], own: Option<Mac>) -> BTreeSet<Mac> {
     members.iter().filter_map(|member| member.info.mac).map(Mac).chain(own).collect()
 }
+
+/// What keeps a node from reaching a neighbour. Nodes send it to each other: add variants at the end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Obstacle {
+    /// The machine lives, but these ports do not answer.
+    Firewall {
+        /// The TCP ports.
+        tcp: Vec<u16>,
+        /// The UDP ports.
+        udp: Vec<u16>,
+    },
+    /// It is in the same subnet and has other peers, but does not answer ARP.
+    Isolation,
+    /// Small packets arrive, but none of this size.
+    Mtu(u32),
+}
+
+impl Obstacle {
+    /// Whether it stops a machine that boots from the neighbour. Firmware uses no large packets.
+    pub(crate) fn stops_boots(&self) -> bool {
+        !matches!(self, Self::Mtu(_))
+    }
+
+    /// Says what the node `tester` has found.
+    pub(crate) fn describe(&self, tester: &str) -> String {
+        match self {
+            Self::Firewall { tcp, udp } => {
+                let tcp = tcp.iter().map(|port| format!("{port}/tcp"));
+                let ports: Vec<_> = tcp.chain(udp.iter().map(|port| format!("{port}/udp"))).collect();
+                format!("{tester} cannot reach {}", ports.join(", "))
+            }
+            Self::Isolation => format!("no frames pass between it and {tester}"),
+            Self::Mtu(bytes) => format!("packets of {bytes} bytes from {tester} do not arrive"),
+        }
+    }
+}
+
+/// The nodes that cannot be reached, each with the name of the other node and the obstacle.
+pub(crate) type Obstacles = BTreeMap<NodeId, (String, Obstacle)>;
 
 /// What this node has seen happen.
 #[derive(Debug, Clone, Default)]

@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use anyhow::Context;
 use fabric::id::{Hash, NodeId, ObjectId};
@@ -18,6 +19,14 @@ const CONFIG_FILE: &str = "node.json";
 const KEY_FILE: &str = "node.key";
 /// The UUID that the machine's firmware reports.
 const UUID_FILE: &str = "/sys/class/dmi/id/product_uuid";
+
+/// Returns the name that `configuration` gives this machine, whose boot card has the hardware address `mac`.
+pub(crate) fn name_in(configuration: &Configuration, mac: &str) -> Option<String> {
+    // Read once: the agent of the first stage enters a root without `/sys`.
+    static UUID: LazyLock<Option<String>> = LazyLock::new(|| std::fs::read_to_string(UUID_FILE).ok());
+    let uuid = UUID.as_ref().and_then(|uuid| uuid.trim().parse().ok());
+    configuration.name_of(mac.parse().ok(), uuid).map(str::to_owned)
+}
 
 /// How a node started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,7 +110,6 @@ pub(crate) struct Options {
     pub(crate) epoch: u64,
     /// The seal of the signed image that runs, while the node only finds out whether it is the right one.
     pub(crate) unchecked: Option<Hash>,
-    uuid: Option<String>,
     /// The form in which other processes get these options.
     config: NodeConfig,
 }
@@ -129,7 +137,6 @@ impl Options {
                 .ok()
                 .and_then(|line| sealed::unchecked(&line))
                 .filter(|_| origin == Origin::FirstStage),
-            uuid: std::fs::read_to_string(UUID_FILE).ok(),
             config,
         })
     }
@@ -161,8 +168,12 @@ impl Options {
 
     /// Returns the name that `configuration` gives this machine.
     pub(crate) fn name_in(&self, configuration: &Configuration) -> Option<String> {
-        let uuid = self.uuid.as_ref().and_then(|uuid| uuid.trim().parse().ok());
-        configuration.name_of(self.config.mac.parse().ok(), uuid).map(str::to_owned)
+        name_in(configuration, &self.config.mac)
+    }
+
+    /// Returns the name of the node's rack; empty if it has none.
+    pub(crate) fn rack(&self) -> &str {
+        &self.config.rack
     }
 
     /// See [`NodeConfig::root_mode`].

@@ -17,10 +17,10 @@ const MAX_REQUESTS: u32 = 3;
 /// What a server has granted. Anybody can send it, so none of it decides what the machine runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lease {
-    pub(super) address: Ipv4Net,
-    pub(super) gateway: Option<Ipv4Addr>,
+    pub(crate) address: Ipv4Net,
+    pub(crate) gateway: Option<Ipv4Addr>,
     /// The machines that may be nodes: the DHCP server, and the boot server that it names.
-    pub(super) servers: Vec<Ipv4Addr>,
+    pub(crate) servers: Vec<Ipv4Addr>,
     pub(super) name: Option<String>,
 }
 
@@ -65,6 +65,8 @@ pub(super) struct Client {
     /// The machine's UUID, by which the configuration may know it.
     uuid: Option<[u8; 16]>,
     transaction: u32,
+    /// The address that it asks for.
+    pub(super) wanted: Option<Ipv4Addr>,
     /// The chosen server and its address for this machine.
     offer: Option<(Ipv4Addr, Ipv4Addr)>,
     requests: u32,
@@ -72,7 +74,7 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(mac: Mac, uuid: Option<[u8; 16]>, transaction: u32) -> Self {
-        Self { mac, uuid, transaction, offer: None, requests: 0 }
+        Self { mac, uuid, transaction, wanted: None, offer: None, requests: 0 }
     }
 
     /// Returns the packet to broadcast: at first, after [`Next::Send`], and after each timeout.
@@ -88,7 +90,10 @@ impl Client {
                 options
                     .extend([DhcpOption::ServerIdentifier(server), DhcpOption::RequestedIpAddress(address)]);
             }
-            None => options.push(DhcpOption::MessageType(MessageType::Discover)),
+            None => {
+                options.push(DhcpOption::MessageType(MessageType::Discover));
+                options.extend(self.wanted.map(DhcpOption::RequestedIpAddress));
+            }
         }
         let none = Ipv4Addr::UNSPECIFIED;
         let mut message = Message::new_with_id(self.transaction, none, none, none, none, &self.mac.0);

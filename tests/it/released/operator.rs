@@ -9,7 +9,7 @@ use std::process::{Command, Output};
 use anyhow::{Context, ensure};
 use bootfabric::node::config::NodeConfig;
 use fabric::trust::KeyDir;
-use netlab::{Host, wait_until};
+use netlab::{Host, Process, wait_until};
 use serde_json::Value;
 
 use crate::dhcp_lab::{Link, Node, PATIENCE};
@@ -122,12 +122,18 @@ impl Operator {
     pub(crate) fn up(&self, link: &Link, name: &str, number: u8) -> anyhow::Result<Node> {
         let address = Ipv4Addr::new(10, 77, 0, number);
         let host = link.host(name, &format!("{address}/22"))?;
+        Ok(Node { process: self.up_on(&host)?, host, address })
+    }
+
+    /// Starts the operator's node on a host that has an address.
+    pub(crate) fn up_on(&self, host: &Host) -> anyhow::Result<Process> {
         let mut up = host.command(&self.program);
-        up.args(["up", "--interface", host.interface(), "--name", name, "--fabric"]).arg(self.path("home"));
+        up.args(["up", "--interface", host.interface(), "--name", host.name(), "--fabric"])
+            .arg(self.path("home"));
         up.arg("--state").arg(self.path("state")).arg("--events").arg(host.events_path());
         let process = host.spawn("up", &mut up)?;
         host.events().wait_for_name("node-started", PATIENCE).with_context(|| process.describe())?;
-        Ok(Node { host, process, address })
+        Ok(process)
     }
 
     /// Starts `program` as the node of a machine at 10.77.0.`number` that has booted `release` from [`ORIGIN`].
@@ -140,30 +146,51 @@ impl Operator {
         release: &str,
         private: bool,
     ) -> anyhow::Result<Node> {
-        let file = |kind: &str| self.path(&format!("{}.{kind}", host.name()));
-        if !file("etc").exists() {
-            fs::create_dir(file("etc"))?;
-            ETC.iter().try_for_each(|(name, text)| fs::write(file("etc").join(name), text))?;
-        }
         let address = Ipv4Addr::new(10, 77, 0, number);
-        let trust_root = KeyDir::new(self.path("home/keys")).trust_root()?;
         let config = NodeConfig {
             address: Some(format!("{address}/22").parse()?),
             first_peers: vec![ORIGIN],
             release: Some(release.parse()?),
+            private,
+            ..self.config_of(host)?
+        };
+        Ok(Node { host: host.clone(), process: self.start_agent(program, host, &config)?, address })
+    }
+
+    fn file_of(&self, host: &Host, kind: &str) -> PathBuf {
+        self.path(&format!("{}.{kind}", host.name()))
+    }
+
+    /// Returns the options of a machine's node, without those of a boot script.
+    pub(crate) fn config_of(&self, host: &Host) -> anyhow::Result<NodeConfig> {
+        let trust_root = KeyDir::new(self.path("home/keys")).trust_root()?;
+        Ok(NodeConfig {
             http_port: Some(80),
             swarm_port: Some(7744),
-            store: file("store"),
-            state: file("state"),
+            store: self.file_of(host, "store"),
+            state: self.file_of(host, "state"),
             events: Some(host.events_path().into()),
-            private,
             ..NodeConfig::booted(host.name(), host.interface(), host.mac().to_string(), trust_root)
-        };
+        })
+    }
+
+    /// Starts `program` as the first stage does.
+    pub(crate) fn start_agent(
+        &self,
+        program: &Path,
+        host: &Host,
+        config: &NodeConfig,
+    ) -> anyhow::Result<Process> {
+        let file = |kind| self.file_of(host, kind);
+        if !file("etc").exists() {
+            fs::create_dir(file("etc"))?;
+            ETC.iter().try_for_each(|(name, text)| fs::write(file("etc").join(name), text))?;
+        }
         config.write(&file("stage"))?;
         let mut agent = host.command("unshare");
         agent.args(["--mount", "--uts", "sh", "-c", MACHINE, "sh"]).arg(file("etc"));
         agent.arg(program).args(["agent", "--first-stage"]).arg(file("stage"));
-        Ok(Node { host: host.clone(), process: host.spawn("agent", &mut agent)?, address })
+        Ok(host.spawn("agent", &mut agent)?)
     }
 
     /// Waits until the file `name` in the `/etc` of a machine has this text; `None` means that it is missing.

@@ -66,7 +66,7 @@ fn all_texts_and_other_files_come_back() {
     written.insert("more/nodes.toml".into(), b"all.timezone = 'UTC'\n".into());
     written.insert("motd".into(), b"\xffhello".into());
     let signed = signable(&written).unwrap().files;
-    assert_eq!(signed.keys().collect::<Vec<_>>(), ["bootfabric.edition-4", "cluster.toml", "motd"]);
+    assert_eq!(signed.keys().collect::<Vec<_>>(), ["bootfabric.edition-5", "cluster.toml", "motd"]);
     assert_eq!(*as_written(&signed), written);
     // An older program exports all files, and a newer one signs them again.
     assert_eq!(signable(&signed).unwrap().files, signed);
@@ -86,17 +86,19 @@ fn each_edition_gets_all_that_it_knows() {
     let names = signable(&one_text(&third)).unwrap().files.into_keys().collect::<Vec<_>>();
     assert_eq!(names, ["bootfabric.edition-2", "bootfabric.edition-3", "cluster.toml"]);
 
-    let written = one_text(&format!("{third}all.agent.cpus = '0'\ngroup.g.network.ib.later = 1\n"));
+    let fourth = format!("{third}all.agent.cpus = '0'\n");
+    let written = one_text(&format!("{fourth}group.g.network.ib.later = 1\n"));
     let Signable { mut files, left_out } = signable(&written).unwrap();
     assert_eq!(*as_written(&files), written);
     let of = |edition| left_out.iter().filter(move |field| field.edition == edition).map(LeftOut::field);
     assert_eq!(of(3).collect::<Vec<_>>(), ["admit", "group.g.scratch", "node.b"]);
-    assert_eq!(of(4).collect::<Vec<_>>(), ["all.agent", "group.g.network.ib.later"]);
+    assert_eq!(of(4).collect::<Vec<_>>(), ["all.agent"]);
+    assert_eq!(of(5).collect::<Vec<_>>(), ["group.g.network.ib.later"]);
     assert_eq!(left_out.len(), signed.left_out.len() + 5);
     assert_eq!(files[GENERATED], signed.files[GENERATED]);
     // A program of an earlier edition skips these files.
-    for (skipped, text) in [("bootfabric.edition-4", third.as_str()), ("bootfabric.edition-3", second)] {
-        files.remove(skipped).unwrap();
+    for (skipped, text) in [(5, fourth.as_str()), (4, third.as_str()), (3, second)] {
+        files.remove(&format!("{LATER}{skipped}")).unwrap();
         assert_eq!(merged(&as_written(&files)).unwrap(), text.parse().unwrap());
     }
 }

@@ -20,7 +20,7 @@ pub(super) fn reduce(mut whole: Table) -> (Table, Vec<Vec<String>>) {
     (whole, left_out)
 }
 
-fn is_known(path: &[&str], value: &Value) -> bool {
+pub(super) fn is_known(path: &[&str], value: &Value) -> bool {
     let is_added = match path {
         ["admit"] | ["all", "bmc"] | ["group" | "node", _, "bmc"] => true,
         ["all", "bmc", field] | ["group" | "node", _, "bmc", field] => BMC.contains(field),

@@ -17,9 +17,15 @@ use crate::limits::Rate;
 pub struct Agent {
     pub(super) cpus: Option<OrFalse<CpuList>>,
     pub(super) job_upload_limit: Option<OrFalse<Rate>>,
+    pub(super) open_ports: Option<bool>,
 }
 
 impl Agent {
+    /// Whether the node opens its ports in the image's firewall.
+    pub fn opens_ports(&self) -> bool {
+        self.open_ports == Some(true)
+    }
+
     /// Returns the CPUs to which the node is pinned.
     pub fn cpus(&self) -> Option<&BTreeSet<usize>> {
         Some(&self.cpus.as_ref()?.0.as_ref()?.0)

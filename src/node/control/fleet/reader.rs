@@ -28,8 +28,6 @@ use crate::subjects::{History, Reader, online};
 
 /// Other nodes that a page knows, for when this one dies.
 const MAX_OTHERS: usize = 8;
-/// The kernel argument that names a machine's rack.
-const RACK: &str = "bootfabric.rack=";
 
 /// Reads all that the model needs.
 #[derive(Clone)]
@@ -99,12 +97,13 @@ impl FleetReader {
         let configuration = settings.as_ref().map(|settings| &*settings.configuration);
         let by_mac: HashMap<Mac, &MemberInfo> =
             nodes.iter().filter_map(|it| Some((Mac(it.mac?), it))).collect();
-        let History { left, notices } = self.history.get();
+        let (History { left, notices }, obstacles) = (self.history.get(), self.status.obstacles.get());
         let machine = |status: MachineStatus| {
             let mac = status.mac.parse::<Mac>().ok();
             let mut machine = machine(status, mac.and_then(|mac| states.get(&mac)));
             if let Some(node) = mac.and_then(|mac| by_mac.get(&mac)) {
                 machine.rack = if is_rack(&node.rack) { node.rack.clone() } else { String::new() };
+                machine.obstacle = obstacles.get(&node.node).map(|(by, it)| (it.clone(), it.describe(by)));
                 machine.key_problem =
                     identities.get(&node.node).map(|it| it.problem.clone()).unwrap_or_default();
             }
@@ -199,12 +198,15 @@ fn add_configuration(machines: &mut Vec<MachineFacts>, configuration: &Configura
     machines.extend(unseen);
     for machine in machines.iter_mut().filter(|machine| listed.contains(machine.name.as_str())) {
         let name = machine.name.as_str();
-        let rack = configuration.kernel_args(Some(name)).rsplit(' ').find_map(|word| word.strip_prefix(RACK));
-        machine.rack = rack.map_or_else(|| std::mem::take(&mut machine.rack), str::to_owned);
+        let rack = Some(configuration.rack_of(Some(name), None)).filter(|rack| !rack.is_empty());
+        machine.rack = rack.unwrap_or_else(|| std::mem::take(&mut machine.rack));
         machine.groups = configuration.groups_of(Some(name)).to_vec();
         machine.address = machine.address.or(configuration.addresses_of(name).first().copied());
         machine.has_bmc = configuration.bmc(name).is_some();
         machine.listed = true;
+    }
+    for machine in machines.iter_mut().filter(|machine| machine.rack.is_empty()) {
+        machine.rack = machine.address.and_then(|address| configuration.rack_at(address)).unwrap_or_default();
     }
 }
 

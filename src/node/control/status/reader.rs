@@ -21,8 +21,8 @@ use crate::peers::identities;
 use crate::peers::machine_states::{self, KnownState, MachineState};
 use crate::subjects::boots::Boots;
 use crate::subjects::{
-    ActiveSettings, KnownRelease, Link, Member, NotAdmitted, Options, Reader, Releases, Services, Shared,
-    online,
+    ActiveSettings, KnownRelease, Link, Member, NotAdmitted, Obstacles, Options, Reader, Releases, Services,
+    Shared, online,
 };
 
 /// Reads all that the status shows.
@@ -37,6 +37,7 @@ pub(crate) struct StatusReader {
     pub(crate) refused: Reader<Option<NotAdmitted>>,
     pub(crate) services: Reader<Services>,
     pub(crate) share: Reader<Option<(BlobId, ShareReport)>>,
+    pub(crate) obstacles: Reader<Obstacles>,
     pub(crate) boots: Reader<Boots>,
 }
 
@@ -78,6 +79,8 @@ impl StatusReader {
         });
         let (address, release) = (options.address.addr(), self.releases.own.get());
         let nodes = members.iter().map(|member| member.info.address).chain([address]).collect();
+        let is_blocked =
+            self.obstacles.read(|all| all.get(&options.node).is_some_and(|(_, it)| it.stops_boots()));
         Status {
             node: options.node.0,
             name: options.name.clone(),
@@ -85,7 +88,7 @@ impl StatusReader {
             mac: options.hardware_address().to_owned(),
             address: Some(address),
             version: env!("CARGO_PKG_VERSION").into(),
-            serves_boot: services.serves_boot,
+            serves_boot: services.serves_boot && !is_blocked,
             private: options.private,
             refused: self.refused.get().map(|refused| format!("{refused}; {}", refused.remedy())),
             release: release.as_deref().map(|KnownRelease { id, release }| ReleaseStatus {

@@ -1,0 +1,36 @@
+//! Checks that the machines of different subnets can reach each other.
+
+use pxe::dhcp::Subnet;
+
+use super::Findings;
+use super::places::Places;
+use crate::configuration::file::field;
+use crate::configuration::text::Texts;
+use crate::configuration::{Configuration, Problem};
+
+/// Finds subnets without a router, and routers outside of their subnet. A group or a node may name a router of its own,
+/// so these are notes.
+pub(super) fn check(configuration: &Configuration, places: &Places<'_>, findings: &mut Findings) {
+    let is_routed = configuration.subnets().count() > 1;
+    for Subnet { network, .. } in configuration.subnets() {
+        let name = format!("{}/{}", network.address(), network.prefix());
+        let why = match configuration.gateway_of(network.address(), None) {
+            None if is_routed => {
+                "this subnet has no router, so its machines cannot reach those of other subnets: set `routers`".to_owned()
+            }
+            Some(router) if !network.contains(router) => {
+                format!("the router {router} lies outside of this subnet: name its address inside")
+            }
+            _ => continue,
+        };
+        findings.notes.push(problem(places.texts, &name, why));
+    }
+}
+
+/// Describes an error in a subnet. The fabric's own may have no section.
+fn problem(texts: &Texts<'_>, name: &str, why: String) -> Problem {
+    let (whole, _) = texts.parse();
+    let subnets = whole.get("subnet").and_then(|all| all.get_ref().as_table());
+    let at = subnets.and_then(|all| all.get_key_value(name).or_else(|| all.iter().next()));
+    Problem::new(texts, &at.map(|(key, _)| key.span()).unwrap_or_default(), field("subnet", name), why)
+}

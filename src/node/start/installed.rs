@@ -1,0 +1,78 @@
+//! The address and the router of a machine that starts from its disk while no DHCP server answers.
+
+use std::net::Ipv4Addr;
+
+use anyhow::Context;
+use ipnet::Ipv4Net;
+use machine::network::netlink::{self, LinkIndex};
+use machine::network::{State, gateway};
+use model::configuration::Configuration;
+use model::home::address::LastAddress;
+use model::kernel_line::Parsed;
+use model::network::links::Route;
+use model::node_options::NodeConfig;
+
+use crate::subjects::name_in;
+
+/// Returns what the machine had last.
+fn last(config: &NodeConfig) -> Option<LastAddress> {
+    LastAddress::read(&config.store, config.mac.parse().ok()?)
+}
+
+/// Returns the addresses that the machine should have, the best first.
+pub(super) fn addresses(config: &NodeConfig, configuration: &Configuration) -> Vec<Ipv4Net> {
+    let of_card = config.mac.parse().ok().and_then(|card| configuration.reserved(card));
+    let name = name_in(configuration, &config.mac);
+    let fixed = of_card.or_else(|| configuration.addresses_of(&name?).first().copied());
+    let fixed = fixed.and_then(|address| Ipv4Net::new(address, configuration.prefix_of(address)).ok());
+    preferred(fixed, last(config).map(|last| last.address))
+}
+
+/// A fixed address in another subnet than the last one would not work here, and DHCP would not give it either.
+fn preferred(fixed: Option<Ipv4Net>, last: Option<Ipv4Net>) -> Vec<Ipv4Net> {
+    let fixed = fixed.filter(|fixed| last.is_none_or(|last| fixed.contains(&last.addr())));
+    fixed.into_iter().chain(last.filter(|last| Some(*last) != fixed)).collect()
+}
+
+/// Sets the default route that a boot script would give the machine at `address`, else its last one.
+pub(super) fn set_router(
+    config: &NodeConfig,
+    configuration: &Configuration,
+    address: Ipv4Net,
+) -> anyhow::Result<()> {
+    let name = name_in(configuration, &config.mac);
+    let routers = [
+        Parsed::read(configuration.kernel_args(name.as_deref())).line.gateway,
+        configuration.gateway_of(address.addr(), name.as_deref()),
+        last(config).and_then(|last| last.gateway),
+    ];
+    let is_usable = |router: &Ipv4Addr| address.contains(router) && *router != address.addr();
+    let Some(router) = routers.into_iter().flatten().find(is_usable) else { return Ok(()) };
+    netlink::set_route(LinkIndex::of(&config.interface)?, &Route::default_via(router.into()))
+        .with_context(|| format!("cannot set the route via {router}"))
+}
+
+/// Writes the machine's address and router into its store, for its next start.
+pub(super) fn remember(config: &NodeConfig) -> anyhow::Result<()> {
+    let gateway = match State::read(&config.state) {
+        Some(state) => state.base.gateway,
+        None => gateway(&config.interface)?,
+    };
+    let (Ok(mac), Some(address)) = (config.mac.parse(), config.address) else { return Ok(()) };
+    LastAddress { mac, address, gateway }.write(&config.store)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_fixed_address_comes_first_if_the_machine_is_in_its_subnet() {
+        let [fixed, near, far] =
+            ["10.77.0.10/22", "10.77.3.6/22", "10.88.0.5/24"].map(|it| it.parse().unwrap());
+        assert_eq!(preferred(Some(fixed), None), [fixed]);
+        assert_eq!(preferred(Some(fixed), Some(fixed)), [fixed]);
+        assert_eq!(preferred(Some(fixed), Some(near)), [fixed, near]);
+        assert_eq!(preferred(Some(fixed), Some(far)), [far]);
+    }
+}
