@@ -33,7 +33,7 @@ use parking_lot::Mutex;
 
 use crate::boot_watch::{Failure, watch};
 use crate::show::Show;
-use crate::topology::{HostSection, Topology, matches};
+use crate::topology::{HostSection, Topology, matches, router};
 use crate::{damage, spawn_up};
 use cables::{Cable, block, shape};
 use request::{Answer, Executed, Power, Request, Service, State, send};
@@ -213,11 +213,14 @@ impl Keeper {
         let machines = self.topology.machines();
         let machine = machines.iter().find(|machine| machine.name == name);
         let blocked = machine.and_then(|machine| machine.text.blocked);
-        let connected = cable.apply(on.port(), &Cable::default()).and_then(|()| match blocked {
-            // The kernel refuses this for a port that is down.
-            Some(time) if !cable.is_down => block(on.port(), time.0),
-            _ => Ok(()),
-        });
+        let filter = machine.map(|machine| self.topology.filter_at(machine.text.switch.get_ref(), name));
+        let filtered = on.port().filter(filter.unwrap_or_default()).map_err(Into::into);
+        let connected =
+            filtered.and_then(|()| cable.apply(on.port(), &Cable::default())).and_then(|()| match blocked {
+                // The kernel refuses this for a port that is down.
+                Some(time) if !cable.is_down => block(on.port(), time.0),
+                _ => Ok(()),
+            });
         if let Err(error) = connected {
             // Otherwise its name would remain in use.
             match on {
@@ -248,16 +251,24 @@ impl Keeper {
         text: &HostSection,
         addresses: &[String],
     ) -> anyhow::Result<Vec<Process>> {
+        let is_router = self.topology.router.is_some() && name == router::ROUTER;
         for (number, above) in text.switch.get_ref().0.iter().enumerate() {
             let interface = format!("eth{number}");
-            if number > 0 {
-                host.connect(self.switch(above)?, &interface)?;
-            }
+            let port =
+                if number > 0 { host.connect(self.switch(above)?, &interface)? } else { host.port().clone() };
+            port.filter(self.topology.filter_at(above, name))?;
             if let Some(address) = addresses.get(number) {
+                if let Some(mac) = router::mac_at(address).filter(|_| is_router) {
+                    host.namespace().ip(&["link", "set", &interface, "address", &mac])?;
+                }
                 host.namespace().ip(&["address", "add", address, "dev", &interface])?;
+                if let Some(router) = self.topology.gateway_at(above).filter(|_| number == 0) {
+                    host.namespace().ip(&["route", "add", "default", "via", &router.to_string()])?;
+                }
             }
         }
-        if let Some(rate) = text.link.or(self.topology.defaults.link) {
+        // The cables of the lab's router have the rates of the switches.
+        if let Some(rate) = text.link.or(self.topology.defaults.link).filter(|_| !is_router) {
             host.port().shape(shape(rate))?;
         }
         self.connect_to_bmcs(host)?;

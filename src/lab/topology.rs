@@ -6,24 +6,28 @@ mod check;
 pub mod configuration;
 pub mod devices;
 pub mod needs;
+pub(crate) mod router;
 pub mod secure_boot;
 mod sources;
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
+use ipnet::Ipv4Net;
 use model::configuration::bmc::Protocol;
 use model::configuration::{OneOrMany, Problem, Problems, saved};
 use model::limits::Rate;
-use netlab::Mac;
+use netlab::{Mac, PortFilter};
 use serde::Deserialize;
 use toml::Spanned;
 
 use crate::units::{Mebibytes, Time};
 use check::Mistakes;
 use devices::{CardModel, Disk};
+use router::RouterSection;
 use secure_boot::SecureBoot;
 
 /// Default machine memory in MiB.
@@ -49,6 +53,8 @@ pub struct Topology {
     pub(crate) defaults: Defaults,
     /// Switches by name.
     pub(crate) switch: BTreeMap<Spanned<String>, SwitchSection>,
+    /// The router between the switches that have a subnet.
+    pub(crate) router: Option<RouterSection>,
     /// Hosts by name.
     pub host: BTreeMap<Spanned<String>, HostSection>,
     /// Machines by name.
@@ -113,6 +119,12 @@ pub(crate) struct SwitchSection {
     pub(crate) uplink: Option<Spanned<String>>,
     /// The uplink rate in each direction.
     pub(crate) rate: Option<Rate>,
+    /// Its subnet behind the router.
+    pub(crate) subnet: Option<Spanned<Ipv4Net>>,
+    /// Whether it forwards multicast.
+    pub(crate) multicast: Option<bool>,
+    /// The hosts and machines whose DHCP replies it forwards, if not all. It always forwards those from other switches.
+    pub(crate) dhcp_trust: Option<Spanned<OneOrMany<String>>>,
 }
 
 /// A host: a network namespace in which programs run.
@@ -166,6 +178,8 @@ pub struct MachineSection {
     pub(crate) link: Option<Rate>,
     /// Its hardware address. With `count`, that of the first machine; the others get the following ones.
     pub(crate) mac: Option<Spanned<String>>,
+    /// Its fixed address in the configuration.
+    pub(crate) address: Option<Spanned<Ipv4Addr>>,
     /// UUID of its mainboard.
     pub(crate) uuid: Option<Spanned<String>>,
     /// Size of its disk.
@@ -248,6 +262,7 @@ impl Topology {
         let mut mistakes = Mistakes::default();
         topology.check(&mut mistakes);
         if mistakes.0.is_empty() {
+            topology.add_router();
             return Ok(topology);
         }
         mistakes.0.sort_by_key(|(at, _, _)| at.start);
@@ -313,6 +328,19 @@ impl Topology {
     #[must_use]
     pub fn name(&self) -> &str {
         self.name.as_deref().unwrap_or("lab")
+    }
+
+    /// Returns what the port of the host or machine `node` on a switch drops.
+    pub(crate) fn filter_at(&self, switch: &str, node: &str) -> PortFilter {
+        let Some(SwitchSection { multicast, dhcp_trust, .. }) = self.switch.get(switch) else {
+            return PortFilter::default();
+        };
+        let distrusts =
+            |trusted: &Spanned<OneOrMany<String>>| !trusted.get_ref().0.iter().any(|it| matches(it, node));
+        PortFilter {
+            multicast: *multicast == Some(false),
+            dhcp_replies: dhcp_trust.as_ref().is_some_and(distrusts),
+        }
     }
 
     /// Returns the switch above the switch `name`.

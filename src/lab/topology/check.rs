@@ -8,7 +8,7 @@ use netlab::Cidr;
 use toml::Spanned;
 
 use super::devices::{Disk, check_disks};
-use super::{HostSection, MachineInstance, MachineSection, Topology};
+use super::{HostSection, MachineInstance, MachineSection, Topology, matches};
 
 /// Maximum number of machines and hosts: each has a namespace.
 const MAX_NODES: usize = 1000;
@@ -27,6 +27,8 @@ impl Topology {
         // A mistake in the names may be that there are too many machines to list.
         if mistakes.0.is_empty() {
             self.check_identities(mistakes);
+            self.check_router(mistakes);
+            self.check_trust(mistakes);
         }
         for (name, switch) in &self.switch {
             let field = format!("switch.{}.uplink", name.get_ref());
@@ -107,6 +109,20 @@ impl Topology {
         }
     }
 
+    fn check_trust(&self, mistakes: &mut Mistakes) {
+        let names = self.kinds();
+        for (name, trusted) in
+            self.switch.iter().filter_map(|(name, it)| Some((name, it.dhcp_trust.as_ref()?)))
+        {
+            for pattern in
+                trusted.get_ref().0.iter().filter(|pattern| !names.keys().any(|it| matches(pattern, it)))
+            {
+                let why = format!("there is no host or machine `{pattern}`");
+                mistakes.add(trusted.span(), &format!("switch.{}.dhcp-trust", name.get_ref()), why);
+            }
+        }
+    }
+
     fn check_host(&self, name: &str, host: &HostSection, mistakes: &mut Mistakes) {
         let field = format!("host.{name}.switch");
         let switches = &host.switch.get_ref().0;
@@ -153,6 +169,10 @@ impl Topology {
                 mac.get_ref()
             );
             mistakes.add(mac.span(), &field("mac"), why);
+        }
+        if let Some(address) = machine.address.as_ref().filter(|_| machine.count.is_some()) {
+            let why = "an address belongs to one machine: give it a section of its own, without `count`";
+            mistakes.add(address.span(), &field("address"), why.to_owned());
         }
         if let Some(uuid) = &machine.uuid
             && uuid.get_ref().parse::<pxe::dhcp::config::MachineId>().is_err()
@@ -221,7 +241,7 @@ impl Mistakes {
         }
     }
 
-    fn add(&mut self, at: Range<usize>, field: &str, why: String) {
+    pub(super) fn add(&mut self, at: Range<usize>, field: &str, why: String) {
         self.0.push((at, field.to_owned(), why));
     }
 }

@@ -41,17 +41,22 @@ impl Topology {
                 // Writing to a string cannot fail.
                 let _ = writeln!(own, "[group.\"{group}\"]");
             }
+            own.push_str(&self.subnet_sections());
             for (number, machine) in (1..).zip(self.machines()) {
                 let _ = writeln!(own, "[node.{}]\nmac = \"{}\"", machine.name, machine.mac);
                 let image = machine.text.image.as_ref().map(toml::Spanned::get_ref);
                 let switch = machine.text.switch.get_ref();
-                let rack = Some(switch.as_str()).filter(|switch| self.uplink(switch).is_some());
+                let rack = Some(switch.as_str()).filter(|switch| {
+                    self.switch.get(*switch).is_some_and(|it| it.uplink.is_some() && it.subnet.is_none())
+                });
+                let fixed = machine.text.address.as_ref().map(|address| address.get_ref().to_string());
                 let bmc = self.bmc_of(machine.text);
                 let address = bmc.map(|_| Ipv4Addr::from_bits(BMCS.to_bits() + number).to_string());
                 for (field, value) in [
                     ("image", image.map(String::as_str)),
                     ("group", machine.text.group.as_deref()),
                     ("rack", rack),
+                    ("address", fixed.as_deref()),
                     ("bmc.protocol", bmc.map(Protocol::name)),
                     ("bmc.address", address.as_deref()),
                     ("bmc.user", bmc.map(|_| "admin")),
@@ -72,7 +77,7 @@ impl Topology {
 
 /// Adds the lab's entries in the `active` configuration of a running lab to the `files` that replace it.
 ///
-/// The lab's names, images, groups and BMCs of machines stay unless `files` sets them.
+/// The lab's subnets, and its names, images, groups and BMCs of machines stay unless `files` sets them.
 pub fn keep_own_entries(files: &mut ConfigurationFiles, active: &ConfigurationFiles) {
     // Files that were exported from the lab have its entries already.
     let Some(earlier) = active.get(OWN).filter(|_| !files.contains_key(OWN)) else { return };
@@ -90,7 +95,15 @@ pub fn keep_own_entries(files: &mut ConfigurationFiles, active: &ConfigurationFi
     let is_set = |name: &str, field: &str| {
         nodes.iter().any(|(list, node)| node.get(field).is_some() && names(list).iter().any(|it| it == name))
     };
+    let texts = files.iter().filter(|(name, _)| name.ends_with(".toml"));
+    let subnets: toml::Table = texts.flat_map(|(_, text)| sections(&parse(text), "subnet")).collect();
     let (earlier, mut own) = (parse(earlier), add_kernel_args(files));
+    for (name, subnet) in sections(&earlier, "subnet").iter().filter(|(name, _)| !subnets.contains_key(*name))
+    {
+        let _ = writeln!(own, "[subnet.\"{name}\"]");
+        let fields = subnet.as_table().into_iter().flatten();
+        own.extend(fields.filter_map(|(field, value)| Some(format!("{field} = \"{}\"\n", value.as_str()?))));
+    }
     for group in sections(&earlier, "group").keys() {
         // Writing to a string cannot fail.
         let _ = writeln!(own, "[group.\"{group}\"]");
@@ -99,7 +112,9 @@ pub fn keep_own_entries(files: &mut ConfigurationFiles, active: &ConfigurationFi
         let text = |field: &str| node.get(field)?.as_str();
         if text("mac").is_some_and(|mac| !macs.contains(mac)) && !is_set(&name, "mac") {
             let _ = writeln!(own, "[node.{name}]");
-            for field in ["mac", "image", "group", "rack"].into_iter().filter(|field| !is_set(&name, field)) {
+            for field in
+                ["mac", "image", "group", "rack", "address"].into_iter().filter(|field| !is_set(&name, field))
+            {
                 own.extend(text(field).map(|value| format!("{field} = \"{value}\"\n")));
             }
             let bmc = node.get("bmc").and_then(toml::Value::as_table).filter(|_| !is_set(&name, "bmc"));

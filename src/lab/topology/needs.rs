@@ -20,12 +20,14 @@ pub enum Feature {
     Redfish,
     /// `lab ssh`.
     Ssh,
+    /// The section `[router]`.
+    Router,
 }
 
 impl Feature {
     /// All of them.
-    pub const ALL: [Self; 6] =
-        [Self::Tpm, Self::SecureBoot, Self::Signing, Self::Bmc, Self::Redfish, Self::Ssh];
+    pub const ALL: [Self; 7] =
+        [Self::Tpm, Self::SecureBoot, Self::Signing, Self::Bmc, Self::Redfish, Self::Ssh, Self::Router];
 
     /// Returns what this computer lacks for it. `stub` is the path of the UEFI stub of signed images.
     #[must_use]
@@ -56,6 +58,9 @@ impl Feature {
                 all.extend(sushy.into_iter().map(|sushy| Missing { package: None, ..sushy }));
                 all
             }
+            Self::Router => {
+                missing(&[("dnsmasq", "a router", "dnsmasq-base"), ("sysctl", "a router", "procps")])
+            }
             Self::Ssh => missing(&[("ssh", "`lab ssh`", "openssh-client")]),
         }
     }
@@ -84,6 +89,7 @@ impl Topology {
             Feature::Signing => self.needs_secure_boot() && self.fabric.is_none() && !self.image.is_empty(),
             Feature::Bmc => machines().any(|machine| self.bmc_of(machine).is_some()),
             Feature::Redfish => machines().any(|machine| self.bmc_of(machine) == Some(Protocol::Redfish)),
+            Feature::Router => self.router.is_some(),
             Feature::Ssh => false,
         };
         Feature::ALL.into_iter().filter(is_used).collect()

@@ -1,0 +1,240 @@
+//! The section `[router]`: one host between all switches that have a `subnet`, with a DHCP relay.
+//!
+//! Each such switch gets an uplink to a switch of its own, to which only the router is connected. So the rate, the faults
+//! and the metrics of uplinks apply to the cable between rack and router.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::net::Ipv4Addr;
+
+use ipnet::Ipv4Net;
+use model::configuration::OneOrMany;
+use serde::Deserialize;
+use toml::Spanned;
+
+use super::check::Mistakes;
+use super::{HostSection, SwitchSection, Topology};
+
+/// The name of the router's host.
+pub(crate) const ROUTER: &str = "router";
+/// The addresses at the start of a subnet that are no part of its pool.
+const FIXED: u32 = 16;
+
+/// The router.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+pub(crate) struct RouterSection {
+    /// Where its relay forwards to: addresses, or names of hosts and machines that have an `address`.
+    relay_to: Spanned<OneOrMany<String>>,
+}
+
+/// Returns the router's address in a subnet: the first.
+fn router_of(subnet: Ipv4Net) -> Ipv4Addr {
+    Ipv4Addr::from_bits(subnet.network().to_bits() + 1)
+}
+
+/// Returns the MAC address of the router's card that has `address`. It outlasts a power cycle, as ARP caches expect.
+pub(crate) fn mac_at(address: &str) -> Option<String> {
+    let [a, b, c, d] = address.parse::<Ipv4Net>().ok()?.addr().octets();
+    Some(format!("02:52:{a:02x}:{b:02x}:{c:02x}:{d:02x}"))
+}
+
+impl Topology {
+    /// Returns the switches behind the router, with their subnets.
+    fn routed(&self) -> impl Iterator<Item = (&Spanned<String>, Ipv4Net)> {
+        self.switch
+            .iter()
+            .filter_map(|(name, switch)| Some((name, switch.subnet.as_ref()?.get_ref().trunc())))
+    }
+
+    fn subnet_at(&self, switch: &str) -> Option<Ipv4Net> {
+        // The uplinks of an unchecked file may form a loop.
+        let mut above = self.switches_from(switch).take(self.switch.len());
+        above.find_map(|name| Some(self.switch.get(name)?.subnet.as_ref()?.get_ref().trunc()))
+    }
+
+    /// Returns the router's address for a host on `switch`.
+    pub(crate) fn gateway_at(&self, switch: &str) -> Option<Ipv4Addr> {
+        self.subnet_at(switch).map(router_of)
+    }
+
+    fn address_of(&self, target: &str) -> Option<Ipv4Addr> {
+        let of_host =
+            || self.host.get(target)?.address.as_ref()?.get_ref().0.first()?.split('/').next()?.parse().ok();
+        target
+            .parse()
+            .ok()
+            .or_else(of_host)
+            .or_else(|| Some(*self.machine.get(target)?.address.as_ref()?.get_ref()))
+    }
+
+    /// Finds hosts and machines behind the router whose address does not fit their switch.
+    fn check_addresses(&self, mistakes: &mut Mistakes) {
+        let hosts = self.host.iter().filter_map(|(name, host)| {
+            Some(("host", name, host.switch.get_ref().0.first()?, host.address.as_ref()?.span()))
+        });
+        let machines = self.machine.iter().filter_map(|(name, machine)| {
+            Some(("machine", name, machine.switch.get_ref(), machine.address.as_ref()?.span()))
+        });
+        let mut taken = BTreeMap::new();
+        for (kind, name, switch, at) in hosts.chain(machines) {
+            let name = name.get_ref();
+            let (Some(subnet), Some(address)) = (self.subnet_at(switch), self.address_of(name)) else {
+                continue;
+            };
+            let why = match taken.insert(address, name) {
+                _ if !subnet.contains(&address) => {
+                    format!("{switch} has the subnet {subnet}: choose an address in it")
+                }
+                _ if address == router_of(subnet) => format!("the router has {address}: choose another"),
+                Some(other) => format!("{other} has {address} too: choose another"),
+                None => continue,
+            };
+            mistakes.add(at, &format!("{kind}.{name}.address"), why);
+        }
+    }
+
+    pub(super) fn check_router(&self, mistakes: &mut Mistakes) {
+        self.check_addresses(mistakes);
+        for (name, switch) in &self.switch {
+            let Some(subnet) = &switch.subnet else { continue };
+            let (own, name) = (subnet.get_ref(), name.get_ref());
+            let overlaps = |other: &Ipv4Net| other.contains(own) || own.contains(other);
+            let other = self.routed().find(|(other, subnet)| other.get_ref() < name && overlaps(subnet));
+            let why = match other {
+                _ if self.router.is_none() => {
+                    "a subnet needs a router: add [router] with `relay-to`".to_owned()
+                }
+                _ if switch.uplink.is_some() => "its uplink goes to the router: remove `uplink`".to_owned(),
+                _ if !(8..=27).contains(&own.prefix_len()) => "use a prefix of 8 to 27 bits".to_owned(),
+                Some((other, _)) => {
+                    format!("it overlaps with the subnet of {}: choose another", other.get_ref())
+                }
+                None => continue,
+            };
+            mistakes.add(subnet.span(), &format!("switch.{name}.subnet"), why);
+        }
+        let Some(RouterSection { relay_to }) = &self.router else { return };
+        let mut add = |why| mistakes.add(relay_to.span(), "router.relay-to", why);
+        if self.routed().next().is_none() {
+            add("no switch is behind the router: give some a `subnet`, like \"10.88.1.0/24\"".to_owned());
+        }
+        for target in &relay_to.get_ref().0 {
+            match self.address_of(target) {
+                None => add(format!(
+                    "`{target}` is neither an address, nor a host or a machine with an `address`"
+                )),
+                Some(address) if !self.routed().any(|(_, subnet)| subnet.contains(&address)) => {
+                    add(format!(
+                        "the router cannot reach {address}: name a target in the `subnet` of a switch"
+                    ));
+                }
+                Some(_) => {}
+            }
+        }
+        let kinds = self.kinds();
+        let own =
+            self.routed().map(|(name, _)| format!("{}-uplink", name.get_ref())).chain([ROUTER.to_owned()]);
+        for name in own.filter(|name| kinds.contains_key(name)) {
+            add(format!("the router needs the name `{name}`: rename the {}", kinds[&name]));
+        }
+    }
+
+    /// Adds the router's host and switches to a checked topology.
+    pub(super) fn add_router(&mut self) {
+        let Some(RouterSection { relay_to }) = &self.router else { return };
+        let (at, targets) =
+            (relay_to.span(), relay_to.get_ref().0.iter().filter_map(|it| self.address_of(it)));
+        let targets: Vec<Ipv4Addr> = targets.collect();
+        let routed: Vec<_> = self.routed().map(|(name, subnet)| (name.clone(), subnet)).collect();
+        let mut run =
+            "sysctl -qw net.ipv4.ip_forward=1 && exec dnsmasq --no-daemon --conf-file=/dev/null --port=0"
+                .to_owned();
+        let (mut switches, mut addresses) = (Vec::new(), Vec::new());
+        for (name, subnet) in routed {
+            let above = Spanned::new(at.clone(), format!("{}-uplink", name.get_ref()));
+            switches.push(above.get_ref().clone());
+            addresses.push(format!("{}/{}", router_of(subnet), subnet.prefix_len()));
+            self.switch.entry(name).or_default().uplink = Some(above.clone());
+            self.switch.insert(above, SwitchSection::default());
+            for target in targets.iter().filter(|target| !subnet.contains(*target)) {
+                // Writing to a string cannot fail.
+                let _ = write!(run, " --dhcp-relay={},{target}", router_of(subnet));
+            }
+        }
+        let host = HostSection {
+            switch: Spanned::new(at.clone(), OneOrMany(switches)),
+            address: Some(Spanned::new(at.clone(), OneOrMany(addresses))),
+            node: false,
+            options: Vec::new(),
+            run: Some(run),
+            link: None,
+            on: true,
+        };
+        self.host.insert(Spanned::new(at, ROUTER.to_owned()), host);
+    }
+
+    /// Returns the `[subnet]` sections of the lab's configuration.
+    pub(super) fn subnet_sections(&self) -> String {
+        let section = |(_, subnet): (_, Ipv4Net)| {
+            let [first, last] = [subnet.network().to_bits() + FIXED, subnet.broadcast().to_bits() - 1]
+                .map(Ipv4Addr::from_bits);
+            format!(
+                "[subnet.\"{subnet}\"]\npools = \"{first}-{last}\"\nrouters = \"{}\"\n",
+                router_of(subnet)
+            )
+        };
+        self.routed().map(section).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use model::configuration::Configuration;
+
+    use super::super::configuration::keep_own_entries;
+    use super::*;
+
+    const RACKS: &str = "router.relay-to = ['h', 'm']\n\
+        switch.a.subnet = '10.77.0.0/22'\nswitch.b.subnet = '10.88.1.0/24'\n\
+        host.h = {switch = 'a', address = '10.77.0.2/22'}\nmachine.m = {switch = 'b', address = '10.88.1.2'}\n";
+
+    fn parse(text: &str) -> anyhow::Result<Topology> {
+        Topology::parse("lab.toml", text, Path::new("/"))
+    }
+
+    #[test]
+    fn subnets_get_a_router_a_relay_and_sections_that_outlast_a_new_configuration() {
+        let topology = parse(RACKS).unwrap();
+        let run = topology.host[ROUTER].run.as_ref().unwrap();
+        assert!(run.ends_with("--dhcp-relay=10.77.0.1,10.88.1.2 --dhcp-relay=10.88.1.1,10.77.0.2"), "{run}");
+        let mut files = model::configuration::one_text("");
+        keep_own_entries(&mut files, &topology.configuration().unwrap());
+        let read =
+            Configuration::read(&files, &fabric::trust::Settings::default_for_bare_switch("test")).unwrap();
+        let address = read.addresses_of("m")[0];
+        assert_eq!(read.gateway_of(address, None), topology.gateway_at("b"));
+        assert_eq!(read.rack_of(Some("m"), Some(address)), "10.88.1.0-24");
+    }
+
+    #[test]
+    fn mistakes_are_named() {
+        for (right, wrong, why) in [
+            ("router.relay-to = ['h', 'm']", "", "2: switch.a.subnet: a subnet needs a router"),
+            ("'m']", "'x']", "1: router.relay-to: `x` is neither"),
+            ("10.88.1.0", "10.77.1.0", "3: switch.b.subnet: it overlaps with the subnet of a"),
+            ("'m']", "'10.99.0.1']", "1: router.relay-to: the router cannot reach 10.99.0.1"),
+            ("{switch = 'a',", "{switch = 'b',", "4: host.h.address: b has the subnet 10.88.1.0/24"),
+            ("10.88.1.2", "10.88.1.1", "5: machine.m.address: the router has 10.88.1.1"),
+            ("'b', address = '10.88.1.2'", "'a', address = '10.77.0.2'", "h has 10.77.0.2 too"),
+            ("host.h =", "host.router =", "the router needs the name `router`"),
+            ("{switch = 'b',", "{switch = 'b', count = 2,", "machine.m.address"),
+            ("switch.b.subnet", "switch.b.dhcp-trust = ['x']\nswitch.b.subnet", "switch.b.dhcp-trust"),
+        ] {
+            let problems = parse(&RACKS.replace(right, wrong)).unwrap_err().to_string();
+            assert!(problems.contains(why), "{problems}");
+        }
+    }
+}
