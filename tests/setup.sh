@@ -68,6 +68,7 @@ dhclient                               isc-dhcp-client   a DHCP client
 dhcpcd                                 dhcpcd-base       a DHCP client
 /lib/systemd/systemd-networkd          systemd           a DHCP client
 dnsmasq                                dnsmasq-base      a DHCP and TFTP server
+iptables                               iptables          the rules of ufw
 pwck                                   passwd            checking users and groups
 matchpathcon                           selinux-utils     SELinux labels to compare with
 ansible-inventory                      ansible-core      inventories and templates to compare with
@@ -114,6 +115,9 @@ slurmd                                 slurmd            its nodes
 slurmstepd                             slurmd            its jobs
 ipmitool                               ipmitool          an IPMI client
 ipmi_sim                               openipmi          an emulated BMC
+dhcrelay                               isc-dhcp-relay    a DHCP relay
+firewalld                              firewalld         a firewall that must pass the ports of the node
+ufw                                    ufw               another one
 mdadm                                  mdadm             RAID members that scratch must not erase
 lvm                                    lvm2              LVM volumes, for the same
 cryptsetup                             cryptsetup-bin    LUKS volumes, for the same

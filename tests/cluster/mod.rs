@@ -312,6 +312,14 @@ impl HostNode {
     /// # Errors
     /// If the node's directory does not hold the image.
     pub fn direct(&self, name: &str, last: u8, more: &str) -> anyhow::Result<MachineSpec> {
+        self.direct_at(name, last, &format!("10.77.0.{last}/22"), more)
+    }
+
+    /// As [`HostNode::direct`], with any address. `last` ends its hardware address.
+    ///
+    /// # Errors
+    /// If the node's directory does not hold the image.
+    pub fn direct_at(&self, name: &str, last: u8, address: &str, more: &str) -> anyhow::Result<MachineSpec> {
         let home = Home::at(Some(&self.home))?;
         let store = Store::open_reader(&home.store_path(), StoreOptions::default())?;
         let versions = versions::list(&Fabric::of(store.clone(), home.trust_root()?)?)?;
@@ -320,7 +328,7 @@ impl HostNode {
         let path = |blob| store.blob(blob).map(|blob| blob.path()).context("no such blob");
         let mac = Mac([0x52, 0x54, 0x00, 0xd1, 0xec, last]);
         let line = format!(
-            "{} {more} bootfabric.release={id} bootfabric.address=10.77.0.{last}/22 bootfabric.mac={mac} bootfabric.peers={}",
+            "{} {more} bootfabric.release={id} bootfabric.address={address} bootfabric.mac={mac} bootfabric.peers={}",
             release.cmdline, self.node.address
         );
         let (kernel, first_stage) = (path(&release.kernel.blob)?, path(&release.first_stage.blob)?);

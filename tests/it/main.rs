@@ -43,6 +43,7 @@ mod planes;
 mod power;
 mod private;
 mod prometheus;
+mod racks;
 mod recipe;
 mod recovery;
 mod reference;

@@ -17,6 +17,7 @@ mod large;
 mod network;
 mod packages;
 mod power;
+mod racks;
 mod relay;
 mod released;
 mod rollout;

@@ -7,12 +7,12 @@ use fabric::trust::Release;
 use netlab::wait_until;
 
 use crate::field::{Field, PATIENCE, Run, SERVER, Setup};
-use crate::firmware;
+use crate::{firmware, racks};
 
 pub(crate) fn run(setup: &Setup) -> Run {
     let field = Field::new(setup);
     start_nginx(&field, setup);
-    start_dnsmasq(&field);
+    start_dnsmasq(&field, setup);
     field.power_on("central", |machine, booted| {
         let url = booted.argument("fetch").unwrap();
         let size = firmware::download(machine, url, None, &mut std::io::sink()).unwrap();
@@ -47,12 +47,17 @@ fn start_nginx(field: &Field<'_>, setup: &Setup) {
         .unwrap_or_else(|error| panic!("{error}: {}", nginx.describe()));
 }
 
-fn start_dnsmasq(field: &Field<'_>) {
+fn start_dnsmasq(field: &Field<'_>, setup: &Setup) {
     let mut command = field.server.command("dnsmasq");
     command.args(["--keep-in-foreground", "--log-facility=-", "--conf-file=/dev/null", "--pid-file="]);
     // By default it pings each address first, for three seconds, one after the other.
     command.args(["--port=0", "--no-ping", "--bind-interfaces", "--interface", field.server.interface()]);
     command.args(["--dhcp-range", "10.77.0.16,10.77.3.239,255.255.252.0,3600"]);
+    command.args(
+        (0..setup.racks)
+            .map(racks::prefix)
+            .map(|at| format!("--dhcp-range={at}.16,{at}.250,255.255.255.0,3600")),
+    );
     command.arg(format!("--dhcp-boot=http://{SERVER}/boot.ipxe"));
     command.arg(format!("--dhcp-leasefile={}", field.scratch().join("leases").display()));
     let dnsmasq = field.server.spawn("dnsmasq", &mut command).unwrap();

@@ -32,6 +32,13 @@ pub(crate) fn configure(machine: &Machine<'_>) -> String {
     };
     let prefix: u32 = ack.options[&1].iter().map(|byte| byte.count_ones()).sum();
     machine.host.add_address(format!("{}/{prefix}", ack.yiaddr).parse().unwrap()).unwrap();
+    if let Some(router) = ack.options.get(&3).and_then(|routers| routers.first_chunk::<4>()) {
+        machine
+            .host
+            .namespace()
+            .ip(&["route", "add", "default", "via", &Ipv4Addr::from(*router).to_string()])
+            .unwrap();
+    }
     machine.note(&format!("address {}", ack.yiaddr));
     let option = ack.options.get(&67).map(|file| String::from_utf8_lossy(file).replace('\0', ""));
     option.unwrap_or(ack.file)

@@ -7,9 +7,10 @@ use std::sync::Barrier;
 use std::time::{Duration, Instant};
 
 use fabric::trust::Release;
-use netlab::{Host, Lab, LinkShape};
+use netlab::{Host, Lab, LinkShape, Port};
 
 use crate::firmware::{self, Booted};
+use crate::racks;
 
 /// Longest time until a server is ready.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -19,6 +20,8 @@ pub(crate) const SERVER: &str = "10.77.0.1";
 /// What is measured.
 pub(crate) struct Setup {
     pub(crate) machines: usize,
+    /// The number of racks; 0 for one switch.
+    pub(crate) racks: usize,
     pub(crate) rate_bit: u64,
     /// The time that a kernel would take to start.
     pub(crate) kernel: Duration,
@@ -51,6 +54,8 @@ pub(crate) struct Run {
     pub(crate) ready: Vec<f64>,
     /// Bytes that left the server, divided by those that one machine needs.
     pub(crate) copies: f64,
+    /// The same for the bytes that entered a rack, on average.
+    pub(crate) imports: f64,
 }
 
 impl Run {
@@ -65,6 +70,8 @@ pub(crate) struct Field<'a> {
     lab: Lab,
     pub(crate) server: Host,
     machines: Vec<Host>,
+    /// The router's port in each rack.
+    uplinks: Vec<Port>,
 }
 
 /// A machine that is powered on.
@@ -93,12 +100,16 @@ impl<'a> Field<'a> {
         let lab = Lab::new("cold").expect("the lab needs root");
         let switch = lab.switch("sw0").unwrap();
         let server = lab.host_at("server", format!("{SERVER}/22").parse().unwrap(), &switch).unwrap();
-        let machines: Vec<Host> =
-            (1..=setup.machines).map(|number| lab.host(&format!("n{number}"), &switch).unwrap()).collect();
+        let (racks, uplinks): (Vec<_>, Vec<_>) =
+            racks::connect(setup, &lab, &switch, &server).into_iter().unzip();
+        let switch_of = |number: usize| number.checked_rem(racks.len()).map_or(&switch, |rack| &racks[rack]);
+        let machines: Vec<Host> = (1..=setup.machines)
+            .map(|number| lab.host(&format!("n{number}"), switch_of(number)).unwrap())
+            .collect();
         for host in machines.iter().chain([&server]) {
             host.port().shape(LinkShape::rate(setup.rate_bit)).unwrap();
         }
-        Self { setup, lab, server, machines }
+        Self { setup, lab, server, machines, uplinks }
     }
 
     /// Returns a directory that is deleted with the field.
@@ -137,7 +148,9 @@ impl<'a> Field<'a> {
         });
         ready.sort_by(f64::total_cmp);
         let copies = (sent() - before) as f64 / self.setup.size() as f64;
-        let run = Run { last_kernel: kernels.into_iter().fold(0.0, f64::max), ready, copies };
+        let imported: u64 = self.uplinks.iter().map(|port| port.counters().unwrap().from_node.bytes).sum();
+        let imports = imported as f64 / self.setup.size() as f64 / self.uplinks.len().max(1) as f64;
+        let run = Run { last_kernel: kernels.into_iter().fold(0.0, f64::max), ready, copies, imports };
         eprintln!("  {side}: last kernel {:.1} s, last root {:.1} s", run.last_kernel, run.last());
         run
     }

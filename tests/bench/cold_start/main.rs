@@ -10,6 +10,7 @@
 //! | `SIDE` | `fabric` or `central`: only that side |
 //! | `RUNS` | runs of the fabric, whose median counts; 3 by default. The central server is measured once |
 //! | `MACHINES`, `MBIT` | number of machines and rate of each link; 16 and 50 by default |
+//! | `RACKS` | routed racks with uplinks of 4:1, among which the machines are divided; none by default |
 //! | `KERNEL_SECONDS` | the pause between the last byte of the first stage and its start, on both sides |
 //! | `PLOT` | file for the plot, as SVG |
 //! | `FABRIC` | an operator's directory whose image is booted, instead of the lab's Debian |
@@ -29,6 +30,7 @@ mod firmware;
 #[path = "../measure.rs"]
 #[allow(dead_code, reason = "what only other benchmarks take")]
 mod measure;
+mod racks;
 mod swarm;
 
 use std::path::{Path, PathBuf};
@@ -60,6 +62,7 @@ fn main() -> anyhow::Result<()> {
     }
     let setup = Setup {
         machines: number("MACHINES", 16),
+        racks: number("RACKS", 0),
         rate_bit: number("MBIT", 50) as u64 * 1_000_000,
         kernel: std::time::Duration::from_secs(number("KERNEL_SECONDS", 0) as u64),
         release: release(&home)?,
@@ -114,6 +117,9 @@ fn report(name: &str, mut runs: Vec<Run>) -> Run {
         of(Run::last),
         of(|run| run.copies),
     );
+    if runs.iter().any(|run| run.imports > 0.0) {
+        println!("{name:<18} copies into a rack {}", of(|run| run.imports));
+    }
     runs.sort_by(|one, other| one.last().total_cmp(&other.last()));
     runs.swap_remove((runs.len() - 1) / 2)
 }

@@ -14,12 +14,24 @@ use bootfabric::node::config::NodeConfig;
 use crate::field::{Field, Machine, PATIENCE, Run, Setup};
 use crate::firmware::Booted;
 use crate::measure::start;
+use crate::racks;
 
 pub(crate) fn run(setup: &Setup) -> Run {
     let field = Field::new(setup);
     // An origin remembers leases and peers, so each run has its own.
     let home = field.scratch().join("home");
     Home::at(Some(&setup.home)).unwrap().copy_to(&home).unwrap();
+    if setup.racks > 0 {
+        let file = field.scratch().join("cluster.toml");
+        std::fs::write(&file, racks::configuration(setup)).unwrap();
+        let mut set = field.server.command(&setup.program);
+        set.args(["config", "set", "--yes", "--fabric"])
+            .arg(&home)
+            .arg("--state")
+            .arg(field.scratch().join("origin"));
+        let output = set.arg(file).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
     let origin =
         spawn_up(&field.server, &setup.program, &home, &field.scratch().join("origin"), &[]).unwrap();
     let serves = field.server.events().wait_for_name("node-started", PATIENCE);
@@ -52,6 +64,7 @@ fn start_agent(setup: &Setup, field: &Field<'_>, machine: &Machine<'_>, booted: 
         epoch: argument("epoch").unwrap().parse().unwrap(),
         http_port: Some(argument("http-port").map_or(80, |port| port.parse().unwrap())),
         swarm_port: Some(argument("swarm-port").map_or(7744, |port| port.parse().unwrap())),
+        rack: argument("rack").unwrap_or_default().to_owned(),
         store: state.join("store"),
         state: state.clone(),
         configures: false,

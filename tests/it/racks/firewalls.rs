@@ -1,0 +1,158 @@
+//! firewalld, nftables and ufw judge the rules of `agent.open-ports`.
+
+use std::fs;
+use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::ensure;
+use fabric::trust::Settings;
+use linux::root_dir::Node;
+use machine::system::Root;
+use machine::system::plan::preview;
+use model::configuration::system::{Os, SystemQuery};
+use model::configuration::{Configuration, one_text};
+use netlab::{Host, wait_until};
+
+use crate::dhcp_lab::{Link, PATIENCE};
+use crate::released::NEW;
+use crate::released::operator::{Operator, PARTS};
+
+const OPEN: &str = "all.agent.open-ports = true";
+const NFT_RULES: &str = "flush ruleset\ntable inet filter {\n chain input {\n type filter hook input priority 0; policy drop;\n \
+    ct state established,related accept\n }\n}\ntable ip filter {\n chain INPUT {\n type filter hook input priority 5;\n \
+    ct state new reject\n }\n}\n";
+
+fn write(root: &Path, path: &str, content: impl AsRef<[u8]>) -> anyhow::Result<()> {
+    let path = root.join(path.trim_start_matches('/'));
+    fs::create_dir_all(path.parent().unwrap())?;
+    Ok(fs::write(path, content)?)
+}
+
+/// Returns the directory into which `tests/setup.sh` has unpacked a package.
+fn unpacked(package: &str) -> PathBuf {
+    let found = Command::new("sh").args(["-c", &format!("command -v {package}")]).output().unwrap();
+    Path::new(String::from_utf8(found.stdout).unwrap().trim()).ancestors().nth(2).unwrap().join(package)
+}
+
+/// Configures a root with the open ports, runs `script` with its `/etc` over this computer's, and checks which ports pass.
+fn judge(
+    name: &'static str,
+    prepare: impl Fn(&Path) -> anyhow::Result<()>,
+    script: &str,
+) -> anyhow::Result<()> {
+    let Some(link) = Link::new(name)? else { return Ok(()) };
+    let (host, client) = (link.host("machine", "10.77.0.2/22")?, link.host("client", "10.77.0.3/22")?);
+    let root = link.lab.directory().join("root");
+    write(&root, &format!("/usr/sbin/{name}"), "")?;
+    prepare(&root)?;
+    let configuration =
+        Arc::new(Configuration::read(&one_text(OPEN), &Settings::default_for_bare_switch("test"))?);
+    let (system, _) =
+        configuration.system(SystemQuery { machine: None, name: "n", address: None, os: &Os::default() });
+    for (path, node) in preview(&system, &Root::with_own_run(&root)?).0 {
+        if let Node::File { content, .. } = node {
+            write(&root, &path, content)?;
+        }
+    }
+    let mounts = "mount -t tmpfs tmpfs /run; mount -t overlay overlay -o \"lowerdir=$0/etc:/etc\" /etc";
+    let mut firewall = host.command("unshare");
+    firewall.args(["--mount", "sh", "-ec", &format!("{mounts}; {script}")]).arg(&root);
+    let firewall = host.spawn(name, &mut firewall)?;
+    let is_closed = || (passes(&client, &host, 81, 68).ok()? == [false; 2]).then_some(());
+    wait_until("other ports are closed", PATIENCE, is_closed)
+        .map_err(|_| anyhow::anyhow!(firewall.describe()))?;
+    for (tcp, udp) in [(80, 67), (7744, 69), (80, 4011)] {
+        let is_open = || (passes(&client, &host, tcp, udp).ok()? == [true; 2]).then_some(());
+        wait_until("the node's ports are open", PATIENCE, is_open)
+            .map_err(|_| anyhow::anyhow!(firewall.describe()))?;
+    }
+    ensure!(is_closed().is_some(), "all ports are open");
+    Ok(())
+}
+
+/// Whether a connection to the port `tcp` and a datagram to the port `udp` arrive.
+fn passes(client: &Host, host: &Host, tcp: u16, udp: u16) -> anyhow::Result<[bool; 2]> {
+    let (at, wait) = (|port| SocketAddr::from(([10, 77, 0, 2], port)), Duration::from_millis(300));
+    let (_listener, socket) =
+        host.run_in(|| anyhow::Ok((TcpListener::bind(at(tcp))?, UdpSocket::bind(at(udp))?)))??;
+    socket.set_read_timeout(Some(wait))?;
+    client.run_in(|| UdpSocket::bind("0.0.0.0:0")?.send_to(b"x", at(udp)))??;
+    Ok([client.run_in(|| TcpStream::connect_timeout(&at(tcp), wait))?.is_ok(), socket.recv(&mut [0]).is_ok()])
+}
+
+#[test]
+fn nftables_passes_the_ports_in_all_its_chains() -> anyhow::Result<()> {
+    let script = "nft -f /etc/nftables.conf; for time in 1 2; do \
+        $(sed -n 's/^ExecStartPost=//p' /etc/systemd/system/nftables.service.d/bootfabric.conf); done";
+    judge("nft", |root| write(root, "/etc/nftables.conf", NFT_RULES), script)
+}
+
+#[test]
+fn ufw_passes_the_ports() -> anyhow::Result<()> {
+    let package = unpacked("ufw");
+    let prepare = |root: &Path| {
+        let copy = "cp -r \"$0/etc\" \"$1\"; cp \"$0\"/usr/share/ufw/iptables/*.rules \"$1/etc/ufw\"";
+        ensure!(Command::new("sh").args(["-ec", copy]).arg(&package).arg(root).status()?.success());
+        let defaults = fs::read_to_string(root.join("etc/default/ufw"))? + "IPV6=no\nIPT_SYSCTL=\n";
+        write(root, "/etc/default/ufw", defaults)?;
+        write(root, "/etc/ufw/ufw.conf", "ENABLED=yes\nLOGLEVEL=off\n")
+    };
+    judge("ufw", prepare, &format!("set +e; . {}/lib/ufw/ufw-init-functions; ufw_start", package.display()))
+}
+
+#[test]
+fn firewalld_passes_the_ports() -> anyhow::Result<()> {
+    let package = unpacked("firewalld");
+    let prepare = |root: &Path| {
+        write(
+            root,
+            "/etc/firewalld/firewalld.conf",
+            fs::read(package.join("etc/firewalld/firewalld.conf"))?,
+        )?;
+        ["zones", "services", "icmptypes", "ipsets", "helpers"]
+            .iter()
+            .try_for_each(|it| write(root, &format!("/etc/firewalld/{it}/.keep"), ""))
+    };
+    // It needs a bus, and finds its data only in /usr.
+    let script = format!(
+        "mount -t overlay overlay -o lowerdir={0}/usr:/usr /usr; \
+         export DBUS_SYSTEM_BUS_ADDRESS=unix:path=/run/bus PYTHONDONTWRITEBYTECODE=1; \
+         dbus-daemon --session --fork --address=$DBUS_SYSTEM_BUS_ADDRESS; \
+         exec /usr/bin/python3 /usr/sbin/firewalld --nofork --nopid --log-target console",
+        package.display()
+    );
+    judge("firewalld", prepare, &script)
+}
+
+#[test]
+fn image_build_and_config_check_notice_a_firewall_until_the_ports_are_open() -> anyhow::Result<()> {
+    for (name, file, text) in [
+        ("firewalld", "/etc/firewalld/firewalld.conf", ""),
+        ("ufw", "/etc/ufw/ufw.conf", "ENABLED=yes\n"),
+        ("nftables", "/etc/nftables.conf", NFT_RULES),
+    ] {
+        let directory = tempfile::tempdir()?;
+        let operator = Operator::new(NEW, directory.path().to_owned())?;
+        operator.make_parts()?;
+        operator.done("init")?;
+        let (root, warning) = (operator.path("root"), format!("the firewall {name} starts with the system"));
+        let warns = |words: &str| operator.done(words).map(|said| said.contains(&warning));
+        write(&root, file, text)?;
+        ensure!(!warns(&format!("image build --name off --version 1 {PARTS}"))?, "it is not enabled");
+        let wants = root.join("etc/systemd/system/multi-user.target.wants");
+        fs::create_dir_all(&wants)?;
+        symlink(format!("/usr/lib/systemd/system/{name}.service"), wants.join(format!("{name}.service")))?;
+        ensure!(warns(&format!("image build --name on --version 1 {PARTS}"))?, "{name}");
+        for (more, is_noticed) in [("", true), (OPEN, false)] {
+            fs::write(operator.path("cluster.toml"), format!("all.image = 'on@1'\n{more}"))?;
+            assert_eq!(warns("config check cluster.toml")?, is_noticed, "{name}");
+        }
+        operator.done("config set --yes cluster.toml")?;
+        ensure!(!warns(&format!("image build --name on --version 2 {PARTS}"))?, "the ports are open");
+    }
+    Ok(())
+}
