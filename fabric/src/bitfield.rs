@@ -144,7 +144,7 @@ impl Bitfield {
     }
 
     /// Adds `chunks` and returns how many are new. Chunks beyond the end are ignored.
-    pub(crate) fn insert_all(&mut self, chunks: Range<u32>) -> u32 {
+    pub fn insert_all(&mut self, chunks: Range<u32>) -> u32 {
         let new = self.change(chunks, |word, mask| word | mask);
         self.ones += new;
         new
@@ -204,7 +204,7 @@ impl Bitfield {
     }
 
     /// Returns the runs of consecutive chunks in the set, ascending.
-    pub(crate) fn runs(&self) -> impl Iterator<Item = Range<u32>> + '_ {
+    pub fn runs(&self) -> impl Iterator<Item = Range<u32>> + '_ {
         consecutive(self.iter())
     }
 

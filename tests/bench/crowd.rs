@@ -26,6 +26,18 @@ pub(crate) enum When {
     AtOnce,
     HalfLate,
     SeederKilled,
+    /// Both: the copies that have left the seeder are then those until each chunk had left it once.
+    HalfLateAndSeederKilled,
+}
+
+impl When {
+    fn has_late_half(self) -> bool {
+        matches!(self, Self::HalfLate | Self::HalfLateAndSeederKilled)
+    }
+
+    fn kills_seeder(self) -> bool {
+        matches!(self, Self::SeederKilled | Self::HalfLateAndSeederKilled)
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -133,7 +145,7 @@ fn run_in(arena: &Arena, crowd: &Crowd) -> Run {
         follow(number, child.stdout.take().unwrap(), sender.clone(), events);
         Node { host: hosts[number].clone(), child, started, done: None, bytes: 0, memory: 0.0 }
     };
-    let first_half = if crowd.when == When::HalfLate { crowd.nodes / 2 } else { crowd.nodes };
+    let first_half = if crowd.when.has_late_half() { crowd.nodes / 2 } else { crowd.nodes };
     let mut nodes: Vec<Node> = (1..=first_half).map(join).collect();
     let perf = Perf::attach(nodes.iter().map(|node| node.child.id()).chain([seeder.id()]));
     let mut seeder_usage = Usage::default();
@@ -151,7 +163,7 @@ fn run_in(arena: &Arena, crowd: &Crowd) -> Run {
                 nodes[node - 1].done = Some(at);
                 nodes[node - 1].bytes = crowd.size;
             }
-            Report::FirstCopyOut if crowd.when == When::SeederKilled => {
+            Report::FirstCopyOut if crowd.when.kills_seeder() => {
                 assert!(
                     nodes.iter().all(|node| node.done.is_none()),
                     "the seeder was killed too late to matter"
@@ -167,7 +179,7 @@ fn run_in(arena: &Arena, crowd: &Crowd) -> Run {
             nodes.extend((first_half + 1..=crowd.nodes).map(join));
         }
     }
-    assert_eq!(killed, crowd.when == When::SeederKilled, "the kill must have happened");
+    assert_eq!(killed, crowd.when.kills_seeder(), "the kill must have happened");
     if !killed {
         seeder_usage = usage(seeder.id());
     }

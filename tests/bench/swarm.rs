@@ -21,6 +21,7 @@
 //! | `gigabit-4` | four nodes fetch 1 GiB at 1 Gbit/s, beside libtorrent |
 //! | `late-16` | the second half of the nodes starts when the first has half of the file |
 //! | `kill-16` | the seeder is killed when the others hold every chunk |
+//! | `both-16` | the second half starts late, and the seeder is killed |
 //! | `stages-8` | eight agents of first stages start at once and fetch boot blobs and root, compared with `fetch` of as many bytes |
 //! | `tls` | chunks over plain HTTP and over TLS, as in a private fabric |
 //! | `pair` | one seeder and one fetching node on loopback, compared with nginx + curl + b3sum |
@@ -59,6 +60,7 @@ fn main() {
         ("gigabit-4", crowd(4, 1000, 1024, When::AtOnce), Some(Rival::Libtorrent)),
         ("late-16", crowd(16, 50, 64, When::HalfLate), None),
         ("kill-16", crowd(16, 50, 64, When::SeederKilled), None),
+        ("both-16", crowd(16, 50, 64, When::HalfLateAndSeederKilled), None),
     ];
     for (name, crowd, rival) in crowds.into_iter().filter(|(name, ..)| wanted(name)) {
         crowd::report(name, &crowd, rival.filter(|_| !alone), runs);

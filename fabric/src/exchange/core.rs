@@ -68,7 +68,7 @@ use fetch::{FetchState, Flight};
 use grid::Grid;
 use peer::{Peer, Slot};
 use rate::Rate;
-pub use report::BlobReport;
+pub use report::{BlobReport, Holding};
 pub use requests::Failure;
 pub use review::{Review, ShareReport};
 use rng::Rng;
@@ -282,6 +282,21 @@ impl Core {
     pub fn first(&mut self, now: Time, id: BlobId, run: Run) {
         if let Some(blob) = self.blobs.get_mut(&id) {
             blob.first = blob.grid.cells_of(run.chunks());
+            self.schedule(now);
+        }
+    }
+
+    /// Fetches these chunks of a blob after those of [`Core::first`], and offers them to a crowd before its others.
+    /// A later call replaces them.
+    pub fn early(&mut self, now: Time, id: BlobId, chunks: &Bitfield) {
+        let Some(blob) = self.blobs.get_mut(&id) else { return };
+        let mut cells = Bitfield::empty(blob.grid.cells());
+        for run in chunks.runs() {
+            cells.insert_all(blob.grid.cells_of(run));
+        }
+        if blob.early.as_ref() != Some(&cells) {
+            blob.early = Some(cells);
+            blob.governor.reorder();
             self.schedule(now);
         }
     }

@@ -135,6 +135,11 @@ impl Dir {
         self.blobs().join(id.to_string())
     }
 
+    /// Returns [`Self::partial`] and [`Self::blob`] of the store in `root`.
+    pub(super) fn blob_files(root: &Path, id: &BlobId) -> [PathBuf; 2] {
+        [root.join(format!("partial/{id}.data")), root.join(format!("blobs/{id}"))]
+    }
+
     pub(super) fn partials(&self) -> PathBuf {
         self.root.join("partial")
     }

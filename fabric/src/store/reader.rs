@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::blob::Blob;
@@ -49,6 +49,14 @@ impl Store {
     pub fn exists(path: &Path) -> bool {
         let format = fs::metadata(Dir::format_file(path));
         format.map_or_else(|error| error.kind() == io::ErrorKind::PermissionDenied, |format| format.is_file())
+    }
+
+    /// Returns where the store in the directory `path` keeps a blob: while it is fetched, and when it is complete.
+    ///
+    /// The first file has the full length, with holes. The writer renames it to the second.
+    #[must_use]
+    pub fn blob_files(path: &Path, blob: &BlobId) -> [PathBuf; 2] {
+        Dir::blob_files(path, blob)
     }
 
     /// Whether the store was opened with [`Store::open_reader`].

@@ -37,6 +37,8 @@ pub(crate) struct Blob {
     pub(crate) fetch: Option<FetchState>,
     /// Cells that are fetched before all others.
     pub(crate) first: Range<u32>,
+    /// Cells that are fetched after those, and that a seeder offers first.
+    pub(crate) early: Option<Bitfield>,
     /// The part to keep, if this node need not hold the whole blob.
     pub(crate) share: Option<Box<Share>>,
     pub(crate) governor: Governor,
@@ -64,6 +66,7 @@ impl Blob {
             imports: None,
             fetch: None,
             first: 0..0,
+            early: None,
             share: None,
             governor: Governor::default(),
             announcer: Announcer::default(),

@@ -39,6 +39,7 @@ impl Blob {
             holders,
             window: 0..grid.cells(),
             only: None,
+            among: None,
         };
         let length = |cells: Range<u32>| grid.length_of(grid.chunks_of(cells));
         if view.governed && !asking.starving {
@@ -57,7 +58,12 @@ impl Blob {
             let start = asking.random % grid.cells().max(1);
             let first = Picker { window: self.first.clone(), ..picker.clone() };
             let first = (!self.first.is_empty()).then(|| first.rarest(start)).flatten();
-            if let Some(cell) = first.or_else(|| picker.rarest(start)) {
+            let early = self.early.as_ref().map(|cells| Picker { among: Some(cells), ..picker.clone() });
+            let chosen = first
+                .map(|cell| (cell, &picker))
+                .or_else(|| early.as_ref().and_then(|early| Some((early.rarest(start)?, early))))
+                .or_else(|| Some((picker.rarest(start)?, &picker)));
+            if let Some((cell, picker)) = chosen {
                 let cells =
                     picker.stripe_around(cell, |cells| !view.governed && length(cells) <= asking.limit);
                 let supplies = |other: &View| !other.opened && !other.failing && other.cells.has(cell);

@@ -5,8 +5,8 @@
 //! crowd, all neighbours may request any cell again.
 //!
 //! If only the first neighbour still holds a cell when others should have fetched it, the cell is stuck and the seeder
-//! offers it to another neighbour too. A neighbour with several stuck cells gets no more offers until one of its cells
-//! reaches somebody: it may lie, and the seeder, which never fetches from it, cannot check. A neighbour that ignores
+//! offers it to another neighbour too, but only after all cells that have not left yet: the neighbour may just be slow.
+//! A neighbour with several stuck cells gets no more offers until one of its cells reaches somebody: it may lie, and the seeder, which never fetches from it, cannot check. A neighbour that ignores
 //! several offers in a row gets no more either.
 //!
 //! This only pays while the crowd passes its cells on. If no neighbour is left that may get offers, governing ends: all
@@ -72,7 +72,7 @@ pub(crate) struct Governor {
 
 #[derive(Debug)]
 struct Active {
-    /// Cells to offer, in random order; lost and stuck cells come first.
+    /// Cells to offer, in random order; lost cells come first.
     fresh: VecDeque<u32>,
     /// The seed of that order, and the number of adjacent cells that it keeps together.
     order: u64,
@@ -87,6 +87,8 @@ struct Active {
     out: Bitfield,
     /// Cells that only one neighbour holds: that neighbour, and since when.
     single: BTreeMap<u32, (Slot, Time)>,
+    /// The same for cells that have waited too long and were not offered again yet. They do not count as out.
+    stuck: BTreeMap<u32, (Slot, Time)>,
     /// Cells offered to each rack so far.
     racks: BTreeMap<u64, u32>,
     /// Neighbours with stuck cells or ignored offers.
@@ -136,6 +138,7 @@ impl Governor {
             load: BTreeMap::new(),
             out,
             single: BTreeMap::new(),
+            stuck: BTreeMap::new(),
             racks: BTreeMap::new(),
             faults: BTreeMap::new(),
             blocked: None,
@@ -160,12 +163,13 @@ impl Governor {
     /// Records that neighbour `slot` in the crowd holds `cell`.
     pub(crate) fn seen(&mut self, slot: Slot, cell: u32) {
         let Some(active) = &mut self.active else { return };
+        if let Some(first) = active.stuck.remove(&cell) {
+            active.out.insert(cell);
+            active.single.insert(cell, first);
+        }
         if active.out.insert(cell) {
             active.sample.1 += 1;
             active.single.insert(cell, (slot, active.now));
-            if active.out.is_full() {
-                self.done = true;
-            }
         } else if let Some(&(first, since)) = active.single.get(&cell)
             && first != slot
         {
@@ -173,6 +177,7 @@ impl Governor {
             active.faults.entry(first).or_default().stuck = 0;
             active.hop = smooth(active.hop, active.now.since(since));
         }
+        self.done |= active.out.is_full();
     }
 
     /// Offers the cells of neighbour `slot`, which is gone, to others.
@@ -181,6 +186,9 @@ impl Governor {
         active.offered.remove(&slot);
         active.load.remove(&slot);
         active.faults.remove(&slot);
+        for (cell, _) in active.stuck.extract_if(.., |_, (holder, _)| *holder == slot) {
+            active.fresh.push_front(cell);
+        }
         let back: Vec<u32> =
             active.given.iter().filter(|(_, given)| given.0 == slot).map(|(&cell, _)| cell).collect();
         for cell in back {
@@ -200,17 +208,26 @@ impl Governor {
         }
     }
 
-    /// Returns the offers to make now: the cells for each neighbour.
+    /// Makes the next offers follow a new set of early cells.
+    pub(crate) fn reorder(&mut self) {
+        if let Some(active) = &mut self.active {
+            active.block = 0;
+        }
+    }
+
+    /// Returns the offers to make now: the cells for each neighbour, the `early` ones first.
     /// A neighbour that is new to the crowd gets at least an empty offer.
     pub(crate) fn offers(
         &mut self,
         now: Time,
         crowd: &BTreeMap<Slot, Fetcher<'_>>,
         grid: &Grid,
+        early: Option<&Bitfield>,
     ) -> BTreeMap<Slot, Vec<u32>> {
         let mut offers = BTreeMap::new();
         let Some(active) = &mut self.active else { return offers };
         active.settle(now);
+        active.unstick(now, early);
         for &slot in crowd.keys() {
             if let std::collections::btree_map::Entry::Vacant(entry) = active.load.entry(slot) {
                 entry.insert(0);
@@ -222,7 +239,7 @@ impl Governor {
         let tempo = Tempo::new(grid, Some(bytes(active.pace)), bytes(active.fresh.len() as u64), crowd.len());
         let ahead = u32::try_from(tempo.horizon() * AHEAD / grid.cell_bytes()).unwrap_or(u32::MAX);
         let (stripe, limit) = (tempo.stripe(), limit(trusted, tempo.stripe(), ahead));
-        active.arrange(stripe);
+        active.arrange(stripe, early);
         let lacks = |slot, cell| crowd.get(&slot).is_some_and(|fetcher| !fetcher.view.cells.has(cell));
         while active.given.len() < limit as usize {
             let Some(cell) = active.next_fresh() else { break };
@@ -260,11 +277,13 @@ impl Active {
     ///
     /// Among equally rare cells a node picks the first after a random one. Where the cells under way are adjacent, most
     /// nodes pick the same, and the others spread late: 400 simulated nodes in racks take 3 per cent longer.
-    fn arrange(&mut self, stripe: u32) {
+    fn arrange(&mut self, stripe: u32, early: Option<&Bitfield>) {
         let is_single = stripe == 1 && self.pace > 0;
         let block = if is_single { 1 } else { (self.out.len() / BLOCKS).clamp(1, LONGEST_BLOCK) };
         if std::mem::replace(&mut self.block, block) != block {
-            self.fresh.make_contiguous().sort_by_cached_key(|&cell| (rank(self.order, cell / block), cell));
+            let is_late = |cell| early.is_none_or(|early| !early.has(cell));
+            let place = |&cell: &u32| (is_late(cell), rank(self.order, cell / block), cell);
+            self.fresh.make_contiguous().sort_by_cached_key(place);
         }
     }
 
@@ -293,6 +312,9 @@ impl Active {
 
     fn next_fresh(&mut self) -> Option<u32> {
         loop {
+            if self.fresh.is_empty() {
+                self.fresh.extend(std::mem::take(&mut self.stuck).into_keys());
+            }
             let cell = self.fresh.pop_front()?;
             if !self.out.has(cell) {
                 return Some(cell);
@@ -300,21 +322,19 @@ impl Active {
         }
     }
 
-    /// Offers stuck cells to others.
-    fn unstick(&mut self, now: Time) {
+    /// Finds stuck cells. Machines wait for the `early` ones, so those are offered again at once.
+    fn unstick(&mut self, now: Time, early: Option<&Bitfield>) {
         let wait = self.hop.saturating_mul(PATIENCE).max(MIN_HOP);
-        let stuck: Vec<(u32, Slot)> = self
-            .single
-            .iter()
-            .filter(|(_, (_, since))| now.since(*since) >= wait)
-            .map(|(&cell, &(slot, _))| (cell, slot))
-            .collect();
+        let stuck: Vec<_> = self.single.extract_if(.., |_, (_, since)| now.since(*since) >= wait).collect();
         // Descending, so that a stripe is offered again in one piece.
         let mut previous = None;
-        for (cell, slot) in stuck.into_iter().rev() {
-            self.single.remove(&cell);
+        for (cell, (slot, since)) in stuck.into_iter().rev() {
             self.out.remove(cell);
-            self.fresh.push_front(cell);
+            if early.is_some_and(|early| early.has(cell)) {
+                self.fresh.push_front(cell);
+            } else {
+                self.stuck.insert(cell, (slot, since));
+            }
             let is_new_stripe = previous.replace((cell, slot)) != Some((cell + 1, slot));
             self.faults.entry(slot).or_default().stuck += u32::from(is_new_stripe);
         }
@@ -351,7 +371,6 @@ impl Active {
                 }
             }
         }
-        self.unstick(now);
         let (since, count) = self.sample;
         let elapsed = now.since(since);
         if elapsed >= SAMPLE {
@@ -389,13 +408,50 @@ pub(crate) fn crowd_has(views: &BTreeMap<Slot, View>, grid: &Grid) -> Bitfield {
 mod tests {
     use super::*;
 
+    /// 40 neighbours take what they are offered, and pass nothing on. Returns the cells in the order of their offers.
+    fn offered_to_hoarders(early: Option<&Bitfield>) -> Vec<u32> {
+        let grid =
+            crate::exchange::sim::grid(crate::id::BlobId(crate::id::Hash::of(b"blob")), vec![32 << 10; 64]);
+        let (mut governor, mut order) = (Governor::default(), Vec::new());
+        let mut views: BTreeMap<Slot, View> = (0..40).map(|slot| (slot, View::new(&grid, false))).collect();
+        governor.start(Time(0), Bitfield::empty(64), &mut Rng::new(1));
+        for second in 0..4 {
+            let crowd = views.iter().map(|(&slot, view)| (slot, Fetcher { view, rack: 0 })).collect();
+            for (slot, cells) in governor.offers(Time(second * SECOND), &crowd, &grid, early) {
+                for cell in cells {
+                    views
+                        .get_mut(&slot)
+                        .unwrap()
+                        .add(&grid, cell..cell + 1, |cell| governor.seen(slot, cell));
+                    order.push((second, cell));
+                }
+            }
+        }
+        order.sort_by_key(|&(second, cell)| (second, early.is_none_or(|early| !early.has(cell))));
+        order.into_iter().map(|(_, cell)| cell).collect()
+    }
+
+    #[test]
+    fn no_cell_leaves_twice_before_each_has_left_once() {
+        let order = offered_to_hoarders(None);
+        let in_two_rounds: std::collections::BTreeSet<u32> = order[..80].iter().copied().collect();
+        assert_eq!(in_two_rounds.len(), 64, "{order:?}");
+    }
+
+    #[test]
+    fn early_cells_are_offered_first() {
+        let mut early = Bitfield::empty(64);
+        early.insert_all(20..50);
+        assert!(offered_to_hoarders(Some(&early))[..30].iter().all(|cell| early.has(*cell)));
+    }
+
     #[test]
     fn only_stripes_keep_adjacent_cells_together() {
         let mut governor = Governor::default();
         governor.start(Time(0), Bitfield::empty(2048), &mut Rng::new(1));
         let mut active = Active { pace: 200, ..governor.active.unwrap() };
         for (stripe, expected) in [(4, 1984..2048), (1, 0..20), (2, 1984..2048)] {
-            active.arrange(stripe);
+            active.arrange(stripe, None);
             let pairs = active.fresh.iter().zip(active.fresh.iter().skip(1));
             let adjacent = pairs.filter(|&(&cell, &next)| cell + 1 == next).count();
             assert!(expected.contains(&adjacent), "{adjacent} adjacent cells with stripes of {stripe}");

@@ -22,6 +22,8 @@ pub(crate) struct Picker<'a> {
     /// A range of cells, and optionally a set: only cells in both are chosen.
     pub(crate) window: Range<u32>,
     pub(crate) only: Option<&'a Bitfield>,
+    /// A second such set.
+    pub(crate) among: Option<&'a Bitfield>,
 }
 
 impl Picker<'_> {
@@ -77,12 +79,13 @@ impl Picker<'_> {
         self.missing.has(cell)
             && !self.busy.has(cell)
             && self.held.has(cell)
-            && self.only.is_none_or(|only| only.has(cell))
+            && [self.only, self.among].into_iter().flatten().all(|set| set.has(cell))
     }
 
     fn word(&self, index: usize) -> u64 {
         let word = |bits: &Bitfield| bits.words().get(index).copied().unwrap_or(0);
-        word(self.missing) & !word(self.busy) & word(self.held) & self.only.map_or(u64::MAX, word)
+        let sets = self.only.map_or(u64::MAX, word) & self.among.map_or(u64::MAX, word);
+        word(self.missing) & !word(self.busy) & word(self.held) & sets
     }
 }
 
@@ -115,7 +118,9 @@ mod tests {
             let only = field(|cell| cell.4);
             let only = restricted.then_some(&only);
             let window = window.0..window.1;
-            let choice = Picker { missing: &missing, busy: &busy, held: &held, holders: &holders, window, only };
+            let among = field(|cell| cell.3 % 3 != 0);
+            let among = (start % 2 == 0).then_some(&among);
+            let choice = Picker { missing: &missing, busy: &busy, held: &held, holders: &holders, window, only, among };
             let count = u32::try_from(cells.len()).unwrap();
             let words = count.div_ceil(64).max(1);
             let start = start % (words * 64);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Core;
+use super::view::View;
 use crate::id::{BlobId, NodeId};
 
 /// The state of one blob.
@@ -18,7 +19,32 @@ pub struct BlobReport {
     pub rate: Option<u64>,
 }
 
+/// How much of a blob a neighbour holds, by its own account.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Holding {
+    /// The neighbour.
+    pub peer: NodeId,
+    /// The number of its chunks.
+    pub chunks: u32,
+    /// Whether it fetches the others.
+    pub fetches: bool,
+}
+
 impl Core {
+    /// Returns what the neighbours hold of a blob. They say that only while this node fetches or shares it.
+    #[must_use]
+    pub fn holdings(&self, id: &BlobId) -> Vec<Holding> {
+        let views = self.blobs.get(id).into_iter().flat_map(|blob| &blob.views);
+        let holding = |(slot, view): (_, &View)| {
+            Some(Holding {
+                peer: self.peers.get(slot)?.key,
+                chunks: view.have.count(),
+                fetches: view.fetching(),
+            })
+        };
+        views.filter_map(holding).collect()
+    }
+
     /// Returns the verified bytes fetched from each neighbour.
     #[must_use]
     pub fn fetched(&self) -> BTreeMap<NodeId, u64> {

@@ -48,6 +48,13 @@ impl Core {
         new
     }
 
+    /// Records that the store has got the chunks `run` of blob `id` without a request.
+    pub fn imported(&mut self, now: Time, id: BlobId, run: Run) {
+        self.stored(now, id, run);
+        self.end_fetches(now);
+        self.schedule(now);
+    }
+
     /// Records the end of request `id`. Its chunks have been reported with [`Core::stored`] before.
     pub fn finished(&mut self, now: Time, id: RequestId, result: Result<(), Failure>) {
         let at_budget = self.at_budget(id);

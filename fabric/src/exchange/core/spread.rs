@@ -67,7 +67,7 @@ impl Core {
             blob.governor.start(now, out, &mut self.rng);
         }
         if wanted && blob.governor.governing() {
-            let offers = blob.governor.offers(now, &crowd, &blob.grid);
+            let offers = blob.governor.offers(now, &crowd, &blob.grid, blob.early.as_ref());
             for (slot, mut cells) in offers {
                 let Some(peer) = self.peers.get(&slot) else { continue };
                 cells.sort_unstable();

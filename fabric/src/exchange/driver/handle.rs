@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::{broadcast, mpsc, oneshot};
 
-use super::super::core::{PeerHint, Priority, ShareReport};
+use super::super::core::{Holding, PeerHint, Priority, ShareReport};
 use super::super::event::ExchangeEvent;
 use super::super::message::Message;
 use super::super::source::ChunkSource;
@@ -14,9 +14,10 @@ use super::progress::FetchError;
 use super::reuse::Reuse;
 use super::task::{Command, KnownBlob};
 use super::{Events, Report};
+use crate::bitfield::Bitfield;
 use crate::content::BlobIndex;
 use crate::id::{BlobId, NodeId};
-use crate::store::{Blob, Store};
+use crate::store::{Blob, Store, WriteError};
 
 /// Sends commands to the exchange's task. Clones talk to the same task.
 #[derive(Debug, Clone)]
@@ -73,6 +74,30 @@ impl ExchangeHandle {
     /// Fetches the bytes `range` of a blob before its other bytes. A later call replaces the range.
     pub async fn first(&self, blob: &Blob, range: Range<u64>) {
         self.command(Command::First(blob.id(), blob.index().covering(range))).await;
+    }
+
+    /// Fetches these `chunks` of a blob after those of [`Self::first`], and offers them to a crowd before its others.
+    ///
+    /// A later call replaces them. Does nothing unless the blob is being fetched or served.
+    pub async fn early(&self, blob: BlobId, chunks: Bitfield) {
+        self.command(Command::Early(blob, chunks)).await;
+    }
+
+    /// Verifies and stores chunks that came another way, so that they are not fetched again. Blocks while it hashes.
+    ///
+    /// # Errors
+    /// As [`Blob::write_run`].
+    pub async fn import(&self, blob: &Blob, first: u32, bytes: &[u8]) -> Result<(), WriteError> {
+        let run = blob.write_run(first, bytes)?;
+        self.command(Command::Imported(blob.id(), run)).await;
+        Ok(())
+    }
+
+    /// Returns what the neighbours hold of a blob that is being fetched.
+    pub async fn holdings(&self, blob: BlobId) -> Vec<Holding> {
+        let (reply, holdings) = oneshot::channel();
+        self.command(Command::Holdings(blob, reply)).await;
+        holdings.await.unwrap_or_default()
     }
 
     /// Serves the chunks that the store holds of a blob, and its index; false if it holds none.

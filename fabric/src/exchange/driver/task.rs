@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::super::core::grid::Grid;
-use super::super::core::{Core, Failure, Output, PeerHint, Priority, RequestId, Review, Time};
+use super::super::core::{Core, Failure, Holding, Output, PeerHint, Priority, RequestId, Review, Time};
 use super::super::event::ExchangeEvent;
 use super::super::message::Message;
 use super::super::source::ChunkSource;
@@ -35,6 +35,9 @@ pub(super) enum Command {
     PeerDown(NodeId),
     Fetch { known: KnownBlob, reuse: Option<Reuse>, priority: Priority, reply: oneshot::Sender<Fetch> },
     First(BlobId, Run),
+    Early(BlobId, Bitfield),
+    Imported(BlobId, Run),
+    Holdings(BlobId, oneshot::Sender<Vec<Holding>>),
     Seed(KnownBlob),
     Forget(BlobId),
     Share(BlobId, u8),
@@ -183,6 +186,9 @@ impl Task {
                 let _ = reply.send(self.fetch(known, reuse, priority));
             }
             Command::First(blob, run) => self.core.first(now, blob, run),
+            Command::Early(blob, chunks) => self.core.early(now, blob, &chunks),
+            Command::Imported(blob, run) => self.core.imported(now, blob, run),
+            Command::Holdings(blob, reply) => _ = reply.send(self.core.holdings(&blob)),
             Command::Seed(known) => {
                 let (grid, have) = (Arc::clone(&known.grid), known.blob.have());
                 self.blobs.entry(grid.blob()).or_insert(known);

@@ -10,6 +10,22 @@ fn requests(core: &mut Core) -> Vec<(RequestId, Run)> {
     drain(core).into_iter().filter_map(request).collect()
 }
 
+/// Answers all requests. Returns the chunks in the order in which they were requested.
+fn download(core: &mut Core, blob: BlobId) -> Vec<u32> {
+    let mut order = Vec::new();
+    loop {
+        let asked = requests(core);
+        if asked.is_empty() {
+            return order;
+        }
+        for (id, run) in asked {
+            order.extend(run.chunks());
+            core.stored(Time(0), blob, run);
+            core.finished(Time(0), id, Ok(()));
+        }
+    }
+}
+
 #[test]
 fn the_first_chunks_come_before_rarer_ones() {
     let grid = sim::grid(blob(0), vec![100_000; 40]);
@@ -25,20 +41,29 @@ fn the_first_chunks_come_before_rarer_ones() {
     }
     core.message(Time(0), peer(1), &Message::Bitfield { blob: grid.blob(), have });
     core.message(Time(0), peer(0), &Message::Bitfield { blob: grid.blob(), have: Bitfield::full(40) });
-    let mut order = Vec::new();
-    loop {
-        let asked = requests(&mut core);
-        if asked.is_empty() {
-            break;
-        }
-        for (id, run) in asked {
-            order.extend(run.chunks());
-            core.stored(Time(0), grid.blob(), run);
-            core.finished(Time(0), id, Ok(()));
-        }
-    }
+    let order = download(&mut core, grid.blob());
     assert_eq!(order.len(), 40);
     let mut began = order[..5].to_vec();
     began.sort_unstable();
     assert_eq!(began, [30, 31, 32, 33, 34], "{order:?}");
+}
+
+#[test]
+fn early_chunks_come_next_and_an_import_ends_the_fetch() {
+    let grid = sim::grid(blob(0), vec![100_000; 40]);
+    let mut core = Core::new(peer(100), 1);
+    core.peer_up(Time(0), peer(0), PeerHint::default());
+    core.fetch(Time(0), &grid, &Bitfield::empty(40), Priority::Root);
+    let (mut early, mut have) = (Bitfield::empty(40), Bitfield::full(40));
+    [3, 17, 18, 29].into_iter().for_each(|chunk| _ = early.insert(chunk));
+    core.early(Time(0), grid.blob(), &early);
+    core.first(Time(0), grid.blob(), Run { first: 9, count: 1 });
+    have.remove(39);
+    core.message(Time(0), peer(0), &Message::Bitfield { blob: grid.blob(), have });
+    assert_eq!(core.holdings(&grid.blob()), [Holding { peer: peer(0), chunks: 39, fetches: false }]);
+    let mut order = download(&mut core, grid.blob());
+    order[1..5].sort_unstable();
+    assert_eq!((&order[..5], order.len()), (&[9, 3, 17, 18, 29][..], 39));
+    core.imported(Time(0), grid.blob(), Run { first: 39, count: 1 });
+    assert!(drain(&mut core).contains(&Output::Event(ExchangeEvent::BlobComplete { blob: grid.blob() })));
 }

@@ -36,7 +36,7 @@ fn a_seeder_gives_each_rack_an_equal_part_of_its_first_copy() {
     governor.start(Time(0), Bitfield::empty(grid.cells()), &mut Rng::new(1));
     let mut given = BTreeMap::<u64, usize>::new();
     for round in 1..=10 {
-        for (slot, offered) in governor.offers(Time(round * SECOND), &crowd, &grid) {
+        for (slot, offered) in governor.offers(Time(round * SECOND), &crowd, &grid, None) {
             *given.entry(racks[slot as usize]).or_default() += offered.len();
             for cell in offered {
                 governor.seen(slot, cell);
