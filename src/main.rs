@@ -1,8 +1,7 @@
 //! The `bootfabric` program.
 //!
-//! One binary with three roles, chosen by the name it is invoked with: the command line, `/init` of the first stage,
-//! and
-//! `modprobe` there.
+//! One binary with several roles, chosen by the name it is invoked with: the command line, `/init` of the first stage,
+//! `modprobe` there, the reader of a root that is not complete, and the unit that waits for that root.
 
 use std::process::ExitCode;
 
@@ -17,6 +16,8 @@ fn main() -> ExitCode {
     match called_as {
         Some("init") if std::process::id() == 1 => bootfabric::stage::main(),
         Some("modprobe") => bootfabric::stage::modprobe_main(std::env::args_os().skip(1)),
+        Some(machine::lazy_root::READER) => node::root_reader::main(),
+        Some(machine::lazy_root::WAITER) => node::root_reader::wait_main(),
         _ => bootfabric::cli::main(),
     }
 }

@@ -4,13 +4,14 @@
 //! |---|---|
 //! | [`step`] | carries out the steps that `model::network` plans |
 //! | [`ports`] | finds network cards by PCI address or hardware address |
-//! | [`netlink`], [`ethtool`] | requests to the kernel |
+//! | [`netlink`], [`generic`], [`ethtool`] | requests to the kernel |
 //! | [`managers`] | tells the image's own network manager what to leave alone |
 //!
 //! [`State`] records the current settings, including for a successor process. It does not survive a reboot.
 //! The node decides when something changes, and reverts the change if no other node answers afterwards.
 
 pub(crate) mod ethtool;
+pub(crate) mod generic;
 pub mod managers;
 pub mod netlink;
 pub mod ports;

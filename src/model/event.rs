@@ -373,6 +373,15 @@ pub enum Event {
         /// The reason for the change.
         why: String,
     },
+    /// The root can be mounted before it is complete.
+    RootReadable {
+        /// Its blob.
+        blob: String,
+        /// Its size in bytes.
+        bytes: u64,
+        /// The bytes that have arrived.
+        held: u64,
+    },
     /// The root is mounted.
     RootMounted {
         /// The device that holds the blob.

@@ -24,7 +24,7 @@ use crate::limits::Limits;
 pub use crate::line_end::{appendable, check_quotes};
 use crate::line_end::{check_end, is_end_marker};
 use disk::{DiskOptions, DiskRoot, uuid};
-use root::{RootOptions, Seed};
+use root::{RootOptions, RootSize, Seed};
 use value::{ValueError, address, gateway, mac, node_name};
 
 /// Longest line that is read. x86 kernels accept 2048 bytes, others up to 4096.
@@ -90,6 +90,10 @@ pub struct KernelLine {
     pub shell: bool,
     /// `bootfabric.hash`: whether the whole root is hashed before the hand-over; `None` leaves it to the phase.
     pub hash: Option<bool>,
+    /// `bootfabric.lazy`: whether init starts before the root is complete; `None` if that saves time.
+    pub lazy: Option<bool>,
+    /// `bootfabric.root-cache`: how much of the root the machine keeps, if not all.
+    pub root_cache: Option<RootSize>,
     /// `init`: the root's own init, if not the usual one.
     pub init: Option<PathBuf>,
 }
@@ -116,6 +120,8 @@ impl Default for KernelLine {
             events: None,
             shell: false,
             hash: None,
+            lazy: None,
+            root_cache: None,
             init: None,
         }
     }
@@ -212,6 +218,8 @@ impl Parsed {
             "events" => line.events = Some(device(value)?),
             "shell" => line.shell = flag(value)?,
             "hash" => line.hash = Some(flag(value)?),
+            "lazy" => line.lazy = (value != Some("auto")).then(|| flag(value)).transpose()?,
+            "root-cache" => line.root_cache = Some(required(value)?.parse()?),
             _ => self.unknown.push(shorten(key)),
         }
         Ok(())

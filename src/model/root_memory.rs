@@ -51,6 +51,12 @@ pub fn needed_mib(release: &Release, mode: RootMode) -> u64 {
     held.saturating_add(unpacked).max(declared)
 }
 
+/// MiB of memory that a machine needs to boot `release` if it keeps at most `cache` bytes of the root.
+pub fn cached_mib(release: &Release, cache: u64) -> u64 {
+    let blobs = release.boot_blobs().map(|blob| blob.size).sum::<u64>() + cache.min(release.root.size);
+    blobs.div_ceil(1 << 20).saturating_add(BESIDE_BLOBS_MIB)
+}
+
 #[cfg(test)]
 mod tests {
     use fabric::content::index_bytes;

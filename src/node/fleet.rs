@@ -41,7 +41,7 @@ pub type Time = i64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum State {
-    /// A step of its boot or of a rollout failed.
+    /// A step of its boot or of a rollout failed, or a read of its root waits.
     Failed,
     /// Its boot does not advance, and it reports no reason.
     Silent,
@@ -49,7 +49,7 @@ pub enum State {
     Down,
     /// It waits to be admitted to a private fabric.
     Waiting,
-    /// It runs, but a part of its configuration failed, or its neighbours cannot reach it.
+    /// It runs, but a part of its configuration failed, its neighbours cannot reach it, or too few keep its image.
     Misconfigured,
     /// Its boot advances.
     Booting,
@@ -122,7 +122,7 @@ pub struct Machine {
     /// The last stage of a boot that has not ended.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stage: String,
-    /// How much of its root it has downloaded, in that boot.
+    /// How much of its root it has downloaded, until that is complete.
     #[serde(default, skip_serializing_if = "is_default")]
     pub percent: u8,
     /// A few words that are equal for machines in the same situation. If it needs a person, they are in the past
@@ -161,7 +161,7 @@ impl Machine {
             since: finding.seconds(facts).map(|seconds| now.saturating_sub_unsigned(seconds)),
             up: facts.online && !is_booting,
             stage: if is_booting { facts.stage.clone() } else { String::new() },
-            percent: if is_booting { facts.percent } else { 0 },
+            percent: if is_booting || facts.lazy.is_arriving { facts.percent } else { 0 },
             note: finding.note(facts),
             detail: finding.detail(facts).to_owned(),
             image: format!("{} {}", facts.image, facts.version).trim().to_owned(),

@@ -18,6 +18,7 @@
 //! | `content` | blobs: fetching, choosing and keeping images, unpacking and sharing the root |
 //! | `subjects`, `supervisor` | the data that tasks share; the owner of the tasks |
 //! | [`distribute`], [`recover`] | short-lived nodes for `seed`, `fetch` and `restore`. They use only the next row |
+//! | [`root_reader`] | processes of their own that answer reads of a root which is not complete |
 //! | `transfer` | what all kinds of nodes need to exchange content |
 //!
 //! # Tasks and subjects
@@ -27,7 +28,7 @@
 //!
 //! | task | file | alone writes | on failure | stops |
 //! |---|---|---|---|---|
-//! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `heads`, `states_received`, `contradicted`, `host_keys`, `obstacles_received` | exit | last |
+//! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `heads`, `states_received`, `contradicted`, `host_keys`, `obstacles_received`, `boot_sets` | exit | last |
 //! | `peer-search` | `peers/search` | `has_known_peers` | restart | first |
 //! | `reach` | `peers/reach` | `obstacles` | restart | first |
 //! | `announcer` | `peers/announce` | the node's description in the swarm | restart | last |
@@ -38,6 +39,8 @@
 //! | `identity` | `peers/identities` | the source of this node's key, in the swarm | restart | first |
 //! | `lldp` | `peers/hardware/local` | | restart | first |
 //! | `download` | `own/download` | `release`, `downloaded`, `root` | restart | first |
+//! | `lazy-root` | `own/lazy_root` | `lazy` | restart | first |
+//! | `early-chunks` | `own/early_chunks` | the boot set, in the swarm | restart | first |
 //! | `root-sources` | `own/sources` | `fetched` | restart | first |
 //! | `images` | `content/images` | `held`, `offer` | restart | first |
 //! | `sharing` | `content/sharing` | `share` | restart | first |
@@ -83,6 +86,7 @@ pub mod fleet;
 pub mod own;
 pub mod peers;
 pub mod recover;
+pub mod root_reader;
 mod serve;
 mod start;
 mod subjects;

@@ -2,11 +2,13 @@
 
 mod demand;
 pub(crate) mod download;
+pub(crate) mod early_chunks;
 pub(crate) mod firmware;
 pub(crate) mod hosts;
 mod init;
 pub(crate) mod job_limit;
 mod journal;
+pub(crate) mod lazy_root;
 pub(crate) mod neighbour_table;
 pub(crate) mod network;
 pub mod next_boot;

@@ -1,6 +1,7 @@
 //! What nodes tell each other: members, signed settings and rollouts, the states and the hardware of machines.
 
 pub(crate) mod announce;
+pub(crate) mod boot_sets;
 pub mod hardware;
 pub(crate) mod heads;
 pub(crate) mod identities;
@@ -27,4 +28,6 @@ pub(crate) mod topic {
     pub(crate) const IDENTITIES: u8 = 7;
     /// The neighbours that the author cannot reach.
     pub(crate) const OBSTACLES: u8 = 8;
+    /// The chunks that boots read, by their root.
+    pub(crate) const BOOT_SETS: u8 = 9;
 }

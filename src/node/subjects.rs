@@ -21,6 +21,7 @@ pub(crate) use self::fabric::{
     ActiveSettings, HeldReleases, History, KnownRelease, KnownRollout, Member, NOT_KNOWN, NotAdmitted,
     Obstacles, Releases, Rollouts, online,
 };
+pub use self::machine::Lazy;
 pub(crate) use self::machine::{Configured, Downloaded, Fetched, Link, Offer, OwnStep, Phase};
 pub(crate) use self::options::{Options, Origin, Ownership, Storage, name_in};
 pub(crate) use self::services::{Dhcp, Identity, Services};
@@ -70,6 +71,8 @@ subjects! {
         host_keys: Revision,
         /// Changes when a node reports which neighbours it cannot reach. The swarm holds the reports.
         obstacles_received: Revision,
+        /// Changes when boot sets arrive. The swarm holds them.
+        boot_sets: Revision,
     }
     reach: ReachWriters {
         /// The nodes that a neighbour cannot reach.
@@ -124,6 +127,8 @@ subjects! {
         network_problems: Vec<String>,
         /// What the firmware has refused: the fabric's keys, or a revocation.
         firmware_problems: Vec<String>,
+        /// Whether reads of this machine's root may need the network.
+        lazy: Lazy,
         /// How far this machine's system is configured.
         configured: Configured,
         /// This machine's step in a rollout.

@@ -14,6 +14,7 @@ use crate::agent_wait::until;
 use crate::boot::{Boot, FROM_DISK};
 use crate::mounted::SYSROOT;
 use crate::phase::{Host, PhaseError};
+use crate::root::lazy;
 use crate::{link, sealed};
 
 /// The fabric's trust root: part of the image, never on the kernel line.
@@ -30,6 +31,7 @@ pub(crate) fn agent(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
     let config = config(boot)?;
     config.write(Path::new(CONFIG))?;
     if !boot.agent.is_running() {
+        lazy::prepare(boot)?;
         boot.view.restart();
         boot.agent.start(boot.now())?;
     }

@@ -20,7 +20,7 @@ pub(crate) const ROOT: &str = "root";
 /// The name under which the agent reports unpacking: as the role in progress events, and as the phase in failures.
 pub(crate) const UNPACK: &str = "unpack";
 
-/// A complete and verified blob.
+/// The blob of a root.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Blob {
     /// Its hash: 64 hexadecimal digits.
@@ -122,6 +122,8 @@ pub(crate) struct AgentView {
     pub(crate) deferred_bytes: u64,
     /// The root's blob, once it is complete.
     pub(crate) root: Option<Blob>,
+    /// The root's blob and its bytes that have arrived, once it may be mounted without the rest.
+    pub(crate) readable: Option<(Blob, u64)>,
     /// The size of the arriving root, once it is known.
     pub(crate) listed: Option<RootListing>,
     /// Whether the agent has unpacked the root.
@@ -171,6 +173,9 @@ impl AgentView {
                 if role == ROOT && blob.parse::<BlobId>().is_ok() {
                     self.root = Some(Blob { id: blob.clone(), bytes: *bytes, sources: sources.len() });
                 }
+            }
+            Event::RootReadable { blob, bytes, held } if blob.parse::<BlobId>().is_ok() => {
+                self.readable = Some((Blob { id: blob.clone(), bytes: *bytes, sources: 0 }, *held));
             }
             Event::Progress { role, bytes, total, peers } => {
                 return self.progress(now, role, *bytes, *total, *peers);

@@ -18,7 +18,7 @@ use crate::found_disks::Disks;
 use crate::init::Init;
 use crate::modules::Modules;
 use crate::mount_point::unmount;
-use crate::mounted::{LOWER, MountedRoot, RootKind, SYSROOT, UPPER};
+use crate::mounted::{LOWER, LazyRoot, MountedRoot, RootKind, SYSROOT, UPPER};
 use crate::nic::{CardSearch, Nic};
 use crate::phase::{Host, PhaseError, Report};
 use crate::reap::{Exit, reap};
@@ -68,6 +68,8 @@ pub(crate) struct Boot {
     pub(crate) stalls: u32,
     /// The root, once it is mounted or unpacked.
     pub(crate) root: Option<MountedRoot>,
+    /// The devices of a root that is mounted before it is complete.
+    pub(crate) lazy: Option<LazyRoot>,
     /// The compressed memory that holds the root or its changes.
     pub(crate) zram: Option<Zram>,
     /// When the agent was told to fill the root; `None` unless it is filling it.
@@ -98,6 +100,7 @@ impl Boot {
             view: AgentView::default(),
             stalls: 0,
             root: None,
+            lazy: None,
             zram: None,
             filling: None,
             disks: Disks::default(),
@@ -276,7 +279,7 @@ impl Boot {
 
     /// Withdraws the failure of a download once data arrives again: its phase may take minutes more.
     fn report_data(&mut self) {
-        if matches!(self.phase, "root" | "boot-blobs")
+        if matches!(self.phase, "root" | "whole-root" | "boot-blobs")
             && self.reporter.has_failed(self.phase)
             && let Some(node) = self.line.peers.first()
         {
@@ -289,7 +292,7 @@ impl Boot {
         let Some(download) = self.view.download_text(role) else { return };
         let text = match self.phase {
             _ if role == "store" => format!("{download}  checking the store"),
-            "root" if role == ROOT => download,
+            "root" | "whole-root" if role == ROOT => download,
             "unpack" if role == UNPACK => download,
             "boot-blobs" if role != ROOT => format!("{download}  {role}"),
             _ => return,

@@ -25,6 +25,7 @@ use crate::init::Init;
 use crate::mount_point::{is_mount_point, mount_on};
 use crate::mounted::SYSROOT;
 use crate::phase::PhaseError;
+use crate::root::lazy;
 use crate::{console, old_root, selinux, systemd};
 
 /// Mount points that move into the new root, with everything below.
@@ -47,6 +48,9 @@ pub(crate) fn hand_over(boot: &mut Boot, deadline: Duration) -> Result<String, P
     if init.is_systemd {
         RootDir::open(Path::new(SYSROOT))
             .and_then(|root| systemd::mask_measurements(Path::new("/run"), &root))
+            .and_then(|()| {
+                systemd::write_root_units(Path::new("/run"), Path::new(SYSROOT), lazy::files().is_mounted())
+            })
             .context("cannot write units for systemd")?;
         // Without an interface there is no node.
         if let Some(nic) = &boot.nic {

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use fabric::trust::RootMode;
+use machine::loop_device::LoopDevice;
 
 use crate::agent_view::Blob;
 use crate::init::Init;
@@ -69,4 +70,15 @@ pub(crate) struct MountedRoot {
     pub(crate) blob: Blob,
     /// Its init.
     pub(crate) init: Init,
+}
+
+/// A root whose reads go through the reader.
+#[derive(Debug)]
+pub(crate) struct LazyRoot {
+    /// Its blob.
+    pub(crate) blob: Blob,
+    /// The device to mount.
+    pub(crate) device: LoopDevice,
+    /// The memory that it will still take.
+    pub(crate) coming: u64,
 }

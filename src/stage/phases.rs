@@ -147,6 +147,13 @@ pub(crate) const PHASES: &[Phase<Boot>] = &[
         run: root::mount,
     },
     Phase {
+        name: "whole-root",
+        deadline: seconds(60),
+        retry: REMOTE,
+        remedy: "check that a node with this image is on the same switch (run `bootfabric status` there)",
+        run: root::lazy::whole_root,
+    },
+    Phase {
         name: "hash",
         deadline: seconds(60),
         retry: LOCAL,

@@ -5,11 +5,12 @@
 //!
 //! | mode | `mount` | `unpack` |
 //! |---|---|---|
-//! | [`overlay`] | mounts the blob, and a writable layer over it | nothing |
+//! | [`overlay`] | mounts the blob, perhaps [early](lazy), and a writable layer over it | nothing |
 //! | [`zram`], [`tmpfs`], [disk] | nothing: the agent unpacks into an [empty root](arriving) while chunks arrive | waits for the agent |
 
 mod arriving;
 mod empty;
+pub(crate) mod lazy;
 mod overlay;
 mod possible;
 mod room;
@@ -20,7 +21,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, ensure};
 use linux::memory;
 use model::event::Event;
 use model::kernel_line::root;
@@ -28,10 +29,9 @@ use model::kernel_line::root::Seed;
 use model::paths::STORE;
 use nix::mount::MsFlags;
 
-use crate::agent_view::AgentView;
+use crate::agent_view::{AgentView, Blob};
 use crate::agent_wait::until;
 use crate::boot::{Boot, FROM_DISK};
-use crate::loop_device::LoopDevice;
 use crate::mount_point::mount_on;
 use crate::mounted::{LOWER, MountedRoot, RootKind, SYSROOT};
 use crate::phase::PhaseError;
@@ -39,15 +39,41 @@ use crate::progress::mebibytes;
 use crate::{disk, init};
 pub(crate) use arriving::empty_root;
 use empty::Empty;
+use machine::lazy_root::Wish;
+use machine::loop_device::LoopDevice;
 
-/// Waits for the root's blob.
+/// Waits for the root's blob, or until it can be [mounted early](lazy).
 pub(crate) fn download(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
     if boot.is_local() {
         return Ok(FROM_DISK.to_owned());
     }
     // If the agent that filled the root has died, the next one begins again.
     empty_root(boot, deadline)?;
-    let blob = until(boot, deadline, |view| view.root.clone())?;
+    let blob = loop {
+        let answer = |view: &AgentView| view.root.clone().map(Ok).or_else(|| view.readable.clone().map(Err));
+        let (blob, held) = match until(boot, deadline, answer)? {
+            Ok(complete) => break complete,
+            Err(readable) => readable,
+        };
+        let note = format!("{:.1} of {:.1} MiB are enough to start", mebibytes(held), mebibytes(blob.bytes));
+        match lazy::attach(boot, blob, held) {
+            Ok(attached) => {
+                boot.lazy = Some(attached);
+                return Ok(note);
+            }
+            Err(error) if matches!(lazy::files().wish(), Some(Wish::Cache(_))) => {
+                return Err(
+                    error.with_remedy("boot without bootfabric.root-cache, or with a kernel that has `nbd`")
+                );
+            }
+            Err(error) => {
+                boot.console.print(&format!("init waits for the whole root: {}", error.chain()));
+                lazy::files().clear();
+                boot.view.readable = None;
+            }
+        }
+    };
+    lazy::files().clear();
     let (amount, sources) = (mebibytes(blob.bytes), blob.sources);
     Ok(match sources {
         0 => format!("{amount:.1} MiB"),
@@ -65,25 +91,22 @@ pub(crate) fn mount(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
     if kind != RootKind::Overlay {
         return Ok("the agent unpacks the root".to_owned());
     }
-    let blob = boot.view.root.clone().or_else(|| boot.root.as_ref().map(|root| root.blob.clone()));
-    let blob = blob.context("the root is not complete")?;
-    let path = Path::new(STORE).join("blobs").join(&blob.id);
-    let found = fs::metadata(&path)
-        .with_context(|| format!("the root's blob {} is missing from the store", path.display()))?
-        .len();
-    if found != blob.bytes {
-        return Err(
-            anyhow!("the root's blob has {found} bytes in the store instead of {}", blob.bytes).into()
-        );
-    }
-    boot.leave_root()?;
-
-    let device = LoopDevice::attach(&path, |pause| boot.idle(pause))?;
+    // It stays open until it is mounted.
+    let complete;
+    let (blob, device, coming) = match &boot.lazy {
+        Some(lazy) => (lazy.blob.clone(), &lazy.device, lazy.coming),
+        None => {
+            complete = attach(boot)?;
+            (complete.0, &complete.1, 0)
+        }
+    };
     let node = device.path.display().to_string();
+    boot.leave_root()?;
     mount_on("squashfs", &node, Path::new(LOWER), MsFlags::MS_RDONLY, "")
         .context("this kernel cannot read the root's squashfs")?;
     let memory = memory::available().context("cannot read how much memory is available")?;
-    let written = overlay::mount(boot, memory.saturating_sub(boot.view.deferred_bytes))?;
+    let written =
+        overlay::mount(boot, memory.saturating_sub(boot.view.deferred_bytes).saturating_sub(coming))?;
     let init = init::find(Path::new(SYSROOT), boot.line.init.as_deref()).map_err(|error| {
         PhaseError::from(error).with_remedy(
             "build the image from a root that can start a machine (on Debian: with the package systemd-sysv)",
@@ -96,6 +119,18 @@ pub(crate) fn mount(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
     Ok(note)
 }
 
+/// Sets up a loop device over the complete blob.
+fn attach(boot: &mut Boot) -> anyhow::Result<(Blob, LoopDevice)> {
+    let blob = boot.view.root.clone().or_else(|| boot.root.as_ref().map(|root| root.blob.clone()));
+    let blob = blob.context("the root is not complete")?;
+    let path = Path::new(STORE).join("blobs").join(&blob.id);
+    let found = fs::metadata(&path)
+        .with_context(|| format!("the root's blob {} is missing from the store", path.display()))?
+        .len();
+    ensure!(found == blob.bytes, "the root's blob has {found} bytes in the store instead of {}", blob.bytes);
+    Ok((blob, LoopDevice::attach(&path, |pause| boot.idle(pause))?))
+}
+
 /// Checks the root mode, and loads its modules while the agent fetches the root. A module that fails to load is an
 /// error only when it is needed.
 pub(crate) fn drivers(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
@@ -104,6 +139,9 @@ pub(crate) fn drivers(boot: &mut Boot, _: Duration) -> Result<String, PhaseError
     }
     possible::check(boot)?;
     let kind = boot.root_kind();
+    if kind != RootKind::Overlay && boot.line.root_cache.is_some() {
+        boot.console.print(&format!("warning: bootfabric.root-cache does not apply to the root mode {kind}"));
+    }
     let empty = match kind {
         RootKind::Overlay => Empty::Xfs,
         RootKind::Zram => Empty::Ext4,

@@ -8,15 +8,41 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use linux::root_dir::RootDir;
+use machine::lazy_root::WAITER;
 use machine::network::{self, managers};
 use model::network::links::{Link, Links};
 use model::paths::{PROGRAM, STATE, STORE};
 
+use crate::library_cache;
 use crate::nic::Nic;
 use crate::selinux::OwnLabels;
 
 /// The service that takes over from the agent of the first stage.
 const SERVICE: &str = include_str!("bootfabric.service");
+/// The target that is reached when the root is complete, and the service that waits for that.
+const ROOT_TARGET: &str = "\
+# Written by the first stage. Order a unit after it that needs all of the root's memory to be taken, or cuts the network.
+[Unit]
+Description=bootfabric: the root is complete
+DefaultDependencies=no
+";
+const ROOT_SERVICE: &str = "\
+[Unit]
+Description=bootfabric: wait until the root is complete
+DefaultDependencies=no
+Before=bootfabric-root.target shutdown.target
+Conflicts=shutdown.target
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+";
+/// A drop-in with a condition that is never true.
+const SKIP_LDCONFIG: &str = "\
+# Written by the first stage: /etc/ld.so.cache is up to date, and the root has not arrived yet.
+[Unit]
+ConditionPathExists=!/
+";
 /// The units that extend a register of the TPM at each boot, and the libraries that they need for that.
 const MEASUREMENTS: [&str; 3] =
     ["systemd-pcrphase.service", "systemd-pcrphase-sysinit.service", "systemd-pcrmachine.service"];
@@ -36,6 +62,26 @@ pub(crate) fn write_units(run: &Path, state: &Path, nic: &Nic) -> io::Result<()>
     let of_stage =
         || Links::from([nic.name.clone(), network::card_of(&nic.name).0].map(|name| (name, Link::port())));
     managers::write(run, &links.unwrap_or_else(of_stage))
+}
+
+/// Writes `bootfabric-root.target`. If the root at `root` `is_lazy`, the target waits for it. Safe to repeat.
+pub(crate) fn write_root_units(run: &Path, root: &Path, is_lazy: bool) -> io::Result<()> {
+    let units = run.join("systemd/system");
+    fs::create_dir_all(&units)?;
+    let requires = if is_lazy { "Requires=bootfabric-root.service\n" } else { "" };
+    fs::write(units.join("bootfabric-root.target"), format!("{ROOT_TARGET}{requires}"))?;
+    if !is_lazy {
+        return Ok(());
+    }
+    fs::write(
+        units.join("bootfabric-root.service"),
+        format!("{ROOT_SERVICE}ExecStart=@{PROGRAM} {WAITER}\n"),
+    )?;
+    if library_cache::is_current(root) {
+        fs::create_dir_all(units.join("ldconfig.service.d"))?;
+        fs::write(units.join("ldconfig.service.d/bootfabric.conf"), SKIP_LDCONFIG)?;
+    }
+    Ok(())
 }
 
 /// Masks the units that measure the boot into the TPM, if `root` lacks the libraries that they load.

@@ -22,6 +22,7 @@ mod dhcp;
 mod dhcp_lab;
 mod distribute;
 mod drivers;
+mod early_chunks;
 mod export;
 mod hardware;
 mod hostile;

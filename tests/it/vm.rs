@@ -14,6 +14,7 @@ mod identity;
 mod images;
 mod interop;
 mod large;
+mod lazy;
 mod network;
 mod packages;
 mod power;

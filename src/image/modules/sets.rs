@@ -77,7 +77,7 @@ pub const SETS: [ModuleSet; 3] = [
 /// The modules that every first stage needs.
 pub(super) const ALWAYS: ModuleSet = ModuleSet {
     name: "always",
-    groups: &[ROOT, RAM_ROOTS, NETWORK_STACK, NETWORK_LINKS, FIRMWARE],
+    groups: &[ROOT, LAZY_ROOT, RAM_ROOTS, NETWORK_STACK, NETWORK_LINKS, FIRMWARE],
     family: None,
 };
 
@@ -87,6 +87,9 @@ const HELPER: Group = Group { need: Need::Optional, ..DRIVER };
 
 // The build checks that the kernel has those which the root mode needs.
 const ROOT: Group = Group { load: true, members: &["loop", "squashfs", "overlay"], ..HELPER };
+
+// Without it, init waits for the whole root.
+const LAZY_ROOT: Group = Group { members: &["nbd"], ..HELPER };
 
 // Newer kernels have zram's compressors inside zram itself.
 const RAM_ROOTS: Group = Group {

@@ -4,19 +4,11 @@
 use std::collections::BTreeMap;
 
 use model::network::links::{Tuning, kernel_names};
-use netlink_packet_core::{
-    DecodeError, DefaultNla, Emitable, NLA_F_NESTED, NLM_F_ACK, NetlinkDeserializable, NetlinkHeader,
-    NetlinkPayload, NetlinkSerializable, Nla, NlasIterator, Parseable,
-};
-use netlink_sys::protocols::NETLINK_GENERIC;
+use netlink_packet_core::{DefaultNla, NLM_F_ACK};
 
-use super::netlink::{LinkIndex, NetlinkError, ask};
+use super::generic::{find, nested, number, read, send, text, value};
+use super::netlink::{LinkIndex, NetlinkError};
 
-/// The controller family, which resolves family IDs (linux/genetlink.h).
-const CONTROL: u16 = 0x10;
-const GET_FAMILY: u8 = 3;
-const FAMILY_ID: u16 = 1;
-const FAMILY_NAME: u16 = 2;
 /// Commands (linux/ethtool_netlink.h).
 const FEATURES_GET: u8 = 11;
 const FEATURES_SET: u8 = 12;
@@ -35,76 +27,6 @@ const BIT: u16 = 1;
 const BIT_NAME: u16 = 2;
 const BIT_VALUE: u16 = 3;
 
-/// A message of generic netlink.
-#[derive(Debug)]
-struct Generic {
-    family: u16,
-    command: u8,
-    attributes: Vec<DefaultNla>,
-}
-
-impl NetlinkSerializable for Generic {
-    fn message_type(&self) -> u16 {
-        self.family
-    }
-
-    fn buffer_len(&self) -> usize {
-        4 + self.attributes.as_slice().buffer_len()
-    }
-
-    fn serialize(&self, buffer: &mut [u8]) {
-        if let Some((head, attributes)) = buffer.split_first_chunk_mut::<4>() {
-            *head = [self.command, 1, 0, 0];
-            self.attributes.as_slice().emit(attributes);
-        }
-    }
-}
-
-impl NetlinkDeserializable for Generic {
-    type Error = DecodeError;
-
-    fn deserialize(header: &NetlinkHeader, payload: &[u8]) -> Result<Self, DecodeError> {
-        let (command, attributes) =
-            payload.split_first_chunk::<4>().map_or((0, payload), |(head, rest)| (head[0], rest));
-        Ok(Self { family: header.message_type, command, attributes: read(attributes)? })
-    }
-}
-
-impl From<Generic> for NetlinkPayload<Generic> {
-    fn from(message: Generic) -> Self {
-        Self::InnerMessage(message)
-    }
-}
-
-fn read(bytes: &[u8]) -> Result<Vec<DefaultNla>, DecodeError> {
-    NlasIterator::new(bytes).map(|attribute| DefaultNla::parse(&attribute?)).collect()
-}
-
-fn value(attribute: &DefaultNla) -> Vec<u8> {
-    let mut value = vec![0; attribute.value_len()];
-    attribute.emit_value(&mut value);
-    value
-}
-
-fn nested(kind: u16, inner: &[DefaultNla]) -> DefaultNla {
-    let mut value = vec![0; inner.buffer_len()];
-    inner.emit(&mut value);
-    DefaultNla::new(kind | NLA_F_NESTED, value)
-}
-
-fn number(kind: u16, number: u32) -> DefaultNla {
-    DefaultNla::new(kind, number.to_ne_bytes().to_vec())
-}
-
-fn text(kind: u16, text: &str) -> DefaultNla {
-    DefaultNla::new(kind, [text.as_bytes(), &[0]].concat())
-}
-
-/// Returns the value of the attribute `kind`.
-fn find(attributes: &[DefaultNla], kind: u16) -> Option<Vec<u8>> {
-    attributes.iter().find(|attribute| attribute.kind() & !NLA_F_NESTED == kind).map(value)
-}
-
 /// Sends a command about a card and returns the attributes of the answer.
 fn command(
     what: &'static str,
@@ -112,15 +34,9 @@ fn command(
     command: u8,
     more: Vec<DefaultNla>,
 ) -> Result<Vec<DefaultNla>, NetlinkError> {
-    let name = vec![text(FAMILY_NAME, "ethtool")];
-    let request = Generic { family: CONTROL, command: GET_FAMILY, attributes: name };
-    let known = ask(NETLINK_GENERIC, "resolve the family `ethtool`", request, 0)?;
-    let family = known.and_then(|known| find(&known.attributes, FAMILY_ID));
-    let family = family.and_then(|id| id.first_chunk().map(|id| u16::from_ne_bytes(*id))).unwrap_or_default();
     let header = nested(HEADER, &[number(DEVICE_INDEX, link.0)]);
     let flags = if more.is_empty() { 0 } else { NLM_F_ACK };
-    let request = Generic { family, command, attributes: [vec![header], more].concat() };
-    Ok(ask(NETLINK_GENERIC, what, request, flags)?.map(|answer| answer.attributes).unwrap_or_default())
+    send("ethtool", what, command, [vec![header], more].concat(), flags)
 }
 
 /// Sets ring sizes and offloads. If the card refuses one of the two, the other is still set.

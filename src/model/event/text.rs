@@ -129,6 +129,9 @@ fn describe(event: &Event) -> Option<(String, String)> {
             let from: Vec<_> = sent.chain(stored).collect();
             about("root", format!("root complete, {}: {}", human_bytes(*bytes), from.join(", ")))
         }
+        Event::RootReadable { bytes, held, .. } => {
+            about("root", format!("root can be read, with {} of {}", human_bytes(*held), human_bytes(*bytes)))
+        }
         Event::RootMounted { mode, .. } => about("mount", format!("root mounted ({mode})")),
         Event::RootHashed { computed, matches, .. } => {
             let verdict = if *matches { "matches the release" } else { "DOES NOT MATCH THE RELEASE" };

@@ -25,8 +25,17 @@ const REPLACED: &str = "kernel-line.replaced";
 /// Keys that open a shell or write to disks. Anybody can give any signed image to any machine, for ever.
 const NEVER_SEALED: [&str; 4] = ["shell", "break", "disk", "disk-wipe"];
 /// Keys that nothing reads before the agent has its release.
-const READ_LATE: [&str; 7] =
-    ["name", "rack", "upload-limit", "max-connections", "max-downloads", "seed", "hash"];
+const READ_LATE: [&str; 9] = [
+    "name",
+    "rack",
+    "upload-limit",
+    "max-connections",
+    "max-downloads",
+    "seed",
+    "hash",
+    "lazy",
+    "root-cache",
+];
 
 fn own_key(parameter: &Parameter) -> Option<String> {
     Some(parameter.key.strip_prefix("bootfabric.")?.replace('_', "-"))

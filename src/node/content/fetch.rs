@@ -213,7 +213,8 @@ impl Fetcher {
         Ok(())
     }
 
-    async fn index(&self, reference: BlobRef, priority: Priority) -> anyhow::Result<BlobIndex> {
+    /// Returns the index of a blob, checked against its `reference`.
+    pub(crate) async fn index(&self, reference: BlobRef, priority: Priority) -> anyhow::Result<BlobIndex> {
         let index_blob = match reference.index_from(&self.object(reference.index).await?)? {
             IndexObject::Index(index) => return Ok(index),
             IndexObject::IndexBlob(index) => self.exchange.fetch(index, priority).await?.wait().await?,

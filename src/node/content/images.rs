@@ -59,6 +59,12 @@ pub(crate) fn keepers<'a>(
     ranked.into_iter().map(|(_, node)| node).take(KEEPERS).collect()
 }
 
+/// Returns the number of nodes that run or keep the root of a release.
+pub(crate) fn holders(nodes: &[MemberInfo], known: &KnownRelease) -> usize {
+    let running = nodes.iter().filter(|node| node.release == Some(known.id)).count();
+    running + keepers(nodes, known.id, known.release.root.size).len()
+}
+
 /// Whether this is the first stage of a machine without a disk, which starts with an empty store.
 pub(crate) fn is_bare(options: &Options) -> bool {
     options.origin == Origin::FirstStage && options.storage == Storage::Memory
@@ -217,6 +223,11 @@ impl Images {
 
     /// Says how much memory this node has for roots that it does not run.
     fn offer_memory(&self) {
+        // It is no source even of its own root.
+        if self.release.get().is_some_and(|own| self.options.root_cache(own.release.root_mode).is_some()) {
+            self.offer.set(Offer::default());
+            return;
+        }
         let free = self.free_bytes().unwrap_or_else(|error| {
             tracing::debug!("no memory is offered: {error:#}");
             0

@@ -124,14 +124,14 @@ async fn read_tree(blob: Arc<Blob>, exchange: &ExchangeHandle) -> anyhow::Result
 }
 
 /// A blob during its download.
-struct Arriving {
+pub(crate) struct Arriving {
     blob: Arc<Blob>,
     changes: Mutex<watch::Receiver<u32>>,
     runtime: Handle,
 }
 
 impl Arriving {
-    fn new(blob: Arc<Blob>) -> Self {
+    pub(crate) fn new(blob: Arc<Blob>) -> Self {
         Self { changes: Mutex::new(blob.subscribe()), blob, runtime: Handle::current() }
     }
 

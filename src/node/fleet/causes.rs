@@ -130,6 +130,17 @@ const CONFIGURATION: Text = (
     "An entry of the configuration is wrong for this machine, or something that it needs is missing.",
     "Correct the entry and run `bootfabric config set`. The machine has applied all other entries.",
 );
+const ROOT_MISSING: [Text; 2] = [
+    (
+        "No node with the whole image runs.",
+        "Run `bootfabric up` on the computer that built the image. The reads then continue.",
+    ),
+    ("It cannot reach those nodes.", "Check its link, and that no firewall blocks their HTTP port."),
+];
+const FEW_HOLDERS: Text = (
+    "It has `bootfabric.root-cache`, and its programs stop when no node with the whole image runs.",
+    "Boot two machines of this image without that argument, or keep `bootfabric up` running on two computers.",
+);
 const FIREWALL: Text = (
     "A firewall on the machine blocks the node's ports.",
     "Set `agent.open-ports = true` in [all] of the configuration, and run `bootfabric config set`.",
@@ -197,7 +208,7 @@ pub(super) fn of_phase(phase: &str) -> &'static [Text] {
                 "Release a version that a valid key has signed.",
             ),
         ],
-        "boot-blobs" | "root" => &[NO_HOLDER, SWARM_BLOCKED, BAD_LINK],
+        "boot-blobs" | "root" | "whole-root" => &[NO_HOLDER, SWARM_BLOCKED, BAD_LINK],
         "memory" | "empty-root" | "unpack" => &[NO_MEMORY],
         "mount" => &[(
             "The root has no init, or the kernel lacks loop, squashfs or overlay.",
@@ -229,6 +240,8 @@ pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
         Finding::Unseen => [unanswered(machine, dhcp).as_slice(), &NO_DISCOVER].concat(),
         Finding::Down => [unanswered(machine, dhcp).as_slice(), &DOWN].concat(),
         Finding::Misconfigured => vec![CONFIGURATION],
+        Finding::RootMissing => ROOT_MISSING.to_vec(),
+        Finding::FewHolders => vec![FEW_HOLDERS],
         Finding::Unreachable { obstacle, is_operator, .. } => match obstacle {
             Obstacle::Firewall { .. } => vec![if is_operator { OWN_FIREWALL } else { FIREWALL }, ACCESS_LIST],
             Obstacle::Isolation => vec![ISOLATION],

@@ -114,6 +114,8 @@ fn gap(finding: &Finding<'_>) -> String {
         Finding::Operator | Finding::Running { .. } | Finding::Upgrading(_) => "",
         Finding::Unseen | Finding::Down => "discover",
         Finding::Misconfigured => "configuration",
+        Finding::RootMissing => "root",
+        Finding::FewHolders => "holders",
         Finding::Unreachable { obstacle: Obstacle::Firewall { .. }, .. } => "firewall",
         Finding::Unreachable { obstacle: Obstacle::Isolation, .. } => "isolation",
         Finding::Unreachable { obstacle: Obstacle::Mtu(_), .. } => "mtu",
@@ -151,6 +153,10 @@ fn reached(finding: &Finding<'_>, machine: &MachineFacts) -> String {
         }
         Finding::Running { .. } => "It booted, and its system runs.",
         Finding::Misconfigured => "It booted and runs, but a part of its configuration failed.",
+        Finding::RootMissing => {
+            "Its system runs, and a program waits for a part of the root that is not on the machine."
+        }
+        Finding::FewHolders => "Its system runs, and reads its root from other nodes.",
         Finding::Unreachable { .. } => "Its node runs, but a neighbour's test of its ports failed.",
         Finding::Waiting { .. } => "Its node started, and asked to be admitted to the private fabric.",
         Finding::Upgrading(_) => "A rollout has taken it out of service.",

@@ -6,8 +6,8 @@ use rollout::status::RolloutStatus;
 
 use super::Time;
 use crate::own::system::WAITING;
-pub use crate::subjects::Obstacle;
 use crate::subjects::boots::BootStage;
+pub use crate::subjects::{Lazy, Obstacle};
 
 /// What a node knows.
 #[derive(Debug, Clone, Default)]
@@ -109,6 +109,10 @@ pub struct MachineFacts {
     pub percent: u8,
     /// The nodes that sent the most of its root, each with its part in percent.
     pub sources: Vec<(Ipv4Addr, u8)>,
+    /// Whether reads of its root may need the network.
+    pub lazy: Lazy,
+    /// Whether it only caches its root, and too few nodes keep all of that.
+    pub lacks_holders: bool,
     /// Generation of the settings applied to its system; 0 if none.
     pub configured: u64,
     /// The first thing that could not be configured, or what it waits for.

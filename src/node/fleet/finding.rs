@@ -63,6 +63,10 @@ pub(super) enum Finding<'a> {
         is_applying: bool,
     },
     Misconfigured,
+    /// A read waits for a part of the root that is not on the machine.
+    RootMissing,
+    /// It only caches its root, and too few nodes keep all of it.
+    FewHolders,
     /// A neighbour cannot reach it. It is a machine that runs, or an operator's computer.
     Unreachable {
         obstacle: &'a Obstacle,
@@ -133,10 +137,14 @@ impl<'a> Findings<'a> {
         let waits = machine.config_problem.starts_with(WAITING);
         if !machine.online && !hands_over {
             Finding::Down
+        } else if machine.lazy.waits {
+            Finding::RootMissing
         } else if machine.has_config_error() {
             Finding::Misconfigured
         } else if let Some(unreachable) = unreachable {
             unreachable
+        } else if machine.lacks_holders {
+            Finding::FewHolders
         } else {
             Finding::Running { is_applying: waits || (1..self.generation).contains(&machine.configured) }
         }
@@ -225,12 +233,12 @@ impl<'a> Finding<'a> {
             Self::Unseen => State::Unseen,
             Self::Down => State::Down,
             Self::Running { .. } => State::Running,
-            Self::Misconfigured | Self::Unreachable { .. } => State::Misconfigured,
+            Self::Misconfigured | Self::FewHolders | Self::Unreachable { .. } => State::Misconfigured,
             Self::Waiting { .. } => State::Waiting,
             Self::Booting(_, Pace::Advancing) => State::Booting,
             Self::Booting(Gap::Address, _) | Self::Booting(_, Pace::Looping) => State::Failed,
             Self::Booting(_, Pace::Silent) => State::Silent,
-            Self::Failed { .. } | Self::StuckInRollout(..) => State::Failed,
+            Self::Failed { .. } | Self::RootMissing | Self::StuckInRollout(..) => State::Failed,
             Self::Upgrading(_) => State::Upgrading,
         }
     }
@@ -239,7 +247,7 @@ impl<'a> Finding<'a> {
     pub(super) fn seconds(&self, machine: &MachineFacts) -> Option<u64> {
         match self {
             Self::Down => machine.offline_for,
-            Self::Unreachable { .. } => None,
+            Self::Unreachable { .. } | Self::FewHolders => None,
             Self::Booting(Gap::Root, Pace::Silent) => {
                 machine.offline_for.into_iter().chain(machine.age).min()
             }
@@ -252,10 +260,13 @@ impl<'a> Finding<'a> {
     pub(super) fn note(&self, machine: &MachineFacts) -> String {
         let note = match *self {
             Self::Running { is_applying: true } => "applying the configuration",
+            Self::Running { .. } if machine.lazy.is_arriving => "downloading the rest of the root",
             Self::Running { .. } if machine.needs_reboot => "reboot needed",
             Self::Running { .. } if !machine.key_problem.is_empty() => "cannot keep its key",
             Self::Operator | Self::Unseen | Self::Running { .. } => "",
             Self::Down => "went down",
+            Self::RootMissing => "waited for a part of the root that no node sends",
+            Self::FewHolders => "depended on fewer than two nodes with the whole image",
             Self::Unreachable { obstacle, .. } => match obstacle {
                 Obstacle::Firewall { .. } => "could not boot others because of a firewall",
                 Obstacle::Isolation => "could not boot others because of port isolation",

@@ -15,14 +15,17 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use fabric::content::BlobRef;
+use fabric::exchange::Priority;
 use fabric::id::{Hash, ObjectId};
 use fabric::store::{Blob, StoreError};
 use fabric::trust::{Release, RootMode, SignedRelease};
 use linux::memory;
+use machine::lazy_root::LazyFiles;
 use model::crowd::demand::{DEMAND_CHECK, Yield, needs_a_server};
 use model::event::{Event, Events};
+use model::paths::replace_file;
+use model::secure_boot;
 use model::settings::RELEASE_HEAD;
-use model::{root_memory, secure_boot};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
@@ -45,6 +48,8 @@ const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 /// Timeout for receiving the fabric's settings and the signed heads of images.
 const STATEMENTS_TIMEOUT: Duration = Duration::from_secs(30);
+/// Remedy if a blob does not arrive.
+const REMEDY_BLOB: &str = "is another node that has this image running on this switch?";
 /// Remedy for a full store.
 const REMEDY_FULL: &str = "make room: `bootfabric store ls` shows what is kept and why; `image rm`, `store unpin` and `store gc` remove it; \
                     `store limit` raises the limit";
@@ -224,10 +229,15 @@ impl Download {
     /// Fetches the boot blobs, which starts the boot services, and the root.
     async fn blobs(&self, release: &Release) {
         let (options, root) = (&*self.options, &release.root);
+        if options.root_cache(release.root_mode).is_some() && self.fetcher.complete(root).is_none() {
+            return self.without_root(release).await;
+        }
         let is_stored = self.fetcher.store.blob(&root.blob).is_some();
+        // Its memory was checked before the system took its own, and most of it is still to be downloaded.
+        let is_mounted = options.origin.continues() && LazyFiles::of(&options.state).is_mounted();
         let plan =
             RootPlan::new(options, release.root_mode, is_dropped(&options.state, &root.blob), is_stored);
-        if options.storage.is_memory() && plan.fetches {
+        if options.storage.is_memory() && plan.fetches && !is_mounted {
             self.wait_for_memory(release).await;
         }
         // A disk must hold the boot blobs before the system starts: the machine may boot from it next.
@@ -249,14 +259,15 @@ impl Download {
                 let (role, blob, bytes) = (Role::Root.to_string(), root.blob.to_string(), root.size);
                 self.events.emit(Event::BlobComplete { role, blob, bytes, sources: vec![], reused: bytes });
             }
+            if is_mounted {
+                self.report_takeover().await;
+            }
             if plan.fetches {
                 self.blob(root, Role::Root).await;
             }
         }
-        if matches!(options.origin, Origin::Successor | Origin::StandIn) {
-            let fetched =
-                self.fetcher.exchange.report().await.map_or(0, |report| report.peers.values().sum());
-            self.events.emit(Event::TookOver { fetched });
+        if !is_mounted {
+            self.report_takeover().await;
         }
         match plan.then {
             Some(Leftover::Drop) => drop_root(&self.fetcher, &options.state)
@@ -267,6 +278,34 @@ impl Download {
             None => {}
         }
         self.downloaded.set(Downloaded::Root);
+    }
+
+    /// Fetches what a machine needs that only caches its root: the boot blobs, and the index for its reader.
+    async fn without_root(&self, release: &Release) {
+        if !self.options.origin.continues() {
+            self.wait_for_memory(release).await;
+        }
+        self.boot_blobs(release, false).await;
+        let file = LazyFiles::of(&self.options.state).index();
+        let index = || async {
+            let index = self
+                .in_time("sent the root's index", self.fetcher.index(release.root, Priority::Root))
+                .await??;
+            replace_file(&file, &index.encode())
+        };
+        if !file.exists() {
+            self.until_done(&Role::Root.to_string(), REMEDY_BLOB, index).await;
+        }
+        self.report_takeover().await;
+        self.downloaded.set(Downloaded::Root);
+    }
+
+    async fn report_takeover(&self) {
+        if matches!(self.options.origin, Origin::Successor | Origin::StandIn) {
+            let fetched =
+                self.fetcher.exchange.report().await.map_or(0, |report| report.peers.values().sum());
+            self.events.emit(Event::TookOver { fetched });
+        }
     }
 
     /// Fetches the root. The boot blobs follow it, or overtake it as soon as other machines need them.
@@ -327,7 +366,7 @@ impl Download {
         let held: u64 = self.fetcher.store.blobs().iter().map(|blob| blob.held_bytes).sum();
         let available = memory::available().context("cannot read how much memory is free")?;
         let available_mib = available.saturating_add(held) / (1024 * 1024);
-        let needed_mib = root_memory::needed_mib(release, mode);
+        let needed_mib = self.options.needed_mib(release);
         ensure!(
             available_mib >= needed_mib,
             "{} {} needs {needed_mib} MiB of memory as {mode}, this machine has {available_mib} MiB left",
@@ -370,8 +409,7 @@ impl Download {
                 self.root.set(Some(Shared(Arc::clone(blob))));
             }
         };
-        let remedy = "is another node that has this image running on this switch?";
-        self.until_done(&role.to_string(), remedy, || self.fetcher.blob(reference, role, begun)).await;
+        self.until_done(&role.to_string(), REMEDY_BLOB, || self.fetcher.blob(reference, role, begun)).await;
     }
 
     /// Waits up to [`STATEMENTS_TIMEOUT`] for `done`. `does` completes the error message "no other node …".

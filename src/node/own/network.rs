@@ -19,13 +19,14 @@ use anyhow::Context;
 use fabric::swarm::{MemberInfo, SwarmHandle};
 use futures::future::join_all;
 use linux::mac::Mac;
+use machine::lazy_root::LazyFiles;
 use machine::network::{State, Trial, card_of, gateway, managers, ports};
 use model::event::{Event, Events};
 use model::network::Base;
 use model::network::links::{Links, steps};
 use model::network::resolve::resolve;
 use tokio::process::Command;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use self::witnesses::{ANSWER_TIMEOUT, REVERT_TIMEOUT, answer_again, answers, lose_large_packets};
 use crate::peers::machine_states;
@@ -38,6 +39,8 @@ use crate::supervisor::{OnFailure, Stops, Task, spawn_change};
 const MTU_PATIENCE: Duration = Duration::from_secs(5);
 /// How long a newly started node waits to discover peers.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a change that waits checks whether the root is complete.
+const ROOT_POLL: Duration = Duration::from_millis(500);
 /// Maximum number of nodes to probe.
 const MAX_ASKED: usize = 16;
 
@@ -124,6 +127,13 @@ impl Network {
             problems.push(undone(&state));
             return Ok(problems);
         }
+        if !self.may_lose_network().await {
+            problems.push(
+                "network: the change needs a reboot, because this machine reads its root over the network"
+                    .to_owned(),
+            );
+            return Ok(problems);
+        }
         let witnesses = self.witnesses().await;
         let before = state.links.clone();
         state.refused = None;
@@ -144,6 +154,18 @@ impl Network {
         let links = state.links.keys().cloned().collect();
         self.events.emit(Event::NetworkSet { links, undone: state.refused.is_some() });
         Ok(problems)
+    }
+
+    /// Waits until the root is complete: undoing a change runs programs of it. Returns false if it never will be.
+    async fn may_lose_network(&self) -> bool {
+        if self.phase.get() == Phase::FirstStage {
+            return true;
+        }
+        let files = LazyFiles::of(&self.options.state);
+        while files.is_arriving() {
+            sleep(ROOT_POLL).await;
+        }
+        !files.is_mounted()
     }
 
     /// Confirms a pending change, or reverts it if no other node answers.

@@ -23,14 +23,14 @@ use serde::{Deserialize, Serialize};
 
 use super::topic::STATES;
 use crate::subjects::boots::{BootProgress, BootStage, last};
-use crate::subjects::{Fetched, KnownRelease, Rollouts};
+use crate::subjects::{Fetched, KnownRelease, Lazy, Rollouts};
 
 /// Prefix of a failure that belongs to a rollout.
 const ROLLOUT: &str = "rollout: ";
 /// Name of a state in errors.
 const STATE: &str = "machine state";
-/// The encoded defaults of the fields that a state may lack: all of [`Step`], [`Attempt`] and [`Fetched`].
-const OPTIONAL_FIELDS: [u8; 9] = [0; 9];
+/// The encoded defaults of the fields that a state may lack: all of [`Step`], [`Attempt`], [`Fetched`] and [`Lazy`].
+const OPTIONAL_FIELDS: [u8; 12] = [0; 12];
 /// Maximum string lengths in bytes, which leave room for a failure reason.
 const MAX_NAME: usize = 48;
 const MAX_IMAGE: usize = 40;
@@ -67,6 +67,7 @@ pub(crate) struct MachineState {
     pub(crate) step: Step,
     pub(crate) boot: Attempt,
     pub(crate) fetched: Fetched,
+    pub(crate) lazy: Lazy,
 }
 
 /// Details of a boot that has not ended. Nodes of earlier releases write none.
@@ -151,7 +152,7 @@ impl MachineState {
         if has_left_firmware {
             self.boot.class.clear();
         } else {
-            self.fetched = Fetched::default();
+            (self.fetched, self.lazy) = Default::default();
             self.boot.class = if class.is_empty() { std::mem::take(&mut self.boot.class) } else { class };
         }
         // The machine's own node writes no such word, and an equal state is not written again.
@@ -303,6 +304,7 @@ mod tests {
             step: Step { rollout: u32::MAX, state: State::Settled, round: u16::MAX, alarm: Some(u32::MAX) },
             boot: Attempt { class: String::new(), last: last::REPORT.into(), seconds: 9000 },
             fetched: Fetched { percent: 50, sources: vec![(Ipv4Addr::BROADCAST, 6); Fetched::MAX_SOURCES] },
+            lazy: Lazy::default(),
         };
         let record = record(state, b"a");
         assert!(record.value.len() <= MAX_VALUE);

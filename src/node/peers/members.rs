@@ -122,13 +122,14 @@ struct MemberFiles {
 #[async_trait]
 impl BootFiles for MemberFiles {
     async fn open(&self, request: &FileRequest) -> Result<ServedFile, FileError> {
-        let holder = request.bearer.as_ref().filter(|_| request.name == HARDWARE);
-        let holder = holder.and_then(|bearer| pass::holder(bearer.reveal(), self.swarm.node()));
-        if holder.is_some_and(|node| self.swarm.heads(|heads| heads.admits(node))) {
+        let holder =
+            request.bearer.as_ref().and_then(|bearer| pass::holder(bearer.reveal(), self.swarm.node()));
+        let has_pass = holder.is_some_and(|node| self.swarm.heads(|heads| heads.admits(node)));
+        if has_pass && request.name == HARDWARE {
             return Ok(ServedFile::memory("application/json", self.hardware.page().await));
         }
         let token = request.bearer.as_ref().and_then(|bearer| bearer.reveal().parse().ok());
-        if token.and_then(|token| self.swarm.holder_of(&token)).is_none() {
+        if !has_pass && token.and_then(|token| self.swarm.holder_of(&token)).is_none() {
             return Err(FileError::Forbidden("only members of this fabric may download this".into()));
         }
         match request.name.split_once('/') {

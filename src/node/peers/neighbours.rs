@@ -77,6 +77,9 @@ impl Neighbours {
         if records.iter().any(|record| record.topic == topic::OBSTACLES) {
             self.write.obstacles_received.advance();
         }
+        if records.iter().any(|record| record.topic == topic::BOOT_SETS) {
+            self.write.boot_sets.advance();
+        }
         if self.mac.is_some_and(|mac| machine_states::contradict(records, self.swarm.node(), mac)) {
             self.write.contradicted.advance();
         }

@@ -86,7 +86,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     wiring.start_neighbours(write.neighbours, peering, me);
     wiring.start_reach(write.reach);
     let (publisher, rollouts) = wiring.start_fabric(write.fabric, last_settings);
-    wiring.start_machine(write.machine, write.content);
+    wiring.start_machine(write.machine, write.content, &startup.key);
     let successors = wiring.start_control(control, views, publisher, rollouts, &stop);
     if let Some(added) = added_address {
         added.keep();
@@ -377,6 +377,7 @@ impl Wiring {
             step: read.step.clone(),
             offer: read.offer.clone(),
             fetched: read.fetched.clone(),
+            lazy: read.lazy.clone(),
             boots: read.boots.clone(),
             rollouts: read.rollouts.clone(),
             contradicted: read.contradicted.clone(),

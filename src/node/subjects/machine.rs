@@ -42,6 +42,17 @@ impl Fetched {
     pub(crate) const MAX_SOURCES: usize = 8;
 }
 
+/// The state of a root that is mounted without being complete. It is a part of the machine's replicated state.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lazy {
+    /// Whether the rest is being downloaded.
+    pub is_arriving: bool,
+    /// Whether the machine keeps only what it has read last.
+    pub is_cached: bool,
+    /// Whether a read has waited for seconds.
+    pub waits: bool,
+}
+
 /// A network interface.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Link {

@@ -6,12 +6,14 @@ use std::sync::LazyLock;
 
 use anyhow::Context;
 use fabric::id::{Hash, NodeId, ObjectId};
-use fabric::trust::{RootMode, TrustRoot};
+use fabric::trust::{Release, RootMode, TrustRoot};
 use ipnet::Ipv4Net;
 use linux::mac::Mac;
+use machine::lazy_root::{LazyFiles, Wish};
 use model::configuration::Configuration;
 use model::kernel_line::sealed;
 use model::node_options::{DhcpMode, NodeConfig};
+use model::root_memory;
 
 /// File in the state directory with the configuration, for a successor whose predecessor is gone.
 const CONFIG_FILE: &str = "node.json";
@@ -110,6 +112,8 @@ pub(crate) struct Options {
     pub(crate) epoch: u64,
     /// The seal of the signed image that runs, while the node only finds out whether it is the right one.
     pub(crate) unchecked: Option<Hash>,
+    /// The limit of `bootfabric.root-cache`, in bytes.
+    root_cache: Option<u64>,
     /// The form in which other processes get these options.
     config: NodeConfig,
 }
@@ -137,6 +141,10 @@ impl Options {
                 .ok()
                 .and_then(|line| sealed::unchecked(&line))
                 .filter(|_| origin == Origin::FirstStage),
+            root_cache: match LazyFiles::of(&config.state).wish() {
+                Some(Wish::Cache(bytes)) => Some(bytes),
+                _ => None,
+            },
             config,
         })
     }
@@ -179,6 +187,19 @@ impl Options {
     /// See [`NodeConfig::root_mode`].
     pub(crate) fn root_mode(&self, mode: RootMode) -> RootMode {
         self.config.root_mode(mode)
+    }
+
+    /// Returns how many bytes this machine keeps of a root with the root mode `mode`, if it never holds all of it.
+    pub(crate) fn root_cache(&self, mode: RootMode) -> Option<u64> {
+        self.root_cache.filter(|_| self.root_mode(mode) == RootMode::Overlay)
+    }
+
+    /// Returns the MiB of memory that this machine needs to boot `release`.
+    pub(crate) fn needed_mib(&self, release: &Release) -> u64 {
+        match self.root_cache(release.root_mode) {
+            Some(cache) => root_memory::cached_mib(release, cache),
+            None => root_memory::needed_mib(release, self.root_mode(release.root_mode)),
+        }
     }
 
     /// See [`NodeConfig::drops_root`].

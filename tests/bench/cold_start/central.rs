@@ -17,6 +17,7 @@ pub(crate) fn run(setup: &Setup) -> Run {
         let url = booted.argument("fetch").unwrap();
         let size = firmware::download(machine, url, None, &mut std::io::sink()).unwrap();
         assert_eq!(size, setup.release.root.size);
+        None
     })
 }
 

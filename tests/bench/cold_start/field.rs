@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Barrier;
 use std::time::{Duration, Instant};
 
+use fabric::id::ObjectId;
 use fabric::trust::Release;
-use netlab::{Host, Lab, LinkShape, Port};
+use netlab::{Host, Lab, LinkShape, Port, Switch};
 
 use crate::firmware::{self, Booted};
 use crate::racks;
@@ -29,7 +30,11 @@ pub(crate) struct Setup {
     /// The operator's directory.
     pub(crate) home: PathBuf,
     pub(crate) release: Release,
+    pub(crate) release_id: ObjectId,
     pub(crate) keep: Option<PathBuf>,
+    /// Whether init may start before the root is complete, and whether an earlier boot has left a boot set.
+    pub(crate) is_lazy: bool,
+    pub(crate) has_boot_set: bool,
 }
 
 impl Setup {
@@ -50,6 +55,9 @@ impl Setup {
 pub(crate) struct Run {
     /// When the last machine had kernel and first stage.
     pub(crate) last_kernel: f64,
+    /// When the last machine could start init, and the longest time from a machine's first stage until it could.
+    pub(crate) last_init: f64,
+    pub(crate) to_init: f64,
     /// When each machine had the whole root, in ascending order.
     pub(crate) ready: Vec<f64>,
     /// Bytes that left the server, divided by those that one machine needs.
@@ -68,6 +76,7 @@ impl Run {
 pub(crate) struct Field<'a> {
     setup: &'a Setup,
     lab: Lab,
+    switch: Switch,
     pub(crate) server: Host,
     machines: Vec<Host>,
     /// The router's port in each rack.
@@ -109,7 +118,12 @@ impl<'a> Field<'a> {
         for host in machines.iter().chain([&server]) {
             host.port().shape(LinkShape::rate(setup.rate_bit)).unwrap();
         }
-        Self { setup, lab, server, machines, uplinks }
+        Self { setup, lab, switch, server, machines, uplinks }
+    }
+
+    /// Adds a host at `address` beside the server.
+    pub(crate) fn host_at(&self, name: &str, address: &str) -> Host {
+        self.lab.host_at(name, address.parse().unwrap(), &self.switch).unwrap()
     }
 
     /// Returns a directory that is deleted with the field.
@@ -122,8 +136,13 @@ impl<'a> Field<'a> {
         self.setup.keep.as_deref().unwrap_or(self.scratch())
     }
 
-    /// Powers on all machines. `first_stage` runs in a machine's namespace, and returns when the root is complete.
-    pub(crate) fn power_on(&self, side: &str, first_stage: impl Fn(&Machine<'_>, &Booted) + Sync) -> Run {
+    /// Powers on all machines. `first_stage` runs in a machine's namespace, until the root is complete. It returns
+    /// when init could start, if that was earlier.
+    pub(crate) fn power_on(
+        &self,
+        side: &str,
+        first_stage: impl Fn(&Machine<'_>, &Booted) -> Option<Instant> + Sync,
+    ) -> Run {
         let sent = || self.server.port().counters().unwrap().from_node.bytes;
         let (before, together, powered_on) = (sent(), Barrier::new(self.machines.len()), Instant::now());
         let Release { kernel, first_stage: initrd, .. } = &self.setup.release;
@@ -137,11 +156,12 @@ impl<'a> Field<'a> {
             assert_eq!(booted.sizes, [kernel.size, initrd.size], "{} has wrong files", host.name());
             let kernel = powered_on.elapsed().as_secs_f64();
             std::thread::sleep(self.setup.kernel);
-            first_stage(&machine, &booted);
+            let init =
+                (first_stage(&machine, &booted).unwrap_or_else(Instant::now) - powered_on).as_secs_f64();
             machine.note("ready");
-            (kernel, powered_on.elapsed().as_secs_f64())
+            ((kernel, init), powered_on.elapsed().as_secs_f64())
         };
-        let (kernels, mut ready): (Vec<f64>, Vec<f64>) = std::thread::scope(|scope| {
+        let (steps, mut ready): (Vec<(f64, f64)>, Vec<f64>) = std::thread::scope(|scope| {
             let start = |host| scope.spawn(move || Host::run_in(host, || boot(host)).unwrap());
             let threads: Vec<_> = self.machines.iter().map(start).collect();
             threads.into_iter().map(|thread| thread.join().unwrap()).unzip()
@@ -150,7 +170,10 @@ impl<'a> Field<'a> {
         let copies = (sent() - before) as f64 / self.setup.size() as f64;
         let imported: u64 = self.uplinks.iter().map(|port| port.counters().unwrap().from_node.bytes).sum();
         let imports = imported as f64 / self.setup.size() as f64 / self.uplinks.len().max(1) as f64;
-        let run = Run { last_kernel: kernels.into_iter().fold(0.0, f64::max), ready, copies, imports };
+        let most = |of: fn(&(f64, f64)) -> f64| steps.iter().map(of).fold(0.0, f64::max);
+        let (last_kernel, last_init) = (most(|(kernel, _)| *kernel), most(|(_, init)| *init));
+        let to_init = most(|(kernel, init)| init - kernel) - self.setup.kernel.as_secs_f64();
+        let run = Run { last_kernel, last_init, to_init, ready, copies, imports };
         eprintln!("  {side}: last kernel {:.1} s, last root {:.1} s", run.last_kernel, run.last());
         run
     }

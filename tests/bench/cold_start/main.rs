@@ -1,4 +1,4 @@
-//! Measures a cold start: machines that are powered on together, until each has the whole root.
+//! Measures a cold start: machines that are powered on together, until each can start init, and has the whole root.
 //!
 //! `cargo bench --bench cold_start`. Needs root, dnsmasq, nginx and `tests/assets.sh`. Each machine is a namespace that
 //! behaves as iPXE does ([`firmware`]). It then runs the real agent ([`swarm`]), or downloads the root from a central
@@ -12,6 +12,8 @@
 //! | `MACHINES`, `MBIT` | number of machines and rate of each link; 16 and 50 by default |
 //! | `RACKS` | routed racks with uplinks of 4:1, among which the machines are divided; none by default |
 //! | `KERNEL_SECONDS` | the pause between the last byte of the first stage and its start, on both sides |
+//! | `ROOT_MB` | megabytes of a file that no boot reads, which is added to the lab's Debian |
+//! | `LAZY` | `no`: init waits for the whole root; `first`: no [boot set](boot_set) is known yet |
 //! | `PLOT` | file for the plot, as SVG |
 //! | `FABRIC` | an operator's directory whose image is booted, instead of the lab's Debian |
 //! | `BOOTFABRIC_PROGRAM` | another program than that of this build |
@@ -23,6 +25,7 @@
 #[path = "../../cluster/assets.rs"]
 #[allow(dead_code, unreachable_pub, reason = "what only the tests take")]
 mod assets;
+mod boot_set;
 mod central;
 mod dhcp;
 mod field;
@@ -33,19 +36,23 @@ mod measure;
 mod racks;
 mod swarm;
 
+use std::fs::File;
+use std::io::{BufWriter, Read};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use assets::{Assets, RootKind};
 use bootfabric::home::Home;
 use bootfabric::image::versions;
 use bootfabric::lab::plot::{Mark, Plot, Series, Style};
 use bootfabric::publish::Fabric;
+use fabric::id::ObjectId;
 use fabric::trust::Release;
 use field::{Run, Setup};
 use measure::spread;
 
-/// Highest time of the fabric, divided by that of the central server.
-const TARGET: f64 = 0.17;
+/// Highest time of the fabric until all can start init, divided by that of the central server.
+const TARGET: f64 = 0.12;
 
 fn main() -> anyhow::Result<()> {
     let number =
@@ -53,20 +60,29 @@ fn main() -> anyhow::Result<()> {
     let path = |name: &str| std::env::var_os(name).map(PathBuf::from);
     let side = std::env::var("SIDE").unwrap_or_default();
     anyhow::ensure!(matches!(side.as_str(), "" | "fabric" | "central"), "SIDE is `fabric` or `central`");
+    let lazy = std::env::var("LAZY").unwrap_or_default();
+    anyhow::ensure!(matches!(lazy.as_str(), "" | "no" | "first"), "LAZY is `no` or `first`");
     let program = path("BOOTFABRIC_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_bootfabric").into());
     let files = tempfile::tempdir()?;
     let home = files.path().join("home");
     match path("FABRIC") {
         Some(given) => Home::at(Some(&given))?.copy_to(&home)?,
+        None if number("ROOT_MB", 0) > 0 => {
+            build_larger(&Assets::find(&program)?, &home, number("ROOT_MB", 0))?
+        }
         None => Assets::find(&program)?.home(RootKind::Debian, &home)?,
     }
+    let (release_id, release) = release(&home)?;
     let setup = Setup {
         machines: number("MACHINES", 16),
         racks: number("RACKS", 0),
         rate_bit: number("MBIT", 50) as u64 * 1_000_000,
         kernel: std::time::Duration::from_secs(number("KERNEL_SECONDS", 0) as u64),
-        release: release(&home)?,
+        release,
+        release_id,
         keep: path("KEEP"),
+        is_lazy: lazy != "no",
+        has_boot_set: lazy.is_empty(),
         program,
         home,
     };
@@ -91,7 +107,9 @@ fn main() -> anyhow::Result<()> {
         sides.push((name, Style::Line, report(name, vec![central::run(&setup)])));
     }
     if let [(.., ours), (.., theirs)] = sides.as_slice() {
-        println!("ratio {:.3}, target {TARGET}", ours.last() / theirs.last());
+        println!("ratio until all can start init {:.3}, target {TARGET}", ours.last_init / theirs.last_init);
+        println!("ratio from a machine's first stage to its init {:.3}", ours.to_init / theirs.to_init);
+        println!("ratio until all have the whole root {:.3}", ours.last() / theirs.last());
     }
     if let Some(file) = path("PLOT") {
         let subtitle = format!("Machines with the whole root, measured: {sizes}");
@@ -100,11 +118,29 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Builds the lab's Debian with a file of `megabytes` that no compression changes.
+fn build_larger(assets: &Assets, home: &Path, megabytes: usize) -> anyhow::Result<()> {
+    let root = tempfile::tempdir()?;
+    let mut tar = Command::new("tar");
+    anyhow::ensure!(
+        tar.arg("-xf").arg(assets.root(RootKind::Debian)?).arg("-C").arg(root.path()).status()?.success()
+    );
+    let mut noise = blake3::Hasher::new().finalize_xof().take(megabytes as u64 * 1_000_000);
+    std::io::copy(&mut noise, &mut BufWriter::new(File::create(root.path().join("opt/filler"))?))?;
+    anyhow::ensure!(
+        Command::new(assets.program()).args(["init", "--fabric"]).arg(home).output()?.status.success()
+    );
+    assets.build(RootKind::Debian, root.path(), home, &["--version", "1", "--fast"])
+}
+
 /// Returns the released image of the operator's directory `home`.
-fn release(home: &Path) -> anyhow::Result<Release> {
+fn release(home: &Path) -> anyhow::Result<(ObjectId, Release)> {
     let home = Home::at(Some(home))?;
     let versions = versions::list(&Fabric::of(home.store()?, home.trust_root()?)?)?;
-    let released = versions.into_iter().find(|version| version.released).and_then(|version| version.release);
+    let released = versions
+        .into_iter()
+        .find(|version| version.released)
+        .and_then(|version| Some((version.id, version.release?)));
     released.ok_or_else(|| anyhow::anyhow!("the directory has no released image"))
 }
 
@@ -112,11 +148,13 @@ fn release(home: &Path) -> anyhow::Result<Release> {
 fn report(name: &str, mut runs: Vec<Run>) -> Run {
     let of = |get: fn(&Run) -> f64| spread(&runs.iter().map(get).collect::<Vec<_>>());
     println!(
-        "{name:<18} seconds until the last kernel {}, the last root {}  copies out of the server {}",
+        "{name:<18} seconds until the last kernel {}, init {}, root {}  copies out of the server {}",
         of(|run| run.last_kernel),
+        of(|run| run.last_init),
         of(Run::last),
         of(|run| run.copies),
     );
+    println!("{name:<18} most seconds from a machine's first stage to its init {}", of(|run| run.to_init));
     if runs.iter().any(|run| run.imports > 0.0) {
         println!("{name:<18} copies into a rack {}", of(|run| run.imports));
     }

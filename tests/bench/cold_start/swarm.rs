@@ -1,7 +1,8 @@
 //! The fabric: one origin, and on each machine the agent with the configuration that PID 1 would write.
 
+use std::fs::File;
 use std::io::{BufRead, BufReader};
-use std::process::Child;
+use std::process::{Child, Stdio};
 use std::sync::Mutex;
 use std::sync::mpsc::channel;
 use std::time::Instant;
@@ -10,11 +11,15 @@ use bootfabric::event::{Event, Record};
 use bootfabric::home::Home;
 use bootfabric::lab::spawn_up;
 use bootfabric::node::config::NodeConfig;
+use machine::lazy_root::{LazyFiles, Wish};
+use netlab::Host;
 
-use crate::field::{Field, Machine, PATIENCE, Run, Setup};
+use crate::field::{Field, Machine, PATIENCE, Run, SERVER, Setup};
 use crate::firmware::Booted;
-use crate::measure::start;
-use crate::racks;
+use crate::{boot_set, racks};
+
+/// The address of the machine that has booted before.
+const EARLIER: &str = "10.77.0.9/22";
 
 pub(crate) fn run(setup: &Setup) -> Run {
     let field = Field::new(setup);
@@ -36,11 +41,29 @@ pub(crate) fn run(setup: &Setup) -> Run {
         spawn_up(&field.server, &setup.program, &home, &field.scratch().join("origin"), &[]).unwrap();
     let serves = field.server.events().wait_for_name("node-started", PATIENCE);
     serves.unwrap_or_else(|error| panic!("{error}: {}", origin.describe()));
+    if setup.has_boot_set {
+        let host = field.host_at("earlier", EARLIER);
+        let (release, peers) = (Some(setup.release_id), vec![SERVER.parse().unwrap()]);
+        let config = NodeConfig {
+            address: Some(EARLIER.parse().unwrap()),
+            first_peers: peers,
+            release,
+            ..usual(setup, &field, &host)
+        };
+        boot_set::publish(setup, &LazyFiles::of(&config.state), || {
+            start_agent(setup, &field, &host, &config)
+        });
+    }
     let agents = Mutex::new(Vec::new());
     let run = field.power_on("fabric", |machine, booted| {
-        let mut agent = start_agent(setup, &field, machine, booted);
-        wait_for_root(machine, &mut agent);
+        let config = from_line(booted, usual(setup, &field, machine.host));
+        if setup.is_lazy {
+            LazyFiles::of(&config.state).create(Wish::IfFaster).unwrap();
+        }
+        let mut agent = start_agent(setup, &field, machine.host, &config);
+        let readable = wait_for_root(machine, &mut agent);
         agents.lock().unwrap().push(agent);
+        readable
     });
     std::fs::copy(field.server.events_path(), field.logs().join("origin.events")).unwrap();
     // Ends the agents.
@@ -51,43 +74,58 @@ pub(crate) fn run(setup: &Setup) -> Run {
     run
 }
 
-fn start_agent(setup: &Setup, field: &Field<'_>, machine: &Machine<'_>, booted: &Booted) -> Child {
-    let host = machine.host;
-    let argument = |name: &str| booted.argument(&format!("bootfabric.{name}"));
+/// Returns the part of an agent's configuration that does not come from the kernel line.
+fn usual(setup: &Setup, field: &Field<'_>, host: &Host) -> NodeConfig {
     let state = field.scratch().join(format!("{}.state", host.name()));
     std::fs::create_dir(&state).unwrap();
     let trust_root = Home::at(Some(&setup.home)).unwrap().trust_root().unwrap();
-    let config = NodeConfig {
+    NodeConfig {
+        http_port: Some(80),
+        swarm_port: Some(7744),
+        store: state.join("store"),
+        state,
+        configures: false,
+        ..NodeConfig::booted(host.name(), host.interface(), host.mac().to_string(), trust_root)
+    }
+}
+
+fn from_line(booted: &Booted, usual: NodeConfig) -> NodeConfig {
+    let argument = |name: &str| booted.argument(&format!("bootfabric.{name}"));
+    NodeConfig {
         address: Some(argument("address").unwrap().parse().unwrap()),
         first_peers: argument("peers").unwrap().split(',').map(|peer| peer.parse().unwrap()).collect(),
         release: Some(argument("release").unwrap().parse().unwrap()),
         epoch: argument("epoch").unwrap().parse().unwrap(),
-        http_port: Some(argument("http-port").map_or(80, |port| port.parse().unwrap())),
-        swarm_port: Some(argument("swarm-port").map_or(7744, |port| port.parse().unwrap())),
+        http_port: argument("http-port").map(|port| port.parse().unwrap()).or(usual.http_port),
+        swarm_port: argument("swarm-port").map(|port| port.parse().unwrap()).or(usual.swarm_port),
         rack: argument("rack").unwrap_or_default().to_owned(),
-        store: state.join("store"),
-        state: state.clone(),
-        configures: false,
-        ..NodeConfig::booted(host.name(), host.interface(), argument("mac").unwrap().to_owned(), trust_root)
-    };
-    let path = state.join("stage.json");
-    config.write(&path).unwrap();
-    let log = field.logs().join(format!("{}.log", host.name()));
-    start(host.command(&setup.program).args(["agent", "--first-stage"]).arg(path), &log)
+        ..usual
+    }
 }
 
-/// Reads the events of an agent until its root is complete.
-fn wait_for_root(machine: &Machine<'_>, agent: &mut Child) {
+fn start_agent(setup: &Setup, field: &Field<'_>, host: &Host, config: &NodeConfig) -> Child {
+    let path = config.state.join("stage.json");
+    config.write(&path).unwrap();
+    let log = File::create(field.logs().join(format!("{}.log", host.name()))).unwrap();
+    let mut agent = host.command(&setup.program);
+    agent.args(["agent", "--first-stage"]).arg(path).stdin(Stdio::piped()).stdout(Stdio::piped());
+    agent.stderr(log).spawn().unwrap()
+}
+
+/// Reads the events of an agent until its root is complete. Returns when that could be mounted, if it was earlier.
+fn wait_for_root(machine: &Machine<'_>, agent: &mut Child) -> Option<Instant> {
     let (sender, lines) = channel();
     let output = BufReader::new(agent.stdout.take().unwrap());
     // The agent goes on serving afterwards, and its pipe must not fill up.
     std::thread::spawn(move || output.lines().map_while(Result::ok).for_each(|line| drop(sender.send(line))));
+    let mut readable = None;
     loop {
         let line = lines.recv_timeout(machine.deadline.saturating_duration_since(Instant::now()));
         let line = line.unwrap_or_else(|error| panic!("{} has no root: {error}", machine.host.name()));
         machine.note(&line);
         match serde_json::from_str(&line).map(|record: Record| record.event) {
-            Ok(Event::BlobComplete { role, .. }) if role == "root" => return,
+            Ok(Event::BlobComplete { role, .. }) if role == "root" => return readable,
+            Ok(Event::RootReadable { .. }) => readable = Some(Instant::now()),
             Ok(Event::PhaseFailed { phase, error, .. }) => {
                 eprintln!("  {}: {phase}: {error}", machine.host.name());
             }

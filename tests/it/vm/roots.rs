@@ -18,7 +18,7 @@ use socket2::{Domain, Socket, Type};
 
 use super::configured;
 use super::debian::Debian;
-use super::network;
+use super::{lazy, network};
 
 /// Unpacked into plain memory, the root alone takes a fifth of it.
 const MEMORY_MIB: u32 = 1024;
@@ -111,14 +111,19 @@ fn boots(bench: &Debian, machine: &MachineNode) -> anyhow::Result<String> {
     Ok(hash)
 }
 
-/// Tests the life cycle of one machine: first boot, an upgrade of its node, another configuration, a kexec into a newer
-/// release.
+/// Tests the life cycle of one machine: a first boot that does not wait for the whole root, an upgrade of its node,
+/// another configuration, a kexec into a newer release.
 #[test]
 fn an_overlay_root_survives_upgrades_and_a_kexec() -> anyhow::Result<()> {
-    let Some(bench) = Debian::new("overlay", Boot::Bios, &[])? else { return Ok(()) };
+    let line = Assets::kernel_line("bootfabric.hash=no bootfabric.lazy=yes");
+    let Some(bench) = Debian::new("overlay", Boot::Bios, &["--cmdline", &line])? else { return Ok(()) };
     let log_server = configured::prepare(&bench)?;
     let machine = power_on(&bench, bench.cluster.spec("a"))?;
-    let hash = boots(&bench, &machine)?;
+    let download = Download::begin(&bench, &machine)?;
+    machine.wait_for("took-over")?;
+    download.end()?;
+    bench.sound(&machine)?;
+    let hash = lazy::becomes_whole(&bench, &machine)?;
     configured::check(&bench, &machine, &log_server)?;
     mounted_from_the_blob(&bench, &machine)?;
 

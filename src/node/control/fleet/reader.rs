@@ -15,6 +15,7 @@ use pxe::dhcp::Mode;
 
 use super::Observer;
 use crate::content::choice::{BootingMachine, OWN_ARCH};
+use crate::content::images::{KEEPERS, holders};
 use crate::control::status::MachineStatus;
 use crate::control::status::reader::StatusReader;
 use crate::fleet::Time;
@@ -98,8 +99,14 @@ impl FleetReader {
         let by_mac: HashMap<Mac, &MemberInfo> =
             nodes.iter().filter_map(|it| Some((Mac(it.mac?), it))).collect();
         let (History { left, notices }, obstacles) = (self.history.get(), self.status.obstacles.get());
+        let cached: BTreeSet<_> =
+            states.values().filter(|it| it.state.lazy.is_cached).filter_map(|it| it.state.release).collect();
+        let scarce = cached.into_iter().filter_map(|id| self.status.releases.get(id));
+        let scarce: Vec<_> =
+            scarce.filter(|known| holders(&nodes, known) < KEEPERS).map(|known| known.id).collect();
         let machine = |status: MachineStatus| {
-            let mac = status.mac.parse::<Mac>().ok();
+            let (mac, is_scarce) =
+                (status.mac.parse::<Mac>().ok(), status.release.is_some_and(|id| scarce.contains(&id)));
             let mut machine = machine(status, mac.and_then(|mac| states.get(&mac)));
             if let Some(node) = mac.and_then(|mac| by_mac.get(&mac)) {
                 machine.rack = if is_rack(&node.rack) { node.rack.clone() } else { String::new() };
@@ -107,6 +114,7 @@ impl FleetReader {
                 machine.key_problem =
                     identities.get(&node.node).map(|it| it.problem.clone()).unwrap_or_default();
             }
+            machine.lacks_holders = machine.lazy.is_cached && is_scarce;
             machine.offline_for = mac.and_then(|mac| left.get(&mac)).map(|at| at.elapsed().as_secs());
             machine
         };
@@ -173,6 +181,7 @@ fn machine(status: MachineStatus, known: Option<&KnownState>) -> MachineFacts {
         failure: status.failure,
         percent: fetched.percent,
         sources: fetched.sources,
+        lazy: known.map(|it| it.state.lazy).unwrap_or_default(),
         configured: status.configured,
         config_problem: status.config_problem,
         needs_reboot: status.needs_reboot,

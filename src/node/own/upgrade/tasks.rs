@@ -10,7 +10,7 @@ use linux::command::{Failed, Job, Runner};
 use linux::kexec::{self, Restart, has_systemd};
 use linux::memory;
 use machine::carry;
-use model::root_memory;
+use machine::lazy_root::LazyFiles;
 use parking_lot::Mutex;
 use rollout::upgrade::{Failure, Memory, Outcome, Reboot, Task};
 use rollout::{Rollout, Step, Summary};
@@ -102,7 +102,7 @@ impl Tasks {
         let release = &known.release;
         next_boot::kernel_of(release).map_err(|error| Failure::Unable(format!("{error:#}")))?;
         if self.options.storage.is_memory() {
-            let needed = root_memory::needed_mib(release, self.options.root_mode(release.root_mode));
+            let needed = self.options.needed_mib(release);
             let total = memory::total().map_err(failure)? >> 20;
             if total < needed {
                 let why =
@@ -111,7 +111,9 @@ impl Tasks {
             }
             self.drop_leftover(release.root.blob).await.map_err(failure)?;
             let is_here = self.fetcher.store.blob(&release.root.blob).is_some();
-            if !is_here && !carry::has_room(release.root.size, memory::available().map_err(failure)?) {
+            let has_room = self.options.root_cache(release.root_mode).is_none()
+                && carry::has_room(release.root.size, memory::available().map_err(failure)?);
+            if !is_here && !has_room {
                 // It downloads the root from its neighbours when it boots.
                 return Ok(());
             }
@@ -160,12 +162,16 @@ impl Tasks {
         )
     }
 
-    /// Runs the health command (by default, checks that the system has booted) and the image's own checks.
+    /// Runs the health command (by default, checks that the system has booted) and the image's own checks, once the
+    /// root is complete.
     async fn check(
         &self,
         Assignment { group, rollout, .. }: &Assignment,
         cancel: &CancellationToken,
     ) -> Outcome {
+        if LazyFiles::of(&self.options.state).is_arriving() {
+            return Err(Failure::Error("its root is still being downloaded".to_owned()));
+        }
         let usual = if has_systemd() { "systemctl is-system-running" } else { "" };
         let command = if rollout.health.is_empty() { usual } else { &rollout.health };
         let own = health::programs(health::DIRECTORY.as_ref()).map_err(Failure::Error)?;

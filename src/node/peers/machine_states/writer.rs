@@ -1,8 +1,8 @@
 //! Writes the states of this machine and of those that boot from this node, whenever they change.
 //!
-//! [`StateWriter`] reads `settings`, `release`, `held`, `phase`, `configured`, `step`, `offer` and `fetched` for this machine,
-//! `boots` and `rollouts` for the others, and `contradicted`. It alone writes `states_written`. The swarm renews this
-//! machine's record.
+//! [`StateWriter`] reads `settings`, `release`, `held`, `phase`, `configured`, `step`, `offer`, `fetched` and `lazy` for
+//! this machine, `boots` and `rollouts` for the others, and `contradicted`. It alone writes `states_written`. The
+//! swarm renews this machine's record.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::{KnownState, MachineState, ROLLOUT, all, caught_up, next};
 use crate::subjects::boots::{BootProgress, BootStage, Boots};
 use crate::subjects::{
-    ActiveSettings, Configured, Fetched, Offer, Options, OwnStep, Ownership, Phase, Reader, Releases,
+    ActiveSettings, Configured, Fetched, Lazy, Offer, Options, OwnStep, Ownership, Phase, Reader, Releases,
     Revision, Rollouts, Shared, Writer, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
@@ -36,6 +36,7 @@ pub(crate) struct StateWriter {
     pub(crate) step: Reader<OwnStep>,
     pub(crate) offer: Reader<Offer>,
     pub(crate) fetched: Reader<Fetched>,
+    pub(crate) lazy: Reader<Lazy>,
     pub(crate) boots: Reader<Boots>,
     pub(crate) rollouts: Reader<Rollouts>,
     pub(crate) contradicted: Reader<Revision>,
@@ -63,11 +64,21 @@ impl Task for StateWriter {
                 written = now;
             }
             let Self {
-                settings, releases, phase, configured, step, offer, fetched, boots, contradicted, ..
+                settings,
+                releases,
+                phase,
+                configured,
+                step,
+                offer,
+                fetched,
+                lazy,
+                boots,
+                contradicted,
+                ..
             } = self;
             let Releases { own, held } = releases;
             tokio::select! {
-                () = any_change([settings, own, held, phase, configured, step, offer, fetched, boots, contradicted]) => {}
+                () = any_change([settings, own, held, phase, configured, step, offer, fetched, lazy, boots, contradicted]) => {}
                 () = &mut recovery, if !has_recovered => has_recovered = true,
             }
             sleep(COLLECT).await;
@@ -143,6 +154,8 @@ impl StateWriter {
             failure: if why.is_empty() { why } else { format!("{ROLLOUT}{why}") },
             step: step.unwrap_or_default(),
             fetched: self.fetched.get(),
+            // Not before, so that it travels with the next change of the stage.
+            lazy: if stage == BootStage::Running { self.lazy.get() } else { Lazy::default() },
             ..MachineState::default()
         };
         // An operator's node runs no image, although it holds one.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use fabric::id::BlobId;
+use fabric::swarm::NodeKey;
 use tokio::sync::mpsc;
 
 use super::Wiring;
@@ -12,8 +13,10 @@ use crate::content::sharing::Sharing;
 use crate::content::unpack::Unpacker;
 use crate::control::commands::Commands;
 use crate::own::download::Download;
+use crate::own::early_chunks::EarlyChunks;
 use crate::own::firmware::Firmware;
 use crate::own::hosts::Hosts;
+use crate::own::lazy_root::LazyRoot;
 use crate::own::neighbour_table::NeighbourTable;
 use crate::own::network::{Network, NetworkClient};
 use crate::own::system::background::{Journal, Packages};
@@ -65,11 +68,18 @@ impl Wiring {
             held: write.held,
             offer: write.offer,
         });
+        self.tasks.spawn(EarlyChunks {
+            options: Arc::clone(options),
+            fetcher: self.fetcher(),
+            root: read.root.clone(),
+            phase: read.phase.clone(),
+            boot_sets: read.boot_sets.clone(),
+        });
         begin_sharing
     }
 
     /// Starts the tasks that change this machine, as far as this node may, and those that depend on them.
-    pub(super) fn start_machine(&mut self, write: MachineWriters, content: ContentWriters) {
+    pub(super) fn start_machine(&mut self, write: MachineWriters, content: ContentWriters, key: &NodeKey) {
         let (network, requests) = requests();
         self.tasks.spawn(Network {
             options: Arc::clone(&self.options),
@@ -90,6 +100,15 @@ impl Wiring {
             firmware_problems: write.firmware_problems,
         });
         let begin_sharing = self.start_content(content, network.clone());
+        self.tasks.spawn(LazyRoot {
+            options: Arc::clone(&self.options),
+            fetcher: self.fetcher(),
+            key: key.clone(),
+            root: self.read.root.clone(),
+            phase: self.read.phase.clone(),
+            boot_sets: self.read.boot_sets.clone(),
+            lazy: write.lazy,
+        });
         let Options { origin, ownership, .. } = *self.options;
         let manages = ownership == Ownership::Fabric && origin != Origin::StandIn;
         if manages {

@@ -1,0 +1,136 @@
+//! The chunks of a root that a machine needs before the others: its tables and its [boot set](boot_sets).
+//!
+//! [`EarlyChunks`] makes this node offer them first to a crowd, and adds this machine's own reads to the boot set. It
+//! reads `release`, `held`, `root`, `phase`, `connected` and `boot_sets`.
+
+use std::fs;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fabric::bitfield::Bitfield;
+use fabric::store::Blob;
+use fabric::swarm::Record;
+use linux::squashfs::Superblock;
+use machine::lazy_root::LazyFiles;
+use tokio::process::Command;
+use tokio::time::{sleep, timeout};
+
+use super::init;
+use crate::content::fetch::Fetcher;
+use crate::content::unpack::Arriving;
+use crate::peers::boot_sets;
+use crate::peers::topic::BOOT_SETS;
+use crate::subjects::{Options, Phase, Reader, Releases, Revision, Shared, any_change};
+use crate::supervisor::{OnFailure, Stops, Task};
+
+/// How long changes are batched: the nodes of a crowd connect one by one.
+const COLLECT: Duration = Duration::from_millis(250);
+/// How long the reads must pause before they are published during the boot.
+const QUIET: Duration = Duration::from_secs(3);
+/// Reads count as part of the boot for this long at most.
+const LONGEST_BOOT: Duration = Duration::from_secs(600);
+
+/// The early chunks of a root, as far as they are known.
+pub(super) struct Early {
+    pub(super) chunks: Bitfield,
+    /// False until the superblock is here, and for a blob that is no squashfs.
+    pub(super) has_tables: bool,
+    pub(super) has_boot_set: bool,
+}
+
+impl Early {
+    pub(super) fn of(root: &Arc<Blob>, records: &[Record]) -> Self {
+        let mut chunks = boot_sets::known(root.index(), records);
+        let has_boot_set = chunks.count() > 0;
+        let superblock =
+            root.holds(Superblock::RANGE).then(|| Superblock::read(&Arriving::new(Arc::clone(root))));
+        let tables = superblock.and_then(Result::ok).map(|superblock| superblock.tables());
+        let tables = tables.filter(|tables| tables.end <= root.index().size());
+        for range in tables.iter().cloned().chain([Superblock::RANGE]) {
+            chunks.insert_all(root.index().covering(range).chunks());
+        }
+        Self { chunks, has_tables: tables.is_some(), has_boot_set }
+    }
+}
+
+pub(crate) struct EarlyChunks {
+    pub(crate) options: Arc<Options>,
+    pub(crate) fetcher: Fetcher,
+    pub(crate) root: Reader<Option<Shared<Blob>>>,
+    pub(crate) phase: Reader<Phase>,
+    pub(crate) boot_sets: Reader<Revision>,
+}
+
+impl Task for EarlyChunks {
+    const NAME: &'static str = "early-chunks";
+    const ON_FAILURE: OnFailure = OnFailure::Restart;
+    const STOPS: Stops = Stops::First;
+
+    async fn run(&mut self) -> anyhow::Result<()> {
+        tokio::try_join!(self.offer(), self.publish_reads()).map(drop)
+    }
+}
+
+impl EarlyChunks {
+    async fn offer(&self) -> anyhow::Result<()> {
+        let Fetcher { swarm, exchange, releases, connected, .. } = &self.fetcher;
+        let Releases { mut own, mut held } = releases.clone();
+        let (mut connected, mut boot_sets) = (connected.clone(), self.boot_sets.clone());
+        loop {
+            let records = swarm.records(BOOT_SETS).await;
+            for root in releases.all().values().filter_map(|known| self.fetcher.complete(&known.release.root))
+            {
+                let early = Early::of(&root, &records);
+                if early.has_tables {
+                    exchange.early(root.id(), early.chunks).await;
+                }
+            }
+            sleep(COLLECT).await;
+            any_change([&mut own, &mut held, &mut connected, &mut boot_sets]).await;
+        }
+    }
+
+    /// Publishes what the system reads through the reader until it has booted.
+    ///
+    /// Also whenever the reads pause: a unit may hold up the end of the boot until the root is complete.
+    async fn publish_reads(&self) -> anyhow::Result<()> {
+        let files = LazyFiles::of(&self.options.state);
+        if !files.reads_file().exists() || !init::stays_node(&self.phase).await {
+            return Ok(());
+        }
+        let booted = async {
+            if files.is_mounted() {
+                let mut booted = Command::new("systemctl");
+                booted.args(["is-system-running", "--wait"]).stdout(Stdio::null()).kill_on_drop(true);
+                // Without systemd, the reads so far must do.
+                let _ = timeout(LONGEST_BOOT, booted.status()).await;
+            }
+        };
+        let (root, mut booted) = (self.root.known().await, std::pin::pin!(booted));
+        let (mut seen, mut published, mut has_booted) = (0, 0, false);
+        while !has_booted {
+            has_booted = timeout(QUIET, &mut booted).await.is_ok();
+            let reads = files.reads();
+            let is_quiet = std::mem::replace(&mut seen, reads.len()) == reads.len();
+            if (is_quiet || has_booted) && reads.len() > published {
+                published = reads.len();
+                self.publish(&root, &reads).await;
+            }
+        }
+        Ok(fs::remove_file(files.reads_file())?)
+    }
+
+    /// Replaces this machine's part of the boot set.
+    async fn publish(&self, root: &Blob, reads: &[u32]) {
+        let swarm = &self.fetcher.swarm;
+        let mut records = swarm.records(BOOT_SETS).await;
+        records.retain(|record| record.author != self.options.node);
+        let new = boot_sets::additions(root.index(), &records, reads);
+        if !new.is_empty()
+            && let Err(error) = swarm.put_records(new).await
+        {
+            tracing::debug!(%error, "the boot set was not replicated");
+        }
+    }
+}

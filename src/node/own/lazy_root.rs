@@ -1,0 +1,229 @@
+//! The agent's part of a root that is mounted before it is complete. The [reader](crate::root_reader) does the other.
+//!
+//! [`LazyRoot`] has the [early chunks](super::early_chunks) fetched first, and tells PID 1 when it may mount. Then it
+//! lists nodes for the reader, stores what the reader has fetched, and starts a reader if none runs. It reads `release`,
+//! `root`, `phase` and `boot_sets`, and alone writes `lazy`. It ends when the root is complete.
+
+mod rules;
+
+use std::fs;
+use std::net::SocketAddr;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fabric::content::BlobRef;
+use fabric::exchange::Holding;
+use fabric::id::NodeId;
+use fabric::store::Blob;
+use fabric::swarm::{MemberInfo, NodeKey};
+use fabric::tls::pass;
+use fabric::trust::RootMode;
+use machine::lazy_root::{Holder, LazyFiles, Wish, reader_command};
+use model::event::Event;
+use model::paths::replace_file;
+use model::ports::bulk_port;
+use tokio::time::{Instant, sleep};
+
+use self::rules::Supply;
+use super::early_chunks::Early;
+use crate::content::fetch::Fetcher;
+use crate::peers::topic::BOOT_SETS;
+use crate::subjects::{KnownRelease, Lazy, Options, Phase, Reader, Revision, Shared, Writer};
+use crate::supervisor::{OnFailure, Stops, Task};
+
+/// Time between two looks while PID 1 waits for the early chunks, and afterwards.
+const QUICK: Duration = Duration::from_millis(25);
+const SLOW: Duration = Duration::from_millis(500);
+/// How long a machine waits for a boot set, and for the rest of its crowd to connect.
+const BOOT_SET_TIMEOUT: Duration = Duration::from_secs(1);
+/// Most entries in the reader's list, with those of nodes that have left.
+const MAX_HOLDERS: usize = 96;
+
+pub(crate) struct LazyRoot {
+    pub(crate) options: Arc<Options>,
+    pub(crate) fetcher: Fetcher,
+    pub(crate) key: NodeKey,
+    pub(crate) root: Reader<Option<Shared<Blob>>>,
+    pub(crate) phase: Reader<Phase>,
+    pub(crate) boot_sets: Reader<Revision>,
+    pub(crate) lazy: Writer<Lazy>,
+}
+
+/// A node in the reader's list: its id, its service, and its token if it is a peer in a private fabric.
+type Listed = (NodeId, SocketAddr, Option<String>);
+
+impl Task for LazyRoot {
+    const NAME: &'static str = "lazy-root";
+    const ON_FAILURE: OnFailure = OnFailure::Restart;
+    const STOPS: Stops = Stops::First;
+
+    async fn run(&mut self) -> anyhow::Result<()> {
+        let files = LazyFiles::of(&self.options.state);
+        let Some(wish) = files.wish() else { return Ok(()) };
+        // Before the release, which may take a peer: reads may be waiting.
+        self.ensure_reader(&files);
+        let known = self.fetcher.releases.own.known().await;
+        if self.options.root_mode(known.release.root_mode) == RootMode::Overlay
+            && (files.is_mounted() || self.until_readable(&files, wish, &known).await?)
+        {
+            self.accompany(&files, wish, &known).await?;
+        }
+        // PID 1 or the reader has cleared them, and this task may have written one since.
+        if files.wish().is_none() {
+            files.clear();
+        }
+        self.lazy.set(Lazy::default());
+        Ok(())
+    }
+}
+
+impl LazyRoot {
+    /// Waits until PID 1 may mount the root, and tells it. Returns false if the root is complete before that.
+    async fn until_readable(
+        &self,
+        files: &LazyFiles,
+        wish: Wish,
+        known: &KnownRelease,
+    ) -> anyhow::Result<bool> {
+        let BlobRef { blob, size, .. } = known.release.root;
+        let held = if let Wish::Cache(_) = wish {
+            // The task `download` writes it.
+            while !files.index().exists() {
+                if self.fetcher.complete(&known.release.root).is_some() {
+                    return Ok(false);
+                }
+                sleep(QUICK).await;
+            }
+            0
+        } else {
+            let root = self.root.known().await.0;
+            if !self.fetch_early(&root, wish, known).await {
+                return Ok(false);
+            }
+            replace_file(&files.index(), &root.index().encode())?;
+            root.held_bytes()
+        };
+        self.list_holders(files, known, &mut Vec::new()).await?;
+        self.fetcher.events.emit(Event::RootReadable { blob: blob.to_string(), bytes: size, held });
+        Ok(true)
+    }
+
+    /// Waits until the early chunks are here, and an early start is wanted. Returns false if the root is complete first.
+    async fn fetch_early(&self, root: &Arc<Blob>, wish: Wish, known: &KnownRelease) -> bool {
+        let (Fetcher { swarm, exchange, .. }, began) = (&self.fetcher, Instant::now());
+        let (mut inputs, mut early) = (None, None);
+        while !root.is_complete() {
+            let now = Some((self.boot_sets.get(), root.holds(0..1)));
+            if std::mem::replace(&mut inputs, now) != now {
+                let found = early.insert(Early::of(root, &swarm.records(BOOT_SETS).await));
+                exchange.early(root.id(), found.chunks.clone()).await;
+            }
+            let is_here = |early: &&Early| {
+                let have = root.have();
+                early.has_tables && early.chunks.runs().all(|run| have.has_all(run))
+            };
+            let is_known = |early: &&Early| early.has_boot_set || began.elapsed() >= BOOT_SET_TIMEOUT;
+            let Some(early) = early.as_ref().filter(is_known).filter(is_here) else {
+                sleep(QUICK).await;
+                continue;
+            };
+            let (nodes, holdings) = (swarm.members(), exchange.holdings(root.id()).await);
+            let rate = exchange.report().await.and_then(|report| report.blobs.first()?.rate);
+            let missing = root.index().size() - root.held_bytes();
+            if wish == Wish::Always
+                || self.supply(known, &nodes, &holdings).saves_time(missing, rate, early.has_boot_set)
+            {
+                return true;
+            }
+            sleep(SLOW).await;
+        }
+        false
+    }
+
+    /// Works for the reader until the root is complete, or PID 1 has given up mounting it early.
+    async fn accompany(&self, files: &LazyFiles, wish: Wish, known: &KnownRelease) -> anyhow::Result<()> {
+        let (exchange, mut listed) = (&self.fetcher.exchange, Vec::new());
+        while files.wish().is_some() {
+            self.ensure_reader(files);
+            let waiting = files.waiting();
+            if let Some(root) = self.root.get() {
+                for (chunk, path) in files.cached() {
+                    // The reader may have removed it. A chunk that fails here is fetched like any other.
+                    let _ = exchange.import(&root, chunk, &fs::read(&path).unwrap_or_default()).await;
+                    let _ = fs::remove_file(path);
+                }
+                // The exchange has a second way to a peer whose HTTP port is blocked.
+                if let Some(waiting) = waiting {
+                    exchange.first(&root, waiting.offset..waiting.offset + 1).await;
+                }
+            }
+            let is_cached = matches!(wish, Wish::Cache(_));
+            self.lazy.set(Lazy { is_arriving: !is_cached, is_cached, waits: waiting.is_some() });
+            if let Err(error) = self.list_holders(files, known, &mut listed).await {
+                tracing::debug!("the reader keeps its old list of nodes: {error:#}");
+            }
+            sleep(SLOW).await;
+        }
+        Ok(())
+    }
+
+    /// Starts a reader if the one of PID 1 was killed.
+    fn ensure_reader(&self, files: &LazyFiles) {
+        if self.phase.get() != Phase::FirstStage && files.lock().is_ok_and(|lock| lock.is_some()) {
+            let mut reader = tokio::process::Command::from(reader_command(&self.options.state));
+            match reader.stdin(Stdio::null()).stdout(Stdio::null()).spawn() {
+                Ok(_) => tracing::warn!("the reader of the root has died, and starts again"),
+                Err(error) => tracing::error!(%error, "the reader of the root has died, and cannot start"),
+            }
+        }
+    }
+
+    /// Writes the reader's list, unless its nodes are those that were `listed` last.
+    ///
+    /// Nodes that have left stay at its end: when they return, this process may not be running.
+    async fn list_holders(
+        &self,
+        files: &LazyFiles,
+        known: &KnownRelease,
+        listed: &mut Vec<Listed>,
+    ) -> anyhow::Result<()> {
+        let Fetcher { swarm, exchange, .. } = &self.fetcher;
+        let (nodes, holdings) = (swarm.members(), exchange.holdings(known.release.root.blob).await);
+        let entry = |node: &MemberInfo| {
+            let port = if self.options.private { bulk_port(node.swarm_port) } else { node.http_port };
+            (node.node, (node.address, port).into(), swarm.bulk_access(node.node).map(|it| it.token.reveal()))
+        };
+        let now: Vec<Listed> =
+            self.supply(known, &nodes, &holdings).holders().into_iter().map(entry).collect();
+        if now == *listed {
+            return Ok(());
+        }
+        // A pass outlasts this process. Nodes of earlier releases accept only the token.
+        let with_pass = now.iter().map(|(node, address, _)| {
+            let pass = self.options.private.then(|| pass::sign(&self.key, *node).unwrap_or_default());
+            Holder { address: *address, private: pass.map(|pass| (*node, pass)) }
+        });
+        let with_token = now.iter().filter_map(|(node, address, token)| {
+            Some(Holder { address: *address, private: Some((*node, token.clone()?)) })
+        });
+        let left = files
+            .holders()
+            .into_iter()
+            .filter(|old| now.iter().all(|(_, address, _)| *address != old.address));
+        files.set_holders(&with_pass.chain(with_token).chain(left).take(MAX_HOLDERS).collect::<Vec<_>>())?;
+        *listed = now;
+        Ok(())
+    }
+
+    fn supply<'a>(
+        &'a self,
+        known: &KnownRelease,
+        nodes: &'a [MemberInfo],
+        holdings: &'a [Holding],
+    ) -> Supply<'a> {
+        let chunks = self.root.get().map_or(u32::MAX, |root| root.index().count());
+        let (me, rack) = (self.options.node, self.options.rack());
+        Supply { me, rack, nodes, release: known.id, bytes: known.release.root.size, chunks, holdings }
+    }
+}

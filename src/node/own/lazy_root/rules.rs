@@ -1,0 +1,146 @@
+//! Core: when a root is mounted before it is complete, and which nodes its reader may ask.
+
+use std::time::Duration;
+
+use fabric::exchange::Holding;
+use fabric::id::{Hash, NodeId, ObjectId};
+use fabric::swarm::MemberInfo;
+
+use crate::content::images::keepers;
+
+/// The least time that an early start must save.
+const WORTH: Duration = Duration::from_secs(3);
+/// Bytes per second that are assumed before any are measured: 1 Gbit/s.
+const USUAL_RATE: u64 = 125_000_000;
+/// What a boot reads if its boot set is not known. The reader takes all of that from a node with the whole root.
+const USUAL_READS: u64 = 32 << 20;
+/// Such reads may add this part of a copy to what each of those nodes sends.
+const EXTRA_PART: u64 = 10;
+/// Most nodes that the reader asks.
+const MAX_NODES: usize = 32;
+
+/// A root, and what the neighbours hold of it.
+pub(super) struct Supply<'a> {
+    pub(super) me: NodeId,
+    pub(super) rack: &'a str,
+    pub(super) nodes: &'a [MemberInfo],
+    pub(super) release: ObjectId,
+    pub(super) bytes: u64,
+    pub(super) chunks: u32,
+    pub(super) holdings: &'a [Holding],
+}
+
+/// How likely a node is to have a chunk, best first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Holds {
+    All,
+    /// It runs or keeps the image, and is no neighbour that says how much it has.
+    Probably,
+    Part,
+    /// It has room for the root, as the operator's computer has, which names only one of its images.
+    Perhaps,
+}
+
+impl<'a> Supply<'a> {
+    /// Returns the nodes to ask, best first. Machines differ in their order of equal nodes.
+    pub(super) fn holders(&self) -> Vec<&'a MemberInfo> {
+        let mut ranked: Vec<_> = self.classes().collect();
+        ranked.sort_by_cached_key(|(holds, node)| {
+            let mixed = Hash::of(&[self.me.0.as_bytes().as_slice(), node.node.0.as_bytes()].concat());
+            (*holds, node.hint_from(self.rack).far, mixed)
+        });
+        ranked.into_iter().map(|(_, node)| node).take(MAX_NODES).collect()
+    }
+
+    /// Whether init starts noticeably sooner if it does not wait for the `missing` bytes, which arrive at `rate`.
+    ///
+    /// Without a boot set only a few machines of a crowd go ahead. The others follow when those have published one.
+    pub(super) fn saves_time(&self, missing: u64, rate: Option<u64>, has_boot_set: bool) -> bool {
+        let whole = self.classes().filter(|(holds, _)| *holds == Holds::All).count() as u64;
+        let before = self.holdings.iter().filter(|it| it.fetches && it.peer < self.me).count() as u64;
+        let is_long = missing / WORTH.as_secs() >= rate.unwrap_or(USUAL_RATE);
+        is_long && whole > 0 && (has_boot_set || before * USUAL_READS <= self.bytes / EXTRA_PART * whole)
+    }
+
+    fn classes(&self) -> impl Iterator<Item = (Holds, &'a MemberInfo)> {
+        let keepers = keepers(self.nodes, self.release, self.bytes);
+        let others = self.nodes.iter().filter(|node| node.node != self.me && node.http_port > 0);
+        others.filter_map(move |node| {
+            let runs = node.release == Some(self.release);
+            let holds = match self.holdings.iter().find(|it| it.peer == node.node).map(|it| it.chunks) {
+                Some(chunks) if chunks == self.chunks => Holds::All,
+                Some(1..) => Holds::Part,
+                Some(0) => return None,
+                // A node offers memory only when its own root is complete.
+                None if runs && node.spare_mib > 0 => Holds::All,
+                None if runs || keepers.contains(&node.node) => Holds::Probably,
+                None if u64::from(node.spare_mib) << 20 >= self.bytes => Holds::Perhaps,
+                None => return None,
+            };
+            Some((holds, node))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    fn id(number: u8) -> NodeId {
+        NodeId(Hash::of(&[number]))
+    }
+
+    fn node(number: u8, rack: &str, runs: bool, spare_mib: u32) -> MemberInfo {
+        let (node, release) = (id(number), runs.then(|| ObjectId(Hash::of(b"release"))));
+        let info = MemberInfo::new(number.to_string(), [10, 77, 0, number].into());
+        MemberInfo { node, release, spare_mib, http_port: 80, rack: rack.to_owned(), ..info }
+    }
+
+    fn supply<'a>(me: u8, nodes: &'a [MemberInfo], holdings: &'a [Holding]) -> Supply<'a> {
+        let release = ObjectId(Hash::of(b"release"));
+        Supply { me: id(me), rack: "a", nodes, release, bytes: GIB, chunks: 100, holdings }
+    }
+
+    fn holding(number: u8, chunks: u32) -> Holding {
+        Holding { peer: id(number), chunks, fetches: chunks < 100 }
+    }
+
+    #[test]
+    fn whole_roots_come_first_and_the_own_rack_before_others() {
+        let nodes = [
+            node(0, "a", true, 64),
+            node(1, "a", true, 0),
+            node(2, "b", true, 64),
+            node(3, "a", false, 0),
+            node(4, "a", false, 2048),
+            node(5, "a", true, 0),
+            node(6, "a", false, 0),
+        ];
+        let holdings = [holding(1, 40), holding(3, 100), holding(5, 0)];
+        let names: Vec<_> =
+            supply(0, &nodes, &holdings).holders().into_iter().map(|it| it.name.as_str()).collect();
+        assert_eq!(names, ["3", "2", "4", "1"]);
+    }
+
+    #[test]
+    fn a_root_starts_early_only_if_the_rest_takes_long_and_somebody_has_it() {
+        let (nodes, whole, part) = ([node(1, "a", true, 0)], [holding(1, 100)], [holding(1, 99)]);
+        let saves = |holdings, missing, rate| supply(0, &nodes, holdings).saves_time(missing, rate, true);
+        assert!(saves(&whole, GIB, None) && saves(&whole, 30 << 20, Some(6 << 20)));
+        assert!(!saves(&whole, 90 << 20, None) && !saves(&whole, GIB, Some(GIB)));
+        assert!(!saves(&part, GIB, None));
+    }
+
+    #[test]
+    fn without_a_boot_set_a_few_of_a_crowd_go_ahead() {
+        let nodes: Vec<_> = (0..=40).map(|number| node(number, "a", true, 0)).collect();
+        let holdings: Vec<_> =
+            (0..=40).map(|number| holding(number, if number == 0 { 100 } else { 5 })).collect();
+        let early = |has_boot_set| {
+            (1..=40).filter(|&me| supply(me, &nodes, &holdings).saves_time(GIB, None, has_boot_set)).count()
+        };
+        assert_eq!((early(false), early(true)), (4, 40));
+    }
+}
