@@ -99,7 +99,6 @@ impl Parent {
         // The root can do without each of these, only less well.
         let _ = fs::write("/proc/self/oom_score_adj", "-1000");
         let _ = File::options().write(true).open(INIT_SCOPE).and_then(|mut scope| scope.write_all(b"0"));
-        let _ = rustix::process::configure_io_flusher_behavior(true);
         let _ = SigSet::from_iter([Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP]).thread_block();
         let null = File::options().read(true).write(true).open("/dev/null")?;
         let _ = std::io::stdout().write_all(b"started\n");

@@ -59,10 +59,9 @@ pub(crate) fn keepers<'a>(
     ranked.into_iter().map(|(_, node)| node).take(KEEPERS).collect()
 }
 
-/// Returns the number of nodes that run or keep the root of a release.
-pub(crate) fn holders(nodes: &[MemberInfo], known: &KnownRelease) -> usize {
-    let running = nodes.iter().filter(|node| node.release == Some(known.id)).count();
-    running + keepers(nodes, known.id, known.release.root.size).len()
+/// Whether `node` runs `release` with its whole root: a node offers memory only then.
+pub(crate) fn runs_whole(node: &MemberInfo, release: ObjectId) -> bool {
+    node.release == Some(release) && node.spare_mib > 0
 }
 
 /// Whether this is the first stage of a machine without a disk, which starts with an empty store.
@@ -223,11 +222,6 @@ impl Images {
 
     /// Says how much memory this node has for roots that it does not run.
     fn offer_memory(&self) {
-        // It is no source even of its own root.
-        if self.release.get().is_some_and(|own| self.options.root_cache(own.release.root_mode).is_some()) {
-            self.offer.set(Offer::default());
-            return;
-        }
         let free = self.free_bytes().unwrap_or_else(|error| {
             tracing::debug!("no memory is offered: {error:#}");
             0
@@ -237,6 +231,7 @@ impl Images {
 
     fn free_bytes(&self) -> anyhow::Result<u64> {
         let (store, own) = (&self.fetcher.store, self.release.get().context("this node has no release yet")?);
+        ensure!(self.options.root_cache(own.release.root_mode).is_none(), "it only caches its own root");
         // A root that is not in the store was unpacked.
         let has_root = store.blob(&own.release.root.blob).is_none_or(|blob| blob.is_complete());
         ensure!(has_root, "its own root is not complete yet");

@@ -6,7 +6,7 @@ use rollout::{Action, Rollout, State as Step};
 
 use super::downloads::Downloads;
 use super::explain::explain;
-use super::facts::DhcpFacts;
+use super::facts::{DhcpFacts, Lazy};
 use super::feed::Feed;
 use super::overview::Overview;
 use super::rollouts::RolloutState;
@@ -52,6 +52,13 @@ fn each_gap_of_a_boot_has_its_state_and_its_likeliest_cause() {
         (unseen.clone(), Unseen, "discover", "does not boot from the network"),
         (MachineFacts { offline_for: Some(300_000), ..unseen }, Down, "discover", "It is off"),
         (MachineFacts { online: false, ..running(1) }, Down, "discover", "It is off"),
+        (
+            MachineFacts { lazy: Lazy { waits: true, ..Lazy::default() }, ..running(1) },
+            Failed,
+            "root",
+            "whole image",
+        ),
+        (MachineFacts { lacks_holders: true, ..running(1) }, Misconfigured, "holders", "root-cache"),
         (at("dhcp", "bios-pxe", "offer", "dhcp: no subnet"), Failed, "offer", "relay"),
         (at("dhcp", "bios-pxe", "pool-full", ""), Failed, "offer", "pool"),
         (at("dhcp", "bios-pxe", "decline", ""), Failed, "offer", "Another host"),

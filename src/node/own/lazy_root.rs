@@ -35,6 +35,8 @@ use crate::supervisor::{OnFailure, Stops, Task};
 /// Time between two looks while PID 1 waits for the early chunks, and afterwards.
 const QUICK: Duration = Duration::from_millis(25);
 const SLOW: Duration = Duration::from_millis(500);
+/// The same on a machine that only caches its root, and does this for as long as it runs.
+const AT_REST: Duration = Duration::from_secs(2);
 /// How long a machine waits for a boot set, and for the rest of its crowd to connect.
 const BOOT_SET_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most entries in the reader's list, with those of nodes that have left.
@@ -163,7 +165,7 @@ impl LazyRoot {
             if let Err(error) = self.list_holders(files, known, &mut listed).await {
                 tracing::debug!("the reader keeps its old list of nodes: {error:#}");
             }
-            sleep(SLOW).await;
+            sleep(if is_cached && waiting.is_none() && !listed.is_empty() { AT_REST } else { SLOW }).await;
         }
         Ok(())
     }

@@ -19,6 +19,7 @@ use fabric::id::Hash;
 use fabric::store::Store;
 use machine::lazy_root::{Holder, LazyFiles, Waiting, Wish};
 use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::cache::Cache;
 use super::log;
@@ -28,6 +29,9 @@ use super::remote::Remote;
 const CACHE: u64 = 32 << 20;
 /// Chunks that stay in this process: adjacent reads share one, and a full machine cannot write to the cache.
 const RECENT: usize = 16;
+/// Reads that hold their bytes at once, besides those that wait for a chunk. A full machine reads the most, and the
+/// reader must not need new memory then.
+const TURNS: usize = 4;
 /// Most bytes that are fetched beyond a read. They grow with the bytes that were read in a row.
 const MAX_AHEAD: u64 = 1 << 20;
 /// Pause after all nodes were asked in vain, and between two looks into the store.
@@ -43,6 +47,13 @@ pub(super) struct Chunks {
     /// One request at a time, so that adjacent reads do not fetch the same chunk.
     remote: tokio::sync::Mutex<Remote>,
     waits: Mutex<Waits>,
+    turns: Semaphore,
+}
+
+/// The bytes of a read. Others wait for their turn until it is dropped.
+pub(super) struct Answer<'a> {
+    pub(super) bytes: Vec<u8>,
+    _turn: Option<SemaphorePermit<'a>>,
 }
 
 struct Local {
@@ -81,7 +92,14 @@ impl Chunks {
         };
         let _ = files.set_waiting(None);
         let remote = Remote::new(files.clone()).into();
-        Self { index, files, local: Mutex::new(local), remote, waits: Mutex::default() }
+        Self {
+            index,
+            files,
+            local: Mutex::new(local),
+            remote,
+            waits: Mutex::default(),
+            turns: Semaphore::new(TURNS),
+        }
     }
 
     pub(super) fn size(&self) -> u64 {
@@ -89,19 +107,26 @@ impl Chunks {
     }
 
     /// Returns the bytes `range`, which is within the blob. Waits for them for ever.
-    pub(super) async fn read(&self, range: Range<u64>) -> Vec<u8> {
-        let (mut bytes, chunks) = (Vec::new(), self.index.covering(range.clone()).chunks());
+    pub(super) async fn read(&self, range: Range<u64>) -> Answer<'_> {
+        let mut turn = self.turns.acquire().await.ok();
+        let mut bytes = Vec::with_capacity(usize::try_from(range.end - range.start).unwrap_or(0));
+        let chunks = self.index.covering(range.clone()).chunks();
         for (number, chunk) in chunks.clone().map_while(|number| Some((number, self.index.entry(number)?))) {
             self.local.lock().note_read(number);
             let data = match self.held(number) {
                 Some(data) => data,
-                None => self.reporting(chunk.offset, self.missing(number..chunks.end)).await,
+                None => {
+                    drop(turn);
+                    let data = self.reporting(chunk.offset, self.missing(number..chunks.end)).await;
+                    turn = self.turns.acquire().await.ok();
+                    data
+                }
             };
             let within =
                 |at: u64| usize::try_from(at.saturating_sub(chunk.offset)).unwrap_or(0).min(data.len());
             bytes.extend_from_slice(&data.slice(within(range.start)..within(range.end)));
         }
-        bytes
+        Answer { bytes, _turn: turn }
     }
 
     /// Returns a chunk if it is on this machine. The agent stores a chunk before it removes it from the cache.

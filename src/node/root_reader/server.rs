@@ -5,6 +5,7 @@
 use std::io;
 use std::sync::Arc;
 
+use bytes::Buf;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
@@ -46,7 +47,7 @@ pub(super) async fn serve(socket: std::os::unix::net::UnixStream, chunks: &Arc<C
         let (chunks, replies) = (Arc::clone(chunks), Arc::clone(&replies));
         reads.spawn(async move {
             match range {
-                Some(range) => reply(&replies, cookie, 0, &chunks.read(range).await).await,
+                Some(range) => reply(&replies, cookie, 0, &chunks.read(range).await.bytes).await,
                 None => reply(&replies, cookie, INVALID, &[]).await,
             }
         });
@@ -57,6 +58,6 @@ pub(super) async fn serve(socket: std::os::unix::net::UnixStream, chunks: &Arc<C
 }
 
 async fn reply(replies: &Mutex<OwnedWriteHalf>, cookie: u64, error: u32, data: &[u8]) -> io::Result<()> {
-    let reply = [&REPLY_MAGIC.to_be_bytes()[..], &error.to_be_bytes(), &cookie.to_be_bytes(), data].concat();
-    replies.lock().await.write_all(&reply).await
+    let head = [&REPLY_MAGIC.to_be_bytes()[..], &error.to_be_bytes(), &cookie.to_be_bytes()].concat();
+    replies.lock().await.write_all_buf(&mut Buf::chain(head.as_slice(), data)).await
 }

@@ -155,8 +155,8 @@ fn checked(bench: &Debian, machine: &MachineNode) -> anyhow::Result<()> {
     let passes = bench.ssh(machine, passes)?;
     bench.log(&passes);
     ensure!(passes.lines().count() == 2 && passes.contains("right"), "{passes}");
-    let errors = bench.ssh(machine, "dmesg | grep -i 'I/O error\\|SQUASHFS error' || true")?;
-    ensure!(errors.is_empty(), "{errors}");
+    let console = machine.machine.console();
+    ensure!(!console.contains("I/O error") && !console.contains("SQUASHFS error"), "{}", console.tail());
     Ok(())
 }
 
@@ -183,9 +183,14 @@ fn mistreat(bench: &Debian, machine: &MachineNode) -> anyhow::Result<()> {
     let upgrade = "cp /run/bootfabric/bin/bootfabric /run/new && /run/new node upgrade && rm /run/new";
     bench.log(&bench.ssh(machine, &format!("{answers}; {upgrade}"))?);
     let hog = "(echo 1000 >/proc/self/oom_score_adj; exec tail /dev/zero)";
-    let killed = bench
-        .ssh(machine, &format!("for n in 1 2 3; do {hog}; done; dmesg | grep -c 'Killed process.*tail'"))?;
-    ensure!(killed == "3", "{killed}");
+    // The machine thrashes before each kill, which may break a connection.
+    bench.ssh(
+        machine,
+        &format!("(for n in 1 2 3; do {hog}; done; echo hogs done >/dev/kmsg) >/dev/null 2>&1 </dev/null &"),
+    )?;
+    machine.machine.console().wait_for("hogs done", BOOT_DEADLINE)?;
+    let killed = machine.machine.console().text().matches("Out of memory: Killed process").count();
+    ensure!(killed == 3, "the kernel has killed {killed} processes");
     Ok(())
 }
 

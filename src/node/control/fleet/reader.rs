@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use async_trait::async_trait;
-use fabric::id::NodeId;
+use fabric::id::{NodeId, ObjectId};
 use fabric::swarm::{MemberInfo, Waiting, is_rack};
 use linux::mac::Mac;
 use model::configuration::Configuration;
@@ -15,7 +15,7 @@ use pxe::dhcp::Mode;
 
 use super::Observer;
 use crate::content::choice::{BootingMachine, OWN_ARCH};
-use crate::content::images::{KEEPERS, holders};
+use crate::content::images::{KEEPERS, keepers, runs_whole};
 use crate::control::status::MachineStatus;
 use crate::control::status::reader::StatusReader;
 use crate::fleet::Time;
@@ -99,11 +99,7 @@ impl FleetReader {
         let by_mac: HashMap<Mac, &MemberInfo> =
             nodes.iter().filter_map(|it| Some((Mac(it.mac?), it))).collect();
         let (History { left, notices }, obstacles) = (self.history.get(), self.status.obstacles.get());
-        let cached: BTreeSet<_> =
-            states.values().filter(|it| it.state.lazy.is_cached).filter_map(|it| it.state.release).collect();
-        let scarce = cached.into_iter().filter_map(|id| self.status.releases.get(id));
-        let scarce: Vec<_> =
-            scarce.filter(|known| holders(&nodes, known) < KEEPERS).map(|known| known.id).collect();
+        let scarce = self.scarce(states, &nodes);
         let machine = |status: MachineStatus| {
             let (mac, is_scarce) =
                 (status.mac.parse::<Mac>().ok(), status.release.is_some_and(|id| scarce.contains(&id)));
@@ -152,6 +148,19 @@ impl FleetReader {
             ),
             notices: notices.collect(),
         }
+    }
+
+    /// Returns the releases that machines only cache, and too few `nodes` hold. Only those in use have keepers.
+    fn scarce(&self, states: &BTreeMap<Mac, KnownState>, nodes: &[MemberInfo]) -> BTreeSet<ObjectId> {
+        let cached = states.values().filter(|known| known.state.lazy.is_cached);
+        let mut scarce: BTreeSet<ObjectId> = cached.filter_map(|known| known.state.release).collect();
+        scarce.retain(|&id| {
+            let is_in_use = self.status.catalog.images_in_use().is_ok_and(|in_use| in_use.contains(&id));
+            let known = self.status.releases.get(id).filter(|_| is_in_use);
+            let kept = known.map_or(0, |known| keepers(nodes, id, known.release.root.size).len());
+            nodes.iter().filter(|node| runs_whole(node, id)).count() + kept < KEEPERS
+        });
+        scarce
     }
 
     /// Returns the URLs of some other nodes. A node names its own address, so only those of the fabric's networks count.

@@ -6,7 +6,7 @@ use fabric::exchange::Holding;
 use fabric::id::{Hash, NodeId, ObjectId};
 use fabric::swarm::MemberInfo;
 
-use crate::content::images::keepers;
+use crate::content::images::{keepers, runs_whole};
 
 /// The least time that an early start must save.
 const WORTH: Duration = Duration::from_secs(3);
@@ -34,7 +34,7 @@ pub(super) struct Supply<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Holds {
     All,
-    /// It runs or keeps the image, and is no neighbour that says how much it has.
+    /// It ranks as a keeper of the image, and is no neighbour that says how much it has.
     Probably,
     Part,
     /// It has room for the root, as the operator's computer has, which names only one of its images.
@@ -66,14 +66,12 @@ impl<'a> Supply<'a> {
         let keepers = keepers(self.nodes, self.release, self.bytes);
         let others = self.nodes.iter().filter(|node| node.node != self.me && node.http_port > 0);
         others.filter_map(move |node| {
-            let runs = node.release == Some(self.release);
             let holds = match self.holdings.iter().find(|it| it.peer == node.node).map(|it| it.chunks) {
                 Some(chunks) if chunks == self.chunks => Holds::All,
                 Some(1..) => Holds::Part,
                 Some(0) => return None,
-                // A node offers memory only when its own root is complete.
-                None if runs && node.spare_mib > 0 => Holds::All,
-                None if runs || keepers.contains(&node.node) => Holds::Probably,
+                None if runs_whole(node, self.release) => Holds::All,
+                None if keepers.contains(&node.node) => Holds::Probably,
                 None if u64::from(node.spare_mib) << 20 >= self.bytes => Holds::Perhaps,
                 None => return None,
             };
@@ -117,6 +115,8 @@ mod tests {
             node(4, "a", false, 2048),
             node(5, "a", true, 0),
             node(6, "a", false, 0),
+            // It only caches the root.
+            node(7, "a", true, 0),
         ];
         let holdings = [holding(1, 40), holding(3, 100), holding(5, 0)];
         let names: Vec<_> =
