@@ -271,7 +271,6 @@ fn a_cached_root_survives_faults_in_a_private_fabric_with_secure_boot() -> anyho
         run(Command::new(site.cluster.program()).args(command).arg("--fabric").arg(&site.home));
     }
     let (lying, blob) = (site.copy_home("liar"), md5(&root_blob(&site.home)?)?);
-    damage_filler(&lying, 8)?;
     let bench = site.start()?;
     bench.origin.operate(&["secure-boot", "export", &keys.display().to_string()])?;
     let uefi = Uefi::with_keys(&keys, &keys.with_file_name("enrolled.fd"))?;
@@ -303,6 +302,8 @@ fn a_cached_root_survives_faults_in_a_private_fabric_with_secure_boot() -> anyho
     bench.ssh(&machine, &format!("grep '{STATUS_WAITS}' /run/status"))?;
 
     let liar = start_beside(&bench, "liar", lying)?;
+    // A node repairs its store when it starts.
+    damage_filler(&liar.home, 8)?;
     bench.ssh(
         &machine,
         &format!("until grep -q {}: /run/bootfabric/lazy/holders; do sleep 1; done", liar.node.address),
