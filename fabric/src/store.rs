@@ -106,6 +106,9 @@ pub type References = fn(&[u8]) -> Result<Vec<BlobRef>, Box<dyn std::error::Erro
 pub struct StoreOptions {
     /// Flush files to the device before they get their final name.
     /// Without this a power loss can damage a complete blob, which only [`Store::verify`] finds.
+    ///
+    /// A process that waits for the [lock](Self::lock) of such a store continues the work of another in the same boot. It
+    /// does not hash the chunks of partial blobs again.
     pub durable: bool,
     /// What to do when another process has the store open.
     pub lock: LockMode,

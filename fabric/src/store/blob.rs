@@ -110,6 +110,15 @@ impl Blob {
         index: BlobIndex,
         claimed: &Bitfield,
     ) -> Result<Arc<Self>, StoreError> {
+        Self::open_holding(dir, index, |file, index| check::good_chunks(file, index, claimed))
+    }
+
+    /// Does the same, and keeps the chunks that `held` returns.
+    pub(super) fn open_holding(
+        dir: &Arc<Dir>,
+        index: BlobIndex,
+        held: impl FnOnce(&File, &BlobIndex) -> Bitfield,
+    ) -> Result<Arc<Self>, StoreError> {
         let (id, path) = (index.blob(), dir.partial(&index.blob()));
         let open = || {
             let writer = File::options().write(true).create(true).truncate(false).open(&path)?;
@@ -119,7 +128,7 @@ impl Blob {
             Ok((writer, File::open(&path)?))
         };
         let (writer, file) = open().map_err(|error| dir.error("open", &path, error))?;
-        let have = check::good_chunks(&file, &index, claimed);
+        let have = held(&file, &index);
         let journal = Journal::replace(dir, &dir.journal(&id), &have)?;
         let phase = Phase::Partial(Arc::new(Writer::new(writer, journal)));
         let blob = Self::new(dir, index, file, have, phase);

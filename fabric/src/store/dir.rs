@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use tempfile::NamedTempFile;
 
+use super::LockMode;
 use super::StoreOptions;
 use super::error::StoreError;
 use super::lock::DirLock;
@@ -37,6 +38,8 @@ pub(super) struct Dir {
     /// Whether a blob that does not fit as a whole is refused before any of it is written.
     whole: bool,
     reader: bool,
+    /// Whether the journals are right: see [`StoreOptions::durable`].
+    pub(super) trusts_journals: bool,
     /// `None` for a reader, and after the store was handed over to another process.
     lock: Mutex<Option<DirLock>>,
 }
@@ -56,6 +59,7 @@ impl Dir {
             durable: options.durable,
             whole: options.whole,
             reader: false,
+            trusts_journals: !options.durable && matches!(options.lock, LockMode::Wait(_)),
             lock: Mutex::new(Some(lock)),
         };
         let is_new = !dir.check_format()?;
@@ -77,6 +81,7 @@ impl Dir {
             durable: false,
             whole: true,
             reader: true,
+            trusts_journals: false,
             lock: Mutex::new(None),
         };
         if dir.check_format()? { Ok(dir) } else { Err(StoreError::NoStore { dir: root.to_path_buf() }) }

@@ -1,8 +1,8 @@
 //! The journal of a partial blob lists the runs of chunks that were written, in eight bytes each (first, count,
 //! little-endian).
 //!
-//! It is only a hint, because the listed chunks are hashed again when the store is opened. So it needs no checksums and
-//! no flushing, and a damaged journal does no harm.
+//! It is only a hint, because the listed chunks are hashed again when the store is opened after a boot. So it needs no
+//! checksums and no flushing, and a damaged journal does no harm.
 
 use std::fs::File;
 use std::io::{self, Read};

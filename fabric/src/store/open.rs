@@ -49,6 +49,9 @@ fn load_blob(dir: &Arc<Dir>, index: BlobIndex) -> Result<Option<Arc<Blob>>, Stor
         (Some(_), _) => adopt(dir, index).map(Some),
         (None, Some(_)) => {
             let claimed = Journal::read(dir, &dir.journal(&id), index.count())?;
+            if dir.trusts_journals && length(dir, &dir.partial(&index.blob()))? == Some(index.size()) {
+                return Blob::open_holding(dir, index, |_, _| claimed).map(Some);
+            }
             Blob::open_partial(dir, index, &claimed).map(Some)
         }
         (None, None) => {

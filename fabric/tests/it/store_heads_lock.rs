@@ -112,3 +112,26 @@ fn after_handing_over_a_store_only_reads() {
     assert!(Store::open(dir.path(), StoreOptions::default()).is_err());
     assert!(new.verify(&|_| ()).unwrap().is_clean());
 }
+
+#[test]
+fn only_a_successor_in_the_same_boot_trusts_the_journal() {
+    use std::os::unix::fs::FileExt;
+    let (dir, content) = (tempfile::tempdir().unwrap(), vec![7; 1 << 20]);
+    let open = |durable, lock| {
+        Store::open(dir.path(), StoreOptions { durable, lock, ..Default::default() }).unwrap()
+    };
+    let index = fabric::content::index_bytes(&content).unwrap();
+    let (id, first) = (index.blob(), index.entry(0).unwrap().len as usize);
+    for (durable, lock, is_trusted) in [
+        (false, LockMode::Wait(LONG), true),
+        (false, LockMode::Fail, false),
+        (true, LockMode::Wait(LONG), false),
+    ] {
+        let blob =
+            open(false, LockMode::Fail).begin(fabric::content::index_bytes(&content).unwrap()).unwrap();
+        blob.write_run(0, &content[..first]).unwrap();
+        std::fs::File::options().write(true).open(blob.path()).unwrap().write_all_at(b"damage", 0).unwrap();
+        drop(blob);
+        assert_eq!(open(durable, lock).blob(&id).unwrap().holds(0..1), is_trusted);
+    }
+}
