@@ -185,7 +185,7 @@ fn report(id: ObjectId, built: &Built, request: &BuildRequest, target: &TargetAr
     }
     print_line(&format!(
         "  machines need {} MiB of free memory in the first stage",
-        release.memory_needed_mib
+        model::root_memory::declared_mib(release)
     ))?;
     print_line(&format!("  release {id}"))?;
     print_notes(&built.notes);
@@ -300,7 +300,8 @@ fn show(args: &NameArgs) -> anyhow::Result<()> {
     print_line(&format!("arguments    {}", release.cmdline))?;
     print_line(&format!(
         "root mode    {}, needs {} MiB of memory in the first stage",
-        release.root_mode, release.memory_needed_mib
+        release.root_mode,
+        model::root_memory::declared_mib(&release)
     ))?;
     for (name, blob) in release.roles() {
         print_line(&format!("{name:<14} {:>10}  {}", human_bytes(blob.size), blob.blob))?;

@@ -127,6 +127,22 @@ impl Default for KernelLine {
     }
 }
 
+impl KernelLine {
+    /// Returns the argument, if there is one, for which init must wait for the whole root.
+    pub fn needs_whole_root(&self) -> Option<&'static str> {
+        let reasons = [
+            (self.lazy == Some(false), "`bootfabric.lazy=no`"),
+            (self.hash == Some(true), "`bootfabric.hash=yes`"),
+            (self.disk.root.is_some() || self.disk.name.is_some(), "a disk"),
+            (
+                self.root.mode.is_some_and(|mode| mode != RootMode::Overlay),
+                "another root mode than `overlay`",
+            ),
+        ];
+        reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
+    }
+}
+
 /// The result of parsing: values, errors, unknown keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Parsed {
@@ -218,7 +234,10 @@ impl Parsed {
             "events" => line.events = Some(device(value)?),
             "shell" => line.shell = flag(value)?,
             "hash" => line.hash = Some(flag(value)?),
-            "lazy" => line.lazy = (value != Some("auto")).then(|| flag(value)).transpose()?,
+            "lazy" => {
+                line.lazy =
+                    (value != Some("auto")).then(|| flag(value)).transpose().map_err(|_| ValueError::Lazy)?
+            }
             "root-cache" => line.root_cache = Some(required(value)?.parse()?),
             _ => self.unknown.push(shorten(key)),
         }
@@ -235,9 +254,12 @@ pub fn check(text: &str) -> Result<(), String> {
     check_values(text)
 }
 
-/// Finds the first wrong value or unknown `bootfabric.*` key.
+/// Finds the first wrong value, unknown `bootfabric.*` key, or pair of keys that contradict each other.
 pub(crate) fn check_values(text: &str) -> Result<(), String> {
-    let Parsed { errors, unknown, .. } = Parsed::read(text);
+    let Parsed { line, errors, unknown } = Parsed::read(text);
+    if let Some(other) = line.needs_whole_root().filter(|_| line.root_cache.is_some()) {
+        return Err(format!("`bootfabric.root-cache` has no effect with {other}: remove one of them"));
+    }
     match (errors.first(), unknown.first()) {
         (Some(LineError { key, value, cause }), _) => Err(format!("`{key}={value}`: {cause}")),
         (None, Some(key)) => Err(format!("`{key}` is unknown: docs/guide/kernel-line.md lists all keys")),
@@ -384,6 +406,20 @@ mod tests {
         for value in ["", "10.77.0.1/24", "10.77.0.1,10.77.0.2", "127.0.0.1", "224.0.0.1", "0.0.0.1", "::1"] {
             let parsed = read(value);
             assert_eq!((parsed.errors.len(), parsed.line.gateway), (1, None), "{value}");
+        }
+    }
+
+    #[test]
+    fn the_last_word_about_a_lazy_root_counts() {
+        let lazy = |words: &str| Parsed::read(&format!("bootfabric.lazy=no bootfabric.{words}")).line.lazy;
+        assert_eq!(["lazy", "lazy=auto", "lazy=off"].map(lazy), [Some(true), None, Some(false)]);
+        assert_eq!(Parsed::read("bootfabric.root_cache=2G").line.root_cache, Some(RootSize::Bytes(2 << 30)));
+        assert!(check("bootfabric.lazy=soon").unwrap_err().contains("auto"));
+        assert!(check("bootfabric.root-cache=512").is_err());
+        assert_eq!(check("bootfabric.root-cache=1G bootfabric.root=overlay bootfabric.hash=no"), Ok(()));
+        for other in ["lazy=no", "hash", "root=zram", "root=disk", "disk=/dev/sda"] {
+            let error = check(&format!("bootfabric.root-cache=1G bootfabric.{other}")).unwrap_err();
+            assert!(error.contains("has no effect"), "{error}");
         }
     }
 

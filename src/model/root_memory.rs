@@ -2,6 +2,9 @@
 
 use fabric::trust::{Release, RootMode};
 
+use crate::kernel_line::Parsed;
+use crate::kernel_line::root::RootSize;
+
 /// Bytes of kernel memory for each file, directory or link in RAM, besides its content.
 pub const PER_INODE: u64 = 1024;
 
@@ -57,6 +60,19 @@ pub fn cached_mib(release: &Release, cache: u64) -> u64 {
     blobs.div_ceil(1 << 20).saturating_add(BESIDE_BLOBS_MIB)
 }
 
+/// MiB of memory that a machine needs to boot `release` with its own arguments. A share of the memory counts as all.
+pub fn declared_mib(release: &Release) -> u64 {
+    let line = Parsed::read(&release.cmdline).line;
+    match line.root_cache {
+        Some(RootSize::Bytes(cache))
+            if release.root_mode == RootMode::Overlay && line.needs_whole_root().is_none() =>
+        {
+            cached_mib(release, cache)
+        }
+        _ => release.memory_needed_mib.into(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use fabric::content::index_bytes;
@@ -84,6 +100,12 @@ mod tests {
             root_mode: RootMode::Overlay,
             memory_needed_mib: 0,
         }
+    }
+
+    #[test]
+    fn a_cache_takes_the_place_of_the_root() {
+        let declared = |line| declared_mib(&Release { memory_needed_mib: 9000, ..release(8000, line) });
+        assert_eq!(["", "bootfabric.root-cache=64M"].map(declared), [9000, 64 + 1 + BESIDE_BLOBS_MIB]);
     }
 
     #[test]

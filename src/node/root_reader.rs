@@ -196,7 +196,7 @@ impl Parent {
     }
 }
 
-/// Keeps this process out of swap, which may be a file of the root. A child does not inherit that.
+/// Keeps this process in memory, so that reads do not wait for swap. A child does not inherit that.
 fn lock_memory() {
     let _ = mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT);
 }

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use anyhow::Context;
 use fabric::trust::TrustRoot;
+use machine::lazy_root::Wish;
 use model::node_options::NodeConfig;
 use model::paths::{CONFIG, STATE};
 
 use crate::agent_view::{AgentView, Configured};
 use crate::agent_wait::until;
 use crate::boot::{Boot, FROM_DISK};
-use crate::mounted::SYSROOT;
+use crate::mounted::{RootKind, SYSROOT};
 use crate::phase::{Host, PhaseError};
 use crate::root::lazy;
 use crate::{link, sealed};
@@ -112,6 +113,11 @@ pub(crate) fn release(boot: &mut Boot, deadline: Duration) -> Result<String, Pha
 pub(crate) fn memory(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
     if boot.is_local() || boot.disks.store {
         return Ok("the store is on a disk".to_owned());
+    }
+    let kind = boot.root_kind();
+    if kind != RootKind::Overlay && matches!(lazy::files().wish(), Some(Wish::Cache(_))) {
+        boot.console
+            .print(&format!("warning: bootfabric.root-cache has no effect with the root mode {kind}"));
     }
     let memory = until(boot, deadline, |view| view.memory)?;
     let figures = format!("{} MiB needed, {} MiB available", memory.needed_mib, memory.available_mib);

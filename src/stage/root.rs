@@ -55,7 +55,10 @@ pub(crate) fn download(boot: &mut Boot, deadline: Duration) -> Result<String, Ph
             Ok(complete) => break complete,
             Err(readable) => readable,
         };
-        let note = format!("{:.1} of {:.1} MiB are enough to start", mebibytes(held), mebibytes(blob.bytes));
+        let note = match (held, mebibytes(blob.bytes)) {
+            (0, all) => format!("{all:.1} MiB, whose parts arrive when they are read"),
+            (_, all) => format!("{:.1} of {all:.1} MiB are enough to start", mebibytes(held)),
+        };
         match lazy::attach(boot, blob, held) {
             Ok(attached) => {
                 boot.lazy = Some(attached);
@@ -139,9 +142,6 @@ pub(crate) fn drivers(boot: &mut Boot, _: Duration) -> Result<String, PhaseError
     }
     possible::check(boot)?;
     let kind = boot.root_kind();
-    if kind != RootKind::Overlay && boot.line.root_cache.is_some() {
-        boot.console.print(&format!("warning: bootfabric.root-cache does not apply to the root mode {kind}"));
-    }
     let empty = match kind {
         RootKind::Overlay => Empty::Xfs,
         RootKind::Zram => Empty::Ext4,

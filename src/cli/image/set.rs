@@ -49,7 +49,8 @@ pub(super) fn run(args: SetArgs) -> anyhow::Result<()> {
     print_line(&format!("image {} {}", release.name, release.version))?;
     print_line(&format!(
         "  root mode {}, needs {} MiB of memory in the first stage",
-        release.root_mode, release.memory_needed_mib
+        release.root_mode,
+        model::root_memory::declared_mib(&release)
     ))?;
     print_line(&format!("  arguments {}", release.cmdline))?;
     print_line(&format!("  release {id}"))?;

@@ -14,6 +14,9 @@ pub enum ValueError {
     /// No value.
     #[error("a value is missing")]
     Empty,
+    /// Not a value of `bootfabric.lazy`.
+    #[error("yes, no or auto is expected")]
+    Lazy,
     /// Not a release id.
     #[error("a release id of 64 hexadecimal digits is expected")]
     Release,
@@ -60,7 +63,7 @@ pub enum ValueError {
     #[error("overlay, zram, tmpfs, disk or disk:UUID is expected")]
     Root,
     /// Not the size of a filesystem in memory.
-    #[error("a size of at least 16M or a share of memory is expected, as in 512M, 2G or 40%")]
+    #[error("a size of at least 16M or 1% to 95% of the memory is expected, as in 512M, 2G or 40%")]
     Size,
     /// Not a compressor.
     #[error("zstd, lz4 or lzo-rle is expected")]

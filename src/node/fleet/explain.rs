@@ -148,8 +148,17 @@ fn reached(finding: &Finding<'_>, machine: &MachineFacts) -> String {
     let text = match *finding {
         Finding::Operator => "It is an operator's computer: it runs a node, but no image of the fabric.",
         Finding::Unseen => "No node has answered a DHCP DISCOVER from it in the last three days.",
+        Finding::Down if machine.lazy.is_cached || machine.lazy.is_arriving => {
+            "It booted and ran. Its node does not answer. If its link is down, its programs wait for parts of the root."
+        }
         Finding::Down => {
             "It booted and ran. Its node does not answer, and no DHCP DISCOVER has come from it since."
+        }
+        Finding::Running { .. } if machine.lazy.is_arriving => {
+            return format!(
+                "Its system runs while the rest of its root arrives. It has at least {} %.",
+                machine.percent
+            );
         }
         Finding::Running { .. } => "It booted, and its system runs.",
         Finding::Misconfigured => "It booted and runs, but a part of its configuration failed.",

@@ -259,14 +259,14 @@ impl<'a> Finding<'a> {
     /// Returns the [note](super::Machine::note).
     pub(super) fn note(&self, machine: &MachineFacts) -> String {
         let note = match *self {
-            Self::Running { is_applying: true } => "applying the configuration",
             Self::Running { .. } if machine.lazy.is_arriving => "downloading the rest of the root",
+            Self::Running { is_applying: true } => "applying the configuration",
             Self::Running { .. } if machine.needs_reboot => "reboot needed",
             Self::Running { .. } if !machine.key_problem.is_empty() => "cannot keep its key",
             Self::Operator | Self::Unseen | Self::Running { .. } => "",
             Self::Down => "went down",
             Self::RootMissing => "waited for a part of the root that no node sends",
-            Self::FewHolders => "depended on fewer than two nodes with the whole image",
+            Self::FewHolders => "had fewer than two nodes to read the root from",
             Self::Unreachable { obstacle, .. } => match obstacle {
                 Obstacle::Firewall { .. } => "could not boot others because of a firewall",
                 Obstacle::Isolation => "could not boot others because of port isolation",

@@ -72,6 +72,8 @@ struct Waits {
     /// Their number, by the first byte that they lack.
     by_offset: BTreeMap<u64, usize>,
     printed: Option<Instant>,
+    /// When a missing chunk last arrived.
+    delivered: Option<Instant>,
 }
 
 /// Counts among the [`Waits`] until it is dropped.
@@ -204,7 +206,13 @@ impl Chunks {
         let mut wait = None;
         loop {
             if let Ok(data) = tokio::time::timeout(REPORT_AFTER, &mut fetch).await {
+                self.waits.lock().delivered = Some(Instant::now());
                 return data;
+            }
+            // On a slow link it may just wait for its turn.
+            let others_arrive = self.waits.lock().delivered.is_some_and(|at| at.elapsed() < REPORT_AFTER);
+            if others_arrive && began.elapsed() < REPEAT {
+                continue;
             }
             wait.get_or_insert_with(|| Wait::begin(self, offset));
             let mut waits = self.waits.lock();
@@ -212,8 +220,8 @@ impl Chunks {
                 waits.printed = Some(Instant::now());
                 let nodes = self.files.holders().iter().map(|it| it.address).collect::<HashSet<_>>().len();
                 log::error(&format!(
-                    "a read of the root has waited {} s for byte {offset} of the image, which none of {nodes} known nodes \
-                     sends: check the network, and that a node with the whole image runs",
+                    "a read of the root has waited {} s for byte {offset} of the image, which no node sends \
+                     ({nodes} known): check the network, and that a node with the whole image runs",
                     began.elapsed().as_secs()
                 ));
             }

@@ -33,16 +33,15 @@ pub(crate) fn files() -> LazyFiles {
 /// Tells the agent, before it starts, whether the root may be mounted early.
 pub(crate) fn prepare(boot: &mut Boot) -> anyhow::Result<()> {
     let line = &boot.line;
-    let uses_disk = boot.disks.store || boot.root_on_disk() || line.disk.name.is_some();
-    let needs_all = uses_disk || line.hash == Some(true) || line.lazy == Some(false);
+    let obstacle = line.needs_whole_root().or(boot.disks.store.then_some("a store on a disk"));
     let wish = match line.root_cache {
-        _ if needs_all => None,
+        _ if obstacle.is_some() => None,
         Some(size) => Some(Wish::Cache(size.of(memory::available()?))),
         None if line.lazy == Some(true) => Some(Wish::Always),
         None => Some(Wish::IfFaster),
     };
-    if wish.is_none() && line.root_cache.is_some() {
-        boot.console.print("warning: bootfabric.root-cache does not apply with a disk, bootfabric.hash or bootfabric.lazy=no");
+    if let Some(other) = obstacle.filter(|_| line.root_cache.is_some()) {
+        boot.console.print(&format!("warning: bootfabric.root-cache has no effect with {other}"));
     }
     match wish {
         Some(wish) => files().create(wish).context("cannot prepare for a root that is mounted early"),
@@ -95,8 +94,8 @@ pub(crate) fn whole_root(boot: &mut Boot, deadline: Duration) -> Result<String, 
         None => return Ok("nothing to wait for".to_owned()),
         Some(Wish::IfFaster) if !boot.init()?.is_systemd => "its init is not systemd",
         Some(Wish::IfFaster) if selinux::own_labels().is_some() => "it has SELinux",
-        Some(Wish::Cache(_)) => return Ok("parts arrive when they are read".to_owned()),
-        Some(_) => return Ok("the rest arrives while the system starts".to_owned()),
+        Some(Wish::Cache(_)) => return Ok("not needed: bootfabric.root-cache".to_owned()),
+        Some(_) => return Ok("not needed: the rest arrives while the system starts".to_owned()),
     };
     until(boot, deadline, |view| view.root.as_ref().map(drop))?;
     while files().is_mounted() {

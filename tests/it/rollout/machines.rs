@@ -34,6 +34,18 @@ fn a_failure_during_the_soak_time_stops_the_rollout_until_it_is_resumed() -> any
 }
 
 #[test]
+fn a_machine_is_not_healthy_while_its_root_arrives() -> anyhow::Result<()> {
+    let Some(mut trial) = Trial::new("arriving", 1)? else { return Ok(()) };
+    // The first check fails, and marks the root as the first stage would. The command succeeds from then on.
+    let health = "mkdir -p DIR/m01.state/lazy; touch DIR/m01.state/lazy/devices; ! mkdir DIR/checked";
+    trial.start("test@2", &[("--patience", "10s"), ("--health", health)])?;
+    trial.reboot("m01")?;
+    let why = trial.reaches("m01", "failed")?;
+    ensure!(why.ends_with("its root is still being downloaded"), "{why}");
+    Ok(())
+}
+
+#[test]
 fn a_busy_machine_pauses_longer_each_time_and_has_not_failed() -> anyhow::Result<()> {
     let Some(trial) = Trial::new("busy", 1)? else { return Ok(()) };
     trial

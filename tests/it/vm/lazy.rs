@@ -135,6 +135,13 @@ fn status_says(bench: &Debian, text: &str) -> anyhow::Result<()> {
     says.context(status)
 }
 
+/// Gives all machines a VLAN named `storage`.
+fn change_network(bench: &Debian) -> anyhow::Result<()> {
+    let file = bench.cluster.lab().directory().join("network.toml");
+    fs::write(&file, "[all.network.storage]\non = 'boot'\nvlan = 20\n")?;
+    bench.origin.operate(&["config", "set", "--yes", &file.display().to_string()]).map(drop)
+}
+
 /// Waits until the system runs.
 fn boots(bench: &Debian, machine: &MachineNode) -> anyhow::Result<()> {
     machine.wait_for("root-readable")?;
@@ -183,10 +190,10 @@ fn mistreat(bench: &Debian, machine: &MachineNode) -> anyhow::Result<()> {
     let upgrade = "cp /run/bootfabric/bin/bootfabric /run/new && /run/new node upgrade && rm /run/new";
     bench.log(&bench.ssh(machine, &format!("{answers}; {upgrade}"))?);
     let hog = "(echo 1000 >/proc/self/oom_score_adj; exec tail /dev/zero)";
-    // The machine thrashes before each kill, which may break a connection.
+    // The machine thrashes before each kill, which may break a connection. So this one ends first.
     bench.ssh(
         machine,
-        &format!("(for n in 1 2 3; do {hog}; done; echo hogs done >/dev/kmsg) >/dev/null 2>&1 </dev/null &"),
+        &format!("(sleep 5; for n in 1 2 3; do {hog}; done; echo hogs done >/dev/kmsg) >/dev/null 2>&1 </dev/null &"),
     )?;
     machine.machine.console().wait_for("hogs done", BOOT_DEADLINE)?;
     let killed = machine.machine.console().text().matches("Out of memory: Killed process").count();
@@ -230,7 +237,9 @@ fn a_root_that_arrives_survives_faults_and_then_is_an_ordinary_one() -> anyhow::
     let first = power_on("first", 8)?;
     boots(&bench, &first)?;
     status_says(&bench, "downloading the rest of the root")?;
-    let ldconfig = bench.ssh(&first, "systemctl show -P LoadState ldconfig; systemctl is-active ldconfig; ldconfig -C /run/new.cache; cmp /run/new.cache /etc/ld.so.cache")?;
+    let ldconfig = "systemctl show -P LoadState ldconfig; systemctl is-active ldconfig; \
+                    ldconfig -C /run/new.cache; cmp /run/new.cache /etc/ld.so.cache";
+    let ldconfig = bench.ssh(&first, ldconfig)?;
     ensure!(ldconfig == "loaded\ninactive", "{ldconfig}");
     bench.ssh(&first, "systemctl start --no-block bootfabric-root.target")?;
 
@@ -245,7 +254,9 @@ fn a_root_that_arrives_survives_faults_and_then_is_an_ordinary_one() -> anyhow::
     status_says(&bench, STATUS_WAITS)?;
     let files = "echo 3 >/proc/sys/vm/drop_caches; cd /; md5sum --quiet -c /var/lib/dpkg/info/systemd.md5sums --ignore-missing";
     keep_checking(&bench, &first, &format!("({files})"))?;
+    change_network(&bench)?;
     mistreat(&bench, &first)?;
+    bench.ssh(&first, "! test -e /sys/class/net/storage")?;
     let waits = bench.ssh(&first, "systemctl is-active bootfabric-root.target; cat /run/filler")?;
     ensure!(waits == "inactive", "{waits}");
 
@@ -253,6 +264,7 @@ fn a_root_that_arrives_survives_faults_and_then_is_an_ordinary_one() -> anyhow::
     wait_until("the origin's root", STEP_DEADLINE, || root_blob(&bench.origin.home).ok())?;
     becomes_whole(&bench, &first)?;
     checked(&bench, &first)?;
+    bench.ssh(&first, "until [ -e /sys/class/net/storage ]; do sleep 1; done")?;
     ensure!(bench.ssh(&first, "until [ -s /run/filler ]; do sleep 1; done; cat /run/filler")? == filler);
     bench.sound(&first)
 }
@@ -282,7 +294,7 @@ fn a_cached_root_survives_faults_in_a_private_fabric_with_secure_boot() -> anyho
     wait_until("the admission", STEP_DEADLINE, || bench.origin.operate(&["member", "admit", &node]).ok())?;
     boots(&bench, &machine)?;
     ensure!(machine.machine.console().contains("Kernel is locked down from EFI Secure Boot"));
-    status_says(&bench, "fewer than two nodes with the whole image")?;
+    status_says(&bench, "fewer than two nodes to read the root from")?;
 
     keep_checking(
         &bench,
@@ -315,6 +327,8 @@ fn a_cached_root_survives_faults_in_a_private_fabric_with_secure_boot() -> anyho
     checked(&bench, &machine)?;
     let cached: u32 = bench.ssh(&machine, "du -sm /run/bootfabric/lazy/cache | cut -f1")?.parse()?;
     ensure!(cached <= 32, "the cache has {cached} MiB");
+    change_network(&bench)?;
+    status_says(&bench, "the change needs a reboot")?;
     shuts_down(&bench, &machine)
 }
 

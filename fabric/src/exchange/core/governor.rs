@@ -6,8 +6,8 @@
 //!
 //! If only the first neighbour still holds a cell when others should have fetched it, the cell is stuck and the seeder
 //! offers it to another neighbour too, but only after all cells that have not left yet: the neighbour may just be slow.
-//! A neighbour with several stuck cells gets no more offers until one of its cells reaches somebody: it may lie, and the seeder, which never fetches from it, cannot check. A neighbour that ignores
-//! several offers in a row gets no more either.
+//! A neighbour with several stuck cells gets no more offers until one of its cells reaches somebody: it may lie, and the
+//! seeder, which never fetches from it, cannot check. A neighbour that ignores several offers in a row gets no more either.
 //!
 //! This only pays while the crowd passes its cells on. If no neighbour is left that may get offers, governing ends: all
 //! may request any cell.
