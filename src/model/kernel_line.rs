@@ -234,10 +234,8 @@ impl Parsed {
             "events" => line.events = Some(device(value)?),
             "shell" => line.shell = flag(value)?,
             "hash" => line.hash = Some(flag(value)?),
-            "lazy" => {
-                line.lazy =
-                    (value != Some("auto")).then(|| flag(value)).transpose().map_err(|_| ValueError::Lazy)?
-            }
+            "lazy" if value == Some("auto") => line.lazy = None,
+            "lazy" => line.lazy = Some(flag(value).map_err(|_| ValueError::Lazy)?),
             "root-cache" => line.root_cache = Some(required(value)?.parse()?),
             _ => self.unknown.push(shorten(key)),
         }

@@ -80,7 +80,7 @@ impl Remote {
             good.push(data.to_vec());
             rest = after;
         }
-        if let Some(end) = chunks.clone().take(good.len()).last() {
+        if let Some(end) = chunks.clone().take(good.len()).next_back() {
             self.sequence = (end + 1, self.sequence_before(chunks.start) + (bytes.len() - rest.len()) as u64);
         }
         self.ranking.note(Instant::now(), holder, outcome);

@@ -68,7 +68,7 @@ fn main() -> anyhow::Result<()> {
     match path("FABRIC") {
         Some(given) => Home::at(Some(&given))?.copy_to(&home)?,
         None if number("ROOT_MB", 0) > 0 => {
-            build_larger(&Assets::find(&program)?, &home, number("ROOT_MB", 0))?
+            build_larger(&Assets::find(&program)?, &home, number("ROOT_MB", 0))?;
         }
         None => Assets::find(&program)?.home(RootKind::Debian, &home)?,
     }
