@@ -42,8 +42,10 @@ fn noise(number: usize) -> Vec<u8> {
     bytes
 }
 
+/// Returns the checksum of a file's whole blocks of 512 bytes, which is what a loop device shows of it.
 fn md5(path: &Path) -> anyhow::Result<String> {
-    let output = Command::new("md5sum").stdin(File::open(path)?).output()?;
+    let script = format!("head -c {} | md5sum", fs::metadata(path)?.len() / 512 * 512);
+    let output = Command::new("sh").args(["-c", &script]).stdin(File::open(path)?).output()?;
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())
 }
 
