@@ -15,8 +15,7 @@ use crate::agent_wait::until;
 use crate::boot::{Boot, FROM_DISK};
 use crate::mounted::{RootKind, SYSROOT};
 use crate::phase::{Host, PhaseError};
-use crate::root::lazy;
-use crate::{link, sealed};
+use crate::{lazy_root, link, sealed};
 
 /// The fabric's trust root: part of the image, never on the kernel line.
 const TRUST_ROOT: &str = "/etc/bootfabric/trust-root";
@@ -32,7 +31,7 @@ pub(crate) fn agent(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
     let config = config(boot)?;
     config.write(Path::new(CONFIG))?;
     if !boot.agent.is_running() {
-        lazy::prepare(boot)?;
+        lazy_root::prepare(boot)?;
         boot.view.restart();
         boot.agent.start(boot.now())?;
     }
@@ -115,7 +114,7 @@ pub(crate) fn memory(boot: &mut Boot, deadline: Duration) -> Result<String, Phas
         return Ok("the store is on a disk".to_owned());
     }
     let kind = boot.root_kind();
-    if kind != RootKind::Overlay && matches!(lazy::files().wish(), Some(Wish::Cache(_))) {
+    if kind != RootKind::Overlay && matches!(lazy_root::files().wish(), Some(Wish::Cache(_))) {
         boot.console
             .print(&format!("warning: bootfabric.root-cache has no effect with the root mode {kind}"));
     }

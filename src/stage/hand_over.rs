@@ -25,8 +25,7 @@ use crate::init::Init;
 use crate::mount_point::{is_mount_point, mount_on};
 use crate::mounted::SYSROOT;
 use crate::phase::PhaseError;
-use crate::root::lazy;
-use crate::{console, old_root, selinux, systemd};
+use crate::{console, lazy_root, old_root, selinux, systemd};
 
 /// Mount points that move into the new root, with everything below.
 const MOVED: [&str; 4] = ["/dev", "/proc", "/sys", "/run"];
@@ -49,7 +48,11 @@ pub(crate) fn hand_over(boot: &mut Boot, deadline: Duration) -> Result<String, P
         RootDir::open(Path::new(SYSROOT))
             .and_then(|root| systemd::mask_measurements(Path::new("/run"), &root))
             .and_then(|()| {
-                systemd::write_root_units(Path::new("/run"), Path::new(SYSROOT), lazy::files().is_mounted())
+                systemd::write_root_units(
+                    Path::new("/run"),
+                    Path::new(SYSROOT),
+                    lazy_root::files().is_mounted(),
+                )
             })
             .context("cannot write units for systemd")?;
         // Without an interface there is no node.

@@ -23,6 +23,7 @@ mod hand_over;
 mod hash;
 mod identity;
 mod init;
+mod lazy_root;
 mod lease;
 mod library_cache;
 mod lines;

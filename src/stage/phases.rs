@@ -9,7 +9,8 @@ use crate::boot::Boot;
 use crate::modules::Modules;
 use crate::phase::{Phase, PhaseError, Retry};
 use crate::{
-    adapt, agent_phases, disk, firmware, hand_over, hash, identity, link, mounts, root, sealed, selinux,
+    adapt, agent_phases, disk, firmware, hand_over, hash, identity, lazy_root, link, mounts, root, sealed,
+    selinux,
 };
 
 /// For work on the machine itself, where a failure seldom goes away by itself.
@@ -151,7 +152,7 @@ pub(crate) const PHASES: &[Phase<Boot>] = &[
         deadline: seconds(60),
         retry: REMOTE,
         remedy: "check that a node with this image is on the same switch (run `bootfabric status` there)",
-        run: root::lazy::whole_root,
+        run: lazy_root::whole_root,
     },
     Phase {
         name: "hash",

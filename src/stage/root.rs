@@ -5,12 +5,11 @@
 //!
 //! | mode | `mount` | `unpack` |
 //! |---|---|---|
-//! | [`overlay`] | mounts the blob, perhaps [early](lazy), and a writable layer over it | nothing |
+//! | [`overlay`] | mounts the blob, perhaps [early](lazy_root), and a writable layer over it | nothing |
 //! | [`zram`], [`tmpfs`], [disk] | nothing: the agent unpacks into an [empty root](arriving) while chunks arrive | waits for the agent |
 
 mod arriving;
 mod empty;
-pub(crate) mod lazy;
 mod overlay;
 mod possible;
 mod room;
@@ -36,13 +35,13 @@ use crate::mount_point::mount_on;
 use crate::mounted::{LOWER, MountedRoot, RootKind, SYSROOT};
 use crate::phase::PhaseError;
 use crate::progress::mebibytes;
-use crate::{disk, init};
+use crate::{disk, init, lazy_root};
 pub(crate) use arriving::empty_root;
 use empty::Empty;
 use machine::lazy_root::Wish;
 use machine::loop_device::LoopDevice;
 
-/// Waits for the root's blob, or until it can be [mounted early](lazy).
+/// Waits for the root's blob, or until it can be [mounted early](lazy_root).
 pub(crate) fn download(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
     if boot.is_local() {
         return Ok(FROM_DISK.to_owned());
@@ -59,24 +58,24 @@ pub(crate) fn download(boot: &mut Boot, deadline: Duration) -> Result<String, Ph
             (0, all) => format!("{all:.1} MiB, whose parts arrive when they are read"),
             (_, all) => format!("{:.1} of {all:.1} MiB are enough to start", mebibytes(held)),
         };
-        match lazy::attach(boot, blob, held) {
+        match lazy_root::attach(boot, blob, held) {
             Ok(attached) => {
                 boot.lazy = Some(attached);
                 return Ok(note);
             }
-            Err(error) if matches!(lazy::files().wish(), Some(Wish::Cache(_))) => {
+            Err(error) if matches!(lazy_root::files().wish(), Some(Wish::Cache(_))) => {
                 return Err(
                     error.with_remedy("boot without bootfabric.root-cache, or with a kernel that has `nbd`")
                 );
             }
             Err(error) => {
                 boot.console.print(&format!("init waits for the whole root: {}", error.chain()));
-                lazy::files().clear();
+                lazy_root::files().clear();
                 boot.view.readable = None;
             }
         }
     };
-    lazy::files().clear();
+    lazy_root::files().clear();
     let (amount, sources) = (mebibytes(blob.bytes), blob.sources);
     Ok(match sources {
         0 => format!("{amount:.1} MiB"),

@@ -173,7 +173,8 @@ fn in_a_private_fabric_one_command_replaces_a_member_and_only_members_see_hardwa
     ensure!(operator.json("hardware n1")?[0]["hardware"]["ports"][0]["mac"] == old.mac().to_string());
     ensure!(get(&new, node.address, "/hardware.json")?.0 == "403");
     ensure!(ask_as(&site, &key, "/hardware.json")? == "HTTP/1.1 200");
-    ensure!(ask_as(&site, &key, "/blob/0")? == "HTTP/1.1 403");
+    ensure!(ask_as(&site, &key, "/blob/0")? == "HTTP/1.1 404", "a member's pass also opens blobs");
+    ensure!(ask_as(&site, &NodeKey::generate(), "/blob/0")? == "HTTP/1.1 403");
     ensure!(ask_as(&site, &NodeKey::generate(), "/hardware.json")? == "HTTP/1.1 403");
 
     let replace =
@@ -188,6 +189,7 @@ fn in_a_private_fabric_one_command_replaces_a_member_and_only_members_see_hardwa
     ensure!(site.listed()? == [format!("{} n1", new.mac())], "{:?}", site.listed());
     ensure!(fs::read_to_string(operator.path("cluster/nodes.toml"))? == n1(&new.mac().to_string()));
     ensure!(ask_as(&site, &key, "/hardware.json")? == "HTTP/1.1 403", "the old machine is still a member");
+    ensure!(ask_as(&site, &key, "/blob/0")? == "HTTP/1.1 403", "the old machine still gets blobs");
     // A second run changes nothing.
     let messages = operator.done(&replace)?;
     ensure!(!messages.contains("revoked") && !messages.contains("admitted"), "{messages}");

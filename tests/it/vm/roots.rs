@@ -135,8 +135,10 @@ fn an_overlay_root_survives_upgrades_and_a_kexec() -> anyhow::Result<()> {
     configured::change(&bench, &machine)?;
 
     let home = bench.cluster.make_home("next")?;
-    let line = Assets::kernel_line("bootfabric.root-size=160M lab.release=2");
-    bench.cluster.assets().set(bench.cluster.root(), &home, &["--cmdline", &line])?;
+    // First the version that the origin has, so that the next one is newer.
+    for line in [line, Assets::kernel_line("bootfabric.root-size=160M lab.release=2")] {
+        bench.cluster.assets().set(bench.cluster.root(), &home, &["--cmdline", &line])?;
+    }
     let origin = bench.origin.node.address.to_string();
     let _next = bench.cluster.start_host("next", home, &["--peer", &origin])?;
     let kexec = "bootfabric node kexec";

@@ -53,7 +53,7 @@ pub(crate) fn prepare(boot: &mut Boot) -> anyhow::Result<()> {
 }
 
 /// Starts the reader, and sets up the devices for `blob`, of which `held` bytes are here.
-pub(super) fn attach(boot: &mut Boot, blob: Blob, held: u64) -> Result<LazyRoot, PhaseError> {
+pub(crate) fn attach(boot: &mut Boot, blob: Blob, held: u64) -> Result<LazyRoot, PhaseError> {
     // It may be built into the kernel. If it is missing, connecting fails.
     let _ = boot.modules()?.load(nbd::MODULE);
     let (files, device) = (files(), LoopDevice::free(&mut |pause| boot.idle(pause))?);
