@@ -23,9 +23,11 @@ pub(crate) fn is_current(root: &Path) -> bool {
     let check = || {
         let (opened, mut cache) = (RootDir::open(root).ok()?, Vec::new());
         opened.file("/etc/ld.so.cache").ok()?.read_to_end(&mut cache).ok()?;
-        // The cache ends with its strings. Names are the ends of paths.
-        let paths = cache.split(|byte| *byte == 0).filter_map(|text| str::from_utf8(text).ok());
-        let paths = paths.filter(|path| path.starts_with('/') && path.contains(".so"));
+        // Its strings end with a zero byte. The first one follows binary data.
+        let paths = cache
+            .split(|byte| *byte == 0)
+            .filter_map(|text| text.get(text.iter().position(|byte| *byte == b'/')?..));
+        let paths = paths.filter_map(|path| str::from_utf8(path).ok()).filter(|path| path.contains(".so"));
         let known: BTreeSet<PathBuf> = paths.map(|path| real_path(root, path).ok()).collect::<Option<_>>()?;
         let mut directories = TRUSTED.map(str::to_owned).to_vec();
         configured(&opened, "/etc/ld.so.conf", MAX_DEPTH, &mut directories)?;
