@@ -17,6 +17,15 @@ use netlab::{LinkShape, wait_until};
 use crate::cluster::assets::RootKind;
 use crate::cluster::{Boot, Cluster, HostNode, STEP_DEADLINE};
 
+/// Gives an agent its own name, `/etc` and `/run`: after `enter` it configures the system that it sees.
+const APART: [&str; 6] = [
+    "--mount",
+    "--uts",
+    "sh",
+    "-ec",
+    "mount -t tmpfs tmpfs /etc; mount -t tmpfs tmpfs /run; exec \"$@\"",
+    "sh",
+];
 /// Bits per second that the origin sends. The root takes half a minute.
 const RATE: u64 = 25_000_000;
 
@@ -51,7 +60,8 @@ impl Agent {
             ..NodeConfig::booted(&name, host.interface(), host.mac().to_string(), trust_root)
         };
         config.write(&state.join("stage.json"))?;
-        let mut command = host.command(cluster.program());
+        let mut command = host.command("unshare");
+        command.args(APART).arg(cluster.program());
         command.args(["agent", "--first-stage"]).arg(state.join("stage.json"));
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let (lines, (sender, events)) =

@@ -18,6 +18,15 @@ use crate::field::{Field, Machine, PATIENCE, Run, SERVER, Setup};
 use crate::firmware::Booted;
 use crate::{boot_set, racks};
 
+/// Gives an agent its own name, `/etc` and `/run`: after `enter` it configures the system that it sees.
+const APART: [&str; 6] = [
+    "--mount",
+    "--uts",
+    "sh",
+    "-ec",
+    "mount -t tmpfs tmpfs /etc; mount -t tmpfs tmpfs /run; exec \"$@\"",
+    "sh",
+];
 /// The address of the machine that has booted before.
 const EARLIER: &str = "10.77.0.9/22";
 
@@ -107,7 +116,8 @@ fn start_agent(setup: &Setup, field: &Field<'_>, host: &Host, config: &NodeConfi
     let path = config.state.join("stage.json");
     config.write(&path).unwrap();
     let log = File::create(field.logs().join(format!("{}.log", host.name()))).unwrap();
-    let mut agent = host.command(&setup.program);
+    let mut agent = host.command("unshare");
+    agent.args(APART).arg(&setup.program);
     agent.args(["agent", "--first-stage"]).arg(path).stdin(Stdio::piped()).stdout(Stdio::piped());
     agent.stderr(log).spawn().unwrap()
 }
