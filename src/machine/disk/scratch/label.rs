@@ -27,6 +27,9 @@ pub(super) const SECTOR: usize = 512;
 pub(super) const NAME: &str = "scratch ";
 /// The partition's type. No other program knows it, so none mounts the partition or swaps to it.
 const PARTITION_KIND: Uuid = uuid!("b0f7c5a1-5c2a-4d6e-9b1f-3e8d47a6c290");
+/// The code for a BIOS that tries to boot from the disk: `int 18h`, which makes it try the next device (BIOS Boot
+/// Specification 1.01, appendix D), and a jump to itself. A BIOS runs block 0 of each disk that has a partition table.
+const NEXT_DEVICE: &[u8] = &[0xcd, 0x18, 0xeb, 0xfe];
 /// The zeros that begin each partition of a stripe. They hide the filesystem from udev, and reveal a later `mkfs`.
 pub(super) const GUARD: u64 = 1 << 20;
 /// The zeros that end each partition, so that no file looks like the metadata of a RAID. Nothing may rely on them:
@@ -120,7 +123,7 @@ impl Label {
             disk.write_all_at(&vec![0; (end - start) as usize], start)?;
         }
         disk.sync_all()?;
-        for piece in self.table().pieces(size, block, &[]) {
+        for piece in self.table().pieces(size, block, NEXT_DEVICE) {
             disk.write_all_at(&piece.bytes, piece.at)?;
         }
         disk.sync_all()
