@@ -37,10 +37,8 @@ pub(crate) fn run(mut command: Command, input: &str, timeout: Duration) -> Resul
     }
     let code = child.wait().map_err(local)?.code();
     let [stdout, stderr] = outputs.map_err(|error| match error.kind() {
-        io::ErrorKind::TimedOut => Failure::NoAnswer(format!("--timeout of {} s", timeout.as_secs())),
-        io::ErrorKind::FileTooLarge => {
-            Failure::Refused("the answer is too long for a BMC: check bmc.address".into())
-        }
+        io::ErrorKind::TimedOut => Failure::timeout(timeout),
+        io::ErrorKind::FileTooLarge => Failure::not_a_bmc(),
         _ => local(error),
     })?;
     Ok(Output { code, stdout, stderr })

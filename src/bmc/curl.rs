@@ -1,7 +1,6 @@
-//! Carries Redfish requests with `curl`, to a pinned key only.
+//! Carries a Redfish request with `curl`, for BMCs whose TLS this program lacks.
 //!
-//! BMCs have self-signed certificates, so names and authorities are not checked. curl compares the key after the
-//! handshake, before it sends anything.
+//! curl compares the key after the handshake, before it sends anything.
 
 use std::process::Command;
 use std::time::Duration;
@@ -11,20 +10,10 @@ use model::configuration::bmc::{Bmc, FINGERPRINT, is_fingerprint};
 
 use crate::child::{self, Output};
 use crate::failure::{Failure, quoted};
-use crate::redfish::{Https, Request, Response};
-use crate::vault::{Password, Vault};
+use crate::http::Request;
 
 /// curl's exit status for a key that is not the pinned one.
 const OTHER_KEY: i32 = 90;
-
-/// The way to one BMC whose key is known.
-pub(crate) struct Curl<'a> {
-    pub(crate) vault: &'a Vault,
-    pub(crate) bmc: &'a Bmc,
-    pub(crate) password: &'a Password,
-    pub(crate) fingerprint: String,
-    pub(crate) timeout: Duration,
-}
 
 /// Returns a command that ignores the user's `.curlrc` and proxies, and talks only to the key `fingerprint`.
 fn command(fingerprint: &str) -> Result<Command, Failure> {
@@ -53,61 +42,41 @@ pub(crate) fn fingerprint(bmc: &Bmc, timeout: Duration) -> Result<String, Failur
 
 fn failure(output: &Output) -> Failure {
     let silent = |why: &str| Failure::NoAnswer(why.to_owned());
+    let why = quoted(output.stderr.lines().rfind(|line| line.starts_with("curl: ")).unwrap_or("curl failed"));
     match output.code {
         Some(6) => silent("its name is unknown"),
         Some(7) => silent("no connection"),
         Some(18 | 28 | 52 | 55 | 56) => silent("the connection broke"),
-        Some(35) => silent("no TLS handshake"),
-        _ => {
-            let why = output.stderr.lines().rfind(|line| line.starts_with("curl: ")).unwrap_or("curl failed");
-            Failure::Refused(format!("{}: check bmc.address and bmc.port", quoted(why)))
-        }
+        Some(35) => Failure::Handshake(why),
+        _ => Failure::Refused(format!("{why}: check bmc.address and bmc.port")),
     }
 }
 
-impl Https for Curl<'_> {
-    fn send(&mut self, request: Request<'_>) -> Result<Response, Failure> {
-        let mut options = vec![
-            ("url", format!("https://{}{}", self.bmc.authority(), request.path)),
-            ("user", format!("{}:{}", self.bmc.user, self.password.expose())),
-            ("request", request.method.to_owned()),
-            ("header", "Accept: application/json".to_owned()),
-            ("header", "OData-Version: 4.0".to_owned()),
-        ];
-        options.extend(request.if_match.map(|tag| ("header", format!("If-Match: {tag}"))));
-        if let Some(body) = request.body {
-            options.extend([
-                ("header", "Content-Type: application/json".to_owned()),
-                ("data-raw", body.to_string()),
-            ]);
-        }
-        let line = |(name, value): &(&str, String)| {
-            format!("{name} = \"{}\"\n", value.replace('\\', "\\\\").replace('"', "\\\""))
-        };
-        let mut command = command(&self.fingerprint)?;
-        command.args(["--include", "--config", "-"]);
-        let output = child::run(command, &options.iter().map(line).collect::<String>(), self.timeout)?;
-        match output.code {
-            Some(OTHER_KEY) if self.bmc.fingerprint.is_some() => Err(Failure::WrongFingerprint),
-            Some(OTHER_KEY) => Err(Failure::KeyChanged),
-            Some(0) => {
-                let response = Response::parse(&output.stdout).ok_or_else(|| failure(&output))?;
-                Ok(response.without(self.password.expose()))
-            }
-            _ => Err(failure(&output)),
-        }
-    }
-
-    fn recall(&mut self) -> Option<String> {
-        self.vault.system(self.bmc, &self.fingerprint)
-    }
-
-    fn remember(&mut self, path: &str) {
-        // Without it, the next command only takes longer.
-        let _ = self.vault.set_system(self.bmc, &self.fingerprint, path);
-    }
-
-    fn pause(&mut self, time: Duration) {
-        std::thread::sleep(time);
+/// Sends a request if the BMC has the key `fingerprint`, and returns the response. `login` is `USER:PASSWORD`.
+pub(crate) fn exchange(
+    bmc: &Bmc,
+    fingerprint: &str,
+    login: &str,
+    request: Request<'_>,
+    timeout: Duration,
+) -> Result<String, Failure> {
+    let mut options = vec![
+        ("url", format!("https://{}{}", bmc.authority(), request.path)),
+        ("user", login.to_owned()),
+        ("request", request.method.to_owned()),
+    ];
+    options.extend(request.fields().into_iter().map(|field| ("header", field)));
+    options.extend(request.body.map(|body| ("data-raw", body.to_string())));
+    let line = |(name, value): &(&str, String)| {
+        format!("{name} = \"{}\"\n", value.replace('\\', "\\\\").replace('"', "\\\""))
+    };
+    let mut command = command(fingerprint)?;
+    command.args(["--include", "--config", "-"]);
+    let output = child::run(command, &options.iter().map(line).collect::<String>(), timeout)?;
+    match output.code {
+        Some(OTHER_KEY) if bmc.fingerprint.is_some() => Err(Failure::WrongFingerprint),
+        Some(OTHER_KEY) => Err(Failure::KeyChanged),
+        Some(0) => Ok(output.stdout),
+        _ => Err(failure(&output)),
     }
 }

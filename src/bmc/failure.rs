@@ -2,6 +2,10 @@
 //!
 //! No message names its machine or address, so that equal failures fold into one line.
 
+use std::time::Duration;
+
+/// How the reason for a missing answer begins if the time has run out.
+const TIMEOUT: &str = "--timeout";
 /// Longest text of a BMC or a program that a message repeats, in characters.
 const MAX_QUOTED: usize = 200;
 
@@ -17,6 +21,11 @@ pub enum Failure {
     /// It is off, out of reach, or hangs.
     #[error("the BMC does not answer ({0}): check its cable, bmc.address and bmc.protocol, or reset the BMC")]
     NoAnswer(String),
+    /// It has no kind of TLS that curl accepts.
+    #[error(
+        "the TLS handshake failed ({0}): check bmc.port; if the BMC is old, update its firmware, or set bmc.protocol = \"ipmi\""
+    )]
+    Handshake(String),
     /// It refused the user or the password.
     #[error(
         "wrong user or password, not retried: check bmc.user, or store another with `bootfabric bmc password`"
@@ -52,13 +61,28 @@ impl Failure {
         match self {
             Self::NoBmc => "no-bmc",
             Self::NoPassword => "no-password",
-            Self::NoAnswer(_) => "no-answer",
+            Self::NoAnswer(_) | Self::Handshake(_) => "no-answer",
             Self::Login => "login",
             Self::KeyChanged | Self::WrongFingerprint => "certificate",
             Self::Refused(_) | Self::InFirmware => "refused",
             Self::Local(_) => "local",
             Self::LeftOff(_) => "left-off",
         }
+    }
+
+    /// Whether the BMC did not answer in time.
+    pub fn is_timeout(&self) -> bool {
+        matches!(self, Self::NoAnswer(why) if why.starts_with(TIMEOUT))
+    }
+
+    pub(crate) fn timeout(timeout: Duration) -> Self {
+        Self::NoAnswer(format!("{TIMEOUT} of {} s", timeout.as_secs()))
+    }
+
+    pub(crate) fn not_a_bmc() -> Self {
+        Self::Refused(
+            "the answer is malformed, or too long for a BMC: check bmc.address and bmc.port".to_owned(),
+        )
     }
 
     pub(crate) fn local(error: impl Into<anyhow::Error>) -> Self {

@@ -10,8 +10,8 @@ use model::configuration::Configuration;
 use model::configuration::bmc::{Bmc, Protocol};
 use parking_lot::Mutex;
 
-use crate::curl::{self, Curl};
 use crate::failure::Failure;
+use crate::https::{Pinned, Transport};
 use crate::ipmi::Ipmi;
 use crate::ipmitool::{Console, ConsoleOptions, Ipmitool};
 use crate::power::Controller;
@@ -91,9 +91,10 @@ impl Fleet {
                 Box::new(Ipmi { sessions: Ipmitool { bmc, password, timeout }, cipher: bmc.cipher })
             }
             Protocol::Redfish => {
-                let fingerprint = self.key_of(name, bmc)?;
+                let mut transport = Transport::new(bmc, timeout);
+                let fingerprint = self.key_of(name, bmc, &mut transport)?;
                 Box::new(Redfish::new(
-                    Curl { vault: &self.vault, bmc, password, fingerprint, timeout },
+                    Pinned { transport, vault: &self.vault, password, fingerprint },
                     bmc.system.clone(),
                 ))
             }
@@ -101,7 +102,7 @@ impl Fleet {
     }
 
     /// Returns the key that may get the password. At first use that is the present one, once it is on the disk.
-    fn key_of(&self, name: &str, bmc: &Bmc) -> Result<String, Failure> {
+    fn key_of(&self, name: &str, bmc: &Bmc, transport: &mut Transport<'_>) -> Result<String, Failure> {
         if let Some(configured) = &bmc.fingerprint {
             return Ok(configured.clone());
         }
@@ -109,7 +110,7 @@ impl Fleet {
         if let Some(pinned) = pinned()? {
             return Ok(pinned);
         }
-        self.vault.pin(bmc, &present_key(bmc, self.timeout)?, false).map_err(Failure::local)?;
+        self.vault.pin(bmc, &transport.present_key()?, false).map_err(Failure::local)?;
         self.pinned.lock().push(name.to_owned());
         // Another command may have been first.
         pinned()?.ok_or(Failure::KeyChanged)
@@ -133,7 +134,7 @@ impl Fleet {
 
 /// Returns the fingerprint of the TLS key that a BMC has now. Needs no password.
 pub fn present_key(bmc: &Bmc, timeout: Duration) -> Result<String, Failure> {
-    curl::fingerprint(bmc, timeout)
+    Transport::new(bmc, timeout).present_key()
 }
 
 /// Calls `work` for each name, in at most `limit` threads. Returns the results in the order of the names.

@@ -7,21 +7,26 @@
 //! | [`identify`] | core: which of a machine's addresses goes into the configuration |
 //! | [`last_resort`] | core: which machines of a rollout hang |
 //! | [`failure`] | what can go wrong, with its remedy |
-//! | `curl`, [`ipmitool`], `child` | drivers: the programs that carry the requests |
+//! | `http` | core: HTTP messages |
+//! | `https`, `tls` | drivers: the connection to a Redfish BMC, and its pinned key |
+//! | `curl`, [`ipmitool`], `child` | drivers: the programs that carry all other requests |
 //! | [`vault`] | the operator's files: passwords, pinned keys, past resets |
 //! | [`fleet`] | many BMCs at once |
 //!
-//! Every machine downloads this program as its first stage, so TLS 1.2, X.509 and RMCP+ are left to `curl` and
+//! Every machine downloads this program as its first stage, so TLS 1.2 and RMCP+ are left to `curl` and
 //! `ipmitool`. They get the password on standard input or in the environment, never as an argument.
 
 mod child;
 mod curl;
 pub mod failure;
 pub mod fleet;
+mod http;
+mod https;
 pub mod identify;
 mod ipmi;
 pub mod ipmitool;
 pub mod last_resort;
 pub mod power;
 mod redfish;
+mod tls;
 pub mod vault;

@@ -149,7 +149,11 @@ fn wait(bmc: &mut dyn Controller, wanted: State) -> Result<State, Failure> {
         match bmc.state() {
             Ok(state) if state == wanted => return Ok(state),
             Ok(_) => {}
-            Err(Failure::NoAnswer(_) | Failure::Refused(_)) if missed < MAX_MISSED => missed += 1,
+            Err(Failure::NoAnswer(_) | Failure::Handshake(_) | Failure::Refused(_))
+                if missed < MAX_MISSED =>
+            {
+                missed += 1
+            }
             Err(failure) => return Err(failure),
         }
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::failure::{Failure, quoted};
+use crate::http::{self, Request};
 use crate::identify::Hardware;
 use crate::power::{Controller, State};
 
@@ -30,17 +31,6 @@ const MESSAGES: [&str; 3] =
 const TARGET: &str = "BootSourceOverrideTarget";
 const MODE: &str = "BootSourceOverrideMode";
 
-/// An HTTP request.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Request<'a> {
-    pub(crate) method: &'static str,
-    /// Begins with `/`, and has only printable ASCII.
-    pub(crate) path: &'a str,
-    pub(crate) body: Option<&'a Value>,
-    /// Has only printable ASCII.
-    pub(crate) if_match: Option<&'a str>,
-}
-
 /// An HTTP response.
 #[derive(Debug, Default)]
 pub(crate) struct Response {
@@ -56,15 +46,12 @@ impl Response {
     pub(crate) fn parse(mut text: &str) -> Option<Self> {
         loop {
             let (header, body) = text.split_once("\r\n\r\n").or_else(|| text.split_once("\n\n"))?;
-            let status = header.split_ascii_whitespace().nth(1)?.parse().ok()?;
+            let status = http::status(header)?;
             if status < 200 {
                 text = body;
                 continue;
             }
-            let field = |wanted: &str| {
-                let mut fields = header.lines().filter_map(|line| line.split_once(':'));
-                Some(fields.find(|(name, _)| name.eq_ignore_ascii_case(wanted))?.1.trim().to_owned())
-            };
+            let field = |name| http::field(header, name).map(str::to_owned);
             let body = serde_json::from_str(body.trim_start_matches('\u{feff}')).unwrap_or_default();
             return Some(Self { status, etag: field("etag"), location: field("location"), body });
         }

@@ -16,7 +16,7 @@ use super::target::TargetArgs;
 
 /// Default of `--timeout`, in seconds.
 pub(super) const TIMEOUT: u64 = 10;
-/// Default of `--limit`. Each BMC takes a process, and a dead one keeps it for the whole timeout.
+/// Default of `--limit`. Each BMC takes a thread, and a dead one keeps it for the whole timeout.
 const LIMIT: u16 = 128;
 /// Highest `--limit`: each BMC takes up to six of the usual 1,024 file descriptors for a moment, and two meanwhile.
 const MAX_LIMIT: i64 = 400;
@@ -110,8 +110,14 @@ pub(super) fn error_json<T>(result: &Result<T, Failure>) -> Value {
     )
 }
 
-/// Fails if any machine has.
+/// Fails if any machine has. Several timeouts may have one cause, which gets a note.
 pub(super) fn verdict<T>(results: &[Result<T, Failure>]) -> anyhow::Result<()> {
+    let late = results.iter().filter(|result| result.as_ref().is_err_and(Failure::is_timeout)).count();
+    if late > 1 {
+        eprintln!(
+            "note: {late} BMCs timed out: if this computer or its network is slow, lower --limit, or raise --timeout"
+        );
+    }
     let failed = results.iter().filter(|result| result.is_err()).count();
     ensure!(failed == 0, "{failed} of {} machines failed", results.len());
     Ok(())

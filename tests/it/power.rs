@@ -47,7 +47,7 @@ fn partly(output: Output) -> String {
 #[test]
 fn the_machines_of_all_vendors_are_cycled_into_a_network_boot() {
     let operator = Operator::new();
-    let (key, _) = mock::key(&operator);
+    let (key, _) = mock::key(&operator, mock::RSA);
     let vendors = [Vendor::Plain, Vendor::Hpe, Vendor::Ami, Vendor::Dell, Vendor::Blades];
     let mocks = vendors.map(|vendor| Mock::start(vendor, &key, vendor != Vendor::Plain));
     let more = "node.n5.bmc.system = 'own'\ngroup.g = {}\nnode.'n[3-5]'.group = 'g'\n";
@@ -77,7 +77,7 @@ fn the_machines_of_all_vendors_are_cycled_into_a_network_boot() {
 #[test]
 fn each_fault_is_named_and_the_other_machines_are_served() {
     let operator = Operator::new();
-    let (key, _) = mock::key(&operator);
+    let (key, _) = mock::key(&operator, mock::RSA);
     let vendors = [Vendor::Plain, Vendor::Plain, Vendor::Blades, Vendor::Talkative, Vendor::Plain];
     let mocks = vendors.map(|vendor| Mock::start(vendor, &key, false));
     // n6 shares the BMC of n2.
@@ -103,19 +103,44 @@ fn each_fault_is_named_and_the_other_machines_are_served() {
     );
     assert_eq!(mocks[1].state().wrong, 1);
     has(&operator.refused(&["console", "n6"]), &["shares its BMC"]);
+}
 
-    // It accepts connections, and says nothing.
-    let hung = TcpListener::bind("127.0.0.1:0").unwrap();
-    configure(&operator, [hung.local_addr().unwrap().port()], "");
-    let printed = partly(operator.run(&["power", "status", "n1", "--timeout=1", "--json"]));
-    let printed: Value = serde_json::from_str(&printed).unwrap();
+#[test]
+fn silent_bmcs_and_old_tls_get_their_own_advice() {
+    let operator = Operator::new();
+    // The first two accept connections, and say nothing.
+    let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    configure(&operator, listeners.iter().map(|it| it.local_addr().unwrap().port()), "");
+    store(&operator, "all", PASSWORD);
+    let output = operator.run(&["power", "status", "n[1-2]", "--timeout=1", "--json"]);
+    has(&String::from_utf8_lossy(&output.stderr), &["2 BMCs timed out", "lower --limit"]);
+    let printed: Value = serde_json::from_str(&partly(output)).unwrap();
     assert_eq!(printed["machines"][0]["error"]["kind"], "no-answer", "{printed}");
+
+    let [_, _, old] = listeners;
+    std::thread::spawn(move || {
+        for mut stream in old.incoming().flatten() {
+            // The alert `protocol_version` of TLS 1.1.
+            let _ = stream.write_all(&[21, 3, 2, 0, 2, 2, 70]);
+            let _ = std::io::copy(&mut stream, &mut std::io::sink());
+        }
+    });
+    let printed = partly(operator.run(&["power", "status", "n3", PATIENT]));
+    has(&printed, &["the TLS handshake failed (curl: (35) ", "bmc.protocol = \"ipmi\""]);
 }
 
 #[test]
 fn only_a_pinned_key_gets_the_password() {
+    for kind in [mock::RSA, mock::P384, mock::P256] {
+        check_pinning(kind);
+    }
+}
+
+fn check_pinning(kind: &str) {
     let operator = Operator::new();
-    let [(old, old_print), (new, new_print)] = [(); 2].map(|()| mock::key(&operator));
+    let (old, old_print) = mock::key(&operator, kind);
+    fs::rename(operator.path("certificate"), operator.path("old")).unwrap();
+    let (new, new_print) = mock::key(&operator, kind);
     let mock = Mock::start(Vendor::Plain, &old, true);
     configure(&operator, [mock.port], "");
     store(&operator, "all", PASSWORD);
@@ -128,9 +153,15 @@ fn only_a_pinned_key_gets_the_password() {
     assert_eq!(mock.state().requests, 0);
     has(&String::from_utf8_lossy(&status().stderr), &["pinned the certificates of n1"]);
     has(&operator.done(&["bmc", "list"]), &[&old_print]);
+    // curl needs a connection for each request.
+    assert_eq!(mock.state().connections, if kind == mock::P256 { 2 } else { 1 }, "{kind}");
+
+    // The pinned certificate is public, so it counts only with its key.
+    let requests = mock.state().requests;
+    mock.state().key = mock::server(&operator, "old");
+    has(&partly(status()), &["the TLS handshake failed"]);
 
     mock.state().key = new;
-    let requests = mock.state().requests;
     has(&partly(status()), &["the certificate has changed", "bootfabric bmc trust"]);
     has(&operator.refused(&["bmc", "trust", "n1", PATIENT]), &[&old_print, &new_print, "--yes"]);
     partly(status());
@@ -154,7 +185,7 @@ fn only_a_pinned_key_gets_the_password() {
 #[test]
 fn a_password_is_in_no_argument_log_or_backup() {
     let operator = Operator::new();
-    let mock = Mock::start(Vendor::Plain, &mock::key(&operator).0, true);
+    let mock = Mock::start(Vendor::Plain, &mock::key(&operator, mock::P256).0, true);
     configure(&operator, [mock.port], "");
     store(&operator, "all", PASSWORD);
     let file = operator.path("fabric/bmc/passwords");
@@ -188,7 +219,7 @@ fn a_password_is_in_no_argument_log_or_backup() {
 #[test]
 fn machines_get_their_names_from_their_bmcs() {
     let operator = Operator::new();
-    let (key, _) = mock::key(&operator);
+    let (key, _) = mock::key(&operator, mock::RSA);
     let machines = [
         (Vendor::Plain, vec!["0C:C4:7A:00:00:01", "BE:3A:F2:00:00:00"]),
         (Vendor::Dell, vec!["0C-C4-7A-00-00-02"]),
@@ -222,13 +253,13 @@ fn machines_get_their_names_from_their_bmcs() {
 
 /// Also prints how long `power status` takes.
 #[test]
-#[ignore = "soak: starts 4,000 processes"]
+#[ignore = "soak: starts 1,000 threads, and waits for timeouts"]
 fn soak_a_thousand_bmcs_of_which_fifty_are_dead() {
     use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage, setrlimit};
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, most.min(8192), most).unwrap();
     let operator = Operator::new();
-    let (key, _) = mock::key(&operator);
+    let (key, _) = mock::key(&operator, mock::RSA);
     let mut dead = Vec::new();
     let port = |number| {
         if number % 20 != 0 {

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use serde_json::{Value, json};
 use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{self, ServerConfig, ServerConnection, StreamOwned};
 
 use crate::configuration::operator::Operator;
@@ -41,6 +42,8 @@ pub struct State {
     /// The requests that it has received, and how many had a wrong password.
     pub requests: usize,
     pub wrong: usize,
+    /// The connections that have carried a request.
+    pub connections: usize,
     pub macs: Vec<&'static str>,
     boots_pxe: bool,
     is_busy: bool,
@@ -51,25 +54,49 @@ pub struct Mock {
     state: Arc<Mutex<State>>,
 }
 
+/// The kinds of keys, as options of `openssl req`. The program leaves the last one to curl.
+pub const RSA: &str = "rsa:2048";
+pub const P384: &str = "ec -pkeyopt ec_paramgen_curve:P-384";
+pub const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
+
 /// Makes a new key with a self-signed certificate. Also returns its fingerprint, as openssl computes it.
-pub fn key(operator: &Operator) -> (Arc<ServerConfig>, String) {
-    let script = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=bmc -keyout key.pem \
-                  -outform DER -out certificate && openssl pkcs8 -topk8 -nocrypt -in key.pem -outform DER -out key && \
-                  openssl pkey -in key.pem -pubout -outform DER | openssl dgst -sha256 -binary | base64";
-    let fingerprint = format!("sha256//{}", operator.ask("sh", &["-c", script]).trim());
-    let [certificate, key] = ["certificate", "key"].map(|name| std::fs::read(operator.path(name)).unwrap());
-    let config = ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+pub fn key(operator: &Operator, kind: &str) -> (Arc<ServerConfig>, String) {
+    let script = format!(
+        "openssl req -x509 -newkey {kind} -nodes -subj /CN=bmc -keyout key.pem -outform DER -out certificate && \
+         openssl pkcs8 -topk8 -nocrypt -in key.pem -outform DER -out key && \
+         openssl pkey -in key.pem -pubout -outform DER | openssl dgst -sha256 -binary | base64"
+    );
+    let fingerprint = format!("sha256//{}", operator.ask("sh", &["-c", &script]).trim());
+    (server(operator, "certificate"), fingerprint)
+}
+
+/// Returns a server that signs with the newest key, and shows the certificate in this file, whether they match or not.
+pub fn server(operator: &Operator, certificate: &str) -> Arc<ServerConfig> {
+    let [certificate, key] = [certificate, "key"].map(|name| std::fs::read(operator.path(name)).unwrap());
+    let provider = rustls::crypto::ring::default_provider();
+    let key = provider.key_provider.load_private_key(PrivatePkcs8KeyDer::from(key).into()).unwrap();
+    let key = SingleCertAndKey::from(CertifiedKey::new(vec![certificate.into()], key));
+    let config = ServerConfig::builder_with_provider(provider.into());
     let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
-    let config = config.with_single_cert(vec![certificate.into()], PrivatePkcs8KeyDer::from(key).into());
-    (Arc::new(config.unwrap()), fingerprint)
+    Arc::new(config.with_cert_resolver(Arc::new(key)))
 }
 
 impl Mock {
     pub fn start(vendor: Vendor, key: &Arc<ServerConfig>, is_on: bool) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let (key, did, macs) = (Arc::clone(key), Vec::new(), Vec::new());
-        let state =
-            State { vendor, key, is_on, did, requests: 0, wrong: 0, macs, boots_pxe: false, is_busy: false };
+        let state = State {
+            vendor,
+            key,
+            is_on,
+            did,
+            requests: 0,
+            wrong: 0,
+            connections: 0,
+            macs,
+            boots_pxe: false,
+            is_busy: false,
+        };
         let mock = Self { port: listener.local_addr().unwrap().port(), state: Arc::new(Mutex::new(state)) };
         let state = Arc::clone(&mock.state);
         std::thread::spawn(move || {
@@ -87,32 +114,45 @@ fn serve(stream: TcpStream, state: &Mutex<State>) -> anyhow::Result<()> {
     stream.set_nodelay(true)?;
     let connection = ServerConnection::new(Arc::clone(&state.lock().unwrap().key))?;
     let mut stream = BufReader::new(StreamOwned::new(connection, stream));
-    let lines: Vec<String> =
-        stream.by_ref().lines().map_while(Result::ok).take_while(|it| !it.is_empty()).collect();
-    let Some(first) = lines.first() else { return Ok(()) };
-    let header = |name: &str| lines.iter().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
-    let mut body = vec![0; header("Content-Length").unwrap_or("0").parse()?];
-    stream.read_exact(&mut body)?;
-    let words: Vec<&str> = first.split(' ').collect();
-    let mut state = state.lock().unwrap();
-    state.requests += 1;
-    let (status, body) = if header("Authorization") == Some(LOGIN) {
-        state.answer(
-            words[0],
-            words[1],
-            header("If-Match"),
-            &serde_json::from_slice(&body).unwrap_or_default(),
-        )
-    } else {
-        state.wrong += 1;
-        (401, Value::Null)
-    };
-    drop(state);
-    let (body, stream) = (body.to_string(), stream.get_mut());
-    let headers = format!("ETag: W/\"7\"\r\nLocation: {SYSTEMS}/\r\nContent-Length: {}", body.len());
-    stream.write_all(format!("HTTP/1.1 {status} Mock\r\n{headers}\r\n\r\n{body}").as_bytes())?;
-    stream.conn.send_close_notify();
-    Ok(stream.flush()?)
+    for number in 0.. {
+        let lines: Vec<String> =
+            stream.by_ref().lines().map_while(Result::ok).take_while(|it| !it.is_empty()).collect();
+        let Some(first) = lines.first() else { break };
+        let header = |name: &str| lines.iter().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+        let mut body = vec![0; header("Content-Length").unwrap_or("0").parse()?];
+        stream.read_exact(&mut body)?;
+        let words: Vec<&str> = first.split(' ').collect();
+        let mut state = state.lock().unwrap();
+        state.requests += 1;
+        state.connections += usize::from(number == 0);
+        let (status, body) = if header("Authorization") == Some(LOGIN) {
+            state.answer(
+                words[0],
+                words[1],
+                header("If-Match"),
+                &serde_json::from_slice(&body).unwrap_or_default(),
+            )
+        } else {
+            state.wrong += 1;
+            (401, Value::Null)
+        };
+        let (vendor, body) = (state.vendor, body.to_string());
+        drop(state);
+        let rest = match vendor {
+            Vendor::Hpe => {
+                format!("Transfer-Encoding: chunked\r\n\r\n{:x}\r\n{body}\r\n0\r\n\r\n", body.len())
+            }
+            Vendor::Ami => format!("\r\n{body}"),
+            _ => format!("Content-Length: {}\r\n\r\n{body}", body.len()),
+        };
+        let headers = format!("ETag: W/\"7\"\r\nLocation: {SYSTEMS}/");
+        stream.get_mut().write_all(format!("HTTP/1.1 {status} Mock\r\n{headers}\r\n{rest}").as_bytes())?;
+        // One ends each response by closing the connection, and one closes it without notice.
+        if matches!(vendor, Vendor::Ami | Vendor::Blades) {
+            break;
+        }
+    }
+    Ok(stream.get_mut().flush()?)
 }
 
 fn link(path: &str) -> Value {

@@ -1,0 +1,96 @@
+//! Carries Redfish requests to a pinned key only: over one open connection, or else with curl.
+//!
+//! BMCs have self-signed certificates, so names and authorities are not checked. The key of each connection is compared
+//! after its handshake, before anything is sent.
+
+use std::time::Duration;
+
+use model::configuration::bmc::Bmc;
+
+use crate::curl;
+use crate::failure::Failure;
+use crate::http::Request;
+use crate::redfish::{Https, Response};
+use crate::tls::Connection;
+use crate::vault::{Password, Vault};
+
+/// The way to one BMC.
+pub(crate) struct Transport<'a> {
+    bmc: &'a Bmc,
+    timeout: Duration,
+    open: Option<Connection>,
+    needs_curl: bool,
+}
+
+impl<'a> Transport<'a> {
+    pub(crate) fn new(bmc: &'a Bmc, timeout: Duration) -> Self {
+        Self { bmc, timeout, open: None, needs_curl: false }
+    }
+
+    /// Takes the open connection, or makes one. Returns `None` if the BMC needs curl.
+    fn connection(&mut self) -> Result<Option<Connection>, Failure> {
+        if self.open.is_none() && !self.needs_curl {
+            self.open = Connection::open(self.bmc, self.timeout)?;
+            self.needs_curl = self.open.is_none();
+        }
+        Ok(self.open.take())
+    }
+
+    /// Returns the fingerprint of the key that the BMC has now. Sends no request.
+    pub(crate) fn present_key(&mut self) -> Result<String, Failure> {
+        self.open = self.connection()?;
+        match &self.open {
+            Some(connection) => Ok(connection.fingerprint.clone()),
+            None => curl::fingerprint(self.bmc, self.timeout),
+        }
+    }
+
+    /// Sends a request if the BMC has the key `fingerprint`, and returns the response.
+    fn exchange(&mut self, fingerprint: &str, login: &str, request: Request<'_>) -> Result<String, Failure> {
+        let is_reused = self.open.is_some();
+        // A BMC with several keys may show the pinned one only to curl, which compares it too.
+        let Some(mut connection) = self.connection()?.filter(|it| it.fingerprint == fingerprint) else {
+            self.needs_curl = true;
+            return curl::exchange(self.bmc, fingerprint, login, request, self.timeout);
+        };
+        match connection.exchange(&request.encode(&self.bmc.authority(), login), self.timeout) {
+            Ok((response, stays_open)) => {
+                self.open = stays_open.then_some(connection);
+                Ok(response)
+            }
+            // BMCs close idle connections. Each request names the state that it wants, so it can be sent twice.
+            Err(failure) if is_reused && !failure.is_timeout() => self.exchange(fingerprint, login, request),
+            Err(failure) => Err(failure),
+        }
+    }
+}
+
+/// The way to one BMC whose key is known.
+pub(crate) struct Pinned<'a> {
+    pub(crate) transport: Transport<'a>,
+    pub(crate) vault: &'a Vault,
+    pub(crate) password: &'a Password,
+    pub(crate) fingerprint: String,
+}
+
+impl Https for Pinned<'_> {
+    fn send(&mut self, request: Request<'_>) -> Result<Response, Failure> {
+        let password = self.password.expose();
+        let login = format!("{}:{password}", self.transport.bmc.user);
+        let text = self.transport.exchange(&self.fingerprint, &login, request)?;
+        Ok(Response::parse(&text).ok_or_else(Failure::not_a_bmc)?.without(password))
+    }
+
+    fn recall(&mut self) -> Option<String> {
+        self.vault.system(self.transport.bmc, &self.fingerprint)
+    }
+
+    fn remember(&mut self, path: &str) {
+        // Without it, the next command only takes longer.
+        let _ = self.vault.set_system(self.transport.bmc, &self.fingerprint, path);
+    }
+
+    fn pause(&mut self, time: Duration) {
+        std::thread::sleep(time);
+    }
+}
