@@ -75,6 +75,11 @@ impl Failure {
         matches!(self, Self::NoAnswer(why) if why.starts_with(TIMEOUT))
     }
 
+    /// Whether it may pass by itself, and another attempt cannot lock the account.
+    pub(crate) fn may_pass(&self) -> bool {
+        matches!(self, Self::NoAnswer(_) | Self::Handshake(_) | Self::Refused(_) | Self::InFirmware)
+    }
+
     pub(crate) fn timeout(timeout: Duration) -> Self {
         Self::NoAnswer(format!("{TIMEOUT} of {} s", timeout.as_secs()))
     }

@@ -16,6 +16,9 @@ const MAX_POLLS: u32 = 60;
 const MAX_MISSED: u32 = 20;
 /// How long a machine stays off during a cycle.
 const OFF_TIME: Duration = Duration::from_secs(2);
+/// How often a cycle repeats the command to switch on, and the pause before each time.
+const MAX_REPEATS: u32 = 12;
+const REPEAT_PAUSE: Duration = Duration::from_secs(5);
 
 /// The power state of a machine. The names are an interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -124,13 +127,30 @@ fn cycle(bmc: &mut dyn Controller, boot: Boot) -> Result<State, Failure> {
     };
     match bmc.request(State::Off) {
         Ok(()) | Err(Failure::NoAnswer(_)) => {}
+        // A busy BMC may have acted although it reports an error.
+        Err(failure) if failure.may_pass() && bmc.state() != Ok(State::On) => {}
         Err(failure) => return Err(failure),
     }
-    let rest = wait(bmc, State::Off).and_then(|_| {
-        bmc.pause(OFF_TIME);
-        start(bmc, later)
-    });
-    rest.map_err(|failure| Failure::LeftOff(Box::new(failure)))
+    restart(bmc, later).map_err(|failure| Failure::LeftOff(Box::new(failure)))
+}
+
+/// Switches on a machine that a cycle is switching off. BMCs are often busy just then, so it keeps trying.
+fn restart(bmc: &mut dyn Controller, boot: Boot) -> Result<State, Failure> {
+    wait(bmc, State::Off)?;
+    bmc.pause(OFF_TIME);
+    let mut repeats = 0;
+    while let Err(failure) = choose(bmc, boot).and_then(|()| bmc.request(State::On)) {
+        if !failure.may_pass() || repeats == MAX_REPEATS {
+            return Err(failure);
+        }
+        repeats += 1;
+        bmc.pause(REPEAT_PAUSE);
+        // The BMC may have acted although its answer was lost.
+        if matches!(bmc.state(), Ok(State::On | State::PoweringOn)) {
+            break;
+        }
+    }
+    wait(bmc, State::On)
 }
 
 fn switch(bmc: &mut dyn Controller, wanted: State) -> Result<State, Failure> {
@@ -149,11 +169,7 @@ fn wait(bmc: &mut dyn Controller, wanted: State) -> Result<State, Failure> {
         match bmc.state() {
             Ok(state) if state == wanted => return Ok(state),
             Ok(_) => {}
-            Err(Failure::NoAnswer(_) | Failure::Handshake(_) | Failure::Refused(_))
-                if missed < MAX_MISSED =>
-            {
-                missed += 1
-            }
+            Err(failure) if failure.may_pass() && missed < MAX_MISSED => missed += 1,
             Err(failure) => return Err(failure),
         }
     }
@@ -243,5 +259,15 @@ mod tests {
         );
         assert_eq!(run(Action::Off, &[Ok(On), Err(silent())], ("", silent())), "off => no-answer");
         assert_eq!(run(Action::Off, &[Ok(On), Err(Failure::Login), Ok(Off)], ("", silent())), "off => login");
+    }
+
+    #[test]
+    fn a_busy_bmc_does_not_end_a_cycle_halfway() {
+        let (cycle, busy) = (Action::Cycle(Boot::Usual), || Failure::Refused(String::new()));
+        assert_eq!(run(cycle, &[On, Off, Off, On].map(Ok), ("on", busy())), "off on on => on");
+        assert_eq!(run(cycle, &[On, Off, On].map(Ok), ("on", silent())), "off on => on");
+        assert_eq!(run(cycle, &[On, Off, Off, On].map(Ok), ("off", busy())), "off on => on");
+        assert_eq!(run(cycle, &[Ok(On)], ("off", busy())), "off => refused");
+        assert_eq!(run(cycle, &[On, Off].map(Ok), ("on", Failure::Login)), "off on => left-off");
     }
 }

@@ -3,13 +3,16 @@
 //! Every request carries the password by Basic authentication: a BMC runs out of sessions when clients do not log out.
 
 mod cards;
+mod response;
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use self::response::NEW_PASSWORD;
+pub(crate) use self::response::Response;
 use crate::failure::{Failure, quoted};
-use crate::http::{self, Request};
+use crate::http::Request;
 use crate::identify::Hardware;
 use crate::power::{Controller, State};
 
@@ -20,70 +23,15 @@ const MAX_REDIRECTS: u32 = 3;
 /// How often a request is repeated while a BMC is busy, and the pause before each time.
 const MAX_RETRIES: u32 = 4;
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// How long one command waits in all for a BMC that sends `Retry-After`. An iDRAC asks for 30 s at a time.
+const MAX_WAIT: Duration = Duration::from_secs(120);
 /// Most members of a collection that are read.
 const MAX_MEMBERS: usize = 256;
 /// Longest path or entity tag that a BMC may name, in bytes.
 const MAX_TOKEN: usize = 1024;
 
-/// Where a response has its error message. The first one counts.
-const MESSAGES: [&str; 3] =
-    ["/error/@Message.ExtendedInfo/0/Message", "/error/@Message.ExtendedInfo/0/MessageId", "/error/message"];
 const TARGET: &str = "BootSourceOverrideTarget";
 const MODE: &str = "BootSourceOverrideMode";
-
-/// An HTTP response.
-#[derive(Debug, Default)]
-pub(crate) struct Response {
-    status: u16,
-    etag: Option<String>,
-    location: Option<String>,
-    /// Null unless it is JSON.
-    body: Value,
-}
-
-impl Response {
-    /// Parses the header and the body of a response, as `curl --include` prints them.
-    pub(crate) fn parse(mut text: &str) -> Option<Self> {
-        loop {
-            let (header, body) = text.split_once("\r\n\r\n").or_else(|| text.split_once("\n\n"))?;
-            let status = http::status(header)?;
-            if status < 200 {
-                text = body;
-                continue;
-            }
-            let field = |name| http::field(header, name).map(str::to_owned);
-            let body = serde_json::from_str(body.trim_start_matches('\u{feff}')).unwrap_or_default();
-            return Some(Self { status, etag: field("etag"), location: field("location"), body });
-        }
-    }
-
-    /// Hides `password` in its error message, in case the BMC repeats it.
-    pub(crate) fn without(mut self, password: &str) -> Self {
-        for place in MESSAGES {
-            if let Some(Value::String(message)) = self.body.pointer_mut(place) {
-                *message = message.replace(password, "***");
-            }
-        }
-        self
-    }
-
-    /// Returns it if it reports success. `what` is the request in an operator's words.
-    fn success(self, what: &str) -> Result<Self, Failure> {
-        let remedy = match self.status {
-            200..300 => return Ok(self),
-            403 => "check the role of bmc.user, and the licence of the BMC",
-            404 | 405 | 501 => "update its firmware, or set bmc.protocol = \"ipmi\"",
-            _ => "try again, or check the event log of the BMC",
-        };
-        let message = MESSAGES.iter().find_map(|place| self.body.pointer(place)?.as_str());
-        let message = message.map(|message| format!(", {}", quoted(message))).unwrap_or_default();
-        Err(Failure::Refused(format!("the BMC refuses to {what} (HTTP {}{message}): {remedy}", self.status)))
-    }
-
-    fn entity_tag(&self) -> Option<&str> {
-        self.etag.as_deref().or_else(|| self.body["@odata.etag"].as_str()).filter(|tag| is_token(tag))
-    }
-}
 
 /// A connection to one BMC.
 pub(crate) trait Https {
@@ -126,12 +74,16 @@ pub(crate) struct Redfish<H> {
     id: Option<String>,
     /// The path of the machine, once it is known.
     path: Option<String>,
+    /// What is left of [`MAX_WAIT`].
+    patience: Duration,
+    /// Whether the BMC has accepted the password, and not refused it since.
+    knows_password: bool,
 }
 
 impl<H: Https> Redfish<H> {
     pub(crate) fn new(mut https: H, id: Option<String>) -> Self {
         let path = https.recall().filter(|path| path_of(path) == Some(path.as_str()));
-        Self { https, id, path }
+        Self { https, id, path, patience: MAX_WAIT, knows_password: false }
     }
 
     /// Sends a request. Follows redirections, and waits for a busy BMC.
@@ -139,13 +91,27 @@ impl<H: Https> Redfish<H> {
         let (mut path, mut redirects, mut retries) = (request.path.to_owned(), 0, 0);
         loop {
             let response = self.https.send(Request { path: &path, ..request })?;
+            self.knows_password |= (200..300).contains(&response.status);
+            let asked = response.retry_after.filter(|_| response.is_busy() && !self.patience.is_zero());
+            if let Some(asked) = asked {
+                let time = asked.max(RETRY_PAUSE).min(self.patience);
+                self.patience = self.patience.saturating_sub(time);
+                self.https.pause(time);
+                continue;
+            }
             match (response.status, response.location.as_deref().and_then(path_of)) {
+                _ if response.says(NEW_PASSWORD) => return Ok(response),
+                // An iDRAC now and then refuses a good password. One more attempt locks no account.
+                (401, _) if self.knows_password => {
+                    self.knows_password = false;
+                    self.https.pause(RETRY_PAUSE);
+                }
                 (401, _) => return Err(Failure::Login),
                 (301 | 302 | 307 | 308, Some(moved)) if redirects < MAX_REDIRECTS => {
                     moved.clone_into(&mut path);
                     redirects += 1;
                 }
-                (429 | 503, _) if retries < MAX_RETRIES => {
+                _ if response.is_busy() && retries < MAX_RETRIES => {
                     self.https.pause(RETRY_PAUSE);
                     retries += 1;
                 }
@@ -163,7 +129,7 @@ impl<H: Https> Redfish<H> {
         if let Some(path) = self.path.clone() {
             let system = self.get(&path)?;
             // New firmware may have other paths.
-            if !matches!(system.status, 400 | 404 | 410) {
+            if system.is_busy() || !matches!(system.status, 400 | 404 | 410) {
                 return Ok((path, system.success("describe the machine")?));
             }
         }
@@ -276,7 +242,7 @@ impl<H: Https> Controller for Redfish<H> {
         if response.status == 400 && may_omit && first != without_mode {
             response = self.patch(&path, resource.entity_tag(), &without_mode)?;
         }
-        if response.body["error"].to_string().contains("UnableToModifyDuringSystemPOST") {
+        if response.says("UnableToModifyDuringSystemPOST") {
             return Err(Failure::InFirmware);
         }
         response.success("boot from the network").map(drop)
@@ -316,8 +282,8 @@ mod tests {
         }
     }
 
-    /// Gives one answer to every request, and counts them.
-    struct Same(&'static str, u32);
+    /// Gives one answer to every request, and counts them and the pauses.
+    struct Same(&'static str, u32, Duration);
 
     impl Https for Same {
         fn send(&mut self, _: Request<'_>) -> Result<Response, Failure> {
@@ -328,7 +294,9 @@ mod tests {
             None
         }
         fn remember(&mut self, _: &str) {}
-        fn pause(&mut self, _: Duration) {}
+        fn pause(&mut self, time: Duration) {
+            self.2 += time;
+        }
     }
 
     #[test]
@@ -342,6 +310,12 @@ mod tests {
             ),
             ("HTTP/1.1 308 Moved\nLocation: /a\n\n", 4, "HTTP 308"),
             ("HTTP/1.1 503 Busy\n\n", 5, "HTTP 503"),
+            ("HTTP/1.1 400 No\n\n{\"error\": {\"message\": \"IDRAC.1.6.SWC0700\"}}", 5, "in a few minutes"),
+            (
+                "HTTP/1.1 401 No\n\n{\"error\": {\"code\": \"Base.1.8.PasswordChangeRequired\"}}",
+                1,
+                "change the",
+            ),
             ("HTTP/1.1 200 OK\n\n<html>", 1, "no Redfish system"),
             ("HTTP/1.1 200 OK\n\n{\"Members\": [{\"@odata.id\": \"/a\"}]}", 2, "no power state"),
             (
@@ -350,9 +324,25 @@ mod tests {
                 "BMC: a, b",
             ),
         ] {
-            let mut bmc = Redfish::new(Same(answer, 0), None);
+            let mut bmc = Redfish::new(Same(answer, 0, Duration::ZERO), None);
             let why = bmc.state().unwrap_err().to_string();
             assert!(why.contains(expected) && bmc.https.1 == requests, "{answer}: {why}, {}", bmc.https.1);
+        }
+    }
+
+    #[test]
+    fn a_busy_bmc_gets_the_time_that_it_asks_for_within_a_bound() {
+        for (answer, waits) in [
+            ("HTTP/1.1 503 Busy\nRetry-After: 30\n\n", 4),
+            ("HTTP/1.1 429 Busy\nRetry-After: 0\n\n", 60),
+            ("HTTP/1.1 503 Busy\nRetry-After: 18446744073709551615\n\n", 1),
+        ] {
+            let mut bmc = Redfish::new(Same(answer, 0, Duration::ZERO), None);
+            assert!(bmc.state().is_err());
+            assert_eq!(
+                (bmc.https.1, bmc.https.2),
+                (waits + MAX_RETRIES + 1, MAX_WAIT + MAX_RETRIES * RETRY_PAUSE)
+            );
         }
     }
 }

@@ -3,6 +3,7 @@
 mod ipmi;
 mod mock;
 mod reset;
+mod vendors;
 
 use std::fs;
 use std::io::Write;

@@ -31,6 +31,8 @@ pub enum Vendor {
     Blades,
     /// Refuses everything, and repeats the password.
     Talkative,
+    /// Wants a new password first, and says so outside the object `error`.
+    Unpacked,
 }
 
 pub struct State {
@@ -45,6 +47,9 @@ pub struct State {
     /// The connections that have carried a request.
     pub connections: usize,
     pub macs: Vec<&'static str>,
+    /// The statuses of its next answers, once it has reported that the machine is off.
+    pub troubles: Vec<u16>,
+    has_reported_off: bool,
     boots_pxe: bool,
     is_busy: bool,
 }
@@ -94,6 +99,8 @@ impl Mock {
             wrong: 0,
             connections: 0,
             macs,
+            troubles: Vec::new(),
+            has_reported_off: false,
             boots_pxe: false,
             is_busy: false,
         };
@@ -145,7 +152,7 @@ fn serve(stream: TcpStream, state: &Mutex<State>) -> anyhow::Result<()> {
             Vendor::Ami => format!("\r\n{body}"),
             _ => format!("Content-Length: {}\r\n\r\n{body}", body.len()),
         };
-        let headers = format!("ETag: W/\"7\"\r\nLocation: {SYSTEMS}/");
+        let headers = format!("ETag: W/\"7\"\r\nLocation: {SYSTEMS}/\r\nRetry-After: 1");
         stream.get_mut().write_all(format!("HTTP/1.1 {status} Mock\r\n{headers}\r\n{rest}").as_bytes())?;
         // One ends each response by closing the connection, and one closes it without notice.
         if matches!(vendor, Vendor::Ami | Vendor::Blades) {
@@ -170,10 +177,18 @@ fn refusal(status: u16, message: &str) -> (u16, Value) {
 impl State {
     fn answer(&mut self, method: &str, path: &str, tag: Option<&str>, body: &Value) -> (u16, Value) {
         use Vendor::*;
+        if self.has_reported_off && !self.troubles.is_empty() {
+            return refusal(self.troubles.remove(0), "not now");
+        }
+        self.has_reported_off |= !self.is_on && path == "/systems/own";
         let cards = |kind: &str| members((0..self.macs.len()).map(|number| format!("/{kind}/{number}")));
         let mac = || self.macs[path.rsplit('/').next().unwrap().parse::<usize>().unwrap()];
         match (method, path, self.vendor) {
             (_, _, Talkative) => refusal(403, &format!("{PASSWORD} has expired")),
+            (_, _, Unpacked) => {
+                let message = json!({ "MessageId": "Base.1.8.PasswordChangeRequired", "Message": "too old" });
+                (403, json!({ "@Message.ExtendedInfo": [message] }))
+            }
             ("GET", SYSTEMS, Hpe) => (308, Value::Null),
             ("GET", SYSTEMS, Blades) => members(["/systems/other".into(), "/systems/own".into()].into_iter()),
             ("GET", SYSTEMS | "/redfish/v1/Systems/", _) => members(["/systems/own".into()].into_iter()),

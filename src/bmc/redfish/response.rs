@@ -1,0 +1,93 @@
+//! A Redfish response, and what its errors mean.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::is_token;
+use crate::failure::{Failure, quoted};
+use crate::http;
+
+/// Where a response has its error message. The first one counts. OpenBMC may leave out the object `error`.
+const MESSAGES: [&str; 4] = [
+    "/error/@Message.ExtendedInfo/0/Message",
+    "/error/@Message.ExtendedInfo/0/MessageId",
+    "/error/message",
+    "/@Message.ExtendedInfo/0/Message",
+];
+/// The message of a BMC whose password has expired, or is still that of the factory.
+pub(super) const NEW_PASSWORD: &str = "PasswordChangeRequired";
+/// The message of an iDRAC that is not ready. It comes with the status 400.
+const NOT_READY: &str = "SWC0700";
+
+/// An HTTP response.
+#[derive(Debug)]
+pub(crate) struct Response {
+    pub(super) status: u16,
+    etag: Option<String>,
+    pub(super) location: Option<String>,
+    /// How long the BMC asks the client to wait, if it says so in seconds.
+    pub(super) retry_after: Option<Duration>,
+    message: Option<String>,
+    /// Null unless it is JSON.
+    pub(super) body: Value,
+}
+
+impl Response {
+    /// Parses the header and the body of a response, as `curl --include` prints them.
+    pub(crate) fn parse(mut text: &str) -> Option<Self> {
+        loop {
+            let (header, body) = text.split_once("\r\n\r\n").or_else(|| text.split_once("\n\n"))?;
+            let status = http::status(header)?;
+            if status < 200 {
+                text = body;
+                continue;
+            }
+            let field = |name| http::field(header, name).map(str::to_owned);
+            let body: Value = serde_json::from_str(body.trim_start_matches('\u{feff}')).unwrap_or_default();
+            return Some(Self {
+                status,
+                etag: field("etag"),
+                location: field("location"),
+                retry_after: field("retry-after").and_then(|it| it.parse().ok()).map(Duration::from_secs),
+                message: MESSAGES.iter().find_map(|place| body.pointer(place)?.as_str()).map(str::to_owned),
+                body,
+            });
+        }
+    }
+
+    /// Hides `password` in its error message, in case the BMC repeats it.
+    pub(crate) fn without(self, password: &str) -> Self {
+        Self { message: self.message.map(|message| message.replace(password, "***")), ..self }
+    }
+
+    /// Whether it is an error with the message `id`.
+    pub(super) fn says(&self, id: &str) -> bool {
+        self.status >= 400 && self.body.to_string().contains(id)
+    }
+
+    /// Whether the same request may succeed later.
+    pub(super) fn is_busy(&self) -> bool {
+        matches!(self.status, 429 | 500 | 502..=504) || self.says(NOT_READY)
+    }
+
+    /// Returns it if it reports success. `what` is the request in an operator's words.
+    pub(super) fn success(self, what: &str) -> Result<Self, Failure> {
+        let remedy = match self.status {
+            200..300 => return Ok(self),
+            _ if self.says(NEW_PASSWORD) => {
+                "change the password of bmc.user on the BMC's web page, then run `bootfabric bmc password`"
+            }
+            _ if self.is_busy() => "try again in a few minutes, or reset the BMC",
+            403 => "check the role of bmc.user, and the licence of the BMC",
+            404 | 405 | 501 => "update its firmware, or set bmc.protocol = \"ipmi\"",
+            _ => "try again, or check the event log of the BMC",
+        };
+        let message = self.message.map(|message| format!(", {}", quoted(&message))).unwrap_or_default();
+        Err(Failure::Refused(format!("the BMC refuses to {what} (HTTP {}{message}): {remedy}", self.status)))
+    }
+
+    pub(super) fn entity_tag(&self) -> Option<&str> {
+        self.etag.as_deref().or_else(|| self.body["@odata.etag"].as_str()).filter(|tag| is_token(tag))
+    }
+}
