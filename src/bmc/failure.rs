@@ -84,6 +84,13 @@ impl Failure {
         Self::NoAnswer(format!("{TIMEOUT} of {} s", timeout.as_secs()))
     }
 
+    pub(crate) fn ignored_boot() -> Self {
+        Self::Refused(
+            "the BMC accepts the network boot, but does not set it: check --bios, update the BMC, or set the boot order in the firmware"
+                .to_owned(),
+        )
+    }
+
     pub(crate) fn not_a_bmc() -> Self {
         Self::Refused(
             "the answer is malformed, or too long for a BMC: check bmc.address and bmc.port".to_owned(),

@@ -70,6 +70,14 @@ pub(crate) fn failure(messages: &str) -> Failure {
     }
 }
 
+/// Whether the boot flags that ipmitool prints force a network boot (IPMI 2.0, table 28-14, parameter 5).
+fn is_network_boot(output: &str) -> Option<bool> {
+    let (_, data) = output.split_once("Boot parameter data: ")?;
+    let [flags, device] = u16::from_str_radix(data.get(..4)?, 16).ok()?.to_be_bytes();
+    // The highest bit says that the flags are valid. OpenIPMI keeps only the device, and leaves the first byte 0.
+    Some((flags & 0x80 != 0 || flags == 0) && (device >> 2) & 0xf == 1)
+}
+
 impl<S: Sessions> Controller for Ipmi<S> {
     fn state(&mut self) -> Result<State, Failure> {
         let output = self.run(&["chassis", "power", "status"])?;
@@ -91,10 +99,12 @@ impl<S: Sessions> Controller for Ipmi<S> {
         let mut words = vec!["chassis", "bootdev", "pxe"];
         words.extend((!is_bios).then_some("options=efiboot"));
         // Some versions of ipmitool exit with 0 when the BMC refuses it.
-        if self.run(&words)?.contains("Set Boot Device to pxe") {
-            return Ok(());
+        if !self.run(&words)?.contains("Set Boot Device to pxe") {
+            let why = "the BMC refuses a network boot: set the boot order in the firmware";
+            return Err(Failure::Refused(why.to_owned()));
         }
-        Err(Failure::Refused("the BMC refuses a network boot: set the boot order in the firmware".to_owned()))
+        let flags = self.run(&["chassis", "bootparam", "get", "5"])?;
+        if is_network_boot(&flags) == Some(true) { Ok(()) } else { Err(Failure::ignored_boot()) }
     }
 
     fn hardware(&mut self) -> Result<Hardware, Failure> {
@@ -148,9 +158,16 @@ mod tests {
 
     #[test]
     fn a_network_boot_names_the_firmware_and_is_confirmed() {
-        let mut good = bmc(17, Ok("Set Boot Device to pxe\n"));
+        let mut good = bmc(17, Ok("Set Boot Device to pxe\nBoot parameter data: a004000000\n"));
         assert_eq!((good.boot_from_network(false), good.boot_from_network(true)), (Ok(()), Ok(())));
-        assert_eq!(good.sessions.2, ["17 options=efiboot", "17 pxe"]);
-        assert!(bmc(17, Ok("")).boot_from_network(false).is_err());
+        assert_eq!(good.sessions.2, ["17 options=efiboot", "17 5", "17 pxe", "17 5"]);
+        for answer in [
+            "",
+            "Set Boot Device to pxe\n",
+            "Set Boot Device to pxe\nBoot parameter data: 2004000000\n",
+            "Set Boot Device to pxe\nBoot parameter data: a008000000\n",
+        ] {
+            assert!(bmc(17, Ok(answer)).boot_from_network(false).is_err(), "{answer}");
+        }
     }
 }

@@ -50,7 +50,7 @@ impl fmt::Display for State {
 pub enum Boot {
     /// By its own boot order.
     Usual,
-    /// From the network. Redfish keeps the firmware's mode. IPMI must name one, and asks for UEFI.
+    /// From the network. In UEFI mode, if the BMC can choose the mode of one boot.
     Network,
     /// From the network, in BIOS mode.
     NetworkBios,
@@ -84,7 +84,7 @@ pub trait Controller {
     fn state(&mut self) -> Result<State, Failure>;
     /// Requests [`State::On`] or [`State::Off`]. The change may take a while.
     fn request(&mut self, state: State) -> Result<(), Failure>;
-    /// Makes the next boot, and only that one, a network boot.
+    /// Makes the next boot, and only that one, a network boot. Succeeds only if the BMC then shows that.
     fn boot_from_network(&mut self, is_bios: bool) -> Result<(), Failure>;
     /// Reads the machine's network cards and UUID.
     fn hardware(&mut self) -> Result<Hardware, Failure>;
@@ -121,17 +121,17 @@ fn start(bmc: &mut dyn Controller, boot: Boot) -> Result<State, Failure> {
 
 fn cycle(bmc: &mut dyn Controller, boot: Boot) -> Result<State, Failure> {
     // First, so that a BMC that refuses it leaves the machine as it is.
-    let later = match choose(bmc, boot) {
-        Err(Failure::InFirmware) => boot,
-        chosen => chosen.map(|()| Boot::Usual)?,
-    };
+    match choose(bmc, boot) {
+        Ok(()) | Err(Failure::InFirmware) => {}
+        Err(failure) => return Err(failure),
+    }
     match bmc.request(State::Off) {
         Ok(()) | Err(Failure::NoAnswer(_)) => {}
         // A busy BMC may have acted although it reports an error.
         Err(failure) if failure.may_pass() && bmc.state() != Ok(State::On) => {}
         Err(failure) => return Err(failure),
     }
-    restart(bmc, later).map_err(|failure| Failure::LeftOff(Box::new(failure)))
+    restart(bmc, boot).map_err(|failure| Failure::LeftOff(Box::new(failure)))
 }
 
 /// Switches on a machine that a cycle is switching off. BMCs are often busy just then, so it keeps trying.
@@ -139,6 +139,7 @@ fn restart(bmc: &mut dyn Controller, boot: Boot) -> Result<State, Failure> {
     wait(bmc, State::Off)?;
     bmc.pause(OFF_TIME);
     let mut repeats = 0;
+    // Again, because the choice may be gone: IPMI drops it after a minute, and firmware that was starting uses it up.
     while let Err(failure) = choose(bmc, boot).and_then(|()| bmc.request(State::On)) {
         if !failure.may_pass() || repeats == MAX_REPEATS {
             return Err(failure);
@@ -237,7 +238,7 @@ mod tests {
             (Action::Off, &[Off], " => off"),
             (Action::Off, &[On, On, Off], "off => off"),
             (cycle, &[Off, On], "pxe on => on"),
-            (cycle, &[On, On, Off, On], "pxe off on => on"),
+            (cycle, &[On, On, Off, On], "pxe off pxe on => on"),
             (cycle, &[On], "pxe off => left-off"),
             (Action::Cycle(Boot::Usual), &[On, Off], "off on => left-off"),
         ] {
@@ -255,7 +256,7 @@ mod tests {
         assert_eq!(run(cycle, &[Ok(On)], ("pxe", Failure::Refused(String::new()))), "pxe => refused");
         assert_eq!(
             run(cycle, &[Ok(On), Err(silent()), Ok(Off), Ok(On)], ("off", silent())),
-            "pxe off on => on"
+            "pxe off pxe on => on"
         );
         assert_eq!(run(Action::Off, &[Ok(On), Err(silent())], ("", silent())), "off => no-answer");
         assert_eq!(run(Action::Off, &[Ok(On), Err(Failure::Login), Ok(Off)], ("", silent())), "off => login");

@@ -2,6 +2,7 @@
 //!
 //! Every request carries the password by Basic authentication: a BMC runs out of sessions when clients do not log out.
 
+mod boot;
 mod cards;
 mod response;
 
@@ -29,9 +30,6 @@ const MAX_WAIT: Duration = Duration::from_secs(120);
 const MAX_MEMBERS: usize = 256;
 /// Longest path or entity tag that a BMC may name, in bytes.
 const MAX_TOKEN: usize = 1024;
-
-const TARGET: &str = "BootSourceOverrideTarget";
-const MODE: &str = "BootSourceOverrideMode";
 
 /// A connection to one BMC.
 pub(crate) trait Https {
@@ -78,12 +76,14 @@ pub(crate) struct Redfish<H> {
     patience: Duration,
     /// Whether the BMC has accepted the password, and not refused it since.
     knows_password: bool,
+    /// Whether this command has set a network boot.
+    has_set_boot: bool,
 }
 
 impl<H: Https> Redfish<H> {
     pub(crate) fn new(mut https: H, id: Option<String>) -> Self {
         let path = https.recall().filter(|path| path_of(path) == Some(path.as_str()));
-        Self { https, id, path, patience: MAX_WAIT, knows_password: false }
+        Self { https, id, path, patience: MAX_WAIT, knows_password: false, has_set_boot: false }
     }
 
     /// Sends a request. Follows redirections, and waits for a busy BMC.
@@ -138,19 +138,6 @@ impl<H: Https> Redfish<H> {
         self.https.remember(&path);
         self.path = Some(path.clone());
         Ok((path, system))
-    }
-
-    /// Changes a resource. AMI needs its entity tag; other BMCs refuse a weak tag, or any.
-    fn patch(&mut self, path: &str, tag: Option<&str>, body: &Value) -> Result<Response, Failure> {
-        let strong = tag.and_then(|tag| tag.strip_prefix("W/"));
-        let request = Request { method: "PATCH", path, body: Some(body), if_match: None };
-        for tag in tag.into_iter().chain(strong) {
-            let response = self.call(Request { if_match: Some(tag), ..request })?;
-            if response.status != 412 {
-                return Ok(response);
-            }
-        }
-        self.call(request)
     }
 }
 
@@ -218,34 +205,7 @@ impl<H: Https> Controller for Redfish<H> {
     }
 
     fn boot_from_network(&mut self, is_bios: bool) -> Result<(), Failure> {
-        let (mut path, mut resource) = self.system()?;
-        let mode = resource.body["Boot"][MODE].clone();
-        // Nokia and iDRAC 10 take these fields only in a separate resource.
-        if let Some(separate) = link(&resource.body["@Redfish.Settings"]["SettingsObject"]).map(str::to_owned)
-        {
-            let settings = self.get(&separate)?;
-            if settings.body["Boot"].get(TARGET).is_some() {
-                (path, resource) = (separate, settings);
-            }
-        }
-        let boot = json!({ TARGET: "Pxe", "BootSourceOverrideEnabled": "Once" });
-        let with_mode = |mode: Value| {
-            let mut boot = boot.clone();
-            boot[MODE] = mode;
-            json!({ "Boot": boot })
-        };
-        // Supermicro forgets the mode unless it is sent, AMI and ASRock need it, and some HPE models refuse it.
-        let wanted = if is_bios && mode.is_string() { "Legacy".into() } else { mode.clone() };
-        let (may_omit, without_mode) = (wanted == mode, json!({ "Boot": boot }));
-        let first = if wanted.is_string() { with_mode(wanted) } else { without_mode.clone() };
-        let mut response = self.patch(&path, resource.entity_tag(), &first)?;
-        if response.status == 400 && may_omit && first != without_mode {
-            response = self.patch(&path, resource.entity_tag(), &without_mode)?;
-        }
-        if response.says("UnableToModifyDuringSystemPOST") {
-            return Err(Failure::InFirmware);
-        }
-        response.success("boot from the network").map(drop)
+        self.set_network_boot(is_bios)
     }
 
     fn hardware(&mut self) -> Result<Hardware, Failure> {

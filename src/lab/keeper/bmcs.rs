@@ -40,8 +40,8 @@ const START: Duration = Duration::from_secs(120);
 const CHASSIS: &str = r#"case "$1 $2" in
 "get power") echo "power:$(cat power)" ;;
 "set power") echo "$3" >wanted.new && mv wanted.new wanted ;;
-"get boot") echo boot:default ;;
-"set boot") ;;
+"get boot") echo "boot:$(cat boot)" ;;
+"set boot") echo "$3" >boot ;;
 *) exit 1 ;;
 esac
 "#;
@@ -146,6 +146,7 @@ impl Keeper {
         let directory = self.lab.directory().join(format!("{}.bmc", machine.name));
         fs::create_dir_all(directory.join("state"))?;
         fs::write(directory.join("power"), "0")?;
+        fs::write(directory.join("boot"), "default")?;
         // As on real hardware, the console needs IPMI in either case.
         let serial = start_ipmi(host, &directory, bmc)?;
         if bmc.protocol == Protocol::Redfish {

@@ -13,7 +13,7 @@ use crate::configuration::operator::{Operator, has};
 const PATIENCE: Duration = Duration::from_secs(120);
 const CHASSIS: &str = r#"case "$1 $2" in
 "get power") echo "power:$(cat power)" ;;
-"get boot") echo boot:default ;;
+"get boot") echo "boot:$(cat boot)" ;;
 "set power") echo "$3" >power; echo "$2 $3" >>did ;;
 "set boot") echo "$2 $3" >>did ;;
 esac
@@ -67,9 +67,13 @@ fn an_ipmi_bmc_switches_its_machine_and_shows_its_console() {
     has(&operator.refused(&["console", "n1", PATIENT]), &["n1: wrong user or password"]);
     store(&operator, "all", "s3cret");
     has(&partly(operator.run(&["power", "status", "hung", "--timeout=1"])), &["the BMC does not answer"]);
+    // At first the BMC ignores the boot device.
+    operator.write("boot", "default");
+    has(&partly(operator.run(&["power", "on", "n1", "--network-boot", PATIENT])), &["does not set it"]);
+    operator.write("boot", "pxe");
     assert_eq!(operator.done(&["power", "on", "n1", "--network-boot", PATIENT]), "n1: switched on\n");
     assert_eq!(operator.done(&["power", "on", "n1", PATIENT]), "n1: already on\n");
-    assert_eq!(std::fs::read_to_string(operator.path("did")).unwrap(), "boot pxe\npower 1\n");
+    assert_eq!(std::fs::read_to_string(operator.path("did")).unwrap(), "boot pxe\nboot pxe\npower 1\n");
 
     let mut command = operator.command(env!("CARGO_BIN_EXE_bootfabric"));
     command.args(["console", "n1", PATIENT]).stdin(Stdio::piped());

@@ -16,10 +16,13 @@ pub const PASSWORD: &str = r#"s3 "c\r:e#t$'"#;
 /// `admin` and the password in Base64.
 const LOGIN: &str = "Basic YWRtaW46czMgImNccjplI3QkJw==";
 const SYSTEMS: &str = "/redfish/v1/Systems";
+const TARGET: &str = "BootSourceOverrideTarget";
+const ENABLED: &str = "BootSourceOverrideEnabled";
+pub const MODE: &str = "BootSourceOverrideMode";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Vendor {
-    /// Boots from the network only if it gets the boot mode.
+    /// Like Supermicro, shows the mode `Legacy` until it gets one, and ignores a network boot without a mode.
     Plain,
     /// Redirects, is busy after each change, refuses the boot mode, and takes no boot settings while it is on.
     Hpe,
@@ -27,6 +30,10 @@ pub enum Vendor {
     Ami,
     /// Has a settings resource, refuses entity tags, and lists MAC addresses only under its adapters.
     Dell,
+    /// Has a settings resource without the override.
+    Lenovo,
+    /// Accepts a network boot, and leaves it disabled.
+    Forgetful,
     /// Has two systems, and only `ForceOn`.
     Blades,
     /// Refuses everything, and repeats the password.
@@ -50,7 +57,10 @@ pub struct State {
     /// The statuses of its next answers, once it has reported that the machine is off.
     pub troubles: Vec<u16>,
     has_reported_off: bool,
-    boots_pxe: bool,
+    /// The object `Boot` that it shows.
+    pub boot: Value,
+    /// Each boot mode that it has accepted.
+    pub modes: Vec<String>,
     is_busy: bool,
 }
 
@@ -89,6 +99,7 @@ pub fn server(operator: &Operator, certificate: &str) -> Arc<ServerConfig> {
 impl Mock {
     pub fn start(vendor: Vendor, key: &Arc<ServerConfig>, is_on: bool) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mode = if vendor == Vendor::Plain { "Legacy" } else { "UEFI" };
         let (key, did, macs) = (Arc::clone(key), Vec::new(), Vec::new());
         let state = State {
             vendor,
@@ -101,7 +112,8 @@ impl Mock {
             macs,
             troubles: Vec::new(),
             has_reported_off: false,
-            boots_pxe: false,
+            boot: json!({ TARGET: "None", ENABLED: "Disabled", MODE: mode }),
+            modes: Vec::new(),
             is_busy: false,
         };
         let mock = Self { port: listener.local_addr().unwrap().port(), state: Arc::new(Mutex::new(state)) };
@@ -193,7 +205,8 @@ impl State {
             ("GET", SYSTEMS, Blades) => members(["/systems/other".into(), "/systems/own".into()].into_iter()),
             ("GET", SYSTEMS | "/redfish/v1/Systems/", _) => members(["/systems/own".into()].into_iter()),
             ("GET", "/systems/own", _) => (200, self.system()),
-            ("GET", "/settings", _) => (200, json!({ "Boot": { "BootSourceOverrideTarget": "None" } })),
+            ("GET", "/settings", Lenovo) => (200, json!({ "Boot": { "BootOrder": ["Boot0001"] } })),
+            ("GET", "/settings", _) => (200, json!({ "Boot": self.boot })),
             ("GET", "/interfaces", _) => cards("interfaces"),
             ("GET", "/chassis", _) => (200, json!({ "NetworkAdapters": link("/adapters") })),
             ("GET", "/adapters", _) => members(["/adapter".into()].into_iter()),
@@ -206,7 +219,7 @@ impl State {
             ("GET", _, _) if path.starts_with("/functions/") => {
                 (200, json!({ "Ethernet": { "MACAddress": mac() } }))
             }
-            ("PATCH", "/systems/own", Plain | Hpe | Ami | Blades) | ("PATCH", "/settings", Dell) => {
+            ("PATCH", _, _) if path == if self.vendor == Dell { "/settings" } else { "/systems/own" } => {
                 self.patch(tag, &body["Boot"])
             }
             ("POST", "/reset", _) if tag.is_none() => self.reset(body["ResetType"].as_str().unwrap()),
@@ -224,19 +237,23 @@ impl State {
         let mut system = json!({
             "PowerState": if self.is_on { "On" } else { "Off" },
             "UUID": format!("4C4C4544-0042-4D10-8056-{:012X}", self.vendor as u8),
-            "Boot": { "BootSourceOverrideMode": "UEFI" },
+            "Boot": self.boot,
             "Actions": { "#ComputerSystem.Reset": reset },
             "EthernetInterfaces": link("/interfaces"),
             "Links": { "Chassis": [link("/chassis")] },
         });
         if self.vendor == Vendor::Dell {
+            system["Manufacturer"] = "Dell Inc.".into();
+            system["Boot"] = json!({ TARGET: "None", ENABLED: "Disabled", MODE: self.boot[MODE] });
+        }
+        if matches!(self.vendor, Vendor::Dell | Vendor::Lenovo) {
             system["@Redfish.Settings"] = json!({ "SettingsObject": link("/settings") });
         }
         system
     }
 
     fn patch(&mut self, tag: Option<&str>, boot: &Value) -> (u16, Value) {
-        match (self.vendor, tag, boot["BootSourceOverrideMode"].as_str()) {
+        match (self.vendor, tag, boot[MODE].as_str()) {
             (Vendor::Hpe, _, _) if self.is_on => refusal(400, "iLO.2.15.UnableToModifyDuringSystemPOST"),
             (Vendor::Plain, _, None) => (200, Value::Null),
             (Vendor::Ami, None, _) => refusal(428, "no tag"),
@@ -244,9 +261,16 @@ impl State {
             (Vendor::Ami, _, None | Some("Legacy")) | (Vendor::Hpe, _, Some(_)) => {
                 refusal(400, "wrong fields")
             }
-            _ => {
-                self.boots_pxe =
-                    boot["BootSourceOverrideTarget"] == "Pxe" && boot["BootSourceOverrideEnabled"] == "Once";
+            (vendor, _, mode) => {
+                self.modes.extend(mode.map(str::to_owned));
+                self.boot[TARGET] = boot[TARGET].clone();
+                if vendor != Vendor::Forgetful {
+                    self.boot[ENABLED] = boot[ENABLED].clone();
+                }
+                // Dell changes the mode during the next boot.
+                if let Some(mode) = mode.filter(|_| vendor != Vendor::Dell) {
+                    self.boot[MODE] = mode.into();
+                }
                 (200, Value::Null)
             }
         }
@@ -259,7 +283,10 @@ impl State {
             return refusal(400, "InvalidOperationForSystemState");
         }
         (self.is_on, self.is_busy) = (!self.is_on, self.vendor == Vendor::Hpe);
-        let boots_pxe = self.is_on && std::mem::take(&mut self.boots_pxe);
+        let boots_pxe = self.is_on && self.boot[TARGET] == "Pxe" && self.boot[ENABLED] == "Once";
+        if boots_pxe {
+            self.boot[ENABLED] = "Disabled".into();
+        }
         self.did.push(if boots_pxe {
             "on:pxe"
         } else if self.is_on {

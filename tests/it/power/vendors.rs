@@ -34,3 +34,26 @@ fn a_new_bmc_asks_for_another_password() {
         &["(HTTP 403, too old): change the password"],
     );
 }
+
+#[test]
+fn a_network_boot_that_the_bmc_ignores_leaves_the_machine_as_it_is() {
+    let (operator, mocks) = cluster([Vendor::Forgetful, Vendor::Forgetful, Vendor::Lenovo]);
+    mocks[1].state().is_on = false;
+    let printed = partly(operator.run(&["power", "cycle", "all", "--network-boot", PATIENT]));
+    has(&printed, &["n[1-2]: FAILED: the BMC accepts the network boot, but does not set it"]);
+    assert_eq!(mocks.each_ref().map(|mock| mock.state().did.join(" ")), ["", "", "off on:pxe"]);
+}
+
+#[test]
+fn a_network_boot_is_uefi_by_default_and_changes_no_lasting_mode() {
+    let (operator, mocks) = cluster([Vendor::Plain, Vendor::Dell, Vendor::Dell, Vendor::Hpe]);
+    for mock in &mocks[2..] {
+        mock.state().boot[mock::MODE] = "Legacy".into();
+    }
+    let modes = || mocks.each_ref().map(|mock| std::mem::take(&mut mock.state().modes).join(" "));
+    operator.done(&["power", "cycle", "all", "--network-boot", "--yes", PATIENT]);
+    assert_eq!(modes(), ["UEFI", "", "", ""]);
+    operator.done(&["power", "cycle", "all", "--network-boot", "--bios", "--yes", PATIENT]);
+    assert_eq!(modes(), ["Legacy", "Legacy", "", ""]);
+    assert_eq!(mocks.each_ref().map(|mock| mock.state().did.join(" ")), ["off on:pxe off on:pxe"; 4]);
+}
