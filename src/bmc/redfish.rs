@@ -19,6 +19,8 @@ use crate::power::{Controller, State};
 
 /// The collection of machines.
 const SYSTEMS: &str = "/redfish/v1/Systems";
+/// The action that switches a machine.
+const RESET: &str = "#ComputerSystem.Reset";
 /// Most redirections of one request.
 const MAX_REDIRECTS: u32 = 3;
 /// How often a request is repeated while a BMC is busy, and the pause before each time.
@@ -133,30 +135,40 @@ impl<H: Https> Redfish<H> {
                 return Ok((path, system.success("describe the machine")?));
             }
         }
-        let path = choose(&self.get(SYSTEMS)?.success("list its systems")?.body, self.id.as_deref())?;
+        let path = self.choose()?;
         let system = self.get(&path)?.success("describe the machine")?;
         self.https.remember(&path);
         self.path = Some(path.clone());
         Ok((path, system))
     }
-}
 
-/// Returns the path of the system `id` in a collection, or of its only system.
-fn choose(collection: &Value, id: Option<&str>) -> Result<String, Failure> {
-    fn id_of(path: &str) -> &str {
-        path.trim_end_matches('/').rsplit('/').next().unwrap_or_default()
+    /// Returns the path of the configured system, or else of the only one that can be switched.
+    fn choose(&mut self) -> Result<String, Failure> {
+        fn id_of(path: &str) -> &str {
+            path.trim_end_matches('/').rsplit('/').next().unwrap_or_default()
+        }
+        let collection = self.get(SYSTEMS)?.success("list its systems")?.body;
+        let all: Vec<&str> = links(&collection["Members"]).collect();
+        let mut matching = Vec::new();
+        for &path in &all {
+            let is_matching = match &self.id {
+                Some(id) => id == id_of(path),
+                None if all.len() == 1 => true,
+                // A GPU server lists its GPU board as a system without this action.
+                None => self.get(path)?.success("describe a system")?.body["Actions"][RESET].is_object(),
+            };
+            matching.extend(is_matching.then_some(path));
+        }
+        if let [path] = matching[..] {
+            return Ok(path.to_owned());
+        }
+        let ids = quoted(&all.into_iter().map(id_of).collect::<Vec<_>>().join(", "));
+        Err(Failure::Refused(if ids.is_empty() {
+            "the BMC lists no Redfish system: check bmc.address, or set bmc.protocol = \"ipmi\"".to_owned()
+        } else {
+            format!("set bmc.system to one of the systems of the BMC: {ids}")
+        }))
     }
-    let all: Vec<&str> = links(&collection["Members"]).collect();
-    let mut matching = all.iter().filter(|path| id.is_none_or(|id| id == id_of(path)));
-    if let (Some(path), None) = (matching.next(), matching.next()) {
-        return Ok((*path).to_owned());
-    }
-    let ids = quoted(&all.into_iter().map(id_of).collect::<Vec<_>>().join(", "));
-    Err(Failure::Refused(if ids.is_empty() {
-        "the BMC lists no Redfish system: check bmc.address, or set bmc.protocol = \"ipmi\"".to_owned()
-    } else {
-        format!("set bmc.system to one of the systems of the BMC: {ids}")
-    }))
 }
 
 fn state_of(system: &Value) -> Result<State, Failure> {
@@ -182,7 +194,7 @@ impl<H: Https> Controller for Redfish<H> {
             if state_of(&system) == Ok(wanted) {
                 return Ok(());
             }
-            let action = &system["Actions"]["#ComputerSystem.Reset"];
+            let action = &system["Actions"][RESET];
             let allowed = action["ResetType@Redfish.AllowableValues"].as_array();
             let allows = |kind: &str| allowed.is_some_and(|all| all.iter().any(|one| one == kind));
             let kind = match wanted {
@@ -280,7 +292,7 @@ mod tests {
             ("HTTP/1.1 200 OK\n\n{\"Members\": [{\"@odata.id\": \"/a\"}]}", 2, "no power state"),
             (
                 "HTTP/1.1 200 OK\n\n{\"Members\": [{\"@odata.id\": \"/a/\"}, {\"@odata.id\": \"/b\"}]}",
-                1,
+                3,
                 "BMC: a, b",
             ),
         ] {

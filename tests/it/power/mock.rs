@@ -36,6 +36,8 @@ pub enum Vendor {
     Forgetful,
     /// Has two systems, and only `ForceOn`.
     Blades,
+    /// Lists its GPU board as the first system, and has no boot mode.
+    Gpu,
     /// Refuses everything, and repeats the password.
     Talkative,
     /// Wants a new password first, and says so outside the object `error`.
@@ -99,7 +101,11 @@ pub fn server(operator: &Operator, certificate: &str) -> Arc<ServerConfig> {
 impl Mock {
     pub fn start(vendor: Vendor, key: &Arc<ServerConfig>, is_on: bool) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let mode = if vendor == Vendor::Plain { "Legacy" } else { "UEFI" };
+        let mode = match vendor {
+            Vendor::Plain => Some("Legacy"),
+            Vendor::Gpu => None,
+            _ => Some("UEFI"),
+        };
         let (key, did, macs) = (Arc::clone(key), Vec::new(), Vec::new());
         let state = State {
             vendor,
@@ -202,7 +208,11 @@ impl State {
                 (403, json!({ "@Message.ExtendedInfo": [message] }))
             }
             ("GET", SYSTEMS, Hpe) => (308, Value::Null),
-            ("GET", SYSTEMS, Blades) => members(["/systems/other".into(), "/systems/own".into()].into_iter()),
+            ("GET", "/systems/other", Blades) => (200, self.system()),
+            ("GET", "/systems/other", Gpu) => (200, json!({ "PowerState": "On" })),
+            ("GET", SYSTEMS, Blades | Gpu) => {
+                members(["/systems/other".into(), "/systems/own".into()].into_iter())
+            }
             ("GET", SYSTEMS | "/redfish/v1/Systems/", _) => members(["/systems/own".into()].into_iter()),
             ("GET", "/systems/own", _) => (200, self.system()),
             ("GET", "/settings", Lenovo) => (200, json!({ "Boot": { "BootOrder": ["Boot0001"] } })),
@@ -258,7 +268,7 @@ impl State {
             (Vendor::Plain, _, None) => (200, Value::Null),
             (Vendor::Ami, None, _) => refusal(428, "no tag"),
             (Vendor::Ami, Some("W/\"7\""), _) | (Vendor::Dell, Some(_), _) => refusal(412, "wrong tag"),
-            (Vendor::Ami, _, None | Some("Legacy")) | (Vendor::Hpe, _, Some(_)) => {
+            (Vendor::Ami, _, None | Some("Legacy")) | (Vendor::Hpe | Vendor::Gpu, _, Some(_)) => {
                 refusal(400, "wrong fields")
             }
             (vendor, _, mode) => {

@@ -57,3 +57,13 @@ fn a_network_boot_is_uefi_by_default_and_changes_no_lasting_mode() {
     assert_eq!(modes(), ["Legacy", "Legacy", "", ""]);
     assert_eq!(mocks.each_ref().map(|mock| mock.state().did.join(" ")), ["off on:pxe off on:pxe"; 4]);
 }
+
+#[test]
+fn a_gpu_board_is_not_mistaken_for_the_machine() {
+    let (operator, [mock]) = cluster([Vendor::Gpu]);
+    assert_eq!(
+        operator.done(&["power", "cycle", "n1", "--network-boot", PATIENT]),
+        "n1: switched off and on\n"
+    );
+    assert_eq!(mock.state().did, ["off", "on:pxe"]);
+}
