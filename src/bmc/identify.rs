@@ -13,11 +13,22 @@ use crate::failure::Failure;
 const PLACEHOLDERS: [&str; 2] =
     ["03000200-0400-0500-0006-000700080009", "00020003-0004-0005-0006-000700080009"];
 
+/// What a BMC says about the link of a port. If it describes a port twice, the greater value counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Link {
+    /// It does not say, or the port is disabled, virtual or not Ethernet.
+    Unknown,
+    /// The port has a link, and can boot.
+    Up,
+    /// The port has no link.
+    Down,
+}
+
 /// What a BMC knows about its machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Hardware {
-    /// Its network ports, each with whether it may have a link.
-    pub cards: BTreeMap<Mac, bool>,
+    /// Its network ports, each with its link.
+    pub cards: BTreeMap<Mac, Link>,
     /// Its UUID in lowercase, as the BMC spells it.
     pub uuid: String,
 }
@@ -39,17 +50,15 @@ impl Hardware {
         let is_local = |Mac([first, ..]): &Mac| first & 2 != 0;
         let has_global = self.cards.keys().any(|mac| !is_local(mac));
         let cards = self.cards.iter().filter(|(mac, _)| is_own(mac) && !(has_global && is_local(mac)));
-        let linked: Vec<&Mac> =
-            cards.clone().filter(|(_, is_linked)| **is_linked).map(|(mac, _)| mac).collect();
-        let cards: Vec<&Mac> = cards.map(|(mac, _)| mac).collect();
-        if let ([mac], _) | (_, [mac]) = (cards.as_slice(), linked.as_slice()) {
+        let possible: Vec<_> = cards.filter(|(_, link)| **link != Link::Down).collect();
+        if let [(mac, Link::Up)] = possible.as_slice() {
             return Ok(Identifier::Mac(**mac));
         }
         if is_uuid(&self.uuid) && all.iter().filter(|other| other.uuid == self.uuid).count() == 1 {
             return Ok(Identifier::Uuid(self.uuid.clone()));
         }
-        let listed = if cards.is_empty() { "no MAC address of its own" } else { "several MAC addresses" };
-        Err(Failure::Refused(format!("the BMC lists {listed}, and no unique UUID: use --power-on")))
+        let why = "the BMC does not tell which card boots, and has no unique UUID: use --power-on";
+        Err(Failure::Refused(why.to_owned()))
     }
 }
 
@@ -64,11 +73,12 @@ fn is_uuid(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::Link::*;
     use super::*;
 
     const UUID: &str = "4c4c4544-0042-4d10-8056-b4c04f4d3732";
 
-    fn machine(cards: &[(u8, bool)], uuid: &str) -> Hardware {
+    fn machine(cards: &[(u8, Link)], uuid: &str) -> Hardware {
         Hardware {
             cards: cards.iter().map(|&(first, link)| (Mac([first; 6]), link)).collect(),
             uuid: uuid.into(),
@@ -78,16 +88,18 @@ mod tests {
     #[test]
     fn a_mac_address_is_taken_only_if_no_other_card_can_boot() {
         let twin = UUID.replace('3', "5");
-        let other = machine(&[(0x40, true)], &twin);
+        let other = machine(&[(0x40, Up)], &twin);
         let (mac, uuid) =
             (|first| Some(Identifier::Mac(Mac([first; 6]))), Some(Identifier::Uuid(UUID.into())));
         for (own, expected) in [
-            (machine(&[(4, false)], UUID), mac(4)),
-            (machine(&[(2, true)], UUID), mac(2)),
-            (machine(&[(4, false), (8, true)], UUID), mac(8)),
-            (machine(&[(4, false), (0x40, true), (2, true)], UUID), mac(4)),
-            (machine(&[(4, true), (8, true)], UUID), uuid.clone()),
-            (machine(&[(4, false), (8, false), (2, true)], UUID), uuid.clone()),
+            (machine(&[(2, Up)], UUID), mac(2)),
+            (machine(&[(4, Down), (8, Up)], UUID), mac(8)),
+            (machine(&[(4, Up), (0x40, Up), (2, Up)], UUID), mac(4)),
+            (machine(&[(4, Down)], UUID), uuid.clone()),
+            (machine(&[(4, Unknown)], UUID), uuid.clone()),
+            (machine(&[(4, Up), (8, Up)], UUID), uuid.clone()),
+            (machine(&[(4, Up), (8, Unknown)], UUID), uuid.clone()),
+            (machine(&[(4, Down), (8, Down), (2, Up)], UUID), uuid.clone()),
             (machine(&[], UUID), uuid),
             (machine(&[], &twin), None),
             (machine(&[], PLACEHOLDERS[0]), None),

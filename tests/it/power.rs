@@ -229,7 +229,8 @@ fn machines_get_their_names_from_their_bmcs() {
     ];
     let mocks = machines.map(|(vendor, macs)| {
         let mock = Mock::start(vendor, &key, false);
-        mock.state().macs = macs;
+        mock.state().cards =
+            macs.iter().map(|mac| json!({ "MACAddress": mac, "LinkStatus": "LinkUp" })).collect();
         mock
     });
     let (ports, known) = (mocks.each_ref().map(|mock| mock.port), "node.known.mac = '0c:c4:7a:00:00:09'\n");

@@ -1,6 +1,6 @@
 //! Finds the MAC addresses of a Redfish system.
 //!
-//! `EthernetInterfaces` can be empty or list only zeros. Then the addresses may be among the chassis' `NetworkAdapters`.
+//! `EthernetInterfaces` can be empty, or list only zeros or the link to the BMC. Then the addresses may be among the chassis' `NetworkAdapters`.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::{Https, Redfish, link, links};
 use crate::failure::Failure;
+use crate::identify::Link;
 
 /// Where an interface, a function or a port has its address. The first valid one counts.
 const ADDRESSES: [&str; 6] = [
@@ -23,8 +24,8 @@ const ADDRESSES: [&str; 6] = [
 const PARTS: [&str; 3] = ["NetworkDeviceFunctions", "Ports", "NetworkPorts"];
 
 impl<H: Https> Redfish<H> {
-    /// Returns the network ports of `system`, each with whether it may have a link.
-    pub(super) fn cards(&mut self, system: &Value) -> Result<BTreeMap<Mac, bool>, Failure> {
+    /// Returns the network ports of `system`, each with its link.
+    pub(super) fn cards(&mut self, system: &Value) -> Result<BTreeMap<Mac, Link>, Failure> {
         let mut cards = BTreeMap::new();
         add(&mut cards, &self.members(&system["EthernetInterfaces"])?);
         // The adapters of a shared chassis belong to several machines.
@@ -54,13 +55,28 @@ impl<H: Https> Redfish<H> {
     }
 }
 
-fn add(cards: &mut BTreeMap<Mac, bool>, resources: &[Value]) {
-    for resource in resources {
+fn add(cards: &mut BTreeMap<Mac, Link>, resources: &[Value]) {
+    // A host interface is the USB link between the machine and its BMC.
+    for resource in resources.iter().filter(|resource| link(&resource["Links"]["HostInterface"]).is_none()) {
         let mut addresses =
             ADDRESSES.iter().filter_map(|place| resource.pointer(place)?.as_str()?.parse().ok());
         if let Some(mac) = addresses.find(|mac: &Mac| mac.is_unicast()) {
-            let is_down = matches!(resource["LinkStatus"].as_str(), Some("LinkDown" | "NoLink" | "Down"));
-            *cards.entry(mac).or_insert(true) &= !is_down;
+            let known = cards.entry(mac).or_insert(Link::Unknown);
+            *known = link_of(resource).max(*known);
         }
+    }
+}
+
+fn link_of(port: &Value) -> Link {
+    let cannot_boot = port["InterfaceEnabled"] == false
+        || port["Status"]["State"] == "Disabled"
+        || port["EthernetInterfaceType"] == "Virtual"
+        || ["LinkNetworkTechnology", "ActiveLinkTechnology"]
+            .iter()
+            .any(|field| port[field].as_str().is_some_and(|kind| kind != "Ethernet"));
+    match port["LinkStatus"].as_str() {
+        Some("LinkUp" | "Up") if !cannot_boot => Link::Up,
+        Some("LinkDown" | "NoLink" | "Down") => Link::Down,
+        _ => Link::Unknown,
     }
 }

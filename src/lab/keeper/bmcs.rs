@@ -50,11 +50,17 @@ const CONTROLLER: &str = "mc_setbmc 0x20\nmc_add 0x20 0 no-device-sdrs 0 1 0 0x8
 /// The configuration of `sushy-emulator`, behind the values `USER`, `PASSWORD` and `SYSTEM`.
 const SUSHY: &str = r#"
 import os, pathlib, bcrypt
+from sushy_tools.emulator.main import app
 from sushy_tools.emulator.resources.systems.fakedriver import FakeDriver
 
 def switch(self, identity, state):
     pathlib.Path("wanted.new").write_text("0" if state in ("ForceOff", "GracefulShutdown") else "1")
     os.replace("wanted.new", "wanted")
+
+@app.after_request
+def show_link(response):
+    response.set_data(response.get_data().replace(b'"MACAddress":', b'"LinkStatus": "LinkUp", "MACAddress":'))
+    return response
 
 FakeDriver.set_power_state = switch
 FakeDriver.get_power_state = lambda self, identity: "On" if pathlib.Path("power").read_text() == "1" else "Off"

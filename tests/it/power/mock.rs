@@ -28,7 +28,7 @@ pub enum Vendor {
     Hpe,
     /// Needs its entity tag without `W/`, and the boot mode.
     Ami,
-    /// Has a settings resource, refuses entity tags, and lists MAC addresses only under its adapters.
+    /// Has a settings resource, and refuses entity tags.
     Dell,
     /// Has a settings resource without the override.
     Lenovo,
@@ -55,7 +55,10 @@ pub struct State {
     pub wrong: usize,
     /// The connections that have carried a request.
     pub connections: usize,
-    pub macs: Vec<&'static str>,
+    /// Its `EthernetInterfaces`.
+    pub cards: Vec<Value>,
+    /// The addresses and link states under the network adapter of its chassis.
+    pub ports: Vec<(&'static str, &'static str)>,
     /// The statuses of its next answers, once it has reported that the machine is off.
     pub troubles: Vec<u16>,
     has_reported_off: bool,
@@ -106,7 +109,7 @@ impl Mock {
             Vendor::Gpu => None,
             _ => Some("UEFI"),
         };
-        let (key, did, macs) = (Arc::clone(key), Vec::new(), Vec::new());
+        let (key, did) = (Arc::clone(key), Vec::new());
         let state = State {
             vendor,
             key,
@@ -115,7 +118,8 @@ impl Mock {
             requests: 0,
             wrong: 0,
             connections: 0,
-            macs,
+            cards: Vec::new(),
+            ports: Vec::new(),
             troubles: Vec::new(),
             has_reported_off: false,
             boot: json!({ TARGET: "None", ENABLED: "Disabled", MODE: mode }),
@@ -199,8 +203,8 @@ impl State {
             return refusal(self.troubles.remove(0), "not now");
         }
         self.has_reported_off |= !self.is_on && path == "/systems/own";
-        let cards = |kind: &str| members((0..self.macs.len()).map(|number| format!("/{kind}/{number}")));
-        let mac = || self.macs[path.rsplit('/').next().unwrap().parse::<usize>().unwrap()];
+        let list = |count: usize| members((0..count).map(|number| format!("{path}/{number}")));
+        let number = || path.rsplit('/').next().unwrap().parse::<usize>().unwrap();
         match (method, path, self.vendor) {
             (_, _, Talkative) => refusal(403, &format!("{PASSWORD} has expired")),
             (_, _, Unpacked) => {
@@ -217,17 +221,20 @@ impl State {
             ("GET", "/systems/own", _) => (200, self.system()),
             ("GET", "/settings", Lenovo) => (200, json!({ "Boot": { "BootOrder": ["Boot0001"] } })),
             ("GET", "/settings", _) => (200, json!({ "Boot": self.boot })),
-            ("GET", "/interfaces", _) => cards("interfaces"),
+            ("GET", "/interfaces", _) => list(self.cards.len()),
             ("GET", "/chassis", _) => (200, json!({ "NetworkAdapters": link("/adapters") })),
             ("GET", "/adapters", _) => members(["/adapter".into()].into_iter()),
-            ("GET", "/adapter", _) => (200, json!({ "NetworkDeviceFunctions": link("/functions") })),
-            ("GET", "/functions", _) => cards("functions"),
-            ("GET", _, Dell) if path.starts_with("/interfaces/") => {
-                (200, json!({ "MACAddress": "00:00:00:00:00:00" }))
+            ("GET", "/adapter", _) => {
+                (200, json!({ "NetworkDeviceFunctions": link("/functions"), "NetworkPorts": link("/ports") }))
             }
-            ("GET", _, _) if path.starts_with("/interfaces/") => (200, json!({ "MACAddress": mac() })),
+            ("GET", "/functions" | "/ports", _) => list(self.ports.len()),
+            ("GET", _, _) if path.starts_with("/interfaces/") => (200, self.cards[number()].clone()),
             ("GET", _, _) if path.starts_with("/functions/") => {
-                (200, json!({ "Ethernet": { "MACAddress": mac() } }))
+                (200, json!({ "Ethernet": { "MACAddress": self.ports[number()].0 } }))
+            }
+            ("GET", _, _) if path.starts_with("/ports/") => {
+                let (mac, link) = self.ports[number()];
+                (200, json!({ "AssociatedNetworkAddresses": [mac], "LinkStatus": link }))
             }
             ("PATCH", _, _) if path == if self.vendor == Dell { "/settings" } else { "/systems/own" } => {
                 self.patch(tag, &body["Boot"])

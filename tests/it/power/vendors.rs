@@ -1,5 +1,7 @@
 //! BMCs that are busy, ignore a request, or describe their machines in a vendor's own way.
 
+use serde_json::{Value, json};
+
 use super::mock::{self, Mock, PASSWORD, Vendor};
 use super::{PATIENT, configure, partly, store};
 use crate::configuration::operator::{Operator, has};
@@ -66,4 +68,45 @@ fn a_gpu_board_is_not_mistaken_for_the_machine() {
         "n1: switched off and on\n"
     );
     assert_eq!(mock.state().did, ["off", "on:pxe"]);
+}
+
+#[test]
+fn only_a_real_card_with_a_known_link_names_a_machine() {
+    const MAC: &str = "00:00:5e:00:53:01";
+    const OTHER: &str = "00:00:5e:00:53:02";
+    let card = |mac: &str, link: Option<&str>, more: Value| {
+        let mut card = more;
+        (card["MACAddress"], card["LinkStatus"]) = (mac.into(), link.into());
+        card
+    };
+    let (up, down, plain) = (Some("LinkUp"), Some("LinkDown"), || json!({}));
+    let disabled = || json!({ "InterfaceEnabled": false });
+    let vlan = || json!({ "EthernetInterfaceType": "Virtual" });
+    let to_bmc =
+        card("00:00:5e:00:53:ff", up, json!({ "Links": { "HostInterface": { "@odata.id": "/usb" } } }));
+    let adapter = || vec![(OTHER, "Down"), (MAC, "Up")];
+    let (operator, [mock]) = cluster([Vendor::Plain]);
+    for (shape, cards, ports, is_known) in [
+        ("Dell", vec![card(OTHER, down, plain()), card(MAC, None, disabled())], vec![], false),
+        ("HPE", vec![card(MAC, None, json!({ "InterfaceEnabled": null }))], vec![], false),
+        (
+            "Supermicro",
+            vec![json!({ "MACAddress": MAC, "Status": { "State": "Disabled" } }), to_bmc.clone()],
+            vec![],
+            false,
+        ),
+        ("Lenovo", vec![to_bmc.clone()], adapter(), true),
+        ("AMI", vec![card(OTHER, down, disabled()), card(MAC, up, plain())], vec![], true),
+        ("DMTF", vec![card(MAC, up, plain()), card(MAC, up, vlan()), to_bmc.clone()], vec![], true),
+        ("zeros", vec![card("00:00:00:00:00:00", up, plain())], adapter(), true),
+        ("only the link to the BMC", vec![to_bmc.clone()], vec![], false),
+        ("only a VLAN", vec![card(MAC, up, vlan())], vec![], false),
+        ("disabled", vec![card(MAC, up, disabled())], vec![], false),
+        ("InfiniBand", vec![card(MAC, up, json!({ "LinkNetworkTechnology": "InfiniBand" }))], vec![], false),
+    ] {
+        mock.state().cards = cards;
+        mock.state().ports = ports;
+        let named = operator.done(&["config", "name", "n1", "--bmc", PATIENT]);
+        assert!(named.contains(if is_known { MAC } else { "uuid = " }), "{shape}: {named}");
+    }
 }
