@@ -35,6 +35,11 @@ impl Password {
     pub(crate) fn expose(&self) -> &str {
         &self.0
     }
+
+    /// Whether it begins or ends with a space, which is often a mistake.
+    pub fn is_padded(&self) -> bool {
+        self.0.trim() != self.0
+    }
 }
 
 impl TryFrom<String> for Password {
@@ -118,13 +123,14 @@ impl Vault {
         );
         let mut text = String::new();
         file.read_to_string(&mut text).with_context(cannot)?;
-        // The parser's own message may quote a password.
         serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
-            anyhow!(
-                "{}:{}: this file is damaged: remove it, and store the passwords again",
-                path.display(),
-                error.line()
-            )
+            // Unless it is about the syntax, the parser's own message may quote a password.
+            let why = if error.is_data() {
+                "no valid `password` or `command`".to_owned()
+            } else {
+                error.to_string()
+            };
+            anyhow!("{}:{}: {why}: correct this JSON file", path.display(), error.line())
         })
     }
 

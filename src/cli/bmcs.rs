@@ -1,9 +1,13 @@
 //! `bootfabric bmc`: the passwords and pinned certificates of BMCs, which stay on this computer.
 
-use std::collections::BTreeSet;
-use std::io::{IsTerminal, Read};
+mod password_list;
 
-use anyhow::{bail, ensure};
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{IsTerminal, Read};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, anyhow, bail, ensure};
 use bmc::failure::Failure;
 use bmc::fleet::present_key;
 use bmc::vault::{ALL, Password, Source, Vault};
@@ -19,6 +23,8 @@ use super::terminal::Mode;
 
 /// Most bytes of standard input that are read for a password.
 const MAX_INPUT: u64 = 4096;
+/// Most bytes of a list of passwords: 100,000 machines with long ones.
+const MAX_LIST: u64 = 16 << 20;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -35,6 +41,7 @@ own password, else that of its last group that has one, else that of all.
 
 Examples:
   bootfabric bmc password all
+  bootfabric bmc password --list delivery.txt
   bootfabric bmc password @gpu --command 'pass show bmc/{name}'")]
     Password(PasswordArgs),
     /// Pin the present certificates of BMCs, such as replaced ones
@@ -46,8 +53,11 @@ Examples:
 #[derive(Debug, clap::Args)]
 struct PasswordArgs {
     /// Machines and groups, such as n[01-32],@gpu; or all
-    #[arg(value_name = "RANGE")]
-    range: String,
+    #[arg(value_name = "RANGE", required_unless_present = "list")]
+    range: Option<String>,
+    /// Read lines of a machine's name and its password
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["range", "command", "remove"])]
+    list: Option<PathBuf>,
     /// Store a shell command that prints the password
     #[arg(long, value_name = "COMMAND")]
     command: Option<String>,
@@ -101,9 +111,12 @@ fn password(args: &PasswordArgs) -> anyhow::Result<()> {
     home.trust_root()?;
     let Bmcs { configuration, .. } = Bmcs::open(&args.target)?;
     let (vault, names) = (Vault::of(&home), configuration.names().collect::<BTreeSet<_>>());
-    let stored = vault.passwords()?;
+    if let Some(file) = &args.list {
+        return store_list(args, file, &vault, &names);
+    }
+    let (stored, range) = (vault.passwords()?, args.range.as_deref().unwrap_or_default());
     let mut keys = BTreeSet::new();
-    for entry in expand(&args.range).map_err(anyhow::Error::msg)? {
+    for entry in expand(range).map_err(anyhow::Error::msg)? {
         // A machine or a group may have left the configuration since.
         if !(args.remove && stored.0.contains_key(&entry)) {
             configuration.select(&entry).map_err(anyhow::Error::msg)?;
@@ -138,24 +151,60 @@ fn password(args: &PasswordArgs) -> anyhow::Result<()> {
     let has_other = |name: &String| {
         passwords.entry(name, configuration.groups_of(Some(name))).is_some_and(|(key, _)| !keys.contains(key))
     };
-    let others: Vec<String> =
-        configuration.select(&args.range).into_iter().flatten().filter(has_other).collect();
+    let others: Vec<String> = configuration.select(range).into_iter().flatten().filter(has_other).collect();
     if !args.remove && !others.is_empty() {
         eprintln!("note: a more specific password takes precedence for {}: see `bmc list`", folded(&others));
     }
+    if matches!(&source, Some(Source::Password(password)) if password.is_padded()) {
+        note_spaces(&list);
+    }
+    report(args, &vault, &keys)
+}
+
+fn store_list(args: &PasswordArgs, file: &Path, vault: &Vault, names: &BTreeSet<&str>) -> anyhow::Result<()> {
+    let (mut text, place) = (String::new(), file.display());
+    let length = File::open(file).and_then(|file| file.take(MAX_LIST).read_to_string(&mut text));
+    let length = length.with_context(|| format!("cannot read {place} as UTF-8 text"))?;
+    ensure!((length as u64) < MAX_LIST, "{place} is longer than 16 MiB: split it");
+    let list = password_list::parse(&text, names).map_err(|(line, why)| anyhow!("{place}:{line}: {why}"))?;
+    ensure!(
+        !list.is_empty(),
+        "{place} has no passwords: write a name, a space and the password on each line"
+    );
+    let padded =
+        fold(list.iter().filter(|(_, password)| password.is_padded()).map(|(name, _)| name.as_str()));
+    let keys = list.keys().cloned().collect();
+    vault.change(|passwords| {
+        passwords.0.extend(list.into_iter().map(|(name, password)| (name, Source::Password(password))));
+        Ok(())
+    })?;
+    if !padded.is_empty() {
+        note_spaces(&padded);
+    }
+    report(args, vault, &keys)
+}
+
+fn note_spaces(list: &str) {
+    eprintln!(
+        "note: the password of {list} begins or ends with a space: if that is a mistake, store it again"
+    );
+}
+
+/// Says which entries have changed.
+fn report(args: &PasswordArgs, vault: &Vault, keys: &BTreeSet<String>) -> anyhow::Result<()> {
     let file = vault.passwords_path();
     if args.target.common.json {
         return print_json(&json!({ "entries": keys, "removed": args.remove, "file": file }));
     }
-    let done = match &source {
-        None => "removed the password of",
-        Some(Source::Password(_)) => "stored the password of",
-        Some(Source::Command(_)) => {
+    let done = match args.command {
+        None if args.remove => "removed the password of",
+        None => "stored the password of",
+        Some(_) => {
             eprintln!("note: the command has not run yet: `bootfabric power status` tries it");
             "stored the password command of"
         }
     };
-    print_line(&format!("{done} {list} in {}", file.display()))
+    print_line(&format!("{done} {} in {}", fold(keys.iter().map(String::as_str)), file.display()))
 }
 
 fn read_password(list: &str) -> anyhow::Result<Password> {

@@ -218,6 +218,34 @@ fn a_password_is_in_no_argument_log_or_backup() {
 }
 
 #[test]
+fn a_list_of_passwords_is_stored_whole_or_not_at_all() {
+    let operator = Operator::new();
+    configure(&operator, [1, 2, 3], "");
+    let (file, command) = (operator.path("fabric/bmc/passwords"), ["bmc", "password", "--list", "list"]);
+    for wrong in ["n2,secret", "secret n2", "n1 secret", "n2 \t"] {
+        operator.write("list", format!("n1 a\n{wrong}\n"));
+        let errors = operator.refused(&command);
+        assert!(errors.contains("list:2: ") && !errors.contains("secret") && !file.exists(), "{errors}");
+    }
+    operator.write("list", "\u{feff}# delivery\r\nn1\t#a b\r\n\r\nn2  b \r\nn3 c");
+    let output = operator.run(&command);
+    has(&String::from_utf8_lossy(&output.stderr), &["the password of n2 begins or ends with a space"]);
+    has(&succeeded(output), &["stored the password of n[1-3]"]);
+    let stored: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+    assert_eq!(
+        ["n1", "n2", "n3"].map(|name| stored[name]["password"].as_str().unwrap()),
+        ["#a b", "b ", "c"]
+    );
+
+    for (entry, expected) in [(r#"{"password": "secret"},"#, "trailing comma"), (r#""secret""#, "no valid")] {
+        fs::write(&file, format!("{{\n\"n1\": {entry}}}")).unwrap();
+        let errors = operator.refused(&["bmc", "list"]);
+        has(&errors, &["passwords:2: ", expected, "correct this JSON file"]);
+        assert!(!errors.contains("secret"), "{errors}");
+    }
+}
+
+#[test]
 fn machines_get_their_names_from_their_bmcs() {
     let operator = Operator::new();
     let (key, _) = mock::key(&operator, mock::RSA);
