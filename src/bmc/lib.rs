@@ -13,8 +13,8 @@
 //! | [`vault`] | the operator's files: passwords, pinned keys, past resets |
 //! | [`fleet`] | many BMCs at once |
 //!
-//! Every machine downloads this program as its first stage, so TLS 1.2 and RMCP+ are left to `curl` and
-//! `ipmitool`. They get the password on standard input or in the environment, never as an argument.
+//! Outdated kinds of TLS are left to `curl`, and RMCP+ to `ipmitool`.
+//! They get the password on standard input or in the environment, never as an argument.
 
 mod child;
 mod curl;

@@ -1,7 +1,6 @@
 //! An open TLS connection to a BMC, with the fingerprint of the key that the BMC has proved to own.
 //!
-//! It accepts any key: the caller compares the fingerprint before it sends a request. It offers only what adds little to
-//! the program's size: TLS 1.3 with X25519, which nodes need anyway, and RSA or P-384 keys.
+//! It accepts any key: the caller compares the fingerprint before it sends a request.
 
 mod config;
 

@@ -11,7 +11,7 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Output, Stdio};
 
-use mock::{Mock, PASSWORD, Vendor};
+use mock::{Mock, PASSWORD, Tls, Vendor};
 use model::marks::{self, Kind};
 use serde_json::{Value, json};
 
@@ -48,7 +48,7 @@ fn partly(output: Output) -> String {
 #[test]
 fn the_machines_of_all_vendors_are_cycled_into_a_network_boot() {
     let operator = Operator::new();
-    let (key, _) = mock::key(&operator, mock::RSA);
+    let (key, _) = mock::key(&operator, Tls::Usual);
     let vendors = [Vendor::Plain, Vendor::Hpe, Vendor::Ami, Vendor::Dell, Vendor::Blades];
     let mocks = vendors.map(|vendor| Mock::start(vendor, &key, vendor != Vendor::Plain));
     let more = "node.n5.bmc.system = 'own'\ngroup.g = {}\nnode.'n[3-5]'.group = 'g'\n";
@@ -78,7 +78,7 @@ fn the_machines_of_all_vendors_are_cycled_into_a_network_boot() {
 #[test]
 fn each_fault_is_named_and_the_other_machines_are_served() {
     let operator = Operator::new();
-    let (key, _) = mock::key(&operator, mock::RSA);
+    let (key, _) = mock::key(&operator, Tls::Usual);
     let vendors = [Vendor::Plain, Vendor::Plain, Vendor::Blades, Vendor::Talkative, Vendor::Plain];
     let mocks = vendors.map(|vendor| Mock::start(vendor, &key, false));
     // n6 shares the BMC of n2.
@@ -132,12 +132,12 @@ fn silent_bmcs_and_old_tls_get_their_own_advice() {
 
 #[test]
 fn only_a_pinned_key_gets_the_password() {
-    for kind in [mock::RSA, mock::P384, mock::P256] {
+    for kind in [Tls::Usual, Tls::New, Tls::Outdated] {
         check_pinning(kind);
     }
 }
 
-fn check_pinning(kind: &str) {
+fn check_pinning(kind: Tls) {
     let operator = Operator::new();
     let (old, old_print) = mock::key(&operator, kind);
     fs::rename(operator.path("certificate"), operator.path("old")).unwrap();
@@ -155,11 +155,11 @@ fn check_pinning(kind: &str) {
     has(&String::from_utf8_lossy(&status().stderr), &["pinned the certificates of n1"]);
     has(&operator.done(&["bmc", "list"]), &[&old_print]);
     // curl needs a connection for each request.
-    assert_eq!(mock.state().connections, if kind == mock::P256 { 2 } else { 1 }, "{kind}");
+    assert_eq!(mock.state().connections, if kind == Tls::Outdated { 2 } else { 1 }, "{kind:?}");
 
     // The pinned certificate is public, so it counts only with its key.
     let requests = mock.state().requests;
-    mock.state().key = mock::server(&operator, "old");
+    mock.state().key = mock::server(&operator, "old", kind);
     has(&partly(status()), &["the TLS handshake failed"]);
 
     mock.state().key = new;
@@ -186,7 +186,7 @@ fn check_pinning(kind: &str) {
 #[test]
 fn a_password_is_in_no_argument_log_or_backup() {
     let operator = Operator::new();
-    let mock = Mock::start(Vendor::Plain, &mock::key(&operator, mock::P256).0, true);
+    let mock = Mock::start(Vendor::Plain, &mock::key(&operator, Tls::Outdated).0, true);
     configure(&operator, [mock.port], "");
     store(&operator, "all", PASSWORD);
     let file = operator.path("fabric/bmc/passwords");
@@ -248,7 +248,7 @@ fn a_list_of_passwords_is_stored_whole_or_not_at_all() {
 #[test]
 fn machines_get_their_names_from_their_bmcs() {
     let operator = Operator::new();
-    let (key, _) = mock::key(&operator, mock::RSA);
+    let (key, _) = mock::key(&operator, Tls::Usual);
     let machines = [
         (Vendor::Plain, vec!["0C:C4:7A:00:00:01", "BE:3A:F2:00:00:00"]),
         (Vendor::Dell, vec!["0C-C4-7A-00-00-02"]),
@@ -289,7 +289,7 @@ fn soak_a_thousand_bmcs_of_which_fifty_are_dead() {
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, most.min(8192), most).unwrap();
     let operator = Operator::new();
-    let (key, _) = mock::key(&operator, mock::RSA);
+    let (key, _) = mock::key(&operator, Tls::Usual);
     let mut dead = Vec::new();
     let port = |number| {
         if number % 20 != 0 {

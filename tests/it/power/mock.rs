@@ -74,30 +74,43 @@ pub struct Mock {
     state: Arc<Mutex<State>>,
 }
 
-/// The kinds of keys, as options of `openssl req`. The program leaves the last one to curl.
-pub const RSA: &str = "rsa:2048";
-pub const P384: &str = "ec -pkeyopt ec_paramgen_curve:P-384";
-pub const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
+/// The kinds of TLS that BMCs have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Tls {
+    /// TLS 1.2 with an RSA key.
+    Usual,
+    /// TLS 1.3 with an elliptic curve.
+    New,
+    /// A certificate of an old version, which only curl accepts.
+    Outdated,
+}
 
 /// Makes a new key with a self-signed certificate. Also returns its fingerprint, as openssl computes it.
-pub fn key(operator: &Operator, kind: &str) -> (Arc<ServerConfig>, String) {
+pub fn key(operator: &Operator, tls: Tls) -> (Arc<ServerConfig>, String) {
+    let kind = if tls == Tls::New { "ec -pkeyopt ec_paramgen_curve:P-256" } else { "rsa:2048" };
     let script = format!(
         "openssl req -x509 -newkey {kind} -nodes -subj /CN=bmc -keyout key.pem -outform DER -out certificate && \
          openssl pkcs8 -topk8 -nocrypt -in key.pem -outform DER -out key && \
          openssl pkey -in key.pem -pubout -outform DER | openssl dgst -sha256 -binary | base64"
     );
     let fingerprint = format!("sha256//{}", operator.ask("sh", &["-c", &script]).trim());
-    (server(operator, "certificate"), fingerprint)
+    (server(operator, "certificate", tls), fingerprint)
 }
 
 /// Returns a server that signs with the newest key, and shows the certificate in this file, whether they match or not.
-pub fn server(operator: &Operator, certificate: &str) -> Arc<ServerConfig> {
-    let [certificate, key] = [certificate, "key"].map(|name| std::fs::read(operator.path(name)).unwrap());
+pub fn server(operator: &Operator, certificate: &str, tls: Tls) -> Arc<ServerConfig> {
+    let [mut certificate, key] = [certificate, "key"].map(|name| std::fs::read(operator.path(name)).unwrap());
+    if tls == Tls::Outdated {
+        // The version follows the headers of two sequences (RFC 5280, section 4.1).
+        assert_eq!(certificate[8..13], [0xa0, 3, 2, 1, 2]);
+        certificate[12] = 1;
+    }
+    let version = if tls == Tls::New { &rustls::version::TLS13 } else { &rustls::version::TLS12 };
     let provider = rustls::crypto::ring::default_provider();
     let key = provider.key_provider.load_private_key(PrivatePkcs8KeyDer::from(key).into()).unwrap();
     let key = SingleCertAndKey::from(CertifiedKey::new(vec![certificate.into()], key));
     let config = ServerConfig::builder_with_provider(provider.into());
-    let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+    let config = config.with_protocol_versions(&[version]).unwrap().with_no_client_auth();
     Arc::new(config.with_cert_resolver(Arc::new(key)))
 }
 

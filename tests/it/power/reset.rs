@@ -49,7 +49,7 @@ fn only_a_silent_machine_on_trial_hangs() {
 #[test]
 fn a_machine_that_hangs_is_reset_once() {
     let operator = Operator::new();
-    let (key, _) = mock::key(&operator, mock::RSA);
+    let (key, _) = mock::key(&operator, mock::Tls::Usual);
     // n1 hangs, a person has switched n2 off, and another machine calls itself n3.
     let mocks = Arc::new([true, false, true].map(|is_on| Mock::start(Vendor::Plain, &key, is_on)));
     let macs = "node.n1.mac = '52:54:00:00:00:01'\nnode.n2.mac = '52:54:00:00:00:02'\n";

@@ -9,7 +9,7 @@ use crate::configuration::operator::{Operator, has};
 /// Returns an operator whose machines `n1`, `n2` and so on are on, and have the BMCs of these vendors.
 fn cluster<const N: usize>(vendors: [Vendor; N]) -> (Operator, [Mock; N]) {
     let operator = Operator::new();
-    let (key, _) = mock::key(&operator, mock::RSA);
+    let (key, _) = mock::key(&operator, mock::Tls::Usual);
     let mocks = vendors.map(|vendor| Mock::start(vendor, &key, true));
     configure(&operator, mocks.iter().map(|mock| mock.port), "");
     store(&operator, "all", PASSWORD);
