@@ -13,7 +13,8 @@ use bmc::fleet::present_key;
 use bmc::vault::{ALL, Password, Source, Vault};
 use clap::Subcommand;
 use model::configuration::bmc::Protocol;
-use model::configuration::names::{expand, fold};
+use model::configuration::directory::Directory;
+use model::configuration::names::{fold, typed};
 use serde_json::json;
 
 use super::bmc_target::{Bmcs, PaceArgs, error_json, folded, lines, verdict};
@@ -110,23 +111,24 @@ fn password(args: &PasswordArgs) -> anyhow::Result<()> {
     let home = args.target.home()?;
     home.trust_root()?;
     let Bmcs { configuration, .. } = Bmcs::open(&args.target)?;
-    let (vault, names) = (Vault::of(&home), configuration.names().collect::<BTreeSet<_>>());
+    let (vault, directory) = (Vault::of(&home), Directory::of(&configuration));
     if let Some(file) = &args.list {
-        return store_list(args, file, &vault, &names);
+        return store_list(args, file, &vault, &directory);
     }
     let (stored, range) = (vault.passwords()?, args.range.as_deref().unwrap_or_default());
     let mut keys = BTreeSet::new();
-    for entry in expand(range).map_err(anyhow::Error::msg)? {
+    for entry in typed(range).map_err(anyhow::Error::msg)? {
         // A machine or a group may have left the configuration since.
-        if !(args.remove && stored.0.contains_key(&entry)) {
-            configuration.select(&entry).map_err(anyhow::Error::msg)?;
+        let is_stored = args.remove && stored.0.contains_key(&entry);
+        if !is_stored {
+            configuration.select_among(&entry, &directory).map_err(anyhow::Error::msg)?;
         }
-        keys.insert(match entry.strip_prefix('@').unwrap_or(&entry) {
-            _ if names.contains(entry.as_str()) || args.remove && stored.0.contains_key(&entry) => {
-                entry.clone()
-            }
-            ALL => ALL.to_owned(),
-            group => format!("@{group}"),
+        let machine = directory.find(&entry);
+        keys.insert(match (entry.strip_prefix('@').unwrap_or(&entry), machine) {
+            _ if is_stored || machine == Some(entry.as_str()) => entry.clone(),
+            (ALL, _) => ALL.to_owned(),
+            (group, Some(machine)) if !configuration.has_group(group) => machine.to_owned(),
+            (group, _) => format!("@{group}"),
         });
     }
     let list = fold(keys.iter().map(String::as_str));
@@ -161,12 +163,13 @@ fn password(args: &PasswordArgs) -> anyhow::Result<()> {
     report(args, &vault, &keys)
 }
 
-fn store_list(args: &PasswordArgs, file: &Path, vault: &Vault, names: &BTreeSet<&str>) -> anyhow::Result<()> {
+fn store_list(args: &PasswordArgs, file: &Path, vault: &Vault, directory: &Directory) -> anyhow::Result<()> {
     let (mut text, place) = (String::new(), file.display());
     let length = File::open(file).and_then(|file| file.take(MAX_LIST).read_to_string(&mut text));
     let length = length.with_context(|| format!("cannot read {place} as UTF-8 text"))?;
     ensure!((length as u64) < MAX_LIST, "{place} is longer than 16 MiB: split it");
-    let list = password_list::parse(&text, names).map_err(|(line, why)| anyhow!("{place}:{line}: {why}"))?;
+    let list =
+        password_list::parse(&text, directory).map_err(|(line, why)| anyhow!("{place}:{line}: {why}"))?;
     ensure!(
         !list.is_empty(),
         "{place} has no passwords: write a name, a space and the password on each line"

@@ -227,7 +227,7 @@ fn a_list_of_passwords_is_stored_whole_or_not_at_all() {
         let errors = operator.refused(&command);
         assert!(errors.contains("list:2: ") && !errors.contains("secret") && !file.exists(), "{errors}");
     }
-    operator.write("list", "\u{feff}# delivery\r\nn1\t#a b\r\n\r\nn2  b \r\nn3 c");
+    operator.write("list", "\u{feff}# delivery\r\nn1\t#a b\r\n\r\nN2  b \r\nn3 c");
     let output = operator.run(&command);
     has(&String::from_utf8_lossy(&output.stderr), &["the password of n2 begins or ends with a space"]);
     has(&succeeded(output), &["stored the password of n[1-3]"]);
@@ -236,6 +236,8 @@ fn a_list_of_passwords_is_stored_whole_or_not_at_all() {
         ["n1", "n2", "n3"].map(|name| stored[name]["password"].as_str().unwrap()),
         ["#a b", "b ", "c"]
     );
+    store(&operator, "N3", "d");
+    has(&operator.done(&["bmc", "password", "n3", "--remove"]), &["removed the password of n3"]);
 
     for (entry, expected) in [(r#"{"password": "secret"},"#, "trailing comma"), (r#""secret""#, "no valid")] {
         fs::write(&file, format!("{{\n\"n1\": {entry}}}")).unwrap();

@@ -44,6 +44,11 @@ impl Configuration {
         Ok(names::sorted(selected.into_iter()).into_iter().map(str::to_owned).collect())
     }
 
+    /// Whether there is a section `[group.NAME]`.
+    pub fn has_group(&self, name: &str) -> bool {
+        self.group_sections.contains(name)
+    }
+
     /// Returns the machines that have a hardware address, a client identifier or a UUID.
     pub fn identified(&self) -> BTreeSet<&str> {
         self.names.values().map(String::as_str).collect()
