@@ -2,6 +2,7 @@
 //!
 //! | module | owns |
 //! |---|---|
+//! | `dmi` | the firmware's texts, without fillers |
 //! | `smbios` | memory modules and processors, as the firmware lists them |
 //! | `pci` | cards, and their names |
 //! | `ports` | network ports |
@@ -12,6 +13,7 @@
 //! It changes nothing and opens no disk. What cannot be read stays empty.
 
 mod describe;
+mod dmi;
 mod ipmi;
 pub mod lldp;
 mod pci;
@@ -35,9 +37,6 @@ use crate::disk::device;
 const MAX_TEXT: usize = 120;
 /// Longest list. Large storage servers have a few hundred disks.
 const MAX_LIST: usize = 1024;
-/// What firmware reports for fields that the vendor has not filled in, in lower case.
-const PLACEHOLDERS: [&str; 6] =
-    ["to be filled by o.e.m.", "default string", "not specified", "system serial number", "none", "unknown"];
 
 /// The hardware of a machine. Field names are an interface. Unknown texts are empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,7 +48,7 @@ pub struct Hardware {
     pub model: String,
     /// Its serial number, or else that of its mainboard.
     pub serial: String,
-    /// The UUID that its firmware reports.
+    /// The UUID that its firmware reports, unless many boards share it.
     pub uuid: String,
     /// The version of its BIOS or UEFI firmware.
     pub firmware: String,
@@ -181,11 +180,8 @@ impl Hardware {
         let sys = Path::new("/sys");
         let tables = fs::read(sys.join("firmware/dmi/tables/DMI")).unwrap_or_default();
         let tables = smbios::Tables::parse(&tables);
-        let firmware = |names: &[&str]| {
-            let texts = names.iter().map(|name| text(&sys.join("class/dmi/id"), name));
-            let mut texts = texts.filter(|text| !PLACEHOLDERS.contains(&text.to_lowercase().as_str()));
-            texts.find(|text| !text.is_empty()).unwrap_or_default()
-        };
+        let id = sys.join("class/dmi/id");
+        let firmware = |names: &[&str]| dmi::first(&id, names);
         let (bmc, bmc_problem) = match ipmi::bmc_address(tables.has_bmc) {
             Ok(address) => (address, String::new()),
             Err(problem) => (None, problem),
@@ -194,14 +190,14 @@ impl Hardware {
         Self {
             vendor: firmware(&["sys_vendor", "board_vendor"]),
             model: firmware(&["product_name", "board_name"]),
-            serial: firmware(&["product_serial", "board_serial"]),
-            uuid: firmware(&["product_uuid"]),
+            serial: dmi::serial(&id),
+            uuid: crate::identity::uuid().map(|uuid| uuid.to_string()).unwrap_or_default(),
             firmware: firmware(&["bios_version"]),
             firmware_date: firmware(&["bios_date"]),
             firmware_type: if Path::new(efi::FIRMWARE).exists() { "UEFI" } else { "BIOS" }.to_owned(),
             secure_boot: efi::Variables::of_this_machine().as_ref().map_or("", secure_boot).to_owned(),
             tpm: tpm(&sys.join("class")).to_owned(),
-            processors: processors(&sys.join("devices/system/cpu"), tables.processor),
+            processors: processors(&sys.join("devices/system/cpu"), &tables.processor),
             memory: Memory { usable: linux::memory::total().unwrap_or(0), modules: tables.modules },
             cards,
             ports: Self::read_ports(switches),
@@ -285,7 +281,7 @@ fn tpm(classes: &Path) -> &'static str {
 }
 
 /// Counts the processors in `directory`. Kernels for ARM do not name the model; then the firmware's name is used.
-fn processors(directory: &Path, firmware_name: String) -> Processors {
+fn processors(directory: &Path, firmware_name: &str) -> Processors {
     let (mut sockets, mut cores, mut threads) = (BTreeSet::new(), BTreeSet::new(), 0);
     for processor in entries(directory) {
         let siblings = text(&processor, "topology/thread_siblings_list");
@@ -301,7 +297,10 @@ fn processors(directory: &Path, firmware_name: String) -> Processors {
     let model =
         info.lines().find_map(|line| Some(line.strip_prefix("model name")?.split_once(':')?.1.trim()));
     Processors {
-        model: model.map_or(firmware_name, str::to_owned),
+        model: model
+            .or(Some(firmware_name).filter(|name| !dmi::is_filler(name)))
+            .unwrap_or_default()
+            .to_owned(),
         sockets: sockets.len(),
         cores: cores.len(),
         threads,
@@ -386,7 +385,7 @@ mod tests {
             ("cpu3/online", "0"),
             ("cpufreq/boost", "1"),
         ]);
-        let Processors { sockets, cores, threads, .. } = processors(cpus.path(), String::new());
+        let Processors { sockets, cores, threads, .. } = processors(cpus.path(), "");
         assert_eq!((sockets, cores, threads), (2, 2, 3));
     }
 }

@@ -3,6 +3,8 @@
 //! Each port has a packet socket that only LLDP frames reach. Nothing waits on these sockets, so a frame wakes no
 //! process: the kernel queues it until somebody wants the ports.
 
+mod senders;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
@@ -16,6 +18,7 @@ use nix::sys::socket::{LinkAddr, MsgFlags, bind, recv, setsockopt};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, eth, socket_with};
 
 use super::{Port, ports};
+use senders::Senders;
 
 /// The group address that no bridge forwards, "nearest bridge".
 const GROUP: [u8; 8] = [0x01, 0x80, 0xc2, 0, 0, 0x0e, 0, 0];
@@ -28,6 +31,7 @@ const PORT: u8 = 2;
 const TIME_TO_LIVE: u8 = 3;
 const PORT_DESCRIPTION: u8 = 4;
 const SYSTEM_NAME: u8 = 5;
+const CAPABILITIES: u8 = 7;
 
 /// A packet socket option that `nix` lacks.
 mod option {
@@ -40,11 +44,15 @@ mod option {
     );
 }
 
-/// What a switch says about itself.
+/// What a sender says about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Announcement {
+    /// The identifiers of its chassis and its port.
+    sender: [String; 2],
     switch: String,
     port: String,
+    /// Those that are enabled; 0 if it names none.
+    capabilities: u16,
     lifetime: Duration,
 }
 
@@ -70,25 +78,35 @@ impl Announcement {
             (5, [1, a, b, c, d]) => Ipv4Addr::new(*a, *b, *c, *d).to_string(),
             (_, name) => text(name),
         };
-        let port = match fields.get(&PORT)?.split_first()? {
+        let (id, port) = match fields.get(&PORT)?.split_first()? {
             // The label of the port is then in its description.
-            (3, address) => optional(PORT_DESCRIPTION).or_else(|| mac(address))?,
+            (3, address) => {
+                (mac(address).unwrap_or_default(), optional(PORT_DESCRIPTION).or_else(|| mac(address))?)
+            }
             // Some switches send an internal index.
-            (7, index) if index.iter().all(u8::is_ascii_digit) => optional(PORT_DESCRIPTION)
-                .map_or_else(|| text(index), |label| format!("{} ({label})", text(index))),
-            (_, name) => text(name),
+            (7, index) if index.iter().all(u8::is_ascii_digit) => {
+                let labelled = optional(PORT_DESCRIPTION).map(|label| format!("{} ({label})", text(index)));
+                (text(index), labelled.unwrap_or_else(|| text(index)))
+            }
+            (_, name) => (text(name), text(name)),
         };
         let seconds = u16::from_be_bytes(*fields.get(&TIME_TO_LIVE)?.first_chunk()?);
-        let switch = optional(SYSTEM_NAME).unwrap_or(chassis);
-        Some(Self { switch, port, lifetime: Duration::from_secs(seconds.into()) })
+        let enabled = fields.get(&CAPABILITIES).and_then(|both| both.last_chunk());
+        Some(Self {
+            switch: optional(SYSTEM_NAME).unwrap_or_else(|| chassis.clone()),
+            sender: [chassis, id],
+            port,
+            capabilities: enabled.map_or(0, |bits| u16::from_be_bytes(*bits)),
+            lifetime: Duration::from_secs(seconds.into()),
+        })
     }
 }
 
-/// The socket of one port, and the last announcement with the time when it was read.
+/// The socket of one port, and the senders behind it.
 #[derive(Debug)]
 struct Socket {
     socket: OwnedFd,
-    last: Option<(Announcement, Instant)>,
+    senders: Senders,
 }
 
 impl Socket {
@@ -104,27 +122,28 @@ impl Socket {
             mr_address: GROUP,
         };
         setsockopt(&socket, option::Join, &group)?;
-        let mut opened = Self { socket, last: None };
+        let mut opened = Self { socket, senders: Senders::default() };
         // Discards the frames of all ports that arrived before `bind`.
-        opened.read(Instant::now());
-        Ok(Self { last: None, ..opened })
+        opened.read(&[], Instant::now());
+        Ok(Self { senders: Senders::default(), ..opened })
     }
 
-    /// Empties the queue, and forgets an announcement that was not repeated in time.
-    fn read(&mut self, now: Instant) {
+    /// Empties the queue, and forgets silent senders. `own` are the addresses of this machine's ports.
+    fn read(&mut self, own: &[String], now: Instant) {
         let mut frame = [0; 1500];
         for _ in 0..MAX_FRAMES {
             match recv(self.socket.as_raw_fd(), &mut frame, MsgFlags::empty()) {
                 Ok(length) => {
-                    let new = frame.get(..length).and_then(Announcement::parse);
-                    self.last = new.map(|new| (new, now)).or(self.last.take());
+                    if let Some(new) = frame.get(..length).and_then(Announcement::parse) {
+                        self.senders.add(new, own, now);
+                    }
                 }
                 // The port was down meanwhile.
                 Err(Errno::ENETDOWN | Errno::EINTR) => {}
                 Err(_) => break,
             }
         }
-        self.last.take_if(|(last, read)| now.duration_since(*read) >= last.lifetime);
+        self.senders.expire(now);
     }
 }
 
@@ -148,13 +167,17 @@ impl Listener {
     /// A full queue drops the newest frames, so call this every few minutes.
     pub fn ports(&mut self) -> Vec<Port> {
         let (mut before, mut all) = (std::mem::take(&mut self.sockets), Vec::new());
-        for (link, mut port) in ports::ethernet(&self.boot) {
+        let ports = ports::ethernet(&self.boot);
+        let own: Vec<String> = ports.iter().map(|(_, port)| port.mac.clone()).collect();
+        for (link, mut port) in ports {
             match before.remove(&link.ifindex()).map_or_else(|| Socket::open(&link), Ok) {
                 Ok(mut socket) => {
-                    socket.read(Instant::now());
-                    socket.last.take_if(|_| port.state != "up");
-                    if let Some((last, _)) = &socket.last {
-                        (port.switch, port.switch_port) = (last.switch.clone(), last.port.clone());
+                    socket.read(&own, Instant::now());
+                    if port.state != "up" {
+                        socket.senders = Senders::default();
+                    }
+                    if let Some(found) = socket.senders.switch() {
+                        (port.switch, port.switch_port) = (found.switch.clone(), found.port.clone());
                     }
                     self.sockets.insert(link.ifindex(), socket);
                 }
@@ -194,16 +217,25 @@ mod tests {
     }
 
     #[test]
-    fn the_last_valid_frame_counts_until_it_expires() {
+    fn the_last_valid_frame_of_a_switch_counts_until_it_expires() {
         let (switch, port) = UnixDatagram::pair().unwrap();
         port.set_nonblocking(true).unwrap();
-        let (mut socket, start) = (Socket { socket: port.into(), last: None }, Instant::now());
+        let (mut socket, start) =
+            (Socket { socket: port.into(), senders: Senders::default() }, Instant::now());
         switch.send(&[START, &b"\x04\x02\x051\x06\x02\x00\x78"[..]].concat()).unwrap();
         switch.send(&[START, NAMED].concat()).unwrap();
         switch.send(b"\x02\xff").unwrap();
+        // A server that could be a bridge and is none, then this machine's own card by either identifier.
+        for other in [
+            &b"\x02\x03\x07n2\x04\x02\x051\x06\x02\x00\x78\x0e\x04\x00\x9c\x00\x80"[..],
+            b"\x02\x07\x04\x02\0\0\0\0\x01\x04\x02\x051\x06\x02\x00\x78",
+            b"\x02\x03\x07n1\x04\x07\x03\x02\0\0\0\0\x01\x06\x02\x00\x78\x08\x02p1",
+        ] {
+            switch.send(other).unwrap();
+        }
         let ports = [0, 119, 120].map(|seconds| {
-            socket.read(start + Duration::from_secs(seconds));
-            socket.last.as_ref().map(|(last, _)| last.port.clone()).unwrap_or_default()
+            socket.read(&["02:00:00:00:00:01".into()], start + Duration::from_secs(seconds));
+            socket.senders.switch().map(|found| found.port.clone()).unwrap_or_default()
         });
         assert_eq!(ports, ["Eth7", "Eth7", ""]);
     }
