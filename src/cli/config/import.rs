@@ -4,24 +4,29 @@
 //! |---|---|
 //! | `list` | reading CSV lists |
 //! | `warewulf`, `yaml` | reading Warewulf's nodes.conf |
+//! | `values`, `mended` | the values and names that both have |
 //! | `draft` | the configuration that they make, its check and its text |
 //!
 //! Only this file does I/O.
 
 mod draft;
 mod list;
+mod mended;
+mod values;
 mod warewulf;
 mod yaml;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use fabric::trust::{MAX_CONFIGURATION, Settings, encode_configuration};
 use ipnet::Ipv4Net;
-use model::configuration::{Configuration, Problems, one_text, saved};
-use model::review::{Checks, has_image};
+use model::configuration::{Problem, Problems, compat, one_text, saved};
+use model::publish::Fabric;
 
 use super::super::output::{print_json, print_line};
 use super::super::target::TargetArgs;
+use super::load::{CheckArgs, Checked};
 
 /// Largest file in MiB. A nodes.conf of 10,000 machines has about 4.
 const MAX_FILE: u64 = 16;
@@ -36,8 +41,12 @@ standard error. Passwords are never carried over. Nothing is signed.
   bootfabric config import delivery.csv >cluster/nodes.toml
   bootfabric config set cluster
 
-Columns of a list: name, mac, address, group, rack, image, kernel-args, bmc,
-bmc-user. See docs/guide/hardware.md and docs/guide/warewulf.md.
+Fields of a list: name, mac, address, group, rack, image, kernel-args, bmc,
+bmc-user, bmc-port, bmc-protocol. Titles and cells show which column has which.
+  --column mac=\"LAN2 MAC\"   takes the column with this title
+  --column name=3           takes the third column
+  --column address=         takes no column
+See docs/guide/hardware.md and docs/guide/warewulf.md.
 
 Exit status: 1 if the file has errors. The other machines are still printed.")]
 pub(super) struct Args {
@@ -47,6 +56,9 @@ pub(super) struct Args {
     /// User for the BMCs that have none in the file
     #[arg(long, value_name = "USER")]
     bmc_user: Option<String>,
+    /// Read a field from the column with this title or number; repeatable
+    #[arg(long, value_name = "FIELD=TITLE")]
+    column: Vec<list::Choice>,
     #[command(flatten)]
     target: TargetArgs,
 }
@@ -56,22 +68,28 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let settings = fabric.settings()?;
     let subnet = Ipv4Net::new(settings.subnet.network, settings.subnet.prefix)?;
     let (file, text, user) = (args.file.display(), read(&args.file)?, args.bmc_user.as_deref());
+    ensure!(
+        !text.lines().any(|line| line.starts_with("c_name[")),
+        "{file} is a shell script of OpenHPC: import the /etc/warewulf/nodes.conf that was made from it"
+    );
     let draft = if is_warewulf(&args.file, &text) {
+        ensure!(
+            args.column.is_empty(),
+            "{file} is read as a nodes.conf, which has no columns: remove --column"
+        );
         warewulf::read(&text, subnet, user)
     } else {
-        list::read(&text, user)
+        list::read(&text, &args.column, subnet, user)
     };
     let draft = draft.map_err(|(line, why)| anyhow::anyhow!("{file}:{line}: {why}"))?;
-    let image = &|image: &str| has_image(&fabric.heads, image);
-    let checks = Checks { settings: &settings, image, allows_private_keys: false, is_thorough: false };
-    let imported = draft.finish(subnet, |text| match Configuration::review(&one_text(text), &checks) {
-        Ok(_) => Ok(Vec::new()),
-        Err(error) => error.downcast::<Problems>().map(|problems| problems.0),
-    })?;
+    let imported = draft.finish(subnet, |text| check(text, &fabric, &settings))?;
     if args.target.common.json {
         print_json(&imported)?;
     } else {
         print_line(imported.configuration.trim_end())?;
+        for note in &imported.notes {
+            eprintln!("note: {file}: {}", note.replace(char::is_control, " "));
+        }
         for remark in &imported.not_carried_over {
             let label = if remark.is_error { "error" } else { "not carried over" };
             let line = format!("{label}: {file}:{}: {remark}", remark.line);
@@ -84,6 +102,37 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     ensure!(machines > 0, "{file} lists no machine");
     eprintln!("{machines} machine(s) imported");
     Ok(())
+}
+
+/// Returns what `config check` finds in `text`.
+fn check(text: &str, fabric: &Fabric, settings: &Settings) -> anyhow::Result<Vec<Problem>> {
+    const NAME: &str = "cluster.toml";
+    let too_large = || {
+        anyhow::anyhow!(
+            "the result is too large: it has {} KiB, and the limit of a configuration is {} KiB, which may include a \
+             copy for older nodes. Import fewer machines, or leave out a field like `--column bmc=` and set it for a \
+             range of machines",
+            text.len() >> 10,
+            MAX_CONFIGURATION >> 10
+        )
+    };
+    encode_configuration(&one_text(text)).map_err(|_| too_large())?;
+    let directory = tempfile::tempdir().context("cannot create a temporary directory")?;
+    let path = directory.path().join(NAME);
+    std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
+    let mut problems = match Checked::read(&path, Some(fabric), settings, CheckArgs::DEFAULT) {
+        Ok(checked) => {
+            compat::signable(&checked.loaded.files).map_err(|_| too_large())?;
+            let mut faults = checked.faults(Some(fabric), settings).problems;
+            // The first line has no field. It gets the faults that an image has with any configuration.
+            faults.retain(|fault| fault.line > 1);
+            faults
+        }
+        Err(error) => error.downcast::<Problems>()?.0,
+    };
+    // A lab adds a file of its own.
+    problems.retain(|problem| problem.file == NAME);
+    Ok(problems)
 }
 
 /// Reads the file in any encoding that spreadsheets use.
@@ -112,8 +161,11 @@ fn read(path: &Path) -> anyhow::Result<String> {
 }
 
 fn is_warewulf(path: &Path, text: &str) -> bool {
-    let is_section =
-        |line: &str| ["nodes:", "nodeprofiles:"].iter().any(|key| line.trim_start().starts_with(key));
+    let is_section = |line: &str| {
+        ["nodes:", "nodeprofiles:", "network devices:", "profiles:"]
+            .iter()
+            .any(|key| line.trim_start().starts_with(key))
+    };
     match path.extension().map(|it| it.to_string_lossy().to_lowercase()).as_deref() {
         Some("csv" | "tsv") => false,
         Some("conf" | "yaml" | "yml") => true,

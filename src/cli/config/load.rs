@@ -34,6 +34,8 @@ pub(super) struct CheckArgs {
 }
 
 impl CheckArgs {
+    /// As without options.
+    pub(super) const DEFAULT: Self = Self { all_machines: false, allow_private_keys: false };
     /// For commands that only show what would happen.
     pub(super) const PREVIEW: Self = Self { all_machines: false, allow_private_keys: true };
 }

@@ -1,5 +1,9 @@
 //! `config import`: lists as spreadsheets save them, and Warewulf's nodes.conf.
 
+mod columns;
+mod property;
+mod warewulf;
+
 use super::operator::{Operator, has};
 
 const LIST: &str = include_str!("import/machines.csv");
@@ -13,8 +17,12 @@ struct Imported {
 
 /// Imports a file. Whatever is wrong with it, the result must pass `config check` and have no password.
 fn import(operator: &Operator, name: &str, content: impl AsRef<[u8]>) -> Imported {
+    import_with(operator, name, content, &[])
+}
+
+fn import_with(operator: &Operator, name: &str, content: impl AsRef<[u8]>, options: &[&str]) -> Imported {
     operator.write(name, content);
-    let output = operator.run(&["config", "import", name]);
+    let output = operator.run(&[&["config", "import", name], options].concat());
     let [text, messages] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
     assert!(matches!(output.status.code(), Some(0 | 1)), "{messages}");
     assert!(!text.contains("hunter2") && !messages.contains("hunter2"), "{text}{messages}");
@@ -68,7 +76,7 @@ fn bad_rows_are_named_and_the_others_are_imported() {
     assert!(!is_success);
     let sections: Vec<&str> = text.lines().filter(|line| line.starts_with('[')).collect();
     assert_eq!(sections, ["[node.\"n1[1]\"]", "[node.n1]", "[node.n6]", "[node.n9]", "[node.n11]"]);
-    has(&text, &["# address = \"192.168.0.6\"", "# rack = \"rack 9\"", "# bmc.address = \"10.78.0.9\""]);
+    has(&text, &["# address = \"192.168.0.6\"", "\nrack = \"rack-9\"", "# bmc.address = \"10.78.0.9\""]);
     has(
         &messages,
         &[
@@ -78,7 +86,7 @@ fn bad_rows_are_named_and_the_others_are_imported() {
             "bad.csv:7: address of n6: it is outside",
             "bad.csv:8: address of n7",
             "line 9 has more cells",
-            "bad.csv:10: rack of n9",
+            "bad.csv:10: name of rack 9",
             "--bmc-user",
             "line 11 has none",
             "bad.csv:12: bmc.address of n11",
@@ -90,7 +98,16 @@ fn bad_rows_are_named_and_the_others_are_imported() {
         ("a.csv", "n1,52:54:00:00:00:01\n", "a.csv:1: there is no header"),
         ("a.csv", "", "there is no header"),
         ("a.csv", "name,mac\n", "lists no machine"),
-        ("a.csv", "name,mac,MAC address\n", "mean the same"),
+        ("a.csv", "name,mac,MAC address\nn1,525400000001,525400000002\n", "a.csv:2: the columns `mac` and"),
+        ("a.csv", "n1,525400000001\nname,mac\nn2,525400000002\n", "line 1 is above the header"),
+        ("a.csv", "name,mac\n10.77.0.300,525400000001\n", "is not a host name"),
+        ("a.csv", "name,ip\nn1,10.77.0.5/x\n", "is not an IPv4 address"),
+        ("a.csv", "name,bmc\nn1,3C-EC-EF-0A-1B-01\n", "neither an IP address nor a host name"),
+        ("a.csv", "name,bmc\nn1,10.78.0.1O\n", "neither an IP address nor a host name"),
+        ("a.csv", "name,bmc\nn1,DHCP\n", "neither an IP address nor a host name"),
+        ("a.csv", "name,ip,group\nn1,,10.77.0.5\n", "group of n1: its cell has an address"),
+        ("a.csv", "rack,name,ip\n#REF!,n1,10.77.0.5\n", "rack of n1: its cell has"),
+        ("input.local", "c_name[0]=c1\n", "import the /etc/warewulf/nodes.conf"),
         ("a.csv", "name,mac,note\nn1,525400000001,\"a\nn2,525400000002,b\n", "a.csv:2: a quote"),
         ("a.csv", "name,bmc,bmc user,password\nn1,10.78.0.1,hunter2\n", "line 2 lacks cells"),
         ("a.csv", "name,bmc,bmc user,password,note\nn1,10.78.0.1,hunter2,spare\n", "line 2 lacks cells"),
@@ -131,7 +148,7 @@ mac = "00:11:22:33:44:01"
 address = "10.77.0.101"
 group = "default"
 bmc.address = "10.78.0.1"
-# network.ib0 = { address = "10.81.0.101/16" }
+# network.ib0 = { ports = "pci:ADDRESS", address = "10.81.0.101/16", name-suffix = "-ib0" }
 
 [node.n2]
 mac = "00:11:22:33:44:02"
@@ -148,7 +165,8 @@ address = "10.77.0.103"
 group = "default"
 "#;
     assert_eq!(text, expected);
-    let fields: Vec<&str> = messages.lines().filter_map(|line| line.split(": ").nth(2)).collect();
+    has(&messages, &["note: nodes.conf: tags are written as `vars`"]);
+    let fields: Vec<&str> = messages.lines().skip(1).filter_map(|line| line.split(": ").nth(2)).collect();
     let expected = "comment of default, image of default, ipmi.password of default, system overlay of default, \
                     tags.RootPassword of default, network devices.ib of n1, mac of n3, discoverable of n3";
     assert_eq!(fields.join(", "), expected);
@@ -225,4 +243,20 @@ nodes:
     assert!(!first.text.contains("quiet"), "{}", first.text);
     has(&first.text, &["group = \"default\"\nkernel-args = \"console=ttyS1\"", "address = \"10.80.0.1/24\""]);
     has(&first.messages, &["domain = \"cluster\""]);
+}
+
+#[test]
+fn a_result_beyond_the_limit_of_a_configuration_is_an_error() {
+    let operator = Operator::new();
+    let list = |count: u16| {
+        let rows = (0..count).map(|n| format!("n{n},5254000{n:05x},{},b{n},admin\n", "x".repeat(480)));
+        format!("name,mac,kernel-args,bmc,bmc-user\n{}", rows.collect::<String>())
+    };
+    // The smaller one exceeds it only with the copy for older nodes.
+    for count in [4000, 8000] {
+        let Imported { text, messages, is_success } = import(&operator, "large.csv", list(count));
+        assert!(!is_success && text.is_empty(), "{messages}");
+        has(&messages, &["the limit of a configuration is 4096 KiB"]);
+    }
+    assert!(import_with(&operator, "large.csv", list(4000), &["--column", "bmc="]).is_success);
 }

@@ -12,19 +12,18 @@ use linux::mac::Mac;
 use model::configuration::Problem;
 use model::configuration::file::field;
 use model::configuration::names::{fold, sorted};
-use model::configuration::words::is_host_name;
 use serde::Serialize;
+
+use super::mended::Mended;
+use super::values::{read_address, read_mac, read_name};
 
 /// Why a whole file cannot be read, with the line.
 pub(super) type Unreadable = (usize, String);
 
-/// What to do about a password.
-pub(super) const PASSWORD: &str =
-    "all nodes can read the configuration: store a BMC's password with `bootfabric bmc password all`";
-/// Why another secret is left out.
-pub(super) const SECRET: &str = "it may be a secret, and all nodes can read the configuration";
 /// Most rounds of checking. One refused field can hide or cause a few others.
 const MAX_ROUNDS: usize = 16;
+/// Most lines that a remark lists.
+const MAX_LINES: usize = 4;
 
 /// One line of the configuration.
 #[derive(Debug, Clone)]
@@ -61,28 +60,15 @@ pub(super) fn quoted(text: &str) -> String {
     format!("\"{}\"", escaped.collect::<String>())
 }
 
+/// Returns a TOML number, or else a string, which the check then refuses.
+pub(super) fn number(text: &str) -> String {
+    text.parse::<u32>().map_or_else(|_| quoted(text), |number| number.to_string())
+}
+
 /// Returns a TOML string for one text, and else a list.
 pub(super) fn one_or_many(texts: &[String]) -> String {
     let all = texts.iter().map(|text| quoted(text)).collect::<Vec<_>>().join(", ");
     if texts.len() == 1 { all } else { format!("[{all}]") }
-}
-
-/// Whether a value with this name may be a secret.
-pub(super) fn is_secret(name: &str) -> bool {
-    let name = name.to_lowercase();
-    ["passw", "passphrase", "pwd", "secret", "token", "credential"].iter().any(|word| name.contains(word))
-        || ["pass", "pw", "key"].iter().any(|word| name.ends_with(word))
-}
-
-/// Whether a value has the form `USER:PASSWORD@HOST`, as in a URL.
-pub(super) fn has_login(value: &str) -> bool {
-    // `crashkernel=1G-:256M@16M` and `video=DP-1:800x600@60` name no host.
-    let is_number =
-        |text: &str| text.starts_with(char::is_numeric) && text.chars().all(char::is_alphanumeric);
-    value
-        .replace("://", "")
-        .rsplit_once('@')
-        .is_some_and(|(login, host)| login.contains(':') && !is_number(host))
 }
 
 /// A machine as the file has it. Texts that it lacks are empty.
@@ -103,6 +89,7 @@ struct Machine {
     name: String,
     mac: Option<Mac>,
     address: Option<Ipv4Addr>,
+    prefix: Option<u8>,
     entries: Vec<Entry>,
 }
 
@@ -166,6 +153,7 @@ pub(super) struct Imported {
     pub(super) configuration: String,
     pub(super) machines: usize,
     pub(super) not_carried_over: Vec<Remark>,
+    pub(super) notes: Vec<String>,
 }
 
 /// What a reader has found.
@@ -174,7 +162,11 @@ pub(super) struct Draft {
     /// The fields of the fabric's subnet.
     pub(super) subnet: Vec<Entry>,
     pub(super) remarks: Remarks,
+    /// What was carried over, and the operator should check.
+    pub(super) notes: Vec<String>,
     groups: BTreeMap<String, Vec<Entry>>,
+    group_names: Mended,
+    rack_names: Mended,
     machines: Vec<Machine>,
 }
 
@@ -188,11 +180,7 @@ struct Section {
 impl Draft {
     /// Adds `entries` to a group, which may be new. Returns its name in the configuration.
     pub(super) fn group(&mut self, line: usize, given: &str, entries: Vec<Entry>) -> String {
-        let plain = |c: char| if c.is_ascii_alphanumeric() || c == '_' { c } else { '-' };
-        let mut name: String = given.chars().map(plain).take(64).collect();
-        if matches!(name.as_str(), "all" | "") {
-            name.push('_');
-        }
+        let name = self.group_names.group(given);
         if name != given {
             self.remarks.note(line, "name", given, &format!("a group cannot have it: it is called `{name}`"));
         }
@@ -206,21 +194,25 @@ impl Draft {
         name
     }
 
+    /// Returns the entry for a rack.
+    pub(super) fn rack(&mut self, line: usize, given: &str) -> Entry {
+        let name = self.rack_names.rack(given);
+        if name != given {
+            self.remarks.note(line, "name", given, &format!("a rack cannot have it: it is called `{name}`"));
+        }
+        Entry::text("rack", &name, line)
+    }
+
     /// Adds a machine, or reports why it is left out.
     pub(super) fn add(&mut self, listed: Listed) {
         let Listed { line, name: given, mac, address, groups, mut entries } = listed;
-        let is_address = given.parse::<Ipv4Addr>().is_ok();
-        let (name, domain) = given.split_once('.').filter(|_| !is_address).unwrap_or((&given, ""));
-        let checked = match (read_mac(&mac), read_address(&address)) {
-            _ if !is_host_name(name) => Err((
-                "name",
-                format!("`{given}` is not a host name: use up to 63 letters, digits and dashes"),
-            )),
-            (Err(why), _) => Err(("mac", why)),
-            (_, Err(why)) => Err(("address", why)),
-            (Ok(mac), Ok(address)) => Ok((mac, address)),
+        let checked = match (read_name(&given), read_mac(&mac), read_address(&address)) {
+            (Err(why), ..) => Err(("name", why)),
+            (_, Err(why), _) => Err(("mac", why)),
+            (.., Err(why)) => Err(("address", why)),
+            (Ok(name), Ok(mac), Ok(address)) => Ok((name, mac, address)),
         };
-        let (mac, address) = match checked {
+        let ((name, domain), mac, (address, prefix)) = match checked {
             Ok(checked) => checked,
             Err((field, why)) => {
                 return self.remarks.error(line, field, &given, &format!("{why}. The machine is left out"));
@@ -235,7 +227,7 @@ impl Draft {
                 groups.iter().map(|group| self.group(line, group, Vec::new())).collect();
             entries.insert(0, Entry::new("group", one_or_many(&groups), line));
         }
-        self.machines.push(Machine { line, name: name.to_owned(), mac, address, entries });
+        self.machines.push(Machine { line, name: name.to_owned(), mac, address, prefix, entries });
     }
 
     /// Leaves out all machines that share a name or an address: the file does not say which of them is right.
@@ -252,7 +244,9 @@ impl Draft {
         let mut removed = BTreeSet::new();
         for ((field, value), indexes) in users.into_iter().filter(|(_, indexes)| indexes.len() > 1) {
             let machines = || indexes.iter().filter_map(|index| self.machines.get(*index));
-            let lines = machines().map(|machine| machine.line.to_string()).collect::<Vec<_>>().join(" and ");
+            let lines = machines().take(MAX_LINES).map(|machine| machine.line.to_string());
+            let more = (indexes.len() > MAX_LINES).then(|| format!("{} more", indexes.len() - MAX_LINES));
+            let lines = lines.chain(more).collect::<Vec<_>>().join(" and ");
             let why =
                 format!("lines {lines} have {value}: give each machine its own. These machines are left out");
             for machine in machines() {
@@ -299,7 +293,7 @@ impl Draft {
             range.insert(digit, '[');
         }
         for Machine { line, name, .. } in &without {
-            self.remarks.note(*line, "mac", name, "the file has none: `bootfabric config name` learns it");
+            self.remarks.note(*line, "mac", name, "it has none: `bootfabric config name` learns it");
         }
         (!without.is_empty()).then(|| Section {
             header: field("node", &range),
@@ -322,7 +316,11 @@ impl Draft {
         let by_name: BTreeMap<&str, &Machine> =
             self.machines.iter().map(|it| (it.name.as_str(), it)).collect();
         for machine in sorted(by_name.keys().copied()).into_iter().filter_map(|name| by_name.get(name)) {
-            let Machine { line, name, mac, address, entries } = *machine;
+            let Machine { line, name, mac, address, prefix, entries } = *machine;
+            if prefix.is_some_and(|prefix| prefix != subnet.prefix_len()) {
+                let why = format!("the machines get that of the fabric's subnet, {subnet}");
+                self.remarks.note(*line, "prefix length", name, &why);
+            }
             let mac = mac.map(|mac| Entry::text("mac", &mac.to_string(), *line));
             let address = address.map(|address| {
                 let entry = Entry::text("address", &address.to_string(), *line);
@@ -351,138 +349,104 @@ impl Draft {
         self.remove_duplicates();
         self.remove_shared_bmcs();
         let mut sections = self.sections(subnet);
+        if sections.iter().flat_map(|section| &section.entries).any(|entry| entry.key.starts_with("vars.")) {
+            self.notes
+                .push("tags are written as `vars`, which have an effect only in your own templates".into());
+        }
+        // A machine comes after a group of the same name.
+        let owners = sections.iter().enumerate().map(|(at, section)| (section.owner.clone(), at)).collect();
         for round in 0..MAX_ROUNDS {
             let (configuration, places) = write(&sections);
             let problems = check(&configuration)?;
             if problems.is_empty() {
-                let machines = self.machines.len();
-                return Ok(Imported { configuration, machines, not_carried_over: self.remarks.in_order() });
+                let (machines, not_carried_over) = (self.machines.len(), self.remarks.in_order());
+                return Ok(Imported { configuration, machines, not_carried_over, notes: self.notes });
             }
             for problem in problems {
-                self.refuse(&mut sections, places.get(&problem.line).copied(), &problem, round)?;
+                self.refuse(&mut sections, &owners, places.get(&problem.line).copied(), &problem, round)?;
             }
         }
         bail!("the result does not pass `config check`: import fewer machines to find the cause")
     }
 
-    /// Turns the entry with a `problem` into a comment. `place` has the indexes of its section and of itself.
+    /// Turns the entry with a `problem` into a comment. `owners` has the index of each section.
     fn refuse(
         &mut self,
         sections: &mut [Section],
-        place: Option<(usize, usize)>,
+        owners: &BTreeMap<String, usize>,
+        place: Option<Place>,
         problem: &Problem,
         round: usize,
     ) -> anyhow::Result<()> {
-        let found =
-            place.and_then(|(at, entry)| Some((at, sections.get(at)?.entries.get(entry)?.key.clone())));
+        let found = place.and_then(|place| {
+            let entries = &mut sections.get_mut(place.section)?.entries;
+            let entry = match place.entry {
+                Some(index) => entries.get_mut(index),
+                // The arguments of its groups are too long together.
+                None if problem.field.ends_with("kernel-args") => {
+                    entries.iter_mut().find(|it| it.key == "group")
+                }
+                None => None,
+            }?;
+            // The check finds a private key in a comment too.
+            if place.is_comment {
+                entry.value = quoted("");
+            }
+            Some((place.section, entry.key.clone()))
+        });
         let Some((at, key)) = found else {
             bail!("the result does not pass `config check`: {}: {}", problem.field, problem.why);
         };
         // The problem of an interface is placed at the first machine that has it, and names the machines at fault.
-        // A round finds one such problem, so if there are many, all machines lose the interface.
-        let words: Vec<&str> = problem.why.split([' ', ')']).collect();
-        let is_named = |section: &Section| {
-            round < MAX_ROUNDS / 2
-                && words.contains(&section.owner.as_str())
-                && section.entries.iter().any(|entry| entry.key == key && !entry.is_comment)
-        };
-        let (is_interface, names_none) =
-            (problem.field.starts_with("network."), !sections.iter().any(is_named));
-        let meant = sections.iter_mut().enumerate().filter(|(index, section)| {
-            if is_interface { names_none || is_named(section) } else { *index == at }
-        });
+        let (is_interface, is_of_image) =
+            (problem.field.starts_with("network."), problem.why.contains("; image "));
+        let is_meant = |entry: &Entry| entry.key == key && !entry.is_comment;
+        let named = problem.why.split([' ', ')']).filter_map(|word| owners.get(word).copied());
+        let has_key = |at: &usize| sections.get(*at).is_some_and(|it| it.entries.iter().any(is_meant));
+        let mut meant: Vec<usize> = named.filter(|at| is_interface && has_key(at)).collect();
+        // A round finds only some problems of these kinds, so if there are many, all machines lose the field.
+        if round >= MAX_ROUNDS / 2 && (is_interface || is_of_image) {
+            meant = (0..sections.len()).collect();
+        } else if meant.is_empty() {
+            meant.push(at);
+        }
         let why = format!("{}. It is written as a comment", problem.why);
-        for (_, Section { owner, entries, .. }) in meant {
-            for entry in entries.iter_mut().filter(|entry| entry.key == key && !entry.is_comment) {
+        for at in meant {
+            let Some(Section { owner, entries, .. }) = sections.get_mut(at) else { continue };
+            for entry in entries.iter_mut().filter(|entry| is_meant(entry)) {
                 entry.is_comment = true;
-                // An image can be built later.
-                self.remarks.add(key != "image", entry.line, &key, owner, &why);
+                // An image can be built or completed later.
+                self.remarks.add(key != "image" && !is_of_image, entry.line, &key, owner, &why);
             }
         }
         Ok(())
     }
 }
 
-/// Returns the text, and for each of its lines with an entry the indexes of the section and of the entry.
-fn write(sections: &[Section]) -> (String, BTreeMap<usize, (usize, usize)>) {
+/// What a line of the text has, by indexes.
+#[derive(Debug, Clone, Copy)]
+struct Place {
+    section: usize,
+    /// `None` for the header.
+    entry: Option<usize>,
+    is_comment: bool,
+}
+
+/// Returns the text, and the places of its lines.
+fn write(sections: &[Section]) -> (String, BTreeMap<usize, Place>) {
     let (mut lines, mut places) = (Vec::new(), BTreeMap::new());
-    for (at, Section { header, entries, .. }) in sections.iter().enumerate() {
+    for (section, Section { header, entries, .. }) in sections.iter().enumerate() {
         // Only a range is in quotes.
         if header.starts_with("node.\"") {
             lines.push("# Machines may lack `mac` if a range lists them.".to_owned());
         }
         lines.push(format!("[{header}]"));
+        places.insert(lines.len(), Place { section, entry: None, is_comment: false });
         for (index, Entry { key, value, is_comment, .. }) in entries.iter().enumerate() {
             lines.push(format!("{}{key} = {value}", if *is_comment { "# " } else { "" }));
-            places.insert(lines.len(), (at, index));
+            places.insert(lines.len(), Place { section, entry: Some(index), is_comment: *is_comment });
         }
         lines.push(String::new());
     }
     (lines.join("\n"), places)
-}
-
-fn read_mac(text: &str) -> Result<Option<Mac>, String> {
-    match text.parse::<Mac>() {
-        _ if text.is_empty() => Ok(None),
-        Ok(mac) if mac.is_unicast() => Ok(Some(mac)),
-        Ok(mac) => Err(format!("no card can have the address {mac}: check it")),
-        Err(_) if text.replace(',', ".").parse::<f64>().is_ok() => Err(format!(
-            "`{text}` has lost digits, as in a spreadsheet's number: format the column as text, and enter it again"
-        )),
-        Err(_) => Err(format!("`{text}` is not one hardware address, like 52:54:00:12:34:56")),
-    }
-}
-
-/// Parses an address, which may have a prefix length.
-fn read_address(text: &str) -> Result<Option<Ipv4Addr>, String> {
-    let address = text.split_once('/').map_or(text, |(address, _)| address);
-    match address.parse::<Ipv4Addr>() {
-        _ if text.is_empty() => Ok(None),
-        Ok(address) => Ok(Some(address)),
-        Err(_) => Err(format!("`{text}` is not an IPv4 address, like 10.77.0.10")),
-    }
-}
-
-/// Returns the entry for kernel arguments, without those that may be secrets.
-pub(super) fn kernel_args(
-    words: &[String],
-    line: usize,
-    owner: &str,
-    remarks: &mut Remarks,
-) -> Option<Entry> {
-    let mut kept = Vec::new();
-    for word in words {
-        match word.split_once('=') {
-            Some((key, value)) if is_secret(key) || has_login(value) => {
-                remarks.note(line, key, owner, SECRET);
-            }
-            _ => kept.push(word.as_str()),
-        }
-    }
-    (!kept.is_empty()).then(|| Entry::text("kernel-args", &kept.join(" "), line))
-}
-
-/// Returns the entry for the address of a BMC. Without a user it is a comment.
-pub(super) fn bmc_address(
-    address: &str,
-    has_user: bool,
-    line: usize,
-    owner: &str,
-    remarks: &mut Remarks,
-) -> Option<Entry> {
-    if address.contains('@') {
-        remarks.error(line, "bmc.address", owner, "it may contain a password: write only the address");
-        return None;
-    }
-    let host = address.trim_start_matches("https://").trim_start_matches("http://");
-    let entry = Entry::text("bmc.address", host.split('/').next().unwrap_or(host), line);
-    if !has_user {
-        remarks.note(
-            line,
-            "bmc.address",
-            owner,
-            "a BMC needs a user: add --bmc-user. It is written as a comment",
-        );
-    }
-    Some(if has_user { entry } else { entry.commented() })
 }

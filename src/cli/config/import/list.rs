@@ -1,56 +1,28 @@
 //! Reads a list of machines as spreadsheets save it: with any usual separator, titles, empty rows and further columns.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod columns;
+
+use std::collections::BTreeSet;
 
 use csv_core::{ReadFieldResult, ReaderBuilder};
+use ipnet::Ipv4Net;
+use linux::mac::Mac;
 use model::configuration::words::is_host_name;
 
-use super::draft::{Draft, Entry, Listed, PASSWORD, Unreadable, bmc_address, is_secret, kernel_args};
+use super::draft::{Draft, Entry, Listed, Remarks, Unreadable, number};
+use super::values::{bmc_address, is_secret, kernel_args};
+pub(super) use columns::Choice;
+use columns::{Column, Columns, address, is_mac};
 
 const SEPARATORS: [u8; 4] = *b",;\t|";
 /// How many rows of titles may precede the header.
 const MAX_TITLES: usize = 100;
 /// What people and programs write into a cell that has no value, in lower case.
 const NOTHING: [&str; 10] = ["-", "--", "–", "—", "?", "n/a", "#n/a", "null", "nan", "\\n"];
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Column {
-    Name,
-    Mac,
-    Address,
-    Group,
-    Rack,
-    Image,
-    KernelArgs,
-    Bmc,
-    BmcUser,
-}
-
-impl Column {
-    /// Returns the column with this title, whatever its case and punctuation.
-    fn titled(title: &str) -> Option<Self> {
-        let title = title.to_lowercase().replace(|c: char| !c.is_alphanumeric(), "");
-        let is_address = |rest: &str| matches!(rest, "" | "ip" | "ipv4");
-        let short = ["address", "adresse", "addr"].iter().find_map(|end| title.strip_suffix(*end));
-        let of_bmc =
-            ["bmc", "ipmi", "idrac", "ilo"].iter().find_map(|it| short.unwrap_or(&title).strip_prefix(*it));
-        Some(match (short.unwrap_or(&title), of_bmc) {
-            ("", _) if short.is_none() => return None,
-            (_, Some("user" | "username")) => Self::BmcUser,
-            (_, Some(rest)) if is_address(rest) => Self::Bmc,
-            ("name" | "host" | "hostname" | "node" | "nodename" | "machine", _) if short.is_none() => {
-                Self::Name
-            }
-            ("mac" | "mac1" | "bootmac" | "pxemac" | "hw" | "hardware" | "ethernet", _) => Self::Mac,
-            ("group" | "groups" | "profile" | "profiles", _) => Self::Group,
-            ("rack", _) => Self::Rack,
-            ("image", _) => Self::Image,
-            ("kernelargs" | "kernelarguments", _) => Self::KernelArgs,
-            (rest, _) if is_address(rest) => Self::Address,
-            _ => return None,
-        })
-    }
-}
+/// What spreadsheets save for a formula that fails.
+const FAILURES: [&str; 6] = ["#REF!", "#VALUE!", "#NAME?", "#DIV/0!", "#NUM!", "#NULL!"];
+/// The fields of which a machine needs one.
+const ADDRESSES: [Column; 3] = [Column::Mac, Column::Address, Column::Bmc];
 
 /// A row that is not empty.
 struct Row {
@@ -61,11 +33,52 @@ struct Row {
 }
 
 impl Row {
-    fn is_header(&self) -> bool {
-        let columns: BTreeSet<Column> = self.cells.iter().filter_map(|cell| Column::titled(cell)).collect();
-        columns.contains(&Column::Name)
-            && [Column::Mac, Column::Address, Column::Bmc].iter().any(|it| columns.contains(it))
+    fn cell(&self, index: usize) -> &str {
+        self.cells.get(index).map_or("", String::as_str)
     }
+
+    /// Whether it begins with `#`, and not in a column that numbers the rows.
+    fn is_comment(&self, header: &Self) -> bool {
+        let may_be = Column::titled(header.cell(0)).is_some() || header.cells.iter().all(String::is_empty);
+        may_be && self.cell(0).starts_with('#') && !FAILURES.contains(&self.cell(0))
+    }
+
+    fn has_address(&self) -> bool {
+        self.cells.iter().any(|cell| cell.parse::<Mac>().is_ok() || address(cell).is_some())
+    }
+
+    /// Whether it has a title for `column`.
+    fn has_title(&self, column: Column, choices: &[Choice]) -> bool {
+        let chosen = || choices.iter().filter(|it| it.column == column && !it.is_number());
+        let mut cells = self.cells.iter().enumerate();
+        cells.any(|(at, cell)| Column::titled(cell) == Some(column) || chosen().any(|it| it.names(at, cell)))
+    }
+}
+
+/// Returns the rows and the index of the header. A list without one gets empty titles.
+fn table(text: &str, choices: &[Choice]) -> Option<(Vec<Row>, usize)> {
+    let starts = SEPARATORS.map(|separator| (separator, rows(text, separator, MAX_TITLES + 2)));
+    let find = |is: &dyn Fn(&Row, Option<&Row>) -> bool| {
+        starts.iter().find_map(|(separator, start)| {
+            let at = start
+                .iter()
+                .enumerate()
+                .position(|(at, row)| row.cells.len() > 1 && is(row, start.get(at + 1)))?;
+            Some((rows(text, *separator, usize::MAX), at))
+        })
+    };
+    let is_numbered = choices.iter().any(|it| it.column == Column::Name && it.is_number());
+    let has_name = |row: &Row| is_numbered || row.has_title(Column::Name, choices);
+    find(&|row, _| has_name(row) && ADDRESSES.iter().any(|it| row.has_title(*it, choices)))
+        .or_else(|| {
+            find(&|row, next| has_name(row) && !row.has_address() && next.is_some_and(Row::has_address))
+        })
+        .or_else(|| {
+            let (mut all, at) = find(&|row, _| is_numbered && row.has_address())?;
+            let cells = vec![String::new(); all.iter().map(|row| row.cells.len()).max()?];
+            all.insert(at, Row { line: all.get(at)?.line, cells, is_open: false });
+            Some((all, at))
+        })
 }
 
 /// Splits `text` into rows, of which it returns at most `most`.
@@ -109,40 +122,35 @@ fn cell(text: &str) -> String {
 }
 
 /// Reads a list. `bmc_user` is for the BMCs that have no user in it.
-pub(super) fn read(text: &str, bmc_user: Option<&str>) -> Result<Draft, Unreadable> {
-    let found = SEPARATORS.into_iter().find_map(|separator| {
-        Some((separator, rows(text, separator, MAX_TITLES + 1).iter().position(Row::is_header)?))
-    });
+pub(super) fn read(
+    text: &str,
+    choices: &[Choice],
+    subnet: Ipv4Net,
+    bmc_user: Option<&str>,
+) -> Result<Draft, Unreadable> {
     let no_header = || {
-        (1, "there is no header: add a row with the titles `name` and `mac`, `address` or `bmc`".to_owned())
+        let why = "there is no header: add a row with the titles `name` and `mac`, `address` or `bmc`, or name the \
+                   columns like --column name=1";
+        (1, why.to_owned())
     };
-    let (separator, titles) = found.ok_or_else(no_header)?;
-    let all = rows(text, separator, usize::MAX);
+    let (all, titles) = table(text, choices).ok_or_else(no_header)?;
     if let Some(row) = all.last().filter(|row| row.is_open) {
         return Err((row.line, "a quote in this row is never closed: remove it, or close it".into()));
     }
     let (header, rows) = all.get(titles..).and_then(<[Row]>::split_first).ok_or_else(no_header)?;
-    let (mut draft, mut columns) = (Draft::default(), BTreeMap::new());
-    for (index, title) in header.cells.iter().enumerate() {
-        let is_used = || rows.iter().any(|row| row.cells.get(index).is_some_and(|cell| !cell.is_empty()));
-        if let Some(column) = Column::titled(title) {
-            if let Some(other) = columns.insert(column, index).and_then(|other| header.cells.get(other)) {
-                return Err((
-                    header.line,
-                    format!("the columns `{other}` and `{title}` mean the same: rename one"),
-                ));
-            }
-        } else if is_used() {
-            let why =
-                if is_secret(title) { PASSWORD } else { "no setting has this title: `--help` lists them" };
-            let title = if title.is_empty() { (index + 1).to_string() } else { format!("`{title}`") };
-            draft.remarks.note(header.line, &format!("column {title}"), "", why);
+    let mut draft = Draft::default();
+    let columns = Columns::new(header, rows, choices, subnet, &mut draft)?;
+    for row in all.iter().take(titles).filter(|row| row.has_address()) {
+        let why = format!("line {} is above the header: move it down if it is a machine", row.line);
+        if columns.get(row, Column::Mac).parse::<Mac>().is_ok() && !row.cell(0).starts_with('#') {
+            draft.remarks.error(row.line, "row", "", &why);
+        } else {
+            draft.remarks.note(row.line, "row", "", &why);
         }
     }
     let mut seen = BTreeSet::from([&header.cells]);
     for row in rows {
-        let is_comment = row.cells.first().is_some_and(|cell| cell.starts_with('#'));
-        if is_comment && header.cells.first().is_none_or(|title| Column::titled(title).is_some()) {
+        if row.is_comment(header) {
             draft.remarks.note(row.line, "row", "", "rows that begin with `#` are comments");
         } else if !seen.insert(&row.cells) {
             draft.remarks.note(row.line, "row", "", "rows that repeat an earlier one are skipped");
@@ -160,24 +168,20 @@ pub(super) fn read(text: &str, bmc_user: Option<&str>) -> Result<Draft, Unreadab
                 format!("line {} lacks cells, so its password may be in another column: add them", row.line);
             draft.remarks.error(row.line, "row", "", &format!("{why}. It is left out"));
         } else {
-            let get = |column| {
-                columns.get(&column).and_then(|index| row.cells.get(*index)).map_or("", String::as_str)
-            };
-            add(&mut draft, row.line, get, bmc_user);
+            add(&mut draft, row, &columns, bmc_user);
         }
     }
     Ok(draft)
 }
 
-/// Adds the machine of one row, whose cells `get` returns.
-fn add<'a>(draft: &mut Draft, line: usize, get: impl Fn(Column) -> &'a str, bmc_user: Option<&'a str>) {
+/// Adds the machine of one row.
+fn add(draft: &mut Draft, row: &Row, columns: &Columns, bmc_user: Option<&str>) {
+    let (line, get) = (row.line, |column| columns.get(row, column));
     let (name, remarks) = (get(Column::Name), &mut draft.remarks);
     // Such a row is a subtitle or a total, unless it has a name like `n7`.
     let is_numbered =
         is_host_name(name) && name.contains(char::is_alphabetic) && name.ends_with(char::is_numeric);
-    if !is_numbered
-        && [Column::Mac, Column::Address, Column::Bmc].into_iter().all(|column| get(column).is_empty())
-    {
+    if !is_numbered && ADDRESSES.into_iter().all(|column| get(column).is_empty()) {
         return remarks.note(
             line,
             "row",
@@ -193,29 +197,60 @@ fn add<'a>(draft: &mut Draft, line: usize, get: impl Fn(Column) -> &'a str, bmc_
             &format!("line {line} has none: add it. The machine is left out"),
         );
     }
-    let mut entries = Vec::new();
-    for (key, column) in [("rack", Column::Rack), ("image", Column::Image)] {
-        entries.extend(
-            Some(get(column)).filter(|text| !text.is_empty()).map(|text| Entry::text(key, text, line)),
-        );
-    }
-    let words: Vec<String> = get(Column::KernelArgs).split_whitespace().map(str::to_owned).collect();
-    entries.extend(kernel_args(&words, line, name, remarks));
-    if !get(Column::Bmc).is_empty() {
-        let user = Some(get(Column::BmcUser)).filter(|user| !user.is_empty()).or(bmc_user);
-        // People write `admin:password` and `admin/password`.
-        if user.is_some_and(|user| user.contains([':', '/'])) {
-            remarks.error(line, "bmc.user", name, "it may contain a password: write only the user");
-        } else {
-            entries.extend(bmc_address(get(Column::Bmc), user.is_some(), line, name, remarks));
-            entries.extend(user.map(|user| Entry::text("bmc.user", user, line)));
+    // These fields take almost any text, so the check would not notice a cell that has slipped.
+    for column in [Column::Group, Column::Rack, Column::Image, Column::KernelArgs, Column::BmcUser] {
+        if columns.cells(row, column).any(|it| FAILURES.contains(&it) || is_mac(it) || address(it).is_some())
+        {
+            let why =
+                "its cell has an address, or the error of a formula: correct it. The machine is left out";
+            return remarks.error(line, &column.name(), name, why);
         }
     }
-    let groups = get(Column::Group).split([',', ';', '|', ' ', '\n']).filter(|group| !group.is_empty());
+    let filled = |column| Some(get(column)).filter(|text| !text.is_empty());
+    let mut entries = Vec::from_iter(filled(Column::Rack).map(|rack| draft.rack(line, rack)));
+    entries.extend(filled(Column::Image).map(|image| Entry::text("image", image, line)));
+    let words: Vec<String> = get(Column::KernelArgs).split_whitespace().map(str::to_owned).collect();
+    entries.extend(kernel_args(&words, line, name, &mut draft.remarks));
+    entries.extend(bmc(line, filled, bmc_user, &mut draft.remarks));
+    let mut seen = BTreeSet::new();
+    let groups = columns.cells(row, Column::Group).flat_map(|cell| cell.split([',', ';', '|', ' ', '\n']));
+    let groups = groups.filter(|group| !group.is_empty() && seen.insert(*group));
     let [name, mac, address] =
         [Column::Name, Column::Mac, Column::Address].map(|column| get(column).to_owned());
     // Word processors and PDF files have other hyphens.
     let mac = mac.replace(['‐', '‑', '–'], "-");
     let name = name.to_ascii_lowercase();
     draft.add(Listed { line, name, mac, address, groups: groups.map(str::to_owned).collect(), entries });
+}
+
+/// Returns the entries for the BMC in a row, whose cells `filled` returns.
+fn bmc<'a>(
+    line: usize,
+    filled: impl Fn(Column) -> Option<&'a str>,
+    default_user: Option<&str>,
+    remarks: &mut Remarks,
+) -> Vec<Entry> {
+    let (name, port) = (filled(Column::Name).unwrap_or_default(), filled(Column::BmcPort));
+    let Some(address) = filled(Column::Bmc) else {
+        for column in [Column::BmcUser, Column::BmcPort, Column::BmcProtocol] {
+            if filled(column).is_some() {
+                remarks.note(line, &column.name(), name, "the row has no address of a BMC");
+            }
+        }
+        return Vec::new();
+    };
+    let user = filled(Column::BmcUser).or(default_user);
+    // People write `admin:password` and `admin/password`.
+    if user.is_some_and(|user| user.contains([':', '/'])) {
+        remarks.error(line, "bmc.user", name, "it may contain a password: write only the user");
+        return Vec::new();
+    }
+    let protocol = filled(Column::BmcProtocol).or((port == Some("623")).then_some("ipmi"));
+    let entries = [
+        bmc_address(address, user.is_some(), line, name, remarks),
+        user.map(|user| Entry::text("bmc.user", user, line)),
+        protocol.map(|protocol| Entry::text("bmc.protocol", &protocol.to_lowercase(), line)),
+        port.map(|port| Entry::new("bmc.port", number(port), line)),
+    ];
+    entries.into_iter().flatten().collect()
 }

@@ -1,8 +1,9 @@
-//! Reads the nodes.conf of Warewulf 4.0 to 4.6. Profiles become groups.
+//! Reads the nodes.conf of Warewulf 4.0 to 4.7, and the output of `wwctl node export`. Profiles become groups.
 //!
 //! A machine has the fields of its profiles, in their order, and then its own. Up to 4.5 its kernel arguments are one
 //! text, which replaces earlier ones. In 4.6 they are lists, which are joined, and `~WORD` removes a word.
 
+mod device;
 mod network;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,15 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnet::Ipv4Net;
 use model::configuration::file::field;
 
-use super::draft::{
-    Draft, Entry, Listed, PASSWORD, Remarks, SECRET, Unreadable, bmc_address, has_login, is_secret,
-    kernel_args,
-};
+use super::draft::{Draft, Entry, Listed, Remarks, Unreadable, number, one_or_many};
+use super::values::{PASSWORD, SECRET, bmc_address, has_login, is_secret, kernel_args};
 use super::yaml::{self, Node, Value};
 
 /// Most profiles, which bounds their nesting.
 const MAX_PROFILES: usize = 1000;
 const DEVICES: &str = "network devices";
+/// The tags from which the overlay `chrony` takes its servers.
+const TIME_SERVERS: [&str; 2] = ["ntp_server", "ntp_servers"];
 
 /// A text or a list of texts.
 #[derive(Debug, Clone)]
@@ -132,7 +133,15 @@ impl Layer {
             entries.extend(login(&user, line));
         }
         if let Some((port, line)) = self.take(&["ipmi", "port"]) {
-            entries.push(Entry::new("bmc.port", network::number(&port), line));
+            entries.push(Entry::new("bmc.port", number(&port), line));
+        }
+        entries.extend(
+            self.take(&["tags", "localtime"]).map(|(zone, line)| Entry::text("timezone", &zone, line)),
+        );
+        let servers: Vec<_> = TIME_SERVERS.iter().filter_map(|tag| self.take(&["tags", tag])).collect();
+        if let Some((_, line)) = servers.first() {
+            let servers: Vec<String> = servers.iter().flat_map(|(text, _)| self::words(text)).collect();
+            entries.push(Entry::new("ntp", one_or_many(&servers), *line));
         }
         for name in self.keys(&["tags"]) {
             match self.take(&["tags", &name]) {
@@ -164,6 +173,11 @@ impl Layer {
 /// Returns the entries with which bootfabric logs in to a BMC as Warewulf does.
 fn login(user: &str, line: usize) -> [Entry; 2] {
     [Entry::text("bmc.protocol", "ipmi", line), Entry::text("bmc.user", user, line)]
+}
+
+/// Splits a tag that is a list.
+fn words(text: &str) -> Vec<String> {
+    text.split([' ', ',', ';']).filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }
 
 fn owned(path: &[&str]) -> Vec<String> {
@@ -218,7 +232,7 @@ struct Machine {
 impl Machine {
     fn new(
         name: String,
-        own: Layer,
+        mut own: Layer,
         known: &BTreeMap<String, Layer>,
         is_old: bool,
         remarks: &mut Remarks,
@@ -241,6 +255,13 @@ impl Machine {
                 words.clear();
             }
             words.extend(layer.words());
+        }
+        // These tags add up even if they come from two layers, but a later `ntp` replaces an earlier one.
+        let paths = TIME_SERVERS.map(|tag| owned(&["tags", tag]));
+        if paths.iter().all(|path| merged.fields.contains_key(path)) {
+            own.fields.extend(
+                paths.into_iter().filter_map(|path| Some((path.clone(), merged.fields.get(&path)?.clone()))),
+            );
         }
         Self { name, own, profiles, merged, words: without_negated(words) }
     }
@@ -270,23 +291,54 @@ fn words_of_groups(
     words
 }
 
-/// Reads a nodes.conf for a fabric in `subnet`. `bmc_user` is for the BMCs that have no user in it.
-pub(super) fn read(text: &str, subnet: Ipv4Net, bmc_user: Option<&str>) -> Result<Draft, Unreadable> {
-    let document = yaml::parse(text)?;
-    let (mut draft, mut profiles, mut nodes, mut is_old) = (Draft::default(), BTreeMap::new(), None, false);
-    for (key, node) in entries("the file", &document)? {
-        let layers = || -> Result<BTreeMap<String, Layer>, Unreadable> {
+/// The sections of a file.
+#[derive(Default)]
+struct Sections {
+    profiles: BTreeMap<String, Layer>,
+    nodes: BTreeMap<String, Layer>,
+    /// Whether the file says that it is of 4.5 or earlier.
+    is_old: bool,
+}
+
+impl Sections {
+    fn read(document: &Node, remarks: &mut Remarks) -> Result<Self, Unreadable> {
+        let layers = |key: &str, node: &Node| -> Result<BTreeMap<String, Layer>, Unreadable> {
             let all = entries(key, node)?.into_iter();
             all.map(|(name, node)| Layer::of(name, node).map(|layer| (name.clone(), layer))).collect()
         };
-        match key.as_str() {
-            "nodeprofiles" => profiles = layers()?,
-            "nodes" => nodes = Some(layers()?),
-            "WW_INTERNAL" => is_old = true,
-            _ => draft.remarks.note(node.line, key, "", "only `nodes` and `nodeprofiles` are read"),
+        let (all, mut sections) = (entries("the file", document)?, Self::default());
+        if all.iter().all(|(key, _)| *key != "nodes") {
+            // `wwctl node export` prints only what is below `nodes:`.
+            let is_node = |layer: &Layer| !layer.profiles().is_empty() || !layer.keys(&[DEVICES]).is_empty();
+            let nodes = layers("the file", document).ok().filter(|nodes| nodes.values().any(is_node));
+            sections.nodes =
+                nodes.ok_or_else(|| (1, "there is no `nodes:`: name Warewulf's nodes.conf".to_owned()))?;
+            for node in sections.nodes.values() {
+                for name in without_negated(node.profiles()) {
+                    let why =
+                        "an export has no profiles, so their groups are empty: import nodes.conf instead";
+                    remarks.note(node.line, "settings", &name, why);
+                    sections.profiles.entry(name).or_insert(Layer { line: node.line, ..Layer::default() });
+                }
+            }
+            return Ok(sections);
         }
+        for (key, node) in all {
+            match key.as_str() {
+                "nodeprofiles" => sections.profiles = layers(key, node)?,
+                "nodes" => sections.nodes = layers(key, node)?,
+                "WW_INTERNAL" => sections.is_old = true,
+                _ => remarks.note(node.line, key, "", "only `nodes` and `nodeprofiles` are read"),
+            }
+        }
+        Ok(sections)
     }
-    let nodes = nodes.ok_or_else(|| (1, "there is no `nodes:`: name Warewulf's nodes.conf".to_owned()))?;
+}
+
+/// Reads a nodes.conf for a fabric in `subnet`. `bmc_user` is for the BMCs that have no user in it.
+pub(super) fn read(text: &str, subnet: Ipv4Net, bmc_user: Option<&str>) -> Result<Draft, Unreadable> {
+    let mut draft = Draft::default();
+    let Sections { profiles, nodes, mut is_old } = Sections::read(&yaml::parse(text)?, &mut draft.remarks)?;
     if profiles.len() > MAX_PROFILES {
         return Err((
             1,
@@ -298,8 +350,17 @@ pub(super) fn read(text: &str, subnet: Ipv4Net, bmc_user: Option<&str>) -> Resul
         nodes.into_iter().map(|(name, own)| Machine::new(name, own, &profiles, is_old, &mut draft.remarks));
     let machines: Vec<Machine> = machines.collect();
     let words = words_of_groups(&profiles, &machines);
+    let used: BTreeSet<&String> = machines.iter().flat_map(|machine| &machine.profiles).collect();
     for (name, layer) in profiles {
         let line = layer.line;
+        let of_machines = layer
+            .fields
+            .iter()
+            .filter(|(path, _)| path.starts_with(&owned(&[DEVICES])) || **path == ["ipmi", "ipaddr"]);
+        for (path, field) in of_machines.filter(|_| !used.contains(&name)) {
+            let why = "it is written for each machine of the profile, and this one has none";
+            draft.remarks.note(field.line, path.first().map_or("", String::as_str), &name, why);
+        }
         let entries =
             layer.convert(&name, words.get(&name).map_or(&[][..], Vec::as_slice), &mut draft.remarks);
         draft.group(line, &name, entries);
@@ -329,7 +390,7 @@ pub(super) fn read(text: &str, subnet: Ipv4Net, bmc_user: Option<&str>) -> Resul
         let options = network::convert(merged, subnet, is_old, &mut listed, remarks);
         converted.push((listed, options));
     }
-    network::share_options(&mut converted, &mut draft.subnet);
+    network::share_options(&mut converted, &mut draft);
     converted.into_iter().for_each(|(listed, _)| draft.add(listed));
     Ok(draft)
 }

@@ -2,164 +2,111 @@
 //!
 //! The device in the fabric's subnet gives the machine its `mac` and `address`. The others become entries of `network`.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use ipnet::{Ipv4Net, ipv4_mask_to_prefix};
-use linux::mac::Mac;
+use ipnet::Ipv4Net;
 use model::configuration::file::field;
+use model::configuration::words::is_host_name;
 
-use super::super::draft::{Entry, Listed, Remarks, one_or_many, quoted};
+use super::super::draft::{Draft, Entry, Listed, Remarks, number, one_or_many, quoted};
+use super::device::{BOND_PORT, Device};
 use super::{DEVICES, Layer};
 
-/// The routers and the name servers of the boot network.
-pub(super) type Options = [Vec<String>; 2];
+/// The routers of the boot network, the name servers, and the first search domain.
+pub(super) type Options = [Vec<String>; 3];
 /// Their names in a subnet, and as DHCP options of a machine.
-const OPTIONS: [(&str, &str); 2] = [("routers", "options.routers"), ("dns", "options.domain-name-servers")];
-
-/// Returns a TOML number, or else a string, which the check then refuses.
-pub(super) fn number(text: &str) -> String {
-    text.parse::<u32>().map_or_else(|_| quoted(text), |number| number.to_string())
-}
-
-/// A network device. Texts that it lacks are empty.
-#[derive(Debug, Default)]
-struct Device {
-    /// Its key in the file.
-    network: String,
-    /// Its name on the machine.
-    name: String,
-    line: usize,
-    kind: String,
-    mac: String,
-    address: String,
-    prefix: Option<u8>,
-    /// With its prefix length.
-    ipv6: String,
-    gateway: String,
-    mtu: String,
-    is_primary: bool,
-    is_off: bool,
-    /// The bond that it is a port of.
-    master: String,
-    mode: String,
-    hash_policy: String,
-    parent: String,
-    vlan: String,
-    dns: Vec<String>,
-    /// Destinations and their routers.
-    routes: Vec<(String, String)>,
-}
-
-impl Device {
-    /// Takes the fields that can be carried over from `layer`.
-    fn take(layer: &mut Layer, network: &str) -> Self {
-        let (tags, mut line) = (layer.keys(&[DEVICES, network, "tags"]), layer.line);
-        let has_prefix6 = layer.get(&[DEVICES, network, "prefixlen6"]).is_some();
-        let mut take = |path: &[&str]| {
-            let (text, at) = layer.take(&[&[DEVICES, network][..], path].concat()).unwrap_or_default();
-            line = if path == ["ipaddr"] { at.max(line) } else { line };
-            text
-        };
-        let is = |text: String, words: [&str; 3]| words.contains(&text.to_lowercase().as_str());
-        let (plain, cidr, mask) = (take(&["ipaddr"]), take(&["ipcidr"]), take(&["netmask"]));
-        let written = if plain.is_empty() { &cidr } else { &plain };
-        let address = written.split('/').next().unwrap_or_default().to_owned();
-        let prefix = [&plain, &cidr].into_iter().find_map(|text| text.split_once('/')?.1.parse::<u8>().ok());
-        let mask = mask.parse::<Ipv4Addr>().ok().and_then(|mask| ipv4_mask_to_prefix(mask).ok());
-        let ipv6 =
-            if has_prefix6 { [take(&["ip6addr"]), take(&["ipaddr6"])].concat() } else { String::new() };
-        let numbered = |prefix: &'static str| {
-            let is_numbered = move |tag: &&String| {
-                tag.strip_prefix(prefix).is_some_and(|rest| rest.bytes().all(|byte| byte.is_ascii_digit()))
-            };
-            tags.iter().filter(is_numbered)
-        };
-        let route = |text: String| {
-            let (to, via) = text.split_once(',').unwrap_or((&text, ""));
-            (to.trim().to_owned(), via.trim().to_owned())
-        };
-        let device = Self {
-            network: network.to_owned(),
-            name: Some(take(&["device"]))
-                .filter(|name| !name.is_empty())
-                .unwrap_or_else(|| network.to_owned()),
-            line: 0,
-            kind: take(&["type"]).to_lowercase(),
-            mac: take(&["hwaddr"]),
-            address,
-            prefix: mask.or(prefix),
-            ipv6: if ipv6.is_empty() { ipv6 } else { format!("{ipv6}/{}", take(&["prefixlen6"])) },
-            gateway: take(&["gateway"]),
-            mtu: take(&["mtu"]),
-            is_primary: [take(&["primary"]), take(&["default"])]
-                .into_iter()
-                .any(|it| is(it, ["true", "yes", "1"])),
-            is_off: is(take(&["onboot"]), ["false", "no", "0"]),
-            master: take(&["tags", "master"]),
-            mode: take(&["tags", "mode"]),
-            hash_policy: take(&["tags", "xmit_hash_policy"]),
-            parent: take(&["tags", "parent_device"]),
-            vlan: take(&["tags", "vlan_id"]),
-            dns: numbered("DNS").map(|tag| take(&["tags", tag])).collect(),
-            routes: numbered("route").map(|tag| route(take(&["tags", tag]))).collect(),
-        };
-        Self { line, ..device }
-    }
-
-    /// Returns its hardware address in the spelling of the configuration, if it has one.
-    fn card(&self) -> Option<String> {
-        let usual = self.mac.parse::<Mac>().map_or_else(|_| self.mac.to_lowercase(), |mac| mac.to_string());
-        Some(usual).filter(|mac| !mac.is_empty())
-    }
-
-    /// Returns the name of its parent and its id if it is a VLAN. Both may be in its own name: `eno1.100`.
-    fn vlan(&self) -> Option<(&str, &str)> {
-        let (parent, id) = self.name.rsplit_once('.').unwrap_or_default();
-        let parent = if self.parent.is_empty() { parent } else { self.parent.as_str() };
-        let id = if self.vlan.is_empty() { id } else { self.vlan.as_str() };
-        (self.kind == "vlan" || !id.is_empty() && self.kind != "infiniband").then_some((parent, id))
-    }
-}
+const OPTIONS: [(&str, &str); 3] = [
+    ("routers", "options.routers"),
+    ("dns", "options.domain-name-servers"),
+    ("domain", "options.domain-name"),
+];
+/// Stands for a card that the operator has to name.
+const UNKNOWN_CARD: &str = "pci:ADDRESS";
+/// The largest MTU of InfiniBand in datagram mode (the kernel's Documentation/infiniband/ipoib.rst).
+const DATAGRAM_MTU: u32 = 4092;
 
 /// The devices of one machine.
 struct Devices<'a> {
     all: &'a [Device],
     /// The one with the machine's address.
     boot: &'a Device,
-    /// The card over which the machine boots: that device, or the first port of that bond.
+    /// The card over which the machine boots: that device, or one below it.
     card: &'a Device,
+    subnet: Ipv4Net,
+}
+
+fn ports<'a>(all: &'a [Device], bond: &'a Device) -> impl Iterator<Item = &'a Device> {
+    all.iter().filter(|port| bond.kind == "bond" && [&bond.name, &bond.network].contains(&&port.master))
+}
+
+fn parent<'a>(all: &'a [Device], device: &Device) -> Option<&'a Device> {
+    let (parent, _) = device.vlan()?;
+    all.iter().find(|other| other.name == parent)
+}
+
+/// Returns the card below a device: the port that has a bond's hardware address, or else the first with any.
+fn card_below<'a>(all: &'a [Device], device: &'a Device) -> &'a Device {
+    let lower = parent(all, device).unwrap_or(device);
+    let cards = ports(all, lower).chain([lower]).filter(|it| it.card().is_some());
+    cards.min_by_key(|it| (it.kind == "bond", it.card() != lower.card())).unwrap_or(device)
 }
 
 impl Devices<'_> {
-    /// Returns how the configuration names a device; `None` for a card without a hardware address.
+    /// Returns how the configuration names a device; `None` if one of its cards has no hardware address.
     fn port(&self, device: &Device) -> Option<String> {
-        match device.kind.as_str() {
-            "bond" => Some(device.name.clone()),
-            _ if device.network == self.card.network => Some("boot".into()),
-            _ => device.card(),
+        if device.kind == "bond" {
+            let mut ports = ports(self.all, device).peekable();
+            let is_whole =
+                ports.peek().is_some() && ports.all(|it| it.kind != "bond" && self.port(it).is_some());
+            is_whole.then(|| device.name.clone())
+        } else if device.network == self.card.network {
+            Some("boot".into())
+        } else {
+            device.card()
         }
     }
 
-    /// Returns the fields that say what a device is; `None` if one of its cards cannot be named.
-    fn kind(&self, device: &Device) -> Option<Vec<String>> {
-        if device.kind == "bond" {
-            let ports = self.all.iter().filter(|port| port.master == device.name);
-            let ports: Vec<String> = ports.map(|port| self.port(port)).collect::<Option<_>>()?;
-            let mode = if device.mode.is_empty() { "balance-rr" } else { device.mode.as_str() };
+    /// Returns the fields that say what a device is, and whether they name all its cards.
+    fn kind(&self, device: &Device) -> (Vec<String>, bool) {
+        let named = |device: &Device| match self.port(device) {
+            Some(port) => port,
+            None if device.kind == "bond" => device.name.clone(),
+            None => UNKNOWN_CARD.to_owned(),
+        };
+        let (mut fields, lowest) = if device.kind == "bond" {
+            let mode = match device.mode.as_str() {
+                // Warewulf 4.5 has no other mode.
+                "" if ports(self.all, device).any(|port| port.kind == BOND_PORT) => "802.3ad",
+                "" => "balance-rr",
+                mode => mode,
+            };
+            let ports: Vec<String> = ports(self.all, device).map(named).collect();
             let mut fields =
                 vec![format!("ports = {}", one_or_many(&ports)), format!("bond = {}", quoted(mode))];
-            if matches!(mode, "802.3ad" | "balance-xor") {
+            if matches!(mode, "802.3ad" | "balance-xor" | "balance-tlb" | "balance-alb") {
                 let policy =
                     if device.hash_policy.is_empty() { "layer2+3" } else { device.hash_policy.as_str() };
                 fields.push(format!("hash-policy = {}", quoted(policy)));
             }
-            Some(fields).filter(|_| !ports.is_empty())
-        } else if let Some((parent, id)) = device.vlan() {
-            let parent = self.port(self.all.iter().find(|other| other.name == parent)?)?;
-            Some(vec![format!("on = {}", quoted(&parent)), format!("vlan = {}", number(id))])
+            (fields, device)
+        } else if let Some((_, id)) = device.vlan() {
+            // Its own `hwaddr` is that of its card.
+            let parent = parent(self.all, device).filter(|it| it.kind == "bond" || self.port(it).is_some());
+            let parent = parent.unwrap_or(device);
+            // The kernel names a partition by its key in hexadecimal.
+            let id = match u16::from_str_radix(id, 16) {
+                Ok(key) if device.is_infiniband() => format!("pkey = {key:#x}"),
+                _ => format!("vlan = {}", number(id)),
+            };
+            (vec![format!("on = {}", quoted(&named(parent))), id], parent)
         } else {
-            Some(vec![format!("ports = {}", quoted(&self.port(device)?))])
+            (vec![format!("ports = {}", quoted(&named(device)))], device)
+        };
+        if device.is_infiniband() && device.mtu.parse::<u32>().is_ok_and(|mtu| mtu > DATAGRAM_MTU) {
+            fields.push("mode = \"connected\"".into());
         }
+        (fields, self.port(lowest).is_some())
     }
 
     /// Returns the entry of `network` for a device, if it needs one. `prefix` is the default prefix length.
@@ -179,11 +126,14 @@ impl Devices<'_> {
             return None;
         }
         if !device.master.is_empty() {
-            note(".tags.master", "the machine has no bond of that name");
+            note(".tags.master", &format!("the machine has no bond `{}`", device.master));
         }
         let (mut addresses, mut fields) = (Vec::new(), Vec::new());
-        if !is_boot && !device.address.is_empty() {
-            match device.prefix.or(prefix) {
+        if is_boot && device.vlan().is_some() && !device.address.is_empty() {
+            // The fabric address moves to the interface that lists it.
+            addresses.push(format!("{}/{}", device.address, self.subnet.prefix_len()));
+        } else if !is_boot && !device.address.is_empty() {
+            match device.prefix.or(prefix).filter(|_| !device.has_bad_netmask) {
                 Some(prefix) => addresses.push(format!("{}/{prefix}", device.address)),
                 None => note(".ipaddr", "it has no valid netmask"),
             }
@@ -191,12 +141,17 @@ impl Devices<'_> {
         if !is_boot && !device.gateway.is_empty() {
             note(".gateway", "to send all traffic there, set `routes.default` of this interface");
         }
-        if !is_boot && !device.dns.is_empty() {
-            note(".tags.DNS", "set `dns` in the [subnet] section");
-        }
         addresses.extend(Some(device.ipv6.clone()).filter(|address| !address.is_empty()));
         if !addresses.is_empty() {
             fields.push(format!("address = {}", one_or_many(&addresses)));
+        }
+        // Warewulf lists each address in /etc/hosts, under the names of its device and of its network.
+        let suffix = format!("-{}", device.name.replace(|c: char| !c.is_ascii_alphanumeric(), "-"));
+        if !is_boot && !addresses.is_empty() && is_host_name(&format!("n{suffix}")) {
+            fields.push(format!("name-suffix = {}", quoted(&suffix)));
+            if device.network != device.name {
+                note("", &format!("its only name in /etc/hosts ends in `{suffix}`: add others to [hosts]"));
+            }
         }
         if !device.mtu.is_empty() {
             fields.push(format!("mtu = {}", number(&device.mtu)));
@@ -210,14 +165,20 @@ impl Devices<'_> {
             }
             return None;
         }
-        let kind = self.kind(device);
-        let fields = [kind.clone().unwrap_or_default(), fields].concat().join(", ");
+        let (kind, has_cards) = self.kind(device);
+        let fields = [kind, fields].concat().join(", ");
         let name = if device.name == "default" { "fabric" } else { device.name.as_str() };
         let entry = Entry::new(&field("network", name), format!("{{ {fields} }}"), line);
-        if kind.is_none() {
-            let why = "its card has no `hwaddr`: add the PCI address from `bootfabric hardware` as `ports`. It is \
-                       written as a comment";
-            note("", why);
+        if !has_cards {
+            let why = match (device.kind.as_str(), device.is_infiniband()) {
+                ("bond", _) => "it has no ports, or one without `hwaddr`",
+                (_, true) => "its InfiniBand port has no `hwaddr` of 8 or 20 bytes",
+                _ => "its card has no `hwaddr`",
+            };
+            note(
+                "",
+                &format!("{why}: add the PCI address from `bootfabric hardware`. It is written as a comment"),
+            );
             return Some(entry.commented());
         }
         Some(entry)
@@ -239,19 +200,23 @@ pub(super) fn convert(
     layer.report(&listed.name, remarks);
     let rank = |device: &&Device| {
         let is_inside = device.address.parse::<Ipv4Addr>().is_ok_and(|address| subnet.contains(&address));
-        (!is_inside, primary.as_ref() != Some(&device.network), !device.is_primary, device.address.is_empty())
+        let is_primary = (primary.as_ref() == Some(&device.network), device.is_primary);
+        let has = (!device.address.is_empty(), device.master.is_empty(), !device.mac.is_empty());
+        std::cmp::Reverse((is_inside, !device.is_infiniband(), is_primary, has))
     };
     let Some(boot) = all.iter().min_by_key(rank) else { return Options::default() };
-    let card = all.iter().find(|port| port.master == boot.name && !port.mac.is_empty()).unwrap_or(boot);
-    (listed.mac, listed.address) = (card.mac.clone(), boot.address.clone());
+    let card = card_below(&all, boot);
+    (listed.mac, listed.address) = (card.card().unwrap_or_default(), boot.address.clone());
+    report(&all, card, &listed.name, remarks);
     if boot.prefix.is_some_and(|prefix| prefix != subnet.prefix_len()) {
         let why = format!("the machines get that of the fabric's subnet, {subnet}");
         remarks.note(boot.line, &format!("{DEVICES}.{}.netmask", boot.network), &listed.name, &why);
     }
-    let devices = Devices { all: &all, boot, card };
+    let devices = Devices { all: &all, boot, card, subnet };
     for device in &all {
-        let Device { network, line, address, ipv6, gateway, mtu, master, routes, .. } = device;
-        let Some(bond) = all.iter().find(|bond| bond.kind == "bond" && bond.name == *master) else {
+        let Device { network, line, address, ipv6, gateway, mtu, routes, .. } = device;
+        let Some(bond) = all.iter().find(|bond| ports(&all, bond).any(|port| port.network == *network))
+        else {
             listed.entries.extend(devices.entry(device, is_old.then_some(24), &listed.name, remarks));
             continue;
         };
@@ -261,11 +226,44 @@ pub(super) fn convert(
             remarks.note(*line, &format!("{DEVICES}.{network}"), &listed.name, why);
         }
     }
-    [Some(boot.gateway.clone()).into_iter().filter(|it| !it.is_empty()).collect(), boot.dns.clone()]
+    // Warewulf's resolv.conf has the tags of all devices.
+    let of_all = |of: fn(&Device) -> &Vec<String>| {
+        let mut seen = BTreeSet::new();
+        [boot].into_iter().chain(&all).flat_map(of).filter(|it| seen.insert(*it)).cloned().collect::<Vec<_>>()
+    };
+    let mut domains = of_all(|device| &device.domains);
+    for domain in domains.split_off(domains.len().min(1)) {
+        let why = format!("a subnet has one search domain, so `{domain}` is not searched");
+        remarks.note(boot.line, "tags.DNSSEARCH", &listed.name, &why);
+    }
+    let routers = Some(boot.gateway.clone()).into_iter().filter(|it| !it.is_empty()).collect();
+    [routers, of_all(|device| &device.dns), domains]
 }
 
-/// Writes each option into the `subnet` if all machines agree on it, and else into the machines that have it.
-pub(super) fn share_options(machines: &mut [(Listed, Options)], subnet: &mut Vec<Entry>) {
+/// Reports the values of `all` devices that no entry has. The machine boots over `card`.
+fn report(all: &[Device], card: &Device, owner: &str, remarks: &mut Remarks) {
+    for device in all {
+        let (line, field) = (device.line, |name: &str| format!("{DEVICES}.{}.{name}", device.network));
+        if device.has_bad_netmask {
+            remarks.error(line, &field("netmask"), owner, "it is not a netmask, like 255.255.252.0");
+        }
+        let is_card = device.network == card.network;
+        if is_card && !device.mac.is_empty() && device.card().is_none() {
+            remarks.note(line, &field("hwaddr"), owner, "it is only a part of an InfiniBand address");
+        }
+        let is_virtual = device.kind == "bond" || device.vlan().is_some();
+        if is_virtual
+            && !is_card
+            && device.card().is_some()
+            && device.card() != card_below(all, device).card()
+        {
+            remarks.note(line, &field("hwaddr"), owner, "a bond or VLAN has the address of its card");
+        }
+    }
+}
+
+/// Writes each option into the subnet if all machines agree on it, and else into the machines that have it.
+pub(super) fn share_options(machines: &mut [(Listed, Options)], draft: &mut Draft) {
     for (index, (shared, own)) in OPTIONS.into_iter().enumerate() {
         let Some((line, first)) =
             machines.first().map(|(listed, options)| (listed.line, options[index].clone()))
@@ -273,11 +271,17 @@ pub(super) fn share_options(machines: &mut [(Listed, Options)], subnet: &mut Vec
             return;
         };
         if !first.is_empty() && machines.iter().all(|(_, options)| options[index] == first) {
-            subnet.push(Entry::new(shared, one_or_many(&first), line));
+            draft.subnet.push(Entry::new(shared, one_or_many(&first), line));
             continue;
         }
         for (listed, options) in machines.iter_mut().filter(|(_, options)| !options[index].is_empty()) {
             listed.entries.push(Entry::new(own, one_or_many(&options[index]), listed.line));
+            if shared != "routers" {
+                let why = format!(
+                    "the machines differ, so only DHCP sends it: set `{shared}` in [subnet] for resolv.conf"
+                );
+                draft.remarks.note(listed.line, shared, &listed.name, &why);
+            }
         }
     }
 }

@@ -1,0 +1,49 @@
+//! Turns the names of groups and racks into valid ones. Names that differ stay different.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use fabric::swarm::is_rack;
+use model::configuration::words::ANSIBLE_GROUPS;
+
+/// The valid name for each given one.
+#[derive(Debug, Default)]
+pub(super) struct Mended {
+    names: BTreeMap<String, String>,
+    taken: BTreeSet<String>,
+}
+
+impl Mended {
+    pub(super) fn group(&mut self, given: &str) -> String {
+        let mut name = plain(given, "_", 64);
+        if matches!(name.as_str(), "all" | "") || ANSIBLE_GROUPS.contains(&name.as_str()) {
+            name.push('_');
+        }
+        self.unique(given, name)
+    }
+
+    pub(super) fn rack(&mut self, given: &str) -> String {
+        self.unique(given, if is_rack(given) { given.to_owned() } else { plain(given, "_.", 32) })
+    }
+
+    /// Returns `name`, or its start with a number if it stands for another given name.
+    fn unique(&mut self, given: &str, mut name: String) -> String {
+        let known = self.names.entry(given.to_owned()).or_insert_with(|| {
+            let (start, mut number) = (format!("{name:.24}"), self.taken.len());
+            while !self.taken.insert(name.clone()) {
+                number += 1;
+                name = format!("{start}-{number}");
+            }
+            name
+        });
+        known.clone()
+    }
+}
+
+/// Returns the first `most` characters, with a dash for each that is no letter, digit or one of `others`.
+fn plain(given: &str, others: &str, most: usize) -> String {
+    given
+        .chars()
+        .map(|c| if c.is_ascii_alphanumeric() || others.contains(c) { c } else { '-' })
+        .take(most)
+        .collect()
+}
