@@ -191,7 +191,9 @@ fn mistreat(bench: &Debian, machine: &MachineNode) -> anyhow::Result<()> {
     bench.log("killed the reader and the agent a hundred times");
     let upgrade = "cp /run/bootfabric/bin/bootfabric /run/new && /run/new node upgrade && rm /run/new";
     bench.log(&bench.ssh(machine, &format!("{answers}; {upgrade}"))?);
-    let hog = "(echo 1000 >/proc/self/oom_score_adj; exec tail /dev/zero)";
+    // It leaves the unit of sshd, which systemd would restart after each kill.
+    let hog =
+        "(echo 0 >/sys/fs/cgroup/cgroup.procs; echo 1000 >/proc/self/oom_score_adj; exec tail /dev/zero)";
     // The machine thrashes before each kill, which may break a connection. So this one ends first.
     bench.ssh(
         machine,

@@ -110,9 +110,10 @@ fn log_in(bench: &Debian, machine: &MachineNode, user: &str) -> anyhow::Result<(
 fn check(bench: &Debian, machine: &MachineNode) -> anyhow::Result<()> {
     bench.sound(machine)?;
     // On a disk, the image's own `mount` creates /run/blkid with another label than the policy lists.
+    // restorecon warns if it is missing.
     let looks = bench.ssh(
         machine,
-        "cat /sys/fs/selinux/enforce; echo; restorecon -nvRx -e /run/blkid / /run 2>&1; \
+        "mkdir -p /run/blkid; cat /sys/fs/selinux/enforce; echo; restorecon -nvRx -e /run/blkid / /run 2>&1; \
          cut -d: -f3 /proc/$(systemctl show -p MainPID --value bootfabric)/attr/current; \
          find /run/bootfabric -printf '%Z\\n' | cut -d: -f3 | sort -u; \
          /run/bootfabric/bin/bootfabric status >/dev/null && echo answers",
