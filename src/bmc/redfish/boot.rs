@@ -63,7 +63,8 @@ impl<H: Https> Redfish<H> {
             return Err(Failure::InFirmware);
         }
         response.success("boot from the network")?;
-        let mode = mode.sent.filter(|_| !mode.is_deferred);
+        // Some BMCs always show `Legacy`.
+        let mode = mode.sent.filter(|_| is_bios && !mode.is_deferred);
         for retry in 0..=MAX_RETRIES {
             if retry > 0 {
                 self.https.pause(RETRY_PAUSE);
