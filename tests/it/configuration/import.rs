@@ -158,7 +158,7 @@ kernel-args = "mce=off"
 bmc.port = 6230
 bmc.address = "10.78.0.2"
 network.bond0 = { ports = ["boot", "00:11:22:33:45:02"], bond = "802.3ad", hash-policy = "layer2+3", mtu = 9000 }
-network."bond0.20" = { on = "bond0", vlan = 20, address = "10.80.0.102/24", routes."10.9.0.0/16" = "10.80.0.1" }
+network."bond0.20" = { on = "bond0", vlan = 20, address = "10.80.0.102/24", name-suffix = "-bond0-20", routes."10.9.0.0/16" = "10.80.0.1" }
 
 [node.n3]
 address = "10.77.0.103"
@@ -168,7 +168,8 @@ group = "default"
     has(&messages, &["note: nodes.conf: tags are written as `vars`"]);
     let fields: Vec<&str> = messages.lines().skip(1).filter_map(|line| line.split(": ").nth(2)).collect();
     let expected = "comment of default, image of default, ipmi.password of default, system overlay of default, \
-                    tags.RootPassword of default, network devices.ib of n1, mac of n3, discoverable of n3";
+                    tags.RootPassword of default, network devices.ib of n1, network devices.ib (host name) of n1, \
+                    network devices.storage (host name) of n2, mac of n3, discoverable of n3";
     assert_eq!(fields.join(", "), expected);
 
     // In 4.6 a machine can remove an argument or a profile.

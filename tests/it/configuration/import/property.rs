@@ -58,7 +58,8 @@ const OF_DEVICES: [(&str, &str); 12] = [
 /// Returns a value for each of the `fields`: none, a usual one, or now and then an odd one.
 fn values(fields: &[(&'static str, &'static str)]) -> impl Strategy<Value = Vec<&'static str>> + use<> {
     let one_of = |texts: &'static str| select(texts.split('|').collect::<Vec<_>>());
-    let value = |(_, usual): &(_, _)| prop_oneof![8 => Just(""), 8 => one_of(*usual), 1 => one_of(ODD)];
+    let value =
+        |&(_, usual): &(&str, &'static str)| prop_oneof![8 => Just(""), 8 => one_of(usual), 1 => one_of(ODD)];
     fields.iter().map(value).collect::<Vec<_>>()
 }
 

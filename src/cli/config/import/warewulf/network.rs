@@ -150,7 +150,10 @@ impl Devices<'_> {
         if !is_boot && !addresses.is_empty() && is_host_name(&format!("n{suffix}")) {
             fields.push(format!("name-suffix = {}", quoted(&suffix)));
             if device.network != device.name {
-                note("", &format!("its only name in /etc/hosts ends in `{suffix}`: add others to [hosts]"));
+                note(
+                    " (host name)",
+                    &format!("its only name in /etc/hosts ends in `{suffix}`: add others to [hosts]"),
+                );
             }
         }
         if !device.mtu.is_empty() {
