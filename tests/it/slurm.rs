@@ -38,7 +38,7 @@ PartitionName=hidden Nodes=m01,secret Hidden=YES
 ";
 
 /// Finds an unpacked program and the plugins beside it.
-fn installed(program: &str) -> anyhow::Result<(PathBuf, PathBuf)> {
+pub(crate) fn installed(program: &str) -> anyhow::Result<(PathBuf, PathBuf)> {
     let path = std::env::var_os("PATH").context("no PATH")?;
     let wrapper = std::env::split_paths(&path).map(|folder| folder.join(program)).find(|file| file.exists());
     let wrapper = wrapper.with_context(|| format!("{program} is missing: run tests/setup.sh test"))?;

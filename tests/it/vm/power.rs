@@ -1,9 +1,10 @@
 //! From a delivery to a running cluster: `ipmi_sim` and `sushy-emulator` power the machines of a lab.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::cluster::assets::{Assets, RootKind};
 use crate::configuration::operator::{Operator, has};
+use crate::slurm::installed;
 
 const LAB: &str = "\
 name = 'power'
@@ -37,19 +38,71 @@ done
 test "$(bootfabric power on all --network-boot --timeout 60)" = "a,b: switched on"
 "#;
 
+/// Lets Slurm switch off the machine `b`, with the programs of the guide.
+const SLURM: &str = "\
+ClusterName=lab
+SlurmctldHost=head(127.0.0.1)
+AuthType=auth/none
+CredType=cred/none
+SlurmUser=0
+ProctrackType=proctrack/linuxproc
+TaskPlugin=task/none
+PluginDir=PLUGINS
+StateSaveLocation=DIR/slurm
+SlurmdSpoolDir=DIR/slurm
+SlurmctldPidFile=DIR/slurmctld.pid
+SlurmdPidFile=DIR/slurmd.pid
+SuspendProgram=DIR/suspend-nodes
+ResumeProgram=DIR/resume-nodes
+SuspendTime=20
+SuspendTimeout=30
+ResumeTimeout=900
+NodeName=b NodeAddr=127.0.0.1
+PartitionName=all Nodes=b Default=YES
+";
+
+/// The steps with Slurm. The image has no `slurmd`, so one on the host stands in while the machine is on.
+const WITH_SLURM: &str = r#"set -ex
+cd "$(dirname "$0")"
+export SLURM_CONF=$PWD/slurm.conf
+start() { unshare --uts sh -c 'hostname head; exec "$@"' sh "$@" </dev/null >>"$1.log" 2>&1 & }
+shows() { until bootfabric status b | grep -q "$1"; do sleep 1; done; }
+case $1 in
+idle)
+    start slurmctld -D
+    start slurmd -D -b -N b -d STEPS
+    shows 'off, idle in Slurm'
+    kill "$(cat slurmd.pid)" ;;
+job)
+    until sinfo -h -o %T | grep -qx 'idle~'; do sleep 1; done
+    sbatch -o job.log --wrap 'echo the job has run'
+    shows booting ;;
+run)
+    start slurmd -D -b -N b -d STEPS
+    until grep -qs 'the job has run' job.log; do sleep 1; done
+    kill "$(cat slurmd.pid)" "$(cat slurmctld.pid)" ;;
+esac
+bootfabric status >>status.log
+"#;
+
 const SCRIPT: &str = "\
 wait serving origin
 exec origin -- sh DIR/typed.sh
 wait healthy a b --within 15m
 exec origin --within 2m -- grep -q 'root is up' DIR/a.console
 exec origin --within 2m -- grep -q 'root is up' DIR/b.console
+exec origin --within 5m -- sh DIR/slurm.sh idle
+wait off b
+exec origin --within 5m -- sh DIR/slurm.sh job
+wait healthy b --within 15m
+exec origin --within 5m -- sh DIR/slurm.sh run
 exec origin -- bootfabric power off a,b --timeout 60
 wait off a b
 ";
 
 #[test]
 #[ignore = "soak: boots two machines, and needs sushy-tools"]
-fn bmcs_name_and_boot_machines_and_show_their_first_stage() {
+fn bmcs_name_and_boot_machines_and_slurm_switches_an_idle_one_off() {
     if !netlab::ready_or_skip().unwrap() {
         return;
     }
@@ -59,11 +112,25 @@ fn bmcs_name_and_boot_machines_and_show_their_first_stage() {
         [assets.root(RootKind::Busybox), assets.kernel()].map(|it| it.unwrap().display().to_string());
     let parts = ["--kernel", &kernel, "--modules", "virtio", "--no-root-modules", "--fast"];
     operator.done(&[&["image", "build", &root, "--name", "small"][..], &parts].concat());
-    let script = SCRIPT.replace("DIR", operator.path(".").to_str().unwrap());
-    for (name, text) in
-        [("lab.toml", LAB), ("cluster/cluster.toml", CLUSTER), ("typed.sh", TYPED), ("steps", &script)]
-    {
-        operator.write(name, text);
+    let (steps, plugins) = installed("slurmstepd").unwrap();
+    let places = [("DIR", operator.path(".")), ("STEPS", steps), ("PLUGINS", plugins)];
+    for (name, text) in [
+        ("lab.toml", LAB),
+        ("cluster/cluster.toml", CLUSTER),
+        ("typed.sh", TYPED),
+        ("steps", SCRIPT),
+        ("slurm.conf", SLURM),
+        ("slurm.sh", WITH_SLURM),
+        ("cgroup.conf", "IgnoreSystemd=yes\n"),
+        ("slurm/empty", ""),
+    ] {
+        let fill = |text: String, (word, path): &(&str, PathBuf)| text.replace(word, path.to_str().unwrap());
+        operator.write(name, places.iter().fold(text.to_owned(), fill));
+    }
+    let mut programs = include_str!("../../../docs/guide/marks.md").split("```sh\n").skip(1);
+    for name in ["suspend-nodes", "resume-nodes"] {
+        operator.write(name, programs.next().unwrap().split_once("```").unwrap().0);
+        operator.ask("chmod", &["+x", name]);
     }
     operator.done(&["lab", "run", "steps", "--deploy", "lab.toml"]);
     let read =
@@ -72,4 +139,6 @@ fn bmcs_name_and_boot_machines_and_show_their_first_stage() {
     assert_eq!(read("cluster/nodes.toml"), named);
     has(&read("a.console"), &["iPXE", "handing over to /sbin/init", "10.77.0.11"]);
     has(&read("b.console"), &["iPXE", "handing over to /sbin/init", "10.77.0.12"]);
+    let status = read("status.log");
+    assert!(status.contains("idle in Slurm") && !status.contains("needs a person"), "{status}");
 }
