@@ -11,6 +11,7 @@
 
 mod configuration;
 mod dated;
+mod encrypted;
 mod error;
 mod grant;
 mod head;
@@ -24,6 +25,7 @@ mod text;
 
 pub use configuration::{ConfigurationFiles, MAX_CONFIGURATION, decode_configuration, encode_configuration};
 pub use dated::DatedHead;
+pub use encrypted::Encrypted;
 pub use error::TrustError;
 pub use grant::{Grant, Operator};
 pub use head::{Head, SignedHead};

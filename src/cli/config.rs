@@ -4,6 +4,7 @@
 
 mod assign;
 mod basis;
+mod encrypted;
 mod import;
 mod load;
 mod old_templates;
@@ -19,7 +20,7 @@ use std::sync::Arc;
 use anyhow::{Context, bail, ensure};
 use clap::Subcommand;
 use fabric::id::ObjectId;
-use fabric::trust::{ConfigurationFiles, Settings, encode_configuration};
+use fabric::trust::{ConfigurationFiles, Encrypted, Settings, encode_configuration};
 use machine::system::{Root, plan};
 use model::configuration::compare::{Difference, compare, secrets};
 use model::configuration::directory::Directory;
@@ -207,8 +208,9 @@ impl LoadedConfig {
     }
 
     /// Returns the configuration that `settings` refer to.
-    fn of(fabric: &Fabric, settings: &Settings) -> anyhow::Result<Self> {
+    fn of(target: &TargetArgs, fabric: &Fabric, settings: &Settings) -> anyhow::Result<Self> {
         let files = too_old::written(&settings::configuration_files(&fabric.store, settings)?);
+        let files = encrypted::opened(target, files);
         let configuration = Configuration::read(&files, settings);
         let configuration =
             configuration.context("this program is too old for the configuration: update it")?;
@@ -216,10 +218,14 @@ impl LoadedConfig {
     }
 
     /// Returns the files of the option `--from`; without it, the active configuration.
-    fn chosen(from: Option<&Path>, Basis { fabric, settings }: &Basis) -> anyhow::Result<Self> {
+    fn chosen(
+        target: &TargetArgs,
+        from: Option<&Path>,
+        Basis { fabric, settings }: &Basis,
+    ) -> anyhow::Result<Self> {
         match (from, fabric) {
             (Some(path), _) => Self::read(path, fabric.as_ref(), settings),
-            (None, Some(fabric)) => Self::of(fabric, settings),
+            (None, Some(fabric)) => Self::of(target, fabric, settings),
             (None, None) => {
                 bail!("without a fabric there is no active configuration: name its files with --from")
             }
@@ -248,9 +254,13 @@ fn sign(args: &SetArgs, fabric: &Fabric, settings: &Settings, next: &LoadedConfi
     let FileArgs { path, target, .. } = &args.files;
     let (home, nodes) = (target.home()?, next.configuration.len());
     let operator = home.operator()?;
+    let encryption = encrypted::encrypt(target, fabric, &operator, next)?;
     // This version may be unable to read the active configuration; then no changes are shown.
-    if let Ok(now) = LoadedConfig::of(fabric, settings) {
-        if now.files == next.files && super::member::matches_list(fabric, &next.configuration) {
+    if let Ok(now) = LoadedConfig::of(target, fabric, settings) {
+        if now.files == next.files
+            && !encryption.is_changed
+            && super::member::matches_list(fabric, &next.configuration)
+        {
             let unchanged = Outcome::unchanged(Some(fabric), settings, nodes)?;
             parent::remember(&home, path, fabric.settings_id()?);
             return unchanged.print(target);
@@ -262,9 +272,10 @@ fn sign(args: &SetArgs, fabric: &Fabric, settings: &Settings, next: &LoadedConfi
     // An operator who names the parent has seen it.
     let undone = match &args.parent {
         Some(parent) => parent::expect(fabric, parent).map(|()| Vec::new())?,
-        None => parent::losses(&home, fabric, path, &next.files)?,
+        None => parent::losses(target, fabric, path, &next.files)?,
     };
     let mut files = too_old::signable(target, fabric, &next.files, &next.configuration)?;
+    files.extend(encryption.files);
     old_templates::warn(target, fabric, &next.configuration)?;
     let members = super::member::listed_members(target, fabric, &next.configuration, &mut files)?;
     let undoes = parent::warn(fabric, path, &undone);
@@ -353,7 +364,7 @@ fn show(args: &ShowArgs) -> anyhow::Result<()> {
     let (node, mut explained) = if let Some(explained) = values(node)? {
         (node.clone(), explained)
     } else {
-        let name = LoadedConfig::of(&fabric, &settings)?.listed(node)?;
+        let name = LoadedConfig::of(&args.target, &fabric, &settings)?.listed(node)?;
         let explained = values(&name)?.unwrap_or_default();
         (name, explained)
     };
@@ -377,7 +388,7 @@ impl LoadedConfig {
 }
 
 fn render(args: &RenderArgs) -> anyhow::Result<()> {
-    let known = LoadedConfig::chosen(args.from.as_deref(), &args.basis.open(&args.target)?)?;
+    let known = LoadedConfig::chosen(&args.target, args.from.as_deref(), &args.basis.open(&args.target)?)?;
     let os = Os::named(&args.os);
     ensure!(
         known.configuration.knows(&os),
@@ -405,13 +416,14 @@ fn render(args: &RenderArgs) -> anyhow::Result<()> {
 
 fn diff(args: &DiffArgs) -> anyhow::Result<()> {
     let basis = args.basis.open(&args.target)?;
-    let (now, path) = (LoadedConfig::chosen(args.from.as_deref(), &basis)?, Path::new(&args.other));
+    let (now, path) =
+        (LoadedConfig::chosen(&args.target, args.from.as_deref(), &basis)?, Path::new(&args.other));
     let difference = match &basis.fabric {
         Some(fabric) if args.from.is_none() && !path.exists() => {
             let (_, earlier) = find_earlier(fabric, &args.other)?;
-            LoadedConfig::of(fabric, &earlier)?.changes_to(&now)
+            LoadedConfig::of(&args.target, fabric, &earlier)?.changes_to(&now)
         }
-        _ => now.changes_to(&LoadedConfig::chosen(Some(path), &basis)?),
+        _ => now.changes_to(&LoadedConfig::chosen(&args.target, Some(path), &basis)?),
     };
     if args.target.common.json {
         return print_json(&difference);
@@ -449,7 +461,12 @@ fn get(args: &GetArgs) -> anyhow::Result<()> {
         None => (fabric.settings_id()?, fabric.settings()?),
     };
     let files = too_old::written(&settings::configuration_files(&fabric.store, &settings)?);
+    let files = encrypted::opened(&args.target, files);
     folder::write(&args.folder, &files)?;
+    let closed = files.values().filter(|content| Encrypted::is_marked(content)).count();
+    if closed > 0 {
+        eprintln!("note: this computer has no key for {closed} of the files, so they stay encrypted");
+    }
     parent::remember(&args.target.home()?, &args.folder, id);
     let (count, generation) = (files.len(), settings.generation);
     if args.target.common.json {

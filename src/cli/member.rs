@@ -12,6 +12,7 @@ use anyhow::{bail, ensure};
 use clap::Subcommand;
 use fabric::id::NodeId;
 use fabric::trust::Head;
+use model::configuration::names::fold;
 use model::identity::list::{self, machine_name};
 use model::identity::{KeepIdentity, KeySource, revoked};
 use model::publish::{Fabric, Signer};
@@ -221,7 +222,23 @@ fn admit(args: &AdmitArgs) -> anyhow::Result<()> {
     record_revoked(&args.target, displaced);
     said.extend(members.members.into_iter().filter_map(|member| member.node.zip(member.identity)));
     identities::remember(&args.target.home()?, &said);
+    note_encrypted_files(&fabric, &admitted);
     report(&admitted, &args.target, "admitted")
+}
+
+/// Says which of the `admitted` machines need their files encrypted again.
+fn note_encrypted_files(fabric: &Fabric, admitted: &[MembershipChange]) {
+    let Ok(configuration) = fabric.settings().and_then(|settings| fabric.configuration(&settings)) else {
+        return;
+    };
+    let readers: BTreeSet<String> =
+        configuration.readers().into_values().flatten().map(str::to_ascii_lowercase).collect();
+    let names = fold(admitted.iter().map(|it| it.name.as_str()).filter(|name| readers.contains(*name)));
+    if !names.is_empty() {
+        eprintln!(
+            "Note: a new key cannot read encrypted files. Run `bootfabric config set` again for {names}"
+        );
+    }
 }
 
 /// Returns the name of the waiting machine that `typed` means; else an empty one.

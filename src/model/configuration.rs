@@ -13,6 +13,7 @@
 //! | [`system`], [`template`] | the resolved system settings of one machine |
 //! | [`hosts`] | the lines of `/etc/hosts` |
 //! | [`admission`] | whether members admit the listed machines |
+//! | [`encrypted`] | secrets for some machines only |
 //! | [`compare`] | what changes from one configuration to the next |
 //! | [`undone`] | the changes that an older copy would undo |
 //! | [`compat`] | what is signed, so that nodes of earlier releases can read it |
@@ -29,6 +30,7 @@ mod check;
 pub mod compare;
 pub mod compat;
 pub mod directory;
+mod encrypted;
 pub mod explain;
 pub mod file;
 pub mod folder;
@@ -238,7 +240,9 @@ impl Configuration {
     fn named_secrets(&self) -> BTreeSet<String> {
         let files = self.layers().flat_map(|layer| layer.files.values());
         let secrets = files.filter_map(|entry| match entry {
-            layer::Entry::Is(file) => Some(file.secret.as_ref()?.get_ref().clone()),
+            layer::Entry::Is(file) => {
+                Some(file.secret.as_ref().or(file.encrypted.as_ref())?.get_ref().clone())
+            }
             layer::Entry::Removed => None,
         });
         secrets.collect()

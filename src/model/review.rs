@@ -4,6 +4,7 @@
 //! |---|---|
 //! | this one | images that do not exist, kernel arguments without effect, entries without content |
 //! | [`secrets`] | private keys that everybody could read |
+//! | [`encrypted`] | secrets of some machines that all could read |
 //! | [`machines`], [`network`] | the templates, IDs and interfaces of every machine |
 //! | [`subnets`] | subnets without a router |
 //! | [`faults`], [`image`] | entries that machines could not apply |
@@ -12,6 +13,7 @@
 //! Nodes make none of them. A signed configuration keeps applying when images come and go, and when checks are added.
 
 mod accounts;
+mod encrypted;
 pub mod faults;
 pub mod image;
 mod infiniband;
@@ -168,6 +170,7 @@ impl Configuration {
         drop_consequences(&mut of_machines, &problems);
         problems.extend(of_machines);
         problems.extend(of_fields);
+        problems.extend(encrypted::problems(&configuration, files));
         problems.extend(secrets::problems(files, checks.settings.private || checks.allows_private_keys));
         if problems.is_empty() {
             return Ok((Arc::new(configuration), notes));
@@ -217,7 +220,8 @@ impl Configuration {
 
     /// Finds files and packages that have no content in any layer.
     fn without_content(&self, places: &Places<'_>) -> Vec<Problem> {
-        const FILES: (&str, &str) = ("files", "`text`, `template`, `source`, `secret` or `link`");
+        const FILES: (&str, &str) =
+            ("files", "`text`, `template`, `source`, `secret`, `encrypted` or `link`");
         const PACKAGES: (&str, &str) = ("packages", "`run`, `unpack` or `container`");
         let mut has_content = BTreeMap::<_, bool>::new();
         for layer in self.layers() {
@@ -244,7 +248,10 @@ impl Configuration {
             named.push(("user-data".to_owned(), vec![&layer.user_data]));
             for (path, file) in &layer.files {
                 let Entry::Is(file) = file else { continue };
-                named.push((field("files", path), vec![&file.template, &file.source, &file.secret]));
+                named.push((
+                    field("files", path),
+                    vec![&file.template, &file.source, &file.secret, &file.encrypted],
+                ));
             }
             for (name, package) in &layer.packages {
                 let Entry::Is(package) = package else { continue };
@@ -374,6 +381,18 @@ fn of_fields(texts: &Texts<'_>, written: &Written, checks: &Checks<'_>) -> Vec<P
         if let Some(boot) = boot {
             check(&boot.image, "image", checks.image);
             check(&boot.kernel_args, "kernel-args", &kernel_line::check_values);
+        }
+        for (path, file) in present(&system.files) {
+            check(&file.encrypted, &field(&field("files", path), "encrypted"), &|_| match kind {
+                _ if !checks.settings.private => {
+                    Err("only the members of a private fabric have known keys: create one \
+                                                      with `bootfabric init --private`"
+                        .to_owned())
+                }
+                "os" => Err("the machines of a distribution are not known in advance: use [group] or [node]"
+                    .to_owned()),
+                _ => Ok(()),
+            });
         }
         for (path, file) in present(&system.files).filter(|_| !checks.settings.private) {
             check(&file.secret, &field(&field("files", path), "secret"), &|_| {

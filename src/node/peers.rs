@@ -34,4 +34,6 @@ pub(crate) mod topic {
     pub(crate) const BOOT_SETS: u8 = 9;
     /// The machines of which the author keeps the log of a failed boot, by hardware address.
     pub(crate) const BOOT_LOGS: u8 = 10;
+    /// The author's public key, for encrypted files.
+    pub(crate) const PUBLIC_KEYS: u8 = 11;
 }

@@ -1,5 +1,6 @@
 //! A private fabric, end to end: real programs in namespaces, one of them not admitted.
 
+mod encrypted;
 mod identity;
 
 use std::collections::BTreeSet;

@@ -126,7 +126,8 @@ pub struct NodePublicKey([u8; 32]);
 
 impl NodePublicKey {
     /// Returns the key with these bytes, which may not be a valid one.
-    pub(crate) const fn from_bytes(bytes: [u8; 32]) -> Self {
+    #[must_use]
+    pub const fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
 

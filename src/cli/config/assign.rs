@@ -48,7 +48,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     args.target.refuse_other_node(&fabric)?;
     let settings = fabric.settings()?;
-    let known = LoadedConfig::of(&fabric, &settings)?;
+    let known = LoadedConfig::of(&args.target, &fabric, &settings)?;
     let mut waiting = Waiting {
         names: expand(&args.names).map_err(anyhow::Error::msg)?,
         seen: known.configuration.by_hardware().map(|(key, _)| key.to_string()).collect(),

@@ -12,6 +12,7 @@ use model::publish::{Fabric, Signature};
 use model::settings;
 use serde::Serialize;
 
+use super::super::target::TargetArgs;
 use super::find_earlier;
 use super::print::{MAX_LISTED, value};
 
@@ -69,17 +70,15 @@ pub(super) fn expect(fabric: &Fabric, parent: &str) -> anyhow::Result<()> {
 
 /// Returns what `files`, which were read from `path`, undo.
 pub(super) fn losses(
-    home: &Home,
+    target: &TargetArgs,
     fabric: &Fabric,
     path: &Path,
     files: &ConfigurationFiles,
 ) -> anyhow::Result<Vec<Loss>> {
-    let chain = in_force(fabric)?;
+    let (home, chain) = (target.home()?, in_force(fabric)?);
     let read = |(_, known): &(ObjectId, Verified<Settings>)| {
-        Some(
-            compat::as_written(&settings::configuration_files(&fabric.store, &known.statement).ok()?)
-                .into_owned(),
-        )
+        let signed = settings::configuration_files(&fabric.store, &known.statement).ok()?;
+        Some(super::encrypted::opened(target, compat::as_written(&signed).into_owned()))
     };
     let history: Vec<ConfigurationFiles> = chain.iter().map_while(read).collect();
     let seen =

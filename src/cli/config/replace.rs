@@ -70,7 +70,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         status.is_some() || !is_private,
         "only a running node sees the new machine: start one with `bootfabric up`"
     );
-    let active = LoadedConfig::of(&fabric, &fabric.settings()?)?;
+    let active = LoadedConfig::of(target, &fabric, &fabric.settings()?)?;
     let name = active.listed(&args.node)?;
     let name = name.as_str();
     let machines = status.iter().flat_map(|status| &status.machines);

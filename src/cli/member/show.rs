@@ -81,7 +81,7 @@ impl Members {
     pub(super) fn read(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<Self> {
         let settings = fabric.settings()?;
         anyhow::ensure!(settings.private, "the fabric is not private: it has no members");
-        let MemberPresence { online, waiting, identities: published } =
+        let MemberPresence { online, waiting, identities: published, .. } =
             target.ask_node(fabric, &Request::Members)?.unwrap_or_default();
         let mut identities = identities::remembered(&target.home()?);
         identities.extend(published);

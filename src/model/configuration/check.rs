@@ -227,15 +227,16 @@ impl<'a> Checker<'a> {
                 continue;
             }
             if file.contents().count() > 1 {
-                let why =
-                    "a file can have only one of text, template, source, secret and link: remove the others";
+                let why = "a file can have only one of text, template, source, secret, encrypted and link: remove the others";
                 for (kind, at) in file.contents() {
                     self.problem(at, field(&place, kind), why.into());
                 }
                 continue;
             }
-            let File { template, source, secret, .. } = file;
-            for (name, kind) in [(template, "template"), (source, "source"), (secret, "secret")] {
+            let File { template, source, secret, encrypted, .. } = file;
+            for (name, kind) in
+                [(template, "template"), (source, "source"), (secret, "secret"), (encrypted, "encrypted")]
+            {
                 self.named(name, &field(&place, kind));
             }
         }

@@ -185,7 +185,7 @@ impl Layers<'_> {
         });
         // A template may also list other machines.
         let lists = self.others_change && files.clone().any(|file| file.template.is_some());
-        let named = files.flat_map(|file| [&file.template, &file.source, &file.secret]);
+        let named = files.flat_map(|file| [&file.template, &file.source, &file.secret, &file.encrypted]);
         let mut named = named.chain(packages.flatten()).chain([&layer.user_data]).flatten();
         lists || named.any(|name| self.touched.contains(name.get_ref()))
     }
@@ -193,7 +193,22 @@ impl Layers<'_> {
 
 /// Returns the names of the files marked as secret.
 pub fn secrets(files: &ConfigurationFiles) -> BTreeSet<String> {
-    named_by(files, &[".secret"])
+    named_by(files, &[".secret", ".encrypted"])
+}
+
+/// Returns the names of the files that all members are meant to get: a field names them, or a template mentions them.
+pub fn shared(files: &ConfigurationFiles) -> BTreeSet<String> {
+    let mut shared = named_by(files, &[".template", ".source", ".secret", ".run", ".unpack", ".user-data"]);
+    let mut templates = Vec::from_iter(named_by(files, &[".template"]));
+    while let Some(name) = templates.pop() {
+        let text = files.get(&name).map(|text| String::from_utf8_lossy(text)).unwrap_or_default();
+        let is_quoted =
+            |other: &str| ['"', '\''].iter().any(|quote| text.contains(&format!("{quote}{other}{quote}")));
+        templates.extend(
+            files.keys().filter(|other| is_quoted(other) && shared.insert((*other).clone())).cloned(),
+        );
+    }
+    shared
 }
 
 /// Returns the names of the files that are safe to print. A file that no field names may be a former secret.

@@ -21,6 +21,7 @@ mod fifth_edition;
 mod first_edition;
 mod fourth_edition;
 mod second_edition;
+mod sixth_edition;
 mod third_edition;
 mod uuids;
 mod write;
@@ -52,6 +53,8 @@ const THIRD: u32 = 3;
 const FOURTH: u32 = 4;
 /// The edition that [`fifth_edition`] describes.
 const FIFTH: u32 = 5;
+/// The edition that [`sixth_edition`] describes.
+const SIXTH: u32 = 6;
 /// First lines of the generated text.
 const NOTICE: &str = "\
 # Generated for older versions of bootfabric, without the fields that they do not know.
@@ -103,6 +106,7 @@ pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
     let (third, third_lacks) = third_edition::reduce(whole.clone());
     let (fourth, fourth_lacks) = fourth_edition::reduce(whole.clone());
     let (fifth, fifth_lacks) = fifth_edition::reduce(whole.clone());
+    let (sixth, sixth_lacks) = sixth_edition::reduce(whole.clone());
     let unidentified = remove_unidentified(&mut whole);
     let (first, lacks) = match first_edition::reduce(whole.clone()) {
         Some(reduced) => reduced,
@@ -123,6 +127,7 @@ pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
         (THIRD, &third, third_lacks),
         (FOURTH, &fourth, fourth_lacks),
         (FIFTH, &fifth, fifth_lacks),
+        (SIXTH, &sixth, sixth_lacks),
     ] {
         if lacks.is_empty() {
             break;

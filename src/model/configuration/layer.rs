@@ -256,7 +256,7 @@ impl Shorthand for Group {
     const FORM: &'static str = "a table, like {gid = 2001}";
 }
 
-/// A file. One of the first five fields defines its content.
+/// A file. One of the first six fields defines its content.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub(crate) struct File {
@@ -268,6 +268,8 @@ pub(crate) struct File {
     pub(crate) source: Option<Spanned<String>>,
     /// Like `source`, but for content that only members of a private fabric may read.
     pub(crate) secret: Option<Spanned<String>>,
+    /// Like `secret`, but only the machines with this entry can read it.
+    pub(crate) encrypted: Option<Spanned<String>>,
     /// Target of a symbolic link.
     pub(crate) link: Option<Spanned<Line>>,
     pub(crate) mode: Option<FileMode>,
@@ -280,8 +282,14 @@ pub(crate) struct File {
 impl File {
     /// Returns the content fields that are set, with their locations.
     pub(crate) fn contents(&self) -> impl Iterator<Item = (&'static str, Range<usize>)> {
-        let Self { text, template, source, secret, link, .. } = self;
-        let texts = [("text", text), ("template", template), ("source", source), ("secret", secret)];
+        let Self { text, template, source, secret, encrypted, link, .. } = self;
+        let texts = [
+            ("text", text),
+            ("template", template),
+            ("source", source),
+            ("secret", secret),
+            ("encrypted", encrypted),
+        ];
         let texts = texts.into_iter().filter_map(|(name, value)| Some((name, value.as_ref()?.span())));
         texts.chain(link.iter().map(|link| ("link", link.span())))
     }
@@ -289,13 +297,14 @@ impl File {
 
 impl Layered for File {
     fn override_with(&mut self, above: &Self) {
-        if above.secret.is_some() && self.contents().any(|(field, _)| field != "secret") {
+        let is_secret = |file: &Self| file.secret.is_some() || file.encrypted.is_some();
+        if is_secret(above) && !is_secret(self) && self.contents().next().is_some() {
             // A mode that was chosen for public content must not expose a secret.
             self.mode = None;
         }
         if above.contents().next().is_some() {
-            let Self { text, template, source, secret, link, .. } = above.clone();
-            *self = Self { text, template, source, secret, link, ..std::mem::take(self) };
+            let Self { text, template, source, secret, encrypted, link, .. } = above.clone();
+            *self = Self { text, template, source, secret, encrypted, link, ..std::mem::take(self) };
         }
         self.mode.override_with(&above.mode);
         self.owner.override_with(&above.owner);

@@ -313,7 +313,7 @@ impl Configuration {
             Content::Bytes(templates.render(name.get_ref())?)
         } else if let Some(name) = file.source {
             Content::Bytes(self.file_content(name.get_ref()))
-        } else if let Some(name) = file.secret {
+        } else if let Some(name) = file.secret.or(file.encrypted) {
             Content::Secret(self.file_content(name.get_ref()))
         } else if let Some(target) = file.link {
             Content::Link(target.into_inner().0)

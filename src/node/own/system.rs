@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use fabric::swarm::NodeKey;
 use machine::network::ports;
 use machine::system::live::{Runner, retry_pause};
 use machine::system::{self, Applied, Root, apply_with, distribution};
@@ -129,6 +130,8 @@ impl Task for SystemSync {
 /// Applies configurations, and reports the results.
 pub(crate) struct OwnSystem {
     pub(crate) options: Arc<Options>,
+    /// Decrypts the files that are for this machine only.
+    pub(crate) key: NodeKey,
     pub(crate) events: Events,
     pub(crate) network: NetworkClient,
     pub(crate) footprint: Footprint,
@@ -264,7 +267,7 @@ impl OwnSystem {
             settings.configuration.is_understood(),
             "this program is too old for the configuration: build the image again with a newer one"
         );
-        let (settings, node) = (settings.clone(), Arc::clone(&self.options));
+        let (settings, node, key) = (settings.clone(), Arc::clone(&self.options), self.key.clone());
         let done = spawn_change(move || {
             let (os, machine) = (distribution(&root), settings.own_name.as_deref());
             let query = SystemQuery {
@@ -273,10 +276,11 @@ impl OwnSystem {
                 address: Some(node.address.addr()),
                 os: &os,
             };
-            let (system, problems) = settings.configuration.system(query);
+            let (mut system, problems) = settings.configuration.system(query);
+            let unreadable = system.decrypt(&key);
             modules::Loaded::note(&node.state, &system.modules, root != Path::new("/"));
             let mut applied = Root::open(&root).and_then(|root| apply_with(&system, &root, &options))?;
-            applied.problems.splice(0..0, problems.iter().map(ToString::to_string));
+            applied.problems.splice(0..0, problems.iter().map(ToString::to_string).chain(unreadable));
             std::io::Result::Ok((system, applied))
         });
         done.await?.context("cannot write the files of the configuration")

@@ -3,14 +3,14 @@
 //! A member publishes its [`Identity`] as a record. A waiting machine cannot, so it serves it over HTTP. A listed machine
 //! claims its key from any member: [`model::identity::list`] decides.
 //!
-//! [`IdentityWriter`] writes the record once. [`Applicants`] reads `settings`, the heads and the swarm's members.
+//! [`IdentityWriter`] writes that record and the public key once. [`Applicants`] reads `settings`, the heads and the swarm's members.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fabric::codec;
 use fabric::id::NodeId;
-use fabric::swarm::{NewRecord, SwarmHandle};
+use fabric::swarm::{NewRecord, NodePublicKey, SwarmHandle};
 use linux::mac::Mac;
 use model::event::{Event, Events};
 use model::identity::claim::Claim;
@@ -21,7 +21,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::own_records;
-use super::topic::IDENTITIES;
+use super::topic::{IDENTITIES, PUBLIC_KEYS};
 use crate::subjects::{ActiveSettings, Options, Ownership, Reader, Shared};
 use crate::supervisor::{OnFailure, Stops, Task};
 
@@ -42,6 +42,7 @@ fn own(options: &Options) -> Identity {
 }
 
 pub(crate) struct IdentityWriter {
+    pub(crate) key: NodePublicKey,
     pub(crate) options: Arc<Options>,
     pub(crate) swarm: SwarmHandle,
 }
@@ -55,8 +56,10 @@ impl Task for IdentityWriter {
         let identity = Identity { refusal: String::new(), ..own(&self.options) };
         if self.options.private || identity.keeps {
             let value = codec::encode(IDENTITY, &identity)?;
-            let record = NewRecord { topic: IDENTITIES, key: Vec::new(), value, lifetime: None };
-            if let Err(error) = own_records::put(&self.swarm, self.options.mac, vec![record]).await {
+            let record = |topic, value| NewRecord { topic, key: Vec::new(), value, lifetime: None };
+            let mut records = vec![record(IDENTITIES, value)];
+            records.extend(self.options.private.then(|| record(PUBLIC_KEYS, self.key.as_bytes().to_vec())));
+            if let Err(error) = own_records::put(&self.swarm, self.options.mac, records).await {
                 tracing::warn!(%error, "cannot publish where this machine's key comes from");
             }
         }
@@ -69,6 +72,11 @@ pub(crate) async fn all(swarm: &SwarmHandle) -> BTreeMap<NodeId, Identity> {
     let records = swarm.records(IDENTITIES).await.into_iter();
     let read = |value: &[u8]| codec::decode_prefix(IDENTITY, value).ok().map(Identity::sanitized);
     records.filter_map(|record| Some((record.author, read(&record.value)?))).collect()
+}
+
+/// Returns the public keys of the same nodes, if their program can decrypt files.
+pub(crate) async fn public_keys(swarm: &SwarmHandle) -> Vec<[u8; 32]> {
+    swarm.records(PUBLIC_KEYS).await.iter().filter_map(|record| record.value.first_chunk().copied()).collect()
 }
 
 /// Adds `identity` to each machine in the JSON of a status whose node is online.

@@ -160,6 +160,9 @@ pub struct MemberPresence {
     /// What members say about their keys.
     #[serde(default)]
     pub identities: BTreeMap<NodeId, Identity>,
+    /// The public keys of the members that can decrypt files.
+    #[serde(default)]
+    pub public_keys: Vec<[u8; 32]>,
 }
 
 /// A machine that waits to be admitted.
@@ -201,6 +204,7 @@ pub(crate) async fn seen(swarm: &SwarmHandle) -> MemberPresence {
         online: members.iter().map(|member| member.node).collect(),
         waiting: waiting.iter().map(WaitingStatus::from).collect(),
         identities: identities::all(swarm).await,
+        public_keys: identities::public_keys(swarm).await,
     }
 }
 

@@ -10,7 +10,7 @@ use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::peering::Peering;
 use fabric::store::Store;
-use fabric::swarm::{FabricTag, MemberInfo, Swarm, SwarmConfig, SwarmHandle};
+use fabric::swarm::{FabricTag, MemberInfo, NodePublicKey, Swarm, SwarmConfig, SwarmHandle};
 use model::event::Events;
 use model::version::Version;
 use pxe::files::BootFiles;
@@ -88,7 +88,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     let (boot, server) =
         wiring.start_serving(write.serve, &mut startup, views.clone(), http, &bounds, &stop)?;
     wiring.start_search(write.search, SocketAddrV4::new(me.address, swarm_port));
-    wiring.start_neighbours(write.neighbours, peering, me);
+    wiring.start_neighbours(write.neighbours, peering, me, startup.key.public());
     wiring.start_reach(write.reach);
     let (publisher, rollouts) = wiring.start_fabric(write.fabric, last_settings);
     wiring.start_machine(write.machine, write.content, &startup.key);
@@ -312,7 +312,13 @@ impl Wiring {
     }
 
     /// Starts the tasks that follow other nodes.
-    fn start_neighbours(&mut self, write: NeighbourWriters, peering: Peering, me: MemberInfo) {
+    fn start_neighbours(
+        &mut self,
+        write: NeighbourWriters,
+        peering: Peering,
+        me: MemberInfo,
+        key: NodePublicKey,
+    ) {
         let (read, swarm) = (&self.read, &self.swarm);
         self.tasks.spawn(Neighbours {
             peering,
@@ -330,7 +336,7 @@ impl Wiring {
             offer,
             obstacles: read.obstacles.clone(),
         });
-        self.tasks.spawn(IdentityWriter { options: Arc::clone(&self.options), swarm: swarm.clone() });
+        self.tasks.spawn(IdentityWriter { key, options: Arc::clone(&self.options), swarm: swarm.clone() });
     }
 
     /// Starts to test the ports of a neighbour.

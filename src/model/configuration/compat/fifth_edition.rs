@@ -14,7 +14,7 @@ pub(super) fn reduce(mut whole: Table) -> (Table, Vec<Vec<String>>) {
     (whole, left_out)
 }
 
-fn is_known(path: &[&str], value: &Value) -> bool {
+pub(super) fn is_known(path: &[&str], value: &Value) -> bool {
     matches!(path, ["all", "agent", "open-ports"] | ["os" | "group" | "node", _, "agent", "open-ports"])
         || fourth_edition::is_known(path, value)
 }

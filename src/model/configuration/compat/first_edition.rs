@@ -90,6 +90,8 @@ fn is_known_setting(path: &[&str], value: &Value) -> bool {
     let fields = |kind: &str| ENTRIES.iter().find(|(known, _)| *known == kind).map(|(_, fields)| *fields);
     match path {
         [kind, ..] if SYSTEM.contains(kind) => true,
+        // Without that field the entry would have no content, or that of another layer.
+        ["files", _] if value.get("encrypted").is_some() => false,
         ["files" | "mounts", path] => !is_kernel_path(path),
         ["network", _] => !needs_infiniband(value),
         ["network", _, "rings", field] => ["rx", "tx"].contains(field),

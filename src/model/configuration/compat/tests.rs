@@ -66,7 +66,7 @@ fn all_texts_and_other_files_come_back() {
     written.insert("more/nodes.toml".into(), b"all.timezone = 'UTC'\n".into());
     written.insert("motd".into(), b"\xffhello".into());
     let signed = signable(&written).unwrap().files;
-    assert_eq!(signed.keys().collect::<Vec<_>>(), ["bootfabric.edition-6", "cluster.toml", "motd"]);
+    assert_eq!(signed.keys().collect::<Vec<_>>(), ["bootfabric.edition-7", "cluster.toml", "motd"]);
     assert_eq!(*as_written(&signed), written);
     // An older program exports all files, and a newer one signs them again.
     assert_eq!(signable(&signed).unwrap().files, signed);
@@ -93,11 +93,11 @@ fn each_edition_gets_all_that_it_knows() {
     let of = |edition| left_out.iter().filter(move |field| field.edition == edition).map(LeftOut::field);
     assert_eq!(of(3).collect::<Vec<_>>(), ["admit", "group.g.scratch", "node.b"]);
     assert_eq!(of(4).collect::<Vec<_>>(), ["all.agent"]);
-    assert_eq!(of(6).collect::<Vec<_>>(), ["group.g.network.ib.later"]);
+    assert_eq!(of(7).collect::<Vec<_>>(), ["group.g.network.ib.later"]);
     assert_eq!(left_out.len(), signed.left_out.len() + 5);
     assert_eq!(files[GENERATED], signed.files[GENERATED]);
     // A program of an earlier edition skips these files.
-    for (skipped, text) in [(6, fourth.as_str()), (4, third.as_str()), (3, second)] {
+    for (skipped, text) in [(7, fourth.as_str()), (4, third.as_str()), (3, second)] {
         files.remove(&format!("{LATER}{skipped}")).unwrap();
         assert_eq!(merged(&as_written(&files)).unwrap(), text.parse().unwrap());
     }
@@ -156,4 +156,14 @@ fn the_fifth_edition_gets_all_but_the_further_host_names() {
     let fifth = String::from_utf8_lossy(&files[&format!("{LATER}{FIFTH}")]).into_owned();
     assert!(fifth.contains("open-ports") && !fifth.contains("head") && !fifth.contains("suffix"), "{fifth}");
     assert_eq!(*as_written(&files), one_text(text));
+}
+
+#[test]
+fn no_earlier_edition_gets_an_entry_with_an_encrypted_file() {
+    let text = "hosts.'10.0.0.1' = 'head'\nall.files.'/etc/k' = {encrypted = 'k', mode = '0400'}";
+    let Signable { files, left_out } = signable(&one_text(text)).unwrap();
+    let editions: Vec<_> = left_out.iter().map(|it| (it.field(), it.edition)).collect();
+    assert_eq!(editions, [("all.files.\"/etc/k\"".to_owned(), 7), ("hosts".to_owned(), 6)]);
+    let has_entry = |name: &&String| String::from_utf8_lossy(&files[*name]).contains("/etc/k");
+    assert_eq!(files.keys().filter(has_entry).collect::<Vec<_>>(), ["bootfabric.edition-7"]);
 }

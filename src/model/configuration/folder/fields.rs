@@ -47,7 +47,7 @@ fn collect<'a>(table: &'a DeTable<'_>, path: &mut Vec<&'a str>, fields: &mut Vec
         };
         let kind = match in_layer {
             ["files", _, "template"] => Some(Kind::Template),
-            ["files", _, "secret"] => Some(Kind::Secret),
+            ["files", _, "secret" | "encrypted"] => Some(Kind::Secret),
             ["files", _, "source"] | ["packages", _, "run" | "unpack"] | ["user-data"] => Some(Kind::Content),
             ["mac"] => Some(Kind::Mac),
             ["network", _, "ports" | "on" | "primary"] => Some(Kind::Card),

@@ -118,10 +118,10 @@ impl Wiring {
             self.tasks.spawn(NeighbourTable { settings: self.read.settings.clone() });
         }
         if origin == Origin::FirstStage {
-            let configure = self.start_system(write.configured, network);
+            let configure = self.start_system(write.configured, network, key);
             self.start_commands(write.phase, configure, begin_sharing);
         } else if manages && origin.continues() {
-            self.start_system(write.configured, network);
+            self.start_system(write.configured, network, key);
         }
     }
 
@@ -130,6 +130,7 @@ impl Wiring {
         &mut self,
         configured: Writer<Configured>,
         network: NetworkClient,
+        key: &NodeKey,
     ) -> mpsc::Sender<PathBuf> {
         let (read, options, (configure, roots)) = (&self.read, &self.options, mpsc::channel(1));
         let ((packages, installer), (journal, forwarder)) =
@@ -137,6 +138,7 @@ impl Wiring {
         self.tasks.spawn(installer);
         self.tasks.spawn(forwarder);
         let system = OwnSystem {
+            key: key.clone(),
             options: Arc::clone(options),
             events: self.events.clone(),
             network,

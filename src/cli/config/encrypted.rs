@@ -1,0 +1,195 @@
+//! Encrypts the files of the field `encrypted` for their machines and for all operators, and decrypts them again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::ensure;
+use fabric::id::NodeId;
+use fabric::swarm::NodePublicKey;
+use fabric::trust::{ConfigurationFiles, Encrypted, Head, Operator};
+use model::configuration::{compare, names};
+use model::identity::{KeySource, list};
+use model::publish::Fabric;
+use model::settings;
+use node::control::Request;
+use node::peers::members::MemberPresence;
+
+use super::super::target::TargetArgs;
+use super::LoadedConfig;
+
+/// A public Ed25519 key.
+type Key = [u8; 32];
+
+/// Returns `files` with those decrypted that this computer's operator key can read.
+pub(super) fn opened(target: &TargetArgs, mut files: ConfigurationFiles) -> ConfigurationFiles {
+    if files.values().any(|content| Encrypted::is_marked(content))
+        && let Ok(operator) = target.home().and_then(|home| home.operator())
+    {
+        for content in files.values_mut() {
+            if let Some(opened) = Encrypted::decode(content).and_then(|it| it.open_as_operator(&operator)) {
+                *content = opened;
+            }
+        }
+    }
+    files
+}
+
+/// The encrypted files of a configuration that is about to be signed.
+#[derive(Default)]
+pub(super) struct Encryption {
+    pub(super) files: ConfigurationFiles,
+    /// Whether one of them differs from that of the active configuration.
+    pub(super) is_changed: bool,
+}
+
+/// Encrypts the files of `next`, and says which machines get them and which cannot.
+pub(super) fn encrypt(
+    target: &TargetArgs,
+    fabric: &Fabric,
+    operator: &Operator,
+    next: &LoadedConfig,
+) -> anyhow::Result<Encryption> {
+    let active = settings::configuration_files(&fabric.store, &fabric.settings()?).unwrap_or_default();
+    let active: BTreeMap<&String, Encrypted> =
+        active.iter().filter_map(|(name, content)| Some((name, Encrypted::decode(content)?))).collect();
+    let readers = next.configuration.readers();
+    let mut encryption = Encryption::default();
+    if readers.is_empty() {
+        return refuse_leftovers(fabric, &next.files).map(|()| encryption);
+    }
+    let presence: MemberPresence = target.ask_node(fabric, &Request::Members)?.unwrap_or_default();
+    let keys = Keys::new(fabric, &presence, active.values());
+    let operators = fabric.heads.keys().into_iter().filter(|key| !key.revoked).map(|key| key.id);
+    let operators: BTreeSet<Key> =
+        operators.chain([operator.grant().operator()]).map(|id| *id.as_bytes()).collect();
+    let mut new_readers = BTreeSet::new();
+    for (name, given) in &next.files {
+        let Some(machines) = readers.get(name) else { continue };
+        let own = machines.iter().filter_map(|machine| keys.of(machine));
+        let wanted: BTreeSet<Key> = own.chain(operators.iter().copied()).collect();
+        let before = active.get(name);
+        let encrypted = renewed(name, given, before, &wanted, operator)?;
+        if before != Some(&encrypted) {
+            let (had, has) = (before.map(Encrypted::readers).unwrap_or_default(), encrypted.readers());
+            let is_new = |key: Key| has.contains(&key) && !had.contains(&key);
+            new_readers.extend(machines.iter().copied().filter(|it| keys.of(it).is_some_and(is_new)));
+            encryption.is_changed = true;
+        }
+        encryption.files.insert(name.clone(), encrypted.encode()?);
+    }
+    say(new_readers, "Files will be encrypted for the present keys of");
+    keys.warn(&readers.into_values().flatten().collect(), &presence);
+    Ok(encryption)
+}
+
+/// Fails if no field names one of the `files`, and a recent configuration had encrypted ones. It may be one of those.
+/// While a configuration has such entries, its review finds these files.
+fn refuse_leftovers(fabric: &Fabric, files: &ConfigurationFiles) -> anyhow::Result<()> {
+    let is_plain =
+        |(name, content): &(&String, &Vec<u8>)| !name.ends_with(".toml") && !Encrypted::is_marked(content);
+    let mut left: Vec<String> = files.iter().filter(is_plain).map(|(name, _)| name.clone()).collect();
+    if left.is_empty() || !fabric.settings()?.private {
+        return Ok(());
+    }
+    let shared = compare::shared(files);
+    left.retain(|name| !shared.contains(name));
+    let history = super::parent::in_force(fabric)?;
+    let mut history = history
+        .iter()
+        .filter_map(|(_, known)| settings::configuration_files(&fabric.store, &known.statement).ok());
+    ensure!(
+        left.is_empty() || !history.any(|files| files.values().any(|content| Encrypted::is_marked(content))),
+        "no field names these files, and they may be secrets that all members would get unencrypted: {}. Move them out of the directory",
+        super::too_old::list(left.into_iter())
+    );
+    Ok(())
+}
+
+/// Returns the `given` file encrypted for the `wanted` keys. If it is as it was `before`, its bytes stay the same.
+fn renewed(
+    name: &str,
+    given: &[u8],
+    before: Option<&Encrypted>,
+    wanted: &BTreeSet<Key>,
+    operator: &Operator,
+) -> anyhow::Result<Encrypted> {
+    let content = match Encrypted::decode(given).map(|it| (it.open_as_operator(operator), it)) {
+        None => given.to_vec(),
+        Some((Some(content), _)) => content,
+        Some((None, closed)) => {
+            if closed.readers() != *wanted {
+                eprintln!(
+                    "Warning: your key cannot read {name}, so its readers stay as they were. Ask an earlier operator \
+                     to run `bootfabric config set` again, or replace it with the unencrypted file"
+                );
+            }
+            return Ok(closed);
+        }
+    };
+    let is_same =
+        |it: &&Encrypted| it.readers() == *wanted && it.open_as_operator(operator).as_ref() == Some(&content);
+    Ok(before.filter(is_same).cloned().map_or_else(|| Encrypted::new(&content, wanted), Ok)?)
+}
+
+/// The public keys of members. A membership names only the hash of its key, which proves each of them.
+struct Keys<'a> {
+    fabric: &'a Fabric,
+    by_node: BTreeMap<NodeId, Key>,
+}
+
+impl<'a> Keys<'a> {
+    /// Collects the keys that members have published, and those that can read the `active` files.
+    fn new<'b>(
+        fabric: &'a Fabric,
+        presence: &MemberPresence,
+        active: impl Iterator<Item = &'b Encrypted>,
+    ) -> Self {
+        let all: BTreeSet<Key> =
+            active.flat_map(Encrypted::readers).chain(presence.public_keys.clone()).collect();
+        let with_node = |key: Key| Some((NodePublicKey::from_bytes(key).node_id()?, key));
+        Self { fabric, by_node: all.into_iter().filter_map(with_node).collect() }
+    }
+
+    fn member(&self, name: &str) -> Option<NodeId> {
+        self.fabric.heads.get(&Head::member(&name.to_ascii_lowercase()))?.head.membership()?.1
+    }
+
+    /// Returns the key that an operator has admitted as `machine`. All members can derive the keys of the list.
+    fn of(&self, machine: &str) -> Option<Key> {
+        self.by_node.get(&self.member(machine)?).copied()
+    }
+
+    /// Names those of the `machines` that will not get their files, or will lose them.
+    fn warn(&self, machines: &BTreeSet<&str>, presence: &MemberPresence) {
+        let mut by_reason = BTreeMap::<&str, Vec<&str>>::new();
+        for &machine in machines {
+            let is_in_memory =
+                |node| presence.identities.get(&node).is_some_and(|it| it.source == KeySource::Memory);
+            let reason = match (self.member(machine), self.of(machine)) {
+                (None, _) if self.member(&list::member_name(machine)).is_some() => {
+                    "Warning: all members know the keys of the list, so nothing is encrypted for"
+                }
+                (None, _) => {
+                    "Warning: to encrypt their files, admit these machines and run this command again:"
+                }
+                (_, None) => {
+                    "Warning: to encrypt their files, run this command again beside a node, while these machines run \
+                     this version:"
+                }
+                (Some(node), _) if is_in_memory(node) => {
+                    "Warning: without a lasting key, these machines lose their encrypted files at the next reboot:"
+                }
+                _ => continue,
+            };
+            by_reason.entry(reason).or_default().push(machine);
+        }
+        by_reason.into_iter().for_each(|(reason, machines)| say(machines, reason));
+    }
+}
+
+/// Prints `text` and the `machines`, if there are any.
+fn say<'a>(machines: impl IntoIterator<Item = &'a str>, text: &str) {
+    let machines = names::fold(machines);
+    if !machines.is_empty() {
+        eprintln!("{text} {machines}");
+    }
+}
