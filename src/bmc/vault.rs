@@ -36,6 +36,11 @@ impl Password {
         &self.0
     }
 
+    /// Whether it has a space anywhere.
+    pub fn has_space(&self) -> bool {
+        self.0.contains(' ')
+    }
+
     /// Whether it begins or ends with a space, which is often a mistake.
     pub fn is_padded(&self) -> bool {
         self.0.trim() != self.0

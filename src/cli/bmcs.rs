@@ -176,6 +176,13 @@ fn store_list(args: &PasswordArgs, file: &Path, vault: &Vault, directory: &Direc
     );
     let padded =
         fold(list.iter().filter(|(_, password)| password.is_padded()).map(|(name, _)| name.as_str()));
+    let is_spaced = |password: &Password| !password.is_padded() && password.has_space();
+    let spaced = fold(list.iter().filter(|(_, password)| is_spaced(password)).map(|(name, _)| name.as_str()));
+    if !spaced.is_empty() {
+        eprintln!(
+            "note: the password of {spaced} has several words: a user or a comment must not be on its line"
+        );
+    }
     let keys = list.keys().cloned().collect();
     vault.change(|passwords| {
         passwords.0.extend(list.into_iter().map(|(name, password)| (name, Source::Password(password))));

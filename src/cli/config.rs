@@ -254,6 +254,7 @@ fn sign(args: &SetArgs, fabric: &Fabric, settings: &Settings, next: &LoadedConfi
     let FileArgs { path, target, .. } = &args.files;
     let (home, nodes) = (target.home()?, next.configuration.len());
     let operator = home.operator()?;
+    encrypted::refuse_exposure(target, fabric, next)?;
     let encryption = encrypted::encrypt(target, fabric, &operator, next)?;
     // This version may be unable to read the active configuration; then no changes are shown.
     if let Ok(now) = LoadedConfig::of(target, fabric, settings) {
@@ -300,6 +301,9 @@ fn check(CheckOnlyArgs { files: args, basis }: &CheckOnlyArgs) -> anyhow::Result
         ensure!(findings.problems.is_empty(), Problems(findings.problems));
         // The text for older nodes counts towards the size limit.
         compat::signable(&checked.loaded.files)?;
+        fabric
+            .iter()
+            .try_for_each(|fabric| encrypted::refuse_exposure(&args.target, fabric, &checked.loaded))?;
         Ok(checked.loaded.configuration)
     });
     match checked {

@@ -229,7 +229,10 @@ fn a_list_of_passwords_is_stored_whole_or_not_at_all() {
     }
     operator.write("list", "\u{feff}# delivery\r\nn1\t#a b\r\n\r\nN2  b \r\nn3 c");
     let output = operator.run(&command);
-    has(&String::from_utf8_lossy(&output.stderr), &["the password of n2 begins or ends with a space"]);
+    has(
+        &String::from_utf8_lossy(&output.stderr),
+        &["of n2 begins or ends with a space", "of n1 has several words"],
+    );
     has(&succeeded(output), &["stored the password of n[1-3]"]);
     let stored: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
     assert_eq!(

@@ -17,9 +17,10 @@ pub(super) fn parse(
         }
         let (name, rest) =
             line.split_once([' ', '\t']).ok_or((number, "write a name, a space and the password"))?;
-        let name = directory
-            .find(name)
-            .ok_or((number, "the first word must be a machine of the active configuration"))?;
+        let name = directory.find(name).ok_or((
+            number,
+            "the first word must be a machine of the active configuration: put `#` before a header",
+        ))?;
         let password = Password::try_from(rest.trim_start().to_owned()).map_err(|why| (number, why))?;
         if passwords.insert(name.to_owned(), password).is_some() {
             return Err((number, "an earlier line has this machine too: remove one"));

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use fabric::id::NodeId;
 use fabric::swarm::NodePublicKey;
 use fabric::trust::{ConfigurationFiles, Encrypted, Head, Operator};
@@ -54,7 +54,7 @@ pub(super) fn encrypt(
     let readers = next.configuration.readers();
     let mut encryption = Encryption::default();
     if readers.is_empty() {
-        return refuse_leftovers(fabric, &next.files).map(|()| encryption);
+        return Ok(encryption);
     }
     let presence: MemberPresence = target.ask_node(fabric, &Request::Members)?.unwrap_or_default();
     let keys = Keys::new(fabric, &presence, active.values());
@@ -79,6 +79,33 @@ pub(super) fn encrypt(
     say(new_readers, "Files will be encrypted for the present keys of");
     keys.warn(&readers.into_values().flatten().collect(), &presence);
     Ok(encryption)
+}
+
+/// Fails if all members would get a file that is encrypted in `next` or in the active configuration, under any name.
+pub(super) fn refuse_exposure(
+    target: &TargetArgs,
+    fabric: &Fabric,
+    next: &LoadedConfig,
+) -> anyhow::Result<()> {
+    let readers = next.configuration.readers();
+    if readers.is_empty() {
+        refuse_leftovers(fabric, &next.files)?;
+    }
+    let mut active = settings::configuration_files(&fabric.store, &fabric.settings()?).unwrap_or_default();
+    active.retain(|_, content| Encrypted::is_marked(content));
+    let active = opened(target, active);
+    let (own, shared): (Vec<_>, Vec<_>) =
+        next.files.iter().partition(|(name, _)| readers.contains_key(*name));
+    let secrets: BTreeMap<_, _> = active.iter().chain(own).map(|(name, content)| (content, name)).collect();
+    for (name, content) in shared.into_iter().filter(|(_, it)| !it.is_empty() && !Encrypted::is_marked(it)) {
+        if let Some(secret) = secrets.get(content) {
+            bail!(
+                "all members would get {name}, which has the content of the encrypted file {secret}: name it in \
+                 `encrypted`. If you want to share it, first set a configuration without both"
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Fails if no field names one of the `files`, and a recent configuration had encrypted ones. It may be one of those.

@@ -103,6 +103,12 @@ fn no_mistake_publishes_an_encrypted_file() -> anyhow::Result<()> {
         assert!(!operator.done(command).contains(KEYTAB), "{command:?}");
     }
     assert!(!operator.done(&["config", "diff", "cluster"]).contains("n1.keytab"));
+    operator.write("cluster/cluster.toml", entry.replace("encrypted", "secret"));
+    has(&operator.refused(&set), &["all members would get n1.keytab"]);
+    operator.write("cluster/cluster.toml", format!("{entry}files.'/a'.source = 'copy'"));
+    operator.write("cluster/copy", KEYTAB);
+    has(&operator.refused(&set), &["all members would get copy"]);
+    fs::remove_file(operator.path("cluster/copy"))?;
     operator.write("cluster/motd.in", "{% include 'n1.keytab' %}");
     for (text, expected) in [
         (format!("{entry}files.'/a'.secret = 'n1.keytab'"), "another field shares this encrypted file"),
@@ -112,6 +118,7 @@ fn no_mistake_publishes_an_encrypted_file() -> anyhow::Result<()> {
     ] {
         operator.write("cluster/cluster.toml", text);
         has(&operator.refused(&set), &[expected]);
+        has(&operator.refused(&["config", "check", "cluster"]), &[expected]);
     }
     operator.write("cluster/cluster.toml", &entry);
     operator.write("cluster/n1.keytab.old", KEYTAB);

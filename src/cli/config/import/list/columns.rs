@@ -218,6 +218,9 @@ impl Source<'_> {
         if is_secret(self.title) {
             return PASSWORD.to_owned();
         }
+        if mentions(self.title, "gateway router mask dns nameserver") && self.fits(Column::Address) {
+            return "it describes the network: set `routers` or `dns` in [subnet], which also has the netmask".to_owned();
+        }
         let (what, column) = match Column::titled(self.title) {
             Some(column) => ("another column fits its field better, or its cells do not", column),
             None if self.has_macs() => ("it has MAC addresses, but not those of the boot card", Column::Mac),
