@@ -52,8 +52,8 @@ StateSaveLocation=DIR/slurm
 SlurmdSpoolDir=DIR/slurm
 SlurmctldPidFile=DIR/slurmctld.pid
 SlurmdPidFile=DIR/slurmd.pid
-SuspendProgram=DIR/suspend-nodes
-ResumeProgram=DIR/resume-nodes
+SuspendProgram=DIR/suspend
+ResumeProgram=DIR/resume
 SuspendTime=20
 SuspendTimeout=30
 ResumeTimeout=900
@@ -65,10 +65,16 @@ PartitionName=all Nodes=b Default=YES
 const WITH_SLURM: &str = r#"set -ex
 cd "$(dirname "$0")"
 export SLURM_CONF=$PWD/slurm.conf
-start() { unshare --uts sh -c 'hostname head; exec "$@"' sh "$@" </dev/null >>"$1.log" 2>&1 & }
+# slurmd needs /sys/fs/cgroup, which only the lab's first process has.
+start() { nsenter -t 1 -m unshare --uts sh -c 'hostname head; exec "$@"' sh "$@" </dev/null >>"$1.log" 2>&1 & }
 shows() { until bootfabric status b | grep -q "$1"; do sleep 1; done; }
 case $1 in
 idle)
+    # Slurm clears the environment, which has the lab's program and fabric.
+    for name in suspend resume; do
+        { echo '#!/bin/sh'; export -p; echo "exec DIR/$name-nodes \"\$1\""; } >$name
+        chmod 755 $name
+    done
     start slurmctld -D
     start slurmd -D -b -N b -d STEPS
     shows 'off, idle in Slurm'
