@@ -185,6 +185,11 @@ pub trait BootFiles: Send + Sync + 'static {
     /// [`FileError`]; [`FileError::NotFound`] for names that are not served.
     async fn open(&self, request: &FileRequest) -> Result<ServedFile, FileError>;
 
+    /// Whether a client that finds this node busy asks for `name` again. If not, it is served after a short wait.
+    fn is_retried(&self, _name: &str) -> bool {
+        true
+    }
+
     /// Whether HTTP answers `name` with [`Self::page`] instead of [`Self::open`].
     fn is_page(&self, _name: &str) -> bool {
         false

@@ -9,7 +9,7 @@ use super::client::ClientKey;
 pub use super::config_error::ConfigError;
 pub use super::identity::{BadMachineId, ClientIdentity, ClientMatch, MachineId};
 pub use super::lease::LeaseTimes;
-use super::loader::LoaderTable;
+use super::loader::{LoaderTable, MissingFiles};
 use super::packet::Packet;
 use super::pool::Pool;
 use super::probe::FabricId;
@@ -115,6 +115,7 @@ pub struct Settings {
     pub(super) subnets: Vec<ServedSubnet>,
     /// This node's address as text, for `sname` and option 66.
     pub(super) server_name: String,
+    pub(super) missing_files: MissingFiles,
     reservations: Reservations,
 }
 
@@ -138,7 +139,7 @@ impl Settings {
         check_overlap(&config.subnets)?;
         let reservations = Reservations::new(&config.reservations, &config.subnets)?;
         let server_name = config.server.to_string();
-        Ok(Self { config, subnets, server_name, reservations })
+        Ok(Self { config, subnets, server_name, missing_files: MissingFiles::new(), reservations })
     }
 
     /// Finds the subnet of the client that sent a packet. Without a relay it is the link's own. Otherwise it is the one

@@ -20,6 +20,7 @@ use super::core::{Core, LeasedClient, Node};
 use super::event::{BootEvent, ServiceState};
 use super::interface::{Interface, InterfaceError};
 use super::lease::LeaseRecord;
+use super::loader::MissingFiles;
 use super::rank::MemberId;
 use super::time::Time;
 use crate::bind::PortOwner;
@@ -145,6 +146,14 @@ impl DhcpHandle {
     /// [`Stopped`].
     pub async fn set_nodes(&self, nodes: Vec<Node>) -> Result<(), Stopped> {
         self.send(|core, now| core.set_nodes(now, nodes)).await
+    }
+
+    /// Sets the boot files that this node lacks: see [`Core::set_missing_files`].
+    ///
+    /// # Errors
+    /// [`Stopped`].
+    pub async fn set_missing_files(&self, files: MissingFiles) -> Result<(), Stopped> {
+        self.send(|core, _| core.set_missing_files(files)).await
     }
 
     /// Merges lease records of other nodes.

@@ -2,7 +2,7 @@
 //!
 //! Owns names and transports of loaders. Does not know packets, nor whether a file exists.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
@@ -22,6 +22,16 @@ pub enum Loader {
 }
 
 impl Loader {
+    /// Returns the name of the file, without a query, if a node serves it.
+    #[must_use]
+    pub fn file(&self) -> Option<&str> {
+        match self {
+            Self::Tftp(name) => Some(name.trim_start_matches('/')),
+            Self::Http(path) => path.split('?').next(),
+            Self::Url(_) | Self::Nothing => None,
+        }
+    }
+
     /// Returns the text for option 67 and the `file` field: a name for TFTP, a URL for HTTP.
     /// URLs contain addresses, because not all firmware resolves names.
     #[must_use]
@@ -51,6 +61,9 @@ impl FromStr for Loader {
         }
     }
 }
+
+/// The boot files that this node lacks, each with a node that has it, if there is one.
+pub type MissingFiles = BTreeMap<String, Option<Ipv4Addr>>;
 
 /// The text is not a loader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -91,6 +104,11 @@ impl LoaderTable {
     /// Adds the entries of `other`; they replace those of the same class.
     pub fn extend(&mut self, other: &Self) {
         self.0.extend(other.0.clone());
+    }
+
+    /// Returns the files that nodes serve for these loaders.
+    pub fn files(&self) -> impl Iterator<Item = &str> {
+        self.0.values().filter_map(Loader::file)
     }
 
     /// Returns the loader of a class.

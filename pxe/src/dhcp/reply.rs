@@ -2,6 +2,7 @@
 //!
 //! Owns the order of fields and options, sizes and padding. Does not decide whether to reply, nor with which address.
 
+use std::borrow::Cow;
 use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::time::Duration;
@@ -69,8 +70,25 @@ pub(super) fn write(settings: &Settings, packet: &Packet, client: &Client, answe
 
 /// Returns the boot file of a client.
 pub(super) fn boot_file(settings: &Settings, client: &Client) -> Option<String> {
-    let config = &settings.config;
-    loader(settings, client)?.boot_file(config.server, config.http_port)
+    loader(settings, client)?.boot_file(file_server(settings, client)?, settings.config.http_port)
+}
+
+/// Returns the node that has the boot file of a client; `None` if no node has it.
+fn file_server(settings: &Settings, client: &Client) -> Option<Ipv4Addr> {
+    let own = Some(settings.config.server);
+    if settings.missing_files.is_empty() {
+        return own;
+    }
+    let file = loader(settings, client).and_then(Loader::file);
+    file.and_then(|file| settings.missing_files.get(file).copied()).unwrap_or(own)
+}
+
+/// Returns the server that a reply names for files, as an address and as text.
+fn next_server<'a>(settings: &'a Settings, client: &Client) -> (Ipv4Addr, Cow<'a, str>) {
+    match file_server(settings, client) {
+        Some(other) if other != settings.config.server => (other, other.to_string().into()),
+        _ => (settings.config.server, settings.server_name.as_str().into()),
+    }
 }
 
 /// Returns the loader of a client: its own one, else that of its class.
@@ -107,7 +125,7 @@ fn header(
     // A Raspberry Pi needs a TFTP server and no file name.
     let raspberry_pi = client.class == ClientClass::RaspberryPi && !matches!(answer, Answer::Nak { .. });
     let serves = boot_file.is_some() || raspberry_pi;
-    let siaddr = if serves { settings.config.server } else { none };
+    let (siaddr, sname) = if serves { next_server(settings, client) } else { (none, "".into()) };
     let length = u8::try_from(packet.chaddr().len()).unwrap_or_default();
 
     bytes.extend_from_slice(&[BOOT_REPLY, packet.hardware_type, length, 0]);
@@ -118,7 +136,7 @@ fn header(
         bytes.extend_from_slice(&address.octets());
     }
     put_text::<16>(bytes, packet.chaddr());
-    put_text::<64>(bytes, if serves { settings.server_name.as_bytes() } else { &[] });
+    put_text::<64>(bytes, sname.as_bytes());
     let file = boot_file.filter(|file| file.len() <= MAX_FILE_FIELD).unwrap_or_default();
     put_text::<128>(bytes, file.as_bytes());
     bytes.extend_from_slice(&MAGIC);
@@ -264,7 +282,8 @@ fn push_subnet(options: &mut Options<'_>, settings: &Settings, client: &Client, 
 
 /// Adds TFTP server and boot file. They equal the header's fields: EDK2 reads option 67, other firmware the header.
 fn push_boot(options: &mut Options<'_>, settings: &Settings, client: &Client, boot_file: Option<&str>) {
-    let server = settings.server_name.as_bytes();
+    let (_, server) = next_server(settings, client);
+    let server = server.as_bytes();
     let Some(file) = boot_file else {
         if client.class == ClientClass::RaspberryPi {
             options.needed(OptionCode::TFTPServerName, server);

@@ -18,7 +18,7 @@ use super::answer::{Answer, Content, FileMeta, content_follows};
 use super::body::{BodySender, SendError};
 use super::downloads::slots::DownloadRequest;
 use super::downloads::{DownloadPermit, pace};
-use super::head::{MAX_HEAD, Method, Parsed, Refusal, RequestHead, parse};
+use super::head::{Agent, MAX_HEAD, Method, Parsed, Refusal, RequestHead, parse};
 use super::pages;
 use super::shared::Shared;
 use super::status::Status;
@@ -192,7 +192,8 @@ impl Connection {
             return Ok(self.send_text(answer, head, keep_alive).await);
         };
         let length = range.end - range.start;
-        let ask = DownloadRequest::new(self.client.ip(), head.agent, &head.query);
+        let agent = if self.shared.files.is_retried(&head.name) { head.agent } else { Agent::Firmware };
+        let ask = DownloadRequest::new(self.client.ip(), agent, &head.query);
         let slot = tokio::select! {
             admitted = self.shared.downloads.admit(length, ask) => admitted,
             () = self.stop.cancelled() => Err(FileError::Busy { retry_after: RETRY_AFTER }),

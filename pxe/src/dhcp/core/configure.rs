@@ -7,6 +7,7 @@ use super::super::class::Client;
 use super::super::client::ClientKey;
 use super::super::config::{ClientIdentity, ClientMatch, Config, ConfigError, Settings};
 use super::super::lease::{Holder, Lease};
+use super::super::loader::MissingFiles;
 use super::super::time::Time;
 use super::Core;
 
@@ -56,7 +57,8 @@ impl Core {
         self.advance(now);
         let old = &self.settings.config;
         let (mode, server, own, fabric) = (old.mode, old.server, old.own, old.fabric);
-        let settings = Settings::new(Config { mode, server, own, fabric, ..config })?;
+        let mut settings = Settings::new(Config { mode, server, own, fabric, ..config })?;
+        settings.missing_files = std::mem::take(&mut self.settings.missing_files);
         let link = |settings: &Settings| settings.subnets.first().map(|served| served.pool.clone());
         if link(&self.settings) != link(&settings) {
             self.sweep.restart(self.now);
@@ -74,6 +76,11 @@ impl Core {
         }
         self.rank_members();
         Ok(())
+    }
+
+    /// Sets the boot files that this node lacks. Replies name the node that has such a file, or no file at all.
+    pub fn set_missing_files(&mut self, files: MissingFiles) {
+        self.settings.missing_files = files;
     }
 
     /// Remembers which identifier matched a client's reservation, and fills in the UUID if a later packet omits it.
