@@ -65,7 +65,7 @@ test: ## run all tests: core, simulation, loopback, namespaces, machines
 
 soak: ## run the tests that take too long for `make test`
 	@tests/setup.sh soak
-	@tests/assets.sh kernel debian busybox >/dev/null
+	@tests/assets.sh kernel debian busybox foreign >/dev/null
 	@tests/released/build.sh >/dev/null
 	@tests/run.sh --soak
 

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Makes what lab machines boot and keeps it in the user's cache, for all checkouts.
 #
-#   tests/assets.sh kernel|debian|busybox...
+#   tests/assets.sh kernel|debian|busybox|foreign...
 #
 # The directory is $BOOTFABRIC_ASSETS, by default ~/.cache/bootfabric. Nothing is installed: apt downloads packages from this
 # machine's own mirrors, and they are unpacked. A root is made again when this script has changed; FRESH=1 makes everything
@@ -12,6 +12,7 @@
 #   MODULES_ROOT     a directory with lib/modules/$KERNEL_VERSION
 #   DEBIAN_ROOT      a tar of a small Debian with systemd, whose ssh server lets root in without a password: for labs only
 #   BUSYBOX_ROOT     a tar of a root whose init is busybox: it prints `busybox root is up` and starts a shell on the console
+#   FOREIGN          a directory with memtest86+, and with the kernel and the initrd of Debian's installer
 #
 # Other Debian roots, for measurements: NAME=name makes name.tar, ADD=package,... installs more packages, BASE=1 leaves out
 # updates and security fixes, HOOK=command runs at the end with the root's directory as $1.
@@ -186,10 +187,28 @@ busybox() {
     echo "BUSYBOX_ROOT=$dir/busybox-root.tar"
 }
 
+make_foreign() {
+    new=$dir/.foreign.new
+    rm -rf "$new" "$dir/foreign"
+    unpack memtest86+ "$new"
+    unpack debian-installer-12-netboot-amd64 "$new"
+    installer=$new/usr/lib/debian-installer/images/12/amd64/text/debian-installer/amd64
+    mv "$installer/linux" "$installer/initrd.gz" "$new/boot"
+    mv "$new/boot" "$dir/foreign"
+    rm -rf "$new"
+}
+
+foreign() {
+    if [ ! -e "$dir/foreign" ] || [ -n "${FRESH:-}" ]; then
+        make_foreign
+    fi
+    echo "FOREIGN=$dir/foreign"
+}
+
 for asset in "$@"; do
     case $asset in
-        kernel | debian | busybox) ;;
-        *) die "there is no asset $asset: kernel, debian or busybox" ;;
+        kernel | debian | busybox | foreign) ;;
+        *) die "there is no asset $asset: kernel, debian, busybox or foreign" ;;
     esac
     # Tests run in parallel processes: one makes the asset, the others wait for it.
     exec 9>"$dir/.lock-$asset"

@@ -82,6 +82,9 @@ soak='
 lintian                                lintian           checking the .deb
 rpm2cpio                               rpm2cpio          unpacking the .rpm
 git                                    git               a repository for cargo install
+mcopy                                  mtools            a disk that UEFI starts
+xorriso                                xorriso           an ISO image
+bsdtar                                 libarchive-tools  unpacking it
 softhsm2-util                          softhsm2          a PKCS#11 token
 /usr/lib/x86_64-linux-gnu/engines-3/pkcs11.so libengine-pkcs11-openssl signing with it
 '

@@ -8,6 +8,8 @@ use fabric::store::{Store, StoreOptions};
 use model::home::Home;
 use node::control::fleet::{LONGEST_WAIT, Query, Refusal};
 use node::control::{NodeFabric, Outcome, Request, ask_node};
+use node::fleet::Machine;
+use node::fleet::feed::Changes;
 use serde::de::DeserializeOwned;
 
 /// The fabric and the store of a command.
@@ -78,6 +80,11 @@ impl NodeArgs {
     ) -> anyhow::Result<T> {
         let outcome: Outcome<T> = ask_node(&self.state, request, deadline)?;
         outcome.map_err(anyhow::Error::msg)
+    }
+
+    /// Returns all machines of the fabric, as the node sees them.
+    pub(super) fn machines(&self) -> anyhow::Result<Vec<Machine>> {
+        Ok(self.ask_fleet::<Changes>(Query::Changes { since: None, wait: 0 })?.machines)
     }
 
     /// Returns the node's answer to a `query` about the whole fabric.

@@ -15,6 +15,11 @@ pub(super) fn list(fabric: &Fabric) -> Vec<String> {
 
 fn warning(fabric: &Fabric, version: &Version) -> Option<String> {
     let label = version.label();
+    if version.is_foreign() {
+        return Some(format!(
+            "Machines boot the foreign image {label}, which needs Secure Boot off in their firmware."
+        ));
+    }
     let flaw = match signed_image_of(&fabric.heads, version.release.as_ref()?) {
         None => "is not signed",
         Some(image) if image.replaced_keys && image.enrols => {

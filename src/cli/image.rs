@@ -20,6 +20,7 @@ use listed::Listed;
 mod build;
 mod diff;
 mod export;
+mod foreign;
 mod inside;
 pub(crate) mod install;
 mod listed;
@@ -45,6 +46,8 @@ enum Command {
     // `import` was a command of its own.
     #[command(alias = "import")]
     Build(Box<build::BuildArgs>),
+    /// Add a foreign image: a memory test, an installer, another system
+    Add(Box<foreign::AddArgs>),
     /// List images, and which versions machines boot
     Ls(ListArgs),
     /// Release a version; machines use it from their next boot
@@ -101,6 +104,7 @@ struct RemoveArgs {
 pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     match args.command {
         Command::Build(args) => build::run(*args),
+        Command::Add(args) => foreign::run(*args),
         Command::Ls(args) => list(&args),
         Command::Show(args) => show(&args),
         Command::Release(args) => release(&args),
@@ -124,7 +128,11 @@ pub(super) fn add(
     progress: &dyn Progress,
 ) -> anyhow::Result<ObjectId> {
     let before = target.open()?;
-    let signed = secure_boot::sign(&before, &Keys::of(&target.home()?), release, enrolment, build_store)?;
+    let signed = if model::foreign::is_release(release) {
+        None
+    } else {
+        secure_boot::sign(&before, &Keys::of(&target.home()?), release, enrolment, build_store)?
+    };
     // Read again: another operator may have published something during the build.
     let fabric = target.open()?;
     let mut signer = Signer::new(&fabric, operator);
@@ -279,6 +287,7 @@ fn state(version: &Version) -> String {
         (1, false) => vec!["1 machine boots it".to_owned()],
         (named, false) => vec![format!("{named} machines boot it")],
     };
+    words.extend(version.is_foreign().then(|| "foreign".to_owned()));
     words.extend((!version.complete).then(|| "incomplete here".to_owned()));
     words.join(", ")
 }
@@ -286,6 +295,9 @@ fn state(version: &Version) -> String {
 fn show(args: &NameArgs) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let (version, release) = versions::find(&fabric, &args.name)?;
+    if version.is_foreign() {
+        return foreign::show(&args.target, &fabric, &version, &release);
+    }
     let first_stage = fabric.store.blob(&release.first_stage.blob).filter(|blob| blob.is_complete());
     // A first stage may lack the list of its parts.
     let parts = first_stage.and_then(|blob| parts(&blob.path()).ok()).unwrap_or_default();
@@ -317,6 +329,7 @@ fn release(args: &NameArgs) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let mut signer = Signer::new(&fabric, &operator);
     let released = versions::release(&mut signer, &args.name)?;
+    released.iter().try_for_each(|version| foreign::check_release(&fabric, version))?;
     args.target.publish(&fabric, signer.publication)?;
     for version in released.iter().filter(|version| !version.complete) {
         eprintln!(
@@ -346,6 +359,9 @@ fn remove(args: &RemoveArgs) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let mut signer = Signer::new(&fabric, &operator);
     let removed = versions::remove(&mut signer, &args.name, args.force)?;
+    if !args.force {
+        foreign::check_unused(&args.target, &fabric, &removed)?;
+    }
     let freed = args.target.publish(&fabric, signer.publication)?.freed;
     let removed: Vec<String> = removed.iter().map(Version::label).collect();
     if args.target.common.json {

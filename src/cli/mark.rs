@@ -109,29 +109,7 @@ fn set(target: &TargetArgs, names: &[&str], kind: Option<Kind>, reason: &str) ->
                 marks::sign(&mut signer, name, kind, reason)?;
             }
         }
-        // Without a node, the rollouts in the store may be outdated.
-        let rollouts: Vec<RolloutStatus> = target.ask_node(&fabric, &Request::Rollouts)?.unwrap_or_default();
-        let mut notes = Vec::new();
-        for (group, mut rollout) in fabric.rollouts() {
-            let Some(status) = rollouts.iter().find(|it| it.group == group && it.rollout == rollout) else {
-                continue;
-            };
-            let is_skipped = |machine: &RolloutMachine| {
-                names.iter().any(|name| name.eq_ignore_ascii_case(&machine.name))
-                    && is_excused(status, machine, kind)
-            };
-            let skipped: Vec<_> =
-                (0..).zip(&status.machines).filter(|(_, machine)| is_skipped(machine)).collect();
-            if !skipped.is_empty() {
-                for (number, _) in &skipped {
-                    rollout = rollout.changed(Change::Skip(*number))?;
-                }
-                let object = signer.object(&rollout.encode()?);
-                signer.head(format!("{HEAD}{group}"), Some(object.0))?;
-                let names = fold(skipped.iter().map(|(_, machine)| machine.name.as_str()));
-                notes.push(format!("note: the rollout of {group} continues without {names}"));
-            }
-        }
+        let notes = skip_in_rollouts(target, &mut signer, names, kind)?;
         if !signer.publication.heads.is_empty() {
             target.publish_quietly(&fabric, signer.publication)?;
         }
@@ -139,6 +117,40 @@ fn set(target: &TargetArgs, names: &[&str], kind: Option<Kind>, reason: &str) ->
         anyhow::Ok(())
     };
     (1..ATTEMPTS).fold(attempt(), |result, _| result.or_else(|_| attempt()))
+}
+
+/// Signs the changes that let rollouts continue without machines that get this mark. Returns notes that say so.
+pub(super) fn skip_in_rollouts(
+    target: &TargetArgs,
+    signer: &mut Signer<'_>,
+    names: &[&str],
+    kind: Option<Kind>,
+) -> anyhow::Result<Vec<String>> {
+    let fabric = signer.fabric;
+    // Without a node, the rollouts in the store may be outdated.
+    let rollouts: Vec<RolloutStatus> = target.ask_node(fabric, &Request::Rollouts)?.unwrap_or_default();
+    let mut notes = Vec::new();
+    for (group, mut rollout) in fabric.rollouts() {
+        let Some(status) = rollouts.iter().find(|it| it.group == group && it.rollout == rollout) else {
+            continue;
+        };
+        let is_skipped = |machine: &RolloutMachine| {
+            names.iter().any(|name| name.eq_ignore_ascii_case(&machine.name))
+                && is_excused(status, machine, kind)
+        };
+        let skipped: Vec<_> =
+            (0..).zip(&status.machines).filter(|(_, machine)| is_skipped(machine)).collect();
+        if !skipped.is_empty() {
+            for (number, _) in &skipped {
+                rollout = rollout.changed(Change::Skip(*number))?;
+            }
+            let object = signer.object(&rollout.encode()?);
+            signer.head(format!("{HEAD}{group}"), Some(object.0))?;
+            let names = fold(skipped.iter().map(|(_, machine)| machine.name.as_str()));
+            notes.push(format!("note: the rollout of {group} continues without {names}"));
+        }
+    }
+    Ok(notes)
 }
 
 /// Whether a mark frees a rollout from waiting for a machine.

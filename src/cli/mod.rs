@@ -7,6 +7,7 @@ mod args;
 mod backup;
 mod bmc_target;
 mod bmcs;
+mod boot;
 mod boot_warnings;
 mod completions;
 mod config;
@@ -15,6 +16,7 @@ pub(crate) mod convert;
 mod disks;
 mod explain;
 mod fetch;
+mod foreign;
 mod hardware;
 pub mod image;
 mod init;
@@ -97,6 +99,8 @@ enum Command {
     Rollout(rollout::Args),
     /// Switch machines on and off through their BMCs
     Power(power::Args),
+    /// Boot a memory test, an installer or the local disk once
+    Boot(boot::Args),
     /// Say that machines are off on purpose, or in repair
     Mark(mark::Args),
     /// Open the serial console of a machine through its BMC
@@ -163,6 +167,7 @@ pub fn main() -> ExitCode {
         Command::Hardware(args) => hardware::run(&args),
         Command::Rollout(args) => rollout::run(&args),
         Command::Power(args) => power::run(&args),
+        Command::Boot(args) => boot::run(&args),
         Command::Mark(args) => mark::run(&args),
         Command::Console(args) => console::run(&args),
         Command::Bmc(args) => bmcs::run(&args),

@@ -13,7 +13,7 @@ use super::output::{confirm, print_json, print_line};
 use super::target::TargetArgs;
 
 /// Most machines that are switched off without a question.
-const FEW: usize = 3;
+pub(super) const FEW: usize = 3;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -109,50 +109,86 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         eprintln!("This cuts the power of {} machines: {}", names.len(), folded(&names));
         ensure!(confirm("Continue?")?, "nothing was changed");
     }
-    let fleet = bmcs.fleet(&names, pace.timeout())?;
-    let results = pace.each(&names, &|name| fleet.with(name, |bmc| apply(bmc, action)));
-    note_pins(&fleet);
-    let machines = names.iter().zip(&results);
-    mark_switched(&args.command, machines.clone(), target);
-    if target.common.json {
-        let machines = machines.map(|(name, result)| {
+    let reason = if let Command::Off { reason, .. } = &args.command { reason.as_deref() } else { None };
+    let switched = Switched::apply(target, bmcs, pace, names, action, reason.unwrap_or_default())?;
+    if target.common.json { print_json(&json!({ "machines": switched.json() })) } else { switched.print() }?;
+    switched.verdict()
+}
+
+/// What an action has done to each machine.
+pub(super) struct Switched {
+    bmcs: Bmcs,
+    action: Action,
+    names: Vec<String>,
+    results: Vec<Result<Outcome, Failure>>,
+}
+
+impl Switched {
+    /// Applies `action` to the machines, and marks them with the `reason`.
+    pub(super) fn apply(
+        target: &TargetArgs,
+        bmcs: Bmcs,
+        pace: &PaceArgs,
+        names: Vec<String>,
+        action: Action,
+        reason: &str,
+    ) -> anyhow::Result<Self> {
+        let fleet = bmcs.fleet(&names, pace.timeout())?;
+        let results = pace.each(&names, &|name| fleet.with(name, |bmc| apply(bmc, action)));
+        note_pins(&fleet);
+        let switched = Self { bmcs, action, names, results };
+        switched.mark(target, reason);
+        Ok(switched)
+    }
+
+    fn machines(&self) -> impl Iterator<Item = (&String, &Result<Outcome, Failure>)> {
+        self.names.iter().zip(&self.results)
+    }
+
+    /// Tells the fabric which machines are off on purpose, and which will boot.
+    fn mark(&self, target: &TargetArgs, reason: &str) {
+        let kind = match self.action {
+            Action::Off => Kind::Off,
+            Action::On(_) | Action::Cycle(_) => Kind::On,
+            Action::Status => return,
+        };
+        let is_switched =
+            |outcome: &Outcome| !matches!((self.action, outcome.before), (Action::On(_), State::On));
+        let switched = self.machines().filter(|(_, result)| result.as_ref().is_ok_and(is_switched));
+        let names: Vec<&str> = switched.map(|(name, _)| name.as_str()).collect();
+        if !names.is_empty() {
+            mark::switched(target, &names, kind, reason);
+        }
+    }
+
+    pub(super) fn json(&self) -> serde_json::Value {
+        let machines = self.machines().map(|(name, result)| {
             json!({
                 "name": name,
-                "bmc": bmcs.configuration.bmc(name).map(|bmc| &bmc.address),
+                "bmc": self.bmcs.configuration.bmc(name).map(|bmc| &bmc.address),
                 "before": result.as_ref().ok().map(|outcome| outcome.before),
                 "power": result.as_ref().ok().map(|outcome| outcome.after),
                 "error": error_json(result),
             })
         });
-        print_json(&json!({ "machines": machines.collect::<Vec<_>>() }))?;
-    } else {
-        let texts =
-            machines.map(|(name, result)| (name, result.as_ref().map(|outcome| describe(action, *outcome))));
-        lines(texts).iter().try_for_each(|line| print_line(line))?;
+        machines.collect()
     }
-    if results.iter().any(|result| matches!(result, Err(Failure::NoAnswer(_)))) {
-        eprintln!("note: `bootfabric bmc list` shows the protocol, address and port that each machine uses");
-    }
-    verdict(&results)
-}
 
-/// Tells the fabric which machines are off on purpose, and which will boot.
-fn mark_switched<'a>(
-    command: &Command,
-    machines: impl Iterator<Item = (&'a String, &'a Result<Outcome, Failure>)>,
-    target: &TargetArgs,
-) {
-    let (kind, reason) = match command {
-        Command::Off { reason, .. } => (Kind::Off, reason.as_deref()),
-        Command::On { .. } | Command::Cycle { .. } => (Kind::On, None),
-        Command::Status(_) => return,
-    };
-    let is_switched =
-        |outcome: &Outcome| !matches!((command, outcome.before), (Command::On { .. }, State::On));
-    let switched = machines.filter(|(_, result)| result.as_ref().is_ok_and(is_switched));
-    let names: Vec<&str> = switched.map(|(name, _)| name.as_str()).collect();
-    if !names.is_empty() {
-        mark::switched(target, &names, kind, reason.unwrap_or_default());
+    pub(super) fn print(&self) -> anyhow::Result<()> {
+        let texts = self
+            .machines()
+            .map(|(name, result)| (name, result.as_ref().map(|it| describe(self.action, *it))));
+        lines(texts).iter().try_for_each(|line| print_line(line))
+    }
+
+    /// Fails if any machine has.
+    pub(super) fn verdict(&self) -> anyhow::Result<()> {
+        if self.results.iter().any(|result| matches!(result, Err(Failure::NoAnswer(_)))) {
+            eprintln!(
+                "note: `bootfabric bmc list` shows the protocol, address and port that each machine uses"
+            );
+        }
+        verdict(&self.results)
     }
 }
 

@@ -25,8 +25,9 @@ use super::output::{print_json, print_line, try_print_line};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-STATE is running, booting, upgrading, off, repair or unseen; failed, silent,
-down, waiting or misconfigured, which need a person; or attention for these five.
+STATE is running, booting, upgrading, foreign, off, repair or unseen; failed,
+silent, down, waiting or misconfigured, which need a person; or attention for
+these five.
 
 Examples:
   bootfabric status 'n[01-04]'

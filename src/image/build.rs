@@ -253,7 +253,7 @@ pub(crate) fn pack_root(
     effort: Effort,
     progress: &dyn Progress,
 ) -> anyhow::Result<(BlobRef, Content)> {
-    let BuildStore { store, known, .. } = place;
+    let known = &place.known;
     let paths: Vec<PathBuf> = known.iter().map(|root| root.path.clone()).collect();
     let squashfs = place.directory()?.join("root.squashfs");
     let (content, same) = root.pack(add_modules, effort, &paths, &squashfs, progress)?;
@@ -261,9 +261,7 @@ pub(crate) fn pack_root(
         Some(root) => root.blob,
         None => {
             progress.begin(Step::Store, std::fs::metadata(&squashfs).ok().map(|metadata| metadata.len()));
-            let before = std::cell::Cell::new(0);
-            let advance = |done| progress.advance(u64::saturating_sub(done, before.replace(done)));
-            let blob = store.adopt_file(&squashfs, &advance)?;
+            let blob = place.adopt(&squashfs, progress)?;
             progress.end();
             blob
         }

@@ -11,6 +11,7 @@ use fabric::content::BlobRef;
 use fabric::store::{Store, StoreError, StoreOptions};
 use model::publish::Fabric;
 
+use crate::progress::Progress;
 use crate::versions::{self, KnownRoot};
 
 /// Directory of the fabric's store with one directory for each build.
@@ -56,6 +57,12 @@ impl BuildStore {
     /// Returns the file of a complete blob of this build or of the fabric.
     pub(crate) fn file(&self, blob: &BlobRef) -> Option<PathBuf> {
         self.store.blob(&blob.blob).map(|blob| blob.path()).or_else(|| self.existing(blob))
+    }
+
+    /// Moves a file into the store, and reports the bytes that it has hashed.
+    pub(crate) fn adopt(&self, path: &Path, progress: &dyn Progress) -> Result<BlobRef, StoreError> {
+        let before = std::cell::Cell::new(0);
+        self.store.adopt_file(path, &|done| progress.advance(u64::saturating_sub(done, before.replace(done))))
     }
 
     /// Returns its directory.

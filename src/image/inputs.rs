@@ -18,7 +18,7 @@ const FOR_BIOS: [&str; 4] = [".kpxe", ".kkpxe", ".pxe", ".0"];
 /// A path that every release of this program contains.
 const OWN_MARK: &[u8] = b"/run/bootfabric";
 /// How an initramfs begins: cpio, gzip, bzip2, LZMA, xz, LZO, LZ4, zstd (Linux, `lib/decompress.c`).
-const INITRAMFS: [&[u8]; 8] =
+pub(crate) const INITRAMFS: [&[u8]; 8] =
     [b"07070", b"\x1f\x8b", b"BZ", b"\x5d\0", b"\xfd7", b"\x89L", b"\x02\x21", b"\x28\xb5"];
 
 fn is_uefi_program(file: &[u8]) -> bool {
@@ -30,7 +30,7 @@ fn contains(file: &[u8], text: &[u8]) -> bool {
 }
 
 /// Refuses a key or a backup as a part that everybody can download.
-fn refuse_precious(path: &Path, file: &[u8]) -> anyhow::Result<()> {
+pub(crate) fn refuse_precious(path: &Path, file: &[u8]) -> anyhow::Result<()> {
     let Some(kind) = Precious::of(file) else { return Ok(()) };
     bail!(
         "`{}` is a {}, and everybody on the switch could read it: name another file",

@@ -13,6 +13,8 @@
 //! | [`firmware`] | the firmware files that modules request |
 //! | [`loaders`], [`grub`] | boot loaders for the network and for disks |
 //! | [`inputs`] | whether the files that an operator names are what their options say |
+//! | [`foreign`] | images from a kernel, an EFI program or an iPXE script as they are |
+//! | `formats` | ISO files, disk images and others that people bring, and the way to use them |
 //! | [`uki`] | a kernel that firmware starts by itself |
 //! | [`secure_boot`] | the keys of Secure Boot, and signing releases with them |
 //! | [`versions`] | the versions of images: listing, adding, releasing, removing |
@@ -34,6 +36,8 @@ pub mod diff;
 pub mod export;
 pub mod firmware;
 mod first_stage;
+pub mod foreign;
+mod formats;
 pub mod inputs;
 mod kernel;
 pub mod loaders;

@@ -168,7 +168,14 @@ impl Root {
             if keep_kernel {
                 root.kernels = Some(TempDir::new().map_err(TemporaryError::from)?);
             }
-            root.survey_archives(progress)?;
+            let surveyed = root.survey_archives(progress);
+            // A file that begins with zeros reads as an empty tar.
+            if let RootSource::Tar(path) = source
+                && (surveyed.is_err() || !root.survey.has_init)
+            {
+                crate::formats::refuse_as_root(path)?;
+            }
+            surveyed?;
         }
         progress.end();
         let path = source.path().display();
@@ -178,23 +185,37 @@ impl Root {
             );
         }
         if !root.survey.has_init {
-            let looked_for = rules::INITS.join(", ");
-            let container = root
-                .plan
-                .nodes()
-                .iter()
-                .flat_map(|node| &node.names)
-                .any(|name| [b"manifest.json".as_slice(), b"oci-layout"].contains(&name.as_slice()));
-            let hint = if container {
-                format!(". It contains a container image: name it as oci-archive:{path}")
-            } else {
-                String::new()
-            };
-            bail!(
-                "`{path}` has no init (looked for {looked_for}): is it a root filesystem? On Debian, systemd-sysv provides one{hint}"
-            );
+            return Err(root.without_init());
         }
         Ok(root)
+    }
+
+    /// Explains a source that has no init where a root has it.
+    fn without_init(&self) -> anyhow::Error {
+        let (source, path) = (self.source.path(), self.source.path().display());
+        let archived = self.plan.nodes().iter().flat_map(|node| &node.names);
+        let names = archived.chain(self.found.iter().map(|member| &member.path));
+        let names: Vec<&str> = names.filter_map(|name| std::str::from_utf8(name).ok()).collect();
+        // A file `init` alone is too common to show a root.
+        let has_init = |(_, rest): &(&str, &str)| rest.contains('/') && rules::INITS.contains(rest);
+        let below = names.iter().filter_map(|name| name.split_once('/')).find(has_init).map(|(top, _)| top);
+        let hint = match (below, &self.source) {
+            (Some(top), RootSource::Directory(_)) => {
+                format!("the root is one level down: name `{}`", source.join(top).display())
+            }
+            (Some(top), _) => format!(
+                "the root is in its directory `{0}/`: unpack it as root with `tar --numeric-owner --xattrs \
+                 --xattrs-include='*' -xf FILE`, and name `{0}`",
+                top.escape_debug()
+            ),
+            (None, RootSource::Tar(_))
+                if names.iter().any(|name| ["manifest.json", "oci-layout"].contains(name)) =>
+            {
+                format!("it contains a container image: name it as oci-archive:{path}")
+            }
+            (None, _) => "is it a root filesystem? On Debian, systemd-sysv provides one".to_owned(),
+        };
+        anyhow::anyhow!("`{path}` has no init (looked for {}): {hint}", rules::INITS.join(", "))
     }
 
     /// Returns the directory with the parts of the root's kernels, laid out like `/`.

@@ -9,8 +9,9 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
 use fabric::content::BlobRef;
-use fabric::id::ObjectId;
+use fabric::id::{Hash, ObjectId};
 use fabric::trust::{Arch, Head, Release, SignedRelease};
+use model::foreign;
 use model::publish::{Fabric, Signer};
 use model::release::{find_release, release_for, version_of};
 use rollout::Rollout;
@@ -54,6 +55,12 @@ impl Version {
     #[must_use]
     pub fn label(&self) -> String {
         format!("{}@{}", self.name, self.version)
+    }
+
+    /// Whether it is a foreign image, as far as this store has its release.
+    #[must_use]
+    pub fn is_foreign(&self) -> bool {
+        self.release.as_ref().is_some_and(foreign::is_release)
     }
 
     /// Whether any machine boots it.
@@ -164,6 +171,20 @@ pub fn find(fabric: &Fabric, selector: &str) -> anyhow::Result<(Version, Release
     Ok((version, release))
 }
 
+/// As [`find`], for commands that need the root or the kernel of an image that was built here.
+///
+/// # Errors
+/// The same, and if the image is foreign.
+pub fn find_built(fabric: &Fabric, selector: &str) -> anyhow::Result<(Version, Release)> {
+    let (version, release) = find(fabric, selector)?;
+    ensure!(
+        !version.is_foreign(),
+        "{} is a foreign image, and this command needs one from `image build`. `image add` makes a new version of it",
+        version.label()
+    );
+    Ok((version, release))
+}
+
 /// A root that an earlier build made.
 #[derive(Debug, Clone)]
 pub(crate) struct KnownRoot {
@@ -175,7 +196,7 @@ pub(crate) struct KnownRoot {
 
 /// Returns the roots in the store, which a build may use again.
 pub(crate) fn roots(fabric: &Fabric) -> anyhow::Result<Vec<KnownRoot>> {
-    let versions = list(fabric)?.into_iter();
+    let versions = list(fabric)?.into_iter().filter(|version| !version.is_foreign());
     let roots = versions.filter_map(|version| {
         let blob = version.release?.root;
         let file = fabric.store.blob(&blob.blob).filter(|blob| blob.is_complete())?;
@@ -194,6 +215,20 @@ pub fn check_new(fabric: &Fabric, name: &str, version: &str, arch: Arch) -> anyh
         fabric.heads.object(&Head::version(name, version, arch)).is_none(),
         "the image `{name}` has a version {version} already: choose another with --version, or remove it first with \
          `bootfabric image rm {name}@{version}`"
+    );
+    Ok(())
+}
+
+/// Refuses a foreign version of an image that was built, and the reverse.
+///
+/// # Errors
+/// If the image `name` has versions of the other kind.
+pub fn check_kind(fabric: &Fabric, name: &str, is_foreign: bool) -> anyhow::Result<()> {
+    let exists = fabric.heads.below(&format!("version/{name}/")).any(|known| known.head.target.is_some());
+    let other = if is_foreign { "comes from `image build`" } else { "is a foreign image" };
+    ensure!(
+        !exists || foreign::is_image(&fabric.heads, name) == is_foreign,
+        "`{name}` {other}: choose another name"
     );
     Ok(())
 }
@@ -227,19 +262,29 @@ fn after(version: &str) -> String {
 }
 
 /// Signs `release` as a new version. The first image of a fabric is released at once and becomes the default image.
+/// A foreign image never does, but its first version is released too.
 ///
 /// # Errors
 /// If [`check_new`] fails, or the release is invalid.
 pub fn add(signer: &mut Signer<'_>, release: &mut Release) -> anyhow::Result<ObjectId> {
     let fabric = signer.fabric;
     check_new(fabric, &release.name, &release.version, release.arch)?;
+    let is_foreign = foreign::is_release(release);
+    check_kind(fabric, &release.name, is_foreign)?;
     let same_image = list(fabric)?.into_iter().filter(|version| version.name == release.name);
     let newest = same_image.filter_map(|version| Some(version.release?.generation)).max();
     release.generation = newest.unwrap_or(0) + 1;
     let id = signer.object(SignedRelease::sign(signer.operator, release)?.bytes());
     signer.head(Head::version(&release.name, &release.version, release.arch), Some(id.0))?;
-    if fabric.settings()?.image.is_none() {
-        signer.head(Head::image(&release.name, release.arch), Some(id.0))?;
+    let (mark, released) = (foreign::head(&release.name), Head::image(&release.name, release.arch));
+    if fabric.heads.object(&mark).is_some() != is_foreign {
+        signer.head(mark, is_foreign.then(|| Hash::of(foreign::MARK.as_bytes())))?;
+    }
+    let is_default = !is_foreign && fabric.settings()?.image.is_none();
+    if is_default || is_foreign && fabric.heads.object(&released).is_none() {
+        signer.head(released, Some(id.0))?;
+    }
+    if is_default {
         signer.change_settings(|settings| settings.image = Some(release.name.clone()))?;
     }
     Ok(id)
@@ -256,7 +301,8 @@ pub fn release(signer: &mut Signer<'_>, selector: &str) -> anyhow::Result<Vec<Ve
     for version in meant.iter().filter(|version| !version.released) {
         signer.head(format!("image/{}/{}", version.name, version.arch), Some(version.id.0))?;
     }
-    if signer.fabric.settings()?.image.is_none() {
+    let is_foreign = meant.iter().any(|version| foreign::is_image(&signer.fabric.heads, &version.name));
+    if !is_foreign && signer.fabric.settings()?.image.is_none() {
         let image = meant.first().map(|version| version.name.clone());
         signer.change_settings(|settings| settings.image = image)?;
     }

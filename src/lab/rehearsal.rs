@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use model::foreign::{Manifest, STARTING};
+use netlab::Machine;
 use serde::{Deserialize, Serialize};
 
 use crate::boot_watch::Failure;
@@ -100,6 +102,58 @@ impl Rehearsal<'_> {
         }
         drop(show);
         Ok(attempts)
+    }
+
+    /// Boots a foreign image on each firmware that can start it, until the console shows `text`.
+    ///
+    /// # Errors
+    /// If the lab itself fails.
+    pub fn run_foreign(
+        &self,
+        keeper: &Arc<Keeper>,
+        manifest: &Manifest,
+        text: &str,
+    ) -> anyhow::Result<Vec<Attempt>> {
+        let _show = Show::start(keeper.lab().timeline());
+        keeper.power_on_all()?;
+        keeper.wait_until_serving(ORIGIN, self.patience)?;
+        let mut attempts = Vec::new();
+        for (name, _) in
+            [(BIOS, &manifest.bios), (UEFI, &manifest.uefi)].into_iter().filter(|(_, it)| it.is_some())
+        {
+            keeper.power_on(name)?;
+            let (began, machine) = (Instant::now(), keeper.machine(name)?);
+            let failure = self.expect(&machine, text).err();
+            let (what, has_failed) = (format!("printed {text:?}"), failure.is_some());
+            attempts.push(Attempt {
+                firmware: name.to_owned(),
+                what,
+                seconds: began.elapsed().as_secs(),
+                failure,
+            });
+            if has_failed {
+                break;
+            }
+            keeper.power_off(name)?;
+        }
+        Ok(attempts)
+    }
+
+    /// Waits for `text` from a foreign image. What firmware and iPXE print before its start does not count.
+    fn expect(&self, machine: &Machine, text: &str) -> Result<(), Failure> {
+        let (console, began) = (machine.console(), Instant::now());
+        let wait = |text, phase: &str, why: String, remedy: &str| {
+            let seen = console.wait_for(text, self.patience.saturating_sub(began.elapsed()));
+            seen.map(drop).map_err(|_| Failure {
+                phase: phase.into(),
+                why,
+                remedy: remedy.into(),
+                console: console.tail(),
+            })
+        };
+        wait(STARTING, "loader", "iPXE did not start the image".into(), "a large image needs more --memory")?;
+        let remedy = "the image must write to the first serial port, as with console=ttyS0,115200";
+        wait(text, "console", format!("it did not print {text:?}"), remedy)
     }
 
     /// Watches a machine. In a rollout, ignores events before the index `rollout_from`.

@@ -59,8 +59,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fabric::trust::{ConfigurationFiles, Settings};
+use pxe::dhcp::class::ClientClass;
 use pxe::dhcp::config::{ClientMatch, LeaseTimes, MachineId, Reservation};
-use pxe::dhcp::loader::LoaderTable;
+use pxe::dhcp::loader::{Loader, LoaderTable};
 use pxe::dhcp::packet::OptionCode;
 use pxe::dhcp::{ClientKey, Config, Network, Subnet};
 
@@ -272,6 +273,18 @@ impl Configuration {
         config.times = self.times;
         config.answer_unknown = self.strangers;
         config
+    }
+
+    /// Returns the machines whose group or node sections name a loader for this class, each with that loader.
+    pub(crate) fn own_loaders(&self, class: ClientClass) -> impl Iterator<Item = (&str, &Loader)> {
+        self.reservations.iter().filter_map(move |it| it.name.as_deref().zip(it.overrides.loaders.get(class)))
+    }
+
+    /// Returns the files that `loaders` names, except for the default ones.
+    pub fn loader_files(&self) -> BTreeSet<&str> {
+        let usual = LoaderTable::default();
+        let tables = self.reservations.iter().map(|it| &it.overrides.loaders).chain([&self.loaders]);
+        tables.flat_map(LoaderTable::files).filter(|file| usual.files().all(|it| it != *file)).collect()
     }
 
     /// Returns all configured hardware addresses, each with the name of its node.

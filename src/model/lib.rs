@@ -8,6 +8,7 @@
 //! | [`crowd`] | how many machines boot at once: the peers of a boot script, and what a machine downloads first |
 //! | [`disk_name`] | the names that operators use for disks |
 //! | [`event`] | events of a node, for programs and for people |
+//! | [`foreign`] | images that run no node, and orders to boot one once |
 //! | [`home`] | an operator's directory: keys, store, backups |
 //! | [`identity`] | where a machine's key comes from; admission by the configuration's list |
 //! | [`kernel_features`] | what a kernel can do, and the root modes in which an image can boot |
@@ -35,6 +36,7 @@ pub mod configuration;
 pub mod crowd;
 pub mod disk_name;
 pub mod event;
+pub mod foreign;
 pub mod home;
 pub mod identity;
 pub mod kernel_features;

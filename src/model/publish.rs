@@ -21,9 +21,10 @@ use fabric::trust::{
 use serde::{Deserialize, Serialize};
 
 use crate::configuration::Configuration;
-use crate::release::release_for;
+use crate::foreign::assignment::Assignment;
+use crate::release::{find_release, release_for, released};
 use crate::settings::{RELEASE_HEAD, SETTINGS_HEAD};
-use crate::{secure_boot, settings};
+use crate::{foreign, secure_boot, settings};
 pub use signature::Signature;
 pub use signature::now;
 pub use signature::utc;
@@ -93,6 +94,14 @@ impl Fabric {
         let Some(signed) = self.store.object(&id) else { return Ok(None) };
         let release = SignedRelease::decode(&signed).and_then(|signed| signed.verify(&self.trust_root));
         release.map(Some).with_context(|| format!("the release {id} in the store cannot be used"))
+    }
+
+    /// Prepares the checks for assigning `image` to machines; `None` if it is not foreign.
+    pub fn foreign_image<'a>(&self, image: &str, configuration: &'a Configuration) -> Option<Assignment<'a>> {
+        foreign::is_image(&self.heads, image).then(|| {
+            let release = find_release(&self.heads, image, None).and_then(|id| self.release(id));
+            Assignment::new(&self.heads, &self.store, configuration, release.ok().flatten())
+        })
     }
 }
 
@@ -382,9 +391,11 @@ fn keep_config(fabric: &Fabric) -> anyhow::Result<()> {
     settings::keep_settings(store, id, &settings)?;
     // The release that a node serves to other machines when it starts.
     let Ok(configuration) = fabric.configuration(&settings) else { return Ok(()) };
-    match release_for(&fabric.heads, &settings, &configuration, None, Arch::X86_64) {
-        Ok(release) => store.set_head(RELEASE_HEAD, &release)?,
-        Err(_) => drop(store.remove_head(RELEASE_HEAD)?),
+    let for_unlisted = release_for(&fabric.heads, &settings, &configuration, None, Arch::X86_64).ok();
+    let any = || released(&fabric.heads).find(|id| store.object(id).is_some());
+    match for_unlisted.or_else(any) {
+        Some(release) => store.set_head(RELEASE_HEAD, &release)?,
+        None => drop(store.remove_head(RELEASE_HEAD)?),
     }
     Ok(())
 }

@@ -63,6 +63,11 @@ pub fn find_release(heads: &Heads, image: &str, arch: Option<Arch>) -> anyhow::R
     })
 }
 
+/// Returns the released versions of all images.
+pub fn released(heads: &Heads) -> impl Iterator<Item = ObjectId> {
+    heads.below("image/").filter_map(|known| known.head.object())
+}
+
 /// Splits `NAME@VERSION` or `NAME`.
 pub fn split(image: &str) -> (&str, Option<&str>) {
     image.split_once('@').map_or((image, None), |(name, version)| (name, Some(version)))

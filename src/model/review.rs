@@ -6,6 +6,7 @@
 //! | [`secrets`] | private keys that everybody could read |
 //! | [`encrypted`] | secrets of some machines that all could read |
 //! | [`machines`], [`network`] | the templates, IDs and interfaces of every machine |
+//! | [`foreign`] | foreign images that their machines cannot boot |
 //! | [`subnets`] | subnets without a router |
 //! | [`faults`], [`image`] | entries that machines could not apply |
 //! | [`accounts`], [`infiniband`], [`kernel_args`], [`modules`], [`mounts`], [`ssh_keys`], [`sysctl`], [`units`] | such entries of one kind each |
@@ -15,6 +16,7 @@
 mod accounts;
 mod encrypted;
 pub mod faults;
+mod foreign;
 pub mod image;
 mod infiniband;
 mod kernel_args;
@@ -44,6 +46,7 @@ use crate::configuration::text::Texts;
 use crate::configuration::{Configuration, Problem, Problems, names};
 use crate::kernel_line;
 pub use faults::faults;
+pub use foreign::foreign_images;
 pub use kernel_args::Signed;
 use machines::Trials;
 use places::Places;
@@ -276,6 +279,9 @@ impl Configuration {
 
 /// Checks that `heads` have a release of `image`.
 pub fn has_image(heads: &fabric::heads::Heads, image: &str) -> Result<(), String> {
+    if crate::foreign::is_local_disk(heads, image) {
+        return Ok(());
+    }
     crate::release::find_release(heads, image, None).map(drop).map_err(|why| why.to_string())
 }
 

@@ -2,7 +2,11 @@
 
 pub(crate) mod choice;
 pub(crate) mod fetch;
+pub(crate) mod foreign;
+pub(crate) mod holders;
 pub(crate) mod images;
+pub(crate) mod once;
+pub(crate) mod relay;
 pub(crate) mod root_dropped;
 pub(crate) mod sharing;
 pub(crate) mod unpack;

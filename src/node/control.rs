@@ -6,6 +6,7 @@
 //! This file has the protocol. `requests` answers the clients, `commands` PID 1, and `pages` requests over HTTP.
 //! `fleet` keeps the model of the whole fabric for all of them, and `page` shows it to browsers.
 
+mod boot_once;
 pub(crate) mod commands;
 mod exporters;
 pub mod fleet;
@@ -78,6 +79,13 @@ pub enum Request {
         /// Whether to answer with the [`Reach`](crate::peers::publish::Reach). Old commands expect `null`.
         #[serde(default)]
         confirm: bool,
+    },
+    /// Activate signed orders to boot a foreign image once, as soon as this node can serve it.
+    BootOnce {
+        /// `NAME@VERSION`, or the local disk.
+        image: String,
+        /// The machines.
+        machines: Vec<String>,
     },
     /// Fetch what this machine would boot now, and return the paths of its files.
     NextBoot {

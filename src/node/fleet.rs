@@ -58,6 +58,8 @@ pub enum State {
     Upgrading,
     /// Its system runs.
     Running,
+    /// It has started a foreign image or its local disk, so it runs no node.
+    Foreign,
     /// An operator has switched it off, or said that it is off.
     Off,
     /// An operator has taken it out of service.
@@ -70,7 +72,7 @@ pub enum State {
 
 impl State {
     /// All states, in order.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Failed,
         Self::Silent,
         Self::Down,
@@ -79,6 +81,7 @@ impl State {
         Self::Booting,
         Self::Upgrading,
         Self::Running,
+        Self::Foreign,
         Self::Off,
         Self::Repair,
         Self::Unseen,
@@ -96,6 +99,7 @@ impl State {
             Self::Booting => "booting",
             Self::Upgrading => "upgrading",
             Self::Running => "running",
+            Self::Foreign => "foreign",
             Self::Off => "off",
             Self::Repair => "repair",
             Self::Unseen => "unseen",
@@ -156,6 +160,9 @@ pub struct Machine {
     /// What an operator has said about it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub mark: Option<Mark>,
+    /// The foreign image that it is to boot once, as `NAME@VERSION`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub next_boot: String,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -172,7 +179,11 @@ impl Machine {
             state: finding.state(),
             since: finding.seconds(facts).map(|seconds| now.saturating_sub_unsigned(seconds)),
             up: facts.online && !is_booting,
-            stage: if is_booting { facts.stage.clone() } else { String::new() },
+            stage: if is_booting && finding.state() != State::Foreign {
+                facts.stage.clone()
+            } else {
+                String::new()
+            },
             percent: if is_booting || facts.lazy.is_arriving { facts.percent } else { 0 },
             note: finding.note(facts),
             detail: finding.detail(facts).to_owned(),
@@ -181,6 +192,7 @@ impl Machine {
             rack: facts.rack.clone(),
             groups: facts.groups.clone(),
             mark: facts.mark.clone(),
+            next_boot: facts.next_boot.clone(),
         }
     }
 

@@ -28,7 +28,7 @@
 //!
 //! | task | file | alone writes | on failure | stops |
 //! |---|---|---|---|---|
-//! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `heads`, `states_received`, `contradicted`, `host_keys`, `obstacles_received`, `boot_sets` | exit | last |
+//! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `heads`, `states_received`, `contradicted`, `host_keys`, `obstacles_received`, `boot_sets`, `holders_received` | exit | last |
 //! | `peer-search` | `peers/search` | `has_known_peers` | restart | first |
 //! | `reach` | `peers/reach` | `obstacles` | restart | first |
 //! | `announcer` | `peers/announce` | the node's description in the swarm | restart | last |
@@ -43,6 +43,8 @@
 //! | `early-chunks` | `own/early_chunks` | the boot set, in the swarm | restart | first |
 //! | `root-sources` | `own/sources` | `fetched` | restart | first |
 //! | `images` | `content/images` | `held`, `offer` | restart | first |
+//! | `foreign-images` | `content/foreign` | `foreign` | restart | first |
+//! | `missing-files` | `serve/missing_files` | the files that DHCP does not offer here | restart | first |
 //! | `sharing` | `content/sharing` | `share` | restart | first |
 //! | the main loop | `serve/boot` | `services` | exit | |
 //! | `dhcp` | `serve/dhcp` | leases in the swarm | exit | last |

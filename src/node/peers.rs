@@ -18,6 +18,7 @@ pub(crate) mod search;
 pub(crate) mod settings;
 
 /// The topics of the swarm's records, after [leases](crate::serve::dhcp::LEASES).
+/// 12 to 15 belong to [holders](crate::content::holders) and [orders](crate::content::once).
 /// They are an interface between versions: add, never renumber.
 pub(crate) mod topic {
     /// States of machines, by hardware address.

@@ -16,7 +16,6 @@
 mod cache;
 mod chunks;
 mod log;
-mod ranking;
 mod remote;
 mod server;
 #[cfg(test)]

@@ -4,6 +4,8 @@ pub(crate) mod boot;
 mod boot_blob;
 pub(crate) mod dhcp;
 pub(crate) mod files;
+mod foreign;
+pub(crate) mod missing_files;
 pub(crate) mod own_files;
 mod progress;
 pub(crate) mod route;

@@ -18,8 +18,8 @@ use ::fabric::store::Blob;
 pub(crate) use self::channel::{Client, Reader, Requests, Revision, Shared, Writer, any_change, requests};
 pub use self::fabric::Obstacle;
 pub(crate) use self::fabric::{
-    ActiveSettings, HeldReleases, History, KnownRelease, KnownRollout, Member, NOT_KNOWN, NotAdmitted,
-    Obstacles, Releases, Rollouts, online,
+    ActiveSettings, ForeignImage, ForeignReleases, HeldReleases, History, KnownRelease, KnownRollout, Member,
+    NOT_KNOWN, NotAdmitted, Obstacles, Releases, Rollouts, online,
 };
 pub use self::machine::Lazy;
 pub(crate) use self::machine::{Configured, Downloaded, Fetched, Link, Offer, OwnStep, Phase};
@@ -73,6 +73,8 @@ subjects! {
         obstacles_received: Revision,
         /// Changes when boot sets arrive. The swarm holds them.
         boot_sets: Revision,
+        /// Changes when nodes say which boot files they have. The swarm holds the records.
+        holders_received: Revision,
     }
     reach: ReachWriters {
         /// The nodes that a neighbour cannot reach.
@@ -111,6 +113,8 @@ subjects! {
         services: Services,
         /// The machines that boot from this node.
         boots: boots::Boots,
+        /// The foreign images whose lists of files are here.
+        foreign: ForeignReleases,
     }
     observed: ObservedWriters {
         /// How much of this machine's root has arrived, and from where.

@@ -4,5 +4,7 @@
 
 pub(crate) mod blobs;
 pub(crate) mod bulk;
+pub(crate) mod direct;
 pub(crate) mod events;
 pub(crate) mod objects;
+pub(crate) mod ranking;

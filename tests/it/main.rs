@@ -24,6 +24,7 @@ mod distribute;
 mod drivers;
 mod early_chunks;
 mod export;
+mod foreign;
 mod hardware;
 mod hostile;
 mod images;

@@ -1,6 +1,7 @@
 //! Real nodes know who runs. `fabric::swarm::sim` has the bounds on times and traffic.
 
 mod cluster;
+mod foreign;
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,7 +1,7 @@
 //! The page, `/fleet.json`, `status`, `explain` and the alerts: all that shows the whole fabric.
 
 mod browser;
-mod explain;
+pub(crate) mod explain;
 mod in_browser;
 mod limits;
 mod simulated;

@@ -1,5 +1,6 @@
 //! `power`, `console`, `bmc` and `config name --bmc`, against mocks and `ipmi_sim` on loopback. `vm::power` boots machines.
 
+mod boot_once;
 mod ipmi;
 mod mock;
 mod reset;

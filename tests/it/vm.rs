@@ -9,6 +9,7 @@ mod disk;
 mod disk_fails;
 mod drivers;
 mod examples;
+mod foreign;
 mod hardware;
 mod identity;
 mod images;

@@ -78,6 +78,11 @@ impl Checked {
             }
             error
         })?;
+        let mut problems = review::foreign_images(&configuration, &folder.files, &|image| {
+            fabric?.foreign_image(image, &configuration)
+        });
+        folder.name_as_given(&mut problems);
+        anyhow::ensure!(problems.is_empty(), Problems(problems));
         let loaded = LoadedConfig { files: folder.files.clone(), configuration };
         Ok(Self { folder, loaded, notes, is_thorough: args.all_machines })
     }
@@ -86,7 +91,8 @@ impl Checked {
     pub(super) fn faults(&self, fabric: Option<&Fabric>, settings: &Settings) -> Findings {
         let release_of = |image: Option<&str>| {
             let (fabric, image) = fabric.zip(image.or(settings.image.as_deref()))?;
-            Some((image.to_owned(), fabric.release(find_release(&fabric.heads, image, None).ok()?).ok()??))
+            let release = fabric.release(find_release(&fabric.heads, image, None).ok()?).ok()??;
+            (!model::foreign::is_release(&release)).then(|| (image.to_owned(), release))
         };
         let root_of = |image: Option<&str>| {
             let (name, release) = release_of(image)?;

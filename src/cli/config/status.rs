@@ -14,6 +14,7 @@ use node::control::{Request, ask_node};
 use node::own::system::WAITING;
 use serde::Serialize;
 
+use super::super::foreign::is_assigned;
 use super::super::output::{print_json, print_line};
 use super::super::target::TargetArgs;
 
@@ -85,6 +86,8 @@ impl State {
 struct Summary {
     generation: u64,
     machines: Vec<(MachineStatus, State)>,
+    /// The machines that are left out, because they run no node.
+    foreign: Vec<String>,
 }
 
 impl Summary {
@@ -105,7 +108,16 @@ impl Summary {
             let state = State::of(&machine, generation);
             (machine, state)
         };
-        Self { generation, machines: seen.into_iter().map(with_state).collect() }
+        Self { generation, machines: seen.into_iter().map(with_state).collect(), foreign: Vec::new() }
+    }
+
+    /// Leaves out the machines that run a foreign image, and those without a node that are `assigned` one.
+    fn without_foreign(mut self, assigned: &dyn Fn(&str) -> bool) -> Self {
+        let foreign = self
+            .machines
+            .extract_if(.., |(it, _)| it.stage == model::foreign::MARK || !it.online && assigned(&it.name));
+        self.foreign = foreign.map(|(it, _)| if it.name.is_empty() { it.mac } else { it.name }).collect();
+        self
     }
 
     fn count(&self, states: &[State]) -> usize {
@@ -171,6 +183,10 @@ impl Summary {
     fn print(&self) -> anyhow::Result<()> {
         print_line(&self.headline())?;
         self.lines().iter().try_for_each(|line| print_line(line))?;
+        if !self.foreign.is_empty() {
+            let names = fold(self.foreign.iter().map(String::as_str));
+            print_line(&format!("  {names:<20} not counted: a foreign image takes no configuration"))?;
+        }
         if self.count(&[State::Failed]) > 0 {
             print_line("Run `journalctl -u bootfabric` on a machine to see all its problems in full.")?;
         }
@@ -190,12 +206,12 @@ impl Summary {
             })
         });
         let (done, machines) = (self.count(&[State::Done]), machines.collect::<Vec<_>>());
-        serde_json::json!({ "generation": self.generation, "id": id, "done": done, "machines": machines })
+        serde_json::json!({ "generation": self.generation, "id": id, "done": done, "machines": machines, "foreign": self.foreign })
     }
 
     /// Fails unless all machines have applied the configuration.
     fn verdict(&self, args: &Args) -> anyhow::Result<()> {
-        let Self { generation, machines } = self;
+        let Self { generation, machines, .. } = self;
         let all = machines.len();
         let failed = self.count(&[State::Failed]);
         ensure!(failed == 0, "{failed} of {all} machines could not apply configuration {generation}");
@@ -242,11 +258,11 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let configuration = files.and_then(|files| Configuration::read(&files, &settings));
     let names = configuration.iter().flat_map(Configuration::names).map(str::to_owned).collect();
     let id = fabric.settings_id()?;
-    drop(fabric);
+    let assigned = |name: &str| configuration.as_ref().is_ok_and(|it| is_assigned(&fabric, it, Some(name)));
     let (began, mut shown, mut retries) = (Instant::now(), String::new(), Retries::default());
     let summary = loop {
         let status: Status = ask_node(&args.target.node.state, &Request::Status, None)?;
-        let summary = Summary::new(status.machines, &names, settings.generation);
+        let summary = Summary::new(status.machines, &names, settings.generation).without_foreign(&assigned);
         let may_succeed =
             retries.may_succeed(&summary, Instant::now(), Duration::from_secs(args.retry_timeout));
         let is_busy = may_succeed || summary.count(&[State::Applying, State::Booting]) > 0;

@@ -94,6 +94,7 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
     image::inputs::doubts(&request.program, loaders)?.iter().for_each(|doubt| eprintln!("Warning: {doubt}"));
     secure_boot::check(&fabric, &Keys::of(&args.target.home()?), &request.cmdline)?;
     versions::check_new(&fabric, &request.name, &request.version, Arch::X86_64)?;
+    versions::check_kind(&fabric, &request.name, false)?;
     let wish = if named_mode { Wish::Named(request.root_mode) } else { Wish::Any };
     if recipe.is_some() || !matches!(source, ImageSource::Root(_)) {
         check_kernel(&request, wish)?;

@@ -33,7 +33,7 @@ pub(super) struct ExportArgs {
 
 pub(super) fn run(args: &ExportArgs) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
-    let (_, release) = versions::find(&fabric, &args.name)?;
+    let (_, release) = versions::find_built(&fabric, &args.name)?;
     let store = &fabric.store;
     let bars = Bars::default();
     let bytes = match &args.blob {

@@ -45,7 +45,7 @@ pub(crate) fn run(args: &InstallArgs) -> anyhow::Result<()> {
     check(&args.disk, args.wipe)?;
     let fabric = args.target.open()?;
     let store = fabric.store.path().to_owned();
-    let (found, release) = versions::find(&fabric, &args.name)?;
+    let (found, release) = versions::find_built(&fabric, &args.name)?;
     ensure!(found.complete, "{} is incomplete in the store", args.name);
     let image = Image::of(&found.id.to_string(), &release);
     // On the store's filesystem, so that blobs can be linked instead of copied.

@@ -15,6 +15,8 @@ pub(super) struct Listed<'a> {
     newest: bool,
     /// Bytes of all its blobs.
     bytes: u64,
+    /// Whether it is a foreign image.
+    foreign: bool,
 }
 
 impl<'a> Listed<'a> {
@@ -23,6 +25,7 @@ impl<'a> Listed<'a> {
         let newest = all.iter().find(|other| (&other.name, &other.arch) == (&version.name, &version.arch));
         Self {
             version,
+            foreign: version.is_foreign(),
             current: version.booted_by.others,
             newest: newest.is_some_and(|newest| newest.id == version.id),
             bytes: version.release.iter().flat_map(Release::blobs).map(|blob| blob.size).sum(),

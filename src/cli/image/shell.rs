@@ -45,7 +45,7 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
     ensure!(nix::unistd::geteuid().is_root(), "mounting an image needs root: run this with sudo");
     let operator = args.target.home()?.operator()?;
     let fabric = args.target.open()?;
-    let (found, release) = versions::find(&fabric, &args.name)?;
+    let (found, release) = versions::find_built(&fabric, &args.name)?;
     ensure!(found.complete, "{} is incomplete in the store", args.name);
     let version = match &args.version {
         Some(version) => version.clone(),

@@ -20,6 +20,7 @@ use lab::rehearsal::{Attempt, Rehearsal, WITH_SECURE_BOOT, topology};
 use lab::topology::Topology;
 use lab::topology::devices::{CardModel, Disk, check_disks};
 use lab::topology::needs::{self, Feature};
+use model::foreign::Manifest;
 use model::home::Home;
 use model::publish::Fabric;
 use model::root_memory;
@@ -45,6 +46,8 @@ const IMAGE: &str = "try";
 /// Minimum machine memory, and the allowance for the running system on top of the image, in MiB.
 const LEAST_MIB: u64 = 1024;
 const SYSTEM_MIB: u64 = 384;
+/// The copies of a foreign image that a machine may hold: that of iPXE, that of the kernel, and two for unpacking it.
+const FOREIGN_COPIES: u64 = 4;
 /// Longest name of the machine's firmware in the verdict.
 const WIDTH: usize = 5;
 
@@ -55,11 +58,12 @@ machine alone. Exits with status 0 only if both become healthy. Needs neither
 root nor KVM, but takes a few minutes without KVM.
 
 IMAGE is any `image build` source, with build options after `--`, or
-NAME[@VERSION] from your fabric.
+NAME[@VERSION] from your fabric. A foreign image needs --expect.
 
 Examples:
   bootfabric lab try node.toml
   bootfabric lab try debian@7 --from 6 --health 'systemctl is-active slurmd'
+  bootfabric lab try memtest --expect Memtest86+
   bootfabric lab try docker://registry.lab/node:12 -- --kernel linux-image.deb")]
 pub(super) struct Args {
     /// Recipe, root filesystem, container image, or NAME@VERSION
@@ -67,6 +71,9 @@ pub(super) struct Args {
     /// Health check command
     #[arg(long, value_name = "COMMAND", default_value = "", hide_default_value = true)]
     health: String,
+    /// Text that a foreign image prints on its console
+    #[arg(long, value_name = "TEXT", conflicts_with_all = ["health", "from", "secure_boot"])]
+    expect: Option<String>,
     /// Boot this version, then upgrade with a rollout
     #[arg(long, value_name = "VERSION")]
     from: Option<String>,
@@ -155,8 +162,9 @@ fn report_error(args: &Args, why: &str) -> anyhow::Result<()> {
 /// Builds or copies the image, and boots the machines. Returns the exit status.
 fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
     crate::cli::rollout::commands::check_syntax("--health", &args.health)?;
+    ensure!(args.expect.as_ref().is_none_or(|text| !text.trim().is_empty()), "--expect needs a text");
     check_disks(&args.disks).map_err(anyhow::Error::msg)?;
-    if is_source(&args.image) && !args.build.iter().any(|word| word.starts_with("--program")) {
+    if is_source(args) && !args.build.iter().any(|word| word.starts_with("--program")) {
         crate::cli::own_program::check()?;
     }
     let prerequisites = Prerequisites::in_sandbox()?;
@@ -166,20 +174,17 @@ fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
         (_, false) => "about two minutes, without KVM",
         (_, true) => "about four minutes, without KVM",
     };
-    let build = if is_source(&args.image) {
-        "Building the image, which takes up to five minutes. Then two"
-    } else {
-        "Two"
-    };
+    let build =
+        if is_source(args) { "Building the image, which takes up to five minutes. Then two" } else { "Two" };
     if args.secure_boot {
-        let signing = is_source(&args.image).then_some(Feature::Signing);
+        let signing = is_source(args).then_some(Feature::Signing);
         let features: Vec<_> = [Feature::Tpm, Feature::SecureBoot].into_iter().chain(signing).collect();
         needs::require(&features, image::uki::STUB)?;
     }
     eprintln!("{build} machines boot, in {time}");
     let work = WorkDir::create(&std::env::temp_dir())?;
     // On the filesystem of the fabric, so that its blobs need not be copied.
-    let (copy, home) = if is_source(&args.image) {
+    let (copy, home) = if is_source(args) {
         let home = work.path().join(HOME);
         prepare::operate(&home, &["init", "--name", "lab"], &[])?;
         if args.secure_boot {
@@ -194,7 +199,7 @@ fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
     };
     let known = Home::at(Some(&home))?;
     let known = Fabric::of(known.store()?, known.trust_root()?)?;
-    let wanted = if is_source(&args.image) { IMAGE } else { &args.image };
+    let wanted = if is_source(args) { IMAGE } else { &args.image };
     let (version, release) = versions::find(&known, wanted)?;
     let image = format!("{}@{}", version.name, version.version);
     if let Some(old) = &args.from {
@@ -208,11 +213,20 @@ fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
         !args.secure_boot || secure_boot::loader(&release, SIGNED_IMAGE).is_some(),
         "{image} is not signed for Secure Boot: see `bootfabric secure-boot --help`"
     );
+    let has_secure_boot = secure_boot::certificate(&known.heads).is_some();
     drop(known);
-    let needed =
-        root_memory::needed_mib(&release, release.root_mode).saturating_add(SYSTEM_MIB).max(LEAST_MIB);
+    if has_secure_boot && version.is_foreign() {
+        // In the lab's copy of the fabric, whose machines have none.
+        prepare::operate(&home, &["secure-boot", "off", YES], &[])?;
+    }
+    let needed = if version.is_foreign() {
+        (release.root.size >> 20) * FOREIGN_COPIES + LEAST_MIB
+    } else {
+        root_memory::needed_mib(&release, release.root_mode).saturating_add(SYSTEM_MIB).max(LEAST_MIB)
+    };
     let memory_mib = args.memory.map_or(needed, u64::from);
-    require_memory(2 * memory_mib, "give them less with --memory")?;
+    let at_once = if version.is_foreign() { 1 } else { 2 };
+    require_memory(at_once * memory_mib, "give them less with --memory")?;
     // A rollout changes only machines that are not pinned to a version.
     let booted = if args.from.is_some() { &version.name } else { &image };
     let file = work.path().join(TOPOLOGY);
@@ -242,8 +256,8 @@ fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
 }
 
 /// Whether the image must be built.
-fn is_source(image: &str) -> bool {
-    image.contains(':') || Path::new(image).exists()
+fn is_source(Args { image, expect, .. }: &Args) -> bool {
+    expect.is_none() && (image.contains(':') || Path::new(image).exists())
 }
 
 /// Copies the operator's fabric, which must have the image.
@@ -251,7 +265,17 @@ fn copy_fabric(args: &Args) -> anyhow::Result<WorkDir> {
     ensure!(args.build.is_empty(), "{} is built already: leave out the options after --", args.image);
     let fabric = Home::at(args.fabric.as_deref())?;
     let store = Store::open_reader(&fabric.store_path(), StoreOptions::default())?;
-    versions::find(&Fabric::of(store, fabric.trust_root()?)?, &args.image)?;
+    let (version, _) = versions::find(&Fabric::of(store, fabric.trust_root()?)?, &args.image)?;
+    match (version.is_foreign(), &args.expect) {
+        (true, None) => bail!(
+            "{} is a foreign image: name a text that it prints on its console with --expect",
+            args.image
+        ),
+        (false, Some(_)) => {
+            bail!("{} is not a foreign image: check it with --health, not --expect", args.image)
+        }
+        _ => {}
+    }
     let copy = WorkDir::beside(fabric.path())?;
     fabric.copy_to(&copy.path().join(HOME))?;
     Ok(copy)
@@ -260,11 +284,12 @@ fn copy_fabric(args: &Args) -> anyhow::Result<WorkDir> {
 /// Boots the machines and reports the result.
 fn rehearse(args: &Args, work: &Path) -> anyhow::Result<()> {
     let home = args.home_inside.as_deref().context("no fabric is given")?;
-    let private = {
+    let fabric = {
         let home = Home::at(Some(home))?;
         let store = Store::open_reader(&home.store_path(), StoreOptions::default())?;
-        Fabric::of(store, home.trust_root()?)?.settings()?.private
+        Fabric::of(store, home.trust_root()?)?
     };
+    let private = fabric.settings()?.private;
     let topology = Topology::of_fabric(&work.join(TOPOLOGY), home)?;
     let program = std::env::current_exe()?;
     let keeper = Arc::new(Keeper::new(topology, &program, home, args.keep.as_deref())?);
@@ -273,7 +298,13 @@ fn rehearse(args: &Args, work: &Path) -> anyhow::Result<()> {
     let rollout = image.map(|image| rollout_words(args, image)).transpose()?;
     let rehearsal =
         Rehearsal { rollout: rollout.as_deref(), patience: Duration::from_secs(args.patience), private };
-    let attempts = rehearsal.run(&keeper)?;
+    let attempts = match &args.expect {
+        Some(text) => {
+            let (_, release) = versions::find(&fabric, &args.image)?;
+            rehearsal.run_foreign(&keeper, &Manifest::of(&fabric.store, &release)?, text)?
+        }
+        None => rehearsal.run(&keeper)?,
+    };
     let works = attempts.iter().all(|attempt| attempt.failure.is_none());
     let mut verdict = verdict(&args.image, &attempts);
     if let Some(rollout) = rollout.filter(|_| works) {
@@ -338,7 +369,11 @@ fn verdict(image: &str, attempts: &[Attempt]) -> String {
     }
     let failed = attempts.iter().find(|attempt| attempt.failure.is_some());
     let end = match failed {
-        None => format!("{image} works on BIOS and UEFI."),
+        None => {
+            let mut tried: Vec<_> = attempts.iter().map(|attempt| attempt.firmware.to_uppercase()).collect();
+            tried.dedup();
+            format!("{image} works on {}.", tried.join(" and "))
+        }
         Some(failed) => format!("{image} does not work on {}.", failed.firmware.to_uppercase()),
     };
     format!("{text}\nVERDICT: {end}")

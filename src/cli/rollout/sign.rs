@@ -13,17 +13,16 @@ use model::marks::Kind;
 use model::publish::{Fabric, Signer};
 use model::release::{find_release, split};
 use model::secure_boot::signed_image_of;
-use node::control::fleet::Query;
 use node::control::status::{MachineStatus, Status};
 use node::control::{Request, ask_node};
-use node::fleet::feed::Changes;
+use node::fleet::{self, Machine};
 use rollout::operator::{Amount, Candidate, Change, Situation, finish_warning, is_open};
 use rollout::status::{Details, RolloutStatus};
 use rollout::{ALL, Action, HEAD, Knowledge, Progress, Reports, Rollout, State};
 
-use super::super::naming;
 use super::super::output::{confirm, print_json, print_line};
 use super::super::target::TargetArgs;
+use super::super::{foreign, naming};
 use super::commands::{check_syntax, drain_and_resume};
 use super::{BackArgs, FinishArgs, GroupArgs, How, SkipArgs, StartArgs, print};
 
@@ -37,6 +36,11 @@ pub(super) fn start(args: &StartArgs) -> anyhow::Result<()> {
     let wave: Amount =
         args.wave.parse().map_err(|remedy| anyhow!("`{}` is not a valid wave size: {remedy}", args.wave))?;
     let fabric = target.open()?;
+    ensure!(
+        !model::foreign::is_image(&fabric.heads, &args.image),
+        "{} is a foreign image, and no node reports its health: use `bootfabric image release`, and reboot the machines",
+        args.image
+    );
     let (image, Some(version)) = split(&args.image) else {
         bail!("specify a version, such as {}@2: `bootfabric image ls` lists them", args.image)
     };
@@ -48,8 +52,13 @@ pub(super) fn start(args: &StartArgs) -> anyhow::Result<()> {
         args.image
     );
     let mut status = node_status(target, &fabric)?;
-    leave_out_marked(target, &mut status.machines);
-    let members = Members::of(&status.machines, &fabric.configuration(&fabric.settings()?)?, image, group)?;
+    let configuration = fabric.configuration(&fabric.settings()?)?;
+    // Earlier nodes know neither marks nor foreign images.
+    let fleet = target.node.machines().unwrap_or_default();
+    let marked = fleet.iter().filter(|it| it.mark.as_ref().is_some_and(|mark| mark.kind != Kind::On));
+    leave_out(&mut status.machines, marked, "are marked as off or in repair");
+    leave_out_foreign(&mut status.machines, &fleet, &fabric, &configuration, group);
+    let members = Members::of(&status.machines, &configuration, image, group)?;
     ensure!(
         members.pinned.is_empty(),
         "the configuration pins the version of these machines, so a rollout cannot change it: {}; write \
@@ -140,11 +149,13 @@ fn warn_about_start(situation: &Situation<'_>, rollout: &Rollout) {
 
 pub(super) fn back(BackArgs { health, group: args }: &BackArgs) -> anyhow::Result<()> {
     let (target, fabric) = (&args.target, args.target.open()?);
-    let status = node_status(target, &fabric)?;
+    let mut status = node_status(target, &fabric)?;
     let rollouts = statuses(target, &fabric);
     let known = args.select(&rollouts)?;
     let (group, image) = (&known.group, &known.rollout.image);
-    let members = Members::of(&status.machines, &fabric.configuration(&fabric.settings()?)?, image, group)?;
+    let (configuration, fleet) = (fabric.configuration(&fabric.settings()?)?, target.node.machines());
+    leave_out_foreign(&mut status.machines, &fleet.unwrap_or_default(), &fabric, &configuration, group);
+    let members = Members::of(&status.machines, &configuration, image, group)?;
     let situation = Situation {
         group,
         rollouts: &rollouts,
@@ -316,18 +327,31 @@ fn node_status(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<Status> {
         .context("a rollout needs the list of machines: run this command on a running node of the fabric")
 }
 
-/// Takes out the machines that are marked as off or in repair, and names them. Earlier nodes know no marks.
-fn leave_out_marked(target: &TargetArgs, machines: &mut Vec<MachineStatus>) {
-    let Ok(fleet) = target.node.ask_fleet::<Changes>(Query::Changes { since: None, wait: 0 }) else { return };
-    let marked =
-        fleet.machines.iter().filter(|it| it.mark.as_ref().is_some_and(|mark| mark.kind != Kind::On));
-    let marked: BTreeSet<&str> = marked.map(|machine| machine.name.as_str()).collect();
-    machines.retain(|machine| !marked.contains(machine.name.as_str()));
-    if !marked.is_empty() {
-        eprintln!(
-            "no part of the rollout, because they are marked as off or in repair: {}",
-            names::fold(marked)
-        );
+/// Takes out the machines of a group that run a foreign image, or would start one at their next boot.
+fn leave_out_foreign(
+    machines: &mut Vec<MachineStatus>,
+    fleet: &[Machine],
+    fabric: &Fabric,
+    configuration: &Configuration,
+    group: &str,
+) {
+    let members = fleet.iter().filter(|it| {
+        it.state != fleet::State::Operator && (group == ALL || it.groups.iter().any(|own| own == group))
+    });
+    let foreign = members.filter(|it| {
+        it.state == fleet::State::Foreign
+            || !it.next_boot.is_empty()
+            || foreign::is_assigned(fabric, configuration, Some(&it.name))
+    });
+    leave_out(machines, foreign, "run a foreign image, or boot one next");
+}
+
+/// Takes `those` out of the machines, and says `why`.
+fn leave_out<'a>(machines: &mut Vec<MachineStatus>, those: impl Iterator<Item = &'a Machine>, why: &str) {
+    let those: BTreeSet<&str> = those.map(Machine::label).collect();
+    machines.retain(|machine| !those.contains(machine.name.as_str()));
+    if !those.is_empty() {
+        eprintln!("no part of the rollout, because they {why}: {}", names::fold(those));
     }
 }
 

@@ -77,7 +77,7 @@ pub(super) fn sign(args: &SignArgs) -> anyhow::Result<()> {
 }
 
 pub(super) fn enrol(EnrolArgs { option_roms, kek, sign }: &EnrolArgs) -> anyhow::Result<()> {
-    versions::find(&open(&sign.target)?, &sign.name)?;
+    versions::find_built(&open(&sign.target)?, &sign.name)?;
     let mut roms = Vec::new();
     for path in option_roms.iter().filter(|path| !path.as_os_str().eq_ignore_ascii_case(NO_ROMS)) {
         roms.extend(read_option_roms(path)?);
@@ -97,7 +97,7 @@ pub(super) fn enrol(EnrolArgs { option_roms, kek, sign }: &EnrolArgs) -> anyhow:
 /// Adds a version that differs only in its signed loaders.
 fn add_version(SignArgs { name, target }: &SignArgs, enrolment: Option<&Enrolment>) -> anyhow::Result<()> {
     let (fabric, operator) = (open(target)?, target.home()?.operator()?);
-    let (found, mut release) = versions::find(&fabric, name)?;
+    let (found, mut release) = versions::find_built(&fabric, name)?;
     release.version = versions::next_version(&fabric, &found.name, &found.version);
     let id =
         add(target, &operator, &BuildStore::create(&fabric)?, &mut release, enrolment, &Bars::default())?;

@@ -19,6 +19,7 @@ impl Topology {
             // The store of an earlier version gets its heads when the lab converts its copy.
             _ if self.fabric.is_some() && heads.below("version/").next().is_none() => Ok(()),
             _ if self.fabric.is_some() => has_image(heads, image),
+            (model::foreign::LOCAL_DISK, None) => Ok(()),
             (name, _) if self.image.contains_key(name) => Ok(()),
             (name, _) => Err(format!("the lab has no [image.{name}]{}", known(self.image.keys()))),
         };

@@ -10,6 +10,7 @@ use fabric::id::ObjectId;
 use fabric::swarm::SwarmHandle;
 use fabric::trust::{Arch, Head};
 use linux::mac::Mac;
+use model::foreign::{self, once};
 use model::release::{find_release, release_for, split};
 use pxe::dhcp::ClientKey;
 use rollout::{ALL, HEAD, Rollout, State};
@@ -55,12 +56,8 @@ impl Catalog {
     }
 
     /// Returns the releases that some machine boots.
-    #[expect(
-        clippy::redundant_closure_for_method_calls,
-        reason = "the method alone is bound to one lifetime"
-    )]
     pub(crate) fn images_in_use(&self) -> anyhow::Result<BTreeSet<ObjectId>> {
-        self.read(|choice| choice.images_in_use())
+        self.read(|choice| choice.images_in_use(model::publish::now()))
     }
 
     /// Waits until one of the inputs has changed. Cancel safe.
@@ -93,6 +90,11 @@ impl<'a> Choice<'a> {
             find_release(self.heads, &format!("{}@{version}", rollout.image), Some(arch)).ok()
         });
         rolled.map_or_else(|| release_for(self.heads, signed, configuration, machine.name, arch), Ok)
+    }
+
+    /// Returns the foreign image that the configuration gives a machine, if it gives it one.
+    pub(crate) fn foreign_image(self, machine: Option<&str>) -> Option<&'a str> {
+        self.settings.configuration.image_of(machine).filter(|image| foreign::is_image(self.heads, image))
     }
 
     /// Returns the release that this machine, with the address `mac`, would boot now.
@@ -163,19 +165,20 @@ impl<'a> Choice<'a> {
         self.heads.object(&Head::version(image, version, arch))
     }
 
-    /// Returns the releases that machines of the fabric boot.
-    pub(crate) fn images_in_use(self) -> BTreeSet<ObjectId> {
+    /// Returns the releases that machines of the fabric boot, and the foreign ones that they may be told to boot.
+    pub(crate) fn images_in_use(self, now: Option<u64>) -> BTreeSet<ObjectId> {
         let ActiveSettings { signed, configuration, .. } = self.settings;
         let assigned =
             configuration.names().map(Some).chain([None]).filter_map(|name| configuration.image_of(name));
-        let rolled: Vec<String> =
-            self.rollouts.by_group.values().flat_map(|known| known.rollout.versions()).collect();
+        let rolled = self.rollouts.by_group.values().flat_map(|known| known.rollout.versions());
+        let ordered = once::signed(self.heads, now).into_values().map(|order| order.image);
+        let versions: Vec<String> = rolled.chain(ordered).collect();
         let images: BTreeSet<&str> =
-            assigned.chain(signed.image.as_deref()).chain(rolled.iter().map(String::as_str)).collect();
+            assigned.chain(signed.image.as_deref()).chain(versions.iter().map(String::as_str)).collect();
         let releases = images.iter().flat_map(|image| {
             [Arch::X86_64, Arch::Aarch64].map(|arch| find_release(self.heads, image, Some(arch)).ok())
         });
-        releases.flatten().collect()
+        releases.flatten().chain(foreign::released(self.heads)).collect()
     }
 }
 
@@ -247,7 +250,7 @@ mod tests {
         assert_eq!(choice.own_releases(Some(MAC)).unwrap(), ["2", "1", "2"].map(object));
         let healthy = Choice { rollouts: &self::rollouts(State::Healthy), ..choice };
         assert_eq!(healthy.own_releases(Some(MAC)).unwrap(), [object("2")]);
-        assert_eq!(choice.images_in_use(), ["1", "2"].map(object).into());
+        assert_eq!(choice.images_in_use(None), ["1", "2"].map(object).into());
     }
 
     #[test]

@@ -169,15 +169,7 @@ impl Fetcher {
         if self.complete(reference).is_some() {
             return Ok(());
         }
-        if self.storage.is_memory() && self.store.blob(&reference.blob).is_none() {
-            let (size, available) = (reference.size, memory::available()?);
-            ensure!(
-                available >= size.saturating_add(RESERVE),
-                "{} MiB of free memory is too little to store {} MiB: other nodes boot these machines",
-                available >> 20,
-                size.div_ceil(1 << 20)
-            );
-        }
+        self.check_room(reference)?;
         let stalled = || format!("no node has sent a part of it for {} s", STALL.as_secs());
         let index =
             timeout(STALL, self.index(*reference, Priority::Prefetch)).await.ok().with_context(stalled)??;
@@ -190,6 +182,20 @@ impl Fetcher {
                 return Ok(done.map(drop)?);
             }
         }
+    }
+
+    /// Checks that the memory has room for a blob that other machines need.
+    pub(super) fn check_room(&self, reference: &BlobRef) -> anyhow::Result<()> {
+        if self.storage.is_memory() && self.store.blob(&reference.blob).is_none() {
+            let (size, available) = (reference.size, memory::available()?);
+            ensure!(
+                available >= size.saturating_add(RESERVE),
+                "{} MiB of free memory is too little to store {} MiB: other nodes boot these machines",
+                available >> 20,
+                size.div_ceil(1 << 20)
+            );
+        }
+        Ok(())
     }
 
     /// Waits for the first verified bytes of a root, reports them, and deletes them.

@@ -19,7 +19,7 @@ use fabric::swarm::MemberInfo;
 use fabric::trust::Release;
 use linux::memory;
 use model::event::Event;
-use model::publish;
+use model::{foreign, publish};
 use tokio::time::sleep;
 
 use super::choice::Catalog;
@@ -129,7 +129,9 @@ impl Task for Images {
 impl Images {
     /// Returns the releases in use, and whether enough is known to choose this machine's own.
     fn wanted(&self) -> anyhow::Result<(BTreeSet<ObjectId>, bool)> {
-        self.catalog.read(|choice| (choice.images_in_use(), choice.own_release(self.options.mac).is_ok()))
+        self.catalog.read(|choice| {
+            (choice.images_in_use(publish::now()), choice.own_release(self.options.mac).is_ok())
+        })
     }
 
     /// Drops what is not `wanted`, then fetches the rest. One image that fails does not hold up the others.
@@ -158,7 +160,7 @@ impl Images {
             result = result.and(self.hold_boot_blobs(known).await);
         }
         for known in &releases {
-            if self.keeps_root(known) {
+            if !foreign::is_release(&known.release) && self.keeps_root(known) {
                 result = result.and(self.fetcher.prefetch(&known.release.root).await);
             }
         }
@@ -196,7 +198,12 @@ impl Images {
             return Ok(());
         };
         let (store, staged) = (self.fetcher.store.clone(), self.staged.get());
-        let keeps = |known: &KnownRelease| staged == Some(known.release.root.blob) || self.keeps_root(known);
+        // The files of foreign images have a task of their own.
+        let keeps = |known: &KnownRelease| {
+            foreign::is_release(&known.release)
+                || staged == Some(known.release.root.blob)
+                || self.keeps_root(known)
+        };
         let roots = known.iter().filter(|it| keeps(it)).chain([&own]).map(|it| it.release.root.blob);
         let roots: BTreeSet<_> = roots.collect();
         for blob in known.iter().map(|it| it.release.root.blob).collect::<Vec<_>>() {

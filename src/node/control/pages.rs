@@ -56,6 +56,7 @@ impl BootFiles for Pages {
                 Err(FileError::Busy { retry_after: RETRY_AFTER })
             }
             Route::Boot(path) => self.files.boot_file(path),
+            Route::Foreign(id, wanted) => self.files.foreign(id, wanted, &request.query).await,
             Route::Blob(id) => blob_for_peer(&self.files.store, id),
             // The report reaches the task `boot-steps` as this request's event.
             Route::Report => {
@@ -76,6 +77,11 @@ impl BootFiles for Pages {
             Route::Page(page) => Ok(self.about_node(page).await),
             Route::File(name) => self.files.named(name, request).await,
         }
+    }
+
+    // A live system or an installer may give up after one refusal.
+    fn is_retried(&self, name: &str) -> bool {
+        !matches!(Route::of(name), Route::Foreign(..))
     }
 
     fn is_page(&self, name: &str) -> bool {

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::fleet::Source;
 use super::status::reader::StatusReader;
-use super::{NodeFabric, Pending, Request, accept, answer, outcome, read_request, store};
+use super::{NodeFabric, Pending, Request, accept, answer, boot_once, outcome, read_request, store};
 use crate::own::next_boot::BootPlanner;
 use crate::peers::hardware::Inventory;
 use crate::peers::members;
@@ -113,6 +113,12 @@ impl Answers {
             }
             Request::Rollouts => answer(to, &outcome(Ok(self.rollouts.list().await))).await,
             Request::NextBoot { image } => answer(to, &outcome(self.planner.next_boot(image).await)).await,
+            Request::BootOnce { image, machines } => {
+                let done =
+                    boot_once::activate(&self.status.foreign, &self.store, &self.swarm, &image, &machines)
+                        .await;
+                answer(to, &outcome(done)).await
+            }
             Request::Fabric => {
                 let fabric = NodeFabric { trust_root: self.trust_root, store: self.store.path().to_owned() };
                 answer(to, &outcome(Ok(fabric))).await

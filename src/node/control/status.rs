@@ -98,7 +98,7 @@ pub struct MachineStatus {
     pub version: String,
     /// Object id of the signed release.
     pub release: Option<ObjectId>,
-    /// How far it has booted: `dhcp`, `loader`, `script`, `kernel`, `first-stage`, `node`, `running`; `waiting` until a
+    /// How far it has booted: `dhcp`, `loader`, `script`, `kernel`, `first-stage`, `node`, `running`, `foreign`; `waiting` until a
     /// private fabric admits it; empty if it was not seen yet.
     pub stage: String,
     /// What keeps it from booting: `STAGE: REASON`; empty if nothing does.

@@ -36,6 +36,16 @@ const DOWN: [Text; 3] = [
     ("Its link is down.", "Check the cable and the switch port."),
     ("Its node has stopped.", "Run `systemctl status bootfabric` on the machine."),
 ];
+const FOREIGN: [Text; 2] = [
+    (
+        "The image, or the system on the disk, is for another kind of firmware.",
+        "Compare the machine's boot mode with `bootfabric image show`, or with the installation.",
+    ),
+    (
+        "The program itself has failed.",
+        "Read its console, or try the image with `bootfabric lab try --expect`.",
+    ),
+];
 const ADDRESS_TAKEN: Text =
     ("Another host uses its address.", "Find that host, or take the address out of the pool.");
 const NO_REQUEST: [Text; 3] = [
@@ -49,7 +59,7 @@ const NO_REQUEST: [Text; 3] = [
     ),
     (
         "The offer names no loader for its firmware.",
-        "Check the loaders of the image and of the configuration.",
+        "Check the loaders of the image and of the configuration. A file of `up --files` needs its node.",
     ),
 ];
 const PROXY: [Text; 3] = [
@@ -236,9 +246,11 @@ pub(super) fn of_phase(phase: &str) -> &'static [Text] {
 /// Returns the likely causes of a finding, the most likely first.
 pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts) -> Vec<Cause> {
     let mut texts = match *finding {
-        Finding::Operator | Finding::Marked(_) | Finding::Running { .. } | Finding::Upgrading(_) => {
-            Vec::new()
-        }
+        Finding::Operator
+        | Finding::Marked(_)
+        | Finding::Foreign
+        | Finding::Running { .. }
+        | Finding::Upgrading(_) => Vec::new(),
         Finding::Unseen => [unanswered(machine, dhcp).as_slice(), &NO_DISCOVER].concat(),
         Finding::Down => [unanswered(machine, dhcp).as_slice(), &DOWN].concat(),
         Finding::Misconfigured => vec![CONFIGURATION],
@@ -251,6 +263,7 @@ pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
         },
         Finding::Waiting { is_revoked, .. } => vec![if is_revoked { REVOKED } else { ADMISSION }],
         Finding::StuckInRollout(..) => vec![ROLLOUT],
+        Finding::Failed { step: model::foreign::MARK, .. } => FOREIGN.to_vec(),
         Finding::Failed { step, error } => of_failure(step, error),
         Finding::Booting(gap, _) => of_gap(gap, machine),
     };

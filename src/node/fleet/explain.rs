@@ -136,7 +136,11 @@ fn explanation(facts: &Facts, machine: &MachineFacts) -> Explanation {
 
 fn gap(finding: &Finding<'_>) -> String {
     let word = match finding {
-        Finding::Operator | Finding::Marked(_) | Finding::Running { .. } | Finding::Upgrading(_) => "",
+        Finding::Operator
+        | Finding::Marked(_)
+        | Finding::Foreign
+        | Finding::Running { .. }
+        | Finding::Upgrading(_) => "",
         Finding::Unseen | Finding::Down => "discover",
         Finding::Misconfigured => "configuration",
         Finding::RootMissing => "root",
@@ -183,6 +187,12 @@ fn reached(finding: &Finding<'_>, machine: &MachineFacts) -> String {
                 Kind::Repair => format!("The operator `{operator}` has marked it as in repair."),
             };
         }
+        Finding::Foreign if machine.stage.is_empty() => {
+            "The configuration gives it a foreign image. No node has seen it boot in the last three days."
+        }
+        Finding::Foreign => {
+            "It started a foreign image, which runs no node. Only its console shows what it does now."
+        }
         Finding::Unseen => "No node has answered a DHCP DISCOVER from it in the last three days.",
         Finding::Down if machine.lazy.is_cached || machine.lazy.is_arriving => {
             "It booted and ran. Its node does not answer. If its link is down, its programs wait for parts of the root."
@@ -211,6 +221,7 @@ fn reached(finding: &Finding<'_>, machine: &MachineFacts) -> String {
         }
         Finding::Failed { step, .. } => match BootStage::named(step) {
             Some(BootStage::Dhcp) => "It sent a DHCP DISCOVER, and the node could not answer.",
+            Some(BootStage::Foreign) => "iPXE got the script of a foreign image, and could not start it.",
             Some(_) => {
                 return format!("It requested the {}, and the transfer failed.", step.replace('-', " "));
             }
@@ -269,6 +280,10 @@ fn commands(finding: &Finding<'_>, machine: &MachineFacts) -> Vec<Command> {
         }
         _ => Vec::new(),
     };
+    if !machine.next_boot.is_empty() {
+        let purpose = format!("Cancel its boot of {}", machine.next_boot);
+        commands.push(Command::new(&purpose, format!("sudo bootfabric boot cancel {name}")));
+    }
     commands.extend(on_machine("Read the log of its node", "journalctl -u bootfabric"));
     if machine.needs_reboot || machine.behind {
         commands.extend(on_machine("Reboot it", "systemctl reboot"));

@@ -124,6 +124,10 @@ pub struct MachineFacts {
     pub mark: Option<Mark>,
     /// Seconds since that mark was signed, by two clocks that may differ; `None` if that is not known.
     pub marked_for: Option<u64>,
+    /// The foreign image that it is to boot once; empty if there is none.
+    pub next_boot: String,
+    /// The foreign image that the configuration gives it; empty if there is none.
+    pub foreign_image: String,
 }
 
 impl MachineFacts {

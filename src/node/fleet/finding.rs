@@ -67,6 +67,8 @@ pub(super) enum Finding<'a> {
     Running {
         is_applying: bool,
     },
+    /// It has started a foreign image, or has one and was not seen.
+    Foreign,
     Misconfigured,
     /// A read waits for a part of the root that is not on the machine.
     RootMissing,
@@ -127,6 +129,10 @@ impl<'a> Findings<'a> {
     pub(super) fn unmarked(&self, machine: &'a MachineFacts) -> Finding<'a> {
         if let Some(waiting) = admission(machine) {
             return waiting;
+        }
+        if machine.stage.is_empty() && !machine.foreign_image.is_empty() {
+            // No node renews the state of such a machine, so it expires.
+            return Finding::Foreign;
         }
         if machine.stage.is_empty() {
             return if machine.offline_for.is_some() { Finding::Down } else { Finding::Unseen };
@@ -209,6 +215,9 @@ fn boot(machine: &MachineFacts) -> Finding<'_> {
     if let Some((step, error)) = failure(machine) {
         return Finding::Failed { step, error };
     }
+    if stage(machine) == BootStage::Foreign {
+        return Finding::Foreign;
+    }
     let (gap, age) = (gap(machine), machine.age.unwrap_or(0));
     let is_silent = match gap {
         Gap::Root => !machine.online && machine.offline_for.unwrap_or(age).min(age) >= GRACE,
@@ -240,7 +249,7 @@ fn gap(machine: &MachineFacts) -> Gap {
         (BootStage::Kernel, _) => Gap::FirstStageFile,
         (BootStage::FirstStage, last::REPORT) => Gap::Node,
         (BootStage::FirstStage, _) => Gap::FirstStage,
-        (BootStage::Node | BootStage::Running, _) => Gap::Root,
+        (BootStage::Node | BootStage::Running | BootStage::Foreign, _) => Gap::Root,
     }
 }
 
@@ -250,6 +259,7 @@ impl<'a> Finding<'a> {
             Self::Operator | Self::Unreachable { is_operator: true, .. } => State::Operator,
             Self::Unseen => State::Unseen,
             Self::Down => State::Down,
+            Self::Foreign => State::Foreign,
             Self::Marked(mark) => match mark.kind {
                 Kind::Off => State::Off,
                 Kind::On => State::Booting,
@@ -285,12 +295,18 @@ impl<'a> Finding<'a> {
         let note = match *self {
             Self::Marked(Mark { kind: Kind::On, .. }) => "starting its firmware",
             Self::Marked(mark) => mark.reason.as_str(),
+            Self::Running { .. } | Self::Foreign | Self::Unseen if !machine.next_boot.is_empty() => {
+                return format!("next boot: {}", machine.next_boot);
+            }
+            Self::Foreign if machine.stage.is_empty() => {
+                return format!("assigned {}, no boot seen in three days", machine.foreign_image);
+            }
             Self::Running { .. } if machine.is_marked(Kind::Off) => "marked as off",
             Self::Running { .. } if machine.lazy.is_arriving => "downloading the rest of the root",
             Self::Running { is_applying: true } => "applying the configuration",
             Self::Running { .. } if machine.needs_reboot => "reboot needed",
             Self::Running { .. } if !machine.key_problem.is_empty() => "cannot keep its key",
-            Self::Operator | Self::Unseen | Self::Running { .. } => "",
+            Self::Operator | Self::Unseen | Self::Foreign | Self::Running { .. } => "",
             Self::Down => "went down",
             Self::RootMissing => "waited for a part of the root that no node sends",
             Self::FewHolders => "had fewer than two nodes to read the root from",
@@ -313,6 +329,7 @@ impl<'a> Finding<'a> {
             Self::Failed { step, .. } => {
                 return match BootStage::named(step) {
                     Some(BootStage::Dhcp) => "got no answer to DHCP".to_owned(),
+                    Some(BootStage::Foreign) => format!("could not start {}", machine.image),
                     Some(_) => format!("could not load the {}", step.replace('-', " ")),
                     None => format!("failed in the phase {step}"),
                 };

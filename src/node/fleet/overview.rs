@@ -151,7 +151,11 @@ pub fn sentence(machines: &[&Machine], rollouts: &[RolloutSummary], no_responder
     );
     clauses.extend(no_responder.then(|| "no node boots machines".to_owned()));
     if clauses.len() == 1 {
-        for (state, words) in [(State::Off, "off on purpose"), (State::Repair, "in repair")] {
+        for (state, words) in [
+            (State::Foreign, "on a foreign image"),
+            (State::Off, "off on purpose"),
+            (State::Repair, "in repair"),
+        ] {
             match counted().filter(|machine| machine.state == state).count() {
                 0 => {}
                 1 => clauses.push(format!("1 is {words}")),

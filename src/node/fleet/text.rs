@@ -54,7 +54,7 @@ fn ranges(machines: &[&Machine]) -> Vec<String> {
         let Machine { state, image, behind, note, .. } = machine;
         // The next section has the notes of machines that need a person.
         let more = match state {
-            State::Running => (image.as_str(), *behind, note.as_str()),
+            State::Running | State::Foreign => (image.as_str(), *behind, note.as_str()),
             State::Booting | State::Upgrading | State::Off | State::Repair | State::Operator => {
                 ("", false, note.as_str())
             }

@@ -24,6 +24,7 @@ use machine::lazy_root::LazyFiles;
 use model::crowd::demand::{DEMAND_CHECK, Yield, needs_a_server};
 use model::event::{Event, Events};
 use model::paths::replace_file;
+use model::release::released;
 use model::secure_boot;
 use model::settings::RELEASE_HEAD;
 use tokio::sync::{Notify, mpsc};
@@ -166,7 +167,14 @@ impl Download {
     async fn chosen(&self) -> ObjectId {
         let mut catalog = self.catalog.clone();
         loop {
-            if let Ok(Ok(id)) = catalog.read(|choice| choice.own_release(self.options.mac)) {
+            let chosen = catalog.read(|choice| {
+                // An operator's node runs no image, and needs any only for its loaders.
+                let is_operator = self.options.ownership != Ownership::Fabric;
+                let has_none = choice.settings.signed.image.is_none() || choice.foreign_image(None).is_some();
+                let any = || released(choice.heads).next().filter(|_| is_operator && has_none);
+                choice.own_release(self.options.mac).ok().or_else(any)
+            });
+            if let Ok(Some(id)) = chosen {
                 return id;
             }
             catalog.changed().await;

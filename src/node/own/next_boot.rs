@@ -18,6 +18,7 @@ use fabric::id::{BlobId, ObjectId};
 use fabric::trust::Release;
 use linux::{efi, kexec, memory};
 use machine::carry::{self, Carried};
+use model::foreign::{self, once};
 use model::identity::KeepIdentity;
 use model::kernel_line::installed::{is_of_loader, words};
 use model::kernel_line::sealed::{self, NotEnrolled};
@@ -27,6 +28,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::content::choice::Catalog;
 use crate::content::fetch::{Fetcher, Role};
+use crate::content::once::pending;
 use crate::serve::script::{Script, boot_peers};
 use crate::subjects::{ActiveSettings, KnownRelease, Member, NOT_KNOWN, Options, Reader, Shared};
 
@@ -157,6 +159,11 @@ impl BootPlanner {
         check_booted(&booted)?;
         let running = self.running()?;
         let arch = running.release.arch;
+        if let Some(foreign) = self.foreign(image.as_deref()).await? {
+            anyhow::bail!(
+                "{foreign} is a foreign image, which starts only through the firmware: use `bootfabric node reboot`"
+            );
+        }
         let id = match &image {
             Some(image) => self.fetcher.swarm.heads(|heads| find_release(heads, image, Some(arch)))?,
             None => self.catalog.read(|choice| choice.own_release(self.options.mac))??,
@@ -167,6 +174,19 @@ impl BootPlanner {
         Ok(NextBoot { runs: id == running.id, ..self.fetch(&known, line).await? })
     }
 
+    /// Returns `image` if it is foreign. By default that is what this machine would boot from the network.
+    async fn foreign(&self, image: Option<&str>) -> anyhow::Result<Option<String>> {
+        let mut orders = pending(&self.fetcher.swarm).await;
+        self.catalog.read(|choice| {
+            if let Some(image) = image {
+                return foreign::is_image(choice.heads, image).then(|| image.to_owned());
+            }
+            let listed = choice.settings.own_name.as_deref();
+            let order = orders.remove(&once::head(&once::machine(listed, self.options.mac)));
+            order.map(|order| order.image).or(choice.foreign_image(listed).map(str::to_owned))
+        })
+    }
+
     /// Returns the release that this machine runs.
     pub(super) fn running(&self) -> anyhow::Result<Shared<KnownRelease>> {
         self.fetcher.releases.own.get().context("this node does not know its own release yet: try again")
@@ -175,6 +195,11 @@ impl BootPlanner {
     /// Fetches the kernel and the first stage of a release, to boot them with `line`.
     pub(super) async fn fetch(&self, known: &KnownRelease, line: String) -> anyhow::Result<NextBoot> {
         let (id, release) = (known.id, known.release.clone());
+        ensure!(
+            !foreign::is_release(&release),
+            "{} is a foreign image, which only iPXE starts",
+            release.name
+        );
         let (kernel, role) = kernel_of(&release)?;
         if role != Role::Kernel {
             self.check_not_revoked(&release)?;

@@ -16,6 +16,7 @@ use fabric::id::{NodeId, ObjectId};
 use fabric::swarm::{MAX_VALUE, NewRecord, Record, Succession, SwarmHandle};
 use linux::mac::Mac;
 use model::configuration::words::is_host_name;
+use model::foreign;
 use model::identity::waiting_reason;
 use pxe::dhcp::lease::compare_counters;
 use rollout::{State, Step};
@@ -174,12 +175,24 @@ impl MachineState {
             self.failure = format!("{ROLLOUT}the new version did not come up");
         }
         self.set_release(release);
+        if stage == BootStage::Foreign {
+            return self.start_foreign(progress.release);
+        }
         let mut rollouts = rollouts.by_group.values().map(|known| &known.rollout);
         let is_new = rollouts.any(|rollout| rollout.id == self.step.rollout && rollout.to == self.version);
         // The machine has loaded the new kernel. Another request from its firmware means that the kernel failed.
         if progress.release.is_some() && is_new && !is_firmware {
             self.step = self.step.after_new_kernel();
         }
+    }
+
+    /// Drops what only a node reports, because the machine starts a foreign `release`.
+    fn start_foreign(&mut self, release: Option<ObjectId>) {
+        if release == Some(foreign::local_disk()) {
+            (self.image, self.version) = (foreign::LOCAL_DISK.to_owned(), String::new());
+        }
+        (self.release, self.spare_mib, self.configured, self.config_problem, self.needs_reboot) =
+            Default::default();
     }
 
     fn set_release(&mut self, release: Option<&KnownRelease>) {
@@ -211,8 +224,9 @@ impl MachineState {
 
     /// Notes for how long the machine has tried to boot. `known` is the state that this one replaces.
     fn timed(mut self, known: Option<&KnownState>) -> Self {
+        let is_booting = |state: &Self| !state.is_running() && state.stage != BootStage::Foreign.name();
         let continued =
-            known.filter(|known| !self.is_running() && !known.state.is_running() && known.age <= NEW_ATTEMPT);
+            known.filter(|known| is_booting(&self) && is_booting(&known.state) && known.age <= NEW_ATTEMPT);
         self.boot.seconds = continued.map_or(0, |known| {
             known.state.boot.seconds.saturating_add(known.age.as_secs().try_into().unwrap_or(u32::MAX))
         });

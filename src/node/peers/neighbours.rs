@@ -1,7 +1,7 @@
 //! Handles the events of swarm and exchange: passes them to the subjects and the DHCP service, and reports them.
 //!
 //! [`Neighbours`] reads `services`. It alone writes `members`, `connected`, `refused`, `heads`, `states_received`,
-//! `contradicted`, `host_keys` and `obstacles_received`. The swarm stalls while this task waits, so it waits only for the DHCP service,
+//! `contradicted`, `host_keys`, `holders_received` and `obstacles_received`. The swarm stalls while this task waits, so it waits only for the DHCP service,
 //! which never waits for it.
 
 use std::collections::BTreeSet;
@@ -15,6 +15,7 @@ use model::event::{Event, Events};
 
 use super::members::WaitingStatus;
 use super::{machine_states, topic};
+use crate::content::holders::{FOREIGN_FILES, OWN_FILES};
 use crate::serve::dhcp;
 use crate::subjects::{Member, NeighbourWriters, NotAdmitted, Reader, Services};
 use crate::supervisor::{OnFailure, Stops, Task};
@@ -79,6 +80,9 @@ impl Neighbours {
         }
         if records.iter().any(|record| record.topic == topic::BOOT_SETS) {
             self.write.boot_sets.advance();
+        }
+        if records.iter().any(|record| matches!(record.topic, FOREIGN_FILES | OWN_FILES)) {
+            self.write.holders_received.advance();
         }
         if self.mac.is_some_and(|mac| machine_states::contradict(records, self.swarm.node(), mac)) {
             self.write.contradicted.advance();

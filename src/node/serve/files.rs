@@ -20,11 +20,14 @@ use pxe::files::{FileError, FileRequest, ServedFile};
 
 use super::boot_blob::BootBlob;
 use super::dhcp;
+use super::foreign::Client;
 use super::own_files::OwnFiles;
 use super::script::{KERNEL_HEADER, Script, boot_peers, identify_script, wait_script};
 use crate::content::choice::{BootingMachine, Catalog};
+use crate::content::once;
+use crate::content::relay::Relay;
 use crate::subjects::boots::Boots;
-use crate::subjects::{Member, Reader, Releases, Services};
+use crate::subjects::{ForeignReleases, Member, Reader, Releases, Services};
 use crate::transfer::blobs::served;
 
 /// Seconds a client waits before it asks for the script again when there is no release yet.
@@ -49,6 +52,8 @@ pub(crate) struct NodeFiles {
     pub(crate) own: Option<OwnFiles>,
     pub(crate) catalog: Catalog,
     pub(crate) releases: Releases,
+    pub(crate) foreign: Reader<ForeignReleases>,
+    pub(crate) relay: Relay,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) services: Reader<Services>,
     pub(crate) boots: Reader<Boots>,
@@ -58,7 +63,7 @@ pub(crate) struct NodeFiles {
 impl NodeFiles {
     pub(crate) async fn script(&self, request: &FileRequest) -> String {
         let base = format!("http://{}", request.local);
-        let wait = |reason| wait_script(reason, NO_RELEASE_PAUSE, &base);
+        let wait = |reason: &str| wait_script(reason, NO_RELEASE_PAUSE, &base);
         let (IpAddr::V4(local), IpAddr::V4(client)) = (request.local.ip(), request.client.ip()) else {
             return wait("this service speaks IPv4 only");
         };
@@ -77,21 +82,26 @@ impl NodeFiles {
                 dhcp::client_at(&self.services, client).await.and_then(|leased| leased.key.mac().map(Mac))
             }
         };
-        let from_firmware =
-            mac.is_some_and(|mac| self.boots.read(|boots| boots.is_firmware(&mac.to_string())));
-        let boots = BootingMachine { name: machine.as_deref(), mac, from_firmware };
-        let id =
-            match self.catalog.read(|choice| choice.release_for(boots, arch_of(&request.query))).flatten() {
-                Ok(id) => id,
-                Err(why) => return wait(&why.to_string()),
-            };
-        let Some(current) = self.releases.get(id) else {
-            return wait("this node is downloading the kernel of this machine's image");
-        };
         let me = SocketAddrV4::new(local, request.local.port());
         let rack = configuration.rack_of(machine.as_deref(), Some(client));
         let (peers, mates) =
             boot_peers(Some((me, &self.rack)), &self.members.get(), (client, &rack), configuration);
+        let arch = arch_of(&request.query);
+        if let Some(boot) = self.foreign_boot(machine.as_deref(), mac).await {
+            let kernel_args = configuration.kernel_args(machine.as_deref());
+            let client = Client { address: client, arch, kernel_args, server: me, peers: &peers };
+            return self.foreign_script(&boot, &client).await.unwrap_or_else(|why| wait(&why.to_string()));
+        }
+        let from_firmware =
+            mac.is_some_and(|mac| self.boots.read(|boots| boots.is_firmware(&mac.to_string())));
+        let boots = BootingMachine { name: machine.as_deref(), mac, from_firmware };
+        let id = match self.catalog.read(|choice| choice.release_for(boots, arch)).flatten() {
+            Ok(id) => id,
+            Err(why) => return wait(&why.to_string()),
+        };
+        let Some(current) = self.releases.get(id) else {
+            return wait("this node is downloading the kernel of this machine's image");
+        };
         let Release { name, version, generation, .. } = &current.release;
         let keep = self.catalog.swarm.heads(KeepIdentity::of);
         let more_args = keep.before(&configuration.boot_args(machine.as_deref()));
@@ -121,7 +131,12 @@ impl NodeFiles {
         if mac.is_none() && self.catalog.swarm.heads(has_several_archs) {
             return Machine::Unknown;
         }
-        if !configuration.distinguishes_machines() {
+        // A foreign image gets the name of an unlisted machine, and an order goes by that name.
+        let is_foreign = self.catalog.read(|choice| choice.foreign_image(None).is_some()).unwrap_or(false);
+        if !configuration.distinguishes_machines()
+            && !is_foreign
+            && once::pending(&self.catalog.swarm).await.is_empty()
+        {
             return Machine::Other;
         }
         if let Some(mac) = mac {
@@ -164,16 +179,14 @@ impl NodeFiles {
     }
 
     pub(crate) async fn loader(&self, name: &str) -> Result<ServedFile, FileError> {
-        let releases = self.releases.all();
         for name in loader_names(name) {
             if let Some(own) = &self.own
                 && let Some(file) = own.open(name).await?
             {
                 return Ok(file);
             }
-            let loaders = releases.values().flat_map(|known| &known.release.loaders);
-            if let Some(loader) = loaders.into_iter().find(|loader| loader.name == name) {
-                return self.boot_blob(&loader.blob);
+            if let Some(blob) = self.releases.loader(name) {
+                return self.boot_blob(&blob);
             }
         }
         Err(FileError::NotFound)
@@ -192,7 +205,7 @@ fn has_several_archs(heads: &Heads) -> bool {
 }
 
 /// Returns a field of a query.
-fn field(query: &str, name: &str) -> Option<String> {
+pub(super) fn field(query: &str, name: &str) -> Option<String> {
     let value = query.split('&').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))?;
     Some(value.replace("%3A", ":"))
 }

@@ -12,6 +12,7 @@ use fabric::id::ObjectId;
 use model::event::{self, Event, REPORT};
 use model::identity::{self, WAITING, waiting_reason};
 
+use super::route::{Foreign, Route};
 use crate::subjects::boots::{Boot, BootProgress, BootStage, Boots, last};
 
 /// Maximum number of machines to track; the least recently active one is evicted.
@@ -29,6 +30,8 @@ const LONGEST_PHASE: usize = 32;
 const LONGEST_ERROR: usize = 400;
 /// After a pause of this length the next packet belongs to a new boot.
 const NEW_BOOT: Duration = Duration::from_secs(600);
+/// For this long after the start of a foreign image, DHCP from iPXE is no new boot: many scripts begin with `dhcp`.
+const SCRIPT_DHCP: Duration = Duration::from_secs(20);
 
 /// Records an event, and returns the boot step that follows from it. DHCP events are steps already.
 pub(super) fn record(Boots(boots): &mut Boots, event: &Event, now: Instant) -> Option<Event> {
@@ -55,7 +58,15 @@ pub(super) fn record(Boots(boots): &mut Boots, event: &Event, now: Instant) -> O
                 return reported(boots, address, now, report);
             }
             step(boots, address, now, |boot| {
-                loaded(boot, name, status);
+                match Route::of(name) {
+                    Route::Foreign(release, request) => loaded_foreign(boot, release, request, status),
+                    route => {
+                        if route == Route::Script && boot.progress.stage == BootStage::Foreign {
+                            (boot.began, boot.has_kernel, boot.progress.release) = (now, false, None);
+                        }
+                        loaded(boot, name, status);
+                    }
+                }
                 boot.bytes += bytes;
                 (*bytes, *millis)
             })
@@ -133,6 +144,12 @@ fn boot_of<'a>(
         // With a kernel, this is the booted system, which renews its lease.
         return boots.get_mut(mac).filter(|boot| !boot.has_kernel);
     }
+    let runs_script = |boot: &Boot| {
+        boot.progress.stage == BootStage::Foreign && now.saturating_duration_since(boot.last) < SCRIPT_DHCP
+    };
+    if class.ends_with("-ipxe") && boots.get(mac).is_some_and(runs_script) {
+        return None;
+    }
     if boots.len() >= MAX_BOOTS && !boots.contains_key(mac) {
         let oldest = boots.iter().min_by_key(|(_, boot)| boot.last).map(|(mac, _)| mac.clone());
         oldest.and_then(|mac| boots.remove(&mac));
@@ -163,7 +180,7 @@ fn boot_of<'a>(
 fn loaded(boot: &mut Boot, name: &str, status: &str) {
     let stage = stage_of(name);
     let shown = stage.map_or(FILE, BootStage::name);
-    let failed = !matches!(status, "200" | "206" | "304" | "done" | "probe");
+    let failed = has_failed(status);
     boot.has_kernel |= stage == Some(BootStage::Kernel) && !failed;
     boot.progress.is_firmware &= !boot.has_kernel;
     boot.step = if failed { format!("{shown}: {status}") } else { shown.to_owned() };
@@ -176,6 +193,28 @@ fn loaded(boot: &mut Boot, name: &str, status: &str) {
         boot.progress.last = last::FILE;
         boot.progress.release = release_of(name).or(boot.progress.release);
     }
+}
+
+fn has_failed(status: &str) -> bool {
+    !matches!(status, "200" | "206" | "304" | "done" | "probe")
+}
+
+/// Records a request about a foreign `release`. Files that the system itself fetches, or misses, change nothing.
+fn loaded_foreign(boot: &mut Boot, release: ObjectId, request: Foreign<'_>, status: &str) {
+    let (stage, why) = match (request, has_failed(status)) {
+        (Foreign::Started, false) => (BootStage::Foreign, None),
+        (Foreign::Failed(failure), _) => (BootStage::Foreign, Some(failure.text())),
+        (Foreign::File(_), true) if boot.progress.stage == BootStage::Script => {
+            (BootStage::Kernel, Some(status))
+        }
+        _ => return FILE.clone_into(&mut boot.step),
+    };
+    let failure = why.map(|why| format!("{}: {why}", stage.name()));
+    boot.step = failure.clone().unwrap_or_else(|| stage.name().to_owned());
+    boot.has_kernel = true;
+    let progress = &mut boot.progress;
+    (progress.stage, progress.last, progress.is_firmware) = (stage, last::FILE, false);
+    (progress.failure, progress.release) = (Some(failure.unwrap_or_default()), Some(release));
 }
 
 /// Records that a machine has reached `stage`, and its `failure` if any. An earlier failure is cleared once the
@@ -256,8 +295,11 @@ fn release_of(name: &str) -> Option<ObjectId> {
 
 /// Returns the boot stage to which the file `name` belongs.
 fn stage_of(name: &str) -> Option<BootStage> {
-    if name.starts_with(REPORT) {
-        return Some(BootStage::FirstStage);
+    match Route::of(name) {
+        Route::Report => return Some(BootStage::FirstStage),
+        Route::Script => return Some(BootStage::Script),
+        Route::Foreign(..) => return None,
+        _ => {}
     }
     match name.rsplit('/').next().unwrap_or_default() {
         "boot.ipxe" => Some(BootStage::Script),

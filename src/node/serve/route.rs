@@ -1,6 +1,8 @@
 //! The names that a node serves over HTTP and TFTP. `docs/reference.md` lists them.
 
+use fabric::id::ObjectId;
 use model::event::REPORT;
+use model::foreign::FORWARDED;
 use model::identity::ROUTE;
 
 /// The name of [`Route::Hardware`].
@@ -15,6 +17,8 @@ pub(crate) enum Route<'a> {
     Script,
     /// A boot blob, as `RELEASE/ROLE`.
     Boot(&'a str),
+    /// A request of a machine that boots the foreign release with this id.
+    Foreign(ObjectId, Foreign<'a>),
     /// The blob with this id, or the ranges of it that are held, for other nodes.
     Blob(&'a str),
     /// Nothing: a machine reports the progress of its first stage.
@@ -31,6 +35,49 @@ pub(crate) enum Route<'a> {
     View(View),
     /// One of the operator's own files, else a loader of the images in use.
     File(&'a str),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Foreign<'a> {
+    /// A file of the image.
+    File(&'a str),
+    /// The machine has loaded the image, and starts it.
+    Started,
+    /// The machine cannot start it, for this reason.
+    Failed(Failure),
+}
+
+/// Why a machine cannot start a foreign image.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Failure {
+    NeedsBios,
+    NeedsUefi,
+    Program,
+    Disk,
+}
+
+impl Failure {
+    pub(crate) const ALL: [Self; 4] = [Self::NeedsBios, Self::NeedsUefi, Self::Program, Self::Disk];
+
+    /// Returns its name in the route.
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::NeedsBios => "needs-bios",
+            Self::NeedsUefi => "needs-uefi",
+            Self::Program => "program",
+            Self::Disk => "disk",
+        }
+    }
+
+    /// Returns it for a console and for the status.
+    pub(crate) fn text(self) -> &'static str {
+        match self {
+            Self::NeedsBios => "the image needs a BIOS, and the machine has UEFI",
+            Self::NeedsUefi => "the image needs UEFI, and the machine has a BIOS",
+            Self::Program => "the image did not start, or ended with an error",
+            Self::Disk => "the first disk has no system that starts",
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +103,7 @@ pub(crate) enum View {
 impl<'a> Route<'a> {
     pub(crate) fn of(name: &'a str) -> Self {
         match (name, name.split_once('/')) {
-            ("boot.ipxe", _) => Self::Script,
+            ("boot.ipxe" | FORWARDED, _) => Self::Script,
             (HARDWARE, _) => Self::Hardware,
             ("status", _) => Self::Page(Page::Status),
             ("metrics", _) => Self::Page(Page::Metrics),
@@ -64,12 +111,25 @@ impl<'a> Route<'a> {
             ("", _) => Self::View(View::Document),
             ("fleet.json", _) => Self::View(View::Json),
             ("fleet.txt", _) => Self::View(View::Text),
-            (_, Some(("boot", path))) => Self::Boot(path),
+            (_, Some(("boot", path))) => Self::foreign(path).unwrap_or(Self::Boot(path)),
             (_, Some(("blob", id))) => Self::Blob(id),
             (_, Some(("boot-log", mac))) => Self::BootLog(mac),
             _ if name.starts_with(REPORT) => Self::Report,
             _ => name.strip_prefix(ROUTE).map_or(Self::File(name), Self::Applicant),
         }
+    }
+
+    fn foreign(path: &'a str) -> Option<Self> {
+        let (release, rest) = path.split_once('/')?;
+        let request = match (rest, rest.split_once('/')) {
+            ("started", _) => Foreign::Started,
+            (_, Some(("files", name))) => Foreign::File(name),
+            (_, Some(("failed", why))) => {
+                Foreign::Failed(Failure::ALL.into_iter().find(|it| it.word() == why)?)
+            }
+            _ => return None,
+        };
+        Some(Self::Foreign(release.parse().ok()?, request))
     }
 
     /// Whether a private fabric closes it. Firmware has no token to show, so the files that boot a machine stay open.
@@ -88,9 +148,10 @@ mod tests {
     #[test]
     fn the_reference_lists_every_route() {
         let rows = include_str!("../../../docs/reference.md").lines().filter(|line| line.starts_with("| `/"));
-        let mut listed = [false; 13];
+        let mut listed = [false; 14];
         for row in rows {
             for name in row.split(" | ").next().unwrap().split('`').skip(1).step_by(2) {
+                let name = name.replace("RELEASE", &"0".repeat(64));
                 let route = Route::of(&name[1..]);
                 // A new route gets the next number here, and a row on the page.
                 let number = match route {
@@ -107,13 +168,14 @@ mod tests {
                     Route::Applicant(_) => 10,
                     Route::Hardware => 11,
                     Route::BootLog(_) => 12,
+                    Route::Foreign(..) => 13,
                     Route::File(_) => panic!("{name} is no route"),
                 };
                 listed[number] = true;
                 assert_eq!(route.is_for_members(), row.contains("closed in a private fabric"), "{name}");
             }
         }
-        assert_eq!(listed, [true; 13]);
+        assert_eq!(listed, [true; 14]);
         assert_eq!(Route::of("status/x.efi"), Route::File("status/x.efi"));
     }
 }

@@ -254,7 +254,7 @@ pub(crate) fn identify_script(base: &str) -> String {
     )
 }
 
-fn printable(text: &str) -> String {
+pub(super) fn printable(text: &str) -> String {
     text.chars().filter(|c| c.is_ascii_graphic() || *c == ' ').take(120).collect()
 }
 

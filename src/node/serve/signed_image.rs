@@ -22,7 +22,7 @@ const UNSIGNED: &str = "snponly.efi";
 /// Most machines whose image is on its way.
 const MAX_CHOSEN: usize = 4096;
 
-fn is_boot_file(name: &str) -> bool {
+pub(super) fn is_boot_file(name: &str) -> bool {
     loader_names(name).any(|name| name == BOOT_FILE)
 }
 
@@ -38,8 +38,12 @@ impl NodeFiles {
     }
 
     async fn boot_file_of(&self, client: Ipv4Addr) -> Result<ServedFile, FileError> {
-        let known =
-            self.release_of(client).await.or_else(|| self.releases.own.get()).ok_or(FileError::NotHeld)?;
+        let (name, mac) = self.identify(client).await;
+        if self.foreign_boot(name.as_deref(), mac).await.is_some() {
+            return self.loader(UNSIGNED).await;
+        }
+        let known = self.release_of(name.as_deref(), mac).or_else(|| self.releases.own.get());
+        let known = known.ok_or(FileError::NotHeld)?;
         let Some(image) = secure_boot::loader(&known.release, SIGNED_IMAGE) else {
             return self.loader(UNSIGNED).await;
         };
@@ -47,21 +51,27 @@ impl NodeFiles {
         self.boot_blob(image)
     }
 
-    /// Returns the release of the machine at `client`, if this node has it.
-    async fn release_of(&self, client: Ipv4Addr) -> Option<Shared<KnownRelease>> {
+    /// Returns the name in the configuration and the hardware address of the machine at `client`.
+    async fn identify(&self, client: Ipv4Addr) -> (Option<String>, Option<Mac>) {
         let leased = dhcp::client_at(&self.services, client).await;
         // Beside another DHCP server there is no lease.
         let neighbours = || std::fs::read_to_string("/proc/net/arp").unwrap_or_default();
         let mac =
             leased.as_ref().and_then(|it| it.key.mac().map(Mac)).or_else(|| mac_at(&neighbours(), client));
+        let listed = || {
+            let key = mac.map(|mac| ClientKey::ethernet(mac.0));
+            self.catalog.settings.get()?.configuration.name_of(key, None).map(str::to_owned)
+        };
+        (leased.and_then(|it| it.name).or_else(listed), mac)
+    }
+
+    /// Returns the release of a machine, if this node has it.
+    fn release_of(&self, name: Option<&str>, mac: Option<Mac>) -> Option<Shared<KnownRelease>> {
         let from_firmware =
             mac.is_some_and(|mac| self.boots.read(|boots| boots.is_firmware(&mac.to_string())));
-        let id = self.catalog.read(|choice| {
-            let listed =
-                || choice.settings.configuration.name_of(mac.map(|mac| ClientKey::ethernet(mac.0)), None);
-            let name = leased.as_ref().and_then(|it| it.name.as_deref()).or_else(listed);
-            choice.release_for(BootingMachine { name, mac, from_firmware }, Arch::X86_64)
-        });
+        let id = self
+            .catalog
+            .read(|choice| choice.release_for(BootingMachine { name, mac, from_firmware }, Arch::X86_64));
         self.releases.get(id.flatten().ok()?)
     }
 }

@@ -24,6 +24,8 @@ use super::prepare::{Prepared, StoredSettings, prepare};
 use super::running::{Node, Stop};
 use crate::content::choice::Catalog;
 use crate::content::fetch::Fetcher;
+use crate::content::foreign::ForeignImages;
+use crate::content::relay::Relay;
 use crate::control::fleet::LiveFleet;
 use crate::control::fleet::reader::FleetReader;
 use crate::control::history::Historian;
@@ -50,13 +52,15 @@ use crate::peers::search::PeerSearch;
 use crate::peers::settings::{Applier, SettingsClient, SettingsSync, activate};
 use crate::serve::boot::BootServices;
 use crate::serve::files::NodeFiles;
+use crate::serve::missing_files::MissingFiles;
+use crate::serve::own_files::OwnFiles;
 use crate::serve::services::{Bounds, Http};
 use crate::serve::signed_image::SignedBoots;
 use crate::serve::sockets::SocketRole;
 use crate::serve::steps::BootSteps;
 use crate::subjects::{
-    FabricWriters, Link, NeighbourWriters, ObservedWriters, Options, ReachWriters, Readers, SearchWriters,
-    ServeWriters, Shared, Storage, Writers, requests,
+    FabricWriters, ForeignReleases, Link, NeighbourWriters, ObservedWriters, Options, ReachWriters, Readers,
+    SearchWriters, ServeWriters, Shared, Storage, Writer, Writers, requests,
 };
 use crate::supervisor::Supervisor;
 use crate::transfer::bulk::StoredRuns;
@@ -232,13 +236,15 @@ impl Wiring {
     /// Starts the HTTP service, and prepares the other boot services.
     fn start_serving(
         &mut self,
-        ServeWriters { services, boots }: ServeWriters,
+        ServeWriters { services, boots, foreign }: ServeWriters,
         startup: &mut Startup,
         Views { fleet, inventory, boot_logs }: Views,
         at: SocketAddrV4,
         bounds: &Bounds,
         stop: &Stop,
     ) -> anyhow::Result<(BootServices, HttpServer)> {
+        let relay = Relay { swarm: self.swarm.clone(), key: startup.key.clone() };
+        self.start_locating(foreign, relay.clone(), startup.own_files.clone());
         let (read, events) = (&self.read, &self.events);
         let records = events.subscribe();
         self.tasks.spawn(BootSteps {
@@ -253,6 +259,8 @@ impl Wiring {
             store: self.store.clone(),
             exchange: self.exchange.clone(),
             own: startup.own_files.clone(),
+            foreign: read.foreign.clone(),
+            relay,
             catalog: self.catalog(),
             releases: read.releases(),
             members: read.members.clone(),
@@ -293,6 +301,28 @@ impl Wiring {
             started: None,
         };
         Ok((boot, http))
+    }
+
+    /// Starts the tasks that follow the boot files which only few nodes have.
+    fn start_locating(&mut self, foreign: Writer<ForeignReleases>, relay: Relay, own: Option<OwnFiles>) {
+        let read = &self.read;
+        self.tasks.spawn(ForeignImages {
+            options: Arc::clone(&self.options),
+            fetcher: self.fetcher(),
+            relay,
+            nodes: self.swarm.watch_members().into(),
+            holders_received: read.holders_received.clone(),
+            foreign,
+        });
+        self.tasks.spawn(MissingFiles {
+            own,
+            swarm: self.swarm.clone(),
+            settings: read.settings.clone(),
+            releases: read.releases(),
+            members: read.members.clone(),
+            services: read.services.clone(),
+            holders_received: read.holders_received.clone(),
+        });
     }
 
     /// Starts to look for the fabric, if the store is on a disk. Other machines get their first peers when they boot.
@@ -499,6 +529,7 @@ impl Wiring {
             members: self.read.members.clone(),
             refused: self.read.refused.clone(),
             services: self.read.services.clone(),
+            foreign: self.read.foreign.clone(),
             share: self.read.share.clone(),
             obstacles: self.read.obstacles.clone(),
             boots: self.read.boots.clone(),

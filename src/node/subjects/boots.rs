@@ -22,6 +22,8 @@ pub(crate) enum BootStage {
     Node,
     /// Its own init has started.
     Running,
+    /// It has started a foreign image, or its local disk.
+    Foreign,
 }
 
 /// The last thing that happened within a stage. Nodes exchange these words: add, never rename.
@@ -55,6 +57,7 @@ impl BootStage {
             Self::FirstStage,
             Self::Node,
             Self::Running,
+            Self::Foreign,
         ];
         all.into_iter().find(|stage| stage.name() == name)
     }
@@ -69,6 +72,7 @@ impl BootStage {
             Self::FirstStage => "first-stage",
             Self::Node => "node",
             Self::Running => "running",
+            Self::Foreign => model::foreign::MARK,
         }
     }
 }

@@ -4,11 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
+use fabric::content::{BlobIndex, BlobRef};
 use fabric::id::{NodeId, ObjectId};
 use fabric::swarm::{MemberInfo, Refusal};
 use fabric::trust::{Release, Settings};
 use linux::mac::Mac;
 use model::configuration::Configuration;
+use model::foreign::{self, Manifest};
+use model::secure_boot;
 use rollout::{Knowledge, Progress, Reports, Rollout, Step};
 use serde::{Deserialize, Serialize};
 
@@ -122,6 +125,17 @@ pub(crate) struct KnownRelease {
     pub(crate) release: Release,
 }
 
+/// A foreign image, with what a node needs to serve its files.
+pub(crate) struct ForeignImage {
+    pub(crate) known: Shared<KnownRelease>,
+    pub(crate) manifest: Manifest,
+    /// The index of the blob with the files.
+    pub(crate) index: BlobIndex,
+}
+
+/// Foreign images by the id of their release.
+pub(crate) type ForeignReleases = BTreeMap<ObjectId, Shared<ForeignImage>>;
+
 /// Releases by id.
 pub(crate) type HeldReleases = BTreeMap<ObjectId, Shared<KnownRelease>>;
 
@@ -135,6 +149,14 @@ pub(crate) struct Releases {
 impl Releases {
     pub(crate) fn get(&self, id: ObjectId) -> Option<Shared<KnownRelease>> {
         self.own.get().filter(|own| own.id == id).or_else(|| self.held.read(|held| held.get(&id).cloned()))
+    }
+
+    /// Returns the loader `name`. Foreign images come last: an operator may have replaced the loaders of the others.
+    pub(crate) fn loader(&self, name: &str) -> Option<BlobRef> {
+        let all = self.all();
+        let found =
+            all.values().filter_map(|it| Some((&it.release, *secure_boot::loader(&it.release, name)?)));
+        found.min_by_key(|(release, _)| foreign::is_release(release)).map(|(_, blob)| blob)
     }
 
     pub(crate) fn all(&self) -> HeldReleases {

@@ -23,14 +23,14 @@ const AGREEMENT: Duration = Duration::from_secs(300);
 
 /// Nodes by the last byte of their address. Number 1 is the operator's.
 pub(super) struct Cluster {
-    operator: Operator,
+    pub(super) operator: Operator,
     release: String,
     pub(super) hosts: BTreeMap<u8, Host>,
     pub(super) running: BTreeMap<u8, Process>,
     pub(super) link: Link,
 }
 
-fn address(number: u8) -> Ipv4Addr {
+pub(super) fn address(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, number)
 }
 

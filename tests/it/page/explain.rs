@@ -14,7 +14,7 @@ use crate::cluster::{BOOT_DEADLINE, Boot, Cluster};
 use crate::dhcp_lab::*;
 
 /// The options of iPXE on a BIOS: vendor class, architecture, user class, and that it can use HTTP.
-const IPXE: &[u8] =
+pub(crate) const IPXE: &[u8] =
     b"\x3c\x20PXEClient:Arch:00000:UNDI:002001\x5d\x02\x00\x00\x4d\x04iPXE\xaf\x03\x13\x01\x01";
 
 /// Lets client `n` ask for an address. It takes the offer only if it `requests`.
@@ -36,7 +36,7 @@ fn dhcp(farm: &Farm, n: u8, options: &[u8], requests: bool) -> anyhow::Result<Of
 }
 
 /// Boots client `n` until it has an address, and lets it request `files`.
-pub(super) fn boot(link: &Link, farm: &Farm, n: u8, options: &[u8], files: &[&str]) -> anyhow::Result<Host> {
+pub(crate) fn boot(link: &Link, farm: &Farm, n: u8, options: &[u8], files: &[&str]) -> anyhow::Result<Host> {
     let lease = dhcp(farm, n, options, true)?;
     let host = link.host(&format!("c{n}"), &format!("{}/22", lease.address))?;
     for file in files {

@@ -11,13 +11,16 @@ use fabric::id::{NodeId, ObjectId};
 use fabric::swarm::{MemberInfo, Waiting, is_rack};
 use linux::mac::Mac;
 use model::configuration::Configuration;
+use model::foreign::LOCAL_DISK;
+use model::foreign::once::{self, Orders};
 use model::identity::Identity;
 use model::marks;
 use pxe::dhcp::Mode;
 
 use super::Observer;
-use crate::content::choice::{BootingMachine, OWN_ARCH};
+use crate::content::choice::{BootingMachine, Choice, OWN_ARCH};
 use crate::content::images::{KEEPERS, keepers, runs_whole};
+use crate::content::once::pending;
 use crate::control::status::MachineStatus;
 use crate::control::status::reader::StatusReader;
 use crate::fleet::Time;
@@ -50,7 +53,9 @@ impl Observer for FleetReader {
     async fn facts(&self) -> Facts {
         let (states, dhcp, reader) = (self.status.states().await, self.dhcp().await, self.clone());
         let identities = identities::all(&self.status.catalog.swarm).await;
-        let facts = tokio::task::spawn_blocking(move || reader.collect(&states, &identities, dhcp)).await;
+        let orders = pending(&self.status.catalog.swarm).await;
+        let facts =
+            tokio::task::spawn_blocking(move || reader.collect(&states, &identities, &orders, dhcp)).await;
         facts.unwrap_or_default()
     }
 
@@ -101,6 +106,7 @@ impl FleetReader {
         &self,
         states: &BTreeMap<Mac, KnownState>,
         identities: &BTreeMap<NodeId, Identity>,
+        orders: &Orders,
         dhcp: DhcpFacts,
     ) -> Facts {
         let StatusReader { options, catalog, members, .. } = &*self.status;
@@ -131,7 +137,12 @@ impl FleetReader {
         }
         add_waiting(&mut machines, catalog.swarm.waiting());
         catalog.swarm.heads(|heads| add_marks(&mut machines, heads, states));
-        for machine in machines.iter_mut().filter(|machine| machine.stage == BootStage::Script.name()) {
+        // Fails until the settings have arrived.
+        let _ = catalog.read(|choice| add_foreign(&mut machines, choice, orders));
+        let needs_release = |it: &&mut MachineFacts| {
+            it.stage == BootStage::Script.name() && it.next_boot.is_empty() && it.foreign_image != LOCAL_DISK
+        };
+        for machine in machines.iter_mut().filter(needs_release) {
             let name = machine.listed.then_some(machine.name.as_str());
             let booting = BootingMachine { name, mac: machine.id.parse().ok(), from_firmware: true };
             let release = catalog.read(|choice| choice.release_for(booting, OWN_ARCH)).flatten();
@@ -247,6 +258,19 @@ fn add_marks(machines: &mut [MachineFacts], heads: &Heads, states: &BTreeMap<Mac
         machine.mark = marks::of(heads, &machine.name, state.map_or(0, |known| known.state.booted_at));
         let signed_at = machine.mark.as_ref().and_then(|mark| mark.signed_at);
         machine.marked_for = now.zip(signed_at).map(|(now, signed_at)| now.abs_diff(signed_at));
+    }
+}
+
+/// Adds the foreign images that machines are to boot.
+fn add_foreign(machines: &mut [MachineFacts], choice: Choice<'_>, orders: &Orders) {
+    for machine in machines {
+        let listed = machine.listed.then_some(machine.name.as_str());
+        machine.foreign_image = choice.foreign_image(listed).unwrap_or_default().to_owned();
+        if !orders.is_empty()
+            && let Some(order) = orders.get(&once::head(&once::machine(listed, machine.id.parse().ok())))
+        {
+            machine.next_boot.clone_from(&order.image);
+        }
     }
 }
 

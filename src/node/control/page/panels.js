@@ -10,7 +10,7 @@ import { NEEDS_PERSON, label } from './feed.js';
  */
 
 /** The states in the order of the bar. */
-const STATES = ['running', 'upgrading', 'booting', ...[...NEEDS_PERSON].reverse(), 'off', 'repair', 'unseen'];
+const STATES = ['running', 'foreign', 'upgrading', 'booting', ...[...NEEDS_PERSON].reverse(), 'off', 'repair', 'unseen'];
 /** The stages of a boot, and their titles. */
 const STAGES = [['dhcp', 'DHCP'], ['loader', 'Loader'], ['script', 'Script'], ['kernel', 'Kernel'], ['first-stage', 'First stage'], ['node', 'Root']];
 /** Most boots that get a lane. */

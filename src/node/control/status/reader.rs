@@ -8,7 +8,9 @@ use std::time::Instant;
 use fabric::exchange::{ExchangeHandle, ShareReport};
 use fabric::id::{BlobId, NodeId};
 use fabric::store::Store;
+use fabric::trust::Release;
 use linux::mac::Mac;
+use model::foreign;
 use model::identity::{WAITING, waiting_reason};
 
 use super::versions::with_versions;
@@ -16,13 +18,14 @@ use super::{
     BanStatus, BlobStatus, DhcpStatus, ImageStatus, MachineStatus, PeerStatus, ReleaseStatus, Status, leases,
 };
 use crate::content::choice::{Catalog, OWN_ARCH};
+use crate::content::holders::{self, FOREIGN_FILES};
 use crate::content::images::{KEEPERS, keepers};
 use crate::peers::identities;
 use crate::peers::machine_states::{self, KnownState, MachineState};
 use crate::subjects::boots::Boots;
 use crate::subjects::{
-    ActiveSettings, KnownRelease, Link, Member, NotAdmitted, Obstacles, Options, Reader, Releases, Services,
-    Shared, online,
+    ActiveSettings, ForeignReleases, KnownRelease, Link, Member, NotAdmitted, Obstacles, Options, Reader,
+    Releases, Services, Shared, online,
 };
 
 /// Reads all that the status shows.
@@ -32,6 +35,7 @@ pub(crate) struct StatusReader {
     pub(crate) exchange: ExchangeHandle,
     pub(crate) catalog: Catalog,
     pub(crate) releases: Releases,
+    pub(crate) foreign: Reader<ForeignReleases>,
     pub(crate) link: Reader<Link>,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) refused: Reader<Option<NotAdmitted>>,
@@ -53,6 +57,7 @@ impl StatusReader {
     async fn status(&self, members: &[Member]) -> Status {
         let (options, services, machines) = (&self.options, self.services.get(), self.machines().await);
         let report = self.exchange.report().await;
+        let images = self.images().await;
         let (fetched, bans, routes) =
             report.map(|report| (report.peers, report.bans, report.routes)).unwrap_or_default();
         let (records, dhcp) = match &services.dhcp {
@@ -104,7 +109,7 @@ impl StatusReader {
             dhcp: dhcp.map(|state| DhcpStatus::new(&state, options)),
             boots: self.boots.read(|boots| boots.status(Instant::now())),
             machines,
-            images: self.images(),
+            images,
         }
     }
 
@@ -192,20 +197,28 @@ impl StatusReader {
     }
 
     /// Returns the images in use that have arrived here.
-    fn images(&self) -> Vec<ImageStatus> {
-        let (in_use, nodes) = (self.catalog.images_in_use(), self.catalog.swarm.members());
-        let images = in_use.into_iter().flatten().filter_map(|id| self.releases.get(id)).map(|known| {
-            let machines = nodes.iter().filter(|node| node.release == Some(known.id)).count();
-            let keepers = keepers(nodes.iter(), known.id, known.release.root.size).len();
-            ImageStatus {
-                release: known.id,
-                name: known.release.name.clone(),
-                version: known.release.version.clone(),
+    async fn images(&self) -> Vec<ImageStatus> {
+        let (swarm, mut images) = (&self.catalog.swarm, Vec::new());
+        let (in_use, nodes) = (self.catalog.images_in_use().unwrap_or_default(), swarm.members());
+        for id in in_use {
+            let Some(known) = self.releases.get(id) else { continue };
+            let Release { name, version, root, .. } = &known.release;
+            let (machines, keepers) = if foreign::is_release(&known.release) {
+                let is_here = self.store.blob(&root.blob).is_some_and(|blob| blob.is_complete());
+                (0, holders::of(swarm, FOREIGN_FILES, root.blob.0).await.len() + usize::from(is_here))
+            } else {
+                let machines = nodes.iter().filter(|node| node.release == Some(id)).count();
+                (machines, keepers(nodes.iter(), id, root.size).len())
+            };
+            images.push(ImageStatus {
+                release: id,
+                name: name.clone(),
+                version: version.clone(),
                 machines,
                 keepers,
                 lacks_keepers: keepers < KEEPERS.min(nodes.len() - machines),
-            }
-        });
-        images.collect()
+            });
+        }
+        images
     }
 }

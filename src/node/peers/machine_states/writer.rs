@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use fabric::swarm::{MAX_AGE, NewRecord, Succession, SwarmHandle};
 use linux::mac::Mac;
+use model::foreign::once;
 use model::marks;
 use pxe::dhcp::ClientKey;
 use tokio::time::sleep;
@@ -101,6 +102,10 @@ impl StateWriter {
                 && let Some(name) = settings.configuration.name_of(Some(ClientKey::ethernet(mac.0)), None)
             {
                 name.clone_into(&mut new.name);
+            }
+            // No node of its own will name it.
+            if new.name.is_empty() && new.stage == BootStage::Foreign.name() {
+                new.name = once::machine(None, Some(mac));
             }
             if is_new_boot {
                 new.booted_at = self.swarm.heads(|heads| marks::generation(heads, &new.name));

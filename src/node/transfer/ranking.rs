@@ -1,6 +1,6 @@
-//! Core: which node the reader asks next.
+//! Core: which node a [direct](super::direct) download asks next.
 //!
-//! It stays with the node that answered last, as long as the agent lists it. Otherwise it follows the agent's order, and
+//! It stays with the node that answered last, as long as that is listed. Otherwise it follows the order of the list, and
 //! leaves out nodes that have failed lately.
 
 use std::collections::{HashMap, HashSet};
@@ -15,7 +15,7 @@ const WRONG: Duration = Duration::from_secs(60);
 
 /// How a request ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     Delivered,
     /// The node works, but lacks the chunk or is busy.
     Declined,
@@ -32,7 +32,7 @@ pub(super) struct Ranking {
 }
 
 impl Ranking {
-    /// Takes a new list of the agent.
+    /// Takes a new list.
     pub(super) fn set(&mut self, holders: Vec<Holder>) {
         self.failed.retain(|holder, _| holders.contains(holder));
         self.holders = holders;

@@ -1,0 +1,234 @@
+//! `bootfabric boot`: lets machines boot a foreign image, or their local disk, once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use bmc::power::{Action, Boot};
+use clap::Subcommand;
+use image::versions;
+use model::configuration::Configuration;
+use model::configuration::names::fold;
+use model::foreign::{self, Manifest, once};
+use model::marks::Kind;
+use model::publish::{Fabric, Signer};
+use model::release::find_release;
+use node::control::Request;
+use serde_json::json;
+
+use super::bmc_target::{Bmcs, PaceArgs, folded};
+use super::foreign::{check_machines, old_nodes};
+use super::output::{confirm, print_json, print_line};
+use super::power::{FEW, Switched};
+use super::target::TargetArgs;
+use super::{mark, naming};
+
+/// How long the node may take to find the image, and to tell its peers.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+`image add` makes foreign images. See docs/guide/foreign-images.md.
+
+Examples:
+  bootfabric boot once memtest n07 --cycle
+  bootfabric boot once local-disk 'n[01-04]'")]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Boot a foreign image at the next network boot, within 24 hours
+    Once(OnceArgs),
+    /// List the machines that have such a boot ahead
+    Ls(TargetArgs),
+    /// Let machines boot their own image next
+    Cancel(RangeArgs),
+}
+
+#[derive(Debug, clap::Args)]
+struct OnceArgs {
+    /// NAME (the released version), NAME@VERSION, or local-disk
+    image: String,
+    /// Cut the power through the BMC, and boot at once
+    #[arg(long)]
+    cycle: bool,
+    /// Ask the BMC for BIOS mode, not UEFI
+    #[arg(long, requires = "cycle")]
+    bios: bool,
+    /// Skip confirmation
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    pace: PaceArgs,
+    #[command(flatten)]
+    range: RangeArgs,
+}
+
+#[derive(Debug, clap::Args)]
+struct RangeArgs {
+    /// Machines and groups, such as n[01-32],@gpu
+    #[arg(value_name = "RANGE", required = true)]
+    range: Vec<String>,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
+    match &args.command {
+        Command::Once(args) => boot_once(args),
+        Command::Ls(target) => list(target),
+        Command::Cancel(args) => cancel(args),
+    }
+}
+
+impl RangeArgs {
+    /// Returns the configuration, and the names by which orders know the machines.
+    fn select(&self, fabric: &Fabric) -> anyhow::Result<(Configuration, Vec<String>)> {
+        self.target.refuse_other_node(fabric)?;
+        let status = self.target.status(fabric)?;
+        let mut seen = status
+            .context("this command needs a node on this computer: start `bootfabric up`, or use sudo")?
+            .machines;
+        let configuration = fabric.configuration(&fabric.settings()?);
+        let configuration =
+            configuration.context("this program is too old for the configuration: update it")?;
+        // Operators' computers do not boot from the network.
+        seen.retain(|it| it.stage != "running" || !it.image.is_empty());
+        let listed: BTreeSet<&str> = configuration.names().collect();
+        for machine in seen.iter_mut().filter(|it| !listed.contains(it.name.as_str())) {
+            machine.name = once::machine(None, machine.mac.parse().ok());
+        }
+        let range = self.range.join(",");
+        let names = configuration.select_among(&range, &naming::with_seen(Some(&configuration), &seen));
+        let names = names.map_err(anyhow::Error::msg)?;
+        ensure!(!names.is_empty(), "`{range}` has no machines in the active configuration");
+        Ok((configuration, names))
+    }
+}
+
+impl OnceArgs {
+    /// Returns the image as `NAME@VERSION`, or the local disk.
+    fn resolve(&self, fabric: &Fabric) -> anyhow::Result<String> {
+        let image = &self.image;
+        if foreign::is_local_disk(&fabric.heads, image) {
+            return Ok(image.clone());
+        }
+        let id = find_release(&fabric.heads, image, None)?;
+        ensure!(
+            foreign::is_image(&fabric.heads, image),
+            "`{image}` is not a foreign image: give it to machines with `image` in the configuration"
+        );
+        let version = versions::list(fabric)?.into_iter().find(|version| version.id == id);
+        let version = version.with_context(|| format!("the released version of `{image}` was removed"))?;
+        let manifest = version.release.as_ref().and_then(|release| Manifest::of(&fabric.store, release).ok());
+        if let Some(manifest) = manifest.filter(|_| self.cycle) {
+            let (start, remedy) =
+                if self.bios { (&manifest.bios, "leave out") } else { (&manifest.uefi, "add") };
+            ensure!(start.is_some(), "`{image}` boots on {}: {remedy} --bios", manifest.firmware());
+        }
+        Ok(version.label())
+    }
+
+    /// Refuses machines that would not boot the image.
+    fn check(
+        &self,
+        fabric: &Fabric,
+        configuration: &Configuration,
+        image: &str,
+        names: &[&str],
+    ) -> anyhow::Result<()> {
+        check_machines(fabric, configuration, image, names.iter().copied())?;
+        let those = |is: &dyn Fn(&str) -> bool| fold(names.iter().copied().filter(|name| is(name)));
+        let (listed, identified) =
+            (configuration.names().collect::<BTreeSet<_>>(), configuration.identified());
+        let unknown = those(&|name| listed.contains(name) && !identified.contains(name));
+        ensure!(unknown.is_empty(), "no node can recognise {unknown}: add its `mac` to the configuration");
+        let without = those(&|name| self.cycle && configuration.bmc(name).is_none());
+        ensure!(
+            without.is_empty(),
+            "the configuration has no BMC for {without}: leave out --cycle, and reboot it yourself"
+        );
+        match old_nodes(&self.range.target)? {
+            Some(old) => anyhow::bail!(
+                "these nodes are too old, and would give a machine its own image: {old}. Upgrade them, or assign the \
+                 image in the configuration"
+            ),
+            None => Ok(()),
+        }
+    }
+}
+
+fn boot_once(args: &OnceArgs) -> anyhow::Result<()> {
+    let target = &args.range.target;
+    let (operator, fabric) = (target.home()?.operator()?, target.open()?);
+    let image = args.resolve(&fabric)?;
+    let (configuration, machines) = args.range.select(&fabric)?;
+    let (names, ranges): (Vec<&str>, _) = (machines.iter().map(String::as_str).collect(), folded(&machines));
+    args.check(&fabric, &configuration, &image, &names)?;
+    if !args.yes && names.len() > FEW {
+        let when = if args.cycle { "lose their power now, and boot" } else { "will boot" };
+        eprintln!("{} machines {when} {image}: {ranges}", names.len());
+        ensure!(confirm("Continue?")?, "nothing was changed");
+    }
+    let mut signer = Signer::new(&fabric, &operator);
+    names.iter().try_for_each(|name| signer.head(once::head(name), Some(once::target(&image))))?;
+    // For a rollout, these machines are as good as off.
+    let notes = mark::skip_in_rollouts(target, &mut signer, &names, Some(Kind::Off))?;
+    target.publish(&fabric, signer.publication)?;
+    notes.iter().for_each(|note| eprintln!("{note}"));
+    let request = Request::BootOnce { image: image.clone(), machines: machines.clone() };
+    target.node.ask::<()>(&request, Some(TIMEOUT)).context("the machines will boot their own image")?;
+    if !target.common.json {
+        print_line(&format!("{ranges}: the next network boot within 24 hours is {image}"))?;
+    }
+    let remains = || format!("the next boot is still {image}, unless you use `bootfabric boot cancel`");
+    let action = Action::Cycle(if args.bios { Boot::NetworkBios } else { Boot::Network });
+    let cycle = || Switched::apply(target, Bmcs::open(target)?, &args.pace, machines.clone(), action, "");
+    let switched = args.cycle.then(cycle).transpose().with_context(remains)?;
+    if target.common.json {
+        let power = switched.as_ref().map(Switched::json);
+        target.print_json(&json!({ "machines": machines, "image": image, "power": power }))?;
+    } else {
+        switched.iter().try_for_each(Switched::print)?;
+    }
+    switched.iter().try_for_each(Switched::verdict).with_context(remains)
+}
+
+fn cancel(args: &RangeArgs) -> anyhow::Result<()> {
+    let target = &args.target;
+    let (operator, fabric) = (target.home()?.operator()?, target.open()?);
+    let (_, names) = args.select(&fabric)?;
+    let mut signer = Signer::new(&fabric, &operator);
+    for head in names.iter().map(|name| once::head(name)).filter(|head| fabric.heads.object(head).is_some()) {
+        signer.head(head, None)?;
+    }
+    if !signer.publication.heads.is_empty() {
+        target.publish(&fabric, signer.publication)?;
+    }
+    if target.common.json {
+        return target.print_json(&json!({ "machines": names }));
+    }
+    print_line(&format!("{}: the next boot follows the configuration", folded(&names)))
+}
+
+fn list(target: &TargetArgs) -> anyhow::Result<()> {
+    target.refuse_other_node(&target.open()?)?;
+    let mut machines = target.node.machines()?;
+    machines.retain(|machine| !machine.next_boot.is_empty());
+    if target.common.json {
+        let all =
+            machines.iter().map(|machine| json!({ "name": machine.label(), "image": machine.next_boot }));
+        return print_json(&all.collect::<Vec<_>>());
+    }
+    if machines.is_empty() {
+        eprintln!("The next boot of every machine follows the configuration.");
+    }
+    let mut by_image = BTreeMap::<&str, Vec<&str>>::new();
+    for machine in &machines {
+        by_image.entry(&machine.next_boot).or_default().push(machine.label());
+    }
+    by_image.into_iter().try_for_each(|(image, names)| print_line(&format!("{}: {image}", fold(names))))
+}

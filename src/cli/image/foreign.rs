@@ -1,0 +1,170 @@
+//! `bootfabric image add`, and what the other commands of `image` do for a foreign image.
+
+use std::path::PathBuf;
+
+use anyhow::ensure;
+use fabric::trust::{Arch, Release};
+use image::build_store::BuildStore;
+use image::foreign::{self, Added, NamedPath, Request};
+use image::versions::{self, Version};
+use model::configuration::names::fold;
+use model::foreign::Manifest;
+use model::publish::Fabric;
+use node::fleet::Machine;
+use node::fleet::text::printable;
+use serde_json::{Value, json};
+
+use super::super::foreign::check_machines;
+use super::super::output::{print_json, print_line};
+use super::super::target::TargetArgs;
+use super::listed::Listed;
+use super::progress::Bars;
+use super::{add, others, row, state};
+
+/// Most files to list.
+const MAX_LISTED: usize = 20;
+
+#[derive(Debug, clap::Args)]
+#[command(
+    group = clap::ArgGroup::new("program").required(true).multiple(true).args(["kernel", "efi", "script"]),
+    override_usage = "bootfabric image add [OPTIONS] <NAME>",
+    after_help = "\
+Machines boot these files as they are, and run no node. Everybody on the switch
+can read them. In --cmdline, {url} stands for the image's files at the serving
+node. {name}, {address}, {netmask}, {gateway}, {mac}, {uuid} and {kernel-args}
+describe the machine.
+
+Examples:
+  bootfabric image add memtest --kernel /boot/memtest86+x64.efi
+  bootfabric image add installer --kernel linux --initrd initrd.gz \\
+    --file preseed.cfg --cmdline 'auto=true url={url}/preseed.cfg'
+
+See docs/guide/foreign-images.md."
+)]
+pub(super) struct AddArgs {
+    /// Name of the image
+    name: String,
+    /// Version [default: the next number]
+    #[arg(long)]
+    version: Option<String>,
+    /// A Linux kernel, or a program in that format
+    #[arg(long, value_name = "FILE")]
+    kernel: Option<PathBuf>,
+    /// An initrd of the kernel (repeatable)
+    #[arg(long = "initrd", value_name = "FILE", requires = "kernel")]
+    initrds: Vec<PathBuf>,
+    /// An EFI program; UEFI prefers it to --kernel
+    #[arg(long, value_name = "FILE")]
+    efi: Option<PathBuf>,
+    /// An iPXE script
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["kernel", "initrds", "efi", "cmdline"])]
+    script: Option<PathBuf>,
+    /// Arguments of the kernel or the EFI program
+    #[arg(long, value_name = "ARGS", allow_hyphen_values = true)]
+    cmdline: Option<String>,
+    /// A file or directory to serve (repeatable)
+    #[arg(long = "file", value_name = "[NAME=]PATH")]
+    files: Vec<NamedPath>,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+pub(super) fn run(args: AddArgs) -> anyhow::Result<()> {
+    let AddArgs { name, version, kernel, initrds, efi, script, cmdline, files, target } = args;
+    let (operator, fabric, arch) = (target.home()?.operator()?, target.open()?, Arch::X86_64);
+    let version = version.map_or_else(|| versions::default_version(&fabric, &name), Ok)?;
+    versions::check_kind(&fabric, &name, true)?;
+    versions::check_new(&fabric, &name, &version, arch)?;
+    let arguments = cmdline.unwrap_or_default();
+    let request = Request { name, version, arch, kernel, initrds, efi, script, arguments, files };
+    let (build_store, bars) = (BuildStore::create(&fabric)?, Bars::default());
+    let Added { mut release, manifest, warnings } = foreign::add(&request, &build_store, &bars)?;
+    warnings.iter().for_each(|warning| eprintln!("Warning: {warning}"));
+    let id = add(&target, &operator, &build_store, &mut release, None, &bars)?;
+    if fabric.settings()?.private {
+        eprintln!("Warning: everybody on the switch can read these files, although the fabric is private.");
+    }
+    if target.common.json {
+        return target.print_json(&with_manifest(json!({ "id": id, "release": release }), &manifest));
+    }
+    let Request { name, version, .. } = &request;
+    print_line(&format!("image {name} {version}"))?;
+    print_content(&release, &manifest)?;
+    if model::foreign::released(&target.open()?.heads).any(|released| released == id) {
+        eprintln!(
+            "For one boot: bootfabric boot once {name} MACHINE\nFor good: image = \"{name}\" in the configuration"
+        );
+    } else {
+        eprintln!(
+            "`{name}` still means the released version. To change that: bootfabric image release {name}@{version}"
+        );
+    }
+    Ok(())
+}
+
+/// Prints a version for `image show`.
+pub(super) fn show(
+    target: &TargetArgs,
+    fabric: &Fabric,
+    version: &Version,
+    release: &Release,
+) -> anyhow::Result<()> {
+    let manifest = Manifest::of(&fabric.store, release)?;
+    if target.common.json {
+        let listed = serde_json::to_value(Listed::new(version, &versions::list(fabric)?))?;
+        return print_json(&with_manifest(listed, &manifest));
+    }
+    print_line(&format!("{} {}  {}", release.name, release.version, state(version)))?;
+    print_content(release, &manifest)?;
+    print_line(&format!("  release     {}", version.id))
+}
+
+fn print_content(release: &Release, manifest: &Manifest) -> anyhow::Result<()> {
+    print_line(&format!("  boots on    {}, {}", release.arch, manifest.firmware()))?;
+    if !release.cmdline.is_empty() {
+        print_line(&format!("  arguments   {}", release.cmdline))?;
+    }
+    for (name, range) in manifest.files.iter().take(MAX_LISTED) {
+        row("file", range.end - range.start, &printable(name))?;
+    }
+    match manifest.files.len().saturating_sub(MAX_LISTED) {
+        0 => Ok(()),
+        more => print_line(&format!(" {}", others(more))),
+    }
+}
+
+fn with_manifest(mut value: Value, Manifest { bios, uefi, files }: &Manifest) -> Value {
+    value["bios"] = bios.is_some().into();
+    value["uefi"] = uefi.is_some().into();
+    value["files"] =
+        files.iter().map(|(name, it)| json!({ "name": name, "bytes": it.end - it.start })).collect();
+    value
+}
+
+/// Refuses to release a foreign version that the machines of its image cannot boot.
+pub(super) fn check_release(fabric: &Fabric, version: &Version) -> anyhow::Result<()> {
+    if !version.is_foreign() {
+        return Ok(());
+    }
+    let configuration = fabric.configuration(&fabric.settings()?)?;
+    let machines =
+        configuration.names().filter(|name| configuration.image_of(Some(name)) == Some(&version.name));
+    check_machines(fabric, &configuration, &version.label(), machines)
+}
+
+/// Refuses to remove a version that a machine is to boot once.
+pub(super) fn check_unused(target: &TargetArgs, fabric: &Fabric, versions: &[Version]) -> anyhow::Result<()> {
+    if !versions.iter().any(Version::is_foreign) || target.status(fabric)?.is_none() {
+        return Ok(());
+    }
+    // An earlier node knows no such boots.
+    let machines = target.node.machines().unwrap_or_default();
+    for label in versions.iter().map(Version::label) {
+        let names = fold(machines.iter().filter(|it| it.next_boot == label).map(Machine::label));
+        ensure!(
+            names.is_empty(),
+            "{label} is the next boot of {names}: use `bootfabric boot cancel` first, or --force"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,172 @@
+//! Makes a [foreign image](model::foreign) from an operator's files. Everything is checked before anything is copied.
+
+mod files;
+mod programs;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{bail, ensure};
+use fabric::trust::{Arch, Loader, Release, RootFormat, RootMode, Statement};
+use model::foreign::arguments::{Values, check_placeholders, missing_file};
+use model::foreign::{FORWARDED, LOCAL_DISK, MARK, Manifest, Start};
+
+use self::files::Files;
+pub use self::files::NamedPath;
+use crate::build_store::BuildStore;
+use crate::loaders;
+use crate::progress::Progress;
+
+/// Longest value of `{url}`: address, port and the id of the release.
+const LONGEST_URL: usize = "http://255.255.255.255:65535/boot//files".len() + 64;
+
+/// What to add.
+#[derive(Debug, Clone)]
+pub struct Request {
+    /// Name of the image.
+    pub name: String,
+    /// Its version.
+    pub version: String,
+    /// The architecture of its programs.
+    pub arch: Arch,
+    /// A kernel.
+    pub kernel: Option<PathBuf>,
+    /// The kernel's initrds, in order.
+    pub initrds: Vec<PathBuf>,
+    /// An EFI program. UEFI machines start it in place of the kernel.
+    pub efi: Option<PathBuf>,
+    /// An iPXE script, in place of both.
+    pub script: Option<PathBuf>,
+    /// The arguments of the kernel and the EFI program.
+    pub arguments: String,
+    /// Further files and directories.
+    pub files: Vec<NamedPath>,
+}
+
+/// A new foreign image.
+#[derive(Debug, Clone)]
+pub struct Added {
+    /// The release, not yet signed.
+    pub release: Release,
+    /// Its files.
+    pub manifest: Manifest,
+    /// What may be a mistake.
+    pub warnings: Vec<String>,
+}
+
+/// Checks the files of `request`, and copies them into `place`. Blocks.
+///
+/// # Errors
+/// If a file is not what its option says, an argument names a missing file, or the store cannot be written.
+pub fn add(request: &Request, place: &BuildStore, progress: &dyn Progress) -> anyhow::Result<Added> {
+    ensure!(
+        request.name != LOCAL_DISK,
+        "`{LOCAL_DISK}` stands for a machine's own disk: choose another name"
+    );
+    let (mut files, mut warnings, arguments) = (Files::default(), Vec::new(), request.checked_arguments()?);
+    request.files.iter().try_for_each(|file| files.add_tree(file))?;
+    let mut manifest = request.add_programs(&arguments, &mut files, &mut warnings)?;
+    if let Some(path) = missing_file(&arguments, &files.names()) {
+        bail!("the arguments name {{url}}{path}, which is no file of the image: {}", files.remedy());
+    }
+    let store = &place.store;
+    let loader = |(name, bytes): (String, Vec<u8>)| Ok(Loader { name, blob: store.add_bytes(&bytes)? });
+    let forwarder = store.add_bytes(forwarder().as_bytes())?;
+    let mut release = Release {
+        name: request.name.clone(),
+        version: request.version.clone(),
+        generation: 1,
+        arch: request.arch,
+        kernel: forwarder,
+        kernel_version: MARK.to_owned(),
+        first_stage: forwarder,
+        root: forwarder,
+        root_format: RootFormat::Squashfs,
+        loaders: loaders::read(&[])?.into_iter().map(loader).collect::<anyhow::Result<_>>()?,
+        cmdline: arguments,
+        root_mode: RootMode::Overlay,
+        memory_needed_mib: 0,
+    };
+    // Encoding checks the name, the version and the arguments.
+    release.to_payload()?;
+    (release.root, manifest.files) = files.pack(place, progress)?;
+    release.first_stage = store.add_bytes(&manifest.encode()?)?;
+    Ok(Added { release, manifest, warnings })
+}
+
+/// Returns the script that a node which knows no foreign images serves as the kernel.
+/// It fails at such a node, and that node's boot script goes on to the next one.
+fn forwarder() -> String {
+    format!(
+        "#!ipxe\nchain /{FORWARDED}?mac=${{netX/mac}}&uuid=${{uuid}}&arch=${{buildarch}} && exit ||\n\
+         echo bootfabric: this node is too old for foreign images\nexit 1\n"
+    )
+}
+
+impl Request {
+    /// Returns the arguments on one line, without `initrd=`: the boot script has its own names for those files.
+    fn checked_arguments(&self) -> anyhow::Result<String> {
+        check_placeholders(&self.arguments)?;
+        let mut words = Vec::new();
+        for word in self.arguments.split_whitespace().filter(|word| *word != "\\") {
+            let Some(named) = word.strip_prefix("initrd=") else {
+                words.push(word);
+                continue;
+            };
+            let is_given =
+                |name| self.initrds.iter().any(|path| path.file_name() == Path::new(name).file_name());
+            ensure!(
+                named.split(',').all(is_given),
+                "`{word}` names a file that is no initrd of the image: add it with --initrd, or leave the argument out"
+            );
+        }
+        Ok(words.join(" "))
+    }
+
+    /// Checks the programs and adds them to `files`. Returns how each firmware starts them.
+    fn add_programs(
+        &self,
+        arguments: &str,
+        files: &mut Files,
+        warnings: &mut Vec<String>,
+    ) -> anyhow::Result<Manifest> {
+        let alone = |program: &str| Start { program: program.to_owned(), initrds: Vec::new() };
+        let mut manifest = Manifest::default();
+        if let Some(path) = &self.kernel {
+            let (kernel, mut start) = (programs::kernel(path, self.arch)?, alone("kernel"));
+            files.add(&start.program, path)?;
+            for (number, path) in (1..).zip(&self.initrds) {
+                warnings.extend(programs::initrd(path)?);
+                let name = format!("initrd{number}");
+                files.add(&name, path)?;
+                start.initrds.push(name);
+            }
+            let length = longest_line(arguments, &start);
+            ensure!(
+                length <= kernel.max_line,
+                "the arguments can grow to {length} characters, and `{}` takes {}: shorten them",
+                path.display(),
+                kernel.max_line
+            );
+            (manifest.bios, manifest.uefi) =
+                (kernel.bios.then(|| start.clone()), kernel.uefi.then_some(start));
+        }
+        if let Some(path) = &self.efi {
+            programs::efi(path, self.arch)?;
+            files.add(&manifest.uefi.insert(alone("program.efi")).program, path)?;
+        }
+        if let Some(path) = &self.script {
+            files.add_text(Manifest::SCRIPT, programs::script(path, files)?)?;
+            manifest.uefi = Some(alone(Manifest::SCRIPT));
+            manifest.bios = manifest.uefi.clone().filter(|_| self.arch == Arch::X86_64);
+        }
+        Ok(manifest)
+    }
+}
+
+/// Estimates the length of the kernel line, without the arguments of the configuration.
+fn longest_line(arguments: &str, start: &Start) -> usize {
+    let (url, name) = ("u".repeat(LONGEST_URL), "n".repeat(63));
+    let values = Values { url: &url, name: &name, address: "255.255.255.255", kernel_args: "" };
+    values.fill(arguments).len()
+        + start.initrds.iter().map(|name| "initrd= ".len() + name.len()).sum::<usize>()
+}

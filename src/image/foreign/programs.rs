@@ -1,0 +1,197 @@
+//! Checks the kernel, the initrds, the EFI program and the script of a foreign image.
+//!
+//! The offsets are those of Linux (Documentation/arch/x86/boot.rst and arch/arm64/booting.rst) and of the PE format.
+
+use std::path::Path;
+
+use anyhow::{Context, bail, ensure};
+use fabric::trust::Arch;
+use linux::little_endian::{u16_at, u32_at};
+use model::configuration::saved;
+use model::foreign::arguments::missing_file;
+
+use super::files::{Files, head};
+use crate::formats::{self, has};
+use crate::inputs::INITRAMFS;
+
+/// The commands of iPXE that load a file, and their options that take a value.
+const LOADING: [&str; 8] =
+    ["kernel", "initrd", "chain", "module", "imgfetch", "imgload", "imgselect", "imgexec"];
+const WITH_VALUE: [&str; 4] = ["--name", "-n", "--timeout", "-t"];
+/// The subsystem of a PE file that firmware starts.
+const EFI_APPLICATION: u16 = 10;
+
+/// What can start a kernel.
+pub(super) struct Kernel {
+    pub(super) bios: bool,
+    pub(super) uefi: bool,
+    /// Its longest command line.
+    pub(super) max_line: usize,
+}
+
+/// The header of a PE file.
+struct Pe {
+    /// The architecture, as images name it.
+    machine: &'static str,
+    subsystem: u16,
+    /// Where the last section ends in the file.
+    end: u64,
+}
+
+impl Pe {
+    fn of(head: &[u8]) -> Option<Self> {
+        let at = u32_at(head, 0x3c).filter(|_| head.starts_with(b"MZ"))?;
+        let header = head.get(at as usize..).filter(|header| header.starts_with(b"PE\0\0"))?;
+        let machine = match u16_at(header, 4)? {
+            0x8664 => "x86_64",
+            0xaa64 => "aarch64",
+            0x14c => "32-bit x86",
+            0x1c2 | 0x1c4 => "32-bit Arm",
+            0x5064 => "RISC-V",
+            _ => "another architecture",
+        };
+        let sections =
+            header.get(24 + usize::from(u16_at(header, 20)?)..)?.chunks(40).take(u16_at(header, 6)?.into());
+        let ends = sections.filter_map(|it| Some(u64::from(u32_at(it, 16)?) + u64::from(u32_at(it, 20)?)));
+        Some(Self { machine, subsystem: u16_at(header, 92)?, end: ends.max().unwrap_or(0) })
+    }
+}
+
+/// Reads the beginning of a program, and refuses what is clearly none.
+fn open(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let head = head(path, formats::HEAD)?;
+    formats::refuse_container(path, &head)?;
+    ensure!(!head.starts_with(b"#!ipxe"), "`{}` is an iPXE script: use --script", path.display());
+    Ok(head)
+}
+
+fn is_x86_kernel(head: &[u8]) -> bool {
+    has(head, 0x202, b"HdrS")
+}
+
+fn is_arm_kernel(head: &[u8]) -> bool {
+    // The second kind unpacks itself.
+    has(head, 0x38, b"ARM\x64") || has(head, 0, b"MZ\0\0zimg")
+}
+
+fn is_initrd(head: &[u8]) -> bool {
+    INITRAMFS.iter().any(|start| head.starts_with(start))
+}
+
+fn check_machine(path: &Path, machine: &str, arch: Arch) -> anyhow::Result<()> {
+    ensure!(
+        machine == arch.to_string(),
+        "`{}` is a program for {machine}: get the one for {arch}",
+        path.display()
+    );
+    Ok(())
+}
+
+fn check_length(path: &Path, least: u64) -> anyhow::Result<()> {
+    ensure!(
+        std::fs::metadata(path)?.len() >= least,
+        "`{}` is cut off: download or copy it again",
+        path.display()
+    );
+    Ok(())
+}
+
+/// Checks a kernel for `arch`.
+pub(super) fn kernel(path: &Path, arch: Arch) -> anyhow::Result<Kernel> {
+    let (head, name) = (open(path)?, path.display());
+    let pe = Pe::of(&head);
+    if is_x86_kernel(&head) {
+        check_machine(path, "x86_64", arch)?;
+        // Its fields `setup_sects`, `syssize` and `cmdline_size`. The last two need the protocol 2.06.
+        let field = |at| u32_at(&head, at).filter(|_| u16_at(&head, 0x206) >= Some(0x206));
+        let setup = (u64::from(head.get(0x1f1).copied().unwrap_or(0)) + 1) * 512;
+        check_length(path, setup + u64::from(field(0x1f4).unwrap_or(0).saturating_sub(1)) * 16)?;
+        // A BIOS also starts a kernel of 32 bits.
+        let uefi = pe.is_some_and(|pe| pe.machine == "x86_64");
+        return Ok(Kernel { bios: true, uefi, max_line: field(0x238).unwrap_or(255) as usize });
+    }
+    if let Some(pe) = pe {
+        check_machine(path, pe.machine, arch)?;
+        ensure!(is_arm_kernel(&head), "`{name}` is an EFI program, not a kernel: use --efi");
+        check_length(path, pe.end)?;
+        return Ok(Kernel { bios: false, uefi: true, max_line: 2047 });
+    }
+    if is_arm_kernel(&head) {
+        check_machine(path, "aarch64", arch)?;
+    }
+    ensure!(
+        !is_initrd(&head),
+        "`{name}` is an initrd or another compressed file: are --kernel and --initrd swapped?"
+    );
+    bail!("`{name}` is not a kernel that iPXE can start: take the file called vmlinuz, bzImage or linux")
+}
+
+/// Checks an initrd. Returns a warning if its format is unknown: a kernel such as memdisk takes a disk image.
+pub(super) fn initrd(path: &Path) -> anyhow::Result<Option<String>> {
+    let (head, name) = (head(path, formats::HEAD)?, path.display());
+    ensure!(!head.is_empty(), "`{name}` is empty: download or copy it again");
+    ensure!(
+        !is_x86_kernel(&head) && !is_arm_kernel(&head) && Pe::of(&head).is_none(),
+        "`{name}` is a kernel or an EFI program: check --initrd"
+    );
+    Ok((!is_initrd(&head))
+        .then(|| format!("`{name}` is neither a cpio archive nor compressed: check --initrd")))
+}
+
+/// Checks an EFI program for `arch`.
+pub(super) fn efi(path: &Path, arch: Arch) -> anyhow::Result<()> {
+    let (head, name) = (open(path)?, path.display());
+    let remedy = if is_x86_kernel(&head) { "use --kernel" } else { "take the file that ends in .efi" };
+    let pe = Pe::of(&head).with_context(|| format!("`{name}` is not an EFI program: {remedy}"))?;
+    ensure!(
+        pe.subsystem == EFI_APPLICATION,
+        "`{name}` is a driver or a program for Windows: get the EFI application"
+    );
+    check_machine(path, pe.machine, arch)?;
+    check_length(path, pe.end)
+}
+
+/// Reads an iPXE script, and checks that it loads only `files` by a relative name.
+pub(super) fn script(path: &Path, files: &Files) -> anyhow::Result<String> {
+    formats::refuse_container(path, &head(path, formats::HEAD)?)?;
+    let (text, name) = (saved::read(path)?, path.display());
+    ensure!(
+        text.trim_start().starts_with("#!ipxe"),
+        "`{name}` is no iPXE script: its first line must be #!ipxe"
+    );
+    let mut loaded = Vec::new();
+    for (number, line) in (1..).zip(text.lines()) {
+        let words: Vec<&str> = line.split_whitespace().take_while(|word| !word.starts_with('#')).collect();
+        let commands = words.split(|word| matches!(*word, "||" | "&&" | ";"));
+        let relative = commands.filter_map(|words| loaded_file(words, &mut loaded));
+        let urls = relative.map(|file| format!(" {{url}}/{}", file.trim_start_matches("./")));
+        let urls = (words.join(" ") + &urls.collect::<String>()).replace("${url}", "");
+        let urls = urls.replace("${bootfabric-url}", "{url}").replace("${", "{");
+        if let Some(file) = missing_file(&urls, &files.names()) {
+            bail!(
+                "{name}:{number}: `{}` is no file of the image: {}",
+                file.trim_start_matches('/'),
+                files.remedy()
+            );
+        }
+    }
+    Ok(format!("{}\n", text.trim()))
+}
+
+/// Returns the file that a command loads by a relative name. `loaded` collects the names of iPXE's images, which
+/// commands take in place of a file.
+fn loaded_file<'a>(command: &[&'a str], loaded: &mut Vec<&'a str>) -> Option<&'a str> {
+    let mut words = command.iter().copied();
+    words.next().filter(|word| LOADING.contains(word))?;
+    let mut names = Vec::new();
+    let file = loop {
+        match words.next()? {
+            option if WITH_VALUE.contains(&option) => names.extend(words.next()),
+            option if option.starts_with('-') => names.extend(option.strip_prefix("--name=")),
+            file => break file,
+        }
+    };
+    let is_relative = !file.starts_with(['/', '$', '\\']) && !file.contains(':') && !loaded.contains(&file);
+    loaded.extend(names.into_iter().chain(file.rsplit('/').next()));
+    is_relative.then_some(file)
+}

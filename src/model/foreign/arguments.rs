@@ -1,0 +1,129 @@
+//! The arguments of a foreign image, with placeholders such as `{url}` and `{name}`.
+
+use anyhow::{bail, ensure};
+
+/// The values of the placeholders for one boot.
+#[derive(Debug, Clone, Copy)]
+pub struct Values<'a> {
+    /// The image's files at the node that serves them, without a slash at the end.
+    pub url: &'a str,
+    /// The machine's name.
+    pub name: &'a str,
+    /// Its address.
+    pub address: &'a str,
+    /// Its `kernel-args` in the configuration.
+    pub kernel_args: &'a str,
+}
+
+impl<'a> Values<'a> {
+    const EMPTY: Self = Self { url: "", name: "", address: "", kernel_args: "" };
+
+    /// Returns all placeholders with their values. iPXE fills in those that it knows best.
+    pub fn all(self) -> [(&'static str, &'a str); 8] {
+        [
+            ("url", self.url),
+            ("name", self.name),
+            ("address", self.address),
+            ("netmask", "${netX/netmask}"),
+            ("gateway", "${netX/gateway}"),
+            ("mac", "${netX/mac}"),
+            ("uuid", "${uuid}"),
+            ("kernel-args", self.kernel_args),
+        ]
+    }
+
+    fn get(self, placeholder: &str) -> Option<&'a str> {
+        self.all().into_iter().find(|(name, _)| *name == placeholder).map(|(_, value)| value)
+    }
+
+    /// Replaces the placeholders in `arguments`. Values are not searched for further ones.
+    pub fn fill(self, arguments: &str) -> String {
+        let mut parts = arguments.split('{');
+        let first = parts.next().unwrap_or_default().to_owned();
+        parts.fold(first, |text, part| {
+            match part.split_once('}').and_then(|(name, rest)| Some((self.get(name)?, rest))) {
+                Some((value, rest)) => text + value + rest,
+                None => text + "{" + part,
+            }
+        })
+    }
+}
+
+/// Refuses a word in braces that is no placeholder.
+///
+/// # Errors
+/// The first such word.
+pub fn check_placeholders(arguments: &str) -> anyhow::Result<()> {
+    let known = || Values::EMPTY.all().map(|(name, _)| format!("{{{name}}}")).join(" ");
+    ensure!(
+        !arguments.contains("${") && !arguments.contains("{{"),
+        "the arguments have `${{` or `{{{{`: write placeholders as {}",
+        known()
+    );
+    let words = arguments.split('{').skip(1).filter_map(|part| Some(part.split_once('}')?.0));
+    let is_word = |word: &&str| word.chars().all(|c| c.is_ascii_alphabetic() || matches!(c, '-' | '_' | ' '));
+    match words.filter(is_word).find(|word| Values::EMPTY.get(word).is_none()) {
+        Some(word) => bail!("`{{{word}}}` in the arguments is no placeholder: use one of {}", known()),
+        None => Ok(()),
+    }
+}
+
+/// Returns a path behind `{url}` that is neither one of the `files` nor a directory of them.
+pub fn missing_file<'a, 'b>(
+    arguments: &'a str,
+    files: &(impl Iterator<Item = &'b String> + Clone),
+) -> Option<&'a str> {
+    let mut paths = arguments
+        .split("{url}")
+        .skip(1)
+        .filter_map(|rest| rest.split([' ', '"', '\'', ';', ',', '?']).next());
+    let exists = |path: &str| {
+        let Some(path) = path.strip_prefix('/') else { return path.is_empty() };
+        let path = path.trim_end_matches('/');
+        let or_directory = |file: &String| {
+            let directories = file.match_indices('/').filter_map(|(at, _)| file.get(..at));
+            directories.chain([file.as_str()]).any(|name| matches(path, name))
+        };
+        path.is_empty() || files.clone().any(or_directory)
+    };
+    paths.find(|path| !exists(path))
+}
+
+/// Whether `name` fits a `pattern`, in which the text from the first to the last placeholder stands for any.
+fn matches(pattern: &str, name: &str) -> bool {
+    match pattern.split_once('{').zip(pattern.rsplit_once('}')) {
+        Some(((before, _), (_, after))) => {
+            name.strip_prefix(before).is_some_and(|rest| rest.ends_with(after))
+        }
+        None => pattern == name,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn placeholders_are_filled_once_and_other_braces_stay() {
+        let values = Values { url: "http://a/b", name: "n1", address: "10.0.0.2", kernel_args: "x={name}" };
+        let line = "u={url}/{name}.yaml ip={address}:{netmask} j={\"a\":1} {kernel-args} {";
+        check_placeholders(line).unwrap();
+        assert_eq!(
+            values.fill(line),
+            "u=http://a/b/n1.yaml ip=10.0.0.2:${netX/netmask} j={\"a\":1} x={name} {"
+        );
+        for wrong in ["{URL}", "{hostname}", "${mac}", "{{ name }}", "{ name }"] {
+            assert!(check_placeholders(wrong).unwrap_err().to_string().contains("{url} {name}"), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn an_argument_names_a_file_or_a_directory_of_the_image() {
+        let files = ["preseed.cfg", "repo/images/install.img", "hosts/n1.yaml"].map(str::to_owned);
+        let all = "a={url}/preseed.cfg?x b={url}/repo c=\"{url}/repo/images/\" d={url}/;e={url} f={url}/hosts/{name}.yaml";
+        assert_eq!(missing_file(all, &files.iter()), None);
+        for path in ["/preseed", "/rep", "preseed.cfg", "/hosts/{name}.yml", "/hosts/n2.yaml"] {
+            assert_eq!(missing_file(&format!("{all} z={{url}}{path} quiet"), &files.iter()), Some(path));
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Orders to boot a foreign image once.
+//!
+//! An order is the head `once/MACHINE`. Its target is the hash of `NAME@VERSION`, so it fits each architecture.
+//! A head lasts for ever, but the news that the machine has booted does not. So the head alone does nothing: it counts
+//! only beside a record that expires before that news. If a fabric forgets its records, no installer runs again.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use fabric::heads::Heads;
+use fabric::id::Hash;
+use linux::mac::Mac;
+
+use super::{LOCAL_DISK, is_image};
+use crate::kernel_line::value::default_name;
+use crate::release::version_of;
+
+/// How long an order waits for its machine.
+pub const LIFETIME: Duration = Duration::from_secs(24 * 3600);
+/// Seconds by the calendar after which an order is over: records do not age in a suspended laptop. It allows for
+/// clocks in local time. A clock that is behind changes nothing.
+const STALE: u64 = 2 * LIFETIME.as_secs();
+/// Prefix of the heads.
+const HEAD: &str = "once/";
+
+/// An order that an operator has signed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Order {
+    /// The hash of its head, which is the key of its records.
+    pub id: Hash,
+    /// `NAME@VERSION`, or the local disk.
+    pub image: String,
+}
+
+/// Orders by the name of their head.
+pub type Orders = BTreeMap<String, Order>;
+
+/// Returns the name by which orders know a machine: that in the configuration, else one from its hardware address.
+pub fn machine(listed: Option<&str>, mac: Option<Mac>) -> String {
+    listed.map(str::to_owned).or(mac.map(default_name)).unwrap_or_default()
+}
+
+/// Returns the name of the head with the order for `machine`.
+pub fn head(machine: &str) -> String {
+    format!("{HEAD}{}", machine.to_ascii_lowercase())
+}
+
+/// Returns the target of an order to boot `image`.
+pub fn target(image: &str) -> Hash {
+    Hash::of(image.as_bytes())
+}
+
+/// Returns the recent orders whose images exist. `now` is in seconds since 1970.
+pub fn signed(heads: &Heads, now: Option<u64>) -> Orders {
+    let is_stale = |signed_at| now.zip(signed_at).is_some_and(|(now, then)| now.saturating_sub(then) > STALE);
+    let mut recent = heads.below(HEAD).filter(|known| !is_stale(known.signed_at)).peekable();
+    if recent.peek().is_none() {
+        return Orders::new();
+    }
+    let versions =
+        heads.below("version/").filter(|it| it.head.target.is_some()).filter_map(|it| version_of(&it.head));
+    let images =
+        versions.map(|(name, version, _)| format!("{name}@{version}")).chain([LOCAL_DISK.to_owned()]);
+    let images: BTreeMap<Hash, String> =
+        images.filter(|image| is_image(heads, image)).map(|image| (target(&image), image)).collect();
+    let orders = recent.filter_map(|known| {
+        let image = images.get(&known.head.target?)?.clone();
+        Some((known.head.name.clone(), Order { id: Hash::of(&known.bytes), image }))
+    });
+    orders.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use fabric::trust::{DatedHead, Head, KeyDir, Signed};
+
+    use super::*;
+
+    #[test]
+    fn an_order_ends_by_the_calendar_but_not_by_a_clock_that_is_behind() {
+        let directory = tempfile::tempdir().unwrap();
+        let operator = KeyDir::new(directory.path().join("keys")).init("test").unwrap();
+        let (mut heads, then) = (Heads::new(operator.trust_root()), 1_800_000_000);
+        for (machine, image) in [("N1", LOCAL_DISK), ("n2", "removed@1")] {
+            let order = Head { name: head(machine), generation: 1, target: Some(target(image)) };
+            heads
+                .merge(Signed::sign(&operator, &DatedHead::new(order, Some(then))).unwrap().bytes())
+                .unwrap();
+        }
+        for now in [None, Some(0), Some(then), Some(then + LIFETIME.as_secs() + 14 * 3600)] {
+            assert_eq!(signed(&heads, now).into_keys().collect::<Vec<_>>(), [head("n1")], "{now:?}");
+        }
+        assert!(signed(&heads, Some(then + fabric::swarm::MAX_AGE.as_secs())).is_empty());
+    }
+}

@@ -1,0 +1,71 @@
+//! The records that say which [orders](model::foreign::once) to boot once still count.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use fabric::id::Hash;
+use fabric::swarm::{MAX_AGE, NewRecord, RecordError, SwarmHandle};
+use model::foreign::once::{self, LIFETIME, Orders};
+
+/// Topic of the records that activate orders.
+const ACTIVE: u8 = 14;
+/// Topic of the records that end them. They outlast the others.
+const DONE: u8 = 15;
+/// How long a node waits for the records of a new peer, and how often it looks.
+const CATCH_UP: Duration = Duration::from_secs(3);
+const POLL: Duration = Duration::from_millis(100);
+
+/// Returns the orders that wait for their machines.
+pub(crate) async fn pending(swarm: &SwarmHandle) -> Orders {
+    let mut orders = swarm.heads(|heads| once::signed(heads, model::publish::now()));
+    if !orders.is_empty() {
+        let (active, done) = (keys(swarm, ACTIVE).await, keys(swarm, DONE).await);
+        orders.retain(|_, order| active.contains(&key(order.id)) && !done.contains(&key(order.id)));
+    }
+    orders
+}
+
+/// Lets signed orders count.
+pub(crate) async fn activate(swarm: &SwarmHandle, orders: &[Hash]) -> Result<(), RecordError> {
+    write(swarm, ACTIVE, orders, LIFETIME).await
+}
+
+/// Ends an order, because its machine is about to start the image. Returns false if the order does not count.
+pub(crate) async fn finish(swarm: &SwarmHandle, order: Hash) -> Result<bool, RecordError> {
+    // A node that has just joined may have the first record of an order, and not yet the second.
+    let caught_up = async {
+        while !swarm.peers().is_empty() && !swarm.has_all_records().await {
+            tokio::time::sleep(POLL).await;
+        }
+    };
+    let _ = tokio::time::timeout(CATCH_UP, caught_up).await;
+    let counts = pending(swarm).await.values().any(|pending| pending.id == order);
+    if counts {
+        write(swarm, DONE, &[order], MAX_AGE).await?;
+    }
+    Ok(counts)
+}
+
+/// Writes records, and waits until the peers have the last one.
+async fn write(
+    swarm: &SwarmHandle,
+    topic: u8,
+    orders: &[Hash],
+    lifetime: Duration,
+) -> Result<(), RecordError> {
+    let record =
+        |order: &Hash| NewRecord { topic, key: key(*order), value: Vec::new(), lifetime: Some(lifetime) };
+    swarm.put_records(orders.iter().map(record).collect()).await?;
+    if let Some(last) = orders.last() {
+        swarm.confirm_record(topic, key(*last)).await;
+    }
+    Ok(())
+}
+
+fn key(order: Hash) -> Vec<u8> {
+    order.as_bytes().to_vec()
+}
+
+async fn keys(swarm: &SwarmHandle, topic: u8) -> BTreeSet<Vec<u8>> {
+    swarm.records(topic).await.into_iter().map(|record| record.key).collect()
+}

@@ -1,0 +1,173 @@
+//! Serves foreign images: their boot script, their files, and the reports of the machines that start them.
+
+mod script;
+
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::ops::Range;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use fabric::id::{Hash, ObjectId};
+use fabric::trust::Arch;
+use linux::mac::Mac;
+use model::foreign::arguments::Values;
+use model::foreign::{self, once};
+use model::release::find_release;
+use pxe::files::{FileBody, FileError, ServedFile, Slice};
+
+use self::script::Script;
+use super::files::{NodeFiles, field};
+use super::route::Foreign;
+use crate::content::foreign::servable;
+use crate::content::once::{finish, pending};
+use crate::content::relay::Relay;
+use crate::subjects::{ForeignImage, Shared};
+
+/// Bytes that a relayed download reads ahead of its client.
+const AHEAD: usize = 1 << 20;
+
+/// A foreign image that a machine is to boot now.
+pub(super) struct ForeignBoot {
+    image: String,
+    /// The machine's name.
+    name: String,
+    /// The order, if it is for one boot.
+    order: Option<Hash>,
+}
+
+/// A machine that requests a script.
+pub(super) struct Client<'a> {
+    pub(super) address: Ipv4Addr,
+    pub(super) arch: Arch,
+    pub(super) kernel_args: &'a str,
+    /// The HTTP service that it has reached, and those that it may try later.
+    pub(super) server: SocketAddrV4,
+    pub(super) peers: &'a [SocketAddrV4],
+}
+
+impl NodeFiles {
+    /// Returns the foreign image that a machine boots now: that of its order, else that of the configuration.
+    /// `listed` is its name there.
+    pub(super) async fn foreign_boot(&self, listed: Option<&str>, mac: Option<Mac>) -> Option<ForeignBoot> {
+        let name = once::machine(listed, mac);
+        if let Some(order) = pending(&self.catalog.swarm).await.remove(&once::head(&name)) {
+            return Some(ForeignBoot { image: order.image, name, order: Some(order.id) });
+        }
+        let image = self.catalog.read(|choice| choice.foreign_image(listed).map(str::to_owned)).ok()??;
+        Some(ForeignBoot { image, name, order: None })
+    }
+
+    /// Renders the script of a foreign boot.
+    ///
+    /// # Errors
+    /// If this node cannot serve the image now.
+    pub(super) async fn foreign_script(
+        &self,
+        boot: &ForeignBoot,
+        client: &Client<'_>,
+    ) -> anyhow::Result<String> {
+        let swarm = &self.catalog.swarm;
+        self.catalog.read(|choice| choice.check_complete(None))??;
+        let image = if swarm.heads(|heads| foreign::is_local_disk(heads, &boot.image)) {
+            None
+        } else {
+            let id = swarm.heads(|heads| find_release(heads, &boot.image, Some(client.arch)))?;
+            Some(servable(&self.foreign, &self.store, swarm, id).await?)
+        };
+        let id = image.as_ref().map_or_else(foreign::local_disk, |image| image.known.id);
+        let base = format!("http://{}/boot/{id}", client.server);
+        let (url, address) = (format!("{base}/files"), client.address.to_string());
+        let script = Script {
+            title: &boot.image,
+            base: &base,
+            image: image.as_ref().map(|image| (&image.manifest, image.known.release.cmdline.as_str())),
+            values: Values {
+                url: &url,
+                name: &boot.name,
+                address: &address,
+                kernel_args: client.kernel_args,
+            },
+            order: boot.order,
+            peers: client.peers,
+        };
+        Ok(script.render())
+    }
+
+    /// Answers a machine that boots the release `id`. A report reaches the task `boot-steps` as the request's event.
+    pub(crate) async fn foreign(
+        &self,
+        id: ObjectId,
+        request: Foreign<'_>,
+        query: &str,
+    ) -> Result<ServedFile, FileError> {
+        if let Foreign::File(name) = request {
+            return self.foreign_file(id, name);
+        }
+        if let Some(order) = field(query, "order").filter(|_| request == Foreign::Started) {
+            let counted = finish(&self.catalog.swarm, order.parse().map_err(|_| FileError::NotFound)?).await;
+            if !counted.map_err(|error| FileError::Io(error.to_string()))? {
+                return Err(FileError::Forbidden(
+                    "this boot is over or was cancelled; request a new script".into(),
+                ));
+            }
+        }
+        Ok(ServedFile::memory("text/plain", "ok\n"))
+    }
+
+    fn foreign_file(&self, id: ObjectId, name: &str) -> Result<ServedFile, FileError> {
+        let image = self.foreign.read(|all| all.get(&id).cloned()).ok_or(FileError::NotFound)?;
+        // Installers join URLs carelessly.
+        let name = name.split('/').filter(|part| !matches!(*part, "" | ".")).collect::<Vec<_>>().join("/");
+        let range = image.manifest.files.get(&name).ok_or(FileError::NotFound)?.clone();
+        let root = image.known.release.root;
+        let whole = if self.store.blob(&root.blob).is_some_and(|blob| blob.is_complete()) {
+            self.boot_blob(&root)?.body
+        } else {
+            Arc::new(Relayed { relay: self.relay.clone(), image })
+        };
+        let etag = Some(format!("{}-{}-{}", root.blob, range.start, range.end));
+        Ok(ServedFile { content_type: None, etag, body: Arc::new(Part { whole, range }) })
+    }
+}
+
+/// One file within the blob that has all.
+struct Part {
+    whole: Arc<dyn FileBody>,
+    range: Range<u64>,
+}
+
+#[async_trait]
+impl FileBody for Part {
+    fn len(&self) -> u64 {
+        self.range.end - self.range.start
+    }
+
+    async fn slice(&self, range: Range<u64>) -> Result<Slice, FileError> {
+        self.whole.slice(self.range.start + range.start..self.range.start + range.end).await
+    }
+}
+
+/// A blob that other nodes keep.
+#[derive(Clone)]
+struct Relayed {
+    relay: Relay,
+    image: Shared<ForeignImage>,
+}
+
+#[async_trait]
+impl FileBody for Relayed {
+    fn len(&self) -> u64 {
+        self.image.index.size()
+    }
+
+    async fn slice(&self, range: Range<u64>) -> Result<Slice, FileError> {
+        let ((mut writer, reader), Self { relay, image }) = (tokio::io::duplex(AHEAD), self.clone());
+        // Ends when the client disconnects, which closes the pipe, or on a stall, which truncates the response.
+        tokio::spawn(async move {
+            if let Err(error) = relay.copy(&image.index, range, &mut writer).await {
+                tracing::warn!("a download of the image {} broke off: {error:#}", image.known.release.name);
+            }
+        });
+        Ok(Slice::Stream(Box::new(reader)))
+    }
+}

@@ -1,0 +1,101 @@
+//! Renders the iPXE script that boots a foreign image, or the local disk.
+//!
+//! The script loads everything from the node that wrote it, and reports there just before it starts the image. So a
+//! download that fails does not use up an order to boot once. After a failure it requests a new script.
+
+use std::fmt::Write as _;
+use std::net::SocketAddrV4;
+
+use fabric::id::Hash;
+use model::foreign::arguments::Values;
+use model::foreign::{Manifest, STARTING, Start};
+use pxe::http::NO_PROGRESS;
+
+use crate::serve::route::Failure;
+use crate::serve::script::printable;
+
+/// Seconds for which the console shows why an image has failed or ended.
+const PAUSE: u32 = 30;
+
+/// The values in a script.
+pub(super) struct Script<'a> {
+    /// Name and version.
+    pub(super) title: &'a str,
+    /// The URL of the release at this node.
+    pub(super) base: &'a str,
+    /// The manifest and the arguments; `None` for the local disk.
+    pub(super) image: Option<(&'a Manifest, &'a str)>,
+    pub(super) values: Values<'a>,
+    /// The order that this boot ends.
+    pub(super) order: Option<Hash>,
+    /// The nodes to ask for a new script, this one first.
+    pub(super) peers: &'a [SocketAddrV4],
+}
+
+impl Script<'_> {
+    pub(super) fn render(&self) -> String {
+        let (bios, uefi) = match self.image {
+            Some((manifest, arguments)) => {
+                let start = |start: &Option<Start>, failure| {
+                    start.as_ref().map_or_else(|| self.fail(failure), |start| self.start(start, arguments))
+                };
+                (start(&manifest.bios, Failure::NeedsUefi), start(&manifest.uefi, Failure::NeedsBios))
+            }
+            // Only a recent iPXE finds a disk under UEFI. After an error, the firmware tries its next boot option.
+            None => (
+                format!(
+                    "{}sanboot --no-describe --drive 0x80 ||\n{}",
+                    self.report(),
+                    self.fail(Failure::Disk)
+                ),
+                format!("{}sanboot --no-describe --drive 0 ||\nexit 1\n", self.report()),
+            ),
+        };
+        let mut text = format!(
+            "#!ipxe\necho bootfabric: loading {}\nimgfree\niseq ${{platform}} efi && goto uefi ||\n{bios}:uefi\n{uefi}\
+             :failed\n{}:pause\nsleep {PAUSE}\n:again\nimgfree\nsleep 2\n",
+            printable(self.title),
+            self.fail(Failure::Program)
+        );
+        for peer in self.peers.iter().rev() {
+            let _ = writeln!(text, "chain --replace {} http://{peer}/boot.ipxe ||", timeout());
+        }
+        text + "goto again\n"
+    }
+
+    fn start(&self, Start { program, initrds }: &Start, arguments: &str) -> String {
+        let (mut text, url, is_script) = (String::new(), self.values.url, program == Manifest::SCRIPT);
+        for (name, value) in self.values.all().into_iter().filter(|_| is_script) {
+            let _ = writeln!(text, "set bootfabric-{name} {value} ||");
+        }
+        // UEFI kernels find their initrds by these names.
+        let names: String = initrds.iter().map(|name| format!("initrd={name} ")).collect();
+        let arguments = self.values.fill(arguments);
+        let _ = writeln!(text, "kernel {} {url}/{program} {names}{arguments} || goto again", timeout());
+        for name in initrds {
+            let _ = writeln!(text, "initrd {} {url}/{name} || goto again", timeout());
+        }
+        // A script that ends means to return to the firmware.
+        let afterwards = if is_script { "exit" } else { "goto pause" };
+        format!("{text}{}boot || goto failed\n{afterwards}\n", self.report())
+    }
+
+    /// Renders the report that the machine starts. A kernel would get the answer as an initrd, so it is freed.
+    fn report(&self) -> String {
+        let order = self.order.map(|order| format!("?order={order}")).unwrap_or_default();
+        format!(
+            "imgfetch {} --name report {}/started{order} || goto again\nimgfree report\necho {STARTING}\n",
+            timeout(),
+            self.base
+        )
+    }
+
+    fn fail(&self, failure: Failure) -> String {
+        let (base, word, text) = (self.base, failure.word(), failure.text());
+        format!("echo bootfabric: {text}\nimgfetch {} {base}/failed/{word} ||\ngoto pause\n", timeout())
+    }
+}
+
+fn timeout() -> String {
+    format!("--timeout={}", NO_PROGRESS.as_millis())
+}

@@ -1,0 +1,110 @@
+//! Keeps DHCP from offering a file of `loaders` that this node cannot serve, such as one of another node's `up --files`.
+//!
+//! [`MissingFiles`] reads `settings`, `release`, `held`, `members`, `services` and `holders_received`. It writes no
+//! subject: it tells other nodes which of these files this one has, and its DHCP service who has the rest.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fabric::id::Hash;
+use fabric::swarm::SwarmHandle;
+use pxe::dhcp::loader;
+use tokio::time::sleep;
+
+use super::files::loader_names;
+use super::own_files::OwnFiles;
+use super::route::Route;
+use super::signed_image::is_boot_file;
+use crate::content::holders::{self, OWN_FILES};
+use crate::subjects::{ActiveSettings, Member, Reader, Releases, Revision, Services, Shared, any_change};
+use crate::supervisor::{OnFailure, Stops, Task};
+
+/// How often a node with its own files looks whether they have come or gone.
+const POLL: Duration = Duration::from_secs(1);
+
+pub(crate) struct MissingFiles {
+    pub(crate) own: Option<OwnFiles>,
+    pub(crate) swarm: SwarmHandle,
+    pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
+    pub(crate) releases: Releases,
+    pub(crate) members: Reader<Arc<[Member]>>,
+    pub(crate) services: Reader<Services>,
+    pub(crate) holders_received: Reader<Revision>,
+}
+
+impl Task for MissingFiles {
+    const NAME: &'static str = "missing-files";
+    const ON_FAILURE: OnFailure = OnFailure::Restart;
+    const STOPS: Stops = Stops::First;
+
+    async fn run(&mut self) -> anyhow::Result<()> {
+        let mut before = loader::MissingFiles::new();
+        loop {
+            let active = self.settings.known().await;
+            let names = active.configuration.loader_files();
+            let missing = self.locate(&names).await;
+            for (name, _) in missing.iter().filter(|(name, at)| at.is_none() && before.get(*name) != Some(at))
+            {
+                tracing::warn!("no known node has the loader `{name}`, so its machines get no boot file");
+            }
+            if let Some(dhcp) = self.services.get().dhcp {
+                // Fails if the service has ended.
+                let _ = dhcp.handle.set_missing_files(missing.clone()).await;
+            }
+            before = missing;
+            let polls = self.own.is_some();
+            let Self {
+                settings, releases: Releases { own, held }, members, services, holders_received, ..
+            } = self;
+            if names.is_empty() {
+                any_change([settings]).await;
+                continue;
+            }
+            tokio::select! {
+                () = any_change([settings, own, held, members, services, holders_received]) => {}
+                () = sleep(POLL), if polls => {}
+            }
+        }
+    }
+}
+
+impl MissingFiles {
+    /// Announces those of the files that are in this node's directory, and returns those that it cannot serve.
+    async fn locate(&self, names: &BTreeSet<&str>) -> loader::MissingFiles {
+        let (mut held, mut missing) = (BTreeSet::new(), loader::MissingFiles::new());
+        for &written in names {
+            // A client decodes or fills in such a name, so the file that it will request is not known.
+            if written.contains(['%', '$']) {
+                continue;
+            }
+            let name = written.replace('\\', "/").trim_start_matches('/').to_owned();
+            let hash = Hash::of(name.as_bytes());
+            if self.is_own(&name).await {
+                held.insert(hash);
+            } else if !self.is_built_in(&name) {
+                let holders = holders::of(&self.swarm, OWN_FILES, hash).await;
+                missing.insert(written.to_owned(), holders.iter().map(|node| node.address).min());
+            }
+        }
+        holders::announce(&self.swarm, OWN_FILES, &held).await;
+        missing
+    }
+
+    async fn is_own(&self, name: &str) -> bool {
+        let Some(own) = &self.own else { return false };
+        for name in loader_names(name).collect::<Vec<_>>() {
+            if let Ok(Some(_)) = own.open(name).await {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Whether the name is a route, or a loader of an image that is here.
+    fn is_built_in(&self, name: &str) -> bool {
+        !matches!(Route::of(name), Route::File(_))
+            || is_boot_file(name)
+            || loader_names(name).any(|name| self.releases.loader(name).is_some())
+    }
+}

@@ -1,0 +1,220 @@
+//! Real firmware boots foreign images: memtest86+, Debian's installer, a script, and the local disk.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use netlab::{Host, Mac, wait_until};
+use serde_json::{Value, json};
+
+use crate::cluster::assets::RootKind;
+use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE};
+use crate::configuration::operator::has;
+use crate::parts::{User, done, refused, run};
+use crate::released::operator::{Operator, each, get};
+use crate::released::{NEW, last_release};
+
+const MEMTEST: &str = "image add memtest --kernel memtest86+x64.efi --cmdline console=ttyS0,115200";
+/// A part of its screen.
+const TESTING: &str = "Memtest86+ v";
+const PRESEED: &str = "d-i preseed/early_command string echo preseeded on $(cat /proc/cmdline | sed 's/.*marker=//') >/dev/ttyS0\n";
+
+fn mac(number: u8) -> Mac {
+    Mac([0x52, 0x54, 0, 0, 5, number])
+}
+
+/// Copies the foreign programs into `directory`, and runs a shell `script` there.
+fn prepare(directory: &Path, script: &str) {
+    let programs = bootfabric::lab::assets_directory().join("foreign");
+    assert!(programs.is_dir(), "run tests/assets.sh foreign");
+    run(Command::new("sh")
+        .args(["-ec", &format!("cp \"$0\"/* .\n{script}")])
+        .arg(programs)
+        .current_dir(directory));
+}
+
+struct Site {
+    origin: HostNode,
+    client: Host,
+    cluster: Cluster,
+}
+
+impl Site {
+    fn new(boot: Boot, script: &str) -> anyhow::Result<Option<Self>> {
+        let Some(cluster) = Cluster::in_test(NEW.as_ref(), "foreign", RootKind::Busybox, boot)? else {
+            return Ok(None);
+        };
+        prepare(cluster.lab().directory(), script);
+        let origin = cluster.start_host("origin", cluster.make_home("origin")?, &[])?;
+        let client = cluster.lab().host_at("client", "10.77.0.9/22".parse()?, cluster.switch())?;
+        Ok(Some(Self { origin, client, cluster }))
+    }
+
+    fn operate(&self, line: &str) {
+        let words = shlex::split(line).unwrap();
+        let mut command = self.origin.command(&words.iter().map(String::as_str).collect::<Vec<_>>());
+        done(&command.current_dir(self.cluster.lab().directory()).output().unwrap());
+    }
+
+    /// Gives the machines `n1`, `n2` and so on these images.
+    fn assign(&self, images: &[&str]) -> anyhow::Result<()> {
+        let node = |(n, image)| format!("node.n{n} = {{mac = '{}', image = '{image}'}}\n", mac(n));
+        fs::write(
+            self.cluster.lab().directory().join("c.toml"),
+            (1..).zip(images).map(node).collect::<String>(),
+        )?;
+        self.operate("config set --yes c.toml");
+        Ok(())
+    }
+
+    /// Powers a machine on, and waits for a text on its console.
+    fn boot(&self, name: &str, number: u8, text: &str) -> anyhow::Result<MachineNode> {
+        let node = self.cluster.power_on_with(name, Some(mac(number)), 1024)?;
+        node.machine.console().wait_for(text, BOOT_DEADLINE)?;
+        Ok(node)
+    }
+
+    /// Waits until a node shows that the machine `name` runs a foreign image.
+    fn shows(&self, node: std::net::Ipv4Addr, name: &str, image: &str) -> anyhow::Result<()> {
+        let now = || {
+            serde_json::from_slice::<Value>(
+                &get(&self.client, node, &format!("/fleet.json?machine={name}")).ok()?.1,
+            )
+            .ok()
+        };
+        let is_right = |it: &Value| it["machine"]["state"] == "foreign" && it["machine"]["image"] == image;
+        wait_until(image, STEP_DEADLINE, || now().filter(is_right))
+            .with_context(|| format!("{:?}", now()))
+            .map(drop)
+    }
+}
+
+fn from_a_neighbour(boot: Boot) -> anyhow::Result<()> {
+    // The installer comes out of an ISO image, as the guide shows.
+    let iso = "xorriso -as mkisofs -r -o a.iso linux initrd.gz; mkdir iso; bsdtar -xf a.iso -C iso";
+    let Some(site) = Site::new(boot, iso)? else { return Ok(()) };
+    fs::write(site.cluster.lab().directory().join("preseed.cfg"), PRESEED)?;
+    site.operate(MEMTEST);
+    site.operate(
+        "image add installer --kernel iso/linux --initrd iso/initrd.gz --file preseed.cfg --cmdline \
+         'auto=true priority=critical url={url}/preseed.cfg netcfg/no_default_route=true netcfg/get_nameservers= \
+         --- console=ttyS0 quiet marker={name}/{mac}/{netmask}'",
+    );
+    site.assign(&["busybox", "installer"])?;
+    site.operate("boot once memtest n1");
+    let neighbour = site.cluster.power_on_as(&site.origin.direct("neighbour", 5, "")?)?;
+    let address = neighbour.started()?.address;
+    wait_until("the neighbour keeps both images", BOOT_DEADLINE, || {
+        let images = site.origin.status().ok()?.images;
+        (images.iter().filter(|image| image.keepers == 2).count() == 2).then_some(())
+    })?;
+    site.origin.process.kill()?;
+    site.origin.host.delete()?;
+
+    site.boot("testing", 1, TESTING)?.machine.delete()?;
+    site.shows(address, "n1", "memtest 1")?;
+    site.boot("back", 1, RootKind::Busybox.booted_text())?.machine.delete()?;
+    site.boot("installing", 2, &format!("preseeded on n2/{}/255.255.252.0", mac(2)))?;
+    site.shows(address, "n2", "installer 1")
+}
+
+#[test]
+#[ignore = "soak: four boots, one of Debian's installer"]
+fn a_bios_boots_memtest_once_and_an_installer_from_a_neighbour() -> anyhow::Result<()> {
+    from_a_neighbour(Boot::Bios)
+}
+
+#[test]
+#[ignore = "soak: four boots, one of Debian's installer"]
+fn uefi_boots_memtest_once_and_an_installer_from_a_neighbour() -> anyhow::Result<()> {
+    from_a_neighbour(Boot::Uefi)
+}
+
+/// Makes a disk from which both firmwares print a text, a script, and two initrds that need each other.
+const OTHERS: &str = r#"echo 'on the local disk' | mkfs.vfat -m - -C disk 8192
+printf 'echo on the local disk\nsleep 600\n' >grub.cfg; mkdir -p EFI/BOOT
+grub-mkimage -O x86_64-efi -p / -c grub.cfg -o EFI/BOOT/BOOTX64.EFI echo sleep; mcopy -s -i disk EFI ::
+printf '#!ipxe\ndhcp\necho script of ${bootfabric-name}\nchain memtest86+x64.efi console=ttyS0,115200\n' >a.ipxe
+cp /bin/busybox "$0"/../kernel/current/boot/vmlinuz-* .; mv vmlinuz-* vmlinuz; echo busybox | cpio -oH newc | gzip >one
+printf '#!/busybox sh\necho both initrds; /busybox sleep 600\n' >init; chmod +x init; echo init | cpio -oH newc | gzip >two"#;
+
+#[test]
+#[ignore = "soak: ten starts of the firmware"]
+fn both_firmwares_start_the_local_disk_a_script_and_two_initrds() -> anyhow::Result<()> {
+    for (boot, of_efi) in [(Boot::Bios, "the image needs UEFI"), (Boot::Uefi, TESTING)] {
+        let Some(site) = Site::new(boot, OTHERS)? else { return Ok(()) };
+        site.operate("image add script --script a.ipxe --file memtest86+x64.efi");
+        site.operate(
+            "image add two --kernel vmlinuz --initrd one --initrd two --cmdline 'console=ttyS0 quiet'",
+        );
+        site.operate("image add program --efi memtest86+x64.efi --cmdline console=ttyS0,115200");
+        site.assign(&["local-disk", "script", "two", "program"])?;
+
+        let spec =
+            site.cluster.spec("n1").mac(mac(1)).disk(&site.cluster.lab().directory().join("disk")).reboots();
+        let machine = site.cluster.power_on_as(&spec)?.machine;
+        // The lab puts disks before the network.
+        let devices = machine.monitor("qom-list", &json!({ "path": "/machine/peripheral-anon" }))?;
+        let disk = each(&devices).find(|it| it["type"] == "child<virtio-blk-pci>").context("no disk")?;
+        let path = format!("/machine/peripheral-anon/{}", disk["name"].as_str().unwrap());
+        machine.monitor("qom-set", &json!({ "path": path, "property": "bootindex", "value": 9 }))?;
+        machine.monitor("system_reset", &json!({}))?;
+        for text in ["loading local-disk", "on the local disk"] {
+            machine.console().wait_for(text, BOOT_DEADLINE)?;
+        }
+        machine.delete()?;
+        site.shows(site.origin.node.address, "n1", "local-disk")?;
+
+        let machine = site.boot("n2", 2, TESTING)?.machine;
+        ensure!(machine.console().contains("script of n2"));
+        machine.delete()?;
+        site.boot("n3", 3, "both initrds")?.machine.delete()?;
+        site.boot("n4", 4, of_efi)?.machine.delete()?;
+        site.shows(site.origin.node.address, "n2", "script 1")?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "soak: needs the program of the last release"]
+fn a_node_of_the_last_release_sends_a_machine_on() -> anyhow::Result<()> {
+    let Some(site) = Site::new(Boot::Bios, "")? else { return Ok(()) };
+    let (lab, switch) = (site.cluster.lab(), site.cluster.switch());
+    site.operate(MEMTEST);
+    // Whichever node answers, the script comes from the old one.
+    let text = format!(
+        "node.n1 = {{mac = '{}', image = 'memtest', loaders.bios-ipxe = 'http://10.77.0.2/boot.ipxe'}}",
+        mac(1)
+    );
+    fs::write(lab.directory().join("c.toml"), text)?;
+    site.operate("config set --yes c.toml");
+    let old = Operator::new(last_release()?, lab.directory().join("old"))?;
+    fs::rename(site.cluster.make_home("old")?, old.path("home"))?;
+    let _old = old.up_on(&lab.host_at("old", "10.77.0.2/22".parse()?, switch)?)?;
+    let machine = site.boot("n1", 1, TESTING)?.machine;
+    ensure!(machine.console().contains("too old for foreign images"));
+    has(
+        &site.origin.operate(&["boot", "once", "memtest", "n1"]).unwrap_err().to_string(),
+        &["too old", ": old."],
+    );
+    Ok(())
+}
+
+#[test]
+#[ignore = "soak: three starts of the firmware, and a timeout"]
+fn an_unprivileged_user_tries_a_foreign_image() {
+    let user = User::new();
+    prepare(&user.path(""), "");
+    for line in ["init", "secure-boot init", MEMTEST] {
+        done(&user.run(&line.split(' ').collect::<Vec<_>>()));
+    }
+    has(&refused(&user.run(&["lab", "try", "memtest"])), &["--expect"]);
+    let tried = user.run(&["lab", "try", "memtest", "--expect", TESTING]);
+    done(&tried);
+    has(&String::from_utf8_lossy(&tried.stdout), &["memtest works on BIOS and UEFI"]);
+    // Only iPXE prints this.
+    let tried = user.run(&["lab", "try", "memtest", "--expect", "loading memtest", "--patience", "40"]);
+    refused(&tried);
+    has(&String::from_utf8_lossy(&tried.stdout), &["did not print"]);
+}
