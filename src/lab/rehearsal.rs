@@ -70,6 +70,8 @@ pub fn topology(
 
 /// Lines after [`topology`] that give its UEFI machine Secure Boot and a TPM.
 pub const WITH_SECURE_BOOT: &str = "secure-boot = true\ntpm = true\n";
+/// A line after [`topology`] that gives its UEFI machine a graphics card, which EFI programs expect.
+pub const WITH_DISPLAY: &str = "display = true\n";
 
 impl Rehearsal<'_> {
     /// Boots the machines of a lab with [`topology`]. Stops at the first that fails.

@@ -183,6 +183,9 @@ pub struct MachineSection {
     pub(crate) cards: u8,
     /// Their model.
     pub(crate) card: Option<CardModel>,
+    /// Whether it has a graphics card.
+    #[serde(default)]
+    pub(crate) display: bool,
     /// Whether it has a TPM.
     pub(crate) tpm: Option<bool>,
     /// The state of its Secure Boot.

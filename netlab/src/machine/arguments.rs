@@ -87,6 +87,9 @@ pub(super) fn arguments(
         disk(&mut args, number, path, &place(number));
     }
     further_disks(&mut args, hardware, spec.disks.len(), place);
+    if hardware.display {
+        args.add("-device", "VGA,addr=0x1e");
+    }
     if let Some(socket) = &files.tpm {
         args.add("-chardev", &format!("socket,id=tpm,path={}", escaped(socket)));
         args.add("-tpmdev", "emulator,id=tpm,chardev=tpm");

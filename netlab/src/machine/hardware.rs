@@ -41,6 +41,7 @@ pub(super) struct Disk {
 pub struct Hardware {
     pub(super) card: Card,
     pub(super) disks: Vec<Disk>,
+    pub(super) display: bool,
     pub(super) tpm: Option<PathBuf>,
     pub(super) program: Option<(PathBuf, String)>,
 }
@@ -73,6 +74,12 @@ impl Hardware {
     #[must_use]
     pub fn tpm(self, state: &Path) -> Hardware {
         Hardware { tpm: Some(state.into()), ..self }
+    }
+
+    /// Adds a graphics card, whose screen is not shown. Some programs do not start without one.
+    #[must_use]
+    pub fn display(self) -> Hardware {
+        Hardware { display: true, ..self }
     }
 
     /// Lets UEFI firmware start the `program` with these load options, from a boot entry that names no network card.

@@ -16,7 +16,7 @@ use image::versions;
 use lab::boot_watch::Failure;
 use lab::keeper::Keeper;
 use lab::page::{escape, page};
-use lab::rehearsal::{Attempt, Rehearsal, WITH_SECURE_BOOT, topology};
+use lab::rehearsal::{Attempt, Rehearsal, WITH_DISPLAY, WITH_SECURE_BOOT, topology};
 use lab::topology::Topology;
 use lab::topology::devices::{CardModel, Disk, check_disks};
 use lab::topology::needs::{self, Feature};
@@ -231,6 +231,7 @@ fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
     let booted = if args.from.is_some() { &version.name } else { &image };
     let file = work.path().join(TOPOLOGY);
     let text = topology(booted, memory_mib, args.card, &args.disks, &args.health, args.patience);
+    let text = text + if version.is_foreign() { WITH_DISPLAY } else { "" };
     std::fs::write(&file, text + if args.secure_boot { WITH_SECURE_BOOT } else { "" })?;
     prepare::configure(&Topology::of_fabric(&file, &home)?, &home)?;
     if let Some(old) = &args.from {

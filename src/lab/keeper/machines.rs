@@ -51,6 +51,9 @@ impl Keeper {
         }
         let card = text.card.or(self.topology.defaults.card).unwrap_or_default();
         let mut hardware = Hardware::default().card(card.0);
+        if text.display {
+            hardware = hardware.display();
+        }
         if text.tpm.or(self.topology.defaults.tpm) == Some(true) {
             hardware = hardware.tpm(&self.lab.directory().join(format!("{name}.tpm")));
         }
