@@ -177,10 +177,17 @@ fn boot_once(args: &OnceArgs) -> anyhow::Result<()> {
     names.iter().try_for_each(|name| signer.head(once::head(name), Some(once::target(&image))))?;
     // For a rollout, these machines are as good as off.
     let notes = mark::skip_in_rollouts(target, &mut signer, &names, Some(Kind::Off))?;
-    target.publish(&fabric, signer.publication)?;
+    target.publish_quietly(&fabric, signer.publication)?;
+    target.warn_of_reach();
     notes.iter().for_each(|note| eprintln!("{note}"));
     let request = Request::BootOnce { image: image.clone(), machines: machines.clone() };
-    target.node.ask::<()>(&request, Some(TIMEOUT)).context("the machines will boot their own image")?;
+    let may_leave: bool =
+        target.node.ask(&request, Some(TIMEOUT)).context("the machines will boot their own image")?;
+    if !may_leave {
+        eprintln!(
+            "Warning: no other node can serve {image} to these machines yet. Keep this one running until they boot."
+        );
+    }
     if !target.common.json {
         print_line(&format!("{ranges}: the next network boot within 24 hours is {image}"))?;
     }
@@ -206,7 +213,8 @@ fn cancel(args: &RangeArgs) -> anyhow::Result<()> {
         signer.head(head, None)?;
     }
     if !signer.publication.heads.is_empty() {
-        target.publish(&fabric, signer.publication)?;
+        target.publish_quietly(&fabric, signer.publication)?;
+        target.warn_of_reach();
     }
     if target.common.json {
         return target.print_json(&json!({ "machines": names }));

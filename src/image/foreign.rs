@@ -66,6 +66,7 @@ pub fn add(request: &Request, place: &BuildStore, progress: &dyn Progress) -> an
     request.files.iter().try_for_each(|file| files.add_tree(file))?;
     let mut manifest = request.add_programs(&arguments, &mut files, &mut warnings)?;
     if let Some(path) = missing_file(&arguments, &files.names()) {
+        ensure!(path.starts_with('/'), "a slash is missing in the arguments: write {{url}}/{path}");
         bail!("the arguments name {{url}}{path}, which is no file of the image: {}", files.remedy());
     }
     let store = &place.store;
@@ -95,9 +96,10 @@ pub fn add(request: &Request, place: &BuildStore, progress: &dyn Progress) -> an
 
 /// Returns the script that a node which knows no foreign images serves as the kernel.
 /// It fails at such a node, and that node's boot script goes on to the next one.
+/// The URL has no hardware address, because iPXE takes a relative URL with a colon for an absolute one.
 fn forwarder() -> String {
     format!(
-        "#!ipxe\nchain /{FORWARDED}?mac=${{netX/mac}}&uuid=${{uuid}}&arch=${{buildarch}} && exit ||\n\
+        "#!ipxe\nchain --timeout=10000 /{FORWARDED} && exit ||\n\
          echo bootfabric: this node is too old for foreign images\nexit 1\n"
     )
 }
@@ -151,7 +153,7 @@ impl Request {
                 (kernel.bios.then(|| start.clone()), kernel.uefi.then_some(start));
         }
         if let Some(path) = &self.efi {
-            programs::efi(path, self.arch)?;
+            programs::efi(path, self.arch, arguments)?;
             files.add(&manifest.uefi.insert(alone("program.efi")).program, path)?;
         }
         if let Some(path) = &self.script {

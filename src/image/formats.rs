@@ -8,8 +8,8 @@ use crate::archive::Unpacked;
 /// Bytes that tell all formats apart. The mark of an ISO file comes last.
 pub(crate) const HEAD: u64 = 0x8006;
 
-const DISK: &str =
-    "take its root out with `virt-tar-out -a FILE / root.tar`, and give that to `bootfabric image build`";
+const DISK: &str = "take its root out with `guestfish --ro -a FILE -i tar-out / root.tar xattrs:true selinux:true numericowner:true`, \
+    and give that to `bootfabric image build`";
 
 /// A format: the offset of its mark, the mark, its name, and what to do.
 type Format = (usize, &'static [u8], &'static str, &'static str);

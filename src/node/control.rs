@@ -81,6 +81,7 @@ pub enum Request {
         confirm: bool,
     },
     /// Activate signed orders to boot a foreign image once, as soon as this node can serve it.
+    /// The answer says whether the machines can boot it without this node.
     BootOnce {
         /// `NAME@VERSION`, or the local disk.
         image: String,

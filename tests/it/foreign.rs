@@ -148,10 +148,11 @@ fn an_order_counts_for_one_boot_at_every_node_and_status_follows_it() -> anyhow:
     // Loading the script does not use an order up, and a cancelled one starts nothing.
     operator.done("boot once tool N7")?;
     everywhere("host=n7")?;
-    operator.wait("boot ls", |it| *it == json!([{ "name": "n7", "image": "tool@1" }]))?;
+    assert_eq!(operator.json("boot ls")?, json!([{ "name": "n7", "image": "tool@1" }]));
     has(&refused(&operator.run("image rm tool")), &["next boot of n7"]);
     let cancelled = script(&n7, ORIGIN, N7, "host=n7")?;
     operator.done("boot cancel n7")?;
+    assert_eq!(operator.json("boot ls")?, json!([]));
     everywhere("bootfabric.release=")?;
     assert_eq!(get(&n7, ORIGIN, path_in(&cancelled, "/started"))?.0, "403");
 
@@ -172,7 +173,8 @@ fn an_order_counts_for_one_boot_at_every_node_and_status_follows_it() -> anyhow:
     assert_eq!(get(&n7, ORIGIN, path_in(&ordered, "/started"))?.0, "403");
     script(&n7, nodes[1], "02:bf:00:00:00:08", "sanboot")?;
 
-    // A machine that the configuration does not list.
+    // Machines that the configuration does not list. They are the only other keepers.
+    has(&operator.done("boot once tool 10.77.0.2 10.77.0.3")?, &["Keep this one running"]);
     let mac = machines[0].host.mac().to_string();
     operator.done(&format!("boot once local-disk {mac}"))?;
     script(&n7, nodes[1], &mac, "sanboot")?;
@@ -192,7 +194,7 @@ fn a_fabric_that_has_lost_its_records_does_not_repeat_an_installation() -> anyho
     assert_eq!(get(&host, ORIGIN, "/snponly.efi")?.1, fs::read(EFI)?);
     // A foreign image never becomes the default one.
     script(&host, ORIGIN, "02:bf:00:00:00:09", "the fabric has no image")?;
-    operator.done("boot once tool n7")?;
+    has(&operator.done("boot once tool n7")?, &["Keep this one running"]);
     assert_eq!(get(&host, ORIGIN, path_in(&script(&host, ORIGIN, N7, "host=n7")?, "/started"))?.0, "200");
     process.kill()?;
     let _again = operator.up_on(&host)?;

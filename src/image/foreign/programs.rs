@@ -8,9 +8,10 @@ use anyhow::{Context, bail, ensure};
 use fabric::trust::Arch;
 use linux::little_endian::{u16_at, u32_at};
 use model::configuration::saved;
-use model::foreign::arguments::missing_file;
+use model::foreign::arguments::{Values, missing_file};
 
 use super::files::{Files, head};
+use crate::archive::Unpacked;
 use crate::formats::{self, has};
 use crate::inputs::INITRAMFS;
 
@@ -36,6 +37,8 @@ struct Pe {
     subsystem: u16,
     /// Where the last section ends in the file.
     end: u64,
+    /// Whether it is a unified kernel image with its own arguments.
+    has_arguments: bool,
 }
 
 impl Pe {
@@ -52,8 +55,9 @@ impl Pe {
         };
         let sections =
             header.get(24 + usize::from(u16_at(header, 20)?)..)?.chunks(40).take(u16_at(header, 6)?.into());
+        let has_arguments = sections.clone().any(|section| section.starts_with(b".cmdline"));
         let ends = sections.filter_map(|it| Some(u64::from(u32_at(it, 16)?) + u64::from(u32_at(it, 20)?)));
-        Some(Self { machine, subsystem: u16_at(header, 92)?, end: ends.max().unwrap_or(0) })
+        Some(Self { machine, subsystem: u16_at(header, 92)?, end: ends.max().unwrap_or(0), has_arguments })
     }
 }
 
@@ -134,12 +138,18 @@ pub(super) fn initrd(path: &Path) -> anyhow::Result<Option<String>> {
         !is_x86_kernel(&head) && !is_arm_kernel(&head) && Pe::of(&head).is_none(),
         "`{name}` is a kernel or an EFI program: check --initrd"
     );
+    ensure!(!head.trim_ascii_start().starts_with(b"<"), "`{name}` is a web page: download the file itself");
+    // Other errors do not count: a further archive in another format may follow the first.
+    let error =
+        Unpacked::open(path).and_then(Unpacked::finish).err().map(|it| format!("{it:#}").to_lowercase());
+    let is_cut = error.is_some_and(|error| error.contains("unexpected end") || error.contains("cut off"));
+    ensure!(!is_cut, "`{name}` is cut off: download or copy it again");
     Ok((!is_initrd(&head))
         .then(|| format!("`{name}` is neither a cpio archive nor compressed: check --initrd")))
 }
 
 /// Checks an EFI program for `arch`.
-pub(super) fn efi(path: &Path, arch: Arch) -> anyhow::Result<()> {
+pub(super) fn efi(path: &Path, arch: Arch, arguments: &str) -> anyhow::Result<()> {
     let (head, name) = (open(path)?, path.display());
     let remedy = if is_x86_kernel(&head) { "use --kernel" } else { "take the file that ends in .efi" };
     let pe = Pe::of(&head).with_context(|| format!("`{name}` is not an EFI program: {remedy}"))?;
@@ -148,6 +158,11 @@ pub(super) fn efi(path: &Path, arch: Arch) -> anyhow::Result<()> {
         "`{name}` is a driver or a program for Windows: get the EFI application"
     );
     check_machine(path, pe.machine, arch)?;
+    // iPXE always passes a command line, which systemd's stub prefers to its own.
+    ensure!(
+        !pe.has_arguments || !arguments.is_empty(),
+        "iPXE replaces the arguments that are built into `{name}`: repeat them in --cmdline"
+    );
     check_length(path, pe.end)
 }
 
@@ -162,6 +177,7 @@ pub(super) fn script(path: &Path, files: &Files) -> anyhow::Result<String> {
     let mut loaded = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
         let words: Vec<&str> = line.split_whitespace().take_while(|word| !word.starts_with('#')).collect();
+        check_settings(&words.join(" ")).with_context(|| format!("{name}:{number}"))?;
         let commands = words.split(|word| matches!(*word, "||" | "&&" | ";"));
         let relative = commands.filter_map(|words| loaded_file(words, &mut loaded));
         let urls = relative.map(|file| format!(" {{url}}/{}", file.trim_start_matches("./")));
@@ -176,6 +192,18 @@ pub(super) fn script(path: &Path, files: &Files) -> anyhow::Result<String> {
         }
     }
     Ok(format!("{}\n", text.trim()))
+}
+
+/// Refuses a misspelt setting, which iPXE would replace with nothing, and a placeholder of `--cmdline`.
+fn check_settings(line: &str) -> anyhow::Result<()> {
+    let known = Values::EMPTY.all().map(|(name, _)| format!("${{bootfabric-{name}}}"));
+    for rest in line.split("${bootfabric").skip(1) {
+        // A type may follow the name.
+        let setting = format!("${{bootfabric{}}}", rest.split(['}', ':']).next().unwrap_or_default());
+        ensure!(known.contains(&setting), "there is no setting {setting}: use one of {}", known.join(" "));
+    }
+    ensure!(!line.replace("${", "").contains("{url}"), "in a script, write ${{bootfabric-url}} for {{url}}");
+    Ok(())
 }
 
 /// Returns the file that a command loads by a relative name. `loaded` collects the names of iPXE's images, which

@@ -97,6 +97,7 @@ fn describe(event: &Event) -> Option<(String, String)> {
                     format!("loaded {} ({})", stage.replace('-', " "), human_bytes(*bytes))
                 }
                 "running" => format!("running, {} s after its first packet", since_millis / 1000),
+                "foreign" => "starts a foreign image".to_owned(),
                 failed => format!("FAILED: {failed}"),
             };
             machine(mac, line)
@@ -191,6 +192,7 @@ mod tests {
         assert_eq!(line(&stage("02:01", "kernel")), None, "it is repeated");
         assert!(line(&stage("02:02", "kernel")).is_some(), "another machine");
         assert_eq!(line(&stage("02:01", "running")).unwrap(), "02:01  running, 32 s after its first packet");
+        assert_eq!(line(&stage("02:01", "foreign")).unwrap(), "02:01  starts a foreign image");
         let failed = line(&stage("02:01", "kernel: refused: busy")).unwrap();
         assert_eq!(failed, "02:01  FAILED: kernel: refused: busy");
     }

@@ -16,7 +16,8 @@ pub struct Values<'a> {
 }
 
 impl<'a> Values<'a> {
-    const EMPTY: Self = Self { url: "", name: "", address: "", kernel_args: "" };
+    /// No values, for the names of the placeholders.
+    pub const EMPTY: Self = Self { url: "", name: "", address: "", kernel_args: "" };
 
     /// Returns all placeholders with their values. iPXE fills in those that it knows best.
     pub fn all(self) -> [(&'static str, &'a str); 8] {
@@ -60,6 +61,7 @@ pub fn check_placeholders(arguments: &str) -> anyhow::Result<()> {
         "the arguments have `${{` or `{{{{`: write placeholders as {}",
         known()
     );
+    ensure!(!arguments.contains("://{url}"), "{{url}} begins with http:// already: leave that out");
     let words = arguments.split('{').skip(1).filter_map(|part| Some(part.split_once('}')?.0));
     let is_word = |word: &&str| word.chars().all(|c| c.is_ascii_alphabetic() || matches!(c, '-' | '_' | ' '));
     match words.filter(is_word).find(|word| Values::EMPTY.get(word).is_none()) {

@@ -3,40 +3,43 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use fabric::store::Store;
-use fabric::swarm::SwarmHandle;
+use fabric::id::BlobId;
+use fabric::swarm::MemberInfo;
+use linux::mac::Mac;
 use model::foreign::{is_local_disk, once};
 use model::release::find_release;
+use pxe::dhcp::ClientKey;
+use tokio::time::sleep;
 
+use super::status::reader::StatusReader;
 use crate::content;
 use crate::content::foreign::servable;
-use crate::subjects::{ForeignReleases, Reader};
+use crate::content::holders::{self, FOREIGN_FILES};
 
 /// How long nodes may take to find a version that was not in use, and how often this one looks.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(100);
+/// How long the keepers get to fetch such a version before the operator is warned.
+const COPY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Activates the orders for `machines` to boot `image`.
+/// Activates the orders for `machines` to boot `image`. Returns whether they can boot it without this node.
 ///
 /// # Errors
 /// If no node has the image, or an order has been replaced.
-pub(super) async fn activate(
-    images: &Reader<ForeignReleases>,
-    store: &Store,
-    swarm: &SwarmHandle,
-    image: &str,
-    machines: &[String],
-) -> anyhow::Result<()> {
-    if !swarm.heads(|heads| is_local_disk(heads, image)) {
-        let (id, began) = (swarm.heads(|heads| find_release(heads, image, None))?, Instant::now());
-        while let Err(why) = servable(images, store, swarm, id).await {
-            anyhow::ensure!(
-                began.elapsed() < TIMEOUT,
-                "{why}: run `bootfabric up` on the computer that added it"
-            );
-            tokio::time::sleep(POLL).await;
+pub(super) async fn activate(node: &StatusReader, image: &str, machines: &[String]) -> anyhow::Result<bool> {
+    let (swarm, began) = (&node.catalog.swarm, Instant::now());
+    let may_leave = if swarm.heads(|heads| is_local_disk(heads, image)) {
+        node.members.get().iter().any(|member| stays(node, &member.info, machines))
+    } else {
+        let id = swarm.heads(|heads| find_release(heads, image, None))?;
+        loop {
+            match servable(&node.foreign, &node.store, swarm, id).await {
+                Ok(found) => break is_kept(node, found.index.blob(), machines).await,
+                Err(_) if began.elapsed() < TIMEOUT => sleep(POLL).await,
+                Err(why) => anyhow::bail!("{why}: run `bootfabric up` on the computer that added it"),
+            }
         }
-    }
+    };
     let signed = swarm.heads(|heads| once::signed(heads, model::publish::now()));
     let orders = machines.iter().map(|machine| {
         let order = signed.get(&once::head(machine)).filter(|order| order.image == image);
@@ -45,5 +48,27 @@ pub(super) async fn activate(
         })
     });
     let orders = orders.collect::<anyhow::Result<Vec<_>>>()?;
-    Ok(content::once::activate(swarm, &orders).await?)
+    content::once::activate(swarm, &orders).await?;
+    Ok(may_leave)
+}
+
+/// Whether another node that is none of the `machines` has the files of an image, or soon gets them.
+async fn is_kept(node: &StatusReader, files: BlobId, machines: &[String]) -> bool {
+    let began = Instant::now();
+    while !node.members.get().is_empty() && began.elapsed() < COPY_TIMEOUT {
+        let holders = holders::of(&node.catalog.swarm, FOREIGN_FILES, files.0).await;
+        if holders.iter().any(|holder| stays(node, holder, machines)) {
+            return true;
+        }
+        sleep(POLL).await;
+    }
+    false
+}
+
+/// Whether a member is none of the `machines` that are about to reboot.
+fn stays(node: &StatusReader, member: &MemberInfo, machines: &[String]) -> bool {
+    let settings = node.catalog.settings.get();
+    let listed =
+        settings.as_ref().and_then(|it| it.configuration.name_of(member.mac.map(ClientKey::ethernet), None));
+    !machines.contains(&member.name) && !machines.contains(&once::machine(listed, member.mac.map(Mac)))
 }

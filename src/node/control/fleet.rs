@@ -47,6 +47,9 @@ pub enum Refusal {
 pub trait Source: Send + Sync + 'static {
     /// Returns the answer: text for [`Query::Text`], else JSON.
     async fn answer(&self, query: &Query) -> Result<Bytes, Refusal>;
+
+    /// Lets the next answer show a change that an operator has just made.
+    async fn refresh(&self) {}
 }
 
 /// Collects facts.
@@ -147,6 +150,12 @@ fn json(value: &impl Serialize) -> Bytes {
 
 #[async_trait]
 impl<O: Observer> Source for LiveFleet<O> {
+    async fn refresh(&self) {
+        if let Some(model) = self.model.lock().await.as_mut() {
+            model.next_update = Instant::now();
+        }
+    }
+
     async fn answer(&self, query: &Query) -> Result<Bytes, Refusal> {
         match query.clone() {
             Query::Machine { name } => {

@@ -114,9 +114,8 @@ impl Answers {
             Request::Rollouts => answer(to, &outcome(Ok(self.rollouts.list().await))).await,
             Request::NextBoot { image } => answer(to, &outcome(self.planner.next_boot(image).await)).await,
             Request::BootOnce { image, machines } => {
-                let done =
-                    boot_once::activate(&self.status.foreign, &self.store, &self.swarm, &image, &machines)
-                        .await;
+                let done = boot_once::activate(&self.status, &image, &machines).await;
+                self.fleet.refresh().await;
                 answer(to, &outcome(done)).await
             }
             Request::Fabric => {
@@ -124,7 +123,9 @@ impl Answers {
                 answer(to, &outcome(Ok(fabric))).await
             }
             Request::Publish(publication) => {
-                answer(to, &outcome(self.publisher.publish(publication).await)).await
+                let done = self.publisher.publish(publication).await;
+                self.fleet.refresh().await;
+                answer(to, &outcome(done)).await
             }
             Request::Events => {
                 let mut events = self.events.subscribe();

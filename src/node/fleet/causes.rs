@@ -42,7 +42,7 @@ const FOREIGN: [Text; 2] = [
         "Compare the machine's boot mode with `bootfabric image show`, or with the installation.",
     ),
     (
-        "The program itself has failed.",
+        "The program has failed, or its script could not load a file.",
         "Read its console, or try the image with `bootfabric lab try --expect`.",
     ),
 ];

@@ -280,10 +280,6 @@ fn commands(finding: &Finding<'_>, machine: &MachineFacts) -> Vec<Command> {
         }
         _ => Vec::new(),
     };
-    if !machine.next_boot.is_empty() {
-        let purpose = format!("Cancel its boot of {}", machine.next_boot);
-        commands.push(Command::new(&purpose, format!("sudo bootfabric boot cancel {name}")));
-    }
     commands.extend(on_machine("Read the log of its node", "journalctl -u bootfabric"));
     if machine.needs_reboot || machine.behind {
         commands.extend(on_machine("Reboot it", "systemctl reboot"));

@@ -129,6 +129,7 @@ pub fn sentence(machines: &[&Machine], rollouts: &[RolloutSummary], no_responder
     let mut clauses = vec![match (counted().filter(|machine| machine.up).count(), counted().count()) {
         (_, 0) => "No machine has booted yet".to_owned(),
         (1, 1) => "The only machine is up".to_owned(),
+        (_, 1) if counted().all(|it| it.state == State::Foreign) => "No machine runs a node".to_owned(),
         (_, 1) => "The only machine is not up".to_owned(),
         (up, all) if up == all => format!("All {all} machines are up"),
         (up, all) => format!("{up} of {all} machines {} up", if up == 1 { "is" } else { "are" }),

@@ -120,6 +120,9 @@ pub fn explanation(explanation: &Explanation) -> Vec<String> {
     let note = if machine.note.is_empty() { String::new() } else { format!(": {}", machine.note) };
     let mut lines = vec![format!("{}{known}: {}{time}{note}", machine.label(), machine.state.name())];
     lines.push(format!("\n{reached}"));
+    lines.extend(
+        (!machine.next_boot.is_empty()).then(|| format!("Its next network boot is {}.", machine.next_boot)),
+    );
     lines.extend(reached_at.map(|at| format!("Its last step was {} ago.", age(at, *now))));
     lines.extend((!machine.detail.is_empty()).then(|| format!("Reported: {}", machine.detail)));
     if let Some(Log { at, lines: log }) = log {

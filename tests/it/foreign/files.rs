@@ -33,12 +33,18 @@ fn operator(script: &str) -> anyhow::Result<(tempfile::TempDir, Operator)> {
 fn wrong_files_are_refused_when_they_are_added() -> anyhow::Result<()> {
     let (_directory, operator) = operator(
         r"head -c 1000000 vmlinuz >cut; : >empty; mkfifo pipe; mkdir out; ln -s /etc/passwd out/link; put a.iso 32769 CD001
+        head -c 40 initrd.gz >cut.gz; printf '#!ipxe\nchain ${bootfabric_url}/a\n' >typo.ipxe; xz <init >>initrd.gz
         cp a.efi arm.efi; put arm.efi $(($(od -An -tu4 -j60 -N4 a.efi) + 4)) '\144\252'
         printf '#!ipxe\nkernel -n k vmlinuz\ninitrd --timeout 5 initrd.img\nboot\n' >a.ipxe",
     )?;
+    operator.done("image uki --kernel vmlinuz --initrd initrd.gz -o uki.efi")?;
     for (options, words) in [
+        ("--efi uki.efi", "repeat them in --cmdline"),
         ("--kernel loader", "is not a kernel"),
         ("--kernel empty", "is not a kernel"),
+        ("--kernel vmlinuz --initrd cut.gz", "is cut off"),
+        ("--script typo.ipxe", "typo.ipxe:2: there is no setting"),
+        ("--efi a.efi --cmdline http://{url}/", "leave that out"),
         ("--kernel cut", "is cut off"),
         ("--kernel pipe", "not a regular file"),
         ("--kernel a.efi", "use --efi"),

@@ -5,11 +5,11 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use netlab::{Host, Mac, wait_until};
+use netlab::{Hardware, Host, Mac, Machine, wait_until};
 use serde_json::{Value, json};
 
 use crate::cluster::assets::RootKind;
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE};
+use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, STEP_DEADLINE};
 use crate::configuration::operator::has;
 use crate::parts::{User, done, refused, run};
 use crate::released::operator::{Operator, each, get};
@@ -69,10 +69,13 @@ impl Site {
     }
 
     /// Powers a machine on, and waits for a text on its console.
-    fn boot(&self, name: &str, number: u8, text: &str) -> anyhow::Result<MachineNode> {
-        let node = self.cluster.power_on_with(name, Some(mac(number)), 1024)?;
-        node.machine.console().wait_for(text, BOOT_DEADLINE)?;
-        Ok(node)
+    fn boot(&self, name: &str, number: u8, text: &str) -> anyhow::Result<Machine> {
+        let spec = self.cluster.spec(name).mac(mac(number)).memory_mib(1024);
+        // Under UEFI, memtest86+ needs a graphics card.
+        let machine =
+            self.cluster.lab().machine_with(&spec, &Hardware::default().display(), self.cluster.switch())?;
+        machine.console().wait_for(text, BOOT_DEADLINE)?;
+        Ok(machine)
     }
 
     /// Waits until a node shows that the machine `name` runs a foreign image.
@@ -112,9 +115,9 @@ fn from_a_neighbour(boot: Boot) -> anyhow::Result<()> {
     site.origin.process.kill()?;
     site.origin.host.delete()?;
 
-    site.boot("testing", 1, TESTING)?.machine.delete()?;
+    site.boot("testing", 1, TESTING)?.delete()?;
     site.shows(address, "n1", "memtest 1")?;
-    site.boot("back", 1, RootKind::Busybox.booted_text())?.machine.delete()?;
+    site.boot("back", 1, RootKind::Busybox.booted_text())?.delete()?;
     site.boot("installing", 2, &format!("preseeded on n2/{}/255.255.252.0", mac(2)))?;
     site.shows(address, "n2", "installer 1")
 }
@@ -155,7 +158,8 @@ fn both_firmwares_start_the_local_disk_a_script_and_two_initrds() -> anyhow::Res
             site.cluster.spec("n1").mac(mac(1)).disk(&site.cluster.lab().directory().join("disk")).reboots();
         let machine = site.cluster.power_on_as(&spec)?.machine;
         // The lab puts disks before the network.
-        let devices = machine.monitor("qom-list", &json!({ "path": "/machine/peripheral-anon" }))?;
+        let list = || machine.monitor("qom-list", &json!({ "path": "/machine/peripheral-anon" })).ok();
+        let devices = wait_until("the monitor", STEP_DEADLINE, list)?;
         let disk = each(&devices).find(|it| it["type"] == "child<virtio-blk-pci>").context("no disk")?;
         let path = format!("/machine/peripheral-anon/{}", disk["name"].as_str().unwrap());
         machine.monitor("qom-set", &json!({ "path": path, "property": "bootindex", "value": 9 }))?;
@@ -166,11 +170,11 @@ fn both_firmwares_start_the_local_disk_a_script_and_two_initrds() -> anyhow::Res
         machine.delete()?;
         site.shows(site.origin.node.address, "n1", "local-disk")?;
 
-        let machine = site.boot("n2", 2, TESTING)?.machine;
+        let machine = site.boot("n2", 2, TESTING)?;
         ensure!(machine.console().contains("script of n2"));
         machine.delete()?;
-        site.boot("n3", 3, "both initrds")?.machine.delete()?;
-        site.boot("n4", 4, of_efi)?.machine.delete()?;
+        site.boot("n3", 3, "both initrds")?.delete()?;
+        site.boot("n4", 4, of_efi)?.delete()?;
         site.shows(site.origin.node.address, "n2", "script 1")?;
     }
     Ok(())
@@ -192,8 +196,10 @@ fn a_node_of_the_last_release_sends_a_machine_on() -> anyhow::Result<()> {
     let old = Operator::new(last_release()?, lab.directory().join("old"))?;
     fs::rename(site.cluster.make_home("old")?, old.path("home"))?;
     let _old = old.up_on(&lab.host_at("old", "10.77.0.2/22".parse()?, switch)?)?;
-    let machine = site.boot("n1", 1, TESTING)?.machine;
-    ensure!(machine.console().contains("too old for foreign images"));
+    let machine = site.boot("n1", 1, TESTING)?;
+    ensure!(
+        machine.console().contains("http://10.77.0.2/boot.ipxe") && machine.console().contains("/forwarded")
+    );
     has(
         &site.origin.operate(&["boot", "once", "memtest", "n1"]).unwrap_err().to_string(),
         &["too old", ": old."],

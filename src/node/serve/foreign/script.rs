@@ -16,6 +16,8 @@ use crate::serve::script::printable;
 
 /// Seconds for which the console shows why an image has failed or ended.
 const PAUSE: u32 = 30;
+/// Returns to the firmware. UEFI tries its next boot option only after an error, and opens its menu otherwise.
+const NEXT_OPTION: &str = "exit 1";
 
 /// The values in a script.
 pub(super) struct Script<'a> {
@@ -41,14 +43,14 @@ impl Script<'_> {
                 };
                 (start(&manifest.bios, Failure::NeedsUefi), start(&manifest.uefi, Failure::NeedsBios))
             }
-            // Only a recent iPXE finds a disk under UEFI. After an error, the firmware tries its next boot option.
+            // Under UEFI `sanboot` would start a disk's fallback loader, which may change the boot order.
             None => (
                 format!(
                     "{}sanboot --no-describe --drive 0x80 ||\n{}",
                     self.report(),
                     self.fail(Failure::Disk)
                 ),
-                format!("{}sanboot --no-describe --drive 0 ||\nexit 1\n", self.report()),
+                format!("{}{NEXT_OPTION}\n", self.report()),
             ),
         };
         let mut text = format!(
@@ -76,7 +78,7 @@ impl Script<'_> {
             let _ = writeln!(text, "initrd {} {url}/{name} || goto again", timeout());
         }
         // A script that ends means to return to the firmware.
-        let afterwards = if is_script { "exit" } else { "goto pause" };
+        let afterwards = if is_script { NEXT_OPTION } else { "goto pause" };
         format!("{text}{}boot || goto failed\n{afterwards}\n", self.report())
     }
 
