@@ -1,7 +1,7 @@
 //! Keeps DHCP from offering a file of `loaders` that this node cannot serve, such as one of another node's `up --files`.
 //!
 //! [`MissingFiles`] reads `settings`, `release`, `held`, `members`, `services` and `holders_received`. It writes no
-//! subject: it tells other nodes which of these files this one has, and its DHCP service who has the rest.
+//! subject: it tells other nodes which of these files this one has, and its DHCP service where the rest are.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
