@@ -158,8 +158,8 @@ fn both_firmwares_start_the_local_disk_a_script_and_two_initrds() -> anyhow::Res
             site.cluster.spec("n1").mac(mac(1)).disk(&site.cluster.lab().directory().join("disk")).reboots();
         let machine = site.cluster.power_on_as(&spec)?.machine;
         // The lab puts disks before the network.
-        let list = || machine.monitor("qom-list", &json!({ "path": "/machine/peripheral-anon" })).ok();
-        let devices = wait_until("the monitor", STEP_DEADLINE, list)?;
+        machine.console().wait_for("on the local disk", BOOT_DEADLINE)?;
+        let devices = machine.monitor("qom-list", &json!({ "path": "/machine/peripheral-anon" }))?;
         let disk = each(&devices).find(|it| it["type"] == "child<virtio-blk-pci>").context("no disk")?;
         let path = format!("/machine/peripheral-anon/{}", disk["name"].as_str().unwrap());
         machine.monitor("qom-set", &json!({ "path": path, "property": "bootindex", "value": 9 }))?;
