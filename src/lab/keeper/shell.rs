@@ -63,9 +63,10 @@ fn execute_once(machine: &Machine, id: &str, command: &str, within: Duration) ->
         if is_ours(event) && event.is("output") {
             output.extend(event.text("hex").and_then(|hex| hex::decode(hex).ok()).unwrap_or_default());
         }
-        is_ours(event) && event.is("executed")
+        (is_ours(event) && event.is("executed")) || event.is("phase-started")
     };
     let end = events.wait_for("the end of the command", within, is_end)?;
+    ensure!(is_ours(&end), "the machine rebooted before the command ended");
     let status = end.number("status").and_then(|status| i32::try_from(status).ok()).unwrap_or(-1);
     Ok(Answer { status, bytes: end.number("bytes").unwrap_or_default(), output })
 }

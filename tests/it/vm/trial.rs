@@ -44,16 +44,18 @@ exec a -- sh -c 'echo \"it  works\"; cat /proc/cmdline'
 exec a -- sh -c 'busybox date +%Y | busybox grep 2031'
 exec a -- sh -c '! dd if=/dev/zero of=/full bs=1M 2>/dev/null; busybox rm /full'
 exec a -- busybox seq 10000
+exec a -- sh -c ': >/first-boot'
+exec a --within 4m -- sh -c '[ ! -e /first-boot ] || busybox reboot -f'
 power off origin
 exec a -- sh -c '! ping -c 1 -W 1 10.99.0.1'
 power hang a
 power resume a
 exec a -- true
-expect boots a --at-most 1
+expect boots a --at-most 2
 ";
 
 #[test]
-#[ignore = "soak: five boots"]
+#[ignore = "soak: six boots"]
 fn an_unprivileged_user_tries_an_upgrade_and_an_image_that_does_not_fit() {
     if !netlab::ready_or_skip().unwrap() {
         return;
