@@ -82,7 +82,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         return print_json(&answer);
     }
     let unreadable = "the node's status cannot be read: use the program that the node runs";
-    let status = Status::deserialize(&answer).context(unreadable)?;
+    let mut status = Status::deserialize(&answer).context(unreadable)?;
+    long::add_architectures(&mut status.images, &answer);
     let versions = Versions::deserialize(&answer).context(unreadable)?;
     let mut lines = match (!args.long).then(everything) {
         Some(Ok(fleet)) => {

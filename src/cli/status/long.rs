@@ -65,6 +65,16 @@ fn section<T>(title: &str, items: &[T], add: impl Fn(&mut Table, &T)) -> Vec<Str
     [format!("\n{title} ({})", items.len())].into_iter().chain(table.lines()).collect()
 }
 
+/// Appends its architecture to the version of each image, if the node's `answer` has more than one.
+pub(super) fn add_architectures(images: &mut [ImageStatus], answer: &serde_json::Value) {
+    let arch = |number: usize| answer["images"][number]["arch"].as_str().unwrap_or_default();
+    if (1..images.len()).any(|number| arch(number) != arch(0)) {
+        for (number, image) in images.iter_mut().enumerate() {
+            image.version = format!("{} {}", image.version, arch(number));
+        }
+    }
+}
+
 fn images(status: &Status) -> Vec<String> {
     section(
         "images",

@@ -49,7 +49,13 @@ impl StatusReader {
     /// Returns the status as the node sends it.
     pub(crate) async fn json(&self) -> serde_json::Value {
         let members = self.members.get();
-        let mut json = with_versions(&self.status(&members).await, &members);
+        let status = self.status(&members).await;
+        let mut json = with_versions(&status, &members);
+        for (number, image) in status.images.iter().enumerate() {
+            if let Some(known) = self.releases.get(image.release) {
+                json["images"][number]["arch"] = known.release.arch.to_string().into();
+            }
+        }
         identities::add_to_status(&mut json, &self.catalog.swarm).await;
         json
     }
