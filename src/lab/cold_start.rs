@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use fabric::exchange::core::Time;
 use fabric::exchange::sim::{Link, Outcome, Sample, Scenario};
+use model::text::Table;
 use model::units::human_bytes;
 use pxe::http::MAX_DOWNLOADS;
 use serde::Serialize;
@@ -186,44 +187,35 @@ impl Figures {
     /// Formats the figures as a table.
     #[must_use]
     pub fn table(&self) -> String {
-        let row = |name: &str, side: &Side| {
-            format!("{name:<16}{:>16.1} s{:>14.1} s{:>20.1}", side.last_kernel, side.last, side.copies)
-        };
+        let titles = ["since power-on", "all have a kernel", "and the root", "copies from server"];
+        let mut sides = Table::titled(&titles).right(&[1, 2, 3]);
+        for (name, side) in [("bootfabric", &self.fabric), ("central server", &self.central)] {
+            let [kernel, root] = [side.last_kernel, side.last].map(|seconds| format!("{seconds:.1} s"));
+            sides.row(&[&name, &kernel, &root, &format!("{:.1}", side.copies)]);
+        }
+        let mut lines = vec![self.title(), self.assumptions(), String::new()];
+        lines.extend(sides.lines());
+        lines.push(String::new());
+        lines.extend(self.totals().lines());
         let fills_links = self.firmware_rate.saturating_mul(MAX_DOWNLOADS as u64) > self.rate;
-        let warning = fills_links.then(|| FULL_LINKS.to_owned());
-        let lines = [
-            self.title(),
-            self.assumptions(),
-            String::new(),
-            format!(
-                "{:<16}{:>18}{:>16}{:>20}",
-                "since power-on", "all have a kernel", "and the root", "copies from server"
-            ),
-            row("bootfabric", &self.fabric),
-            row("central server", &self.central),
-            String::new(),
-            format!("{:<16}{:.3} times the central server", "time", self.ratio),
-            format!("{:<16}{} of {}", "complete", self.complete, self.nodes),
-            format!("{:<16}{}", "swarm", self.swarm_summary()),
-            format!("{:<16}{:.1} s", "simulated in", self.wall),
-        ];
-        lines.into_iter().chain(warning).collect::<Vec<_>>().join("\n")
+        lines.extend(fills_links.then(|| FULL_LINKS.to_owned()));
+        lines.join("\n")
     }
 
-    fn swarm_summary(&self) -> String {
-        match self.swarm {
-            Some(Swarm { fewest_peers, most_peers, most_sent }) => {
-                format!(
-                    "{fewest_peers} to {most_peers} peers; a node sent {} at most",
-                    human_bytes(most_sent)
-                )
-            }
-            None => format!(
-                "left out: neighbours are random, and all nodes know each other at once\n\
-                 {:<16}(it is simulated up to {MAX_SWARM} machines, with --degree {DIALLED_DEGREE})",
-                ""
-            ),
+    fn totals(&self) -> Table {
+        let mut table = Table::default();
+        let mut add = |name: &str, words: String| table.row(&[&name, &words]);
+        add("time", format!("{:.3} times the central server", self.ratio));
+        add("complete", format!("{} of {}", self.complete, self.nodes));
+        if let Some(Swarm { fewest_peers, most_peers, most_sent }) = self.swarm {
+            let sent = human_bytes(most_sent);
+            add("swarm", format!("{fewest_peers} to {most_peers} peers; a node sent {sent} at most"));
+        } else {
+            add("swarm", "left out: neighbours are random, and all nodes know each other at once".into());
+            add("", format!("(it is simulated up to {MAX_SWARM} machines, with --degree {DIALLED_DEGREE})"));
         }
+        add("simulated in", format!("{:.1} s", self.wall));
+        table
     }
 
     fn title(&self) -> String {

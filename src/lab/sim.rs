@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use fabric::exchange::sim::{Outcome, Scenario};
+use model::text::Table;
 use model::units::human_bytes;
 use serde::Serialize;
 
@@ -133,19 +134,11 @@ impl Figures {
     /// Formats the figures as a table.
     #[must_use]
     pub fn table(&self) -> String {
-        let mut lines =
-            vec![format!("{}; one copy takes {:.1} s", self.setting(), self.bound), String::new()];
-        let row = |name: &str, cells: Vec<String>| format!("{name:<24}{}", cells.concat());
-        lines.push(row(
-            "nodes done",
-            self.percentiles.iter().map(|(percent, _)| format!("{percent:>6} %")).collect(),
-        ));
-        lines.push(row(
-            "time / one copy",
-            self.percentiles.iter().map(|(_, time)| format!("{time:>8.3}")).collect(),
-        ));
-        lines.push(String::new());
-        let mut add = |name: &str, words: String| lines.push(format!("{name:<24}{words}"));
+        let mut table = Table::default();
+        let mut add = |name: &str, words: String| table.row(&[&name, &words]);
+        add("nodes done", self.percentiles.iter().map(|(percent, _)| format!("{percent:>6} %")).collect());
+        add("time / one copy", self.percentiles.iter().map(|(_, time)| format!("{time:>8.3}")).collect());
+        add("", String::new());
         add(
             "last node",
             format!(
@@ -180,7 +173,7 @@ impl Figures {
             add("failed requests", format!("{}, {} peers banned", self.failures, self.bans));
         }
         add("simulated in", format!("{:.1} s, {} steps", self.wall, self.steps));
-        lines.join("\n")
+        format!("{}; one copy takes {:.1} s\n\n{}", self.setting(), self.bound, table.lines().join("\n"))
     }
 
     /// Describes the scenario in one line.

@@ -11,9 +11,10 @@ use config::configuration::system::{Os, System};
 use fabric::id::ObjectId;
 use fabric::trust::{ConfigurationFiles, Settings, Verified};
 use linux::root_dir::{Node, Owner};
+use model::text::Table;
 use operator::publish::Fabric;
 
-use super::super::output::{print_json, print_line};
+use super::super::output::{print_json, print_line, print_table};
 use super::super::target::TargetArgs;
 
 /// Maximum number of fields and names to list.
@@ -128,16 +129,17 @@ pub(super) fn explained(target: &TargetArgs, all: &[Explained], why: bool) -> an
     if target.common.json {
         return print_json(&all);
     }
+    let mut table = Table::default();
     for Explained { field, value, places } in all {
         let value = self::value(value);
         if why {
             let places = places.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-            print_line(&format!("{field:<36} {value:<30} {places}"))?;
+            table.row(&[field, &value, &places]);
         } else {
-            print_line(&format!("{field:<36} {value}"))?;
+            table.row(&[field, &value]);
         }
     }
-    Ok(())
+    print_table(&table)
 }
 
 /// Writes the files that images of all distributions have, so that `system` can be rendered.

@@ -9,6 +9,7 @@ use config::configuration::names::fold;
 use config::configuration::progress::{is_retrying, retried_step};
 use fabric::id::ObjectId;
 use model::settings;
+use model::text::Table;
 use node::control::status::{MachineStatus, Status};
 use node::control::{Request, ask_node};
 use node::own::system::WAITING;
@@ -171,22 +172,23 @@ impl Summary {
             let (names, macs) = alike.entry((*state, self.notes(machine, *state))).or_default();
             if machine.name.is_empty() { macs.push(&machine.mac) } else { names.push(&machine.name) }
         }
-        let lines = alike.into_iter().map(|((_, notes), (names, macs))| {
+        let mut table = Table::indented();
+        for ((_, notes), (names, macs)) in alike {
             let ranges = fold(names);
             let all: Vec<&str> =
                 [ranges.as_str()].into_iter().filter(|it| !it.is_empty()).chain(macs).collect();
-            format!("  {:<20} {notes}", all.join(","))
-        });
-        lines.collect()
+            table.row(&[&all.join(","), &notes]);
+        }
+        if !self.foreign.is_empty() {
+            let names = fold(self.foreign.iter().map(String::as_str));
+            table.row(&[&names, &"not counted: a foreign image takes no configuration"]);
+        }
+        table.lines()
     }
 
     fn print(&self) -> anyhow::Result<()> {
         print_line(&self.headline())?;
         self.lines().iter().try_for_each(|line| print_line(line))?;
-        if !self.foreign.is_empty() {
-            let names = fold(self.foreign.iter().map(String::as_str));
-            print_line(&format!("  {names:<20} not counted: a foreign image takes no configuration"))?;
-        }
         if self.count(&[State::Failed]) > 0 {
             print_line("Run `journalctl -u bootfabric` on a machine to see all its problems in full.")?;
         }
@@ -272,8 +274,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         let retried = summary.machines.iter().map(|(machine, _)| machine);
         let retried =
             retried.filter(|machine| machine.online && is_retrying(&machine.config_problem)).take(1);
-        let retried: String =
-            retried.map(|it| format!("\n  {:<20} {}", it.name, it.config_problem)).collect();
+        let retried: String = retried.map(|it| format!("\n  {}  {}", it.name, it.config_problem)).collect();
         let headline = summary.headline() + &retried;
         if headline != shown {
             eprintln!("{headline}");
@@ -323,10 +324,7 @@ mod tests {
     #[test]
     fn machines_with_the_same_note_share_a_line() {
         let names = (1..=10_000).map(|number| format!("n{number}")).collect();
-        assert_eq!(
-            Summary::new(Vec::new(), &names, 7).lines(),
-            ["  n[1-10000]           offline; never seen"]
-        );
+        assert_eq!(Summary::new(Vec::new(), &names, 7).lines(), ["  n[1-10000]  offline; never seen"]);
     }
 
     #[test]

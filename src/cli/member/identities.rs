@@ -11,6 +11,7 @@ use fabric::id::NodeId;
 use machine::identity::client::identity_of;
 use model::identity::Identity;
 use model::paths::replace_file;
+use model::text::Table;
 use operator::home::Home;
 use operator::members::WaitingStatus;
 use serde_json::Value;
@@ -59,12 +60,14 @@ pub(super) fn ask(waiting: &[&WaitingStatus], port: u16) -> Identities {
 
 /// Returns the section of `status` about running machines whose TPM or UEFI variable cannot be used.
 pub(crate) fn identity_lines(status: &Value) -> Vec<String> {
-    let line = |machine: &Value| {
+    let mut table = Table::indented();
+    for machine in status.get("machines").and_then(Value::as_array).into_iter().flatten() {
         let text = |pointer| machine.pointer(pointer).and_then(Value::as_str).filter(|text| !text.is_empty());
-        Some(format!("  {:<18} {}", text("/name").or(text("/mac"))?, text("/identity/problem")?))
-    };
-    let machines = status.get("machines").and_then(Value::as_array).into_iter().flatten();
-    let mut lines: Vec<String> = machines.filter_map(line).collect();
+        if let Some((name, problem)) = text("/name").or(text("/mac")).zip(text("/identity/problem")) {
+            table.row(&[&name, &problem]);
+        }
+    }
+    let mut lines = table.lines();
     if !lines.is_empty() {
         lines.insert(0, format!("\nWARNING: problems with lasting keys ({})", lines.len()));
     }

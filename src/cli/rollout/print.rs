@@ -2,11 +2,12 @@
 
 use std::fmt::Write as _;
 
+use model::text::Table;
 use model::units::human_seconds;
 use rollout::status::{RolloutMachine, RolloutStatus, Verdict};
 use rollout::{Action, RestartBy, Rollout, State};
 
-use super::super::output::{print_json, print_line};
+use super::super::output::{print_json, print_line, print_table};
 use super::super::target::TargetArgs;
 
 /// Maximum number of waiting machines to list.
@@ -57,16 +58,17 @@ fn machine_lines(known: &RolloutStatus) -> Vec<String> {
         Action::Finished => known.is_pending(machine),
         Action::Go | Action::Hold => known.is_pending(machine) || !machine.state.is_done(),
     };
-    let (mut lines, mut waiting) = (Vec::new(), 0_usize);
+    let (mut table, mut waiting) = (Table::default(), 0_usize);
     for machine in known.machines.iter().filter(is_shown) {
         let waits = matches!(machine.state, State::Waiting | State::Staged)
             && !machine.skipped
             && !known.is_stuck(machine);
         waiting += usize::from(waits);
         if !waits || waiting <= MAX_WAITING {
-            lines.push(line(known, machine));
+            table.row(&[&name(machine), &describe(known, machine)]);
         }
     }
+    let mut lines = table.lines();
     lines.extend((waiting > MAX_WAITING).then(|| format!("{} more are waiting", waiting - MAX_WAITING)));
     lines
 }
@@ -110,7 +112,7 @@ fn remedies(known: &RolloutStatus) -> Vec<String> {
     lines
 }
 
-fn line(known: &RolloutStatus, machine: &RolloutMachine) -> String {
+fn describe(known: &RolloutStatus, machine: &RolloutMachine) -> String {
     let Rollout { from, to, .. } = &known.rollout;
     let time = human_seconds(machine.seconds);
     // Each reboot is silent for a while.
@@ -149,7 +151,7 @@ fn line(known: &RolloutStatus, machine: &RolloutMachine) -> String {
         1 => " (was busy once)".to_owned(),
         times => format!(" (was busy {times} times)"),
     };
-    format!("{:<20} {state}{why}{busy}", name(machine))
+    format!("{state}{why}{busy}")
 }
 
 /// Prints all machines, those with the latest step first.
@@ -164,9 +166,12 @@ pub(super) fn log(target: &TargetArgs, rollouts: &[RolloutStatus]) -> anyhow::Re
         ))?;
         let mut machines: Vec<&RolloutMachine> = known.machines.iter().collect();
         machines.sort_by_key(|machine| machine.seconds);
+        let mut table = Table::indented().right(&[0]);
         for machine in machines {
-            print_line(&format!("  {:>8} ago  {}", human_seconds(machine.seconds), line(known, machine)))?;
+            let age = format!("{} ago", human_seconds(machine.seconds));
+            table.row(&[&age, &name(machine), &describe(known, machine)]);
         }
+        print_table(&table)?;
     }
     Ok(())
 }
@@ -229,7 +234,7 @@ mod tests {
         let text = status(std::slice::from_ref(&known));
         assert!(text.starts_with("compute  debian 6 → 7  ░"), "{text}");
         for part in [
-            "n1                   FAILED, running the old version, for 90 s: not healthy after 600 s",
+            "n1  FAILED, running the old version, for 90 s: not healthy after 600 s",
             "0 of 3 healthy  1 of 2 down",
             "`bootfabric rollout skip n1` continues without n1",
         ] {
@@ -261,7 +266,7 @@ mod tests {
         for (earlier, seconds) in [(false, 5), (true, 600), (false, 601), (true, 601)] {
             let machine =
                 RolloutMachine { state: State::Restarting, earlier, seconds, ..RolloutMachine::default() };
-            assert_eq!(line(&known, &machine).contains("reset it"), seconds > 600, "{earlier} {seconds}");
+            assert_eq!(describe(&known, &machine).contains("reset it"), seconds > 600, "{earlier} {seconds}");
         }
     }
 }

@@ -261,13 +261,13 @@ fn the_summary_of_64_machines_has_a_few_lines() {
     let lines = text::summary(&overview(&facts).sentence, &all.iter().collect::<Vec<_>>(), &[], facts.now);
     let expected = "\
 61 of 64 machines are up; n64 failed in the phase root; n[62-63] went down.
-  n[01-61] running, debian 12
-  n64      failed
-  n[62-63] down
+  n[01-61]  running, debian 12
+  n64       failed
+  n[62-63]  down
 
 needs a person (3)
-  n64      failed in the phase root 5 min ago: no peer
-  n[62-63] went down, the first 8 min ago
+  n64       failed in the phase root 5 min ago: no peer
+  n[62-63]  went down, the first 8 min ago
   `bootfabric explain n64` shows the likely causes";
     assert_eq!(lines.join("\n"), expected);
 }

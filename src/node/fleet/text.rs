@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use model::text::Table;
 use model::units::human_seconds;
 
 use super::explain::{Cause, Command, Explanation, Log};
@@ -11,8 +12,6 @@ use super::{Machine, State, Time, fold_within};
 
 /// Longest list of names in a line, in bytes.
 const NAMES: usize = 200;
-/// Widest column of names. A longer list takes the room of its own line only.
-const COLUMN: usize = 32;
 /// Most problems that are listed.
 const MAX_PROBLEMS: usize = 50;
 /// Lines of a log that an explanation shows.
@@ -20,10 +19,6 @@ const LOG_LINES: usize = 10;
 
 fn age(since: Time, now: Time) -> String {
     human_seconds(now.saturating_sub(since).try_into().unwrap_or(0))
-}
-
-fn width<'a>(names: impl Iterator<Item = &'a str>) -> usize {
-    names.map(str::len).filter(|length| *length <= COLUMN).max().unwrap_or(0)
 }
 
 /// Returns the `sentence`, equal machines as ranges, what needs a person, and the rollouts.
@@ -62,27 +57,27 @@ fn ranges(machines: &[&Machine]) -> Vec<String> {
         };
         groups.entry((*state != State::Running, *state, more)).or_default().push(machine);
     }
-    let rows: Vec<_> = groups.iter().map(|(key, alike)| (fold_within(alike, NAMES), key)).collect();
-    let width = width(rows.iter().map(|(names, _)| names.as_str()));
-    let rows = rows.iter().map(|(names, (_, state, (image, behind, note)))| {
+    let mut table = Table::indented();
+    for ((_, state, (image, behind, note)), alike) in &groups {
         let words = [state.name(), image, if *behind { "behind" } else { "" }, note];
         let words: Vec<&str> = words.into_iter().filter(|word| !word.is_empty()).collect();
-        format!("  {names:<width$} {}", words.join(", "))
-    });
-    rows.collect()
+        table.row(&[&fold_within(alike, NAMES), &words.join(", ")]);
+    }
+    table.lines()
 }
 
 fn problem_lines(problems: &[Problem], now: Time) -> Vec<String> {
     let Some(first) = problems.first() else { return Vec::new() };
     let mut lines = vec![format!("\nneeds a person ({})", problems.iter().map(|it| it.count).sum::<usize>())];
-    let width = width(problems.iter().map(|problem| problem.names.as_str()));
+    let mut table = Table::indented();
     for Problem { names, note, since, detail, count, .. } in problems.iter().take(MAX_PROBLEMS) {
         let when = since.map_or(String::new(), |since| {
             format!("{} {} ago", if *count > 1 { ", the first" } else { "" }, age(since, now))
         });
         let detail = if detail.is_empty() { String::new() } else { format!(": {detail}") };
-        lines.push(format!("  {names:<width$} {note}{when}{detail}"));
+        table.row(&[names, &format!("{note}{when}{detail}")]);
     }
+    lines.extend(table.lines());
     if problems.len() > MAX_PROBLEMS {
         lines.push(format!("  and {} more reasons", problems.len() - MAX_PROBLEMS));
     }
@@ -92,18 +87,16 @@ fn problem_lines(problems: &[Problem], now: Time) -> Vec<String> {
 
 /// Returns one line for each machine.
 pub fn table(machines: &[&Machine], now: Time) -> Vec<String> {
-    let names = width(machines.iter().map(|machine| machine.label()));
-    let systems: Vec<_> = machines.iter().copied().map(system).collect();
-    let images = width(systems.iter().map(String::as_str));
-    let line = |(machine, image): (&&Machine, &String)| {
+    let mut table = Table::indented();
+    for machine in machines {
         let Machine { address, state, since, note, .. } = machine;
         let address = address.map(|address| address.to_string()).unwrap_or_default();
         let time = since.map_or(String::new(), |since| format!(" for {}", age(since, now)));
         let note = if note.is_empty() { String::new() } else { format!(": {note}") };
         let (name, id) = (machine.label(), if machine.id.contains(':') { machine.id.as_str() } else { "" });
-        format!("  {name:<names$} {id:<17} {address:<15} {image:<images$} {}{time}{note}", state.name())
-    };
-    machines.iter().zip(&systems).map(line).collect()
+        table.row(&[&name, &id, &address, &system(machine), &format!("{}{time}{note}", state.name())]);
+    }
+    table.lines()
 }
 
 /// Returns the lines of an explanation, with only the end of its log.
@@ -141,7 +134,10 @@ pub fn explanation(explanation: &Explanation) -> Vec<String> {
         lines.push(format!("  {number}. {cause}\n     {remedy}"));
     }
     lines.extend((!commands.is_empty()).then(|| "\nCommands:".to_owned()));
-    let width = commands.iter().map(|command| command.line.len()).max().unwrap_or(0);
-    lines.extend(commands.iter().map(|Command { purpose, line }| format!("  {line:<width$}  # {purpose}")));
+    let mut table = Table::indented();
+    for Command { purpose, line } in commands {
+        table.row(&[line, &format!("# {purpose}")]);
+    }
+    lines.extend(table.lines());
     lines
 }

@@ -35,9 +35,9 @@ fn status_route_and_metrics_follow_the_machines() -> anyhow::Result<()> {
         cluster.operate(&["config", "set", "--yes", file.to_str().context("a path")?])
     };
     set("")?;
-    prints(origin, &["status"], &["All 3 machines are up.\n", "  m[01-03] running, test 1", "DHCP: "])?;
-    prints(origin, &["status", "--group", "cpu"], &["All 2 machines are up", "m[01-02] running"])?;
-    prints(origin, &["status", "@gpu,m01"], &["m[01,03] running"])?;
+    prints(origin, &["status"], &["All 3 machines are up.\n", "  m[01-03]  running, test 1", "DHCP: "])?;
+    prints(origin, &["status", "--group", "cpu"], &["All 2 machines are up", "m[01-02]  running"])?;
+    prints(origin, &["status", "@gpu,m01"], &["m[01,03]  running"])?;
     let (mac, address) = (machines[0].host.mac().to_string().to_uppercase(), "10.77.0.1");
     for typed in ["M01", "m01,", "m01.Lab.example", &mac, address] {
         prints(origin, &["status", typed], &["The only machine is up", "  m01 "])?;
@@ -89,7 +89,7 @@ fn status_route_and_metrics_follow_the_machines() -> anyhow::Result<()> {
     let mut names = changes["machines"].as_array().into_iter().flatten().map(|machine| &machine["name"]);
     ensure!(changes["full"] == false && names.all(|name| name != "origin"), "{changes}");
     watch.line("m02 went down")?;
-    prints(origin, &["status", "--only", "down"], &["m02 went down ", " s ago"])?;
+    prints(origin, &["status", "--only", "down"], &["m02  went down ", " s ago"])?;
     ensure!(
         get(client, origin, "/fleet.txt")?
             .content

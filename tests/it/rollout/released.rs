@@ -16,7 +16,7 @@ fn new_nodes_complete_a_rollout_that_the_last_release_has_half_done() -> anyhow:
     ensure!(signed.status.success(), "{signed:?}");
     trial.reboot("m01")?;
     trial.reaches("m02", "restarting")?;
-    trial.shows(1, "m02                  drained, waiting for its reboot")?;
+    trial.shows(1, "m02  drained, waiting for its reboot")?;
 
     // One machine is healthy, one is drained, and one waits.
     trial.cluster.program = PROGRAM.into();
