@@ -12,6 +12,8 @@ cd "$(dirname "$0")/../.."
 # An input that needs more memory or time is a finding.
 memory_mib=1024
 input_seconds=20
+# Above the limits of our parsers, such as 8 KiB for an HTTP head.
+input_bytes=20000
 work=target/fuzz
 seeds=tests/fuzz/seeds
 
@@ -48,6 +50,11 @@ row() {
     printf '%-15s %8s %11s %15s %13s  %s\n' "$@"
 }
 
+# Without a sanitizer, libFuzzer sees only resident memory. prlimit also catches a huge buffer that stays untouched.
+limited=(prlimit --data=$((memory_mib << 20)) "$fuzzer" -rss_limit_mb="$memory_mib" -timeout="$input_seconds")
+# libFuzzer handles Ctrl-C, so bash would start the next target.
+trap 'exit 130' INT
+
 code=0
 row target seconds runs "edges at start" "edges at end" result
 for target; do
@@ -55,7 +62,7 @@ for target; do
     log=$work/logs/$target.log
     result=passed
     SECONDS=0
-    FUZZ_TARGET=$target "$fuzzer" -max_total_time="$seconds" -rss_limit_mb="$memory_mib" -timeout="$input_seconds" \
+    FUZZ_TARGET=$target "${limited[@]}" -max_total_time="$seconds" -max_len="$input_bytes" -len_control=0 \
         -print_final_stats=1 -print_funcs=0 -artifact_prefix="$work/findings/$target-" \
         "$work/corpus/$target" "$seeds/$target" &>"$log" || result="FAILED: see $log"
     read -r runs first last input < <(awk '
@@ -66,7 +73,7 @@ for target; do
     row "$target" "$SECONDS" "$runs" "$first" "$last" "$result"
     if [ "$result" != passed ]; then
         code=1
-        [ -z "$input" ] || echo "  Repeat it with: FUZZ_TARGET=$target $fuzzer $input"
+        [ -z "$input" ] || echo "  Repeat it with: FUZZ_TARGET=$target ${limited[*]} $input"
     fi
 done
 exit "$code"
