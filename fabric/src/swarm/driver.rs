@@ -214,6 +214,7 @@ impl Driver {
     /// Says goodbye to all peers and waits a moment for them to receive it.
     async fn farewell(mut self) {
         self.frames.close();
+        self.send_batches(Instant::now());
         self.announce_leaving();
         if let Ok(goodbye) = Frame::Goodbye(Goodbye::Leaving).encode() {
             for session in self.links.sessions.values() {

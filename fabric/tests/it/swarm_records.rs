@@ -3,7 +3,7 @@
 use fabric::id::NodeId;
 use fabric::swarm::{NewRecord, Record, Succession};
 
-use crate::swarm_support::{DEADLINE, Node, Spec, nodes_around_one};
+use crate::swarm_support::{DEADLINE, Node, Spec, head, nodes_around_one, two_peers};
 
 type Value = (NodeId, Vec<u8>, Vec<u8>);
 
@@ -29,6 +29,19 @@ async fn until_records(node: &Node, topic: u8, expected: &[Value]) {
     };
     if tokio::time::timeout(DEADLINE, wait).await.is_err() {
         panic!("{:?} has {:?}", node.id(), values(&node.handle.records(topic).await));
+    }
+}
+
+#[tokio::test]
+async fn what_a_node_writes_just_before_it_stops_reaches_its_peer() {
+    for _ in 0..10 {
+        let (a, b) = two_peers().await;
+        let expected = [(a.id(), vec![1], vec![2])];
+        a.handle.put_heads(&[head("config", None, 1)]).await.unwrap();
+        put(&a, 1, vec![1], vec![2]).await;
+        a.stop().await;
+        until_records(&b, 1, &expected).await;
+        b.until_head("config", 1).await;
     }
 }
 

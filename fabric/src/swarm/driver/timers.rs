@@ -9,6 +9,7 @@ use crate::swarm::SwarmEvent;
 use crate::swarm::frame::Frame;
 use crate::swarm::member::MemberInfo;
 use crate::swarm::membership::Parting;
+use crate::swarm::replicate::BATCH;
 use crate::swarm::watch::Action;
 
 /// Minimum interval between two updates of the member list, per member. When 10,000 machines start together, each of
@@ -45,6 +46,14 @@ impl Driver {
             self.publish_members();
         }
         self.settle_mdns(now);
+    }
+
+    /// Sends the heads and records that wait for others to go with. No other node may have them yet.
+    pub(super) fn send_batches(&mut self, now: Instant) {
+        let actions = self.replication.heads.poll(now + BATCH);
+        self.replicate_heads(actions, now);
+        let actions = self.replication.records.poll(now + BATCH);
+        self.replicate_records(actions, now);
     }
 
     pub(super) fn next_deadline(&self, now: Instant) -> Instant {
