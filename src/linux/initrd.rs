@@ -23,7 +23,9 @@ const PT_LOAD: u32 = 1;
 /// # Errors
 /// If the kernel has kept it, and does not show it.
 pub fn retained(most: u64) -> io::Result<Option<Vec<u8>>> {
-    if !fs::read_to_string("/proc/cmdline")?.split_whitespace().any(|word| word == RETAIN) {
+    if !crate::module_index::rules::parameters(&fs::read_to_string("/proc/cmdline")?)
+        .any(|word| word == RETAIN)
+    {
         return Ok(None);
     }
     let (file, place) = if let Ok(file) = File::open("/sys/firmware/initrd") {

@@ -10,7 +10,7 @@ use linux::mac::Mac;
 use model::names::is_host_name;
 
 use super::draft::{Draft, Entry, Listed, Remarks, Unreadable, number};
-use super::values::{bmc_address, is_secret, kernel_args};
+use super::values::{bmc_address, is_secret, kernel_args, kernel_words};
 pub use columns::Choice;
 use columns::{Column, Columns, address, is_mac};
 
@@ -209,7 +209,7 @@ fn add(draft: &mut Draft, row: &Row, columns: &Columns, bmc_user: Option<&str>) 
     let filled = |column| Some(get(column)).filter(|text| !text.is_empty());
     let mut entries = Vec::from_iter(filled(Column::Rack).map(|rack| draft.rack(line, rack)));
     entries.extend(filled(Column::Image).map(|image| Entry::text("image", image, line)));
-    let words: Vec<String> = get(Column::KernelArgs).split_whitespace().map(str::to_owned).collect();
+    let words = kernel_words(get(Column::KernelArgs));
     entries.extend(kernel_args(&words, line, name, &mut draft.remarks));
     entries.extend(bmc(line, filled, bmc_user, &mut draft.remarks));
     let mut seen = BTreeSet::new();

@@ -68,6 +68,11 @@ pub(super) fn read_address(text: &str) -> Result<(Option<Ipv4Addr>, Option<u8>),
     }
 }
 
+/// Splits kernel arguments as the kernel does, and also at the other kinds of space that spreadsheets have.
+pub(super) fn kernel_words(text: &str) -> Vec<String> {
+    model::kernel_line::words(&text.replace(char::is_whitespace, " ")).map(str::to_owned).collect()
+}
+
 /// Returns the entry for kernel arguments, without those that may be secrets.
 pub(super) fn kernel_args(
     words: &[String],

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnet::Ipv4Net;
 
 use super::draft::{Draft, Entry, Listed, Remarks, Unreadable, number, one_or_many};
-use super::values::{PASSWORD, SECRET, bmc_address, has_login, is_secret, kernel_args};
+use super::values::{PASSWORD, SECRET, bmc_address, has_login, is_secret, kernel_args, kernel_words};
 use super::yaml::{self, Node, Value};
 use crate::configuration::file::field;
 
@@ -92,7 +92,7 @@ impl Layer {
 
     fn words(&self) -> Vec<String> {
         let texts = self.get(&["kernel", "args"]).into_iter().flat_map(|field| &field.texts);
-        texts.flat_map(|text| text.split_whitespace()).map(str::to_owned).collect()
+        texts.flat_map(|text| kernel_words(text)).collect()
     }
 
     /// Reports the fields that nothing has taken, without their values.

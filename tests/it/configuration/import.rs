@@ -206,6 +206,17 @@ fn logins_in_values_stay_out_and_a_fault_costs_only_the_machines_that_have_it() 
 }
 
 #[test]
+fn a_quoted_secret_among_kernel_arguments_stays_out_whole() {
+    let operator = Operator::new();
+    for (name, content) in [
+        ("a.csv", "name,mac,kernel args\nn1,,\"quiet password=\"\"a hunter2\"\"\u{a0}ro\"\n"),
+        ("nodes.conf", "nodes:\n  n1:\n    kernel: {args: 'quiet password=\"a hunter2\" ro'}\n"),
+    ] {
+        has(&import(&operator, name, content).text, &["kernel-args = \"quiet ro\"\n"]);
+    }
+}
+
+#[test]
 fn earlier_layouts_of_warewulf_give_the_same_configuration() {
     let operator = Operator::new();
     let first = "\
