@@ -1,7 +1,7 @@
 //! One small HTTP request for each connection: to another node, or to a program of this machine.
 
 use std::fmt::Display;
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
@@ -29,7 +29,7 @@ impl Get {
         Self { head: format!("{}Authorization: Bearer {token}\r\n", self.head), ..self }
     }
 
-    /// Sends it over `stream`. The caller sets the timeout. If the connection breaks, the body is cut short.
+    /// Sends it over `stream`. The caller sets the timeout.
     pub async fn send(
         &self,
         mut stream: impl AsyncRead + AsyncWrite + Unpin,
@@ -37,9 +37,11 @@ impl Get {
         stream.write_all(format!("{}\r\n", self.head).as_bytes()).await?;
         stream.flush().await?;
         let mut response = Vec::new();
-        // A TLS server may close the connection without notice.
-        let _ = stream.take(self.limit + 1).read_to_end(&mut response).await;
-        self.body(&response)
+        match stream.take(self.limit + 1).read_to_end(&mut response).await {
+            // A TLS server may close the connection without notice.
+            Err(error) if error.kind() != ErrorKind::UnexpectedEof => Err(error.into()),
+            _ => self.body(&response),
+        }
     }
 
     /// Sends it to `address`, and blocks for at most `timeout`.
@@ -66,6 +68,12 @@ impl Get {
         let (head, body) = response.split_once("\r\n\r\n").context("the connection was closed")?;
         let status = head.split(' ').nth(1).unwrap_or_default();
         ensure!(status == "200" || status == "404", "HTTP status {status}");
+        let field = head
+            .lines()
+            .filter_map(|line| line.split_once(':'))
+            .find(|(name, _)| name.eq_ignore_ascii_case("content-length"));
+        let length = field.and_then(|(_, value)| value.trim().parse().ok()).unwrap_or(0);
+        ensure!(body.len() >= length, "the connection was closed after {} of {length} bytes", body.len());
         Ok((status == "200").then(|| body.to_owned()))
     }
 }
@@ -73,6 +81,16 @@ impl Get {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_body_that_is_shorter_than_announced_is_an_error() {
+        let body = |body| {
+            Get::new("", "/", 100)
+                .body(format!("HTTP/1.0 200 OK\r\nContent-Length: 4\r\n\r\n{body}").as_bytes())
+        };
+        assert_eq!(body("a\nb\n").unwrap().unwrap(), "a\nb\n");
+        assert_eq!(body("a\n").unwrap_err().to_string(), "the connection was closed after 2 of 4 bytes");
+    }
 
     #[test]
     fn a_server_that_never_ends_is_cut_off_at_the_limit() {
