@@ -128,12 +128,19 @@ fn anchors(page: &Path) -> BTreeSet<String> {
     prose(page).lines().filter(|line| line.starts_with('#')).map(anchor).collect()
 }
 
+/// Whether `make docs` publishes this file.
+fn is_in_book(file: &Path) -> bool {
+    let parts = ["docs", "CHANGELOG.md"].map(|name| root().join(name).canonicalize().unwrap());
+    file.canonicalize().is_ok_and(|file| parts.iter().any(|part| file.starts_with(part)))
+}
+
 fn broken_links(page: &Path) -> Vec<String> {
     let is_broken = |link: &&str| {
         let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
         let target = if file.is_empty() { page.to_owned() } else { page.with_file_name(file) };
+        let leaves_book = is_in_book(page) && !is_in_book(&target);
         !link.contains("://")
-            && (!target.exists() || !anchor.is_empty() && !anchors(&target).contains(anchor))
+            && (!target.exists() || leaves_book || !anchor.is_empty() && !anchors(&target).contains(anchor))
     };
     prose(page)
         .split("](")
