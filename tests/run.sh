@@ -29,7 +29,9 @@ fi
 # The output of long runs is kept as it appears, so that even a power failure loses only the running tests.
 log=/dev/null skipped=()
 if [ $profile = soak ]; then
-    sources=$(find Cargo.* src fabric pxe netlab tests docs -type f -print0 | sort -z | xargs -0 sha256sum | sha256sum)
+    # Long tests also run what the README and the guides show.
+    inputs=(Cargo.* Makefile README.md build.rs .cargo .config .packaging src fabric pxe netlab tests docs/guide)
+    sources=$(find "${inputs[@]}" -type f -print0 | sort -z | xargs -0 sha256sum | sha256sum)
     log=target/nextest/long-${sources:0:16}.log
     mkdir -p target/nextest
     touch "$log"
@@ -83,7 +85,7 @@ results=$(awk '
 
 echo
 echo "The slowest tests:"
-sort -rn <<<"$results" | awk 'NR <= 10 { printf "%7.0f s  %s %s\n", $1, $3, $4 }'
+sort -rn <<<"$results" | awk 'NF && NR <= 10 { printf "%7.0f s  %s %s\n", $1, $3, $4 }'
 awk -v most="$machine_minutes" '$4 ~ /^vm::/ { minutes += $1 / 60 }
     END { if (minutes > most) printf "\nWarning: tests with virtual machines took %.0f minutes together; the budget is %d.\n", minutes, most }' <<<"$results"
 if grep -q '^[^ ]* retried ' <<<"$results"; then
@@ -92,9 +94,9 @@ if grep -q '^[^ ]* retried ' <<<"$results"; then
     awk '$2 == "retried" { print "  " $3, $4 }' <<<"$results"
 fi
 echo
-awk '{ count[$2]++ } END {
+awk 'NF { count[$2]++; all++ } END {
     printf "%d tests run: %d passed, %d of them after a retry; %d failed\n",
-        NR, count["passed"] + count["retried"], count["retried"], count["failed"] }' <<<"$results"
+        all, count["passed"] + count["retried"], count["retried"], count["failed"] }' <<<"$results"
 # A retry hides a race that strikes one run in three 96 times out of 100.
 if [ -n "${CI:-}" ] && awk '$2 == "retried" && $4 !~ /^vm::/ { found = 1 } END { exit !found }' <<<"$results"; then
     echo "With CI set, only tests with virtual machines may need a retry." >&2
