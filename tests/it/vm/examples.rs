@@ -1,27 +1,39 @@
 //! The examples of `docs/guide/lab.md` run as they are printed.
 
 use std::fs;
-use std::path::Path;
 use std::process::Command;
 
+use crate::manual::files;
 use crate::parts::done;
 
-#[test]
-#[ignore = "soak: six labs with up to six Debians each take half an hour"]
-fn all_examples_of_the_guide_run() {
-    let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/guide/lab");
+const GUIDE: &str = "docs/guide/lab";
+
+fn run(test: &str) {
     let directory = tempfile::tempdir_in("/tmp").unwrap();
-    let files: Vec<_> = fs::read_dir(guide).unwrap().flatten().map(|entry| entry.path()).collect();
-    for file in &files {
-        fs::copy(file, directory.path().join(file.file_name().unwrap())).unwrap();
+    for file in files(GUIDE, "*") {
+        fs::copy(&file, directory.path().join(file.file_name().unwrap())).unwrap();
     }
-    let scripts = files.iter().filter(|file| file.extension().is_some_and(|extension| extension == "steps"));
-    let names = scripts.map(|file| file.file_stem().unwrap().to_string_lossy().into_owned());
-    for name in names {
-        println!("{name}");
-        let (script, topology) = (format!("{name}.steps"), format!("{name}.toml"));
-        let mut run = Command::new(env!("CARGO_BIN_EXE_bootfabric"));
-        run.args(["lab", "run", &script, "--deploy", &topology]).current_dir(directory.path());
-        done(&run.output().unwrap());
-    }
+    let [script, topology] = ["steps", "toml"].map(|ending| format!("{}.{ending}", test.replace('_', "-")));
+    let mut run = Command::new(env!("CARGO_BIN_EXE_bootfabric"));
+    run.args(["lab", "run", &script, "--deploy", &topology]).current_dir(directory.path());
+    done(&run.output().unwrap());
 }
+
+macro_rules! examples {
+    ($($name:ident),*) => {
+        $(
+            #[test]
+            #[ignore = "soak: up to six Debians at once"]
+            fn $name() {
+                run(stringify!($name));
+            }
+        )*
+
+        #[test]
+        fn each_example_has_a_test() {
+            assert_eq!(files(GUIDE, "steps").len(), [$(stringify!($name)),*].len());
+        }
+    };
+}
+
+examples!(bad_release, blackout, one_switch, private, relay, two_racks);
