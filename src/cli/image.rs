@@ -122,6 +122,22 @@ fn default_version(fabric: &Fabric, name: &str, arch: Arch) -> anyhow::Result<St
     versions::version_to_join(fabric, name, arch)?.map_or_else(|| versions::default_version(fabric, name), Ok)
 }
 
+/// Warns if the copy `new` lacks the changes of newer versions, which `selector` has passed over for their architecture.
+fn warn_of_older_source(fabric: &Fabric, selector: &str, source: &Version, new: &str) -> anyhow::Result<()> {
+    let all = versions::list(fabric)?;
+    let mut newer =
+        all.iter().filter(|it| it.name == source.name).take_while(|it| it.version != source.version);
+    if let Some(newer) = newer.find(|it| it.version != new).filter(|_| !selector.contains(['@', '#'])) {
+        eprintln!(
+            "Warning: this is a copy of {}, because {} does not exist for {}.",
+            source.label(),
+            newer.label(),
+            source.arch
+        );
+    }
+    Ok(())
+}
+
 /// Returns the released versions of the image of `new` for the architectures that lack this version.
 fn left_behind<'a>(all: &'a [Version], new: &'a Version) -> impl Iterator<Item = &'a Version> {
     let has_new = |arch: &str| all.iter().any(|it| it.arch == arch && it.label() == new.label());

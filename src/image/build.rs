@@ -322,6 +322,7 @@ fn check_metadata(request: &BuildRequest, arch: Arch) -> anyhow::Result<()> {
     if request.disk {
         cross::only_x86(arch, "installation on a disk", "leave out --disk, and boot from the network")?;
     }
+    cross::check_line(&request.cmdline, arch)?;
     let stand_in = fabric::content::index_bytes(b"stand-in")
         .map(|index| index.reference())
         .map_err(|_| TrustError::Malformed { what: "release" })?;

@@ -7,6 +7,7 @@ use fabric::trust::Arch;
 use linux::tool::ARCH_TEST;
 use linux::{elf, file_head};
 use model::arch::{self, OWN};
+use model::kernel_line::Parsed;
 use object::elf::{EM_AARCH64, EM_X86_64, Machine};
 
 /// The command that lets a computer run programs of another architecture.
@@ -106,6 +107,11 @@ pub fn check_emulator(arch: Arch) -> anyhow::Result<()> {
         arch::debian(arch)
     );
     Ok(())
+}
+
+/// Refuses kernel arguments that would stop every machine of `arch`.
+pub(crate) fn check_line(arguments: &str, arch: Arch) -> anyhow::Result<()> {
+    Parsed::read(arguments).line.disk.check_arch(arch).map_err(anyhow::Error::msg)
 }
 
 /// Refuses a `feature` that only x86-64 has.

@@ -14,7 +14,7 @@ use crate::build_store::BuildStore;
 use crate::kernel::arm64;
 use crate::progress::Progress;
 use crate::root::{Root, RootSource};
-use crate::{Effort, bootable};
+use crate::{Effort, bootable, cross};
 
 /// The changes to an image.
 #[derive(Debug, Clone, Default)]
@@ -64,6 +64,7 @@ pub fn update_with_notes(
     release.cmdline = cmdline.clone();
     // Checked before the long work.
     release.to_payload()?;
+    cross::check_line(&cmdline, release.arch)?;
     let (first_stage, old_root) = (place.existing(&release.first_stage), place.existing(&release.root));
     let kernel = first_stage.as_deref().map(bootable::features).transpose()?.flatten();
     let mut choice = Choice { mode: release.root_mode, notes: Vec::new() };

@@ -42,6 +42,7 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Looks for a store and a root on disks, and checks the target disk of an installation.
 pub(crate) fn disk(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
     let options = boot.line.disk.clone();
+    options.check_arch(model::arch::OWN).map_err(PhaseError::message)?;
     let mut ids = (None, options.store.clone());
     match (&options.root, &options.name) {
         (Some(DiskRoot::Existing(id)), _) => ids.0 = Some(id.clone()),

@@ -78,6 +78,7 @@ fn a_part_for_the_other_architecture_is_refused_with_its_name() -> anyhow::Resul
         (ARM, "arm/root", "deb.toml", "`a.deb` is a package for amd64"),
         (ARM, "arm/root", "typo.toml", "line 2: `arm` is not an architecture"),
         (ARM, "--no-shell", "--disk", "installation on a disk is not supported on aarch64"),
+        (ARM, "--no-shell", "--cmdline bootfabric.disk=serial:A", "remove `bootfabric.disk`"),
         (PARTS, " root", " arm/root", "or build with --arch arm64"),
         (PARTS, " kernel", " arm/kernel", "in arm/kernel is a kernel for 64-bit ARM"),
         (PARTS, " init", " arm/init", "`arm/init` is a program for 64-bit ARM"),
@@ -147,8 +148,11 @@ fn both_architectures_share_the_versions_of_an_image() -> anyhow::Result<()> {
 
     has(&build(&operator, PARTS)?, &["os@2 does not exist for aarch64 yet"]);
     has(&operator.done("image release os")?, &["does not exist for aarch64", "still boot os@1"]);
-    operator.done("image set os --cmdline quiet")?;
-    operator.done("image set os/arm64 --cmdline quiet")?;
+    assert!(!operator.done("image set os --cmdline quiet")?.contains("a copy of"));
+    has(
+        &operator.done("image set os/arm64 --cmdline quiet")?,
+        &["a copy of os@1, because os@2 does not exist for aarch64"],
+    );
     build(&operator, &format!("{ARM} --version 2"))?;
     assert_eq!(released(), json!([["2", "x86_64"], ["1", "aarch64"]]));
     assert_eq!(
@@ -188,6 +192,23 @@ fn a_configuration_is_checked_against_both_releases() -> anyhow::Result<()> {
     has(&check("pc")?, &["fails on aarch64"]);
     has(&check("arm")?, &["fails on x86_64"]);
     has(&check("neither").unwrap_err().to_string(), &["neither"]);
+    Ok(())
+}
+
+#[test]
+fn kernel_arguments_that_install_an_arm64_machine_are_refused() -> anyhow::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let operator = operator(directory.path())?;
+    let why = "installation on a disk is not supported on aarch64";
+    build(&operator, ARM)?;
+    for argument in ["bootfabric.root=disk", "bootfabric.disk=serial:A"] {
+        has(&refused(&operator.run(&format!("image set os --cmdline {argument}"))), &[why]);
+    }
+    fs::write(operator.path("c.toml"), "all.kernel-args = 'bootfabric.root=disk bootfabric.disk=serial:A'")?;
+    has(&operator.done("config check c.toml").unwrap_err().to_string(), &["kernel-args", why]);
+    has(&operator.done("config set --yes c.toml")?, &[why]);
+    build(&operator, PARTS)?;
+    has(&operator.done("config check c.toml")?, &[&format!("fails on aarch64: {why}")]);
     Ok(())
 }
 

@@ -126,7 +126,12 @@ fn open(fabric: &Fabric, release: &Release) -> Option<anyhow::Result<Box<dyn Ima
     // Without it, only the root tells which modules exist.
     let first_stage =
         path(&release.first_stage).and_then(|path| image::first_stage_modules(&path, version).ok());
-    let kernel = trial::Kernel { version: version.clone(), arguments: release.cmdline.clone(), first_stage };
+    let kernel = trial::Kernel {
+        arch: release.arch,
+        version: version.clone(),
+        arguments: release.cmdline.clone(),
+        first_stage,
+    };
     Some(trial::open(&root, kernel))
 }
 

@@ -9,7 +9,7 @@ use super::super::output::print_line;
 use super::super::target::TargetArgs;
 use super::parts::kernel_arguments;
 use super::progress::Bars;
-use super::{add, print_notes, print_what_boots};
+use super::{add, print_notes, print_what_boots, warn_of_older_source};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -33,7 +33,7 @@ pub(super) struct SetArgs {
 pub(super) fn run(args: SetArgs) -> anyhow::Result<()> {
     let operator = args.target.home()?.operator()?;
     let fabric = args.target.open()?;
-    let (_, release) = versions::find_built(&fabric, &args.name)?;
+    let (found, release) = versions::find_built(&fabric, &args.name)?;
     let (build_store, bars) = (BuildStore::create(&fabric)?, Bars::default());
     let changes = Update {
         version: versions::version_after(&fabric, &release)?,
@@ -41,6 +41,7 @@ pub(super) fn run(args: SetArgs) -> anyhow::Result<()> {
         cmdline: args.cmdline,
         root: None,
     };
+    warn_of_older_source(&fabric, &args.name, &found, &changes.version)?;
     let (mut release, notes) = update_with_notes(release, changes, &build_store, &bars)?;
     let id = add(&args.target, &operator, &build_store, &mut release, None, &bars)?;
     if args.target.common.json {

@@ -52,6 +52,7 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
         None => versions::version_after(&fabric, &release)?,
     };
     versions::check_new(&fabric, &found.name, &version, release.arch)?;
+    super::warn_of_older_source(&fabric, &args.name, &found, &version)?;
     // Before the operator's work, which would be lost.
     secure_boot::check(&fabric, &Keys::of(&args.target.home()?), &release.cmdline)?;
     secure_boot::check_parts(&fabric, &release)?;

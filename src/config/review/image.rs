@@ -4,6 +4,7 @@ use std::io::{Seek, Write};
 use std::process::Command;
 use std::sync::Arc;
 
+use fabric::trust::Arch;
 use model::kernel_line::Parsed;
 
 use super::machines::Trials;
@@ -63,6 +64,9 @@ pub trait Image {
     /// Returns its distribution.
     fn os(&self) -> Os;
 
+    /// Returns its architecture.
+    fn arch(&self) -> Arch;
+
     /// Returns its own kernel arguments.
     fn kernel_args(&self) -> &str;
 
@@ -107,11 +111,8 @@ pub(super) fn check<'a>(
                 verdicts.push((kind, of_network(&*image, &interfaces)));
             }
             for (arguments, kind) in kind.by_kernel_args(configuration) {
-                let init = Parsed::read(arguments).line.init.map(|init| init.to_string_lossy().into_owned());
-                if let Some(init) = init.filter(|init| !image.has_program(init)) {
-                    let why =
-                        label(format!("there is no {init}, so the machine cannot boot: correct `init=`"));
-                    findings.problems.push(kind.argument_problem(configuration, places, "init=", why));
+                for (word, why) in that_stop_the_boot(&*image, arguments) {
+                    findings.problems.push(kind.argument_problem(configuration, places, word, label(why)));
                 }
                 verdicts.push((kind, of_built_in_modules(&*image, &system, arguments)));
             }
@@ -137,6 +138,16 @@ pub(super) fn check<'a>(
         let why = format!("not checked against the image {name}: {error:#}");
         Findings { problems: Vec::new(), notes: vec![note(why)] }
     })
+}
+
+/// Finds the kernel `arguments` with which `image` cannot boot. Returns a word of each, and the reason.
+fn that_stop_the_boot(image: &dyn Image, arguments: &str) -> impl Iterator<Item = (&'static str, String)> {
+    let line = Parsed::read(arguments).line;
+    let init = line.init.map(|init| init.to_string_lossy().into_owned());
+    let init = init
+        .filter(|init| !image.has_program(init))
+        .map(|init| ("init=", format!("there is no {init}, so the machine cannot boot: correct `init=`")));
+    init.into_iter().chain(line.disk.check_arch(image.arch()).err().map(|why| ("disk", why)))
 }
 
 /// Checks that an image has the modules and the network manager that `interfaces` need.

@@ -18,6 +18,7 @@ use std::path::Path;
 
 use config::configuration::system::{Os, System};
 use config::review::image::{Image, Module, Verdict};
+use fabric::trust::Arch;
 use linux::root_dir::Node;
 use linux::squashfs::excerpt::Excerpt;
 use model::ports::Ports;
@@ -86,6 +87,10 @@ fn blocked_by(firewall: &str) -> String {
 impl Image for Unpacked {
     fn os(&self) -> Os {
         distribution(self.directory.path())
+    }
+
+    fn arch(&self) -> Arch {
+        self.modules.kernel.arch
     }
 
     fn kernel_args(&self) -> &str {

@@ -1,5 +1,7 @@
 //! Options for disks on the kernel line.
 
+use fabric::trust::Arch;
+
 use super::value::ValueError;
 use crate::disk_name::DiskName;
 
@@ -22,6 +24,21 @@ impl DiskOptions {
     pub fn may_wipe(&self) -> bool {
         let name = self.name.as_ref().and_then(|name| name.parse::<DiskName>().ok());
         self.wipe && name.is_some_and(|name| name.is_stable())
+    }
+
+    /// Checks that a machine of `arch` can do what these options ask for.
+    ///
+    /// # Errors
+    /// If they ask for an installation, which only x86-64 has.
+    pub fn check_arch(&self, arch: Arch) -> Result<(), String> {
+        let installs = self.name.is_some() || self.root == Some(DiskRoot::Install);
+        if installs && arch != Arch::X86_64 {
+            return Err(format!(
+                "installation on a disk is not supported on {arch}: remove `bootfabric.disk` and `bootfabric.root=disk` \
+                 from the kernel arguments"
+            ));
+        }
+        Ok(())
     }
 }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use config::configuration::file::field;
 use config::review::image::{Module, Verdict};
+use fabric::trust::Arch;
 use linux::module_index::{MAX_FILE, ModuleIndex, ModuleName};
 use linux::root_dir::{Node, RootDir};
 use linux::squashfs::excerpt::Excerpt;
@@ -21,6 +22,8 @@ const SETTINGS: [&str; 4] =
 /// What a release says about its kernel.
 #[derive(Debug)]
 pub struct Kernel {
+    /// Its architecture.
+    pub arch: Arch,
     /// What `uname -r` prints.
     pub version: String,
     /// The release's own arguments.
