@@ -94,11 +94,20 @@ impl<'a> Section<'a> {
     }
 }
 
-/// Returns the path of the field `name` below `path`.
+/// Returns the path of the field `name` below `path`, as a key of TOML in which every character is visible.
 pub fn field(path: &str, name: &str) -> String {
     let dot = if path.is_empty() { "" } else { "." };
     let is_bare = !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b));
-    if is_bare { format!("{path}{dot}{name}") } else { format!("{path}{dot}\"{}\"", name.escape_debug()) }
+    if is_bare {
+        return format!("{path}{dot}{name}");
+    }
+    let escaped = name.chars().map(|c| match c {
+        '"' | '\\' | '\t' | '\n' | '\r' => c.escape_debug().to_string(),
+        _ if c == '\'' || c.escape_debug().len() == 1 => c.to_string(),
+        ..='\u{ffff}' => format!("\\u{:04x}", u32::from(c)),
+        _ => format!("\\U{:08x}", u32::from(c)),
+    });
+    format!("{path}{dot}\"{}\"", escaped.collect::<String>())
 }
 
 struct Reader {
@@ -339,5 +348,19 @@ impl<'de, T: TryFrom<String, Error: fmt::Display>> Deserialize<'de> for OneOrMan
             }
         }
         from.deserialize_any(Reader(std::marker::PhantomData))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn toml_reads_the_name_of_a_field_back() {
+        for name in ["", "it's", "a.b \"c\" \\", "\t\r\n\0\u{7f}", "é\u{202e}", "\u{301}", "\u{e0001}"] {
+            let table: toml::Table = toml::from_str(&format!("{} = 1", field("", name))).unwrap();
+            assert_eq!(table.keys().collect::<Vec<_>>(), [name]);
+        }
+        assert_eq!(field("vars", "é\u{200b}"), r#"vars."é\u200b""#);
     }
 }
