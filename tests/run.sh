@@ -5,7 +5,7 @@
 #
 # Long tests are marked `ignored`. --soak runs all of them, --verify those in tests/verify.txt, and --rest the others.
 # --continue leaves out the long tests that have passed on the same sources.
-# Further arguments go to `cargo nextest run`, for example the name of a test.
+# Further arguments go to `cargo nextest run`, for example the name of a test. Its -E adds tests to the selection.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 PATH=$PATH:/usr/sbin:/sbin:${BOOTFABRIC_ASSETS:-${XDG_CACHE_HOME:-$HOME/.cache}/bootfabric}/servers/bin
@@ -15,19 +15,20 @@ machine_minutes=30
 
 profile=default
 selection=()
+filter=
 if [[ ${1:-} =~ ^--(soak|verify|rest)$ ]]; then
     profile=soak
     selection=(--run-ignored only)
     machine_minutes=240
     promises=$(sed -n 's/^[^#].*/test(=&)/p' tests/verify.txt | paste -sd '|')
     case $1 in
-        --verify) selection+=(-E "$promises") ;;
-        --rest) selection+=(-E "not ($promises)") ;;
+        --verify) filter=$promises ;;
+        --rest) filter="not ($promises)" ;;
     esac
     shift
 fi
 # The output of long runs is kept as it appears, so that even a power failure loses only the running tests.
-log=/dev/null skipped=()
+log=/dev/null
 if [ $profile = soak ]; then
     # Long tests also run what the README and the guides show.
     inputs=(Cargo.* Makefile README.md build.rs .cargo .config .packaging src fabric pxe netlab tests docs/guide)
@@ -38,11 +39,16 @@ if [ $profile = soak ]; then
 fi
 if [ "${1:-}" = --continue ]; then
     shift
-    mapfile -t skipped < <(awk '$2 ~ /^\[/ && $1 ~ /^[A-Z]+$/ && $1 != "SLOW" { last[$NF] = $1 }
-        END { for (test in last) if (last[test] ~ /^(PASS|LEAK)$/) print "--skip\n" test }' "$log")
-    echo "$((${#skipped[@]} / 2)) tests have passed on these sources, and do not run again."
-    [ ${#skipped[@]} = 0 ] || skipped=(--no-tests pass -- --exact "${skipped[@]}")
+    mapfile -t passed < <(awk '$2 ~ /^\[/ && $1 ~ /^[A-Z]+$/ && $1 != "SLOW" { last[$NF] = $1 }
+        END { for (test in last) if (last[test] ~ /^(PASS|LEAK)$/) print test }' "$log")
+    echo "${#passed[@]} tests have passed on these sources, and do not run again."
+    # nextest ignores `--exact --skip NAME` unless a name is selected too.
+    if [ ${#passed[@]} != 0 ]; then
+        filter="(${filter:-all()}) & not ($(printf 'test(=%s)\n' "${passed[@]}" | paste -sd '|'))"
+        selection+=(--no-tests pass)
+    fi
 fi
+[ -z "$filter" ] || selection+=(-E "$filter")
 if [ "$(id -u)" != 0 ]; then
     echo "The tests make network namespaces and need root: run 'sudo -E make test'." >&2
     exit 1
@@ -64,7 +70,7 @@ system_before=$(system)
 report=target/nextest/$profile/junit.xml
 rm -f "$report"
 code=0
-run=(cargo nextest run --profile "$profile" --cargo-profile ci --workspace "${selection[@]}" "$@" "${skipped[@]}")
+run=(cargo nextest run --profile "$profile" --cargo-profile ci --workspace "${selection[@]}" "$@")
 if [ $profile = soak ]; then
     CARGO_TERM_COLOR=never "${run[@]}" 2>&1 | tee -ia "$log" || code=$?
 else
