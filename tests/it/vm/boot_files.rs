@@ -261,6 +261,8 @@ impl BootFiles for OneFile {
 #[derive(Debug, Clone, Copy)]
 struct Times {
     asked: Duration,
+    /// When it sent the request that was served.
+    asked_last: Duration,
     first_byte: Duration,
     done: Duration,
 }
@@ -317,7 +319,7 @@ fn crowd(name: &str, bytes: u64) -> anyhow::Result<()> {
             .collect()
     });
     drop(runtime);
-    let mut times = times?;
+    let times = times?;
     let total = times.iter().map(|one| one.done).max().context("nobody finished")?;
     #[expect(clippy::cast_precision_loss, reason = "a share")]
     let share = (bytes * u64::from(CROWD) * 8) as f64 / (LINK_BIT as f64 * total.as_secs_f64());
@@ -336,11 +338,19 @@ fn crowd(name: &str, bytes: u64) -> anyhow::Result<()> {
         );
     }
     // Clients are served in the order in which they came, apart from those that are served at once.
-    times.sort_by_key(|one| one.asked);
-    let mut order: Vec<_> = (0..times.len()).collect();
-    order.sort_by_key(|&at| times.get(at).map(|one| one.first_byte));
-    let displaced = order.iter().enumerate().map(|(served, &asked)| served.abs_diff(asked)).max();
-    ensure!(displaced <= Some(MAX_DOWNLOADS), "a client was {displaced:?} places from its turn");
+    // A free slot does not wait for a client that pauses between two requests, or whose request is still on its way.
+    let passes = |later: &Times, earlier: &Times| {
+        let waiting = earlier.asked_last + Duration::from_secs(1)..earlier.first_byte;
+        earlier.asked < later.asked && waiting.contains(&later.first_byte)
+    };
+    for one in &times {
+        let passed = times.iter().filter(|other| passes(one, other)).count();
+        let passed_by = times.iter().filter(|other| passes(other, one)).count();
+        ensure!(
+            passed.max(passed_by) <= MAX_DOWNLOADS,
+            "{one:?} passed {passed} clients, and {passed_by} passed it"
+        );
+    }
     Ok(())
 }
 
@@ -370,6 +380,7 @@ fn boot(
     let mut query = "";
     let mut pause = 0;
     while began.elapsed() < DEADLINE {
+        let asked_last = began.elapsed();
         let (status, mut answer) = ask(source, server, query)?;
         let _ = answered.send(());
         match status.as_str() {
@@ -377,7 +388,7 @@ fn boot(
                 let first_byte = began.elapsed();
                 let got = std::io::copy(&mut answer.by_ref().take(bytes), &mut std::io::sink())?;
                 ensure!(got == bytes, "only {got} bytes came");
-                return Ok(Times { asked, first_byte, done: began.elapsed() });
+                return Ok(Times { asked, asked_last, first_byte, done: began.elapsed() });
             }
             "503" if query.is_empty() => query = "?wait=25",
             "503" => {
