@@ -305,8 +305,10 @@ fn fourth_of_four(name: &'static str, mode: &str) -> anyhow::Result<Option<u64>>
     };
     let share = machine.events().wait_for("its share", PATIENCE, down)?;
     bench.debian.sound(&machine)?;
+    // The node frees the memory some seconds after the event. Until then the blob is whole, and not in `partial`.
     let room = format!(
-        "for n in $(seq 100); do [ $(du -sk /run/bootfabric/store/partial | cut -f1) -lt {} ] && break; sleep 0.2; done",
+        "for n in $(seq 60); do [ \"$(du -k /run/bootfabric/store/partial/{}.data | cut -f1)\" -lt {} ] && exit; sleep 1; done; false",
+        share.value["blob"].as_str().context("the event names no blob")?,
         share.number("held").unwrap_or(0) / 1000
     );
     bench.debian.ssh(&machine, &room)?;
