@@ -319,7 +319,7 @@ fn crowd(name: &str, bytes: u64) -> anyhow::Result<()> {
             .collect()
     });
     drop(runtime);
-    let times = times?;
+    let mut times = times?;
     let total = times.iter().map(|one| one.done).max().context("nobody finished")?;
     #[expect(clippy::cast_precision_loss, reason = "a share")]
     let share = (bytes * u64::from(CROWD) * 8) as f64 / (LINK_BIT as f64 * total.as_secs_f64());
@@ -338,6 +338,14 @@ fn crowd(name: &str, bytes: u64) -> anyhow::Result<()> {
         );
     }
     // Clients are served in the order in which they came, apart from those that are served at once.
+    times.sort_by_key(|one| one.asked);
+    let mut order: Vec<_> = (0..times.len()).collect();
+    order.sort_by_key(|&at| times.get(at).map(|one| one.first_byte));
+    let displaced = order.iter().enumerate().map(|(served, &asked)| served.abs_diff(asked)).max();
+    // A client pauses only after a whole `?wait=25`.
+    if waited < Duration::from_secs(25) {
+        ensure!(displaced <= Some(MAX_DOWNLOADS), "a client was {displaced:?} places from its turn");
+    }
     // A free slot does not wait for a client that pauses between two requests, or whose request is still on its way.
     let passes = |later: &Times, earlier: &Times| {
         let waiting = earlier.asked_last + Duration::from_secs(1)..earlier.first_byte;
