@@ -27,7 +27,8 @@ fn numbers(dice: &mut Dice) -> String {
 fn list(dice: &mut Dice, number: u8) -> String {
     let prefix = String::from_iter([b'a' + number / 26, b'a' + number % 26].map(char::from));
     let pattern = |dice: &mut Dice, stem: &str| match dice.below(5) {
-        0 => format!("{prefix}{stem}{}", dice.pick(&["", "1", "007"])),
+        // No host name ends with a dash.
+        0 => format!("{prefix}{stem}{}", dice.pick(&["", "1", "007"])).trim_end_matches('-').to_owned(),
         1 => format!("{prefix}{stem}{}{}{}", numbers(dice), dice.pick(&["n", "-", "-x"]), numbers(dice)),
         _ => format!("{prefix}{stem}{}{}", numbers(dice), dice.pick(&["", "", "-ib", "b2"])),
     };
