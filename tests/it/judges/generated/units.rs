@@ -71,7 +71,9 @@ pub(super) fn run(seeds: Seeds) -> anyhow::Result<()> {
         let (valid, invalid): (Vec<_>, Vec<_>) = units.into_iter().partition(|unit| {
             let said =
                 printed(Command::new("systemctl").arg("--root").arg(trial.root()).args(["enable", unit]));
-            said.is_ok_and(|said| !said.contains("Failed"))
+            // It ignores a missing unit in `Also=`, but reports that as a failure too.
+            let is_refusal = |line: &str| line.contains("Failed") && !line.contains("auxiliary unit");
+            said.is_ok_and(|said| !said.lines().any(is_refusal))
         });
         let problems = Image::new(&files)?.configure(&enabled(&invalid))?.concat();
         for unit in &invalid {
