@@ -425,10 +425,23 @@ impl MachineNode {
     /// Waits until the blob with this role is complete, and returns its sources.
     ///
     /// # Errors
-    /// If it does not come within [`BOOT_DEADLINE`].
+    /// If it does not grow for [`BOOT_DEADLINE`]. The whole download may take longer on a busy computer.
     pub fn complete(&self, role: &str) -> anyhow::Result<Vec<Source>> {
-        let wanted = |event: &netlab::Event| event.is("blob-complete") && event.text("role") == Some(role);
-        let event = self.events().wait_for(&format!("{role} complete"), BOOT_DEADLINE, wanted)?;
+        let mut received = None;
+        let event = loop {
+            let before = received;
+            let wanted = |event: &netlab::Event| {
+                let is_of_blob = event.text("role") == Some(role);
+                if is_of_blob && event.is("progress") {
+                    received = received.max(event.number("bytes"));
+                }
+                is_of_blob && event.is("blob-complete")
+            };
+            match self.events().wait_for(&format!("{role} complete"), BOOT_DEADLINE, wanted) {
+                Err(netlab::Error::Timeout { .. }) if received > before => {}
+                result => break result?,
+            }
+        };
         match parse(&event)? {
             Event::BlobComplete { sources, .. } => Ok(sources),
             other => anyhow::bail!("unexpected {other:?}"),

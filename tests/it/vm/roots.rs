@@ -493,8 +493,12 @@ fn fill(bench: &Debian, machine: &MachineNode) -> anyhow::Result<()> {
 
 /// Makes more files than a filesystem with a fixed number of inodes would take.
 fn many_files(bench: &Debian, machine: &MachineNode) -> anyhow::Result<()> {
-    let script = "mkdir /root/many && cd /root/many && seq 1 60000 | xargs touch && ls -f | wc -l && echo more >/root/one";
-    let count = bench.ssh(machine, script)?.parse::<u64>()?;
+    bench.ssh(machine, "mkdir /root/many")?;
+    // Each part has its own deadline.
+    for part in 1..=6 {
+        bench.ssh(machine, &format!("cd /root/many && seq -f {part}-%g 10000 | xargs touch"))?;
+    }
+    let count = bench.ssh(machine, "ls -f /root/many | wc -l && echo more >/root/one")?.parse::<u64>()?;
     ensure!(count >= 60_000, "{count} files");
     bench.log(&format!("{count} files made"));
     Ok(())
