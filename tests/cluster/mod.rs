@@ -425,7 +425,7 @@ impl MachineNode {
     /// Waits until the blob with this role is complete, and returns its sources.
     ///
     /// # Errors
-    /// If it does not grow for [`BOOT_DEADLINE`]. The whole download may take longer on a busy computer.
+    /// If it has not grown since the last check. The checks are [`BOOT_DEADLINE`] apart.
     pub fn complete(&self, role: &str) -> anyhow::Result<Vec<Source>> {
         let mut received = None;
         let event = loop {

@@ -346,14 +346,15 @@ fn a_machine_with_2_gb_runs_an_image_of_10_gb() -> anyhow::Result<()> {
     let booted = bench.ssh(&machine, "cat /run/bootfabric/lazy/cache/* | wc -c")?;
     bench.log(&format!("the boot has fetched {booted} bytes"));
     // More than its memory, from the end of the file. Each part has its own deadline.
-    for first in (7400..9600).step_by(440) {
-        let script = format!("dd if={FILLER} bs=1M skip={first} count=440 status=none | cksum");
+    let part_mib = 440;
+    for first in (7400..9600).step_by(part_mib) {
+        let script = format!("dd if={FILLER} bs=1M skip={first} count={part_mib} status=none | cksum");
         let read = bench.ssh(&machine, &script)?;
         let mut cksum = Command::new("cksum")
             .stdin(std::process::Stdio::piped())
             .stdout(std::process::Stdio::piped())
             .spawn()?;
-        (first..first + 440).try_for_each(|number| {
+        (first..first + part_mib).try_for_each(|number| {
             cksum.stdin.as_mut().context("no input")?.write_all(&noise(number)).context("cksum")
         })?;
         ensure!(read == String::from_utf8(cksum.wait_with_output()?.stdout)?.trim(), "{script}: {read}");
