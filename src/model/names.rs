@@ -2,6 +2,9 @@
 
 use fabric::trust::Head;
 
+/// What [`is_host_name`] accepts, for error messages.
+pub const HOST_NAME_RULE: &str = "1 to 63 letters, digits and dashes, with no dash at either end";
+
 /// Whether `name` is a valid host name (RFC 1123 section 2.1).
 pub fn is_host_name(name: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
+use model::names::HOST_NAME_RULE;
 use toml::Spanned;
 
 use super::Configuration;
@@ -46,7 +47,7 @@ pub(super) fn check(
             let why = match taken.insert(key(name, address), address).filter(|other| *other != address) {
                 _ if words::domain(name).is_err() => {
                     format!(
-                        "`{}` is not a host name: use letters, digits, dashes and dots",
+                        "`{}` is not a host name: between its dots, use {HOST_NAME_RULE}",
                         name.escape_debug()
                     )
                 }
@@ -168,6 +169,7 @@ mod tests {
             ("'127.0.0.1' = 'head'", "loopback"),
             ("'10.0.0.1' = []", "no name"),
             ("'10.0.0.1' = 'a#b'", "not a host name"),
+            ("'10.0.0.1' = 'a-.example'", "no dash at either end"),
             ("'10.0.0.1' = 'N1-ib'", "10.81.0.1, too"),
             ("'10.0.0.1' = 'p1'", "is a machine"),
         ] {

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::sync::Arc;
 
+use model::names::HOST_NAME_RULE;
 use pxe::dhcp::config::{ClientMatch, Reservation};
 use toml::Spanned;
 
@@ -67,7 +68,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
                 continue;
             };
             if let Some(bad) = names.iter().find(|name| !is_host_name(name)) {
-                let why = format!("`{bad}` is not a valid host name: use 1 to 63 letters, digits and dashes");
+                let why = format!("`{bad}` is not a valid host name: use {HOST_NAME_RULE}");
                 self.checker.problem(at, place, why);
                 continue;
             }

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 use linux::mac::Mac;
-use model::names::is_host_name;
+use model::names::{HOST_NAME_RULE, is_host_name};
 
 use super::draft::{Entry, Remarks};
 
@@ -43,7 +43,7 @@ pub(super) fn read_name(given: &str) -> Result<(&str, &str), String> {
     {
         return Ok((name, domain));
     }
-    Err(format!("`{given}` is not a host name: use up to 63 letters, digits and dashes"))
+    Err(format!("`{given}` is not a host name: use {HOST_NAME_RULE}"))
 }
 
 pub(super) fn read_mac(text: &str) -> Result<Option<Mac>, String> {

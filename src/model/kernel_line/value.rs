@@ -6,7 +6,7 @@ use ipnet::Ipv4Net;
 use linux::interface::parse_cidr;
 use linux::mac::Mac;
 
-use crate::names::is_host_name;
+use crate::names::{HOST_NAME_RULE, is_host_name};
 
 /// A value cannot be used. Each text says what is expected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -36,7 +36,7 @@ pub enum ValueError {
     #[error("a port from 1 to 65535 is expected")]
     Port,
     /// Not a host name.
-    #[error("a host name is expected: up to 63 letters, digits and hyphens, not starting with a hyphen")]
+    #[error("a host name is expected: {HOST_NAME_RULE}")]
     Name,
     /// Not the id of a VLAN.
     #[error("the id of a VLAN is expected: 1 to 4094")]

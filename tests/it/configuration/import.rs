@@ -101,6 +101,7 @@ fn bad_rows_are_named_and_the_others_are_imported() {
         ("a.csv", "name,mac,MAC address\nn1,525400000001,525400000002\n", "a.csv:2: the columns `mac` and"),
         ("a.csv", "n1,525400000001\nname,mac\nn2,525400000002\n", "line 1 is above the header"),
         ("a.csv", "name,mac\n10.77.0.300,525400000001\n", "is not a host name"),
+        ("a.csv", "name,mac\nn1-,525400000001\n", "no dash at either end"),
         ("a.csv", "name,ip\nn1,10.77.0.5/x\n", "is not an IPv4 address"),
         ("a.csv", "name,bmc\nn1,3C-EC-EF-0A-1B-01\n", "neither an IP address nor a host name"),
         ("a.csv", "name,bmc\nn1,10.78.0.1O\n", "neither an IP address nor a host name"),
