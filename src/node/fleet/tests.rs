@@ -170,6 +170,18 @@ fn a_healthy_machine_needs_nobody() {
 }
 
 #[test]
+fn the_age_of_a_report_is_not_shown_as_the_time_that_a_machine_has_run() {
+    let misconfigured = MachineFacts { config_problem: "a unit failed".into(), ..running(1) };
+    for (machine, state) in [(running(1), "running"), (misconfigured, "misconfigured")] {
+        let facts = facts([machine]);
+        let explained = explain(&facts, "n01").unwrap();
+        for lines in [text::table(&[&explained.machine], facts.now), text::explanation(&explained)] {
+            assert!(lines[0].contains(state) && !lines[0].contains(" for "), "{lines:?}");
+        }
+    }
+}
+
+#[test]
 fn every_phase_of_the_first_stage_has_causes() {
     let phases = include_str!("../../stage/phases.rs").split("        name: \"").skip(1);
     let phases: Vec<_> = phases.filter_map(|rest| rest.split('"').next()).collect();

@@ -21,6 +21,17 @@ fn age(since: Time, now: Time) -> String {
     human_seconds(now.saturating_sub(since).try_into().unwrap_or(0))
 }
 
+/// Returns the machine's state, for how long it has been in it, and its note.
+fn situation(machine: &Machine, now: Time) -> String {
+    let Machine { state, since, note, .. } = machine;
+    // For these, `since` is the time of the latest report. As a duration it would look like a reboot.
+    let is_reported = matches!(state, State::Running | State::Misconfigured | State::Operator);
+    let since = since.filter(|_| !is_reported);
+    let time = since.map_or(String::new(), |since| format!(" for {}", age(since, now)));
+    let note = if note.is_empty() { String::new() } else { format!(": {note}") };
+    format!("{}{time}{note}", state.name())
+}
+
 /// Returns the `sentence`, equal machines as ranges, what needs a person, and the rollouts.
 pub fn summary(sentence: &str, machines: &[&Machine], rollouts: &[RolloutSummary], now: Time) -> Vec<String> {
     let mut lines = vec![sentence.to_owned()];
@@ -89,12 +100,9 @@ fn problem_lines(problems: &[Problem], now: Time) -> Vec<String> {
 pub fn table(machines: &[&Machine], now: Time) -> Vec<String> {
     let mut table = Table::indented();
     for machine in machines {
-        let Machine { address, state, since, note, .. } = machine;
-        let address = address.map(|address| address.to_string()).unwrap_or_default();
-        let time = since.map_or(String::new(), |since| format!(" for {}", age(since, now)));
-        let note = if note.is_empty() { String::new() } else { format!(": {note}") };
+        let address = machine.address.map(|address| address.to_string()).unwrap_or_default();
         let (name, id) = (machine.label(), if machine.id.contains(':') { machine.id.as_str() } else { "" });
-        table.row(&[&name, &id, &address, &system(machine), &format!("{}{time}{note}", state.name())]);
+        table.row(&[&name, &id, &address, &system(machine), &situation(machine, now)]);
     }
     table.lines()
 }
@@ -110,9 +118,7 @@ pub fn explanation(explanation: &Explanation) -> Vec<String> {
     ];
     let known: Vec<&str> = known.into_iter().filter(|word| !word.is_empty()).collect();
     let known = if known.is_empty() { String::new() } else { format!(" ({})", known.join(", ")) };
-    let time = machine.since.map_or(String::new(), |since| format!(" for {}", age(since, *now)));
-    let note = if machine.note.is_empty() { String::new() } else { format!(": {}", machine.note) };
-    let mut lines = vec![format!("{}{known}: {}{time}{note}", machine.label(), machine.state.name())];
+    let mut lines = vec![format!("{}{known}: {}", machine.label(), situation(machine, *now))];
     lines.push(format!("\n{reached}"));
     lines.extend(
         (!machine.next_boot.is_empty()).then(|| format!("Its next network boot is {}.", machine.next_boot)),

@@ -24,10 +24,12 @@ function withCode(text) {
 /** @param {import('./feed.js').Explanation} explanation */
 function explanationParts({ machine, reached, reached_at: reachedAt, causes, commands, sources, log }) {
   const { id, state, note, since, stage, detail, address, image, arch, behind, rack, groups, percent } = machine;
+  // For these, `since` is the time of the latest report. As a duration it would look like a reboot.
+  const time = age(['running', 'misconfigured', 'operator'].includes(state) ? null : since);
   const steps = stage && track(machine);
   if (steps) steps.append(...stageTitles());
   return [
-    el('div', { class: 'state' }, sign(state), el('p', {}, el('b', {}, state), note && `: ${note}`), age(since)),
+    el('div', { class: 'state' }, sign(state), el('p', {}, el('b', {}, state), note && `: ${note}`), time),
     steps,
     el('p', {}, reached, reachedAt !== null && el('span', { class: 'dim' }, ' Its last step was ', age(reachedAt, ' ago.'))),
     detail && el('p', { class: 'words' }, detail),
