@@ -5,6 +5,7 @@
 pub(crate) mod boots;
 mod channel;
 mod fabric;
+mod fitness;
 mod machine;
 mod options;
 mod services;
@@ -21,6 +22,7 @@ pub(crate) use self::fabric::{
     ActiveSettings, ForeignImage, ForeignReleases, HeldReleases, History, KnownRelease, KnownRollout, Member,
     NOT_KNOWN, NotAdmitted, Obstacles, Releases, Rollouts, UefiFiles, online,
 };
+pub use self::fitness::Fault;
 pub use self::machine::Lazy;
 pub(crate) use self::machine::{Configured, Downloaded, Fetched, Link, Offer, OwnStep, Phase};
 pub(crate) use self::options::{Options, Origin, Ownership, Storage, name_in};
@@ -79,6 +81,16 @@ subjects! {
     reach: ReachWriters {
         /// The nodes that a neighbour cannot reach.
         obstacles: Obstacles,
+    }
+    faults: FaultWriters {
+        /// Why this node cannot store the boot blobs of an image in use.
+        room_fault: Option<Fault>,
+        /// The damage that this node has found in its store.
+        damage_fault: Option<Fault>,
+        /// Whether this node sends too slowly.
+        speed_fault: Option<Fault>,
+        /// The other node that has this one's hardware address or key.
+        clone_fault: Option<Fault>,
     }
     search: SearchWriters {
         /// Whether an operator's node has ever seen another node, in this run or an earlier one.
