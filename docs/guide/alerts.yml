@@ -39,6 +39,21 @@ groups:
         annotations:
           summary: "A rollout does not continue. Run `bootfabric rollout status`."
 
+      - alert: BootfabricImageLost
+        expr: max by (job) (bootfabric_images_at_risk{risk="no-copy"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Images in use that no node has: {{ $value }}. Run `bootfabric up` on the computer that built them."
+
+      # A new image has one copy until its keepers have downloaded it.
+      - alert: BootfabricImageHasOneCopy
+        expr: max by (job) (sum by (job, instance) (bootfabric_images_at_risk{risk=~"only-operator|one-copy"})) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Images in use that one computer could take away: {{ $value }}. Run `bootfabric status`."
+
       # Without this, the rules above would fall silent when all nodes are gone.
       - alert: BootfabricNoNodeReports
         expr: absent(bootfabric_machines_with_config_errors)

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | [`facts`] | the input: what one node knows |
 //! | `finding` | the one rule that says what is the matter with a machine |
-//! | [`overview`], [`rollouts`], [`downloads`] | the sentence, the counts, and the other summaries |
+//! | [`overview`], [`rollouts`], [`images`], [`downloads`] | the sentence, the counts, and the other summaries |
 //! | [`explain`], `causes` | how far one machine came, the likely causes, and what to do |
 //! | [`feed`] | what changed since a reader last asked |
 //! | [`text`] | the same for a terminal |
@@ -19,6 +19,7 @@ pub mod explain;
 pub mod facts;
 pub mod feed;
 mod finding;
+pub mod images;
 pub mod overview;
 pub mod rollouts;
 #[cfg(test)]

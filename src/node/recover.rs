@@ -6,6 +6,7 @@ pub(crate) mod visitor;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
+use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -15,7 +16,7 @@ use fabric::exchange::Priority;
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::store::Store;
-use fabric::swarm::ObjectError;
+use fabric::swarm::{MemberInfo, ObjectError};
 use fabric::trust::{Head, Operator, Release, SignedRelease, SignedSettings, TrustRoot};
 use futures::future::try_join_all;
 use model::settings::{MAX_EARLIER, remember_settings};
@@ -24,6 +25,8 @@ use operator::home::peers::{KnownPeers, address_of};
 use operator::publish::{Fabric, keep};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::content::holders::FOREIGN_FILES;
+use crate::transfer::copies::{Copies, Reports, Root};
 use crate::transfer::objects;
 use visitor::Visitor;
 
@@ -157,22 +160,36 @@ impl Download<'_> {
         let named = heads.below("version/").chain(heads.below("image/"));
         let ids: BTreeSet<ObjectId> = named.filter_map(|known| known.head.object()).collect();
         // All at once, because it takes seconds to find that no machine has an object.
-        let mut releases: Vec<Release> = Vec::new();
-        for signed in try_join_all(ids.into_iter().map(|id| self.object(id))).await?.into_iter().flatten() {
-            releases.push(SignedRelease::decode(&signed)?.verify(&self.trust_root)?);
+        let objects = try_join_all(ids.iter().map(|id| self.object(*id))).await?;
+        let mut releases: BTreeMap<ObjectId, Release> = BTreeMap::new();
+        for (id, signed) in ids.into_iter().zip(objects) {
+            if let Some(signed) = signed {
+                releases.insert(id, SignedRelease::decode(&signed)?.verify(&self.trust_root)?);
+            }
         }
         let indexes: BTreeSet<ObjectId> =
-            releases.iter().flat_map(Release::blobs).map(|blob| blob.index).collect();
+            releases.values().flat_map(Release::blobs).map(|blob| blob.index).collect();
         try_join_all(indexes.into_iter().map(|id| self.object(id))).await?;
         // One after the other, so that a version reuses the chunks of the previous one.
         let mut tried = BTreeSet::new();
-        for release in &releases {
+        for (id, release) in &releases {
+            let holders = self.holders(&Root::of(*id, release)).await;
             for (role, blob) in release.roles().filter(|(_, blob)| tried.insert(blob.blob)) {
                 let title = format!("{}@{} {role}", release.name, release.version);
-                self.blob(blob, &title).await.with_context(|| format!("cannot download {title}"))?;
+                self.blob(blob, &holders, &title)
+                    .await
+                    .with_context(|| format!("cannot download {title}"))?;
             }
         }
         Ok(())
+    }
+
+    /// Returns the nodes to ask for the blobs of the release with this root, if no peer has them.
+    async fn holders(&self, root: &Root) -> Vec<MemberInfo> {
+        let swarm = &self.visitor.swarm;
+        let reports = Reports::new(&swarm.records(FOREIGN_FILES).await);
+        let copies = Copies { root, nodes: &swarm.members(), reports: &reports };
+        copies.sources(swarm.node(), "").into_iter().cloned().collect()
     }
 
     /// Returns an object, which it adds to the store; `None` if no machine has it.
@@ -189,26 +206,27 @@ impl Download<'_> {
     }
 
     /// Downloads a blob whose index object is in the store, if the machines have all of it.
-    async fn blob(&self, reference: &BlobRef, title: &str) -> anyhow::Result<()> {
+    async fn blob(&self, reference: &BlobRef, holders: &[MemberInfo], title: &str) -> anyhow::Result<()> {
         let is_here = self.store.blob(&reference.blob).is_some_and(|blob| blob.is_complete());
         let Some(object) = self.store.object(&reference.index).filter(|_| !is_here) else { return Ok(()) };
         if let IndexObject::IndexBlob(index) = reference.index_from(&object)? {
-            self.fetch(index, &|_| ()).await?;
+            self.fetch(index, holders, &|_| ()).await?;
         }
         let Some(index) = self.store.index(reference) else { return Ok(()) };
-        self.fetch(BlobIndex::clone(&index), &(self.bars)(title, reference.size)).await
+        self.fetch(BlobIndex::clone(&index), holders, &(self.bars)(title, reference.size)).await
     }
 
     /// Fetches the blob of `index`. If it stalls, removes the part that arrived.
-    async fn fetch(&self, index: BlobIndex, bar: &dyn Fn(u64)) -> anyhow::Result<()> {
+    async fn fetch(&self, index: BlobIndex, holders: &[MemberInfo], bar: &dyn Fn(u64)) -> anyhow::Result<()> {
         let (id, size) = (index.blob(), index.size());
         let fetch = self.visitor.exchange.fetch(index, Priority::Root).await?;
         let (mut progress, mut held) = (fetch.progress(), 0);
+        let mut complete = pin!(self.visitor.distant.complete(&fetch, Priority::Root, || holders.to_vec()));
         loop {
             let more = async { progress.wait_for(|now| now.bytes > held).await.map(|now| now.bytes) };
             tokio::select! {
                 biased;
-                done = fetch.wait() => return Ok(done.map(|_| bar(size))?),
+                done = &mut complete => return Ok(done.map(|_| bar(size))?),
                 more = timeout(STALL_TIMEOUT, more) => match more {
                     Ok(bytes) => held = bytes?,
                     // The last chunk has arrived, and a slow disk is still flushing.

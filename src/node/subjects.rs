@@ -27,6 +27,7 @@ pub use self::machine::Lazy;
 pub(crate) use self::machine::{Configured, Downloaded, Fetched, Link, Offer, OwnStep, Phase};
 pub(crate) use self::options::{Options, Origin, Ownership, Storage, name_in};
 pub(crate) use self::services::{Dhcp, Identity, Services};
+use crate::transfer::copies::Reports;
 
 /// Declares the subjects, in groups. Each becomes a field of its group's writers, and of [`Readers`].
 macro_rules! subjects {
@@ -83,8 +84,6 @@ subjects! {
         obstacles: Obstacles,
     }
     faults: FaultWriters {
-        /// Why this node cannot store the boot blobs of an image in use.
-        room_fault: Option<Fault>,
         /// The damage that this node has found in its store.
         damage_fault: Option<Fault>,
         /// Whether this node sends too slowly.
@@ -117,7 +116,15 @@ subjects! {
         share: Option<(BlobId, ShareReport)>,
         /// The releases whose boot blobs this node holds for other machines.
         held: HeldReleases,
-        /// What this node can keep for other machines.
+        /// The releases that machines boot, or still download, as far as their signed objects have arrived.
+        in_use: HeldReleases,
+        /// Changes when this node has downloaded or deleted a root for other machines.
+        kept: Revision,
+        /// Which nodes have written that they have which roots.
+        reports: Arc<Reports>,
+        /// Why this node cannot store the boot blobs of an image in use.
+        room_fault: Option<Fault>,
+        /// What this node has of its own root, and can keep for other machines.
         offer: Offer,
     }
     serve: ServeWriters {

@@ -4,7 +4,9 @@
 
 pub(crate) mod blobs;
 pub(crate) mod bulk;
+pub(crate) mod copies;
 pub(crate) mod direct;
+pub(crate) mod distant;
 pub(crate) mod events;
 pub(crate) mod objects;
 pub(crate) mod ranking;

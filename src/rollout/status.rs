@@ -146,7 +146,7 @@ impl RolloutStatus {
             State::Failed if machine.cannot_resume() => true,
             // It may drain first, and then prove that it is healthy.
             _ if machine.is_down() => machine.seconds > 2 * patience + MAX_BOOT_SECONDS,
-            State::Waiting if !machine.why.is_empty() && machine.seconds > patience => true,
+            State::Waiting | State::Staged if !machine.why.is_empty() && machine.seconds > patience => true,
             _ => machine.unhealthy || !machine.online,
         }
     }

@@ -12,7 +12,7 @@ use std::fmt;
 
 use crate::progress::Standing;
 use crate::step::LAST_ROUND;
-use crate::{Action, Progress, Rollout, State};
+use crate::{Action, Knowledge, Mac, Progress, Rollout, State};
 
 /// Why a machine waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +76,40 @@ impl Rollout {
     }
 }
 
+impl Knowledge<'_> {
+    /// Whether the machine `other` stays up until `me` has gone down, so that `me` can leave a copy of a root to it.
+    ///
+    /// Two machines never say that of each other: positions only move back, so old news make `other` seem earlier.
+    #[must_use]
+    pub fn stays_longer(&self, other: Mac, me: Mac) -> bool {
+        if self.reports.get(&other).is_some_and(|report| report.step.is_down()) {
+            return false;
+        }
+        self.position(other).is_none_or(|position| Some(position) > self.position(me))
+    }
+
+    /// Returns the place of a machine among the turns of all rollouts; `None` if no rollout will reboot it.
+    fn position(&self, mac: Mac) -> Option<impl Ord + use<>> {
+        let listed = self.rollouts.iter().filter_map(|rollout| Some((*rollout, rollout.number_of(mac)?)));
+        let (rollout, number) = listed.max_by_key(|(rollout, _)| (rollout.number, rollout.id))?;
+        let reported = self.reports.get(&mac).map(|report| report.step);
+        let step = reported.filter(|step| step.rollout == rollout.id).unwrap_or_default();
+        let is_over = step.state.is_done() || step.state == State::Returned;
+        if is_over || rollout.action == Action::Finished || rollout.is_skipped(number) {
+            return None;
+        }
+        let round = if step.state == State::Unable { LAST_ROUND } else { step.round };
+        Some((rollout.number, rollout.id, round, number))
+    }
+}
+
 impl Progress<'_> {
+    /// Whether all machines before number `me`, which is in this round, are healthy, and no other one is down.
+    pub(crate) fn is_alone(&self, me: usize, round: u16) -> bool {
+        let others = self.others(me, round);
+        others.before + others.down == 0
+    }
+
     /// Returns why machine number `me` must not reboot, even if it has begun its turn.
     pub(crate) fn veto(&self, me: usize) -> Option<WaitReason> {
         match self.rollout.action {

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::step::LAST_ROUND;
 use crate::turn::WaitReason;
 use crate::{Action, Progress, RestartBy, Rollout, State, Step, Summary};
-pub use driver::{Failure, Next, Observation, Outcome, Reboot, Task};
+pub use driver::{Failure, LastCopy, Next, Observation, Outcome, Reboot, Task};
 
 /// First pause after a task has failed, or the machine was busy. It doubles up to [`LONGEST_PAUSE`].
 pub(crate) const FIRST_PAUSE: Duration = Duration::from_secs(2);
@@ -35,6 +35,8 @@ pub(crate) const SOAK_PAUSE: Duration = Duration::from_secs(10);
 const RESUME_ATTEMPTS: u32 = 3;
 /// Start of the reason of a machine whose resume command fails.
 pub(crate) const RESUME_FAILS: &str = "resume: ";
+/// Start of the reason of a machine that waits because of a [`LastCopy`].
+const LAST_COPY: &str = "it has the last copy of ";
 /// Maximum length of a reason, in characters.
 const MAX_REASON: usize = 120;
 
@@ -56,6 +58,12 @@ impl Memory {
     #[must_use]
     pub fn after_boot(step: Step, why: String) -> Self {
         Self { step, why, has_rebooted: true, exit: None }
+    }
+
+    /// Whether it is the machine's turn, and it waits because of a [`LastCopy`].
+    #[must_use]
+    pub fn waits_for_copy(&self) -> bool {
+        self.step.state == State::Staged && self.why.starts_with(LAST_COPY)
     }
 
     /// Returns the memory that [`Task::Load`] and [`Task::LoadSoft`] pass to the next boot.
@@ -255,6 +263,13 @@ impl Upgrade {
         };
         if self.now < ready {
             return Break(Next::Sleep(ready));
+        }
+        if let Some(copy) = &seen.last_copy
+            && !(copy.may_be_lost && progress.is_alone(me, step.round))
+        {
+            let why = format!("{LAST_COPY}{}, and waits until another node has one", copy.image);
+            self.memory.why = why.chars().take(MAX_REASON).collect();
+            return Break(Next::Idle);
         }
         self.enter(State::Draining, "")
     }

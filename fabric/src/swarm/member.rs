@@ -54,6 +54,60 @@ pub struct MemberInfo {
     pub release: Option<ObjectId>,
     /// Memory that it offers for content which it does not need itself (MiB).
     pub spare_mib: u32,
+    /// What it keeps; `None` if its program does not say that. In the signed form it follows the presence.
+    #[serde(skip)]
+    pub keeping: Option<Keeping>,
+}
+
+/// What a node says about the content that it keeps.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Keeping {
+    /// How much it has of the root of its release.
+    pub own_root: OwnRoot,
+    /// Whether it is an operator's computer, which may leave at any moment.
+    pub is_operator: bool,
+}
+
+/// How much a node has of the root of its release.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum OwnRoot {
+    /// Nothing that others can rely on.
+    #[default]
+    Missing,
+    /// A share. Other nodes have the other shares.
+    Share,
+    /// All of it.
+    Whole,
+}
+
+impl Keeping {
+    const IS_PRESENT: u8 = 1;
+    const HAS_SHARE: u8 = 2;
+    const HAS_WHOLE: u8 = 4;
+    const IS_OPERATOR: u8 = 8;
+
+    fn encode(keeping: Option<Self>) -> u8 {
+        let Some(keeping) = keeping else { return 0 };
+        let root = match keeping.own_root {
+            OwnRoot::Missing => 0,
+            OwnRoot::Share => Self::HAS_SHARE,
+            OwnRoot::Whole => Self::HAS_WHOLE,
+        };
+        Self::IS_PRESENT | root | if keeping.is_operator { Self::IS_OPERATOR } else { 0 }
+    }
+
+    /// Ignores the bits of later versions.
+    fn decode(bits: u8) -> Option<Self> {
+        let own_root = if bits & Self::HAS_WHOLE != 0 {
+            OwnRoot::Whole
+        } else if bits & Self::HAS_SHARE != 0 {
+            OwnRoot::Share
+        } else {
+            OwnRoot::Missing
+        };
+        (bits & Self::IS_PRESENT != 0)
+            .then_some(Self { own_root, is_operator: bits & Self::IS_OPERATOR != 0 })
+    }
 }
 
 impl MemberInfo {
@@ -73,6 +127,7 @@ impl MemberInfo {
             rack: String::new(),
             release: None,
             spare_mib: 0,
+            keeping: None,
         }
     }
 
@@ -186,7 +241,7 @@ impl Description {
         presence: Presence,
     ) -> Result<Arc<Self>, MemberError> {
         info.check()?;
-        let body = codec::encode("member", &(revision, &info, presence as u8))?;
+        let body = encode_body(revision, &info, presence)?;
         let signature = key.sign(&signed_bytes(tag, &body)).map_err(|_| MemberError::Signature)?;
         Ok(Self::new(
             info,
@@ -199,7 +254,7 @@ impl Description {
     /// Returns a description of the usual length whose signature is worthless, for tests of the cores.
     #[cfg(test)]
     pub(crate) fn unsigned(info: MemberInfo, revision: Revision, presence: Presence) -> Arc<Self> {
-        let body = codec::encode("member", &(revision, &info, presence as u8)).unwrap();
+        let body = encode_body(revision, &info, presence).unwrap();
         Self::new(info, revision, presence, SignedMember { key: [0; 32], body, signature: vec![0; 64] })
     }
 
@@ -223,6 +278,14 @@ pub(crate) struct SignedMember {
 
 /// Prefix of what a node signs here, so that none of its other signatures can be used as one of these.
 const DOMAIN: &[u8] = b"bootfabric member 1";
+
+fn encode_body(
+    revision: Revision,
+    info: &MemberInfo,
+    presence: Presence,
+) -> Result<Vec<u8>, codec::CodecError> {
+    codec::encode("member", &(revision, info, presence as u8, Keeping::encode(info.keeping)))
+}
 
 fn signed_bytes(tag: FabricTag, body: &[u8]) -> Vec<u8> {
     [DOMAIN, tag.as_bytes(), body].concat()
@@ -250,21 +313,34 @@ impl SignedMember {
 
     /// Decodes the description without verifying it, to find out cheaply whether it is new.
     pub(crate) fn claim(&self) -> Result<(Revision, MemberInfo), MemberError> {
+        self.decode().map(|(revision, info, _)| (revision, info))
+    }
+
+    fn decode(&self) -> Result<(Revision, MemberInfo, Presence), MemberError> {
         if self.body.len() > MAX_BODY {
             return Err(MemberError::TooLong { what: "description", max: MAX_BODY });
         }
-        let (revision, mut info): (Revision, MemberInfo) = codec::decode_prefix("member", &self.body)?;
+        // Earlier releases end the body before these two bytes, or between them.
+        let padded = [&self.body[..], &[Presence::Released as u8, Keeping::encode(None)]].concat();
+        let (revision, mut info, presence, keeping): (Revision, MemberInfo, u8, u8) =
+            codec::decode_prefix("member", &padded)?;
+        let presence = match presence {
+            0 => Presence::Released,
+            2 => Presence::Left,
+            _ => Presence::Refutes,
+        };
+        info.keeping = Keeping::decode(keeping);
         info.check()?;
         // These texts end up on terminals and in logs. A released node may have any, and stays a member.
         for text in [&mut info.name, &mut info.rack, &mut info.version] {
             text.retain(|letter| !letter.is_control());
         }
-        Ok((revision, info))
+        Ok((revision, info, presence))
     }
 
     /// Returns the description if the node that it describes has signed it.
     pub(crate) fn verify(&self, tag: FabricTag) -> Result<Arc<Description>, MemberError> {
-        let (revision, info) = self.claim()?;
+        let (revision, info, presence) = self.decode()?;
         let key = key::public_key(&self.key).ok_or(MemberError::Signature)?;
         if key::node_id(&key.to_peer_id()) != info.node {
             return Err(MemberError::OtherNode);
@@ -272,12 +348,6 @@ impl SignedMember {
         if !key.verify(&signed_bytes(tag, &self.body), &self.signature) {
             return Err(MemberError::Signature);
         }
-        let padded = [&self.body[..], &[Presence::Released as u8]].concat();
-        let presence = match codec::decode_prefix::<(Revision, MemberInfo, u8)>("member", &padded)?.2 {
-            0 => Presence::Released,
-            2 => Presence::Left,
-            _ => Presence::Refutes,
-        };
         Ok(Description::new(info, revision, presence, self.clone()))
     }
 }
@@ -332,11 +402,27 @@ mod tests {
     #[test]
     fn fields_of_a_later_version_are_ignored() {
         let (key, tag) = (NodeKey::generate(), FabricTag::of(b"a"));
-        let body = codec::encode("member", &(Revision(1), member(&key), "a new field", 7u64)).unwrap();
+        let body =
+            codec::encode("member", &(Revision(1), member(&key), 1u8, 0u8, "a new field", 7u64)).unwrap();
         let signature = key.sign(&signed_bytes(tag, &body)).unwrap();
         let signed = SignedMember { key: *key.public().as_bytes(), body, signature };
         let description = signed.verify(tag).unwrap();
         assert_eq!((description.revision, &description.info), (Revision(1), &member(&key)));
+    }
+
+    #[test]
+    fn what_a_node_keeps_follows_the_fields_that_earlier_releases_read() {
+        let key = NodeKey::generate();
+        let tag = FabricTag::of(b"a");
+        for own_root in [OwnRoot::Missing, OwnRoot::Share, OwnRoot::Whole] {
+            for is_operator in [false, true] {
+                let info = MemberInfo { keeping: Some(Keeping { own_root, is_operator }), ..member(&key) };
+                let own = Description::sign(&key, tag, info.clone(), Revision(1), Presence::Refutes).unwrap();
+                assert_eq!(own.signed.verify(tag).unwrap().info, info);
+                let earlier: (Revision, MemberInfo, u8) = codec::decode_prefix("", &own.signed.body).unwrap();
+                assert_eq!(earlier, (Revision(1), member(&key), Presence::Refutes as u8));
+            }
+        }
     }
 
     #[test]

@@ -20,6 +20,7 @@ use super::key::NodeKey;
 use super::member::{Description, MemberInfo, Presence, Revision};
 use super::members::{Members, News};
 use super::protocol::FabricTag;
+use super::records::{NewRecord, Record};
 use super::replicate::Replicated;
 use crate::exchange::core::rng::Rng;
 use crate::exchange::sim::queue::Queue;
@@ -151,6 +152,11 @@ impl Network {
         self.give(machine, Input::Boots);
     }
 
+    /// Makes a machine write a record.
+    pub fn put_record(&mut self, machine: usize, record: NewRecord) {
+        self.give(machine, Input::Record(record));
+    }
+
     /// Cuts the power of a machine.
     pub fn power_off(&mut self, machine: usize) {
         let Some(it) = self.machines.get_mut(machine) else { return };
@@ -244,6 +250,19 @@ impl Network {
     #[must_use]
     pub fn records(&self, machine: usize) -> usize {
         self.node(machine).map_or(0, |node| node.records.table.len())
+    }
+
+    /// Returns the records of a topic that a machine holds.
+    #[must_use]
+    pub fn topic(&self, machine: usize, topic: u8) -> Vec<Record> {
+        self.node(machine).map(|node| node.records.table.topic(topic, self.instant())).unwrap_or_default()
+    }
+
+    /// Returns the descriptions of the nodes that a machine lists as live.
+    #[must_use]
+    pub fn members(&self, machine: usize) -> Vec<MemberInfo> {
+        let live = self.node(machine).into_iter().flat_map(|node| node.members.live());
+        live.map(|member| member.info.clone()).collect()
     }
 
     /// Returns the part of the network that a machine is in.

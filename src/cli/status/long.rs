@@ -79,9 +79,14 @@ fn images(status: &Status) -> Vec<String> {
     section(
         "images",
         &status.images,
-        |table, ImageStatus { name, version, machines, keepers, lacks_keepers, .. }| {
-            let warning =
-                if *lacks_keepers { " (WARNING: no other node has enough memory for its root)" } else { "" };
+        |table, ImageStatus { name, version, machines, keepers, lacks_keepers, only_operator, .. }| {
+            let warning = if *lacks_keepers {
+                " (WARNING: no other node has enough memory for its root)"
+            } else if *only_operator {
+                " (only the operator's computer has its root)"
+            } else {
+                ""
+            };
             let nodes =
                 format!("nodes that run or serve it: {machines}; others that keep it: {keepers}{warning}");
             table.row(&[&format!("{name} {version}"), &nodes]);

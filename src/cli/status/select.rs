@@ -123,7 +123,7 @@ impl Selection {
     pub(super) fn lines(&self, fleet: &Changes) -> Vec<String> {
         let machines = self.of(fleet);
         let mut lines = match &fleet.overview {
-            Some(all) if self.is_all() => text::summary(&all.sentence, &machines, &all.rollouts, fleet.now),
+            Some(all) if self.is_all() => text::of_fabric(all, &machines, fleet.now),
             _ if machines.is_empty() => return vec!["No machine matches.".to_owned()],
             _ if machines.iter().all(|machine| machine.state == State::Operator) => {
                 return text::table(&machines, fleet.now);

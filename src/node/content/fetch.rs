@@ -1,24 +1,28 @@
-//! Fetches objects, releases and blobs from peers into the store. What the store holds is not fetched.
+//! Fetches objects, releases and blobs into the store: from peers, and from distant holders if peers send too little.
+//! What the store holds is not fetched.
 //!
 //! Owns no task: each task that downloads has a [`Fetcher`].
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use fabric::content::{BlobIndex, BlobRef, IndexObject};
-use fabric::exchange::{ExchangeHandle, Priority};
+use fabric::exchange::{ExchangeHandle, Fetch, FetchError, Priority};
 use fabric::id::{BlobId, NodeId, ObjectId};
-use fabric::store::{Blob, Store};
+use fabric::store::{Blob, Store, StoreError};
 use fabric::swarm::SwarmHandle;
 use fabric::trust::{SignedRelease, TrustRoot};
 use linux::memory;
 use model::event::{Event, Events, Source};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
+use super::holders::Holders;
 use crate::subjects::{KnownRelease, Member, NotAdmitted, Reader, Releases, Shared, Storage};
+use crate::transfer::distant::{Distant, Received};
 use crate::transfer::objects;
 
 /// Timeout until the first neighbour is connected.
@@ -27,6 +31,8 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 const OBJECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a prefetch may receive nothing before it fails. The download continues meanwhile.
 const STALL: Duration = Duration::from_secs(30);
+/// How long only the peers are asked for the index of a blob, before its holders are dialled.
+const DIAL_AFTER: Duration = Duration::from_secs(2);
 /// Memory that stays free after a prefetch, so that the node continues to run.
 const RESERVE: u64 = 24 << 20;
 /// Shortest time between two progress events of one download.
@@ -60,6 +66,16 @@ impl fmt::Display for Role<'_> {
     }
 }
 
+/// The memory has no room for a blob that other machines need.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{available_mib} MiB of free memory is too little to store {needed_mib} MiB: other nodes boot these machines"
+)]
+pub(crate) struct NoMemory {
+    available_mib: u64,
+    needed_mib: u64,
+}
+
 /// Fetches into the store. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Fetcher {
@@ -67,6 +83,8 @@ pub(crate) struct Fetcher {
     pub(crate) storage: Storage,
     pub(crate) swarm: SwarmHandle,
     pub(crate) exchange: ExchangeHandle,
+    pub(crate) distant: Distant,
+    pub(crate) holders: Holders,
     pub(crate) events: Events,
     pub(crate) trust_root: TrustRoot,
     pub(crate) releases: Releases,
@@ -136,9 +154,10 @@ impl Fetcher {
         begun(fetch.blob());
         let progress = fetch.progress();
         let mut pace = tokio::time::interval(PROGRESS_PACE);
-        let blob = loop {
+        let mut finished = pin!(self.finish(&fetch, reference, role.priority()));
+        let mut received = loop {
             tokio::select! {
-                done = fetch.wait() => break done?,
+                done = &mut finished => break done?,
                 _ = pace.tick() => {
                     let (bytes, total, peers) = {
                         let now = progress.borrow();
@@ -150,18 +169,28 @@ impl Fetcher {
         };
         let (role, bytes) = (role.to_string(), reference.size);
         self.events.emit(Event::Progress { role: role.clone(), bytes, total: bytes, peers: 0 });
-        let (sources, reused) = {
-            let last = progress.borrow();
-            (self.sources(&last.sources), last.reused)
-        };
+        let last = progress.borrow().clone();
+        for (node, bytes) in last.sources {
+            *received.entry(node).or_default() += bytes;
+        }
         self.events.emit(Event::BlobComplete {
             role,
             blob: reference.blob.to_string(),
             bytes,
-            sources,
-            reused,
+            sources: self.sources(&received),
+            reused: last.reused,
         });
-        Ok(blob)
+        Ok(Arc::clone(fetch.blob()))
+    }
+
+    /// Waits for a `fetch` of the blob `reference` or of its index. Returns what distant holders have sent.
+    async fn finish(
+        &self,
+        fetch: &Fetch,
+        reference: &BlobRef,
+        priority: Priority,
+    ) -> Result<Received, FetchError> {
+        self.distant.complete(fetch, priority, || self.holders.of_blob(reference.blob)).await
     }
 
     /// Fetches a blob for other machines, or for this machine's next boot. Other downloads go first.
@@ -174,13 +203,13 @@ impl Fetcher {
         let index =
             timeout(STALL, self.index(*reference, Priority::Prefetch)).await.ok().with_context(stalled)??;
         let fetch = self.exchange.fetch(index, Priority::Prefetch).await?;
-        let (progress, mut bytes) = (fetch.progress(), None);
+        let mut finished = pin!(self.finish(&fetch, reference, Priority::Prefetch));
         loop {
-            let now = Some(progress.borrow().bytes);
-            ensure!(std::mem::replace(&mut bytes, now) != now, stalled());
-            if let Ok(done) = timeout(STALL, fetch.wait()).await {
+            let before = fetch.blob().held_bytes();
+            if let Ok(done) = timeout(STALL, &mut finished).await {
                 return Ok(done.map(drop)?);
             }
+            ensure!(fetch.blob().held_bytes() != before, stalled());
         }
     }
 
@@ -188,21 +217,22 @@ impl Fetcher {
     pub(crate) async fn at_once(&self, reference: &BlobRef) -> anyhow::Result<()> {
         if self.complete(reference).is_none() {
             let index = self.index(*reference, Priority::Boot).await?;
-            self.exchange.fetch(index, Priority::Boot).await?.wait().await?;
+            let fetch = self.exchange.fetch(index, Priority::Boot).await?;
+            self.finish(&fetch, reference, Priority::Boot).await?;
         }
         Ok(())
     }
 
     /// Checks that the memory has room for a blob that other machines need.
-    pub(super) fn check_room(&self, reference: &BlobRef) -> anyhow::Result<()> {
+    fn check_room(&self, reference: &BlobRef) -> anyhow::Result<()> {
         if self.storage.is_memory() && self.store.blob(&reference.blob).is_none() {
-            let (size, available) = (reference.size, memory::available()?);
-            ensure!(
-                available >= size.saturating_add(RESERVE),
-                "{} MiB of free memory is too little to store {} MiB: other nodes boot these machines",
-                available >> 20,
-                size.div_ceil(1 << 20)
-            );
+            let available = memory::available()?;
+            if available < reference.size.saturating_add(RESERVE) {
+                bail!(NoMemory {
+                    available_mib: available >> 20,
+                    needed_mib: reference.size.div_ceil(1 << 20)
+                });
+            }
         }
         Ok(())
     }
@@ -212,7 +242,7 @@ impl Fetcher {
         let fetch = self.exchange.fetch(self.index(*root, Priority::Root).await?, Priority::Root).await?;
         let mut progress = fetch.progress();
         let bytes = tokio::select! {
-            done = fetch.wait() => done.map(|_| root.size)?,
+            done = self.finish(&fetch, root, Priority::Root) => done.map(|_| root.size)?,
             some = progress.wait_for(|now| now.bytes > 0) => some.context("the exchange has stopped")?.bytes,
         };
         self.forget(root.blob).await?;
@@ -230,11 +260,25 @@ impl Fetcher {
 
     /// Returns the index of a blob, checked against its `reference`.
     pub(crate) async fn index(&self, reference: BlobRef, priority: Priority) -> anyhow::Result<BlobIndex> {
-        let index_blob = match reference.index_from(&self.object(reference.index).await?)? {
+        let index_blob = match reference.index_from(&self.index_object(&reference).await?)? {
             IndexObject::Index(index) => return Ok(index),
-            IndexObject::IndexBlob(index) => self.exchange.fetch(index, priority).await?.wait().await?,
+            IndexObject::IndexBlob(index) => {
+                let fetch = self.exchange.fetch(index, priority).await?;
+                self.finish(&fetch, &reference, priority).await?;
+                Arc::clone(fetch.blob())
+            }
         };
         Ok(tokio::task::spawn_blocking(move || index_blob.index_in(&reference)).await??)
+    }
+
+    /// Returns the object that begins the index of a blob. If no peer has it, this makes peers of the blob's holders.
+    pub(crate) async fn index_object(&self, reference: &BlobRef) -> anyhow::Result<bytes::Bytes> {
+        let mut object = pin!(self.object(reference.index));
+        tokio::select! {
+            done = &mut object => return done,
+            () = sleep(DIAL_AFTER) => self.distant.dial(&self.holders.of_blob(reference.blob)).await,
+        }
+        object.await
     }
 
     fn sources(&self, fetched: &BTreeMap<NodeId, u64>) -> Vec<Source> {
@@ -246,4 +290,17 @@ impl Fetcher {
         };
         fetched.iter().map(source).collect()
     }
+}
+
+/// Whether a full store is the cause of `error`.
+pub(crate) fn lacks_room(error: &anyhow::Error) -> bool {
+    has_store_error(error, StoreError::is_full)
+}
+
+/// Whether a store error that matches the predicate `is` is among the causes of `error`.
+pub(crate) fn has_store_error(error: &anyhow::Error, is: impl Fn(&StoreError) -> bool) -> bool {
+    error.chain().any(|cause| {
+        let shared = cause.downcast_ref::<Arc<StoreError>>().map(AsRef::as_ref);
+        shared.or(cause.downcast_ref::<StoreError>()).is_some_and(&is)
+    })
 }

@@ -1,23 +1,70 @@
-//! Records that say which nodes have something that only few have. The exchange knows that only of its peers.
+//! Finds the nodes that have something which only few have, and writes the records for that. The exchange knows only its peers.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use fabric::id::{Hash, NodeId};
+use fabric::id::{BlobId, Hash, NodeId};
 use fabric::swarm::{MAX_AGE, MemberInfo, NewRecord, SwarmHandle};
+
+use crate::subjects::{HeldReleases, KnownRelease, Reader, Shared};
+use crate::transfer::copies::{Copies, HELD, Reports, Root};
 
 /// Topic of the records about the files of foreign images, by their blob.
 pub(crate) const FOREIGN_FILES: u8 = 12;
 /// Topic of the records about the files of `up --files`, by the hash of their name.
 pub(crate) const OWN_FILES: u8 = 13;
-/// The value of a record whose author has the thing. An empty value withdraws that.
-const HELD: [u8; 1] = [1];
+
+/// Reads which nodes have which roots. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Holders {
+    pub(crate) swarm: SwarmHandle,
+    /// This node's rack.
+    pub(crate) rack: String,
+    pub(crate) own: Reader<Option<Shared<KnownRelease>>>,
+    pub(crate) in_use: Reader<HeldReleases>,
+    pub(crate) reports: Reader<Arc<Reports>>,
+}
+
+impl Holders {
+    /// Returns the roots of the releases in use.
+    pub(crate) fn roots(&self) -> Vec<Root> {
+        self.in_use.read(|all| Root::all(all.values().map(|known| (known.id, &known.release))))
+    }
+
+    /// Returns the root of a release, with the releases in use that share it.
+    pub(crate) fn root_of(&self, known: &KnownRelease) -> Root {
+        let in_use = self.roots().into_iter().find(|root| root.releases.contains(&known.id));
+        in_use.unwrap_or_else(|| Root::of(known.id, &known.release))
+    }
+
+    /// Calls `read` with the copies of `root` that are known now.
+    pub(crate) fn copies<T>(&self, root: &Root, read: impl FnOnce(Copies<'_>) -> T) -> T {
+        read(Copies { root, nodes: &self.swarm.members(), reports: &self.reports.get() })
+    }
+
+    /// Returns the other nodes to ask for the blobs of a release, best first.
+    pub(crate) fn of_release(&self, known: &KnownRelease) -> Vec<MemberInfo> {
+        self.copies(&self.root_of(known), |copies| {
+            copies.sources(self.swarm.node(), &self.rack).into_iter().cloned().collect()
+        })
+    }
+
+    /// Returns the other nodes to ask for a blob of this machine's release or of one in use, best first.
+    pub(crate) fn of_blob(&self, blob: BlobId) -> Vec<MemberInfo> {
+        let releases = self.own.get().into_iter().chain(self.in_use.get().into_values());
+        let with_blob = releases.filter(|known| known.release.blobs().any(|part| part.blob == blob));
+        with_blob.map(|known| self.of_release(&known)).find(|nodes| !nodes.is_empty()).unwrap_or_default()
+    }
+}
 
 /// Says that of the things of a `topic`, this node has exactly those that are `held`. Writes only what has changed.
 pub(crate) async fn announce(swarm: &SwarmHandle, topic: u8, held: &BTreeSet<Hash>) {
     let held: BTreeSet<Vec<u8>> = held.iter().map(|hash| hash.as_bytes().to_vec()).collect();
-    let own =
-        swarm.records(topic).await.into_iter().filter(|it| it.author == swarm.node() && it.value == HELD);
-    let announced = own.map(|record| record.key).collect();
+    let mut own = swarm.records(topic).await;
+    own.retain(|it| it.author == swarm.node() && it.value == HELD);
+    // The swarm renews only what this process has written. A record of an earlier one would expire.
+    own.retain(|it| it.age < MAX_AGE * 2 / 3 || !held.contains(&it.key));
+    let announced = own.into_iter().map(|record| record.key).collect();
     let record = |key: &Vec<u8>| {
         let (value, lifetime) =
             if held.contains(key) { (HELD.to_vec(), None) } else { (Vec::new(), Some(MAX_AGE)) };

@@ -5,18 +5,14 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use fabric::content::BlobIndex;
-use fabric::swarm::{MemberInfo, NodeKey, SwarmHandle};
-use fabric::tls::pass;
 use machine::lazy_root::Holder;
-use model::ports::bulk_port;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-use super::holders::{self, FOREIGN_FILES};
+use super::holders::Holders;
+use crate::subjects::ForeignImage;
 use crate::transfer::direct::Direct;
+use crate::transfer::distant::{Distant, RUN};
 
-/// Bytes of one request, about as many as peers ask each other for.
-const RUN: u64 = 1 << 20;
 /// Timeout without data. Clients give up after about as long.
 const STALL: Duration = Duration::from_secs(30);
 /// Pause after all nodes were asked in vain.
@@ -25,28 +21,29 @@ const RETRY: Duration = Duration::from_millis(500);
 /// Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Relay {
-    pub(crate) swarm: SwarmHandle,
-    pub(crate) key: NodeKey,
+    pub(crate) distant: Distant,
+    pub(crate) holders: Holders,
 }
 
 impl Relay {
-    /// Writes a `range` of a blob to `out`. If a node fails, it continues with another one.
+    /// Writes a `range` of the files of an image to `out`. If a node fails, it continues with another one.
     ///
     /// # Errors
     /// If no node sends the next chunk for a while, or `out` fails.
     pub(crate) async fn copy(
         &self,
-        index: &BlobIndex,
+        image: &ForeignImage,
         mut range: Range<u64>,
         out: &mut (impl AsyncWrite + Unpin),
     ) -> anyhow::Result<()> {
+        let index = &image.index;
         let (mut direct, mut asked, mut progressed) = (Direct::default(), HashSet::new(), Instant::now());
-        direct.set(self.holders(index).await);
+        direct.set(self.services(image));
         while !range.is_empty() {
             ensure!(progressed.elapsed() < STALL, "no node has sent a part of it for {} s", STALL.as_secs());
             let Some(holder) = direct.next(&mut asked) else {
                 tokio::time::sleep(RETRY).await;
-                direct.set(self.holders(index).await);
+                direct.set(self.services(image));
                 asked.clear();
                 continue;
             };
@@ -64,18 +61,12 @@ impl Relay {
         Ok(out.flush().await?)
     }
 
-    /// Returns the nodes that have a blob, in random order, so that they share the load.
-    async fn holders(&self, index: &BlobIndex) -> Vec<Holder> {
-        let mut nodes = holders::of(&self.swarm, FOREIGN_FILES, index.blob().0).await;
-        fastrand::shuffle(&mut nodes);
-        let holder = |MemberInfo { node, address, http_port, swarm_port, .. }| {
-            Some(if self.swarm.is_private() {
-                let private = Some((node, pass::sign(&self.key, node)?));
-                Holder { address: (address, bulk_port(swarm_port)).into(), private }
-            } else {
-                Holder { address: (address, http_port).into(), private: None }
-            })
-        };
-        nodes.into_iter().filter_map(holder).collect()
+    /// Returns the services of the nodes that have the files, best first.
+    fn services(&self, image: &ForeignImage) -> Vec<Holder> {
+        self.holders
+            .of_release(&image.known)
+            .iter()
+            .filter_map(|node| self.distant.service_of(node))
+            .collect()
     }
 }

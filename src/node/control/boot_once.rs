@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use config::release::find_release;
-use fabric::id::BlobId;
 use fabric::swarm::MemberInfo;
 use linux::mac::Mac;
 use model::foreign::{is_local_disk, once};
@@ -14,7 +13,7 @@ use tokio::time::sleep;
 use super::status::reader::StatusReader;
 use crate::content;
 use crate::content::foreign::servable;
-use crate::content::holders::{self, FOREIGN_FILES};
+use crate::subjects::KnownRelease;
 
 /// How long nodes may take to find a version that was not in use, and how often this one looks.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,8 +35,8 @@ pub(super) async fn activate(node: &StatusReader, image: &str, machines: &[Strin
         let mut are_kept = true;
         for id in model::arch::ALL.into_iter().filter_map(|arch| find(Some(arch)).ok()) {
             are_kept &= loop {
-                match servable(&node.foreign, &node.store, swarm, id).await {
-                    Ok(found) => break is_kept(node, found.index.blob(), machines).await,
+                match servable(&node.foreign, &node.store, &node.holders, id) {
+                    Ok(found) => break is_kept(node, &found.known, machines).await,
                     Err(_) if began.elapsed() < TIMEOUT => sleep(POLL).await,
                     Err(why) => anyhow::bail!("{why}: run `bootfabric up` on the computer that added it"),
                 }
@@ -58,11 +57,10 @@ pub(super) async fn activate(node: &StatusReader, image: &str, machines: &[Strin
 }
 
 /// Whether another node that is none of the `machines` has the files of an image, or soon gets them.
-async fn is_kept(node: &StatusReader, files: BlobId, machines: &[String]) -> bool {
+async fn is_kept(node: &StatusReader, image: &KnownRelease, machines: &[String]) -> bool {
     let began = Instant::now();
     while !node.members.get().is_empty() && began.elapsed() < COPY_TIMEOUT {
-        let holders = holders::of(&node.catalog.swarm, FOREIGN_FILES, files.0).await;
-        if holders.iter().any(|holder| stays(node, holder, machines)) {
+        if node.holders.of_release(image).iter().any(|holder| stays(node, holder, machines)) {
             return true;
         }
         sleep(POLL).await;

@@ -140,8 +140,7 @@ async fn free_when_unused(model: Weak<Mutex<Option<Model>>>) {
 }
 
 fn as_text(feed: &Feed) -> Bytes {
-    let Overview { sentence, rollouts, .. } = feed.overview();
-    let lines = text::summary(sentence, &feed.machines(), rollouts, feed.facts().now);
+    let lines = text::of_fabric(feed.overview(), &feed.machines(), feed.facts().now);
     Bytes::from(Printable::lines(&lines.join("\n")).to_string() + "\n")
 }
 

@@ -10,6 +10,7 @@ use pxe::tftp::TftpStats;
 
 use super::status::MachineStatus;
 use crate::fleet::State;
+use crate::fleet::images::Risk;
 use crate::fleet::overview::Overview;
 use crate::fleet::rollouts::RolloutState;
 use crate::subjects::boots::BootStage;
@@ -96,6 +97,8 @@ fn fabric_families(overview: &Overview) -> Vec<Family<'static>> {
         states.map(|state| (state.name(), overview.counts.get(&state).copied().unwrap_or(0) as u64));
     let rollouts = RolloutState::ALL
         .map(|state| (state.name(), overview.rollouts.iter().filter(|it| it.state == state).count() as u64));
+    let at_risk = Risk::ALL
+        .map(|risk| (risk.name(), overview.images.iter().filter(|it| it.risk == Some(risk)).count() as u64));
     vec![
         by_state("machines", "Machines of the fabric by state.", machines.collect()),
         gauge(
@@ -104,6 +107,13 @@ fn fabric_families(overview: &Overview) -> Vec<Family<'static>> {
             overview.config_errors as u64,
         ),
         by_state("rollouts", "Rollouts that are not over, by state.", rollouts.to_vec()),
+        Family {
+            name: "images_at_risk",
+            kind: "gauge",
+            help: "Images in use that have too few copies.",
+            label: "risk",
+            samples: at_risk.to_vec(),
+        },
     ]
 }
 

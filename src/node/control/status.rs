@@ -75,12 +75,18 @@ pub struct ImageStatus {
     pub name: String,
     /// Its version.
     pub version: String,
-    /// Nodes that run it. They keep its root.
+    /// Nodes that run it.
     pub machines: usize,
-    /// Other nodes that keep its root, so that it does not go away with the machines.
+    /// Other nodes that have its whole root, so that it does not go away with the machines.
     pub keepers: usize,
     /// Whether it should have more keepers, but no other node has enough memory.
     pub lacks_keepers: bool,
+    /// All nodes that have its whole root, whether they run it or not.
+    #[serde(default)]
+    pub copies: usize,
+    /// Whether there are copies, and all are on operators' computers.
+    #[serde(default)]
+    pub only_operator: bool,
 }
 
 /// A machine of the fabric.

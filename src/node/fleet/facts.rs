@@ -7,6 +7,7 @@ use operator::marks::{Kind, Mark};
 use rollout::status::RolloutStatus;
 
 use super::Time;
+use super::images::ImageCopies;
 use crate::own::system::WAITING;
 use crate::subjects::boots::BootStage;
 pub use crate::subjects::{Lazy, Obstacle};
@@ -32,6 +33,8 @@ pub struct Facts {
     pub machines: Vec<MachineFacts>,
     /// All rollouts.
     pub rollouts: Vec<RolloutStatus>,
+    /// The images in use.
+    pub images: Vec<ImageCopies>,
     /// The latest events of the node that concern the fabric, oldest first.
     pub notices: Vec<Notice>,
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::downloads::Downloads;
 use super::explain::{Command, command_name};
 use super::facts::Facts;
+use super::images::ImageCopies;
 use super::rollouts::{self, RolloutState, RolloutSummary};
 use super::{Machine, State, Time, fold, fold_within};
 
@@ -42,6 +43,9 @@ pub struct Overview {
     pub problems: Vec<Problem>,
     /// The rollouts that are not over.
     pub rollouts: Vec<RolloutSummary>,
+    /// The images in use, with their copies.
+    #[serde(default)]
+    pub images: Vec<ImageCopies>,
     /// Where machines got their roots.
     pub downloads: Downloads,
 }
@@ -90,6 +94,7 @@ impl Overview {
             config_errors: facts.machines.iter().filter(|machine| machine.has_config_error()).count(),
             problems,
             rollouts,
+            images: facts.images.clone(),
             downloads: Downloads::new(&facts.machines),
         }
     }

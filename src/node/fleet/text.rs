@@ -6,7 +6,8 @@ use model::text::Table;
 use model::units::human_seconds;
 
 use super::explain::{Cause, Command, Explanation, Log};
-use super::overview::{Problem, problems};
+use super::images::Risk;
+use super::overview::{Overview, Problem, problems};
 use super::rollouts::RolloutSummary;
 use super::{Machine, State, Time, fold_within};
 
@@ -45,6 +46,25 @@ pub fn summary(sentence: &str, machines: &[&Machine], rollouts: &[RolloutSummary
             "  {group}  {image} {from} → {to}  {healthy} of {machines} healthy, {}. {why}",
             state.name()
         ));
+    }
+    lines
+}
+
+/// Returns the summary of the whole fabric.
+pub fn of_fabric(overview: &Overview, machines: &[&Machine], now: Time) -> Vec<String> {
+    let mut lines = summary(&overview.sentence, machines, &overview.rollouts, now);
+    // Before the first machine has booted, every image is on the operator's computer alone.
+    let has_machines = machines.iter().any(|machine| machine.up && machine.state != State::Operator);
+    let mut table = Table::indented();
+    for image in &overview.images {
+        if image.risk.is_some_and(|risk| has_machines || risk == Risk::NoCopy) {
+            table.row(&[&image.image, &image.note]);
+        }
+    }
+    let rows = table.lines();
+    if !rows.is_empty() {
+        lines.push(format!("\nimages at risk ({})", rows.len()));
+        lines.extend(rows);
     }
     lines
 }

@@ -34,7 +34,7 @@ use super::demand;
 use super::network::NetworkClient;
 use super::next_boot::BootPlanner;
 use crate::content::choice::Catalog;
-use crate::content::fetch::{Fetcher, Role};
+use crate::content::fetch::{Fetcher, Role, has_store_error, lacks_room};
 use crate::content::images::is_bare;
 use crate::content::root_dropped::{drop_root, is_dropped};
 use crate::peers::machine_states;
@@ -483,19 +483,6 @@ impl Download {
 
 fn boot_bytes(release: &Release) -> u64 {
     release.boot_blobs().map(|blob| blob.size).sum()
-}
-
-/// Whether a full store is the cause of `error`.
-fn lacks_room(error: &anyhow::Error) -> bool {
-    has_store_error(error, StoreError::is_full)
-}
-
-/// Whether a store error that matches the predicate `is` is among the causes of `error`.
-fn has_store_error(error: &anyhow::Error, is: impl Fn(&StoreError) -> bool) -> bool {
-    error.chain().any(|cause| {
-        let shared = cause.downcast_ref::<Arc<StoreError>>().map(AsRef::as_ref);
-        shared.or(cause.downcast_ref::<StoreError>()).is_some_and(&is)
-    })
 }
 
 #[cfg(test)]

@@ -130,11 +130,12 @@ impl LazyRoot {
                 sleep(QUICK).await;
                 continue;
             };
-            let (nodes, holdings) = (swarm.members(), exchange.holdings(root.id()).await);
+            let holdings = exchange.holdings(root.id()).await;
             let rate = exchange.report().await.and_then(|report| report.blobs.first()?.rate);
             let missing = root.index().size() - root.held_bytes();
             if wish == Wish::Always
-                || self.supply(known, &nodes, &holdings).saves_time(missing, rate, early.has_boot_set)
+                || self
+                    .supply(known, &holdings, |supply| supply.saves_time(missing, rate, early.has_boot_set))
             {
                 return true;
             }
@@ -191,13 +192,13 @@ impl LazyRoot {
         listed: &mut Vec<Listed>,
     ) -> anyhow::Result<()> {
         let Fetcher { swarm, exchange, .. } = &self.fetcher;
-        let (nodes, holdings) = (swarm.members(), exchange.holdings(known.release.root.blob).await);
+        let holdings = exchange.holdings(known.release.root.blob).await;
         let entry = |node: &MemberInfo| {
             let port = if self.options.private { bulk_port(node.swarm_port) } else { node.http_port };
             (node.node, (node.address, port).into(), swarm.bulk_access(node.node).map(|it| it.token.reveal()))
         };
         let now: Vec<Listed> =
-            self.supply(known, &nodes, &holdings).holders().into_iter().map(entry).collect();
+            self.supply(known, &holdings, |supply| supply.holders().into_iter().map(entry).collect());
         if now == *listed {
             return Ok(());
         }
@@ -218,14 +219,12 @@ impl LazyRoot {
         Ok(())
     }
 
-    fn supply<'a>(
-        &'a self,
-        known: &KnownRelease,
-        nodes: &'a [MemberInfo],
-        holdings: &'a [Holding],
-    ) -> Supply<'a> {
+    /// Calls `read` with what is known about the root now.
+    fn supply<T>(&self, known: &KnownRelease, holdings: &[Holding], read: impl FnOnce(Supply<'_>) -> T) -> T {
         let chunks = self.root.get().map_or(u32::MAX, |root| root.index().count());
-        let (me, rack) = (self.options.node, self.options.rack());
-        Supply { me, rack, nodes, release: known.id, bytes: known.release.root.size, chunks, holdings }
+        let holders = &self.fetcher.holders;
+        holders.copies(&holders.root_of(known), |copies| {
+            read(Supply { me: self.options.node, rack: self.options.rack(), copies, chunks, holdings })
+        })
     }
 }

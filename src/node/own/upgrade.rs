@@ -1,11 +1,12 @@
 //! Drives the [`Upgrade`] of this machine: observes the fabric, saves and publishes each step, and runs its
 //! [tasks], one at a time.
 //!
-//! [`Upgrader`] reads `phase`, `release`, `heads`, `settings`, `rollouts` and `members`. It alone writes `step` and
-//! `staged`. Aborting it loses nothing: the next process of the node continues from the saved memory. A kexec carries
+//! [`Upgrader`] reads `phase`, `release`, `heads`, `settings`, `rollouts`, `reports` and `members`. It alone writes
+//! `step` and `staged`. Aborting it loses nothing: the next process of the node continues from the saved memory. A kexec carries
 //! the memory into the next kernel. After any other boot the machine waits for the step that other nodes know.
 
 mod health;
+mod last_copy;
 pub(crate) mod tasks;
 
 use std::borrow::Cow;
@@ -17,19 +18,21 @@ use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use linux::mac::Mac;
 use machine::carry;
 use model::event::{Event, Events};
-use rollout::upgrade::{Memory, Next, Observation, Outcome, Task, Upgrade};
+use rollout::upgrade::{LastCopy, Memory, Next, Observation, Outcome, Task, Upgrade};
 use rollout::{Action, State, Step};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use self::last_copy::Machine;
 use self::tasks::{Assignment, Tasks};
 use super::init;
 use crate::content::choice::{Catalog, Choice};
 use crate::peers::machine_states;
 use crate::subjects::{
-    KnownRelease, Member, Options, OwnStep, Phase, Reader, Shared, Writer, any_change, online,
+    KnownRelease, Member, Options, OwnStep, Phase, Reader, Rollouts, Shared, Writer, any_change, online,
 };
 use crate::supervisor::{self, OnFailure, Stops};
+use crate::transfer::copies::Copies;
 
 /// The file in the state directory that keeps the [`Memory`].
 const MEMORY: &str = "upgrade.json";
@@ -95,6 +98,7 @@ impl Upgrader {
     async fn drive(&self, mac: Mac, memory: Memory, file: &Path) {
         let (mut catalog, mut release, mut members) =
             (self.catalog.clone(), self.release.clone(), self.members.clone());
+        let mut reports = self.tasks.fetcher.holders.reports.clone();
         // A new step may allow the next one at once.
         let (began, mut step) = (Instant::now(), self.step.reader());
         let mut upgrade = Upgrade::new(memory.clone(), Duration::ZERO);
@@ -105,9 +109,17 @@ impl Upgrader {
                 upgrade = Upgrade::new(self.last_step(mac).await, began.elapsed());
             }
             let poll = |seen: &Observation<'_>| upgrade.poll(began.elapsed(), seen, ended.take());
+            let last_copy = self.last_copy(mac, &rollouts, &others);
             // With the rollouts from above: newer ones might have a step of this machine that `upgrade` lacks.
             let observed = catalog.read(|choice| {
-                observe(Choice { rollouts: &rollouts, ..choice }, runs.as_deref()?, &others, mac, poll)
+                observe(
+                    Choice { rollouts: &rollouts, ..choice },
+                    runs.as_deref()?,
+                    &others,
+                    mac,
+                    last_copy,
+                    poll,
+                )
             });
             let decided = observed.ok().flatten();
             let mut deadline = None;
@@ -140,9 +152,31 @@ impl Upgrader {
                 }
                 Some(()) = OptionFuture::from(deadline.map(sleep_until)) => {}
                 () = catalog.changed() => {}
-                () = any_change([&mut release, &mut members, &mut step]) => {}
+                () = any_change([&mut release, &mut members, &mut reports, &mut step]) => {}
             }
         }
+    }
+
+    /// Returns a root that would be lost if the machine `mac` rebooted now.
+    fn last_copy(&self, mac: Mac, rollouts: &Rollouts, members: &[Member]) -> Option<LastCopy> {
+        let is_open = rollouts.by_group.values().any(|known| known.rollout.action != Action::Finished);
+        if !is_open || !self.options.storage.is_memory() {
+            return None;
+        }
+        let fetcher = &self.tasks.fetcher;
+        let own_image = self.release.get()?.release.name.clone();
+        let mut found = Vec::new();
+        rollouts.with_knowledge(&online(members, Some(mac)), |knowledge| {
+            let machine = Machine { node: self.options.node, mac: mac.0, image: &own_image };
+            for known in fetcher.holders.in_use.get().values() {
+                if fetcher.complete(&known.release.root).is_some() {
+                    let title = (known.release.name.as_str(), known.release.version.as_str());
+                    let judge = |copies: Copies<'_>| last_copy::of(machine, title, copies, knowledge);
+                    found.extend(fetcher.holders.copies(&fetcher.holders.root_of(known), judge));
+                }
+            }
+        });
+        found.into_iter().min_by_key(|copy| copy.may_be_lost)
     }
 
     /// Publishes the current step, which is replicated from there, and emits an event for each new one.
@@ -154,8 +188,11 @@ impl Upgrader {
         if !why.is_empty() && *why != self.step.get().why {
             tracing::warn!("rollout: {why}");
         }
-        self.step
-            .set(OwnStep { step: Some(*step).filter(|step| *step != Step::default()), why: why.clone() });
+        self.step.set(OwnStep {
+            step: Some(*step).filter(|step| *step != Step::default()),
+            why: why.clone(),
+            waits_for_copy: upgrade.memory().waits_for_copy(),
+        });
         for (step, why) in upgrade.take_steps() {
             let group = assignment.map(|it| it.group.clone()).unwrap_or_default();
             self.events.emit(Event::RolloutStep { group, state: state_name(step.state), why });
@@ -182,6 +219,7 @@ fn observe<T>(
     runs: &KnownRelease,
     members: &[Member],
     mac: Mac,
+    last_copy: Option<LastCopy>,
     decide: impl FnOnce(&Observation<'_>) -> T,
 ) -> Option<(T, Option<Assignment>)> {
     let (configuration, name) = (&choice.settings.configuration, choice.settings.own_name.as_deref());
@@ -208,6 +246,7 @@ fn observe<T>(
             rollouts: knowledge.rollouts,
             has_target: assignment.as_ref().is_some_and(|it| it.target.is_some()),
             has_peers: !members.is_empty(),
+            last_copy,
         })
     });
     Some((decided, assignment))

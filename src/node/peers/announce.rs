@@ -2,7 +2,7 @@
 //!
 //! [`Announcer`] reads `services`, `offer` and `obstacles`. It alone changes this node's description in the swarm.
 
-use fabric::swarm::{MemberInfo, SwarmHandle};
+use fabric::swarm::{Keeping, MemberInfo, SwarmHandle};
 
 use crate::subjects::{Obstacles, Offer, Reader, Services, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
@@ -28,9 +28,12 @@ impl Task for Announcer {
                 .read(|all| all.get(&self.swarm.node()).is_some_and(|(_, it)| it.stops_boots()));
             let boots =
                 !is_blocked && self.services.read(|services| services.serves_boot && services.dhcp.is_some());
-            let Offer { release, spare_mib } = self.offer.get();
-            if let Err(error) =
-                self.swarm.update_me(MemberInfo { boots, release, spare_mib, ..self.me.clone() }).await
+            let Offer { release, own_root, spare_mib } = self.offer.get();
+            let keeping = self.me.keeping.map(|keeping| Keeping { own_root, ..keeping });
+            if let Err(error) = self
+                .swarm
+                .update_me(MemberInfo { boots, release, spare_mib, keeping, ..self.me.clone() })
+                .await
             {
                 tracing::warn!(%error, "this node's description is not valid");
             }

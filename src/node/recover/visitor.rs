@@ -15,7 +15,7 @@ use fabric::exchange::ExchangeHandle;
 use fabric::heads::Heads;
 use fabric::peering::{Peering, PeeringEvent};
 use fabric::swarm::{
-    AdmissionEvent, FabricTag, Incompatibility, MemberInfo, NodeKey, Swarm, SwarmConfig, SwarmEvent,
+    AdmissionEvent, FabricTag, Incompatibility, Keeping, MemberInfo, NodeKey, Swarm, SwarmConfig, SwarmEvent,
     SwarmHandle,
 };
 use fabric::trust::{DatedHead, Head, Operator, Signed};
@@ -27,6 +27,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::transfer::bulk::StoredRuns;
+use crate::transfer::distant::Distant;
 
 /// Timeout of the TCP connection, and then of the first greeting.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -37,6 +38,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Visitor {
     pub(crate) swarm: SwarmHandle,
     pub(crate) exchange: ExchangeHandle,
+    pub(crate) distant: Distant,
     /// The number of connected peers.
     pub(crate) peers: watch::Receiver<usize>,
     /// Why the first peer does not accept this node.
@@ -102,13 +104,17 @@ impl Visitor {
             withdrawal = Some(sign(2, None)?);
         }
         let config = SwarmConfig {
-            key,
+            key: key.clone(),
             fabric: FabricTag::of(fabric.trust_root.as_bytes()),
             heads,
             listen: vec![(own, 0).into()],
             first_peers: vec![peer.into()],
             mdns: false,
-            me: MemberInfo { version: Version::own().announced(), ..MemberInfo::new(name, own) },
+            me: MemberInfo {
+                keeping: Some(Keeping::default()),
+                version: Version::own().announced(),
+                ..MemberInfo::new(name, own)
+            },
             objects: Arc::new(fabric.store.clone()),
             shutdown: stop.clone(),
         };
@@ -121,7 +127,8 @@ impl Visitor {
         let (exchange, peering) = Peering::start(fabric.store.clone(), swarm.clone(), events, String::new());
         let ((count, peers), (refused, refusals)) = (watch::channel(0), mpsc::channel(1));
         tokio::spawn(follow(peering, count, refused));
-        Ok(Self { swarm, exchange, peers, refusals, withdrawal, stop })
+        let distant = Distant { swarm: swarm.clone(), exchange: exchange.clone(), key };
+        Ok(Self { swarm, exchange, distant, peers, refusals, withdrawal, stop })
     }
 
     async fn accepted(&mut self) -> Result<(), &'static str> {

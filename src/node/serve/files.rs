@@ -101,10 +101,7 @@ impl NodeFiles {
         if let Some(boot) = self.foreign_boot(machine.as_deref(), mac).await {
             let kernel_args = configuration.kernel_args(machine.as_deref());
             let client = Client { address: client, arch, kernel_args, server: me, peers: &peers };
-            return self
-                .foreign_script(&boot, &client)
-                .await
-                .map_or_else(|why| wait(&why.to_string()), guard);
+            return self.foreign_script(&boot, &client).map_or_else(|why| wait(&why.to_string()), guard);
         }
         let from_firmware =
             mac.is_some_and(|mac| self.boots.read(|boots| boots.is_firmware(&mac.to_string())));

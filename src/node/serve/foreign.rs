@@ -61,18 +61,14 @@ impl NodeFiles {
     ///
     /// # Errors
     /// If this node cannot serve the image now.
-    pub(super) async fn foreign_script(
-        &self,
-        boot: &ForeignBoot,
-        client: &Client<'_>,
-    ) -> anyhow::Result<String> {
+    pub(super) fn foreign_script(&self, boot: &ForeignBoot, client: &Client<'_>) -> anyhow::Result<String> {
         let swarm = &self.catalog.swarm;
         self.catalog.read(|choice| choice.check_complete(None))??;
         let image = if swarm.heads(|heads| foreign::is_local_disk(heads, &boot.image)) {
             None
         } else {
             let id = swarm.heads(|heads| find_release(heads, &boot.image, Some(client.arch)))?;
-            Some(servable(&self.foreign, &self.store, swarm, id).await?)
+            Some(servable(&self.foreign, &self.store, &self.fetcher.holders, id)?)
         };
         let id = image.as_ref().map_or_else(foreign::local_disk, |image| image.known.id);
         let base = format!("http://{}/boot/{id}", client.server);
@@ -164,7 +160,7 @@ impl FileBody for Relayed {
         let ((mut writer, reader), Self { relay, image }) = (tokio::io::duplex(AHEAD), self.clone());
         // Ends when the client disconnects, which closes the pipe, or on a stall, which truncates the response.
         tokio::spawn(async move {
-            if let Err(error) = relay.copy(&image.index, range, &mut writer).await {
+            if let Err(error) = relay.copy(&image, range, &mut writer).await {
                 tracing::warn!("a download of the image {} broke off: {error:#}", image.known.release.name);
             }
         });

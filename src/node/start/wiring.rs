@@ -10,7 +10,9 @@ use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::peering::Peering;
 use fabric::store::Store;
-use fabric::swarm::{FabricTag, MemberInfo, NodePublicKey, Swarm, SwarmConfig, SwarmHandle};
+use fabric::swarm::{
+    FabricTag, Keeping, MemberInfo, NodeKey, NodePublicKey, Swarm, SwarmConfig, SwarmHandle,
+};
 use model::event::Events;
 use model::version::Version;
 use pxe::files::BootFiles;
@@ -25,6 +27,7 @@ use super::running::{Node, Stop};
 use crate::content::choice::Catalog;
 use crate::content::fetch::Fetcher;
 use crate::content::foreign::ForeignImages;
+use crate::content::holders::Holders;
 use crate::content::relay::Relay;
 use crate::control::fleet::LiveFleet;
 use crate::control::fleet::reader::FleetReader;
@@ -64,6 +67,7 @@ use crate::subjects::{
 };
 use crate::supervisor::Supervisor;
 use crate::transfer::bulk::StoredRuns;
+use crate::transfer::distant::Distant;
 
 /// Starts a node. It boots others as soon as its main loop finds the boot blobs.
 pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Result<Node> {
@@ -84,7 +88,9 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     let inventory = Inventory::new(swarm.clone(), startup.key.clone(), hardware.clone());
     let boot_logs = BootLogs { swarm: swarm.clone(), key: startup.key.clone(), kept: own.boot_logs };
     let (read, tasks) = (write.readers(), Supervisor::new(events.clone()));
-    let mut wiring = Wiring { options, store, swarm, exchange, events: events.clone(), jobs, read, tasks };
+    let key = startup.key.clone();
+    let mut wiring =
+        Wiring { options, key, store, swarm, exchange, events: events.clone(), jobs, read, tasks };
 
     wiring.tasks.spawn(hardware);
     let fleet = wiring.start_observing(write.observed, inventory.clone(), boot_logs.clone());
@@ -95,7 +101,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     wiring.start_neighbours(write.neighbours, peering, me, startup.key.public());
     wiring.start_reach(write.reach);
     let (publisher, rollouts) = wiring.start_fabric(write.fabric, last_settings);
-    wiring.start_machine(write.machine, write.content, &startup.key);
+    wiring.start_machine(write.machine, write.content);
     let successors = wiring.start_control(control, views, publisher, rollouts, &stop);
     if let Some(added) = added_address {
         added.keep();
@@ -147,6 +153,7 @@ fn describe(startup: &Startup, options: &Options, http: SocketAddrV4, swarm_port
         mac: options.mac.map(|mac| mac.0),
         rack: startup.config.rack.clone(),
         version: Version::own().announced(),
+        keeping: Some(Keeping { is_operator: options.is_operator(), ..Keeping::default() }),
         ..MemberInfo::new(options.name.clone(), *http.ip())
     }
 }
@@ -197,6 +204,7 @@ struct Views {
 /// All that tasks are made of. It exists only during the start.
 struct Wiring {
     options: Arc<Options>,
+    key: NodeKey,
     store: Store,
     swarm: SwarmHandle,
     exchange: ExchangeHandle,
@@ -243,8 +251,7 @@ impl Wiring {
         bounds: &Bounds,
         stop: &Stop,
     ) -> anyhow::Result<(BootServices, HttpServer)> {
-        let relay = Relay { swarm: self.swarm.clone(), key: startup.key.clone() };
-        self.start_locating(foreign, relay.clone(), startup.own_files.clone());
+        self.start_locating(foreign, startup.own_files.clone());
         let (read, events) = (&self.read, &self.events);
         let records = events.subscribe();
         self.tasks.spawn(BootSteps {
@@ -261,7 +268,7 @@ impl Wiring {
             fetcher: self.fetcher(),
             own: startup.own_files.clone(),
             foreign: read.foreign.clone(),
-            relay,
+            relay: Relay { distant: self.distant(), holders: self.holders() },
             catalog: self.catalog(),
             releases: read.releases(),
             members: read.members.clone(),
@@ -305,16 +312,9 @@ impl Wiring {
     }
 
     /// Starts the tasks that follow the boot files which only few nodes have.
-    fn start_locating(&mut self, foreign: Writer<ForeignReleases>, relay: Relay, own: Option<OwnFiles>) {
+    fn start_locating(&mut self, foreign: Writer<ForeignReleases>, own: Option<OwnFiles>) {
         let read = &self.read;
-        self.tasks.spawn(ForeignImages {
-            options: Arc::clone(&self.options),
-            fetcher: self.fetcher(),
-            relay,
-            nodes: self.swarm.watch_members().into(),
-            holders_received: read.holders_received.clone(),
-            foreign,
-        });
+        self.tasks.spawn(ForeignImages { fetcher: self.fetcher(), foreign });
         self.tasks.spawn(MissingFiles {
             own,
             swarm: self.swarm.clone(),
@@ -480,12 +480,28 @@ impl Wiring {
             storage: self.options.storage,
             swarm: self.swarm.clone(),
             exchange: self.exchange.clone(),
+            distant: self.distant(),
+            holders: self.holders(),
             events: self.events.clone(),
             trust_root: self.options.trust_root,
             releases: self.read.releases(),
             members: self.read.members.clone(),
             connected: self.read.connected.clone(),
             refused: self.read.refused.clone(),
+        }
+    }
+
+    fn distant(&self) -> Distant {
+        Distant { swarm: self.swarm.clone(), exchange: self.exchange.clone(), key: self.key.clone() }
+    }
+
+    fn holders(&self) -> Holders {
+        Holders {
+            swarm: self.swarm.clone(),
+            rack: self.options.rack().to_owned(),
+            own: self.read.release.clone(),
+            in_use: self.read.in_use.clone(),
+            reports: self.read.reports.clone(),
         }
     }
 
@@ -530,6 +546,7 @@ impl Wiring {
             members: self.read.members.clone(),
             refused: self.read.refused.clone(),
             services: self.read.services.clone(),
+            holders: self.holders(),
             foreign: self.read.foreign.clone(),
             share: self.read.share.clone(),
             obstacles: self.read.obstacles.clone(),
@@ -543,7 +560,6 @@ mod tests {
     use std::time::Duration;
 
     use fabric::store::StoreOptions;
-    use fabric::swarm::NodeKey;
 
     use super::*;
     use crate::subjects::Origin;
@@ -581,7 +597,8 @@ mod tests {
                 Peering::start(store.clone(), swarm.clone(), swarm_events, String::new());
             let (read, tasks) = (write.readers(), Supervisor::new(events.clone()));
             let jobs = JobLimit::new(&options.state);
-            let status = Wiring { options, store, swarm, exchange, events, jobs, read, tasks }.status();
+            let key = NodeKey::generate();
+            let status = Wiring { options, key, store, swarm, exchange, events, jobs, read, tasks }.status();
             for _ in 0..2000 {
                 assert_eq!(status.json().await["name"], "example");
             }

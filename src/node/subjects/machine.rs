@@ -3,8 +3,9 @@
 use std::net::Ipv4Addr;
 
 use fabric::id::ObjectId;
+use fabric::swarm::OwnRoot;
 use machine::network::netlink::LinkIndex;
-use rollout::Step;
+use rollout::{State, Step};
 use serde::{Deserialize, Serialize};
 
 /// Whether the machine's own system runs, and who looks after it.
@@ -71,8 +72,10 @@ impl Link {
 /// What other nodes need to know to choose the keepers of a root.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Offer {
-    /// The release whose root this node keeps anyway.
+    /// The release that this node runs.
     pub(crate) release: Option<ObjectId>,
+    /// How much it has of the root of that release.
+    pub(crate) own_root: OwnRoot,
     /// Memory for roots that it does not run.
     pub(crate) spare_mib: u32,
 }
@@ -95,4 +98,15 @@ pub(crate) struct OwnStep {
     pub(crate) step: Option<Step>,
     /// The failure that it reports; empty if there is none.
     pub(crate) why: String,
+    /// Whether it is the machine's turn, and it waits until another node has a root that it holds.
+    pub(crate) waits_for_copy: bool,
+}
+
+impl OwnStep {
+    /// Whether the rollout is about to reboot the machine, which then loses the roots in its memory.
+    pub(crate) fn is_leaving(&self) -> bool {
+        let is_drained =
+            |step: Step| matches!(step.state, State::Draining | State::Restarting | State::Starting);
+        self.waits_for_copy || self.step.is_some_and(is_drained)
+    }
 }

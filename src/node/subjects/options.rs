@@ -202,6 +202,11 @@ impl Options {
         }
     }
 
+    /// Whether this is an operator's computer with its store on a disk.
+    pub(crate) fn is_operator(&self) -> bool {
+        self.ownership == Ownership::Operator && !self.storage.is_memory()
+    }
+
     /// See [`NodeConfig::drops_root`].
     pub(crate) fn drops_root(&self, mode: RootMode) -> bool {
         self.config.drops_root(mode)

@@ -184,6 +184,7 @@ impl World {
             rollouts: known.rollouts,
             has_target: true,
             has_peers: view.online != 1 << me,
+            last_copy: None,
         };
         let before = node.upgrade.memory().step;
         let next = node.upgrade.poll(now, &seen, ended);

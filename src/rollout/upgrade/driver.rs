@@ -19,6 +19,18 @@ pub struct Observation<'a> {
     pub has_target: bool,
     /// Whether another node answers. A machine cannot boot without one.
     pub has_peers: bool,
+    /// A root that would be lost if this machine rebooted now.
+    pub last_copy: Option<LastCopy>,
+}
+
+/// A root in a machine's memory, which no node has that [stays up longer](crate::Knowledge::stays_longer).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LastCopy {
+    /// Name and version of its image.
+    pub image: String,
+    /// Whether the machine may reboot all the same, once no other one is down: the root belongs to its own rollout, and
+    /// no other node has room for it.
+    pub may_be_lost: bool,
 }
 
 /// Work for the driver. Commands and versions that a task does not name are those of the observed rollout.

@@ -69,6 +69,7 @@ impl Message {
 pub(super) enum Input {
     Time,
     Boots,
+    Record(NewRecord),
     Shutdown,
     DialFailed(Ipv4Addr),
     DialledItself(Ipv4Addr),
@@ -145,6 +146,11 @@ impl Node {
             Input::Boots => {
                 let info = MemberInfo { boots: true, ..self.members.own().info.clone() };
                 self.describe(info, self.members.next_revision(), now);
+            }
+            Input::Record(record) => {
+                for batch in self.records.table.put(vec![record], now).0 {
+                    self.records.send(batch, now);
+                }
             }
             Input::Shutdown => self.leave(),
             Input::DialFailed(address) => self.members.dial().failed((address, PORT).into(), now),

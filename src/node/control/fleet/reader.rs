@@ -10,7 +10,7 @@ use config::configuration::Configuration;
 use config::release::OtherArch;
 use fabric::heads::Heads;
 use fabric::id::{NodeId, ObjectId};
-use fabric::swarm::{MemberInfo, Waiting, is_rack};
+use fabric::swarm::{MemberInfo, OwnRoot, Waiting, is_rack};
 use fabric::trust::Arch;
 use linux::mac::Mac;
 use model::arch;
@@ -22,19 +22,22 @@ use pxe::dhcp::Mode;
 
 use super::Observer;
 use crate::content::choice::{BootingMachine, Choice};
-use crate::content::images::{KEEPERS, keepers, runs_whole};
+use crate::content::keeping::rules::KEEPERS;
 use crate::content::once::pending;
 use crate::control::status::MachineStatus;
 use crate::control::status::reader::StatusReader;
 use crate::fleet::Time;
 use crate::fleet::explain::is_plain;
 use crate::fleet::facts::{DhcpFacts, Facts, MachineFacts, Notice};
+use crate::fleet::images::{Count, ImageCopies};
 use crate::peers::boot_logs::BootLogs;
 use crate::peers::hardware::Inventory;
 use crate::peers::machine_states::KnownState;
 use crate::peers::{identities, rollouts};
 use crate::subjects::boots::BootStage;
 use crate::subjects::{History, Reader, online};
+use crate::transfer::copies::before_0_3::possible_holders;
+use crate::transfer::copies::own_root;
 
 /// Other nodes that a page knows, for when this one dies.
 const MAX_OTHERS: usize = 8;
@@ -164,6 +167,7 @@ impl FleetReader {
                 states,
                 &online(&members.get(), options.mac),
             ),
+            images: self.images(),
             notices: notices.collect(),
         }
     }
@@ -188,17 +192,42 @@ impl FleetReader {
         }
     }
 
-    /// Returns the releases that machines only cache, and too few `nodes` hold. Only those in use have keepers.
+    /// Returns the releases that machines only cache, and too few `nodes` hold.
     fn scarce(&self, states: &BTreeMap<Mac, KnownState>, nodes: &[MemberInfo]) -> BTreeSet<ObjectId> {
+        let holders = &self.status.holders;
         let cached = states.values().filter(|known| known.state.lazy.is_cached);
         let mut scarce: BTreeSet<ObjectId> = cached.filter_map(|known| known.state.release).collect();
-        scarce.retain(|&id| {
-            let is_in_use = self.status.catalog.images_in_use().is_ok_and(|in_use| in_use.contains(&id));
-            let known = self.status.releases.get(id).filter(|_| is_in_use);
-            let kept = known.map_or(0, |known| keepers(nodes, id, known.release.root.size).len());
-            nodes.iter().filter(|node| runs_whole(node, id)).count() + kept < KEEPERS
+        let roots = holders.roots();
+        scarce.retain(|id| {
+            let count = match roots.iter().find(|root| root.releases.contains(id)) {
+                Some(root) => holders.copies(root, |it| it.holders().count() + possible_holders(it).len()),
+                // Only the machines that run it have a release which is not in use.
+                None => nodes
+                    .iter()
+                    .filter(|it| it.release == Some(*id) && own_root(it) == OwnRoot::Whole)
+                    .count(),
+            };
+            count < KEEPERS
         });
         scarce
+    }
+
+    /// Returns the images in use with their copies.
+    fn images(&self) -> Vec<ImageCopies> {
+        let holders = &self.status.holders;
+        let in_use = holders.in_use.get();
+        let has_two_arches =
+            in_use.values().map(|it| it.release.arch.to_string()).collect::<BTreeSet<_>>().len() > 1;
+        let mut images = Vec::new();
+        for known in in_use.values() {
+            let mut image = format!("{} {}", known.release.name, known.release.version);
+            if has_two_arches {
+                image = format!("{image} {}", known.release.arch);
+            }
+            images.push(ImageCopies::new(image, holders.copies(&holders.root_of(known), Count::of)));
+        }
+        images.sort_by(|a, b| a.image.cmp(&b.image));
+        images
     }
 
     /// Returns the URLs of some other nodes. A node names its own address, so only those of the fabric's networks count.

@@ -10,8 +10,9 @@
  * @typedef {{group: string, image: string, from: string, to: string, state: string, machines: number, healthy: number,
  *   down: number, stuck: number, why: string, next: [string, string][], commands: Command[]}} Rollout
  * @typedef {{sentence: string, by_machine: boolean, parts: string[], flows: [number, number, number][]}} Downloads
+ * @typedef {{image: string, copies: number, risk?: string | null, note: string}} Image
  * @typedef {{fabric: string, node: string, others: string[], sentence: string, counts: Record<string, number>,
- *   problems: Problem[], rollouts: Rollout[], downloads: Downloads}} Overview
+ *   problems: Problem[], rollouts: Rollout[], images?: Image[], downloads: Downloads}} Overview
  * @typedef {{at: number, names: string, state: string | null, text: string}} Happening
  * @typedef {{cursor: string, now: number, full: boolean, overview?: Overview, machines: Machine[], removed: string[],
  *   events: Happening[]}} Changes

@@ -5,7 +5,7 @@ import { showDownloads } from './downloads.js';
 import { follow } from './feed.js';
 import { listenToDialog, showMachine } from './machine.js';
 import { listenToMap, matchingCells, showMap } from './map.js';
-import { showBooting, showEvents, showProblems, showRollouts, showSummary } from './panels.js';
+import { showBooting, showEvents, showImages, showProblems, showRollouts, showSummary } from './panels.js';
 
 /** @typedef {import('./map.js').View} View */
 
@@ -53,6 +53,7 @@ function draw() {
   showProblems(overview, go);
   showBooting(machines, go);
   showRollouts(overview);
+  showImages(overview);
   showDownloads(overview.downloads);
   showEvents(events);
   showMachine(view.machine, machines.get(view.machine));

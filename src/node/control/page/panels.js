@@ -141,6 +141,15 @@ export function showRollouts({ rollouts }) {
   }));
 }
 
+/** @param {Overview} overview */
+export function showImages({ images = [] }) {
+  panel('images', images.length > 0, images, () => images.map(({ image, copies, risk, note }) => {
+    const state = risk === 'no-copy' ? 'failed' : 'misconfigured';
+    const words = risk ? note : `${copies} ${copies === 1 ? 'node has' : 'nodes have'} all of it`;
+    return el('li', {}, sign(risk ? state : 'running'), el('p', {}, el('b', {}, image), ` ${words}`));
+  }));
+}
+
 /** @param {import('./feed.js').Happening[]} events newest first */
 export function showEvents(events) {
   panel('events', events.length > 0, events, () => events.map(({ at, names, state, text }) =>

@@ -8,9 +8,8 @@ use std::time::Instant;
 use fabric::exchange::{ExchangeHandle, ShareReport};
 use fabric::id::{BlobId, NodeId};
 use fabric::store::Store;
-use fabric::trust::Release;
+use fabric::swarm::MemberInfo;
 use linux::mac::Mac;
-use model::foreign;
 use model::identity::{WAITING, waiting_reason};
 
 use super::versions::with_versions;
@@ -18,8 +17,9 @@ use super::{
     BanStatus, BlobStatus, DhcpStatus, ImageStatus, MachineStatus, PeerStatus, ReleaseStatus, Status, leases,
 };
 use crate::content::choice::Catalog;
-use crate::content::holders::{self, FOREIGN_FILES};
-use crate::content::images::{KEEPERS, keepers};
+use crate::content::holders::Holders;
+use crate::content::keeping::rules::KEEPERS;
+use crate::fleet::images::{Count, Risk};
 use crate::peers::identities;
 use crate::peers::machine_states::{self, KnownState, MachineState};
 use crate::subjects::boots::Boots;
@@ -35,6 +35,7 @@ pub(crate) struct StatusReader {
     pub(crate) exchange: ExchangeHandle,
     pub(crate) catalog: Catalog,
     pub(crate) releases: Releases,
+    pub(crate) holders: Holders,
     pub(crate) foreign: Reader<ForeignReleases>,
     pub(crate) link: Reader<Link>,
     pub(crate) members: Reader<Arc<[Member]>>,
@@ -63,7 +64,7 @@ impl StatusReader {
     async fn status(&self, members: &[Member]) -> Status {
         let (options, services, machines) = (&self.options, self.services.get(), self.machines().await);
         let report = self.exchange.report().await;
-        let images = self.images().await;
+        let images = self.images();
         let (fetched, bans, routes) =
             report.map(|report| (report.peers, report.bans, report.routes)).unwrap_or_default();
         let (records, dhcp) = match &services.dhcp {
@@ -205,28 +206,29 @@ impl StatusReader {
     }
 
     /// Returns the images in use that have arrived here.
-    async fn images(&self) -> Vec<ImageStatus> {
-        let (swarm, mut images) = (&self.catalog.swarm, Vec::new());
-        let (in_use, nodes) = (self.catalog.images_in_use().unwrap_or_default(), swarm.members());
-        for id in in_use {
-            let Some(known) = self.releases.get(id) else { continue };
-            let Release { name, version, root, .. } = &known.release;
-            let (machines, keepers) = if foreign::is_release(&known.release) {
-                let is_here = self.store.blob(&root.blob).is_some_and(|blob| blob.is_complete());
-                (0, holders::of(swarm, FOREIGN_FILES, root.blob.0).await.len() + usize::from(is_here))
-            } else {
-                let machines = nodes.iter().filter(|node| node.release == Some(id)).count();
-                (machines, keepers(nodes.iter(), id, root.size).len())
-            };
-            images.push(ImageStatus {
-                release: id,
-                name: name.clone(),
-                version: version.clone(),
+    fn images(&self) -> Vec<ImageStatus> {
+        let in_use = self.catalog.images_in_use().unwrap_or_default();
+        let arrived = in_use.into_iter().filter_map(|id| self.releases.get(id));
+        arrived.map(|known| self.image(&known)).collect()
+    }
+
+    fn image(&self, known: &KnownRelease) -> ImageStatus {
+        self.holders.copies(&self.holders.root_of(known), |copies| {
+            let runs = |node: &&MemberInfo| !copies.root.is_foreign && node.release == Some(known.id);
+            let machines = copies.nodes.iter().filter(runs).count();
+            let others = copies.nodes.iter().filter(|node| !runs(node));
+            let able = others.clone().filter(|node| copies.root.fits(node) || copies.is_holder(node));
+            let count = Count::of(copies);
+            ImageStatus {
+                release: known.id,
+                name: known.release.name.clone(),
+                version: known.release.version.clone(),
                 machines,
-                keepers,
-                lacks_keepers: keepers < KEEPERS.min(nodes.len() - machines),
-            });
-        }
-        images
+                keepers: copies.holders().filter(|node| !runs(node)).count(),
+                lacks_keepers: able.count() < KEEPERS.min(others.count()),
+                copies: count.copies,
+                only_operator: count.risk() == Some(Risk::OnlyOperator),
+            }
+        })
     }
 }

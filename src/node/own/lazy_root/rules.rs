@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use fabric::exchange::Holding;
-use fabric::id::{Hash, NodeId, ObjectId};
+use fabric::id::NodeId;
 use fabric::swarm::MemberInfo;
 
-use crate::content::images::{keepers, runs_whole};
+use crate::transfer::copies::{Copies, before_0_3, mixed};
 
 /// The least time that an early start must save.
 const WORTH: Duration = Duration::from_secs(3);
@@ -19,26 +19,22 @@ const EXTRA_PART: u64 = 10;
 /// Most nodes that the reader asks.
 const MAX_NODES: usize = 32;
 
-/// A root, and what the neighbours hold of it.
+/// A root, its copies, and what the neighbours hold of it.
 pub(super) struct Supply<'a> {
     pub(super) me: NodeId,
     pub(super) rack: &'a str,
-    pub(super) nodes: &'a [MemberInfo],
-    pub(super) release: ObjectId,
-    pub(super) bytes: u64,
+    pub(super) copies: Copies<'a>,
     pub(super) chunks: u32,
     pub(super) holdings: &'a [Holding],
 }
 
-/// How likely a node is to have a chunk, best first.
+/// What a node has of the root, best first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Holds {
     All,
-    /// It ranks as a keeper of the image, and is no neighbour that says how much it has.
-    Probably,
+    /// Its program does not report the roots that it keeps.
+    Unknown,
     Part,
-    /// It has room for the root, as the operator's computer has, which names only one of its images.
-    Perhaps,
 }
 
 impl<'a> Supply<'a> {
@@ -46,8 +42,7 @@ impl<'a> Supply<'a> {
     pub(super) fn holders(&self) -> Vec<&'a MemberInfo> {
         let mut ranked: Vec<_> = self.classes().collect();
         ranked.sort_by_cached_key(|(holds, node)| {
-            let mixed = Hash::of(&[self.me.0.as_bytes().as_slice(), node.node.0.as_bytes()].concat());
-            (*holds, node.hint_from(self.rack).far, mixed)
+            (*holds, node.hint_from(self.rack).far, mixed(self.me.0, node))
         });
         ranked.into_iter().map(|(_, node)| node).take(MAX_NODES).collect()
     }
@@ -59,20 +54,21 @@ impl<'a> Supply<'a> {
         let whole = self.classes().filter(|(holds, _)| *holds == Holds::All).count() as u64;
         let before = self.holdings.iter().filter(|it| it.fetches && it.peer < self.me).count() as u64;
         let is_long = missing / WORTH.as_secs() >= rate.unwrap_or(USUAL_RATE);
-        is_long && whole > 0 && (has_boot_set || before * USUAL_READS <= self.bytes / EXTRA_PART * whole)
+        is_long
+            && whole > 0
+            && (has_boot_set || before * USUAL_READS <= self.copies.root.blob.size / EXTRA_PART * whole)
     }
 
     fn classes(&self) -> impl Iterator<Item = (Holds, &'a MemberInfo)> {
-        let keepers = keepers(self.nodes, self.release, self.bytes);
-        let others = self.nodes.iter().filter(|node| node.node != self.me && node.http_port > 0);
+        let unknown = before_0_3::possible_holders(self.copies);
+        let others = self.copies.nodes.iter().filter(|node| node.node != self.me && node.http_port > 0);
         others.filter_map(move |node| {
             let holds = match self.holdings.iter().find(|it| it.peer == node.node).map(|it| it.chunks) {
                 Some(chunks) if chunks == self.chunks => Holds::All,
                 Some(1..) => Holds::Part,
                 Some(0) => return None,
-                None if runs_whole(node, self.release) => Holds::All,
-                None if keepers.contains(&node.node) => Holds::Probably,
-                None if u64::from(node.spare_mib) << 20 >= self.bytes => Holds::Perhaps,
+                None if self.copies.is_holder(node) => Holds::All,
+                None if unknown.contains(&node) => Holds::Unknown,
                 None => return None,
             };
             Some((holds, node))
@@ -82,9 +78,17 @@ impl<'a> Supply<'a> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
+    use fabric::id::{Hash, ObjectId};
+
     use super::*;
+    use crate::transfer::copies::tests::root;
+    use crate::transfer::copies::{Reports, Root};
 
     const GIB: u64 = 1 << 30;
+    static ROOT: LazyLock<Root> = LazyLock::new(|| root("release", 1024));
+    static REPORTS: LazyLock<Reports> = LazyLock::new(Reports::default);
 
     fn id(number: u8) -> NodeId {
         NodeId(Hash::of(&[number]))
@@ -97,8 +101,8 @@ mod tests {
     }
 
     fn supply<'a>(me: u8, nodes: &'a [MemberInfo], holdings: &'a [Holding]) -> Supply<'a> {
-        let release = ObjectId(Hash::of(b"release"));
-        Supply { me: id(me), rack: "a", nodes, release, bytes: GIB, chunks: 100, holdings }
+        let copies = Copies { root: &ROOT, nodes, reports: &REPORTS };
+        Supply { me: id(me), rack: "a", copies, chunks: 100, holdings }
     }
 
     fn holding(number: u8, chunks: u32) -> Holding {

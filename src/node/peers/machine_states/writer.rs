@@ -150,7 +150,7 @@ impl StateWriter {
         }
         // First, so that a machine never seems to run without the problems that its first stage has found.
         let stage = if self.phase.get() == Phase::FirstStage { BootStage::Node } else { BootStage::Running };
-        let (options, configured, OwnStep { step, why }) =
+        let (options, configured, OwnStep { step, why, .. }) =
             (&self.options, self.configured.get(), self.step.get());
         let mut state = MachineState {
             name: self

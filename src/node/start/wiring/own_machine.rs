@@ -1,14 +1,16 @@
 //! Starts the tasks that download this machine's release, configure its system and upgrade it.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use fabric::id::BlobId;
-use fabric::swarm::NodeKey;
 use tokio::sync::mpsc;
 
 use super::Wiring;
 use crate::content::images::Images;
+use crate::content::keeping::Keeper;
+use crate::content::reporting::CopyReporter;
 use crate::content::sharing::Sharing;
 use crate::content::unpack::Unpacker;
 use crate::control::commands::Commands;
@@ -59,14 +61,33 @@ impl Wiring {
             options: Arc::clone(options),
             fetcher: self.fetcher(),
             catalog: self.catalog(),
+            downloaded: read.downloaded.clone(),
+            in_use: write.in_use,
+            held: write.held,
+            room_fault: write.room_fault,
+        });
+        self.tasks.spawn(Keeper {
+            options: Arc::clone(options),
+            fetcher: self.fetcher(),
             nodes: self.swarm.watch_members().into(),
-            release: read.release.clone(),
             staged: read.staged.clone(),
+            kept: write.kept,
+            unfinished: BTreeSet::new(),
+        });
+        self.tasks.spawn(CopyReporter {
+            options: Arc::clone(options),
+            fetcher: self.fetcher(),
+            nodes: self.swarm.watch_members().into(),
             downloaded: read.downloaded.clone(),
             phase: read.phase.clone(),
             share: read.share.clone(),
-            held: write.held,
+            staged: read.staged.clone(),
+            kept: read.kept.clone(),
+            step: read.step.clone(),
+            damage_fault: read.damage_fault.clone(),
+            holders_received: read.holders_received.clone(),
             offer: write.offer,
+            reports: write.reports,
         });
         self.tasks.spawn(EarlyChunks {
             options: Arc::clone(options),
@@ -79,7 +100,7 @@ impl Wiring {
     }
 
     /// Starts the tasks that change this machine, as far as this node may, and those that depend on them.
-    pub(super) fn start_machine(&mut self, write: MachineWriters, content: ContentWriters, key: &NodeKey) {
+    pub(super) fn start_machine(&mut self, write: MachineWriters, content: ContentWriters) {
         let (network, requests) = requests();
         self.tasks.spawn(Network {
             options: Arc::clone(&self.options),
@@ -103,7 +124,7 @@ impl Wiring {
         self.tasks.spawn(LazyRoot {
             options: Arc::clone(&self.options),
             fetcher: self.fetcher(),
-            key: key.clone(),
+            key: self.key.clone(),
             root: self.read.root.clone(),
             phase: self.read.phase.clone(),
             boot_sets: self.read.boot_sets.clone(),
@@ -118,10 +139,10 @@ impl Wiring {
             self.tasks.spawn(NeighbourTable { settings: self.read.settings.clone() });
         }
         if origin == Origin::FirstStage {
-            let configure = self.start_system(write.configured, network, key);
+            let configure = self.start_system(write.configured, network);
             self.start_commands(write.phase, configure, begin_sharing);
         } else if manages && origin.continues() {
-            self.start_system(write.configured, network, key);
+            self.start_system(write.configured, network);
         }
     }
 
@@ -130,7 +151,6 @@ impl Wiring {
         &mut self,
         configured: Writer<Configured>,
         network: NetworkClient,
-        key: &NodeKey,
     ) -> mpsc::Sender<PathBuf> {
         let (read, options, (configure, roots)) = (&self.read, &self.options, mpsc::channel(1));
         let ((packages, installer), (journal, forwarder)) =
@@ -138,7 +158,7 @@ impl Wiring {
         self.tasks.spawn(installer);
         self.tasks.spawn(forwarder);
         let system = OwnSystem {
-            key: key.clone(),
+            key: self.key.clone(),
             options: Arc::clone(options),
             events: self.events.clone(),
             network,

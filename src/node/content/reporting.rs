@@ -1,0 +1,209 @@
+//! Tells other nodes which roots this one has, and how much room it has for more. Reads what they say of theirs.
+//!
+//! [`CopyReporter`] never waits for a download, so a copy that is gone is withdrawn at once. It reads `in_use`, `release`,
+//! `downloaded`, `phase`, `share`, `staged`, `kept`, `step`, `damage_fault`, `holders_received` and the swarm's members.
+//! It alone writes `offer` and `reports`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use fabric::exchange::ShareReport;
+use fabric::id::{BlobId, Hash};
+use fabric::swarm::{MemberInfo, OwnRoot};
+use linux::memory;
+use tokio::time::{Instant, sleep};
+
+use super::fetch::Fetcher;
+use super::holders::{self, FOREIGN_FILES};
+use super::keeping::rules::{Duty, KEEPERS, duty, report_delay};
+use crate::subjects::{
+    Downloaded, Fault, KnownRelease, Offer, Options, OwnStep, Phase, Reader, Revision, Writer, any_change,
+};
+use crate::supervisor::{OnFailure, Stops, Task};
+use crate::transfer::copies::{Copies, Reports, Root};
+
+/// How long changes are batched: members come and go all the time in a large fabric.
+const COLLECT: Duration = Duration::from_millis(500);
+/// Time between two looks at the store, which commands change without a notice.
+const POLL: Duration = Duration::from_secs(10);
+/// Time between two looks at records that have not changed: they expire without a notice.
+const REFRESH: Duration = Duration::from_secs(3600);
+/// A node offers its free memory divided by this number for roots that it does not run.
+const OFFERED_PART: u64 = 2;
+
+pub(crate) struct CopyReporter {
+    pub(crate) options: Arc<Options>,
+    pub(crate) fetcher: Fetcher,
+    /// All nodes, this one included.
+    pub(crate) nodes: Reader<Arc<[MemberInfo]>>,
+    pub(crate) downloaded: Reader<Downloaded>,
+    pub(crate) phase: Reader<Phase>,
+    pub(crate) share: Reader<Option<(BlobId, ShareReport)>>,
+    pub(crate) staged: Reader<Option<BlobId>>,
+    pub(crate) kept: Reader<Revision>,
+    pub(crate) step: Reader<OwnStep>,
+    pub(crate) damage_fault: Reader<Option<Fault>>,
+    pub(crate) holders_received: Reader<Revision>,
+    pub(crate) offer: Writer<Offer>,
+    pub(crate) reports: Writer<Arc<Reports>>,
+}
+
+/// Since when the roots have had too few holders of which this node has a spare copy.
+type Scarce = BTreeMap<BlobId, Instant>;
+
+impl Task for CopyReporter {
+    const NAME: &'static str = "copies";
+    const ON_FAILURE: OnFailure = OnFailure::Restart;
+    const STOPS: Stops = Stops::First;
+
+    async fn run(&mut self) -> anyhow::Result<()> {
+        let mut scarce = Scarce::new();
+        let mut exchanged = None;
+        let mut exchanged_at = Instant::now();
+        let mut spare_mib = self.spare_mib();
+        loop {
+            let own = self.fetcher.releases.own.get();
+            let own_root = own.as_ref().map_or(OwnRoot::Missing, |own| self.own_root(own));
+            self.offer.set(Offer { release: own.map(|own| own.id), own_root, spare_mib });
+
+            let held = self.reported(&mut scarce);
+            let inputs = Some((held.clone(), self.holders_received.get()));
+            // Reading the records of a topic takes a pass over all records.
+            if inputs != exchanged || exchanged_at.elapsed() >= REFRESH {
+                holders::announce(&self.fetcher.swarm, FOREIGN_FILES, &held).await;
+                self.reports.set(Arc::new(Reports::new(&self.fetcher.swarm.records(FOREIGN_FILES).await)));
+                exchanged = inputs;
+                exchanged_at = Instant::now();
+            }
+
+            sleep(COLLECT).await;
+            // Measured only on a change: the memory of jobs would change the descriptions of thousands of nodes.
+            if tokio::time::timeout(POLL, self.changed()).await.is_ok() || spare_mib == 0 {
+                spare_mib = self.spare_mib();
+            }
+        }
+    }
+}
+
+impl CopyReporter {
+    async fn changed(&mut self) {
+        any_change([
+            &mut self.fetcher.holders.in_use,
+            &mut self.fetcher.releases.own,
+            &mut self.nodes,
+            &mut self.downloaded,
+            &mut self.phase,
+            &mut self.share,
+            &mut self.staged,
+            &mut self.kept,
+            &mut self.step,
+            &mut self.damage_fault,
+            &mut self.holders_received,
+        ])
+        .await;
+    }
+
+    /// Returns how much of its own root this node keeps. A root that it is about to unpack and delete does not count.
+    fn own_root(&self, own: &KnownRelease) -> OwnRoot {
+        let mode = own.release.root_mode;
+        let will_shrink = self.options.drops_root(mode) || self.options.shares_root(mode).is_some();
+        if self.share.get().is_some() {
+            OwnRoot::Share
+        } else if !will_shrink && self.fetcher.complete(&own.release.root).is_some() {
+            OwnRoot::Whole
+        } else {
+            OwnRoot::Missing
+        }
+    }
+
+    /// Returns the roots for which this node writes a record.
+    fn reported(&self, scarce: &mut Scarce) -> BTreeSet<Hash> {
+        let own = self.fetcher.releases.own.get().map(|own| own.release.root.blob);
+        let mut held = BTreeSet::new();
+        let earlier = std::mem::take(scarce);
+        for root in self.fetcher.holders.roots() {
+            let blob = root.blob.blob;
+            if self.fetcher.complete(&root.blob).is_none() {
+                continue;
+            }
+            let is_spare = !self.options.storage.is_memory() || self.staged.get() == Some(blob);
+            let is_reported = if self.options.is_operator() {
+                true
+            } else if own == Some(blob) {
+                // Its description says so.
+                false
+            } else {
+                !is_spare || self.is_needed(&root, earlier.get(&blob).copied(), scarce)
+            };
+            if is_reported {
+                held.insert(blob.0);
+            }
+        }
+        held
+    }
+
+    /// Whether other nodes need to know of a spare copy. `since` is when the root became [`Scarce`].
+    fn is_needed(&self, root: &Root, since: Option<Instant>, scarce: &mut Scarce) -> bool {
+        let nodes = self.nodes.get();
+        let reports = self.reports.get();
+        let copies = Copies { root, nodes: &nodes, reports: &reports };
+        let Some(me) = nodes.iter().find(|node| node.node == self.options.node) else { return false };
+        match duty(copies, me.node) {
+            Duty::Keep => true,
+            Duty::Free => false,
+            Duty::Hold if copies.is_holder(me) => true,
+            Duty::Hold if copies.holders().count() >= KEEPERS => false,
+            Duty::Hold => {
+                let since = since.unwrap_or_else(Instant::now);
+                scarce.insert(root.blob.blob, since);
+                since.elapsed() >= report_delay(copies, me)
+            }
+        }
+    }
+
+    /// Returns the memory that this node offers for roots that it does not run. Other nodes take over what does not fit.
+    fn spare_mib(&self) -> u32 {
+        let free = self.free_bytes().unwrap_or_else(|error| {
+            tracing::debug!("no memory is offered: {error:#}");
+            0
+        });
+        offered_mib(free)
+    }
+
+    fn free_bytes(&self) -> anyhow::Result<u64> {
+        let store = &self.fetcher.store;
+        let own = self.fetcher.releases.own.get().context("this node has no release yet")?;
+        ensure!(self.options.root_cache(own.release.root_mode).is_none(), "it only caches its own root");
+        // A root that is not in the store was unpacked, or its download has not begun.
+        ensure!(self.downloaded.get() == Downloaded::Root, "its own root is not complete yet");
+        ensure!(!self.step.get().is_leaving(), "a rollout is about to reboot it");
+        let mut free = store.space()?.available;
+        if self.options.storage.is_memory() {
+            free = free.min(memory::available()?);
+        }
+        // Count roots kept for others as free memory; otherwise keeping a root could disqualify the node from keeping it.
+        let roots = self.fetcher.holders.roots();
+        let others = roots.iter().filter(|root| root.blob.blob != own.release.root.blob);
+        let kept: u64 = others.filter_map(|root| store.blob(&root.blob.blob)).map(|it| it.held_bytes()).sum();
+        Ok(free + kept)
+    }
+}
+
+/// Returns the part of `free` bytes that a node offers, in MiB: a power of two, so that it seldom changes.
+fn offered_mib(free: u64) -> u32 {
+    let offered = u32::try_from((free / OFFERED_PART) >> 20).unwrap_or(u32::MAX);
+    offered.checked_ilog2().map_or(0, |bits| 1 << bits)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_offers_at_most_half_of_its_memory_in_steps_that_seldom_change() {
+        assert_eq!([0, 1, 2, 1023, 1024, 2047].map(|mib| offered_mib(mib << 20)), [0, 0, 1, 256, 512, 512]);
+        assert_eq!(offered_mib(u64::MAX), 1 << 31);
+    }
+}

@@ -1,0 +1,135 @@
+//! Core: which nodes have the root of an image, by their own account. The root of a foreign image holds its files.
+//!
+//! A node says in its description whether it has the root that it runs, so the machines of an image cost no records. For
+//! any other root it writes a record. Only a few nodes keep such a root.
+
+pub(crate) mod before_0_3;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use fabric::content::BlobRef;
+use fabric::id::{BlobId, Hash, NodeId, ObjectId};
+use fabric::swarm::{MemberInfo, OwnRoot, Record};
+use fabric::trust::Release;
+use model::foreign;
+
+/// The value of a record whose author has the thing that the key names. An empty value withdraws that.
+pub(crate) const HELD: [u8; 1] = [1];
+/// Most nodes that one download asks.
+const MAX_SOURCES: usize = 32;
+
+/// The authors of the records about each root. Some of them may be offline.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Reports(BTreeMap<BlobId, BTreeSet<NodeId>>);
+
+impl Reports {
+    pub(crate) fn new(records: &[Record]) -> Self {
+        let mut reports = Self::default();
+        for record in records.iter().filter(|record| record.value == HELD) {
+            if let Ok(hash) = record.key.as_slice().try_into() {
+                reports.0.entry(BlobId(Hash::from_bytes(hash))).or_default().insert(record.author);
+            }
+        }
+        reports
+    }
+
+    /// Whether `node` has written that it has `blob`.
+    pub(crate) fn has(&self, node: NodeId, blob: BlobId) -> bool {
+        self.0.get(&blob).is_some_and(|authors| authors.contains(&node))
+    }
+}
+
+/// The root of one or more releases. Versions share it if they differ only in their kernel or its arguments.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Root {
+    pub(crate) blob: BlobRef,
+    pub(crate) releases: Vec<ObjectId>,
+    pub(crate) is_foreign: bool,
+}
+
+impl Root {
+    pub(crate) fn of(id: ObjectId, release: &Release) -> Self {
+        Self { blob: release.root, releases: vec![id], is_foreign: foreign::is_release(release) }
+    }
+
+    /// Returns the roots of these releases, each once.
+    pub(crate) fn all<'a>(releases: impl IntoIterator<Item = (ObjectId, &'a Release)>) -> Vec<Self> {
+        let mut roots: Vec<Self> = Vec::new();
+        for (id, release) in releases {
+            match roots.iter_mut().find(|root| root.blob.blob == release.root.blob) {
+                Some(root) => root.releases.push(id),
+                None => roots.push(Self::of(id, release)),
+            }
+        }
+        roots
+    }
+
+    /// Whether `node` runs one of its releases. An operator's computer names the one that it started with.
+    pub(crate) fn is_run_by(&self, node: &MemberInfo) -> bool {
+        node.release.is_some_and(|release| self.releases.contains(&release))
+    }
+
+    /// Whether `node` offers enough room to keep it.
+    pub(crate) fn fits(&self, node: &MemberInfo) -> bool {
+        u64::from(node.spare_mib) << 20 >= self.blob.size
+    }
+}
+
+/// Returns how much `node` has of the root of the release that it runs.
+pub(crate) fn own_root(node: &MemberInfo) -> OwnRoot {
+    match node.keeping {
+        Some(keeping) => keeping.own_root,
+        None => before_0_3::own_root(node),
+    }
+}
+
+/// Whether `node` says that it is an operator's computer.
+pub(crate) fn is_operator(node: &MemberInfo) -> bool {
+    node.keeping.is_some_and(|keeping| keeping.is_operator)
+}
+
+/// The copies of one root.
+#[derive(Clone, Copy)]
+pub(crate) struct Copies<'a> {
+    pub(crate) root: &'a Root,
+    /// The nodes that are online.
+    pub(crate) nodes: &'a [MemberInfo],
+    pub(crate) reports: &'a Reports,
+}
+
+impl<'a> Copies<'a> {
+    /// Whether `node` says that it has all of the root.
+    pub(crate) fn is_holder(self, node: &MemberInfo) -> bool {
+        let runs_whole = self.root.is_run_by(node) && own_root(node) == OwnRoot::Whole;
+        runs_whole || self.reports.has(node.node, self.root.blob.blob)
+    }
+
+    /// Returns the nodes that have all of the root.
+    pub(crate) fn holders(self) -> impl Iterator<Item = &'a MemberInfo> {
+        self.nodes.iter().filter(move |node| self.is_holder(node))
+    }
+
+    /// Whether machines keep shares of the root, which together may be all of it.
+    pub(crate) fn is_shared(self) -> bool {
+        self.nodes.iter().any(|node| self.root.is_run_by(node) && own_root(node) == OwnRoot::Share)
+    }
+
+    /// Returns the nodes that the node `me` asks for the root or for the other blobs of its releases, best first.
+    ///
+    /// Those of its `rack` come first. Nodes differ in their order of equal holders, which therefore share the load.
+    pub(crate) fn sources(self, me: NodeId, rack: &str) -> Vec<&'a MemberInfo> {
+        let mut sources: Vec<_> = self.holders().collect();
+        sources.sort_by_cached_key(|node| (node.hint_from(rack).far, mixed(me.0, node)));
+        sources.extend(before_0_3::possible_holders(self));
+        sources.retain(|node| node.node != me && node.http_port > 0);
+        sources.truncate(MAX_SOURCES);
+        sources
+    }
+}
+
+/// Returns the place of `node` in an order that depends on `seed`, and that all nodes compute alike.
+pub(crate) fn mixed(seed: Hash, node: &MemberInfo) -> Hash {
+    Hash::of(&[seed.as_bytes().as_slice(), node.node.0.as_bytes()].concat())
+}
