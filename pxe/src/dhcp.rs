@@ -3,7 +3,7 @@
 //! | question | file |
 //! |---|---|
 //! | What kind of client sent this packet? | [`class`], [`client`] |
-//! | Does this node answer it? | [`rank`], `core/responders.rs`, `core/standby.rs` |
+//! | Does this node answer it? | [`rank`], `core/standing.rs`, `core/responders.rs`, `core/standby.rs` |
 //! | With which address? | `core/decide.rs`, `core/choose.rs`, [`pool`], [`table`] |
 //! | With which options and boot file? | `reply.rs`, [`loader`] |
 //!
@@ -41,6 +41,7 @@ mod subnet;
 pub mod table;
 pub mod time;
 
+pub use self::core::Standing;
 pub use client::ClientKey;
 pub use config::{Config, Mode, Network, Subnet};
 pub use event::{BootEvent, Stage};

@@ -17,6 +17,7 @@ mod responders;
 mod site;
 mod solicit;
 mod standby;
+mod standing;
 mod sweep;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -45,6 +46,7 @@ use sweep::Sweep;
 pub use configure::LeasedClient;
 pub use responders::Node;
 pub use site::LISTEN_TIME;
+pub use standing::Standing;
 
 /// Most records in one [`Output::Replicate`]: a record has at most 100 bytes, and a message of the swarm 32 KiB.
 pub const MAX_BATCH: usize = 256;
@@ -108,6 +110,7 @@ pub struct Core {
     table: Table,
     /// The latest logical counter seen or used.
     counter: u64,
+    standing: Standing,
     responders: Responders,
     standby: Standby,
     seen: SeenReplies,
@@ -172,6 +175,7 @@ impl Core {
             settings,
             table,
             counter: 0,
+            standing: Standing::default(),
             responders: Responders::default(),
             standby: Standby::default(),
             seen: SeenReplies::default(),
@@ -188,7 +192,6 @@ impl Core {
             reported_full: None,
             now: Time::ZERO,
         };
-        core.set_members(Time::ZERO, []);
         core.rank_members();
         core.claim_own_address();
         core.probe_if_due();
@@ -267,6 +270,9 @@ impl Core {
 
     /// Answers at once or stands by, depending on this node's rank for the client.
     fn answer_in_turn(&mut self, request: Request) {
+        if !self.may_answer(&request) {
+            return;
+        }
         if let Some(until) = self.site.listening(self.now) {
             return self.hold(until, request);
         }
@@ -345,6 +351,9 @@ impl Core {
     pub fn handle_timeout(&mut self, now: Time) {
         self.advance(now);
         while let Some(request) = self.standby.pop_due(self.now) {
+            if !self.may_answer(&request) {
+                continue;
+            }
             let plan = self.decide_without_rank(&request).unwrap_or_else(|| self.decide(&request));
             self.carry_out(&request, &plan, true);
         }

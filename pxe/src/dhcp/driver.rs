@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::config::{Config, ConfigError, Mode};
-use super::core::{Core, LeasedClient, Node};
+use super::core::{Core, LeasedClient, Node, Standing};
 use super::event::{BootEvent, ServiceState};
 use super::interface::{Interface, InterfaceError};
 use super::lease::LeaseRecord;
@@ -146,6 +146,22 @@ impl DhcpHandle {
     /// [`Stopped`].
     pub async fn set_nodes(&self, nodes: Vec<Node>) -> Result<(), Stopped> {
         self.send(|core, now| core.set_nodes(now, nodes)).await
+    }
+
+    /// Sets how far this node takes part in answering clients: see [`Core::set_standing`].
+    ///
+    /// # Errors
+    /// [`Stopped`].
+    pub async fn set_standing(&self, standing: Standing) -> Result<(), Stopped> {
+        self.send(move |core, now| core.set_standing(now, standing)).await
+    }
+
+    /// Returns the addresses of the nodes of other fabrics that were seen on the link in the last minutes.
+    ///
+    /// # Errors
+    /// [`Stopped`].
+    pub async fn other_fabrics(&self) -> Result<Vec<Ipv4Addr>, Stopped> {
+        self.ask(|core, now| core.other_fabrics(now)).await
     }
 
     /// Sets the boot files that this node lacks: see [`Core::set_missing_files`].

@@ -2,6 +2,9 @@
 //!
 //! The nodes of the client's subnet come first. Nodes elsewhere hear it only if its relay forwards to them. They follow
 //! the first local ones, in an order among those that are known to have answered for this subnet.
+//!
+//! A node in [reserve](Standing::Reserve) waits for the targets that answer. Then it takes its turn in the same way among
+//! the nodes that do not, so that several reserves in one subnet share its clients and its pool.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -11,7 +14,7 @@ use super::super::config::{Network, ServedSubnet};
 use super::super::lease::{Lease, LeaseState};
 use super::super::rank::{MemberId, Ranking, rank};
 use super::super::time::Time;
-use super::{Core, MAX_MEMBERS, MEMBER_GRACE};
+use super::{Core, MAX_MEMBERS, MEMBER_GRACE, Standing};
 
 /// Most nodes of a subnet that a relay's target waits for. All of them may be dead, or behind untrusted ports.
 const LOCAL_FIRST: usize = 4;
@@ -32,9 +35,9 @@ pub struct Node {
 /// The live nodes.
 #[derive(Debug, Default)]
 pub(super) struct Responders {
-    /// Those that answer, this node included, with their addresses.
-    answering: BTreeMap<MemberId, Option<Ipv4Addr>>,
-    /// The addresses of all other nodes.
+    /// All except this one.
+    others: BTreeMap<MemberId, Node>,
+    /// Their addresses.
     addresses: BTreeSet<Ipv4Addr>,
     subnets: BTreeMap<Network, OfSubnet>,
 }
@@ -42,8 +45,9 @@ pub(super) struct Responders {
 /// The nodes that answer for one subnet.
 #[derive(Debug)]
 struct OfSubnet {
-    /// Those that live in it, in order.
+    /// Those that live in it, in order. If none answers and this node is in reserve, those that do not answer.
     local: Vec<MemberId>,
+    has_answering: bool,
     ranking: Ranking,
     /// Those that have given its addresses from elsewhere.
     targets: BTreeSet<MemberId>,
@@ -59,15 +63,13 @@ impl Core {
     /// The addresses of nodes that left stay theirs for [`MEMBER_GRACE`].
     pub fn set_nodes(&mut self, now: Time, nodes: impl IntoIterator<Item = Node>) {
         self.advance(now);
-        let nodes: Vec<Node> =
-            nodes.into_iter().filter(|node| node.id != self.me).take(MAX_MEMBERS).collect();
-        self.responders.addresses = nodes.iter().filter_map(|node| node.address).collect();
-        let answering = nodes.iter().filter(|node| node.answers).map(|node| (node.id, node.address));
-        let answering: BTreeMap<_, _> = answering.chain([(self.me, None)]).collect();
-        if self.responders.answering == answering {
+        let others = nodes.into_iter().filter(|node| node.id != self.me).take(MAX_MEMBERS);
+        let others: BTreeMap<_, _> = others.map(|node| (node.id, node)).collect();
+        if self.responders.others == others {
             return;
         }
-        self.responders.answering = answering;
+        self.responders.addresses = others.values().filter_map(|node| node.address).collect();
+        self.responders.others = others;
         self.sort_into_subnets();
         let affected: Vec<_> = self
             .table
@@ -87,22 +89,31 @@ impl Core {
         let mut old = std::mem::take(&mut self.responders.subnets);
         for ServedSubnet { subnet, pool } in &self.settings.subnets {
             let targets = old.remove(&subnet.network).map(|old| old.targets).unwrap_or_default();
-            let empty = OfSubnet { local: Vec::new(), ranking: Ranking::new(pool.buckets(), &[]), targets };
+            let ranking = Ranking::new(pool.buckets(), &[]);
+            let empty = OfSubnet { local: Vec::new(), has_answering: false, ranking, targets };
             self.responders.subnets.insert(subnet.network, empty);
         }
         self.sort_into_subnets();
     }
 
-    fn sort_into_subnets(&mut self) {
-        let mut sorted = BTreeMap::<Network, Vec<MemberId>>::new();
-        for (id, address) in &self.responders.answering {
-            let served = address.and_then(|address| self.settings.subnet_of(address));
-            if let Some(served) = served.or(self.settings.subnets.first()) {
-                sorted.entry(served.subnet.network).or_default().push(*id);
+    pub(super) fn sort_into_subnets(&mut self) {
+        let me = Node { id: self.me, address: None, answers: self.standing == Standing::Serving };
+        let mut answering = BTreeMap::<Network, Vec<MemberId>>::new();
+        let mut reserves = BTreeMap::<Network, Vec<MemberId>>::new();
+        for node in self.responders.others.values().chain([&me]) {
+            let served = node.address.and_then(|address| self.settings.subnet_of(address));
+            let Some(served) = served.or(self.settings.subnets.first()) else { continue };
+            if node.answers {
+                answering.entry(served.subnet.network).or_default().push(node.id);
+            } else if self.standing == Standing::Reserve {
+                reserves.entry(served.subnet.network).or_default().push(node.id);
             }
         }
         for (network, known) in &mut self.responders.subnets {
-            let local = sorted.remove(network).unwrap_or_default();
+            known.has_answering = answering.contains_key(network);
+            let mut local =
+                answering.remove(network).or_else(|| reserves.remove(network)).unwrap_or_default();
+            local.sort_unstable();
             if known.local != local {
                 known.ranking.update(&known.local, &local);
                 known.local = local;
@@ -112,7 +123,7 @@ impl Core {
 
     /// Notes that the author of a lease answers for the lease's subnet.
     pub(super) fn note_responder(&mut self, lease: &Lease) {
-        let Responders { answering, subnets, .. } = &mut self.responders;
+        let Responders { others, subnets, .. } = &mut self.responders;
         let served = self.settings.subnet_of(lease.address);
         let Some(known) = served.and_then(|served| subnets.get_mut(&served.subnet.network)) else { return };
         let is_given = matches!(lease.state, LeaseState::Offered | LeaseState::Bound);
@@ -120,7 +131,7 @@ impl Core {
             return;
         }
         if known.targets.len() >= MAX_TARGETS {
-            known.targets.retain(|id| answering.contains_key(id) && known.local.binary_search(id).is_err());
+            known.targets.retain(|id| others.contains_key(id) && known.local.binary_search(id).is_err());
         }
         if known.targets.len() < MAX_TARGETS {
             known.targets.insert(lease.version.author);
@@ -134,13 +145,26 @@ impl Core {
         else {
             return 0;
         };
+        let is_reserve = self.standing == Standing::Reserve;
+        let waits_for = if is_reserve { self.targets(known, true).count().min(LOCAL_FIRST) } else { 0 };
         if self.settings.is_link(served) {
-            return known.ranking.rank_of(served.pool.buckets().of(key), self.me);
+            return waits_for + known.ranking.rank_of(served.pool.buckets().of(key), self.me);
         }
-        let is_remote = |id: &MemberId| self.is_member(*id) && known.local.binary_search(id).is_err();
-        let targets: Vec<_> = known.targets.iter().copied().filter(is_remote).chain([self.me]).collect();
-        let before = rank(&targets, key, served.pool.size()).into_iter().take_while(|id| *id != self.me);
-        known.local.len().min(LOCAL_FIRST) + before.count()
+        let equals: Vec<_> = self.targets(known, !is_reserve).chain([self.me]).collect();
+        let before = rank(&equals, key, served.pool.size()).into_iter().take_while(|id| *id != self.me);
+        waits_for + known.local.len().min(LOCAL_FIRST) + before.count()
+    }
+
+    /// Returns the other live targets of a subnet's relay: those that answer, or those that do not.
+    fn targets(&self, known: &OfSubnet, answers: bool) -> impl Iterator<Item = MemberId> {
+        let remote = known.targets.iter().filter(|id| known.local.binary_search(id).is_err());
+        let live = remote.filter_map(|id| self.responders.others.get(id));
+        live.filter(move |node| node.answers == answers).map(|node| node.id)
+    }
+
+    /// Whether a node that answers lives in a subnet.
+    pub(super) fn has_answering_node(&self, served: &ServedSubnet) -> bool {
+        self.responders.subnets.get(&served.subnet.network).is_some_and(|known| known.has_answering)
     }
 
     /// Returns the ranking of the nodes that live in a subnet.
@@ -161,7 +185,8 @@ impl Core {
         let is_on_link = |address: &Ipv4Addr| {
             self.settings.subnet_of(*address).is_some_and(|it| self.settings.is_link(it))
         };
-        self.nodes_on_link().len() <= 1 && self.table.node_addresses().filter(is_on_link).count() <= 1
+        self.nodes_on_link().iter().all(|id| *id == self.me)
+            && self.table.node_addresses().filter(is_on_link).count() <= 1
     }
 
     /// Whether another live node says that it has this address. Its lease may have expired in a long partition.
@@ -174,7 +199,8 @@ impl Core {
         (!self.is_member(author)).then(|| self.now + MEMBER_GRACE)
     }
 
+    /// Whether a node is live, whether it answers or not.
     fn is_member(&self, node: MemberId) -> bool {
-        self.responders.answering.contains_key(&node)
+        node == self.me || self.responders.others.contains_key(&node)
     }
 }

@@ -92,6 +92,13 @@ impl Core {
         self.site.acting()
     }
 
+    /// Returns the addresses of the nodes of other fabrics that were seen on the link lately.
+    #[must_use]
+    pub fn other_fabrics(&self, now: Time) -> Vec<Ipv4Addr> {
+        let is_recent = |other: &OtherServer| other.fabric && now.since(other.reported) < 2 * REPORT_AGAIN;
+        self.site.others.iter().filter(|(_, other)| is_recent(other)).map(|(server, _)| *server).collect()
+    }
+
     /// Starts or stops giving addresses, because the subnet of this node's address was added or removed.
     pub(super) fn follow_own_subnet(&mut self) {
         if self.settings.config.mode != Mode::Auto || self.site.yielded_to.is_some() {
@@ -129,7 +136,7 @@ impl Core {
             return true;
         }
         let link = self.settings.subnets.first();
-        if ClientKey::of(packet).is_some_and(|key| self.rank_in(link, &key) == 0) {
+        if self.serves(link) && ClientKey::of(packet).is_some_and(|key| self.rank_in(link, &key) == 0) {
             let packet = probe::answer(packet, config.server, config.fabric);
             let to = SocketAddrV4::new(Ipv4Addr::BROADCAST, 68);
             self.packets.push_back(Output::Send { packet, to, from_port: 67 });

@@ -60,7 +60,7 @@ impl Core {
     /// lease answers the first one; each further rank waits for one more, in case that node is gone.
     pub fn answers_solicitation(&mut self, now: Time, mac: [u8; 6]) -> bool {
         self.advance(now);
-        if self.acting() != Mode::Full {
+        if self.acting() != Mode::Full || !self.serves(self.settings.subnets.first()) {
             return false;
         }
         let key = ClientKey::ethernet(mac);

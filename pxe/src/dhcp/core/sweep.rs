@@ -19,7 +19,7 @@ use super::super::event::{BootEvent, Stage};
 use super::super::lease::{Holder, LeaseState};
 use super::super::table::Occupancy;
 use super::super::time::Time;
-use super::{Core, Output, Request, TAKEN_HOLD};
+use super::{Core, Output, Request, Standing, TAKEN_HOLD};
 
 /// A fast round probes 2 addresses every 50 ms: 40 a second. Storm control may shut a port down at 100 broadcasts a second.
 const FIRST_STEP: Duration = Duration::from_millis(50);
@@ -93,6 +93,12 @@ impl Sweep {
         (self.cursor, self.pace, self.rounds) = (0, Pace::Fast, 0);
     }
 
+    /// Forgets that the pool was probed, because another node may have been responsible for this node's part.
+    pub(super) fn forget_rounds(&mut self) {
+        self.cursor = 0;
+        self.rounds = 0;
+    }
+
     pub(super) fn next_due(&self) -> Option<Time> {
         self.next
     }
@@ -151,7 +157,9 @@ impl Core {
     fn is_in_doubt(&self, address: Ipv4Addr, holder: &Holder) -> bool {
         let stale = || self.table.occupancy(address, holder, self.now) != Occupancy::Free;
         let is_large = self.settings.subnets.first().is_some_and(|link| link.pool.size() > ROUND_ADDRESSES);
-        self.sweep.next.is_some() && (self.sweep.rounds == 0 || is_large || stale())
+        // Among nodes in reserve, the leader of a bucket may be one that runs no DHCP service.
+        let is_swept = self.sweep.rounds > 0 && self.standing == Standing::Serving;
+        self.sweep.next.is_some() && (!is_swept || is_large || stale())
     }
 
     /// Probes an address that is about to be offered, if it may be in use.

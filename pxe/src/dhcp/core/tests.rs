@@ -10,3 +10,4 @@ mod replies;
 mod rules;
 mod simulation;
 mod site;
+mod standing;

@@ -1,0 +1,53 @@
+//! Decides whether this node answers at all: a sick node leaves the clients to healthy ones.
+//!
+//! In every standing the node merges leases, claims its own address and looks for other servers.
+
+use super::super::config::ServedSubnet;
+use super::super::time::Time;
+use super::{Core, Request};
+
+/// How far a node takes part in answering clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Standing {
+    /// It answers in its turn.
+    #[default]
+    Serving,
+    /// It answers a client only if no node that [answers](super::Node::answers) lives in the client's subnet.
+    Reserve,
+    /// It answers nothing.
+    Silent,
+}
+
+impl Core {
+    /// Sets this node's standing. Unless that is [`Standing::Serving`], the caller must tell the other nodes that this
+    /// one does not answer.
+    pub fn set_standing(&mut self, now: Time, standing: Standing) {
+        self.advance(now);
+        if self.standing != standing {
+            self.standing = standing;
+            self.sort_into_subnets();
+            self.sweep.forget_rounds();
+        }
+    }
+
+    /// Whether this node's standing lets it answer the clients of a subnet.
+    pub(super) fn serves(&self, served: Option<&ServedSubnet>) -> bool {
+        match self.standing {
+            Standing::Serving => true,
+            Standing::Reserve => !served.is_some_and(|served| self.has_answering_node(served)),
+            Standing::Silent => false,
+        }
+    }
+
+    /// Whether this node's standing lets it answer a request.
+    pub(super) fn may_answer(&self, request: &Request) -> bool {
+        let packet = &request.packet;
+        // A client that has an address bypasses its relay.
+        if request.came_to_this_node_alone()
+            && let Some(served) = self.settings.subnet_of(packet.ciaddr)
+        {
+            return self.serves(Some(served));
+        }
+        self.serves(self.settings.subnet_for(packet))
+    }
+}
