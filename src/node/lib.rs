@@ -20,6 +20,7 @@
 //! | [`distribute`], [`recover`] | short-lived nodes for `seed`, `fetch` and `restore`. They use only the next row |
 //! | [`root_reader`] | processes of their own that answer reads of a root which is not complete |
 //! | `transfer` | what all kinds of nodes need to exchange content |
+//! | `topic` | the topics of the swarm's records: numbers, lifetimes, order of eviction |
 //!
 //! # Tasks and subjects
 //! A task is a type that holds its inputs and outputs. A subject is a value with one writer, whose readers are
@@ -93,6 +94,7 @@ mod serve;
 mod start;
 mod subjects;
 mod supervisor;
+mod topic;
 mod transfer;
 
 use model::event::Events;

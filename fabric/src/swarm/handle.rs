@@ -92,6 +92,7 @@ pub(super) enum Command {
         topic: u8,
         reply: oneshot::Sender<Vec<Record>>,
     },
+    EvictionOrder(Vec<u8>),
     Dial(SocketAddr),
     TryAddress(SocketAddr),
     Seek,
@@ -293,6 +294,12 @@ impl SwarmHandle {
     /// Whether this node has peers, and has received the records of each.
     pub async fn has_all_records(&self) -> bool {
         self.ask(Command::HasAllRecords).await.unwrap_or(false)
+    }
+
+    /// Sets the order in which a full table evicts the topics of an author. Other topics go first, the highest first.
+    /// Records of the last topic stay unless they fill a quarter of the table. All nodes must set the same order.
+    pub async fn set_eviction_order(&self, topics: Vec<u8>) {
+        let _ = self.commands.send(Command::EvictionOrder(topics)).await;
     }
 
     /// Returns all known records of a topic.

@@ -165,12 +165,18 @@ pub(crate) enum Presence {
     Left = 2,
 }
 
+/// The rules by which this program bounds its table of records. The byte after the [`Presence`] says so; release 0.2.0
+/// and earlier ones write none.
+const TABLE_RULES: u8 = 1;
+
 /// A verified description.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Description {
     pub(crate) info: MemberInfo,
     pub(crate) revision: Revision,
     pub(crate) presence: Presence,
+    /// Whether its table of records has a fixed capacity, and no order of eviction.
+    pub(crate) has_fixed_table: bool,
     pub(crate) signed: SignedMember,
     /// Stands for it in the digests of the table of members.
     pub(crate) digest: u64,
@@ -186,25 +192,34 @@ impl Description {
         presence: Presence,
     ) -> Result<Arc<Self>, MemberError> {
         info.check()?;
-        let body = codec::encode("member", &(revision, &info, presence as u8))?;
+        let body = codec::encode("member", &(revision, &info, presence as u8, TABLE_RULES))?;
         let signature = key.sign(&signed_bytes(tag, &body)).map_err(|_| MemberError::Signature)?;
-        Ok(Self::new(
-            info,
-            revision,
-            presence,
-            SignedMember { key: *key.public().as_bytes(), body, signature },
-        ))
+        let signed = SignedMember { key: *key.public().as_bytes(), body, signature };
+        Ok(Self::new(info, revision, presence, TABLE_RULES, signed))
     }
 
     /// Returns a description of the usual length whose signature is worthless, for tests of the cores.
     #[cfg(test)]
     pub(crate) fn unsigned(info: MemberInfo, revision: Revision, presence: Presence) -> Arc<Self> {
-        let body = codec::encode("member", &(revision, &info, presence as u8)).unwrap();
-        Self::new(info, revision, presence, SignedMember { key: [0; 32], body, signature: vec![0; 64] })
+        let body = codec::encode("member", &(revision, &info, presence as u8, TABLE_RULES)).unwrap();
+        Self::new(
+            info,
+            revision,
+            presence,
+            TABLE_RULES,
+            SignedMember { key: [0; 32], body, signature: vec![0; 64] },
+        )
     }
 
-    fn new(info: MemberInfo, revision: Revision, presence: Presence, signed: SignedMember) -> Arc<Self> {
-        Arc::new(Self { digest: Hash::of(&signed.body).first_bits(), info, revision, presence, signed })
+    fn new(
+        info: MemberInfo,
+        revision: Revision,
+        presence: Presence,
+        table_rules: u8,
+        signed: SignedMember,
+    ) -> Arc<Self> {
+        let digest = Hash::of(&signed.body).first_bits();
+        Arc::new(Self { info, revision, presence, has_fixed_table: table_rules == 0, signed, digest })
     }
 
     /// Whether its predecessor in the ring of ids answers for it. That takes an address to dial.
@@ -272,13 +287,15 @@ impl SignedMember {
         if !key.verify(&signed_bytes(tag, &self.body), &self.signature) {
             return Err(MemberError::Signature);
         }
-        let padded = [&self.body[..], &[Presence::Released as u8]].concat();
-        let presence = match codec::decode_prefix::<(Revision, MemberInfo, u8)>("member", &padded)?.2 {
+        let padded = [&self.body[..], &[0, 0]].concat();
+        let (_, _, presence, table_rules): (Revision, MemberInfo, u8, u8) =
+            codec::decode_prefix("member", &padded)?;
+        let presence = match presence {
             0 => Presence::Released,
             2 => Presence::Left,
             _ => Presence::Refutes,
         };
-        Ok(Description::new(info, revision, presence, self.clone()))
+        Ok(Description::new(info, revision, presence, table_rules, self.clone()))
     }
 }
 
@@ -337,6 +354,18 @@ mod tests {
         let signed = SignedMember { key: *key.public().as_bytes(), body, signature };
         let description = signed.verify(tag).unwrap();
         assert_eq!((description.revision, &description.info), (Revision(1), &member(&key)));
+    }
+
+    #[test]
+    fn a_description_that_ends_with_its_presence_stands_for_a_fixed_table() {
+        let key = NodeKey::generate();
+        let tag = FabricTag::of(b"a");
+        let body = codec::encode("member", &(Revision(1), member(&key), Presence::Refutes as u8)).unwrap();
+        let signature = key.sign(&signed_bytes(tag, &body)).unwrap();
+        let old = SignedMember { key: *key.public().as_bytes(), body, signature }.verify(tag).unwrap();
+        assert!(old.has_fixed_table && old.presence == Presence::Refutes);
+        let own = Description::sign(&key, tag, member(&key), Revision(1), Presence::Refutes).unwrap();
+        assert!(!own.signed.verify(tag).unwrap().has_fixed_table);
     }
 
     #[test]

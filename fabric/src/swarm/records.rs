@@ -27,8 +27,7 @@ use crate::id::NodeId;
 pub const MAX_KEY: usize = 64;
 /// Longest value of a record (bytes): the state of a machine with its details.
 pub const MAX_VALUE: usize = 256;
-/// Most records, at most 1 KiB each: 10,000 machines with their states, leases and addresses, plus the records that the
-/// nodes which booted them wrote about some of them.
+/// Most records, at most 1 KiB each, in a fabric of up to 4,096 members. A larger one has room for twelve per member.
 pub const MAX_RECORDS: usize = 49_152;
 /// Longest lifetime of a record: three times the longest useful lease (a day).
 pub const MAX_AGE: Duration = Duration::from_secs(3 * 24 * 3600);
@@ -104,7 +103,7 @@ pub enum RecordError {
         max: usize,
     },
     /// The table is full, and this node has the largest part of it.
-    #[error("the table of replicated records is full ({MAX_RECORDS})")]
+    #[error("the table of replicated records is full")]
     Full,
     /// The node's key cannot sign.
     #[error("the records cannot be signed")]

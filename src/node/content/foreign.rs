@@ -19,7 +19,7 @@ use model::foreign::{self, Manifest};
 use tokio::time::{sleep, timeout};
 
 use super::fetch::Fetcher;
-use super::holders::{self, FOREIGN_FILES};
+use super::holders;
 use super::images::{KEEPERS, keepers};
 use super::relay::Relay;
 use crate::subjects::{
@@ -27,6 +27,7 @@ use crate::subjects::{
     Writer, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::topic::HOLDERS;
 
 /// How long changes are batched.
 const COLLECT: Duration = Duration::from_millis(500);
@@ -109,7 +110,7 @@ impl ForeignImages {
         let roots =
             self.foreign.get().into_values().filter_map(|it| self.fetcher.complete(&it.known.release.root));
         let held: BTreeSet<_> = roots.map(|blob| blob.id().0).collect();
-        holders::announce(&self.fetcher.swarm, FOREIGN_FILES, &held).await;
+        holders::announce(&self.fetcher.swarm, HOLDERS, &held).await;
     }
 
     /// Fetches the files of an image if this node keeps them, and frees their memory if enough others do.
@@ -117,7 +118,7 @@ impl ForeignImages {
         let (Fetcher { store, swarm, storage, .. }, root) = (&self.fetcher, &image.known.release.root);
         // By the blob, which versions share if only their arguments differ.
         let keepers = keepers(self.nodes.get().iter(), ObjectId(root.blob.0), root.size);
-        let holders = holders::of(swarm, FOREIGN_FILES, root.blob.0).await;
+        let holders = holders::of(swarm, HOLDERS, root.blob.0).await;
         let is_operator = !storage.is_memory() && self.options.ownership != Ownership::Fabric;
         if !is_operator && !keepers.contains(&swarm.node()) {
             let copies = holders.iter().filter(|holder| keepers.contains(&holder.node)).count();
@@ -178,7 +179,7 @@ pub(crate) async fn servable(
     let (release, blob) = (&image.known.release, image.index.blob());
     ensure!(
         store.blob(&blob).is_some_and(|blob| blob.is_complete())
-            || !holders::of(swarm, FOREIGN_FILES, blob.0).await.is_empty(),
+            || !holders::of(swarm, HOLDERS, blob.0).await.is_empty(),
         "no node that is online has the files of {}@{}",
         release.name,
         release.version

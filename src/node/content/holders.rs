@@ -5,10 +5,6 @@ use std::collections::BTreeSet;
 use fabric::id::{Hash, NodeId};
 use fabric::swarm::{MAX_AGE, MemberInfo, NewRecord, SwarmHandle};
 
-/// Topic of the records about the files of foreign images, by their blob.
-pub(crate) const FOREIGN_FILES: u8 = 12;
-/// Topic of the records about the files of `up --files`, by the hash of their name.
-pub(crate) const OWN_FILES: u8 = 13;
 /// The value of a record whose author has the thing. An empty value withdraws that.
 const HELD: [u8; 1] = [1];
 

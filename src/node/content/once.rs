@@ -4,13 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use fabric::id::Hash;
-use fabric::swarm::{MAX_AGE, NewRecord, RecordError, SwarmHandle};
-use model::foreign::once::{self, LIFETIME, Orders};
+use fabric::swarm::{RecordError, SwarmHandle};
+use model::foreign::once::{self, Orders};
 
-/// Topic of the records that activate orders.
-const ACTIVE: u8 = 14;
-/// Topic of the records that end them. They outlast the others.
-const DONE: u8 = 15;
+use crate::topic::{self, ACTIVE_ORDERS, DONE_ORDERS};
+
 /// How long a node waits for the records of a new peer, and how often it looks.
 const CATCH_UP: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(100);
@@ -19,7 +17,7 @@ const POLL: Duration = Duration::from_millis(100);
 pub(crate) async fn pending(swarm: &SwarmHandle) -> Orders {
     let mut orders = swarm.heads(|heads| once::signed(heads, operator::publish::now()));
     if !orders.is_empty() {
-        let (active, done) = (keys(swarm, ACTIVE).await, keys(swarm, DONE).await);
+        let (active, done) = (keys(swarm, ACTIVE_ORDERS).await, keys(swarm, DONE_ORDERS).await);
         orders.retain(|_, order| active.contains(&key(order.id)) && !done.contains(&key(order.id)));
     }
     orders
@@ -27,7 +25,7 @@ pub(crate) async fn pending(swarm: &SwarmHandle) -> Orders {
 
 /// Lets signed orders count.
 pub(crate) async fn activate(swarm: &SwarmHandle, orders: &[Hash]) -> Result<(), RecordError> {
-    write(swarm, ACTIVE, orders, LIFETIME).await
+    write(swarm, ACTIVE_ORDERS, orders).await
 }
 
 /// Ends an order, because its machine is about to start the image. Returns false if the order does not count.
@@ -41,20 +39,14 @@ pub(crate) async fn finish(swarm: &SwarmHandle, order: Hash) -> Result<bool, Rec
     let _ = tokio::time::timeout(CATCH_UP, caught_up).await;
     let counts = pending(swarm).await.values().any(|pending| pending.id == order);
     if counts {
-        write(swarm, DONE, &[order], MAX_AGE).await?;
+        write(swarm, DONE_ORDERS, &[order]).await?;
     }
     Ok(counts)
 }
 
 /// Writes records, and waits until the peers have the last one.
-async fn write(
-    swarm: &SwarmHandle,
-    topic: u8,
-    orders: &[Hash],
-    lifetime: Duration,
-) -> Result<(), RecordError> {
-    let record =
-        |order: &Hash| NewRecord { topic, key: key(*order), value: Vec::new(), lifetime: Some(lifetime) };
+async fn write(swarm: &SwarmHandle, topic: u8, orders: &[Hash]) -> Result<(), RecordError> {
+    let record = |order: &Hash| topic::record(topic, key(*order), Vec::new());
     swarm.put_records(orders.iter().map(record).collect()).await?;
     if let Some(last) = orders.last() {
         swarm.confirm_record(topic, key(*last)).await;

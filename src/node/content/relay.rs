@@ -12,7 +12,8 @@ use machine::lazy_root::Holder;
 use model::ports::bulk_port;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-use super::holders::{self, FOREIGN_FILES};
+use super::holders;
+use crate::topic::HOLDERS;
 use crate::transfer::direct::Direct;
 
 /// Bytes of one request, about as many as peers ask each other for.
@@ -66,7 +67,7 @@ impl Relay {
 
     /// Returns the nodes that have a blob, in random order, so that they share the load.
     async fn holders(&self, index: &BlobIndex) -> Vec<Holder> {
-        let mut nodes = holders::of(&self.swarm, FOREIGN_FILES, index.blob().0).await;
+        let mut nodes = holders::of(&self.swarm, HOLDERS, index.blob().0).await;
         fastrand::shuffle(&mut nodes);
         let holder = |MemberInfo { node, address, http_port, swarm_port, .. }| {
             Some(if self.swarm.is_private() {

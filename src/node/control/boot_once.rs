@@ -14,7 +14,8 @@ use tokio::time::sleep;
 use super::status::reader::StatusReader;
 use crate::content;
 use crate::content::foreign::servable;
-use crate::content::holders::{self, FOREIGN_FILES};
+use crate::content::holders;
+use crate::topic::HOLDERS;
 
 /// How long nodes may take to find a version that was not in use, and how often this one looks.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -61,7 +62,7 @@ pub(super) async fn activate(node: &StatusReader, image: &str, machines: &[Strin
 async fn is_kept(node: &StatusReader, files: BlobId, machines: &[String]) -> bool {
     let began = Instant::now();
     while !node.members.get().is_empty() && began.elapsed() < COPY_TIMEOUT {
-        let holders = holders::of(&node.catalog.swarm, FOREIGN_FILES, files.0).await;
+        let holders = holders::of(&node.catalog.swarm, HOLDERS, files.0).await;
         if holders.iter().any(|holder| stays(node, holder, machines)) {
             return true;
         }

@@ -20,9 +20,9 @@ use super::init;
 use crate::content::fetch::Fetcher;
 use crate::content::unpack::Arriving;
 use crate::peers::boot_sets;
-use crate::peers::topic::BOOT_SETS;
 use crate::subjects::{Options, Phase, Reader, Releases, Revision, Shared, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::topic::BOOT_SETS;
 
 /// How long changes are batched: the nodes of a crowd connect one by one.
 const COLLECT: Duration = Duration::from_millis(250);

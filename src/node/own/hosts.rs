@@ -28,9 +28,9 @@ use pxe::dhcp::ClientKey;
 
 use super::init;
 use crate::peers::own_records;
-use crate::peers::topic::HOST_KEYS;
 use crate::subjects::{ActiveSettings, Configured, Options, Phase, Reader, Revision, Shared, any_change};
 use crate::supervisor::{OnFailure, Stops, Task, spawn_change};
+use crate::topic::{self, HOST_KEYS};
 
 /// Types of keys, which are also the names of their files. Others are too long for a record.
 const KINDS: [&str; 2] = ["ed25519", "ecdsa"];
@@ -199,12 +199,7 @@ fn own_keys(directory: &Path) -> Vec<NewRecord> {
         let text = std::fs::read_to_string(directory.join(format!("ssh_host_{kind}_key.pub"))).ok()?;
         let mut words = text.split_whitespace();
         let key = format!("{} {}", words.next()?, words.next()?);
-        Some(NewRecord {
-            topic: HOST_KEYS,
-            key: kind.as_bytes().to_vec(),
-            value: key.into_bytes(),
-            lifetime: None,
-        })
+        Some(topic::record(HOST_KEYS, kind.as_bytes().to_vec(), key.into_bytes()))
     };
     KINDS.iter().filter_map(read).collect()
 }

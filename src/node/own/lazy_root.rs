@@ -28,9 +28,9 @@ use tokio::time::{Instant, sleep};
 use self::rules::Supply;
 use super::early_chunks::Early;
 use crate::content::fetch::Fetcher;
-use crate::peers::topic::BOOT_SETS;
 use crate::subjects::{KnownRelease, Lazy, Options, Phase, Reader, Revision, Shared, Writer};
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::topic::BOOT_SETS;
 
 /// Time between two looks while PID 1 waits for the early chunks, and afterwards.
 const QUICK: Duration = Duration::from_millis(25);

@@ -6,15 +6,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fabric::swarm::{MAX_AGE, NewRecord, NodeKey, SwarmHandle};
+use fabric::swarm::{NodeKey, SwarmHandle};
 use linux::mac::Mac;
 use model::boot_log;
 use parking_lot::Mutex;
 use pxe::files::{FileError, ServedFile};
 
 use super::ask::get;
-use super::topic::BOOT_LOGS;
 use crate::serve::route::BOOT_LOG;
+use crate::topic::{self, BOOT_LOGS};
 
 /// Most machines whose logs a node keeps, in 8 KiB each at most.
 const MAX_LOGS: usize = 256;
@@ -61,8 +61,7 @@ impl BootLogs {
             return;
         }
         self.kept.put(mac, query.to_owned());
-        let record =
-            NewRecord { topic: BOOT_LOGS, key: mac.0.to_vec(), value: Vec::new(), lifetime: Some(MAX_AGE) };
+        let record = topic::record(BOOT_LOGS, mac.0.to_vec(), Vec::new());
         if let Err(error) = self.swarm.put_records(vec![record]).await {
             tracing::debug!(%error, "other nodes do not learn of a boot log");
         }

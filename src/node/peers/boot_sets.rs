@@ -11,7 +11,7 @@ use fabric::codec;
 use fabric::content::BlobIndex;
 use fabric::swarm::{MAX_VALUE, NewRecord, Record};
 
-use super::topic::BOOT_SETS;
+use crate::topic::{self, BOOT_SETS};
 
 /// Name of a value in errors.
 const NAME: &str = "boot set";
@@ -65,7 +65,7 @@ pub(crate) fn additions(index: &BlobIndex, records: &[Record], reads: &[u32]) ->
             |run: &Range<u32>| (run.start - std::mem::replace(&mut end, run.end), run.end - run.start);
         let value = codec::encode(NAME, &runs.iter().map(relative).collect::<Vec<_>>()).ok()?;
         let key = [index.blob().0.as_bytes().as_slice(), &[number]].concat();
-        Some(NewRecord { topic: BOOT_SETS, key, value, lifetime: None })
+        Some(topic::record(BOOT_SETS, key, value))
     };
     (0..)
         .zip(joined(new.runs().collect(), RUNS * usize::from(MAX_OWN)).chunks(RUNS))

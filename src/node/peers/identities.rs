@@ -11,7 +11,7 @@ use std::sync::Arc;
 use config::list::Gate;
 use fabric::codec;
 use fabric::id::NodeId;
-use fabric::swarm::{NewRecord, NodePublicKey, SwarmHandle};
+use fabric::swarm::{NodePublicKey, SwarmHandle};
 use linux::mac::Mac;
 use model::event::{Event, Events};
 use model::identity::claim::Claim;
@@ -21,9 +21,9 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::own_records;
-use super::topic::{IDENTITIES, PUBLIC_KEYS};
 use crate::subjects::{ActiveSettings, Options, Ownership, Reader, Shared};
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::topic::{self, IDENTITIES, PUBLIC_KEYS};
 
 /// Name of an identity in errors.
 const IDENTITY: &str = "identity";
@@ -56,7 +56,7 @@ impl Task for IdentityWriter {
         let identity = Identity { refusal: String::new(), ..own(&self.options) };
         if self.options.private || identity.keeps {
             let value = codec::encode(IDENTITY, &identity)?;
-            let record = |topic, value| NewRecord { topic, key: Vec::new(), value, lifetime: None };
+            let record = |topic, value| topic::record(topic, Vec::new(), value);
             let mut records = vec![record(IDENTITIES, value)];
             records.extend(self.options.private.then(|| record(PUBLIC_KEYS, self.key.as_bytes().to_vec())));
             if let Err(error) = own_records::put(&self.swarm, self.options.mac, records).await {

@@ -25,9 +25,9 @@ use pxe::dhcp::lease::compare_counters;
 use rollout::{State, Step};
 use serde::{Deserialize, Serialize};
 
-use super::topic::STATES;
 use crate::subjects::boots::{BootProgress, BootStage, last};
 use crate::subjects::{Fetched, KnownRelease, Lazy, Rollouts};
+use crate::topic::STATES;
 
 /// Prefix of a failure that belongs to a rollout.
 const ROLLOUT: &str = "rollout: ";

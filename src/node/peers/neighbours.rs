@@ -14,11 +14,11 @@ use linux::mac::Mac;
 use model::event::{Event, Events};
 use operator::members::WaitingStatus;
 
-use super::{machine_states, topic};
-use crate::content::holders::{FOREIGN_FILES, OWN_FILES};
+use super::machine_states;
 use crate::serve::dhcp;
 use crate::subjects::{Member, NeighbourWriters, NotAdmitted, Reader, Services};
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::topic;
 use crate::transfer::events::report;
 
 pub(crate) struct Neighbours {
@@ -81,7 +81,7 @@ impl Neighbours {
         if records.iter().any(|record| record.topic == topic::BOOT_SETS) {
             self.write.boot_sets.advance();
         }
-        if records.iter().any(|record| matches!(record.topic, FOREIGN_FILES | OWN_FILES)) {
+        if records.iter().any(|record| matches!(record.topic, topic::HOLDERS | topic::OWN_FILES)) {
             self.write.holders_received.advance();
         }
         if self.mac.is_some_and(|mac| machine_states::contradict(records, self.swarm.node(), mac)) {

@@ -23,11 +23,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use self::rules::{Outcome, Tests, targets};
 use super::own_records;
-use super::topic::OBSTACLES;
 use crate::subjects::{
     ActiveSettings, Link, Member, Obstacle, Obstacles, Options, Reader, Revision, Shared, Writer, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::topic::OBSTACLES;
 
 /// Name of a report in errors.
 const REPORT: &str = "report of obstacles";

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use fabric::heads::Heads;
 use fabric::id::{NodeId, ObjectId};
-use fabric::swarm::{MemberInfo, NewRecord, SwarmHandle};
+use fabric::swarm::{MemberInfo, SwarmHandle};
 use linux::mac::Mac;
 use rollout::status::{Details, RolloutStatus};
 use rollout::{HEAD, Report, Reports, Rollout};
@@ -18,15 +18,13 @@ use tokio::time::sleep;
 
 use super::machine_states::{self, KnownState};
 use super::publish::Reach;
-use super::topic;
 use crate::content::fetch::Fetcher;
 use crate::subjects::{
     KnownRollout, Member, Options, Reader, Revision, Rollouts, Writer, any_change, online,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::topic;
 
-/// How long a member's hold lasts unless an operator intervenes.
-const HOLD: Duration = Duration::from_secs(3600);
 /// Interval between checks whether a hold has expired, which no event reports.
 const HOLD_CHECK: Duration = Duration::from_secs(10);
 /// Prefix of the store's own heads that keep the objects of rollouts.
@@ -163,8 +161,7 @@ impl RolloutRequests {
         );
         let object = self.rollouts.get().by_group.get(group).map(|known| known.object);
         let key = object.context("there is no such rollout")?.0.as_bytes().to_vec();
-        let hold =
-            NewRecord { topic: topic::HOLDS, key: key.clone(), value: Vec::new(), lifetime: Some(HOLD) };
+        let hold = topic::record(topic::HOLDS, key.clone(), Vec::new());
         self.swarm.put_records(vec![hold]).await?;
         self.holds_written.advance();
         if !confirm {

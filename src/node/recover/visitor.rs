@@ -26,6 +26,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use crate::topic;
 use crate::transfer::bulk::StoredRuns;
 
 /// Timeout of the TCP connection, and then of the first greeting.
@@ -117,6 +118,7 @@ impl Visitor {
             None => Swarm::start(config).await,
         };
         let (swarm, events) = started.context("cannot start a node for the download")?;
+        swarm.set_eviction_order(topic::eviction_order()).await;
         swarm.serve_bulk(Arc::new(StoredRuns::new(fabric.store.clone(), None)));
         let (exchange, peering) = Peering::start(fabric.store.clone(), swarm.clone(), events, String::new());
         let ((count, peers), (refused, refusals)) = (watch::channel(0), mpsc::channel(1));

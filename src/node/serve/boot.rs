@@ -21,6 +21,7 @@ use crate::subjects::{
     ActiveSettings, Dhcp, Downloaded, Identity, Link, Member, Options, Reader, Services, Shared, Writer,
 };
 use crate::supervisor::Supervisor;
+use crate::topic::LEASES;
 
 pub(crate) struct BootServices {
     pub(crate) options: Arc<Options>,
@@ -127,7 +128,7 @@ impl BootServices {
             }
             applied = newer;
         }
-        dhcp.handle.merge(dhcp::leases(&self.swarm.records(dhcp::LEASES).await)).await?;
+        dhcp.handle.merge(dhcp::leases(&self.swarm.records(LEASES).await)).await?;
         loop {
             let members = self.members.get();
             dhcp.handle.set_nodes(dhcp::nodes(&members)).await?;

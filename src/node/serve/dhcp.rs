@@ -20,9 +20,8 @@ use tokio_util::sync::CancellationToken;
 use super::sockets::{SocketRole, Sockets};
 use crate::subjects::{Member, Reader, Services};
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::topic::LEASES;
 
-/// Topic of lease records among the swarm's records.
-pub(crate) const LEASES: u8 = 1;
 /// Name of a lease record in errors.
 const LEASE: &str = "lease record";
 

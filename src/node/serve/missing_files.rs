@@ -16,9 +16,10 @@ use super::files::loader_names;
 use super::own_files::OwnFiles;
 use super::route::Route;
 use super::signed_image::is_boot_file;
-use crate::content::holders::{self, OWN_FILES};
+use crate::content::holders;
 use crate::subjects::{ActiveSettings, Member, Reader, Releases, Revision, Services, Shared, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::topic::OWN_FILES;
 
 /// How often a node with its own files looks whether they have come or gone.
 const POLL: Duration = Duration::from_secs(1);

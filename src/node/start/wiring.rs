@@ -63,6 +63,7 @@ use crate::subjects::{
     SearchWriters, ServeWriters, Shared, Storage, UefiFiles, Writer, Writers, requests,
 };
 use crate::supervisor::Supervisor;
+use crate::topic;
 use crate::transfer::bulk::StoredRuns;
 
 /// Starts a node. It boots others as soon as its main loop finds the boot blobs.
@@ -181,6 +182,7 @@ async fn start_swarm(
         let (swarm, swarm_events) = Swarm::start(swarm).await?;
         (swarm, swarm_events, None)
     };
+    swarm.set_eviction_order(topic::eviction_order()).await;
     swarm.serve_bulk(Arc::new(StoredRuns::new(store.clone(), bounds.upload.clone())));
     let (exchange, peering) = Peering::start(store.clone(), swarm.clone(), swarm_events, config.rack.clone());
     Ok((swarm, exchange, peering, bulk))

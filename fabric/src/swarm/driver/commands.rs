@@ -36,6 +36,7 @@ impl Driver {
             Command::Topic { topic, reply } => {
                 let _ = reply.send(self.replication.records.table.topic(topic, now));
             }
+            Command::EvictionOrder(topics) => self.replication.records.table.set_eviction_order(topics),
             Command::Dial(address) => self.discovery.members.dial().learn(address, Source::First, now),
             Command::TryAddress(address) => {
                 let is_peer = |peer: &Connected| peer.info.member.swarm_address() == Some(address);

@@ -122,6 +122,8 @@ impl Driver {
         let all = self.discovery.members.live();
         let has_released = self.discovery.members.has_released();
         self.replication.records.table.set_live(all.iter().map(|member| member.info.node), has_released);
+        let has_fixed_table = all.iter().any(|member| member.has_fixed_table);
+        self.replication.records.table.set_fabric(all.len(), has_fixed_table);
         let live = all
             .iter()
             .map(|member| &member.info)

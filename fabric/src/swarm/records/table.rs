@@ -2,11 +2,13 @@
 //!
 //! For each author, topic and key, the record with the highest revision is the current one. The table drops and
 //! refuses [obsolete](super::rivals) records of dead authors. Each author has a [share](super::shares) of the table: if
-//! it is full, the author with the most records loses the last of them, dead authors first. So the table depends on the
+//! it is full, the author with the most records loses one, dead authors first. So the table depends on the
 //! set of records received and on who is live, not on the order of events. Tables converge when the lists of members do.
 //!
 //! The table keeps records in the batches in which they were signed, because only a whole batch can be verified. The
 //! digests divide the batches into buckets.
+
+mod room;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -58,6 +60,12 @@ impl Stored {
     fn age(&self, now: Instant) -> Duration {
         self.lifetime.saturating_sub(self.expires.saturating_duration_since(now))
     }
+
+    /// Returns the record for signing it again, with this lifetime.
+    fn draft(&self, lifetime: Option<Duration>) -> Option<Draft> {
+        let Body { topic, key, value, succession, .. } = Body::decode(&self.body)?;
+        Some(Draft { record: NewRecord { topic, key, value, lifetime }, succession })
+    }
 }
 
 impl StoredBatch {
@@ -108,6 +116,11 @@ pub(crate) struct Table {
     live: Live,
     batches: BTreeMap<BatchId, StoredBatch>,
     capacity: usize,
+    eviction_order: Vec<u8>,
+    /// Whether a live member has a [fixed](room) table.
+    is_fixed: bool,
+    /// Records that this node renews, and that a full table has evicted.
+    evicted: BTreeMap<Key, Draft>,
     digests: Digests,
     /// Records of this node that others refuse, because it used higher revisions before it restarted.
     refused: Vec<Key>,
@@ -131,6 +144,9 @@ impl Table {
             live: Live::default(),
             batches: BTreeMap::new(),
             capacity,
+            eviction_order: Vec::new(),
+            is_fixed: false,
+            evicted: BTreeMap::new(),
             digests: Digests::default(),
             refused: Vec::new(),
             renew_at: None,
@@ -146,7 +162,7 @@ impl Table {
         let changed =
             self.shares.authors().filter(|(author, was_live)| self.live.contains(*author) != *was_live);
         for (author, was_live) in changed.collect::<Vec<_>>() {
-            self.shares.set(author, self.shares.count(author), !was_live);
+            self.shares.set_live(author, !was_live);
             for key in self.of(author).map(|(key, _)| key.clone()).collect::<Vec<_>>() {
                 self.drop_obsolete(author, &key);
             }
@@ -173,6 +189,7 @@ impl Table {
             match Body::new(draft, self.revision.saturating_add(1)) {
                 Ok(body) => {
                     self.revision = body.revision;
+                    self.evicted.remove(&body.full_key());
                     news.insert((body.topic, body.key.clone()), (body, authorship));
                 }
                 Err(error) => result = result.and(Err(error)),
@@ -234,6 +251,11 @@ impl Table {
 
     fn newest(&self, author: NodeId, key: Key) -> Option<&Newest> {
         self.newest.get(&(author, key))
+    }
+
+    fn stored(&self, newest: &Newest) -> Option<&Stored> {
+        let records = &self.batches.get(&newest.batch)?.records;
+        records.iter().find(|(position, _)| *position == newest.position).map(|(_, stored)| stored)
     }
 
     /// Returns the records of an author by key.
@@ -309,15 +331,13 @@ impl Table {
             let Body { revision, succession, .. } = body;
             let newest = Newest { revision, hash, batch: id, position, authorship, succession };
             self.newest.insert((author, key.clone()), newest);
-            self.shares.set(author, self.shares.count(author) + 1, self.live.contains(author));
+            self.shares.add(author, key.0, self.live.contains(author));
             self.flip(id, hash);
             if let Some(succession) = succession {
                 self.rivals.insert(Rival::new(author, &key, succession));
                 self.drop_obsolete(author, &key);
             }
-            if self.newest.len() > self.capacity {
-                self.make_room();
-            }
+            self.make_room();
             added.push((position, key));
         }
         added.retain(|(position, key)| {
@@ -340,19 +360,10 @@ impl Table {
         }
     }
 
-    /// Removes the last record of the author with the largest share.
-    fn make_room(&mut self) {
-        let loser = self.shares.loser(self.capacity);
-        let last = loser.and_then(|author| Some((author, self.of(author).next_back()?.0.clone())));
-        if let Some((author, key)) = last {
-            self.remove(author, key);
-        }
-    }
-
     fn remove(&mut self, author: NodeId, key: Key) {
         let Some(((_, key), newest)) = self.newest.remove_entry(&(author, key)) else { return };
         let Newest { hash, batch, position, succession, .. } = newest;
-        self.shares.set(author, self.shares.count(author) - 1, self.live.contains(author));
+        self.shares.remove(author, key.0, self.live.contains(author));
         if let Some(succession) = succession {
             self.rivals.remove(&Rival::new(author, &key, succession));
         }
@@ -365,25 +376,26 @@ impl Table {
         }
     }
 
-    /// Rewrites this node's records that others refuse, and its renewed records that are past half of their lifetime.
+    /// Rewrites this node's records that others refuse, and its renewed records that were evicted, or are past half of their lifetime.
     /// Returns the batches for the other nodes.
     pub(crate) fn renew(&mut self, now: Instant) -> Vec<Batch> {
+        let evicted = self.take_evicted();
+        if !evicted.is_empty() {
+            return self.put(evicted, now).0;
+        }
         if self.refused.is_empty() && self.renew_at.is_some_and(|at| now < at) {
             return Vec::new();
         }
         self.renew_at = Some(now + RENEW_EVERY);
         let refused = std::mem::take(&mut self.refused);
         let due = self.of(self.me).filter_map(|(key, newest)| {
-            let (_, stored) =
-                self.batches.get(&newest.batch)?.records.iter().find(|it| it.0 == newest.position)?;
+            let stored = self.stored(newest)?;
             let old = newest.authorship == Authorship::Renewed && stored.age(now) >= MAX_AGE / 2;
             if !old && !refused.contains(key) {
                 return None;
             }
             let left = stored.expires.saturating_duration_since(now);
-            let Body { topic, key, value, succession, .. } = Body::decode(&stored.body)?;
-            let lifetime = (newest.authorship != Authorship::Renewed).then_some(left);
-            Some(Draft { record: NewRecord { topic, key, value, lifetime }, succession })
+            stored.draft((newest.authorship != Authorship::Renewed).then_some(left))
         });
         let due: Vec<_> = due.collect();
         self.put(due, now).0

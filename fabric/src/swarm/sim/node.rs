@@ -196,7 +196,9 @@ impl Node {
             self.listing_at.get_or_insert(now + LISTING);
         }
         if self.listing_at.take_if(|at| *at <= now).is_some() {
-            self.records.table.set_live(self.members.live().iter().map(|it| it.info.node), false);
+            let live = self.members.live();
+            self.records.table.set_live(live.iter().map(|it| it.info.node), false);
+            self.records.table.set_fabric(live.len(), false);
         }
     }
 

@@ -18,7 +18,7 @@ use super::{
     BanStatus, BlobStatus, DhcpStatus, ImageStatus, MachineStatus, PeerStatus, ReleaseStatus, Status, leases,
 };
 use crate::content::choice::Catalog;
-use crate::content::holders::{self, FOREIGN_FILES};
+use crate::content::holders;
 use crate::content::images::{KEEPERS, keepers};
 use crate::peers::identities;
 use crate::peers::machine_states::{self, KnownState, MachineState};
@@ -27,6 +27,7 @@ use crate::subjects::{
     ActiveSettings, ForeignReleases, KnownRelease, Link, Member, NotAdmitted, Obstacles, Options, Reader,
     Releases, Services, Shared, online,
 };
+use crate::topic::HOLDERS;
 
 /// Reads all that the status shows.
 pub(crate) struct StatusReader {
@@ -213,7 +214,7 @@ impl StatusReader {
             let Release { name, version, root, .. } = &known.release;
             let (machines, keepers) = if foreign::is_release(&known.release) {
                 let is_here = self.store.blob(&root.blob).is_some_and(|blob| blob.is_complete());
-                (0, holders::of(swarm, FOREIGN_FILES, root.blob.0).await.len() + usize::from(is_here))
+                (0, holders::of(swarm, HOLDERS, root.blob.0).await.len() + usize::from(is_here))
             } else {
                 let machines = nodes.iter().filter(|node| node.release == Some(id)).count();
                 (machines, keepers(nodes.iter(), id, root.size).len())

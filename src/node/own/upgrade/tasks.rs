@@ -23,9 +23,9 @@ use crate::content::fetch::Fetcher;
 use crate::own::next_boot::{self, BootPlanner};
 use crate::peers::machine_states::{self, KnownState};
 use crate::peers::rollouts::PACE;
-use crate::peers::topic;
 use crate::subjects::{ActiveSettings, Options, Reader, Shared, Writer};
 use crate::supervisor::spawn_change;
+use crate::topic;
 
 /// How long the node may take to sign a step.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,3 +1,4 @@
+mod eviction;
 mod reboots;
 
 use proptest::prelude::*;

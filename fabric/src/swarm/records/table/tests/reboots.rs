@@ -7,7 +7,7 @@ const STATE: u8 = 1;
 const LEASE: u8 = 2;
 const HOST_KEY: u8 = 3;
 
-fn node(number: u32) -> Table {
+pub(super) fn node(number: u32) -> Table {
     let mut seed = [7; 32];
     seed[..4].copy_from_slice(&number.to_be_bytes());
     Table::new(Signer { key: NodeKey::from_bytes(&seed).unwrap(), tag: FabricTag::of(b"t") })
@@ -24,7 +24,7 @@ fn host_key(machine: u32) -> (NewRecord, Succession) {
 }
 
 /// Pulls as a replica does, and returns the number of batches with news.
-fn pull(to: &mut Table, from: &Table, now: Instant) -> usize {
+pub(super) fn pull(to: &mut Table, from: &Table, now: Instant) -> usize {
     let answer: Vec<_> = from.differing(&to.digests(), now).collect();
     answer.iter().filter(|batch| to.merge(batch, now).unwrap().is_some()).count()
 }
