@@ -20,6 +20,7 @@
 //! | [`distribute`], [`recover`] | short-lived nodes for `seed`, `fetch` and `restore`. They use only the next row |
 //! | [`root_reader`] | processes of their own that answer reads of a root which is not complete |
 //! | `transfer` | what all kinds of nodes need to exchange content |
+//! | `topic` | the topics of the swarm's records: numbers, lifetimes, order of eviction |
 //!
 //! # Tasks and subjects
 //! A task is a type that holds its inputs and outputs. A subject is a value with one writer, whose readers are
@@ -42,7 +43,9 @@
 //! | `lazy-root` | `own/lazy_root` | `lazy` | restart | first |
 //! | `early-chunks` | `own/early_chunks` | the boot set, in the swarm | restart | first |
 //! | `root-sources` | `own/sources` | `fetched` | restart | first |
-//! | `images` | `content/images` | `held`, `offer` | restart | first |
+//! | `images` | `content/images` | `in_use`, `held`, `room_fault` | restart | first |
+//! | `keeper` | `content/keeping` | `kept` | restart | first |
+//! | `copies` | `content/reporting` | `offer`, `reports` | restart | first |
 //! | `foreign-images` | `content/foreign` | `foreign` | restart | first |
 //! | `missing-files` | `serve/missing_files` | the files that DHCP does not offer here | restart | first |
 //! | `sharing` | `content/sharing` | `share` | restart | first |
@@ -93,6 +96,7 @@ mod serve;
 mod start;
 mod subjects;
 mod supervisor;
+mod topic;
 mod transfer;
 
 use model::event::Events;

@@ -25,7 +25,7 @@ use operator::home::peers::{KnownPeers, address_of};
 use operator::publish::{Fabric, keep};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::content::holders::FOREIGN_FILES;
+use crate::topic::HOLDERS;
 use crate::transfer::copies::{Copies, Reports, Root};
 use crate::transfer::objects;
 use visitor::Visitor;
@@ -187,7 +187,7 @@ impl Download<'_> {
     /// Returns the nodes to ask for the blobs of the release with this root, if no peer has them.
     async fn holders(&self, root: &Root) -> Vec<MemberInfo> {
         let swarm = &self.visitor.swarm;
-        let reports = Reports::new(&swarm.records(FOREIGN_FILES).await);
+        let reports = Reports::new(&swarm.records(HOLDERS).await);
         let copies = Copies { root, nodes: &swarm.members(), reports: &reports };
         copies.sources(swarm.node(), "").into_iter().cloned().collect()
     }

@@ -54,7 +54,7 @@ pub struct MemberInfo {
     pub release: Option<ObjectId>,
     /// Memory that it offers for content which it does not need itself (MiB).
     pub spare_mib: u32,
-    /// What it keeps; `None` if its program does not say that. In the signed form it follows the presence.
+    /// What it keeps; `None` if its program does not say that. In the signed form it comes last.
     #[serde(skip)]
     pub keeping: Option<Keeping>,
 }
@@ -220,12 +220,18 @@ pub(crate) enum Presence {
     Left = 2,
 }
 
+/// The rules by which this program bounds its table of records. The byte after the [`Presence`] says so; release 0.2.0
+/// and earlier ones write none.
+const TABLE_RULES: u8 = 1;
+
 /// A verified description.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Description {
     pub(crate) info: MemberInfo,
     pub(crate) revision: Revision,
     pub(crate) presence: Presence,
+    /// Whether its table of records has a fixed capacity, and no order of eviction.
+    pub(crate) has_fixed_table: bool,
     pub(crate) signed: SignedMember,
     /// Stands for it in the digests of the table of members.
     pub(crate) digest: u64,
@@ -243,23 +249,27 @@ impl Description {
         info.check()?;
         let body = encode_body(revision, &info, presence)?;
         let signature = key.sign(&signed_bytes(tag, &body)).map_err(|_| MemberError::Signature)?;
-        Ok(Self::new(
-            info,
-            revision,
-            presence,
-            SignedMember { key: *key.public().as_bytes(), body, signature },
-        ))
+        let signed = SignedMember { key: *key.public().as_bytes(), body, signature };
+        Ok(Self::new(info, revision, presence, TABLE_RULES, signed))
     }
 
     /// Returns a description of the usual length whose signature is worthless, for tests of the cores.
     #[cfg(test)]
     pub(crate) fn unsigned(info: MemberInfo, revision: Revision, presence: Presence) -> Arc<Self> {
         let body = encode_body(revision, &info, presence).unwrap();
-        Self::new(info, revision, presence, SignedMember { key: [0; 32], body, signature: vec![0; 64] })
+        let signed = SignedMember { key: [0; 32], body, signature: vec![0; 64] };
+        Self::new(info, revision, presence, TABLE_RULES, signed)
     }
 
-    fn new(info: MemberInfo, revision: Revision, presence: Presence, signed: SignedMember) -> Arc<Self> {
-        Arc::new(Self { digest: Hash::of(&signed.body).first_bits(), info, revision, presence, signed })
+    fn new(
+        info: MemberInfo,
+        revision: Revision,
+        presence: Presence,
+        table_rules: u8,
+        signed: SignedMember,
+    ) -> Arc<Self> {
+        let digest = Hash::of(&signed.body).first_bits();
+        Arc::new(Self { info, revision, presence, has_fixed_table: table_rules == 0, signed, digest })
     }
 
     /// Whether its predecessor in the ring of ids answers for it. That takes an address to dial.
@@ -284,7 +294,7 @@ fn encode_body(
     info: &MemberInfo,
     presence: Presence,
 ) -> Result<Vec<u8>, codec::CodecError> {
-    codec::encode("member", &(revision, info, presence as u8, Keeping::encode(info.keeping)))
+    codec::encode("member", &(revision, info, presence as u8, TABLE_RULES, Keeping::encode(info.keeping)))
 }
 
 fn signed_bytes(tag: FabricTag, body: &[u8]) -> Vec<u8> {
@@ -313,16 +323,17 @@ impl SignedMember {
 
     /// Decodes the description without verifying it, to find out cheaply whether it is new.
     pub(crate) fn claim(&self) -> Result<(Revision, MemberInfo), MemberError> {
-        self.decode().map(|(revision, info, _)| (revision, info))
+        self.decode().map(|(revision, info, ..)| (revision, info))
     }
 
-    fn decode(&self) -> Result<(Revision, MemberInfo, Presence), MemberError> {
+    /// Decodes the body. The last value says by which rules its node bounds its table of records.
+    fn decode(&self) -> Result<(Revision, MemberInfo, Presence, u8), MemberError> {
         if self.body.len() > MAX_BODY {
             return Err(MemberError::TooLong { what: "description", max: MAX_BODY });
         }
-        // Earlier releases end the body before these two bytes, or between them.
-        let padded = [&self.body[..], &[Presence::Released as u8, Keeping::encode(None)]].concat();
-        let (revision, mut info, presence, keeping): (Revision, MemberInfo, u8, u8) =
+        // Earlier releases end the body before these three bytes, or after the first.
+        let padded = [&self.body[..], &[Presence::Released as u8, 0, Keeping::encode(None)]].concat();
+        let (revision, mut info, presence, table_rules, keeping): (Revision, MemberInfo, u8, u8, u8) =
             codec::decode_prefix("member", &padded)?;
         let presence = match presence {
             0 => Presence::Released,
@@ -335,12 +346,12 @@ impl SignedMember {
         for text in [&mut info.name, &mut info.rack, &mut info.version] {
             text.retain(|letter| !letter.is_control());
         }
-        Ok((revision, info, presence))
+        Ok((revision, info, presence, table_rules))
     }
 
     /// Returns the description if the node that it describes has signed it.
     pub(crate) fn verify(&self, tag: FabricTag) -> Result<Arc<Description>, MemberError> {
-        let (revision, info, presence) = self.decode()?;
+        let (revision, info, presence, table_rules) = self.decode()?;
         let key = key::public_key(&self.key).ok_or(MemberError::Signature)?;
         if key::node_id(&key.to_peer_id()) != info.node {
             return Err(MemberError::OtherNode);
@@ -348,7 +359,7 @@ impl SignedMember {
         if !key.verify(&signed_bytes(tag, &self.body), &self.signature) {
             return Err(MemberError::Signature);
         }
-        Ok(Description::new(info, revision, presence, self.clone()))
+        Ok(Description::new(info, revision, presence, table_rules, self.clone()))
     }
 }
 
@@ -402,8 +413,8 @@ mod tests {
     #[test]
     fn fields_of_a_later_version_are_ignored() {
         let (key, tag) = (NodeKey::generate(), FabricTag::of(b"a"));
-        let body =
-            codec::encode("member", &(Revision(1), member(&key), 1u8, 0u8, "a new field", 7u64)).unwrap();
+        let body = codec::encode("member", &(Revision(1), member(&key), 1u8, 1u8, 0u8, "a new field", 7u64))
+            .unwrap();
         let signature = key.sign(&signed_bytes(tag, &body)).unwrap();
         let signed = SignedMember { key: *key.public().as_bytes(), body, signature };
         let description = signed.verify(tag).unwrap();
@@ -423,6 +434,18 @@ mod tests {
                 assert_eq!(earlier, (Revision(1), member(&key), Presence::Refutes as u8));
             }
         }
+    }
+
+    #[test]
+    fn a_description_that_ends_with_its_presence_stands_for_a_fixed_table() {
+        let key = NodeKey::generate();
+        let tag = FabricTag::of(b"a");
+        let body = codec::encode("member", &(Revision(1), member(&key), Presence::Refutes as u8)).unwrap();
+        let signature = key.sign(&signed_bytes(tag, &body)).unwrap();
+        let old = SignedMember { key: *key.public().as_bytes(), body, signature }.verify(tag).unwrap();
+        assert!(old.has_fixed_table && old.presence == Presence::Refutes);
+        let own = Description::sign(&key, tag, member(&key), Revision(1), Presence::Refutes).unwrap();
+        assert!(!own.signed.verify(tag).unwrap().has_fixed_table);
     }
 
     #[test]

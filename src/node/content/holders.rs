@@ -9,11 +9,6 @@ use fabric::swarm::{MAX_AGE, MemberInfo, NewRecord, SwarmHandle};
 use crate::subjects::{HeldReleases, KnownRelease, Reader, Shared};
 use crate::transfer::copies::{Copies, HELD, Reports, Root};
 
-/// Topic of the records about the files of foreign images, by their blob.
-pub(crate) const FOREIGN_FILES: u8 = 12;
-/// Topic of the records about the files of `up --files`, by the hash of their name.
-pub(crate) const OWN_FILES: u8 = 13;
-
 /// Reads which nodes have which roots. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Holders {

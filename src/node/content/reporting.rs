@@ -16,12 +16,13 @@ use linux::memory;
 use tokio::time::{Instant, sleep};
 
 use super::fetch::Fetcher;
-use super::holders::{self, FOREIGN_FILES};
+use super::holders;
 use super::keeping::rules::{Duty, KEEPERS, duty, report_delay};
 use crate::subjects::{
     Downloaded, Fault, KnownRelease, Offer, Options, OwnStep, Phase, Reader, Revision, Writer, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::topic::HOLDERS;
 use crate::transfer::copies::{Copies, Reports, Root};
 
 /// How long changes are batched: members come and go all the time in a large fabric.
@@ -72,8 +73,8 @@ impl Task for CopyReporter {
             let inputs = Some((held.clone(), self.holders_received.get()));
             // Reading the records of a topic takes a pass over all records.
             if inputs != exchanged || exchanged_at.elapsed() >= REFRESH {
-                holders::announce(&self.fetcher.swarm, FOREIGN_FILES, &held).await;
-                self.reports.set(Arc::new(Reports::new(&self.fetcher.swarm.records(FOREIGN_FILES).await)));
+                holders::announce(&self.fetcher.swarm, HOLDERS, &held).await;
+                self.reports.set(Arc::new(Reports::new(&self.fetcher.swarm.records(HOLDERS).await)));
                 exchanged = inputs;
                 exchanged_at = Instant::now();
             }

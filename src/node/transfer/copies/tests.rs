@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use fabric::swarm::Keeping;
 use fabric::swarm::sim::Network;
-use fabric::swarm::{Keeping, NewRecord};
 
 use super::*;
+use crate::topic;
 
 pub(crate) fn id(number: u8) -> NodeId {
     NodeId(Hash::of(&[number]))
@@ -103,7 +104,6 @@ fn nodes_that_report_nothing_are_asked_last_and_never_counted() {
 /// Lets pairs of machines report images, and others look for them `tries` times. Every `boot_every`th has just booted.
 fn finds_rare_images(machines: usize, tries: usize, boot_every: usize) {
     const IMAGES: usize = 10;
-    const TOPIC: u8 = 12;
     let mut network = Network::acquainted(1, machines);
     network.run_until(Duration::from_secs(30));
     let roots: Vec<_> = (0..IMAGES).map(|image| root(&image.to_string(), 10)).collect();
@@ -111,8 +111,7 @@ fn finds_rare_images(machines: usize, tries: usize, boot_every: usize) {
     for (image, root) in roots.iter().enumerate() {
         for machine in holders_of(image) {
             let key = root.blob.blob.0.as_bytes().to_vec();
-            network
-                .put_record(machine, NewRecord { topic: TOPIC, key, value: HELD.to_vec(), lifetime: None });
+            network.put_record(machine, topic::record(topic::HOLDERS, key, HELD.to_vec()));
         }
     }
     network.run_until(network.now() + Duration::from_secs(5));
@@ -126,7 +125,7 @@ fn finds_rare_images(machines: usize, tries: usize, boot_every: usize) {
         }
         let image = network.draw(IMAGES);
         let nodes = network.members(machine);
-        let reports = Reports::new(&network.topic(machine, TOPIC));
+        let reports = Reports::new(&network.topic(machine, topic::HOLDERS));
         let copies = Copies { root: &roots[image], nodes: &nodes, reports: &reports };
         let sources = copies.sources(network.id(machine).unwrap(), "");
         let found: BTreeSet<_> = sources.iter().map(|node| node.node).collect();
