@@ -44,6 +44,7 @@
 //! | `early-chunks` | `own/early_chunks` | the boot set, in the swarm | restart | first |
 //! | `root-sources` | `own/sources` | `fetched` | restart | first |
 //! | `images` | `content/images` | `in_use`, `held`, `room_fault` | restart | first |
+//! | `downloaders` | `peers/downloaders` | | restart | last |
 //! | `keeper` | `content/keeping` | `kept` | restart | first |
 //! | `copies` | `content/reporting` | `offer`, `reports` | restart | first |
 //! | `foreign-images` | `content/foreign` | `foreign` | restart | first |

@@ -4,6 +4,7 @@ pub(crate) mod announce;
 mod ask;
 pub(crate) mod boot_logs;
 pub(crate) mod boot_sets;
+pub(crate) mod downloaders;
 pub mod hardware;
 pub(crate) mod heads;
 pub(crate) mod identities;

@@ -6,8 +6,6 @@
 //! [`Images`] reads `heads`, `settings`, `rollouts`, `release`, `downloaded`, `reports` and `connected`. It alone writes `in_use`,
 //! `held` and `room_fault`.
 
-mod lingering;
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,10 +18,9 @@ use tokio::time::sleep;
 
 use super::choice::Catalog;
 use super::fetch::{Fetcher, NoMemory, lacks_room};
-use crate::peers::machine_states;
 use crate::subjects::{
-    Downloaded, Fault, HeldReleases, KnownRelease, Options, Origin, Reader, Shared, Storage, Writer,
-    any_change, online,
+    Client, Downloaded, Fault, HeldReleases, KnownRelease, Options, Origin, Reader, Shared, Storage, Writer,
+    any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 
@@ -44,6 +41,8 @@ pub(crate) struct Images {
     pub(crate) fetcher: Fetcher,
     pub(crate) catalog: Catalog,
     pub(crate) downloaded: Reader<Downloaded>,
+    /// Asks from which releases machines still download.
+    pub(crate) still_downloaded: Client<(), BTreeSet<ObjectId>>,
     pub(crate) in_use: Writer<HeldReleases>,
     pub(crate) held: Writer<HeldReleases>,
     pub(crate) room_fault: Writer<Option<Fault>>,
@@ -109,14 +108,10 @@ impl Images {
         if replaced.is_empty() {
             return replaced;
         }
-        let online = online(&self.fetcher.members.get(), self.options.mac);
-        let mut needed = BTreeSet::new();
-        for (mac, known) in machine_states::all(swarm).await {
-            if lingering::still_downloads(&known, online.contains(&mac)) {
-                needed.extend(known.state.release);
-            }
+        match self.still_downloaded.ask(()).await {
+            Ok(needed) => &replaced & &needed,
+            Err(_) => replaced,
         }
-        &replaced & &needed
     }
 
     /// Drops what is not `wanted`, then fetches the rest. Returns the errors: one image that fails does not hold up the others.

@@ -27,6 +27,7 @@ use crate::own::system::{OwnSystem, SystemSync};
 use crate::own::upgrade::Upgrader;
 use crate::own::upgrade::tasks::Tasks;
 use crate::own::watchdog::TrialWatchdog;
+use crate::peers::downloaders::Downloaders;
 use crate::subjects::{
     Configured, ContentWriters, MachineWriters, Options, Origin, OwnStep, Ownership, Phase, Writer, requests,
 };
@@ -57,11 +58,19 @@ impl Wiring {
             release: read.release.clone(),
             share: write.share,
         });
+        let (still_downloaded, requests) = requests();
+        self.tasks.spawn(Downloaders {
+            swarm: self.swarm.clone(),
+            mac: options.mac,
+            members: read.members.clone(),
+            requests,
+        });
         self.tasks.spawn(Images {
             options: Arc::clone(options),
             fetcher: self.fetcher(),
             catalog: self.catalog(),
             downloaded: read.downloaded.clone(),
+            still_downloaded,
             in_use: write.in_use,
             held: write.held,
             room_fault: write.room_fault,

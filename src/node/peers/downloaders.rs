@@ -1,17 +1,56 @@
-//! Core: which releases machines still need after operators have replaced them.
+//! Finds the releases from which machines still download, so that nodes keep them after operators have replaced them.
+//!
+//! [`Downloaders`] reads `members` and the states of machines, and writes no subject. It works only when it is asked, because
+//! it reads the states of all machines.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::peers::machine_states::KnownState;
+use fabric::id::ObjectId;
+use fabric::swarm::SwarmHandle;
+use linux::mac::Mac;
+
+use super::machine_states::{self, KnownState};
 use crate::subjects::boots::BootStage;
+use crate::subjects::{Member, Reader, Requests, online};
+use crate::supervisor::{OnFailure, Stops, Task};
 
 /// How long a machine that has started a foreign image may fetch its files: longer than an installation takes.
 const INSTALLATION: Duration = Duration::from_secs(6 * 3600);
 /// How long a machine may take from its last step in the firmware until its node joins.
 const BOOT: Duration = Duration::from_secs(600);
 
+pub(crate) struct Downloaders {
+    pub(crate) swarm: SwarmHandle,
+    pub(crate) mac: Option<Mac>,
+    pub(crate) members: Reader<Arc<[Member]>>,
+    pub(crate) requests: Requests<(), BTreeSet<ObjectId>>,
+}
+
+impl Task for Downloaders {
+    const NAME: &'static str = "downloaders";
+    const ON_FAILURE: OnFailure = OnFailure::Restart;
+    const STOPS: Stops = Stops::Last;
+
+    async fn run(&mut self) -> anyhow::Result<()> {
+        while let Some(((), answer)) = self.requests.recv().await {
+            let online = online(&self.members.get(), self.mac);
+            let mut releases = BTreeSet::new();
+            for (mac, known) in machine_states::all(&self.swarm).await {
+                if still_downloads(&known, online.contains(&mac)) {
+                    releases.extend(known.state.release);
+                }
+            }
+            // Fails if the asking task has stopped.
+            let _ = answer.send(releases);
+        }
+        Ok(())
+    }
+}
+
 /// Whether a machine may still download something of the release in its state. `is_online` is about its node.
-pub(super) fn still_downloads(known: &KnownState, is_online: bool) -> bool {
+fn still_downloads(known: &KnownState, is_online: bool) -> bool {
     let state = &known.state;
     match BootStage::named(&state.stage) {
         Some(BootStage::Foreign) => known.age < INSTALLATION,
