@@ -52,13 +52,15 @@ struct ListArgs {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Damaged chunks and objects are removed; the next `up` with a peer downloads them
-again. While a node has the store open, damage is only reported, and the node
-repairs it at its next start.
+again. A node that has the store open downloads damaged chunks at once, and
+damaged objects at its next start.
 
 Exit status: 0 no damage; 1 something is damaged, lost or unreadable.")]
 struct VerifyArgs {
     #[command(flatten)]
     common: FabricArgs,
+    #[command(flatten)]
+    node: NodeArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -118,7 +120,7 @@ struct LimitArgs {
 pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     match args.command {
         Command::Ls(args) => list::run(&args.common),
-        Command::Verify(args) => verify::run(&args.common),
+        Command::Verify(args) => verify::run(&args.common, &args.node),
         Command::Gc(args) => change::collect(&args.common, &args.node, args.dry_run),
         Command::Pin(args) => change::pin(args),
         Command::Unpin(args) => change::unpin(&args),

@@ -1,4 +1,4 @@
-//! IPv4 addresses with prefix lengths, and hardware addresses of network interfaces.
+//! IPv4 addresses with prefix lengths, and hardware addresses and counters of network interfaces.
 
 use anyhow::{Context, bail};
 use ipnet::Ipv4Net;
@@ -12,6 +12,28 @@ pub fn parse_cidr(text: &str) -> anyhow::Result<Ipv4Net> {
     text.split_once('/')
         .and_then(|(address, prefix)| Ipv4Net::new(address.parse().ok()?, prefix.parse().ok()?).ok())
         .with_context(|| format!("`{text:.60}` is not an address with a prefix length, like 10.77.0.1/24"))
+}
+
+/// The bytes that have passed an interface.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Traffic {
+    /// Bytes received.
+    pub received: u64,
+    /// Bytes sent.
+    pub sent: u64,
+}
+
+/// Returns the counters of `interface`; `None` if there is no such interface, or no `/proc`.
+#[must_use]
+pub fn traffic(interface: &str) -> Option<Traffic> {
+    traffic_in(&std::fs::read_to_string("/proc/net/dev").ok()?, interface)
+}
+
+/// Parses a table that has eight columns for each direction, the bytes first: see `proc_net(5)`.
+fn traffic_in(table: &str, interface: &str) -> Option<Traffic> {
+    let row = table.lines().find_map(|line| line.trim_start().strip_prefix(interface)?.strip_prefix(':'))?;
+    let column = |number| row.split_whitespace().nth(number)?.parse().ok();
+    Some(Traffic { received: column(0)?, sent: column(8)? })
 }
 
 /// Returns the hardware address of `interface` as text, `52:54:00:…`.
@@ -53,6 +75,13 @@ fn mac_of(entry: &InterfaceAddress) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_counters_of_an_interface_are_found_by_its_whole_name() {
+        let table = "Inter-| Receive | Transmit\n eth01: 1 2 0 0 0 0 0 0 3 4 0 0 0 0 0 0\n  eth0: 5 6 0 0 0 0 0 0 7 8 0 0 0 0 0 0\n";
+        assert_eq!(traffic_in(table, "eth0"), Some(Traffic { received: 5, sent: 7 }));
+        assert_eq!(traffic_in(table, "eth"), None);
+    }
 
     #[test]
     fn an_address_needs_a_prefix() {

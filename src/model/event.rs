@@ -362,6 +362,27 @@ pub enum Event {
         /// What it did.
         why: String,
     },
+    /// The node has found damaged chunks in its store. It stops serving them, and fetches them again.
+    DamageFound {
+        /// The blob.
+        blob: String,
+        /// How many chunks.
+        chunks: u32,
+    },
+    /// The node has replaced all damaged chunks of a blob.
+    DamageRepaired {
+        /// The blob.
+        blob: String,
+        /// How many chunks.
+        chunks: u32,
+    },
+    /// The node has found that it sends far more slowly than other nodes.
+    SendsSlowly {
+        /// Its own rate.
+        bytes_per_second: u64,
+    },
+    /// The node does not send far more slowly than other nodes any more.
+    SpeedRecovered,
     /// Chunks of a peer take another route.
     PeerRoute {
         /// Its id.

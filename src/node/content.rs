@@ -7,6 +7,7 @@ pub(crate) mod holders;
 pub(crate) mod images;
 pub(crate) mod once;
 pub(crate) mod relay;
+pub(crate) mod repair;
 pub(crate) mod root_dropped;
 pub(crate) mod sharing;
 pub(crate) mod unpack;

@@ -31,6 +31,7 @@
 //! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `heads`, `states_received`, `contradicted`, `host_keys`, `obstacles_received`, `boot_sets`, `holders_received` | exit | last |
 //! | `peer-search` | `peers/search` | `has_known_peers` | restart | first |
 //! | `reach` | `peers/reach` | `obstacles` | restart | first |
+//! | `speed` | `peers/speed` | `speed_fault` | restart | first |
 //! | `announcer` | `peers/announce` | the node's description in the swarm | restart | last |
 //! | `head-writer` | `peers/heads` | | restart | last |
 //! | `settings` | `peers/settings` | `settings` | restart | last |
@@ -46,6 +47,7 @@
 //! | `foreign-images` | `content/foreign` | `foreign` | restart | first |
 //! | `missing-files` | `serve/missing_files` | the files that DHCP does not offer here | restart | first |
 //! | `sharing` | `content/sharing` | `share` | restart | first |
+//! | `repair` | `content/repair` | `damage_fault` | restart | first |
 //! | the main loop | `serve/boot` | `services` | exit | |
 //! | `dhcp` | `serve/dhcp` | leases in the swarm | exit | last |
 //! | `boot-steps` | `serve/steps` | `boots` | restart | last |

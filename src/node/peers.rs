@@ -16,6 +16,7 @@ pub(crate) mod reach;
 pub(crate) mod rollouts;
 pub(crate) mod search;
 pub(crate) mod settings;
+pub(crate) mod speed;
 
 #[doc(hidden)]
 pub use machine_states::fuzz;

@@ -12,5 +12,6 @@ pub(crate) mod route;
 pub(crate) mod script;
 pub(crate) mod services;
 pub(crate) mod signed_image;
+pub(crate) mod slow;
 pub(crate) mod sockets;
 pub(crate) mod steps;

@@ -1,6 +1,7 @@
 //! Fetching under difficulties: blocked HTTP ports, peers that send bad chunks, kill -9. Real programs in namespaces.
 
-use std::net::Ipv4Addr;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 
 use crate::cluster::assets::{Assets, RootKind};
@@ -172,6 +173,23 @@ fn a_killed_node_fetches_only_missing_chunks() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The port of the service that answers for the liar. A real node with a damaged store would repair it.
+const LIARS_PORT: u16 = 8080;
+
+/// Answers each request for a range with zeros.
+fn send_zeros(mut stream: &TcpStream) -> anyhow::Result<()> {
+    for line in BufReader::new(stream).lines() {
+        let line = line?;
+        let Some(range) = line.strip_prefix("Range: bytes=") else { continue };
+        let (first, last) = range.split_once('-').context("no range")?;
+        let length = last.parse::<usize>()? + 1 - first.parse::<usize>()?;
+        let fields = format!("Content-Length: {length}\r\nContent-Range: bytes {range}/*\r\n");
+        stream.write_all(format!("HTTP/1.1 206 Partial Content\r\n{fields}\r\n").as_bytes())?;
+        stream.write_all(&vec![0; length])?;
+    }
+    Ok(())
+}
+
 #[test]
 fn a_peer_that_sends_bad_chunks_is_disconnected_and_listed_with_proof() -> anyhow::Result<()> {
     let Some(cluster) = cluster("liar")? else { return Ok(()) };
@@ -182,9 +200,17 @@ fn a_peer_that_sends_bad_chunks_is_disconnected_and_listed_with_proof() -> anyho
     let Event::NodeStarted { node: liars_key, address, .. } = parse(&event)? else {
         anyhow::bail!("{event}")
     };
-    for blob in std::fs::read_dir(liar.home.join("store/blobs"))? {
-        bootfabric::lab::damage(&blob?.path())?;
-    }
+    let listener = liar.host.run_in(|| TcpListener::bind((address, LIARS_PORT)))??;
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            std::thread::spawn(move || send_zeros(&stream));
+        }
+    });
+    let redirect = format!(
+        "add table ip lies; add chain ip lies in {{ type nat hook prerouting priority -100; }}; \
+         add rule ip lies in tcp dport 80 redirect to :{LIARS_PORT}"
+    );
+    ensure!(liar.host.command("nft").arg(redirect).status()?.success(), "nft failed");
     // The honest node is slow, so that the peer with bad chunks gets many requests.
     one.host.port().shape(LinkShape::rate(SLOW_BIT))?;
     let two = fetcher(&cluster, "two", &[address, one.node.address])?;

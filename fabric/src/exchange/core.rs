@@ -6,7 +6,7 @@
 //! [`Core::tick`]. A core with the same seed and inputs gives the same outputs.
 //!
 //! It trusts no message: lengths and numbers are checked against the blob's index, each neighbour's messages have a
-//! bounded share of the CPU time, and an invalid message counts as an offence. A neighbour that sends a bad chunk or
+//! bounded share of the CPU time, and an invalid message counts as an offence. A neighbour that repeats a bad chunk or
 //! commits too many offences is removed and reported to be banned.
 //!
 //! | file | concept |
@@ -21,12 +21,14 @@
 //! | `rank` | rendezvous hashing |
 //! | `governor`, `announce` | how a seeder serves a flash crowd; when to announce new cells |
 //! | `share`, `review` | the part of a blob that a node keeps if it need not hold all of it |
+//! | `damage` | damaged chunks of this node and of its neighbours |
 //! | `seek` | when more neighbours are needed |
 //! | `report` | the state of blobs and neighbours, for the status page and metrics |
 
 mod announce;
 mod blob;
 mod choice;
+mod damage;
 mod fetch;
 mod governor;
 pub mod grid;

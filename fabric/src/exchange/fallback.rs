@@ -108,6 +108,16 @@ impl ChunkSource for FallbackSource {
         }
     }
 
+    async fn fetch_checked(
+        &self,
+        blob: &BlobId,
+        bytes: Range<u64>,
+        sink: &mut Vec<u8>,
+    ) -> Result<(), SourceError> {
+        let route_id = self.shared.choice.lock().route_id();
+        self.shared.source(route_id).fetch_checked(blob, bytes, sink).await
+    }
+
     fn route(&self) -> Route {
         let route_id = self.shared.choice.lock().route_id();
         self.shared.source(route_id).route()

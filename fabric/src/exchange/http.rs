@@ -30,6 +30,9 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use super::source::{ChunkSource, SourceError};
 use crate::id::BlobId;
 
+/// The query of a request for one chunk that the peer must verify before it sends it.
+pub const CHECK: &str = "check";
+
 /// Requests in the queue of a connection. The exchange never has more under way with one peer.
 const QUEUE: usize = 64;
 
@@ -146,16 +149,19 @@ impl HttpSource {
         tokio::spawn(connection::serve(address, private, timeouts, queue, Arc::clone(&abandoned)));
         Self { requests, abandoned }
     }
-}
 
-#[async_trait]
-impl ChunkSource for HttpSource {
-    async fn fetch(&self, blob: &BlobId, bytes: Range<u64>, sink: &mut Vec<u8>) -> Result<(), SourceError> {
+    async fn get(
+        &self,
+        blob: &BlobId,
+        bytes: Range<u64>,
+        checked: bool,
+        sink: &mut Vec<u8>,
+    ) -> Result<(), SourceError> {
         if bytes.is_empty() {
             return Ok(());
         }
         let (reply, answer) = oneshot::channel();
-        let request = connection::Request::new(*blob, bytes, std::mem::take(sink), reply);
+        let request = connection::Request::new(*blob, bytes, checked, std::mem::take(sink), reply);
         let gone = || SourceError::Unreachable("the connection's task has ended".into());
         self.requests.send(request).await.map_err(|_| gone())?;
         let mut waiting = Waiting { answer, abandoned: &self.abandoned, over: false };
@@ -164,5 +170,21 @@ impl ChunkSource for HttpSource {
         let (buffer, result) = answered.map_err(|_| gone())?;
         *sink = buffer;
         result
+    }
+}
+
+#[async_trait]
+impl ChunkSource for HttpSource {
+    async fn fetch(&self, blob: &BlobId, bytes: Range<u64>, sink: &mut Vec<u8>) -> Result<(), SourceError> {
+        self.get(blob, bytes, false, sink).await
+    }
+
+    async fn fetch_checked(
+        &self,
+        blob: &BlobId,
+        bytes: Range<u64>,
+        sink: &mut Vec<u8>,
+    ) -> Result<(), SourceError> {
+        self.get(blob, bytes, true, sink).await
     }
 }

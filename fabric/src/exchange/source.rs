@@ -2,6 +2,7 @@
 //!
 //! It is implemented by two transports (HTTP range requests, a libp2p stream) and by [`fallback`](super::fallback),
 //! which chooses between them; one suite tests all three. A transport verifies no content: the store hashes the bytes.
+//! [`repeats_wrong_chunk`] tells a damaged peer from a liar.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -9,7 +10,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
-use crate::id::BlobId;
+use crate::content::Chunk;
+use crate::id::{BlobId, Hash};
 
 /// The transport over which a peer sends bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +45,22 @@ pub trait ChunkSource: Send + Sync + 'static {
     /// kept.
     async fn fetch(&self, blob: &BlobId, bytes: Range<u64>, sink: &mut Vec<u8>) -> Result<(), SourceError>;
 
+    /// Fetches one chunk like [`Self::fetch`], and asks the peer to verify it first.
+    ///
+    /// This tells a peer that it has sent a wrong chunk. If its copy is damaged, it answers [`SourceError::NotHeld`].
+    /// The default suits a transport whose server verifies all that it sends.
+    ///
+    /// # Errors
+    /// As [`Self::fetch`].
+    async fn fetch_checked(
+        &self,
+        blob: &BlobId,
+        bytes: Range<u64>,
+        sink: &mut Vec<u8>,
+    ) -> Result<(), SourceError> {
+        self.fetch(blob, bytes, sink).await
+    }
+
     /// Returns the current route to the peer, for events and status.
     fn route(&self) -> Route {
         Route::Http
@@ -75,4 +93,13 @@ pub enum SourceError {
     /// The peer broke the transport's protocol. Contains the reason.
     #[error("the peer broke the protocol: {0}")]
     Protocol(String),
+}
+
+/// Tells `source` that it has sent wrong bytes for `chunk`. Returns whether it lies: it sends wrong bytes again.
+///
+/// A node of 0.2.0 does not verify the chunk, so it counts as a liar if its copy is damaged.
+pub async fn repeats_wrong_chunk(source: &dyn ChunkSource, blob: &BlobId, chunk: &Chunk) -> bool {
+    let mut bytes = Vec::new();
+    let answer = source.fetch_checked(blob, chunk.range(), &mut bytes).await;
+    answer.is_ok() && Hash::of(&bytes) != chunk.id.0
 }

@@ -1,5 +1,6 @@
 //! One blob: its file, and which of its chunks are in it.
 
+mod damage;
 mod lend;
 mod verified;
 mod withdraw;
@@ -44,6 +45,7 @@ pub struct Blob {
     untrimmed: Mutex<Option<Vec<Arc<File>>>>,
     state: Mutex<State>,
     held: watch::Sender<u32>,
+    checks: Mutex<damage::Checks>,
 }
 
 struct State {
@@ -52,6 +54,10 @@ struct State {
     have: Bitfield,
     held_bytes: u64,
     phase: Phase,
+    /// Chunks that were dropped as damaged, and are still missing.
+    damaged: Bitfield,
+    /// How many were dropped since [`Blob::take_dropped`].
+    dropped: u32,
 }
 
 /// Where the blob is, and who may write to it.
@@ -150,6 +156,7 @@ impl Blob {
 
     fn new(dir: &Arc<Dir>, index: BlobIndex, file: File, have: Bitfield, phase: Phase) -> Arc<Self> {
         let held_bytes = bytes_of(&index, &have);
+        let damaged = Bitfield::empty(index.count());
         Arc::new(Self {
             dir: dir.clone(),
             index: Arc::new(index),
@@ -157,7 +164,8 @@ impl Blob {
             transition: Mutex::new(()),
             untrimmed: Mutex::new(matches!(phase, Phase::Partial(_)).then(Vec::new)),
             held: watch::Sender::new(have.count()),
-            state: Mutex::new(State { file: Arc::new(file), have, held_bytes, phase }),
+            state: Mutex::new(State { file: Arc::new(file), have, held_bytes, phase, damaged, dropped: 0 }),
+            checks: Mutex::default(),
         })
     }
 
@@ -351,12 +359,13 @@ impl Blob {
         let journaled = writer.journal.lock().append(run);
         journaled.map_err(|error| self.write_error(error))?;
         let mut state = self.state.lock();
-        let State { have, held_bytes, phase, .. } = &mut *state;
+        let State { have, held_bytes, phase, damaged, .. } = &mut *state;
         if !matches!(phase, Phase::Partial(_) | Phase::Complete) {
             return Err(self.not_writable(phase));
         }
         for chunk in chunks {
             if have.insert(chunk) {
+                damaged.remove(chunk);
                 *held_bytes += self.index.entry(chunk).map_or(0, |entry| entry.len.into());
             }
         }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use tempfile::NamedTempFile;
+use tokio::sync::watch;
 
 use super::LockMode;
 use super::StoreOptions;
@@ -42,6 +43,8 @@ pub(super) struct Dir {
     pub(super) trusts_journals: bool,
     /// `None` for a reader, and after the store was handed over to another process.
     lock: Mutex<Option<DirLock>>,
+    /// Notifies when a blob has dropped damaged chunks.
+    pub(super) damage: watch::Sender<()>,
 }
 
 impl Dir {
@@ -61,6 +64,7 @@ impl Dir {
             reader: false,
             trusts_journals: !options.durable && matches!(options.lock, LockMode::Wait(_)),
             lock: Mutex::new(Some(lock)),
+            damage: watch::Sender::new(()),
         };
         let is_new = !dir.check_format()?;
         dir.if_exists("empty", &dir.tmp(), fs::remove_dir_all(dir.tmp()))?;
@@ -83,6 +87,7 @@ impl Dir {
             reader: true,
             trusts_journals: false,
             lock: Mutex::new(None),
+            damage: watch::Sender::new(()),
         };
         if dir.check_format()? { Ok(dir) } else { Err(StoreError::NoStore { dir: root.to_path_buf() }) }
     }

@@ -64,7 +64,7 @@ impl Store {
     pub fn verify(&self, progress: &dyn Fn(u64)) -> Result<VerifyReport, StoreError> {
         let damaged_objects = self.change(|| self.damaged_objects())?;
         let mut report = VerifyReport { damaged_objects, ..VerifyReport::default() };
-        let blobs: Vec<Arc<Blob>> = self.shared.blobs.lock().values().cloned().collect();
+        let blobs = self.open_blobs();
         for blob in &blobs {
             let damage = verify_blob(blob, &mut |bytes| {
                 report.bytes += u64::from(bytes);

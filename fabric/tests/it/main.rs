@@ -11,6 +11,7 @@
     reason = "a step that fails is a test that fails; modules share helpers"
 )]
 
+mod exchange_damage;
 mod exchange_fallback;
 mod exchange_http;
 mod exchange_https;

@@ -53,6 +53,12 @@ impl UploadLimit {
         Self { current: Box::new(current), rate: Mutex::new(RateLimit::new(1)), queues: Mutex::default() }
     }
 
+    /// Returns the limit that applies now.
+    #[must_use]
+    pub fn bytes_per_second(&self) -> Option<u64> {
+        (self.current)()
+    }
+
     /// Waits until some of the `left` bytes may be sent to `client`, and returns how many.
     pub async fn turn(&self, client: IpAddr, left: usize) -> usize {
         let Some(bytes_per_second) = (self.current)() else { return left.min(FREE_STEP) };

@@ -85,7 +85,7 @@ fn change(common: &FabricArgs, node: &NodeArgs, change: Change) -> anyhow::Resul
     }
 }
 
-fn through_node(path: &std::path::Path, node: &NodeArgs, change: Change) -> anyhow::Result<Done> {
+pub(super) fn through_node(path: &std::path::Path, node: &NodeArgs, change: Change) -> anyhow::Result<Done> {
     let store = std::fs::canonicalize(path).with_context(|| format!("cannot find {}", path.display()))?;
     node.ask(&Request::Store(StoreRequest { store, change }), None)
 }

@@ -5,12 +5,14 @@ use std::io;
 use anyhow::bail;
 use fabric::store::{LockMode, Store, StoreOptions, VerifyReport};
 use model::units::human_bytes;
+use node::control::store::Change;
 use operator::home::gaps::{self, Gap};
 
-use super::{FabricArgs, StoreError, print_json, print_line};
+use super::change::through_node;
+use super::{FabricArgs, NodeArgs, StoreError, print_json, print_line};
 use crate::cli::transfer_bar::TransferBar;
 
-pub(super) fn run(common: &FabricArgs) -> anyhow::Result<()> {
+pub(super) fn run(common: &FabricArgs, node: &NodeArgs) -> anyhow::Result<()> {
     let store = open(common)?;
     let total = store.blobs().iter().map(|info| info.held_bytes).sum();
     let bar = TransferBar::new("checking blobs", total);
@@ -40,6 +42,14 @@ pub(super) fn run(common: &FabricArgs) -> anyhow::Result<()> {
         report.damaged_objects.len()
     );
     if store.is_reader() {
+        let blobs = report.damaged.iter().map(|damage| damage.blob).collect();
+        let repairs = through_node(store.path(), node, Change::Verify { blobs }).is_ok();
+        if repairs && report.damaged_objects.is_empty() {
+            bail!("{found}. The node downloads the damaged chunks from its peers");
+        }
+        if repairs {
+            bail!("{found}. Restart the node, which then downloads the damaged objects from its peers");
+        }
         bail!(
             "{found}. Nothing was changed: restart the node, which downloads the damaged parts from its peers"
         );
@@ -68,7 +78,7 @@ fn open(common: &FabricArgs) -> anyhow::Result<Store> {
     match Store::open(reader.path(), options) {
         Ok(store) => Ok(store),
         Err(StoreError::Locked { .. }) => {
-            eprintln!("Another process has the store open: damage is only reported.");
+            eprintln!("Another process has the store open: damage is only reported, to you and to its node.");
             Ok(reader)
         }
         Err(StoreError::Io { source, .. })

@@ -116,6 +116,21 @@ fn describe(event: &Event) -> Option<(String, String)> {
         Event::BadChunk { node, address, chunk, .. } => {
             about(node, format!("WARNING: {address} sent a wrong chunk ({chunk}); it was dropped"))
         }
+        Event::DamageFound { blob, chunks } => about(
+            blob,
+            format!("WARNING: {chunks} chunks of blob {blob:.12} are damaged; fetching them again"),
+        ),
+        Event::DamageRepaired { blob, chunks } => {
+            about(blob, format!("replaced {chunks} damaged chunks of blob {blob:.12}"))
+        }
+        Event::SendsSlowly { bytes_per_second } => {
+            let rate = human_bytes(*bytes_per_second);
+            about(
+                "speed",
+                format!("WARNING: this node sends only {rate}/s, far less than others: check its link"),
+            )
+        }
+        Event::SpeedRecovered => about("speed", "this node sends at a normal rate again".to_owned()),
         Event::PeerBanned { node, address, why } => {
             about(node, format!("WARNING: {address} is banned: {why}"))
         }

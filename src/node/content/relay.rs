@@ -30,7 +30,7 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    /// Writes a `range` of a blob to `out`. If a node fails, it continues with another one.
+    /// Writes a `range` of a blob to `out`. If a node fails or crawls, it continues with another one.
     ///
     /// # Errors
     /// If no node sends the next chunk for a while, or `out` fails.
@@ -42,6 +42,7 @@ impl Relay {
     ) -> anyhow::Result<()> {
         let (mut direct, mut asked, mut progressed) = (Direct::default(), HashSet::new(), Instant::now());
         direct.set(self.holders(index).await);
+        let mut longest = RUN;
         while !range.is_empty() {
             ensure!(progressed.elapsed() < STALL, "no node has sent a part of it for {} s", STALL.as_secs());
             let Some(holder) = direct.next(&mut asked) else {
@@ -50,7 +51,9 @@ impl Relay {
                 asked.clear();
                 continue;
             };
-            let run = index.covering(range.start..range.end.min(range.start + RUN));
+            let run = index.covering(range.start..range.end.min(range.start + longest));
+            // If this fails, ask for one chunk: a node that repairs its copy may lack only a later one.
+            longest = 1;
             let before = range.start - index.byte_range(run).context("the blob is shorter")?.start;
             let bytes = direct.fetch(holder, index, run.chunks()).await.0.concat();
             let end = (bytes.len() as u64).min(before + (range.end - range.start));
@@ -58,6 +61,7 @@ impl Relay {
                 out.write_all(wanted).await?;
                 range.start += wanted.len() as u64;
                 progressed = Instant::now();
+                longest = RUN;
                 asked.clear();
             }
         }

@@ -7,6 +7,7 @@ use pxe::files::{BootFiles, FileError, FileRequest, ServedFile};
 use pxe::http::RETRY_AFTER;
 use pxe::http::status::Status;
 use pxe::pages::{self, PageRequest};
+use tokio::sync::Notify;
 
 use super::fleet::LiveFleet;
 use super::fleet::reader::FleetReader;
@@ -17,6 +18,7 @@ use crate::own::job_limit::JobLimit;
 use crate::peers::boot_logs::BootLogs;
 use crate::peers::hardware::Inventory;
 use crate::peers::identities::Applicants;
+use crate::peers::speed::witness::Witness;
 use crate::serve::files::NodeFiles;
 use crate::serve::route::{Page, Route};
 use crate::transfer::blobs::blob_for_peer;
@@ -37,12 +39,19 @@ pub(crate) struct Pages {
     pub(crate) inventory: Inventory,
     pub(crate) boot_logs: BootLogs,
     pub(crate) jobs: Arc<JobLimit>,
+    pub(crate) witness: Witness,
+    /// Tells the task `speed` of each request for content.
+    pub(crate) requested: Arc<Notify>,
 }
 
 #[async_trait]
 impl BootFiles for Pages {
     async fn open(&self, request: &FileRequest) -> Result<ServedFile, FileError> {
-        match Route::of(request.name.as_str()) {
+        let route = Route::of(request.name.as_str());
+        if matches!(route, Route::Boot(_) | Route::Foreign(..) | Route::Blob(_)) {
+            self.requested.notify_one();
+        }
+        match route {
             // Only TFTP gets here, which has no pages.
             Route::View(_) => self.files.named(&request.name, request).await,
             route if route.is_for_members() && self.status.options.private => {
@@ -51,13 +60,14 @@ impl BootFiles for Pages {
             Route::Script => Ok(ServedFile::memory("text/plain", self.files.script(request).await)),
             // The script tries other nodes next. If it comes back, it offers to wait.
             Route::Boot(_)
-                if request.query.split('&').any(|it| it == "wait=0") && self.jobs.applies().await =>
+                if request.query.split('&').any(|it| it == "wait=0")
+                    && (self.files.slowness.applies() || self.jobs.applies().await) =>
             {
                 Err(FileError::Busy { retry_after: RETRY_AFTER })
             }
-            Route::Boot(path) => self.files.boot_file(path),
+            Route::Boot(path) => Ok(self.files.slowness.may_end(self.files.boot_file(path)?)),
             Route::Foreign(id, wanted) => self.files.foreign(id, wanted, &request.query).await,
-            Route::Blob(id) => blob_for_peer(&self.files.store, id),
+            Route::Blob(id) => blob_for_peer(&self.files.store, id, &request.query),
             // The report reaches the task `boot-steps` as this request's event.
             Route::Report => {
                 if let Some(mac) = self.files.machine_at(request.client.ip()).await {
@@ -74,6 +84,8 @@ impl BootFiles for Pages {
             Route::Hardware => {
                 Ok(ServedFile::memory("application/json", self.inventory.page(&request.query).await))
             }
+            Route::SpeedTest => self.witness.measure(request.client.ip()).await,
+            Route::SpeedSample => Ok(Witness::sample()),
             Route::Page(page) => Ok(self.about_node(page).await),
             Route::File(name) => self.files.named(name, request).await,
         }

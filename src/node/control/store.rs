@@ -5,6 +5,7 @@
 use std::path::PathBuf;
 
 use fabric::exchange::ExchangeHandle;
+use fabric::id::BlobId;
 use fabric::store::{GcReport, Pin, Store, StoreError};
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +27,11 @@ pub enum Change {
         /// Maximum size of the store in bytes.
         bytes: Option<u64>,
     },
+    /// Hash these blobs, and drop their damaged chunks. A node fetches them again.
+    Verify {
+        /// The blobs.
+        blobs: Vec<BlobId>,
+    },
 }
 
 /// The result of a change.
@@ -40,6 +46,8 @@ pub enum Done {
     Unpinned(bool),
     /// The limit is set.
     Limited,
+    /// The blobs were hashed.
+    Verified,
 }
 
 /// A change for a node to make.
@@ -61,6 +69,12 @@ pub fn apply(store: &Store, change: Change) -> Result<Done, StoreError> {
         Change::Pin(pin) => store.pin(&pin).map(|()| Done::Pinned),
         Change::Unpin { name } => store.unpin(&name).map(Done::Unpinned),
         Change::Limit { bytes } => store.set_limit(bytes).map(|()| Done::Limited),
+        Change::Verify { blobs } => {
+            for blob in blobs.iter().filter_map(|id| store.blob(id)) {
+                blob.verify()?;
+            }
+            Ok(Done::Verified)
+        }
     }
 }
 

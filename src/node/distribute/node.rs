@@ -123,7 +123,7 @@ struct Blobs(Store);
 impl BootFiles for Blobs {
     async fn open(&self, request: &FileRequest) -> Result<ServedFile, FileError> {
         match request.name.as_str().strip_prefix("blob/") {
-            Some(id) => blob_for_peer(&self.0, id),
+            Some(id) => blob_for_peer(&self.0, id, &request.query),
             None => Err(FileError::NotFound),
         }
     }

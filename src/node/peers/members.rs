@@ -131,7 +131,7 @@ impl BootFiles for MemberFiles {
             return Err(FileError::Forbidden("only members of this fabric may download this".into()));
         }
         match request.name.split_once('/') {
-            Some(("blob", id)) => blob_for_peer(&self.store, id),
+            Some(("blob", id)) => blob_for_peer(&self.store, id, &request.query),
             _ => Err(FileError::NotFound),
         }
     }

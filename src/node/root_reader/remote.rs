@@ -9,7 +9,6 @@ use machine::lazy_root::{Holder, LazyFiles};
 
 use super::log;
 use crate::transfer::direct::Direct;
-use crate::transfer::ranking::Outcome;
 
 /// How often the agent's list is read at most.
 const RELOAD: Duration = Duration::from_millis(500);
@@ -48,10 +47,9 @@ impl Remote {
         index: &BlobIndex,
         chunks: Range<u32>,
     ) -> Vec<Vec<u8>> {
-        let address = holder.address.ip();
-        let (good, outcome) = self.direct.fetch(holder, index, chunks.clone()).await;
-        if outcome == Outcome::WrongBytes {
-            log::error(&format!("{address} has sent wrong bytes of the root; asking others"));
+        let (good, _) = self.direct.fetch(holder, index, chunks.clone()).await;
+        if let Some(sender) = self.direct.take_wrong() {
+            log::error(&format!("{} has sent wrong bytes of the root; asking others", sender.ip()));
         }
         if let Some(end) = chunks.clone().take(good.len()).next_back() {
             self.sequence = (

@@ -1,7 +1,7 @@
 //! Serves boot files from the store to firmware, which can neither verify them nor request a part again.
 //!
 //! Each piece is read and verified just before it is sent, so a disk that damages a kernel never makes a machine boot
-//! it: the node fetches the damaged chunks from peers while the client waits, as it does for chunks that have not
+//! it: the node [repairs](crate::content::repair) the blob while the client waits, as it does for chunks that have not
 //! arrived yet. The client waits for the store's signal, but not longer than [`STALL`].
 
 use std::ops::Range;
@@ -9,21 +9,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use fabric::exchange::{ExchangeHandle, Priority};
 use fabric::store::Blob;
 use pxe::files::{FileBody, FileError, Slice};
 use tokio::io::AsyncWriteExt;
+
+use crate::transfer::blobs::read_checked;
 
 /// Timeout for the next piece; firmware gives up after about as long.
 const STALL: Duration = Duration::from_secs(20);
 /// Bytes read and verified at a time.
 const PIECE: u64 = 256 * 1024;
+/// Reads of one piece. A store that damages it again after each repair cannot serve it.
+const ATTEMPTS: usize = 3;
 
 /// A blob that firmware boots, complete or still arriving.
 #[derive(Clone)]
 pub(crate) struct BootBlob {
     pub(crate) blob: Arc<Blob>,
-    pub(crate) exchange: ExchangeHandle,
 }
 
 #[async_trait]
@@ -56,19 +58,16 @@ impl FileBody for BootBlob {
 impl BootBlob {
     /// Returns the verified bytes `range`, as soon as they are here.
     async fn piece(&self, range: Range<u64>) -> Result<Vec<u8>, FileError> {
-        let io_error = |error: &dyn std::fmt::Display| FileError::Io(error.to_string());
-        loop {
+        for _ in 0..ATTEMPTS {
             if !self.held(&range).await {
                 tracing::warn!(blob = %self.blob.id(), offset = range.start, "timed out waiting for chunks of a boot file");
                 return Err(FileError::NotHeld);
             }
-            let (blob, piece) = (Arc::clone(&self.blob), range.clone());
-            let read = tokio::task::spawn_blocking(move || blob.read_verified(piece)).await;
-            match read.map_err(|error| io_error(&error))?.map_err(|error| io_error(&error))? {
-                Some(bytes) => return Ok(bytes),
-                None => self.repair().await,
+            if let Some(bytes) = read_checked(&self.blob, range.clone()).await? {
+                return Ok(bytes);
             }
         }
+        Err(FileError::NotHeld)
     }
 
     /// Waits until `range` is held; false if nothing arrives for [`STALL`].
@@ -83,16 +82,6 @@ impl BootBlob {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) | Err(_) => return false,
             }
-        }
-    }
-
-    /// Fetches damaged chunks again from peers.
-    async fn repair(&self) {
-        let exchange = &self.exchange;
-        // Until the exchange forgets the blob, it and the peers consider this node's copy complete.
-        exchange.forget(self.blob.id()).await;
-        if let Err(error) = exchange.fetch((**self.blob.index()).clone(), Priority::Boot).await {
-            tracing::warn!(%error, blob = %self.blob.id(), "a damaged boot file cannot be repaired");
         }
     }
 }

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use config::configuration::Configuration;
 use fabric::content::BlobRef;
-use fabric::exchange::ExchangeHandle;
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::store::Store;
@@ -27,6 +26,7 @@ use super::dhcp;
 use super::foreign::Client;
 use super::own_files::OwnFiles;
 use super::script::{KERNEL_HEADER, Script, boot_peers, identify_script, only_for_x86, wait_script};
+use super::slow::Slowness;
 use crate::content::choice::{BootingMachine, Catalog};
 use crate::content::fetch::Fetcher;
 use crate::content::once;
@@ -55,13 +55,13 @@ pub(crate) struct NodeFiles {
     /// The node's rack.
     pub(crate) rack: String,
     pub(crate) store: Store,
-    pub(crate) exchange: ExchangeHandle,
     pub(crate) fetcher: Fetcher,
     pub(crate) own: Option<OwnFiles>,
     pub(crate) catalog: Catalog,
     pub(crate) releases: Releases,
     pub(crate) foreign: Reader<ForeignReleases>,
     pub(crate) relay: Relay,
+    pub(crate) slowness: Slowness,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) services: Reader<Services>,
     pub(crate) boots: Reader<Boots>,
@@ -231,7 +231,7 @@ impl NodeFiles {
 
     pub(super) fn boot_blob(&self, reference: &BlobRef) -> Result<ServedFile, FileError> {
         let blob = self.store.blob(&reference.blob).ok_or(FileError::NotHeld)?;
-        Ok(served(&blob, Arc::new(BootBlob { blob: Arc::clone(&blob), exchange: self.exchange.clone() })))
+        Ok(served(&blob, Arc::new(BootBlob { blob: Arc::clone(&blob) })))
     }
 }
 

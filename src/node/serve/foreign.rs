@@ -119,6 +119,9 @@ impl NodeFiles {
         // Installers join URLs carelessly.
         let name = name.split('/').filter(|part| !matches!(*part, "" | ".")).collect::<Vec<_>>().join("/");
         let range = image.manifest.files.get(&name).ok_or(FileError::NotFound)?.clone();
+        // The script loads these files, and tries another node if that fails. An installer would give up.
+        let mut starts = image.manifest.bios.iter().chain(&image.manifest.uefi);
+        let is_of_script = starts.any(|start| start.program == name || start.initrds.contains(&name));
         let root = image.known.release.root;
         let whole = if self.store.blob(&root.blob).is_some_and(|blob| blob.is_complete()) {
             self.boot_blob(&root)?.body
@@ -126,7 +129,8 @@ impl NodeFiles {
             Arc::new(Relayed { relay: self.relay.clone(), image })
         };
         let etag = Some(format!("{}-{}-{}", root.blob, range.start, range.end));
-        Ok(ServedFile { content_type: None, etag, body: Arc::new(Part { whole, range }) })
+        let file = ServedFile { content_type: None, etag, body: Arc::new(Part { whole, range }) };
+        Ok(if is_of_script { self.slowness.may_end(file) } else { file })
     }
 }
 

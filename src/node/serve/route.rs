@@ -9,6 +9,9 @@ use model::identity::ROUTE;
 pub(crate) const HARDWARE: &str = "hardware.json";
 /// The beginning of the name of [`Route::BootLog`].
 pub(crate) const BOOT_LOG: &str = "boot-log/";
+/// The names of [`Route::SpeedTest`] and [`Route::SpeedSample`].
+pub(crate) const SPEED_TEST: &str = "speed-test";
+pub(crate) const SPEED_SAMPLE: &str = "speed-sample";
 
 /// What a client asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +32,10 @@ pub(crate) enum Route<'a> {
     Applicant(&'a str),
     /// The hardware of this machine, or of the one that the query names.
     Hardware,
+    /// How fast the asking node sends, and how fast others do.
+    SpeedTest,
+    /// The bytes that another node downloads to measure this one.
+    SpeedSample,
     /// A page about the node itself.
     Page(Page),
     /// The whole fabric, for browsers and scripts. Only HTTP serves it.
@@ -105,6 +112,8 @@ impl<'a> Route<'a> {
         match (name, name.split_once('/')) {
             ("boot.ipxe" | FORWARDED, _) => Self::Script,
             (HARDWARE, _) => Self::Hardware,
+            (SPEED_TEST, _) => Self::SpeedTest,
+            (SPEED_SAMPLE, _) => Self::SpeedSample,
             ("status", _) => Self::Page(Page::Status),
             ("metrics", _) => Self::Page(Page::Metrics),
             ("targets.json", _) => Self::Page(Page::Targets),
@@ -148,7 +157,7 @@ mod tests {
     #[test]
     fn the_reference_lists_every_route() {
         let rows = include_str!("../../../docs/reference.md").lines().filter(|line| line.starts_with("| `/"));
-        let mut listed = [false; 14];
+        let mut listed = [false; 16];
         for row in rows {
             for name in row.split(" | ").next().unwrap().split('`').skip(1).step_by(2) {
                 let name = name.replace("RELEASE", &"0".repeat(64));
@@ -169,13 +178,15 @@ mod tests {
                     Route::Hardware => 11,
                     Route::BootLog(_) => 12,
                     Route::Foreign(..) => 13,
+                    Route::SpeedTest => 14,
+                    Route::SpeedSample => 15,
                     Route::File(_) => panic!("{name} is no route"),
                 };
                 listed[number] = true;
                 assert_eq!(route.is_for_members(), row.contains("closed in a private fabric"), "{name}");
             }
         }
-        assert_eq!(listed, [true; 14]);
+        assert_eq!(listed, [true; 16]);
         assert_eq!(Route::of("status/x.efi"), Route::File("status/x.efi"));
     }
 }

@@ -17,6 +17,7 @@ use pxe::tftp::{TftpConfig, TftpServer};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::sync::CancellationToken;
 
+use super::route::{HARDWARE, SPEED_SAMPLE, SPEED_TEST};
 use super::sockets::{SocketRole, Sockets, bind_tftp};
 
 /// Bounds of an HTTP service.
@@ -85,7 +86,9 @@ pub(crate) fn start_tftp(
 fn served(events: Events) -> EventSink {
     Arc::new(move |Finished { service, client, name, status, bytes, elapsed, outcome }| {
         // Peers download chunks by the hundred: those are counted only.
-        if name.starts_with("blob/") || name == "status" || name == super::route::HARDWARE {
+        if name.starts_with("blob/")
+            || ["status", HARDWARE, SPEED_TEST, SPEED_SAMPLE].contains(&name.as_str())
+        {
             return;
         }
         let status = match (outcome, status) {

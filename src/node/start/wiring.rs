@@ -16,7 +16,7 @@ use model::version::Version;
 use pxe::files::BootFiles;
 use pxe::http::HttpServer;
 use tokio::net::UnixListener;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 
 use super::begin::Startup;
@@ -26,6 +26,7 @@ use crate::content::choice::Catalog;
 use crate::content::fetch::Fetcher;
 use crate::content::foreign::ForeignImages;
 use crate::content::relay::Relay;
+use crate::content::repair::Repair;
 use crate::control::fleet::LiveFleet;
 use crate::control::fleet::reader::FleetReader;
 use crate::control::history::Historian;
@@ -50,17 +51,20 @@ use crate::peers::reach::Reach;
 use crate::peers::rollouts::{RolloutRequests, RolloutTracker};
 use crate::peers::search::PeerSearch;
 use crate::peers::settings::{Applier, SettingsClient, SettingsSync, activate};
+use crate::peers::speed::Speed;
+use crate::peers::speed::witness::Witness;
 use crate::serve::boot::BootServices;
 use crate::serve::files::NodeFiles;
 use crate::serve::missing_files::MissingFiles;
 use crate::serve::own_files::OwnFiles;
 use crate::serve::services::{Bounds, Http};
 use crate::serve::signed_image::SignedBoots;
+use crate::serve::slow::Slowness;
 use crate::serve::sockets::SocketRole;
 use crate::serve::steps::BootSteps;
 use crate::subjects::{
-    FabricWriters, ForeignReleases, Link, NeighbourWriters, ObservedWriters, Options, ReachWriters, Readers,
-    SearchWriters, ServeWriters, Shared, Storage, UefiFiles, Writer, Writers, requests,
+    FabricWriters, Fault, ForeignReleases, Link, NeighbourWriters, ObservedWriters, Options, ReachWriters,
+    Readers, SearchWriters, ServeWriters, Shared, Storage, UefiFiles, Writer, Writers, requests,
 };
 use crate::supervisor::Supervisor;
 use crate::transfer::bulk::StoredRuns;
@@ -84,7 +88,17 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     let inventory = Inventory::new(swarm.clone(), startup.key.clone(), hardware.clone());
     let boot_logs = BootLogs { swarm: swarm.clone(), key: startup.key.clone(), kept: own.boot_logs };
     let (read, tasks) = (write.readers(), Supervisor::new(events.clone()));
-    let mut wiring = Wiring { options, store, swarm, exchange, events: events.clone(), jobs, read, tasks };
+    let mut wiring = Wiring {
+        options,
+        store,
+        swarm,
+        exchange,
+        events: events.clone(),
+        jobs,
+        requested: Arc::default(),
+        read,
+        tasks,
+    };
 
     wiring.tasks.spawn(hardware);
     let fleet = wiring.start_observing(write.observed, inventory.clone(), boot_logs.clone());
@@ -94,6 +108,8 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     wiring.start_search(write.search, SocketAddrV4::new(me.address, swarm_port));
     wiring.start_neighbours(write.neighbours, peering, me, startup.key.public());
     wiring.start_reach(write.reach);
+    wiring.start_repair(write.faults.damage_fault);
+    wiring.start_speed(write.faults.speed_fault, &bounds);
     let (publisher, rollouts) = wiring.start_fabric(write.fabric, last_settings);
     wiring.start_machine(write.machine, write.content, &startup.key);
     let successors = wiring.start_control(control, views, publisher, rollouts, &stop);
@@ -202,6 +218,8 @@ struct Wiring {
     exchange: ExchangeHandle,
     events: Events,
     jobs: Arc<JobLimit>,
+    /// Notified at each request for content.
+    requested: Arc<Notify>,
     read: Readers,
     tasks: Supervisor,
 }
@@ -257,11 +275,11 @@ impl Wiring {
         let files = NodeFiles {
             rack: self.options.rack().to_owned(),
             store: self.store.clone(),
-            exchange: self.exchange.clone(),
             fetcher: self.fetcher(),
             own: startup.own_files.clone(),
             foreign: read.foreign.clone(),
             relay,
+            slowness: Slowness { speed_fault: read.speed_fault.clone(), members: read.members.clone() },
             catalog: self.catalog(),
             releases: read.releases(),
             members: read.members.clone(),
@@ -283,6 +301,8 @@ impl Wiring {
             inventory,
             boot_logs,
             jobs: Arc::clone(&self.jobs),
+            witness: Witness::new(Arc::clone(&self.options), read.members.clone()),
+            requested: Arc::clone(&self.requested),
         });
         let http = Http { role: SocketRole::Http, at, files: Arc::clone(&files), wrapper: None };
         let http = http.start(&mut startup.sockets, bounds, events, stop.http.child_token())?;
@@ -368,6 +388,24 @@ impl Wiring {
             obstacles: read.obstacles.clone(),
         });
         self.tasks.spawn(IdentityWriter { key, options: Arc::clone(&self.options), swarm: swarm.clone() });
+    }
+
+    /// Starts to replace damaged chunks.
+    fn start_repair(&mut self, damage_fault: Writer<Option<Fault>>) {
+        self.tasks.spawn(Repair { fetcher: self.fetcher(), share: self.read.share.clone(), damage_fault });
+    }
+
+    /// Starts to watch how fast this node sends.
+    fn start_speed(&mut self, speed_fault: Writer<Option<Fault>>, bounds: &Bounds) {
+        self.tasks.spawn(Speed {
+            options: Arc::clone(&self.options),
+            events: self.events.clone(),
+            requested: Arc::clone(&self.requested),
+            upload: bounds.upload.clone(),
+            members: self.read.members.clone(),
+            link: self.read.link.clone(),
+            speed_fault,
+        });
     }
 
     /// Starts to test the ports of a neighbour.
@@ -581,7 +619,18 @@ mod tests {
                 Peering::start(store.clone(), swarm.clone(), swarm_events, String::new());
             let (read, tasks) = (write.readers(), Supervisor::new(events.clone()));
             let jobs = JobLimit::new(&options.state);
-            let status = Wiring { options, store, swarm, exchange, events, jobs, read, tasks }.status();
+            let status = Wiring {
+                options,
+                store,
+                swarm,
+                exchange,
+                events,
+                jobs,
+                requested: Arc::default(),
+                read,
+                tasks,
+            }
+            .status();
             for _ in 0..2000 {
                 assert_eq!(status.json().await["name"], "example");
             }

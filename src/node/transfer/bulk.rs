@@ -1,11 +1,10 @@
 //! Serves chunks over the swarm to peers that cannot reach the node's HTTP service.
 //!
 //! Owns no task. Runs are read piece by piece on the blocking pool; how many at once is bounded by the swarm.
+//! Each piece is verified, because a peer on this route cannot ask for a check.
 
-use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -14,6 +13,8 @@ use fabric::id::BlobId;
 use fabric::store::Store;
 use fabric::swarm::{BulkReader, NotHeld};
 use pxe::http::UploadLimit;
+
+use super::blobs::read_checked;
 
 /// All peers that fetch over the swarm count as one client of the upload limit: a read does not identify its peer.
 const SWARM: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
@@ -35,31 +36,23 @@ impl StoredRuns {
 impl BulkReader for StoredRuns {
     async fn read(&self, blob: &BlobId, bytes: Range<u64>) -> Result<Bytes, NotHeld> {
         let blob = self.store.blob(blob).ok_or(NotHeld)?;
-        let file = blob.held_file(bytes.clone()).ok_or(NotHeld)?;
+        if !blob.holds(bytes.clone()) {
+            return Err(NotHeld);
+        }
         let mut piece = bytes;
         if let Some(limit) = &self.limit {
             let left = usize::try_from(piece.end - piece.start).unwrap_or(usize::MAX);
             piece.end = piece.start + limit.turn(SWARM, left).await as u64;
         }
         let at = piece.start;
-        match read_piece(file, piece).await {
-            Ok(bytes) => Ok(bytes.into()),
+        match read_checked(&blob, piece).await {
+            Ok(bytes) => bytes.map(Bytes::from).ok_or(NotHeld),
             Err(error) => {
                 tracing::warn!(%error, blob = %blob.id(), offset = at, "cannot read chunks from the store");
                 Err(NotHeld)
             }
         }
     }
-}
-
-/// Reads the bytes `piece` of `file` on the blocking pool.
-async fn read_piece(file: Arc<File>, piece: Range<u64>) -> std::io::Result<Vec<u8>> {
-    let length = usize::try_from(piece.end - piece.start).unwrap_or(0);
-    let read = move || {
-        let mut bytes = vec![0; length];
-        file.read_exact_at(&mut bytes, piece.start).map(|()| bytes)
-    };
-    tokio::task::spawn_blocking(read).await.map_err(std::io::Error::other)?
 }
 
 #[cfg(test)]
@@ -106,7 +99,7 @@ mod tests {
     #[async_trait]
     impl BootFiles for Blobs {
         async fn open(&self, request: &FileRequest) -> Result<ServedFile, FileError> {
-            blob_for_peer(&self.0, &request.name)
+            blob_for_peer(&self.0, &request.name, &request.query)
         }
     }
 

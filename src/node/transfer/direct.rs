@@ -1,12 +1,14 @@
 //! Fetches verified chunks from a list of nodes, without the exchange and without a store. They need not be peers.
 
 use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
 use fabric::content::BlobIndex;
 use fabric::exchange::http::TlsAccess;
+use fabric::exchange::source::repeats_wrong_chunk;
 use fabric::exchange::{ChunkSource, HttpSource, SourceError};
 use fabric::id::Hash;
 use fabric::tls::TlsClient;
@@ -14,11 +16,16 @@ use machine::lazy_root::Holder;
 
 use super::ranking::{Outcome, Ranking};
 
+/// The right chunks of an answer, and how the request has ended.
+type Answer = (Vec<Vec<u8>>, Outcome);
+
 /// The nodes to ask, and the connections to them.
 #[derive(Default)]
 pub(crate) struct Direct {
     ranking: Ranking,
-    sources: HashMap<Holder, HttpSource>,
+    sources: HashMap<Holder, Arc<HttpSource>>,
+    /// The node that has last sent a wrong chunk.
+    wrong: Option<SocketAddr>,
 }
 
 impl Direct {
@@ -35,38 +42,67 @@ impl Direct {
         Some(holder)
     }
 
-    /// Asks `holder` for `chunks`. Returns those that are right, up to the first that is not.
-    pub(crate) async fn fetch(
-        &mut self,
-        holder: Holder,
-        index: &BlobIndex,
-        chunks: Range<u32>,
-    ) -> (Vec<Vec<u8>>, Outcome) {
-        let mut bytes = Vec::new();
-        let answer = match self.source(&holder).zip(index.byte_range(chunks.clone().into())) {
-            Some((source, range)) => source.fetch(&index.blob(), range, &mut bytes).await,
-            None => Err(SourceError::NotHeld),
+    /// Asks `holder` for `chunks`, and other nodes too if it is late.
+    ///
+    /// Returns the chunks that are right, up to the first that is not, and how the request to `holder` has ended.
+    pub(crate) async fn fetch(&mut self, holder: Holder, index: &BlobIndex, chunks: Range<u32>) -> Answer {
+        let began = Instant::now();
+        let bytes = index.byte_range(chunks.clone().into()).map_or(0, |range| range.end - range.start);
+        let mut first = std::pin::pin!(ask(self.source(&holder), index, chunks.clone()));
+        let race_at = self.ranking.race_at(began, bytes);
+        let (good, outcome) = match tokio::time::timeout_at(race_at.into(), &mut first).await {
+            Ok(answer) => answer,
+            Err(_) => self.race(first, &holder, index, chunks).await,
         };
-        let (mut good, mut rest) = (Vec::new(), bytes.as_slice());
-        let mut outcome = match answer {
-            Ok(()) => Outcome::Delivered,
-            Err(SourceError::NotHeld | SourceError::Refused { .. }) => Outcome::Declined,
-            Err(_) => Outcome::Failed,
-        };
-        for chunk in chunks.map_while(|chunk| index.entry(chunk)) {
-            let Some((data, after)) = rest.split_at_checked(chunk.len as usize) else { break };
-            if Hash::of(data) != chunk.id.0 {
-                outcome = Outcome::WrongBytes;
-                break;
-            }
-            good.push(data.to_vec());
-            rest = after;
+        let now = Instant::now();
+        if outcome == Outcome::Delivered && now >= race_at {
+            self.ranking.raced_in_vain(now, now - began);
         }
-        self.ranking.note(Instant::now(), holder, outcome);
+        self.note(holder, outcome);
         (good, outcome)
     }
 
-    fn source(&mut self, holder: &Holder) -> Option<&HttpSource> {
+    /// Asks one node after the other for `chunks`, until one delivers or the `first` request, to `holder`, ends.
+    async fn race(
+        &mut self,
+        mut first: impl Future<Output = Answer> + Unpin,
+        holder: &Holder,
+        index: &BlobIndex,
+        chunks: Range<u32>,
+    ) -> Answer {
+        let mut asked = HashSet::from([holder.clone()]);
+        while let Some(rival) = self.next(&mut asked) {
+            tokio::select! {
+                answer = &mut first => {
+                    if answer.1 == Outcome::Delivered {
+                        self.note(rival, Outcome::Outrun);
+                    }
+                    return answer;
+                }
+                (good, outcome) = ask(self.source(&rival), index, chunks.clone()) => {
+                    self.note(rival, outcome);
+                    if outcome == Outcome::Delivered {
+                        return (good, Outcome::Outrun);
+                    }
+                }
+            }
+        }
+        first.await
+    }
+
+    /// Returns a node that has sent a wrong chunk since the last call.
+    pub(crate) fn take_wrong(&mut self) -> Option<SocketAddr> {
+        self.wrong.take()
+    }
+
+    fn note(&mut self, holder: Holder, outcome: Outcome) {
+        if matches!(outcome, Outcome::Damaged | Outcome::WrongBytes) {
+            self.wrong = Some(holder.address);
+        }
+        self.ranking.note(Instant::now(), holder, outcome);
+    }
+
+    fn source(&mut self, holder: &Holder) -> Option<Arc<HttpSource>> {
         if !self.sources.contains_key(holder) {
             let source = match &holder.private {
                 None => HttpSource::new(holder.address),
@@ -75,8 +111,36 @@ impl Direct {
                     HttpSource::private(holder.address, TlsAccess { secure, token: token.clone() })
                 }
             };
-            self.sources.insert(holder.clone(), source);
+            self.sources.insert(holder.clone(), Arc::new(source));
         }
-        self.sources.get(holder)
+        self.sources.get(holder).cloned()
     }
 }
+
+/// Requests `chunks` from one node, and verifies them. Tells the node if one is wrong.
+async fn ask(source: Option<Arc<HttpSource>>, index: &BlobIndex, chunks: Range<u32>) -> Answer {
+    let mut good = Vec::new();
+    let Some((source, range)) = source.zip(index.byte_range(chunks.clone().into())) else {
+        return (good, Outcome::Declined);
+    };
+    let mut bytes = Vec::new();
+    let outcome = match source.fetch(&index.blob(), range, &mut bytes).await {
+        Ok(()) => Outcome::Delivered,
+        Err(SourceError::NotHeld | SourceError::Refused { .. }) => Outcome::Declined,
+        Err(_) => Outcome::Failed,
+    };
+    let mut rest = bytes.as_slice();
+    for chunk in chunks.map_while(|chunk| index.entry(chunk)) {
+        let Some((data, after)) = rest.split_at_checked(chunk.len as usize) else { break };
+        if Hash::of(data) != chunk.id.0 {
+            let lies = repeats_wrong_chunk(&*source, &index.blob(), &chunk).await;
+            return (good, if lies { Outcome::WrongBytes } else { Outcome::Damaged });
+        }
+        good.push(data.to_vec());
+        rest = after;
+    }
+    (good, outcome)
+}
+
+#[cfg(test)]
+mod tests;

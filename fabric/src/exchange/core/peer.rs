@@ -84,6 +84,9 @@ pub(crate) struct Peer {
     charged: Time,
     /// Requests with a lower id were made before it last denied having a chunk: they may fail for the same reason.
     pub(crate) denied: u64,
+    /// How often it was paused for damaged chunks, and the id of the first request after the last time.
+    pub(crate) pauses: u32,
+    pub(crate) paused_at: u64,
     /// Blobs unknown to this node in which it is interested.
     pub(crate) interests: BTreeSet<BlobId>,
     /// Bytes received.
@@ -104,6 +107,8 @@ impl Peer {
             work: 0,
             charged: now,
             denied: 0,
+            pauses: 0,
+            paused_at: 0,
             interests: BTreeSet::new(),
             fetched: 0,
         }
@@ -183,7 +188,7 @@ impl Peer {
     pub(crate) fn failed(&mut self, now: Time, backoff: Option<u64>) {
         let grown = FIRST_BACKOFF.saturating_mul(1 << self.failures.min(16)).min(MAX_BACKOFF);
         self.failures = self.failures.saturating_add(1);
-        self.backoff_until = now.after(backoff.unwrap_or(grown));
+        self.backoff_until = self.backoff_until.max(now.after(backoff.unwrap_or(grown)));
     }
 
     /// Charges it for a message that makes this node examine `cells`. Returns false and charges nothing if that exceeds

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::super::ban::{BadChunk, Ban};
+use super::super::ban::BadChunk;
 use super::super::event::ExchangeEvent;
 use super::blob::Blob;
 use super::fetch::{FetchState, Flight, RequestId};
@@ -28,10 +28,12 @@ pub enum Failure {
     Transport(String),
     /// The peer broke the transport's protocol. Contains the reason.
     Protocol(String),
-    /// A chunk of the run has the wrong hash.
+    /// A chunk of the run has the wrong hash, also after the peer was asked to verify it.
     BadChunk(BadChunk),
     /// This node failed, not the peer, for example because its disk is full. Contains the reason.
     Local(String),
+    /// A chunk of the run has the wrong hash, and the peer did not send it wrong again: its copy may be damaged.
+    Damaged(BadChunk),
 }
 
 impl Core {
@@ -126,6 +128,7 @@ impl Core {
                 }
                 if let Some(blob) = self.blobs.get_mut(&blob) {
                     blob.remove(slot, flight.run.chunks());
+                    blob.update_view(slot, |view| view.denied = true);
                 }
                 if first {
                     self.offence(now, slot, "it did not have chunks that it had announced");
@@ -146,11 +149,14 @@ impl Core {
                 why
             }
             Failure::BadChunk(proof) => {
-                let BadChunk { chunk, expected, got, .. } = proof;
-                self.event(ExchangeEvent::BadChunk { blob, peer: key, chunk, expected, got });
-                let why = format!("chunk {chunk} of blob {blob} had the wrong hash");
-                self.ban(now, slot, Ban { why, proof: Some(proof) });
-                format!("chunk {chunk} had the wrong hash")
+                let why = self.report_bad_chunk(slot, proof);
+                self.ban_liar(now, slot, proof);
+                why
+            }
+            Failure::Damaged(proof) => {
+                let why = self.report_bad_chunk(slot, proof);
+                self.pause_damaged(now, id, slot, proof);
+                why
             }
             Failure::Local(why) => why,
         };
@@ -158,7 +164,7 @@ impl Core {
     }
 
     /// Stops asking `slot`, which has failed, for a while.
-    fn back_off(&mut self, now: Time, slot: Slot, backoff: Option<u64>) {
+    pub(super) fn back_off(&mut self, now: Time, slot: Slot, backoff: Option<u64>) {
         let Some(peer) = self.peers.get_mut(&slot) else { return };
         peer.failed(now, backoff);
         self.backoff_until = self.backoff_until.max(peer.backoff_until);

@@ -86,7 +86,7 @@ impl Core {
     }
 
     /// Tells the interested neighbours which chunks this node holds.
-    fn send_bitfields(&mut self, id: BlobId) {
+    pub(super) fn send_bitfields(&mut self, id: BlobId) {
         let Some(blob) = self.blobs.get(&id) else { return };
         let keys = blob
             .views

@@ -2,9 +2,10 @@
 //!
 //! Where every node holds a part of a blob, all neighbours of a node may lack the same chunks. The core then publishes
 //! an event, and the node dials more peers. It does not while chunks arrive: in a flash crowd the missing ones are on
-//! their way.
+//! their way. It also asks the neighbours that have denied a request what they really hold.
 
 use super::super::event::ExchangeEvent;
+use super::super::message::Message;
 use super::time::{SECOND, Time};
 use super::{Core, Output};
 use crate::id::BlobId;
@@ -31,6 +32,15 @@ impl Core {
             if chunks > 0 {
                 let chunks = u32::try_from(chunks).unwrap_or(u32::MAX);
                 self.outputs.push_back(Output::Event(ExchangeEvent::Unheld { blob: *id, chunks }));
+            }
+            for (slot, view) in &mut blob.views {
+                if std::mem::take(&mut view.denied)
+                    && let Some(peer) = self.peers.get(slot)
+                {
+                    // The answer is its bitfield.
+                    let message = Message::Interested { blob: *id };
+                    self.outputs.push_back(Output::Send { to: peer.key, message });
+                }
             }
         }
     }

@@ -2,10 +2,12 @@
 //! connected.
 
 mod crowd;
+mod damage;
 mod first;
 mod racks;
 mod shares;
 mod sharing;
+mod slow;
 mod spare;
 
 use std::collections::BTreeMap;
@@ -76,6 +78,8 @@ enum Step {
     Stop(u8),
     Share(u8),
     Review(u8, u64),
+    /// The store drops this chunk of a blob.
+    Lose(u8, u32),
 }
 
 fn any_step() -> impl Strategy<Value = Step> {
@@ -83,7 +87,8 @@ fn any_step() -> impl Strategy<Value = Step> {
         6 => (0_u8..5, any_message()).prop_map(|(peer, message)| Step::Says(peer, message)),
         2 => (0_u8..5).prop_map(Step::Up),
         1 => (0_u8..5).prop_map(Step::Down),
-        6 => (0_u8..8).prop_map(Step::Ends),
+        6 => (0_u8..9).prop_map(Step::Ends),
+        1 => (0_u8..2, 0_u32..100).prop_map(|(blob, chunk)| Step::Lose(blob, chunk)),
         2 => (0_u64..5_000_000).prop_map(Step::Passes),
         1 => (0_u8..2).prop_map(Step::Fetch),
         1 => (0_u8..2).prop_map(Step::Stop),
@@ -140,6 +145,7 @@ impl World {
                     2 => Err(Failure::Transport("gone".into())),
                     3 => Err(Failure::Protocol("nonsense".into())),
                     4 => Err(Failure::BadChunk(bad_chunk(blob, run.first))),
+                    8 => Err(Failure::Damaged(bad_chunk(blob, run.first))),
                     _ => {
                         self.core.stored(now, blob, run);
                         Ok(())
@@ -154,6 +160,11 @@ impl World {
             Step::Fetch(number) => {
                 let have = Bitfield::empty(100);
                 self.core.fetch(now, &grid(number, 100), &have, Priority::Root);
+            }
+            Step::Lose(number, chunk) => {
+                let mut damaged = Bitfield::empty(100);
+                damaged.insert(chunk);
+                self.core.lose(now, blob(number), &damaged);
             }
             Step::Stop(number) => self.core.stop(now, blob(number)),
             Step::Share(number) => self.core.share(now, blob(number), 2),

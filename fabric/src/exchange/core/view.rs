@@ -30,6 +30,7 @@ pub(crate) enum Side {
 /// | `exhausted` | `schedule.rs`, when there is nothing to ask of it | new chunks or offers of it; a request for the blob that failed or was cancelled; cells that may now be imported; starvation |
 /// | `far` | its [`PeerHint`](super::PeerHint) | its next hint |
 /// | `failing` | a request to it that failed | a request to it that succeeded |
+/// | `denied` | a request for chunks that it did not hold | `seek.rs`, which asks for its bitfield |
 #[derive(Debug)]
 pub(crate) struct View {
     /// Chunks that it holds.
@@ -54,6 +55,8 @@ pub(crate) struct View {
     pub(crate) far: bool,
     /// Its last request failed.
     pub(crate) failing: bool,
+    /// It may hold more than `have`: a whole run was removed because it lacked some chunk of it.
+    pub(crate) denied: bool,
     /// Where its cells have been counted.
     pub(crate) counted: Side,
 }
@@ -72,6 +75,7 @@ impl View {
             exhausted: false,
             far,
             failing: false,
+            denied: false,
             counted: if far { Side::Far } else { Side::Near },
         }
     }

@@ -130,6 +130,7 @@ impl Task {
         mut self,
         mut commands: mpsc::Receiver<Command>,
         mut messages: mpsc::Receiver<(NodeId, Message)>,
+        mut damage: watch::Receiver<()>,
     ) {
         let mut timer = std::pin::pin!(sleep_until(self.start));
         loop {
@@ -153,6 +154,12 @@ impl Task {
                     // Neither panics nor is aborted.
                     if let Ok(copied) = copied {
                         self.copied(copied);
+                    }
+                }
+                Ok(()) = damage.changed() => {
+                    let blobs: Vec<BlobId> = self.blobs.keys().copied().collect();
+                    for blob in blobs {
+                        self.lose_damaged(blob);
                     }
                 }
                 () = &mut timer, if deadline.is_some() => self.core.tick(self.now()),
@@ -193,12 +200,13 @@ impl Task {
                 let (grid, have) = (Arc::clone(&known.grid), known.blob.have());
                 self.blobs.entry(grid.blob()).or_insert(known);
                 self.core.seed(now, &grid, &have);
+                self.lose_damaged(grid.blob());
             }
             Command::Forget(blob) => self.forget(blob),
             Command::Share(blob, copies) => self.core.share(now, blob, copies),
             Command::Review(blob, room, reply) => {
                 // If the caller has given up, the store keeps chunks that are not announced any more.
-                let _ = reply.send(self.core.review(now, blob, room));
+                let _ = reply.send(self.review(blob, room));
             }
             Command::Report(reply) => {
                 let _ = reply.send(Report {
@@ -212,9 +220,27 @@ impl Task {
         }
     }
 
+    /// Tells the core which chunks of a blob the store has dropped as damaged, and returns them.
+    fn lose_damaged(&mut self, blob: BlobId) -> Option<Bitfield> {
+        let damaged = self.blobs.get(&blob)?.blob.damaged()?;
+        self.core.lose(self.now(), blob, &damaged);
+        Some(damaged)
+    }
+
+    /// Reviews the share of a blob. A share that lacks nothing does not need the damaged chunks.
+    fn review(&mut self, blob: BlobId, room: u64) -> Option<Review> {
+        let damaged = self.lose_damaged(blob);
+        let review = self.core.review(self.now(), blob, room)?;
+        if let Some(damaged) = damaged.filter(|_| review.report.lacking == 0) {
+            self.blobs.get(&blob)?.blob.dismiss_damage(&damaged);
+        }
+        Some(review)
+    }
+
     /// Starts a fetch, or joins the running one of the same blob.
     fn fetch(&mut self, mut known: KnownBlob, reuse: Option<Reuse>, priority: Priority) -> Fetch {
         self.drop_forgotten();
+        self.lose_damaged(known.grid.blob());
         let (now, id, blob) = (self.now(), known.grid.blob(), Arc::clone(&known.blob));
         // Another index of the same blob has replaced the store's blob: its fetch starts again.
         let old = self.blobs.get_mut(&id).filter(|old| Arc::ptr_eq(&old.blob, &blob));
@@ -273,6 +299,8 @@ impl Task {
         if let Some(known) = self.blobs.get_mut(&ended.blob).filter(|_| new > 0) {
             *known.supplied.entry(ended.peer).or_default() += new;
         }
+        // The store may have dropped one of these chunks since.
+        self.lose_damaged(ended.blob);
         self.core.finished(now, ended.id, ended.result);
         self.update_progress(&ended.blob);
         if let Some(error) = ended.fatal {

@@ -6,7 +6,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::super::ban::BadChunk;
 use super::super::core::{Failure, RequestId};
-use super::super::source::{ChunkSource, SourceError};
+use super::super::source::{ChunkSource, SourceError, repeats_wrong_chunk};
 use super::SharedBlob;
 use super::progress::FetchError;
 use crate::bitfield::Run;
@@ -45,7 +45,24 @@ pub(super) struct TransferResult {
 
 impl Transfer {
     /// Carries the request out. Never fails and never panics; returns early if cancelled.
-    pub(super) async fn run(mut self) -> TransferResult {
+    pub(super) async fn run(self) -> TransferResult {
+        let source = std::sync::Arc::clone(&self.source);
+        let blob = SharedBlob::clone(&self.blob);
+        let cancel = self.cancel.clone();
+        let mut ended = self.fetch().await;
+        if let Err(Failure::BadChunk(proof)) = ended.result
+            && let Some(chunk) = blob.index().entry(proof.chunk)
+        {
+            let lies = cancel.run_until_cancelled(repeats_wrong_chunk(&*source, &proof.blob, &chunk)).await;
+            if lies != Some(true) {
+                ended.result = Err(Failure::Damaged(proof));
+            }
+        }
+        ended
+    }
+
+    /// Fetches the run and stores its good chunks.
+    async fn fetch(mut self) -> TransferResult {
         let (id, peer, blob) = (self.id, self.peer, self.blob.id());
         let failed = |failure| TransferResult {
             id,

@@ -34,6 +34,8 @@ pub(super) type Answered = (Vec<u8>, Result<(), SourceError>);
 pub(super) struct Request {
     blob: BlobId,
     bytes: Range<u64>,
+    /// The peer must verify the bytes first.
+    checked: bool,
     buffer: Vec<u8>,
     reply: oneshot::Sender<Answered>,
     /// It was written before, on a connection that broke without an answer.
@@ -44,10 +46,11 @@ impl Request {
     pub(super) fn new(
         blob: BlobId,
         bytes: Range<u64>,
+        checked: bool,
         buffer: Vec<u8>,
         reply: oneshot::Sender<Answered>,
     ) -> Self {
-        Self { blob, bytes, buffer, reply, retried: false }
+        Self { blob, bytes, checked, buffer, reply, retried: false }
     }
 
     fn length(&self) -> usize {
@@ -236,7 +239,7 @@ impl<'a> Connection<'a> {
     async fn write_ahead(&mut self, waiting: &VecDeque<Request>) -> Result<(), Broken> {
         let mut heads = String::new();
         for request in waiting.iter().take(PIPELINE).skip(self.written) {
-            heads.push_str(&self.request_head.of(&request.blob, &request.bytes));
+            heads.push_str(&self.request_head.of(&request.blob, &request.bytes, request.checked));
             self.written += 1;
         }
         if heads.is_empty() {

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::super::source::SourceError;
+use super::CHECK;
 use crate::id::BlobId;
 
 /// The longest head of an answer that is accepted. Ours have 200 bytes.
@@ -31,10 +32,11 @@ impl RequestHead {
         Self(format!("Host: {host}\r\n{shown}"))
     }
 
-    /// Returns the head of a request for `bytes` of `blob`.
-    pub(super) fn of(&self, blob: &BlobId, bytes: &Range<u64>) -> String {
+    /// Returns the head of a request for `bytes` of `blob`, which the peer verifies first if they are `checked`.
+    pub(super) fn of(&self, blob: &BlobId, bytes: &Range<u64>, checked: bool) -> String {
         let (Self(fields), last) = (self, bytes.end.saturating_sub(1));
-        format!("GET /blob/{blob} HTTP/1.1\r\n{fields}Range: bytes={}-{last}\r\n\r\n", bytes.start)
+        let query = if checked { format!("?{CHECK}") } else { String::new() };
+        format!("GET /blob/{blob}{query} HTTP/1.1\r\n{fields}Range: bytes={}-{last}\r\n\r\n", bytes.start)
     }
 }
 
@@ -140,7 +142,7 @@ mod tests {
     #[test]
     fn a_request_includes_the_token_if_there_is_one() {
         let blob = BlobId(crate::id::Hash::of(b"b"));
-        let request = |token| RequestHead::new(([10, 0, 0, 1], 80).into(), token).of(&blob, &(5..9));
+        let request = |token| RequestHead::new(([10, 0, 0, 1], 80).into(), token).of(&blob, &(5..9), false);
         let plain = format!("GET /blob/{blob} HTTP/1.1\r\nHost: 10.0.0.1:80\r\nRange: bytes=5-8\r\n\r\n");
         assert_eq!(request(None), plain);
         let shown = plain.replace("Range", "Authorization: Bearer t\r\nRange");

@@ -4,10 +4,11 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use super::Blob;
+use crate::bitfield::Run;
 use crate::content::{BlobIndex, BlobRef};
 use crate::id::Hash;
+use crate::store::check::read_chunk;
 use crate::store::error::StoreError;
-use crate::store::verify::verify_blob;
 
 impl Blob {
     /// Decodes the index of the blob `reference` from this blob, which must be its complete index blob.
@@ -28,12 +29,27 @@ impl Blob {
     /// # Errors
     /// [`StoreError::Io`] if the damage cannot be recorded.
     pub fn read_verified(&self, range: Range<u64>) -> Result<Option<Vec<u8>>, StoreError> {
-        let chunks = self.index().covering(range.clone());
-        let chunks: Vec<_> = chunks.chunks().filter_map(|chunk| self.index().entry(chunk)).collect();
+        let bytes = self.read_checked(range)?;
+        if bytes.is_none() {
+            self.verify()?;
+        }
+        Ok(bytes)
+    }
+
+    /// Does the same as [`Blob::read_verified`], but hashes and drops only chunks of `range`.
+    ///
+    /// Also returns `None` if a part of the range is not held.
+    ///
+    /// # Errors
+    /// [`StoreError::Io`] if the damage cannot be recorded.
+    pub fn read_checked(&self, range: Range<u64>) -> Result<Option<Vec<u8>>, StoreError> {
+        let Some(file) = self.held_file(range.clone()) else { return Ok(None) };
+        let run = self.index().covering(range.clone());
+        let chunks: Vec<_> = run.chunks().filter_map(|chunk| self.index().entry(chunk)).collect();
         let Some((first, last)) = chunks.first().zip(chunks.last()) else { return Ok(Some(Vec::new())) };
         let start = first.offset;
         let mut bytes = vec![0; usize::try_from(last.range().end - start).unwrap_or(usize::MAX)];
-        let mut good = self.file().read_exact_at(&mut bytes, start).is_ok();
+        let mut good = file.read_exact_at(&mut bytes, start).is_ok();
         let mut rest = bytes.as_slice();
         for chunk in &chunks {
             let (data, after) = rest.split_at(chunk.len as usize);
@@ -41,7 +57,15 @@ impl Blob {
             rest = after;
         }
         if !good {
-            verify_blob(self, &mut |_| ())?;
+            let mut bad = Vec::new();
+            for (number, chunk) in run.chunks().zip(&chunks) {
+                if !read_chunk(&file, chunk, &mut bytes) {
+                    bad.push(Run { first: number, count: 1 });
+                }
+            }
+            if !bad.is_empty() {
+                self.drop_chunks(&bad)?;
+            }
             return Ok(None);
         }
         bytes.truncate(usize::try_from(range.end - start).unwrap_or(usize::MAX));

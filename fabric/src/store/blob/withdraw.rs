@@ -15,15 +15,8 @@ use crate::store::error::StoreError;
 use crate::store::journal::Journal;
 
 impl Blob {
-    /// Removes `bad` chunks, which makes a complete blob a partial one.
-    /// A lent blob cannot be repaired and is forgotten. A reader of the store only stops trusting the chunks.
-    pub(in crate::store) fn drop_chunks(&self, bad: &[Run]) -> Result<(), StoreError> {
-        let _writing = self.writing.write();
-        self.remove_chunks(bad)
-    }
-
     /// Removes chunks; `writing` is locked, so that no chunk is added meanwhile.
-    fn remove_chunks(&self, runs: &[Run]) -> Result<(), StoreError> {
+    pub(super) fn remove_chunks(&self, runs: &[Run]) -> Result<(), StoreError> {
         let _transition = self.transition.lock();
         let mut have = self.have();
         for chunk in runs.iter().flat_map(|run| run.chunks()) {

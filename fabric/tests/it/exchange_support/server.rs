@@ -184,6 +184,8 @@ async fn serve(
         let (blob, first, last) = parse(&head);
         let held =
             store.blob(&blob).filter(|held| held.holds(first..last + 1) && behaviour != Behaviour::NotHeld);
+        let is_doubted = head.contains("?check ");
+        let held = held.filter(|held| !is_doubted || held.read_checked(first..last + 1).unwrap().is_some());
         let Some(held) = held else {
             stream.write_all(b"HTTP/1.1 409 Not Held\r\nContent-Length: 8\r\n\r\nnot here").await?;
             stream.flush().await?;
@@ -253,7 +255,7 @@ async fn serve(
 }
 
 fn parse(head: &str) -> (BlobId, u64, u64) {
-    let blob = head.strip_prefix("GET /blob/").unwrap().split(' ').next().unwrap().parse().unwrap();
+    let blob = head.strip_prefix("GET /blob/").unwrap().split([' ', '?']).next().unwrap().parse().unwrap();
     let range = head.lines().find_map(|line| line.strip_prefix("Range: bytes=")).unwrap();
     let (first, last) = range.split_once('-').unwrap();
     (blob, first.parse().unwrap(), last.parse().unwrap())

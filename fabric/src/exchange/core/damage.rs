@@ -1,0 +1,82 @@
+//! Damaged chunks: those that this node has found in its store, and those that a neighbour has sent.
+//!
+//! A neighbour that sends a wrong chunk is asked for it again, and must verify it first. One that sends wrong bytes
+//! again lies, and is banned at once. Any other is left alone while it checks its copy, and banned only if it goes on.
+
+use super::super::ban::{BadChunk, Ban};
+use super::super::event::ExchangeEvent;
+use super::super::message::Message;
+use super::fetch::RequestId;
+use super::peer::Slot;
+use super::time::{MS, Time};
+use super::{Core, Output};
+use crate::bitfield::Bitfield;
+use crate::id::BlobId;
+
+/// Pause after a neighbour's first damaged answer. It doubles with each further one.
+const FIRST_PAUSE: u64 = 250 * MS;
+/// Pauses before the ban. They add up to a minute, in which a node hashes a blob of several gigabytes.
+pub(super) const MAX_PAUSES: u32 = 8;
+
+impl Core {
+    /// Stops offering the `damaged` chunks of a blob, and tells the neighbours. A running fetch requests them again.
+    pub fn lose(&mut self, now: Time, id: BlobId, damaged: &Bitfield) {
+        let Some(blob) = self.blobs.get_mut(&id) else { return };
+        if damaged.len() != blob.grid.chunks() || !damaged.iter().any(|chunk| blob.have.has(chunk)) {
+            return;
+        }
+        for chunks in damaged.runs() {
+            blob.lose(chunks.clone());
+            let cells = blob.grid.cells_of(chunks);
+            if let Some(imports) = &mut blob.imports {
+                imports.reconsider(cells.clone());
+            }
+            // The next review decides what a share needs.
+            if blob.share.is_none()
+                && let Some(fetch) = &mut blob.fetch
+            {
+                fetch.missing.insert_all(cells);
+            }
+        }
+        blob.ask_all_again();
+        let governed = blob.governor.stop();
+        self.send_bitfields(id);
+        // Only a complete blob is governed.
+        for peer in governed.iter().filter_map(|slot| self.peers.get(slot)) {
+            self.outputs.push_back(Output::Send { to: peer.key, message: Message::Open { blob: id } });
+        }
+        self.spread(now, id);
+        self.schedule(now);
+    }
+
+    /// Reports a wrong chunk of `slot`. Returns why its request has failed.
+    pub(super) fn report_bad_chunk(&mut self, slot: Slot, proof: BadChunk) -> String {
+        let BadChunk { blob, chunk, expected, got } = proof;
+        if let Some(peer) = self.peers.get(&slot).map(|peer| peer.key) {
+            self.event(ExchangeEvent::BadChunk { blob, peer, chunk, expected, got });
+        }
+        format!("chunk {chunk} had the wrong hash")
+    }
+
+    /// Bans `slot` for a wrong chunk.
+    pub(super) fn ban_liar(&mut self, now: Time, slot: Slot, proof: BadChunk) {
+        let why = format!("chunk {} of blob {} had the wrong hash", proof.chunk, proof.blob);
+        self.ban(now, slot, Ban { why, proof: Some(proof) });
+    }
+
+    /// Gives `slot`, which has answered request `id` with a damaged chunk, time to check its copy.
+    pub(super) fn pause_damaged(&mut self, now: Time, id: RequestId, slot: Slot, proof: BadChunk) {
+        let Some(peer) = self.peers.get_mut(&slot) else { return };
+        // All requests that were under way at once count as one.
+        if id.0 < peer.paused_at {
+            return;
+        }
+        if peer.pauses == MAX_PAUSES {
+            return self.ban_liar(now, slot, proof);
+        }
+        let pause = FIRST_PAUSE << peer.pauses;
+        peer.pauses += 1;
+        peer.paused_at = self.next_id;
+        self.back_off(now, slot, Some(pause));
+    }
+}

@@ -1,0 +1,166 @@
+//! Finds out whether this node sends far more slowly than other nodes.
+//!
+//! After a request for content, the node watches the counters of its interface. If it sends at a low rate for some
+//! seconds, it asks [witnesses](witness) to measure it and others, and the [rules] judge. A slow node repeats that
+//! until it has recovered. A healthy node at rest does nothing.
+//!
+//! [`Speed`] reads `members` and `link`. It alone writes `speed_fault`.
+
+mod rules;
+pub(crate) mod witness;
+
+use std::net::SocketAddrV4;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use linux::interface;
+use machine::http::Get;
+use model::event::{Event, Events};
+use pxe::http::UploadLimit;
+use tokio::net::TcpStream;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use self::rules::{Load, Measured, Next, Suspicion, Verdict, WITNESSES};
+use crate::serve::route::SPEED_TEST;
+use crate::subjects::{Fault, Link, Member, Options, Reader, Writer};
+use crate::supervisor::{OnFailure, Stops, Task};
+
+/// The load is measured over this many short sleeps. If they take much longer, the node is short of processor time.
+const TICKS: u32 = 10;
+const TICK: Duration = Duration::from_millis(100);
+/// How much longer they may take together.
+const STARVED: Duration = Duration::from_millis(300);
+/// Most witnesses that are asked in one test. Some may be busy, slow, or of 0.2.0.
+const MAX_ASKED: usize = 6;
+/// Longest answer of a witness in bytes, with its head.
+const MAX_ANSWER: u64 = 4096;
+/// Pause between two tests of a slow node.
+const RETEST: Duration = Duration::from_secs(15);
+
+pub(crate) struct Speed {
+    pub(crate) options: Arc<Options>,
+    pub(crate) events: Events,
+    /// Notified at each request for content.
+    pub(crate) requested: Arc<Notify>,
+    pub(crate) upload: Option<Arc<UploadLimit>>,
+    pub(crate) members: Reader<Arc<[Member]>>,
+    pub(crate) link: Reader<Link>,
+    pub(crate) speed_fault: Writer<Option<Fault>>,
+}
+
+impl Task for Speed {
+    const NAME: &'static str = "speed";
+    const ON_FAILURE: OnFailure = OnFailure::Restart;
+    const STOPS: Stops = Stops::First;
+
+    async fn run(&mut self) -> anyhow::Result<()> {
+        let mut suspicion = Suspicion::default();
+        loop {
+            if self.speed_fault.get().is_none() {
+                let bytes_per_second = self.until_slow(&mut suspicion).await;
+                self.speed_fault.set(Some(Fault::Slow { bytes_per_second }));
+                self.events.emit(Event::SendsSlowly { bytes_per_second });
+            }
+            sleep(RETEST).await;
+            if self.test().await == Verdict::Normal {
+                self.speed_fault.set(None);
+                self.events.emit(Event::SpeedRecovered);
+            }
+        }
+    }
+}
+
+impl Speed {
+    /// Watches what the node sends until a test finds it slow. Returns its rate.
+    async fn until_slow(&self, suspicion: &mut Suspicion) -> u64 {
+        self.requested.notified().await;
+        loop {
+            let load = self.load().await;
+            match suspicion.observe(Instant::now(), load) {
+                Next::Watch => {}
+                Next::Rest => self.requested.notified().await,
+                Next::Test => match self.test().await {
+                    Verdict::Slow(rate) => return rate,
+                    Verdict::Normal | Verdict::Open => suspicion.passed(Instant::now()),
+                },
+            }
+        }
+    }
+
+    /// Asks one witness after the other, until their measurements prove something.
+    async fn test(&self) -> Verdict {
+        let witnesses = mates(&self.options, &self.members.get());
+        if witnesses.len() < WITNESSES {
+            return Verdict::Normal;
+        }
+        let mut measured = Vec::new();
+        let mut peak = Load::default();
+        for witness in witnesses.into_iter().take(MAX_ASKED) {
+            if self.is_limited() {
+                break;
+            }
+            let mut answer = std::pin::pin!(timeout(witness::ANSWER_TIMEOUT, ask(witness)));
+            loop {
+                tokio::select! {
+                    answer = &mut answer => break measured.extend(answer.ok().flatten()),
+                    load = self.load() => peak = peak.peak(load),
+                }
+            }
+            let verdict = rules::judge(&measured, peak);
+            if verdict != Verdict::Open && !self.is_limited() {
+                return verdict;
+            }
+        }
+        Verdict::Open
+    }
+
+    /// Whether an operator's limit keeps the node from sending fast.
+    fn is_limited(&self) -> bool {
+        let limit = self.upload.as_ref().and_then(|limit| limit.bytes_per_second());
+        limit.is_some_and(|limit| limit < 2 * rules::FAST_ENOUGH)
+    }
+
+    /// Measures the load of the interface for a second. Without counters, the node seems idle.
+    async fn load(&self) -> Load {
+        let name = self.link.get().name;
+        let began = Instant::now();
+        let before = interface::traffic(&name);
+        for _ in 0..TICKS {
+            sleep(TICK).await;
+        }
+        let Some((before, after)) = before.zip(interface::traffic(&name)) else { return Load::default() };
+        let time = began.elapsed();
+        Load {
+            sent: per_second(after.sent.saturating_sub(before.sent), time),
+            received: per_second(after.received.saturating_sub(before.received), time),
+            is_starved: time > TICK * TICKS + STARVED,
+        }
+    }
+}
+
+/// Returns the HTTP services of the other nodes in this subnet and rack, in random order.
+///
+/// To others, the way may be slow for all nodes of the rack.
+fn mates(options: &Options, members: &[Member]) -> Vec<SocketAddrV4> {
+    let mut mates = Vec::new();
+    for Member { info, .. } in members {
+        if options.address.contains(&info.address) && info.rack == options.rack() {
+            mates.push(SocketAddrV4::new(info.address, info.http_port));
+        }
+    }
+    fastrand::shuffle(&mut mates);
+    mates
+}
+
+/// Asks a witness to measure this node.
+async fn ask(witness: SocketAddrV4) -> Option<Measured> {
+    let stream = TcpStream::connect(witness).await.ok()?;
+    let answer = Get::new(witness, &format!("/{SPEED_TEST}"), MAX_ANSWER).send(stream).await.ok()??;
+    serde_json::from_str(&answer).ok()
+}
+
+fn per_second(bytes: u64, time: Duration) -> u64 {
+    let rate = u128::from(bytes) * 1_000_000 / time.as_micros().max(1);
+    rate.try_into().unwrap_or(u64::MAX)
+}

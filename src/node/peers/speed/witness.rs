@@ -1,0 +1,142 @@
+//! Measures for another node how fast it sends, and how fast others do.
+//!
+//! It downloads only from members of its own subnet and rack, for one of them at a time.
+
+use std::net::{IpAddr, SocketAddrV4};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use pxe::files::{FileError, ServedFile};
+use pxe::http::RETRY_AFTER;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use super::mates;
+use super::rules::{FAST_ENOUGH, Measured, is_outclassed};
+use crate::serve::route::SPEED_SAMPLE;
+use crate::subjects::{Member, Options, Reader};
+
+/// Bytes of a sample: several times what the queue of an idle link accepts at once.
+const SAMPLE: usize = 512 * 1024;
+/// Longest download of a sample. What has arrived by then gives the rate.
+const SAMPLE_TIME: Duration = Duration::from_secs(2);
+/// Most other nodes that are compared with the asker. Some of them may be slow or busy too.
+const MAX_OTHERS: usize = 3;
+/// Pause between two measurements. It bounds the traffic that askers cause.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Timeout for a witness's answer: all samples, and one more for the request itself.
+pub(super) const ANSWER_TIMEOUT: Duration = SAMPLE_TIME.saturating_mul(2 + MAX_OTHERS as u32);
+
+pub(crate) struct Witness {
+    options: Arc<Options>,
+    members: Reader<Arc<[Member]>>,
+    /// When the last measurement ended. Locked during a measurement.
+    last: Mutex<Option<Instant>>,
+}
+
+impl Witness {
+    pub(crate) fn new(options: Arc<Options>, members: Reader<Arc<[Member]>>) -> Self {
+        Self { options, members, last: Mutex::default() }
+    }
+
+    /// Returns the file that witnesses download.
+    pub(crate) fn sample() -> ServedFile {
+        ServedFile::memory("application/octet-stream", vec![0; SAMPLE])
+    }
+
+    /// Measures the node at the address `asker`.
+    pub(crate) async fn measure(&self, asker: IpAddr) -> Result<ServedFile, FileError> {
+        let mut others = mates(&self.options, &self.members.get());
+        let position = others.iter().position(|mate| asker == *mate.ip());
+        let refused = || FileError::Forbidden("only nodes of this subnet and rack are measured".into());
+        let asker = others.swap_remove(position.ok_or_else(refused)?);
+        let busy = FileError::Busy { retry_after: RETRY_AFTER };
+        let Ok(mut last) = self.last.try_lock() else { return Err(busy) };
+        if last.is_some_and(|at| at.elapsed() < PAUSE) {
+            return Err(busy);
+        }
+        let measured = compare(asker, &others).await;
+        *last = Some(Instant::now());
+        let measured = measured.ok_or_else(|| FileError::Io("the asker has sent no sample".into()))?;
+        Ok(ServedFile::memory("application/json", serde_json::json!(measured).to_string()))
+    }
+}
+
+/// Measures `asker`, and if it is not fast enough, `others` until one is far faster.
+async fn compare(asker: SocketAddrV4, others: &[SocketAddrV4]) -> Option<Measured> {
+    let mut measured = Measured { asker: rate_of(asker).await?, other: None };
+    for other in others.iter().take(MAX_OTHERS) {
+        let is_beaten = measured.other.is_some_and(|rate| is_outclassed(measured.asker, rate));
+        if measured.asker >= FAST_ENOUGH || is_beaten {
+            break;
+        }
+        measured.other = measured.other.max(rate_of(*other).await);
+    }
+    Some(measured)
+}
+
+/// Downloads a node's sample. Returns the bytes per second; `None` if it sends none, as a node of 0.2.0 does.
+async fn rate_of(node: SocketAddrV4) -> Option<u64> {
+    let began = Instant::now();
+    let mut bytes = 0;
+    let download = async {
+        let mut stream = TcpStream::connect(node).await.ok()?;
+        stream.write_all(format!("GET /{SPEED_SAMPLE} HTTP/1.0\r\n\r\n").as_bytes()).await.ok()?;
+        let mut status = [0; b"HTTP/1.1 200".len()];
+        stream.read_exact(&mut status).await.ok()?;
+        if !status.ends_with(b" 200") {
+            return None;
+        }
+        let mut buffer = vec![0; 64 * 1024];
+        while bytes < SAMPLE {
+            bytes += stream.read(&mut buffer).await.ok().filter(|read| *read > 0)?;
+        }
+        Some(())
+    };
+    let has_failed = timeout(SAMPLE_TIME, download).await == Ok(None);
+    (!has_failed && bytes > 0).then(|| super::per_second(bytes as u64, began.elapsed()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use async_trait::async_trait;
+    use pxe::files::{BootFiles, FileRequest};
+    use pxe::http::{HttpConfig, HttpServer, UploadLimit};
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+
+    struct Files {
+        has_sample: bool,
+    }
+
+    #[async_trait]
+    impl BootFiles for Files {
+        async fn open(&self, request: &FileRequest) -> Result<ServedFile, FileError> {
+            (self.has_sample && request.name == SPEED_SAMPLE).then(Witness::sample).ok_or(FileError::NotFound)
+        }
+    }
+
+    fn node(has_sample: bool, bytes_per_second: Option<u64>) -> (SocketAddrV4, HttpServer) {
+        let listener = pxe::bind::tcp((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        let upload_limit = bytes_per_second.map(|rate| Arc::new(UploadLimit::new(rate)));
+        let config = HttpConfig { upload_limit, ..HttpConfig::default() };
+        let files = Arc::new(Files { has_sample });
+        let server = HttpServer::serve(listener, files, config, CancellationToken::new()).unwrap();
+        (SocketAddrV4::new(Ipv4Addr::LOCALHOST, server.local_addr().port()), server)
+    }
+
+    #[tokio::test]
+    async fn a_slow_node_is_compared_with_those_that_have_a_sample() {
+        let slow = node(true, Some(10_000));
+        let old = node(false, None);
+        let fast = node(true, None);
+        let measured = compare(slow.0, &[old.0, fast.0]).await.unwrap();
+        assert!(is_outclassed(measured.asker, measured.other.unwrap()), "{measured:?}");
+        assert_eq!(compare(old.0, &[fast.0]).await, None);
+    }
+}

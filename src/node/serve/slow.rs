@@ -1,0 +1,118 @@
+//! Sends the boot scripts of machines on to other nodes while this one is slow.
+//!
+//! iPXE stays with a server as long as any bytes arrive. It goes on only if a download fails.
+
+use std::io;
+use std::ops::Range;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use async_trait::async_trait;
+use pxe::files::{FileBody, FileError, ServedFile, Slice};
+use tokio::io::{AsyncRead, ReadBuf};
+
+use crate::subjects::{Fault, Member, Reader};
+
+/// Knows whether machines boot faster from other nodes. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Slowness {
+    pub(crate) speed_fault: Reader<Option<Fault>>,
+    pub(crate) members: Reader<Arc<[Member]>>,
+}
+
+impl Slowness {
+    /// Whether this node is slow, and another one boots machines.
+    pub(crate) fn applies(&self) -> bool {
+        self.speed_fault.read(Option::is_some)
+            && self.members.read(|members| members.iter().any(|member| member.info.boots))
+    }
+
+    /// Makes the download of `file` end early if the node turns out to be slow.
+    ///
+    /// A client that comes although the node is slow has found no other, and gets the whole file.
+    pub(crate) fn may_end(&self, file: ServedFile) -> ServedFile {
+        if self.applies() {
+            return file;
+        }
+        ServedFile { body: Arc::new(Ending { inner: file.body, slowness: self.clone() }), ..file }
+    }
+}
+
+/// A file or a stream that ends when the node is slow.
+struct Ending<T> {
+    inner: T,
+    slowness: Slowness,
+}
+
+#[async_trait]
+impl FileBody for Ending<Arc<dyn FileBody>> {
+    fn len(&self) -> u64 {
+        self.inner.len()
+    }
+
+    async fn slice(&self, range: Range<u64>) -> Result<Slice, FileError> {
+        Ok(match self.inner.slice(range).await? {
+            Slice::Stream(inner) => {
+                Slice::Stream(Box::new(Ending { inner, slowness: self.slowness.clone() }))
+            }
+            // Only short parts of boot files are no streams.
+            short => short,
+        })
+    }
+}
+
+impl AsyncRead for Ending<Box<dyn AsyncRead + Send + Unpin>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.slowness.applies() {
+            return Poll::Ready(Err(io::Error::other("this node is slow, and others boot the machine")));
+        }
+        Pin::new(&mut self.inner).poll_read(context, buffer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use fabric::swarm::MemberInfo;
+    use tokio::io::AsyncReadExt;
+
+    use super::*;
+    use crate::subjects::Writer;
+
+    struct Endless;
+
+    #[async_trait]
+    impl FileBody for Endless {
+        fn len(&self) -> u64 {
+            u64::MAX
+        }
+
+        async fn slice(&self, _: Range<u64>) -> Result<Slice, FileError> {
+            Ok(Slice::Stream(Box::new(tokio::io::repeat(7))))
+        }
+    }
+
+    async fn download(slowness: &Slowness) -> Box<dyn AsyncRead + Send + Unpin> {
+        let file = slowness.may_end(ServedFile { content_type: None, etag: None, body: Arc::new(Endless) });
+        let Ok(Slice::Stream(stream)) = file.body.slice(0..u64::MAX).await else { panic!("no stream") };
+        stream
+    }
+
+    #[tokio::test]
+    async fn a_download_ends_once_and_only_if_another_node_serves() {
+        let fault = Writer::<Option<Fault>>::default();
+        let members = Writer::<Arc<[Member]>>::default();
+        let slowness = Slowness { speed_fault: fault.reader(), members: members.reader() };
+        let mut first = download(&slowness).await;
+        fault.set(Some(Fault::Slow { bytes_per_second: 1 }));
+        assert!(first.read_u8().await.is_ok(), "the last node serves as well as it can");
+        let info = MemberInfo { boots: true, ..MemberInfo::new("other", [10, 0, 0, 2].into()) };
+        members.set([Member { info, connected: true }].into());
+        assert!(first.read_u8().await.is_err());
+        assert!(download(&slowness).await.read_u8().await.is_ok(), "a client that returns has no other node");
+    }
+}
