@@ -45,10 +45,21 @@ impl Holders {
     }
 
     /// Returns the other nodes to ask for a blob of this machine's release or of one in use, best first.
+    /// If none has all of it, they are those that may have parts.
     pub(crate) fn of_blob(&self, blob: BlobId) -> Vec<MemberInfo> {
-        let releases = self.own.get().into_iter().chain(self.in_use.get().into_values());
-        let with_blob = releases.filter(|known| known.release.blobs().any(|part| part.blob == blob));
-        with_blob.map(|known| self.of_release(&known)).find(|nodes| !nodes.is_empty()).unwrap_or_default()
+        let mut releases: Vec<_> =
+            self.own.get().into_iter().chain(self.in_use.get().into_values()).collect();
+        releases.retain(|known| known.release.blobs().any(|part| part.blob == blob));
+        for known in &releases {
+            let nodes = self.of_release(known);
+            if !nodes.is_empty() {
+                return nodes;
+            }
+        }
+        let Some(known) = releases.first() else { return Vec::new() };
+        self.copies(&self.root_of(known), |copies| {
+            copies.partial_sources(self.swarm.node()).into_iter().cloned().collect()
+        })
     }
 }
 

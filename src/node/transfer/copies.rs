@@ -7,7 +7,7 @@ pub(crate) mod before_0_3;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use fabric::content::BlobRef;
 use fabric::id::{BlobId, Hash, NodeId, ObjectId};
@@ -19,25 +19,26 @@ use model::foreign;
 pub(crate) const HELD: [u8; 1] = [1];
 /// Most nodes that one download asks.
 const MAX_SOURCES: usize = 32;
+/// Most nodes that it asks if none has the whole root. Each becomes a peer.
+const MAX_PARTIAL_SOURCES: usize = 8;
 
-/// The authors of the records about each root. Some of them may be offline.
+/// What nodes have written about each root: true if they have it, false if they had it. Some of them may be offline.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Reports(BTreeMap<BlobId, BTreeSet<NodeId>>);
+pub(crate) struct Reports(BTreeMap<(BlobId, NodeId), bool>);
 
 impl Reports {
     pub(crate) fn new(records: &[Record]) -> Self {
         let mut reports = Self::default();
-        for record in records.iter().filter(|record| record.value == HELD) {
+        for record in records {
             if let Ok(hash) = record.key.as_slice().try_into() {
-                reports.0.entry(BlobId(Hash::from_bytes(hash))).or_default().insert(record.author);
+                reports.0.insert((BlobId(Hash::from_bytes(hash)), record.author), record.value == HELD);
             }
         }
         reports
     }
 
-    /// Whether `node` has written that it has `blob`.
-    pub(crate) fn has(&self, node: NodeId, blob: BlobId) -> bool {
-        self.0.get(&blob).is_some_and(|authors| authors.contains(&node))
+    fn get(&self, blob: BlobId, node: NodeId) -> Option<bool> {
+        self.0.get(&(blob, node)).copied()
     }
 }
 
@@ -103,7 +104,7 @@ impl<'a> Copies<'a> {
     /// Whether `node` says that it has all of the root.
     pub(crate) fn is_holder(self, node: &MemberInfo) -> bool {
         let runs_whole = self.root.is_run_by(node) && own_root(node) == OwnRoot::Whole;
-        runs_whole || self.reports.has(node.node, self.root.blob.blob)
+        runs_whole || self.reports.get(self.root.blob.blob, node.node) == Some(true)
     }
 
     /// Returns the nodes that have all of the root.
@@ -125,6 +126,17 @@ impl<'a> Copies<'a> {
         sources.extend(before_0_3::possible_holders(self));
         sources.retain(|node| node.node != me && node.http_port > 0);
         sources.truncate(MAX_SOURCES);
+        sources
+    }
+
+    /// Returns nodes that may have parts of the root: two copies that are damaged in different places make a whole one.
+    pub(crate) fn partial_sources(self, me: NodeId) -> Vec<&'a MemberInfo> {
+        let had_it = |node: &MemberInfo| self.reports.get(self.root.blob.blob, node.node) == Some(false);
+        let mut sources: Vec<_> =
+            self.nodes.iter().filter(|node| had_it(node) || self.root.is_run_by(node)).collect();
+        sources.retain(|node| node.node != me && !self.is_holder(node));
+        sources.sort_by_cached_key(|node| (!had_it(node), mixed(me.0, node)));
+        sources.truncate(MAX_PARTIAL_SOURCES);
         sources
     }
 }

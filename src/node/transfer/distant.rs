@@ -91,7 +91,7 @@ impl Distant {
                 let before = blob.held_bytes();
                 let own = self.download(blob, &holders, &mut direct, received).await?;
                 if own == 0 {
-                    // The swarm's streams are a second way to a holder whose HTTP port is blocked.
+                    // The swarm's streams are a second way to a holder whose HTTP port is blocked, or that has only parts.
                     self.dial(&holders).await;
                     break;
                 }

@@ -1,5 +1,6 @@
 //! Tests of finding copies, and the nodes and roots for the tests of other modules.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use fabric::swarm::Keeping;
@@ -69,6 +70,7 @@ fn a_copy_counts_if_a_node_that_is_online_says_that_it_has_all_of_it() {
     let copies = Copies { root: &gpu, nodes: &nodes, reports: &Reports::new(&records) };
     assert_eq!(names(copies.holders()), ["1", "4"]);
     assert_eq!(names(copies.sources(id(1), "")), ["4"]);
+    assert_eq!(names(copies.partial_sources(id(1))), ["5", "2"]);
 }
 
 #[test]
