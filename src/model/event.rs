@@ -182,6 +182,18 @@ pub enum Event {
         /// The reason and the remedy.
         reason: String,
     },
+    /// This node leaves the booting of machines to other nodes.
+    SteppedBack {
+        /// The kinds of its faults, the worst first.
+        faults: Vec<String>,
+        /// The reason in words.
+        reason: String,
+    },
+    /// This node boots machines again.
+    ServesAgain {
+        /// The kinds of the faults that it still has. It serves with them if its subnet has no healthier node.
+        faults: Vec<String>,
+    },
     /// A step of a DHCP exchange.
     Dhcp {
         /// Hardware address of the client.

@@ -8,6 +8,7 @@
 //! | `finding` | the one rule that says what is the matter with a machine |
 //! | [`overview`], [`rollouts`], [`downloads`] | the sentence, the counts, and the other summaries |
 //! | [`explain`], `causes` | how far one machine came, the likely causes, and what to do |
+//! | `faults` | the words for each fault of a node |
 //! | [`feed`] | what changed since a reader last asked |
 //! | [`text`] | the same for a terminal |
 //!
@@ -17,6 +18,7 @@ mod causes;
 pub mod downloads;
 pub mod explain;
 pub mod facts;
+mod faults;
 pub mod feed;
 mod finding;
 pub mod overview;
@@ -51,7 +53,7 @@ pub enum State {
     Down,
     /// It waits to be admitted to a private fabric.
     Waiting,
-    /// It runs, but a part of its configuration failed, its neighbours cannot reach it, or too few keep its image.
+    /// It runs, but a part of its configuration failed, its node has a fault, or too few keep its image.
     Misconfigured,
     /// Its boot advances.
     Booting,
@@ -167,6 +169,9 @@ pub struct Machine {
     /// The foreign image that it is to boot once, as `NAME@VERSION`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub next_boot: String,
+    /// The kinds of its node's faults, the worst first.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub faults: Vec<String>,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -198,7 +203,13 @@ impl Machine {
             groups: facts.groups.clone(),
             mark: facts.mark.clone(),
             next_boot: facts.next_boot.clone(),
+            faults: facts.faults.iter().map(|fault| fault.kind.name().to_owned()).collect(),
         }
+    }
+
+    /// Whether somebody must act. An operator's computer keeps its state then, and gets a note.
+    pub fn needs_person(&self) -> bool {
+        self.state.needs_person() || self.state == State::Operator && !self.note.is_empty()
     }
 
     /// Returns its name, else its id.
@@ -210,7 +221,7 @@ impl Machine {
 /// Returns all machines in the natural order of their names. Operators' computers that have left are no part of it.
 pub fn machines(facts: &Facts) -> Vec<Machine> {
     let findings = Findings::new(facts);
-    let present = facts.machines.iter().filter(|machine| machine.online || !machine.is_operator());
+    let present = facts.machines.iter().filter(|it| it.online || !it.is_operator() || !it.faults.is_empty());
     let mut all: Vec<_> =
         present.map(|machine| Machine::new(machine, &findings.of(machine), facts.now)).collect();
     sort(&mut all);

@@ -28,9 +28,12 @@
 //!
 //! | task | file | alone writes | on failure | stops |
 //! |---|---|---|---|---|
-//! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `heads`, `states_received`, `contradicted`, `host_keys`, `obstacles_received`, `boot_sets`, `holders_received` | exit | last |
+//! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `refused_by`, `heads`, `states_received`, `contradicted`, `host_keys`, `obstacles_received`, `faults_received`, `boot_sets`, `holders_received` | exit | last |
 //! | `peer-search` | `peers/search` | `has_known_peers` | restart | first |
 //! | `reach` | `peers/reach` | `obstacles` | restart | first |
+//! | `fitness` | `peers/fitness` | `fitness` | restart | last |
+//! | `faults` | `peers/faults/writer` | this node's report of faults, in the swarm | restart | first |
+//! | `files-survey` | `serve/own_files/survey` | `own_files` | restart | first |
 //! | `announcer` | `peers/announce` | the node's description in the swarm | restart | last |
 //! | `head-writer` | `peers/heads` | | restart | last |
 //! | `settings` | `peers/settings` | `settings` | restart | last |

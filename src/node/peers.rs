@@ -4,6 +4,8 @@ pub(crate) mod announce;
 mod ask;
 pub(crate) mod boot_logs;
 pub(crate) mod boot_sets;
+pub(crate) mod faults;
+pub(crate) mod fitness;
 pub mod hardware;
 pub(crate) mod heads;
 pub(crate) mod identities;

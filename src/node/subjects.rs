@@ -10,19 +10,21 @@ mod machine;
 mod options;
 mod services;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ::fabric::exchange::ShareReport;
-use ::fabric::id::BlobId;
+use ::fabric::id::{BlobId, NodeId};
 use ::fabric::store::Blob;
 
 pub(crate) use self::channel::{Client, Reader, Requests, Revision, Shared, Writer, any_change, requests};
 pub use self::fabric::Obstacle;
 pub(crate) use self::fabric::{
-    ActiveSettings, ForeignImage, ForeignReleases, HeldReleases, History, KnownRelease, KnownRollout, Member,
-    NOT_KNOWN, NotAdmitted, Obstacles, Releases, Rollouts, UefiFiles, online,
+    ActiveSettings, Blockage, ForeignImage, ForeignReleases, HeldReleases, History, KnownRelease,
+    KnownRollout, Member, NOT_KNOWN, NotAdmitted, Obstacles, Releases, Rollouts, UefiFiles, online,
 };
-pub use self::fitness::Fault;
+pub use self::fitness::{Fault, FaultKind, Symptom};
+pub(crate) use self::fitness::{FilesSummary, Fitness, Harm, WITNESSES};
 pub use self::machine::Lazy;
 pub(crate) use self::machine::{Configured, Downloaded, Fetched, Link, Offer, OwnStep, Phase};
 pub(crate) use self::options::{Options, Origin, Ownership, Storage, name_in};
@@ -63,6 +65,8 @@ subjects! {
         connected: usize,
         /// Why a private fabric refuses this node.
         refused: Option<NotAdmitted>,
+        /// Some members that have refused this node since one accepted it.
+        refused_by: BTreeSet<NodeId>,
         /// Changes when signed heads arrive. The swarm holds them.
         heads: Revision,
         /// Changes when states of machines, or holds of rollouts, arrive. The swarm holds them.
@@ -73,6 +77,8 @@ subjects! {
         host_keys: Revision,
         /// Changes when a node reports which neighbours it cannot reach. The swarm holds the reports.
         obstacles_received: Revision,
+        /// Changes when a node reports its faults. The swarm holds the reports.
+        faults_received: Revision,
         /// Changes when boot sets arrive. The swarm holds them.
         boot_sets: Revision,
         /// Changes when nodes say which boot files they have. The swarm holds the records.
@@ -91,6 +97,12 @@ subjects! {
         speed_fault: Option<Fault>,
         /// The other node that has this one's hardware address or key.
         clone_fault: Option<Fault>,
+    }
+    fitness: FitnessWriters {
+        /// Whether this node boots machines, and what it has found wrong with itself.
+        fitness: Fitness,
+        /// A summary of this node's `up --files`.
+        own_files: Option<FilesSummary>,
     }
     search: SearchWriters {
         /// Whether an operator's node has ever seen another node, in this run or an earlier one.

@@ -37,7 +37,7 @@ fn about_node(status: &Status, versions: &Versions) -> Vec<String> {
         status.name,
         status.address.map_or_else(|| "no address yet".into(), |address| address.to_string()),
         status.node.short(),
-        if status.serves_boot { "boots machines on" } else { "does not boot machines yet on" },
+        if status.serves_boot { "boots machines on" } else { "does not boot machines on" },
         status.interface,
     )];
     match &status.release {
@@ -109,7 +109,7 @@ pub(super) fn lines(status: &Status, versions: &Versions) -> Vec<String> {
     let peers: Vec<_> = status.peers.iter().zip(&versions.peers).collect();
     lines.extend(section("peers", &peers, |table, (peer, NodeVersion { version, .. })| {
         let sent = human_bytes(peer.fetched);
-        let boots = if peer.serves_boot { "boots others" } else { "joining" };
+        let boots = if peer.serves_boot { "boots others" } else { "does not boot others" };
         let rack = if peer.rack.is_empty() { String::new() } else { format!(", rack {}", peer.rack) };
         let route =
             if peer.route == Some(Route::Swarm) { " (over the swarm: its HTTP port is blocked)" } else { "" };

@@ -51,6 +51,12 @@ fn is_named(names: &BTreeSet<String>, machine: &Machine) -> bool {
     names.contains(&machine.name) || names.contains(&machine.id)
 }
 
+/// An operator's computer that needs a person counts as misconfigured too.
+fn is_in_state(states: &BTreeSet<State>, machine: &Machine) -> bool {
+    let is_sick_operator = machine.state == State::Operator && machine.needs_person();
+    states.contains(&machine.state) || is_sick_operator && states.contains(&State::Misconfigured)
+}
+
 /// Whether `names` has one of the machine's groups, with or without `@`.
 fn is_in_named_group(names: &BTreeSet<String>, machine: &Machine) -> bool {
     let mut groups = machine.groups.iter().map(String::as_str).chain([ALL]);
@@ -71,7 +77,7 @@ impl Selection {
             any(&self.names, |names| is_named(names, it) || is_in_named_group(names, it))
                 && any(&self.group, |group| group == ALL || it.groups.contains(group))
                 && any(&self.rack, |rack| *rack == it.rack)
-                && any(&self.only, |states| states.contains(&it.state))
+                && any(&self.only, |states| is_in_state(states, it))
         };
         fleet.machines.iter().filter(is_selected).collect()
     }
@@ -125,7 +131,7 @@ impl Selection {
         let mut lines = match &fleet.overview {
             Some(all) if self.is_all() => text::summary(&all.sentence, &machines, &all.rollouts, fleet.now),
             _ if machines.is_empty() => return vec!["No machine matches.".to_owned()],
-            _ if machines.iter().all(|machine| machine.state == State::Operator) => {
+            _ if machines.iter().all(|it| it.state == State::Operator && !it.needs_person()) => {
                 return text::table(&machines, fleet.now);
             }
             _ => text::summary(&sentence(&machines, &[], false), &machines, &[], fleet.now),

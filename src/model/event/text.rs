@@ -112,6 +112,10 @@ fn describe(event: &Event) -> Option<(String, String)> {
             about(node, format!("{name} ({address}) is admitted by the list"))
         }
         Event::NotAdmitted { reason, .. } => about("admission", format!("WARNING: {reason}")),
+        Event::SteppedBack { reason, .. } => {
+            about("fitness", format!("WARNING: leaves the booting of machines to other nodes: {reason}"))
+        }
+        Event::ServesAgain { .. } => about("fitness", "boots machines again".to_owned()),
         Event::Incompatible { peer, reason } => about(peer, format!("WARNING: ignores {peer}: {reason}")),
         Event::BadChunk { node, address, chunk, .. } => {
             about(node, format!("WARNING: {address} sent a wrong chunk ({chunk}); it was dropped"))

@@ -84,6 +84,8 @@ fn concerns_fabric(event: &Event) -> bool {
         | Event::SettingsNotInForce { .. }
         | Event::Incompatible { .. }
         | Event::NotAdmitted { .. }
+        | Event::SteppedBack { .. }
+        | Event::ServesAgain { .. }
         | Event::PeerBanned { .. }
         | Event::HandoverFailed { .. }
         | Event::TaskFailed { .. } => true,

@@ -10,6 +10,7 @@ use pxe::tftp::TftpStats;
 
 use super::status::MachineStatus;
 use crate::fleet::State;
+use crate::fleet::facts::FaultKind;
 use crate::fleet::overview::Overview;
 use crate::fleet::rollouts::RolloutState;
 use crate::subjects::boots::BootStage;
@@ -59,8 +60,8 @@ fn gauge<'a>(name: &'a str, help: &'a str, value: u64) -> Family<'a> {
 }
 
 /// Returns the counters of a node that sees this many `peers`.
-pub(crate) async fn of(services: &Services, peers: usize) -> String {
-    let mut families = node_families(peers, services.serves_boot);
+pub(crate) async fn of(services: &Services, peers: usize, serves_boot: bool) -> String {
+    let mut families = node_families(peers, serves_boot);
     let http = services.http.as_ref().map(|counters| counters.snapshot());
     let tftp = services.tftp.as_ref().map(|counters| counters.snapshot());
     let dhcp = match &services.dhcp {
@@ -96,6 +97,8 @@ fn fabric_families(overview: &Overview) -> Vec<Family<'static>> {
         states.map(|state| (state.name(), overview.counts.get(&state).copied().unwrap_or(0) as u64));
     let rollouts = RolloutState::ALL
         .map(|state| (state.name(), overview.rollouts.iter().filter(|it| it.state == state).count() as u64));
+    let faults = FaultKind::ALL
+        .map(|kind| (kind.name(), overview.faults.get(kind.name()).copied().unwrap_or(0) as u64));
     vec![
         by_state("machines", "Machines of the fabric by state.", machines.collect()),
         gauge(
@@ -103,6 +106,13 @@ fn fabric_families(overview: &Overview) -> Vec<Family<'static>> {
             "Running machines that could not apply a part of the configuration.",
             overview.config_errors as u64,
         ),
+        Family {
+            name: "faults",
+            kind: "gauge",
+            help: "Machines and operators' computers that have a fault, by its kind.",
+            label: "kind",
+            samples: faults.to_vec(),
+        },
         by_state("rollouts", "Rollouts that are not over, by state.", rollouts.to_vec()),
     ]
 }

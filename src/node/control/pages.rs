@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use pxe::dhcp::Standing;
 use pxe::files::{BootFiles, FileError, FileRequest, ServedFile};
 use pxe::http::RETRY_AFTER;
 use pxe::http::status::Status;
@@ -28,6 +29,10 @@ const CLOSED: &str = "this fabric is private, and only its members get this file
 const PAGE_CLOSED: &str =
     "this fabric is private; `sudo bootfabric page` on one of its nodes serves the page to you";
 
+/// The answer to requests for boot files while the node is no member.
+const NO_MEMBER: &str =
+    "this node is no member of the private fabric, and boots no machines; ask another node";
+
 /// All that a node serves to anybody.
 pub(crate) struct Pages {
     pub(crate) status: StatusReader,
@@ -43,6 +48,9 @@ pub(crate) struct Pages {
 impl BootFiles for Pages {
     async fn open(&self, request: &FileRequest) -> Result<ServedFile, FileError> {
         match Route::of(request.name.as_str()) {
+            route if route.boots_machines() && self.is_silent() => {
+                Err(FileError::Forbidden(NO_MEMBER.into()))
+            }
             // Only TFTP gets here, which has no pages.
             Route::View(_) => self.files.named(&request.name, request).await,
             route if route.is_for_members() && self.status.options.private => {
@@ -68,7 +76,7 @@ impl BootFiles for Pages {
             Route::BootLog(mac) => self.boot_logs.kept.file(mac),
             Route::Applicant(route) => match self.applicants.open(route, request) {
                 // The operator's own files may have a directory with that name.
-                Err(FileError::NotFound) => self.files.loader(&request.name).await,
+                Err(FileError::NotFound) if !self.is_silent() => self.files.loader(&request.name).await,
                 answer => answer,
             },
             Route::Hardware => {
@@ -109,6 +117,10 @@ impl BootFiles for Pages {
 }
 
 impl Pages {
+    fn is_silent(&self) -> bool {
+        self.status.fitness.read(|fitness| fitness.standing == Standing::Silent)
+    }
+
     /// Returns this node's name, and those that the configuration gives it.
     fn own_names(&self) -> Vec<String> {
         let (options, settings) = (&self.status.options, self.status.catalog.settings.get());
@@ -147,7 +159,8 @@ impl Pages {
         match page {
             Page::Status => json(status.json().await),
             Page::Metrics => {
-                let own = metrics::of(&status.services.get(), status.members.get().len()).await;
+                let peers = status.members.get().len();
+                let own = metrics::of(&status.services.get(), peers, status.serves_boot()).await;
                 let others = exporters::collect(&status.options.state).await;
                 ServedFile::memory(metrics::CONTENT_TYPE, own + &self.fleet_metrics().await + &others)
             }

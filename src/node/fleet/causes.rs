@@ -1,7 +1,8 @@
 //! The likely causes of each finding, and their remedies. `docs/guide/troubleshooting.md` has the long form.
 
 use super::explain::Cause;
-use super::facts::{DhcpFacts, MachineFacts, Obstacle};
+use super::facts::{DhcpFacts, FaultKind, MachineFacts, Obstacle};
+use super::faults;
 use super::finding::{Finding, Gap, Pace};
 use crate::subjects::boots::{BootStage, last};
 
@@ -159,10 +160,6 @@ const OWN_FIREWALL: Text = (
     "A firewall on this computer blocks the node's ports.",
     "Open them (docs/guide/networks.md lists them).",
 );
-const ACCESS_LIST: Text = (
-    "An access list on a switch or a router blocks them.",
-    "Allow them between all machines (docs/guide/networks.md).",
-);
 const ISOLATION: Text = (
     "The switch isolates the ports of machines from each other (protected ports, private VLAN).",
     "Turn that off for the boot network (docs/guide/networks.md).",
@@ -258,16 +255,30 @@ pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
         Finding::RootMissing => ROOT_MISSING.to_vec(),
         Finding::FewHolders => vec![FEW_HOLDERS],
         Finding::Unreachable { obstacle, is_operator, .. } => match obstacle {
-            Obstacle::Firewall { .. } => vec![if is_operator { OWN_FIREWALL } else { FIREWALL }, ACCESS_LIST],
+            Obstacle::Firewall { .. } => {
+                vec![if is_operator { OWN_FIREWALL } else { FIREWALL }, faults::cause(FaultKind::Blocked)]
+            }
             Obstacle::Isolation => vec![ISOLATION],
             Obstacle::Mtu(_) => vec![MTU],
+            Obstacle::PortTaken(_) => vec![faults::cause(FaultKind::PortTaken)],
         },
+        Finding::Sick { symptom, .. } => vec![faults::cause(symptom.kind)],
+        Finding::Waiting { .. } if machine.has_run_since_revoked() => vec![faults::cause(FaultKind::Revoked)],
         Finding::Waiting { is_revoked, .. } => vec![if is_revoked { REVOKED } else { ADMISSION }],
         Finding::StuckInRollout(..) => vec![ROLLOUT],
         Finding::Failed { step: model::foreign::MARK, .. } => FOREIGN.to_vec(),
         Finding::Failed { step, error } => of_failure(step, error),
         Finding::Booting(gap, _) => of_gap(gap, machine),
     };
+    // The finding names one fault at most. A revoked or blocked node has its causes already.
+    for fault in
+        machine.faults.iter().filter(|it| !matches!(it.kind, FaultKind::Revoked | FaultKind::Blocked))
+    {
+        let text = faults::cause(fault.kind);
+        if !texts.contains(&text) {
+            texts.push(text);
+        }
+    }
     if matches!(finding, Finding::Booting(_, Pace::Looping)) {
         // Its last step is any of those of an attempt.
         let is_uefi = machine.class.starts_with("uefi-") && !texts.contains(&SECURE_BOOT);

@@ -7,7 +7,7 @@ use model::names::is_host_name;
 use operator::marks::{Kind, Mark};
 use serde::{Deserialize, Serialize};
 
-use super::facts::{Facts, MachineFacts, Obstacle};
+use super::facts::{Facts, FaultKind, MachineFacts, Obstacle};
 use super::finding::{Finding, Findings, Gap, Pace};
 use super::{Machine, State, Time, causes, rollouts};
 use crate::subjects::boots::BootStage;
@@ -149,6 +149,8 @@ fn gap(finding: &Finding<'_>) -> String {
         Finding::Unreachable { obstacle: Obstacle::Firewall { .. }, .. } => "firewall",
         Finding::Unreachable { obstacle: Obstacle::Isolation, .. } => "isolation",
         Finding::Unreachable { obstacle: Obstacle::Mtu(_), .. } => "mtu",
+        Finding::Unreachable { obstacle: Obstacle::PortTaken(_), .. } => FaultKind::PortTaken.name(),
+        Finding::Sick { symptom, .. } => symptom.kind.name(),
         Finding::Waiting { .. } => "admission",
         Finding::StuckInRollout(..) => "rollout",
         Finding::Failed { step, .. } => {
@@ -214,6 +216,10 @@ fn reached(finding: &Finding<'_>, machine: &MachineFacts) -> String {
         }
         Finding::FewHolders => "Its system runs, and reads its root from other nodes.",
         Finding::Unreachable { .. } => "Its node runs, but a neighbour's test of its ports failed.",
+        Finding::Sick { .. } => "Its node runs, and has found a fault.",
+        Finding::Waiting { .. } if machine.has_run_since_revoked() => {
+            "Its node still runs, and asks to be admitted again. It boots no machines."
+        }
         Finding::Waiting { .. } => "Its node started, and asked to be admitted to the private fabric.",
         Finding::OtherArch => "It has an address, and has asked for its boot files.",
         Finding::Upgrading(_) => "A rollout has taken it out of service.",

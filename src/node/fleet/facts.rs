@@ -9,7 +9,7 @@ use rollout::status::RolloutStatus;
 use super::Time;
 use crate::own::system::WAITING;
 use crate::subjects::boots::BootStage;
-pub use crate::subjects::{Lazy, Obstacle};
+pub use crate::subjects::{FaultKind, Lazy, Obstacle, Symptom};
 
 /// What a node knows.
 #[derive(Debug, Clone, Default)]
@@ -111,6 +111,8 @@ pub struct MachineFacts {
     pub key_problem: String,
     /// What keeps a neighbour from reaching its node, and that in words.
     pub obstacle: Option<(Obstacle, String)>,
+    /// The faults of its node, the worst first.
+    pub faults: Vec<Symptom>,
     /// How much of its root it has downloaded.
     pub percent: u8,
     /// The nodes that sent the most of its root, each with its part in percent.
@@ -143,6 +145,15 @@ impl MachineFacts {
 
     pub(super) fn is_marked(&self, kind: Kind) -> bool {
         self.mark.as_ref().is_some_and(|mark| mark.kind == kind)
+    }
+
+    pub(super) fn is_revoked(&self) -> bool {
+        self.faults.iter().any(|fault| fault.kind == FaultKind::Revoked)
+    }
+
+    /// Whether it was revoked, and has not booted since.
+    pub(super) fn has_run_since_revoked(&self) -> bool {
+        self.is_revoked() && (self.is_running() || self.stage.is_empty())
     }
 
     pub(super) fn is_operator(&self) -> bool {

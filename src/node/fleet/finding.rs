@@ -7,9 +7,10 @@ use operator::marks::{Kind, Mark};
 use rollout::State as Step;
 use rollout::status::{RolloutMachine, RolloutStatus};
 
-use super::State;
-use super::facts::{Facts, MachineFacts, Obstacle};
+use super::facts::{Facts, FaultKind, MachineFacts, Obstacle, Symptom};
+use super::{State, faults};
 use crate::own::system::WAITING;
+use crate::subjects::Harm;
 use crate::subjects::boots::{BootStage, last};
 
 /// Seconds without a step after which a boot counts as silent. Firmware and iPXE give up sooner.
@@ -80,7 +81,12 @@ pub(super) enum Finding<'a> {
         detail: &'a str,
         is_operator: bool,
     },
-    /// `id` is empty if the machine's report was cut short.
+    /// Its node has a fault. It is a machine that runs, or an operator's computer.
+    Sick {
+        symptom: &'a Symptom,
+        is_operator: bool,
+    },
+    /// `id` is empty if the machine's report was cut short, or if it asks other nodes.
     Waiting {
         id: &'a str,
         is_revoked: bool,
@@ -148,8 +154,14 @@ impl<'a> Findings<'a> {
             detail,
             is_operator,
         });
+        let worst = machine.faults.first();
+        let sick = worst.and_then(|symptom| match symptom.kind {
+            FaultKind::Blocked | FaultKind::PortTaken => unreachable,
+            _ => Some(Finding::Sick { symptom, is_operator }),
+        });
+        let harmful = sick.filter(|_| worst.is_some_and(|it| it.kind.harm() != Harm::None));
         if is_operator {
-            return unreachable.unwrap_or(Finding::Operator);
+            return harmful.or(unreachable).or(sick).unwrap_or(Finding::Operator);
         }
         if let Some((status, step)) = self.rollouts.get(machine.id.as_str()).copied() {
             if status.is_stuck(step) && (machine.online || step.is_down()) {
@@ -161,16 +173,21 @@ impl<'a> Findings<'a> {
         let age = machine.age.unwrap_or(0);
         let hands_over = age < JUST_BOOTED && machine.offline_for.unwrap_or(age) < GRACE;
         let waits = machine.config_problem.starts_with(WAITING);
-        if !machine.online && !hands_over {
+        // The swarm lists only one of two nodes with the same key. The other one still reports its fault.
+        if !machine.online && !hands_over && sick.is_none() {
             Finding::Down
         } else if machine.lazy.waits {
             Finding::RootMissing
+        } else if let Some(harmful) = harmful {
+            harmful
         } else if machine.has_config_error() {
             Finding::Misconfigured
         } else if let Some(unreachable) = unreachable {
             unreachable
         } else if machine.lacks_holders {
             Finding::FewHolders
+        } else if let Some(sick) = sick {
+            sick
         } else {
             Finding::Running { is_applying: waits || (1..self.generation).contains(&machine.configured) }
         }
@@ -180,9 +197,12 @@ impl<'a> Findings<'a> {
 /// Finds a machine that a private fabric refuses. Only some nodes hear it ask; all get the failure that it reports.
 fn admission(machine: &MachineFacts) -> Option<Finding<'_>> {
     let reason = waiting_reason(&machine.failure);
-    let is_revoked = reason.is_some_and(|reason| reason.contains("was revoked"));
+    let is_revoked = machine.is_revoked() || reason.is_some_and(|reason| reason.contains("was revoked"));
     if !machine.waiting.is_empty() {
         return Some(Finding::Waiting { id: &machine.waiting, is_revoked });
+    }
+    if reason.is_none() && is_revoked {
+        return Some(Finding::Waiting { id: "", is_revoked });
     }
     let rest = reason?.split_once("its id is ").unwrap_or_default().1;
     let id = rest.split(|c: char| !c.is_ascii_hexdigit()).next().unwrap_or_default();
@@ -261,7 +281,9 @@ fn gap(machine: &MachineFacts) -> Gap {
 impl<'a> Finding<'a> {
     pub(super) fn state(&self) -> State {
         match self {
-            Self::Operator | Self::Unreachable { is_operator: true, .. } => State::Operator,
+            Self::Operator
+            | Self::Unreachable { is_operator: true, .. }
+            | Self::Sick { is_operator: true, .. } => State::Operator,
             Self::Unseen => State::Unseen,
             Self::Down => State::Down,
             Self::Foreign => State::Foreign,
@@ -271,7 +293,9 @@ impl<'a> Finding<'a> {
                 Kind::Repair => State::Repair,
             },
             Self::Running { .. } => State::Running,
-            Self::Misconfigured | Self::FewHolders | Self::Unreachable { .. } => State::Misconfigured,
+            Self::Misconfigured | Self::FewHolders | Self::Unreachable { .. } | Self::Sick { .. } => {
+                State::Misconfigured
+            }
             Self::Waiting { .. } => State::Waiting,
             Self::Booting(_, Pace::Advancing) => State::Booting,
             Self::Booting(Gap::Address, _) | Self::Booting(_, Pace::Looping) => State::Failed,
@@ -288,7 +312,8 @@ impl<'a> Finding<'a> {
         match self {
             Self::Down => machine.offline_for,
             Self::Marked(_) => machine.marked_for,
-            Self::Unreachable { .. } | Self::FewHolders => None,
+            Self::Unreachable { .. } | Self::Sick { .. } | Self::FewHolders => None,
+            Self::Waiting { .. } if machine.has_run_since_revoked() => machine.offline_for,
             Self::Booting(Gap::Root, Pace::Silent) => {
                 machine.offline_for.into_iter().chain(machine.age).min()
             }
@@ -322,8 +347,11 @@ impl<'a> Finding<'a> {
                 Obstacle::Firewall { .. } => "could not boot others because of a firewall",
                 Obstacle::Isolation => "could not boot others because of port isolation",
                 Obstacle::Mtu(_) => "lost large packets because of a wrong MTU",
+                Obstacle::PortTaken(_) => faults::note(FaultKind::PortTaken),
             },
+            Self::Sick { symptom, .. } => faults::note(symptom.kind),
             Self::Misconfigured => "could not apply the configuration",
+            Self::Waiting { .. } if machine.has_run_since_revoked() => faults::note(FaultKind::Revoked),
             Self::Waiting { is_revoked: true, .. } => "came back with a revoked key",
             Self::Waiting { .. } => "asked to be admitted",
             Self::Booting(_, Pace::Advancing) if is_busy(machine) => "waiting for a busy node",
@@ -359,6 +387,7 @@ impl<'a> Finding<'a> {
     pub(super) fn detail(&self, machine: &'a MachineFacts) -> &'a str {
         match *self {
             Self::Failed { error: detail, .. } | Self::Unreachable { detail, .. } => detail,
+            Self::Sick { symptom, .. } => &symptom.detail,
             Self::OtherArch => &machine.no_release,
             Self::Waiting { .. } => waiting_reason(&machine.failure).unwrap_or_default(),
             Self::Running { .. } if machine.config_problem.is_empty() => &machine.key_problem,

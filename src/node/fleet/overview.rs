@@ -38,6 +38,9 @@ pub struct Overview {
     pub counts: BTreeMap<State, usize>,
     /// How many machines that are up have a configuration error, whatever their state.
     pub config_errors: usize,
+    /// How many machines and operators' computers have each kind of fault. Those in repair do not count.
+    #[serde(default)]
+    pub faults: BTreeMap<String, usize>,
     /// The first problems, the worst first.
     pub problems: Vec<Problem>,
     /// The rollouts that are not over.
@@ -88,6 +91,7 @@ impl Overview {
             },
             counts: State::ALL.into_iter().map(|state| (state, count(state))).collect(),
             config_errors: facts.machines.iter().filter(|machine| machine.has_config_error()).count(),
+            faults: count_faults(machines),
             problems,
             rollouts,
             downloads: Downloads::new(&facts.machines),
@@ -95,10 +99,18 @@ impl Overview {
     }
 }
 
+fn count_faults(machines: &[&Machine]) -> BTreeMap<String, usize> {
+    let mut counts = BTreeMap::new();
+    for kind in machines.iter().filter(|it| it.state != State::Repair).flat_map(|it| &it.faults) {
+        *counts.entry(kind.clone()).or_default() += 1;
+    }
+    counts
+}
+
 /// Groups the machines that need a person by their reason, the worst first.
 fn by_reason<'a>(machines: &[&'a Machine]) -> BTreeMap<(State, &'a str), Vec<&'a Machine>> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
-    for machine in machines.iter().copied().filter(|machine| machine.state.needs_person()) {
+    for machine in machines.iter().copied().filter(|machine| machine.needs_person()) {
         groups.entry((machine.state, machine.note.as_str())).or_default().push(machine);
     }
     groups

@@ -61,7 +61,7 @@ fn ranges(machines: &[&Machine]) -> Vec<String> {
         // The next section has the notes of machines that need a person.
         let more = match state {
             State::Running | State::Foreign => (system(machine), *behind, note.as_str()),
-            State::Booting | State::Upgrading | State::Off | State::Repair | State::Operator => {
+            State::Booting | State::Upgrading | State::Off | State::Repair => {
                 (String::new(), false, note.as_str())
             }
             _ => (String::new(), false, ""),

@@ -1,10 +1,10 @@
 //! Tells other nodes what this one does for them.
 //!
-//! [`Announcer`] reads `services`, `offer` and `obstacles`. It alone changes this node's description in the swarm.
+//! [`Announcer`] reads `services`, `offer` and `fitness`. It alone changes this node's description in the swarm.
 
 use fabric::swarm::{MemberInfo, SwarmHandle};
 
-use crate::subjects::{Obstacles, Offer, Reader, Services, any_change};
+use crate::subjects::{Fitness, Offer, Reader, Services, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
 
 pub(crate) struct Announcer {
@@ -13,7 +13,7 @@ pub(crate) struct Announcer {
     pub(crate) me: MemberInfo,
     pub(crate) services: Reader<Services>,
     pub(crate) offer: Reader<Offer>,
-    pub(crate) obstacles: Reader<Obstacles>,
+    pub(crate) fitness: Reader<Fitness>,
 }
 
 impl Task for Announcer {
@@ -23,18 +23,15 @@ impl Task for Announcer {
 
     async fn run(&mut self) -> anyhow::Result<()> {
         loop {
-            let is_blocked = self
-                .obstacles
-                .read(|all| all.get(&self.swarm.node()).is_some_and(|(_, it)| it.stops_boots()));
-            let boots =
-                !is_blocked && self.services.read(|services| services.serves_boot && services.dhcp.is_some());
+            let has_started = self.services.read(|services| services.serves_boot && services.dhcp.is_some());
+            let boots = has_started && self.fitness.read(Fitness::serves);
             let Offer { release, spare_mib } = self.offer.get();
             if let Err(error) =
                 self.swarm.update_me(MemberInfo { boots, release, spare_mib, ..self.me.clone() }).await
             {
                 tracing::warn!(%error, "this node's description is not valid");
             }
-            any_change([&mut self.services, &mut self.offer, &mut self.obstacles]).await;
+            any_change([&mut self.services, &mut self.offer, &mut self.fitness]).await;
         }
     }
 }

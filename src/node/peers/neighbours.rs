@@ -1,7 +1,8 @@
 //! Handles the events of swarm and exchange: passes them to the subjects and the DHCP service, and reports them.
 //!
-//! [`Neighbours`] reads `services`. It alone writes `members`, `connected`, `refused`, `heads`, `states_received`,
-//! `contradicted`, `host_keys`, `holders_received` and `obstacles_received`. The swarm stalls while this task waits, so it waits only for the DHCP service,
+//! [`Neighbours`] reads `services`. It alone writes `members`, `connected`, `refused`, `refused_by`, `heads`, `states_received`,
+//! `contradicted`, `host_keys`, `holders_received`, `obstacles_received` and `faults_received`.
+//! The swarm stalls while this task waits, so it waits only for the DHCP service,
 //! which never waits for it.
 
 use std::collections::BTreeSet;
@@ -17,7 +18,7 @@ use operator::members::WaitingStatus;
 use super::{machine_states, topic};
 use crate::content::holders::{FOREIGN_FILES, OWN_FILES};
 use crate::serve::dhcp;
-use crate::subjects::{Member, NeighbourWriters, NotAdmitted, Reader, Services};
+use crate::subjects::{Member, NeighbourWriters, NotAdmitted, Reader, Services, WITNESSES};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::transfer::events::report;
 
@@ -46,6 +47,7 @@ impl Task for Neighbours {
             match event {
                 SwarmEvent::PeerUp(peer, ..) => {
                     self.write.refused.set(None);
+                    self.write.refused_by.set(BTreeSet::new());
                     connected.insert(peer);
                 }
                 SwarmEvent::PeerDown(peer) => drop(connected.remove(&peer)),
@@ -77,6 +79,9 @@ impl Neighbours {
         }
         if records.iter().any(|record| record.topic == topic::OBSTACLES) {
             self.write.obstacles_received.advance();
+        }
+        if records.iter().any(|record| record.topic == topic::FAULTS) {
+            self.write.faults_received.advance();
         }
         if records.iter().any(|record| record.topic == topic::BOOT_SETS) {
             self.write.boot_sets.advance();
@@ -122,7 +127,11 @@ impl Neighbours {
                 let (node, address) = (node.to_string(), address.to_string());
                 self.events.emit(Event::MemberWaiting { node, name, mac, address });
             }
-            AdmissionEvent::Refused { why, .. } => {
+            AdmissionEvent::Refused { by, why } => {
+                // Anybody can claim to be a member.
+                if self.swarm.heads(|heads| heads.admits(by)) {
+                    self.write.refused_by.modify(|members| members.len() < WITNESSES && members.insert(by));
+                }
                 let refused = NotAdmitted { why, node: self.swarm.node() };
                 // Every member repeats the refusal; report it once.
                 if self.write.refused.set(Some(refused)) {

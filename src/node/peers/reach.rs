@@ -1,17 +1,18 @@
 //! Tests whether a neighbour can be reached as a booting machine would reach it, and tells all nodes if it cannot.
 //!
 //! A firewall keeps the connections that a node has opened itself, so the swarm does not notice it. [`rules`] decides,
-//! [`probe`] tests. [`Reach`] reads `members`, `link`, `settings` and `obstacles_received`. It alone writes `obstacles`.
+//! [`probe`] tests, and [`witnesses`] judges the reports of all nodes.
+//! [`Reach`] reads `members`, `link`, `settings` and `obstacles_received`. It alone writes `obstacles`.
 
 pub(crate) mod probe;
 mod rules;
+mod witnesses;
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use fabric::codec;
 use fabric::id::NodeId;
 use fabric::swarm::{MemberInfo, NewRecord, SwarmHandle};
 use futures::future::OptionFuture;
@@ -22,6 +23,7 @@ use pxe::dhcp::interface::Interface;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::rules::{Outcome, Tests, targets};
+use self::witnesses::{MAX_TESTED, Reports, Suspicion, Verdict, WIDEN_AFTER};
 use super::own_records;
 use super::topic::OBSTACLES;
 use crate::subjects::{
@@ -29,19 +31,32 @@ use crate::subjects::{
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 
-/// Name of a report in errors.
-const REPORT: &str = "report of obstacles";
 /// The first edition whose nodes answer a [ping](pxe::ping).
 const PING_EDITION: u32 = 5;
 /// Time before the first test of a member, or after a new configuration.
 const FIRST_TEST: Duration = Duration::from_secs(5);
 /// Shortest time between two looks at the members: thousands may change at once.
 const PACE: Duration = Duration::from_secs(1);
-/// Most members in a report: a node tests two.
-const MAX_REPORTED: usize = 2;
 
-/// The members that a node cannot reach.
-type Report = Vec<(NodeId, Obstacle)>;
+/// A member that this node tests.
+struct Tested {
+    tests: Tests,
+    due: Instant,
+    /// When the last test ended.
+    last: Instant,
+    /// Whether this node tests it only because another node cannot reach it.
+    is_second: bool,
+    is_near: bool,
+}
+
+impl Tested {
+    fn passed_before(&self, time: Instant) -> bool {
+        self.tests.has_passed() && self.last < time
+    }
+}
+
+/// The members that a node cannot reach, and since when this node knows that.
+type Suspects = BTreeMap<NodeId, (Suspicion, Instant)>;
 
 pub(crate) struct Reach {
     pub(crate) options: Arc<Options>,
@@ -59,32 +74,71 @@ impl Task for Reach {
     const STOPS: Stops = Stops::First;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        let (mut tested, mut settings) = (BTreeMap::<NodeId, (Tests, Instant)>::new(), None);
+        let mut tested = BTreeMap::<NodeId, Tested>::new();
+        let mut suspects = Suspects::new();
+        let mut settings = None;
         loop {
             let (members, now) = (self.members.get(), Instant::now());
             let is_new = std::mem::replace(&mut settings, self.settings.get()) != settings;
-            let targets = self.targets(&members, settings.as_deref());
+            let mut targets = self.targets(&members, settings.as_deref());
+            let usual = targets.len();
+            self.add_suspects(&mut targets, &members, &suspects, &tested, settings.as_deref());
             tested.retain(|node, _| targets.iter().any(|it| it.node == *node));
-            for target in targets {
-                let (tests, due) = tested.entry(target.node).or_insert((Tests::default(), now + FIRST_TEST));
+            for (number, target) in targets.into_iter().enumerate() {
+                let is_second = number >= usual;
+                let is_near = self.options.address.contains(&target.address);
+                let due = if is_second { now } else { now + FIRST_TEST };
+                let it = tested.entry(target.node).or_insert(Tested {
+                    tests: Tests::default(),
+                    due,
+                    last: now,
+                    is_second,
+                    is_near,
+                });
+                it.is_second = is_second;
                 if is_new {
-                    tests.hurry();
-                    *due = (*due).min(now + FIRST_TEST);
+                    it.tests.hurry();
+                    it.due = it.due.min(now + FIRST_TEST);
                 }
-                if *due <= now {
-                    let pause = tests.note(self.test(target).await);
-                    *due = Instant::now() + pause;
+                // A test that passed before the suspicion began says nothing about it.
+                let is_stale = suspects.get(&target.node).is_some_and(|(_, since)| it.passed_before(*since));
+                if it.due <= now || is_stale {
+                    let pause = it.tests.note(self.test(target).await);
+                    it.due = Instant::now() + pause;
+                    it.last = Instant::now();
                 }
             }
-            let own = tested.iter().filter_map(|(node, (tests, _))| Some((*node, tests.obstacle.clone()?)));
-            self.exchange_reports(own.collect()).await?;
-            let next = OptionFuture::from(tested.values().map(|(_, due)| *due).min().map(sleep_until));
+            let reports = self.exchange_reports(verdicts(&tested, &suspects)).await?;
+            let before = std::mem::take(&mut suspects);
+            for (node, suspicion) in witnesses::suspicions(&reports) {
+                let since = before.get(&node).map_or_else(Instant::now, |(_, since)| *since);
+                suspects.insert(node, (suspicion, since));
+            }
+            let mut wakes: Vec<Instant> = tested.values().map(|it| it.due).collect();
+            if suspects != before {
+                wakes.push(Instant::now() + PACE);
+            } else if suspects.values().any(|(suspicion, _)| suspicion.lacks_verdicts()) {
+                wakes.push(now + WIDEN_AFTER);
+            }
+            let next = OptionFuture::from(wakes.into_iter().min().map(sleep_until));
             tokio::select! {
                 Some(()) = next => {}
                 () = any_change([&mut self.members, &mut self.settings, &mut self.received]) => sleep(PACE).await,
             }
         }
     }
+}
+
+/// Returns what this node reports: obstacles, and the suspects that have passed its test.
+fn verdicts(tested: &BTreeMap<NodeId, Tested>, suspects: &Suspects) -> Vec<Verdict> {
+    let mut verdicts = Vec::new();
+    for (target, Tested { tests, is_second, is_near, .. }) in tested {
+        if tests.obstacle.is_some() || tests.has_passed() && suspects.contains_key(target) {
+            let only_confirms = *is_second && !is_near;
+            verdicts.push(Verdict { target: *target, obstacle: tests.obstacle.clone(), only_confirms });
+        }
+    }
+    verdicts
 }
 
 impl Reach {
@@ -101,13 +155,57 @@ impl Reach {
         )
     }
 
+    /// Adds the suspects for which this node is a second witness. It stays one until the suspicion ends.
+    fn add_suspects<'a>(
+        &self,
+        targets: &mut Vec<&'a MemberInfo>,
+        members: &'a [Member],
+        suspects: &Suspects,
+        tested: &BTreeMap<NodeId, Tested>,
+        settings: Option<&ActiveSettings>,
+    ) {
+        if suspects.is_empty() {
+            return;
+        }
+        let own = self.options.address;
+        let subnet_of = |address| Some(settings?.configuration.subnet_of(address)?.network.address());
+        let mut all: Vec<Ipv4Addr> = members.iter().map(|member| member.info.address).collect();
+        all.sort();
+        let near: Vec<Ipv4Addr> = all.iter().copied().filter(|it| own.contains(it)).collect();
+        let mut sizes = HashMap::<Option<Ipv4Addr>, usize>::new();
+        for address in &all {
+            *sizes.entry(subnet_of(*address)).or_default() += 1;
+        }
+        let mut asked = Vec::new();
+        for Member { info, .. } in members {
+            let Some((suspicion, since)) = suspects.get(&info.node) else { continue };
+            let is_near = own.contains(&info.address);
+            let rank = if is_near {
+                witnesses::between(&near, own.addr(), info.address)
+            } else {
+                // The other nodes of the suspect's subnet come first.
+                let mates = sizes.get(&subnet_of(info.address)).map_or(0, |size| size - 1);
+                mates + witnesses::between(&all, own.addr(), info.address)
+            };
+            let has_begun = tested.contains_key(&info.node);
+            let is_usual = targets.iter().any(|it| it.node == info.node);
+            if !is_usual && (has_begun || witnesses::is_asked(suspicion, rank, is_near, since.elapsed())) {
+                asked.push((rank, info));
+            }
+        }
+        asked.sort_by_key(|(rank, _)| *rank);
+        targets.extend(asked.into_iter().map(|(_, info)| info));
+        targets.truncate(MAX_TESTED);
+    }
+
     async fn test(&self, target: &MemberInfo) -> Outcome {
         let at = |port| SocketAddr::from((target.address, port));
         let is_near = self.options.address.contains(&target.address);
         // A router need not pass TFTP to a rack that has nodes of its own.
         let is_pinged = is_near && Version::from_announced(&target.version).edition >= PING_EDITION;
-        let (packet, swarm, tftp) = tokio::join!(
+        let (packet, is_taken, swarm, tftp) = tokio::join!(
             probe::send_full_packet(at(target.http_port)),
+            probe::is_other_server(at(target.http_port)),
             probe::accepts(at(target.swarm_port)),
             async { !is_pinged || probe::pongs(at(ports::TFTP)).await },
         );
@@ -117,6 +215,9 @@ impl Reach {
         let tcp: Vec<u16> = closed(&[(target.http_port, packet.is_some()), (target.swarm_port, swarm)]);
         let (is_silent, udp): (_, Vec<u16>) = (tcp.len() == 2, closed(&[(ports::TFTP, tftp)]));
         if tcp.is_empty() && udp.is_empty() {
+            if is_taken {
+                return Outcome::Failed(Obstacle::PortTaken(target.http_port));
+            }
             let lost = packet.filter(|packet| !packet.has_arrived);
             return lost.map_or(Outcome::Passed, |packet| Outcome::Failed(Obstacle::Mtu(packet.bytes)));
         }
@@ -133,34 +234,27 @@ impl Reach {
         arp::probe(&interface, target.address, arp::PROBE_TIME).await.unwrap_or(false)
     }
 
-    /// Publishes this node's report if it has changed, and combines those of all live nodes.
-    async fn exchange_reports(&self, own: Report) -> anyhow::Result<()> {
-        let records = self.swarm.records(OBSTACLES).await.into_iter();
-        let mut reports: BTreeMap<NodeId, Report> = records
-            .filter_map(|it| Some((it.author, codec::decode_prefix(REPORT, &it.value).ok()?)))
-            .collect();
-        if reports.insert(self.options.node, own.clone()).unwrap_or_default() != own {
-            let value = codec::encode(REPORT, &own)?;
+    /// Publishes this node's report if it has changed, and combines those of all live nodes. Returns them.
+    async fn exchange_reports(&self, own: Vec<Verdict>) -> anyhow::Result<Reports> {
+        let records = self.swarm.records(OBSTACLES).await;
+        let mut reports: Reports =
+            records.iter().map(|it| (it.author, witnesses::decode(&it.value))).collect();
+        let had_verdicts = reports.insert(self.options.node, own.clone()).is_some_and(|old| !old.is_empty());
+        reports.retain(|_, verdicts| !verdicts.is_empty());
+        let live = if reports.is_empty() { Arc::default() } else { self.swarm.members() };
+        let names: HashMap<NodeId, &str> = live.iter().map(|it| (it.node, it.name.as_str())).collect();
+        reports.retain(|author, _| names.contains_key(author));
+        let obstacles = witnesses::obstacles(&reports, &names);
+
+        let value = witnesses::encode(&own, &obstacles)?;
+        let is_published = records.iter().any(|it| it.author == self.options.node && it.value == value);
+        if !is_published && (had_verdicts || !own.is_empty()) {
             let record = NewRecord { topic: OBSTACLES, key: Vec::new(), value, lifetime: None };
             if let Err(error) = own_records::put(&self.swarm, self.options.mac, vec![record]).await {
                 tracing::warn!(%error, "cannot publish which neighbours this node cannot reach");
             }
         }
-        reports.retain(|_, report| !report.is_empty());
-        let live = if reports.is_empty() { Arc::default() } else { self.swarm.members() };
-        let names: HashMap<NodeId, &str> = live.iter().map(|it| (it.node, it.name.as_str())).collect();
-        let mut all = Obstacles::new();
-        for (author, report) in reports {
-            for (target, obstacle) in report.into_iter().take(MAX_REPORTED) {
-                let Some((tester, tested)) = names.get(&author).zip(names.get(&target)) else { continue };
-                if obstacle == Obstacle::Isolation {
-                    // A switch isolates ports from each other.
-                    all.entry(author).or_insert(((*tested).to_owned(), Obstacle::Isolation));
-                }
-                all.insert(target, ((*tester).to_owned(), obstacle));
-            }
-        }
-        self.obstacles.set(all);
-        Ok(())
+        self.obstacles.set(obstacles);
+        Ok(reports)
     }
 }

@@ -1,7 +1,7 @@
 //! Starts TFTP and DHCP when the boot blobs are here, and again when the node's address moves to another interface.
 //!
-//! [`BootServices`] reads `downloaded`, `link`, `settings` and `members`. It alone writes `services`. The node's main
-//! loop drives it, because it needs the sockets, which a handover needs too.
+//! [`BootServices`] reads `downloaded`, `link`, `settings`, `members` and `fitness`. It alone writes `services`.
+//! The node's main loop drives it, because it needs the sockets, which a handover needs too.
 
 use std::net::SocketAddrV4;
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use tokio_util::sync::CancellationToken;
 use super::sockets::Sockets;
 use super::{dhcp, services};
 use crate::subjects::{
-    ActiveSettings, Dhcp, Downloaded, Identity, Link, Member, Options, Reader, Services, Shared, Writer,
+    ActiveSettings, Dhcp, Downloaded, Fitness, Identity, Link, Member, Options, Reader, Services, Shared,
+    Writer,
 };
 use crate::supervisor::Supervisor;
 
@@ -33,6 +34,7 @@ pub(crate) struct BootServices {
     pub(crate) link: Reader<Link>,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) members: Reader<Arc<[Member]>>,
+    pub(crate) fitness: Reader<Fitness>,
     pub(crate) services: Writer<Services>,
     /// The leases that the next DHCP service starts with.
     pub(crate) inherited: Vec<LeaseRecord>,
@@ -156,8 +158,8 @@ impl BootServices {
         Some(tftp)
     }
 
-    /// Whether the node has begun to boot others.
+    /// Whether the node has begun to boot others, and has not stepped back.
     pub(crate) fn serves_boot(&self) -> bool {
-        self.services.get().serves_boot
+        self.services.get().serves_boot && self.fitness.read(Fitness::serves)
     }
 }

@@ -13,6 +13,7 @@ use fabric::exchange::ExchangeHandle;
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::store::Store;
+use fabric::swarm::MemberInfo;
 use fabric::trust::{Arch, Release};
 use linux::mac::Mac;
 use model::arch::{self, ARM64_LOADER};
@@ -26,17 +27,22 @@ use super::boot_blob::BootBlob;
 use super::dhcp;
 use super::foreign::Client;
 use super::own_files::OwnFiles;
-use super::script::{KERNEL_HEADER, Script, boot_peers, identify_script, only_for_x86, wait_script};
+use super::script::{
+    KERNEL_HEADER, Script, boot_peers, identify_script, only_as_last_resort, only_for_x86, wait_script,
+    with_author_last,
+};
 use crate::content::choice::{BootingMachine, Catalog};
 use crate::content::fetch::Fetcher;
 use crate::content::once;
 use crate::content::relay::Relay;
 use crate::subjects::boots::Boots;
-use crate::subjects::{ForeignReleases, Member, Reader, Releases, Services};
+use crate::subjects::{Fitness, ForeignReleases, Member, Reader, Releases, Services};
 use crate::transfer::blobs::served;
 
 /// Seconds a client waits before it asks for the script again when there is no release yet.
 const NO_RELEASE_PAUSE: u32 = 2;
+/// Most nodes of one kind to which a script refers a client. Each that is dead costs the client a timeout.
+const MAX_REFERRALS: usize = 3;
 /// How long a request for a loader waits while this node fetches it.
 const LOADER_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -64,6 +70,7 @@ pub(crate) struct NodeFiles {
     pub(crate) relay: Relay,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) services: Reader<Services>,
+    pub(crate) fitness: Reader<Fitness>,
     pub(crate) boots: Reader<Boots>,
     pub(crate) events: Events,
 }
@@ -74,18 +81,22 @@ impl NodeFiles {
         let guard = |script: String| {
             if field(&request.query, "arch").is_some() { script } else { only_for_x86(&script, &base) }
         };
-        let wait = |reason: &str| wait_script(reason, NO_RELEASE_PAUSE, &base);
+        let wait =
+            |reason: &str, others: &[SocketAddrV4]| wait_script(reason, NO_RELEASE_PAUSE, &base, others);
         let (IpAddr::V4(local), IpAddr::V4(client)) = (request.local.ip(), request.client.ip()) else {
-            return wait("this service speaks IPv4 only");
+            return wait("this service speaks IPv4 only", &[]);
         };
         let Some(settings) = self.catalog.settings.get() else {
-            return wait("this node does not know the fabric's settings yet");
+            return wait(
+                "this node does not know the fabric's settings yet",
+                &self.some_nodes(|it| it.boots),
+            );
         };
         let configuration = &settings.configuration;
         let machine = match self.machine(&request.query, client, configuration).await {
             Machine::Named(name) => Some(name),
             Machine::Other => None,
-            Machine::Unknown => return identify_script(&base),
+            Machine::Unknown => return identify_script(&base, &self.some_nodes(|it| it.boots)),
         };
         let mac = match field(&request.query, "mac") {
             Some(mac) => mac.parse::<Mac>().ok(),
@@ -95,26 +106,35 @@ impl NodeFiles {
         };
         let me = SocketAddrV4::new(local, request.local.port());
         let rack = configuration.rack_of(machine.as_deref(), Some(client));
-        let (peers, mates) =
-            boot_peers(Some((me, &self.rack)), &self.members.get(), (client, &rack), configuration);
+        let serves = self.fitness.read(Fitness::serves);
+        let author = serves.then_some((me, self.rack.as_str()));
+        let chosen = boot_peers(author, &self.members.get(), (client, &rack), configuration);
+        let (peers, mates) = if serves { chosen } else { with_author_last(chosen, me) };
         let arch = arch_of(&request.query);
         if let Some(boot) = self.foreign_boot(machine.as_deref(), mac).await {
             let kernel_args = configuration.kernel_args(machine.as_deref());
             let client = Client { address: client, arch, kernel_args, server: me, peers: &peers };
-            return self
-                .foreign_script(&boot, &client)
-                .await
-                .map_or_else(|why| wait(&why.to_string()), guard);
+            return match self.foreign_script(&boot, &client).await {
+                Ok(script) if serves => guard(script),
+                // That script loads everything from its author.
+                Ok(script) => {
+                    only_as_last_resort(&guard(script), peers.split_last().map_or(&[], |(_, others)| others))
+                }
+                Err(why) => wait(&why.to_string(), &self.some_nodes(|it| it.boots)),
+            };
         }
         let from_firmware =
             mac.is_some_and(|mac| self.boots.read(|boots| boots.is_firmware(&mac.to_string())));
         let boots = BootingMachine { name: machine.as_deref(), mac, from_firmware };
         let id = match self.catalog.read(|choice| choice.release_for(boots, arch)).flatten() {
             Ok(id) => id,
-            Err(why) => return wait(&why.to_string()),
+            Err(why) => return wait(&why.to_string(), &self.some_nodes(|it| it.boots)),
         };
         let Some(current) = self.releases.get(id) else {
-            return wait("this node is downloading the kernel of this machine's image");
+            // A node that runs the release has its kernel. Other nodes have it unless they are sick.
+            let mut others = self.some_nodes(|it| it.release == Some(id));
+            others.extend(self.some_nodes(|it| it.boots && it.release != Some(id)));
+            return wait("this node is downloading the kernel of this machine's image", &others);
         };
         let Release { name, version, generation, .. } = &current.release;
         let keep = self.catalog.swarm.heads(KeepIdentity::of);
@@ -138,6 +158,17 @@ impl NodeFiles {
             swarm_port: settings.signed.swarm_port,
         };
         guard(script.render())
+    }
+
+    /// Returns the HTTP services of a few members that are `wanted`.
+    ///
+    /// The choice is random, so that two nodes which cannot boot a machine do not pass it back and forth for ever.
+    fn some_nodes(&self, wanted: impl Fn(&MemberInfo) -> bool) -> Vec<SocketAddrV4> {
+        let members = self.members.get();
+        let found = members.iter().map(|member| &member.info).filter(|it| it.http_port != 0 && wanted(it));
+        let mut chosen = fastrand::choose_multiple(found, MAX_REFERRALS);
+        fastrand::shuffle(&mut chosen);
+        chosen.iter().map(|it| SocketAddrV4::new(it.address, it.http_port)).collect()
     }
 
     /// Identifies the machine that requests a script: by the query, else by the lease of its address.

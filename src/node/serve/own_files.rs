@@ -3,7 +3,9 @@
 //! The kernel resolves names below the directory only (`openat2(2)`, `RESOLVE_BENEATH`): `..`, absolute paths, links
 //! that lead out and links of `/proc` are refused. Links within the directory work. Only regular files are served.
 
-use std::fs::File;
+pub(crate) mod survey;
+
+use std::fs::{File, Metadata};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -41,6 +43,14 @@ impl OwnFiles {
 }
 
 fn served(directory: &OwnedFd, name: &str) -> Result<Option<ServedFile>, FileError> {
+    let Some((file, meta)) = open_regular(directory, name)? else { return Ok(None) };
+    let etag = format!("{:x}-{:x}-{:x}.{:x}", meta.ino(), meta.len(), meta.mtime(), meta.mtime_nsec());
+    let body = DiskBody::new(Arc::new(file))?;
+    Ok(Some(ServedFile { content_type: None, etag: Some(etag), body: Arc::new(body) }))
+}
+
+/// Opens the file `name`; `None` if there is none that may be served.
+fn open_regular(directory: &OwnedFd, name: &str) -> Result<Option<(File, Metadata)>, FileError> {
     let how = OpenHow::new()
         // Opening a pipe without a writer must not block.
         .flags(OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY | OFlag::O_CLOEXEC)
@@ -60,12 +70,7 @@ fn served(directory: &OwnedFd, name: &str) -> Result<Option<ServedFile>, FileErr
         Err(error) => return Err(FileError::Io(error.to_string())),
     };
     let meta = file.metadata().map_err(|error| FileError::Io(error.to_string()))?;
-    if !meta.is_file() {
-        return Ok(None);
-    }
-    let etag = format!("{:x}-{:x}-{:x}.{:x}", meta.ino(), meta.len(), meta.mtime(), meta.mtime_nsec());
-    let body = DiskBody::new(Arc::new(file))?;
-    Ok(Some(ServedFile { content_type: None, etag: Some(etag), body: Arc::new(body) }))
+    Ok(meta.is_file().then_some((file, meta)))
 }
 
 #[cfg(test)]

@@ -132,6 +132,11 @@ impl<'a> Route<'a> {
         Some(Self::Foreign(release.parse().ok()?, request))
     }
 
+    /// Whether a machine boots what it gets here. Over TFTP, the name of a view is that of a file.
+    pub(crate) fn boots_machines(self) -> bool {
+        matches!(self, Self::Script | Self::Boot(_) | Self::Foreign(..) | Self::File(_) | Self::View(_))
+    }
+
     /// Whether a private fabric closes it. Firmware has no token to show, so the files that boot a machine stay open.
     pub(crate) fn is_for_members(self) -> bool {
         matches!(

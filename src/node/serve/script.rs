@@ -245,19 +245,51 @@ fn request_script(text: &mut String, peers: &[&SocketAddrV4]) {
     }
 }
 
-/// Renders a script for a client while there is no release: it shows the reason, waits and requests a script from
-/// `base` again.
-pub(crate) fn wait_script(reason: &str, seconds: u32, base: &str) -> String {
+/// Adds the `author` of a script as the last of the peers that [`boot_peers`] has chosen without it.
+pub(super) fn with_author_last(
+    (mut peers, mut mates): (Vec<SocketAddrV4>, usize),
+    author: SocketAddrV4,
+) -> (Vec<SocketAddrV4>, usize) {
+    if peers.len() >= MAX_SCRIPT_PEERS {
+        // The last one may be the only peer in another rack.
+        let dropped = MAX_SCRIPT_PEERS - 2;
+        peers.remove(dropped);
+        mates -= usize::from(dropped < mates);
+    }
+    peers.push(author);
+    (peers, mates)
+}
+
+/// Renders the lines that request `boot.ipxe` with this `query` from each of the `others` in turn.
+fn ask_others(others: &[SocketAddrV4], query: &str) -> String {
+    let timeout = FIRST_TIMEOUT.as_millis();
+    let mut text = String::new();
+    for peer in others {
+        let _ = writeln!(text, "chain --replace --timeout={timeout} http://{peer}/boot.ipxe{query} ||");
+    }
+    text
+}
+
+/// Renders a script for a client that this node cannot boot now: it shows the reason, waits, and requests a script
+/// from the `others`, else from `base` again.
+pub(crate) fn wait_script(reason: &str, seconds: u32, base: &str, others: &[SocketAddrV4]) -> String {
     format!(
-        "#!ipxe\necho bootfabric: {}\n:again\nsleep {seconds}\nchain --replace {base}/boot.ipxe || goto again\n",
-        printable(reason)
+        "#!ipxe\necho bootfabric: {}\n:again\nsleep {seconds}\n{}chain --replace {base}/boot.ipxe || goto again\n",
+        printable(reason),
+        ask_others(others, "")
     )
 }
 
-/// Renders a script for an unknown client: it requests a script from `base` again, with its hardware address,
-/// UUID and architecture.
-pub(crate) fn identify_script(base: &str) -> String {
-    format!("#!ipxe\n:again\nchain --replace {base}/boot.ipxe?{IDENTITY} || sleep 2\ngoto again\n")
+/// Renders a script for an unknown client: it requests a script again, with its hardware address, UUID and
+/// architecture. It asks `base`, else the `others`.
+pub(crate) fn identify_script(base: &str, others: &[SocketAddrV4]) -> String {
+    let others = ask_others(others, &format!("?{IDENTITY}"));
+    format!("#!ipxe\n:again\nchain --replace {base}/boot.ipxe?{IDENTITY} ||\n{others}sleep 2\ngoto again\n")
+}
+
+/// Makes a client run `script` only if none of the `others` sends one.
+pub(super) fn only_as_last_resort(script: &str, others: &[SocketAddrV4]) -> String {
+    script.replacen('\n', &format!("\n{}", ask_others(others, "")), 1)
 }
 
 /// Makes an iPXE for arm64 leave `script`, and request its own from `base`. Other clients save that request.
@@ -448,10 +480,44 @@ mod tests {
         assert_eq!(pauses.into_iter().collect::<Vec<_>>(), (8..=16).collect::<Vec<_>>());
     }
 
+    /// Returns the hosts from which a script requests another one, in order.
+    fn asked(text: &str) -> Vec<&str> {
+        let urls = text.lines().filter(|line| line.starts_with("chain "));
+        urls.map(|line| line.split('/').nth(2).unwrap()).collect()
+    }
+
     #[test]
     fn a_client_asks_again_while_there_is_no_release() {
-        let text = wait_script("no release here yet", 2, "http://10.77.0.1:8080");
+        let text = wait_script("no release here yet", 2, "http://10.77.0.1:8080", &[]);
         assert!(text.contains("chain --replace http://10.77.0.1:8080/boot.ipxe || goto again\n"), "{text}");
+    }
+
+    #[test]
+    fn no_script_depends_on_its_author_alone() {
+        let others = make(2).peers;
+        let waiting = wait_script("no kernel", 2, "http://author", &others);
+        assert_eq!(asked(&waiting), ["10.77.0.1:80", "10.77.0.2:80", "author"]);
+        let identifying = identify_script("http://author", &others);
+        assert_eq!(asked(&identifying), ["author", "10.77.0.1:80", "10.77.0.2:80"]);
+        assert_eq!(identifying.matches(&format!("?{IDENTITY} ||\n")).count(), 3, "{identifying}");
+        let referring = only_as_last_resort("#!ipxe\nboot\n", &others);
+        assert_eq!(asked(&referring), ["10.77.0.1:80", "10.77.0.2:80"]);
+        assert!(referring.starts_with("#!ipxe\nchain ") && referring.ends_with(" ||\nboot\n"), "{referring}");
+    }
+
+    #[test]
+    fn an_author_that_has_stepped_back_is_last_and_no_rack_mate() {
+        let author = SocketAddrV4::new([10, 77, 0, 99].into(), 80);
+        for (count, mates, expected, expected_mates) in [
+            (0, 0, &[99][..], 0),
+            (2, 2, &[1, 2, 99], 2),
+            (5, 0, &[1, 2, 3, 5, 99], 0),
+            (5, 4, &[1, 2, 3, 5, 99], 3),
+        ] {
+            let (peers, mates) = with_author_last((make(count).peers, mates), author);
+            let peers: Vec<u8> = peers.iter().map(|peer| peer.ip().octets()[3]).collect();
+            assert_eq!((peers.as_slice(), mates), (expected, expected_mates));
+        }
     }
 
     #[test]

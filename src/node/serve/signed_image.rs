@@ -42,13 +42,20 @@ impl NodeFiles {
         if self.foreign_boot(name.as_deref(), mac).await.is_some() {
             return self.loader(UNSIGNED).await;
         }
-        let known = self.release_of(name.as_deref(), mac).or_else(|| self.releases.own.get());
-        let known = known.ok_or(FileError::NotHeld)?;
+        let known = self.release_of(name.as_deref(), mac).filter(|known| self.can_send_image(known));
+        let known = known.or_else(|| self.releases.own.get()).ok_or(FileError::NotHeld)?;
         let Some(image) = secure_boot::loader(&known.release, SIGNED_IMAGE) else {
             return self.loader(UNSIGNED).await;
         };
         self.events.emit(Event::SignedImageChosen { client, release: known.id.to_string() });
         self.boot_blob(image)
+    }
+
+    /// Whether the signed image of a release, if it has one, is here or on its way. Firmware asks no other node.
+    fn can_send_image(&self, known: &KnownRelease) -> bool {
+        let Some(image) = secure_boot::loader(&known.release, SIGNED_IMAGE) else { return true };
+        let is_healthy = self.fitness.read(|fitness| fitness.faults.is_empty());
+        self.store.blob(&image.blob).is_some_and(|blob| blob.is_complete() || is_healthy)
     }
 
     /// Returns the name in the configuration and the hardware address of the machine at `client`.

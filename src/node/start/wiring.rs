@@ -37,6 +37,8 @@ use crate::own::next_boot::BootPlanner;
 use crate::own::sources::RootSources;
 use crate::peers::announce::Announcer;
 use crate::peers::boot_logs::{BootLogs, Kept};
+use crate::peers::faults::writer::FaultWriter;
+use crate::peers::fitness::FitnessCheck;
 use crate::peers::hardware::Inventory;
 use crate::peers::hardware::local::Local;
 use crate::peers::heads::{HeadWriter, HeadsLock};
@@ -54,13 +56,15 @@ use crate::serve::boot::BootServices;
 use crate::serve::files::NodeFiles;
 use crate::serve::missing_files::MissingFiles;
 use crate::serve::own_files::OwnFiles;
+use crate::serve::own_files::survey::FilesSurvey;
 use crate::serve::services::{Bounds, Http};
 use crate::serve::signed_image::SignedBoots;
 use crate::serve::sockets::SocketRole;
 use crate::serve::steps::BootSteps;
 use crate::subjects::{
-    FabricWriters, ForeignReleases, Link, NeighbourWriters, ObservedWriters, Options, ReachWriters, Readers,
-    SearchWriters, ServeWriters, Shared, Storage, UefiFiles, Writer, Writers, requests,
+    FabricWriters, FitnessWriters, ForeignReleases, Link, NeighbourWriters, ObservedWriters, Options,
+    ReachWriters, Readers, SearchWriters, ServeWriters, Shared, Storage, UefiFiles, Writer, Writers,
+    requests,
 };
 use crate::supervisor::Supervisor;
 use crate::transfer::bulk::StoredRuns;
@@ -88,6 +92,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
 
     wiring.tasks.spawn(hardware);
     let fleet = wiring.start_observing(write.observed, inventory.clone(), boot_logs.clone());
+    wiring.start_fitness(write.fitness, startup.own_files.clone());
     let views = Views { fleet, inventory, boot_logs };
     let (boot, server) =
         wiring.start_serving(write.serve, &mut startup, views.clone(), http, &bounds, &stop)?;
@@ -233,6 +238,44 @@ impl Wiring {
         )))
     }
 
+    /// Starts the tasks that decide whether this node serves, and publish its faults. No service may run before this.
+    fn start_fitness(
+        &mut self,
+        FitnessWriters { fitness, own_files }: FitnessWriters,
+        own: Option<OwnFiles>,
+    ) {
+        let read = &self.read;
+        let found = [&read.room_fault, &read.damage_fault, &read.speed_fault, &read.clone_fault];
+        let check = FitnessCheck {
+            options: Arc::clone(&self.options),
+            swarm: self.swarm.clone(),
+            events: self.events.clone(),
+            heads: read.heads.clone(),
+            refused: read.refused.clone(),
+            refused_by: read.refused_by.clone(),
+            connected: read.connected.clone(),
+            obstacles: read.obstacles.clone(),
+            found: found.map(Clone::clone),
+            services: read.services.clone(),
+            members: read.members.clone(),
+            faults_received: read.faults_received.clone(),
+            fitness,
+            has_stepped_back: false,
+        };
+        check.set_first_value();
+        self.tasks.spawn(check);
+        self.tasks.spawn(FaultWriter {
+            options: Arc::clone(&self.options),
+            swarm: self.swarm.clone(),
+            fitness: read.fitness.clone(),
+            own_files: read.own_files.clone(),
+            services: read.services.clone(),
+        });
+        if let Some(own) = own {
+            self.tasks.spawn(FilesSurvey { own, releases: read.releases(), own_files });
+        }
+    }
+
     /// Starts the HTTP service, and prepares the other boot services.
     fn start_serving(
         &mut self,
@@ -266,6 +309,7 @@ impl Wiring {
             releases: read.releases(),
             members: read.members.clone(),
             services: read.services.clone(),
+            fitness: read.fitness.clone(),
             boots: read.boots.clone(),
             events: events.clone(),
         };
@@ -297,6 +341,7 @@ impl Wiring {
             link: read.link.clone(),
             settings: read.settings.clone(),
             members: read.members.clone(),
+            fitness: read.fitness.clone(),
             services,
             inherited: std::mem::take(&mut startup.leases),
             started: None,
@@ -365,7 +410,7 @@ impl Wiring {
             me,
             services,
             offer,
-            obstacles: read.obstacles.clone(),
+            fitness: read.fitness.clone(),
         });
         self.tasks.spawn(IdentityWriter { key, options: Arc::clone(&self.options), swarm: swarm.clone() });
     }
@@ -533,6 +578,7 @@ impl Wiring {
             foreign: self.read.foreign.clone(),
             share: self.read.share.clone(),
             obstacles: self.read.obstacles.clone(),
+            fitness: self.read.fitness.clone(),
             boots: self.read.boots.clone(),
         }
     }

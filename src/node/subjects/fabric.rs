@@ -16,7 +16,7 @@ use model::{arch, secure_boot};
 use rollout::{Knowledge, Progress, Reports, Rollout, Step};
 use serde::{Deserialize, Serialize};
 
-use super::{Reader, Shared};
+use super::{FaultKind, Reader, Shared, Symptom};
 
 /// Error for queries about images before the settings have arrived.
 pub(crate) const NOT_KNOWN: &str = "the fabric's settings are not known yet: try again";
@@ -49,12 +49,23 @@ pub enum Obstacle {
     Isolation,
     /// Small packets arrive, but none of this size.
     Mtu(u32),
+    /// Another server answers on this port, which is that of its HTTP service.
+    PortTaken(u16),
 }
 
 impl Obstacle {
     /// Whether it stops a machine that boots from the neighbour. Firmware uses no large packets.
     pub(crate) fn stops_boots(&self) -> bool {
-        !matches!(self, Self::Mtu(_))
+        self.kind().is_some()
+    }
+
+    /// Returns the neighbour's fault, if it stops boots.
+    pub(crate) fn kind(&self) -> Option<FaultKind> {
+        match self {
+            Self::Firewall { .. } | Self::Isolation => Some(FaultKind::Blocked),
+            Self::PortTaken(_) => Some(FaultKind::PortTaken),
+            Self::Mtu(_) => None,
+        }
     }
 
     /// Says what the node `tester` has found.
@@ -67,12 +78,34 @@ impl Obstacle {
             }
             Self::Isolation => format!("no frames pass between it and {tester}"),
             Self::Mtu(bytes) => format!("packets of {bytes} bytes from {tester} do not arrive"),
+            Self::PortTaken(port) => format!("another server answers {tester} on {port}/tcp"),
         }
     }
 }
 
-/// The nodes that cannot be reached, each with the name of the other node and the obstacle.
-pub(crate) type Obstacles = BTreeMap<NodeId, (String, Obstacle)>;
+/// An obstacle, and who has found it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Blockage {
+    pub(crate) obstacle: Obstacle,
+    /// The names of some nodes that have found it.
+    pub(crate) witnesses: Vec<String>,
+    /// Whether enough nodes have found it to take the node out of service.
+    pub(crate) is_confirmed: bool,
+}
+
+impl Blockage {
+    pub(crate) fn describe(&self) -> String {
+        self.obstacle.describe(&self.witnesses.join(" and "))
+    }
+
+    /// Returns the node's fault, if the obstacle stops boots.
+    pub(crate) fn symptom(&self) -> Option<Symptom> {
+        Some(Symptom { kind: self.obstacle.kind()?, detail: self.describe() })
+    }
+}
+
+/// The nodes that cannot be reached.
+pub(crate) type Obstacles = BTreeMap<NodeId, Blockage>;
 
 /// What this node has seen happen.
 #[derive(Debug, Clone, Default)]

@@ -2,7 +2,33 @@
 
 use std::net::Ipv4Addr;
 
+use model::units::human_bytes;
+use pxe::dhcp::Standing;
 use serde::{Deserialize, Serialize};
+
+/// How many nodes must agree before their word takes another one out of service.
+pub(crate) const WITNESSES: usize = 2;
+
+/// Whether this node boots machines, and what it has found wrong with itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Fitness {
+    pub(crate) standing: Standing,
+    pub(crate) faults: Vec<Fault>,
+    pub(crate) is_revoked: bool,
+}
+
+impl Default for Fitness {
+    fn default() -> Self {
+        Self { standing: Standing::Serving, faults: Vec::new(), is_revoked: false }
+    }
+}
+
+impl Fitness {
+    /// Whether the node has not stepped back.
+    pub(crate) fn serves(&self) -> bool {
+        self.standing == Standing::Serving
+    }
+}
 
 /// Something that a node has found wrong with itself. Nodes send it to each other: add variants at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,4 +62,154 @@ pub enum Fault {
         /// The address of that node.
         other: Ipv4Addr,
     },
+    /// A node of another fabric answers DHCP on its switch.
+    OtherFabric {
+        /// The address of that node.
+        server: Ipv4Addr,
+    },
+}
+
+impl Fault {
+    pub(crate) fn kind(&self) -> FaultKind {
+        match self {
+            Self::StoreFull => FaultKind::StoreFull,
+            Self::NoMemory => FaultKind::NoMemory,
+            Self::Damaged { .. } => FaultKind::Damaged,
+            Self::Repaired { .. } => FaultKind::Repaired,
+            Self::Slow { .. } => FaultKind::Slow,
+            Self::SameMac { .. } => FaultKind::SameMac,
+            Self::SameKey { .. } => FaultKind::SameKey,
+            Self::OtherFabric { .. } => FaultKind::OtherFabric,
+        }
+    }
+
+    pub(crate) fn symptom(&self) -> Symptom {
+        let detail = match self {
+            Self::StoreFull => "its store has no room for the kernel of an image in use".to_owned(),
+            Self::NoMemory => "it has too little free memory for the kernel of an image in use".to_owned(),
+            Self::Damaged { chunks } => format!("damaged chunks that no node has replaced: {chunks}"),
+            Self::Repaired { chunks } => format!("chunks that it has replaced: {chunks}"),
+            Self::Slow { bytes_per_second } => format!("it sends {}/s", human_bytes(*bytes_per_second)),
+            Self::SameMac { other } => format!("the node at {other} has the same hardware address"),
+            Self::SameKey { other } => format!("the node at {other} has the same node key"),
+            Self::OtherFabric { server } => format!("{server} answers DHCP for another fabric"),
+        };
+        Symptom { kind: self.kind(), detail }
+    }
+}
+
+/// The kinds of faults, whoever finds them. The worst come first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FaultKind {
+    /// An operator has revoked the node, and it still runs.
+    Revoked,
+    /// A neighbour cannot reach its ports.
+    Blocked,
+    /// Another server answers on its HTTP port.
+    PortTaken,
+    /// See [`Fault::SameKey`].
+    SameKey,
+    /// See [`Fault::SameMac`].
+    SameMac,
+    /// See [`Fault::StoreFull`].
+    StoreFull,
+    /// See [`Fault::NoMemory`].
+    NoMemory,
+    /// See [`Fault::Damaged`].
+    Damaged,
+    /// See [`Fault::Slow`].
+    Slow,
+    /// See [`Fault::OtherFabric`].
+    OtherFabric,
+    /// Machines get other files from its `up --files` than from other nodes.
+    FilesDiffer,
+    /// See [`Fault::Repaired`].
+    Repaired,
+}
+
+impl FaultKind {
+    /// All kinds, in order.
+    pub const ALL: [Self; 12] = [
+        Self::Revoked,
+        Self::Blocked,
+        Self::PortTaken,
+        Self::SameKey,
+        Self::SameMac,
+        Self::StoreFull,
+        Self::NoMemory,
+        Self::Damaged,
+        Self::Slow,
+        Self::OtherFabric,
+        Self::FilesDiffer,
+        Self::Repaired,
+    ];
+
+    /// Returns the name in JSON, events and metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Revoked => "revoked",
+            Self::Blocked => "blocked",
+            Self::PortTaken => "port-taken",
+            Self::SameKey => "same-key",
+            Self::SameMac => "same-mac",
+            Self::StoreFull => "store-full",
+            Self::NoMemory => "no-memory",
+            Self::Damaged => "damaged",
+            Self::Slow => "slow",
+            Self::OtherFabric => "other-fabric",
+            Self::FilesDiffer => "files-differ",
+            Self::Repaired => "repaired",
+        }
+    }
+
+    pub(crate) fn harm(self) -> Harm {
+        match self {
+            Self::Revoked | Self::Blocked | Self::PortTaken => Harm::Unreachable,
+            Self::SameKey | Self::SameMac | Self::StoreFull | Self::NoMemory | Self::Damaged | Self::Slow => {
+                Harm::Impaired
+            }
+            Self::OtherFabric | Self::FilesDiffer | Self::Repaired => Harm::None,
+        }
+    }
+}
+
+/// What a node's faults do to the machines that boot from it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Harm {
+    None,
+    /// They boot late, or its script sends them to other nodes.
+    Impaired,
+    /// They do not get its script.
+    Unreachable,
+}
+
+impl Harm {
+    /// Returns the worst harm of these faults.
+    pub(crate) fn of(kinds: impl IntoIterator<Item = FaultKind>) -> Self {
+        kinds.into_iter().map(FaultKind::harm).max().unwrap_or(Self::None)
+    }
+}
+
+/// A fault as people see it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Symptom {
+    /// Its kind.
+    pub kind: FaultKind,
+    /// What was found.
+    pub detail: String,
+}
+
+impl Symptom {
+    pub(crate) fn revoked() -> Self {
+        Self { kind: FaultKind::Revoked, detail: "its membership was revoked".to_owned() }
+    }
+}
+
+/// A summary of a node's `up --files`. Nodes send it to each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FilesSummary {
+    /// Equal on nodes with the same files.
+    pub(crate) digest: u64,
+    /// Whether one of them has the name of a loader of an image.
+    pub(crate) replaces_loader: bool,
 }

@@ -267,6 +267,17 @@ impl AdmissionControl {
         Ok((reply, guard))
     }
 
+    /// Returns the signed head that has ended the `membership` which `node` has shown.
+    pub(crate) fn withdrawal_of(&self, membership: &[u8], node: NodeId) -> Option<Vec<u8>> {
+        let state = self.state.lock();
+        state.heads.read(|heads| heads.withdrawal_of(membership, node).map(|bytes| bytes.to_vec()))
+    }
+
+    /// Merges the signed head with which a listener proves its refusal.
+    pub(crate) fn merge_withdrawal(&self, withdrawal: Vec<u8>) {
+        self.state.lock().merge_all([&Some(withdrawal)]);
+    }
+
     /// Handles the listener's reply and returns the dialler's.
     pub(crate) fn close(
         self: &Arc<Self>,

@@ -144,6 +144,20 @@ async fn a_stranger_is_refused_and_listed() {
 }
 
 #[tokio::test]
+async fn a_member_that_missed_its_withdrawal_gets_the_signed_head_and_then_asks_for_admission() {
+    let (ann, keys, memberships) = two_members();
+    let member = Node::new(&ann, &keys[0], &memberships);
+    let revoked = Node::new(&ann, &keys[1], &memberships);
+    member.merge(&membership(&ann, "b", None, 2));
+    assert!(connect(&revoked, &member).await.0.is_err());
+    assert!(!revoked.control.admits(revoked.id()));
+    assert!(connect(&revoked, &member).await.0.is_err());
+    assert_eq!(member.control.waiting(Instant::now()).len(), 1);
+    let stranger = NodeKey::generate().node_id();
+    assert_eq!(member.control.withdrawal_of(&memberships[1], stranger), None, "it is not for other nodes");
+}
+
+#[tokio::test]
 async fn a_withdrawn_member_is_refused_and_its_token_is_revoked_at_once() {
     let (ann, keys, memberships) = two_members();
     let (one, two) = (Node::new(&ann, &keys[0], &memberships), Node::new(&ann, &keys[1], &memberships));

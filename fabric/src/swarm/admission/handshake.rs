@@ -7,6 +7,9 @@
 //!    ── Reply ────────────────────►        likewise
 //! ```
 //!
+//! A listener that refuses a withdrawn membership then sends the signed withdrawal, so that the dialler need not trust
+//! its word. Release 0.2.0 neither sends nor reads that message.
+//!
 //! Each message is its length (16 bit, big endian) and its body in the crate's encoding. The caller sets the deadline.
 
 use std::io;
@@ -51,6 +54,11 @@ pub(crate) async fn dial(
 ) -> Result<ConnectionGuard, HandshakeError> {
     write(io, &control.credentials(remote.node)).await?;
     let answer: Reply = read(io).await?;
+    if matches!(answer, Reply::Refused { why: Refusal::Withdrawn, .. })
+        && let Ok(withdrawal) = read(io).await
+    {
+        control.merge_withdrawal(withdrawal);
+    }
     let refused = matches!(answer, Reply::Refused { .. });
     let (closing, outcome) = control.close(remote, answer, Instant::now())?;
     if let Some(closing) = closing {
@@ -66,6 +74,7 @@ pub(crate) async fn listen(
     io: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> Result<ConnectionGuard, HandshakeError> {
     let credentials: Credentials = read(io).await?;
+    let shown = credentials.mine.clone();
     let (reply, guard) = control.answer(remote, credentials, Instant::now())?;
     write(io, &reply).await?;
     match (reply, guard) {
@@ -74,7 +83,15 @@ pub(crate) async fn listen(
             control.closed(remote, closing, Instant::now()).map_err(HandshakeError::Refused)?;
             Ok(guard)
         }
-        (Reply::Refused { why, .. }, _) => Err(HandshakeError::NotMember(why)),
+        (Reply::Refused { why, .. }, _) => {
+            if why == Refusal::Withdrawn
+                && let Some(withdrawal) = shown.and_then(|shown| control.withdrawal_of(&shown, remote.node))
+            {
+                // Fails if the dialler has closed the connection.
+                let _ = write(io, &withdrawal).await;
+            }
+            Err(HandshakeError::NotMember(why))
+        }
         (Reply::Accepted(_), None) => Err(HandshakeError::NotMember(Refusal::NotAdmitted)),
     }
 }

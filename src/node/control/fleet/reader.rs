@@ -30,6 +30,7 @@ use crate::fleet::Time;
 use crate::fleet::explain::is_plain;
 use crate::fleet::facts::{DhcpFacts, Facts, MachineFacts, Notice};
 use crate::peers::boot_logs::BootLogs;
+use crate::peers::faults::symptoms::Symptoms;
 use crate::peers::hardware::Inventory;
 use crate::peers::machine_states::KnownState;
 use crate::peers::{identities, rollouts};
@@ -57,8 +58,9 @@ impl Observer for FleetReader {
         let (states, dhcp, reader) = (self.status.states().await, self.dhcp().await, self.clone());
         let identities = identities::all(&self.status.catalog.swarm).await;
         let orders = pending(&self.status.catalog.swarm).await;
-        let facts =
-            tokio::task::spawn_blocking(move || reader.collect(&states, &identities, &orders, dhcp)).await;
+        let symptoms = self.status.symptoms().await;
+        let collect = move || reader.collect(&states, &identities, &orders, &symptoms, dhcp);
+        let facts = tokio::task::spawn_blocking(collect).await;
         facts.unwrap_or_default()
     }
 
@@ -98,7 +100,8 @@ impl FleetReader {
         };
         let settings = self.status.catalog.settings.get();
         DhcpFacts {
-            no_responder: !services.serves_boot && !self.status.members.get().iter().any(|it| it.info.boots),
+            no_responder: !self.status.serves_boot()
+                && !self.status.members.get().iter().any(|it| it.info.boots),
             listed_only: settings.is_some_and(|settings| !settings.configuration.allows_strangers()),
             pool_full: state.is_some_and(|state| state.pool_size > 0 && state.pool_held >= state.pool_size),
             proxy: state.is_some_and(|state| state.acting == Mode::Proxy),
@@ -110,6 +113,7 @@ impl FleetReader {
         states: &BTreeMap<Mac, KnownState>,
         identities: &BTreeMap<NodeId, Identity>,
         orders: &Orders,
+        symptoms: &Symptoms,
         dhcp: DhcpFacts,
     ) -> Facts {
         let StatusReader { options, catalog, members, .. } = &*self.status;
@@ -125,11 +129,12 @@ impl FleetReader {
             let mut machine = machine(status, mac.and_then(|mac| states.get(&mac)));
             if let Some(node) = mac.and_then(|mac| by_mac.get(&mac)) {
                 machine.rack = if is_rack(&node.rack) { node.rack.clone() } else { String::new() };
-                machine.obstacle = obstacles.get(&node.node).map(|(by, it)| (it.clone(), it.describe(by)));
+                machine.obstacle = obstacles.get(&node.node).map(|it| (it.obstacle.clone(), it.describe()));
                 machine.key_problem =
                     identities.get(&node.node).map(|it| it.problem.clone()).unwrap_or_default();
             }
             machine.lacks_holders = machine.lazy.is_cached && is_scarce;
+            machine.faults = mac.and_then(|mac| symptoms.get(&mac)).cloned().unwrap_or_default();
             machine.offline_for = mac.and_then(|mac| left.get(&mac)).map(|at| at.elapsed().as_secs());
             machine
         };

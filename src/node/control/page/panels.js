@@ -46,8 +46,9 @@ function nameButton(text, key, action) {
  * @param {string} chosen the state that the map shows
  * @param {Go} go
  */
-export function showSummary({ fabric, sentence, counts }, chosen, go) {
-  const needy = NEEDS_PERSON.reduce((sum, state) => sum + (counts[state] ?? 0), 0);
+export function showSummary({ fabric, sentence, counts, problems }, chosen, go) {
+  const operators = problems.reduce((sum, { state, count }) => sum + (state === 'operator' ? count : 0), 0);
+  const needy = NEEDS_PERSON.reduce((sum, state) => sum + (counts[state] ?? 0), operators);
   document.title = `${needy > 0 ? `(${needy}) ` : ''}${fabric} · bootfabric`;
   byId('fabric').textContent = fabric;
   const end = sentence.includes(';') ? sentence.indexOf(';') + 1 : sentence.length;

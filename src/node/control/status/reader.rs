@@ -20,12 +20,13 @@ use super::{
 use crate::content::choice::Catalog;
 use crate::content::holders::{self, FOREIGN_FILES};
 use crate::content::images::{KEEPERS, keepers};
-use crate::peers::identities;
+use crate::peers::faults::symptoms::{self, Symptoms};
 use crate::peers::machine_states::{self, KnownState, MachineState};
+use crate::peers::{faults, identities};
 use crate::subjects::boots::Boots;
 use crate::subjects::{
-    ActiveSettings, ForeignReleases, KnownRelease, Link, Member, NotAdmitted, Obstacles, Options, Reader,
-    Releases, Services, Shared, online,
+    ActiveSettings, Fitness, ForeignReleases, KnownRelease, Link, Member, NotAdmitted, Obstacles, Options,
+    Reader, Releases, Services, Shared, Symptom, online,
 };
 
 /// Reads all that the status shows.
@@ -42,6 +43,7 @@ pub(crate) struct StatusReader {
     pub(crate) services: Reader<Services>,
     pub(crate) share: Reader<Option<(BlobId, ShareReport)>>,
     pub(crate) obstacles: Reader<Obstacles>,
+    pub(crate) fitness: Reader<Fitness>,
     pub(crate) boots: Reader<Boots>,
 }
 
@@ -57,7 +59,29 @@ impl StatusReader {
             }
         }
         identities::add_to_status(&mut json, &self.catalog.swarm).await;
+        let symptoms = self.symptoms().await;
+        for (number, machine) in status.machines.iter().enumerate() {
+            if let Some(found) = machine.mac.parse().ok().and_then(|mac: Mac| symptoms.get(&mac)) {
+                json["machines"][number]["faults"] = found.iter().map(|it| it.kind.name()).collect();
+            }
+        }
         json
+    }
+
+    /// Whether this node's services have started, and it has not stepped back.
+    pub(crate) fn serves_boot(&self) -> bool {
+        self.services.read(|services| services.serves_boot) && self.fitness.read(Fitness::serves)
+    }
+
+    /// Returns the faults of all machines.
+    pub(crate) async fn symptoms(&self) -> Symptoms {
+        let swarm = &self.catalog.swarm;
+        let reports = faults::reports(swarm).await;
+        let mut all = symptoms::by_machine(&swarm.members(), &reports, &self.obstacles.get());
+        if let Some(own) = self.options.mac.filter(|_| self.fitness.read(|fitness| fitness.is_revoked)) {
+            all.entry(own).or_default().insert(0, Symptom::revoked());
+        }
+        all
     }
 
     async fn status(&self, members: &[Member]) -> Status {
@@ -90,8 +114,6 @@ impl StatusReader {
         });
         let (address, release) = (options.address.addr(), self.releases.own.get());
         let nodes = members.iter().map(|member| member.info.address).chain([address]).collect();
-        let is_blocked =
-            self.obstacles.read(|all| all.get(&options.node).is_some_and(|(_, it)| it.stops_boots()));
         Status {
             node: options.node.0,
             name: options.name.clone(),
@@ -99,7 +121,7 @@ impl StatusReader {
             mac: options.hardware_address().to_owned(),
             address: Some(address),
             version: env!("CARGO_PKG_VERSION").into(),
-            serves_boot: services.serves_boot && !is_blocked,
+            serves_boot: self.serves_boot(),
             private: options.private,
             refused: self.refused.get().map(|refused| format!("{refused}; {}", refused.remedy())),
             release: release.as_deref().map(|KnownRelease { id, release }| ReleaseStatus {

@@ -1,4 +1,4 @@
-//! Tests the way to another node's ports. No test makes a request, so none shows up in its events.
+//! Tests the way to another node's ports. No test shows up in its events.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,6 +17,11 @@ const UNACKNOWLEDGED_MS: u32 = 3000;
 /// The IPv4 and TCP headers of a segment, with timestamps.
 const HEADERS: u32 = 52;
 
+/// A request that a node of every release refuses with a short text, and without an event.
+const NO_BLOB: &[u8] = b"GET /blob/none HTTP/1.1\r\nHost: bootfabric\r\nConnection: close\r\n\r\n";
+/// Most bytes of the answer that are read. A node's is shorter.
+const MAX_ANSWER: u64 = 1024;
+
 async fn connect(to: SocketAddr) -> Option<TcpStream> {
     timeout(ANSWER_TIMEOUT, TcpStream::connect(to)).await.ok()?.ok()
 }
@@ -24,6 +29,26 @@ async fn connect(to: SocketAddr) -> Option<TcpStream> {
 /// Whether a TCP port accepts a connection.
 pub(super) async fn accepts(to: SocketAddr) -> bool {
     connect(to).await.is_some()
+}
+
+/// Whether a server that is no node answers on an HTTP port. No answer proves nothing: the node may be busy.
+pub(super) async fn is_other_server(to: SocketAddr) -> bool {
+    let Some(mut stream) = connect(to).await else { return false };
+    let mut answer = Vec::new();
+    let ask = async {
+        stream.write_all(NO_BLOB).await?;
+        stream.take(MAX_ANSWER).read_to_end(&mut answer).await
+    };
+    // Another server may keep the connection open, or reset it. What it has sent by then decides.
+    let _ = timeout(ANSWER_TIMEOUT, ask).await;
+    !answer.is_empty() && !is_refusal_of_node(&String::from_utf8_lossy(&answer))
+}
+
+/// Whether `answer` is a node's refusal, whose text begins with its status: `404 Not Found: no file …`.
+fn is_refusal_of_node(answer: &str) -> bool {
+    let Some((head, text)) = answer.split_once("\r\n\r\n") else { return false };
+    let status = head.lines().next().and_then(|line| line.strip_prefix("HTTP/1.1 "));
+    status.is_some_and(|status| text.starts_with(&format!("{status}: ")))
 }
 
 /// Whether a UDP port answers a [ping](pxe::ping).
@@ -58,4 +83,33 @@ pub(crate) async fn send_full_packet(to: SocketAddr) -> Option<FullPacket> {
     let longest = 2 * Duration::from_millis(UNACKNOWLEDGED_MS.into());
     let is_lost = matches!(timeout(longest, stream.read_u8()).await, Ok(Err(error)) if error.kind() == ErrorKind::TimedOut);
     Some(FullPacket { bytes: segment + HEADERS, has_arrived: !is_lost })
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_an_answer_that_no_node_gives_means_another_server() {
+        for (answer, is_other) in [
+            ("HTTP/1.1 404 Not Found\r\nContent-Length: 22\r\n\r\n404 Not Found: no file", false),
+            ("HTTP/1.1 403 Forbidden\r\n\r\n403 Forbidden: this fabric is private", false),
+            ("", false),
+            ("HTTP/1.1 404 Not Found\r\n\r\n404 page not found", true),
+            ("HTTP/1.0 404 File not found\r\n\r\n<!DOCTYPE HTML>", true),
+            ("HTTP/1.1 200 OK\r\n\r\n", true),
+            ("SSH-2.0-OpenSSH\r\n", true),
+        ] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let serve = async {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                stream.read_exact(&mut [0; NO_BLOB.len()]).await.unwrap();
+                stream.write_all(answer.as_bytes()).await.unwrap();
+            };
+            let (found, ()) = tokio::join!(is_other_server(listener.local_addr().unwrap()), serve);
+            assert_eq!(found, is_other, "{answer}");
+        }
+    }
 }

@@ -75,6 +75,11 @@ impl Tests {
         if self.obstacle.is_some() { REPORTED_PAUSE } else { CONFIRM_PAUSE }
     }
 
+    /// Whether the last test has passed.
+    pub(super) fn has_passed(&self) -> bool {
+        self.passes > 0
+    }
+
     /// Returns to short pauses.
     pub(super) fn hurry(&mut self) {
         self.passes = 0;

@@ -1,0 +1,75 @@
+//! The words for each fault of a node: its note, its likely cause, and the remedy.
+
+use super::facts::FaultKind;
+
+/// Returns the [note](super::Machine::note) of a machine whose worst fault this is.
+pub(super) fn note(kind: FaultKind) -> &'static str {
+    match kind {
+        FaultKind::Revoked => "stayed on with a revoked key",
+        FaultKind::Blocked => "could not boot others because of a firewall",
+        FaultKind::PortTaken => "could not boot others because another server has the HTTP port",
+        FaultKind::SameKey => "shared a node key with another machine",
+        FaultKind::SameMac => "shared a hardware address with another machine",
+        FaultKind::StoreFull => "could not store a kernel because the store is full",
+        FaultKind::NoMemory => "could not store a kernel for lack of memory",
+        FaultKind::Damaged => "found damaged data in the store",
+        FaultKind::Slow => "sent much more slowly than other nodes",
+        FaultKind::OtherFabric => "saw another fabric on the switch",
+        FaultKind::FilesDiffer => "served other boot files than other nodes",
+        FaultKind::Repaired => "repaired damaged data in the store",
+    }
+}
+
+/// Returns the likely cause of a fault, and its remedy.
+pub(super) fn cause(kind: FaultKind) -> (&'static str, &'static str) {
+    match kind {
+        FaultKind::Revoked => (
+            "An operator has revoked its membership, and it is still on.",
+            "Switch it off. Admit it again only if the machine can be trusted.",
+        ),
+        FaultKind::Blocked => (
+            "An access list on a switch or a router blocks the node's ports.",
+            "Allow them between all machines (docs/guide/networks.md).",
+        ),
+        FaultKind::PortTaken => (
+            "A rule on the machine sends the node's HTTP port to another server, as `hostPort: 80` of Kubernetes does.",
+            "Find the rule with `nft list ruleset`, and give that server another port or address.",
+        ),
+        FaultKind::SameKey => (
+            "Its disk, or the node's directory, is a copy of another machine's.",
+            "Switch the copy off, and boot or install it from the network, so that it gets its own key.",
+        ),
+        FaultKind::SameMac => (
+            "Two machines have the same hardware address, as copies of a virtual machine do.",
+            "Give one of them another address, and reboot it.",
+        ),
+        FaultKind::StoreFull => (
+            "The file system of its store is full.",
+            "Free space there, or use fewer images. The node then fetches the kernel by itself.",
+        ),
+        FaultKind::NoMemory => (
+            "Its store is in memory, and programs use the rest.",
+            "Free memory, or use fewer images. The node then fetches the kernel by itself.",
+        ),
+        FaultKind::Damaged => (
+            "Its disk or its memory has changed stored data, and no node has sent a good copy.",
+            "Run `bootfabric up` on a computer that has the image. Then check the machine's disk and memory.",
+        ),
+        FaultKind::Slow => (
+            "Its link is slow or loses packets, or the machine is overloaded.",
+            "Check the cable, the speed of the port (`ethtool`), and the machine's load.",
+        ),
+        FaultKind::OtherFabric => (
+            "A cable or a VLAN joins two fabrics, so machines may boot the wrong one.",
+            "Separate them, or set `strangers = \"no\"` in both (docs/guide/addresses.md).",
+        ),
+        FaultKind::FilesDiffer => (
+            "It runs `bootfabric up --files`, so what a machine loads depends on the node that answers.",
+            "Give all such nodes the same files. Put a loader of your own into the image with `image build --loader`.",
+        ),
+        FaultKind::Repaired => (
+            "Its disk or its memory has changed stored data. The node has fetched a good copy.",
+            "Check the machine's disk and memory.",
+        ),
+    }
+}

@@ -1,0 +1,116 @@
+//! The record in which a node says what is wrong with it and around it. A node with nothing to say writes none.
+//!
+//! [`writer`] publishes this node's record. [`symptoms`] combines all of them into the faults of each machine.
+
+pub(crate) mod symptoms;
+pub(crate) mod writer;
+
+use std::collections::BTreeMap;
+
+use fabric::codec::{self, CodecError};
+use fabric::id::NodeId;
+use fabric::swarm::{MemberInfo, Record, SwarmHandle};
+use linux::mac::Mac;
+
+use super::topic::FAULTS;
+use crate::subjects::{Fault, FilesSummary};
+
+/// Name of a report in errors.
+const REPORT: &str = "report of faults";
+/// Most revoked machines in a report, so that it fits a record. Other members report the rest.
+const MAX_REVOKED: usize = 16;
+
+/// The value of a record: the faults, the revoked machines, and the summary of the files.
+/// Each fault is encoded apart, so that a reader can skip a kind that it does not know.
+type Value = (Vec<Vec<u8>>, Vec<[u8; 6]>, Option<FilesSummary>);
+
+/// What a node says.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Report {
+    pub(crate) faults: Vec<Fault>,
+    /// The revoked machines that ask it for admission. They cannot write a record themselves.
+    pub(crate) revoked: Vec<Mac>,
+    /// Its `up --files`.
+    pub(crate) files: Option<FilesSummary>,
+}
+
+impl Report {
+    fn encode(&self) -> Result<Vec<u8>, CodecError> {
+        let faults =
+            self.faults.iter().map(|fault| codec::encode(REPORT, fault)).collect::<Result<_, _>>()?;
+        let value: Value = (faults, self.revoked.iter().map(|mac| mac.0).collect(), self.files);
+        codec::encode(REPORT, &value)
+    }
+
+    /// Returns `None` for the empty value, which withdraws a report.
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (faults, revoked, files): Value = codec::decode_prefix(REPORT, bytes).ok()?;
+        Some(Self {
+            faults: faults.iter().filter_map(|fault| codec::decode_prefix(REPORT, fault).ok()).collect(),
+            revoked: revoked.into_iter().take(MAX_REVOKED).map(Mac).collect(),
+            files,
+        })
+    }
+}
+
+/// The reports by author and hardware address. Clones share a key, so the author alone does not name the machine.
+#[derive(Debug, Default)]
+pub(crate) struct Reports(BTreeMap<NodeId, BTreeMap<Option<Mac>, Report>>);
+
+impl Reports {
+    fn new(records: &[Record]) -> Self {
+        let mut reports = Self::default();
+        for record in records {
+            if let Some(report) = Report::decode(&record.value) {
+                let mac = record.key.as_slice().try_into().ok().map(Mac);
+                reports.0.entry(record.author).or_default().insert(mac, report);
+            }
+        }
+        reports
+    }
+
+    /// Returns the report of a live node.
+    pub(crate) fn of(&self, node: &MemberInfo) -> Option<&Report> {
+        self.0.get(&node.node)?.get(&node.mac.map(Mac))
+    }
+}
+
+/// Returns the reports of all nodes, this one included.
+pub(crate) async fn reports(swarm: &SwarmHandle) -> Reports {
+    Reports::new(&swarm.records(FAULTS).await)
+}
+
+#[cfg(test)]
+mod tests {
+    use fabric::swarm::MAX_VALUE;
+
+    use super::*;
+
+    #[test]
+    fn the_largest_report_fits_a_record() {
+        let other = [10, 77, 0, 9].into();
+        let report = Report {
+            faults: vec![
+                Fault::StoreFull,
+                Fault::Damaged { chunks: u32::MAX },
+                Fault::Slow { bytes_per_second: u64::MAX },
+                Fault::SameKey { other },
+                Fault::OtherFabric { server: other },
+            ],
+            revoked: vec![Mac([255; 6]); MAX_REVOKED],
+            files: Some(FilesSummary { digest: u64::MAX, replaces_loader: true }),
+        };
+        let bytes = report.encode().unwrap();
+        assert!(bytes.len() <= MAX_VALUE, "{}", bytes.len());
+        assert_eq!(Report::decode(&bytes), Some(report));
+        assert_eq!(Report::decode(&[]), None);
+    }
+
+    #[test]
+    fn what_a_later_release_adds_hides_no_known_fault() {
+        let known = codec::encode(REPORT, &Fault::NoMemory).unwrap();
+        let value: Value = (vec![vec![99, 1, 2, 3], known], Vec::new(), None);
+        let bytes = codec::encode(REPORT, &(value, "a later field")).unwrap();
+        assert_eq!(Report::decode(&bytes).unwrap().faults, [Fault::NoMemory]);
+    }
+}

@@ -1,0 +1,147 @@
+//! Publishes this node's report of faults.
+//!
+//! [`FaultWriter`] reads `fitness`, `own_files` and `services`, and polls what the DHCP service and the admission have
+//! seen. It writes no subject.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fabric::swarm::{MAX_AGE, NewRecord, SwarmHandle, Waiting};
+use linux::mac::Mac;
+use operator::revoked::is_revoked;
+use tokio::time::sleep;
+
+use super::{FAULTS, MAX_REVOKED, Report, reports};
+use crate::peers::own_records;
+use crate::subjects::{Fault, FilesSummary, Fitness, Options, Reader, Services, any_change};
+use crate::supervisor::{OnFailure, Stops, Task};
+
+/// How often the node looks for other fabrics and revoked machines. Nodes look at different times, so the first one's
+/// report usually spares the others theirs.
+const POLL: Duration = Duration::from_secs(5);
+
+pub(crate) struct FaultWriter {
+    pub(crate) options: Arc<Options>,
+    pub(crate) swarm: SwarmHandle,
+    pub(crate) fitness: Reader<Fitness>,
+    pub(crate) own_files: Reader<Option<FilesSummary>>,
+    pub(crate) services: Reader<Services>,
+}
+
+impl Task for FaultWriter {
+    const NAME: &'static str = "faults";
+    const ON_FAILURE: OnFailure = OnFailure::Restart;
+    const STOPS: Stops = Stops::First;
+
+    async fn run(&mut self) -> anyhow::Result<()> {
+        loop {
+            self.publish().await?;
+            tokio::select! {
+                () = any_change([&mut self.fitness, &mut self.own_files]) => {}
+                () = sleep(POLL) => {}
+            }
+        }
+    }
+}
+
+impl FaultWriter {
+    /// Writes the record if the swarm has another one, which may be that of an earlier run.
+    async fn publish(&self) -> anyhow::Result<()> {
+        let reports = reports(&self.swarm).await;
+        let own = reports.0.get(&self.options.node).and_then(|all| all.get(&self.options.mac));
+        let published = own.cloned().unwrap_or_default();
+        let mut seen = Sightings { other_fabric: self.other_fabric().await, revoked: self.revoked() };
+        if seen != Sightings::default() {
+            for node in self.swarm.members().iter().filter(|it| it.node != self.options.node) {
+                let Some(report) = reports.of(node) else { continue };
+                let is_near = self.options.address.contains(&node.address);
+                let is_first = node.node < self.options.node;
+                seen.leave_to(&Reporter { report, is_near, is_first }, &published);
+            }
+        }
+        let mut faults = self.fitness.get().faults;
+        faults.extend(seen.other_fabric.map(|server| Fault::OtherFabric { server }));
+        seen.revoked.truncate(MAX_REVOKED);
+        let report = Report { faults, revoked: seen.revoked, files: self.own_files.get() };
+        if report == published {
+            return Ok(());
+        }
+        let key = self.options.mac.map(|mac| mac.0.to_vec()).unwrap_or_default();
+        let record = if report == Report::default() {
+            NewRecord { topic: FAULTS, key, value: Vec::new(), lifetime: Some(MAX_AGE) }
+        } else {
+            NewRecord { topic: FAULTS, key, value: report.encode()?, lifetime: None }
+        };
+        if let Err(error) = own_records::put(&self.swarm, self.options.mac, vec![record]).await {
+            tracing::warn!(%error, "cannot publish the faults of this node");
+        }
+        Ok(())
+    }
+
+    /// Returns the lowest address from which another fabric answers DHCP.
+    async fn other_fabric(&self) -> Option<Ipv4Addr> {
+        self.services.get().dhcp?.handle.other_fabrics().await.ok()?.into_iter().min()
+    }
+
+    /// Returns the revoked machines that ask this node for admission.
+    fn revoked(&self) -> Vec<Mac> {
+        let mut waiting: Vec<Waiting> = self.swarm.waiting();
+        self.swarm.heads(|heads| waiting.retain(|it| is_revoked(heads, it.node)));
+        waiting.iter().filter_map(|it| it.mac.map(Mac)).collect()
+    }
+}
+
+/// What many nodes may see at once, and only one needs to report.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Sightings {
+    other_fabric: Option<Ipv4Addr>,
+    revoked: Vec<Mac>,
+}
+
+/// Another node with a report.
+struct Reporter<'a> {
+    report: &'a Report,
+    /// Whether it is in this node's subnet.
+    is_near: bool,
+    /// Whether its id is lower. Of two nodes that report the same, that one continues.
+    is_first: bool,
+}
+
+impl Sightings {
+    /// Removes what the `other` node is to report. `published` is this node's current report.
+    fn leave_to(&mut self, other: &Reporter<'_>, published: &Report) {
+        let is_left =
+            |has: &dyn Fn(&Report) -> bool| has(other.report) && (other.is_first || !has(published));
+        let has_fabric =
+            |report: &Report| report.faults.iter().any(|it| matches!(it, Fault::OtherFabric { .. }));
+        if other.is_near && is_left(&has_fabric) {
+            self.other_fabric = None;
+        }
+        self.revoked.retain(|mac| !is_left(&|report| report.revoked.contains(mac)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_all_nodes_that_see_the_same_one_reports_it() {
+        let server = [10, 77, 0, 9].into();
+        let revoked = vec![Mac([2; 6])];
+        let seen = Sightings { other_fabric: Some(server), revoked: revoked.clone() };
+        let same = Report { faults: vec![Fault::OtherFabric { server }], revoked, files: None };
+        let nothing = Report::default();
+        let kept = |report, is_near, is_first, published| {
+            let mut left = seen.clone();
+            left.leave_to(&Reporter { report, is_near, is_first }, published);
+            (left.other_fabric.is_some(), !left.revoked.is_empty())
+        };
+        assert_eq!(kept(&nothing, true, true, &nothing), (true, true));
+        assert_eq!(kept(&same, true, false, &nothing), (false, false), "the other node was earlier");
+        assert_eq!(kept(&same, true, true, &same), (false, false));
+        assert_eq!(kept(&same, true, false, &same), (true, true), "the other node withdraws its report");
+        assert_eq!(kept(&same, false, true, &same), (true, false), "each subnet has its own switch");
+    }
+}

@@ -1,0 +1,151 @@
+//! Decides whether this node is fit to boot machines, and tells its DHCP service. [`rules`] has the decision.
+//!
+//! [`FitnessCheck`] reads `heads`, `refused`, `refused_by`, `connected`, `obstacles`, the subjects of the group
+//! `faults`, and `services`. While the node is sick, it reads `members` and `faults_received` too. It alone writes
+//! `fitness`.
+
+mod rules;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fabric::id::NodeId;
+use fabric::swarm::{Refusal, SwarmHandle};
+use model::event::{Event, Events};
+use pxe::dhcp::Standing;
+use tokio::time::sleep;
+
+use self::rules::Membership;
+use super::faults;
+use crate::subjects::{
+    Fault, FaultKind, Fitness, Harm, Member, NotAdmitted, Obstacles, Options, Reader, Revision, Services,
+    Symptom, Writer, any_change,
+};
+use crate::supervisor::{OnFailure, Stops, Task};
+
+/// Shortest time between two looks at the other nodes: thousands may change at once.
+const PACE: Duration = Duration::from_millis(500);
+
+pub(crate) struct FitnessCheck {
+    pub(crate) options: Arc<Options>,
+    pub(crate) swarm: SwarmHandle,
+    pub(crate) events: Events,
+    pub(crate) heads: Reader<Revision>,
+    pub(crate) refused: Reader<Option<NotAdmitted>>,
+    pub(crate) refused_by: Reader<BTreeSet<NodeId>>,
+    pub(crate) connected: Reader<usize>,
+    pub(crate) obstacles: Reader<Obstacles>,
+    /// The subjects `room_fault`, `damage_fault`, `speed_fault` and `clone_fault`.
+    pub(crate) found: [Reader<Option<Fault>>; 4],
+    pub(crate) services: Reader<Services>,
+    pub(crate) members: Reader<Arc<[Member]>>,
+    pub(crate) faults_received: Reader<Revision>,
+    pub(crate) fitness: Writer<Fitness>,
+    /// Whether the last event said that the node has stepped back.
+    pub(crate) has_stepped_back: bool,
+}
+
+impl Task for FitnessCheck {
+    const NAME: &'static str = "fitness";
+    const ON_FAILURE: OnFailure = OnFailure::Restart;
+    const STOPS: Stops = Stops::Last;
+
+    async fn run(&mut self) -> anyhow::Result<()> {
+        loop {
+            let symptoms = self.symptoms();
+            let harm = Harm::of(symptoms.iter().map(|symptom| symptom.kind));
+            let is_sick = harm != Harm::None;
+            let others = if is_sick { self.others().await } else { Vec::new() };
+            let standing = rules::standing(self.membership(), harm, &others);
+            self.fitness.set(Fitness { standing, faults: self.faults(), is_revoked: self.is_revoked() });
+            if let Some(dhcp) = self.services.get().dhcp {
+                // Fails if the service has ended.
+                let _ = dhcp.handle.set_standing(standing).await;
+            }
+            self.report(standing, &symptoms);
+
+            let Self { heads, refused, refused_by, connected, obstacles, found, services, .. } = self;
+            let [room, damage, speed, clone] = found;
+            tokio::select! {
+                () = any_change([heads, refused, refused_by, connected, obstacles, room, damage, speed, clone, services]) => {}
+                () = any_change([&mut self.members, &mut self.faults_received]), if is_sick => sleep(PACE).await,
+            }
+        }
+    }
+}
+
+impl FitnessCheck {
+    /// Gives `fitness` its first value, so that a node that is no member serves nothing before the task runs.
+    pub(crate) fn set_first_value(&self) {
+        let standing = rules::standing(self.membership(), Harm::None, &[]);
+        self.fitness.set(Fitness { standing, ..Fitness::default() });
+    }
+
+    fn membership(&self) -> Membership {
+        Membership {
+            is_admitted: self.swarm.is_admitted(),
+            refusals: self.refused_by.read(BTreeSet::len),
+            has_peers: self.connected.get() > 0,
+        }
+    }
+
+    fn is_revoked(&self) -> bool {
+        let is_withdrawn = self.refused.get().is_some_and(|refused| refused.why == Refusal::Withdrawn);
+        let is_listed = self.swarm.heads(|heads| operator::revoked::is_revoked(heads, self.options.node));
+        self.membership().is_shut_out() && (is_withdrawn || is_listed)
+    }
+
+    fn faults(&self) -> Vec<Fault> {
+        self.found.iter().filter_map(Reader::get).collect()
+    }
+
+    /// Returns what is wrong with this node, without the claims of a single neighbour.
+    fn symptoms(&self) -> Vec<Symptom> {
+        let mut symptoms: Vec<Symptom> = self.faults().iter().map(Fault::symptom).collect();
+        let blockage = self.obstacles.read(|all| all.get(&self.options.node).cloned());
+        symptoms.extend(blockage.filter(|it| it.is_confirmed).and_then(|it| it.symptom()));
+        if self.is_revoked() {
+            symptoms.push(Symptom::revoked());
+        }
+        symptoms.sort();
+        symptoms
+    }
+
+    /// Returns the harms of the other nodes of this subnet that boot machines.
+    async fn others(&self) -> Vec<Harm> {
+        let reports = faults::reports(&self.swarm).await;
+        let obstacles = self.obstacles.get();
+        let mut harms = Vec::new();
+        for Member { info, .. } in self.members.get().iter() {
+            if !info.boots || !self.options.address.contains(&info.address) {
+                continue;
+            }
+            let reported = reports.of(info).into_iter().flat_map(|report| &report.faults);
+            let mut kinds: Vec<FaultKind> = reported.map(Fault::kind).collect();
+            let blockage = obstacles.get(&info.node).filter(|it| it.is_confirmed);
+            kinds.extend(blockage.and_then(|it| it.obstacle.kind()));
+            harms.push(Harm::of(kinds));
+        }
+        harms
+    }
+
+    /// Emits an event if the node has stepped back or returned. Before its services start, there is nothing to report.
+    fn report(&mut self, standing: Standing, symptoms: &[Symptom]) {
+        let steps_back = standing != Standing::Serving;
+        if steps_back == self.has_stepped_back || !self.services.read(|services| services.serves_boot) {
+            return;
+        }
+        self.has_stepped_back = steps_back;
+        let faults = symptoms.iter().map(|symptom| symptom.kind.name().to_owned()).collect();
+        let reason = match symptoms.first() {
+            Some(symptom) if standing == Standing::Reserve => symptom.detail.clone(),
+            _ => "it is no member of the private fabric".to_owned(),
+        };
+        self.events.emit(if steps_back {
+            Event::SteppedBack { faults, reason }
+        } else {
+            Event::ServesAgain { faults }
+        });
+    }
+}

@@ -1,0 +1,98 @@
+//! Core: decides whether a node boots machines.
+//!
+//! A node steps back only for a node that is strictly less harmed. So the least harmed nodes of a subnet serve whatever
+//! the others announce, and sick nodes cannot take turns at stepping back.
+
+use pxe::dhcp::Standing;
+
+use crate::subjects::{Harm, WITNESSES};
+
+/// What a node knows about its membership.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Membership {
+    /// Whether its signed heads admit it. An open fabric admits every node.
+    pub(super) is_admitted: bool,
+    /// How many members have refused it since one accepted it.
+    pub(super) refusals: usize,
+    pub(super) has_peers: bool,
+}
+
+impl Membership {
+    /// Whether the node is no member, so that it cannot know what machines are to boot.
+    ///
+    /// Refusals count because a member of release 0.2.0 does not send the signed withdrawal.
+    pub(super) fn is_shut_out(self) -> bool {
+        !self.is_admitted || self.refusals >= WITNESSES && !self.has_peers
+    }
+}
+
+/// Returns the standing of a node. `others` are the harms of the other nodes of its subnet that boot machines.
+pub(super) fn standing(membership: Membership, own: Harm, others: &[Harm]) -> Standing {
+    if membership.is_shut_out() {
+        Standing::Silent
+    } else if others.iter().any(|other| *other < own) {
+        Standing::Reserve
+    } else {
+        Standing::Serving
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const MEMBER: Membership = Membership { is_admitted: true, refusals: 0, has_peers: true };
+
+    #[test]
+    fn a_sick_node_steps_back_only_for_a_healthier_one() {
+        use Harm::*;
+        for (own, others, expected) in [
+            (None, &[None, Impaired][..], Standing::Serving),
+            (Impaired, &[Impaired, None], Standing::Reserve),
+            (Impaired, &[], Standing::Serving),
+            (Impaired, &[Impaired, Unreachable], Standing::Serving),
+            (Unreachable, &[Impaired], Standing::Reserve),
+            (Unreachable, &[Unreachable], Standing::Serving),
+        ] {
+            assert_eq!(standing(MEMBER, own, others), expected, "{own:?} beside {others:?}");
+        }
+    }
+
+    #[test]
+    fn a_node_that_is_no_member_is_silent_even_if_it_is_the_last_one() {
+        let alone = |is_admitted, refusals, has_peers| {
+            standing(Membership { is_admitted, refusals, has_peers }, Harm::None, &[])
+        };
+        assert_eq!(alone(false, 0, false), Standing::Silent);
+        assert_eq!(alone(true, 2, false), Standing::Silent);
+        assert_eq!(alone(true, 1, false), Standing::Serving, "one neighbour's word does not count");
+        assert_eq!(alone(true, 2, true), Standing::Serving, "other members accept it");
+    }
+
+    proptest! {
+        #[test]
+        fn from_any_state_exactly_the_least_harmed_nodes_serve_after_two_rounds(
+            nodes in proptest::collection::vec(
+                (prop_oneof![Just(Harm::None), Just(Harm::Impaired), Just(Harm::Unreachable)], any::<bool>()),
+                1..8,
+            )
+        ) {
+            let harms: Vec<Harm> = nodes.iter().map(|(harm, _)| *harm).collect();
+            let mut serving: Vec<bool> = nodes.iter().map(|(_, serves)| *serves).collect();
+            let least = *harms.iter().min().unwrap();
+            let expected: Vec<bool> = harms.iter().map(|harm| *harm == least).collect();
+            for round in 1..=4 {
+                let decide = |me: usize| {
+                    let others = (0..harms.len()).filter(|other| *other != me && serving[*other]);
+                    let others: Vec<Harm> = others.map(|other| harms[other]).collect();
+                    standing(MEMBER, harms[me], &others) == Standing::Serving
+                };
+                serving = (0..harms.len()).map(decide).collect();
+                prop_assert!(serving.contains(&true));
+                prop_assert!(round < 2 || serving == expected, "round {}: {:?}", round, serving);
+            }
+        }
+    }
+}
