@@ -32,6 +32,13 @@ groups:
         annotations:
           summary: "Machines with a configuration error: {{ $value }}. Run `bootfabric config status`."
 
+      - alert: BootfabricNodeFaults
+        expr: max by (job, kind) (bootfabric_faults) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Nodes with the fault {{ $labels.kind }}: {{ $value }}. Run `bootfabric status --only attention`."
+
       - alert: BootfabricRolloutStuck
         expr: max by (job) (bootfabric_rollouts{state="stuck"}) > 0
         for: 10m

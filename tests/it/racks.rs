@@ -4,6 +4,7 @@ mod firewalls;
 pub(crate) mod site;
 
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use anyhow::ensure;
 use netlab::{PortFilter, wait_until};
@@ -104,7 +105,7 @@ fn wait_for_gap(site: &Site, machine: &str, gap: &str) -> anyhow::Result<Value> 
 }
 
 #[test]
-fn a_node_behind_a_firewall_is_named_and_does_not_say_that_it_boots_others() -> anyhow::Result<()> {
+fn a_node_behind_a_firewall_is_named_and_one_witness_does_not_take_it_out_of_service() -> anyhow::Result<()> {
     let Some(site) = Site::new("firewalled", 1, "")? else { return Ok(()) };
     let machine = site.boot(1, 0)?;
     let nft = |rules: &str| machine.host.command("nft").arg(rules).status();
@@ -117,11 +118,33 @@ fn a_node_behind_a_firewall_is_named_and_does_not_say_that_it_boots_others() -> 
     );
     let explained = wait_for_gap(&site, "m1", "firewall")?;
     assert_eq!(explained["machine"]["detail"], "origin cannot reach 7744/tcp, 69/udp");
-    site.operator.wait("status", |status| each(&status["peers"]).all(|peer| peer["serves_boot"] == false))?;
     let status = String::from_utf8(site.operator.run("status").stdout)?;
     ensure!(status.contains("m1 could not boot others because of a firewall"), "{status}");
+    let is_named = |status: &Value| each(&status["machines"]).any(|it| it["faults"][0] == "blocked");
+    let knowing = machine.wait("it knows of the report", is_named)?;
+    assert_eq!(knowing["serves_boot"], true);
     ensure!(nft("flush ruleset")?.success());
-    site.operator.wait("status", |status| each(&status["peers"]).any(|peer| peer["serves_boot"] == true))?;
+    site.operator.wait("status", |status| !is_named(status))?;
+    ensure!(machine.host.events().wait_for_name("stepped-back", Duration::ZERO).is_err());
+    Ok(())
+}
+
+#[test]
+fn a_node_that_two_others_cannot_reach_steps_back_until_they_can() -> anyhow::Result<()> {
+    let Some(site) = Site::new("two-witnesses", 1, "")? else { return Ok(()) };
+    let machine = site.boot(1, 0)?;
+    let _witness = site.boot(2, 0)?;
+    let nft = |rules: &str| machine.host.command("nft").arg(rules).status();
+    let chain = "add table inet f; add chain inet f i { type filter hook input priority 0; }";
+    ensure!(nft(&format!("{chain}; add rule inet f i tcp dport 80 reject with tcp reset"))?.success());
+    let event = machine.host.events().wait_for_name("stepped-back", 3 * PATIENCE)?;
+    assert_eq!(event.value["faults"][0], "blocked");
+    assert_eq!(event.value["reason"], "m2 and origin cannot reach 80/tcp");
+    let serving = |status: &Value| each(&status["peers"]).filter(|peer| peer["serves_boot"] == true).count();
+    site.operator.wait("status", |status| serving(status) == 1)?;
+    ensure!(nft("flush ruleset")?.success());
+    machine.host.events().wait_for_name("serves-again", 3 * PATIENCE)?;
+    site.operator.wait("status", |status| serving(status) == 2)?;
     Ok(())
 }
 

@@ -57,3 +57,16 @@ tests:
         exp_alerts:
           - exp_labels: {job: j, severity: info}
             exp_annotations: {summary: "Listed machines that no node has seen: 1. Run `bootfabric status --only unseen`."}
+
+  - name: each kind of fault that lasts raises one alert
+    interval: 1m
+    input_series:
+      - {series: 'bootfabric_faults{job="j", instance="a", kind="store-full"}', values: 2x10}
+      - {series: 'bootfabric_faults{job="j", instance="b", kind="store-full"}', values: 2x10}
+      - {series: 'bootfabric_faults{job="j", instance="a", kind="slow"}', values: 1 1 0x8}
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: BootfabricNodeFaults
+        exp_alerts:
+          - exp_labels: {job: j, kind: store-full, severity: warning}
+            exp_annotations: {summary: "Nodes with the fault store-full: 2. Run `bootfabric status --only attention`."}

@@ -113,9 +113,25 @@ pub fn start(
     sockets: Option<Sockets>,
     cancel: &CancellationToken,
 ) -> Result<(DhcpHandle, Replication, BootEvents), DriverError> {
+    start_with_standing(interface, config, me, Standing::Serving, sockets, cancel)
+}
+
+/// Like [`start`], for a node that has this `standing` from its first packet on.
+///
+/// # Errors
+/// As [`start`].
+pub fn start_with_standing(
+    interface: &str,
+    config: Config,
+    me: MemberId,
+    standing: Standing,
+    sockets: Option<Sockets>,
+    cancel: &CancellationToken,
+) -> Result<(DhcpHandle, Replication, BootEvents), DriverError> {
     let interface = Interface::find(interface)?;
     let mode = config.mode;
-    let core = Core::new(config, me)?;
+    let mut core = Core::new(config, me)?;
+    core.set_standing(Time::ZERO, standing);
     let sockets = match (mode, sockets) {
         (Mode::Off, _) => None,
         (_, Some(sockets)) => Some(sockets),

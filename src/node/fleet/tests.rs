@@ -7,6 +7,7 @@ use rollout::{Action, Rollout, State as Step};
 use super::downloads::Downloads;
 use super::explain::explain;
 use super::facts::{DhcpFacts, Lazy};
+use super::facts::{FaultKind, Obstacle, Symptom};
 use super::feed::Feed;
 use super::overview::Overview;
 use super::rollouts::RolloutState;
@@ -394,6 +395,52 @@ proptest! {
                 prop_assert_eq!((&reader.machines, &reader.overview), (&all.machines, &all.overview));
             }
         }
+    }
+}
+
+fn with_fault(kind: FaultKind, machine: MachineFacts) -> MachineFacts {
+    let obstacle = match kind {
+        FaultKind::Blocked => Some(Obstacle::Firewall { tcp: vec![80], udp: Vec::new() }),
+        FaultKind::PortTaken => Some(Obstacle::PortTaken(80)),
+        _ => None,
+    };
+    MachineFacts {
+        faults: vec![Symptom { kind, detail: "words".into() }],
+        obstacle: obstacle.map(|obstacle| (obstacle, "words".into())),
+        online: kind != FaultKind::Revoked,
+        ..machine
+    }
+}
+
+#[test]
+fn every_fault_needs_a_person_on_a_machine_and_on_an_operators_computer() {
+    let operator = MachineFacts { image: String::new(), configured: 0, ..running(1) };
+    for kind in FaultKind::ALL {
+        assert!(
+            include_str!("../../../docs/guide/troubleshooting.md")
+                .contains(&format!("| `{}` |", kind.name()))
+        );
+        for machine in [running(1), operator.clone()] {
+            let facts = facts([with_fault(kind, machine), running(2)]);
+            let overview = overview(&facts);
+            let problems: Vec<_> =
+                overview.problems.iter().map(|it| (it.names.as_str(), it.note.as_str())).collect();
+            assert_eq!(problems, [("n01", super::faults::note(kind))]);
+            assert_eq!(overview.faults, [(kind.name().to_owned(), 1)].into());
+            let explained = explain(&facts, "n01").unwrap();
+            assert_eq!(explained.machine.faults, [kind.name()]);
+            assert!(explained.causes.iter().any(|it| it.cause == super::faults::cause(kind).0), "{kind:?}");
+        }
+    }
+}
+
+#[test]
+fn only_a_fault_that_harms_boots_comes_before_an_error_of_the_configuration() {
+    let broken = MachineFacts { config_problem: "no such user".into(), ..running(1) };
+    for (kind, gap) in [(FaultKind::StoreFull, "store-full"), (FaultKind::Repaired, "configuration")] {
+        let explained = explain(&facts([with_fault(kind, broken.clone())]), "n01").unwrap();
+        assert_eq!(explained.gap, gap);
+        assert!(explained.causes.iter().any(|it| it.cause == super::faults::cause(kind).0));
     }
 }
 

@@ -12,8 +12,8 @@ use fabric::id::NodeId;
 use fabric::swarm::{MemberInfo, Record, SwarmHandle};
 use linux::mac::Mac;
 
-use super::topic::FAULTS;
 use crate::subjects::{Fault, FilesSummary};
+use crate::topic::FAULTS;
 
 /// Name of a report in errors.
 const REPORT: &str = "report of faults";

@@ -111,7 +111,10 @@ impl BootServices {
         };
         let settings = self.settings.get().context("the fabric's settings are not known")?;
         let config = identity.config(&settings);
-        let (handle, output) = dhcp::start(interface, config, sockets, &self.swarm, &self.events, stop)?;
+        // The task `fitness` passes on a later standing when it sees the service.
+        let standing = self.fitness.read(|fitness| fitness.standing);
+        let (handle, output) =
+            dhcp::start(interface, config, standing, sockets, &self.swarm, &self.events, stop)?;
         tasks.spawn(output);
         handle.merge(std::mem::take(&mut self.inherited)).await?;
         let dhcp = Shared::new(Dhcp { handle, identity });

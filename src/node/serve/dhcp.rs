@@ -14,7 +14,7 @@ use model::event::{Event, Events};
 use pxe::dhcp::core::{LeasedClient, Node};
 use pxe::dhcp::driver::{self, BootEvents, DhcpHandle, Replication, Sockets as DhcpSockets};
 use pxe::dhcp::table::STALE_KEEP;
-use pxe::dhcp::{Config, LeaseRecord, LeaseState, MemberId, Stage};
+use pxe::dhcp::{Config, LeaseRecord, LeaseState, MemberId, Stage, Standing};
 use tokio_util::sync::CancellationToken;
 
 use super::sockets::{SocketRole, Sockets};
@@ -35,13 +35,15 @@ pub(crate) fn member_id(node: NodeId) -> MemberId {
 pub(super) fn start(
     interface: &str,
     config: Config,
+    standing: Standing,
     sockets: &mut Sockets,
     swarm: &SwarmHandle,
     events: &Events,
     stop: CancellationToken,
 ) -> anyhow::Result<(DhcpHandle, DhcpOutput)> {
     let (me, inherited) = (member_id(swarm.node()), sockets.take_dhcp());
-    let (handle, leases, stages) = driver::start(interface, config, me, inherited, &stop)?;
+    let (handle, leases, stages) =
+        driver::start_with_standing(interface, config, me, standing, inherited, &stop)?;
     if let Some(bound) = handle.sockets() {
         keep(sockets, bound).context("cannot duplicate a socket")?;
     }

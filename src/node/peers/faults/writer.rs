@@ -12,10 +12,11 @@ use linux::mac::Mac;
 use operator::revoked::is_revoked;
 use tokio::time::sleep;
 
-use super::{FAULTS, MAX_REVOKED, Report, reports};
+use super::{MAX_REVOKED, Report, reports};
 use crate::peers::own_records;
 use crate::subjects::{Fault, FilesSummary, Fitness, Options, Reader, Services, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::topic::FAULTS;
 
 /// How often the node looks for other fabrics and revoked machines. Nodes look at different times, so the first one's
 /// report usually spares the others theirs.

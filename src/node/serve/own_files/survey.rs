@@ -108,7 +108,8 @@ fn digest_of(own: &OwnFiles, files: &[Listed]) -> u64 {
         }
         lines.push(format!("{} {size} {name}", Hash::of(&content)));
     }
-    Hash::of(lines.join("\0").as_bytes()).first_bits()
+    let hash = Hash::of(lines.join("\0").as_bytes());
+    u64::from_be_bytes(hash.as_bytes().first_chunk().copied().unwrap_or_default())
 }
 
 #[cfg(test)]
