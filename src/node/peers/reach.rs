@@ -25,11 +25,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 use self::rules::{Outcome, Tests, targets};
 use self::witnesses::{MAX_TESTED, Reports, Suspicion, Verdict, WIDEN_AFTER};
 use super::own_records;
-use super::topic::OBSTACLES;
 use crate::subjects::{
     ActiveSettings, Link, Member, Obstacle, Obstacles, Options, Reader, Revision, Shared, Writer, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::topic::OBSTACLES;
 
 /// The first edition whose nodes answer a [ping](pxe::ping).
 const PING_EDITION: u32 = 5;
