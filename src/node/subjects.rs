@@ -23,8 +23,8 @@ pub(crate) use self::fabric::{
     ActiveSettings, Blockage, ForeignImage, ForeignReleases, HeldReleases, History, KnownRelease,
     KnownRollout, Member, NOT_KNOWN, NotAdmitted, Obstacles, Releases, Rollouts, UefiFiles, online,
 };
-pub use self::fitness::{Fault, FaultKind, Symptom};
-pub(crate) use self::fitness::{FilesSummary, Fitness, Harm, WITNESSES};
+pub(crate) use self::fitness::{Fault, FilesSummary, Fitness, Harm, WITNESSES};
+pub use self::fitness::{FaultKind, Symptom};
 pub use self::machine::Lazy;
 pub(crate) use self::machine::{Configured, Downloaded, Fetched, Link, Offer, OwnStep, Phase};
 pub(crate) use self::options::{Options, Origin, Ownership, Storage, name_in};

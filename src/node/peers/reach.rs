@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fabric::id::NodeId;
-use fabric::swarm::{MemberInfo, NewRecord, SwarmHandle};
+use fabric::swarm::{MemberInfo, SwarmHandle};
 use futures::future::OptionFuture;
 use model::ports;
 use model::version::Version;
@@ -29,7 +29,7 @@ use crate::subjects::{
     ActiveSettings, Link, Member, Obstacle, Obstacles, Options, Reader, Revision, Shared, Writer, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
-use crate::topic::OBSTACLES;
+use crate::topic::{self, OBSTACLES};
 
 /// The first edition whose nodes answer a [ping](pxe::ping).
 const PING_EDITION: u32 = 5;
@@ -249,7 +249,7 @@ impl Reach {
         let value = witnesses::encode(&own, &obstacles)?;
         let is_published = records.iter().any(|it| it.author == self.options.node && it.value == value);
         if !is_published && (had_verdicts || !own.is_empty()) {
-            let record = NewRecord { topic: OBSTACLES, key: Vec::new(), value, lifetime: None };
+            let record = topic::record(OBSTACLES, Vec::new(), value);
             if let Err(error) = own_records::put(&self.swarm, self.options.mac, vec![record]).await {
                 tracing::warn!(%error, "cannot publish which neighbours this node cannot reach");
             }

@@ -32,7 +32,7 @@ impl Fitness {
 
 /// Something that a node has found wrong with itself. Nodes send it to each other: add variants at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// Its store has no room for the boot blobs of an image in use.
     StoreFull,
     /// It has too little free memory for them.
@@ -107,23 +107,23 @@ pub enum FaultKind {
     Blocked,
     /// Another server answers on its HTTP port.
     PortTaken,
-    /// See [`Fault::SameKey`].
+    /// Another running node has its node key.
     SameKey,
-    /// See [`Fault::SameMac`].
+    /// Another running node has its hardware address.
     SameMac,
-    /// See [`Fault::StoreFull`].
+    /// Its store has no room for the boot blobs of an image in use.
     StoreFull,
-    /// See [`Fault::NoMemory`].
+    /// It has too little free memory for them.
     NoMemory,
-    /// See [`Fault::Damaged`].
+    /// Its store has damaged chunks.
     Damaged,
-    /// See [`Fault::Slow`].
+    /// It sends much more slowly than other nodes.
     Slow,
-    /// See [`Fault::OtherFabric`].
+    /// Another fabric answers DHCP on its switch.
     OtherFabric,
     /// Machines get other files from its `up --files` than from other nodes.
     FilesDiffer,
-    /// See [`Fault::Repaired`].
+    /// It has lately replaced damaged chunks.
     Repaired,
 }
 

@@ -16,7 +16,7 @@ use super::{MAX_REVOKED, Report, reports};
 use crate::peers::own_records;
 use crate::subjects::{Fault, FilesSummary, Fitness, Options, Reader, Services, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
-use crate::topic::FAULTS;
+use crate::topic::{self, FAULTS};
 
 /// How often the node looks for other fabrics and revoked machines. Nodes look at different times, so the first one's
 /// report usually spares the others theirs.
@@ -72,7 +72,7 @@ impl FaultWriter {
         let record = if report == Report::default() {
             NewRecord { topic: FAULTS, key, value: Vec::new(), lifetime: Some(MAX_AGE) }
         } else {
-            NewRecord { topic: FAULTS, key, value: report.encode()?, lifetime: None }
+            topic::record(FAULTS, key, report.encode()?)
         };
         if let Err(error) = own_records::put(&self.swarm, self.options.mac, vec![record]).await {
             tracing::warn!(%error, "cannot publish the faults of this node");
