@@ -216,7 +216,7 @@ fn reached(finding: &Finding<'_>, machine: &MachineFacts) -> String {
         }
         Finding::FewHolders => "Its system runs, and reads its root from other nodes.",
         Finding::Unreachable { .. } => "Its node runs, but a neighbour's test of its ports failed.",
-        Finding::Sick { .. } => "Its node runs, and has found a fault.",
+        Finding::Sick { .. } => "Its node runs, but reports a fault.",
         Finding::Waiting { .. } if machine.has_run_since_revoked() => {
             "Its node still runs, and asks to be admitted again. It boots no machines."
         }

@@ -51,7 +51,7 @@ struct Tested {
 
 impl Tested {
     fn passed_before(&self, time: Instant) -> bool {
-        self.tests.has_passed() && self.last < time
+        self.tests.has_passed && self.last < time
     }
 }
 
@@ -108,7 +108,7 @@ impl Task for Reach {
                     it.last = Instant::now();
                 }
             }
-            let reports = self.exchange_reports(verdicts(&tested, &suspects)).await?;
+            let reports = self.exchange_reports(verdicts(&tested, &suspects), &suspects).await?;
             let before = std::mem::take(&mut suspects);
             for (node, suspicion) in witnesses::suspicions(&reports) {
                 let since = before.get(&node).map_or_else(Instant::now, |(_, since)| *since);
@@ -133,7 +133,7 @@ impl Task for Reach {
 fn verdicts(tested: &BTreeMap<NodeId, Tested>, suspects: &Suspects) -> Vec<Verdict> {
     let mut verdicts = Vec::new();
     for (target, Tested { tests, is_second, is_near, .. }) in tested {
-        if tests.obstacle.is_some() || tests.has_passed() && suspects.contains_key(target) {
+        if tests.obstacle.is_some() || tests.has_passed && suspects.contains_key(target) {
             let only_confirms = *is_second && !is_near;
             verdicts.push(Verdict { target: *target, obstacle: tests.obstacle.clone(), only_confirms });
         }
@@ -235,7 +235,7 @@ impl Reach {
     }
 
     /// Publishes this node's report if it has changed, and combines those of all live nodes. Returns them.
-    async fn exchange_reports(&self, own: Vec<Verdict>) -> anyhow::Result<Reports> {
+    async fn exchange_reports(&self, own: Vec<Verdict>, suspects: &Suspects) -> anyhow::Result<Reports> {
         let records = self.swarm.records(OBSTACLES).await;
         let mut reports: Reports =
             records.iter().map(|it| (it.author, witnesses::decode(&it.value))).collect();
@@ -246,7 +246,10 @@ impl Reach {
         reports.retain(|author, _| names.contains_key(author));
         let obstacles = witnesses::obstacles(&reports, &names);
 
-        let value = witnesses::encode(&own, &obstacles)?;
+        let value = witnesses::encode(&own, |target| {
+            let age = suspects.get(&target).map_or(Duration::ZERO, |(_, since)| since.elapsed());
+            obstacles.get(&target).is_some_and(|blockage| witnesses::is_settled(blockage, age))
+        })?;
         let is_published = records.iter().any(|it| it.author == self.options.node && it.value == value);
         if !is_published && (had_verdicts || !own.is_empty()) {
             let record = topic::record(OBSTACLES, Vec::new(), value);

@@ -271,6 +271,7 @@ impl Wiring {
             swarm: self.swarm.clone(),
             fitness: read.fitness.clone(),
             own_files: read.own_files.clone(),
+            faults_received: read.faults_received.clone(),
             services: read.services.clone(),
         });
         if let Some(own) = own {

@@ -1,7 +1,7 @@
 //! Publishes this node's report of faults.
 //!
-//! [`FaultWriter`] reads `fitness`, `own_files` and `services`, and polls what the DHCP service and the admission have
-//! seen. It writes no subject.
+//! [`FaultWriter`] reads `fitness`, `own_files`, `faults_received` and `services`, and polls what the DHCP service and
+//! the admission have seen. It writes no subject.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::{MAX_REVOKED, Report, reports};
 use crate::peers::own_records;
-use crate::subjects::{Fault, FilesSummary, Fitness, Options, Reader, Services, any_change};
+use crate::subjects::{Fault, FilesSummary, Fitness, Options, Reader, Revision, Services, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic::{self, FAULTS};
 
@@ -27,6 +27,7 @@ pub(crate) struct FaultWriter {
     pub(crate) swarm: SwarmHandle,
     pub(crate) fitness: Reader<Fitness>,
     pub(crate) own_files: Reader<Option<FilesSummary>>,
+    pub(crate) faults_received: Reader<Revision>,
     pub(crate) services: Reader<Services>,
 }
 
@@ -36,8 +37,18 @@ impl Task for FaultWriter {
     const STOPS: Stops = Stops::First;
 
     async fn run(&mut self) -> anyhow::Result<()> {
+        let mut before = None;
         loop {
-            self.publish().await?;
+            let seen = Sightings { other_fabric: self.other_fabric().await, revoked: self.revoked() };
+            let inputs = (self.fitness.get(), self.own_files.get(), self.faults_received.get());
+            // Reading the reports costs a pass over all records. A sighting needs that: its reporter may have died.
+            if seen != Sightings::default() {
+                self.publish(seen).await?;
+                before = None;
+            } else if before.as_ref() != Some(&inputs) {
+                let is_published = self.publish(seen).await?;
+                before = is_published.then_some(inputs);
+            }
             tokio::select! {
                 () = any_change([&mut self.fitness, &mut self.own_files]) => {}
                 () = sleep(POLL) => {}
@@ -47,12 +58,11 @@ impl Task for FaultWriter {
 }
 
 impl FaultWriter {
-    /// Writes the record if the swarm has another one, which may be that of an earlier run.
-    async fn publish(&self) -> anyhow::Result<()> {
+    /// Writes the record if the swarm has another one, which may be that of an earlier run. Returns false if it refuses.
+    async fn publish(&self, mut seen: Sightings) -> anyhow::Result<bool> {
         let reports = reports(&self.swarm).await;
         let own = reports.0.get(&self.options.node).and_then(|all| all.get(&self.options.mac));
         let published = own.cloned().unwrap_or_default();
-        let mut seen = Sightings { other_fabric: self.other_fabric().await, revoked: self.revoked() };
         if seen != Sightings::default() {
             for node in self.swarm.members().iter().filter(|it| it.node != self.options.node) {
                 let Some(report) = reports.of(node) else { continue };
@@ -66,7 +76,7 @@ impl FaultWriter {
         seen.revoked.truncate(MAX_REVOKED);
         let report = Report { faults, revoked: seen.revoked, files: self.own_files.get() };
         if report == published {
-            return Ok(());
+            return Ok(true);
         }
         let key = self.options.mac.map(|mac| mac.0.to_vec()).unwrap_or_default();
         let record = if report == Report::default() {
@@ -76,8 +86,9 @@ impl FaultWriter {
         };
         if let Err(error) = own_records::put(&self.swarm, self.options.mac, vec![record]).await {
             tracing::warn!(%error, "cannot publish the faults of this node");
+            return Ok(false);
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Returns the lowest address from which another fabric answers DHCP.

@@ -52,6 +52,8 @@ pub(super) enum Outcome {
 pub(super) struct Tests {
     passes: u32,
     failures: u32,
+    /// Whether the last test has passed.
+    pub(super) has_passed: bool,
     /// What is reported.
     pub(super) obstacle: Option<Obstacle>,
 }
@@ -62,22 +64,18 @@ impl Tests {
         let (obstacle, needed) = match outcome {
             Outcome::Passed => {
                 let pause = PAUSES.0.saturating_mul(1 << self.passes.min(8)).min(PAUSES.1);
-                *self = Self { passes: self.passes.saturating_add(1), ..Self::default() };
+                *self = Self { passes: self.passes.saturating_add(1), has_passed: true, ..Self::default() };
                 return pause;
             }
             Outcome::Failed(obstacle) => (obstacle, WITH_SIGN_OF_LIFE),
             Outcome::Silent(obstacle) => (obstacle, WITHOUT),
         };
         (self.passes, self.failures) = (0, self.failures.saturating_add(1));
+        self.has_passed = false;
         if self.failures >= needed {
             self.obstacle = Some(obstacle);
         }
         if self.obstacle.is_some() { REPORTED_PAUSE } else { CONFIRM_PAUSE }
-    }
-
-    /// Whether the last test has passed.
-    pub(super) fn has_passed(&self) -> bool {
-        self.passes > 0
     }
 
     /// Returns to short pauses.

@@ -42,13 +42,21 @@ type List = Vec<(NodeId, Obstacle)>;
 /// The rest of a record. Each obstacle is encoded apart, so that a reader can skip one that it does not know.
 type Rest = Vec<(NodeId, Vec<u8>, bool)>;
 
-/// Encodes a node's `verdicts`. Release 0.2.0 gets those that other witnesses do not contradict in `obstacles`.
-pub(super) fn encode(verdicts: &[Verdict], obstacles: &Obstacles) -> Result<Vec<u8>, CodecError> {
+/// Whether release 0.2.0 may act on an obstacle of this `age`: a second witness agrees, is not needed, or has not come.
+pub(super) fn is_settled(blockage: &Blockage, age: Duration) -> bool {
+    blockage.is_confirmed || !blockage.obstacle.stops_boots() || age >= WIDEN_AFTER
+}
+
+/// Encodes a node's `verdicts`. Release 0.2.0 gets those whose target [`is_settled`].
+pub(super) fn encode(
+    verdicts: &[Verdict],
+    is_settled: impl Fn(NodeId) -> bool,
+) -> Result<Vec<u8>, CodecError> {
     let mut list = List::new();
     let mut rest = Rest::new();
     for Verdict { target, obstacle, only_confirms } in verdicts {
         rest.push((*target, codec::encode(REPORT, obstacle)?, *only_confirms));
-        match obstacle.clone().filter(|_| obstacles.contains_key(target) && !only_confirms) {
+        match obstacle.clone().filter(|_| is_settled(*target) && !only_confirms) {
             Some(Obstacle::PortTaken(port)) => {
                 list.push((*target, Obstacle::Firewall { tcp: vec![port], udp: Vec::new() }));
             }
@@ -239,18 +247,28 @@ mod tests {
 
         let taken = about_0(Some(Obstacle::PortTaken(80)));
         let own = std::slice::from_ref(&taken);
-        let new = encode(own, &judged(&reports(&[&taken]))).unwrap();
+        let new = encode(own, |_| true).unwrap();
         assert_eq!(decode(&new), own);
         assert!(new.starts_with(&old), "the old list must have only the old obstacles");
 
-        let refuted = encode(own, &judged(&reports(&[&taken, &about_0(None)]))).unwrap();
-        assert_eq!(codec::decode_prefix::<List>(REPORT, &refuted), Ok(List::new()));
+        let unsettled = encode(own, |_| false).unwrap();
+        assert_eq!(codec::decode_prefix::<List>(REPORT, &unsettled), Ok(List::new()));
+        assert_eq!(decode(&unsettled), own);
+    }
+
+    #[test]
+    fn release_0_2_0_learns_of_one_witness_only_if_no_second_comes() {
+        let failed = about_0(Some(firewall()));
+        let settled = |verdicts: &[&Verdict], age| is_settled(&judged(&reports(verdicts))[&id(0)], age);
+        assert!(!settled(&[&failed], Duration::ZERO));
+        assert!(settled(&[&failed], WIDEN_AFTER));
+        assert!(settled(&[&failed, &failed], Duration::ZERO));
     }
 
     #[test]
     fn the_largest_report_fits_a_record() {
         let worst = about_0(Some(Obstacle::Firewall { tcp: vec![u16::MAX; 2], udp: vec![69] }));
-        let bytes = encode(&vec![worst.clone(); MAX_TESTED], &judged(&reports(&[&worst]))).unwrap();
+        let bytes = encode(&vec![worst; MAX_TESTED], |_| true).unwrap();
         assert!(bytes.len() <= MAX_VALUE, "{}", bytes.len());
     }
 

@@ -15,7 +15,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::{OwnFiles, open_regular};
-use crate::subjects::{FilesSummary, Releases, Writer};
+use crate::subjects::{FilesSummary, Releases, Writer, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
 
 /// How often the directory is listed.
@@ -52,7 +52,10 @@ impl Task for FilesSurvey {
             let replaces_loader =
                 known.iter().any(|file| file.name == BOOT_FILE || self.releases.loader(&file.name).is_some());
             self.own_files.set(Some(FilesSummary { digest, replaces_loader }));
-            sleep(POLL).await;
+            tokio::select! {
+                () = any_change([&mut self.releases.own, &mut self.releases.held]) => {}
+                () = sleep(POLL) => {}
+            }
         }
     }
 }
