@@ -5,6 +5,8 @@ mod ask;
 pub(crate) mod boot_logs;
 pub(crate) mod boot_sets;
 pub(crate) mod downloaders;
+pub(crate) mod faults;
+pub(crate) mod fitness;
 pub mod hardware;
 pub(crate) mod heads;
 pub(crate) mod identities;
