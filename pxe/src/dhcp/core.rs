@@ -11,6 +11,7 @@ mod choose;
 mod configure;
 mod confirmed;
 mod decide;
+mod fabrics;
 mod probing;
 mod replicate;
 mod responders;
@@ -36,6 +37,7 @@ use super::time::Time;
 
 use configure::Identified;
 use confirmed::Confirmed;
+use fabrics::Fabrics;
 use probing::Probing;
 use responders::Responders;
 use site::Site;
@@ -118,6 +120,7 @@ pub struct Core {
     identified: Identified,
     booting: Booting,
     site: Site,
+    fabrics: Fabrics,
     probing: Probing,
     sweep: Sweep,
     changed: BTreeSet<Holder>,
@@ -183,6 +186,7 @@ impl Core {
             identified: Identified::default(),
             booting: Booting::default(),
             site,
+            fabrics: Fabrics::default(),
             probing,
             sweep,
             changed: BTreeSet::new(),
@@ -357,6 +361,7 @@ impl Core {
             let plan = self.decide_without_rank(&request).unwrap_or_else(|| self.decide(&request));
             self.carry_out(&request, &plan, true);
         }
+        self.end_check_if_due();
         self.probe_if_due();
         self.sweep_if_due();
         self.table.purge(self.now);
@@ -387,6 +392,7 @@ impl Core {
         let all = [
             self.standby.next_due(),
             self.table.next_purge(),
+            self.site.check_ends(),
             self.probing.next_due(),
             self.sweep.next_due(),
         ];

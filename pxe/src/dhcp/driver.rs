@@ -164,6 +164,14 @@ impl DhcpHandle {
         self.ask(|core, now| core.other_fabrics(now)).await
     }
 
+    /// Ends the yielding if the site's server is gone: see [`Core::check_site_server`].
+    ///
+    /// # Errors
+    /// [`Stopped`].
+    pub async fn check_site_server(&self) -> Result<(), Stopped> {
+        self.send(Core::check_site_server).await
+    }
+
     /// Sets the boot files that this node lacks: see [`Core::set_missing_files`].
     ///
     /// # Errors

@@ -46,10 +46,12 @@ pub enum Stage {
     OtherServer,
     /// Another fabric is on the link.
     OtherFabric,
-    /// Another DHCP server was found, and this node serves only boot files from now on.
+    /// Another DHCP server was found, and this node serves only boot files.
     Yielded,
     /// An unknown host uses an address of the pool.
     Foreign,
+    /// This node had yielded, and gives addresses again.
+    Resumed,
 }
 
 /// Explains [`Stage::Yielded`].

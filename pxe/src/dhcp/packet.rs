@@ -21,6 +21,11 @@ pub const IPXE_OPTIONS: OptionCode = OptionCode::Unknown(175);
 /// Longest vendor class, client id, machine id and relay information: replies echo them, and must fit one frame.
 pub const MAX_ECHOED_OPTION: usize = 255;
 
+/// Offset of the end of the `sname` field (RFC 2131 §2).
+const SNAME_END: usize = 108;
+/// Length of the [mark](super::probe::mark) at the end of that field.
+pub(super) const NAME_END: usize = 18;
+
 /// `op` of packets from clients (RFC 2131 §2).
 pub const BOOT_REQUEST: u8 = 1;
 /// `op` of packets from servers.
@@ -72,6 +77,8 @@ pub struct Packet {
     pub file: Vec<u8>,
     /// Option 53.
     pub message_type: MessageType,
+    /// The last bytes of the `sname` field.
+    pub(super) name_end: [u8; NAME_END],
     hardware_length: u8,
     hardware_address: [u8; MAX_HARDWARE_ADDRESS],
     options: Options,
@@ -123,6 +130,7 @@ impl Packet {
             giaddr: header.giaddr(),
             file: if overload & 1 == 0 { header.fname().to_vec() } else { Vec::new() },
             message_type,
+            name_end: fields[..SNAME_END].last_chunk().copied().unwrap_or_default(),
             hardware_length: header.hlen(),
             hardware_address,
             options,

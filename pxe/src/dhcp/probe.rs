@@ -3,6 +3,8 @@
 //! A probe is a DISCOVER for the node's own interface, with the vendor class [`VENDOR_CLASS`] and the fabric in the
 //! vendor options. The site's server offers an address as to any client; a node of another fabric answers without an
 //! address; a node of the same fabric is silent.
+//!
+//! All other replies of a node carry a mark of its fabric.
 
 use std::net::Ipv4Addr;
 use std::sync::LazyLock;
@@ -10,7 +12,7 @@ use std::sync::LazyLock;
 use blake3::hazmat::{ContextKey, HasherExt, hash_derive_key_context};
 use dhcproto::v4::{DhcpOption, Encodable, Flags, MIN_PACKET_SIZE, Message, Opcode};
 
-use super::packet::{MessageType, OptionCode, Packet};
+use super::packet::{MessageType, NAME_END, OptionCode, Packet};
 use super::rank::MemberId;
 
 /// Tells fabrics apart: the first bytes of the hash of the trust root.
@@ -123,6 +125,21 @@ pub(super) fn sender(packet: &Packet) -> Option<(FabricId, Ipv4Addr)> {
     let (fabric, server) = packet.option(OptionCode::VendorExtensions)?.split_first_chunk()?;
     let server: [u8; 4] = server.try_into().ok()?;
     Some((*fabric, server.into()))
+}
+
+/// Returns the bytes that end the `sname` field of a node's replies: [`VENDOR_CLASS`] and the fabric.
+///
+/// That field ends at its first NUL for clients (RFC 2131 §2), and a node's name is an address of at most 15 bytes.
+/// Unlike an option, the mark takes no room, and cannot collide with an option of the operator.
+pub(super) fn mark(fabric: FabricId) -> [u8; NAME_END] {
+    let mut mark = [0; NAME_END];
+    mark.iter_mut().zip(VENDOR_CLASS.iter().chain(&fabric)).for_each(|(to, from)| *to = *from);
+    mark
+}
+
+/// Returns the fabric of the node that sent a reply; `None` if the reply has no [`mark`].
+pub(super) fn marked_fabric(reply: &Packet) -> Option<FabricId> {
+    reply.name_end.strip_prefix(VENDOR_CLASS)?.try_into().ok()
 }
 
 #[cfg(test)]

@@ -12,7 +12,8 @@ use dhcproto::v4::MAGIC;
 use super::class::{Client, ClientClass};
 use super::config::{ProxyStyle, Settings, Subnet};
 use super::loader::Loader;
-use super::packet::{BOOT_REPLY, IPXE_OPTIONS, MessageType, OptionCode, Packet};
+use super::packet::{BOOT_REPLY, IPXE_OPTIONS, MessageType, NAME_END, OptionCode, Packet};
+use super::probe;
 
 /// Shortest reply: BOOTP clients and old ROMs drop shorter ones (RFC 951 §3, RFC 1542 §2.1).
 const MIN_REPLY: usize = 300;
@@ -148,7 +149,8 @@ fn header(
         bytes.extend_from_slice(&address.octets());
     }
     put_text::<16>(bytes, packet.chaddr());
-    put_text::<64>(bytes, sname.as_bytes());
+    put_text::<{ 64 - NAME_END }>(bytes, sname.as_bytes());
+    bytes.extend_from_slice(&probe::mark(settings.config.fabric));
     let file = boot_file.filter(|file| file.len() <= MAX_FILE_FIELD).unwrap_or_default();
     put_text::<128>(bytes, file.as_bytes());
     bytes.extend_from_slice(&MAGIC);

@@ -74,7 +74,7 @@ fn describe(event: &Event) -> Option<(String, String)> {
         {
             machine(mac, format!("DHCP: gets {address} ({class})"))
         }
-        Event::Dhcp { stage, reason: Some(reason), .. } if stage == "yielded" => {
+        Event::Dhcp { stage, reason: Some(reason), .. } if stage == "yielded" || stage == "resumed" => {
             about("dhcp", reason.clone())
         }
         Event::Dhcp { stage, reason: Some(reason), .. }

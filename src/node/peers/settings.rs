@@ -221,6 +221,10 @@ impl Applier {
         let active = activate(settings, configuration, self.uefi_files(), &self.options);
         *self.last.lock() = Some(id);
         self.put_in_force(active).await?;
+        if let Some(dhcp) = self.services.get().dhcp {
+            // An operator ends the yielding of all nodes this way. It fails if the service has ended.
+            let _ = dhcp.handle.check_site_server().await;
+        }
         self.events.emit(Event::MachinesSet { generation, nodes });
         Ok(())
     }

@@ -189,5 +189,6 @@ pub(crate) fn stage_name(stage: Stage) -> &'static str {
         Stage::OtherFabric => "other-fabric",
         Stage::Yielded => "yielded",
         Stage::Foreign => "foreign",
+        Stage::Resumed => "resumed",
     }
 }

@@ -5,6 +5,9 @@
 //! answer probes for itself.
 //!
 //! A node never relies on others when it offers an address. It probes first, unless it has just done so.
+//!
+//! While another fabric is on the link, nodes probe in every mode, and more often: both fabrics learn each other's nodes
+//! that way, and notice when the other one is gone.
 
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -20,7 +23,11 @@ use super::{Core, Output};
 /// Time between the first two probes: the first may be lost.
 const SECOND_PROBE: Duration = Duration::from_millis(200);
 /// Longest time between two probes on a link, and the greatest age of a node's own probe when it offers an address.
-const PROBE_EVERY: Duration = Duration::from_secs(300);
+pub(super) const PROBE_EVERY: Duration = Duration::from_secs(300);
+/// Longest time between two probes on a link with another fabric.
+const WATCH_EVERY: Duration = Duration::from_secs(60);
+/// In a check of the site's server, a node that has seen no answer by this time probes for itself within as long again.
+const CHECK_ALONE: Duration = Duration::from_secs(10);
 /// Each node's regular probe is due up to this much earlier, so that the others hear the first one in time.
 const EARLIER: Duration = Duration::from_secs(30);
 /// Shortest time between two probes that are sent because an unknown server was named.
@@ -33,6 +40,8 @@ const MAX_PROBES: usize = 8;
 pub(super) struct Probing {
     /// When the next probe is due that this node sends whatever others do.
     own_at: Option<Time>,
+    /// Whether that probe is sent twice.
+    repeats: bool,
     /// When the next shared probe is due, unless another node sends it.
     shared_at: Option<Time>,
     /// When this node sent its latest probe, and when any node did whose answer counts here.
@@ -48,11 +57,7 @@ pub(super) struct Probing {
 impl Probing {
     /// Starts with a probe at once.
     pub(super) fn starting() -> Self {
-        Self { own_at: Some(Time::ZERO), ..Self::default() }
-    }
-
-    pub(super) fn stop(&mut self) {
-        (self.own_at, self.shared_at) = (None, None);
+        Self { own_at: Some(Time::ZERO), repeats: true, ..Self::default() }
     }
 
     pub(super) fn next_due(&self) -> Option<Time> {
@@ -65,17 +70,39 @@ impl Core {
     pub(super) fn probe_if_due(&mut self) {
         let now = self.now;
         if self.probing.own_at.is_some_and(|at| at <= now) {
-            self.probing.own_at = self.probing.sent.is_none().then_some(now + SECOND_PROBE);
+            self.probing.own_at = std::mem::take(&mut self.probing.repeats).then_some(now + SECOND_PROBE);
             self.send_probe(Kind::Own);
-        } else if self.probing.shared_at.is_some_and(|at| at <= now) {
+        } else if self.probing.shared_at.take_if(|at| *at <= now).is_some() && self.sends_probes() {
             self.send_probe(Kind::Shared);
         }
+    }
+
+    fn sends_probes(&self) -> bool {
+        self.may_yield() || self.site.check_ends().is_some() || self.fabrics.has_other(self.now)
+    }
+
+    /// Plans the probes of a check: a shared one, and two of this node's own if that gets no answer here.
+    pub(super) fn plan_check(&mut self) {
+        self.probing.shared_at = Some(self.now + self.part_of(PROBE_AGAIN));
+        self.probing.own_at = Some(self.now + CHECK_ALONE + self.part_of(CHECK_ALONE));
+        self.probing.repeats = true;
+    }
+
+    /// Has the link probed within [`WATCH_EVERY`], because another fabric has appeared.
+    pub(super) fn watch_other_fabric(&mut self) {
+        self.probing.shared_at = self.probing.shared_at.into_iter().chain([self.next_shared()]).min();
+    }
+
+    /// Cancels the probes that look for the site's server.
+    pub(super) fn stop_looking(&mut self) {
+        self.probing.own_at = None;
+        self.probing.shared_at = self.fabrics.has_other(self.now).then(|| self.next_shared());
     }
 
     /// Probes if this node's own probe is too old for an offer. Returns whether it did.
     pub(super) fn probe_before_offer(&mut self) -> bool {
         let longest = if self.probing.has_doubt { PROBE_AGAIN } else { PROBE_EVERY };
-        let is_due = self.may_yield() && self.probing.sent.is_none_or(|at| self.now.since(at) >= longest);
+        let is_due = self.sends_probes() && self.probing.sent.is_none_or(|at| self.now.since(at) >= longest);
         if is_due {
             self.send_probe(Kind::Shared);
         }
@@ -97,24 +124,25 @@ impl Core {
 
     /// Handles a probe of this fabric. One that came through a relay says nothing about this link.
     pub(super) fn hear_probe(&mut self, packet: &Packet) {
-        if !self.may_yield() || !packet.giaddr.is_unspecified() {
+        if !self.sends_probes() || !packet.giaddr.is_unspecified() {
             return;
         }
         match Kind::of(packet) {
-            Kind::Own => {}
             Kind::Shared => self.put_off_probe(),
-            Kind::Yielded => {
+            Kind::Yielded if self.may_yield() => {
                 let at = self.now + self.part_of(PROBE_AGAIN);
                 self.probing.own_at.get_or_insert(at);
                 self.probing.has_doubt = true;
             }
+            Kind::Own | Kind::Yielded => {}
         }
     }
 
     /// Returns the kind of probe that a reply answers, if its answer counts for this node.
     pub(super) fn answered_probe(&self, reply: &Packet, server: Ipv4Addr) -> Option<Kind> {
         let is_shared = reply.xid == probe::shared_transaction(self.settings.config.fabric, reply.chaddr());
-        if is_shared && self.settings.config.mode == Mode::Auto && !self.is_node(server) {
+        let counts = self.settings.config.mode == Mode::Auto && !self.is_node(server);
+        if is_shared && (counts || probe::sender(reply).is_some()) {
             return Some(Kind::Shared);
         }
         (self.is_for_this_node(reply) && self.probing.transactions.contains(&reply.xid)).then_some(Kind::Own)
@@ -147,7 +175,12 @@ impl Core {
 
     fn put_off_probe(&mut self) {
         self.probing.covered = Some(self.now);
-        self.probing.shared_at = Some(self.now + PROBE_EVERY.saturating_sub(self.part_of(EARLIER)));
+        self.probing.shared_at = Some(self.next_shared());
+    }
+
+    fn next_shared(&self) -> Time {
+        let every = if self.fabrics.has_other(self.now) { WATCH_EVERY } else { PROBE_EVERY };
+        self.now + every.saturating_sub(self.part_of(EARLIER))
     }
 
     /// Returns a part of `time` that differs between nodes and moments.

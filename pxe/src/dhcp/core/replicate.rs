@@ -9,6 +9,7 @@ use super::super::config::{ClientIdentity, MachineId, Mode};
 use super::super::event::{BootEvent, Stage};
 use super::super::lease::{Holder, Lease, LeaseRecord, LeaseState, MAX_REMAINING, compare_counters};
 use super::super::packet::{BOOT_REPLY, MessageType, OptionCode, Packet};
+use super::super::probe;
 use super::super::table::Merge;
 use super::super::time::Time;
 use super::standby::Server;
@@ -129,6 +130,9 @@ impl Core {
             && self.handle_probe_answer(packet, server)
         {
             return;
+        }
+        if let Some((server, fabric)) = server.zip(probe::marked_fabric(packet)) {
+            self.note_fabric(fabric, server);
         }
         let given = Some(packet.yiaddr).filter(|address| !address.is_unspecified());
         // A proxy stands by for proxies, a full server for full servers and their refusals.

@@ -1,10 +1,11 @@
-//! Detects other DHCP servers on this link: the site's own one, to which mode auto yields, and those of other fabrics.
+//! Detects other DHCP servers on this link: mode auto yields to the site's own one, but to no [fabric](super::fabrics).
 //!
 //! A node sends a DISCOVER of its own ([`probe`](super::super::probe)). No node of a fabric answers it with an address,
 //! only the site's server does. The node holds the clients' requests while it probes at its start;
 //! [`probing`](super::probing) says when it probes later. A server that ignores unknown clients is detected by the clients
 //! that choose it. A node that has yielded stays a proxy: if the site's server fails for an hour, its clients must not be
-//! moved to another network.
+//! moved to another network. Only two things end that: a server that answered no probe proves to be a node, or a
+//! [check](Core::check_site_server) finds the server silent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -29,26 +30,37 @@ const CONVINCING_CLIENTS: usize = 3;
 /// Shortest time from first seeing such a server to yielding to it. Within this time, a node that has just joined this
 /// fabric is recognised as one.
 const CONVINCING_TIME: Duration = Duration::from_secs(30);
+/// How long a check waits for a sign of the site's server. The last probe leaves it ten seconds to answer.
+const CHECK_TIME: Duration = Duration::from_secs(30);
 /// Time until another server is reported again.
-const REPORT_AGAIN: Duration = Duration::from_secs(300);
+pub(super) const REPORT_AGAIN: Duration = Duration::from_secs(300);
 /// Most servers remembered. A link has one, or a few by mistake.
 const MAX_SERVERS: usize = 16;
 
-/// A server that is not a node of this fabric.
+/// A server that is not known to be a node of a fabric.
 #[derive(Debug, Clone)]
 struct OtherServer {
-    first: Time,
+    /// Since when its clients are counted.
+    first: Option<Time>,
     reported: Time,
     clients: BTreeSet<ClientKey>,
-    /// Whether it is a node of another fabric.
-    fabric: bool,
+}
+
+/// The server that this node has yielded to.
+#[derive(Debug, Clone, Copy)]
+struct Yielded {
+    server: Ipv4Addr,
+    /// Whether it has offered an address to a probe, which no node does.
+    is_certain: bool,
+    /// When the yielding ends, unless the server is seen before.
+    check_ends: Option<Time>,
 }
 
 /// What this node knows of other servers, and how it acts because of them.
 #[derive(Debug)]
 pub(super) struct Site {
     acting: Mode,
-    yielded_to: Option<Ipv4Addr>,
+    yielded: Option<Yielded>,
     /// End of the initial period in which the clients' requests are held.
     listening: Option<Time>,
     others: BTreeMap<Ipv4Addr, OtherServer>,
@@ -63,7 +75,7 @@ impl Site {
         };
         Self {
             acting,
-            yielded_to: None,
+            yielded: None,
             listening: listens.then_some(Time::ZERO + LISTEN_TIME),
             others: BTreeMap::new(),
         }
@@ -76,7 +88,20 @@ impl Site {
 
     /// Returns the site's server that this node yielded to.
     pub(super) fn yielded_to(&self) -> Option<Ipv4Addr> {
-        self.yielded_to
+        self.yielded.map(|yielded| yielded.server)
+    }
+
+    /// Returns when the check of that server ends; `None` if none runs.
+    pub(super) fn check_ends(&self) -> Option<Time> {
+        self.yielded?.check_ends
+    }
+
+    /// Forgets which clients have chosen the other servers: those may be nodes of a fabric that has just appeared.
+    pub(super) fn forget_clients(&mut self) {
+        for other in self.others.values_mut() {
+            other.first = None;
+            other.clients.clear();
+        }
     }
 
     /// Returns when this node stops holding the clients' requests; `None` if it does not hold them.
@@ -92,16 +117,25 @@ impl Core {
         self.site.acting()
     }
 
-    /// Returns the addresses of the nodes of other fabrics that were seen on the link lately.
-    #[must_use]
-    pub fn other_fabrics(&self, now: Time) -> Vec<Ipv4Addr> {
-        let is_recent = |other: &OtherServer| other.fabric && now.since(other.reported) < 2 * REPORT_AGAIN;
-        self.site.others.iter().filter(|(_, other)| is_recent(other)).map(|(server, _)| *server).collect()
+    /// Checks whether the server that this node has yielded to is still there. The node probes for it, and gives
+    /// addresses again if 30 s pass in which the server does not answer and no client chooses it.
+    pub fn check_site_server(&mut self, now: Time) {
+        self.advance(now);
+        if let Some(yielded) = self.site.yielded.as_mut().filter(|yielded| yielded.check_ends.is_none()) {
+            yielded.check_ends = Some(self.now + CHECK_TIME);
+            self.plan_check();
+        }
+    }
+
+    pub(super) fn end_check_if_due(&mut self) {
+        if self.site.check_ends().is_some_and(|at| at <= self.now) {
+            self.resume("no longer answers");
+        }
     }
 
     /// Starts or stops giving addresses, because the subnet of this node's address was added or removed.
     pub(super) fn follow_own_subnet(&mut self) {
-        if self.settings.config.mode != Mode::Auto || self.site.yielded_to.is_some() {
+        if self.settings.config.mode != Mode::Auto || self.site.yielded.is_some() {
             return;
         }
         if self.settings.is_on_its_subnet() {
@@ -110,7 +144,7 @@ impl Core {
             self.claim_own_address();
         } else {
             (self.site.acting, self.site.listening) = (Mode::Proxy, None);
-            self.probing.stop();
+            self.stop_looking();
         }
     }
 
@@ -129,6 +163,7 @@ impl Core {
         let config = &self.settings.config;
         if fabric == config.fabric {
             self.hear_probe(packet);
+            self.note_fabric(fabric, server);
             return true;
         }
         if !packet.giaddr.is_unspecified() {
@@ -141,22 +176,22 @@ impl Core {
             let to = SocketAddrV4::new(Ipv4Addr::BROADCAST, 68);
             self.packets.push_back(Output::Send { packet, to, from_port: 67 });
         }
-        self.note_fabric(server);
+        self.note_fabric(fabric, server);
         true
     }
 
     /// Handles a reply to this node's own probe, or to a shared one; returns false for other packets.
     pub(super) fn handle_probe_answer(&mut self, packet: &Packet, server: Ipv4Addr) -> bool {
         let Some(kind) = self.answered_probe(packet, server) else { return false };
-        if probe::sender(packet).is_some() {
-            self.note_fabric(server);
+        if let Some((fabric, _)) = probe::sender(packet) {
+            self.note_fabric(fabric, server);
         } else if packet.message_type == MessageType::Offer && !packet.yiaddr.is_unspecified() {
-            self.report(server, Stage::OtherServer, "another DHCP server gives addresses on this link");
+            self.report(server, "another DHCP server gives addresses on this link");
             if kind == Kind::Shared && self.may_yield() && self.is_for_this_node(packet) {
                 // The server or a switch may have sent the answer to this node alone.
                 self.send_probe(Kind::Yielded);
             }
-            self.yield_to(server);
+            self.yield_to(server, true);
         }
         true
     }
@@ -169,60 +204,76 @@ impl Core {
     }
 
     /// Notes that `server` gave an address, or that `client` chose it.
-    /// If it is not a node of this fabric, this node probes the link and may yield.
+    /// If it is not known as a node of a fabric, this node probes the link and may yield.
     pub(super) fn note_server(&mut self, server: Ipv4Addr, client: Option<ClientKey>) {
-        if self.is_node(server) || server == self.settings.config.server {
+        let now = self.now;
+        if self.is_node(server) || server == self.settings.config.server || self.fabrics.has_node(now, server)
+        {
             return;
         }
         let why = "another DHCP server gives addresses on this link: stop it, or run this fabric's nodes with --dhcp proxy";
-        self.report(server, Stage::OtherServer, why);
-        if !self.may_yield() {
-            return;
-        }
-        let now = self.now;
-        let Some(other) = self.site.others.get_mut(&server).filter(|other| !other.fabric) else { return };
-        if other.clients.len() < CONVINCING_CLIENTS {
-            other.clients.extend(client);
-        }
-        let convinced =
-            other.clients.len() >= CONVINCING_CLIENTS && now.since(other.first) >= CONVINCING_TIME;
-        if convinced {
-            self.yield_to(server);
-        } else {
+        self.report(server, why);
+        if self.site.yielded_to() == Some(server) || self.count_client(server, client) {
+            self.yield_to(server, false);
+        } else if self.may_yield() {
             self.probe_soon();
         }
     }
 
-    fn note_fabric(&mut self, server: Ipv4Addr) {
-        let why = "another fabric is on this link: run the nodes of one of the two with --dhcp off, or separate the links";
-        self.report(server, Stage::OtherFabric, why);
-        if let Some(other) = self.site.others.get_mut(&server) {
-            other.fabric = true;
+    /// Counts a client of another server. Returns whether enough have chosen it to take it for the site's.
+    fn count_client(&mut self, server: Ipv4Addr, client: Option<ClientKey>) -> bool {
+        if self.fabrics.may_have_unknown_nodes(self.now) {
+            return false;
+        }
+        let Some(other) = self.site.others.get_mut(&server) else { return false };
+        let first = *other.first.get_or_insert(self.now);
+        if other.clients.len() < CONVINCING_CLIENTS {
+            other.clients.extend(client);
+        }
+        other.clients.len() >= CONVINCING_CLIENTS && self.now.since(first) >= CONVINCING_TIME
+    }
+
+    /// Forgets a server that has proved to be a node, and takes back a yielding to it.
+    pub(super) fn forget_server(&mut self, server: Ipv4Addr) {
+        match self.site.yielded.filter(|yielded| yielded.server == server) {
+            Some(Yielded { is_certain: true, .. }) => return,
+            Some(_) => self.resume("is a node of a fabric"),
+            None => {}
+        }
+        self.site.others.remove(&server);
+    }
+
+    /// Becomes a proxy, or stays one. Clients keep the addresses that this node gave them until their leases expire.
+    fn yield_to(&mut self, server: Ipv4Addr, is_certain: bool) {
+        if let Some(old) = self.site.yielded {
+            let kept = if old.is_certain && !is_certain { old.server } else { server };
+            let is_certain = is_certain || old.is_certain;
+            self.site.yielded = Some(Yielded { server: kept, is_certain, check_ends: None });
+            if old.check_ends.is_some() {
+                self.stop_looking();
+            }
+        } else if self.may_yield() {
+            self.site.acting = Mode::Proxy;
+            self.site.yielded = Some(Yielded { server, is_certain, check_ends: None });
+            self.site.listening = None;
+            self.stop_looking();
+            self.emit_about(server, Stage::Yielded, yielded_reason(server));
         }
     }
 
-    /// Becomes a proxy. Clients keep the addresses that this node gave them until their leases expire.
-    fn yield_to(&mut self, server: Ipv4Addr) {
-        if !self.may_yield() {
-            return;
-        }
-        self.site.acting = Mode::Proxy;
-        self.site.yielded_to = Some(server);
-        self.site.listening = None;
-        self.probing.stop();
-        let reason = Some(yielded_reason(server));
-        let event = BootEvent::new(Stage::Yielded, Holder::Foreign(server));
-        self.emit(BootEvent { address: Some(server), reason, ..event });
+    /// Ends the yielding. The node looks for servers as at its start.
+    fn resume(&mut self, why: &str) {
+        let Some(Yielded { server, .. }) = self.site.yielded.take() else { return };
+        self.follow_own_subnet();
+        let reason = format!("the DHCP server {server} {why}; this node assigns addresses again");
+        self.emit_about(server, Stage::Resumed, reason);
     }
 
     /// Remembers another server, and reports it from time to time.
-    fn report(&mut self, server: Ipv4Addr, stage: Stage, why: &str) {
+    fn report(&mut self, server: Ipv4Addr, why: &str) {
         let now = self.now;
         if let Some(other) = self.site.others.get_mut(&server) {
-            let known = stage != Stage::OtherFabric || other.fabric;
-            if other.fabric && stage == Stage::OtherServer
-                || known && now.since(other.reported) < REPORT_AGAIN
-            {
+            if now.since(other.reported) < REPORT_AGAIN {
                 return;
             }
             other.reported = now;
@@ -233,11 +284,16 @@ impl Core {
                     self.site.others.remove(&oldest);
                 }
             }
-            let other = OtherServer { first: now, reported: now, clients: BTreeSet::new(), fabric: false };
+            let other = OtherServer { first: None, reported: now, clients: BTreeSet::new() };
             self.site.others.insert(server, other);
         }
+        self.emit_about(server, Stage::OtherServer, why.to_owned());
+    }
+
+    /// Emits an event about another server.
+    pub(super) fn emit_about(&mut self, server: Ipv4Addr, stage: Stage, reason: String) {
         let event = BootEvent::new(stage, Holder::Foreign(server));
-        self.emit(BootEvent { address: Some(server), reason: Some(why.to_owned()), ..event });
+        self.emit(BootEvent { address: Some(server), reason: Some(reason), ..event });
     }
 
     /// Whether the client is unknown and unknown clients belong to another fabric.
@@ -247,7 +303,7 @@ impl Core {
 
     /// Whether another server answers DHCP on this link.
     pub(super) fn is_link_shared(&self) -> bool {
-        !self.site.others.is_empty()
+        !self.site.others.is_empty() || self.fabrics.has_other(self.now)
     }
 
     /// Whether the client may belong to another server.

@@ -3,6 +3,7 @@
 mod bench;
 mod configure;
 mod damaged;
+mod fabrics;
 mod hostile;
 mod interop;
 mod members;

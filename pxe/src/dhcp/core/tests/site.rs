@@ -14,11 +14,11 @@ use crate::dhcp::lease::{Holder, LeaseRecord, LeaseState};
 use crate::dhcp::packet::{MessageType, OptionCode, Packet};
 use crate::dhcp::probe;
 
-const SITE: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 254);
+pub(super) const SITE: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 254);
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A node that has just started in mode auto, and its probe.
-fn auto() -> (Bench, Packet) {
+pub(super) fn auto() -> (Bench, Packet) {
     let config = Config { mode: Mode::Auto, fabric: [1; 8], ..config(1) };
     let mut core = super::super::Core::new(config, member(1)).unwrap();
     let probe = drain(&mut core).sent.remove(0).0;
@@ -27,13 +27,13 @@ fn auto() -> (Bench, Packet) {
 }
 
 /// The offer of the site's server to the sender of `packet`.
-fn offer_to(packet: &Packet, address: Ipv4Addr) -> Vec<u8> {
+pub(super) fn offer_to(packet: &Packet, address: Ipv4Addr) -> Vec<u8> {
     let mac: [u8; 6] = packet.chaddr().try_into().unwrap();
     let build = Build::new(OFFER, mac).field(0, &[2]).field(16, &address.octets());
     build.xid(packet.xid).address(OptionCode::ServerIdentifier, SITE).end()
 }
 
-fn see(bench: &mut Bench, bytes: &[u8]) -> Done {
+pub(super) fn see(bench: &mut Bench, bytes: &[u8]) -> Done {
     bench.core.observe_reply(bench.now, bytes).unwrap();
     drain(&mut bench.core)
 }

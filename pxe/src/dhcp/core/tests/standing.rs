@@ -119,6 +119,7 @@ fn a_silent_node_answers_nothing_and_keeps_its_leases_and_its_address() {
     assert!(drain(&mut bench.core).is_silent());
     assert_eq!(bench.core.other_fabrics(bench.now), [Ipv4Addr::new(10, 9, 9, 9)]);
     assert_eq!(offers(&mut bench), 0);
+    assert!(bench.wait(300 * SECOND).is_silent());
 
     let other = [2, 0, 0, 0, 8, 8];
     let given = Ipv4Addr::new(10, 0, 0, 177);

@@ -1,0 +1,109 @@
+//! Recognises the nodes of fabrics that are no members of this one, so that nobody takes them for the site's server.
+//!
+//! Such a node belongs to another fabric, or to this one: it is revoked, a clone, or has just started. Its probes show
+//! that, and so does the [mark](super::super::probe::mark) in its replies.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use super::super::event::Stage;
+use super::super::probe::FabricId;
+use super::super::time::Time;
+use super::Core;
+use super::probing::PROBE_EVERY;
+use super::site::REPORT_AGAIN;
+
+/// How long an address counts as a node's. A node in mode auto offers nothing later than [`PROBE_EVERY`] after a probe.
+const NODE_MEMORY: Duration = PROBE_EVERY.saturating_mul(2);
+/// How long another fabric counts as being on the link: it answers three probes in this time.
+const ON_LINK: Duration = Duration::from_secs(200);
+/// Time from the appearance of another fabric until each of its nodes that still makes offers has sent a probe. The
+/// minute is for the client's REQUEST.
+const ALL_KNOWN: Duration = PROBE_EVERY.saturating_add(Duration::from_secs(60));
+/// Most nodes remembered; the one that has been silent longest is forgotten first. Few of a link's nodes are strangers.
+const MAX_NODES: usize = 1024;
+
+/// The nodes that were seen lately, and were no members then.
+#[derive(Debug, Default)]
+pub(super) struct Fabrics {
+    nodes: BTreeMap<Ipv4Addr, Sighting>,
+    /// When another fabric appeared on the link, and when it was last seen.
+    other: Option<(Time, Time)>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Sighting {
+    seen: Time,
+    /// When it was last reported, if it is a node of another fabric on this link.
+    reported: Option<Time>,
+}
+
+impl Fabrics {
+    /// Whether a node of any fabric has lately used this address.
+    pub(super) fn has_node(&self, now: Time, address: Ipv4Addr) -> bool {
+        self.nodes.get(&address).is_some_and(|node| now.since(node.seen) < NODE_MEMORY)
+    }
+
+    /// Whether another fabric is on the link.
+    pub(super) fn has_other(&self, now: Time) -> bool {
+        self.other.is_some_and(|(_, seen)| now.since(seen) < ON_LINK)
+    }
+
+    /// Whether a server that has not shown to be a node may still do so. Replies of release 0.2.0 have no mark, and a
+    /// switch may hide any reply.
+    pub(super) fn may_have_unknown_nodes(&self, now: Time) -> bool {
+        self.has_other(now) && self.other.is_some_and(|(appeared, _)| now.since(appeared) < ALL_KNOWN)
+    }
+
+    fn note(&mut self, now: Time, address: Ipv4Addr) -> &mut Sighting {
+        if self.nodes.len() >= MAX_NODES && !self.nodes.contains_key(&address) {
+            let oldest = self.nodes.iter().min_by_key(|(_, node)| node.seen);
+            if let Some(oldest) = oldest.map(|(address, _)| *address) {
+                self.nodes.remove(&oldest);
+            }
+        }
+        let node = self.nodes.entry(address).or_insert(Sighting { seen: now, reported: None });
+        node.seen = now;
+        node
+    }
+}
+
+impl Core {
+    /// Returns the addresses of the nodes of other fabrics that were seen on the link in the last minutes.
+    #[must_use]
+    pub fn other_fabrics(&self, now: Time) -> Vec<Ipv4Addr> {
+        let is_listed = |node: &Sighting| node.reported.is_some() && now.since(node.seen) < ON_LINK;
+        self.fabrics.nodes.iter().filter(|(_, node)| is_listed(node)).map(|(address, _)| *address).collect()
+    }
+
+    /// Notes that `server` is a node of `fabric`, and answers on this link.
+    pub(super) fn note_fabric(&mut self, fabric: FabricId, server: Ipv4Addr) {
+        let now = self.now;
+        if fabric == self.settings.config.fabric {
+            if !self.is_node(server) {
+                self.fabrics.note(now, server).reported = None;
+            }
+        } else {
+            self.note_other_fabric(server);
+        }
+        self.forget_server(server);
+    }
+
+    fn note_other_fabric(&mut self, server: Ipv4Addr) {
+        let now = self.now;
+        if let Some((appeared, _)) = self.fabrics.other.filter(|_| self.fabrics.has_other(now)) {
+            self.fabrics.other = Some((appeared, now));
+        } else {
+            self.fabrics.other = Some((now, now));
+            self.site.forget_clients();
+            self.watch_other_fabric();
+        }
+        let node = self.fabrics.note(now, server);
+        if node.reported.is_none_or(|at| now.since(at) >= REPORT_AGAIN) {
+            node.reported = Some(now);
+            let why = "another fabric is on this link: run the nodes of one of the two with --dhcp off, or separate the links";
+            self.emit_about(server, Stage::OtherFabric, why.to_owned());
+        }
+    }
+}
