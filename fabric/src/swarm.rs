@@ -13,6 +13,7 @@
 //! | `protocol`, `member`, `frame`, `gossip` | messages and their checks |
 //! | `membership`, `members`, `dial`, `places`, `watch`, `health`, `records`, `replicate`, `outbox`, `pace` | cores: state machines without I/O, clock or randomness |
 //! | `shared_heads` | the table of signed heads, for driver, admission and handles |
+//! | `twins` | core: other running nodes with this node's key |
 //! | `bans` | core: banned nodes |
 //! | `fair` | core: shares of addresses in bounded tables |
 //! | `admission` | admission to a private fabric |
@@ -73,6 +74,7 @@ mod session;
 mod shared_heads;
 pub mod sim;
 mod streams;
+mod twins;
 mod watch;
 
 use std::net::SocketAddr;
@@ -92,6 +94,7 @@ pub use objects::{ObjectError, ObjectSource};
 pub use protocol::{FabricTag, ProtocolRange};
 pub use records::{MAX_AGE, MAX_KEY, MAX_RECORDS, MAX_VALUE, NewRecord, Record, RecordError, Succession};
 pub use session::Channel;
+pub use twins::Twin;
 
 use crate::heads::Heads;
 use crate::id::NodeId;

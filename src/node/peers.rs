@@ -4,6 +4,7 @@ pub(crate) mod announce;
 mod ask;
 pub(crate) mod boot_logs;
 pub(crate) mod boot_sets;
+pub(crate) mod clones;
 pub(crate) mod faults;
 pub(crate) mod fitness;
 pub mod hardware;

@@ -6,7 +6,7 @@
 //! All branches are cancel safe: `recv`, `join_next`, `reserve`, `changed` and `select_next_some` lose nothing.
 //!
 //! Its parts: [`connections`] (libp2p events), [`peers`] (greetings and frames), [`admitting`], [`describing`],
-//! [`gossiping`], [`finding`], [`commands`], [`timers`].
+//! [`gossiping`], [`finding`], [`commands`], [`timers`], [`withdrawing`].
 
 mod admitting;
 mod commands;
@@ -17,6 +17,7 @@ mod gossiping;
 mod peers;
 mod start;
 mod timers;
+mod withdrawing;
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -48,6 +49,7 @@ use super::records::table::Table;
 use super::replicate::Replica;
 use super::session::{Ended, FromSession, Link, SessionId};
 use super::shared_heads::SharedHeads;
+use super::twins::Twins;
 use super::{EVENTS, SwarmEvent};
 use crate::id::NodeId;
 use admitting::changed;
@@ -137,6 +139,9 @@ struct Serving {
 /// Finding peers, and noticing when they are gone.
 struct Discovery {
     members: Membership,
+    twins: Twins,
+    /// The members to dial when the twin that stays in the fabric is gone.
+    former_peers: Vec<(SocketAddr, NodeId)>,
     /// Nodes of other fabrics that were reported already.
     met: Bans<()>,
     listeners: watch::Sender<Listeners>,

@@ -23,6 +23,7 @@ use super::records::{Draft, NewRecord, Record, RecordError, Succession};
 use super::session::Link;
 use super::shared_heads::SharedHeads;
 use super::streams::Opened;
+use super::twins::Twin;
 use super::watch::ANSWER_WITHIN;
 use crate::exchange::{Ban, Message, Messenger};
 use crate::heads::{HeadError, Heads, merge_batch};
@@ -114,6 +115,7 @@ pub(super) struct SwarmState {
     pub(super) node: NodeId,
     pub(super) peers: RwLock<HashMap<NodeId, Connected>>,
     pub(super) members: watch::Sender<Arc<[MemberInfo]>>,
+    pub(super) twin: watch::Sender<Option<Twin>>,
     pub(super) listening: Vec<SocketAddr>,
     pub(super) bans: Mutex<Bans<Ban>>,
     pub(super) objects: Arc<dyn ObjectSource>,
@@ -178,6 +180,12 @@ impl SwarmHandle {
     #[must_use]
     pub fn watch_members(&self) -> watch::Receiver<Arc<[MemberInfo]>> {
         self.shared.members.subscribe()
+    }
+
+    /// Reports another running node with this node's key, and when it is gone.
+    #[must_use]
+    pub fn watch_twin(&self) -> watch::Receiver<Option<Twin>> {
+        self.shared.twin.subscribe()
     }
 
     /// Returns the object with this hash from this node's store, or fetches and verifies it; `from` is asked before

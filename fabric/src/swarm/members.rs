@@ -13,6 +13,7 @@
 //! Never owns: signatures (verified before), connections, sockets, clocks.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -114,6 +115,8 @@ pub(crate) struct Members {
     expiries: BTreeSet<(Instant, NodeId)>,
     /// The revision that this node must exceed, because it is suspected or an earlier run has used that revision.
     to_exceed: Option<Revision>,
+    /// Another address in a description with this node's key: that of an earlier run, or of a [twin](super::twins).
+    other_address: Option<SocketAddr>,
     /// Suspicions that have arisen here, and that all nodes must learn.
     raised: Vec<News>,
 }
@@ -133,6 +136,7 @@ impl Members {
             released: 0,
             expiries: BTreeSet::new(),
             to_exceed: None,
+            other_address: None,
             raised: Vec::new(),
         };
         members.set_own(me);
@@ -181,6 +185,10 @@ impl Members {
 
     pub(crate) fn to_exceed(&self) -> Option<Revision> {
         self.to_exceed
+    }
+
+    pub(crate) fn take_other_address(&mut self) -> Option<SocketAddr> {
+        self.other_address.take()
     }
 
     pub(crate) fn take_raised(&mut self) -> Vec<News> {
@@ -234,6 +242,10 @@ impl Members {
             let is_wrong = *state != State::Alive || member.signed != self.me.signed;
             if is_wrong && member.revision >= self.me.revision {
                 self.to_exceed = self.to_exceed.max(Some(member.revision));
+            }
+            let at = member.info.swarm_address();
+            if !has_left && at != self.me.info.swarm_address() {
+                self.other_address = at;
             }
             return None;
         }

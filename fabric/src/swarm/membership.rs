@@ -165,6 +165,11 @@ impl Membership {
         self.replica.digest()
     }
 
+    /// Returns another address than its own that a description with this node's key has named since the last call.
+    pub(crate) fn take_other_address(&mut self) -> Option<SocketAddr> {
+        self.replica.table.take_other_address()
+    }
+
     /// Returns the revision for this node's next description.
     pub(crate) fn next_revision(&self) -> Revision {
         self.table().to_exceed().unwrap_or(self.own().revision).next()

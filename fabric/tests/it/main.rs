@@ -46,6 +46,7 @@ mod swarm_records;
 mod swarm_rest;
 mod swarm_simulation;
 mod swarm_support;
+mod swarm_twins;
 mod trust_keys;
 mod trust_statements;
 

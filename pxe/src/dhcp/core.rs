@@ -21,7 +21,7 @@ mod standby;
 mod standing;
 mod sweep;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
@@ -123,6 +123,8 @@ pub struct Core {
     fabrics: Fabrics,
     probing: Probing,
     sweep: Sweep,
+    /// The nodes that have claimed an address for this node's hardware address, and how often.
+    rivals: BTreeMap<MemberId, u32>,
     changed: BTreeSet<Holder>,
     packets: VecDeque<Output>,
     events: VecDeque<BootEvent>,
@@ -189,6 +191,7 @@ impl Core {
             fabrics: Fabrics::default(),
             probing,
             sweep,
+            rivals: BTreeMap::new(),
             changed: BTreeSet::new(),
             packets: VecDeque::new(),
             events: VecDeque::new(),

@@ -57,7 +57,13 @@ impl Task for FitnessCheck {
             let harm = Harm::of(symptoms.iter().map(|symptom| symptom.kind));
             let is_sick = harm != Harm::None;
             let others = if is_sick { self.others().await } else { Vec::new() };
-            let standing = rules::standing(self.membership(), harm, &others);
+            // Without peers it learns of no change. `connected` and `clone_fault` change with this.
+            let has_withdrawn = self.swarm.watch_twin().borrow().is_some_and(|twin| twin.stays);
+            let standing = if has_withdrawn {
+                Standing::Silent
+            } else {
+                rules::standing(self.membership(), harm, &others)
+            };
             self.fitness.set(Fitness { standing, faults: self.faults(), is_revoked: self.is_revoked() });
             if let Some(dhcp) = self.services.get().dhcp {
                 // Fails if the service has ended.
@@ -139,7 +145,9 @@ impl FitnessCheck {
         self.has_stepped_back = steps_back;
         let faults = symptoms.iter().map(|symptom| symptom.kind.name().to_owned()).collect();
         let reason = match symptoms.first() {
-            Some(symptom) if standing == Standing::Reserve => symptom.detail.clone(),
+            Some(symptom) if standing == Standing::Reserve || symptom.kind == FaultKind::SameKey => {
+                symptom.detail.clone()
+            }
             _ => "it is no member of the private fabric".to_owned(),
         };
         self.events.emit(if steps_back {

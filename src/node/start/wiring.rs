@@ -37,6 +37,7 @@ use crate::own::next_boot::BootPlanner;
 use crate::own::sources::RootSources;
 use crate::peers::announce::Announcer;
 use crate::peers::boot_logs::{BootLogs, Kept};
+use crate::peers::clones::Clones;
 use crate::peers::faults::writer::FaultWriter;
 use crate::peers::fitness::FitnessCheck;
 use crate::peers::hardware::Inventory;
@@ -62,7 +63,7 @@ use crate::serve::signed_image::SignedBoots;
 use crate::serve::sockets::SocketRole;
 use crate::serve::steps::BootSteps;
 use crate::subjects::{
-    FabricWriters, FitnessWriters, ForeignReleases, Link, NeighbourWriters, ObservedWriters, Options,
+    FabricWriters, Fault, FitnessWriters, ForeignReleases, Link, NeighbourWriters, ObservedWriters, Options,
     ReachWriters, Readers, SearchWriters, ServeWriters, Shared, Storage, UefiFiles, Writer, Writers,
     requests,
 };
@@ -100,6 +101,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     wiring.start_search(write.search, SocketAddrV4::new(me.address, swarm_port));
     wiring.start_neighbours(write.neighbours, peering, me, startup.key.public());
     wiring.start_reach(write.reach);
+    wiring.start_clones(write.faults.clone_fault);
     let (publisher, rollouts) = wiring.start_fabric(write.fabric, last_settings);
     wiring.start_machine(write.machine, write.content, &startup.key);
     let successors = wiring.start_control(control, views, publisher, rollouts, &stop);
@@ -276,6 +278,17 @@ impl Wiring {
         if let Some(own) = own {
             self.tasks.spawn(FilesSurvey { own, releases: read.releases(), own_files });
         }
+    }
+
+    /// Starts the task that looks for clones of this node.
+    fn start_clones(&mut self, clone_fault: Writer<Option<Fault>>) {
+        self.tasks.spawn(Clones {
+            swarm: self.swarm.clone(),
+            mac: self.options.mac,
+            members: self.read.members.clone(),
+            contradicted: self.read.contradicted.clone(),
+            clone_fault,
+        });
     }
 
     /// Starts the HTTP service, and prepares the other boot services.
@@ -479,6 +492,7 @@ impl Wiring {
             boots: read.boots.clone(),
             rollouts: read.rollouts.clone(),
             contradicted: read.contradicted.clone(),
+            clone_fault: read.clone_fault.clone(),
             states_written: write.states_written,
             reported: Reported::default(),
         });

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use libp2p::core::ConnectedPoint;
 use libp2p::swarm::dial_opts::DialOpts;
-use libp2p::swarm::{ConnectionId, DialError, SwarmEvent as Libp2pEvent};
+use libp2p::swarm::{ConnectionId, DialError, ListenError, SwarmEvent as Libp2pEvent};
 use libp2p::{PeerId, gossipsub, identify};
 
 use super::{Connection, Driver, SessionState};
@@ -44,12 +44,28 @@ impl Driver {
             }
             Libp2pEvent::ConnectionClosed { connection_id, .. } => self.on_disconnected(connection_id, now),
             Libp2pEvent::OutgoingConnectionError { connection_id, error, .. } => {
+                if let DialError::LocalPeerId { address } = &error
+                    && let Some(at) = socket_addr(address)
+                {
+                    self.discovery.twins.prove(at, now);
+                }
                 if let Some(at) = self.links.dials.remove(&connection_id) {
                     tracing::debug!(%at, %error, "dial failed");
                     match error {
-                        DialError::LocalPeerId { .. } => self.discovery.members.dial().ourselves(at),
+                        DialError::LocalPeerId { .. } if self.listens_at(at) => {
+                            self.discovery.members.dial().ourselves(at)
+                        }
                         _ => self.discovery.members.dial().failed(at, now),
                     }
+                }
+            }
+            Libp2pEvent::IncomingConnectionError {
+                send_back_addr,
+                error: ListenError::LocalPeerId { .. },
+                ..
+            } => {
+                if let Some(remote) = socket_addr(&send_back_addr) {
+                    self.on_own_key_arriving(remote.ip(), now);
                 }
             }
             Libp2pEvent::NewListenAddr { listener_id, address } => {
@@ -64,6 +80,9 @@ impl Driver {
     }
 
     pub(super) fn dial_at(&mut self, at: SocketAddr, now: Instant) {
+        if self.has_withdrawn() {
+            return self.discovery.members.dial().failed(at, now);
+        }
         let options = DialOpts::unknown_peer_id().address(multiaddr(at)).allocate_new_port().build();
         let connection = options.connection_id();
         match self.swarm.dial(options) {
@@ -89,6 +108,13 @@ impl Driver {
             }
             return;
         };
+        if self.has_withdrawn() {
+            self.swarm.close_connection(id);
+            if let Some(at) = dialled {
+                self.discovery.members.dial().failed(at, now);
+            }
+            return;
+        }
         let greet_by = now + GREETING;
         self.links
             .connections

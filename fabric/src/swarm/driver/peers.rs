@@ -97,7 +97,7 @@ impl Driver {
         let (dialled, remote) = (known.dialled, known.remote);
         let (link, revision) = (session.link.clone(), session.revision);
         // It may have been banned after it opened this connection.
-        if self.shared.bans.lock().has(node, now) {
+        if self.shared.bans.lock().has(node, now) || self.has_withdrawn() {
             return link.cancel();
         }
         let place = Place { node, address: remote.ip(), since: now, dialled_by_us: dialled.is_some() };

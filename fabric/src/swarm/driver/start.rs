@@ -34,6 +34,7 @@ use crate::swarm::records::batch::Signer;
 use crate::swarm::records::table::Table;
 use crate::swarm::replicate::Replica;
 use crate::swarm::shared_heads::SharedHeads;
+use crate::swarm::twins::Twins;
 use crate::swarm::{EVENTS, StartError, SwarmConfig, SwarmEvent};
 
 /// Timeout for listening, which usually works at once.
@@ -79,6 +80,7 @@ pub(in crate::swarm) async fn start(
         node,
         peers: parking_lot::RwLock::default(),
         members: watch::Sender::new([me].into()),
+        twin: watch::Sender::new(None),
         listening,
         bans: parking_lot::Mutex::default(),
         objects,
@@ -114,6 +116,8 @@ pub(in crate::swarm) async fn start(
         },
         discovery: Discovery {
             members,
+            twins: Twins::default(),
+            former_peers: Vec::new(),
             met: Bans::default(),
             listeners: watch::Sender::new(listeners),
             mdns: None,

@@ -18,6 +18,7 @@ const LISTING: Duration = Duration::from_micros(50);
 
 impl Driver {
     pub(super) fn act(&mut self, now: Instant) {
+        self.act_on_twins(now);
         self.act_on_watch(now);
         let actions = self.replication.heads.poll(now);
         self.replicate_heads(actions, now);
@@ -63,6 +64,7 @@ impl Driver {
             self.replication.heads.next_deadline(now),
             self.replication.records.next_deadline(now),
             self.discovery.members.next_deadline(now),
+            self.discovery.twins.next_deadline(),
             self.timers.neighbours_at,
             self.timers.publish_at,
             self.timers.mdns_at,

@@ -10,7 +10,7 @@
 
 mod room;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::batch::{Batch, Body, Key, Leaf, LeafHash, MAX_LEAVES, Signer};
@@ -19,10 +19,15 @@ use super::shares::Shares;
 use super::{Draft, MAX_AGE, MAX_KEY, MAX_RECORDS, NewRecord, Record, RecordError, Succession};
 use crate::digests::{BUCKETS, Digests};
 use crate::id::NodeId;
+use crate::swarm::pace::TokenBucket;
 use crate::swarm::replicate::{Refused, Replicated};
 
 /// How often a node looks for records that it must renew: they live for days.
 const RENEW_EVERY: Duration = Duration::from_secs(3600);
+/// How often a node rewrites refused records, per second and at once. Two processes with one key would outbid each
+/// other as fast as they can.
+const REWRITES_PER_SECOND: u32 = 1;
+const REWRITE_BURST: u32 = 8;
 
 /// Identifies a batch; ordered by bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -123,7 +128,8 @@ pub(crate) struct Table {
     evicted: BTreeMap<Key, Draft>,
     digests: Digests,
     /// Records of this node that others refuse, because it used higher revisions before it restarted.
-    refused: Vec<Key>,
+    refused: BTreeSet<Key>,
+    rewrites: TokenBucket,
     /// When to look for records that this node must renew.
     renew_at: Option<Instant>,
 }
@@ -148,7 +154,8 @@ impl Table {
             is_fixed: false,
             evicted: BTreeMap::new(),
             digests: Digests::default(),
-            refused: Vec::new(),
+            refused: BTreeSet::new(),
+            rewrites: TokenBucket::new(REWRITES_PER_SECOND, REWRITE_BURST),
             renew_at: None,
         }
     }
@@ -290,7 +297,7 @@ impl Table {
         let replaced =
             self.newest(self.me, key.clone()).is_some_and(|known| known.authorship != Authorship::NotWritten);
         if replaced {
-            self.refused.push(key);
+            self.refused.insert(key);
         }
         !replaced
     }
@@ -383,7 +390,8 @@ impl Table {
         if !evicted.is_empty() {
             return self.put(evicted, now).0;
         }
-        if self.refused.is_empty() && self.renew_at.is_some_and(|at| now < at) {
+        let rewrites = !self.refused.is_empty() && self.rewrites.try_take(now);
+        if !rewrites && self.renew_at.is_some_and(|at| now < at) {
             return Vec::new();
         }
         self.renew_at = Some(now + RENEW_EVERY);

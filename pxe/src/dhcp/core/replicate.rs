@@ -15,6 +15,12 @@ use super::super::time::Time;
 use super::standby::Server;
 use super::{Core, MAX_BATCH};
 
+/// How often this node outbids one other node that claims its hardware address. An earlier key of this machine has left
+/// one claim; a clone answers each with another.
+const MAX_OUTBIDS: u32 = 3;
+/// Most such nodes remembered. This node outbids no further one until some have left.
+const MAX_RIVALS: usize = 64;
+
 impl Core {
     /// Merges lease records of other nodes, in any order and any number of times.
     /// Refuses addresses outside of all subnets, so that a peer cannot fill the table.
@@ -51,9 +57,35 @@ impl Core {
                 // Another node has answered. Its reply may not have been seen here.
                 self.standby.remove(&key);
             }
-            if key == self.settings.config.own && lease.version.author != self.me {
+            if key == self.settings.config.own && lease.version.author != self.me && self.may_outbid(&lease) {
                 self.claim_own_address();
             }
+        }
+    }
+
+    /// Whether this node answers a lease of its own hardware address with a new claim. If it leaves the lease to a
+    /// clone, the list of nodes still keeps its address from being offered.
+    fn may_outbid(&mut self, lease: &Lease) -> bool {
+        let author = lease.version.author;
+        if lease.state != LeaseState::Member {
+            return true;
+        }
+        if self.rivals.len() >= MAX_RIVALS && !self.rivals.contains_key(&author) {
+            return false;
+        }
+        let claims = self.rivals.entry(author).or_default();
+        *claims = claims.saturating_add(1);
+        *claims <= MAX_OUTBIDS
+    }
+
+    /// Forgets the rivals that are not live, and claims this node's address again if one of them had the last word.
+    pub(super) fn forget_dead_rivals(&mut self) {
+        let mut rivals = std::mem::take(&mut self.rivals);
+        rivals.retain(|node, _| self.is_member(*node));
+        self.rivals = rivals;
+        let own = self.table.get(&Holder::Client(self.settings.config.own));
+        if own.is_some_and(|lease| !self.is_member(lease.version.author)) {
+            self.claim_own_address();
         }
     }
 

@@ -82,6 +82,7 @@ impl Core {
             let expires = self.member_expiry(lease.version.author);
             self.table.put(Lease { expires, ..lease });
         }
+        self.forget_dead_rivals();
     }
 
     /// Ranks the nodes for new settings.
@@ -200,7 +201,7 @@ impl Core {
     }
 
     /// Whether a node is live, whether it answers or not.
-    fn is_member(&self, node: MemberId) -> bool {
+    pub(super) fn is_member(&self, node: MemberId) -> bool {
         node == self.me || self.responders.others.contains_key(&node)
     }
 }

@@ -1,7 +1,7 @@
 //! Writes the states of this machine and of those that boot from this node, whenever they change.
 //!
 //! [`StateWriter`] reads `settings`, `release`, `held`, `phase`, `configured`, `step`, `offer`, `fetched` and `lazy` for
-//! this machine, `boots` and `rollouts` for the others, and `contradicted`. It alone writes `states_written`. The
+//! this machine, `boots` and `rollouts` for the others, `contradicted` and `clone_fault`. It alone writes `states_written`. The
 //! swarm renews this machine's record.
 
 use std::collections::BTreeMap;
@@ -18,8 +18,8 @@ use tokio::time::sleep;
 use super::{KnownState, MachineState, ROLLOUT, all, caught_up, next};
 use crate::subjects::boots::{BootProgress, BootStage, Boots};
 use crate::subjects::{
-    ActiveSettings, Configured, Fetched, Lazy, Offer, Options, OwnStep, Ownership, Phase, Reader, Releases,
-    Revision, Rollouts, Shared, Writer, any_change,
+    ActiveSettings, Configured, Fault, Fetched, Lazy, Offer, Options, OwnStep, Ownership, Phase, Reader,
+    Releases, Revision, Rollouts, Shared, Writer, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 
@@ -42,6 +42,7 @@ pub(crate) struct StateWriter {
     pub(crate) boots: Reader<Boots>,
     pub(crate) rollouts: Reader<Rollouts>,
     pub(crate) contradicted: Reader<Revision>,
+    pub(crate) clone_fault: Reader<Option<Fault>>,
     pub(crate) states_written: Writer<Revision>,
     /// It outlasts a restart, which would otherwise write old boots over the current states of their machines.
     pub(crate) reported: Reported,
@@ -57,9 +58,12 @@ impl Task for StateWriter {
             wait_for_earlier_state(Arc::clone(&self.options), self.swarm.clone(), self.phase.clone());
         tokio::pin!(recovery);
         let mut has_recovered = false;
-        let mut written = (None, Revision::default());
+        let mut written = (None, Some(Revision::default()));
         loop {
-            let now = (self.own_state().filter(|_| has_recovered), self.contradicted.get());
+            // A clone would answer each correction with its own. It gets a last one, by which it finds this node too.
+            let has_clone = matches!(self.clone_fault.get(), Some(Fault::SameMac { .. }));
+            let contradicted = (!has_clone).then(|| self.contradicted.get());
+            let now = (self.own_state().filter(|_| has_recovered), contradicted);
             let changed = self.boots.read(|boots| self.reported.take_changes(boots));
             if !changed.is_empty() || written != now {
                 self.write(changed, now.0.as_ref()).await;
@@ -76,11 +80,12 @@ impl Task for StateWriter {
                 lazy,
                 boots,
                 contradicted,
+                clone_fault,
                 ..
             } = self;
             let Releases { own, held } = releases;
             tokio::select! {
-                () = any_change([settings, own, held, phase, configured, step, offer, fetched, lazy, boots, contradicted]) => {}
+                () = any_change([settings, own, held, phase, configured, step, offer, fetched, lazy, boots, contradicted, clone_fault]) => {}
                 () = &mut recovery, if !has_recovered => has_recovered = true,
             }
             sleep(COLLECT).await;

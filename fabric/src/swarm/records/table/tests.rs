@@ -203,3 +203,20 @@ fn long_keys_and_values_are_refused() {
     let long = NewRecord { value: vec![0; 257], ..new(1, 1) };
     assert!(matches!(table.put(vec![long], now).1, Err(RecordError::TooLong { what: "value", .. })));
 }
+
+#[test]
+fn two_processes_with_one_key_outbid_each_other_only_at_a_slow_pace() {
+    let now = Instant::now();
+    let mut twins = [Table::new(signer(1)), Table::new(signer(1))];
+    twins[1].put(vec![new(1, 1)], now).1.unwrap();
+    let mut batches = twins[0].put(vec![new(2, 0), new(1, 0)], now).0;
+    let mut rounds = 0;
+    while let Some(batch) = batches.pop() {
+        rounds += 1;
+        assert!(rounds < 4 * REWRITE_BURST);
+        let twin = &mut twins[rounds as usize % 2];
+        twin.merge(&batch, now).unwrap();
+        batches = twin.renew(now);
+    }
+    assert_eq!(twins[rounds as usize % 2].renew(now + Duration::from_secs(1)).len(), 1);
+}

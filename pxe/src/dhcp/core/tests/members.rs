@@ -238,3 +238,23 @@ fn solicitations_of_booting_clients_are_answered_by_their_responder() {
     let answers: Vec<_> = (0..4).map(|_| bench.core.answers_solicitation(bench.now, mac)).collect();
     assert_eq!(answers, [false, false, true, true], "the responder seems to be gone");
 }
+
+#[test]
+fn two_nodes_with_one_hardware_address_stop_outbidding_each_other_until_one_leaves() {
+    let own = config(1).own;
+    let mut twins = [1, 2].map(|n| {
+        let mut core = Core::new(crate::dhcp::Config { own, ..config(n) }, member(n)).unwrap();
+        core.set_members(Time::ZERO, [1, 2].map(member));
+        Bench { core, now: Time::ZERO }
+    });
+    let mut claims = drain(&mut twins[1].core).records;
+    let mut turn = 0;
+    while !claims.is_empty() {
+        assert!(turn < 10, "they fight for ever");
+        claims = twins[turn % 2].merge(&claims).records;
+        turn += 1;
+    }
+    let loser = &mut twins[(turn - 1) % 2].core;
+    loser.set_members(Time::ZERO, []);
+    assert_eq!(drain(loser).records[0].address, loser.server());
+}

@@ -1,0 +1,114 @@
+//! Finds out whether another running node has this node's key or its hardware address.
+//!
+//! [`Clones`] reads `members` and `contradicted`. It alone writes `clone_fault`. The swarm finds a node with the same key.
+//! A member with the same hardware address may be this machine before its last reboot, so it counts only if it goes on
+//! writing the machine's state.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use fabric::id::NodeId;
+use fabric::swarm::{Record, SwarmHandle};
+use linux::mac::Mac;
+
+use crate::subjects::{Fault, Member, Reader, Revision, Writer, any_change};
+use crate::supervisor::{OnFailure, Stops, Task};
+use crate::topic::STATES;
+
+/// Different states of one author that prove it to run. A dead one has left one, and a peer may still send the one before.
+const PROOF: usize = 3;
+
+pub(crate) struct Clones {
+    pub(crate) swarm: SwarmHandle,
+    pub(crate) mac: Option<Mac>,
+    pub(crate) members: Reader<Arc<[Member]>>,
+    pub(crate) contradicted: Reader<Revision>,
+    pub(crate) clone_fault: Writer<Option<Fault>>,
+}
+
+impl Task for Clones {
+    const NAME: &'static str = "clones";
+    const ON_FAILURE: OnFailure = OnFailure::Restart;
+    const STOPS: Stops = Stops::First;
+
+    async fn run(&mut self) -> anyhow::Result<()> {
+        let mut twin = self.swarm.watch_twin();
+        let mut rivals = Rivals::default();
+        loop {
+            let same_mac = self.same_mac(&mut rivals).await.map(|other| Fault::SameMac { other });
+            let same_key = match twin.borrow_and_update().map(|twin| twin.address.ip()) {
+                Some(IpAddr::V4(other)) => Some(Fault::SameKey { other }),
+                _ => None,
+            };
+            self.clone_fault.set(same_key.or(same_mac));
+            tokio::select! {
+                () = any_change([&mut self.members, &mut self.contradicted]) => {}
+                Ok(()) = twin.changed() => {}
+            }
+        }
+    }
+}
+
+impl Clones {
+    /// Returns the address of a running member with this node's hardware address.
+    async fn same_mac(&self, rivals: &mut Rivals) -> Option<Ipv4Addr> {
+        let Mac(mac) = self.mac?;
+        let members = self.members.get();
+        let same = members.iter().filter(|member| member.info.mac == Some(mac));
+        let addresses: BTreeMap<_, _> = same.map(|member| (member.info.node, member.info.address)).collect();
+        let mut states = if addresses.is_empty() { Vec::new() } else { self.swarm.records(STATES).await };
+        states.retain(|record| record.key == mac && addresses.contains_key(&record.author));
+        addresses.get(&rivals.update(states)?).copied()
+    }
+}
+
+/// The live members with this node's hardware address: the latest state that each wrote, and how many were seen.
+#[derive(Debug, Default)]
+struct Rivals(BTreeMap<NodeId, (Vec<u8>, usize)>);
+
+impl Rivals {
+    /// Takes the states of this machine that such members have written. Returns one that has proved to run.
+    fn update(&mut self, states: Vec<Record>) -> Option<NodeId> {
+        let earlier = std::mem::take(&mut self.0);
+        for Record { author, value, .. } in states {
+            let seen = earlier.get(&author).map_or(1, |(last, seen)| seen + usize::from(*last != value));
+            self.0.insert(author, (value, seen));
+        }
+        self.0.iter().find(|(_, (_, seen))| *seen >= PROOF).map(|(node, _)| *node)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use fabric::id::Hash;
+
+    use super::*;
+
+    fn state(author: u8, value: u8) -> Record {
+        let author = NodeId(Hash::of(&[author]));
+        Record { topic: STATES, key: vec![0; 6], author, value: vec![value], age: Duration::ZERO }
+    }
+
+    #[test]
+    fn the_earlier_keys_of_a_machine_are_no_clones() {
+        let mut rivals = Rivals::default();
+        assert_eq!(rivals.update(vec![state(1, 1), state(2, 1)]), None);
+        for _ in 0..10 {
+            assert_eq!(rivals.update(vec![state(1, 2), state(2, 2), state(3, 2)]), None);
+        }
+    }
+
+    #[test]
+    fn a_member_that_goes_on_writing_is_a_clone_until_it_is_gone() {
+        let mut rivals = Rivals::default();
+        let clone = Some(state(1, 0).author);
+        assert_eq!(
+            [1, 2, 3, 3].map(|value| rivals.update(vec![state(1, value)])),
+            [None, None, clone, clone]
+        );
+        assert_eq!(rivals.update(Vec::new()), None);
+    }
+}
