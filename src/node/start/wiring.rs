@@ -41,6 +41,7 @@ use crate::own::next_boot::BootPlanner;
 use crate::own::sources::RootSources;
 use crate::peers::announce::Announcer;
 use crate::peers::boot_logs::{BootLogs, Kept};
+use crate::peers::clones::Clones;
 use crate::peers::faults::writer::FaultWriter;
 use crate::peers::fitness::FitnessCheck;
 use crate::peers::hardware::Inventory;
@@ -121,6 +122,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     wiring.start_reach(write.reach);
     wiring.start_repair(write.faults.damage_fault);
     wiring.start_speed(write.faults.speed_fault, &bounds);
+    wiring.start_clones(write.faults.clone_fault);
     let (publisher, rollouts) = wiring.start_fabric(write.fabric, last_settings);
     wiring.start_machine(write.machine, write.content);
     let successors = wiring.start_control(control, views, publisher, rollouts, &stop);
@@ -302,6 +304,17 @@ impl Wiring {
         if let Some(own) = own {
             self.tasks.spawn(FilesSurvey { own, releases: read.releases(), own_files });
         }
+    }
+
+    /// Starts the task that looks for clones of this node.
+    fn start_clones(&mut self, clone_fault: Writer<Option<Fault>>) {
+        self.tasks.spawn(Clones {
+            swarm: self.swarm.clone(),
+            mac: self.options.mac,
+            members: self.read.members.clone(),
+            contradicted: self.read.contradicted.clone(),
+            clone_fault,
+        });
     }
 
     /// Starts the HTTP service, and prepares the other boot services.
@@ -517,6 +530,7 @@ impl Wiring {
             boots: read.boots.clone(),
             rollouts: read.rollouts.clone(),
             contradicted: read.contradicted.clone(),
+            clone_fault: read.clone_fault.clone(),
             states_written: write.states_written,
             reported: Reported::default(),
         });
