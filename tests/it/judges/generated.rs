@@ -24,6 +24,7 @@ use linux::root_dir::Node;
 use machine::system::{Root, distribution, plan};
 
 use super::machine::{IMAGE, put};
+use crate::dice::{Dice, number};
 
 /// Defines a test and a soak test for each judge, with its number of seeds in the first.
 macro_rules! judges {
@@ -64,14 +65,12 @@ struct Seeds(u64);
 impl Seeds {
     /// Runs `case` for each seed, and fails if it fails for any.
     fn each(self, mut case: impl FnMut(&mut Dice) -> anyhow::Result<()>) -> anyhow::Result<()> {
-        let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>()).transpose();
         let seeds = match number("SEED")? {
             Some(seed) => seed..seed + 1,
             None => 0..number("SEEDS")?.unwrap_or(self.0),
         };
         let fails = |seed: &u64| {
-            let stream = blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof();
-            let mut dice = Dice { stream, input: String::new() };
+            let mut dice = Dice::new(&seed.to_le_bytes());
             match catch_unwind(AssertUnwindSafe(|| case(&mut dice))) {
                 Ok(Ok(())) => return false,
                 Ok(Err(error)) => eprintln!("{error:#}"),
@@ -83,43 +82,6 @@ impl Seeds {
         let failed: Vec<u64> = seeds.filter(fails).take(3).collect();
         anyhow::ensure!(failed.is_empty(), "these seeds fail: {failed:?}");
         Ok(())
-    }
-}
-
-/// The choices of one seed.
-struct Dice {
-    stream: blake3::OutputReader,
-    /// What to print after a failure.
-    input: String,
-}
-
-impl Dice {
-    fn below(&mut self, end: usize) -> usize {
-        let mut bytes = [0; 4];
-        self.stream.fill(&mut bytes);
-        u32::from_le_bytes(bytes) as usize % end
-    }
-
-    fn one_in(&mut self, times: usize) -> bool {
-        self.below(times) == 0
-    }
-
-    fn pick<T: Clone>(&mut self, all: &[T]) -> T {
-        all[self.below(all.len())].clone()
-    }
-
-    /// Returns about one in `times` of `all`.
-    fn some<T: Clone>(&mut self, times: usize, all: &[T]) -> Vec<T> {
-        all.iter().filter(|_| self.one_in(times)).cloned().collect()
-    }
-
-    /// Returns `least` to `most` results of `make`.
-    fn many<T>(&mut self, least: usize, most: usize, mut make: impl FnMut(&mut Self) -> T) -> Vec<T> {
-        (0..least + self.below(most - least + 1)).map(|_| make(self)).collect()
-    }
-
-    fn note(&mut self, name: &str, text: &str) {
-        self.input += &format!("--- {name}\n{text}\n");
     }
 }
 

@@ -125,6 +125,11 @@ impl Racks {
         Ok(process)
     }
 
+    /// Connects one rack to the router, or cuts it off.
+    pub(crate) fn set_uplink(&self, rack: usize, is_up: bool) -> anyhow::Result<()> {
+        Ok(self.legs[rack].forward(is_up)?)
+    }
+
     pub(crate) fn set_spine(&self, is_up: bool) -> anyhow::Result<()> {
         Ok(self.legs.iter().try_for_each(|leg| leg.forward(is_up))?)
     }

@@ -1,0 +1,117 @@
+//! What the operator does.
+
+use super::power::cycle;
+use super::victim;
+use crate::storm::harness::{COMMON, Machine, eventually};
+use crate::storm::world::{FOREIGN, PLAIN, RARE, SPARE, TRIAL, World};
+
+const IMAGES: [&str; 5] = [COMMON, RARE[0], RARE[1], SPARE, FOREIGN];
+
+pub(super) fn release(world: &mut World) -> anyhow::Result<bool> {
+    if !world.site.home.is_here() {
+        return Ok(false);
+    }
+    let image = world.dice.pick(&IMAGES);
+    release_next(world, image)?;
+    Ok(true)
+}
+
+/// Builds and releases the next version of an image.
+pub(super) fn release_next(world: &mut World, image: &str) -> anyhow::Result<()> {
+    let version = world.build(image)?;
+    world.note(format!("the operator releases {version}"));
+    world.site.home.release(&version)
+}
+
+pub(super) fn roll_back(world: &mut World) -> anyhow::Result<bool> {
+    let home = &world.site.home;
+    let mut older = Vec::new();
+    for image in IMAGES {
+        older.extend(home.versions_of(image).into_iter().filter(|version| *version < home.released(image)));
+    }
+    if !home.is_here() || older.is_empty() {
+        return Ok(false);
+    }
+    let version = world.dice.pick(&older);
+    world.note(format!("the operator goes back to {version}"));
+    world.site.home.release(&version)?;
+    Ok(true)
+}
+
+/// Gives a new version of the common image to the machines of the trial, without releasing it.
+pub(super) fn try_version(world: &mut World) -> anyhow::Result<bool> {
+    if !world.site.home.is_here() {
+        return Ok(false);
+    }
+    let version = world.build(COMMON)?;
+    world.note(format!("the operator gives {version} to {TRIAL:?}"));
+    for name in TRIAL {
+        world.site.home.listed.entry(name.into()).or_default().number = Some(version.number);
+    }
+    world.site.home.configure()?;
+    cycle(world, &[TRIAL[0].into()])?;
+    Ok(true)
+}
+
+/// Gives a machine another image, and reboots it.
+pub(super) fn assign(world: &mut World) -> anyhow::Result<bool> {
+    if !world.site.home.is_here() {
+        return Ok(false);
+    }
+    let Some(name) = victim(world, |machine| machine.is_healthy() && machine.name != TRIAL[0]) else {
+        return Ok(false);
+    };
+    let image = world.dice.pick(&[COMMON, RARE[0], RARE[1]]);
+    world.note(format!("the operator gives the image {image} to {name}"));
+    world.site.home.listed.entry(name.clone()).or_default().image = Some(image.into());
+    world.site.home.configure()?;
+    cycle(world, &[name])?;
+    Ok(true)
+}
+
+/// Orders the plain bare machine to boot the foreign image once, or cancels that order.
+pub(super) fn order_or_cancel(world: &mut World) -> anyhow::Result<bool> {
+    if !world.site.home.is_here() {
+        return Ok(false);
+    }
+    if world.site.home.orders.contains_key(PLAIN) {
+        world.note(format!("the operator cancels the order for {PLAIN}"));
+        world.site.home.cancel(&[PLAIN.into()])?;
+    } else {
+        world.note(format!("the operator orders {PLAIN} to boot {FOREIGN} once"));
+        world.site.home.order(&[PLAIN.into()], FOREIGN)?;
+    }
+    Ok(true)
+}
+
+/// The operator leaves as soon as each rack knows the chosen versions, whether their roots have a copy or not.
+pub(super) fn leave(world: &mut World) -> anyhow::Result<bool> {
+    let has_pause = !world.workers_that(|machine: &Machine| machine.is_paused).is_empty();
+    if !world.site.home.is_here() || !world.cut_off.is_empty() || has_pause {
+        return Ok(false);
+    }
+    for name in world.one_of_each_rack() {
+        eventually(&format!("{name} knows the chosen versions"), || {
+            let status = world.site.machines[&name].status()?;
+            world.site.home.in_use().iter().try_for_each(|version| status.image(version).map(drop))
+        })?;
+    }
+    world.watch_copies()?;
+    if world.dice.one_in(2) {
+        world.note("the operator ends `up`, and leaves");
+        world.site.home.stop()?;
+    } else {
+        world.note("the operator pulls the cable, and leaves");
+        world.site.home.leave()?;
+    }
+    Ok(true)
+}
+
+pub(super) fn come_back(world: &mut World) -> anyhow::Result<bool> {
+    if world.site.home.is_here() {
+        return Ok(false);
+    }
+    world.note("the operator returns");
+    world.site.operator_arrives()?;
+    Ok(true)
+}

@@ -1,0 +1,39 @@
+//! Cables that are pulled, or plugged in wrongly.
+
+use anyhow::ensure;
+
+use crate::storm::harness::eventually;
+use crate::storm::world::{FIRST_RACKS, World};
+
+/// Cuts a rack off from the router.
+pub(super) fn partition(world: &mut World) -> anyhow::Result<bool> {
+    let rack = world.dice.below(FIRST_RACKS);
+    if !world.cut_off.insert(rack) {
+        return Ok(false);
+    }
+    world.note(format!("rack {rack} is cut off"));
+    world.site.racks.set_uplink(rack, false)?;
+    Ok(true)
+}
+
+pub(super) fn reconnect(world: &mut World) -> anyhow::Result<bool> {
+    let Some(rack) = world.cut_off.pop_first() else { return Ok(false) };
+    world.note(format!("rack {rack} is connected again"));
+    world.site.racks.set_uplink(rack, true)?;
+    Ok(true)
+}
+
+/// Joins rack 0 to another fabric until `status` names that. No check could say meanwhile what a machine must boot.
+pub(super) fn wrong_cable(world: &mut World) -> anyhow::Result<bool> {
+    let names = world.workers_that(|machine| machine.rack == 0 && machine.is_healthy());
+    let Some(name) = names.first() else { return Ok(false) };
+    world.note("a cable joins rack 0 to another fabric");
+    world.site.join_other_fabric()?;
+    eventually(&format!("status on {name} names the other fabric"), || {
+        ensure!(world.site.machines[name].status()?.shows("other-fabric"), "it does not");
+        Ok(())
+    })?;
+    world.note("the cable is pulled");
+    world.site.leave_other_fabric()?;
+    Ok(true)
+}

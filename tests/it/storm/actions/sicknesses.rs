@@ -1,0 +1,88 @@
+//! Machines that become sick, and recover.
+
+use super::commands::release_next;
+use super::victim;
+use crate::storm::harness::{COMMON, Machine, PLENTY_MIB, Sickness};
+use crate::storm::world::{SPARE, World};
+
+/// At most one worker in this many is sick, so that each rack keeps healthy ones.
+const SICK_PART: usize = 6;
+/// Free memory that has room for boot blobs, but not for the root of the spare image.
+const SCARCE_MIB: u64 = 30;
+
+/// Makes a healthy worker sick.
+pub(super) fn strike(world: &mut World, sickness: Sickness) -> anyhow::Result<bool> {
+    if SICK_PART * world.workers_that(|machine| machine.sickness.is_some()).len() >= world.workers.len() {
+        return Ok(false);
+    }
+    // The clone of a machine with a fixed address would get no address in another rack.
+    let fixed = world.workers_that(|machine| world.site.home.has_fixed_address(&machine.name));
+    let fits = |machine: &Machine| sickness != Sickness::SameMac || !fixed.contains(&machine.name);
+    let Some(name) = victim(world, |machine| machine.is_healthy() && fits(machine)) else { return Ok(false) };
+    world.note(format!("{name} becomes sick: {sickness:?}"));
+    world.site.make_sick(&name, sickness)?;
+    Ok(true)
+}
+
+pub(super) fn with_operator(world: &mut World, sickness: Sickness) -> anyhow::Result<bool> {
+    Ok(world.site.home.is_here() && strike(world, sickness)?)
+}
+
+/// Takes a machine's room away, and releases a version that it cannot store.
+pub(super) fn lack_room(world: &mut World, sickness: Sickness) -> anyhow::Result<bool> {
+    if !with_operator(world, sickness)? {
+        return Ok(false);
+    }
+    release_next(world, COMMON)?;
+    Ok(true)
+}
+
+pub(super) fn damage(world: &mut World) -> anyhow::Result<bool> {
+    let offset = world.dice.below(1 << 20) as u64;
+    strike(world, Sickness::Damaged(offset))
+}
+
+/// A private fabric would not admit the clone.
+pub(super) fn same_mac(world: &mut World) -> anyhow::Result<bool> {
+    Ok(!world.site.home.is_private() && strike(world, Sickness::SameMac)?)
+}
+
+pub(super) fn revoke(world: &mut World) -> anyhow::Result<bool> {
+    Ok(world.site.home.is_private() && with_operator(world, Sickness::Revoked)?)
+}
+
+/// Jobs take the memory of all healthy machines, or give it back. Meanwhile only the operator has a new spare image.
+pub(super) fn scarce_memory(world: &mut World) -> anyhow::Result<bool> {
+    let scarce = world.workers_that(|machine| machine.free_mib == SCARCE_MIB);
+    if !scarce.is_empty() {
+        world.note("jobs end, and free the memory");
+        for name in scarce {
+            world.site.machine(&name).set_free_memory(PLENTY_MIB)?;
+        }
+        return Ok(true);
+    }
+    if !world.site.home.is_here() {
+        return Ok(false);
+    }
+    world.note("jobs take most of the memory of all healthy machines");
+    for name in world.workers_that(Machine::is_healthy) {
+        world.site.machine(&name).set_free_memory(SCARCE_MIB)?;
+    }
+    release_next(world, SPARE)?;
+    Ok(true)
+}
+
+pub(super) fn heal(world: &mut World) -> anyhow::Result<bool> {
+    let names = world.workers_that(|machine| match machine.sickness {
+        None | Some(Sickness::Damaged(_)) => false,
+        Some(Sickness::Revoked) => world.site.home.is_here(),
+        Some(_) => true,
+    });
+    if names.is_empty() {
+        return Ok(false);
+    }
+    let name = world.dice.pick(&names);
+    world.note(format!("the cause of the sickness of {name} ends"));
+    world.site.heal(&name)?;
+    Ok(true)
+}

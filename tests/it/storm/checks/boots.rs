@@ -1,0 +1,67 @@
+//! Machines get an address of their own, the chosen version and its whole root, if a healthy computer has that.
+
+use crate::storm::harness::{Machine, eventually};
+use crate::storm::world::{FIRST_RACKS, World};
+
+/// Machines that try a rack with a sick node. Among 13 nodes, that one is the first server of some in four checks of five.
+const VISITORS: usize = 20;
+
+/// The machines that were powered on during the faults finish their boots.
+pub(super) fn begun(world: &mut World) -> anyhow::Result<()> {
+    eventually("all machines have booted", || {
+        let booting = world.workers_that(|machine| machine.is_on() && !machine.is_running());
+        for name in &booting {
+            end_hopeless_boot(world, name)?;
+        }
+        let mut machines = booting.iter().map(|name| &world.site.machines[name]);
+        machines.try_for_each(|machine| if machine.is_on() { machine.check_booted() } else { Ok(()) })
+    })?;
+    for name in world.workers_that(Machine::is_on) {
+        world.site.check_address(&world.site.machines[&name])?;
+    }
+    Ok(())
+}
+
+/// Powers a machine off if no healthy computer has its root. Reboots it if that root is of a version out of use.
+fn end_hopeless_boot(world: &mut World, name: &str) -> anyhow::Result<()> {
+    let chosen = world.site.home.chosen(name);
+    let version = world.site.machines[name].progress().version.unwrap_or_else(|| chosen.clone());
+    if !world.site.home.in_use().contains(&version) {
+        world.note(format!("{name} reboots, because {version} went out of use during its boot"));
+        world.site.power_off(&[name])?;
+        world.site.power_on(&[name])?;
+    } else if !world.can_get(&version) {
+        world.note(format!("{name} is powered off, because no healthy computer has {version}"));
+        world.site.power_off(&[name])?;
+    }
+    Ok(())
+}
+
+/// A bare machine of each kind boots at its first attempt, and so do many beside each sick node.
+pub(super) fn bare(world: &mut World) -> anyhow::Result<()> {
+    let mut names = Vec::new();
+    for name in world.bare.clone() {
+        let version = world.site.home.chosen(&name);
+        if world.can_get(&version) {
+            names.push(name);
+        } else {
+            world.note(format!("{name} stays off, because no healthy computer has {version}"));
+        }
+    }
+    let result = world.site.boot(&names);
+    world.watch_copies()?;
+    world.site.power_off(&names)?;
+    world.watch_copies()?;
+    result?;
+
+    let drawn = world.dice.below(FIRST_RACKS);
+    for rack in 0..world.site.racks.switches.len() {
+        let sick = world.site.names(|machine| machine.rack == rack && machine.sickness.is_some());
+        let healthy = world.site.names(|machine| machine.rack == rack && machine.is_healthy());
+        // A rack that has only sick nodes boots as well as they can.
+        if (rack == drawn && sick.is_empty()) || (!sick.is_empty() && !healthy.is_empty()) {
+            world.site.visit(rack, VISITORS)?;
+        }
+    }
+    Ok(())
+}

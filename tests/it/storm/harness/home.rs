@@ -1,0 +1,308 @@
+//! The operator of a fabric: their commands, their node, and what they have chosen.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use fabric::swarm::NodeKey;
+use fabric::trust::KeyDir;
+use netlab::{Host, Lab, Mac, Process, Switch};
+use serde_json::Value;
+
+use super::boot::FirstStage;
+use super::kernel::{Kernel, noise};
+use super::machine::{mac_of, plug};
+use super::{DEADLINE, Status, Version, eventually};
+use crate::parts::KERNEL;
+use crate::released::operator::{Operator, PARTS};
+
+/// The image of all machines that the configuration gives no other.
+pub(crate) const COMMON: &str = "node";
+
+/// The sizes of a version in KiB.
+#[derive(Clone, Copy)]
+pub(crate) struct Sizes {
+    pub(crate) kernel: usize,
+    pub(crate) root: usize,
+}
+
+impl Sizes {
+    pub(crate) const SMALL: Self = Self { kernel: 32, root: 64 };
+
+    pub(crate) const fn root(root: usize) -> Self {
+        Self { root, ..Self::SMALL }
+    }
+}
+
+/// A machine's section in the configuration.
+#[derive(Clone, Default)]
+pub(crate) struct Listing {
+    /// The name of its image; `None` for the common one.
+    pub(crate) image: Option<String>,
+    /// Its version; `None` for the released one.
+    pub(crate) number: Option<u32>,
+    pub(crate) address: Option<Ipv4Addr>,
+}
+
+impl Listing {
+    pub(crate) fn of(image: &str) -> Self {
+        Self { image: Some(image.into()), ..Self::default() }
+    }
+}
+
+/// The files of a version, by their paths in a store.
+pub(crate) struct Built {
+    pub(crate) is_foreign: bool,
+    kernel_path: PathBuf,
+    pub(super) root_path: PathBuf,
+    root: Vec<u8>,
+}
+
+impl Built {
+    /// Whether `store` has each byte of the root, or of the files of a foreign image.
+    pub(crate) fn is_whole_in(&self, store: &Path) -> bool {
+        fs::read(store.join(&self.root_path)).is_ok_and(|root| root == self.root)
+    }
+
+    /// Whether `store` has a file for the root, whole or not.
+    pub(crate) fn has_root_in(&self, store: &Path) -> bool {
+        store.join(&self.root_path).exists()
+    }
+
+    /// Whether its root is the blob `id`, and `store` has a damaged copy of that.
+    pub(crate) fn is_damaged_in(&self, store: &Path, id: &str) -> bool {
+        self.root_path.ends_with(id) && self.has_root_in(store) && !self.is_whole_in(store)
+    }
+
+    pub(crate) fn has_kernel_in(&self, store: &Path) -> bool {
+        fs::read(store.join(&self.kernel_path))
+            .is_ok_and(|file| self.is_foreign || Kernel::read(&file).is_some())
+    }
+}
+
+pub(crate) struct Home {
+    pub(crate) built: BTreeMap<Version, Built>,
+    /// The released version of each image.
+    released: BTreeMap<String, u32>,
+    /// The machines in the configuration. [`Home::configure`] puts a change into force.
+    pub(crate) listed: BTreeMap<String, Listing>,
+    /// The foreign image that each machine is to boot once.
+    pub(crate) orders: BTreeMap<String, String>,
+    /// The `[subnet]` sections.
+    pub(super) subnets: String,
+    changes: u32,
+    operator: Operator,
+    pub(super) stage: FirstStage,
+    node: Option<(Host, Process)>,
+}
+
+impl Home {
+    /// Makes the fabric `name` in 10.77.0.0/22. `more` are further arguments of `init`.
+    pub(super) fn new(lab: &Lab, program: &Path, name: &str, more: &str) -> anyhow::Result<Self> {
+        let operator = Operator::new(program, lab.directory().join(name))?;
+        operator.make_parts()?;
+        operator.done(&format!("init --name {name} --subnet 10.77.0.0/22 {more}"))?;
+        let stage = FirstStage {
+            fabric: name.into(),
+            program: program.into(),
+            trust_root: KeyDir::new(operator.path("home/keys")).trust_root()?,
+            private: more.contains("--private"),
+        };
+        Ok(Self {
+            built: BTreeMap::new(),
+            released: BTreeMap::new(),
+            listed: BTreeMap::new(),
+            orders: BTreeMap::new(),
+            subnets: String::new(),
+            changes: 0,
+            operator,
+            stage,
+            node: None,
+        })
+    }
+
+    /// Runs a command that must succeed, and returns what it prints on standard output.
+    pub(crate) fn run(&self, words: &str) -> anyhow::Result<Vec<u8>> {
+        let output = self.operator.bare(words);
+        ensure!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(output.stdout)
+    }
+
+    /// Builds the next version of an image. Only the first one is released.
+    pub(crate) fn build(&mut self, image: &str, sizes: Sizes) -> anyhow::Result<Version> {
+        let version = self.write_kernel(image, sizes.kernel)?;
+        fs::write(self.operator.path("root/noise"), noise(&version.to_string(), sizes.root << 10))?;
+        self.run(&format!("image build --name {image} --version {} --fast {PARTS}", version.number))?;
+        self.remember(version)
+    }
+
+    /// Adds the next version of a foreign image, with a kernel of `kib`. Its installer reads the file `answers`.
+    pub(crate) fn add_foreign(&mut self, image: &str, kib: usize) -> anyhow::Result<Version> {
+        let version = self.write_kernel(image, kib)?;
+        fs::write(self.operator.path("answers"), version.to_string())?;
+        let files = format!("--kernel kernel/boot/vmlinuz-{KERNEL} --file answers --cmdline {{url}}/answers");
+        self.run(&format!("image add {image} --version {} {files}", version.number))?;
+        self.remember(version)
+    }
+
+    /// Writes the kernel of the next version of an image, and returns that version.
+    fn write_kernel(&self, image: &str, kib: usize) -> anyhow::Result<Version> {
+        let number = u32::try_from(self.versions_of(image).len())? + 1;
+        let version = Version { image: image.into(), number };
+        let kernel = Kernel { fabric: self.stage.fabric.clone(), version: version.clone(), size: kib << 10 };
+        let path = self.operator.path(&format!("kernel/boot/vmlinuz-{KERNEL}"));
+        fs::write(&path, kernel.file(&fs::read(&path)?))?;
+        Ok(version)
+    }
+
+    fn remember(&mut self, version: Version) -> anyhow::Result<Version> {
+        let shown: Value = serde_json::from_slice(&self.run(&format!("image show {version} --json"))?)?;
+        let path = |role: &str| {
+            let blob = shown["release"][role]["blob"].as_str().context("`image show` names no blob")?;
+            anyhow::Ok(Path::new("blobs").join(blob))
+        };
+        let root_path = path("root")?;
+        let root = fs::read(self.operator.path("home/store").join(&root_path))?;
+        let built =
+            Built { is_foreign: shown["foreign"] == true, kernel_path: path("kernel")?, root_path, root };
+        self.built.insert(version.clone(), built);
+        if version.number == 1 {
+            self.release(&version)?;
+        }
+        Ok(version)
+    }
+
+    pub(crate) fn release(&mut self, version: &Version) -> anyhow::Result<()> {
+        self.run(&format!("image release {version}"))?;
+        self.released.insert(version.image.clone(), version.number);
+        Ok(())
+    }
+
+    /// Sets a new configuration, which differs from the last one even if `listed` does not.
+    pub(crate) fn configure(&mut self) -> anyhow::Result<()> {
+        self.changes += 1;
+        let mut text = format!("{}all.vars.change = {}\n", self.subnets, self.changes);
+        for (name, listing) in &self.listed {
+            writeln!(text, "[node.{name}]\nmac = '{}'", mac_of(name))?;
+            let image = listing.image.as_deref().unwrap_or(COMMON);
+            match listing.number {
+                Some(number) => writeln!(text, "image = '{image}@{number}'")?,
+                None => writeln!(text, "image = '{image}'")?,
+            }
+            if let Some(address) = listing.address {
+                writeln!(text, "address = '{address}'")?;
+            }
+        }
+        fs::write(self.operator.path("cluster.toml"), text)?;
+        self.run("config set --yes cluster.toml").map(drop)
+    }
+
+    /// Orders machines to boot a foreign image once.
+    pub(crate) fn order(&mut self, names: &[String], image: &str) -> anyhow::Result<()> {
+        self.orders.extend(names.iter().map(|name| (name.clone(), image.to_owned())));
+        self.run(&format!("boot once --yes {image} {}", names.join(","))).map(drop)
+    }
+
+    pub(crate) fn cancel(&mut self, names: &[String]) -> anyhow::Result<()> {
+        self.orders.retain(|name, _| !names.contains(name));
+        self.run(&format!("boot cancel {}", names.join(","))).map(drop)
+    }
+
+    /// Admits the node key of the machine `name`, which is made if it is missing. Returns its file.
+    pub(super) fn admit(&self, name: &str) -> anyhow::Result<PathBuf> {
+        let file = self.operator.path(&format!("{name}.key"));
+        let node = NodeKey::load_or_create(&file)?.node_id();
+        self.run(&format!("member admit {node} --name {name}"))?;
+        Ok(file)
+    }
+
+    pub(crate) fn has_fixed_address(&self, name: &str) -> bool {
+        self.listed.get(name).is_some_and(|listing| listing.address.is_some())
+    }
+
+    pub(crate) fn is_private(&self) -> bool {
+        self.stage.private
+    }
+
+    pub(crate) fn versions_of(&self, image: &str) -> Vec<Version> {
+        self.built.keys().filter(|version| version.image == image).cloned().collect()
+    }
+
+    pub(crate) fn released(&self, image: &str) -> Version {
+        Version { image: image.into(), number: self.released[image] }
+    }
+
+    /// Returns the version that the machine `name` must boot now.
+    pub(crate) fn chosen(&self, name: &str) -> Version {
+        self.orders.get(name).map_or_else(|| self.configured(name), |image| self.released(image))
+    }
+
+    fn configured(&self, name: &str) -> Version {
+        let listing = self.listed.get(name).cloned().unwrap_or_default();
+        let released = self.released(listing.image.as_deref().unwrap_or(COMMON));
+        Version { number: listing.number.unwrap_or(released.number), ..released }
+    }
+
+    /// Returns the versions that some machine boots, and the released ones of foreign images.
+    pub(crate) fn in_use(&self) -> BTreeSet<Version> {
+        let mut versions = BTreeSet::from([self.released(COMMON)]);
+        versions.extend(self.listed.keys().map(|name| self.configured(name)));
+        let released = self.released.keys().map(|image| self.released(image));
+        versions.extend(released.filter(|version| self.built[version].is_foreign));
+        versions
+    }
+
+    /// Plugs in the operator's computer, and runs `up` until it boots machines.
+    pub(super) fn arrive(&mut self, lab: &Lab, switch: &Switch, address: Ipv4Addr) -> anyhow::Result<()> {
+        let host = plug(lab, switch, &self.computer(), self.mac())?;
+        host.add_address(format!("{address}/22").parse()?)?;
+        host.namespace().ip(&["route", "add", "default", "via", "10.77.0.1"])?;
+        let process = self.operator.up_on(&host)?;
+        self.node = Some((host, process));
+        eventually("the operator's node serves", || {
+            ensure!(self.status()?.0["serves_boot"] == true, "it does not");
+            Ok(())
+        })
+    }
+
+    /// Ends `up`, which says goodbye to its peers, and then leaves.
+    pub(crate) fn stop(&mut self) -> anyhow::Result<()> {
+        let (_, process) = self.node().context("the operator has left already")?;
+        process.terminate()?;
+        process.wait(DEADLINE)?;
+        self.leave()
+    }
+
+    /// Unplugs the operator's computer without a warning.
+    pub(crate) fn leave(&mut self) -> anyhow::Result<()> {
+        let (host, _) = self.node.take().context("the operator has left already")?;
+        host.port().down()?;
+        Ok(host.delete()?)
+    }
+
+    /// Returns the operator's computer and its node, unless the operator is away.
+    pub(crate) fn node(&self) -> Option<&(Host, Process)> {
+        self.node.as_ref()
+    }
+
+    pub(crate) fn is_here(&self) -> bool {
+        self.node.is_some()
+    }
+
+    fn computer(&self) -> String {
+        format!("{}-laptop", self.stage.fabric)
+    }
+
+    /// Returns the hardware address of the operator's computer.
+    pub(crate) fn mac(&self) -> Mac {
+        mac_of(&self.computer())
+    }
+
+    /// Runs `status` on the operator's computer.
+    pub(crate) fn status(&self) -> anyhow::Result<Status> {
+        Status::ask(&self.stage.program, &self.operator.path("state")).context("status of the operator")
+    }
+}
