@@ -1,6 +1,7 @@
 //! `status` on a node of each rack, and on the operator's, agrees with the truth.
 
 use anyhow::{Context, ensure};
+use netlab::Mac;
 use serde_json::Value;
 
 use crate::storm::harness::{Machine, Sickness, Site, Status, Version, eventually};
@@ -34,6 +35,10 @@ fn is_true(site: &Site, status: &Status) -> anyhow::Result<()> {
         shows_machine(machine, shown).with_context(context)?;
         shows_faults(site, machine, status).with_context(context)?;
     }
+    if site.home.is_here() {
+        let faults = own_faults(site, status, site.home.mac());
+        ensure!(faults.is_empty(), "it shows {faults:?} for the operator's computer");
+    }
     let in_use = site.home.in_use();
     for version in &in_use {
         let shown = status.image(version)?;
@@ -60,8 +65,15 @@ fn shows_machine(machine: &Machine, shown: &Value) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns the faults that are shown for a computer, apart from a cable that was pulled a short time ago.
+fn own_faults<'a>(site: &Site, status: &'a Status, mac: Mac) -> Vec<&'a str> {
+    let mut faults = status.faults(mac);
+    faults.retain(|fault| *fault != "other-fabric" || !site.remembers_other_fabric());
+    faults
+}
+
 fn shows_faults(site: &Site, machine: &Machine, status: &Status) -> anyhow::Result<()> {
-    let mut faults = status.faults(machine.mac);
+    let mut faults = own_faults(site, status, machine.mac);
     let Some(sickness) = machine.sickness else {
         ensure!(faults.is_empty(), "it has no fault");
         return Ok(());

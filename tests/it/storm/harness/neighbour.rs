@@ -7,7 +7,7 @@ use anyhow::Context;
 use netlab::{Port, Switch};
 
 use super::site::program;
-use super::{COMMON, Goal, Home, Machine, Site, Sizes, eventually};
+use super::{COMMON, DEADLINE, Goal, Home, Machine, Site, Sizes, eventually};
 
 /// Its machines. A node learns of only one of them by its own probe.
 const MACHINES: usize = 3;
@@ -19,6 +19,8 @@ pub(super) struct Neighbour {
     home: Home,
     switch: Switch,
     cable: Port,
+    /// When the cable was last pulled.
+    pulled: Instant,
 }
 
 impl Site {
@@ -37,8 +39,15 @@ impl Site {
         Ok(())
     }
 
-    pub(crate) fn leave_other_fabric(&self) -> anyhow::Result<()> {
-        Ok(self.neighbour.as_ref().context("there is no other fabric")?.cable.down()?)
+    pub(crate) fn leave_other_fabric(&mut self) -> anyhow::Result<()> {
+        let neighbour = self.neighbour.as_mut().context("there is no other fabric")?;
+        neighbour.pulled = Instant::now();
+        Ok(neighbour.cable.down()?)
+    }
+
+    /// Whether nodes may still name the other fabric. They learn that it is gone only from minutes of silence.
+    pub(crate) fn remembers_other_fabric(&self) -> bool {
+        self.neighbour.as_ref().is_some_and(|neighbour| neighbour.pulled.elapsed() < DEADLINE)
     }
 
     /// Checks that the other fabric still boots a machine on its own switch.
@@ -62,6 +71,6 @@ impl Site {
             machines.push(machine);
         }
         let cable = self.racks.switches[0].connect(&switch)?;
-        Ok(Neighbour { machines, home, switch, cable })
+        Ok(Neighbour { machines, home, switch, cable, pulled: Instant::now() })
     }
 }
