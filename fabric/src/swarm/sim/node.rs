@@ -69,6 +69,7 @@ impl Message {
 pub(super) enum Input {
     Time,
     Boots,
+    Record(NewRecord),
     Shutdown,
     DialFailed(Ipv4Addr),
     DialledItself(Ipv4Addr),
@@ -146,6 +147,11 @@ impl Node {
                 let info = MemberInfo { boots: true, ..self.members.own().info.clone() };
                 self.describe(info, self.members.next_revision(), now);
             }
+            Input::Record(record) => {
+                for batch in self.records.table.put(vec![record], now).0 {
+                    self.records.send(batch, now);
+                }
+            }
             Input::Shutdown => self.leave(),
             Input::DialFailed(address) => self.members.dial().failed((address, PORT).into(), now),
             Input::DialledItself(address) => self.members.dial().ourselves((address, PORT).into()),
@@ -196,7 +202,9 @@ impl Node {
             self.listing_at.get_or_insert(now + LISTING);
         }
         if self.listing_at.take_if(|at| *at <= now).is_some() {
-            self.records.table.set_live(self.members.live().iter().map(|it| it.info.node), false);
+            let live = self.members.live();
+            self.records.table.set_live(live.iter().map(|it| it.info.node), false);
+            self.records.table.set_fabric(live.len(), false);
         }
     }
 
