@@ -1,7 +1,7 @@
 //! Tells other nodes which roots this one has, and how much room it has for more. Reads what they say of theirs.
 //!
 //! [`CopyReporter`] never waits for a download, so a copy that is gone is withdrawn at once. It reads `in_use`, `release`,
-//! `downloaded`, `phase`, `share`, `staged`, `kept`, `step`, `damage_fault`, `holders_received` and the swarm's members.
+//! `downloaded`, `phase`, `share`, `staged`, `kept`, `step`, `fitness`, `holders_received` and the swarm's members.
 //! It alone writes `offer` and `reports`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +19,7 @@ use super::fetch::Fetcher;
 use super::holders;
 use super::keeping::rules::{Duty, KEEPERS, duty, report_delay};
 use crate::subjects::{
-    Downloaded, Fault, KnownRelease, Offer, Options, OwnStep, Phase, Reader, Revision, Writer, any_change,
+    Downloaded, Fitness, KnownRelease, Offer, Options, OwnStep, Phase, Reader, Revision, Writer, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic::HOLDERS;
@@ -45,7 +45,8 @@ pub(crate) struct CopyReporter {
     pub(crate) staged: Reader<Option<BlobId>>,
     pub(crate) kept: Reader<Revision>,
     pub(crate) step: Reader<OwnStep>,
-    pub(crate) damage_fault: Reader<Option<Fault>>,
+    /// Also changes when a copy becomes damaged, or whole again.
+    pub(crate) fitness: Reader<Fitness>,
     pub(crate) holders_received: Reader<Revision>,
     pub(crate) offer: Writer<Offer>,
     pub(crate) reports: Writer<Arc<Reports>>,
@@ -100,7 +101,7 @@ impl CopyReporter {
             &mut self.staged,
             &mut self.kept,
             &mut self.step,
-            &mut self.damage_fault,
+            &mut self.fitness,
             &mut self.holders_received,
         ])
         .await;
@@ -180,6 +181,7 @@ impl CopyReporter {
         // A root that is not in the store was unpacked, or its download has not begun.
         ensure!(self.downloaded.get() == Downloaded::Root, "its own root is not complete yet");
         ensure!(!self.step.get().is_leaving(), "a rollout is about to reboot it");
+        ensure!(self.fitness.read(Fitness::serves), "it has stepped back");
         let mut free = store.space()?.available;
         if self.options.storage.is_memory() {
             free = free.min(memory::available()?);

@@ -1,6 +1,6 @@
 //! Decides whether this node is fit to boot machines, and tells its DHCP service. [`rules`] has the decision.
 //!
-//! [`FitnessCheck`] reads `heads`, `refused`, `refused_by`, `connected`, `obstacles`, the subjects of the group
+//! [`FitnessCheck`] reads `heads`, `refused`, `refused_by`, `connected`, `obstacles`, `room_fault`, the group
 //! `faults`, and `services`. While the node is sick, it reads `members` and `faults_received` too. It alone writes
 //! `fitness`.
 

@@ -93,7 +93,7 @@ impl Wiring {
             staged: read.staged.clone(),
             kept: read.kept.clone(),
             step: read.step.clone(),
-            damage_fault: read.damage_fault.clone(),
+            fitness: read.fitness.clone(),
             holders_received: read.holders_received.clone(),
             offer: write.offer,
             reports: write.reports,
