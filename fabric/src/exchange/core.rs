@@ -21,6 +21,7 @@
 //! | `rank` | rendezvous hashing |
 //! | `governor`, `announce` | how a seeder serves a flash crowd; when to announce new cells |
 //! | `share`, `review` | the part of a blob that a node keeps if it need not hold all of it |
+//! | `crawl` | neighbours that answer very slowly |
 //! | `damage` | damaged chunks of this node and of its neighbours |
 //! | `seek` | when more neighbours are needed |
 //! | `report` | the state of blobs and neighbours, for the status page and metrics |
@@ -28,6 +29,7 @@
 mod announce;
 mod blob;
 mod choice;
+mod crawl;
 mod damage;
 mod fetch;
 mod governor;

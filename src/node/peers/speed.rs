@@ -97,7 +97,7 @@ impl Speed {
         let mut measured = Vec::new();
         let mut peak = Load::default();
         for witness in witnesses.into_iter().take(MAX_ASKED) {
-            if self.is_limited() {
+            if self.is_limited() || peak.is_disturbed() {
                 break;
             }
             let mut answer = std::pin::pin!(timeout(witness::ANSWER_TIMEOUT, ask(witness)));
@@ -145,7 +145,9 @@ impl Speed {
 fn mates(options: &Options, members: &[Member]) -> Vec<SocketAddrV4> {
     let mut mates = Vec::new();
     for Member { info, .. } in members {
-        if options.address.contains(&info.address) && info.rack == options.rack() {
+        // An operator's computer has no rack.
+        let is_near = info.rack == options.rack() || info.rack.is_empty() || options.rack().is_empty();
+        if is_near && options.address.contains(&info.address) {
             mates.push(SocketAddrV4::new(info.address, info.http_port));
         }
     }

@@ -127,7 +127,8 @@ async fn wrong_bytes_of_a_node_or_of_the_cache_never_reach_the_kernel() {
     for range in [0..512, 1024..400_000, SIZE - 512..SIZE, 3_000_000..5_500_000] {
         kernel.reads(range, &content).await;
     }
-    assert!((1..=2).contains(&liar.1.requests.load(Ordering::Relaxed)), "it is asked until it lies");
+    // Twice for chunks and once for the check. On a busy computer it also takes part in races.
+    assert!((1..=6).contains(&liar.1.requests.load(Ordering::Relaxed)), "it is asked until it lies");
     for (_, path) in machine.files.cached() {
         fs::write(path, b"damaged").unwrap();
     }

@@ -129,8 +129,8 @@ mod tests {
         ranking.set([1, 2].map(holder).into());
         ranking.note(now, holder(1), Outcome::Delivered);
         ranking.note(now, holder(1), Outcome::Outrun);
-        assert_eq!(ranking.next(now, &HashSet::new()), Some(&holder(2)));
-        assert_eq!(ranking.next(now, &[holder(2)].into()), Some(&holder(1)));
+        assert_eq!(ranking.next(now, &HashSet::new()).unwrap().address.port(), 2);
+        assert_eq!(ranking.next(now, &[holder(2)].into()).unwrap().address.port(), 1);
 
         let second = Duration::from_secs(1);
         assert_eq!(ranking.race_at(now, GOOD_RATE), now + RACE_AFTER + second);

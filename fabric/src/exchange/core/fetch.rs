@@ -103,6 +103,13 @@ pub(crate) struct Flight {
     pub(crate) deadline: Time,
 }
 
+impl Flight {
+    /// Returns when its cells may be requested from another peer, if no request may take longer than `overdue_after`.
+    pub(crate) fn late_at(&self, overdue_after: u64) -> Time {
+        self.expected.min(self.asked.after(overdue_after))
+    }
+}
+
 /// Returns the timeout of a request (µs): several times the expected time, and longer than a slow start or a busy queue
 /// takes.
 pub(crate) fn patience(expected: u64) -> u64 {

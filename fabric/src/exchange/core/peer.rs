@@ -87,6 +87,8 @@ pub(crate) struct Peer {
     /// How often it was paused for damaged chunks, and the id of the first request after the last time.
     pub(crate) pauses: u32,
     pub(crate) paused_at: u64,
+    /// Another neighbour has delivered a late request in its place, and it has delivered nothing since.
+    pub(crate) is_outrun: bool,
     /// Blobs unknown to this node in which it is interested.
     pub(crate) interests: BTreeSet<BlobId>,
     /// Bytes received.
@@ -109,6 +111,7 @@ impl Peer {
             denied: 0,
             pauses: 0,
             paused_at: 0,
+            is_outrun: false,
             interests: BTreeSet::new(),
             fetched: 0,
         }
@@ -128,6 +131,12 @@ impl Peer {
     /// Whether it may be asked at all.
     pub(crate) fn ready(&self, now: Time) -> bool {
         self.backoff_until <= now
+    }
+
+    /// Whether it may be asked for late `bytes`: it is idle, and not known to need more than `longest` microseconds.
+    pub(crate) fn may_race(&self, now: Time, bytes: u64, longest: u64) -> bool {
+        let is_slow = self.is_outrun || self.rate.per_second().is_some() && self.expected(bytes) > longest;
+        self.requests == 0 && self.ready(now) && !is_slow
     }
 
     fn depth(&self, work: &Work) -> u32 {
@@ -182,6 +191,7 @@ impl Peer {
         self.rate.received(now, bytes);
         self.fetched += bytes;
         self.failures = 0;
+        self.is_outrun = false;
     }
 
     /// Records a failure: the peer is not asked for `backoff`, or for a time that grows with its failures in a row.

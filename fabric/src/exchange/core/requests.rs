@@ -114,6 +114,7 @@ impl Core {
         if let Some(blob) = self.blobs.get_mut(&flight.blob) {
             blob.update_view(flight.slot, |view| view.failing = false);
         }
+        self.note_crawling(now, flight);
     }
 
     fn failed(&mut self, now: Time, id: RequestId, flight: &Flight, failure: Failure) {
@@ -203,6 +204,12 @@ impl Core {
         };
         let losers: Vec<RequestId> =
             self.flights.iter().filter(|(_, flight)| settled(flight)).map(|(&id, _)| id).collect();
+        for lost in losers.iter().filter_map(|id| self.flights.get(id)).filter(|lost| lost.asked < won.asked)
+        {
+            if let Some(peer) = self.peers.get_mut(&lost.slot) {
+                peer.is_outrun = true;
+            }
+        }
         self.cancel(losers);
         true
     }
@@ -259,7 +266,12 @@ impl Core {
             .values()
             .filter_map(|id| self.blobs.get(id))
             .any(minds_delays)
-            .then(|| self.flights.values().map(|flight| flight.expected).filter(|&at| at > self.seen).min())
+            .then(|| {
+                let overdue_after = self.overdue_after();
+                let times =
+                    self.flights.values().flat_map(|flight| [flight.late_at(overdue_after), flight.expected]);
+                times.filter(|&at| at > self.seen).min()
+            })
             .flatten();
         let backoff = |peer: &Peer| Some(peer.backoff_until).filter(|&until| until > self.seen);
         let any_backoff = self.backoff_until > self.seen;

@@ -276,23 +276,27 @@ impl Core {
         else {
             return;
         };
+        let overdue_after = self.overdue_after();
         let mut late: Vec<&Flight> = self
             .flights
             .values()
             .filter(|flight| {
-                flight.blob == id && flight.expected <= now && !fetch.raced(flight.cells.clone())
+                flight.blob == id
+                    && flight.late_at(overdue_after) <= now
+                    && !fetch.raced(flight.cells.clone())
             })
             .collect();
         late.sort_by_key(|flight| flight.expected);
         let mut asks: Vec<(Slot, std::ops::Range<u32>, Run)> = Vec::new();
         for flight in late.into_iter().take(MAX_RACES - fetch.races()) {
+            let is_crawling = blob.views.get(&flight.slot).is_some_and(|view| view.crawls);
             let idle = blob.views.iter().find(|(slot, view)| {
                 **slot != flight.slot
                     && !view.governed
                     // Late cells of our own rack are not imported from another.
-                    && (!view.far || blob.is_far(flight.slot))
+                    && (!view.far || blob.is_far(flight.slot) || is_crawling)
                     && !asks.iter().any(|(asked, ..)| asked == *slot)
-                    && self.peers.get(slot).is_some_and(|peer| peer.requests == 0 && peer.ready(now))
+                    && self.peers.get(slot).is_some_and(|peer| peer.may_race(now, flight.bytes, overdue_after))
                     && view.have.has_all(flight.run.chunks())
             });
             if let Some((&slot, view)) = idle

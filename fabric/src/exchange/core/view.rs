@@ -30,6 +30,7 @@ pub(crate) enum Side {
 /// | `exhausted` | `schedule.rs`, when there is nothing to ask of it | new chunks or offers of it; a request for the blob that failed or was cancelled; cells that may now be imported; starvation |
 /// | `far` | its [`PeerHint`](super::PeerHint) | its next hint |
 /// | `failing` | a request to it that failed | a request to it that succeeded |
+/// | `crawls` | `crawl.rs`, when it is slow and so is the fetch | a faster answer |
 /// | `denied` | a request for chunks that it did not hold | `seek.rs`, which asks for its bitfield |
 #[derive(Debug)]
 pub(crate) struct View {
@@ -55,6 +56,8 @@ pub(crate) struct View {
     pub(crate) far: bool,
     /// Its last request failed.
     pub(crate) failing: bool,
+    /// It is in our rack, but so slow that the rack does not wait for it.
+    pub(crate) crawls: bool,
     /// It may hold more than `have`: a whole run was removed because it lacked some chunk of it.
     pub(crate) denied: bool,
     /// Where its cells have been counted.
@@ -75,6 +78,7 @@ impl View {
             exhausted: false,
             far,
             failing: false,
+            crawls: false,
             denied: false,
             counted: if far { Side::Far } else { Side::Near },
         }
@@ -89,7 +93,7 @@ impl View {
         match (self.failing || self.governed, self.far) {
             (true, _) => Side::Nowhere,
             (false, true) => Side::Far,
-            (false, false) if self.opened => Side::Nowhere,
+            (false, false) if self.opened || self.crawls => Side::Nowhere,
             (false, false) => Side::Near,
         }
     }

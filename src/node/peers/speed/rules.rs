@@ -34,7 +34,7 @@ pub(super) struct Load {
 
 impl Load {
     /// Whether something else than the link may hold back what the node sends.
-    fn is_disturbed(self) -> bool {
+    pub(super) fn is_disturbed(self) -> bool {
         self.is_starved || self.received >= FAST_ENOUGH
     }
 

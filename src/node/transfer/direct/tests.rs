@@ -78,7 +78,7 @@ async fn a_download_leaves_a_node_that_crawls() {
     let (chunks, outcome) = slow.fetch(&mut direct).await;
     assert_eq!(outcome, Outcome::Outrun);
     assert!(chunks.concat() == content());
-    assert_eq!(direct.next(&mut HashSet::new()), Some(fast.holder));
+    assert_eq!(direct.next(&mut HashSet::new()).unwrap().address, fast.holder.address);
 }
 
 #[tokio::test]

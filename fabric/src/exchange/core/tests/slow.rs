@@ -7,7 +7,8 @@ const FAST: u64 = 12_500_000;
 const SLOW: u64 = 125_000;
 
 /// Returns the microseconds that a fetch of `chunks` takes from seeders that send at these `rates`.
-fn fetch_time(chunks: u32, rates: &[u64]) -> u64 {
+/// The fast ones are `far`, or in the same rack.
+fn fetch_time(chunks: u32, rates: &[u64], far: bool) -> u64 {
     let mut core = Core::new(peer(100), 7);
     let mut now = Time(1);
     core.fetch(now, &grid(0, chunks), &Bitfield::empty(chunks), Priority::Root);
@@ -15,7 +16,7 @@ fn fetch_time(chunks: u32, rates: &[u64]) -> u64 {
     let mut links = BTreeMap::new();
     for (number, rate) in (0..).zip(rates) {
         links.insert(peer(number), (*rate, now));
-        core.peer_up(now, peer(number), PeerHint::default());
+        core.peer_up(now, peer(number), PeerHint { far: far && *rate == FAST, rack: 0 });
         core.message(now, peer(number), &Message::Bitfield { blob: blob(0), have: Bitfield::full(chunks) });
     }
     let mut answers: BTreeMap<(Time, RequestId), Run> = BTreeMap::new();
@@ -46,18 +47,21 @@ fn fetch_time(chunks: u32, rates: &[u64]) -> u64 {
 }
 
 #[test]
-fn a_slow_seeder_barely_delays_a_fetch() {
+fn slow_seeders_barely_delay_a_fetch() {
     for chunks in [500, 10_000] {
-        for fast in [1, 3] {
-            let without = fetch_time(chunks, &vec![FAST; fast]);
-            for slow in [SLOW, SLOW / 10] {
-                let with = fetch_time(chunks, &[vec![slow], vec![FAST; fast]].concat());
-                println!("{chunks} {fast} {slow}: {with} {without}");
-                assert!(
-                    with <= without + without / 10 + 3_000_000,
-                    "{chunks} chunks: {with} µs, {without} without it"
-                );
+        for fast in [vec![FAST], vec![FAST; 3]] {
+            let without = fetch_time(chunks, &fast, false);
+            for slow in [vec![SLOW], vec![SLOW / 10], vec![SLOW / 10; 2]] {
+                let with = fetch_time(chunks, &[slow.clone(), fast.clone()].concat(), false);
+                assert!(with <= without + 3_000_000, "{chunks} chunks, {slow:?}: {with} µs, alone {without}");
             }
         }
     }
+}
+
+#[test]
+fn a_rack_imports_if_its_only_seeder_crawls() {
+    let without = fetch_time(10_000, &[FAST], true);
+    let with = fetch_time(10_000, &[SLOW, FAST], true);
+    assert!(with <= without + 10_000_000, "{with} µs, alone {without}");
 }

@@ -1,0 +1,39 @@
+//! Neighbours that crawl. They answer in the time that is expected of them, so no timeout protects a fetch.
+//!
+//! One may keep the last cells for long, and one in this rack may keep the rack from importing.
+
+use super::Core;
+use super::fetch::Flight;
+use super::peer::UNKNOWN_RATE;
+use super::time::{SECOND, Time};
+
+/// A request crawls if it takes this many times as long as all requests under way together should.
+const OVERDUE_FACTOR: u64 = 8;
+/// And at least this long: a lost packet must not cause a race.
+const LEAST_OVERDUE: u64 = SECOND;
+/// Bytes per second below which other racks are worth asking. Any uplink of a rack gives a node more.
+const CRAWL: u64 = 500_000;
+/// How long a fetch runs before its rate counts: a crowd needs time to start.
+const WARM_UP: u64 = 2 * SECOND;
+
+impl Core {
+    /// Returns the microseconds after which any request is late, however slow its neighbour is known to be.
+    pub(super) fn overdue_after(&self) -> u64 {
+        let blobs = self.fetches.values().filter_map(|id| self.blobs.get(id));
+        let budget = blobs.map(|blob| self.budget(blob)).max().unwrap_or(0);
+        self.rate.time_for(budget, UNKNOWN_RATE).saturating_mul(OVERDUE_FACTOR).max(LEAST_OVERDUE)
+    }
+
+    /// Records whether the neighbour of this rack that has answered `flight` crawls.
+    ///
+    /// It begins to if the whole fetch is slow, and ends when it is faster itself.
+    pub(super) fn note_crawling(&mut self, now: Time, flight: &Flight) {
+        let Some(peer) = self.peers.get(&flight.slot).filter(|peer| !peer.hint.far) else { return };
+        let Some(blob) = self.blobs.get_mut(&flight.blob) else { return };
+        let is_low = |rate: Option<u64>| rate.is_some_and(|rate| rate < CRAWL);
+        let is_warm = blob.fetch.as_ref().is_some_and(|fetch| now.since(fetch.began) >= WARM_UP);
+        let holds_back = is_warm && is_low(self.rate.per_second());
+        let is_slow = is_low(peer.rate.per_second());
+        blob.update_view(flight.slot, |view| view.crawls = is_slow && (view.crawls || holds_back));
+    }
+}
