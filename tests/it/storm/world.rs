@@ -118,10 +118,7 @@ impl World {
             self.wait_for_a_copy()?;
         }
         self.watch_copies()?;
-        for rack in 0..FIRST_RACKS {
-            self.open_rack(rack)?;
-        }
-        Ok(())
+        self.open_racks(&(0..FIRST_RACKS).collect::<Vec<_>>())
     }
 
     /// Waits until a machine has a copy of each image.
@@ -134,12 +131,13 @@ impl World {
         })
     }
 
-    pub(super) fn open_rack(&mut self, rack: usize) -> anyhow::Result<()> {
-        self.note(format!("rack {rack} is powered on"));
-        let names =
-            self.site.names(|machine| machine.name.starts_with(&format!("r{rack}m")) && !machine.is_clone());
-        self.workers.extend(names);
-        self.site.power_on(&self.workers_that(|machine| machine.rack == rack && !machine.is_on()))
+    pub(super) fn open_racks(&mut self, racks: &[usize]) -> anyhow::Result<()> {
+        self.note(format!("the racks {racks:?} are powered on"));
+        for rack in racks {
+            let stem = format!("r{rack}m");
+            self.workers.extend(self.site.names(|machine| machine.name.starts_with(&stem)));
+        }
+        self.site.power_on(&self.workers_that(|machine| racks.contains(&machine.rack) && !machine.is_on()))
     }
 
     /// Ends pauses and partitions, and powers machines on until there are enough. Sick machines stay sick.

@@ -64,7 +64,7 @@ pub(super) fn rack_off(world: &mut World) -> anyhow::Result<bool> {
 pub(super) fn new_rack(world: &mut World) -> anyhow::Result<bool> {
     let is_new = |rack: &usize| world.workers_that(|machine| machine.rack == *rack).is_empty();
     let Some(rack) = (0..RACKS).find(is_new) else { return Ok(false) };
-    world.open_rack(rack)?;
+    world.open_racks(&[rack])?;
     Ok(true)
 }
 

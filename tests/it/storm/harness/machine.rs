@@ -71,11 +71,14 @@ impl Machine {
         }
     }
 
-    /// Powers it on, and returns at once.
-    pub(super) fn power_on(&mut self, lab: &Lab, switch: &Switch, home: &Home) -> anyhow::Result<()> {
-        ensure!(!self.is_on(), "{} is on already", self.name);
+    /// Makes the host for its next boot. This fails while it is on.
+    pub(super) fn plug(&self, lab: &Lab, switch: &Switch) -> anyhow::Result<Host> {
+        plug(lab, switch, &self.name, self.mac)
+    }
+
+    /// Begins its boot on `host`, and returns at once.
+    pub(super) fn power_on(&mut self, host: Host, home: &Home) {
         self.boots += 1;
-        let host = plug(lab, switch, &self.name, self.mac)?;
         let boot = Boot {
             mac: self.mac,
             goal: self.goal,
@@ -88,7 +91,6 @@ impl Machine {
             steps: Mutex::default(),
         };
         self.boot = Some(boot.begin());
-        Ok(())
     }
 
     /// Cuts its power. Only a revocation outlasts that.

@@ -125,11 +125,18 @@ impl Site {
         self.machines.values().filter(|machine| wanted(machine)).map(|machine| machine.name.clone()).collect()
     }
 
-    /// Powers machines on, and returns at once.
+    /// Powers machines on, all at the same moment, and returns without waiting for them.
     pub(crate) fn power_on(&mut self, names: &[impl AsRef<str>]) -> anyhow::Result<()> {
+        let mut hosts = Vec::new();
         for name in names {
-            let machine = self.machines.get_mut(name.as_ref()).context("there is no such machine")?;
-            machine.power_on(&self.lab, &self.racks.switches[machine.rack], &self.home)?;
+            let machine = &self.machines[name.as_ref()];
+            hosts.push(machine.plug(&self.lab, &self.racks.switches[machine.rack])?);
+        }
+        for host in hosts {
+            self.machines
+                .get_mut(host.name())
+                .context("there is no such machine")?
+                .power_on(host, &self.home);
         }
         Ok(())
     }
