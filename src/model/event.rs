@@ -182,6 +182,18 @@ pub enum Event {
         /// The reason and the remedy.
         reason: String,
     },
+    /// This node leaves the booting of machines to other nodes.
+    SteppedBack {
+        /// The kinds of its faults, the worst first.
+        faults: Vec<String>,
+        /// The reason in words.
+        reason: String,
+    },
+    /// This node boots machines again.
+    ServesAgain {
+        /// The kinds of the faults that it still has. It serves with them if its subnet has no healthier node.
+        faults: Vec<String>,
+    },
     /// A step of a DHCP exchange.
     Dhcp {
         /// Hardware address of the client.
@@ -362,6 +374,27 @@ pub enum Event {
         /// What it did.
         why: String,
     },
+    /// The node has found damaged chunks in its store. It stops serving them, and fetches them again.
+    DamageFound {
+        /// The blob.
+        blob: String,
+        /// How many chunks.
+        chunks: u32,
+    },
+    /// The node has replaced all damaged chunks of a blob.
+    DamageRepaired {
+        /// The blob.
+        blob: String,
+        /// How many chunks.
+        chunks: u32,
+    },
+    /// The node has found that it sends far more slowly than other nodes.
+    SendsSlowly {
+        /// Its own rate.
+        bytes_per_second: u64,
+    },
+    /// The node does not send far more slowly than other nodes any more.
+    SpeedRecovered,
     /// Chunks of a peer take another route.
     PeerRoute {
         /// Its id.

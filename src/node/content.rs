@@ -8,6 +8,7 @@ pub(crate) mod images;
 pub(crate) mod keeping;
 pub(crate) mod once;
 pub(crate) mod relay;
+pub(crate) mod repair;
 pub(crate) mod reporting;
 pub(crate) mod root_dropped;
 pub(crate) mod sharing;

@@ -29,14 +29,19 @@
 //!
 //! | task | file | alone writes | on failure | stops |
 //! |---|---|---|---|---|
-//! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `heads`, `states_received`, `contradicted`, `host_keys`, `obstacles_received`, `boot_sets`, `holders_received` | exit | last |
+//! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `refused_by`, `heads`, `states_received`, `contradicted`, `host_keys`, `obstacles_received`, `faults_received`, `boot_sets`, `holders_received` | exit | last |
 //! | `peer-search` | `peers/search` | `has_known_peers` | restart | first |
 //! | `reach` | `peers/reach` | `obstacles` | restart | first |
+//! | `speed` | `peers/speed` | `speed_fault` | restart | first |
+//! | `fitness` | `peers/fitness` | `fitness` | restart | last |
+//! | `faults` | `peers/faults/writer` | this node's report of faults, in the swarm | restart | first |
+//! | `files-survey` | `serve/own_files/survey` | `own_files` | restart | first |
 //! | `announcer` | `peers/announce` | the node's description in the swarm | restart | last |
 //! | `head-writer` | `peers/heads` | | restart | last |
 //! | `settings` | `peers/settings` | `settings` | restart | last |
 //! | `rollouts` | `peers/rollouts` | `rollouts` | restart | last |
 //! | `machine-states` | `peers/machine_states/writer` | `states_written` | restart | last |
+//! | `clones` | `peers/clones` | `clone_fault` | restart | first |
 //! | `identity` | `peers/identities` | the source of this node's key, in the swarm | restart | first |
 //! | `lldp` | `peers/hardware/local` | | restart | first |
 //! | `download` | `own/download` | `release`, `downloaded`, `root` | restart | first |
@@ -44,11 +49,13 @@
 //! | `early-chunks` | `own/early_chunks` | the boot set, in the swarm | restart | first |
 //! | `root-sources` | `own/sources` | `fetched` | restart | first |
 //! | `images` | `content/images` | `in_use`, `held`, `room_fault` | restart | first |
+//! | `downloaders` | `peers/downloaders` | | restart | last |
 //! | `keeper` | `content/keeping` | `kept` | restart | first |
 //! | `copies` | `content/reporting` | `offer`, `reports` | restart | first |
 //! | `foreign-images` | `content/foreign` | `foreign` | restart | first |
 //! | `missing-files` | `serve/missing_files` | the files that DHCP does not offer here | restart | first |
 //! | `sharing` | `content/sharing` | `share` | restart | first |
+//! | `repair` | `content/repair` | `damage_fault` | restart | first |
 //! | the main loop | `serve/boot` | `services` | exit | |
 //! | `dhcp` | `serve/dhcp` | leases in the swarm | exit | last |
 //! | `boot-steps` | `serve/steps` | `boots` | restart | last |

@@ -4,6 +4,10 @@ pub(crate) mod announce;
 mod ask;
 pub(crate) mod boot_logs;
 pub(crate) mod boot_sets;
+pub(crate) mod clones;
+pub(crate) mod downloaders;
+pub(crate) mod faults;
+pub(crate) mod fitness;
 pub mod hardware;
 pub(crate) mod heads;
 pub(crate) mod identities;
@@ -16,6 +20,7 @@ pub(crate) mod reach;
 pub(crate) mod rollouts;
 pub(crate) mod search;
 pub(crate) mod settings;
+pub(crate) mod speed;
 
 #[doc(hidden)]
 pub use machine_states::fuzz;

@@ -11,6 +11,7 @@
     reason = "a step that fails is a test that fails; modules share helpers"
 )]
 
+mod exchange_damage;
 mod exchange_fallback;
 mod exchange_http;
 mod exchange_https;
@@ -46,6 +47,7 @@ mod swarm_records;
 mod swarm_rest;
 mod swarm_simulation;
 mod swarm_support;
+mod swarm_twins;
 mod trust_keys;
 mod trust_statements;
 

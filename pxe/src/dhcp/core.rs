@@ -11,6 +11,7 @@ mod choose;
 mod configure;
 mod confirmed;
 mod decide;
+mod fabrics;
 mod probing;
 mod replicate;
 mod responders;
@@ -20,7 +21,7 @@ mod standby;
 mod standing;
 mod sweep;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
@@ -36,6 +37,7 @@ use super::time::Time;
 
 use configure::Identified;
 use confirmed::Confirmed;
+use fabrics::Fabrics;
 use probing::Probing;
 use responders::Responders;
 use site::Site;
@@ -118,8 +120,11 @@ pub struct Core {
     identified: Identified,
     booting: Booting,
     site: Site,
+    fabrics: Fabrics,
     probing: Probing,
     sweep: Sweep,
+    /// The nodes that have claimed an address for this node's hardware address, and how often.
+    rivals: BTreeMap<MemberId, u32>,
     changed: BTreeSet<Holder>,
     packets: VecDeque<Output>,
     events: VecDeque<BootEvent>,
@@ -183,8 +188,10 @@ impl Core {
             identified: Identified::default(),
             booting: Booting::default(),
             site,
+            fabrics: Fabrics::default(),
             probing,
             sweep,
+            rivals: BTreeMap::new(),
             changed: BTreeSet::new(),
             packets: VecDeque::new(),
             events: VecDeque::new(),
@@ -357,6 +364,7 @@ impl Core {
             let plan = self.decide_without_rank(&request).unwrap_or_else(|| self.decide(&request));
             self.carry_out(&request, &plan, true);
         }
+        self.end_check_if_due();
         self.probe_if_due();
         self.sweep_if_due();
         self.table.purge(self.now);
@@ -387,6 +395,7 @@ impl Core {
         let all = [
             self.standby.next_due(),
             self.table.next_purge(),
+            self.site.check_ends(),
             self.probing.next_due(),
             self.sweep.next_due(),
         ];

@@ -74,7 +74,7 @@ fn describe(event: &Event) -> Option<(String, String)> {
         {
             machine(mac, format!("DHCP: gets {address} ({class})"))
         }
-        Event::Dhcp { stage, reason: Some(reason), .. } if stage == "yielded" => {
+        Event::Dhcp { stage, reason: Some(reason), .. } if stage == "yielded" || stage == "resumed" => {
             about("dhcp", reason.clone())
         }
         Event::Dhcp { stage, reason: Some(reason), .. }
@@ -112,10 +112,29 @@ fn describe(event: &Event) -> Option<(String, String)> {
             about(node, format!("{name} ({address}) is admitted by the list"))
         }
         Event::NotAdmitted { reason, .. } => about("admission", format!("WARNING: {reason}")),
+        Event::SteppedBack { reason, .. } => {
+            about("fitness", format!("WARNING: leaves the booting of machines to other nodes: {reason}"))
+        }
+        Event::ServesAgain { .. } => about("fitness", "boots machines again".to_owned()),
         Event::Incompatible { peer, reason } => about(peer, format!("WARNING: ignores {peer}: {reason}")),
         Event::BadChunk { node, address, chunk, .. } => {
             about(node, format!("WARNING: {address} sent a wrong chunk ({chunk}); it was dropped"))
         }
+        Event::DamageFound { blob, chunks } => about(
+            blob,
+            format!("WARNING: {chunks} chunks of blob {blob:.12} are damaged; fetching them again"),
+        ),
+        Event::DamageRepaired { blob, chunks } => {
+            about(blob, format!("replaced {chunks} damaged chunks of blob {blob:.12}"))
+        }
+        Event::SendsSlowly { bytes_per_second } => {
+            let rate = human_bytes(*bytes_per_second);
+            about(
+                "speed",
+                format!("WARNING: this node sends only {rate}/s, far less than others: check its link"),
+            )
+        }
+        Event::SpeedRecovered => about("speed", "this node sends at a normal rate again".to_owned()),
         Event::PeerBanned { node, address, why } => {
             about(node, format!("WARNING: {address} is banned: {why}"))
         }

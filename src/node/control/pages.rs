@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use pxe::dhcp::Standing;
 use pxe::files::{BootFiles, FileError, FileRequest, ServedFile};
 use pxe::http::RETRY_AFTER;
 use pxe::http::status::Status;
 use pxe::pages::{self, PageRequest};
+use tokio::sync::Notify;
 
 use super::fleet::LiveFleet;
 use super::fleet::reader::FleetReader;
@@ -17,6 +19,7 @@ use crate::own::job_limit::JobLimit;
 use crate::peers::boot_logs::BootLogs;
 use crate::peers::hardware::Inventory;
 use crate::peers::identities::Applicants;
+use crate::peers::speed::witness::Witness;
 use crate::serve::files::NodeFiles;
 use crate::serve::route::{Page, Route};
 use crate::transfer::blobs::blob_for_peer;
@@ -28,6 +31,10 @@ const CLOSED: &str = "this fabric is private, and only its members get this file
 const PAGE_CLOSED: &str =
     "this fabric is private; `sudo bootfabric page` on one of its nodes serves the page to you";
 
+/// The answer to requests for boot files while the node is no member.
+const NO_MEMBER: &str =
+    "this node is no member of the private fabric, and boots no machines; ask another node";
+
 /// All that a node serves to anybody.
 pub(crate) struct Pages {
     pub(crate) status: StatusReader,
@@ -37,12 +44,22 @@ pub(crate) struct Pages {
     pub(crate) inventory: Inventory,
     pub(crate) boot_logs: BootLogs,
     pub(crate) jobs: Arc<JobLimit>,
+    pub(crate) witness: Witness,
+    /// Tells the task `speed` of each request for content.
+    pub(crate) requested: Arc<Notify>,
 }
 
 #[async_trait]
 impl BootFiles for Pages {
     async fn open(&self, request: &FileRequest) -> Result<ServedFile, FileError> {
-        match Route::of(request.name.as_str()) {
+        let route = Route::of(request.name.as_str());
+        if matches!(route, Route::Boot(_) | Route::Foreign(..) | Route::Blob(_)) {
+            self.requested.notify_one();
+        }
+        match route {
+            route if route.boots_machines() && self.is_silent() => {
+                Err(FileError::Forbidden(NO_MEMBER.into()))
+            }
             // Only TFTP gets here, which has no pages.
             Route::View(_) => self.files.named(&request.name, request).await,
             route if route.is_for_members() && self.status.options.private => {
@@ -51,13 +68,14 @@ impl BootFiles for Pages {
             Route::Script => Ok(ServedFile::memory("text/plain", self.files.script(request).await)),
             // The script tries other nodes next. If it comes back, it offers to wait.
             Route::Boot(_)
-                if request.query.split('&').any(|it| it == "wait=0") && self.jobs.applies().await =>
+                if request.query.split('&').any(|it| it == "wait=0")
+                    && (self.files.slowness.applies() || self.jobs.applies().await) =>
             {
                 Err(FileError::Busy { retry_after: RETRY_AFTER })
             }
-            Route::Boot(path) => self.files.boot_file(path),
+            Route::Boot(path) => Ok(self.files.slowness.may_end(self.files.boot_file(path)?)),
             Route::Foreign(id, wanted) => self.files.foreign(id, wanted, &request.query).await,
-            Route::Blob(id) => blob_for_peer(&self.files.store, id),
+            Route::Blob(id) => blob_for_peer(&self.files.store, id, &request.query),
             // The report reaches the task `boot-steps` as this request's event.
             Route::Report => {
                 if let Some(mac) = self.files.machine_at(request.client.ip()).await {
@@ -68,12 +86,14 @@ impl BootFiles for Pages {
             Route::BootLog(mac) => self.boot_logs.kept.file(mac),
             Route::Applicant(route) => match self.applicants.open(route, request) {
                 // The operator's own files may have a directory with that name.
-                Err(FileError::NotFound) => self.files.loader(&request.name).await,
+                Err(FileError::NotFound) if !self.is_silent() => self.files.loader(&request.name).await,
                 answer => answer,
             },
             Route::Hardware => {
                 Ok(ServedFile::memory("application/json", self.inventory.page(&request.query).await))
             }
+            Route::SpeedTest => self.witness.measure(request.client.ip()).await,
+            Route::SpeedSample => Ok(Witness::sample()),
             Route::Page(page) => Ok(self.about_node(page).await),
             Route::File(name) => self.files.named(name, request).await,
         }
@@ -109,6 +129,10 @@ impl BootFiles for Pages {
 }
 
 impl Pages {
+    fn is_silent(&self) -> bool {
+        self.status.fitness.read(|fitness| fitness.standing == Standing::Silent)
+    }
+
     /// Returns this node's name, and those that the configuration gives it.
     fn own_names(&self) -> Vec<String> {
         let (options, settings) = (&self.status.options, self.status.catalog.settings.get());
@@ -147,7 +171,8 @@ impl Pages {
         match page {
             Page::Status => json(status.json().await),
             Page::Metrics => {
-                let own = metrics::of(&status.services.get(), status.members.get().len()).await;
+                let peers = status.members.get().len();
+                let own = metrics::of(&status.services.get(), peers, status.serves_boot()).await;
                 let others = exporters::collect(&status.options.state).await;
                 ServedFile::memory(metrics::CONTENT_TYPE, own + &self.fleet_metrics().await + &others)
             }

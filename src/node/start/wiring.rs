@@ -18,7 +18,7 @@ use model::version::Version;
 use pxe::files::BootFiles;
 use pxe::http::HttpServer;
 use tokio::net::UnixListener;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 
 use super::begin::Startup;
@@ -29,6 +29,7 @@ use crate::content::fetch::Fetcher;
 use crate::content::foreign::ForeignImages;
 use crate::content::holders::Holders;
 use crate::content::relay::Relay;
+use crate::content::repair::Repair;
 use crate::control::fleet::LiveFleet;
 use crate::control::fleet::reader::FleetReader;
 use crate::control::history::Historian;
@@ -40,6 +41,9 @@ use crate::own::next_boot::BootPlanner;
 use crate::own::sources::RootSources;
 use crate::peers::announce::Announcer;
 use crate::peers::boot_logs::{BootLogs, Kept};
+use crate::peers::clones::Clones;
+use crate::peers::faults::writer::FaultWriter;
+use crate::peers::fitness::FitnessCheck;
 use crate::peers::hardware::Inventory;
 use crate::peers::hardware::local::Local;
 use crate::peers::heads::{HeadWriter, HeadsLock};
@@ -53,17 +57,22 @@ use crate::peers::reach::Reach;
 use crate::peers::rollouts::{RolloutRequests, RolloutTracker};
 use crate::peers::search::PeerSearch;
 use crate::peers::settings::{Applier, SettingsClient, SettingsSync, activate};
+use crate::peers::speed::Speed;
+use crate::peers::speed::witness::Witness;
 use crate::serve::boot::BootServices;
 use crate::serve::files::NodeFiles;
 use crate::serve::missing_files::MissingFiles;
 use crate::serve::own_files::OwnFiles;
+use crate::serve::own_files::survey::FilesSurvey;
 use crate::serve::services::{Bounds, Http};
 use crate::serve::signed_image::SignedBoots;
+use crate::serve::slow::Slowness;
 use crate::serve::sockets::SocketRole;
 use crate::serve::steps::BootSteps;
 use crate::subjects::{
-    FabricWriters, ForeignReleases, Link, NeighbourWriters, ObservedWriters, Options, ReachWriters, Readers,
-    SearchWriters, ServeWriters, Shared, Storage, UefiFiles, Writer, Writers, requests,
+    FabricWriters, Fault, FitnessWriters, ForeignReleases, Link, NeighbourWriters, ObservedWriters, Options,
+    ReachWriters, Readers, SearchWriters, ServeWriters, Shared, Storage, UefiFiles, Writer, Writers,
+    requests,
 };
 use crate::supervisor::Supervisor;
 use crate::topic;
@@ -89,18 +98,31 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     let inventory = Inventory::new(swarm.clone(), startup.key.clone(), hardware.clone());
     let boot_logs = BootLogs { swarm: swarm.clone(), key: startup.key.clone(), kept: own.boot_logs };
     let (read, tasks) = (write.readers(), Supervisor::new(events.clone()));
-    let key = startup.key.clone();
-    let mut wiring =
-        Wiring { options, key, store, swarm, exchange, events: events.clone(), jobs, read, tasks };
+    let mut wiring = Wiring {
+        options,
+        key: startup.key.clone(),
+        store,
+        swarm,
+        exchange,
+        events: events.clone(),
+        jobs,
+        requested: Arc::default(),
+        read,
+        tasks,
+    };
 
     wiring.tasks.spawn(hardware);
     let fleet = wiring.start_observing(write.observed, inventory.clone(), boot_logs.clone());
+    wiring.start_fitness(write.fitness, startup.own_files.clone());
     let views = Views { fleet, inventory, boot_logs };
     let (boot, server) =
         wiring.start_serving(write.serve, &mut startup, views.clone(), http, &bounds, &stop)?;
     wiring.start_search(write.search, SocketAddrV4::new(me.address, swarm_port));
     wiring.start_neighbours(write.neighbours, peering, me, startup.key.public());
     wiring.start_reach(write.reach);
+    wiring.start_repair(write.faults.damage_fault);
+    wiring.start_speed(write.faults.speed_fault, &bounds);
+    wiring.start_clones(write.faults.clone_fault);
     let (publisher, rollouts) = wiring.start_fabric(write.fabric, last_settings);
     wiring.start_machine(write.machine, write.content);
     let successors = wiring.start_control(control, views, publisher, rollouts, &stop);
@@ -212,6 +234,8 @@ struct Wiring {
     exchange: ExchangeHandle,
     events: Events,
     jobs: Arc<JobLimit>,
+    /// Notified at each request for content.
+    requested: Arc<Notify>,
     read: Readers,
     tasks: Supervisor,
 }
@@ -243,6 +267,56 @@ impl Wiring {
         )))
     }
 
+    /// Starts the tasks that decide whether this node serves, and publish its faults. No service may run before this.
+    fn start_fitness(
+        &mut self,
+        FitnessWriters { fitness, own_files }: FitnessWriters,
+        own: Option<OwnFiles>,
+    ) {
+        let read = &self.read;
+        let found = [&read.room_fault, &read.damage_fault, &read.speed_fault, &read.clone_fault];
+        let check = FitnessCheck {
+            options: Arc::clone(&self.options),
+            swarm: self.swarm.clone(),
+            events: self.events.clone(),
+            heads: read.heads.clone(),
+            refused: read.refused.clone(),
+            refused_by: read.refused_by.clone(),
+            connected: read.connected.clone(),
+            obstacles: read.obstacles.clone(),
+            found: found.map(Clone::clone),
+            services: read.services.clone(),
+            members: read.members.clone(),
+            faults_received: read.faults_received.clone(),
+            fitness,
+            has_stepped_back: false,
+        };
+        check.set_first_value();
+        self.tasks.spawn(check);
+        self.tasks.spawn(FaultWriter {
+            options: Arc::clone(&self.options),
+            swarm: self.swarm.clone(),
+            fitness: read.fitness.clone(),
+            own_files: read.own_files.clone(),
+            faults_received: read.faults_received.clone(),
+            services: read.services.clone(),
+        });
+        if let Some(own) = own {
+            self.tasks.spawn(FilesSurvey { own, releases: read.releases(), own_files });
+        }
+    }
+
+    /// Starts the task that looks for clones of this node.
+    fn start_clones(&mut self, clone_fault: Writer<Option<Fault>>) {
+        self.tasks.spawn(Clones {
+            swarm: self.swarm.clone(),
+            mac: self.options.mac,
+            members: self.read.members.clone(),
+            contradicted: self.read.contradicted.clone(),
+            clone_fault,
+        });
+    }
+
     /// Starts the HTTP service, and prepares the other boot services.
     fn start_serving(
         &mut self,
@@ -266,15 +340,16 @@ impl Wiring {
         let files = NodeFiles {
             rack: self.options.rack().to_owned(),
             store: self.store.clone(),
-            exchange: self.exchange.clone(),
             fetcher: self.fetcher(),
             own: startup.own_files.clone(),
             foreign: read.foreign.clone(),
             relay: Relay { distant: self.distant(), holders: self.holders() },
+            slowness: Slowness { speed_fault: read.speed_fault.clone(), members: read.members.clone() },
             catalog: self.catalog(),
             releases: read.releases(),
             members: read.members.clone(),
             services: read.services.clone(),
+            fitness: read.fitness.clone(),
             boots: read.boots.clone(),
             events: events.clone(),
         };
@@ -292,6 +367,8 @@ impl Wiring {
             inventory,
             boot_logs,
             jobs: Arc::clone(&self.jobs),
+            witness: Witness::new(Arc::clone(&self.options), read.members.clone()),
+            requested: Arc::clone(&self.requested),
         });
         let http = Http { role: SocketRole::Http, at, files: Arc::clone(&files), wrapper: None };
         let http = http.start(&mut startup.sockets, bounds, events, stop.http.child_token())?;
@@ -306,6 +383,7 @@ impl Wiring {
             link: read.link.clone(),
             settings: read.settings.clone(),
             members: read.members.clone(),
+            fitness: read.fitness.clone(),
             services,
             inherited: std::mem::take(&mut startup.leases),
             started: None,
@@ -367,9 +445,27 @@ impl Wiring {
             me,
             services,
             offer,
-            obstacles: read.obstacles.clone(),
+            fitness: read.fitness.clone(),
         });
         self.tasks.spawn(IdentityWriter { key, options: Arc::clone(&self.options), swarm: swarm.clone() });
+    }
+
+    /// Starts to replace damaged chunks.
+    fn start_repair(&mut self, damage_fault: Writer<Option<Fault>>) {
+        self.tasks.spawn(Repair { fetcher: self.fetcher(), share: self.read.share.clone(), damage_fault });
+    }
+
+    /// Starts to watch how fast this node sends.
+    fn start_speed(&mut self, speed_fault: Writer<Option<Fault>>, bounds: &Bounds) {
+        self.tasks.spawn(Speed {
+            options: Arc::clone(&self.options),
+            events: self.events.clone(),
+            requested: Arc::clone(&self.requested),
+            upload: bounds.upload.clone(),
+            members: self.read.members.clone(),
+            link: self.read.link.clone(),
+            speed_fault,
+        });
     }
 
     /// Starts to test the ports of a neighbour.
@@ -434,6 +530,7 @@ impl Wiring {
             boots: read.boots.clone(),
             rollouts: read.rollouts.clone(),
             contradicted: read.contradicted.clone(),
+            clone_fault: read.clone_fault.clone(),
             states_written: write.states_written,
             reported: Reported::default(),
         });
@@ -552,6 +649,7 @@ impl Wiring {
             foreign: self.read.foreign.clone(),
             share: self.read.share.clone(),
             obstacles: self.read.obstacles.clone(),
+            fitness: self.read.fitness.clone(),
             boots: self.read.boots.clone(),
         }
     }
@@ -599,8 +697,19 @@ mod tests {
                 Peering::start(store.clone(), swarm.clone(), swarm_events, String::new());
             let (read, tasks) = (write.readers(), Supervisor::new(events.clone()));
             let jobs = JobLimit::new(&options.state);
-            let key = NodeKey::generate();
-            let status = Wiring { options, key, store, swarm, exchange, events, jobs, read, tasks }.status();
+            let status = Wiring {
+                options,
+                key: NodeKey::generate(),
+                store,
+                swarm,
+                exchange,
+                events,
+                jobs,
+                requested: Arc::default(),
+                read,
+                tasks,
+            }
+            .status();
             for _ in 0..2000 {
                 assert_eq!(status.json().await["name"], "example");
             }
