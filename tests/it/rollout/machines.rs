@@ -7,6 +7,10 @@ use super::trial::Trial;
 use super::{Cluster, Machine, ROLLOUT};
 use crate::dhcp_lab::PATIENCE;
 use crate::page::prints;
+use crate::released::operator::each;
+
+/// Makes a machine see no free memory.
+const NO_MEMORY: &str = "printf 'MemTotal: 9000000 kB\\nMemAvailable: 0 kB\\n' >/run/meminfo; mount --bind /run/meminfo /proc/meminfo";
 
 #[test]
 fn a_failure_during_the_soak_time_stops_the_rollout_until_it_is_resumed() -> anyhow::Result<()> {
@@ -83,22 +87,61 @@ fn a_machine_that_cannot_use_kexec_reboots_through_its_firmware() -> anyhow::Res
     trial.shows(0, "1 of 1 healthy")
 }
 
+/// Whether a machine has the root of a version.
+fn holds(trial: &Trial, name: &str, version: &str) -> bool {
+    let root = blake3::hash(format!("root {version}").as_bytes()).to_string();
+    let status = trial.cluster.run_on(&trial.machine(name).host, &["status", "--json"]).unwrap();
+    let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap_or_default();
+    each(&status["blobs"]).any(|blob| blob["blob"] == root && blob["held"] == blob["size"])
+}
+
+#[test]
+fn the_last_holder_of_an_image_waits_until_a_machine_that_stays_has_it() -> anyhow::Result<()> {
+    let Some(mut trial) = Trial::new("last-copy", 3)? else { return Ok(()) };
+    let file = trial.path("rare.toml");
+    std::fs::write(&file, "node.rare = { mac = '02:00:00:00:00:99', image = 'test@3' }")?;
+    trial.cluster.operate(&["config", "set", "--yes", &file.to_string_lossy()])?;
+    trial.set("sick", true)?;
+    trial.start("test@2", &[("--max-down", "2")])?;
+    trial.reboot("m01")?;
+    trial.reaches("m01", "checking")?;
+    trial.shell("m01", NO_MEMORY)?;
+    let are_kept = || (holds(&trial, "m02", "3") && holds(&trial, "m03", "3")).then_some(());
+    wait_until("the two other machines keep the rare image", PATIENCE, are_kept)?;
+    // This change of the members also makes the canary measure its memory.
+    trial.cluster.origin.process.terminate()?;
+    wait_until("the canary has no copy", PATIENCE, || (!holds(&trial, "m01", "3")).then_some(()))?;
+    let sees_operator = |name| {
+        let status = trial.cluster.run_on(&trial.machine(name).host, &["status", "--json"]).unwrap();
+        let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
+        each(&status["peers"]).count() > 2
+    };
+    wait_until("the operator has left", PATIENCE, || (!sees_operator("m03")).then_some(()))?;
+
+    trial.set("sick", false)?;
+    trial.reaches("m02", "restarting")?;
+    wait_until("the last holder says why it waits", PATIENCE, || {
+        let machines = trial.cluster.shown_by(&trial.machine("m01").host);
+        let why = machines.iter().find(|machine| machine["name"] == "m03")?["why"].as_str()?;
+        why.contains("the last copy of test 3").then_some(())
+    })?;
+    ensure!(!trial.log().contains(&"drain m03".to_owned()), "{:?}", trial.log());
+
+    trial.shell("m01", "umount /proc/meminfo")?;
+    trial.reaches("m03", "draining")?;
+    ensure!(holds(&trial, "m01", "3"));
+    Ok(())
+}
+
 #[test]
 fn a_node_without_memory_for_a_new_image_drops_the_old_ones() -> anyhow::Result<()> {
     let Some(mut trial) = Trial::new("memory", 1)? else { return Ok(()) };
-    let root = |version: &str| blake3::hash(format!("root {version}").as_bytes()).to_string();
-    let holds = |trial: &Trial, version: &str| {
-        let status = trial.cluster.run_on(&trial.machine("m01").host, &["status", "--json"]).unwrap();
-        let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
-        status["blobs"].to_string().contains(&root(version))
-    };
     trial.start("test@2", &[])?;
     trial.reaches("m01", "restarting")?;
-    ensure!(holds(&trial, "2"));
-    let full = "printf 'MemTotal: 9000000 kB\\nMemAvailable: 0 kB\\n' >/run/meminfo; mount --bind /run/meminfo /proc/meminfo";
-    trial.shell("m01", full)?;
+    ensure!(holds(&trial, "m01", "2"));
+    trial.shell("m01", NO_MEMORY)?;
     trial.start("test@3", &[])?;
-    wait_until("the unused root to be dropped", PATIENCE, || (!holds(&trial, "2")).then_some(()))?;
+    wait_until("the unused root to be dropped", PATIENCE, || (!holds(&trial, "m01", "2")).then_some(()))?;
     Ok(())
 }
 
