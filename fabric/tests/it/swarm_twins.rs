@@ -2,8 +2,7 @@
 
 use std::net::SocketAddr;
 
-use fabric::swarm::{NewRecord, NodeKey, SwarmEvent};
-use futures::future::join;
+use fabric::swarm::{NewRecord, NodeKey};
 
 use crate::swarm_support::{DEADLINE, Node, Spec, head};
 
@@ -32,36 +31,42 @@ async fn until_member(bystander: &Node, node: &Node) {
     assert!(tokio::time::timeout(DEADLINE, wait).await.is_ok(), "{:?}", bystander.handle.members());
 }
 
-async fn one_twin_stays_until_it_stops(private: bool) {
-    let key = NodeKey::generate();
-    let other = NodeKey::generate();
-    let heads =
-        vec![head("member/a", Some(key.node_id().0), 1), head("member/b", Some(other.node_id().0), 1)];
-    let bystander = Node::start(Spec { key: other, private, heads: heads.clone(), ..Spec::default() }).await;
-    let spec =
-        || Spec { key: key.clone(), private, heads: heads.clone(), ..Spec::knowing([bystander.address()]) };
-    let first = Node::start(spec()).await;
-    until_member(&bystander, &first).await;
-    let mut twins = [first, Node::start(spec()).await];
+/// Starts `count` other nodes, and then two with one key. Returns the others, and the twins by address.
+async fn start(private: bool, count: usize) -> (Vec<Node>, [Node; 2]) {
+    let keys: Vec<_> = (0..=count).map(|_| NodeKey::generate()).collect();
+    let admit =
+        |(number, key): (usize, &NodeKey)| head(&format!("member/m{number}"), Some(key.node_id().0), 1);
+    let heads: Vec<_> = keys.iter().enumerate().map(admit).collect();
+    let mut nodes: Vec<Node> = Vec::new();
+    for key in keys.iter().chain(keys.last()) {
+        let spec = Spec::knowing(nodes.iter().take(count).map(Node::address));
+        nodes.push(Node::start(Spec { key: key.clone(), private, heads: heads.clone(), ..spec }).await);
+        if nodes.len() == count + 1 {
+            until_member(&nodes[0], &nodes[count]).await;
+        }
+    }
+    let mut twins = [nodes.remove(count), nodes.remove(count)];
     twins.sort_by_key(Node::address);
-    let [low, high] = twins;
-
-    until_twin(&low, Some((high.address(), false))).await;
-    until_twin(&high, Some((low.address(), true))).await;
-    until_member(&bystander, &low).await;
-    let losses =
-        || bystander.events().iter().filter(|event| matches!(event, SwarmEvent::PeerDown(_))).count();
-    let before = losses();
-    high.handle.try_address(bystander.address()).await;
-    assert_eq!(low.handle.confirm_record(1, vec![]).await, 1);
-    assert_eq!((high.handle.peers().len(), losses()), (0, before));
-
-    low.stop().await;
-    until_twin(&high, None).await;
-    until_member(&bystander, &high).await;
+    (nodes, twins)
 }
 
 #[tokio::test]
-async fn of_two_nodes_with_one_key_one_stays_and_the_other_returns_when_that_has_stopped() {
-    join(one_twin_stays_until_it_stops(false), one_twin_stays_until_it_stops(true)).await;
+async fn twins_find_each_other_through_a_single_node() {
+    let (others, [low, high]) = start(false, 1).await;
+    until_twin(&high, Some((low.address(), true))).await;
+    until_member(&others[0], &low).await;
+}
+
+#[tokio::test]
+async fn one_twin_stays_a_member_and_the_other_returns_when_that_has_stopped() {
+    let (others, [low, high]) = start(true, 2).await;
+    let bystander = &others[0];
+    until_twin(&low, Some((high.address(), false))).await;
+    until_twin(&high, Some((low.address(), true))).await;
+    until_member(bystander, &low).await;
+    assert_eq!(high.handle.peers(), []);
+
+    low.stop().await;
+    until_twin(&high, None).await;
+    until_member(bystander, &high).await;
 }

@@ -58,7 +58,8 @@ impl Driver {
         let (revision, claimed) = signed.claim()?;
         match self.discovery.members.table().get(claimed.node).map(|known| &known.member) {
             Some(known) if known.signed == *signed => Ok(Some(Arc::clone(known))),
-            Some(known) if known.revision > revision => Ok(None),
+            // An outdated description with this node's key may be that of a twin.
+            Some(known) if known.revision > revision && claimed.node != self.shared.node => Ok(None),
             _ => may_verify().then(|| signed.verify(self.tag)).transpose(),
         }
     }

@@ -105,10 +105,17 @@ impl Driver {
             self.discovery.members.dial().connected(node, dialled);
             return link.cancel();
         }
-        self.drop_peer(node, Parting::Dropped, now);
         let Greeting { hello, member } = greeting;
+        // It may displace a twin, whose description the table forgets if that was the only peer.
+        let elsewhere = self.discovery.members.table().get(node).map(|known| Arc::clone(&known.member));
+        let elsewhere = elsewhere.filter(|known| known.info.swarm_address() != member.info.swarm_address());
+        self.drop_peer(node, Parting::Dropped, now);
         let full = !self.make_room(&place, self.discovery.members.is_predecessor(&member));
-        let members = self.discovery.members.introductions(&member, revision, full);
+        let mut members = self.discovery.members.introductions(&member, revision, full);
+        // The long lists have it already, and no room for more.
+        if !full && member.presence != Presence::Released {
+            members.extend(elsewhere);
+        }
         let members = Frame::Members(members.iter().map(|member| member.signed.clone()).collect());
         for frame in [Some(members), full.then_some(Frame::Goodbye(Goodbye::Full))].into_iter().flatten() {
             match frame.encode() {

@@ -26,7 +26,13 @@ pub(crate) fn by_machine(nodes: &[MemberInfo], reports: &Reports, obstacles: &Ob
         add(mac, obstacles.get(&node.node).and_then(|it| it.symptom()));
         let Some(report) = reports.of(node) else { continue };
         for fault in &report.faults {
-            add(mac, Some(fault.symptom()));
+            let mut symptom = fault.symptom();
+            // Both nodes are shown as one machine, with the address of either.
+            if let Fault::SameMac { other } = fault {
+                symptom.detail =
+                    format!("the nodes at {} and {other} have the same hardware address", node.address);
+            }
+            add(mac, Some(symptom));
         }
         add(mac, report.files.and_then(|own| files.symptom(own)));
         // A machine names its own hardware address, so it could name that of a member.
