@@ -272,12 +272,13 @@ impl Heads {
         self.get(&Head::member(self.name_of(node)?)).map(|known| &known.bytes)
     }
 
-    /// Returns the signed head that has replaced `membership`, if that is a valid membership of `node`.
+    /// Returns the signed head that has withdrawn `membership`, if that is a valid membership of `node`.
+    /// A head that gives the name to another node does not count: a refusal carries no membership.
     pub(crate) fn withdrawal_of(&self, membership: &[u8], node: NodeId) -> Option<&Bytes> {
         let old = Signed::<DatedHead>::decode(membership).ok()?.verify(&self.trust_root?).ok()?.head;
         let (_, member) = old.membership()?;
         let newest = self.get(&old.name)?;
-        (member == Some(node) && newest.head.target != old.target).then_some(&newest.bytes)
+        (member == Some(node) && newest.head.target.is_none()).then_some(&newest.bytes)
     }
 
     pub(crate) fn digests(&self) -> Digests {

@@ -170,7 +170,13 @@ async fn a_withdrawn_member_is_refused_and_its_token_is_revoked_at_once() {
     let (dialled, listened) = connect(&two, &one).await;
     assert!(matches!(dialled, Err(HandshakeError::Refused(Refusal::Withdrawn))), "{dialled:?}");
     assert!(matches!(listened, Err(HandshakeError::NotMember(Refusal::Withdrawn))));
-    assert!(two.control.admits(two.id()), "a refusal carries no memberships");
+    assert!(!two.control.admits(two.id()), "the signed withdrawal follows the refusal");
+
+    let three = Node::new(&ann, &keys[1], &memberships);
+    one.merge(&membership(&ann, "b", Some(NodeKey::generate().node_id()), 3));
+    let (dialled, _) = connect(&three, &one).await;
+    assert!(matches!(dialled, Err(HandshakeError::Refused(Refusal::Withdrawn))), "{dialled:?}");
+    assert!(three.control.admits(three.id()), "a refusal carries no memberships");
 }
 
 #[tokio::test]

@@ -45,7 +45,7 @@ impl Task for FilesSurvey {
             let own = self.own.clone();
             let files = spawn_blocking(move || list(&own)).await?;
             if files != known {
-                known = files.clone();
+                known.clone_from(&files);
                 let own = self.own.clone();
                 digest = spawn_blocking(move || digest_of(&own, &files)).await?;
             }
