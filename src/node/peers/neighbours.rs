@@ -99,10 +99,8 @@ impl Neighbours {
     }
 
     async fn on_members(&self, members: &[MemberInfo]) {
-        let connected: Vec<_> = self.swarm.peers().into_iter().map(|peer| peer.member.node).collect();
         let others = members.iter().filter(|member| member.node != self.swarm.node());
-        let others =
-            others.map(|info| Member { info: info.clone(), connected: connected.contains(&info.node) });
+        let others = others.map(|info| Member { info: info.clone() });
         self.write.members.set(others.collect());
         if let Some(dhcp) = self.services.get().dhcp {
             // Fails if the service has ended.

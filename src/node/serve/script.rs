@@ -386,7 +386,7 @@ mod tests {
         let member = |n: u8| {
             let info = fabric::swarm::MemberInfo::new("n", [10, 77, 0, n].into());
             let node = fabric::id::NodeId(Hash::of(&[n]));
-            Member { info: fabric::swarm::MemberInfo { node, boots: n > 0, ..info }, connected: true }
+            Member { info: fabric::swarm::MemberInfo { node, boots: n > 0, ..info } }
         };
         let (members, turned): (Vec<_>, Vec<_>) =
             ((0..5).map(member).collect(), (0..5).rev().map(member).collect());

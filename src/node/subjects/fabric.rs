@@ -26,8 +26,6 @@ pub(crate) const NOT_KNOWN: &str = "the fabric's settings are not known yet: try
 pub(crate) struct Member {
     /// What it reports.
     pub(crate) info: MemberInfo,
-    /// Whether there is a direct connection to it.
-    pub(crate) connected: bool,
 }
 
 /// Returns the machines whose nodes are online: the `members`, and this one.

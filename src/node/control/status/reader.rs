@@ -95,11 +95,13 @@ impl StatusReader {
             Some(dhcp) => (dhcp.handle.leases().await.unwrap_or_default(), dhcp.handle.state().await.ok()),
             None => Default::default(),
         };
-        let peers = members.iter().map(|Member { info, connected }| PeerStatus {
+        let connected: BTreeSet<NodeId> =
+            self.catalog.swarm.peers().iter().map(|peer| peer.member.node).collect();
+        let peers = members.iter().map(|Member { info }| PeerStatus {
             node: info.node,
             name: info.name.clone(),
             address: info.address,
-            connected: *connected,
+            connected: connected.contains(&info.node),
             serves_boot: info.boots,
             rack: info.rack.clone(),
             fetched: fetched.get(&info.node).copied().unwrap_or(0),
