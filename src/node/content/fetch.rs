@@ -34,7 +34,7 @@ const STALL: Duration = Duration::from_secs(30);
 /// How long only the peers are asked for the index of a blob, before its holders are dialled.
 const DIAL_AFTER: Duration = Duration::from_secs(2);
 /// Memory that stays free after a prefetch, so that the node continues to run.
-const RESERVE: u64 = 24 << 20;
+pub(super) const RESERVE: u64 = 24 << 20;
 /// Shortest time between two progress events of one download.
 pub(crate) const PROGRESS_PACE: Duration = Duration::from_millis(500);
 

@@ -15,7 +15,7 @@ use fabric::swarm::{MemberInfo, OwnRoot};
 use linux::memory;
 use tokio::time::{Instant, sleep};
 
-use super::fetch::Fetcher;
+use super::fetch::{Fetcher, RESERVE};
 use super::holders;
 use super::keeping::rules::{Duty, KEEPERS, duty, report_delay};
 use crate::subjects::{
@@ -23,7 +23,7 @@ use crate::subjects::{
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic::HOLDERS;
-use crate::transfer::copies::{Copies, Reports, Root};
+use crate::transfer::copies::{Copies, Reports, Root, before_0_3};
 
 /// How long changes are batched: members come and go all the time in a large fabric.
 const COLLECT: Duration = Duration::from_millis(500);
@@ -64,7 +64,8 @@ impl Task for CopyReporter {
         let mut scarce = Scarce::new();
         let mut exchanged = None;
         let mut exchanged_at = Instant::now();
-        let mut spare_mib = self.spare_mib();
+        let mut declined = BTreeSet::new();
+        let mut spare_mib = self.spare_mib(&mut declined);
         loop {
             let own = self.fetcher.releases.own.get();
             let own_root = own.as_ref().map_or(OwnRoot::Missing, |own| self.own_root(own));
@@ -82,8 +83,9 @@ impl Task for CopyReporter {
 
             sleep(COLLECT).await;
             // Measured only on a change: the memory of jobs would change the descriptions of thousands of nodes.
-            if tokio::time::timeout(POLL, self.changed()).await.is_ok() || spare_mib == 0 {
-                spare_mib = self.spare_mib();
+            let has_changed = tokio::time::timeout(POLL, self.changed()).await.is_ok();
+            if has_changed || spare_mib == 0 || !declined.is_empty() {
+                spare_mib = self.spare_mib(&mut declined);
             }
         }
     }
@@ -166,14 +168,44 @@ impl CopyReporter {
     }
 
     /// Returns the memory that this node offers for roots that it does not run. Other nodes take over what does not fit.
-    fn spare_mib(&self) -> u32 {
-        let free = self.free_bytes().unwrap_or_else(|error| {
-            tracing::debug!("no memory is offered: {error:#}");
-            0
-        });
-        offered_mib(free)
+    ///
+    /// `declined` are the roots that it should keep and cannot store. It offers less than these until others keep them.
+    fn spare_mib(&self, declined: &mut BTreeSet<BlobId>) -> u32 {
+        let earlier = std::mem::take(declined);
+        let free = match self.free_bytes() {
+            Ok(free) => free,
+            Err(error) => {
+                tracing::debug!("no memory is offered: {error:#}");
+                return 0;
+            }
+        };
+        let own = self.fetcher.releases.own.get().map(|own| own.release.root.blob);
+        let mut kept = 0;
+        let mut most = u64::MAX;
+        for root in self.fetcher.holders.roots().iter().filter(|root| own != Some(root.blob.blob)) {
+            let blob = root.blob.blob;
+            let held = self.fetcher.store.blob(&blob).map_or(0, |stored| stored.held_bytes());
+            kept += held;
+            if root.blob.size - held <= free {
+                continue;
+            }
+            let is_declined =
+                self.fetcher.holders.copies(root, |copies| match duty(copies, self.options.node) {
+                    Duty::Keep => true,
+                    Duty::Hold => earlier.contains(&blob),
+                    // Their ranking would choose this node again.
+                    Duty::Free => earlier.contains(&blob) && !before_0_3::expected_keepers(copies).is_empty(),
+                });
+            if is_declined {
+                declined.insert(blob);
+                most = most.min(root.blob.size - 1);
+            }
+        }
+        // Roots kept for others count as free; otherwise keeping a root could disqualify the node from keeping it.
+        offered_mib(((free + kept) / OFFERED_PART).min(most))
     }
 
+    /// Returns how many more bytes the store can take.
     fn free_bytes(&self) -> anyhow::Result<u64> {
         let store = &self.fetcher.store;
         let own = self.fetcher.releases.own.get().context("this node has no release yet")?;
@@ -182,21 +214,15 @@ impl CopyReporter {
         ensure!(self.downloaded.get() == Downloaded::Root, "its own root is not complete yet");
         ensure!(!self.step.get().is_leaving(), "a rollout is about to reboot it");
         ensure!(self.fitness.read(Fitness::serves), "it has stepped back");
-        let mut free = store.space()?.available;
-        if self.options.storage.is_memory() {
-            free = free.min(memory::available()?);
-        }
-        // Count roots kept for others as free memory; otherwise keeping a root could disqualify the node from keeping it.
-        let roots = self.fetcher.holders.roots();
-        let others = roots.iter().filter(|root| root.blob.blob != own.release.root.blob);
-        let kept: u64 = others.filter_map(|root| store.blob(&root.blob.blob)).map(|it| it.held_bytes()).sum();
-        Ok(free + kept)
+        let space = store.space()?.available;
+        let is_memory = self.options.storage.is_memory();
+        Ok(if is_memory { space.min(memory::available()?.saturating_sub(RESERVE)) } else { space })
     }
 }
 
-/// Returns the part of `free` bytes that a node offers, in MiB: a power of two, so that it seldom changes.
-fn offered_mib(free: u64) -> u32 {
-    let offered = u32::try_from((free / OFFERED_PART) >> 20).unwrap_or(u32::MAX);
+/// Rounds an offer of `bytes` down, to MiB: a power of two, so that it seldom changes.
+fn offered_mib(bytes: u64) -> u32 {
+    let offered = u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
     offered.checked_ilog2().map_or(0, |bits| 1 << bits)
 }
 
@@ -205,8 +231,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_offers_at_most_half_of_its_memory_in_steps_that_seldom_change() {
-        assert_eq!([0, 1, 2, 1023, 1024, 2047].map(|mib| offered_mib(mib << 20)), [0, 0, 1, 256, 512, 512]);
+    fn a_node_offers_memory_in_steps_that_seldom_change() {
+        assert_eq!([0, 1, 2, 511, 512, 1023].map(|mib| offered_mib(mib << 20)), [0, 1, 2, 256, 512, 512]);
         assert_eq!(offered_mib(u64::MAX), 1 << 31);
     }
 }

@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use fabric::id::ObjectId;
 use fabric::swarm::SwarmHandle;
+use fabric::trust::Head;
 use linux::mac::Mac;
+use model::arch;
 
-use super::machine_states::{self, KnownState};
+use super::machine_states::{self, KnownState, MachineState};
 use crate::subjects::boots::BootStage;
 use crate::subjects::{Member, Reader, Requests, online};
 use crate::supervisor::{OnFailure, Stops, Task};
@@ -39,13 +41,24 @@ impl Task for Downloaders {
             let mut releases = BTreeSet::new();
             for (mac, known) in machine_states::all(&self.swarm).await {
                 if still_downloads(&known, online.contains(&mac)) {
-                    releases.extend(known.state.release);
+                    releases.extend(self.releases_of(&known.state));
                 }
             }
             // Fails if the asking task has stopped.
             let _ = answer.send(releases);
         }
         Ok(())
+    }
+}
+
+impl Downloaders {
+    /// Returns the release that a state names. That of a foreign boot has only the name and the version.
+    fn releases_of(&self, state: &MachineState) -> Vec<ObjectId> {
+        if let Some(release) = state.release {
+            return vec![release];
+        }
+        let names = arch::ALL.map(|arch| Head::version(&state.image, &state.version, arch));
+        self.swarm.heads(|heads| names.iter().filter_map(|name| heads.object(name)).collect())
     }
 }
 
@@ -65,7 +78,6 @@ mod tests {
     use fabric::id::{Hash, NodeId};
 
     use super::*;
-    use crate::peers::machine_states::MachineState;
     use crate::subjects::Lazy;
 
     fn known(stage: BootStage, minutes: u64, lazy: Lazy) -> KnownState {

@@ -111,7 +111,7 @@ mod tests {
         fault.set(Some(Fault::Slow { bytes_per_second: 1 }));
         assert!(first.read_u8().await.is_ok(), "the last node serves as well as it can");
         let info = MemberInfo { boots: true, ..MemberInfo::new("other", [10, 0, 0, 2].into()) };
-        members.set([Member { info, connected: true }].into());
+        members.set([Member { info }].into());
         assert!(first.read_u8().await.is_err());
         assert!(download(&slowness).await.read_u8().await.is_ok(), "a client that returns has no other node");
     }
