@@ -14,6 +14,7 @@ mod completions;
 mod config;
 mod console;
 pub(crate) mod convert;
+mod dhcp;
 mod disks;
 mod explain;
 mod fetch;
@@ -104,6 +105,8 @@ enum Command {
     Boot(boot::Args),
     /// Say that machines are off on purpose, or in repair
     Mark(mark::Args),
+    /// Give addresses again after another DHCP server is gone
+    Dhcp(dhcp::Args),
     /// Open the serial console of a machine through its BMC
     Console(console::Args),
     /// Store passwords and pin certificates of BMCs
@@ -170,6 +173,7 @@ pub fn main() -> ExitCode {
         Command::Power(args) => power::run(&args),
         Command::Boot(args) => boot::run(&args),
         Command::Mark(args) => mark::run(&args),
+        Command::Dhcp(args) => dhcp::run(&args),
         Command::Console(args) => console::run(&args),
         Command::Bmc(args) => bmcs::run(&args),
         Command::Member(args) => member::run(&args),

@@ -18,6 +18,8 @@ pub const RELEASE_HEAD: &str = "release";
 pub const CONFIGURATION_HEAD: &str = "machines";
 /// Name of the store's head that marks a private fabric as restored from a backup, until its node has started.
 pub const RESTORED_HEAD: &str = "restored";
+/// Signed head whose every new generation makes the nodes check whether the site's DHCP server is gone.
+pub const DHCP_RESUME: &str = "dhcp/resume";
 /// Prefix of the heads that keep settings for the log: `settings.GENERATION.ID`.
 const EARLIER: &str = "settings.";
 /// Suffix of the heads that keep their configurations.

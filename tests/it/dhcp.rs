@@ -277,6 +277,30 @@ fn a_node_yields_to_a_dhcp_server_that_starts_later() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "soak: waits twice for a server that is silent for half a minute"]
+fn all_nodes_give_addresses_again_when_the_operator_says_that_the_server_is_gone() -> anyhow::Result<()> {
+    let Some(link) = Link::new("resume")? else { return Ok(()) };
+    let site = start_dnsmasq(&link, SITE)?;
+    let home = link.make_home("resume", POOL)?;
+    let nodes = link.nodes(&home, 2)?;
+    let gives = |node: &Node| status(node).is_ok_and(|status| status["dhcp"]["gives_addresses"] == true);
+    wait_until("the nodes yield", PATIENCE, || (!nodes.iter().any(gives)).then_some(()))?;
+    let own = link.lab.directory().join("node1.own");
+    let mut resume = nodes[0].host.command(env!("CARGO_BIN_EXE_bootfabric"));
+    resume.args(["dhcp", "resume", "--fabric"]).arg(&own).arg("--state").arg(own.join("state"));
+
+    let refusal = crate::parts::refused(&resume.output()?);
+    ensure!(refusal.contains("the DHCP server 10.77.3.254 assigns the addresses"), "{refusal}");
+    ensure!(!nodes.iter().any(gives));
+
+    site.port().down()?;
+    crate::parts::done(&resume.output()?);
+    ensure!(gives(&nodes[0]));
+    wait_until("the other node gives addresses", PATIENCE, || gives(&nodes[1]).then_some(()))?;
+    Farm::new(&link.host("client", "10.77.3.252/22")?)?.lease(&BTreeSet::from([77])).map(drop)
+}
+
+#[test]
 fn a_request_during_the_start_is_answered() -> anyhow::Result<()> {
     let Some(link) = Link::new("first")? else { return Ok(()) };
     let node = link.start("node", 1, &link.make_home("first", POOL)?, &[])?;

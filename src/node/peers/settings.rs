@@ -65,7 +65,7 @@ impl Task for SettingsSync {
                 let _ = answer.send(self.applier.apply(id).await);
             }
         };
-        tokio::join!(answer, self.applier.follow());
+        tokio::join!(answer, self.applier.follow(), self.applier.follow_dhcp_resume());
         Ok(())
     }
 }
@@ -112,6 +112,21 @@ impl Applier {
                     tokio::time::sleep(pause).await;
                     pause = (pause * 2).min(LONGEST_PAUSE);
                 }
+            }
+        }
+    }
+
+    /// Makes DHCP check the site's server whenever an operator says that it is gone. Never returns.
+    async fn follow_dhcp_resume(&self) {
+        let generation = || self.fetcher.swarm.heads(|heads| heads.next_generation(settings::DHCP_RESUME));
+        // An earlier command is about an earlier server.
+        self.services.until(|services| services.dhcp.is_some()).await;
+        loop {
+            let before = generation();
+            self.heads.until(|_| generation() != before).await;
+            if let Some(dhcp) = self.services.get().dhcp {
+                // Fails if the service has ended.
+                let _ = dhcp.handle.check_site_server().await;
             }
         }
     }
@@ -221,10 +236,6 @@ impl Applier {
         let active = activate(settings, configuration, self.uefi_files(), &self.options);
         *self.last.lock() = Some(id);
         self.put_in_force(active).await?;
-        if let Some(dhcp) = self.services.get().dhcp {
-            // An operator ends the yielding of all nodes this way. It fails if the service has ended.
-            let _ = dhcp.handle.check_site_server().await;
-        }
         self.events.emit(Event::MachinesSet { generation, nodes });
         Ok(())
     }
