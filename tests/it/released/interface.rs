@@ -200,6 +200,8 @@ fn kernel_arguments(source: &str) -> anyhow::Result<Lines> {
     let (_, rest) = source.split_once("fn take(").context("kernel_line.rs has no function take")?;
     let lines = rest.lines().take_while(|line| *line != "    }").map(str::trim);
     let patterns = lines.filter_map(|line| Some(line.split_once(" => ")?.0));
+    // A guard compares the value.
+    let patterns = patterns.filter_map(|pattern| pattern.split(" if ").next());
     let keys = patterns.flat_map(|pattern| pattern.split('"').skip(1).step_by(2));
     Ok(keys.map(|key| format!("kernel bootfabric.{key}")).collect())
 }

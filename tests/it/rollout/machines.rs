@@ -98,11 +98,11 @@ fn holds(trial: &Trial, name: &str, version: &str) -> bool {
 #[test]
 fn the_last_holder_of_an_image_waits_until_a_machine_that_stays_has_it() -> anyhow::Result<()> {
     let Some(mut trial) = Trial::new("last-copy", 3)? else { return Ok(()) };
+    trial.set("sick", true)?;
+    trial.start("test@2", &[("--max-down", "2")])?;
     let file = trial.path("rare.toml");
     std::fs::write(&file, "node.rare = { mac = '02:00:00:00:00:99', image = 'test@3' }")?;
     trial.cluster.operate(&["config", "set", "--yes", &file.to_string_lossy()])?;
-    trial.set("sick", true)?;
-    trial.start("test@2", &[("--max-down", "2")])?;
     trial.reboot("m01")?;
     trial.reaches("m01", "checking")?;
     trial.shell("m01", NO_MEMORY)?;

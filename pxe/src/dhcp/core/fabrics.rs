@@ -37,6 +37,8 @@ struct Sighting {
     seen: Time,
     /// When it was last reported, if it is a node of another fabric on this link.
     reported: Option<Time>,
+    /// When it was last reported as another server, if it is a node of this fabric.
+    reported_as_server: Option<Time>,
 }
 
 impl Fabrics {
@@ -63,7 +65,11 @@ impl Fabrics {
                 self.nodes.remove(&oldest);
             }
         }
-        let node = self.nodes.entry(address).or_insert(Sighting { seen: now, reported: None });
+        let node = self.nodes.entry(address).or_insert(Sighting {
+            seen: now,
+            reported: None,
+            reported_as_server: None,
+        });
         node.seen = now;
         node
     }
@@ -88,6 +94,19 @@ impl Core {
             self.note_other_fabric(server);
         }
         self.forget_server(server);
+    }
+
+    /// Reports a node of this fabric that gives addresses and is no member. The two may not have found each other yet.
+    pub(super) fn report_own_stranger(&mut self, server: Ipv4Addr) {
+        let now = self.now;
+        let Some(node) = self.fabrics.nodes.get_mut(&server).filter(|node| node.reported.is_none()) else {
+            return;
+        };
+        if node.reported_as_server.is_none_or(|at| now.since(at) >= REPORT_AGAIN) {
+            node.reported_as_server = Some(now);
+            let why = "a node of this fabric gives addresses on this link, and is not connected to this one";
+            self.emit_about(server, Stage::OtherServer, why.to_owned());
+        }
     }
 
     fn note_other_fabric(&mut self, server: Ipv4Addr) {

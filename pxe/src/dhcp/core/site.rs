@@ -207,9 +207,11 @@ impl Core {
     /// If it is not known as a node of a fabric, this node probes the link and may yield.
     pub(super) fn note_server(&mut self, server: Ipv4Addr, client: Option<ClientKey>) {
         let now = self.now;
-        if self.is_node(server) || server == self.settings.config.server || self.fabrics.has_node(now, server)
-        {
+        if self.is_node(server) || server == self.settings.config.server {
             return;
+        }
+        if self.fabrics.has_node(now, server) {
+            return self.report_own_stranger(server);
         }
         let why = "another DHCP server gives addresses on this link: stop it, or run this fabric's nodes with --dhcp proxy";
         self.report(server, why);
