@@ -5,6 +5,7 @@
 
 mod agent;
 mod boot;
+mod built;
 mod dhcp;
 mod home;
 mod http;

@@ -13,6 +13,7 @@ use netlab::{Host, Lab, Mac, Process, Switch};
 use serde_json::Value;
 
 use super::boot::FirstStage;
+use super::built::Built;
 use super::kernel::{Kernel, noise};
 use super::machine::{mac_of, plug};
 use super::{DEADLINE, Status, Version, eventually};
@@ -50,36 +51,6 @@ pub(crate) struct Listing {
 impl Listing {
     pub(crate) fn of(image: &str) -> Self {
         Self { image: Some(image.into()), ..Self::default() }
-    }
-}
-
-/// The files of a version, by their paths in a store.
-pub(crate) struct Built {
-    pub(crate) is_foreign: bool,
-    kernel_path: PathBuf,
-    pub(super) root_path: PathBuf,
-    root: Vec<u8>,
-}
-
-impl Built {
-    /// Whether `store` has each byte of the root, or of the files of a foreign image.
-    pub(crate) fn is_whole_in(&self, store: &Path) -> bool {
-        fs::read(store.join(&self.root_path)).is_ok_and(|root| root == self.root)
-    }
-
-    /// Whether `store` has a file for the root, whole or not.
-    pub(crate) fn has_root_in(&self, store: &Path) -> bool {
-        store.join(&self.root_path).exists()
-    }
-
-    /// Whether its root is the blob `id`, and `store` has a damaged copy of that.
-    pub(crate) fn is_damaged_in(&self, store: &Path, id: &str) -> bool {
-        self.root_path.ends_with(id) && self.has_root_in(store) && !self.is_whole_in(store)
-    }
-
-    pub(crate) fn has_kernel_in(&self, store: &Path) -> bool {
-        fs::read(store.join(&self.kernel_path))
-            .is_ok_and(|file| self.is_foreign || Kernel::read(&file).is_some())
     }
 }
 
@@ -160,14 +131,7 @@ impl Home {
 
     fn remember(&mut self, version: Version) -> anyhow::Result<Version> {
         let shown: Value = serde_json::from_slice(&self.run(&format!("image show {version} --json"))?)?;
-        let path = |role: &str| {
-            let blob = shown["release"][role]["blob"].as_str().context("`image show` names no blob")?;
-            anyhow::Ok(Path::new("blobs").join(blob))
-        };
-        let root_path = path("root")?;
-        let root = fs::read(self.operator.path("home/store").join(&root_path))?;
-        let built =
-            Built { is_foreign: shown["foreign"] == true, kernel_path: path("kernel")?, root_path, root };
+        let built = Built::new(&shown, &self.operator.path("home/store"))?;
         self.built.insert(version.clone(), built);
         if version.number == 1 {
             self.release(&version)?;
