@@ -35,6 +35,9 @@ fn a_machine_finds_a_root_that_only_the_operator_has() -> anyhow::Result<()> {
     site.home.stop()?;
     let rare = add_rare(&mut site, LARGE, 3)?;
     site.operator_arrives()?;
+    for name in site.names(|machine| machine.rack == 3 && machine.is_on()) {
+        eventually("its rack knows the image", || site.machines[&name].status()?.image(&rare).map(drop))?;
+    }
     // Neighbours follow from the node key, which is new at each boot.
     for _ in 0..10 {
         ensure!(site.holders(&rare).is_empty(), "a machine keeps the root");

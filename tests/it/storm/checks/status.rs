@@ -16,7 +16,21 @@ pub(super) fn check(world: &mut World) -> anyhow::Result<()> {
     if site.home.is_here() {
         eventually("the operator's status is true", || is_true(site, &site.home.status()?))?;
     }
+    for machine in site.machines.values().filter(|machine| must_step_back(site, machine)) {
+        eventually(&format!("{} steps back", machine.name), || {
+            ensure!(machine.status()?.0["serves_boot"] == false, "its status says that it serves");
+            Ok(())
+        })?;
+    }
     Ok(())
+}
+
+/// Whether a machine would spoil boots that others can serve. It learns of its fault later than `status` names that.
+fn must_step_back(site: &Site, machine: &Machine) -> bool {
+    let spoils =
+        matches!(machine.sickness, Some(Sickness::Firewall | Sickness::PortTaken | Sickness::Revoked));
+    let healthy = site.names(|other| other.rack == machine.rack && other.is_healthy());
+    spoils && machine.is_running() && !healthy.is_empty()
 }
 
 fn is_true(site: &Site, status: &Status) -> anyhow::Result<()> {
