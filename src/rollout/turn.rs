@@ -79,7 +79,7 @@ impl Rollout {
 impl Knowledge<'_> {
     /// Whether the machine `other` stays up until `me` has gone down, so that `me` can leave a copy of a root to it.
     ///
-    /// Two machines never say that of each other: positions only move back, so old news make `other` seem earlier.
+    /// Two machines that may go never say that of each other: positions only move back, so old news make `other` seem earlier.
     #[must_use]
     pub fn stays_longer(&self, other: Mac, me: Mac) -> bool {
         if self.reports.get(&other).is_some_and(|report| report.step.is_down()) {
@@ -88,14 +88,14 @@ impl Knowledge<'_> {
         self.position(other).is_none_or(|position| Some(position) > self.position(me))
     }
 
-    /// Returns the place of a machine among the turns of all rollouts; `None` if no rollout will reboot it.
+    /// Returns the place of a machine among the turns of all rollouts; `None` if no rollout is going to reboot it.
     fn position(&self, mac: Mac) -> Option<impl Ord + use<>> {
         let listed = self.rollouts.iter().filter_map(|rollout| Some((*rollout, rollout.number_of(mac)?)));
         let (rollout, number) = listed.max_by_key(|(rollout, _)| (rollout.number, rollout.id))?;
         let reported = self.reports.get(&mac).map(|report| report.step);
         let step = reported.filter(|step| step.rollout == rollout.id).unwrap_or_default();
         let is_over = step.state.is_done() || step.state == State::Returned;
-        if is_over || rollout.action == Action::Finished || rollout.is_skipped(number) {
+        if is_over || rollout.action != Action::Go || rollout.is_skipped(number) {
             return None;
         }
         let round = if step.state == State::Unable { LAST_ROUND } else { step.round };

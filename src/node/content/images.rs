@@ -98,20 +98,18 @@ impl Images {
 
     /// Returns the releases that are not `chosen` any more, and from which some machine still downloads.
     async fn lingering(&self, chosen: &BTreeSet<ObjectId>) -> BTreeSet<ObjectId> {
-        let swarm = &self.fetcher.swarm;
-        let mut replaced: BTreeSet<ObjectId> = self.in_use.get().into_keys().collect();
+        // A version that an operator has removed, or whose key is revoked, has no head, and goes at once.
+        let mut replaced: BTreeSet<ObjectId> = self
+            .fetcher
+            .swarm
+            .heads(|heads| heads.below("version/").filter_map(|it| it.head.object()).collect());
         replaced.retain(|id| !chosen.contains(id));
-        // A version that an operator has removed, or whose key is revoked, goes at once.
-        replaced.retain(|id| {
-            swarm.heads(|heads| heads.below("version/").any(|named| named.head.object() == Some(*id)))
-        });
         if replaced.is_empty() {
             return replaced;
         }
-        match self.still_downloaded.ask(()).await {
-            Ok(needed) => &replaced & &needed,
-            Err(_) => replaced,
-        }
+        let needed = self.still_downloaded.ask(()).await;
+        // Without an answer, nothing changes.
+        &replaced & &needed.unwrap_or_else(|_| self.in_use.get().into_keys().collect())
     }
 
     /// Drops what is not `wanted`, then fetches the rest. Returns the errors: one image that fails does not hold up the others.

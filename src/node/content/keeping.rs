@@ -93,7 +93,10 @@ impl Keeper {
                 (is_held && !is_complete && (has_source || copies.is_shared())).then_some(Action::Download)
             }
             // A part is of use only if no node has the whole.
-            Duty::Hold => (may_delete && !is_complete && has_source).then_some(Action::Delete),
+            Duty::Hold => {
+                let is_elsewhere = copies.holders().any(|node| node.node != self.options.node);
+                (may_delete && !is_complete && is_elsewhere).then_some(Action::Delete)
+            }
             Duty::Free => may_delete.then_some(Action::Delete),
         }
     }

@@ -17,13 +17,13 @@ use tokio::time::{Instant, sleep};
 
 use super::fetch::{Fetcher, RESERVE};
 use super::holders;
-use super::keeping::rules::{Duty, KEEPERS, duty, report_delay};
+use super::keeping::rules::{Duty, KEEPERS, Stored, duty, offer_mib, report_delay};
 use crate::subjects::{
     Downloaded, Fitness, KnownRelease, Offer, Options, OwnStep, Phase, Reader, Revision, Writer, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic::HOLDERS;
-use crate::transfer::copies::{Copies, Reports, Root, before_0_3};
+use crate::transfer::copies::{Copies, Reports, Root};
 
 /// How long changes are batched: members come and go all the time in a large fabric.
 const COLLECT: Duration = Duration::from_millis(500);
@@ -31,8 +31,6 @@ const COLLECT: Duration = Duration::from_millis(500);
 const POLL: Duration = Duration::from_secs(10);
 /// Time between two looks at records that have not changed: they expire without a notice.
 const REFRESH: Duration = Duration::from_secs(3600);
-/// A node offers its free memory divided by this number for roots that it does not run.
-const OFFERED_PART: u64 = 2;
 
 pub(crate) struct CopyReporter {
     pub(crate) options: Arc<Options>,
@@ -64,8 +62,7 @@ impl Task for CopyReporter {
         let mut scarce = Scarce::new();
         let mut exchanged = None;
         let mut exchanged_at = Instant::now();
-        let mut declined = BTreeSet::new();
-        let mut spare_mib = self.spare_mib(&mut declined);
+        let mut spare_mib = self.spare_mib();
         loop {
             let own = self.fetcher.releases.own.get();
             let own_root = own.as_ref().map_or(OwnRoot::Missing, |own| self.own_root(own));
@@ -84,8 +81,8 @@ impl Task for CopyReporter {
             sleep(COLLECT).await;
             // Measured only on a change: the memory of jobs would change the descriptions of thousands of nodes.
             let has_changed = tokio::time::timeout(POLL, self.changed()).await.is_ok();
-            if has_changed || spare_mib == 0 || !declined.is_empty() {
-                spare_mib = self.spare_mib(&mut declined);
+            if has_changed || spare_mib == 0 {
+                spare_mib = self.spare_mib();
             }
         }
     }
@@ -167,11 +164,8 @@ impl CopyReporter {
         }
     }
 
-    /// Returns the memory that this node offers for roots that it does not run. Other nodes take over what does not fit.
-    ///
-    /// `declined` are the roots that it should keep and cannot store. It offers less than these until others keep them.
-    fn spare_mib(&self, declined: &mut BTreeSet<BlobId>) -> u32 {
-        let earlier = std::mem::take(declined);
+    /// Returns the memory that this node offers for roots that it does not run. With none, other nodes take over its roots.
+    fn spare_mib(&self) -> u32 {
         let free = match self.free_bytes() {
             Ok(free) => free,
             Err(error) => {
@@ -180,29 +174,14 @@ impl CopyReporter {
             }
         };
         let own = self.fetcher.releases.own.get().map(|own| own.release.root.blob);
-        let mut kept = 0;
-        let mut most = u64::MAX;
-        for root in self.fetcher.holders.roots().iter().filter(|root| own != Some(root.blob.blob)) {
-            let blob = root.blob.blob;
-            let held = self.fetcher.store.blob(&blob).map_or(0, |stored| stored.held_bytes());
-            kept += held;
-            if root.blob.size - held <= free {
-                continue;
-            }
-            let is_declined =
-                self.fetcher.holders.copies(root, |copies| match duty(copies, self.options.node) {
-                    Duty::Keep => true,
-                    Duty::Hold => earlier.contains(&blob),
-                    // Their ranking would choose this node again.
-                    Duty::Free => earlier.contains(&blob) && !before_0_3::expected_keepers(copies).is_empty(),
-                });
-            if is_declined {
-                declined.insert(blob);
-                most = most.min(root.blob.size - 1);
+        let mut roots = Vec::new();
+        for Root { blob: root, .. } in self.fetcher.holders.roots() {
+            if own != Some(root.blob) {
+                let held = self.fetcher.store.blob(&root.blob).map_or(0, |stored| stored.held_bytes());
+                roots.push(Stored { size: root.size, held });
             }
         }
-        // Roots kept for others count as free; otherwise keeping a root could disqualify the node from keeping it.
-        offered_mib(((free + kept) / OFFERED_PART).min(most))
+        offer_mib(free, &roots)
     }
 
     /// Returns how many more bytes the store can take.
@@ -212,27 +191,10 @@ impl CopyReporter {
         ensure!(self.options.root_cache(own.release.root_mode).is_none(), "it only caches its own root");
         // A root that is not in the store was unpacked, or its download has not begun.
         ensure!(self.downloaded.get() == Downloaded::Root, "its own root is not complete yet");
-        ensure!(!self.step.get().is_leaving(), "a rollout is about to reboot it");
+        ensure!(!self.step.get().is_leaving(), "a rollout may reboot it");
         ensure!(self.fitness.read(Fitness::serves), "it has stepped back");
         let space = store.space()?.available;
         let is_memory = self.options.storage.is_memory();
         Ok(if is_memory { space.min(memory::available()?.saturating_sub(RESERVE)) } else { space })
-    }
-}
-
-/// Rounds an offer of `bytes` down, to MiB: a power of two, so that it seldom changes.
-fn offered_mib(bytes: u64) -> u32 {
-    let offered = u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
-    offered.checked_ilog2().map_or(0, |bits| 1 << bits)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_offers_memory_in_steps_that_seldom_change() {
-        assert_eq!([0, 1, 2, 511, 512, 1023].map(|mib| offered_mib(mib << 20)), [0, 1, 2, 256, 512, 512]);
-        assert_eq!(offered_mib(u64::MAX), 1 << 31);
     }
 }

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use fabric::id::ObjectId;
 use fabric::swarm::OwnRoot;
 use machine::network::netlink::LinkIndex;
-use rollout::{State, Step};
+use rollout::Step;
 use serde::{Deserialize, Serialize};
 
 /// Whether the machine's own system runs, and who looks after it.
@@ -103,10 +103,8 @@ pub(crate) struct OwnStep {
 }
 
 impl OwnStep {
-    /// Whether the rollout is about to reboot the machine, which then loses the roots in its memory.
+    /// Whether a rollout may reboot the machine at any moment, which then loses the roots in its memory.
     pub(crate) fn is_leaving(&self) -> bool {
-        let is_drained =
-            |step: Step| matches!(step.state, State::Draining | State::Restarting | State::Starting);
-        self.waits_for_copy || self.step.is_some_and(is_drained)
+        self.waits_for_copy || self.step.is_some_and(Step::is_down)
     }
 }

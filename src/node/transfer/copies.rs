@@ -78,12 +78,9 @@ impl Root {
     }
 }
 
-/// Returns how much `node` has of the root of the release that it runs.
+/// Returns how much `node` says that it has of the root of the release that it runs.
 pub(crate) fn own_root(node: &MemberInfo) -> OwnRoot {
-    match node.keeping {
-        Some(keeping) => keeping.own_root,
-        None => before_0_3::own_root(node),
-    }
+    node.keeping.unwrap_or_default().own_root
 }
 
 /// Whether `node` says that it is an operator's computer.
@@ -123,7 +120,9 @@ impl<'a> Copies<'a> {
     pub(crate) fn sources(self, me: NodeId, rack: &str) -> Vec<&'a MemberInfo> {
         let mut sources: Vec<_> = self.holders().collect();
         sources.sort_by_cached_key(|node| (node.hint_from(rack).far, mixed(me.0, node)));
-        sources.extend(before_0_3::possible_holders(self));
+        let mut possible = before_0_3::possible_holders(self);
+        possible.sort_by_cached_key(|node| (self.root.is_run_by(node), mixed(me.0, node)));
+        sources.extend(possible);
         sources.retain(|node| node.node != me && node.http_port > 0);
         sources.truncate(MAX_SOURCES);
         sources

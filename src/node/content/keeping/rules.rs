@@ -14,6 +14,8 @@ use crate::transfer::copies::{Copies, before_0_3, is_operator, mixed};
 
 /// Nodes that keep the root of an image which they do not run.
 pub(crate) const KEEPERS: usize = 2;
+/// A node offers its free memory divided by this number for roots that it does not run.
+const OFFERED_PART: u64 = 2;
 /// Nodes that report a spare copy at once when it is needed.
 const FIRST_REPORTERS: usize = 8;
 /// Time after which twice as many do. Their records have reached all nodes by then.
@@ -35,11 +37,10 @@ pub(crate) fn keepers(copies: Copies<'_>) -> Vec<&MemberInfo> {
     let root = copies.root;
     // A node that does not report its copies could never relieve another one.
     let reports = |node: &MemberInfo| node.keeping.is_some() || root.is_foreign && copies.is_holder(node);
-    let mut ranked: Vec<_> = copies
-        .nodes
-        .iter()
-        .filter(|node| reports(node) && root.fits(node) && !root.is_run_by(node))
-        .collect();
+    // An offer is about further roots. A holder that wants a successor offers nothing.
+    let has_room = |node: &MemberInfo| root.fits(node) || node.spare_mib > 0 && copies.is_holder(node);
+    let mut ranked: Vec<_> =
+        copies.nodes.iter().filter(|node| reports(node) && has_room(node) && !root.is_run_by(node)).collect();
     ranked.sort_by_cached_key(|node| {
         (is_operator(node), !copies.is_holder(node), Reverse(mixed(root.blob.blob.0, node)))
     });
@@ -57,10 +58,33 @@ pub(crate) fn duty(copies: Copies<'_>, me: NodeId) -> Duty {
         return Duty::Keep;
     }
     let is_reliable = |node: &&MemberInfo| {
-        let runs_it = copies.root.is_run_by(node) && node.keeping.is_some();
-        node.node != me && !is_operator(node) && (runs_it || keepers.contains(node))
+        node.node != me && !is_operator(node) && (copies.root.is_run_by(node) || keepers.contains(node))
     };
     if copies.holders().filter(is_reliable).count() >= KEEPERS { Duty::Free } else { Duty::Hold }
+}
+
+/// The size of a root that a node does not run, and how much of it the node has, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Stored {
+    pub(crate) size: u64,
+    pub(crate) held: u64,
+}
+
+/// Returns the room that a node offers, in MiB: a power of two, so that it seldom changes.
+///
+/// Its store can take `free` more bytes. What it has of the `roots` counts as free, so that keeping a root does not disqualify
+/// it. It offers less than any root that it cannot store, and nothing if a root that it has is too large for it.
+pub(crate) fn offer_mib(free: u64, roots: &[Stored]) -> u32 {
+    let held: u64 = roots.iter().map(|root| root.held).sum();
+    let mut offer = free.saturating_add(held) / OFFERED_PART;
+    if roots.iter().any(|root| root.held == root.size && root.size > offer) {
+        return 0;
+    }
+    for root in roots.iter().filter(|root| root.size - root.held > free) {
+        offer = offer.min(root.size - 1);
+    }
+    let mib = u32::try_from(offer >> 20).unwrap_or(u32::MAX);
+    mib.checked_ilog2().map_or(0, |bits| 1 << bits)
 }
 
 /// Returns how long a root must have had too few holders before `me` reports a spare copy of it.

@@ -37,7 +37,7 @@ use crate::peers::machine_states::KnownState;
 use crate::peers::{identities, rollouts};
 use crate::subjects::boots::BootStage;
 use crate::subjects::{History, Reader, online};
-use crate::transfer::copies::before_0_3::possible_holders;
+use crate::transfer::copies::before_0_3::{has_downloaded, possible_holders};
 use crate::transfer::copies::own_root;
 
 /// Other nodes that a page knows, for when this one dies.
@@ -209,7 +209,9 @@ impl FleetReader {
                 // Only the machines that run it have a release which is not in use.
                 None => nodes
                     .iter()
-                    .filter(|it| it.release == Some(*id) && own_root(it) == OwnRoot::Whole)
+                    .filter(|it| {
+                        it.release == Some(*id) && (own_root(it) == OwnRoot::Whole || has_downloaded(it))
+                    })
                     .count(),
             };
             count < KEEPERS

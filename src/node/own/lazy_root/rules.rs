@@ -81,6 +81,7 @@ mod tests {
     use std::sync::LazyLock;
 
     use fabric::id::{Hash, ObjectId};
+    use fabric::swarm::{Keeping, OwnRoot};
 
     use super::*;
     use crate::transfer::copies::tests::root;
@@ -97,7 +98,9 @@ mod tests {
     fn node(number: u8, rack: &str, runs: bool, spare_mib: u32) -> MemberInfo {
         let (node, release) = (id(number), runs.then(|| ObjectId(Hash::of(b"release"))));
         let info = MemberInfo::new(number.to_string(), [10, 77, 0, number].into());
-        MemberInfo { node, release, spare_mib, http_port: 80, rack: rack.to_owned(), ..info }
+        let keeping =
+            (runs && spare_mib > 0).then_some(Keeping { own_root: OwnRoot::Whole, is_operator: false });
+        MemberInfo { node, release, spare_mib, keeping, http_port: 80, rack: rack.to_owned(), ..info }
     }
 
     fn supply<'a>(me: u8, nodes: &'a [MemberInfo], holdings: &'a [Holding]) -> Supply<'a> {

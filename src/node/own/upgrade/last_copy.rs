@@ -38,7 +38,7 @@ pub(super) fn of(
 mod tests {
     use std::collections::BTreeSet;
 
-    use rollout::{Report, Reports as Steps, Rollout, State, Step};
+    use rollout::{Action, Report, Reports as Steps, Rollout, State, Step};
 
     use super::*;
     use crate::transfer::copies::tests::{id, node, reports, root};
@@ -67,6 +67,18 @@ mod tests {
         assert_eq!(judge(2, "gpu", [Healthy, Staged, Staged], &nodes), None);
         nodes.push(node(9, 64));
         assert_eq!(judge(2, "gpu", [Staged; 3], &nodes), None, "node 9 is in no rollout");
+    }
+
+    #[test]
+    fn a_machine_of_a_held_rollout_stays() {
+        let mac = |number| node(number, 0).mac.unwrap();
+        let newer = Rollout { id: 8, number: 2, machines: vec![mac(2)], ..Rollout::default() };
+        for (action, stays) in [(Action::Go, false), (Action::Hold, true)] {
+            let older = Rollout { id: 7, number: 1, machines: vec![mac(1)], action, ..Rollout::default() };
+            let knowledge =
+                Knowledge { rollouts: &[&older, &newer], reports: &Steps::new(), online: &BTreeSet::new() };
+            assert_eq!(knowledge.stays_longer(mac(1), mac(2)), stays);
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 
 use fabric::id::Hash;
-use fabric::swarm::{MemberInfo, OwnRoot};
+use fabric::swarm::MemberInfo;
 
 use super::{Copies, mixed};
 
@@ -14,9 +14,9 @@ const RANKED: usize = 2;
 /// How many nodes with the most room are asked for a root: an operator's computer has a disk, and names only one image.
 const LARGEST: usize = 2;
 
-/// Returns how much such a node has of the root that it runs: it offers memory only when that has arrived.
-pub(super) fn own_root(node: &MemberInfo) -> OwnRoot {
-    if node.spare_mib > 0 { OwnRoot::Whole } else { OwnRoot::Missing }
+/// Whether `node` is such a node, and has downloaded the root that it runs. It may have unpacked and deleted that.
+pub(crate) fn has_downloaded(node: &MemberInfo) -> bool {
+    node.keeping.is_none() && node.spare_mib > 0
 }
 
 /// Returns the nodes at which such nodes expect the root; none if no such node is online.
@@ -45,6 +45,7 @@ pub(crate) fn possible_holders(copies: Copies<'_>) -> Vec<&MemberInfo> {
     others.retain(|node| !holders.contains(node));
     others.sort_by_key(|node| Reverse(node.spare_mib));
     holders.extend(others.into_iter().take(LARGEST));
+    holders.extend(copies.nodes.iter().filter(|node| root.is_run_by(node) && has_downloaded(node)));
     holders
 }
 

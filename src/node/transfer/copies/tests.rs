@@ -94,13 +94,17 @@ fn holders_in_the_same_rack_come_first_and_nodes_share_the_load() {
 fn nodes_that_report_nothing_are_asked_last_and_never_counted() {
     let gpu = root("gpu", 10);
     let mut nodes: Vec<_> = (1..=20).map(|number| old(number, 64)).collect();
-    nodes.extend([old(21, 1 << 16), node(22, 0)]);
+    nodes.extend([
+        old(21, 1 << 16),
+        node(22, 0),
+        MemberInfo { release: Some(gpu.releases[0]), ..old(23, 64) },
+    ]);
     let copies = Copies { root: &gpu, nodes: &nodes, reports: &reports(&gpu, &[22]) };
     assert_eq!(names(copies.holders()), ["22"]);
     let sources = names(copies.sources(id(99), ""));
     assert_eq!(sources[0], "22");
-    assert_eq!(sources[1..3], names(before_0_3::expected_keepers(copies)));
-    assert!(sources.len() == 5 && sources.contains(&"21"), "{sources:?}");
+    assert!(names(before_0_3::expected_keepers(copies)).iter().all(|name| sources.contains(name)));
+    assert!(sources.len() == 6 && sources.contains(&"21") && sources[5] == "23", "{sources:?}");
 }
 
 /// Lets pairs of machines report images, and others look for them `tries` times. Every `boot_every`th has just booted.

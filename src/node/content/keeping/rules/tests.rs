@@ -83,3 +83,26 @@ fn few_nodes_report_a_spare_copy_at_once_and_the_last_within_a_minute() {
     assert_eq!(delays.iter().filter(|delay| delay.is_zero()).count(), FIRST_REPORTERS);
     assert_eq!(delays.iter().max(), Some(&(5 * REPORT_STEP)));
 }
+
+fn offer(free_mib: u64, roots: &[(u64, u64)]) -> u32 {
+    let stored: Vec<_> =
+        roots.iter().map(|(size, held)| Stored { size: size << 20, held: held << 20 }).collect();
+    offer_mib(free_mib << 20, &stored)
+}
+
+#[test]
+fn a_node_offers_at_most_half_of_its_memory_in_steps_that_seldom_change() {
+    assert_eq!([0, 1, 2, 1023, 1024, 2047].map(|mib| offer(mib, &[])), [0, 0, 1, 256, 512, 512]);
+    assert_eq!(offer_mib(u64::MAX, &[]), 1 << 31);
+    assert_eq!([offer(900, &[(400, 200)]), offer(700, &[(400, 400)])], [512; 2]);
+    assert_eq!(offer(300, &[(400, 400)]), 0, "its jobs need the memory");
+}
+
+#[test]
+fn a_keeper_without_room_for_a_further_root_keeps_those_that_it_has() {
+    let spare_mib = offer(300, &[(400, 400), (400, 400), (400, 0)]);
+    let nodes = [node(1, spare_mib), node(2, 0)];
+    let large = root("large", 400);
+    assert_eq!(with_duty(Duty::Keep, &large, &nodes, &[1]), [1]);
+    assert_eq!(with_duty(Duty::Keep, &large, &nodes, &[]), [0; 0]);
+}
