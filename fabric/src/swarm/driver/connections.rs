@@ -53,7 +53,7 @@ impl Driver {
                     tracing::debug!(%at, %error, "dial failed");
                     match error {
                         DialError::LocalPeerId { .. } if self.listens_at(at) => {
-                            self.discovery.members.dial().ourselves(at)
+                            self.discovery.members.dial().ourselves(at);
                         }
                         _ => self.discovery.members.dial().failed(at, now),
                     }
