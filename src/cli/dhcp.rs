@@ -17,7 +17,7 @@ use super::target::TargetArgs;
 const TIMEOUT: Duration = Duration::from_secs(40);
 const POLL: Duration = Duration::from_millis(500);
 /// The error if the command cannot watch its effect.
-const NO_NODE: &str = "no node answers DHCP on this computer: run `bootfabric up` on the machines' switch";
+const NO_NODE: &str = "no node answers DHCP on this computer: run `bootfabric up` on the machines' switch, without `--dhcp off`";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -54,7 +54,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         if dhcp.gives_addresses {
             break;
         }
-        ensure!(began.elapsed() < TIMEOUT, "this node still gives no addresses: {}", dhcp.reason);
+        ensure!(
+            began.elapsed() < TIMEOUT,
+            "this node still gives no addresses: {}. End that, and run this command again",
+            dhcp.reason
+        );
         std::thread::sleep(POLL);
     }
     if target.common.json {

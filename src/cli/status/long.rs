@@ -79,7 +79,8 @@ fn images(status: &Status) -> Vec<String> {
     section(
         "images",
         &status.images,
-        |table, ImageStatus { name, version, machines, keepers, lacks_keepers, only_operator, .. }| {
+        |table,
+         ImageStatus { name, version, machines, keepers, lacks_keepers, only_operator, copies, .. }| {
             let warning = if *lacks_keepers {
                 " (WARNING: no other node has enough memory for its root)"
             } else if *only_operator {
@@ -87,8 +88,9 @@ fn images(status: &Status) -> Vec<String> {
             } else {
                 ""
             };
-            let nodes =
-                format!("nodes that run or serve it: {machines}; others that keep it: {keepers}{warning}");
+            let nodes = format!(
+                "nodes that run or serve it: {machines}; others that keep it: {keepers}; copies: {copies}{warning}"
+            );
             table.row(&[&format!("{name} {version}"), &nodes]);
         },
     )

@@ -64,7 +64,10 @@ const NO_REQUEST: [Text; 3] = [
     ),
 ];
 const PROXY: [Text; 3] = [
-    ("The other DHCP server gives it no address.", "Look for its hardware address in that server's log."),
+    (
+        "The other DHCP server gives it no address.",
+        "Look for its hardware address in that server's log. If you have removed the server, run `bootfabric dhcp resume`.",
+    ),
     ("Its firmware ignores the proxy's offer.", "Start the node with `up --dhcp proxy-4011`."),
     (
         "It failed later: nodes cannot follow a machine whose address they do not know.",
@@ -353,6 +356,7 @@ fn of_gap(gap: Gap, machine: &MachineFacts) -> Vec<Text> {
         Gap::FirstStage if machine.has_signed_file() => [&[SECURE_BOOT][..], &NO_FIRST_STAGE].concat(),
         Gap::FirstStage => NO_FIRST_STAGE.into_iter().chain(if_uefi).collect(),
         Gap::Node => vec![SWARM_BLOCKED, CRASHED],
+        Gap::Root if machine.online && machine.is_image_lost => vec![NO_HOLDER],
         Gap::Root if machine.online => vec![SLOW_ROOT],
         Gap::Root => vec![CRASHED],
     }

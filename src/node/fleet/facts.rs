@@ -124,6 +124,8 @@ pub struct MachineFacts {
     pub lazy: Lazy,
     /// Whether it only caches its root, and too few nodes keep all of that.
     pub lacks_holders: bool,
+    /// Whether no node has the root of the image that it runs or loads.
+    pub is_image_lost: bool,
     /// Generation of the settings applied to its system; 0 if none.
     pub configured: u64,
     /// The first thing that could not be configured, or what it waits for.

@@ -10,8 +10,8 @@ pub(super) fn note(kind: FaultKind) -> &'static str {
         FaultKind::PortTaken => "could not boot others because another server has the HTTP port",
         FaultKind::SameKey => "shared a node key with another machine",
         FaultKind::SameMac => "shared a hardware address with another machine",
-        FaultKind::StoreFull => "could not store a kernel because the store is full",
-        FaultKind::NoMemory => "could not store a kernel for lack of memory",
+        FaultKind::StoreFull => "ran out of space",
+        FaultKind::NoMemory => "ran short of memory",
         FaultKind::Damaged => "found damaged data in the store",
         FaultKind::Slow => "sent much more slowly than other nodes",
         FaultKind::OtherFabric => "saw another fabric on the switch",
@@ -53,7 +53,7 @@ pub(super) fn cause(kind: FaultKind) -> (&'static str, &'static str) {
         ),
         FaultKind::Damaged => (
             "Its disk or its memory has changed stored data, and no node has sent a good copy.",
-            "Run `bootfabric up` on a computer that has the image. Then check the machine's disk and memory.",
+            "Run `bootfabric up` on a computer that has the image, or remove the version that `bootfabric store verify` names. Then check the disk and the memory.",
         ),
         FaultKind::Slow => (
             "Its link is slow or loses packets, or the machine is overloaded.",

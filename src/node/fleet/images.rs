@@ -43,11 +43,12 @@ impl Risk {
         }
     }
 
-    fn note(self) -> &'static str {
+    /// Describes the risk. `holder` is the name of a node that has the image.
+    fn note(self, holder: &str) -> String {
         match self {
-            Self::NoCopy => "no node has it: run `bootfabric up` on the computer that built it",
-            Self::OnlyOperator => "only the operator's computer has it: keep `bootfabric up` running",
-            Self::OneCopy => "only one machine has it: run `bootfabric up` before that one reboots",
+            Self::NoCopy => "no node has it: run `bootfabric up` on the computer that built it".into(),
+            Self::OnlyOperator => "only the operator's computer has it: keep `bootfabric up` running".into(),
+            Self::OneCopy => format!("only {holder} has it: run `bootfabric up` before that machine reboots"),
         }
     }
 }
@@ -82,9 +83,11 @@ impl Count {
 }
 
 impl ImageCopies {
-    pub(crate) fn new(image: String, count: Count) -> Self {
-        let risk = count.risk();
-        Self { image, copies: count.copies, risk, note: risk.map(Risk::note).unwrap_or_default().to_owned() }
+    pub(crate) fn new(image: String, copies: Copies<'_>) -> Self {
+        let count = Count::of(copies);
+        let holder = copies.holders().next().map_or("", |node| node.name.as_str());
+        let note = count.risk().map(|risk| risk.note(holder)).unwrap_or_default();
+        Self { image, copies: count.copies, risk: count.risk(), note }
     }
 }
 

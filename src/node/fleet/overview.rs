@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::downloads::Downloads;
 use super::explain::{Command, command_name};
 use super::facts::Facts;
-use super::images::ImageCopies;
+use super::images::{ImageCopies, Risk};
 use super::rollouts::{self, RolloutState, RolloutSummary};
 use super::{Machine, State, Time, fold, fold_within};
 
@@ -82,6 +82,8 @@ impl Overview {
         let mut problems = problems(machines);
         problems.truncate(MAX_PROBLEMS);
         let knows_none = machines.iter().all(|it| matches!(it.state, State::Operator | State::Unseen));
+        let sentence =
+            with_lost_images(sentence(machines, &rollouts, facts.dhcp.no_responder), &facts.images);
         Self {
             fabric: facts.fabric.clone(),
             node: facts.node.clone(),
@@ -89,9 +91,9 @@ impl Overview {
             sentence: if facts.lost_peers && knows_none {
                 LOST_PEERS.to_owned()
             } else if facts.lost_peers && count(State::Down) > 1 {
-                format!("{} {NO_PEERS}", sentence(machines, &rollouts, facts.dhcp.no_responder))
+                format!("{sentence} {NO_PEERS}")
             } else {
-                sentence(machines, &rollouts, facts.dhcp.no_responder)
+                sentence
             },
             counts: State::ALL.into_iter().map(|state| (state, count(state))).collect(),
             config_errors: facts.machines.iter().filter(|machine| machine.has_config_error()).count(),
@@ -110,6 +112,17 @@ fn count_faults(machines: &[&Machine]) -> BTreeMap<String, usize> {
         *counts.entry(kind.clone()).or_default() += 1;
     }
     counts
+}
+
+/// Adds the images that no node has to a sentence.
+fn with_lost_images(sentence: String, images: &[ImageCopies]) -> String {
+    let lost: Vec<_> = images.iter().filter(|image| image.risk == Some(Risk::NoCopy)).collect();
+    let start = sentence.trim_end_matches('.');
+    match lost.as_slice() {
+        [] => sentence,
+        [only] => format!("{start}; no node has the image {}.", only.image),
+        all => format!("{start}; no node has {} of the images.", all.len()),
+    }
 }
 
 /// Groups the machines that need a person by their reason, the worst first.

@@ -470,3 +470,17 @@ fn the_guide_names_every_state_and_every_field() {
     names.retain(|name| !include_str!("../../../docs/guide/page.md").contains(&format!("`{name}`")));
     assert_eq!(names, BTreeSet::new());
 }
+
+#[test]
+fn an_image_that_no_node_has_is_named_first_of_all() {
+    use super::images::{ImageCopies, Risk};
+    let image = |name: &str, risk| ImageCopies { image: name.into(), copies: 0, risk, note: "why".into() };
+    let images =
+        vec![image("gpu 1", Some(Risk::NoCopy)), image("web 2", Some(Risk::OneCopy)), image("os 3", None)];
+    let facts = Facts { images, machines: vec![running(1)], ..Facts::default() };
+    let overview = overview(&facts);
+    assert_eq!(overview.sentence, "The only machine is up; no node has the image gpu 1.");
+    let all = machines(&facts);
+    let lines = text::of_fabric(&overview, &all.iter().collect::<Vec<_>>(), facts.now);
+    assert_eq!(lines[lines.len() - 3..], ["\nimages at risk (2)", "  gpu 1  why", "  web 2  why"]);
+}

@@ -29,7 +29,7 @@ use crate::control::status::reader::StatusReader;
 use crate::fleet::Time;
 use crate::fleet::explain::is_plain;
 use crate::fleet::facts::{DhcpFacts, Facts, MachineFacts, Notice};
-use crate::fleet::images::{Count, ImageCopies};
+use crate::fleet::images::{Count, ImageCopies, Risk};
 use crate::peers::boot_logs::BootLogs;
 use crate::peers::faults::symptoms::Symptoms;
 use crate::peers::hardware::Inventory;
@@ -126,9 +126,11 @@ impl FleetReader {
             nodes.iter().filter_map(|it| Some((Mac(it.mac?), it))).collect();
         let (History { left, notices }, obstacles) = (self.history.get(), self.status.obstacles.get());
         let scarce = self.scarce(states, &nodes);
+        let lost = self.lost();
         let machine = |status: MachineStatus| {
             let (mac, is_scarce) =
                 (status.mac.parse::<Mac>().ok(), status.release.is_some_and(|id| scarce.contains(&id)));
+            let is_image_lost = status.release.is_some_and(|id| lost.contains(&id));
             let mut machine = machine(status, mac.and_then(|mac| states.get(&mac)));
             if let Some(node) = mac.and_then(|mac| by_mac.get(&mac)) {
                 machine.rack = if is_rack(&node.rack) { node.rack.clone() } else { String::new() };
@@ -136,6 +138,7 @@ impl FleetReader {
                 machine.key_problem =
                     identities.get(&node.node).map(|it| it.problem.clone()).unwrap_or_default();
             }
+            machine.is_image_lost = is_image_lost;
             machine.lacks_holders = machine.lazy.is_cached && is_scarce;
             machine.faults = mac.and_then(|mac| symptoms.get(&mac)).cloned().unwrap_or_default();
             machine.offline_for = mac.and_then(|mac| left.get(&mac)).map(|at| at.elapsed().as_secs());
@@ -219,6 +222,14 @@ impl FleetReader {
         scarce
     }
 
+    /// Returns the releases in use whose root no node has.
+    fn lost(&self) -> BTreeSet<ObjectId> {
+        let holders = &self.status.holders;
+        let mut roots = holders.roots();
+        roots.retain(|root| holders.copies(root, Count::of).risk() == Some(Risk::NoCopy));
+        roots.into_iter().flat_map(|root| root.releases).collect()
+    }
+
     /// Returns the images in use with their copies.
     fn images(&self) -> Vec<ImageCopies> {
         let holders = &self.status.holders;
@@ -231,7 +242,7 @@ impl FleetReader {
             if has_two_arches {
                 image = format!("{image} {}", known.release.arch);
             }
-            images.push(ImageCopies::new(image, holders.copies(&holders.root_of(known), Count::of)));
+            images.push(holders.copies(&holders.root_of(known), |copies| ImageCopies::new(image, copies)));
         }
         images.sort_by(|a, b| a.image.cmp(&b.image));
         images

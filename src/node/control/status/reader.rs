@@ -8,7 +8,7 @@ use std::time::Instant;
 use fabric::exchange::{ExchangeHandle, ShareReport};
 use fabric::id::{BlobId, NodeId};
 use fabric::store::Store;
-use fabric::swarm::MemberInfo;
+use fabric::swarm::{MemberInfo, OwnRoot};
 use linux::mac::Mac;
 use model::identity::{WAITING, waiting_reason};
 
@@ -28,6 +28,7 @@ use crate::subjects::{
     ActiveSettings, Fitness, ForeignReleases, KnownRelease, Link, Member, NotAdmitted, Obstacles, Options,
     Reader, Releases, Services, Shared, Symptom, online,
 };
+use crate::transfer::copies::own_root;
 
 /// Reads all that the status shows.
 pub(crate) struct StatusReader {
@@ -240,7 +241,9 @@ impl StatusReader {
         self.holders.copies(&self.holders.root_of(known), |copies| {
             let runs = |node: &&MemberInfo| !copies.root.is_foreign && node.release == Some(known.id);
             let machines = copies.nodes.iter().filter(runs).count();
-            let others = copies.nodes.iter().filter(|node| !runs(node));
+            // A node offers nothing before it has its own root.
+            let has_booted = |node: &&MemberInfo| node.spare_mib > 0 || own_root(node) != OwnRoot::Missing;
+            let others = copies.nodes.iter().filter(|node| !runs(node)).filter(has_booted);
             let able = others.clone().filter(|node| copies.root.fits(node) || copies.is_holder(node));
             let count = Count::of(copies);
             ImageStatus {

@@ -6,7 +6,7 @@ use fabric::swarm::MemberInfo;
 use linux::mac::Mac;
 
 use super::{Report, Reports};
-use crate::subjects::{Fault, FaultKind, FilesSummary, Obstacles, Symptom};
+use crate::subjects::{Blockage, Fault, FaultKind, FilesSummary, Obstacles, Symptom};
 
 /// The faults of each machine that has any: the worst first, and each kind once.
 pub(crate) type Symptoms = BTreeMap<Mac, Vec<Symptom>>;
@@ -23,7 +23,7 @@ pub(crate) fn by_machine(nodes: &[MemberInfo], reports: &Reports, obstacles: &Ob
     let files = Files::of(nodes, reports);
     for node in nodes {
         let mac = node.mac.map(Mac);
-        add(mac, obstacles.get(&node.node).and_then(|it| it.symptom()));
+        add(mac, obstacles.get(&node.node).and_then(Blockage::symptom));
         let Some(report) = reports.of(node) else { continue };
         for fault in &report.faults {
             let mut symptom = fault.symptom();

@@ -69,13 +69,11 @@ fn shows_machine(machine: &Machine, shown: &Value) -> anyhow::Result<()> {
         return Ok(());
     }
     let version = machine.progress().version.context("it has no version")?;
+    let number = version.number.to_string();
     let address = machine.address().context("it has no address")?;
     ensure!(shown["online"] == true && shown["stage"] == "running", "it runs");
     ensure!(shown["address"] == address.to_string(), "it has {address}");
-    ensure!(
-        shown["image"] == version.image && shown["version"] == version.number.to_string(),
-        "it runs {version}"
-    );
+    ensure!(shown["image"] == version.image && shown["version"] == number, "it runs {version}");
     Ok(())
 }
 
