@@ -11,11 +11,15 @@ const MEMORY: u64 = 25_000_000;
 pub(super) fn check(world: &mut World) -> anyhow::Result<()> {
     no_node_has_failed(&world.site)?;
     let figures = eventually("the nodes rest", || {
-        let traffic = check_traffic(&world.site)?;
-        Ok(format!("{traffic}; {}", memory(&world.site)?))
+        measure(&world.site).inspect_err(|error| world.note(format!("no rest yet: {error:#}")))
     })?;
     world.note(figures);
     Ok(())
+}
+
+fn measure(site: &Site) -> anyhow::Result<String> {
+    let traffic = check_traffic(site)?;
+    Ok(format!("{traffic}; {}", memory(site)?))
 }
 
 fn no_node_has_failed(site: &Site) -> anyhow::Result<()> {
