@@ -182,7 +182,7 @@ fn both_firmwares_start_the_local_disk_a_script_and_two_initrds() -> anyhow::Res
 
 #[test]
 #[ignore = "soak: needs the program of the last release"]
-fn a_node_of_the_last_release_sends_a_machine_on() -> anyhow::Result<()> {
+fn a_node_of_the_last_release_boots_a_foreign_image_of_this_program() -> anyhow::Result<()> {
     let Some(site) = Site::new(Boot::Bios, "")? else { return Ok(()) };
     let (lab, switch) = (site.cluster.lab(), site.cluster.switch());
     site.operate(MEMTEST);
@@ -197,13 +197,8 @@ fn a_node_of_the_last_release_sends_a_machine_on() -> anyhow::Result<()> {
     fs::rename(site.cluster.make_home("old")?, old.path("home"))?;
     let _old = old.up_on(&lab.host_at("old", "10.77.0.2/22".parse()?, switch)?)?;
     let machine = site.boot("n1", 1, TESTING)?;
-    ensure!(
-        machine.console().contains("http://10.77.0.2/boot.ipxe") && machine.console().contains("/forwarded")
-    );
-    has(
-        &site.origin.operate(&["boot", "once", "memtest", "n1"]).unwrap_err().to_string(),
-        &["too old", ": old."],
-    );
+    ensure!(machine.console().contains("http://10.77.0.2/boot.ipxe"));
+    site.operate("boot once memtest n1");
     Ok(())
 }
 
