@@ -59,7 +59,9 @@ fn is_true(site: &Site, status: &Status) -> anyhow::Result<()> {
         shows_copies(site, version, shown).with_context(|| format!("it shows {shown}"))?;
     }
     let images = &status.0["images"];
-    ensure!(images.as_array().map(Vec::len) == Some(in_use.len()), "it lists images out of use: {images}");
+    let once_ordered = site.home.ever_ordered.difference(&in_use);
+    let explained = in_use.len() + once_ordered.filter(|version| status.image(version).is_ok()).count();
+    ensure!(images.as_array().map(Vec::len) == Some(explained), "it lists images out of use: {images}");
     Ok(())
 }
 

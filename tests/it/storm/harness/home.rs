@@ -60,8 +60,10 @@ pub(crate) struct Home {
     released: BTreeMap<String, u32>,
     /// The machines in the configuration. [`Home::configure`] puts a change into force.
     pub(crate) listed: BTreeMap<String, Listing>,
-    /// The foreign image that each machine is to boot once.
-    pub(crate) orders: BTreeMap<String, String>,
+    /// The version of a foreign image that each machine is to boot once.
+    pub(crate) orders: BTreeMap<String, Version>,
+    /// Every version that an order has named. The fabric may still keep it, because an installer may be running.
+    pub(crate) ever_ordered: BTreeSet<Version>,
     /// The `[subnet]` sections.
     pub(super) subnets: String,
     changes: u32,
@@ -87,6 +89,7 @@ impl Home {
             released: BTreeMap::new(),
             listed: BTreeMap::new(),
             orders: BTreeMap::new(),
+            ever_ordered: BTreeSet::new(),
             subnets: String::new(),
             changes: 0,
             operator,
@@ -166,7 +169,9 @@ impl Home {
 
     /// Orders machines to boot a foreign image once.
     pub(crate) fn order(&mut self, names: &[String], image: &str) -> anyhow::Result<()> {
-        self.orders.extend(names.iter().map(|name| (name.clone(), image.to_owned())));
+        let version = self.released(image);
+        self.orders.extend(names.iter().map(|name| (name.clone(), version.clone())));
+        self.ever_ordered.insert(version);
         self.run(&format!("boot once --yes {image} {}", names.join(","))).map(drop)
     }
 
@@ -201,7 +206,7 @@ impl Home {
 
     /// Returns the version that the machine `name` must boot now.
     pub(crate) fn chosen(&self, name: &str) -> Version {
-        self.orders.get(name).map_or_else(|| self.configured(name), |image| self.released(image))
+        self.orders.get(name).cloned().unwrap_or_else(|| self.configured(name))
     }
 
     fn configured(&self, name: &str) -> Version {
@@ -214,6 +219,7 @@ impl Home {
     pub(crate) fn in_use(&self) -> BTreeSet<Version> {
         let mut versions = BTreeSet::from([self.released(COMMON)]);
         versions.extend(self.listed.keys().map(|name| self.configured(name)));
+        versions.extend(self.orders.values().cloned());
         let released = self.released.keys().map(|image| self.released(image));
         versions.extend(released.filter(|version| self.built[version].is_foreign));
         versions
