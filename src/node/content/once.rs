@@ -17,7 +17,8 @@ const POLL: Duration = Duration::from_millis(100);
 pub(crate) async fn pending(swarm: &SwarmHandle) -> Orders {
     let mut orders = swarm.heads(|heads| once::signed(heads, operator::publish::now()));
     if !orders.is_empty() {
-        let (active, done) = (keys(swarm, ACTIVE_ORDERS).await, keys(swarm, DONE_ORDERS).await);
+        let active = keys(swarm, ACTIVE_ORDERS).await;
+        let done = keys(swarm, DONE_ORDERS).await;
         orders.retain(|_, order| active.contains(&key(order.id)) && !done.contains(&key(order.id)));
     }
     orders

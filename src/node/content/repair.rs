@@ -1,4 +1,4 @@
-//! Replaces the damaged chunks of the store, whoever has found them: a peer, a boot, or `store verify`.
+//! Replaces the damaged chunks of the store. A peer, a boot or `store verify` can find them.
 //!
 //! The store drops a damaged chunk, and the exchange stops offering it. This task then hashes the rest of that blob,
 //! and fetches what is missing. So a whole blob is hashed only after this node has seen damage in it.

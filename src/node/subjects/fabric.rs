@@ -81,7 +81,7 @@ impl Obstacle {
     }
 }
 
-/// An obstacle, and who has found it.
+/// An obstacle and its witnesses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Blockage {
     pub(crate) obstacle: Obstacle,

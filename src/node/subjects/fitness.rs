@@ -98,7 +98,7 @@ impl Fault {
     }
 }
 
-/// The kinds of faults, whoever finds them. The worst come first.
+/// The kinds of faults that a node or its neighbours can find. The worst come first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
     /// An operator has revoked the node, and it still runs.
