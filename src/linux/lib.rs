@@ -22,6 +22,7 @@
 //! | [`selinux`] | the SELinux settings of a root, and the labels of its files |
 //! | [`squashfs`] | reading a root without mounting it, also during its download |
 //! | [`tool`] | running the programs that build images and disks |
+//! | [`uptime`] | since when the kernel runs |
 
 pub mod command;
 pub mod cpus;
@@ -43,3 +44,4 @@ pub mod root_dir;
 pub mod selinux;
 pub mod squashfs;
 pub mod tool;
+pub mod uptime;

@@ -53,8 +53,7 @@ pub struct Next<'a> {
 
 /// Returns an id of this boot. Unlike the kernel's, it changes at a soft reboot. `state` is the state directory.
 pub(crate) fn boot_id(state: &Path) -> io::Result<String> {
-    let id = fs::read_to_string(state.join(BOOT_ID))
-        .or_else(|_| fs::read_to_string("/proc/sys/kernel/random/boot_id"));
+    let id = fs::read_to_string(state.join(BOOT_ID)).or_else(|_| linux::uptime::boot_id());
     Ok(id?.trim().to_owned())
 }
 

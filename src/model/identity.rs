@@ -3,10 +3,12 @@
 //! | module | owns |
 //! |---|---|
 //! | this one | the fabric's policy, and what a machine says about its key |
+//! | [`admission`] | the report of a machine that waits to be admitted |
 //! | [`claim`] | the messages with which a listed machine gets its key |
 //!
 //! Holds rules only. `machine::identity` talks to the TPM and the firmware.
 
+pub mod admission;
 pub mod claim;
 
 use std::fmt;
@@ -213,15 +215,6 @@ impl Identity {
     }
 }
 
-/// Returns the reason, if the `failure` in a machine's state only means that it waits to be admitted.
-pub fn waiting_reason(failure: &str) -> Option<&str> {
-    /// How the first stages of earlier releases report it.
-    const EARLIER: [&str; 2] =
-        ["this machine waits to be admitted", "the membership of this machine was revoked"];
-    let (phase, reason) = failure.split_once(": ")?;
-    (phase == WAITING || EARLIER.iter().any(|text| reason.starts_with(text))).then_some(reason)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -277,12 +270,5 @@ mod tests {
         let identity = Identity { mac, board, boot_state, problem: long, ..Identity::default() }.sanitized();
         assert!(identity.problem.starts_with(" [2J é"));
         assert!(fabric::codec::encode("identity", &identity).unwrap().len() <= fabric::swarm::MAX_VALUE);
-    }
-
-    #[test]
-    fn waiting_is_recognised_in_the_reports_of_all_releases() {
-        assert_eq!(waiting_reason("waiting: its id is 3f"), Some("its id is 3f"));
-        assert!(waiting_reason("release: this machine waits to be admitted, its id is 3f").is_some());
-        assert_eq!((waiting_reason("release: no other node answered"), waiting_reason("")), (None, None));
     }
 }

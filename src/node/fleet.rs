@@ -46,7 +46,7 @@ pub type Time = i64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum State {
-    /// A step of its boot or of a rollout failed, or a read of its root waits.
+    /// A step of its boot or of a rollout failed, it reboots again and again, or a read of its root waits.
     Failed,
     /// Its boot does not advance, and it reports no reason.
     Silent,
@@ -130,7 +130,13 @@ pub struct Machine {
     pub address: Option<Ipv4Addr>,
     /// Its state.
     pub state: State,
-    /// When it came into this state, or made its last step.
+    /// When it came into this state or made its last step, if that is known.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub began: Option<Time>,
+    /// When its kernel started, while it is up.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub booted: Option<Time>,
+    /// `began`, or for some states the time of its last report. Released scripts read it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub since: Option<Time>,
     /// Whether its system runs and its node answers.
@@ -182,21 +188,26 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 impl Machine {
     fn new(facts: &MachineFacts, finding: &Finding<'_>, now: Time) -> Self {
         let is_booting = !facts.is_running();
+        let up = facts.online && !is_booting;
+        let time = |seconds: Option<u64>| seconds.map(|seconds| now.saturating_sub_unsigned(seconds));
+        let began = time(finding.seconds(facts));
         Self {
             id: facts.id.clone(),
             name: facts.name.clone(),
             address: facts.address,
             state: finding.state(),
-            since: finding.seconds(facts).map(|seconds| now.saturating_sub_unsigned(seconds)),
-            up: facts.online && !is_booting,
+            began,
+            booted: time(facts.uptime).filter(|_| up),
+            since: if finding.has_no_beginning() { time(facts.age) } else { began },
+            up,
             stage: if is_booting && finding.state() != State::Foreign {
-                facts.stage.clone()
+                facts.stage_name().to_owned()
             } else {
                 String::new()
             },
             percent: if is_booting || facts.lazy.is_arriving { facts.percent } else { 0 },
             note: finding.note(facts),
-            detail: finding.detail(facts).to_owned(),
+            detail: finding.detail(facts),
             image: format!("{} {}", facts.image, facts.version).trim().to_owned(),
             arch: facts.arch,
             behind: facts.behind,

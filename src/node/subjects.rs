@@ -5,6 +5,7 @@
 pub(crate) mod boots;
 mod channel;
 mod fabric;
+pub(crate) mod failure;
 mod fitness;
 mod machine;
 mod options;
@@ -25,7 +26,7 @@ pub(crate) use self::fabric::{
 };
 pub(crate) use self::fitness::{Fault, FilesSummary, Fitness, Harm, WITNESSES};
 pub use self::fitness::{FaultKind, Symptom};
-pub use self::machine::Lazy;
+pub use self::machine::{ConfigProgress, Lazy};
 pub(crate) use self::machine::{Configured, Downloaded, Fetched, Link, Offer, OwnStep, Phase};
 pub(crate) use self::options::{Options, Origin, Ownership, Storage, name_in};
 pub(crate) use self::services::{Dhcp, Identity, Services};

@@ -10,6 +10,7 @@ use fabric::swarm::NodeKey;
 use fabric::trust::TrustRoot;
 use machine::disk::KEY_FILE;
 use machine::identity::{self, client};
+use model::identity::admission::{REVOKED, Request};
 use model::identity::claim::Answer;
 use model::identity::{Identity, KeySource};
 use model::node_options::NodeConfig;
@@ -111,11 +112,7 @@ fn for_console(waiting: &Waiting, own: &Identity, phase: &str) -> String {
 
 /// Returns a text that fits into the state of a machine.
 fn for_status(waiting: &Waiting, own: &Identity, id: &str) -> String {
-    let what = if waiting.reason.contains("revoked") {
-        "its membership was revoked"
-    } else {
-        "waits to be admitted"
-    };
+    let request = Request { id: id.to_owned(), is_revoked: waiting.reason.starts_with(REVOKED) };
     let notes = [&own.problem, &own.refusal].into_iter().filter(|note| !note.is_empty());
-    notes.fold(format!("{what}, its id is {id}"), |text, note| format!("{text}; {note}"))
+    notes.fold(request.to_string(), |text, note| format!("{text}; {note}"))
 }

@@ -3,6 +3,7 @@
 mod clones;
 mod copies;
 mod network;
+mod reboots;
 mod stores;
 
 use anyhow::{Context, ensure};

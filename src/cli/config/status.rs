@@ -12,7 +12,7 @@ use model::settings;
 use model::text::Table;
 use node::control::status::{MachineStatus, Status};
 use node::control::{Request, ask_node};
-use node::own::system::WAITING;
+use node::fleet::facts::ConfigProgress;
 use serde::Serialize;
 
 use super::super::foreign::is_assigned;
@@ -69,11 +69,12 @@ impl State {
                 (true, false) => Self::Failed,
             };
         }
+        let config = ConfigProgress::read(&machine.config_problem);
         if !machine.online {
             Self::Offline
-        } else if machine.configured < generation || machine.config_problem.starts_with(WAITING) {
+        } else if machine.configured < generation || matches!(config, ConfigProgress::Waits(_)) {
             Self::Applying
-        } else if !machine.config_problem.is_empty() {
+        } else if config != ConfigProgress::Done {
             Self::Failed
         } else if machine.needs_reboot {
             Self::NeedsReboot
@@ -349,7 +350,7 @@ mod tests {
             MachineStatus { stage: "node".into(), failure: "root: no memory".into(), ..done("small") },
             MachineStatus { configured: 6, config_problem: "of the old one".into(), ..done("behind") },
             MachineStatus { configured: 0, ..done("new") },
-            MachineStatus { config_problem: format!("{WAITING}mount /home"), ..done("waits") },
+            MachineStatus { config_problem: "waiting for mount /home".into(), ..done("waits") },
             MachineStatus { config_problem: "a.service failed".into(), ..done("fails") },
             MachineStatus { needs_reboot: true, ..done("kernel") },
             unseen("by-mac"),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use config::configuration::names::fold;
 use fabric::exchange::Route;
-use model::identity::{WAITING, waiting_reason};
+use model::identity::WAITING;
 use model::text::Table;
 use model::units::{human_bytes, human_seconds};
 use node::control::status::versions::{NodeVersion, Versions};
@@ -148,7 +148,7 @@ fn add_machine(table: &mut Table, machine: &MachineStatus) {
     let ago = human_seconds(machine.seconds.unwrap_or_default());
     let mut state = match machine.stage.as_str() {
         "" => "not seen yet".to_owned(),
-        WAITING => format!("waiting for {ago}: {}", waiting_reason(&machine.failure).unwrap_or_default()),
+        WAITING => format!("waiting for {ago}: {}", machine.failure.split_once(": ").unwrap_or_default().1),
         _ if !machine.failure.is_empty() => format!("FAILED {ago} ago: {}", machine.failure),
         "running" | "node" if !machine.online => "offline".to_owned(),
         "running" => "running".to_owned(),

@@ -15,6 +15,7 @@ use pxe::dhcp::lease::{Holder, LeaseState};
 use pxe::dhcp::{LeaseRecord, Mode};
 use serde::{Deserialize, Serialize};
 
+use crate::fleet::facts::MachineFacts;
 use crate::subjects::Options;
 pub use crate::subjects::boots::BootStatus;
 
@@ -126,6 +127,28 @@ pub struct MachineStatus {
     pub needs_reboot: bool,
     /// Seconds since its state was written; `None` if it was not seen yet.
     pub seconds: Option<u64>,
+}
+
+impl From<&MachineFacts> for MachineStatus {
+    fn from(machine: &MachineFacts) -> Self {
+        Self {
+            mac: machine.id.clone(),
+            name: machine.name.clone(),
+            address: machine.address,
+            image: machine.image.clone(),
+            version: machine.version.clone(),
+            release: machine.release,
+            stage: machine.stage_name().to_owned(),
+            failure: machine.failure.as_ref().map(ToString::to_string).unwrap_or_default(),
+            online: machine.online,
+            behind: machine.behind,
+            spare_mib: machine.spare_mib,
+            configured: machine.configured,
+            config_problem: machine.config.text(),
+            needs_reboot: machine.needs_reboot,
+            seconds: machine.age,
+        }
+    }
 }
 
 /// A summary of a release.

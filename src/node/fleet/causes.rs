@@ -1,10 +1,9 @@
 //! The likely causes of each finding, and their remedies. `docs/guide/troubleshooting.md` has the long form.
 
 use super::explain::Cause;
-use super::facts::{DhcpFacts, FaultKind, MachineFacts, Obstacle};
+use super::facts::{BootStage, DhcpFacts, Failure, FailureKind, FaultKind, LastStep, MachineFacts, Obstacle};
 use super::faults;
 use super::finding::{Finding, Gap, Pace};
-use crate::subjects::boots::{BootStage, last};
 
 /// A cause and its remedy.
 type Text = (&'static str, &'static str);
@@ -134,6 +133,14 @@ const LOOPING: Text = (
     "Its kernel panics or its firmware gives up, and it starts again.",
     "Watch its console during one attempt.",
 );
+const REBOOTING: [Text; 3] = [
+    ("Its kernel panics, or a watchdog resets it.", "Watch its console until the next reboot."),
+    ("Its power supply, its memory or its cooling fails.", "Read the event log of its BMC."),
+    (
+        "A program or a person reboots it.",
+        "Look for that in its journal. This report ends when the machine has run for an hour.",
+    ),
+];
 const ADMISSION: Text = (
     "A private fabric serves only machines that an operator has admitted.",
     "Compare the id with the one on its console, and admit it. The boot then continues.",
@@ -269,8 +276,8 @@ pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
         Finding::Waiting { .. } if machine.has_run_since_revoked() => vec![faults::cause(FaultKind::Revoked)],
         Finding::Waiting { is_revoked, .. } => vec![if is_revoked { REVOKED } else { ADMISSION }],
         Finding::StuckInRollout(..) => vec![ROLLOUT],
-        Finding::Failed { step: model::foreign::MARK, .. } => FOREIGN.to_vec(),
-        Finding::Failed { step, error } => of_failure(step, error),
+        Finding::Rebooting => REBOOTING.to_vec(),
+        Finding::Failed(failure) => of_failure(failure),
         Finding::Booting(gap, _) => of_gap(gap, machine),
     };
     // The finding names one fault at most. A revoked or blocked node has its causes already.
@@ -319,9 +326,10 @@ fn unanswered(machine: &MachineFacts, dhcp: DhcpFacts) -> Vec<Text> {
     all.into_iter().filter_map(|(is_so, text)| is_so.then_some(text)).collect()
 }
 
-fn of_failure(step: &str, error: &str) -> Vec<Text> {
-    let is_missing = error.starts_with("refused");
-    match BootStage::named(step) {
+fn of_failure(failure: &Failure) -> Vec<Text> {
+    let is_missing = failure.kind == FailureKind::Refused;
+    match failure.stage() {
+        Some(BootStage::Foreign) => FOREIGN.to_vec(),
         Some(BootStage::Dhcp) => vec![(
             "It is behind a relay for which the configuration has no subnet.",
             "Add a [subnet] section for its network, or name the relay in `relays` (docs/guide/networks.md).",
@@ -331,7 +339,7 @@ fn of_failure(step: &str, error: &str) -> Vec<Text> {
         Some(BootStage::FirstStage) => vec![NO_MEMORY_TO_LOAD, BAD_LINK],
         Some(BootStage::Loader) => [&[BAD_LINK][..], &NO_LOADER].concat(),
         Some(_) => vec![BAD_LINK],
-        None => match of_phase(step) {
+        None => match of_phase(&failure.step) {
             [] => vec![("This node does not know that phase.", "Its console shows the remedy.")],
             known => known.to_vec(),
         },
@@ -342,14 +350,14 @@ fn of_gap(gap: Gap, machine: &MachineFacts) -> Vec<Text> {
     // A node of an earlier release does not report the class.
     let if_uefi = (!machine.class.starts_with("bios-")).then_some(SECURE_BOOT);
     match gap {
-        Gap::Address if machine.last == last::POOL_FULL => vec![POOL_FULL],
+        Gap::Address if machine.last == Some(LastStep::PoolFull) => vec![POOL_FULL],
         Gap::Address => vec![ADDRESS_TAKEN],
         Gap::Request => NO_REQUEST.to_vec(),
         Gap::Proxy => PROXY.to_vec(),
         // Nor does it report whether the machine took the offer.
-        Gap::Loader if machine.last.is_empty() => [&NO_LOADER[..], &NO_REQUEST].concat(),
+        Gap::Loader if machine.last.is_none() => [&NO_LOADER[..], &NO_REQUEST].concat(),
         Gap::Loader => NO_LOADER.to_vec(),
-        Gap::Script if machine.stage != BootStage::Loader.name() => vec![HTTP_BLOCKED],
+        Gap::Script if machine.stage != Some(BootStage::Loader) => vec![HTTP_BLOCKED],
         Gap::Script => if_uefi.into_iter().chain([LOADER_HANGS]).collect(),
         Gap::Kernel => vec![BUSY, NO_KERNEL, HTTP_BLOCKED],
         Gap::FirstStageFile => [NO_MEMORY_TO_LOAD, BAD_LINK, BUSY].into_iter().chain(if_uefi).collect(),

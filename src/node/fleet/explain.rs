@@ -7,7 +7,7 @@ use model::names::is_host_name;
 use operator::marks::{Kind, Mark};
 use serde::{Deserialize, Serialize};
 
-use super::facts::{Facts, FaultKind, MachineFacts, Obstacle};
+use super::facts::{Facts, Failure, FaultKind, MachineFacts, Obstacle};
 use super::finding::{Finding, Findings, Gap, Pace};
 use super::{Machine, State, Time, causes, rollouts};
 use crate::subjects::boots::BootStage;
@@ -111,7 +111,7 @@ fn explanation(facts: &Facts, machine: &MachineFacts) -> Explanation {
     let has_failed = matches!(unmarked.state(), State::Failed | State::Silent | State::Misconfigured);
     let finding = if has_failed { unmarked } else { shown };
     let mut described = Machine::new(machine, &shown, facts.now);
-    finding.detail(machine).clone_into(&mut described.detail);
+    described.detail = finding.detail(machine);
     let name = |address: Ipv4Addr| {
         let owners = facts.machines.iter().filter(|it| it.address == Some(address));
         owners.max_by_key(|it| it.online).map_or_else(|| address.to_string(), |it| it.label().to_owned())
@@ -153,12 +153,13 @@ fn gap(finding: &Finding<'_>) -> String {
         Finding::Sick { symptom, .. } => symptom.kind.name(),
         Finding::Waiting { .. } => "admission",
         Finding::StuckInRollout(..) => "rollout",
-        Finding::Failed { step, .. } => {
-            return match BootStage::named(step) {
+        Finding::Rebooting => "reboots",
+        Finding::Failed(failure) => {
+            return match failure.stage() {
                 Some(BootStage::Dhcp) => "offer".to_owned(),
                 Some(BootStage::FirstStage) => "first-stage-file".to_owned(),
                 Some(stage) => stage.name().to_owned(),
-                None => format!("phase:{step}"),
+                None => format!("phase:{}", failure.step),
             };
         }
         Finding::Booting(gap, _) => match gap {
@@ -190,7 +191,7 @@ fn reached(finding: &Finding<'_>, machine: &MachineFacts) -> String {
                 Kind::Repair => format!("The operator `{operator}` has marked it as in repair."),
             };
         }
-        Finding::Foreign if machine.stage.is_empty() => {
+        Finding::Foreign if machine.stage.is_none() => {
             "The configuration gives it a foreign image. No node has seen it boot in the last three days."
         }
         Finding::Foreign => {
@@ -216,6 +217,9 @@ fn reached(finding: &Finding<'_>, machine: &MachineFacts) -> String {
         }
         Finding::FewHolders => "Its system runs, and reads its root from other nodes.",
         Finding::Unreachable { .. } => "Its node runs, but a neighbour's test of its ports failed.",
+        Finding::Sick { .. } if machine.is_not_serving => {
+            "Its node runs, but reports a fault. It leaves the booting of machines to other nodes."
+        }
         Finding::Sick { .. } => "Its node runs, but reports a fault.",
         Finding::Waiting { .. } if machine.has_run_since_revoked() => {
             "Its node still runs, and asks to be admitted again. It boots no machines."
@@ -227,7 +231,8 @@ fn reached(finding: &Finding<'_>, machine: &MachineFacts) -> String {
             let rollout::Rollout { image, to, .. } = &status.rollout;
             return format!("It booted, but did not complete the rollout of {image} {to}.");
         }
-        Finding::Failed { step, .. } => match BootStage::named(step) {
+        Finding::Rebooting => "Its system starts, and reboots within an hour each time.",
+        Finding::Failed(failure @ Failure { step, .. }) => match failure.stage() {
             Some(BootStage::Dhcp) => "It sent a DHCP DISCOVER, and the node could not answer.",
             Some(BootStage::Foreign) => "iPXE got the script of a foreign image, and could not start it.",
             Some(_) => {
@@ -242,7 +247,7 @@ fn reached(finding: &Finding<'_>, machine: &MachineFacts) -> String {
                 "A node offered it a boot file; another server assigns the addresses. Nothing followed."
             }
             Gap::Loader => "It has an address. It has not loaded the loader.",
-            Gap::Script if machine.stage == BootStage::Loader.name() => {
+            Gap::Script if machine.stage == Some(BootStage::Loader) => {
                 "It loaded the loader. The loader has not asked for an address or for the boot script."
             }
             Gap::Script => "iPXE runs, and has an address. It has not loaded the boot script.",
@@ -289,7 +294,10 @@ fn commands(finding: &Finding<'_>, machine: &MachineFacts) -> Vec<Command> {
         _ => Vec::new(),
     };
     commands.extend(on_machine("Read the log of its node", "journalctl -u bootfabric"));
-    if machine.needs_reboot || machine.behind {
+    if (machine.needs_reboot || machine.behind) && machine.has_last_copy {
+        let purpose = "Before you reboot it: it has the only copy of an image";
+        commands.push(Command::new(purpose, "sudo bootfabric status"));
+    } else if machine.needs_reboot || machine.behind {
         commands.extend(on_machine("Reboot it", "systemctl reboot"));
     }
     if machine.has_bmc {

@@ -2,15 +2,18 @@
 
 use std::net::Ipv4Addr;
 
+use fabric::id::ObjectId;
 use fabric::trust::Arch;
+use model::identity::WAITING;
+use model::identity::admission::Request;
 use operator::marks::{Kind, Mark};
 use rollout::status::RolloutStatus;
 
 use super::Time;
 use super::images::ImageCopies;
-use crate::own::system::WAITING;
-use crate::subjects::boots::BootStage;
-pub use crate::subjects::{FaultKind, Lazy, Obstacle, Symptom};
+pub use crate::subjects::boots::{BootStage, LastStep};
+pub use crate::subjects::failure::{Failure, FailureKind};
+pub use crate::subjects::{ConfigProgress, FaultKind, Lazy, Obstacle, Symptom};
 
 /// What a node knows.
 #[derive(Debug, Clone, Default)]
@@ -63,7 +66,9 @@ pub struct Notice {
     pub text: String,
 }
 
-/// What a node knows about a machine. All texts may come from anybody on the switch.
+/// What a node knows about a machine. The status, the page and the explanations all derive from it.
+///
+/// All texts may come from anybody on the switch.
 #[derive(Debug, Clone, Default)]
 pub struct MachineFacts {
     /// Its hardware address; if that is unknown, its name or the id of its node.
@@ -84,6 +89,8 @@ pub struct MachineFacts {
     pub image: String,
     /// The version of the image.
     pub version: String,
+    /// The release of that version.
+    pub release: Option<ObjectId>,
     /// Whether it would boot another release now.
     pub behind: bool,
     /// Why there is no release for it; empty if there is one.
@@ -98,16 +105,20 @@ pub struct MachineFacts {
     pub offline_for: Option<u64>,
     /// Seconds since its state was written; `None` if it has none.
     pub age: Option<u64>,
-    /// How far it has booted; empty if it was not seen.
-    pub stage: String,
+    /// How far it has booted; `None` if it was not seen.
+    pub stage: Option<BootStage>,
     /// The DHCP class of its firmware; empty if unknown.
     pub class: String,
-    /// The last thing that happened within the stage; empty if unknown.
-    pub last: String,
+    /// The last thing that happened within the stage.
+    pub last: Option<LastStep>,
     /// Seconds from its first attempt to boot until its state was written.
     pub booting_for: u64,
-    /// What keeps it from booting: `STEP: REASON`.
-    pub failure: String,
+    /// Seconds since its kernel started; `None` unless its system runs and reports that.
+    pub uptime: Option<u64>,
+    /// How often it has rebooted in a row, if it does so again and again; else 0.
+    pub frequent_reboots: u8,
+    /// Its last failure, which may be one of an earlier attempt to boot.
+    pub failure: Option<Failure>,
     /// The id with which it waits to be admitted; empty if it does not.
     pub waiting: String,
     /// Why its key will not last until its next boot, with the remedy; empty if there is no problem.
@@ -122,14 +133,20 @@ pub struct MachineFacts {
     pub sources: Vec<(Ipv4Addr, u8)>,
     /// Whether reads of its root may need the network.
     pub lazy: Lazy,
+    /// Memory that it can spare for roots that other machines run, in MiB.
+    pub spare_mib: u32,
+    /// Whether it has the only copy of an image in use.
+    pub has_last_copy: bool,
+    /// Whether its node is online, and boots no machines.
+    pub is_not_serving: bool,
     /// Whether it only caches its root, and too few nodes keep all of that.
     pub lacks_holders: bool,
     /// Whether no node has the root of the image that it runs or loads.
     pub is_image_lost: bool,
     /// Generation of the settings applied to its system; 0 if none.
     pub configured: u64,
-    /// The first thing that could not be configured, or what it waits for.
-    pub config_problem: String,
+    /// How far it has applied them.
+    pub config: ConfigProgress,
     /// Whether a change of its configuration waits for a reboot.
     pub needs_reboot: bool,
     /// What an operator has said about it, unless a boot has ended that.
@@ -145,7 +162,17 @@ pub struct MachineFacts {
 impl MachineFacts {
     /// Whether its own init has started. It may have gone down since.
     pub(super) fn is_running(&self) -> bool {
-        self.stage == BootStage::Running.name()
+        self.stage == Some(BootStage::Running)
+    }
+
+    /// Returns its request, if it has reported that it waits to be admitted.
+    pub(super) fn admission(&self) -> Option<&Request> {
+        self.failure.as_ref()?.admission()
+    }
+
+    /// Returns its stage as JSON has it; empty if it was not seen.
+    pub(crate) fn stage_name(&self) -> &'static str {
+        if self.admission().is_some() { WAITING } else { self.stage.map_or("", BootStage::name) }
     }
 
     pub(super) fn is_marked(&self, kind: Kind) -> bool {
@@ -158,7 +185,7 @@ impl MachineFacts {
 
     /// Whether it was revoked, and has not booted since.
     pub(super) fn has_run_since_revoked(&self) -> bool {
-        self.is_revoked() && (self.is_running() || self.stage.is_empty())
+        self.is_revoked() && (self.is_running() || self.stage.is_none())
     }
 
     pub(super) fn is_operator(&self) -> bool {
@@ -170,13 +197,12 @@ impl MachineFacts {
         self.online
             && self.is_running()
             && !self.is_marked(Kind::Repair)
-            && !self.config_problem.is_empty()
-            && !self.config_problem.starts_with(WAITING)
+            && matches!(self.config, ConfigProgress::Failed(_))
     }
 
     /// Whether UEFI firmware itself has loaded the kernel. That is a signed file with the first stage in it.
     pub(super) fn has_signed_file(&self) -> bool {
-        self.stage == BootStage::Kernel.name()
+        self.stage == Some(BootStage::Kernel)
             && self.class.starts_with("uefi-")
             && !self.class.ends_with("-ipxe")
     }

@@ -147,10 +147,10 @@ impl Feed {
         let mut moved = Vec::new();
         for mut machine in super::machines(&facts) {
             let old = known.remove(machine.id.as_str());
-            if let Some((then, since)) = old.and_then(|(_, old)| old.since.zip(machine.since))
-                && then.abs_diff(since) <= JITTER
-            {
-                machine.since = Some(then);
+            if let Some((_, old)) = old {
+                machine.since = steady(old.since, machine.since);
+                machine.began = steady(old.began, machine.began);
+                machine.booted = steady(old.booted, machine.booted);
             }
             let revision = old.filter(|(_, old)| *old == machine).map_or(next, |(revision, _)| *revision);
             if old.is_none_or(|(_, old)| old.state != machine.state || happened(old) != happened(&machine)) {
@@ -258,7 +258,20 @@ fn happened(machine: &Machine) -> Option<&str> {
         State::Upgrading => Some("left service for a rollout"),
         State::Off => Some("went off on purpose"),
         State::Repair => Some("went into repair"),
-        _ => Some(&machine.note),
+        // Only the configuration says so.
+        State::Foreign if machine.began.is_none() => None,
+        State::Foreign => Some("started a foreign image"),
+        State::Failed | State::Silent | State::Down | State::Waiting | State::Misconfigured => {
+            Some(&machine.note)
+        }
+    }
+}
+
+/// Returns the `new` time, unless it differs from the `old` one only by rounding.
+fn steady(old: Option<Time>, new: Option<Time>) -> Option<Time> {
+    match old.zip(new) {
+        Some((then, now)) if then.abs_diff(now) <= JITTER => old,
+        _ => new,
     }
 }
 

@@ -2,16 +2,16 @@
 
 use std::collections::HashMap;
 
-use model::identity::waiting_reason;
 use operator::marks::{Kind, Mark};
 use rollout::State as Step;
 use rollout::status::{RolloutMachine, RolloutStatus};
 
-use super::facts::{Facts, FaultKind, MachineFacts, Obstacle, Symptom};
+use super::facts::{
+    BootStage, ConfigProgress, Facts, Failure, FailureKind, FaultKind, LastStep, MachineFacts, Obstacle,
+    Symptom,
+};
 use super::{State, faults};
-use crate::own::system::WAITING;
 use crate::subjects::Harm;
-use crate::subjects::boots::{BootStage, last};
 
 /// Seconds without a step after which a boot counts as silent. Firmware and iPXE give up sooner.
 const SILENT: u64 = 120;
@@ -71,6 +71,8 @@ pub(super) enum Finding<'a> {
     /// It has started a foreign image, or has one and was not seen.
     Foreign,
     Misconfigured,
+    /// Its system has started several times within a short time.
+    Rebooting,
     /// A read waits for a part of the root that is not on the machine.
     RootMissing,
     /// It only caches its root, and too few nodes keep all of it.
@@ -94,11 +96,8 @@ pub(super) enum Finding<'a> {
     Booting(Gap, Pace),
     /// Its image has no release for its architecture.
     OtherArch,
-    /// `step` is a stage before the first stage, or a phase of it.
-    Failed {
-        step: &'a str,
-        error: &'a str,
-    },
+    /// A stage before the first stage has failed, or a phase of it.
+    Failed(&'a Failure),
     Upgrading(&'a RolloutMachine),
     StuckInRollout(&'a RolloutStatus, &'a RolloutMachine),
 }
@@ -138,15 +137,9 @@ impl<'a> Findings<'a> {
         if let Some(waiting) = admission(machine) {
             return waiting;
         }
-        if machine.stage.is_empty() && !machine.foreign_image.is_empty() {
-            // No node renews the state of such a machine, so it expires.
-            return Finding::Foreign;
-        }
-        if machine.stage.is_empty() {
-            return if machine.offline_for.is_some() { Finding::Down } else { Finding::Unseen };
-        }
-        if !machine.is_running() {
-            return boot(machine);
+        let Some(stage) = machine.stage else { return unseen(machine) };
+        if stage != BootStage::Running {
+            return boot(machine, stage);
         }
         let is_operator = machine.is_operator();
         let unreachable = machine.obstacle.as_ref().map(|(obstacle, detail)| Finding::Unreachable {
@@ -172,12 +165,14 @@ impl<'a> Findings<'a> {
         }
         let age = machine.age.unwrap_or(0);
         let hands_over = age < JUST_BOOTED && machine.offline_for.unwrap_or(age) < GRACE;
-        let waits = machine.config_problem.starts_with(WAITING);
+        let waits = matches!(machine.config, ConfigProgress::Waits(_));
         // The swarm lists only one of two nodes with the same key. The other one still reports its fault.
         if !machine.online && !hands_over && sick.is_none() {
             Finding::Down
         } else if machine.lazy.waits {
             Finding::RootMissing
+        } else if machine.frequent_reboots > 0 {
+            Finding::Rebooting
         } else if let Some(harmful) = harmful {
             harmful
         } else if machine.has_config_error() {
@@ -196,54 +191,60 @@ impl<'a> Findings<'a> {
 
 /// Finds a machine that a private fabric refuses. Only some nodes hear it ask; all get the failure that it reports.
 fn admission(machine: &MachineFacts) -> Option<Finding<'_>> {
-    let reason = waiting_reason(&machine.failure);
-    let is_revoked = machine.is_revoked() || reason.is_some_and(|reason| reason.contains("was revoked"));
+    let request = machine.admission();
+    let is_revoked = machine.is_revoked() || request.is_some_and(|request| request.is_revoked);
     if !machine.waiting.is_empty() {
         return Some(Finding::Waiting { id: &machine.waiting, is_revoked });
     }
-    if reason.is_none() && is_revoked {
-        return Some(Finding::Waiting { id: "", is_revoked });
+    match request {
+        Some(request) => Some(Finding::Waiting { id: &request.id, is_revoked }),
+        None => is_revoked.then_some(Finding::Waiting { id: "", is_revoked }),
     }
-    let rest = reason?.split_once("its id is ").unwrap_or_default().1;
-    let id = rest.split(|c: char| !c.is_ascii_hexdigit()).next().unwrap_or_default();
-    Some(Finding::Waiting { id, is_revoked })
 }
 
-/// Returns a machine's stage. A newer program may know more stages, which come after the firmware's.
-fn stage(machine: &MachineFacts) -> BootStage {
-    BootStage::named(&machine.stage).unwrap_or(BootStage::Node)
+/// Returns the finding of a machine that has no state.
+fn unseen(machine: &MachineFacts) -> Finding<'_> {
+    if !machine.foreign_image.is_empty() {
+        // No node renews the state of such a machine, so it expires.
+        Finding::Foreign
+    } else if machine.offline_for.is_some() {
+        Finding::Down
+    } else {
+        Finding::Unseen
+    }
 }
 
 /// Returns the failure of the boot that is under way. A state keeps older ones until the machine runs.
-fn failure(machine: &MachineFacts) -> Option<(&str, &str)> {
-    let (step, error) = machine.failure.split_once(": ").filter(|(step, _)| *step != "rollout")?;
-    let is_current = match (BootStage::named(step), stage(machine)) {
-        (Some(failed), stage) => failed == stage && !is_busy(machine),
-        (None, BootStage::FirstStage) => matches!(machine.last.as_str(), last::REPORT | ""),
-        (None, stage) => stage == BootStage::Node,
+fn failure(machine: &MachineFacts, stage: BootStage) -> Option<&Failure> {
+    let failure = machine.failure.as_ref()?;
+    let is_current = match failure.kind {
+        FailureKind::Broken | FailureKind::Refused => failure.stage() == Some(stage),
+        FailureKind::Phase if stage == BootStage::FirstStage => {
+            matches!(machine.last, Some(LastStep::Report) | None)
+        }
+        FailureKind::Phase => stage == BootStage::Node,
+        FailureKind::Busy | FailureKind::Admission(_) | FailureKind::Rollout => false,
     };
-    is_current.then_some((step, error))
+    is_current.then_some(failure)
 }
 
 /// Whether the last node that the machine asked for a file was busy with other machines.
 fn is_busy(machine: &MachineFacts) -> bool {
-    machine
-        .failure
-        .strip_prefix(machine.stage.as_str())
-        .is_some_and(|rest| rest.starts_with(": refused: 503"))
+    machine.failure.as_ref().is_some_and(|it| it.kind == FailureKind::Busy && it.stage() == machine.stage)
 }
 
-fn boot(machine: &MachineFacts) -> Finding<'_> {
+fn boot(machine: &MachineFacts, stage: BootStage) -> Finding<'_> {
     if machine.lacks_arch {
         return Finding::OtherArch;
     }
-    if let Some((step, error)) = failure(machine) {
-        return Finding::Failed { step, error };
+    if let Some(failure) = failure(machine, stage) {
+        return Finding::Failed(failure);
     }
-    if stage(machine) == BootStage::Foreign {
+    if stage == BootStage::Foreign {
         return Finding::Foreign;
     }
-    let (gap, age) = (gap(machine), machine.age.unwrap_or(0));
+    let gap = gap(machine, stage);
+    let age = machine.age.unwrap_or(0);
     let is_silent = match gap {
         Gap::Root => !machine.online && machine.offline_for.unwrap_or(age).min(age) >= GRACE,
         _ if is_busy(machine) => age >= TOO_LONG,
@@ -255,16 +256,18 @@ fn boot(machine: &MachineFacts) -> Finding<'_> {
     let pace = match (is_silent, is_looping) {
         (true, _) => Pace::Silent,
         (false, true) => Pace::Looping,
+        // Between two of its runs it stays named, so that an alert does not end with each reboot.
+        (false, false) if machine.frequent_reboots > 0 => return Finding::Rebooting,
         (false, false) => Pace::Advancing,
     };
     Finding::Booting(gap, pace)
 }
 
-fn gap(machine: &MachineFacts) -> Gap {
-    match (stage(machine), machine.last.as_str()) {
-        (BootStage::Dhcp, last::POOL_FULL | last::NAK | last::DECLINE) => Gap::Address,
-        (BootStage::Dhcp, last::OFFER) => Gap::Request,
-        (BootStage::Dhcp, last::PROXY_OFFER) => Gap::Proxy,
+fn gap(machine: &MachineFacts, stage: BootStage) -> Gap {
+    match (stage, machine.last) {
+        (BootStage::Dhcp, Some(LastStep::PoolFull | LastStep::Nak | LastStep::Decline)) => Gap::Address,
+        (BootStage::Dhcp, Some(LastStep::Offer)) => Gap::Request,
+        (BootStage::Dhcp, Some(LastStep::ProxyOffer)) => Gap::Proxy,
         (BootStage::Dhcp, _) if !machine.class.ends_with("-ipxe") => Gap::Loader,
         (BootStage::Dhcp | BootStage::Loader, _) => Gap::Script,
         (BootStage::Kernel, _) if is_busy(machine) => Gap::Kernel,
@@ -272,7 +275,7 @@ fn gap(machine: &MachineFacts) -> Gap {
         (BootStage::FirstStage, _) if is_busy(machine) => Gap::FirstStageFile,
         (BootStage::Kernel, _) if machine.has_signed_file() => Gap::FirstStage,
         (BootStage::Kernel, _) => Gap::FirstStageFile,
-        (BootStage::FirstStage, last::REPORT) => Gap::Node,
+        (BootStage::FirstStage, Some(LastStep::Report)) => Gap::Node,
         (BootStage::FirstStage, _) => Gap::FirstStage,
         (BootStage::Node | BootStage::Running | BootStage::Foreign, _) => Gap::Root,
     }
@@ -300,19 +303,27 @@ impl<'a> Finding<'a> {
             Self::Booting(_, Pace::Advancing) => State::Booting,
             Self::Booting(Gap::Address, _) | Self::Booting(_, Pace::Looping) => State::Failed,
             Self::Booting(_, Pace::Silent) => State::Silent,
-            Self::OtherArch | Self::Failed { .. } | Self::RootMissing | Self::StuckInRollout(..) => {
-                State::Failed
-            }
+            Self::OtherArch
+            | Self::Failed(_)
+            | Self::Rebooting
+            | Self::RootMissing
+            | Self::StuckInRollout(..) => State::Failed,
             Self::Upgrading(_) => State::Upgrading,
         }
+    }
+
+    /// Whether all that is known about its beginning is that the machine's last report came after it.
+    pub(super) fn has_no_beginning(&self) -> bool {
+        matches!(self, Self::Running { .. } | Self::Misconfigured | Self::Operator)
     }
 
     /// Returns for how long this has been so; `None` if that is not known.
     pub(super) fn seconds(&self, machine: &MachineFacts) -> Option<u64> {
         match self {
+            _ if self.has_no_beginning() => None,
             Self::Down => machine.offline_for,
             Self::Marked(_) => machine.marked_for,
-            Self::Unreachable { .. } | Self::Sick { .. } | Self::FewHolders => None,
+            Self::Unreachable { .. } | Self::Sick { .. } | Self::FewHolders | Self::Rebooting => None,
             Self::Waiting { .. } if machine.has_run_since_revoked() => machine.offline_for,
             Self::Booting(Gap::Root, Pace::Silent) => {
                 machine.offline_for.into_iter().chain(machine.age).min()
@@ -330,7 +341,7 @@ impl<'a> Finding<'a> {
             Self::Running { .. } | Self::Foreign | Self::Unseen if !machine.next_boot.is_empty() => {
                 return format!("next boot: {}", machine.next_boot);
             }
-            Self::Foreign if machine.stage.is_empty() => {
+            Self::Foreign if machine.stage.is_none() => {
                 return format!("assigned {}, no boot seen in three days", machine.foreign_image);
             }
             Self::Running { .. } if machine.is_marked(Kind::Off) => "marked as off",
@@ -340,6 +351,7 @@ impl<'a> Finding<'a> {
             Self::Running { .. } if !machine.key_problem.is_empty() => "cannot keep its key",
             Self::Operator | Self::Unseen | Self::Foreign | Self::Running { .. } => "",
             Self::Down => "went down",
+            Self::Rebooting => "rebooted again and again",
             Self::OtherArch => "found no image to boot",
             Self::RootMissing => "waited for a part of the root that no node sends",
             Self::FewHolders => "had fewer than two nodes to read the root from",
@@ -362,8 +374,9 @@ impl<'a> Finding<'a> {
             Self::Booting(gap, Pace::Advancing) => gap.awaited(),
             Self::Booting(gap, Pace::Silent) => gap.missed(machine),
             Self::Booting(_, Pace::Looping) => "started to boot again and again",
-            Self::Failed { step, .. } => {
-                return match BootStage::named(step) {
+            Self::Failed(failure) => {
+                let step = &failure.step;
+                return match failure.stage() {
                     Some(BootStage::Dhcp) => "got no answer to DHCP".to_owned(),
                     Some(BootStage::Foreign) => format!("could not start {}", machine.image),
                     Some(_) => format!("could not load the {}", step.replace('-', " ")),
@@ -384,16 +397,21 @@ impl<'a> Finding<'a> {
     }
 
     /// Returns the error in the machine's own words.
-    pub(super) fn detail(&self, machine: &'a MachineFacts) -> &'a str {
+    pub(super) fn detail(&self, machine: &MachineFacts) -> String {
         match *self {
-            Self::Failed { error: detail, .. } | Self::Unreachable { detail, .. } => detail,
-            Self::Sick { symptom, .. } => &symptom.detail,
-            Self::OtherArch => &machine.no_release,
-            Self::Waiting { .. } => waiting_reason(&machine.failure).unwrap_or_default(),
-            Self::Running { .. } if machine.config_problem.is_empty() => &machine.key_problem,
-            Self::Misconfigured | Self::Running { .. } => &machine.config_problem,
-            Self::Upgrading(step) | Self::StuckInRollout(_, step) => &step.why,
-            _ => "",
+            Self::Failed(failure) => failure.reason.clone(),
+            Self::Unreachable { detail, .. } => detail.to_owned(),
+            Self::Sick { symptom, .. } => symptom.detail.clone(),
+            Self::Rebooting => format!("{} reboots in a row", machine.frequent_reboots),
+            Self::OtherArch => machine.no_release.clone(),
+            Self::Waiting { .. } => match &machine.failure {
+                Some(failure) if failure.admission().is_some() => failure.reason.clone(),
+                _ => String::new(),
+            },
+            Self::Running { .. } if machine.config == ConfigProgress::Done => machine.key_problem.clone(),
+            Self::Misconfigured | Self::Running { .. } => machine.config.text(),
+            Self::Upgrading(step) | Self::StuckInRollout(_, step) => step.why.clone(),
+            _ => String::new(),
         }
     }
 }

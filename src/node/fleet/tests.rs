@@ -6,12 +6,13 @@ use rollout::{Action, Rollout, State as Step};
 
 use super::downloads::Downloads;
 use super::explain::explain;
-use super::facts::{DhcpFacts, Lazy};
+use super::facts::{BootStage, ConfigProgress, DhcpFacts, Failure, FailureKind, LastStep, Lazy};
 use super::facts::{FaultKind, Obstacle, Symptom};
 use super::feed::Feed;
 use super::overview::Overview;
 use super::rollouts::RolloutState;
 use super::*;
+use crate::peers::machine_states::before_0_3::failure_kind;
 
 fn running(number: usize) -> MachineFacts {
     MachineFacts {
@@ -23,16 +24,25 @@ fn running(number: usize) -> MachineFacts {
         version: "12".into(),
         online: true,
         age: Some(1000),
-        stage: "running".into(),
+        stage: Some(BootStage::Running),
         configured: 3,
         ..MachineFacts::default()
     }
 }
 
-/// Returns a machine whose boot has made no step for five minutes.
+/// Returns a machine whose boot has made no step for five minutes, in the words of a released node.
 fn at(stage: &str, class: &str, last: &str, failure: &str) -> MachineFacts {
-    let [stage, class, last, failure] = [stage, class, last, failure].map(str::to_owned);
-    MachineFacts { stage, class, last, failure, online: false, age: Some(300), ..running(1) }
+    let failure =
+        failure.split_once(": ").map(|(step, why)| Failure::new(failure_kind(step, why), step, why));
+    MachineFacts {
+        stage: BootStage::named(stage),
+        class: class.into(),
+        last: LastStep::named(last),
+        failure,
+        online: false,
+        age: Some(300),
+        ..running(1)
+    }
 }
 
 fn facts(machines: impl IntoIterator<Item = MachineFacts>) -> Facts {
@@ -59,6 +69,14 @@ fn each_gap_of_a_boot_has_its_state_and_its_likeliest_cause() {
             "root",
             "whole image",
         ),
+        (MachineFacts { frequent_reboots: 3, ..running(1) }, Failed, "reboots", "panics"),
+        (
+            MachineFacts { frequent_reboots: 3, age: Some(5), ..at("kernel", "", "", "") },
+            Failed,
+            "reboots",
+            "panics",
+        ),
+        (MachineFacts { frequent_reboots: 3, online: false, ..running(1) }, Down, "discover", "It is off"),
         (MachineFacts { lacks_holders: true, ..running(1) }, Misconfigured, "holders", "root-cache"),
         (at("dhcp", "bios-pxe", "offer", "dhcp: no subnet"), Failed, "offer", "relay"),
         (at("dhcp", "bios-pxe", "pool-full", ""), Failed, "offer", "pool"),
@@ -94,7 +112,7 @@ fn each_gap_of_a_boot_has_its_state_and_its_likeliest_cause() {
         (at("first-stage", "", "report", "later: new"), Failed, "phase:later", "does not know"),
         (at("first-stage", "", "report", waits), Waiting, "admission", "private fabric"),
         (
-            at("waiting", "", "report", "waiting: it was revoked, its id is 3f"),
+            at("first-stage", "", "report", "waiting: it was revoked, its id is 3f"),
             Waiting,
             "admission",
             "revoked",
@@ -116,7 +134,7 @@ fn each_gap_of_a_boot_has_its_state_and_its_likeliest_cause() {
             "again",
         ),
         (
-            MachineFacts { config_problem: "a failed".into(), ..running(1) },
+            MachineFacts { config: ConfigProgress::Failed("a failed".into()), ..running(1) },
             Misconfigured,
             "configuration",
             "entry",
@@ -134,7 +152,8 @@ fn a_mark_explains_only_what_it_says() {
     use operator::marks::{Kind, Mark};
     let down = MachineFacts { online: false, ..running(1) };
     let failed = at("first-stage", "", "report", "memory: too little");
-    let misconfigured = MachineFacts { config_problem: "a.service failed".into(), ..running(1) };
+    let misconfigured =
+        MachineFacts { config: ConfigProgress::Failed("a.service failed".into()), ..running(1) };
     for (machine, kind, seconds, state, text) in [
         (&down, Kind::Off, 9000, State::Off, "off for 2 h: a fan"),
         (&running(1), Kind::Off, 5, State::Running, "marked as off"),
@@ -161,7 +180,7 @@ fn a_mark_explains_only_what_it_says() {
 #[test]
 fn a_healthy_machine_needs_nobody() {
     let takes_over = MachineFacts { online: false, age: Some(20), offline_for: Some(1), ..running(1) };
-    let applies = MachineFacts { config_problem: "waiting for mount /home".into(), ..running(1) };
+    let applies = MachineFacts { config: ConfigProgress::Waits("mount /home".into()), ..running(1) };
     for machine in [running(1), takes_over, applies, MachineFacts { needs_reboot: true, ..running(1) }] {
         let explained = explain(&facts([machine]), "52-54-00-00-00-01").unwrap();
         assert_eq!((explained.machine.state, explained.causes.len()), (State::Running, 0), "{explained:?}");
@@ -172,7 +191,7 @@ fn a_healthy_machine_needs_nobody() {
 
 #[test]
 fn the_age_of_a_report_is_not_shown_as_the_time_that_a_machine_has_run() {
-    let misconfigured = MachineFacts { config_problem: "a unit failed".into(), ..running(1) };
+    let misconfigured = MachineFacts { config: ConfigProgress::Failed("a unit failed".into()), ..running(1) };
     for (machine, state) in [(running(1), "running"), (misconfigured, "misconfigured")] {
         let facts = facts([machine]);
         let explained = explain(&facts, "n01").unwrap();
@@ -180,6 +199,32 @@ fn the_age_of_a_report_is_not_shown_as_the_time_that_a_machine_has_run() {
             assert!(lines[0].contains(state) && !lines[0].contains(" for "), "{lines:?}");
         }
     }
+}
+
+#[test]
+fn a_machine_shows_when_it_booted_as_long_as_it_is_up() {
+    let line = |machine| {
+        let facts = facts([MachineFacts { uptime: Some(7200), ..machine }]);
+        text::table(&[&machines(&facts)[0]], facts.now).remove(0)
+    };
+    assert!(line(running(1)).ends_with("running, booted 2 h ago"));
+    assert!(!line(MachineFacts { online: false, ..running(1) }).contains("booted"));
+}
+
+#[test]
+fn explain_does_not_suggest_to_reboot_the_last_holder_of_an_image() {
+    let reboots = |has_last_copy| {
+        let facts = facts([MachineFacts { behind: true, has_last_copy, ..running(1) }]);
+        explain(&facts, "n01").unwrap().commands.iter().any(|it| it.line.ends_with("systemctl reboot"))
+    };
+    assert!(reboots(false) && !reboots(true));
+}
+
+#[test]
+fn the_start_of_a_foreign_image_is_an_event_with_a_text() {
+    let mut feed = Feed::new(7);
+    feed.update(facts([at("foreign", "", "file", "")]));
+    assert_eq!(feed.changes(None).events[0].text, "started a foreign image");
 }
 
 #[test]
@@ -288,8 +333,8 @@ needs a person (3)
 #[test]
 fn the_overview_stays_small_however_many_machines_fail_in_their_own_way() {
     let machine = |number: usize| MachineFacts {
-        stage: if number.is_multiple_of(2) { "node" } else { "running" }.into(),
-        failure: format!("phase{}: {}", number % 500, "x".repeat(150)),
+        stage: Some(if number.is_multiple_of(2) { BootStage::Node } else { BootStage::Running }),
+        failure: Some(Failure::new(FailureKind::Phase, &format!("phase{}", number % 500), &"x".repeat(150))),
         rack: format!("r{}", number / 40),
         percent: 100,
         sources: (1..=8).map(|step| (running((number * step * 37) % 4000).address.unwrap(), 12)).collect(),
@@ -436,7 +481,7 @@ fn every_fault_needs_a_person_on_a_machine_and_on_an_operators_computer() {
 
 #[test]
 fn only_a_fault_that_harms_boots_comes_before_an_error_of_the_configuration() {
-    let broken = MachineFacts { config_problem: "no such user".into(), ..running(1) };
+    let broken = MachineFacts { config: ConfigProgress::Failed("no such user".into()), ..running(1) };
     for (kind, gap) in [(FaultKind::StoreFull, "store-full"), (FaultKind::Repaired, "configuration")] {
         let explained = explain(&facts([with_fault(kind, broken.clone())]), "n01").unwrap();
         assert_eq!(explained.gap, gap);
@@ -454,7 +499,7 @@ fn the_guide_names_every_state_and_every_field() {
             behind: true,
             ..at("node", "", "", "root: x")
         },
-        running(2),
+        MachineFacts { uptime: Some(9), ..running(2) },
     ]);
     facts.rollouts = vec![rollout(&[Step::Staged])];
     let mut feed = Feed::new(7);

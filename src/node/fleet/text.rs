@@ -22,15 +22,13 @@ fn age(since: Time, now: Time) -> String {
     human_seconds(now.saturating_sub(since).try_into().unwrap_or(0))
 }
 
-/// Returns the machine's state, for how long it has been in it, and its note.
+/// Returns the machine's state, for how long it has been in it and has run, and its note.
 fn situation(machine: &Machine, now: Time) -> String {
-    let Machine { state, since, note, .. } = machine;
-    // For these, `since` is the time of the latest report. As a duration it would look like a reboot.
-    let is_reported = matches!(state, State::Running | State::Misconfigured | State::Operator);
-    let since = since.filter(|_| !is_reported);
-    let time = since.map_or(String::new(), |since| format!(" for {}", age(since, now)));
+    let Machine { state, began, booted, note, .. } = machine;
+    let time = began.map_or(String::new(), |began| format!(" for {}", age(began, now)));
+    let uptime = booted.map_or(String::new(), |booted| format!(", booted {} ago", age(booted, now)));
     let note = if note.is_empty() { String::new() } else { format!(": {note}") };
-    format!("{}{time}{note}", state.name())
+    format!("{}{time}{uptime}{note}", state.name())
 }
 
 /// Returns the `sentence`, equal machines as ranges, what needs a person, and the rollouts.

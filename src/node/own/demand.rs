@@ -14,8 +14,8 @@ pub(super) fn waiting<'a>(states: impl IntoIterator<Item = &'a KnownState>) -> u
 }
 
 fn awaits_kernel(known: &KnownState) -> bool {
-    let stage = BootStage::named(&known.state.stage);
-    matches!(stage, Some(BootStage::Dhcp | BootStage::Loader | BootStage::Script)) && known.age < STILL_WAITS
+    matches!(known.state.stage, BootStage::Dhcp | BootStage::Loader | BootStage::Script)
+        && known.age < STILL_WAITS
 }
 
 #[cfg(test)]
@@ -27,7 +27,7 @@ mod tests {
 
     fn machines(count: usize, stage: BootStage, age: Duration) -> Vec<KnownState> {
         let mut state = MachineState::default();
-        state.stage = stage.name().into();
+        state.stage = stage;
         vec![KnownState { state, age, author: NodeId(Hash::of(b"n")) }; count]
     }
 

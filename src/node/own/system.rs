@@ -35,11 +35,9 @@ use self::footprint::Footprint;
 pub(super) use self::modules::RECORD as LOADED_MODULES;
 use super::init;
 use super::network::NetworkClient;
-use crate::subjects::{ActiveSettings, Configured, Options, Phase, Reader, Shared, Writer};
+use crate::subjects::{ActiveSettings, ConfigProgress, Configured, Options, Phase, Reader, Shared, Writer};
 use crate::supervisor::{OnFailure, Stops, Task, spawn_change};
 
-/// Begins a machine's problem if nothing has failed, and a step has not ended yet.
-pub const WAITING: &str = "waiting for ";
 /// The units that can get an address by DHCP.
 const NETWORKD: &str = "systemd-networkd.service";
 const NETWORK_MANAGER: &str = "NetworkManager.service";
@@ -59,13 +57,15 @@ const REBOOT_TEXT: &str =
     "*** System restart required: the configuration starts this machine differently ***\n";
 
 /// Sums up the state of a machine: the first of the `problems`, else what it is `waiting` for.
-fn summary(problems: &[String], waiting: &[String]) -> String {
+fn summary(problems: &[String], waiting: &[String]) -> ConfigProgress {
     match (problems, waiting) {
-        ([], []) => String::new(),
-        ([], [only]) => format!("{WAITING}{only}"),
-        ([], [first, more @ ..]) => format!("{WAITING}{first}, and {} more", more.len()),
-        ([only], _) => only.clone(),
-        ([first, ..], _) => format!("{} problems, the first: {first}", problems.len()),
+        ([], []) => ConfigProgress::Done,
+        ([], [only]) => ConfigProgress::Waits(only.clone()),
+        ([], [first, more @ ..]) => ConfigProgress::Waits(format!("{first}, and {} more", more.len())),
+        ([only], _) => ConfigProgress::Failed(only.clone()),
+        ([first, ..], _) => {
+            ConfigProgress::Failed(format!("{} problems, the first: {first}", problems.len()))
+        }
     }
 }
 
@@ -155,8 +155,9 @@ impl OwnSystem {
             (0, Applied { problems: vec![format!("{error:#}")], ..Applied::default() })
         });
         problems.splice(0..0, self.network_problems.get());
-        let (problem, needs_reboot) = (summary(&problems, &["init".to_owned()]), false);
-        self.configured.set(Configured { generation, problem, needs_reboot });
+        let progress = summary(&problems, &["init".to_owned()]);
+        let needs_reboot = false;
+        self.configured.set(Configured { generation, progress, needs_reboot });
         self.events.emit(Event::Configured { generation, changed: changed.len(), problems, needs_reboot });
     }
 
@@ -207,7 +208,7 @@ impl OwnSystem {
             packages.add_progress(&mut problems, &mut waiting);
             self.configured.set(Configured {
                 generation,
-                problem: summary(&problems, &waiting),
+                progress: summary(&problems, &waiting),
                 needs_reboot,
             });
             tokio::select! {
@@ -352,6 +353,7 @@ mod tests {
     fn a_problem_comes_before_what_the_machine_waits_for() {
         let [a, b] = ["a", "b"].map(str::to_owned);
         let (one, two) = ([a.clone()], [a, b]);
+        let summary = |problems, waiting| summary(problems, waiting).text();
         assert_eq!(summary(&[], &[]), "");
         assert_eq!([summary(&[], &one), summary(&[], &two)], ["waiting for a", "waiting for a, and 1 more"]);
         assert_eq!([summary(&one, &two), summary(&two, &[])], ["a", "2 problems, the first: a"]);

@@ -65,10 +65,10 @@ impl Downloaders {
 /// Whether a machine may still download something of the release in its state. `is_online` is about its node.
 fn still_downloads(known: &KnownState, is_online: bool) -> bool {
     let state = &known.state;
-    match BootStage::named(&state.stage) {
-        Some(BootStage::Foreign) => known.age < INSTALLATION,
-        Some(BootStage::Running) => is_online && (state.lazy.is_arriving || state.lazy.is_cached),
-        Some(BootStage::Node) => is_online,
+    match state.stage {
+        BootStage::Foreign => known.age < INSTALLATION,
+        BootStage::Running => is_online && (state.lazy.is_arriving || state.lazy.is_cached),
+        BootStage::Node => is_online,
         _ => known.age < BOOT,
     }
 }
@@ -82,7 +82,7 @@ mod tests {
 
     fn known(stage: BootStage, minutes: u64, lazy: Lazy) -> KnownState {
         let mut state = MachineState::default();
-        state.stage = stage.name().to_owned();
+        state.stage = stage;
         state.lazy = lazy;
         KnownState { state, age: Duration::from_secs(60 * minutes), author: NodeId(Hash::of(b"node")) }
     }

@@ -10,10 +10,13 @@ use std::time::{Duration, Instant};
 
 use fabric::id::ObjectId;
 use model::event::{self, Event, REPORT};
-use model::identity::{self, WAITING, waiting_reason};
+use model::identity::admission::Request;
+use model::identity::{self, WAITING};
 
 use super::route::{Foreign, Route};
-use crate::subjects::boots::{Boot, BootProgress, BootStage, Boots, last};
+use super::services::{BUSY, REFUSED};
+use crate::subjects::boots::{Boot, BootProgress, BootStage, Boots, LastStep};
+use crate::subjects::failure::{Failure, FailureKind};
 
 /// Maximum number of machines to track; the least recently active one is evicted.
 const MAX_BOOTS: usize = 1024;
@@ -23,8 +26,6 @@ pub(crate) const ELSEWHERE: &str = "elsewhere";
 pub(crate) const PLAIN: &str = "plain";
 /// The step for a file that belongs to no boot stage.
 const FILE: &str = "file";
-/// The beginning of the status of a request that found no free download slot.
-const BUSY: &str = "refused: 503 ";
 /// Longest name of a phase and longest error, in characters, that a machine can report.
 const LONGEST_PHASE: usize = 32;
 const LONGEST_ERROR: usize = 400;
@@ -44,8 +45,10 @@ pub(super) fn record(Boots(boots): &mut Boots, event: &Event, now: Instant) -> O
             // Firmware that gives up may release its address, or start another system. That hides no earlier step.
             if let Some(last) = dhcp_step(stage, boot.address.is_some()).filter(|_| class != PLAIN) {
                 let reason = reason.as_deref().filter(|_| stage == "unanswered");
-                reach(&mut boot.progress, BootStage::Dhcp, reason.map(|why| (BootStage::Dhcp.name(), why)));
-                boot.progress.last = last;
+                let failure =
+                    reason.map(|why| Failure::new(FailureKind::Broken, BootStage::Dhcp.name(), why));
+                reach(&mut boot.progress, BootStage::Dhcp, failure);
+                boot.progress.last = Some(last);
             }
             boot.progress.address = boot.address;
             None
@@ -83,7 +86,7 @@ pub(super) fn record(Boots(boots): &mut Boots, event: &Event, now: Instant) -> O
                 if is_new {
                     boot.step = BootStage::Node.name().into();
                     reach(&mut boot.progress, BootStage::Node, None);
-                    boot.progress.last = "";
+                    boot.progress.last = None;
                 }
                 (0, 0)
             });
@@ -94,21 +97,21 @@ pub(super) fn record(Boots(boots): &mut Boots, event: &Event, now: Instant) -> O
 }
 
 /// Returns what a DHCP event with this `stage` says about a boot; `None` if it is no step of one.
-fn dhcp_step(stage: &str, has_address: bool) -> Option<&'static str> {
+fn dhcp_step(stage: &str, has_address: bool) -> Option<LastStep> {
     Some(match stage {
-        "discover" | "offer" | "unanswered" => last::OFFER,
-        "proxy-offer" | "proxy-ack" if !has_address => last::PROXY_OFFER,
-        "request" | "ack" | "proxy-offer" | "proxy-ack" => last::ACK,
-        "nak" => last::NAK,
-        "decline" => last::DECLINE,
-        "pool-full" => last::POOL_FULL,
+        "discover" | "offer" | "unanswered" => LastStep::Offer,
+        "proxy-offer" | "proxy-ack" if !has_address => LastStep::ProxyOffer,
+        "request" | "ack" | "proxy-offer" | "proxy-ack" => LastStep::Ack,
+        "nak" => LastStep::Nak,
+        "decline" => LastStep::Decline,
+        "pool-full" => LastStep::PoolFull,
         _ => return None,
     })
 }
 
 /// Whether a machine has its address from another DHCP server, and has not used it here yet.
 pub(super) fn lacks_an_address(Boots(boots): &Boots) -> bool {
-    boots.values().any(|boot| boot.progress.last == last::PROXY_OFFER)
+    boots.values().any(|boot| boot.progress.last == Some(LastStep::ProxyOffer))
 }
 
 /// Gives `address` to the machine that has it according to the kernel's `neighbours`: the text of `/proc/net/arp`.
@@ -188,10 +191,10 @@ fn loaded(boot: &mut Boot, name: &str, status: &str) {
     if stage == Some(BootStage::Kernel) && status.starts_with(BUSY) {
         // In a crowd most requests end like this. The machine still runs its script.
         reach(&mut boot.progress, BootStage::Script, None);
-        boot.progress.last = last::FILE;
+        boot.progress.last = Some(LastStep::File);
     } else if let Some(stage) = stage {
-        reach(&mut boot.progress, stage, failed.then_some((shown, status)));
-        boot.progress.last = last::FILE;
+        reach(&mut boot.progress, stage, transfer_failure(stage, status));
+        boot.progress.last = Some(LastStep::File);
         boot.progress.release = release_of(name).or(boot.progress.release);
     }
 }
@@ -200,33 +203,55 @@ fn has_failed(status: &str) -> bool {
     !matches!(status, "200" | "206" | "304" | "done" | "probe")
 }
 
+/// Returns the failure of a transfer for `stage` that ended with `status`.
+fn transfer_failure(stage: BootStage, status: &str) -> Option<Failure> {
+    if !has_failed(status) {
+        return None;
+    }
+    let kind = if status.starts_with(BUSY) {
+        FailureKind::Busy
+    } else if status.starts_with(REFUSED) {
+        FailureKind::Refused
+    } else {
+        FailureKind::Broken
+    };
+    Some(Failure::new(kind, stage.name(), status))
+}
+
 /// Records a request about a foreign `release`. Files that the system itself fetches, or misses, change nothing.
 fn loaded_foreign(boot: &mut Boot, release: ObjectId, request: Foreign<'_>, status: &str) {
-    let (stage, why) = match (request, has_failed(status)) {
+    let (stage, failure) = match (request, has_failed(status)) {
         (Foreign::Started, false) => (BootStage::Foreign, None),
-        (Foreign::Failed(failure), _) => (BootStage::Foreign, Some(failure.text())),
+        (Foreign::Failed(failure), _) => {
+            let failure = Failure::new(FailureKind::Broken, BootStage::Foreign.name(), failure.text());
+            (BootStage::Foreign, Some(failure))
+        }
         (Foreign::File(_), true) if boot.progress.stage == BootStage::Script => {
-            (BootStage::Kernel, Some(status))
+            (BootStage::Kernel, transfer_failure(BootStage::Kernel, status))
         }
         _ => return FILE.clone_into(&mut boot.step),
     };
-    let failure = why.map(|why| format!("{}: {why}", stage.name()));
-    boot.step = failure.clone().unwrap_or_else(|| stage.name().to_owned());
+    boot.step = failure.as_ref().map_or_else(|| stage.name().to_owned(), Failure::to_string);
     boot.has_kernel = true;
     let progress = &mut boot.progress;
-    (progress.stage, progress.last, progress.is_firmware) = (stage, last::FILE, false);
-    (progress.failure, progress.release) = (Some(failure.unwrap_or_default()), Some(release));
+    progress.stage = stage;
+    progress.last = Some(LastStep::File);
+    progress.is_firmware = false;
+    progress.failure = failure;
+    progress.ends_failures = true;
+    progress.release = Some(release);
 }
 
 /// Records that a machine has reached `stage`, and its `failure` if any. An earlier failure is cleared once the
 /// machine passes the stage that failed.
-fn reach(progress: &mut BootProgress, stage: BootStage, failure: Option<(&str, &str)>) {
+fn reach(progress: &mut BootProgress, stage: BootStage, failure: Option<Failure>) {
     progress.stage = stage;
-    let had_failed = progress.failure.as_ref().is_some_and(|failure| failure.starts_with(stage.name()));
-    if let Some((at, why)) = failure {
-        progress.failure = Some(format!("{at}: {why}"));
+    let had_failed = progress.failure.as_ref().is_some_and(|failure| failure.stage() == Some(stage));
+    if failure.is_some() {
+        progress.failure = failure;
     } else if stage == BootStage::Node || had_failed {
-        progress.failure = Some(String::new());
+        progress.failure = None;
+        progress.ends_failures = true;
     }
 }
 
@@ -264,21 +289,24 @@ fn reported(
     let (phase, error) = report.split_once('/')?;
     let phase: String = phase.chars().take(LONGEST_PHASE).collect();
     let error: String = error.chars().take(LONGEST_ERROR).collect();
-    let waits = !error.is_empty() && waiting_reason(&format!("{phase}: {error}")).is_some();
+    let kind = Request::read(&phase, &error).map_or(FailureKind::Phase, FailureKind::Admission);
+    let waits = kind != FailureKind::Phase;
+    let failure = (!error.is_empty()).then(|| Failure::new(kind, &phase, &error));
     let progress = step(boots, address, now, |boot| {
-        let failed = (!error.is_empty()).then_some((phase.as_str(), error.as_str()));
-        let stage =
-            if phase == "hand-over" && failed.is_none() { BootStage::Running } else { BootStage::FirstStage };
-        boot.step = match failed {
+        let stage = if phase == "hand-over" && failure.is_none() {
+            BootStage::Running
+        } else {
+            BootStage::FirstStage
+        };
+        boot.step = match failure {
             Some(_) if waits => WAITING.to_owned(),
             Some(_) => format!("{phase} failed: {error}"),
             None => stage.name().to_owned(),
         };
-        reach(&mut boot.progress, stage, failed);
-        boot.progress.last = last::REPORT;
-        if failed.is_none() {
-            boot.progress.failure = Some(String::new());
-        }
+        boot.progress.stage = stage;
+        boot.progress.last = Some(LastStep::Report);
+        boot.progress.failure = failure;
+        boot.progress.ends_failures = true;
         (0, 0)
     })?;
     match progress {
@@ -340,6 +368,23 @@ mod tests {
         record(&mut boots, &file(30, "boot/ab/kernel", 0, "refused: 503 Service Unavailable: …"), now);
         let BootProgress { stage, failure, .. } = &boots.0[MAC].progress;
         assert_eq!((*stage, failure), (BootStage::Script, &None));
+    }
+
+    #[test]
+    fn each_failure_gets_its_kind() {
+        let revoked = FailureKind::Admission(Request { id: "3f".into(), is_revoked: true });
+        for (name, status, kind) in [
+            ("boot/ab/first-stage", "refused: 503 Service Unavailable", FailureKind::Busy),
+            ("boot/ab/kernel", "refused: 404 Not Found", FailureKind::Refused),
+            ("snponly.efi", "timeout", FailureKind::Broken),
+            ("report/release/its key was revoked", "200", FailureKind::Phase),
+            ("report/waiting/its membership was revoked, its id is 3f", "200", revoked),
+        ] {
+            let mut boots = Boots::default();
+            record(&mut boots, &dhcp(MAC, "bios-ipxe", "ack", 30), Instant::now());
+            record(&mut boots, &file(30, name, 0, status), Instant::now());
+            assert_eq!(boots.0[MAC].progress.failure.as_ref().unwrap().kind, kind, "{name}");
+        }
     }
 
     #[test]
@@ -440,17 +485,20 @@ mod tests {
     fn the_last_step_of_the_firmware_is_kept() {
         let (mut boots, now) = (Boots::default(), Instant::now());
         for (event, stage, last) in [
-            (dhcp(MAC, "uefi-pxe-7", "offer", 30), BootStage::Dhcp, last::OFFER),
-            (dhcp(MAC, "uefi-pxe-7", "ack", 30), BootStage::Dhcp, last::ACK),
-            (file(30, "snponly.efi", 9, "done"), BootStage::Loader, last::FILE),
+            (dhcp(MAC, "uefi-pxe-7", "offer", 30), BootStage::Dhcp, LastStep::Offer),
+            (dhcp(MAC, "uefi-pxe-7", "ack", 30), BootStage::Dhcp, LastStep::Ack),
+            (file(30, "snponly.efi", 9, "done"), BootStage::Loader, LastStep::File),
             // The firmware has given up, and another system starts.
-            (dhcp(MAC, "plain", "ack", 30), BootStage::Loader, last::FILE),
-            (dhcp(MAC, "uefi-pxe-7", "release", 30), BootStage::Loader, last::FILE),
-            (file(30, "report/root/", 0, "200"), BootStage::FirstStage, last::REPORT),
+            (dhcp(MAC, "plain", "ack", 30), BootStage::Loader, LastStep::File),
+            (dhcp(MAC, "uefi-pxe-7", "release", 30), BootStage::Loader, LastStep::File),
+            (file(30, "report/root/", 0, "200"), BootStage::FirstStage, LastStep::Report),
         ] {
             record(&mut boots, &event, now);
             let progress = &boots.0[MAC].progress;
-            assert_eq!((progress.stage, progress.last, progress.class.as_str()), (stage, last, "uefi-pxe-7"));
+            assert_eq!(
+                (progress.stage, progress.last, progress.class.as_str()),
+                (stage, Some(last), "uefi-pxe-7")
+            );
         }
     }
 

@@ -20,6 +20,11 @@ use tokio_util::sync::CancellationToken;
 use super::route::{HARDWARE, SPEED_SAMPLE, SPEED_TEST};
 use super::sockets::{SocketRole, Sockets, bind_tftp};
 
+/// Begins the status of a request that the node has not served. Over HTTP, the status code follows.
+pub(super) const REFUSED: &str = "refused: ";
+/// Begins the status of a request that found no free download slot.
+pub(super) const BUSY: &str = "refused: 503 ";
+
 /// Bounds of an HTTP service.
 pub(crate) struct Bounds {
     /// Connections and downloads at once.
@@ -96,7 +101,7 @@ fn served(events: Events) -> EventSink {
             (Outcome::Complete, None) => "done".to_owned(),
             (Outcome::Probe, _) => "probe".to_owned(),
             (Outcome::ClientLeft(reason), _) => format!("client left: {reason}"),
-            (Outcome::Refused(reason), _) => format!("refused: {reason}"),
+            (Outcome::Refused(reason), _) => format!("{REFUSED}{reason}"),
             (Outcome::Failed(reason), _) => format!("failed: {reason}"),
         };
         events.emit(Event::FileServed {

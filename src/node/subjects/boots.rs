@@ -8,14 +8,19 @@ use fabric::id::ObjectId;
 use fabric::trust::Arch;
 use serde::{Deserialize, Serialize};
 
+use super::failure::Failure;
+
 /// A stage of a network boot.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum BootStage {
+pub enum BootStage {
     /// The machine has no boot file yet.
     #[default]
     Dhcp,
+    /// It loads its loader.
     Loader,
+    /// It loads the boot script.
     Script,
+    /// It loads its kernel.
     Kernel,
     /// It loads or runs its first stage.
     FirstStage,
@@ -27,24 +32,56 @@ pub(crate) enum BootStage {
     Foreign,
 }
 
-/// The last thing that happened within a stage. Nodes exchange these words: add, never rename.
-pub(crate) mod last {
+/// The last thing that happened within a stage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LastStep {
     /// A node offered an address.
-    pub(crate) const OFFER: &str = "offer";
+    Offer,
     /// A node named a boot file, and does not know the machine's address.
-    pub(crate) const PROXY_OFFER: &str = "proxy-offer";
+    ProxyOffer,
     /// The machine has an address.
-    pub(crate) const ACK: &str = "ack";
+    Ack,
     /// A node refused the address that the machine requested.
-    pub(crate) const NAK: &str = "nak";
+    Nak,
     /// The machine found its address in use.
-    pub(crate) const DECLINE: &str = "decline";
+    Decline,
     /// No address was free.
-    pub(crate) const POOL_FULL: &str = "pool-full";
+    PoolFull,
     /// The transfer of the stage's file has ended.
-    pub(crate) const FILE: &str = "file";
-    /// The first stage has spoken.
-    pub(crate) const REPORT: &str = "report";
+    File,
+    /// The first stage has sent a report.
+    Report,
+}
+
+impl LastStep {
+    /// Returns the step with this name.
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        let all = [
+            Self::Offer,
+            Self::ProxyOffer,
+            Self::Ack,
+            Self::Nak,
+            Self::Decline,
+            Self::PoolFull,
+            Self::File,
+            Self::Report,
+        ];
+        all.into_iter().find(|step| step.name() == name)
+    }
+
+    /// Returns the name in the states that nodes exchange: add, never rename.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Offer => "offer",
+            Self::ProxyOffer => "proxy-offer",
+            Self::Ack => "ack",
+            Self::Nak => "nak",
+            Self::Decline => "decline",
+            Self::PoolFull => "pool-full",
+            Self::File => "file",
+            Self::Report => "report",
+        }
+    }
 }
 
 impl BootStage {
@@ -98,14 +135,16 @@ pub(crate) struct Boot {
 pub(crate) struct BootProgress {
     pub(crate) address: Option<Ipv4Addr>,
     pub(crate) stage: BootStage,
-    /// One of [`last`]; empty if the stage says it all.
-    pub(crate) last: &'static str,
+    /// `None` if the stage says it all.
+    pub(crate) last: Option<LastStep>,
     /// The DHCP class of its firmware or loader; empty if another node has answered it.
     pub(crate) class: String,
     /// Its architecture, if a DHCP class has revealed it.
     pub(crate) arch: Option<Arch>,
-    /// Why it is stuck: `STAGE: REASON`; empty if it is not, `None` if nothing is known in this boot.
-    pub(crate) failure: Option<String>,
+    /// Why it is stuck.
+    pub(crate) failure: Option<Failure>,
+    /// Whether this boot has shown that earlier failures are over.
+    pub(crate) ends_failures: bool,
     /// The release that it loads.
     pub(crate) release: Option<ObjectId>,
     /// Whether its firmware has begun a boot, and has no kernel yet.

@@ -12,6 +12,7 @@ use fabric::swarm::{MemberInfo, Refusal};
 use fabric::trust::{Arch, Release, Settings};
 use linux::mac::Mac;
 use model::foreign::{self, Manifest};
+use model::identity::admission::{NOT_ADMITTED, REVOKED};
 use model::{arch, secure_boot};
 use rollout::{Knowledge, Progress, Reports, Rollout, Step};
 use serde::{Deserialize, Serialize};
@@ -127,10 +128,8 @@ pub(crate) struct NotAdmitted {
 impl NotAdmitted {
     fn message(self) -> String {
         match self.why {
-            Refusal::NotAdmitted => format!("this machine waits to be admitted, its id is {}", self.node),
-            Refusal::Withdrawn => {
-                format!("the membership of this machine was revoked, its id is {}", self.node)
-            }
+            Refusal::NotAdmitted => format!("{NOT_ADMITTED}, its id is {}", self.node),
+            Refusal::Withdrawn => format!("{REVOKED}, its id is {}", self.node),
         }
     }
 

@@ -85,10 +85,44 @@ pub(crate) struct Offer {
 pub(crate) struct Configured {
     /// Generation of the settings; 0 if none.
     pub(crate) generation: u64,
-    /// The first of the problems, else what the machine waits for; empty if it is done.
-    pub(crate) problem: String,
+    pub(crate) progress: ConfigProgress,
     /// Whether something waits for a reboot.
     pub(crate) needs_reboot: bool,
+}
+
+/// Whether a machine has applied its configuration.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum ConfigProgress {
+    /// It has nothing left to do.
+    #[default]
+    Done,
+    /// Nothing has failed, and it waits for this step.
+    Waits(String),
+    /// This is the first thing that has failed.
+    Failed(String),
+}
+
+impl ConfigProgress {
+    /// Begins the [text](Self::text) of a machine that waits. Released programs search for these words.
+    pub const WAITS: &str = "waiting for ";
+
+    /// Returns it as the status has it; empty if the machine is done.
+    pub fn text(&self) -> String {
+        match self {
+            Self::Done => String::new(),
+            Self::Waits(step) => format!("{}{step}", Self::WAITS),
+            Self::Failed(problem) => problem.clone(),
+        }
+    }
+
+    /// Reads a [text](Self::text), which is all that the status and the states of released nodes have.
+    pub fn read(text: &str) -> Self {
+        match text.strip_prefix(Self::WAITS) {
+            Some(step) => Self::Waits(step.to_owned()),
+            None if text.is_empty() => Self::Done,
+            None => Self::Failed(text.to_owned()),
+        }
+    }
 }
 
 /// This machine's progress in a rollout.

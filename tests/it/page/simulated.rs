@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use netlab::Host;
 use node::control::fleet::{LiveFleet, Observer};
 use node::control::page::local::LocalPage;
-use node::fleet::facts::{Facts, MachineFacts, Notice};
+use node::fleet::facts::{BootStage, ConfigProgress, Facts, LastStep, MachineFacts, Notice};
 use rollout::status::{RolloutMachine, RolloutStatus};
 use rollout::{Rollout, State as Step};
 use tokio::runtime::Runtime;
@@ -58,7 +58,8 @@ fn machine(number: usize, count: usize) -> MachineFacts {
         version: "12.4".into(),
         online: true,
         age: Some(90_000 + (number / rack_size % 4 * 60) as u64),
-        stage: "running".into(),
+        stage: Some(BootStage::Running),
+        uptime: Some(90_400),
         percent: 100,
         sources,
         configured: 7,
@@ -66,10 +67,12 @@ fn machine(number: usize, count: usize) -> MachineFacts {
     }
 }
 
-fn boots(machine: &mut MachineFacts, stage: &str, age: u64, percent: u8) {
-    (machine.stage, machine.class, machine.last) = (stage.into(), "bios-ipxe".into(), "file".into());
-    (machine.online, machine.age, machine.percent) = (stage == "node", Some(age), percent);
-    machine.sources.retain(|_| stage == "node");
+fn boots(machine: &mut MachineFacts, stage: BootStage, age: u64, percent: u8) {
+    machine.stage = Some(stage);
+    machine.class = "bios-ipxe".into();
+    machine.last = Some(LastStep::File);
+    (machine.online, machine.age, machine.percent) = (stage == BootStage::Node, Some(age), percent);
+    machine.sources.retain(|_| stage == BootStage::Node);
     machine
         .sources
         .iter_mut()
@@ -80,19 +83,21 @@ fn boots(machine: &mut MachineFacts, stage: &str, age: u64, percent: u8) {
 fn fabric(count: usize) -> Facts {
     let mut machines: Vec<_> = (1..=count).map(|number| machine(number, count)).collect();
     let mut rollouts = Vec::new();
-    boots(&mut machines[count - 1], "node", 9, 50);
+    boots(&mut machines[count - 1], BootStage::Node, 9, 50);
     if count >= 64 {
         let at = |place: usize| place * count / 64;
-        for (place, stage, age) in [(39, "first-stage", 310), (61, "kernel", 4), (62, "first-stage", 21)] {
+        for (place, stage, age) in
+            [(39, BootStage::FirstStage, 310), (61, BootStage::Kernel, 4), (62, BootStage::FirstStage, 21)]
+        {
             boots(&mut machines[at(place)], stage, age, 0);
         }
         for machine in machines.iter_mut().skip(at(28)).take(count.div_ceil(250)) {
             (machine.online, machine.offline_for) = (false, Some(2500));
         }
         for machine in machines.iter_mut().skip(at(50)).take(count / 200) {
-            boots(machine, "node", 12, 25);
+            boots(machine, BootStage::Node, 12, 25);
         }
-        machines[at(52)].config_problem = "mount /scratch: no such device".into();
+        machines[at(52)].config = ConfigProgress::Failed("mount /scratch: no such device".into());
         machines[at(52)].age = Some(7400);
         let step = |(place, machine): (usize, &mut MachineFacts)| {
             let (state, why) = match place.checked_sub(at(18)) {
@@ -122,7 +127,7 @@ fn fabric(count: usize) -> Facts {
             blocked: false,
         });
     }
-    let (id, name, stage) = ("52:54:00:ff:ff:ff".into(), "admin".into(), "running".into());
+    let (id, name, stage) = ("52:54:00:ff:ff:ff".into(), "admin".into(), Some(BootStage::Running));
     let (address, age) = (Some(address(0)), Some(95_000));
     machines.push(MachineFacts { id, name, stage, address, age, online: true, ..MachineFacts::default() });
     Facts {
@@ -190,9 +195,8 @@ fn small_and_large_fabrics_fit_desktops_and_phones() -> anyhow::Result<()> {
     // Nodes drop such names. The page does not depend on that.
     let (mut facts, markup) = (fabric(3), "<img src=x onerror=alert(1)>");
     let first = &mut facts.machines[0];
-    for text in
-        [&mut first.name, &mut first.rack, &mut first.version, &mut first.config_problem, &mut facts.fabric]
-    {
+    first.config = ConfigProgress::Failed(markup.into());
+    for text in [&mut first.name, &mut first.rack, &mut first.version, &mut facts.fabric] {
         markup.clone_into(text);
     }
     let (_, page) = serve(&desk, &runtime, facts)?;
@@ -232,7 +236,7 @@ fn ten_thousand_machines_are_drawn_within_a_second_and_the_page_keeps_up() -> an
             .iter_mut()
             .skip(4000 + batch * 20)
             .take(20)
-            .for_each(|machine| boots(machine, "script", 0, 0));
+            .for_each(|machine| boots(machine, BootStage::Script, 0, 0));
         drop(facts);
         std::thread::sleep(Duration::from_millis(100));
     }

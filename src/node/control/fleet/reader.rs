@@ -24,7 +24,6 @@ use super::Observer;
 use crate::content::choice::{BootingMachine, Choice};
 use crate::content::keeping::rules::KEEPERS;
 use crate::content::once::pending;
-use crate::control::status::MachineStatus;
 use crate::control::status::reader::StatusReader;
 use crate::fleet::Time;
 use crate::fleet::explain::is_plain;
@@ -127,18 +126,19 @@ impl FleetReader {
         let (History { left, notices }, obstacles) = (self.history.get(), self.status.obstacles.get());
         let scarce = self.scarce(states, &nodes);
         let lost = self.lost();
-        let machine = |status: MachineStatus| {
-            let (mac, is_scarce) =
-                (status.mac.parse::<Mac>().ok(), status.release.is_some_and(|id| scarce.contains(&id)));
-            let is_image_lost = status.release.is_some_and(|id| lost.contains(&id));
-            let mut machine = machine(status, mac.and_then(|mac| states.get(&mac)));
+        let last_holders = self.last_holders();
+        let machine = |mut machine: MachineFacts| {
+            let mac = machine.id.parse::<Mac>().ok();
             if let Some(node) = mac.and_then(|mac| by_mac.get(&mac)) {
                 machine.rack = if is_rack(&node.rack) { node.rack.clone() } else { String::new() };
+                machine.has_last_copy = last_holders.contains(&node.node);
+                machine.is_not_serving = !node.boots;
                 machine.obstacle = obstacles.get(&node.node).map(|it| (it.obstacle.clone(), it.describe()));
                 machine.key_problem =
                     identities.get(&node.node).map(|it| it.problem.clone()).unwrap_or_default();
             }
-            machine.is_image_lost = is_image_lost;
+            let is_scarce = machine.release.is_some_and(|id| scarce.contains(&id));
+            machine.is_image_lost = machine.release.is_some_and(|id| lost.contains(&id));
             machine.lacks_holders = machine.lazy.is_cached && is_scarce;
             machine.faults = mac.and_then(|mac| symptoms.get(&mac)).cloned().unwrap_or_default();
             machine.offline_for = mac.and_then(|mac| left.get(&mac)).map(|at| at.elapsed().as_secs());
@@ -182,8 +182,8 @@ impl FleetReader {
 
     /// Says why there is no release for a machine that has asked for a loader or a script.
     fn add_missing_release(&self, machine: &mut MachineFacts) {
-        let has_script = machine.stage == BootStage::Script.name();
-        let has_asked = has_script || machine.stage == BootStage::Loader.name();
+        let has_script = machine.stage == Some(BootStage::Script);
+        let has_asked = has_script || machine.stage == Some(BootStage::Loader);
         if !has_asked || !machine.next_boot.is_empty() || machine.foreign_image == LOCAL_DISK {
             return;
         }
@@ -230,6 +230,20 @@ impl FleetReader {
         roots.into_iter().flat_map(|root| root.releases).collect()
     }
 
+    /// Returns the nodes that have the only copy of a root in use.
+    fn last_holders(&self) -> BTreeSet<NodeId> {
+        let holders = &self.status.holders;
+        let mut last = BTreeSet::new();
+        for root in holders.roots() {
+            let nodes: Vec<_> =
+                holders.copies(&root, |it| it.holders().take(2).map(|node| node.node).collect());
+            if let [only] = nodes.as_slice() {
+                last.insert(*only);
+            }
+        }
+        last
+    }
+
     /// Returns the images in use with their copies.
     fn images(&self) -> Vec<ImageCopies> {
         let holders = &self.status.holders;
@@ -253,34 +267,6 @@ impl FleetReader {
         let others = nodes.iter().filter(|it| it.node != self.status.options.node && it.http_port != 0);
         let inside = others.filter(|node| self.status.is_inside(node.address));
         inside.take(MAX_OTHERS).map(|node| format!("http://{}:{}/", node.address, node.http_port)).collect()
-    }
-}
-
-fn machine(status: MachineStatus, known: Option<&KnownState>) -> MachineFacts {
-    let (boot, fetched) =
-        known.map(|it| (it.state.boot.clone(), it.state.fetched.clone())).unwrap_or_default();
-    MachineFacts {
-        id: status.mac,
-        name: status.name,
-        address: status.address,
-        image: status.image,
-        version: status.version,
-        behind: status.behind,
-        arch: known.and_then(|it| it.state.arch()),
-        online: status.online,
-        age: status.seconds,
-        stage: status.stage,
-        class: boot.class,
-        last: boot.last,
-        booting_for: boot.seconds.into(),
-        failure: status.failure,
-        percent: fetched.percent,
-        sources: fetched.sources,
-        lazy: known.map(|it| it.state.lazy).unwrap_or_default(),
-        configured: status.configured,
-        config_problem: status.config_problem,
-        needs_reboot: status.needs_reboot,
-        ..MachineFacts::default()
     }
 }
 

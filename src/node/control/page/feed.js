@@ -2,9 +2,9 @@
 
 /**
  * @typedef {{purpose: string, line: string}} Command
- * @typedef {{id: string, state: string, name?: string, address?: string, since?: number, up?: boolean, stage?: string,
- *   percent?: number, note?: string, detail?: string, image?: string, arch?: string, behind?: boolean, rack?: string,
- *   groups?: string[]}} Machine
+ * @typedef {{id: string, state: string, name?: string, address?: string, began?: number, booted?: number, up?: boolean,
+ *   stage?: string, percent?: number, note?: string, detail?: string, image?: string, arch?: string,
+ *   behind?: boolean, rack?: string, groups?: string[]}} Machine
  * @typedef {{state: string, note: string, names: string, count: number, since: number | null, machine: string,
  *   detail: string, command: Command}} Problem
  * @typedef {{group: string, image: string, from: string, to: string, state: string, machines: number, healthy: number,

@@ -23,15 +23,14 @@ function withCode(text) {
 
 /** @param {import('./feed.js').Explanation} explanation */
 function explanationParts({ machine, reached, reached_at: reachedAt, causes, commands, sources, log }) {
-  const { id, state, note, since, stage, detail, address, image, arch, behind, rack, groups, percent } = machine;
-  // For these, `since` is the time of the latest report. As a duration it would look like a reboot.
-  const time = age(['running', 'misconfigured', 'operator'].includes(state) ? null : since);
+  const { id, state, note, began, booted, stage, detail, address, image, arch, behind, rack, groups, percent } = machine;
   const steps = stage && track(machine);
   if (steps) steps.append(...stageTitles());
   return [
-    el('div', { class: 'state' }, sign(state), el('p', {}, el('b', {}, state), note && `: ${note}`), time),
+    el('div', { class: 'state' }, sign(state), el('p', {}, el('b', {}, state), note && `: ${note}`), age(began)),
     steps,
     el('p', {}, reached, reachedAt !== null && el('span', { class: 'dim' }, ' Its last step was ', age(reachedAt, ' ago.'))),
+    typeof booted === 'number' && el('p', {}, 'It booted ', age(booted, ' ago.')),
     detail && el('p', { class: 'words' }, detail),
     causes.length > 0 && el('h3', {}, state === 'booting' ? 'If it stays there' : 'Likely causes'),
     el('ol', {}, ...causes.map(({ cause, remedy }) => el('li', {}, ...withCode(cause), el('p', { class: 'dim' }, ...withCode(remedy))))),

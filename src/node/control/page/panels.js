@@ -113,14 +113,14 @@ export function showBooting(machines, go) {
   const booting = [...machines.values()].filter((machine) => machine.stage);
   const counts = STAGES.map((_, number) => booting.filter((machine) => stageNumber(machine) === number).length);
   const isOnTime = (/** @type {Machine} */ machine) => Number(machine.state === 'booting');
-  const lanes = booting.sort((a, b) => isOnTime(a) - isOnTime(b) || (a.since ?? 0) - (b.since ?? 0)).slice(0, MAX_LANES);
+  const lanes = booting.sort((a, b) => isOnTime(a) - isOnTime(b) || (a.began ?? 0) - (b.began ?? 0)).slice(0, MAX_LANES);
   const more = booting.length - lanes.length;
   panel('booting', lanes.length > 0, [counts, lanes], () => [
     el('div', { class: 'lane' }, el('span'), el('div', { class: 'track' }, ...stageTitles(counts)), el('span')),
     ...lanes.map((machine) => {
       const words = `${machine.note ?? ''}${machine.percent ? `, ${machine.percent} %` : ''}`;
       const open = nameButton(label(machine), machine.id, () => go({ machine: machine.id }));
-      return el('div', { class: 'lane' }, open, track(machine), el('span', {}, words, age(machine.since)));
+      return el('div', { class: 'lane' }, open, track(machine), el('span', {}, words, age(machine.began)));
     }),
     more > 0 && el('p', { class: 'dim' }, `These are the slowest. ${more} more are on their way.`),
   ]);

@@ -10,7 +10,6 @@ use fabric::id::{BlobId, NodeId};
 use fabric::store::Store;
 use fabric::swarm::{MemberInfo, OwnRoot};
 use linux::mac::Mac;
-use model::identity::{WAITING, waiting_reason};
 
 use super::versions::with_versions;
 use super::{
@@ -19,6 +18,7 @@ use super::{
 use crate::content::choice::Catalog;
 use crate::content::holders::Holders;
 use crate::content::keeping::rules::KEEPERS;
+use crate::fleet::facts::MachineFacts;
 use crate::fleet::images::{Count, Risk};
 use crate::peers::faults::symptoms::{self, Symptoms};
 use crate::peers::machine_states::{self, KnownState, MachineState};
@@ -53,7 +53,8 @@ impl StatusReader {
     /// Returns the status as the node sends it.
     pub(crate) async fn json(&self) -> serde_json::Value {
         let members = self.members.get();
-        let status = self.status(&members).await;
+        let machines = self.listed(&self.states().await);
+        let status = self.status(&members, &machines).await;
         let mut json = with_versions(&status, &members);
         for (number, image) in status.images.iter().enumerate() {
             if let Some(known) = self.releases.get(image.release) {
@@ -62,8 +63,11 @@ impl StatusReader {
         }
         identities::add_to_status(&mut json, &self.catalog.swarm).await;
         let symptoms = self.symptoms().await;
-        for (number, machine) in status.machines.iter().enumerate() {
-            if let Some(found) = machine.mac.parse().ok().and_then(|mac: Mac| symptoms.get(&mac)) {
+        for (number, machine) in machines.iter().enumerate() {
+            if let Some(uptime) = machine.uptime.filter(|_| machine.online) {
+                json["machines"][number]["uptime"] = uptime.into();
+            }
+            if let Some(found) = machine.id.parse().ok().and_then(|mac: Mac| symptoms.get(&mac)) {
                 json["machines"][number]["faults"] = found.iter().map(|it| it.kind.name()).collect();
             }
         }
@@ -86,8 +90,9 @@ impl StatusReader {
         all
     }
 
-    async fn status(&self, members: &[Member]) -> Status {
-        let (options, services, machines) = (&self.options, self.services.get(), self.machines().await);
+    async fn status(&self, members: &[Member], machines: &[MachineFacts]) -> Status {
+        let options = &self.options;
+        let services = self.services.get();
         let report = self.exchange.report().await;
         let images = self.images();
         let (fetched, bans, routes) =
@@ -140,14 +145,14 @@ impl StatusReader {
             leases: leases(&records, &nodes),
             dhcp: dhcp.map(|state| DhcpStatus::new(&state, options)),
             boots: self.boots.read(|boots| boots.status(Instant::now())),
-            machines,
+            machines: machines.iter().map(MachineStatus::from).collect(),
             images,
         }
     }
 
     /// Returns all machines: those that nodes have seen, and those that only the configuration names.
     pub(crate) async fn machines(&self) -> Vec<MachineStatus> {
-        self.listed(&self.states().await)
+        self.listed(&self.states().await).iter().map(MachineStatus::from).collect()
     }
 
     /// Returns the newest state of each machine.
@@ -168,14 +173,14 @@ impl StatusReader {
     }
 
     /// Returns the machines that have these `states`, and those that only the configuration names.
-    pub(crate) fn listed(&self, states: &BTreeMap<Mac, KnownState>) -> Vec<MachineStatus> {
+    pub(crate) fn listed(&self, states: &BTreeMap<Mac, KnownState>) -> Vec<MachineFacts> {
         let settings = self.catalog.settings.get();
         let online = online(&self.members.get(), self.options.mac);
         let behind = self.catalog.read(|choice| {
             let is_behind = |mac: Mac, state: &MachineState| {
                 state
                     .release
-                    .zip(state.arch())
+                    .zip(state.arch)
                     .is_some_and(|(runs, arch)| choice.is_behind(mac, &state.name, runs, arch))
             };
             states.iter().filter(|(mac, known)| is_behind(**mac, &known.state)).map(|(mac, _)| *mac).collect()
@@ -185,31 +190,19 @@ impl StatusReader {
         let named: BTreeMap<Mac, &str> =
             named.filter_map(|(key, name)| Some((Mac(key.mac()?), name))).collect();
         let macs: BTreeSet<Mac> = states.keys().chain(named.keys()).copied().collect();
-        let status = |mac: Mac| {
-            let known = states.get(&mac);
-            let state = known.map(|known| known.state.clone()).unwrap_or_default();
-            let name = named.get(&mac).filter(|_| state.name.is_empty());
-            MachineStatus {
-                mac: mac.to_string(),
-                behind: behind.contains(&mac),
-                name: name.map_or(state.name, |name| (*name).to_owned()),
-                address: state.address,
-                image: state.image,
-                version: state.version,
-                release: state.release,
-                stage: waiting_reason(&state.failure).map_or(state.stage, |_| WAITING.to_owned()),
-                failure: state.failure,
-                online: online.contains(&mac),
-                spare_mib: state.spare_mib,
-                configured: state.configured,
-                config_problem: state.config_problem,
-                needs_reboot: state.needs_reboot,
-                seconds: known.map(|known| known.age.as_secs()),
+        let mut machines = Vec::new();
+        for mac in macs {
+            let mut machine = states.get(&mac).map(facts).unwrap_or_default();
+            machine.id = mac.to_string();
+            machine.behind = behind.contains(&mac);
+            machine.online = online.contains(&mac);
+            if machine.name.is_empty() {
+                machine.name = named.get(&mac).copied().unwrap_or_default().to_owned();
             }
-        };
-        let mut machines: Vec<_> = macs.into_iter().map(status).collect();
+            machines.push(machine);
+        }
         machines
-            .sort_by(|a, b| (a.name.is_empty(), &a.name, &a.mac).cmp(&(b.name.is_empty(), &b.name, &b.mac)));
+            .sort_by(|a, b| (a.name.is_empty(), &a.name, &a.id).cmp(&(b.name.is_empty(), &b.name, &b.id)));
         machines
     }
 
@@ -257,5 +250,35 @@ impl StatusReader {
                 only_operator: count.risk() == Some(Risk::OnlyOperator),
             }
         })
+    }
+}
+
+/// Returns what its state says about a machine.
+fn facts(known: &KnownState) -> MachineFacts {
+    let state = known.state.clone();
+    let uptime = state.run.uptime(known.age).filter(|_| state.is_running());
+    MachineFacts {
+        name: state.name,
+        address: state.address,
+        image: state.image,
+        version: state.version,
+        release: state.release,
+        arch: state.arch,
+        age: Some(known.age.as_secs()),
+        stage: Some(state.stage),
+        class: state.boot.class,
+        last: state.boot.last,
+        booting_for: state.boot.seconds.into(),
+        uptime: uptime.map(|uptime| uptime.as_secs()),
+        frequent_reboots: state.run.frequent_reboots(known.age),
+        failure: state.failure,
+        percent: state.fetched.percent,
+        sources: state.fetched.sources,
+        lazy: state.lazy,
+        spare_mib: state.spare_mib,
+        configured: state.configured,
+        config: state.config,
+        needs_reboot: state.needs_reboot,
+        ..MachineFacts::default()
     }
 }

@@ -57,6 +57,7 @@ mod tests {
 
     use super::*;
     use crate::peers::machine_states::MachineState;
+    use crate::subjects::boots::BootStage;
 
     #[test]
     fn the_configuration_decides_about_the_names_of_offline_machines() {
@@ -78,7 +79,7 @@ mod tests {
         ];
         let mut states = BTreeMap::from(machines.map(|(number, name, stage, seconds, _)| {
             let mut state = MachineState::default();
-            (state.name, state.stage) = (name.into(), stage.into());
+            (state.name, state.stage) = (name.into(), BootStage::named(stage).unwrap());
             let (age, author) = (Duration::from_secs(seconds), NodeId(Hash::of(b"a")));
             (Mac([number; 6]), KnownState { state, age, author })
         }));

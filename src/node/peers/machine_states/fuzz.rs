@@ -5,7 +5,7 @@ use std::time::Duration;
 use fabric::id::{Hash, NodeId};
 use fabric::swarm::{MAX_VALUE, Record};
 
-use super::{MachineState, STATES, newest, next};
+use super::{MachineState, STATES, newest, next, wire};
 
 /// Reads what several nodes wrote about one machine, and writes the next state. Texts must be printable.
 pub fn machine_states(values: &[&[u8]]) -> Option<()> {
@@ -18,13 +18,14 @@ pub fn machine_states(values: &[&[u8]]) -> Option<()> {
     };
     let records: Vec<_> = values.iter().filter(|value| value.len() <= MAX_VALUE).map(record).collect();
     let (mac, known) = newest(&records).pop_first()?;
-    let MachineState { name, image, version, stage, failure, config_problem, boot, .. } = &known.state;
-    for text in [name, image, version, stage, failure, config_problem, &boot.class, &boot.last] {
+    let MachineState { name, image, version, failure, config, boot, .. } = &known.state;
+    let failure = failure.as_ref().map(ToString::to_string).unwrap_or_default();
+    for text in [name, image, version, &failure, &config.text(), &boot.class] {
         assert!(!text.contains(char::is_control), "{:?}", known.state);
     }
-    let own = MachineState::read(&records.first()?.value).ok()?;
+    let own = wire::decode(&records.first()?.value).ok()?;
     let new = next(None, own.after(Some(&known.state)).timed(Some(&known)))?;
-    let written = MachineState::read(&new.clone().record(mac, None)?.0.value);
+    let written = wire::decode(&new.clone().record(mac, None)?.0.value);
     assert_eq!(
         written.map(|it| (it.change, it.step, it.booted_at)),
         Ok((new.change, new.step, new.booted_at))

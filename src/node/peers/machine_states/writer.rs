@@ -8,15 +8,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use fabric::id::Hash;
 use fabric::swarm::{MAX_AGE, NewRecord, Succession, SwarmHandle};
 use linux::mac::Mac;
 use model::foreign::once;
 use operator::marks;
 use pxe::dhcp::ClientKey;
-use tokio::time::sleep;
+use tokio::time::{interval, sleep};
 
-use super::{KnownState, MachineState, ROLLOUT, all, caught_up, next};
+use super::run::OwnRun;
+use super::{KnownState, MachineState, all, caught_up, next, wire};
 use crate::subjects::boots::{BootProgress, BootStage, Boots};
+use crate::subjects::failure::Failure;
 use crate::subjects::{
     ActiveSettings, Configured, Fault, Fetched, Lazy, Offer, Options, OwnStep, Ownership, Phase, Reader,
     Releases, Revision, Rollouts, Shared, Writer, any_change,
@@ -27,6 +30,10 @@ use crate::supervisor::{OnFailure, Stops, Task};
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long changes are batched, so that machines that are powered on together share signatures.
 const COLLECT: Duration = Duration::from_millis(300);
+/// How often a node checks the uptime in its state.
+const CHECK_UPTIME: Duration = Duration::from_secs(3600);
+/// The age at which it rewrites its state. The swarm would renew it later, with the old uptime.
+const REWRITE: Duration = Duration::from_secs(MAX_AGE.as_secs() / 3);
 
 pub(crate) struct StateWriter {
     pub(crate) options: Arc<Options>,
@@ -59,6 +66,7 @@ impl Task for StateWriter {
         tokio::pin!(recovery);
         let mut has_recovered = false;
         let mut written = (None, Some(Revision::default()));
+        let mut check_uptime = interval(CHECK_UPTIME);
         loop {
             // A clone would answer each correction with its own. It gets a last one, by which it finds this node too.
             let has_clone = matches!(self.clone_fault.get(), Some(Fault::SameMac { .. }));
@@ -87,6 +95,7 @@ impl Task for StateWriter {
             tokio::select! {
                 () = any_change([settings, own, held, phase, configured, step, offer, fetched, lazy, boots, contradicted, clone_fault]) => {}
                 () = &mut recovery, if !has_recovered => has_recovered = true,
+                _ = check_uptime.tick() => written.0 = None,
             }
             sleep(COLLECT).await;
         }
@@ -109,7 +118,7 @@ impl StateWriter {
                 name.clone_into(&mut new.name);
             }
             // No node of its own will name it.
-            if new.name.is_empty() && new.stage == BootStage::Foreign.name() {
+            if new.name.is_empty() && new.stage == BootStage::Foreign {
                 new.name = once::machine(None, Some(mac));
             }
             if is_new_boot {
@@ -143,8 +152,16 @@ impl StateWriter {
             new.booted_at = new.booted_at.max(self.swarm.heads(|heads| marks::generation(heads, &new.name)));
         }
         // An equal state of another author does not count: the swarm renews only this node's own record.
-        let old = known.filter(|known| known.author == self.options.node);
-        next(old.map(|known| &known.state), new)?.timed(known).record(mac, None)
+        let mut old = known.filter(|known| known.author == self.options.node && known.age < REWRITE);
+        let own_run = own_run(&new);
+        if let Some(own_run) = own_run {
+            old = old.filter(|known| known.state.run.describes(own_run, known.age));
+        }
+        let mut new = next(old.map(|known| &known.state), new)?.timed(known);
+        if let Some(own_run) = own_run {
+            new.run = new.run.followed_by(own_run);
+        }
+        new.record(mac, None)
     }
 
     /// Returns the state of this node's own machine.
@@ -164,12 +181,12 @@ impl StateWriter {
                 .and_then(|it| it.own_name.clone())
                 .unwrap_or_else(|| options.name.clone()),
             address: Some(options.address.addr()),
-            stage: stage.name().to_owned(),
+            stage,
             spare_mib: self.offer.get().spare_mib,
             configured: configured.generation,
-            config_problem: configured.problem,
+            config: configured.progress,
             needs_reboot: configured.needs_reboot,
-            failure: if why.is_empty() { why } else { format!("{ROLLOUT}{why}") },
+            failure: (!why.is_empty()).then(|| Failure::in_rollout(&why)),
             step: step.unwrap_or_default(),
             fetched: self.fetched.get(),
             // Not before, so that it travels with the next change of the stage.
@@ -186,8 +203,23 @@ impl StateWriter {
         if release.is_none() {
             state.fetched = Fetched::default();
         }
-        Some((options.mac?, state.sanitized()))
+        // In the form in which the swarm returns it, so that an equal state is not written again.
+        Some((options.mac?, wire::decode(&wire::encode(state).ok()?).ok()?))
     }
+}
+
+/// Returns the run of this machine, whose `state` this is; `None` unless it runs an image of the fabric.
+fn own_run(state: &MachineState) -> Option<OwnRun> {
+    let release = state.release.filter(|_| state.is_running())?;
+    let [a, b, c, d, ..] = *Hash::of(linux::uptime::boot_id().ok()?.as_bytes()).as_bytes();
+    // `power` signs a mark, so `booted_at` changes with each of its commands.
+    let choices = format!("{release} {} {}", state.configured, state.booted_at);
+    let [e, f, ..] = *Hash::of(choices.as_bytes()).as_bytes();
+    Some(OwnRun {
+        boot: u32::from_be_bytes([a, b, c, d]),
+        uptime: linux::uptime::uptime().ok()?,
+        choices: u16::from_be_bytes([e, f]),
+    })
 }
 
 /// Waits for peers to return the state that this machine wrote before rebooting with the same key. That state contains

@@ -19,6 +19,7 @@ const MACHINE: &str = r#"set -e
 cd "$1"
 mount --bind etc /etc; mount -t tmpfs tmpfs /run; mount -t tmpfs -o "size=$2" tmpfs store
 mount --bind cmdline /proc/cmdline; mount --bind meminfo /proc/meminfo
+mount --bind uptime /proc/uptime; cat /proc/sys/kernel/random/uuid >boot_id; mount --bind boot_id /proc/sys/kernel/random/boot_id
 [ ! -e /dev/watchdog ] || mount --bind /dev/null /dev/watchdog
 exec 0<>commands >>"$3"
 shift 3
@@ -48,6 +49,7 @@ impl Agent {
             fs::write(directory.join("etc").join(name), text)?;
         }
         fs::write(directory.join("cmdline"), line)?;
+        fs::write(directory.join("uptime"), "5.00 1.00\n")?;
         fs::write(directory.join("meminfo"), meminfo(super::PLENTY_MIB))?;
         nix::unistd::mkfifo(&directory.join("commands"), Mode::S_IRWXU)?;
         if let Some(key) = key {

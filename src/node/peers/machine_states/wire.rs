@@ -1,0 +1,311 @@
+//! The state of a machine as a record holds it.
+//!
+//! Fields are only added at the end. A node that rewrites a state drops the fields that it does not know.
+
+use std::net::Ipv4Addr;
+
+use fabric::codec::{self, CodecError};
+use fabric::id::ObjectId;
+use fabric::swarm::MAX_VALUE;
+use fabric::trust::Arch;
+use model::names::is_host_name;
+use model::text::Printable;
+use rollout::Step;
+use serde::{Deserialize, Serialize};
+
+use super::run::Run;
+use super::{Attempt, MachineState, before_0_3};
+use crate::subjects::boots::{BootStage, LastStep};
+use crate::subjects::failure::{Failure, FailureKind};
+use crate::subjects::{ConfigProgress, Fetched, Lazy};
+
+/// Name of a state in errors.
+const STATE: &str = "machine state";
+/// Enough zeros for the defaults of the fields that a state may lack: `step` and all after it.
+const OPTIONAL_FIELDS: [u8; 32] = [0; 32];
+/// Maximum string lengths in bytes, which leave room for a failure reason.
+const MAX_NAME: usize = 48;
+const MAX_IMAGE: usize = 40;
+/// Most digits of the id with which a machine waits. They identify it, and leave room for the reason.
+const MAX_ID: usize = 20;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Wire {
+    change: u64,
+    name: String,
+    address: Option<Ipv4Addr>,
+    image: String,
+    version: String,
+    release: Option<ObjectId>,
+    /// The name of a [`BootStage`].
+    stage: String,
+    /// `STEP: REASON`; empty if there is no failure.
+    failure: String,
+    spare_mib: u32,
+    configured: u64,
+    /// The text of a [`ConfigProgress`].
+    config_problem: String,
+    needs_reboot: bool,
+    step: Step,
+    class: String,
+    /// The name of a [`LastStep`].
+    last: String,
+    booting_seconds: u32,
+    fetched: Fetched,
+    lazy: Lazy,
+    booted_at: u64,
+    /// By [`arch_number`]; 0 if it is unknown.
+    arch: u8,
+    /// The encoded [`FailureKind`], so that a kind which this program does not know spoils no other field.
+    failure_kind: Vec<u8>,
+    /// Whether `config_problem` is a failure, whatever its words are.
+    has_config_failed: bool,
+    run: Run,
+}
+
+/// Decodes a peer's state, and makes it safe to print. It may end before `step` or anywhere after that.
+pub(super) fn decode(value: &[u8]) -> Result<MachineState, CodecError> {
+    let wire: Wire = codec::decode_prefix(STATE, &[value, &OPTIONAL_FIELDS].concat())?;
+    let mut fetched = wire.fetched;
+    fetched.sources.truncate(Fetched::MAX_SOURCES);
+    fetched.percent = fetched.percent.min(100);
+    // Names end up in inventories and shell commands.
+    let is_plain = wire.name.split(['.', '_']).all(is_host_name);
+    // The stages that a newer program knows come after the firmware's.
+    let stage = BootStage::named(&wire.stage).unwrap_or(BootStage::Node);
+    let config_problem = printable(&wire.config_problem);
+    let config = if wire.has_config_failed {
+        ConfigProgress::Failed(config_problem)
+    } else {
+        ConfigProgress::read(&config_problem)
+    };
+    let arch = match wire.arch {
+        // Releases that report none have images only for x86-64.
+        0 => wire.release.map(|_| Arch::X86_64),
+        number => model::arch::ALL.into_iter().find(|arch| arch_number(*arch) == number),
+    };
+    Ok(MachineState {
+        change: wire.change,
+        name: if is_plain { wire.name } else { String::new() },
+        address: wire.address,
+        image: printable(&wire.image),
+        version: printable(&wire.version),
+        release: wire.release,
+        arch,
+        stage,
+        failure: decode_failure(&printable(&wire.failure), &wire.failure_kind),
+        spare_mib: wire.spare_mib,
+        configured: wire.configured,
+        config,
+        needs_reboot: wire.needs_reboot,
+        step: wire.step,
+        boot: Attempt {
+            class: printable(&wire.class),
+            last: LastStep::named(&wire.last),
+            seconds: wire.booting_seconds,
+        },
+        fetched,
+        lazy: wire.lazy,
+        booted_at: wire.booted_at,
+        run: wire.run,
+    })
+}
+
+fn decode_failure(text: &str, kind: &[u8]) -> Option<Failure> {
+    let (step, reason) = text.split_once(": ")?;
+    let mut kind =
+        codec::decode_prefix(STATE, kind).unwrap_or_else(|_| before_0_3::failure_kind(step, reason));
+    // The id ends up in a shell command.
+    if let FailureKind::Admission(request) = &mut kind {
+        request.id = request.id.chars().take_while(char::is_ascii_hexdigit).collect();
+    }
+    Some(Failure::new(kind, step, reason))
+}
+
+/// Encodes a state, shortened to the limit of a record.
+pub(super) fn encode(state: MachineState) -> Result<Vec<u8>, CodecError> {
+    let mut wire = Wire {
+        change: state.change,
+        name: state.name,
+        address: state.address,
+        image: state.image,
+        version: state.version,
+        release: state.release,
+        stage: state.stage.name().to_owned(),
+        spare_mib: state.spare_mib,
+        configured: state.configured,
+        config_problem: state.config.text(),
+        needs_reboot: state.needs_reboot,
+        step: state.step,
+        class: state.boot.class,
+        last: state.boot.last.map(LastStep::name).unwrap_or_default().to_owned(),
+        booting_seconds: state.boot.seconds,
+        fetched: state.fetched,
+        lazy: state.lazy,
+        booted_at: state.booted_at,
+        arch: state.arch.map_or(0, arch_number),
+        has_config_failed: matches!(state.config, ConfigProgress::Failed(_)),
+        run: state.run,
+        ..Wire::default()
+    };
+    if let Some(mut failure) = state.failure {
+        wire.failure = failure.to_string();
+        if let FailureKind::Admission(request) = &mut failure.kind {
+            shorten(&mut request.id, MAX_ID);
+        }
+        wire.failure_kind = codec::encode(STATE, &failure.kind)?;
+    }
+    shorten(&mut wire.name, MAX_NAME);
+    shorten(&mut wire.image, MAX_IMAGE);
+    shorten(&mut wire.version, MAX_IMAGE);
+
+    // The least important parts give way first.
+    if excess(&wire)? > 0 {
+        wire.fetched.sources.clear();
+    }
+    let room = wire.config_problem.len().saturating_sub(excess(&wire)?);
+    shorten(&mut wire.config_problem, room);
+    let room = wire.failure.len().saturating_sub(excess(&wire)?);
+    shorten(&mut wire.failure, room);
+    if excess(&wire)? > 0 {
+        wire.failure_kind.clear();
+        wire.run = Run::default();
+    }
+    codec::encode(STATE, &wire)
+}
+
+/// Returns by how many bytes a state is too long for a record.
+fn excess(wire: &Wire) -> Result<usize, CodecError> {
+    Ok(codec::encode(STATE, wire)?.len().saturating_sub(MAX_VALUE))
+}
+
+fn printable(text: &str) -> String {
+    Printable::line(text).to_string()
+}
+
+fn arch_number(arch: Arch) -> u8 {
+    match arch {
+        Arch::X86_64 => 1,
+        Arch::Aarch64 => 2,
+    }
+}
+
+fn shorten(text: &mut String, length: usize) {
+    text.truncate(text.floor_char_boundary(length));
+}
+
+#[cfg(test)]
+mod tests {
+    use fabric::id::Hash;
+    use model::identity::admission::Request;
+    use rollout::State;
+
+    use super::*;
+
+    fn sent(state: MachineState) -> MachineState {
+        let value = encode(state).unwrap();
+        assert!(value.len() <= MAX_VALUE);
+        decode(&value).unwrap()
+    }
+
+    /// Returns the state that a node of release 0.2.0 writes, which knows no field after `arch`.
+    fn released(wire: &Wire) -> MachineState {
+        let later = codec::encode(STATE, &(Vec::<u8>::new(), false, Run::default())).unwrap();
+        decode(codec::encode(STATE, wire).unwrap().strip_suffix(later.as_slice()).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn the_words_of_a_failure_do_not_change_its_kind() {
+        let request = Request { id: "3f".into(), is_revoked: true };
+        for failure in [
+            Failure::new(FailureKind::Admission(request), "waiting", "anders gesagt"),
+            Failure::new(FailureKind::Busy, "first-stage", "later, please"),
+            Failure::new(FailureKind::Broken, "kernel", "refused: 503 says a proxy"),
+            Failure::new(FailureKind::Phase, "release", "this machine waits to be admitted, says a file"),
+        ] {
+            let state = MachineState { failure: Some(failure), ..MachineState::default() };
+            assert_eq!(sent(state.clone()), state);
+        }
+        for config in
+            [ConfigProgress::Failed("waiting for x failed".into()), ConfigProgress::Waits("x".into())]
+        {
+            let state = MachineState { config, ..MachineState::default() };
+            assert_eq!(sent(state.clone()), state);
+        }
+    }
+
+    #[test]
+    fn the_texts_of_a_released_node_give_the_kinds() {
+        let failure = "first-stage: refused: 503 Service Unavailable".into();
+        let state = released(&Wire { failure, config_problem: "waiting for x".into(), ..Wire::default() });
+        assert_eq!(state.failure.unwrap().kind, FailureKind::Busy);
+        assert_eq!(state.config, ConfigProgress::Waits("x".into()));
+    }
+
+    #[test]
+    fn an_unknown_kind_or_stage_spoils_nothing() {
+        let failure = "root: no peer".into();
+        let wire = Wire { stage: "later".into(), failure, failure_kind: vec![99, 1], ..Wire::default() };
+        let state = decode(&codec::encode(STATE, &wire).unwrap()).unwrap();
+        assert_eq!((state.stage, state.failure.unwrap().kind), (BootStage::Node, FailureKind::Phase));
+    }
+
+    #[test]
+    fn a_state_may_end_before_its_step_or_within_it() {
+        let head =
+            (0_u64, "n1", None::<Ipv4Addr>, "", "", None::<ObjectId>, "dhcp", "", 0_u32, 0_u64, "", false);
+        let mut value = codec::encode(STATE, &head).unwrap();
+        assert_eq!(decode(&value), Ok(MachineState { name: "n1".into(), ..MachineState::default() }));
+        let step = Step { rollout: 7, state: State::Failed, round: 3, alarm: None };
+        value.extend(codec::encode(STATE, &step).unwrap().strip_suffix(&[0]).unwrap());
+        assert_eq!(decode(&value).unwrap().step, step, "no alarm");
+    }
+
+    #[test]
+    fn a_state_fits_a_record_and_keeps_the_beginning_of_the_failure() {
+        let text = |letter: &str| letter.repeat(64);
+        let reason = format!("no peer answers {}", "é".repeat(200));
+        let state = MachineState {
+            change: u64::MAX,
+            name: text("n"),
+            address: Some(Ipv4Addr::BROADCAST),
+            image: text("i"),
+            version: text("v"),
+            release: Some(ObjectId(Hash::of(b"release"))),
+            stage: BootStage::FirstStage,
+            failure: Some(Failure::new(FailureKind::Phase, "root", &reason)),
+            spare_mib: u32::MAX,
+            configured: 12,
+            needs_reboot: true,
+            step: Step { rollout: u32::MAX, state: State::Settled, round: u16::MAX, alarm: Some(u32::MAX) },
+            boot: Attempt { class: String::new(), last: Some(LastStep::Report), seconds: 9000 },
+            fetched: Fetched { percent: 50, sources: vec![(Ipv4Addr::BROADCAST, 6); Fetched::MAX_SOURCES] },
+            booted_at: 1000,
+            ..MachineState::default()
+        };
+        let failure = sent(state).failure.unwrap();
+        assert!(failure.to_string().starts_with("root: no peer answers"), "{failure}");
+    }
+
+    #[test]
+    fn a_peer_cannot_inject_text_into_inventories_commands_or_terminals() {
+        let request = Request { id: "3f`reboot`".into(), is_revoked: false };
+        let received = |name: &str| {
+            sent(MachineState {
+                name: name.into(),
+                failure: Some(Failure::new(FailureKind::Admission(request.clone()), "x", "a\x1b[2J\nb")),
+                boot: Attempt { class: "a\nb".into(), ..Attempt::default() },
+                ..MachineState::default()
+            })
+        };
+        for name in
+            ["x ansible_host={{lookup('pipe','id')}} #", "x\n10.0.0.1 ldap", "-oProxyCommand", "n[1-9]"]
+        {
+            assert_eq!(received(name).name, "");
+        }
+        let honest = received("n01.lab");
+        assert_eq!((honest.name.as_str(), honest.boot.class.as_str()), ("n01.lab", "a b"));
+        let failure = honest.failure.unwrap();
+        assert_eq!((failure.reason.as_str(), failure.admission().unwrap().id.as_str()), ("a [2J b", "3f"));
+    }
+}

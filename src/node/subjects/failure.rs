@@ -1,0 +1,72 @@
+//! What keeps a machine from booting, or from completing a rollout.
+
+use std::fmt;
+
+use model::identity::admission::Request;
+use serde::{Deserialize, Serialize};
+
+use super::boots::BootStage;
+
+/// The step of a failure in a rollout.
+pub(crate) const ROLLOUT: &str = "rollout";
+
+/// A failure. Rules look at its kind and its step, never at its reason.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failure {
+    /// What kind of thing has gone wrong.
+    pub kind: FailureKind,
+    /// The name of a [`BootStage`] or of a phase of the first stage, else `rollout`.
+    pub step: String,
+    /// Words for people.
+    pub reason: String,
+}
+
+/// The kinds of failures. Nodes send them to each other: add variants at the end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FailureKind {
+    /// A stage has broken off: DHCP got no answer, a transfer ended early, or a foreign image did not start.
+    Broken,
+    /// The node does not have the file of a stage.
+    Refused,
+    /// The node was busy with other machines, so the machine asks again.
+    Busy,
+    /// A phase of the first stage has failed.
+    Phase,
+    /// A private fabric has not admitted the machine.
+    Admission(Request),
+    /// A step of a rollout has failed.
+    Rollout,
+}
+
+impl Failure {
+    pub(crate) fn new(kind: FailureKind, step: &str, reason: &str) -> Self {
+        Self { kind, step: step.to_owned(), reason: reason.to_owned() }
+    }
+
+    pub(crate) fn in_rollout(reason: &str) -> Self {
+        Self::new(FailureKind::Rollout, ROLLOUT, reason)
+    }
+
+    /// Returns the stage that has failed; `None` if the failure came after the first stage had started.
+    pub(crate) fn stage(&self) -> Option<BootStage> {
+        match self.kind {
+            FailureKind::Broken | FailureKind::Refused | FailureKind::Busy => BootStage::named(&self.step),
+            FailureKind::Phase | FailureKind::Admission(_) | FailureKind::Rollout => None,
+        }
+    }
+
+    /// Returns the machine's request, if it only waits to be admitted.
+    pub(crate) fn admission(&self) -> Option<&Request> {
+        match &self.kind {
+            FailureKind::Admission(request) => Some(request),
+            _ => None,
+        }
+    }
+}
+
+/// `STEP: REASON`, as the status has it.
+impl fmt::Display for Failure {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}: {}", self.step, self.reason)
+    }
+}
