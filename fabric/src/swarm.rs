@@ -17,7 +17,7 @@
 //! | `bans` | core: banned nodes |
 //! | `fair` | core: shares of addresses in bounded tables |
 //! | `admission` | admission to a private fabric |
-//! | `behaviour`, `limits`, `streams`, `address` | the libp2p swarm, its limits, streams and addresses |
+//! | `behaviour`, `limits`, `small_frames`, `streams`, `address` | the libp2p swarm, its limits, streams and addresses |
 //! | `mdns` | the thread that finds nodes by multicast |
 //! | `session` | the task of one peer's channel |
 //! | `objects`, `bulk` | requests for objects and for parts of blobs |
@@ -73,6 +73,7 @@ mod replicate;
 mod session;
 mod shared_heads;
 pub mod sim;
+mod small_frames;
 mod streams;
 mod twins;
 mod watch;

@@ -22,6 +22,7 @@ use super::gossip;
 use super::key::NodeKey;
 use super::limits;
 use super::protocol::Names;
+use super::small_frames::Multiplexer;
 use super::streams;
 
 /// Most streams on one connection: the channel, identify, gossip in both directions, and requests.
@@ -86,6 +87,7 @@ fn transport(
 ) -> Result<libp2p::core::transport::Boxed<(PeerId, StreamMuxerBox)>, BuildError> {
     let mut streams = yamux::Config::default();
     streams.set_max_num_streams(MAX_STREAMS);
+    let streams = Multiplexer(streams);
     let authenticated = tcp::tokio::Transport::new(tcp::Config::new())
         .map(|stream, _| {
             let millis = u32::try_from(USER_TIMEOUT.as_millis()).unwrap_or(u32::MAX);

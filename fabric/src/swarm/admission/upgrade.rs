@@ -7,20 +7,21 @@ use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
 use futures::io::{AsyncRead, AsyncWrite};
+use libp2p::StreamProtocol;
 use libp2p::core::muxing::{StreamMuxer, StreamMuxerEvent};
 use libp2p::core::upgrade::{InboundConnectionUpgrade, OutboundConnectionUpgrade, UpgradeInfo};
-use libp2p::{StreamProtocol, yamux};
 
 use super::control::{AdmissionControl, ConnectionGuard, Remote};
 use super::handshake::{self, HandshakeError};
 use crate::swarm::key::NodePublicKey;
+use crate::swarm::small_frames::{Multiplexer, Streams};
 
 /// Sets up one connection.
 #[derive(Clone)]
 pub(crate) struct AdmissionUpgrade {
     pub(crate) control: Arc<AdmissionControl>,
     pub(crate) protocol: StreamProtocol,
-    pub(crate) streams: yamux::Config,
+    pub(crate) streams: Multiplexer,
     /// `None` for a peer whose key is not an Ed25519 key.
     pub(crate) remote: Option<Remote>,
 }
@@ -47,7 +48,7 @@ impl UpgradeInfo for AdmissionUpgrade {
 }
 
 impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> InboundConnectionUpgrade<C> for AdmissionUpgrade {
-    type Output = GuardedMuxer<yamux::Muxer<C>>;
+    type Output = GuardedMuxer<Streams<C>>;
     type Error = HandshakeError;
     type Future = BoxFuture<'static, Result<Self::Output, HandshakeError>>;
 
@@ -61,7 +62,7 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> InboundConnectionUpgrad
 }
 
 impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgrade<C> for AdmissionUpgrade {
-    type Output = GuardedMuxer<yamux::Muxer<C>>;
+    type Output = GuardedMuxer<Streams<C>>;
     type Error = HandshakeError;
     type Future = BoxFuture<'static, Result<Self::Output, HandshakeError>>;
 
