@@ -115,6 +115,13 @@ fn measure_rest(cluster: &Cluster) -> anyhow::Result<()> {
         all.sort_unstable();
         println!("at rest: {:.1} {what} a second", all[all.len() / 2] as f64 / WINDOW as f64);
     }
+    let mut most = 0;
+    for process in cluster.running.values() {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", process.pid()))?;
+        let (_, rest) = status.split_once("RssAnon:").context("the kernel reports no RssAnon")?;
+        most = most.max(rest.split_whitespace().next().unwrap_or_default().parse::<u64>()? << 10);
+    }
+    println!("at rest: the largest node has allocated {:.1} MB", most as f64 / 1e6);
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! Replaces the damaged chunks of the store. A peer, a boot or `store verify` can find them.
 //!
-//! The store drops a damaged chunk, and the exchange stops offering it. This task then hashes the rest of that blob,
-//! and fetches what is missing. So a whole blob is hashed only after this node has seen damage in it.
+//! The store drops a damaged chunk, and the exchange stops offering it. This task then hashes the whole store, and
+//! fetches what is missing. So blobs are hashed again only after this node has seen damage.
 //!
 //! [`Repair`] reads `share` and the node's events. It alone writes `damage_fault`. It hashes on the blocking pool.
 
@@ -53,8 +53,10 @@ impl Repair {
         let mut damage = self.fetcher.store.subscribe_damage();
         let mut damaged: BTreeMap<BlobId, Arc<Blob>> = BTreeMap::new();
         let mut repairs = FuturesUnordered::new();
+        let mut checks = FuturesUnordered::new();
         let mut replaced = Replaced::default();
         loop {
+            let was_whole = damaged.is_empty();
             for blob in self.fetcher.store.open_blobs() {
                 if damaged.contains_key(&blob.id()) || blob.is_forgotten() {
                     continue;
@@ -69,6 +71,9 @@ impl Repair {
             let missing = damaged.values().map(|blob| blob.damaged().map_or(1, |chunks| chunks.count()));
             let now = Instant::now();
             self.damage_fault.set(replaced.fault(now, missing.fold(0, u32::saturating_add)));
+            if was_whole && !damaged.is_empty() && checks.is_empty() {
+                checks.push(self.check_others(damaged.keys().copied().collect()));
+            }
             let wake = if damaged.is_empty() { replaced.reported_until(now) } else { Some(now + RETRY) };
             tokio::select! {
                 changed = damage.changed() => changed?,
@@ -76,7 +81,19 @@ impl Repair {
                     damaged.remove(&blob);
                     replaced.add(Instant::now(), chunks);
                 }
+                Some(()) = checks.next() => {}
                 () = sleep_until(wake.unwrap_or(now)), if wake.is_some() => {}
+            }
+        }
+    }
+
+    /// Hashes the blobs that are not known to be `damaged`.
+    ///
+    /// A bad disk or memory module seldom hits only one, and other nodes delete their copies while this one claims its own.
+    async fn check_others(&self, damaged: Vec<BlobId>) {
+        for blob in self.fetcher.store.open_blobs() {
+            if !damaged.contains(&blob.id()) {
+                check(&blob, Blob::verify).await;
             }
         }
     }

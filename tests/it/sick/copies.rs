@@ -10,7 +10,7 @@ use crate::storm::harness::{Goal, Listing, Options, Site, Sizes, Version, eventu
 const LARGE: Sizes = Sizes::root(12 << 10);
 
 /// Builds an image, and gives it to the machine `own`, which is off.
-fn add_rare(site: &mut Site, sizes: Sizes, rack: usize) -> anyhow::Result<Version> {
+pub(super) fn add_rare(site: &mut Site, sizes: Sizes, rack: usize) -> anyhow::Result<Version> {
     let version = site.home.build("rare", sizes)?;
     site.add("own", rack, Goal::Init)?;
     site.home.listed.insert("own".into(), Listing::of("rare"));

@@ -47,3 +47,23 @@ fn two_damaged_roots_boot_a_machine_and_are_repaired() -> anyhow::Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn a_node_that_finds_one_root_damaged_stops_claiming_its_other_damaged_roots() -> anyhow::Result<()> {
+    let Some(mut site) = Site::running("all-damaged", &Options::default(), 1)? else { return Ok(()) };
+    let rare = super::copies::add_rare(&mut site, Sizes::SMALL, 0)?;
+    let wait_for_copies = |site: &Site, count: usize| {
+        eventually(&format!("status counts {count} copies"), || {
+            let status = site.machines["m1"].status()?;
+            ensure!(status.image(&rare)?["copies"] == count, "it shows {}", status.image(&rare)?);
+            Ok(())
+        })
+    };
+    wait_for_copies(&site, 2)?;
+    site.home.stop()?;
+    wait_for_copies(&site, 1)?;
+    site.make_sick("m1", Sickness::Damaged(1000))?;
+    site.add("new", 0, Goal::Init)?;
+    site.power_on(&["new"])?;
+    wait_for_copies(&site, 0)
+}

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::ensure;
 
 use super::harness::{COMMON, Goal, Listing, Machine, Options, Sickness, Site, Sizes, Version, eventually};
-use super::last_copies::{Holder, LastCopies};
+use super::last_copies::{Holder, Holders, LastCopies};
 use super::plan::Plan;
 use crate::dice::Dice;
 
@@ -196,7 +196,8 @@ impl World {
             if found.is_empty() {
                 found = self.holders_of(&version);
             }
-            holders.insert(version, found);
+            let damaged = self.site.damaged_copies(&version);
+            holders.insert(version, Holders { whole: found, damaged });
         }
         let is_unhurt = |machine: &&Machine| {
             machine.is_on() && !matches!(machine.sickness, Some(Sickness::Damaged(_) | Sickness::Revoked))

@@ -203,4 +203,12 @@ impl Site {
         let holds = |machine: &&Machine| machine.agent().is_ok_and(|agent| built.is_whole_in(&agent.store()));
         self.machines.values().filter(holds).collect()
     }
+
+    /// Returns the number of machines whose copy of the root of `version` a fault has damaged.
+    pub(crate) fn damaged_copies(&self, version: &Version) -> usize {
+        let built = &self.home.built[version];
+        let is_struck = |machine: &&Machine| matches!(machine.sickness, Some(super::Sickness::Damaged(_)));
+        let stores = self.machines.values().filter(is_struck).filter_map(|it| Some(it.agent().ok()?.store()));
+        stores.filter(|store| built.has_root_in(store) && !built.is_whole_in(store)).count()
+    }
 }
