@@ -3,6 +3,7 @@
 //! Data goes to standard output, messages go to standard error. Every listing has `--json`.
 
 mod aliases;
+mod allocator;
 mod arch;
 mod args;
 mod backup;

@@ -92,6 +92,7 @@ const PRINTS_EVENTS: &str = "BOOTFABRIC_PRINTS_EVENTS";
 fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let workers = std::thread::available_parallelism().map_or(0, usize::from).clamp(WORKERS.0, WORKERS.1);
+    builder.on_thread_park(super::allocator::trim);
     builder.worker_threads(workers).enable_all().build().context("cannot start the runtime")
 }
 
