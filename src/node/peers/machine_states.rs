@@ -120,6 +120,7 @@ impl MachineState {
         self.address = address.or(self.address);
         self.arch = progress.arch.or(self.arch);
         self.stage = stage;
+        self.run.has_ended |= !has_left_firmware;
         // Another node, or an earlier boot, may have left a failure that this step refutes.
         let is_over = |old: &Failure| match old.kind {
             // The reason for a failed upgrade stays until the machine reports otherwise.
@@ -190,7 +191,7 @@ impl MachineState {
         self.boot.seconds = continued.map_or(0, |known| {
             known.state.boot.seconds.saturating_add(known.age.as_secs().try_into().unwrap_or(u32::MAX))
         });
-        self.run = known.map(|known| known.state.run.aged(known.age)).unwrap_or_default();
+        self.run = self.run.aged(known.map_or(Duration::ZERO, |known| known.age));
         self
     }
 }

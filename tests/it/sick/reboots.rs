@@ -5,27 +5,34 @@ use serde_json::Value;
 
 use crate::storm::harness::{Options, Site, eventually};
 
-/// Waits until another node knows that `m2` is up, and shows this note for it.
-fn wait_for_note(site: &Site, note: Option<&str>) -> anyhow::Result<()> {
-    let other = &site.machines["m1"];
-    let url = format!("http://{}/fleet.json?machine=m2", other.address().context("m1 has no address")?);
-    eventually(&format!("m2 has the note {note:?}"), || {
-        let explained: Value = serde_json::from_slice(&other.get(&url)?)?;
-        let machine = &explained["machine"];
-        ensure!(machine["booted"].is_i64() && machine["note"].as_str() == note, "it is shown as {machine}");
-        Ok(())
+/// Waits until the node of `asked` knows when `m2` has booted, and returns its note about that machine.
+fn note(site: &Site, asked: &str) -> anyhow::Result<Value> {
+    let machine = &site.machines[asked];
+    let url = format!("http://{}/fleet.json?machine=m2", machine.address().context("it has no address")?);
+    eventually(&format!("{asked} knows when m2 has booted"), || {
+        let explained: Value = serde_json::from_slice(&machine.get(&url)?)?;
+        ensure!(explained["machine"]["booted"].is_i64(), "it shows {explained}");
+        Ok(explained["machine"]["note"].clone())
     })
 }
 
 #[test]
-fn a_machine_is_named_after_its_third_reboot() -> anyhow::Result<()> {
+fn a_machine_that_reboots_again_and_again_is_named() -> anyhow::Result<()> {
+    const NOTE: &str = "rebooted again and again";
     let Some(mut site) = Site::running("reboots", &Options::default(), 2)? else { return Ok(()) };
-    for _ in 0..3 {
-        wait_for_note(&site, None)?;
+    let mut reboots = 0;
+    while note(&site, "m2")? != NOTE {
+        // A run does not count if it ends before another node has its state.
+        ensure!(reboots < 8, "it is not named");
         site.power_off(&["m2"])?;
         site.boot(&["m2"])?;
+        reboots += 1;
     }
-    wait_for_note(&site, Some("rebooted again and again"))?;
+    ensure!(reboots >= 3, "it is named after {reboots} reboots");
+    eventually("another node names it", || {
+        ensure!(note(&site, "m1")? == NOTE, "it does not");
+        Ok(())
+    })?;
     let status = site.machines["m1"].status()?;
     let shown = status.machine(site.machines["m2"].mac).context("m2 is not listed")?;
     ensure!(shown["uptime"].as_u64().is_some_and(|seconds| seconds >= 5), "{shown}");

@@ -256,7 +256,7 @@ impl StatusReader {
 /// Returns what its state says about a machine.
 fn facts(known: &KnownState) -> MachineFacts {
     let state = known.state.clone();
-    let uptime = state.run.uptime(known.age).filter(|_| state.is_running());
+    let uptime = state.run.uptime(known.age).filter(|_| state.is_running() && !state.run.has_ended);
     MachineFacts {
         name: state.name,
         address: state.address,

@@ -34,6 +34,8 @@ pub(crate) struct Run {
     seconds: u32,
     /// The reboots in a row that came after a short run.
     reboots: u8,
+    /// Whether the machine has begun another boot since.
+    pub(crate) has_ended: bool,
 }
 
 impl Run {
@@ -49,18 +51,19 @@ impl Run {
     pub(crate) fn followed_by(self, own: OwnRun) -> Self {
         let boot = own.boot.max(1);
         if boot == self.boot {
-            return Self { seconds: seconds(own.uptime), ..self };
+            return Self { seconds: seconds(own.uptime), has_ended: false, ..self };
         }
         let was_short =
             self.uptime(Duration::ZERO).is_some_and(|it| it.saturating_sub(own.uptime) < SHORT_RUN);
         let reboots =
             if was_short && own.choices == self.choices { self.reboots.saturating_add(1) } else { 0 };
-        Self { boot, choices: own.choices, seconds: seconds(own.uptime), reboots }
+        Self { boot, choices: own.choices, seconds: seconds(own.uptime), reboots, has_ended: false }
     }
 
     /// Whether a state of this `age` tells other nodes the truth about `own`.
     pub(crate) fn describes(self, own: OwnRun, age: Duration) -> bool {
-        self.boot == own.boot.max(1)
+        !self.has_ended
+            && self.boot == own.boot.max(1)
             && self.uptime(age).is_some_and(|it| it.abs_diff(own.uptime) <= TOLERANCE)
     }
 

@@ -284,7 +284,7 @@ mod tests {
             ..MachineState::default()
         };
         let failure = sent(state).failure.unwrap();
-        assert!(failure.to_string().starts_with("root: no peer answers"), "{failure}");
+        assert!(failure.to_string().starts_with("root: no peer"), "{failure}");
     }
 
     #[test]

@@ -153,7 +153,7 @@ impl StateWriter {
         }
         // An equal state of another author does not count: the swarm renews only this node's own record.
         let mut old = known.filter(|known| known.author == self.options.node && known.age < REWRITE);
-        let own_run = own_run(&new);
+        let own_run = own_run(&new, self.settings.get().map_or(0, |settings| settings.signed.generation));
         if let Some(own_run) = own_run {
             old = old.filter(|known| known.state.run.describes(own_run, known.age));
         }
@@ -209,11 +209,11 @@ impl StateWriter {
 }
 
 /// Returns the run of this machine, whose `state` this is; `None` unless it runs an image of the fabric.
-fn own_run(state: &MachineState) -> Option<OwnRun> {
+fn own_run(state: &MachineState, settings_generation: u64) -> Option<OwnRun> {
     let release = state.release.filter(|_| state.is_running())?;
     let [a, b, c, d, ..] = *Hash::of(linux::uptime::boot_id().ok()?.as_bytes()).as_bytes();
     // `power` signs a mark, so `booted_at` changes with each of its commands.
-    let choices = format!("{release} {} {}", state.configured, state.booted_at);
+    let choices = format!("{release} {settings_generation} {}", state.booted_at);
     let [e, f, ..] = *Hash::of(choices.as_bytes()).as_bytes();
     Some(OwnRun {
         boot: u32::from_be_bytes([a, b, c, d]),
