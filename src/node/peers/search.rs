@@ -16,7 +16,7 @@ use model::event::{self, Event, Record};
 use operator::home::peers::{KnownPeers, address_of, spread};
 use pxe::dhcp::Stage;
 use tokio::sync::broadcast::Receiver;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::serve::dhcp::stage_name;
 use crate::subjects::{ActiveSettings, Member, Reader, Shared, Writer};
@@ -34,7 +34,7 @@ const WRITE_PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration
 const SETTLE: Duration = Duration::from_secs(5);
 /// Remembered addresses that are tried in each of the longest pauses, while their subnets have no live member.
 const OTHER_SUBNETS_PER_ROUND: usize = 8;
-/// Time without a peer after which the operator gets a warning: more than a round and the timeout of a dial.
+/// Time without a first peer after which the operator gets a warning: more than a round and the timeout of a dial.
 const WARN_AFTER: Duration = Duration::from_secs(20);
 
 pub(crate) struct PeerSearch {
@@ -66,7 +66,7 @@ impl Task for PeerSearch {
         let records = std::mem::replace(&mut self.records, fresh);
         tokio::select! {
             () = self.remember(&known) => {}
-            () = self.search(&reader) => {}
+            _ = async { tokio::join!(self.search(&reader), self.warn_if_alone()) } => {}
             () = self.dial_servers(records) => {}
         }
         anyhow::bail!("the node's events have ended")
@@ -99,7 +99,7 @@ impl PeerSearch {
             tokio::select! {
                 biased;
                 () = self.connected.until(|peers| *peers > 0) => {}
-                _ = async { tokio::join!(self.dial_in_rounds(&earlier), warn_later(&earlier)) } => {}
+                () = self.dial_in_rounds(&earlier) => {}
             }
             // The first peer may be as cut off as this node was: a machine that has just booted from it.
             sleep(SETTLE).await;
@@ -109,6 +109,16 @@ impl PeerSearch {
                 () = self.connected.until(|peers| *peers == 0) => {}
                 () = self.dial_other_subnets(&earlier) => {}
             }
+        }
+    }
+
+    /// Warns if the node finds none of its earlier peers after its start. Peers that leave later may just be rebooting.
+    async fn warn_if_alone(&self) {
+        let found = self.connected.until(|peers| *peers > 0);
+        if self.has_known_peers.get() && timeout(WARN_AFTER, found).await.is_err() {
+            tracing::warn!(
+                "this node has not found its earlier peers: if machines are running, check the link, or name one with --peer"
+            );
         }
     }
 
@@ -177,14 +187,5 @@ impl PeerSearch {
         let Some(settings) = self.settings.get() else { return Vec::new() };
         let addresses = settings.configuration.names().flat_map(|it| settings.configuration.addresses_of(it));
         spread(addresses.map(|address| SocketAddrV4::new(*address, self.own.port())))
-    }
-}
-
-async fn warn_later(known: &KnownPeers) {
-    if !known.addresses().is_empty() {
-        sleep(WARN_AFTER).await;
-        tracing::warn!(
-            "this node has not found its earlier peers: if machines are running, check the link, or name one with --peer"
-        );
     }
 }
