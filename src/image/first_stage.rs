@@ -239,6 +239,7 @@ impl Layout {
         self.archive.file(kernel_features::FILE.trim_start_matches('/'), 0o644, features)?;
         self.archive.file(SEALABLE, 0o644, Vec::new())?;
         self.archive.file(machine::soft_reboot::SUPPORTED, 0o644, Vec::new())?;
+        self.archive.file(machine::soft_reboot::KEEPS_DEVICES, 0o644, Vec::new())?;
         if request.private {
             self.archive.file("etc/bootfabric/private", 0o644, Vec::new())?;
         }

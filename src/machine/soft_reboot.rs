@@ -5,6 +5,7 @@
 //!
 //! The blobs are not copied. They stay on the tmpfs of the state directory, which the first stage finds at [`PASSED_STATE`].
 
+pub mod devices;
 pub mod obstacles;
 
 use std::fs::{self, File};
@@ -23,7 +24,9 @@ use crate::carry::{self, Carried};
 const NEXT_ROOT: &str = "/run/nextroot";
 /// Exists in a first stage that can start from a soft reboot.
 pub const SUPPORTED: &str = "etc/bootfabric/soft-reboot";
-/// Where such a first stage finds the previous state directory. The mount point stays until the hand-over.
+/// Exists in a first stage that keeps the [`devices::Records`]. Those of 0.2.0 do not.
+pub const KEEPS_DEVICES: &str = "etc/bootfabric/soft-reboot-devices";
+/// Where the first stage finds the previous state directory. The mount point stays until the hand-over.
 pub const PASSED_STATE: &str = "/passed/state";
 /// Where it finds the directory of the previous program, whose memory nothing else would free.
 pub const PASSED_PROGRAM: &str = "/passed/bin";
@@ -93,6 +96,7 @@ fn remove(state: &Path) {
 
 fn fill(root: &Path, state: &Path, next: &Next<'_>) -> anyhow::Result<()> {
     write_root(root, next.carried)?;
+    devices::check(Path::new("/"), root.join(KEEPS_DEVICES).exists())?;
     write_state(state, next).context("cannot prepare the next state directory")?;
     for (source, target) in
         [(state, PASSED_STATE), (Path::new(PROGRAM).parent().unwrap_or(state), PASSED_PROGRAM)]

@@ -47,12 +47,12 @@ const MOUNTS: &[Mount] = &[
 
 /// Mounts what is not mounted yet, and opens the console.
 pub(crate) fn mounts(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
-    if soft_reboot::is_pending() {
-        soft_reboot::end_previous()?;
-    }
+    let previous = soft_reboot::is_pending().then(soft_reboot::end_previous).transpose()?;
     for Mount { kind, target, flags, options } in MOUNTS {
-        if *target == STATE && soft_reboot::is_pending() {
-            soft_reboot::take_over(boot)?;
+        if *target == STATE
+            && let Some(records) = &previous
+        {
+            soft_reboot::take_over(boot, records)?;
         }
         if !is_mount_point(Path::new(target)) {
             mount_on(kind, kind, Path::new(target), *flags, options)?;

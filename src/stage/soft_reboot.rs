@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use machine::network;
+use machine::soft_reboot::devices::Records;
 use machine::soft_reboot::{NEXT_STATE, PASSED_PROGRAM, PASSED_STATE};
 use model::paths::STATE;
 use nix::mount::{MsFlags, mount};
@@ -34,16 +35,20 @@ pub(crate) fn is_pending() -> bool {
 }
 
 /// Kills the processes that systemd has spared, and unmounts the filesystems that it has passed on.
-pub(crate) fn end_previous() -> anyhow::Result<()> {
+/// Returns what the new `/run` needs from the old one.
+pub(crate) fn end_previous() -> anyhow::Result<Records> {
     // It fails if there are none.
     let _ = kill(Pid::from_raw(-1), Signal::SIGKILL);
-    unmount(&["/dev", "/proc", "/sys", "/run"])
+    let records = Records::read(Path::new("/"));
+    unmount(&["/dev", "/proc", "/sys", "/run"])?;
+    Ok(records)
 }
 
 /// Resets the network, and frees the memory of the previous system. Makes what it has prepared the state directory.
 ///
 /// The kernel's filesystems and `/run` must be mounted.
-pub(crate) fn take_over(boot: &mut Boot) -> anyhow::Result<()> {
+pub(crate) fn take_over(boot: &mut Boot, records: &Records) -> anyhow::Result<()> {
+    records.write().context("cannot keep the records of active volumes and arrays")?;
     boot.console.print("soft reboot: the kernel keeps running");
     let (state, next) = (Path::new(PASSED_STATE), Path::new(PASSED_STATE).join(NEXT_STATE));
     network::reset(state);
