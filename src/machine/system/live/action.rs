@@ -65,8 +65,14 @@ impl Action {
         }
     }
 
-    /// Does it. `is_automount` says whether systemd mounts the mount point on first use.
-    pub(super) async fn run(self, has_systemd: bool, is_automount: bool) -> Result<(), String> {
+    /// Does it. `is_automount` says whether systemd mounts the mount point on first use, and `is_background`
+    /// whether `mount` may go on after it has returned (`bg` in nfs(5)).
+    pub(super) async fn run(
+        self,
+        has_systemd: bool,
+        is_automount: bool,
+        is_background: bool,
+    ) -> Result<(), String> {
         let run = async |words: &[&str]| execute(words, TIMEOUT).await.map_err(|failed| failed.why);
         match &self {
             Self::LoadModule(name) => run(&["modprobe", "--", name]).await,
@@ -94,7 +100,12 @@ impl Action {
             }
             Self::Mount(point) | Self::Remount(point, _) => {
                 run(&["mkdir", "-p", point]).await?;
-                run(&["mount", point]).await
+                run(&["mount", point]).await?;
+                // With `nofail`, the program succeeds if the device does not exist (mount(8)).
+                if is_background || is_mounted(point) || is_mounted(&real_path(point)) {
+                    return Ok(());
+                }
+                Err("its device does not exist: check `what`".to_owned())
             }
             Self::Swap(what) if is_swapping(what) => Ok(()),
             Self::Swap(what) if has_systemd => systemd::start(&systemd::unit_of(&device(what), "swap")).await,

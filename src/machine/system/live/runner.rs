@@ -66,6 +66,7 @@ pub struct Runner {
     lasting: Persistent,
     configured: Persistent,
     automounts: BTreeSet<String>,
+    background: BTreeSet<String>,
     /// The mount points that require a unit. Each attempt runs that unit again, which may format a disk.
     prepared: BTreeSet<String>,
     /// The mount points for which nothing waits.
@@ -112,6 +113,7 @@ impl Runner {
             tasks: JoinSet::new(),
             running: BTreeMap::new(),
             automounts: BTreeSet::new(),
+            background: BTreeSet::new(),
             prepared: BTreeSet::new(),
             optional: BTreeSet::new(),
             next_check: Some(Instant::now()),
@@ -143,8 +145,8 @@ impl Runner {
         for dropped in past.iter().flat_map(|past| past.watched()).filter(|unit| !watched.contains(unit)) {
             self.health.remove(dropped);
         }
-        let options = ["x-systemd.automount", "x-systemd.requires", "nofail"];
-        [self.automounts, self.prepared, self.optional] = options.map(|option| {
+        let options = ["x-systemd.automount", "bg", "x-systemd.requires", "nofail"];
+        [self.automounts, self.background, self.prepared, self.optional] = options.map(|option| {
             let mounts = system.mounts.iter().filter(|(_, mount)| mount.has_option(option));
             mounts.map(|(point, _)| point.clone()).collect()
         });
@@ -164,7 +166,8 @@ impl Runner {
         let now = Instant::now();
         for (id, action) in self.queue.start(now) {
             let is_automount = matches!(&action, Action::Mount(point) if self.automounts.contains(point));
-            let work = action.run(self.has_systemd, is_automount);
+            let is_background = matches!(&action, Action::Mount(point) if self.background.contains(point));
+            let work = action.run(self.has_systemd, is_automount, is_background);
             self.running.insert(id, self.tasks.spawn(async move { Ended::Action(id, work.await) }));
         }
         let watched = self.units.iter().flat_map(Units::watched).chain(self.health.keys());
