@@ -10,11 +10,13 @@
 //! | `step` | what each machine reports: [`Step`] |
 //! | `progress` | what a node knows about all machines, and which version it gives to one that boots |
 //! | `turn` | when a machine may go down |
+//! | `baseline` | which mounts, scratch entries and units must work on the new version: [`Baseline`] |
 //! | [`upgrade`] | the upgrade of one machine |
 //! | [`status`] | what `rollout status` reports |
 //!
 //! Nothing here has sockets, processes or a clock. The node drives these rules, and so does the simulation in the tests.
 
+mod baseline;
 pub mod operator;
 mod plan;
 mod progress;
@@ -25,6 +27,7 @@ mod step;
 mod turn;
 pub mod upgrade;
 
+pub use baseline::{Baseline, Part};
 pub use plan::{ALL, Action, FormatError, HEAD, RestartBy, Rollout, Summary};
 pub use progress::{Knowledge, Progress};
 pub use step::{Mac, Report, Reports, State, Step};

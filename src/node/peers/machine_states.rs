@@ -22,7 +22,7 @@ use model::identity::waiting_reason;
 use model::names::is_host_name;
 use model::text::Printable;
 use pxe::dhcp::lease::compare_counters;
-use rollout::{State, Step};
+use rollout::{Baseline, State, Step};
 use serde::{Deserialize, Serialize};
 
 use crate::subjects::boots::{BootProgress, BootStage, last};
@@ -34,7 +34,7 @@ const ROLLOUT: &str = "rollout: ";
 /// Name of a state in errors.
 const STATE: &str = "machine state";
 /// The encoded defaults of the fields that a state may lack: `step` and all after it.
-const OPTIONAL_FIELDS: [u8; 14] = [0; 14];
+const OPTIONAL_FIELDS: [u8; 16] = [0; 16];
 /// Maximum string lengths in bytes, which leave room for a failure reason.
 const MAX_NAME: usize = 48;
 const MAX_IMAGE: usize = 40;
@@ -76,6 +76,10 @@ pub(crate) struct MachineState {
     pub(crate) booted_at: u64,
     /// Its architecture by [`arch_number`]; 0 if it is unknown. A newer program may know more numbers.
     arch: u8,
+    /// What did not work when its turn in the rollout of `step` began.
+    pub(crate) baseline: Option<Baseline>,
+    /// How much of that rollout's version has arrived, in percent, while it downloads.
+    pub(crate) downloaded: u8,
 }
 
 /// Details of a boot that has not ended. Nodes of earlier releases write none.
@@ -112,6 +116,7 @@ impl MachineState {
         }
         self.fetched.sources.truncate(Fetched::MAX_SOURCES);
         self.fetched.percent = self.fetched.percent.min(100);
+        self.downloaded = self.downloaded.min(100);
         let Self { image, version, stage, failure, config_problem, boot, .. } = &mut self;
         for text in [image, version, stage, failure, config_problem, &mut boot.class, &mut boot.last] {
             *text = Printable::line(text).to_string();
@@ -125,13 +130,14 @@ impl MachineState {
         shorten(&mut self.image, MAX_IMAGE);
         shorten(&mut self.version, MAX_IMAGE);
         let mut value = codec::encode(STATE, &self).ok()?;
-        for part in 0..3 {
+        for part in 0..4 {
             let Some(excess @ 1..) = value.len().checked_sub(MAX_VALUE) else { break };
             let cut = |text: &mut String| shorten(text, text.len().saturating_sub(excess));
             match part {
                 0 => self.fetched.sources.clear(),
                 1 => cut(&mut self.config_problem),
-                _ => cut(&mut self.failure),
+                2 => cut(&mut self.failure),
+                _ => self.baseline = None,
             }
             value = codec::encode(STATE, &self).ok()?;
         }
@@ -218,13 +224,14 @@ impl MachineState {
     /// Returns this machine's own state as the successor of `known`, the newest state in the swarm.
     ///
     /// Three things in `known` can be newer than what the machine knows of itself, and are kept:
-    /// - the rollout step, until the machine has recovered its step after a reboot;
+    /// - the rollout step with its baseline, until the machine has recovered its step after a reboot;
     /// - the failure, while the first stage reports to the boot server, and while it explains the kept step;
     /// - the sources of its root, which only the process of the first stage knows.
     fn after(&self, known: Option<&Self>) -> Self {
         let Some(known) = known else { return self.clone() };
         let knows_step = self.step != Step::default();
         let step = if knows_step { self.step } else { known.step };
+        let baseline = if knows_step { &self.baseline } else { &known.baseline }.clone();
         let has_failed = matches!(step.state, State::Failed | State::Returned);
         let explains_step = !knows_step && has_failed && known.rollout_failure().is_some();
         let failure = if !self.is_running() || explains_step { &known.failure } else { &self.failure };
@@ -232,7 +239,7 @@ impl MachineState {
         let fetched = if forgot_sources { &known.fetched } else { &self.fetched }.clone();
         let boot = Attempt { seconds: known.boot.seconds, ..Attempt::default() };
         let Self { change, booted_at, .. } = *known;
-        Self { change, booted_at, failure: failure.clone(), step, boot, fetched, ..self.clone() }
+        Self { change, booted_at, failure: failure.clone(), step, baseline, boot, fetched, ..self.clone() }
     }
 
     /// Notes for how long the machine has tried to boot. `known` is the state that this one replaces.
@@ -351,11 +358,13 @@ mod tests {
             lazy: Lazy::default(),
             booted_at: 1000,
             arch: 2,
+            baseline: Baseline::of(&[]),
+            downloaded: 100,
         };
         let record = record(state, b"a");
         assert!(record.value.len() <= MAX_VALUE);
         let known = newest(&[record]);
-        assert!(known[&MAC].state.failure.starts_with("root: no peer answers "), "{known:?}");
+        assert!(known[&MAC].state.failure.starts_with("root: no peer"), "{known:?}");
     }
 
     #[test]
@@ -430,8 +439,11 @@ mod tests {
     #[test]
     fn the_state_of_an_older_program_has_no_step() {
         let state = MachineState { name: "n1".into(), ..MachineState::default() };
-        let later =
-            codec::encode(STATE, &(Attempt::default(), Fetched::default(), Lazy::default(), 0_u64)).unwrap();
+        let later = codec::encode(
+            STATE,
+            &(Attempt::default(), Fetched::default(), Lazy::default(), 0_u64, [0_u8; 2]),
+        )
+        .unwrap();
         let encode = |state: &MachineState| {
             codec::encode(STATE, state).unwrap().strip_suffix(later.as_slice()).unwrap().to_vec()
         };
