@@ -136,6 +136,13 @@ pub enum Event {
         /// The reason, if something went wrong.
         why: String,
     },
+    /// This machine has compared the new version with the running one, for a soft reboot.
+    VersionsCompared {
+        /// The new version.
+        version: String,
+        /// The difference that rules out a soft reboot; empty if there is none.
+        why: String,
+    },
     /// A peer is connected.
     PeerUp {
         /// Its id.

@@ -13,7 +13,7 @@ pub(crate) mod neighbour_table;
 pub(crate) mod network;
 pub mod next_boot;
 mod sealed;
-mod soft_reboot;
+pub(crate) mod soft_reboot;
 pub(crate) mod sources;
 pub mod system;
 pub(crate) mod upgrade;

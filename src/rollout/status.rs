@@ -54,6 +54,9 @@ pub struct RolloutMachine {
     /// Whether it runs the new version and is in service, but fails its health check. Its state is then `failed`.
     #[serde(default)]
     pub unhealthy: bool,
+    /// How much of the new version it has reported while it downloads; otherwise 0. At 100 it compares the versions.
+    #[serde(default)]
+    pub downloaded_percent: u8,
 }
 
 /// What a machine's replicated state says besides its step.
@@ -65,6 +68,8 @@ pub struct Details {
     pub why: String,
     /// The age of the state in seconds.
     pub seconds: u64,
+    /// How much of a rollout's version it has downloaded, in percent.
+    pub downloaded: u8,
 }
 
 /// The result of `rollout status`. Of several rollouts, the highest counts.
@@ -83,6 +88,16 @@ impl RolloutMachine {
     #[must_use]
     pub fn is_down(&self) -> bool {
         self.state.is_down() && !self.unhealthy
+    }
+
+    /// Describes its state, with the progress of its download.
+    #[must_use]
+    pub fn activity(&self) -> String {
+        match self.downloaded_percent {
+            0 => self.state.to_string(),
+            100 => "comparing the versions".to_owned(),
+            percent => format!("{}, {percent} %", self.state),
+        }
     }
 
     /// Whether it is down only because its resume command fails.
@@ -177,6 +192,7 @@ impl RolloutStatus {
 fn describe(mac: &Mac, standing: &Standing, details: Details) -> RolloutMachine {
     let Standing { step, down_elsewhere, has_left, is_skipped, is_online, has_reported } = *standing;
     let earlier = down_elsewhere.filter(|_| !has_left);
+    let is_downloading = has_reported && step.state == State::Waiting;
     let [a, b, c, d, e, f] = mac;
     RolloutMachine {
         mac: format!("{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{f:02x}"),
@@ -189,6 +205,7 @@ fn describe(mac: &Mac, standing: &Standing, details: Details) -> RolloutMachine 
         seconds: details.seconds,
         earlier: earlier.is_some(),
         unhealthy: step.alarm.is_some(),
+        downloaded_percent: if is_downloading { details.downloaded } else { 0 },
     }
 }
 
@@ -215,6 +232,19 @@ mod tests {
         assert_eq!(verdict(&rollout, &[Healthy, Returned, Healthy]), Verdict::NeedsAttention);
         assert_eq!(verdict(&rollout, &[Healthy, Unable, Healthy]), Verdict::NeedsAttention);
         assert_eq!(verdict(&rollout, &[Healthy; 3]), Verdict::Done);
+    }
+
+    #[test]
+    fn only_a_download_for_this_rollout_shows_its_progress() {
+        let rollout = example(4);
+        let reports = reports(&rollout, &[Waiting, Waiting, Staged]);
+        let known =
+            Knowledge { rollouts: &[], reports: &reports, online: &reports.keys().copied().collect() };
+        let details =
+            |mac: &Mac| Details { downloaded: if mac[5] == 1 { 100 } else { 40 }, ..Details::default() };
+        let status = RolloutStatus::new("all".into(), &Progress::new(&rollout, false, known), details);
+        let shown: Vec<String> = status.machines.iter().map(RolloutMachine::activity).collect();
+        assert_eq!(shown, ["downloading, 40 %", "comparing the versions", "waiting", "downloading"]);
     }
 
     #[test]

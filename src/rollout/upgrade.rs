@@ -13,6 +13,8 @@
 //! Each way out of a step that is down leads through the resume command.
 
 mod driver;
+#[cfg(test)]
+mod tests;
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
@@ -21,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::step::LAST_ROUND;
 use crate::turn::WaitReason;
-use crate::{Action, Progress, RestartBy, Rollout, State, Step, Summary};
+use crate::{Action, Baseline, Progress, RestartBy, Rollout, State, Step, Summary};
 pub use driver::{Failure, LastCopy, Next, Observation, Outcome, Reboot, Task};
 
 /// First pause after a task has failed, or the machine was busy. It doubles up to [`LONGEST_PAUSE`].
@@ -47,6 +49,9 @@ pub struct Memory {
     pub step: Step,
     /// The failure that it publishes; empty if there is none.
     pub why: String,
+    /// What did not work when its turn began; `None` if that is not known, or no check needs it.
+    #[serde(default)]
+    pub baseline: Option<Baseline>,
     /// Whether the machine has booted since it was drained.
     has_rebooted: bool,
     /// Set while the machine returns to service.
@@ -54,10 +59,10 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Returns the memory of a machine that has just booted, from the step that other nodes know.
+    /// Returns the memory of a machine that has just booted, from what other nodes know.
     #[must_use]
-    pub fn after_boot(step: Step, why: String) -> Self {
-        Self { step, why, has_rebooted: true, exit: None }
+    pub fn after_boot(step: Step, why: String, baseline: Option<Baseline>) -> Self {
+        Self { step, why, baseline, has_rebooted: true, exit: None }
     }
 
     /// Whether it is the machine's turn, and it waits because of a [`LastCopy`].
@@ -69,9 +74,19 @@ impl Memory {
     /// Returns the memory that [`Task::Load`] and [`Task::LoadSoft`] pass to the next boot.
     #[must_use]
     pub fn after_kexec(&self) -> Self {
+        let baseline = self.baseline.clone();
         match self.step.state {
-            State::Failed => Self::after_boot(self.step, self.why.clone()),
-            _ => Self::after_boot(self.step.with(State::Starting), String::new()),
+            State::Failed => Self::after_boot(self.step, self.why.clone(), baseline),
+            _ => Self::after_boot(self.step.with(State::Starting), String::new(), baseline),
+        }
+    }
+
+    /// Returns why the machine is not healthy yet, if a part that worked before its turn does not work.
+    fn missing_part(&self, seen: &Observation<'_>) -> Option<String> {
+        let baseline = self.baseline.as_ref()?;
+        match seen.broken {
+            Some(broken) => baseline.missing(broken),
+            None => Some("its configuration is not applied yet".to_owned()),
         }
     }
 }
@@ -194,11 +209,11 @@ impl Upgrade {
         if seen.runs == rollout.to {
             return match step.state {
                 Failed if step.alarm == Some(rollout.resumed) && !is_finished => Break(Next::Idle),
-                Failed if step.alarm.is_some() => self.verify(rollout),
+                Failed if step.alarm.is_some() => self.verify(rollout, seen),
                 Failed if rollout.can_return() => self.roll_back(rollout),
                 Draining | Restarting | Starting | Checking | Failed => self.try_version(rollout, seen),
-                Waiting | Staged | Returned | Unable => self.verify(rollout),
-                Healthy if rollout.soak > 0 && !is_finished => self.soak(rollout),
+                Waiting | Staged | Returned | Unable => self.verify(rollout, seen),
+                Healthy if rollout.soak > 0 && !is_finished => self.soak(rollout, seen),
                 Healthy | Settled => Break(Next::Idle),
             };
         }
@@ -255,10 +270,14 @@ impl Upgrade {
             (None, State::Waiting) => return self.enter(State::Staged, ""),
             (None, _) => self.memory.why.clear(),
         }
+        // A part that is still starting would count as broken, and the new version could then break it unnoticed.
+        let is_settled = seen.broken.is_some_and(|broken| broken.iter().all(|part| part.has_failed));
         let ready = match progress.wait_reason(me, step.round) {
             _ if !seen.has_peers => return Break(Next::Idle),
-            None => self.busy_until,
-            Some(WaitReason::Staging(_)) => self.busy_until.max(self.since + patience(progress.rollout)),
+            None if is_settled => self.busy_until,
+            None | Some(WaitReason::Staging(_)) => {
+                self.busy_until.max(self.since + patience(progress.rollout))
+            }
             Some(_) => return Break(Next::Idle),
         };
         if self.now < ready {
@@ -271,6 +290,7 @@ impl Upgrade {
             self.memory.why = why.chars().take(MAX_REASON).collect();
             return Break(Next::Idle);
         }
+        self.memory.baseline = seen.broken.and_then(Baseline::of);
         self.enter(State::Draining, "")
     }
 
@@ -378,6 +398,14 @@ impl Upgrade {
         if step.state != State::Checking {
             return self.enter(State::Checking, "");
         }
+        if let Some(why) = self.memory.missing_part(seen) {
+            let end = self.since + patience(rollout);
+            return if self.now < end {
+                Break(Next::Sleep(end))
+            } else {
+                self.fail_trial(rollout, &why, seen)
+            };
+        }
         match self.run(Task::Check(rollout.id))? {
             Ok(()) => self.leave(step.with(State::Healthy), "", seen),
             Err(failure) => self.fail_trial(rollout, &failure.to_string(), seen),
@@ -398,11 +426,15 @@ impl Upgrade {
     }
 
     /// Checks a machine that runs the new version and is in service, until it is healthy. It never reboots for that.
-    fn verify(&mut self, rollout: &Rollout) -> Flow {
+    fn verify(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
         let step = self.memory.step;
         if step.state == State::Staged {
             // The others must not expect it to take a turn.
             return self.enter(State::Waiting, "");
+        }
+        if let Some(why) = self.memory.missing_part(seen) {
+            self.memory.why = why.chars().take(MAX_REASON).collect();
+            return Break(Next::Idle);
         }
         match self.run(Task::Check(rollout.id))? {
             Ok(()) => return self.enter(State::Healthy, ""),
@@ -412,10 +444,16 @@ impl Upgrade {
     }
 
     /// Checks the machine until the soak time is over. One failure stops the rollout.
-    fn soak(&mut self, rollout: &Rollout) -> Flow {
+    fn soak(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
         let soak = Duration::from_secs(rollout.soak.into());
         let end = self.since + soak;
-        match self.run(Task::Check(rollout.id))? {
+        // A part that is starting has not failed: a change of the configuration may restart it.
+        let broken = seen.broken.unwrap_or_default();
+        let outcome = match self.memory.baseline.as_ref().and_then(|baseline| baseline.failed(broken)) {
+            Some(why) => Err(Failure::Error(why)),
+            None => self.run(Task::Check(rollout.id))?,
+        };
+        match outcome {
             Ok(()) if self.now >= end => self.enter(State::Settled, ""),
             Ok(()) => {
                 self.pause_until = end.min(self.now + (soak / 10).clamp(TRIAL_PAUSE, SOAK_PAUSE));
@@ -521,6 +559,9 @@ impl Upgrade {
 
     fn report(&mut self, step: Step, why: &str) -> Flow {
         (self.memory.step, self.memory.why) = (step, why.chars().take(MAX_REASON).collect());
+        if !step.state.is_down() && step.state != State::Healthy {
+            self.memory.baseline = None;
+        }
         self.steps.push((step, self.memory.why.clone()));
         (self.since, self.failures, self.pause_until, self.announced) = (self.now, 0, self.now, None);
         Continue(())

@@ -91,6 +91,18 @@ impl Cluster {
         let home = link.make_home_with("cluster", &init)?;
         put_version(&home, "2")?;
         put_version(&home, "3")?;
+        Self::start_from(home, link, count, environment, private, program)
+    }
+
+    /// Starts the nodes of the fabric whose operator has the directory `home`.
+    fn start_from(
+        home: PathBuf,
+        link: Link,
+        count: u8,
+        environment: Vec<(&'static str, PathBuf)>,
+        private: bool,
+        program: &Path,
+    ) -> anyhow::Result<Self> {
         let origin = link.start("origin", 250, &home, &[])?;
         let (machines, program) = (Vec::new(), program.to_owned());
         let mut cluster = Self { link, home, origin, machines, environment, private, program };

@@ -138,7 +138,7 @@ fn describe(known: &RolloutStatus, machine: &RolloutMachine) -> String {
             format!("healthy, in its soak time for {time}")
         }
         RolloutMachine { state: State::Waiting, why, .. } if !why.is_empty() => "not ready".to_owned(),
-        RolloutMachine { state: State::Waiting | State::Staged, .. } => machine.state.to_string(),
+        RolloutMachine { state: State::Waiting | State::Staged, .. } => machine.activity(),
         _ => format!("{}, for {time}", machine.state),
     };
     let is_waiting = machine.state == State::Staged;

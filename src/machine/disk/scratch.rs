@@ -159,6 +159,13 @@ pub(crate) fn needs_reboot(state: &Path) -> bool {
     record.iter().any(|(name, active)| active.is_outdated(entries.get(name)))
 }
 
+/// Returns the names of the configured entries that this boot has not set up. `state` is the node's directory.
+pub(crate) fn missing(state: &Path) -> Vec<String> {
+    let record: Record = load(&state.join(RECORD)).ok().flatten().unwrap_or_default();
+    let entries: Entries = load(&state.join(ENTRIES)).ok().flatten().unwrap_or_default();
+    entries.into_keys().filter(|name| !record.contains_key(name)).collect()
+}
+
 fn load<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Option<T>> {
     let context = || format!("cannot read {}", path.display());
     match fs::read(path) {

@@ -132,7 +132,7 @@ fn step(status: &RolloutStatus, machine: &RolloutMachine) -> String {
         _ if machine.cannot_resume() => "still drained".to_owned(),
         _ if !machine.online && !machine.is_down() => return "does not answer".to_owned(),
         Step::Healthy if status.is_pending(machine) => "in its soak time".to_owned(),
-        state => state.to_string().to_lowercase(),
+        _ => machine.activity().to_lowercase(),
     };
     match machine.why.as_str() {
         "" => state,

@@ -73,7 +73,8 @@ impl RootSources {
     }
 }
 
-fn percent(part: u64, whole: u64) -> u8 {
+/// Returns `part` in percent of `whole`, rounded.
+pub(super) fn percent(part: u64, whole: u64) -> u8 {
     let percent = (u128::from(part) * 100 + u128::from(whole / 2)).checked_div(whole.into());
     percent.and_then(|percent| percent.min(100).try_into().ok()).unwrap_or(0)
 }

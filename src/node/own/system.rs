@@ -27,6 +27,7 @@ use model::event::{Event, Events};
 use model::kernel_line::sealed;
 use model::paths::replace_file;
 use pxe::dhcp::ClientKey;
+use rollout::Part;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
@@ -156,7 +157,7 @@ impl OwnSystem {
         });
         problems.splice(0..0, self.network_problems.get());
         let (problem, needs_reboot) = (summary(&problems, &["init".to_owned()]), false);
-        self.configured.set(Configured { generation, problem, needs_reboot });
+        self.configured.set(Configured { generation, problem, needs_reboot, broken: None });
         self.events.emit(Event::Configured { generation, changed: changed.len(), problems, needs_reboot });
     }
 
@@ -205,10 +206,12 @@ impl OwnSystem {
                 announced = Some(problems.clone());
             }
             packages.add_progress(&mut problems, &mut waiting);
+            let broken = runner.broken().into_iter().map(|(name, has_failed)| Part { name, has_failed });
             self.configured.set(Configured {
                 generation,
                 problem: summary(&problems, &waiting),
                 needs_reboot,
+                broken: Some(broken.collect()),
             });
             tokio::select! {
                 () = self.settings.until(|now| now.as_ref() != Some(settings)) => return,

@@ -1,7 +1,7 @@
 //! Drives the [`Upgrade`] of this machine: observes the fabric, saves and publishes each step, and runs its
 //! [tasks], one at a time.
 //!
-//! [`Upgrader`] reads `phase`, `release`, `heads`, `settings`, `rollouts`, `reports` and `members`. It alone writes
+//! [`Upgrader`] reads `phase`, `release`, `heads`, `settings`, `rollouts`, `reports`, `configured` and `members`. It alone writes
 //! `step` and `staged`. Aborting it loses nothing: the next process of the node continues from the saved memory. A kexec carries
 //! the memory into the next kernel. After any other boot the machine waits for the step that other nodes know.
 
@@ -19,7 +19,7 @@ use linux::mac::Mac;
 use machine::carry;
 use model::event::{Event, Events};
 use rollout::upgrade::{LastCopy, Memory, Next, Observation, Outcome, Task, Upgrade};
-use rollout::{Action, State, Step};
+use rollout::{Action, Part, State, Step};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -29,7 +29,8 @@ use super::init;
 use crate::content::choice::{Catalog, Choice};
 use crate::peers::machine_states;
 use crate::subjects::{
-    KnownRelease, Member, Options, OwnStep, Phase, Reader, Rollouts, Shared, Writer, any_change, online,
+    Configured, KnownRelease, Member, Options, OwnStep, Phase, Reader, Rollouts, Shared, Writer, any_change,
+    online,
 };
 use crate::supervisor::{self, OnFailure, Stops};
 use crate::transfer::copies::Copies;
@@ -52,6 +53,7 @@ pub(crate) struct Upgrader {
     pub(crate) phase: Reader<Phase>,
     pub(crate) release: Reader<Option<Shared<KnownRelease>>>,
     pub(crate) members: Reader<Arc<[Member]>>,
+    pub(crate) configured: Reader<Configured>,
     pub(crate) step: Writer<OwnStep>,
     /// Whether the saved memory belongs to this boot of the machine.
     pub(crate) trusts_file: bool,
@@ -91,7 +93,8 @@ impl Upgrader {
         machine_states::caught_up(&self.catalog.swarm).await;
         let known = machine_states::all(&self.catalog.swarm).await.remove(&mac);
         let state = known.map(|known| known.state).unwrap_or_default();
-        Memory::after_boot(state.step, state.rollout_failure().unwrap_or_default().to_owned())
+        let why = state.rollout_failure().unwrap_or_default().to_owned();
+        Memory::after_boot(state.step, why, state.baseline)
     }
 
     /// Takes this machine through its rollouts. Never returns.
@@ -99,6 +102,8 @@ impl Upgrader {
         let (mut catalog, mut release, mut members) =
             (self.catalog.clone(), self.release.clone(), self.members.clone());
         let mut reports = self.tasks.fetcher.holders.reports.clone();
+        let mut configured = self.configured.clone();
+        let mut downloaded = self.tasks.downloaded.reader();
         // A new step may allow the next one at once.
         let (began, mut step) = (Instant::now(), self.step.reader());
         let mut upgrade = Upgrade::new(memory.clone(), Duration::ZERO);
@@ -110,6 +115,7 @@ impl Upgrader {
             }
             let poll = |seen: &Observation<'_>| upgrade.poll(began.elapsed(), seen, ended.take());
             let last_copy = self.last_copy(mac, &rollouts, &others);
+            let broken = configured.get().broken;
             // With the rollouts from above: newer ones might have a step of this machine that `upgrade` lacks.
             let observed = catalog.read(|choice| {
                 observe(
@@ -118,6 +124,7 @@ impl Upgrader {
                     &others,
                     mac,
                     last_copy,
+                    broken.as_deref(),
                     poll,
                 )
             });
@@ -152,7 +159,7 @@ impl Upgrader {
                 }
                 Some(()) = OptionFuture::from(deadline.map(sleep_until)) => {}
                 () = catalog.changed() => {}
-                () = any_change([&mut release, &mut members, &mut reports, &mut step]) => {}
+                () = any_change([&mut release, &mut members, &mut reports, &mut step, &mut configured, &mut downloaded]) => {}
             }
         }
     }
@@ -181,17 +188,20 @@ impl Upgrader {
 
     /// Publishes the current step, which is replicated from there, and emits an event for each new one.
     fn publish_steps(&self, upgrade: &mut Upgrade, next: &Next, assignment: Option<&Assignment>) {
-        let Memory { step, why, .. } = upgrade.memory();
+        let Memory { step, why, baseline, .. } = upgrade.memory();
         if !needs_root(assignment.map(|it| it.rollout.action), step.state, next) {
             self.tasks.staged.set(None);
         }
         if !why.is_empty() && *why != self.step.get().why {
             tracing::warn!("rollout: {why}");
         }
+        let is_downloading = matches!(next, Next::Run(Task::Download(_)));
         self.step.set(OwnStep {
             step: Some(*step).filter(|step| *step != Step::default()),
             why: why.clone(),
             waits_for_copy: upgrade.memory().waits_for_copy(),
+            baseline: baseline.clone(),
+            downloaded: if is_downloading { self.tasks.downloaded.get() } else { 0 },
         });
         for (step, why) in upgrade.take_steps() {
             let group = assignment.map(|it| it.group.clone()).unwrap_or_default();
@@ -220,6 +230,7 @@ fn observe<T>(
     members: &[Member],
     mac: Mac,
     last_copy: Option<LastCopy>,
+    broken: Option<&[Part]>,
     decide: impl FnOnce(&Observation<'_>) -> T,
 ) -> Option<(T, Option<Assignment>)> {
     let (configuration, name) = (&choice.settings.configuration, choice.settings.own_name.as_deref());
@@ -247,6 +258,7 @@ fn observe<T>(
             has_target: assignment.as_ref().is_some_and(|it| it.target.is_some()),
             has_peers: !members.is_empty(),
             last_copy,
+            broken,
         })
     });
     Some((decided, assignment))

@@ -188,6 +188,7 @@ pub(crate) fn describe(
             name: state.name.clone(),
             why: state.rollout_failure().unwrap_or_default().to_owned(),
             seconds: age.as_secs(),
+            downloaded: state.downloaded,
         })
     };
     rollouts.with_knowledge(online, |knowledge| {

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use fabric::id::ObjectId;
 use fabric::swarm::OwnRoot;
 use machine::network::netlink::LinkIndex;
-use rollout::Step;
+use rollout::{Baseline, Part, Step};
 use serde::{Deserialize, Serialize};
 
 /// Whether the machine's own system runs, and who looks after it.
@@ -89,6 +89,8 @@ pub(crate) struct Configured {
     pub(crate) problem: String,
     /// Whether something waits for a reboot.
     pub(crate) needs_reboot: bool,
+    /// The mounts, scratch entries and units that do not work; `None` until the running system has been examined.
+    pub(crate) broken: Option<Vec<Part>>,
 }
 
 /// This machine's progress in a rollout.
@@ -100,6 +102,10 @@ pub(crate) struct OwnStep {
     pub(crate) why: String,
     /// Whether it is the machine's turn, and it waits until another node has a root that it holds.
     pub(crate) waits_for_copy: bool,
+    /// What did not work when its turn began.
+    pub(crate) baseline: Option<Baseline>,
+    /// How much of the new version has arrived, in percent, while it downloads.
+    pub(crate) downloaded: u8,
 }
 
 impl OwnStep {

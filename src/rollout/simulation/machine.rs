@@ -185,6 +185,7 @@ impl World {
             has_target: true,
             has_peers: view.online != 1 << me,
             last_copy: None,
+            broken: Some(&[]),
         };
         let before = node.upgrade.memory().step;
         let next = node.upgrade.poll(now, &seen, ended);
@@ -427,7 +428,7 @@ impl World {
                 if carried.is_none() {
                     self.note_lost_step(me, me);
                 }
-                Memory::after_boot(known.step, String::new())
+                Memory::after_boot(known.step, String::new(), None)
             }
         };
         let machine = &mut self.machines[me];

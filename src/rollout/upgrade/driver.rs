@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{Mac, Progress, Rollout, Step, Summary};
+use crate::{Mac, Part, Progress, Rollout, Step, Summary};
 
 /// What the machine sees.
 #[derive(Debug)]
@@ -21,6 +21,8 @@ pub struct Observation<'a> {
     pub has_peers: bool,
     /// A root that would be lost if this machine rebooted now.
     pub last_copy: Option<LastCopy>,
+    /// The parts of its configuration that do not work; `None` until the node has applied the configuration.
+    pub broken: Option<&'a [Part]>,
 }
 
 /// A root in a machine's memory, which no node has that [stays up longer](crate::Knowledge::stays_longer).

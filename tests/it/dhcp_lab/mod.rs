@@ -148,6 +148,11 @@ pub(crate) fn put_image(home: &Path) -> anyhow::Result<()> {
 
 /// The same with another version.
 pub(crate) fn put_version(home: &Path, version: &str) -> anyhow::Result<()> {
+    put_root(home, version, format!("root {version}").as_bytes())
+}
+
+/// Like [`put_version`], with these bytes as the root.
+pub(crate) fn put_root(home: &Path, version: &str, root: &[u8]) -> anyhow::Result<()> {
     let store = Store::open(&home.join("store"), StoreOptions::default())?;
     let mut release = Release {
         name: "test".into(),
@@ -157,7 +162,7 @@ pub(crate) fn put_version(home: &Path, version: &str) -> anyhow::Result<()> {
         kernel: store.add_bytes(b"a kernel")?,
         kernel_version: "6".into(),
         first_stage: store.add_bytes(b"a first stage")?,
-        root: store.add_bytes(format!("root {version}").as_bytes())?,
+        root: store.add_bytes(root)?,
         root_format: RootFormat::Squashfs,
         loaders: vec![],
         cmdline: "quiet".into(),

@@ -1,11 +1,11 @@
 //! Machines that relapse, are busy, die, lack kexec, or lack memory.
 
 use anyhow::ensure;
-use netlab::wait_until;
+use netlab::{LinkShape, wait_until};
 
 use super::trial::Trial;
-use super::{Cluster, Machine, ROLLOUT};
-use crate::dhcp_lab::PATIENCE;
+use super::{Cluster, Machine, PROGRAM, ROLLOUT};
+use crate::dhcp_lab::{Link, PATIENCE, POOL, put_root};
 use crate::page::prints;
 use crate::released::operator::each;
 
@@ -47,6 +47,46 @@ fn a_machine_is_not_healthy_while_its_root_arrives() -> anyhow::Result<()> {
     trial.reboot("m01")?;
     let why = trial.reaches("m01", "failed")?;
     ensure!(why.ends_with("its root is still being downloaded"), "{why}");
+    Ok(())
+}
+
+#[test]
+fn a_mount_that_worked_before_the_reboot_must_work_after_it() -> anyhow::Result<()> {
+    let Some(mut trial) = Trial::new("mounts", 1)? else { return Ok(()) };
+    // Each binds a directory of the lab, if that exists.
+    let mut text = String::new();
+    for name in ["data", "never"] {
+        let what = trial.path(name).display().to_string();
+        text +=
+            &format!("all.mounts.'/etc/{name}' = {{ what = '{what}', type = 'none', options = 'bind' }}\n");
+    }
+    std::fs::create_dir(trial.path("data"))?;
+    std::fs::write(trial.path("mounts.toml"), text)?;
+    trial.cluster.operate(&["config", "set", "--yes", &trial.path("mounts.toml").to_string_lossy()])?;
+    wait_until("the mount works", PATIENCE, || trial.shell("m01", "mountpoint /etc/data").ok())?;
+
+    trial.start("test@2", &[("--patience", "10s")])?;
+    trial.logs(&["drain m01"])?;
+    std::fs::remove_dir(trial.path("data"))?;
+    trial.reboot("m01")?;
+    let why = trial.reaches("m01", "failed")?;
+    ensure!(why == "not healthy after 10 s: mount /etc/data worked before, and failed", "{why}");
+    wait_until("the status has the reason", PATIENCE, || trial.status().1.contains(&why).then_some(()))?;
+    Ok(())
+}
+
+#[test]
+fn a_slow_download_shows_its_progress() -> anyhow::Result<()> {
+    let Some(link) = Link::new("progress")? else { return Ok(()) };
+    let home = link.make_home_with("cluster", &["--pool", POOL])?;
+    let mut root = vec![0; 4 << 20];
+    blake3::Hasher::new().finalize_xof().fill(&mut root);
+    put_root(&home, "2", &root)?;
+    let cluster = Cluster::start_from(home, link, 1, Vec::new(), false, PROGRAM.as_ref())?;
+    cluster.machines[0].host.port().shape(LinkShape::rate(2_000_000))?;
+    cluster.start_rollout(1, &[])?;
+    let percent = || cluster.shown_by(&cluster.machines[0].host).first()?["downloaded_percent"].as_u64();
+    wait_until("a part has arrived", PATIENCE, || percent().filter(|percent| (10..100).contains(percent)))?;
     Ok(())
 }
 

@@ -273,6 +273,40 @@ impl Runner {
         problems
     }
 
+    /// Returns the mounts, swap devices, scratch entries and units that do not work, each with whether it has failed.
+    /// The others are still starting. A rollout compares these names with those of an earlier release.
+    pub fn broken(&self) -> BTreeMap<String, bool> {
+        let mut broken = BTreeMap::new();
+        for (unit, health) in &self.health {
+            broken.insert(format!("unit {unit}"), *health != Health::Starting);
+        }
+        for (action, error) in self.queue.actions() {
+            let has_failed = error.is_some();
+            match action {
+                Action::Mount(point) => {
+                    let is_starting = self.queue.first_mounts().any(|first| first == point);
+                    broken.insert(format!("mount {point}"), !is_starting);
+                }
+                Action::Remount(point, _) => {
+                    broken.insert(format!("mount {point}"), has_failed);
+                }
+                Action::Swap(what) => {
+                    broken.insert(format!("swap {what}"), has_failed);
+                }
+                Action::Scratch => {
+                    for name in crate::disk::scratch::missing(&self.state) {
+                        broken.insert(format!("scratch {name}"), has_failed);
+                    }
+                }
+                Action::Start(unit) | Action::Restart(unit) | Action::TryRestart(unit) => {
+                    broken.insert(format!("unit {unit}"), has_failed);
+                }
+                _ => {}
+            }
+        }
+        broken
+    }
+
     /// Whether a mount that packages may need is in its first attempt.
     pub fn is_mounting(&self) -> bool {
         self.queue.first_mounts().any(|point| !self.optional.contains(point))
@@ -333,5 +367,36 @@ fn save(path: &Path, value: &impl Serialize) {
         tracing::warn!(
             "cannot save the progress of the configuration; a node upgrade will lose it: {error:#}"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::super::tests::system;
+    use super::*;
+    use crate::disk::scratch::ENTRIES;
+
+    #[tokio::test]
+    async fn parts_are_broken_from_the_boot_until_they_work() {
+        let state = tempfile::tempdir().unwrap();
+        let system = system(
+            "[all]\nmounts = {'/a'.what = 'a:/x', '/a/in'.what = 'a:/y', '/b'.what = 'b:/x'}\n\
+             units.db = 'enabled'\nscratch.fast = {disks = 'nvme', mount = '/fast'}",
+        );
+        save(&state.path().join(ENTRIES), &system.scratch);
+        let record = Record { units: Units::of(&system), actions: at_boot(&system), is_booting: false };
+        save(&state.path().join(RECORD), &record);
+        let mut runner = Runner::resume(state.path().to_owned(), true).await;
+        runner.change(&system, &Applied::default());
+        let names = ["mount /a", "mount /a/in", "mount /b", "scratch fast", "unit db.service"];
+        assert_eq!(runner.broken(), names.map(|name| (name.to_owned(), false)).into());
+
+        for (id, action) in runner.queue.start(Instant::now()) {
+            let works = action == Action::Mount("/b".into());
+            runner.action_ended(id, if works { Ok(()) } else { Err("no disk".into()) });
+        }
+        runner.check_ended(Ok([("db.service".to_owned(), Health::NeverStarted)].into()));
+        let names = ["mount /a", "mount /a/in", "scratch fast", "unit db.service"];
+        assert_eq!(runner.broken(), names.map(|name| (name.to_owned(), true)).into());
     }
 }

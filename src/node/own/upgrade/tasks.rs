@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
+use fabric::content::BlobRef;
 use fabric::id::{BlobId, ObjectId};
 use linux::command::{Failed, Job, Runner};
 use linux::kexec::{self, Restart, has_systemd};
@@ -21,6 +22,8 @@ use tokio_util::sync::CancellationToken;
 use super::health;
 use crate::content::fetch::Fetcher;
 use crate::own::next_boot::{self, BootPlanner};
+use crate::own::soft_reboot::Comparison;
+use crate::own::sources::percent;
 use crate::peers::machine_states::{self, KnownState};
 use crate::peers::rollouts::PACE;
 use crate::subjects::{ActiveSettings, Options, Reader, Shared, Writer};
@@ -37,6 +40,9 @@ const BUSY: i32 = 75;
 const UNIT: &str = "bootfabric-rollout";
 /// How much of a health command a reason repeats, in characters.
 const SHOWN_COMMAND: usize = 40;
+/// Least growth in percent, and shortest time, between two reports of a download: each one reaches every node.
+const PROGRESS_STEP: u8 = 10;
+const PROGRESS_PACE: Duration = Duration::from_secs(5);
 
 /// The rollout that applies to this machine.
 pub(crate) struct Assignment {
@@ -57,6 +63,9 @@ pub(crate) struct Tasks {
     pub(crate) has_loaded: AtomicBool,
     /// The last root that a task has brought into memory, with its release.
     pub(crate) fetched: Mutex<Option<(ObjectId, BlobId)>>,
+    /// How much of the new root has arrived, in percent. It is 100 only while the versions are compared.
+    pub(crate) downloaded: Writer<u8>,
+    pub(crate) comparison: Comparison,
 }
 
 impl Tasks {
@@ -96,9 +105,10 @@ impl Tasks {
         }
     }
 
-    /// Downloads the new version, if this machine can use it.
+    /// Downloads the new version, if this machine can use it. Before a soft reboot, compares it with the running one.
     async fn download(&self, assignment: &Assignment) -> Outcome {
         self.staged.set(None);
+        self.downloaded.set(0);
         next_boot::check_running(&self.options.state)
             .map_err(|error| Failure::Unable(format!("{error:#}")))?;
         let target = assignment.target.context("there is no such version").map_err(failure)?;
@@ -132,7 +142,29 @@ impl Tasks {
             }
         }
         self.staged.set(Some(release.root.blob));
-        self.fetcher.prefetch(&release.root).await.map_err(failure)
+        tokio::select! {
+            done = self.fetcher.prefetch(&release.root) => done.map_err(failure)?,
+            () = self.report_progress(&release.root) => {}
+        }
+        if assignment.rollout.soft && self.planner.check_soft(release).is_ok() {
+            self.fetcher.prefetch(&release.first_stage).await.map_err(failure)?;
+            self.downloaded.set(100);
+            // The machine acts on the result at its turn.
+            let _ = self.comparison.check(&self.planner, &known).await;
+        }
+        Ok(())
+    }
+
+    /// Keeps `downloaded` up to date. Never returns.
+    async fn report_progress(&self, root: &BlobRef) {
+        loop {
+            sleep(PROGRESS_PACE).await;
+            let held = self.fetcher.store.blob(&root.blob).map_or(0, |blob| blob.held_bytes());
+            let percent = percent(held, root.size).min(99);
+            if percent >= self.downloaded.get() + PROGRESS_STEP {
+                self.downloaded.set(percent);
+            }
+        }
     }
 
     /// Drops the root of a rollout that was replaced before the task `images` saw it, unless it is `needed` again.
@@ -251,7 +283,9 @@ impl Tasks {
         cancel: &CancellationToken,
     ) -> anyhow::Result<()> {
         match cancel.run_until_cancelled(self.planner.next_boot(Some(image))).await {
-            Some(next) => self.planner.prepare_soft(next?, serde_json::to_vec(memory)?).await,
+            Some(next) => {
+                self.planner.prepare_soft(next?, serde_json::to_vec(memory)?, &self.comparison).await
+            }
             None => Ok(()),
         }
     }

@@ -155,7 +155,7 @@ impl StateWriter {
         }
         // First, so that a machine never seems to run without the problems that its first stage has found.
         let stage = if self.phase.get() == Phase::FirstStage { BootStage::Node } else { BootStage::Running };
-        let (options, configured, OwnStep { step, why, .. }) =
+        let (options, configured, OwnStep { step, why, baseline, downloaded, .. }) =
             (&self.options, self.configured.get(), self.step.get());
         let mut state = MachineState {
             name: self
@@ -171,6 +171,8 @@ impl StateWriter {
             needs_reboot: configured.needs_reboot,
             failure: if why.is_empty() { why } else { format!("{ROLLOUT}{why}") },
             step: step.unwrap_or_default(),
+            baseline,
+            downloaded,
             fetched: self.fetched.get(),
             // Not before, so that it travels with the next change of the stage.
             lazy: if stage == BootStage::Running { self.lazy.get() } else { Lazy::default() },

@@ -21,6 +21,7 @@ use crate::own::hosts::Hosts;
 use crate::own::lazy_root::LazyRoot;
 use crate::own::neighbour_table::NeighbourTable;
 use crate::own::network::{Network, NetworkClient};
+use crate::own::soft_reboot::Comparison;
 use crate::own::system::background::{Journal, Packages};
 use crate::own::system::footprint::Footprint;
 use crate::own::system::{OwnSystem, SystemSync};
@@ -152,6 +153,9 @@ impl Wiring {
             self.start_commands(write.phase, configure, begin_sharing);
         } else if manages && origin.continues() {
             self.start_system(write.configured, network);
+        } else {
+            // No task applies the configuration, so a rollout must not wait for one.
+            write.configured.set(Configured { broken: Some(Vec::new()), ..Configured::default() });
         }
     }
 
@@ -202,6 +206,8 @@ impl Wiring {
             staged,
             has_loaded: false.into(),
             fetched: None.into(),
+            downloaded: Writer::default(),
+            comparison: Comparison::new(self.events.clone()),
         };
         self.tasks.spawn(Upgrader {
             options: Arc::clone(options),
@@ -211,6 +217,7 @@ impl Wiring {
             phase: read.phase.clone(),
             release: read.release.clone(),
             members: read.members.clone(),
+            configured: read.configured.clone(),
             step,
             trusts_file: options.origin.continues(),
         });
