@@ -27,6 +27,7 @@ use model::event::{Event, Events};
 use model::kernel_line::sealed;
 use model::paths::replace_file;
 use pxe::dhcp::ClientKey;
+use rollout::Part;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
@@ -157,7 +158,7 @@ impl OwnSystem {
         problems.splice(0..0, self.network_problems.get());
         let progress = summary(&problems, &["init".to_owned()]);
         let needs_reboot = false;
-        self.configured.set(Configured { generation, progress, needs_reboot });
+        self.configured.set(Configured { generation, progress, needs_reboot, broken: None });
         self.events.emit(Event::Configured { generation, changed: changed.len(), problems, needs_reboot });
     }
 
@@ -206,10 +207,12 @@ impl OwnSystem {
                 announced = Some(problems.clone());
             }
             packages.add_progress(&mut problems, &mut waiting);
+            let broken = runner.broken().into_iter().map(|(name, has_failed)| Part { name, has_failed });
             self.configured.set(Configured {
                 generation,
                 progress: summary(&problems, &waiting),
                 needs_reboot,
+                broken: Some(broken.collect()),
             });
             tokio::select! {
                 () = self.settings.until(|now| now.as_ref() != Some(settings)) => return,

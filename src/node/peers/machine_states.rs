@@ -21,7 +21,7 @@ use fabric::trust::Arch;
 use linux::mac::Mac;
 use model::foreign;
 use pxe::dhcp::lease::compare_counters;
-use rollout::{State, Step};
+use rollout::{Baseline, State, Step};
 
 use self::run::Run;
 use crate::subjects::boots::{BootProgress, BootStage, LastStep};
@@ -64,6 +64,10 @@ pub(crate) struct MachineState {
     /// The generation that its [mark](operator::marks) had when it last began to boot.
     pub(crate) booted_at: u64,
     pub(crate) run: Run,
+    /// What did not work when its turn in the rollout of `step` began.
+    pub(crate) baseline: Option<Baseline>,
+    /// How much of that rollout's version has arrived, in percent, while it downloads.
+    pub(crate) downloaded: u8,
 }
 
 /// Details of a boot that has not ended. Nodes of earlier releases write none.
@@ -166,13 +170,14 @@ impl MachineState {
     /// Returns this machine's own state as the successor of `known`, the newest state in the swarm.
     ///
     /// Three things in `known` can be newer than what the machine knows of itself, and are kept:
-    /// - the rollout step, until the machine has recovered its step after a reboot;
+    /// - the rollout step with its baseline, until the machine has recovered its step after a reboot;
     /// - the failure, while the first stage reports to the boot server, and while it explains the kept step;
     /// - the sources of its root, which only the process of the first stage knows.
     fn after(&self, known: Option<&Self>) -> Self {
         let Some(known) = known else { return self.clone() };
         let knows_step = self.step != Step::default();
         let step = if knows_step { self.step } else { known.step };
+        let baseline = if knows_step { &self.baseline } else { &known.baseline }.clone();
         let has_failed = matches!(step.state, State::Failed | State::Returned);
         let explains_step = !knows_step && has_failed && known.rollout_failure().is_some();
         let failure = if !self.is_running() || explains_step { &known.failure } else { &self.failure };
@@ -180,7 +185,17 @@ impl MachineState {
         let fetched = if forgot_sources { &known.fetched } else { &self.fetched }.clone();
         let boot = Attempt { seconds: known.boot.seconds, ..Attempt::default() };
         let Self { change, booted_at, run, .. } = *known;
-        Self { change, booted_at, run, failure: failure.clone(), step, boot, fetched, ..self.clone() }
+        Self {
+            change,
+            booted_at,
+            run,
+            failure: failure.clone(),
+            step,
+            baseline,
+            boot,
+            fetched,
+            ..self.clone()
+        }
     }
 
     /// Notes for how long the machine has tried to boot, and has run. `known` is the state that this one replaces.

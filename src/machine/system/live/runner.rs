@@ -66,6 +66,7 @@ pub struct Runner {
     lasting: Persistent,
     configured: Persistent,
     automounts: BTreeSet<String>,
+    background: BTreeSet<String>,
     /// The mount points that require a unit. Each attempt runs that unit again, which may format a disk.
     prepared: BTreeSet<String>,
     /// The mount points for which nothing waits.
@@ -112,6 +113,7 @@ impl Runner {
             tasks: JoinSet::new(),
             running: BTreeMap::new(),
             automounts: BTreeSet::new(),
+            background: BTreeSet::new(),
             prepared: BTreeSet::new(),
             optional: BTreeSet::new(),
             next_check: Some(Instant::now()),
@@ -143,8 +145,8 @@ impl Runner {
         for dropped in past.iter().flat_map(|past| past.watched()).filter(|unit| !watched.contains(unit)) {
             self.health.remove(dropped);
         }
-        let options = ["x-systemd.automount", "x-systemd.requires", "nofail"];
-        [self.automounts, self.prepared, self.optional] = options.map(|option| {
+        let options = ["x-systemd.automount", "bg", "x-systemd.requires", "nofail"];
+        [self.automounts, self.background, self.prepared, self.optional] = options.map(|option| {
             let mounts = system.mounts.iter().filter(|(_, mount)| mount.has_option(option));
             mounts.map(|(point, _)| point.clone()).collect()
         });
@@ -164,7 +166,8 @@ impl Runner {
         let now = Instant::now();
         for (id, action) in self.queue.start(now) {
             let is_automount = matches!(&action, Action::Mount(point) if self.automounts.contains(point));
-            let work = action.run(self.has_systemd, is_automount);
+            let is_background = matches!(&action, Action::Mount(point) if self.background.contains(point));
+            let work = action.run(self.has_systemd, is_automount, is_background);
             self.running.insert(id, self.tasks.spawn(async move { Ended::Action(id, work.await) }));
         }
         let watched = self.units.iter().flat_map(Units::watched).chain(self.health.keys());
@@ -270,6 +273,40 @@ impl Runner {
         problems
     }
 
+    /// Returns the mounts, swap devices, scratch entries and units that do not work, each with whether it has failed.
+    /// The others are still starting. A rollout compares these names with those of an earlier release.
+    pub fn broken(&self) -> BTreeMap<String, bool> {
+        let mut broken = BTreeMap::new();
+        for (unit, health) in &self.health {
+            broken.insert(format!("unit {unit}"), *health != Health::Starting);
+        }
+        for (action, error) in self.queue.actions() {
+            let has_failed = error.is_some();
+            match action {
+                Action::Mount(point) => {
+                    let is_starting = self.queue.first_mounts().any(|first| first == point);
+                    broken.insert(format!("mount {point}"), !is_starting);
+                }
+                Action::Remount(point, _) => {
+                    broken.insert(format!("mount {point}"), has_failed);
+                }
+                Action::Swap(what) => {
+                    broken.insert(format!("swap {what}"), has_failed);
+                }
+                Action::Scratch => {
+                    for name in crate::disk::scratch::missing(&self.state) {
+                        broken.insert(format!("scratch {name}"), has_failed);
+                    }
+                }
+                Action::Start(unit) | Action::Restart(unit) | Action::TryRestart(unit) => {
+                    broken.insert(format!("unit {unit}"), has_failed);
+                }
+                _ => {}
+            }
+        }
+        broken
+    }
+
     /// Whether a mount that packages may need is in its first attempt.
     pub fn is_mounting(&self) -> bool {
         self.queue.first_mounts().any(|point| !self.optional.contains(point))
@@ -330,5 +367,36 @@ fn save(path: &Path, value: &impl Serialize) {
         tracing::warn!(
             "cannot save the progress of the configuration; a node upgrade will lose it: {error:#}"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::super::tests::system;
+    use super::*;
+    use crate::disk::scratch::ENTRIES;
+
+    #[tokio::test]
+    async fn parts_are_broken_from_the_boot_until_they_work() {
+        let state = tempfile::tempdir().unwrap();
+        let system = system(
+            "[all]\nmounts = {'/a'.what = 'a:/x', '/a/in'.what = 'a:/y', '/b'.what = 'b:/x'}\n\
+             units.db = 'enabled'\nscratch.fast = {disks = 'nvme', mount = '/fast'}",
+        );
+        save(&state.path().join(ENTRIES), &system.scratch);
+        let record = Record { units: Units::of(&system), actions: at_boot(&system), is_booting: false };
+        save(&state.path().join(RECORD), &record);
+        let mut runner = Runner::resume(state.path().to_owned(), true).await;
+        runner.change(&system, &Applied::default());
+        let names = ["mount /a", "mount /a/in", "mount /b", "scratch fast", "unit db.service"];
+        assert_eq!(runner.broken(), names.map(|name| (name.to_owned(), false)).into());
+
+        for (id, action) in runner.queue.start(Instant::now()) {
+            let works = action == Action::Mount("/b".into());
+            runner.action_ended(id, if works { Ok(()) } else { Err("no disk".into()) });
+        }
+        runner.check_ended(Ok([("db.service".to_owned(), Health::NeverStarted)].into()));
+        let names = ["mount /a", "mount /a/in", "scratch fast", "unit db.service"];
+        assert_eq!(runner.broken(), names.map(|name| (name.to_owned(), true)).into());
     }
 }

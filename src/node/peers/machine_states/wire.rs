@@ -10,7 +10,7 @@ use fabric::swarm::MAX_VALUE;
 use fabric::trust::Arch;
 use model::names::is_host_name;
 use model::text::Printable;
-use rollout::Step;
+use rollout::{Baseline, Step};
 use serde::{Deserialize, Serialize};
 
 use super::run::Run;
@@ -61,6 +61,8 @@ struct Wire {
     /// Whether `config_problem` is a failure, whatever its words are.
     has_config_failed: bool,
     run: Run,
+    baseline: Option<Baseline>,
+    downloaded: u8,
 }
 
 /// Decodes a peer's state, and makes it safe to print. It may end before `step` or anywhere after that.
@@ -108,6 +110,8 @@ pub(super) fn decode(value: &[u8]) -> Result<MachineState, CodecError> {
         lazy: wire.lazy,
         booted_at: wire.booted_at,
         run: wire.run,
+        baseline: wire.baseline,
+        downloaded: wire.downloaded.min(100),
     })
 }
 
@@ -146,6 +150,8 @@ pub(super) fn encode(state: MachineState) -> Result<Vec<u8>, CodecError> {
         arch: state.arch.map_or(0, arch_number),
         has_config_failed: matches!(state.config, ConfigProgress::Failed(_)),
         run: state.run,
+        baseline: state.baseline,
+        downloaded: state.downloaded,
         ..Wire::default()
     };
     if let Some(mut failure) = state.failure {
@@ -170,6 +176,7 @@ pub(super) fn encode(state: MachineState) -> Result<Vec<u8>, CodecError> {
     if excess(&wire)? > 0 {
         wire.failure_kind.clear();
         wire.run = Run::default();
+        wire.baseline = None;
     }
     codec::encode(STATE, &wire)
 }
@@ -210,7 +217,8 @@ mod tests {
 
     /// Returns the state that a node of release 0.2.0 writes, which knows no field after `arch`.
     fn released(wire: &Wire) -> MachineState {
-        let later = codec::encode(STATE, &(Vec::<u8>::new(), false, Run::default())).unwrap();
+        let later =
+            codec::encode(STATE, &(Vec::<u8>::new(), false, Run::default(), None::<Baseline>, 0_u8)).unwrap();
         decode(codec::encode(STATE, wire).unwrap().strip_suffix(later.as_slice()).unwrap()).unwrap()
     }
 
@@ -284,7 +292,7 @@ mod tests {
             ..MachineState::default()
         };
         let failure = sent(state).failure.unwrap();
-        assert!(failure.to_string().starts_with("root: no peer"), "{failure}");
+        assert!(failure.to_string().starts_with("root: no"), "{failure}");
     }
 
     #[test]

@@ -172,7 +172,7 @@ impl StateWriter {
         }
         // First, so that a machine never seems to run without the problems that its first stage has found.
         let stage = if self.phase.get() == Phase::FirstStage { BootStage::Node } else { BootStage::Running };
-        let (options, configured, OwnStep { step, why, .. }) =
+        let (options, configured, OwnStep { step, why, baseline, downloaded, .. }) =
             (&self.options, self.configured.get(), self.step.get());
         let mut state = MachineState {
             name: self
@@ -188,6 +188,8 @@ impl StateWriter {
             needs_reboot: configured.needs_reboot,
             failure: (!why.is_empty()).then(|| Failure::in_rollout(&why)),
             step: step.unwrap_or_default(),
+            baseline,
+            downloaded,
             fetched: self.fetched.get(),
             // Not before, so that it travels with the next change of the stage.
             lazy: if stage == BootStage::Running { self.lazy.get() } else { Lazy::default() },
