@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::ensure;
 use config::configuration::Configuration;
 use config::configuration::names::fold;
-use config::release::{OtherArch, find_release, release_for};
+use config::release::{OtherArch, find_release};
 use fabric::trust::Arch;
 use model::arch;
 use model::kernel_line::value::default_name;
 use node::fleet::Machine;
+use operator::choice::{BootingMachine, Chooser};
 use operator::publish::Fabric;
+use operator::rollouts::borrowed;
 
 use super::target::TargetArgs;
 
@@ -50,10 +52,13 @@ pub(super) fn warn(
         return Ok(());
     }
     let (settings, fleet) = (fabric.settings()?, target.node.machines().unwrap_or_default());
+    let rollouts = fabric.rollouts();
+    let chooser = Chooser::new(&fabric.heads, &settings, configuration, borrowed(&rollouts));
     let mut stranded = BTreeMap::<String, Vec<&str>>::new();
     for (machine, arch) in fleet.iter().filter_map(|it| Some((it, it.arch?))) {
         let name = configuration.name_of(machine.id.parse().ok(), None).unwrap_or(&machine.name);
-        if let Err(why) = release_for(&fabric.heads, &settings, configuration, Some(name), arch)
+        let booting = BootingMachine { name: Some(name), ..BootingMachine::default() };
+        if let Err(why) = chooser.next_boot(booting, arch)
             && why.is::<OtherArch>()
         {
             stranded.entry(why.to_string()).or_default().push(machine.label());

@@ -1,5 +1,7 @@
 //! `bootfabric boot`: lets machines boot a foreign image, or their local disk, once.
 
+mod rollouts;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -12,16 +14,15 @@ use config::release::find_release;
 use image::versions;
 use model::foreign::{self, Manifest, once};
 use node::control::Request;
-use operator::marks::Kind;
 use operator::publish::{Fabric, Signer};
 use serde_json::json;
 
 use super::bmc_target::{Bmcs, PaceArgs, folded};
 use super::foreign::{check_machines, old_nodes};
+use super::naming;
 use super::output::{confirm, print_json, print_line};
 use super::power::{FEW, Switched};
 use super::target::TargetArgs;
-use super::{mark, naming};
 
 /// How long the node may take to find the image, and to tell its peers.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -177,14 +178,21 @@ fn boot_once(args: &OnceArgs) -> anyhow::Result<()> {
     }
     let mut signer = Signer::new(&fabric, &operator);
     names.iter().try_for_each(|name| signer.head(once::head(name), Some(once::target(&image))))?;
-    // For a rollout, these machines are as good as off.
-    let notes = mark::skip_in_rollouts(target, &mut signer, &names, Some(Kind::Off))?;
     target.publish_quietly(&fabric, signer.publication)?;
     target.warn_of_reach();
-    notes.iter().for_each(|note| eprintln!("{note}"));
     let request = Request::BootOnce { image: image.clone(), machines: machines.clone() };
-    let may_leave: bool =
-        target.node.ask(&request, Some(TIMEOUT)).context("the machines will boot their own image")?;
+    let may_leave: bool = match target.node.ask(&request, Some(TIMEOUT)) {
+        Ok(may_leave) => may_leave,
+        Err(error) => {
+            // This order has replaced any earlier one, which may have taken the machines out of a rollout.
+            if let Err(why) = rollouts::rejoin(target, &names) {
+                eprintln!("Warning: cannot return the machines to their rollout: {why:#}");
+            }
+            return Err(error.context("the machines will boot their own image"));
+        }
+    };
+    let remains = || format!("the next boot is still {image}, unless you use `bootfabric boot cancel`");
+    rollouts::leave(target, &names).with_context(remains)?;
     if !may_leave {
         eprintln!(
             "Warning: no other node can serve {image} to these machines yet. Keep this one running until they boot."
@@ -193,7 +201,6 @@ fn boot_once(args: &OnceArgs) -> anyhow::Result<()> {
     if !target.common.json {
         print_line(&format!("{ranges}: the next network boot within 24 hours is {image}"))?;
     }
-    let remains = || format!("the next boot is still {image}, unless you use `bootfabric boot cancel`");
     let action = Action::Cycle(if args.bios { Boot::NetworkBios } else { Boot::Network });
     let cycle = || Switched::apply(target, Bmcs::open(target)?, &args.pace, machines.clone(), action, "");
     let switched = args.cycle.then(cycle).transpose().with_context(remains)?;
@@ -218,6 +225,8 @@ fn cancel(args: &RangeArgs) -> anyhow::Result<()> {
         target.publish_quietly(&fabric, signer.publication)?;
         target.warn_of_reach();
     }
+    rollouts::rejoin(target, &names.iter().map(String::as_str).collect::<Vec<_>>())
+        .context("the orders are cancelled, but the machines are not back in their rollout: try again")?;
     if target.common.json {
         return target.print_json(&json!({ "machines": names }));
     }

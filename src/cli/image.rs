@@ -1,5 +1,7 @@
 //! `bootfabric image`: build, list, show, release, compare, change, export and remove images.
 
+use std::collections::BTreeSet;
+
 use clap::Subcommand;
 use fabric::id::ObjectId;
 use fabric::trust::{Arch, Operator, Release};
@@ -11,12 +13,13 @@ use image::versions::{self, BootedBy, Version};
 use image::{Part, parts};
 use model::text::Table;
 use model::units::human_bytes;
+use operator::choice::{Reason, Share};
 use operator::publish::{Fabric, Publication, Signer};
-use rollout::Rollout;
 
+use super::outlook::Outlook;
 use super::output::{print_json, print_line, print_table};
 use super::target::TargetArgs;
-use listed::Listed;
+use listed::{Listed, uses};
 
 mod build;
 mod diff;
@@ -26,6 +29,7 @@ pub(crate) mod install;
 mod listed;
 mod parts;
 pub(super) mod progress;
+mod release;
 mod set;
 mod shell;
 mod uki;
@@ -50,10 +54,7 @@ enum Command {
     /// List images, and which versions machines boot
     Ls(ListArgs),
     /// Release a version; machines use it from their next boot
-    #[command(after_help = "\
-To roll back, release an earlier version. Machines that use other images are not
-affected; the configuration assigns images to machines.")]
-    Release(NameArgs),
+    Release(release::ReleaseArgs),
     /// Show the parts of an image
     Show(NameArgs),
     /// Show the download size of an update from A to B
@@ -106,7 +107,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
         Command::Add(args) => foreign::run(*args),
         Command::Ls(args) => list(&args),
         Command::Show(args) => show(&args),
-        Command::Release(args) => release(&args),
+        Command::Release(args) => release::run(&args),
         Command::Diff(args) => diff::run(&args),
         Command::Install(args) => install::run(&args),
         Command::Export(args) => export::run(&args),
@@ -175,28 +176,40 @@ pub(super) fn add(
     published.map(|_| id)
 }
 
+/// Returns what the machines with the image and the architecture of `version` boot; `None` without a readable configuration.
+fn outlook(fabric: &Fabric, version: &Version) -> Option<Outlook> {
+    let arch = model::arch::parse(&version.arch).ok()?;
+    Some(Outlook::new(&fabric.choices().ok()?, &version.name, rollout::ALL, &[arch]))
+}
+
 /// Prints which machines boot the new version `id`, and how to change that.
 pub(super) fn print_what_boots(target: &TargetArgs, id: ObjectId) -> anyhow::Result<()> {
     if target.common.json {
         return Ok(());
     }
-    let versions = versions::list(&target.open()?)?;
+    let fabric = target.open()?;
+    let versions = versions::list(&fabric)?;
     let Some(new) = versions.iter().find(|version| version.id == id) else { return Ok(()) };
     let (name, label) = (&new.name, new.label());
     let released =
         versions.iter().find(|other| other.released && (&other.name, &other.arch) == (name, &new.arch));
-    let words = match released {
-        _ if new.is_booted() => format!("Machines will use {label} from their next boot."),
-        Some(old) if old.id == id => format!("{label} is released for {} too.", new.arch),
-        Some(old) => {
-            format!("Machines still boot {}. To change that: bootfabric image release {label}", old.label())
+    let words = match (outlook(&fabric, new), released) {
+        (None, _) => format!(
+            "Cannot read the configuration. To release this version: bootfabric image release {label}"
+        ),
+        (Some(outlook), _) if outlook.has_boots() && outlook.all_boot(&label) => {
+            format!("Machines will use {label} from their next boot.")
         }
-        None if versions.iter().any(|other| other.released && other.name == *name) => format!(
+        (Some(outlook), _) if outlook.has_boots() => {
+            [outlook.sentences("still "), outlook.remedies(&label)].concat().join("\n")
+        }
+        (_, Some(old)) if old.id == id => format!("{label} is released for {} too.", new.arch),
+        (_, None) if versions.iter().any(|other| other.released && other.name == *name) => format!(
             "No version is released for {}. To change that: bootfabric image release {}",
             new.arch,
             new.full_label()
         ),
-        None => format!(
+        _ => format!(
             "No machine boots the image `{name}`. To change that: bootfabric image release {label}, and write \
              image = \"{name}\" in the configuration"
         ),
@@ -294,9 +307,13 @@ fn row(what: &str, bytes: u64, note: &str) -> anyhow::Result<()> {
 }
 
 fn list(args: &ListArgs) -> anyhow::Result<()> {
-    let versions = versions::list(&args.target.open()?)?;
+    let fabric = args.target.open()?;
+    let versions = versions::list(&fabric)?;
+    let shares = versions::shares(&fabric).unwrap_or_default();
     if args.target.common.json {
-        return print_json(&versions.iter().map(|one| Listed::new(one, &versions)).collect::<Vec<_>>());
+        return print_json(
+            &versions.iter().map(|one| Listed::new(one, &versions, &shares)).collect::<Vec<_>>(),
+        );
     }
     if versions.is_empty() {
         eprintln!("There are no images: `bootfabric image build` makes one.");
@@ -305,20 +322,34 @@ fn list(args: &ListArgs) -> anyhow::Result<()> {
     let mut table = Table::titled(&["NAME", "VERSION", "ARCH", "SIZE", "STATE"]).right(&[3]);
     for version in versions {
         let bytes = version.release.iter().flat_map(Release::blobs).map(|blob| blob.size).sum();
-        table.row(&[&version.name, &version.version, &version.arch, &human_bytes(bytes), &state(&version)]);
+        table.row(&[
+            &version.name,
+            &version.version,
+            &version.arch,
+            &human_bytes(bytes),
+            &state(&version, &shares),
+        ]);
     }
     print_table(&table)
 }
 
-/// Describes which machines boot a version: "machines" are those without an image of their own in the configuration.
-fn state(version: &Version) -> String {
+/// Describes which machines boot a version, and why: "machines" includes those that the configuration does not list.
+fn state(version: &Version, shares: &[Share]) -> String {
     let BootedBy { named, others } = version.booted_by;
+    let uses = uses(version, shares);
+    let is_certain = uses.iter().any(|it| it.certain);
+    let (one, many) = if is_certain { ("boots", "boot") } else { ("may boot", "may boot") };
+    let mut why = String::new();
+    if uses.iter().any(|it| *it.reason != Reason::Released) {
+        let reasons: Vec<String> = uses.iter().map(|it| it.reason.to_string()).collect();
+        why = format!(" ({})", reasons.join("; "));
+    }
     let mut words = match (named, others) {
-        (_, true) => vec!["machines boot it".to_owned()],
+        (_, true) => vec![format!("machines {many} it{why}")],
         (0, false) if version.released => vec!["released".to_owned()],
         (0, false) => vec![],
-        (1, false) => vec!["1 machine boots it".to_owned()],
-        (named, false) => vec![format!("{named} machines boot it")],
+        (1, false) => vec![format!("1 machine {one} it{why}")],
+        (named, false) => vec![format!("{named} machines {many} it{why}")],
     };
     words.extend(version.is_foreign().then(|| "foreign".to_owned()));
     words.extend((!version.complete).then(|| "incomplete here".to_owned()));
@@ -331,15 +362,16 @@ fn show(args: &NameArgs) -> anyhow::Result<()> {
     if version.is_foreign() {
         return foreign::show(&args.target, &fabric, &version, &release);
     }
+    let shares = versions::shares(&fabric).unwrap_or_default();
     let first_stage = fabric.store.blob(&release.first_stage.blob).filter(|blob| blob.is_complete());
     // A first stage may lack the list of its parts.
     let parts = first_stage.and_then(|blob| parts(&blob.path()).ok()).unwrap_or_default();
     if args.target.common.json {
-        let mut value = serde_json::to_value(Listed::new(&version, &versions::list(&fabric)?))?;
+        let mut value = serde_json::to_value(Listed::new(&version, &versions::list(&fabric)?, &shares))?;
         value["first_stage"] = serde_json::to_value(&parts)?;
         return print_json(&value);
     }
-    print_line(format!("{} {}  {}", release.name, release.version, state(&version)).trim_end())?;
+    print_line(format!("{} {}  {}", release.name, release.version, state(&version, &shares)).trim_end())?;
     print_line(&format!("release      {}", version.id))?;
     print_line(&format!("kernel       {} for {}", release.kernel_version, release.arch))?;
     print_line(&format!("arguments    {}", release.cmdline))?;
@@ -359,44 +391,6 @@ fn show(args: &NameArgs) -> anyhow::Result<()> {
     print_parts(&parts)
 }
 
-fn release(args: &NameArgs) -> anyhow::Result<()> {
-    let operator = args.target.home()?.operator()?;
-    let fabric = args.target.open()?;
-    let mut signer = Signer::new(&fabric, &operator);
-    let released = versions::release(&mut signer, &args.name)?;
-    released.iter().try_for_each(|version| foreign::check_release(&fabric, version))?;
-    args.target.publish(&fabric, signer.publication)?;
-    for version in released.iter().filter(|version| !version.complete) {
-        eprintln!(
-            "Warning: {} is incomplete in this store. Machines can boot it only if another node has all of it.",
-            version.label()
-        );
-    }
-    let all = versions::list(&fabric)?;
-    for old in released.iter().take(1).flat_map(|new| left_behind(&all, new)) {
-        eprintln!(
-            "Warning: this version does not exist for {}. Those machines still boot {}.",
-            old.arch,
-            old.label()
-        );
-    }
-    if args.target.common.json {
-        return args.target.print_json(&released);
-    }
-    let of_image = |rollout: &Rollout| released.iter().any(|version| version.name == rollout.image);
-    for Version { name, version, arch, .. } in &released {
-        print_line(&format!(
-            "machines of the image `{name}` boot version {version} after their next reboot ({arch})"
-        ))?;
-    }
-    for (group, _) in fabric.rollouts().into_iter().filter(|(_, rollout)| of_image(rollout)) {
-        eprintln!(
-            "machines of the group `{group}` keep the version of their last rollout: start another one to change that"
-        );
-    }
-    Ok(())
-}
-
 fn remove(args: &RemoveArgs) -> anyhow::Result<()> {
     let operator = args.target.home()?.operator()?;
     let fabric = args.target.open()?;
@@ -406,6 +400,12 @@ fn remove(args: &RemoveArgs) -> anyhow::Result<()> {
         foreign::check_unused(&args.target, &fabric, &removed)?;
     }
     let freed = args.target.publish(&fabric, signer.publication)?.freed;
+    if removed.iter().any(Version::is_booted) {
+        let changed = args.target.open()?;
+        let outlooks = removed.iter().filter(|it| it.is_booted()).filter_map(|it| outlook(&changed, it));
+        let sentences: BTreeSet<String> = outlooks.flat_map(|outlook| outlook.sentences("")).collect();
+        sentences.iter().for_each(|sentence| eprintln!("{sentence}"));
+    }
     let label = if model::arch::has_image(&fabric.heads, Arch::Aarch64) {
         Version::full_label
     } else {

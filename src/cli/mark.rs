@@ -3,16 +3,16 @@
 use anyhow::{Context, ensure};
 use clap::Subcommand;
 use config::configuration::names::fold;
-use node::control::Request;
 use operator::marks::{self, Kind};
 use operator::publish::Signer;
+use rollout::State;
 use rollout::operator::Change;
 use rollout::status::{RolloutMachine, RolloutStatus};
-use rollout::{HEAD, State};
 use serde_json::json;
 
 use super::naming;
 use super::output::print_line;
+use super::rollout::signed;
 use super::target::TargetArgs;
 
 /// How often a change is signed if other commands change the same heads meanwhile.
@@ -109,7 +109,7 @@ fn set(target: &TargetArgs, names: &[&str], kind: Option<Kind>, reason: &str) ->
                 marks::sign(&mut signer, name, kind, reason)?;
             }
         }
-        let notes = skip_in_rollouts(target, &mut signer, names, kind)?;
+        let notes = skip_in_rollouts(target, &mut signer, names, kind, Change::Skip)?;
         if !signer.publication.heads.is_empty() {
             target.publish_quietly(&fabric, signer.publication)?;
         }
@@ -125,15 +125,13 @@ pub(super) fn skip_in_rollouts(
     signer: &mut Signer<'_>,
     names: &[&str],
     kind: Option<Kind>,
+    skip: fn(u32) -> Change,
 ) -> anyhow::Result<Vec<String>> {
-    let fabric = signer.fabric;
-    // Without a node, the rollouts in the store may be outdated.
-    let rollouts: Vec<RolloutStatus> = target.ask_node(fabric, &Request::Rollouts)?.unwrap_or_default();
     let mut notes = Vec::new();
-    for (group, mut rollout) in fabric.rollouts() {
-        let Some(status) = rollouts.iter().find(|it| it.group == group && it.rollout == rollout) else {
-            continue;
-        };
+    // Without a node no machine has a name, so no rollout changes: those in the store may be outdated.
+    for status in &signed::statuses(target, signer.fabric) {
+        let group = &status.group;
+        let mut rollout = status.rollout.clone();
         let is_skipped = |machine: &RolloutMachine| {
             names.iter().any(|name| name.eq_ignore_ascii_case(&machine.name))
                 && is_excused(status, machine, kind)
@@ -142,10 +140,9 @@ pub(super) fn skip_in_rollouts(
             (0..).zip(&status.machines).filter(|(_, machine)| is_skipped(machine)).collect();
         if !skipped.is_empty() {
             for (number, _) in &skipped {
-                rollout = rollout.changed(Change::Skip(*number))?;
+                rollout = rollout.changed(skip(*number))?;
             }
-            let object = signer.object(&rollout.encode()?);
-            signer.head(format!("{HEAD}{group}"), Some(object.0))?;
+            signed::sign(signer, group, &rollout)?;
             let names = fold(skipped.iter().map(|(_, machine)| machine.name.as_str()));
             notes.push(format!("note: the rollout of {group} continues without {names}"));
         }

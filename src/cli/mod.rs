@@ -30,6 +30,7 @@ mod mark;
 mod member;
 mod naming;
 mod node;
+mod outlook;
 pub mod output;
 mod own_program;
 mod page;

@@ -4,9 +4,11 @@
 //! on every node without it.
 
 pub(super) mod commands;
+mod members;
 mod print;
 mod reset;
 mod sign;
+pub(super) mod signed;
 
 use std::time::Duration;
 
@@ -38,7 +40,8 @@ enum Command {
     #[command(after_help = "\
 The machines coordinate among themselves, so this computer can go offline. If
 the new version fails to boot, the rollout stops at the first machine, which
-rolls back.
+rolls back. Machines that are off boot the new version once it is proven, or at
+once if all machines of the group are off.
 
 Commands run on each machine, as root, with BOOTFABRIC_NODE, _FROM, _TO and
 _ROLLOUT set. If the drain command exits with status 75, the machine is busy and

@@ -1,18 +1,13 @@
-//! Decides which release a machine boots.
-//!
-//! The decision depends only on what operators signed, on the machine's name in the configuration, and on its
-//! processor. All nodes therefore make the same decision, whichever release they run.
+//! Finds the release that the name of an image stands for. Which one a machine boots is decided in `operator::choice`.
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
-use fabric::trust::{Arch, Settings};
+use fabric::trust::Arch;
 use model::arch;
 use model::names::{split, version_of};
-
-use crate::configuration::Configuration;
 
 /// Maximum number of images that an error lists.
 const MAX_LISTED: usize = 10;
@@ -24,23 +19,6 @@ pub struct OtherArch {
     image: String,
     arch: Arch,
     is_built: bool,
-}
-
-/// Returns the release that a machine boots: that of its image in the configuration, else that of the default image.
-/// `machine` is its name in the configuration, if it has one.
-///
-/// # Errors
-/// If the image does not exist, has no released version, or is for another architecture.
-pub fn release_for(
-    heads: &Heads,
-    settings: &Settings,
-    configuration: &Configuration,
-    machine: Option<&str>,
-    arch: Arch,
-) -> anyhow::Result<ObjectId> {
-    let image = configuration.image_of(machine).or(settings.image.as_deref());
-    let image = image.context("the fabric has no image: `bootfabric image build` makes one")?;
-    find_release(heads, image, Some(arch))
 }
 
 /// Returns the release of `image`: the released version of `NAME`, or the version in `NAME@VERSION`. Without `arch`,
@@ -95,12 +73,10 @@ fn known(heads: &Heads, versions: bool) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use fabric::id::Hash;
-    use fabric::trust::{Head, KeyDir, SignedHead};
+    use fabric::trust::{Head, KeyDir, Settings, SignedHead};
 
     use super::*;
-    use crate::configuration::{Problem, Problems, one_text};
-
-    const X86: Arch = Arch::X86_64;
+    use crate::configuration::{Configuration, Problem, Problems, one_text};
 
     fn object(text: &str) -> ObjectId {
         ObjectId(Hash::of(text.as_bytes()))
@@ -131,42 +107,6 @@ mod tests {
             ("version/old/1/x86_64", "old 1"),
             ("version/old/1/x86_64", ""),
         ])
-    }
-
-    #[test]
-    fn the_machines_file_chooses_the_image_and_the_released_or_pinned_version() {
-        let file = "[group.web]\nimage = 'web'\n[group.test]\nimage = 'debian@2'\n\
-                    [node.n1]\nmac = '02:00:00:00:00:01'\ngroup = 'web'\n\
-                    [node.n2]\nmac = '02:00:00:00:00:02'\ngroup = ['web', 'test']\n\
-                    [node.n3]\nmac = '02:00:00:00:00:03'\ngroup = 'test'\nimage = 'debian'\n\
-                    [node.n4]\nmac = '02:00:00:00:00:04'\n";
-        let bare = Settings::default_for_bare_switch("test");
-        let settings = Settings { image: Some("debian".into()), ..bare.clone() };
-        let configuration = Configuration::read(&one_text(file), &settings).unwrap();
-        let of = |name| release_for(&example(), &settings, &configuration, name, X86);
-        let expected = [
-            (None, "debian 1"),
-            (Some("n1"), "web 1"),
-            (Some("n2"), "debian 2"),
-            (Some("n3"), "debian 1"),
-            (Some("n4"), "debian 1"),
-            (Some("nobody"), "debian 1"),
-        ];
-        for (machine, release) in expected {
-            assert_eq!(of(machine).unwrap(), object(release), "{machine:?}");
-        }
-        let arm = |name| release_for(&example(), &settings, &configuration, name, Arch::Aarch64);
-        assert_eq!(arm(Some("n2")).unwrap(), object("debian 2 for arm"));
-        assert!(arm(None).unwrap_err().to_string().contains("has no released version for"));
-        let error = release_for(&example(), &bare, &configuration, None, X86).unwrap_err();
-        assert!(error.to_string().contains("the fabric has no image"), "{error}");
-
-        let configuration =
-            Configuration::read(&one_text(&format!("all.image = 'web'\n{file}")), &settings).unwrap();
-        for (machine, release) in [(None, "web 1"), (Some("n3"), "debian 1"), (Some("n4"), "web 1")] {
-            let found = release_for(&example(), &settings, &configuration, machine, X86);
-            assert_eq!(found.unwrap(), object(release), "{machine:?}");
-        }
     }
 
     #[test]

@@ -1,21 +1,21 @@
 //! The versions of images: listing, choosing, adding, releasing and removing them.
 //!
 //! Signed heads name them: `version/IMAGE/VERSION/ARCH` is one version, and `image/IMAGE/ARCH` the released one, which
-//! the machines of this image boot. Changes are signed here; [`publish`](operator::publish) carries them out.
+//! the machines of this image boot [by default](operator::choice). Changes are signed here; [`publish`](operator::publish) carries them out.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
-use config::release::{find_release, release_for};
 use fabric::content::BlobRef;
 use fabric::id::{Hash, ObjectId};
 use fabric::trust::{Arch, Head, Release, SignedRelease};
 use model::names::version_of;
 use model::{arch, foreign};
+use operator::choice::{Reason, Share};
 use operator::publish::{Fabric, Signer};
-use rollout::Rollout;
+use rollout::operator::release_for_all;
 use serde::Serialize;
 
 /// A version of an image for one architecture.
@@ -109,33 +109,25 @@ pub fn list(fabric: &Fabric) -> anyhow::Result<Vec<Version>> {
 /// Counts the machines that boot each release.
 fn booted(fabric: &Fabric) -> anyhow::Result<BTreeMap<ObjectId, BootedBy>> {
     let mut booted: BTreeMap<ObjectId, BootedBy> = BTreeMap::new();
-    let settings = fabric.settings()?;
-    let configuration = fabric.configuration(&settings)?;
-    let rollouts = fabric.rollouts();
-    for arch in arch::ALL {
-        let find = |name: Option<&str>| {
-            let image = configuration.image_of(name).or(settings.image.as_deref());
-            let counts = |(group, rollout): &&(String, Rollout)| {
-                let is_member = *group == rollout::ALL || configuration.groups_of(name).contains(group);
-                is_member && image == Some(&rollout.image)
-            };
-            // While a rollout runs, its machines may boot the old or the new version.
-            let newest = rollouts.iter().filter(counts).max_by_key(|(_, rollout)| rollout.number);
-            let versions = newest.into_iter().flat_map(|(_, rollout)| rollout.versions());
-            let found: BTreeSet<ObjectId> = versions
-                .filter_map(|version| find_release(&fabric.heads, &version, Some(arch)).ok())
-                .collect();
-            let released = || release_for(&fabric.heads, &settings, &configuration, name, arch).ok();
-            if found.is_empty() { released().into_iter().collect() } else { found }
-        };
-        for release in configuration.names().flat_map(|name| find(Some(name))) {
-            booted.entry(release).or_default().named += 1;
-        }
-        for release in find(None) {
-            booted.entry(release).or_default().others = true;
+    for share in shares(fabric)? {
+        for release in share.boots.iter().filter_map(|boot| boot.release) {
+            let booted_by = booted.entry(release).or_default();
+            booted_by.named += share.machines.len();
+            booted_by.others |= share.unlisted;
         }
     }
     Ok(booted)
+}
+
+/// Sorts the machines by what they boot, once for each architecture that has an image.
+///
+/// # Errors
+/// If the configuration cannot be read.
+pub fn shares(fabric: &Fabric) -> anyhow::Result<Vec<Share>> {
+    let choices = fabric.choices()?;
+    let chooser = choices.chooser();
+    let in_use = arch::ALL.into_iter().filter(|arch| arch::has_image(&fabric.heads, *arch));
+    Ok(in_use.flat_map(|arch| chooser.shares(rollout::ALL, arch)).collect())
 }
 
 /// Returns the versions that `selector` names, at least one, and all others.
@@ -350,12 +342,8 @@ pub fn remove(signer: &mut Signer<'_>, selector: &str, force: bool) -> anyhow::R
     if !force {
         let unknown =
             "cannot find out which versions machines boot: repair the configuration, or use --force";
-        let booted = booted(signer.fabric).context(unknown)?;
-        if let Some(version) = gone.iter().find(|version| booted.contains_key(&version.id)) {
-            bail!(
-                "machines boot {}: release another version first, or remove it with --force",
-                version.label()
-            );
+        for share in shares(signer.fabric).context(unknown)? {
+            check_unused(&share, &gone)?;
         }
     }
     for Version { name, version, arch, released, .. } in &gone {
@@ -370,6 +358,21 @@ pub fn remove(signer: &mut Signer<'_>, selector: &str, force: bool) -> anyhow::R
         signer.change_settings(|settings| settings.image = None)?;
     }
     Ok(gone)
+}
+
+/// Refuses to remove one of the `versions` if the machines of `share` may boot it.
+fn check_unused(share: &Share, versions: &[Version]) -> anyhow::Result<()> {
+    let is_removed = |release| versions.iter().any(|version| Some(version.id) == release);
+    let Some(boot) = share.boots.iter().find(|boot| is_removed(boot.release)) else { return Ok(()) };
+    let remedy = match boot.reason {
+        Reason::Pinned => format!("change `image` for {} first", share.names()),
+        Reason::Rollout { .. } => {
+            let command = release_for_all(&format!("{}@VERSION", share.image));
+            format!("give them another version with `{command}`")
+        }
+        Reason::Order | Reason::Released => "release another version first".to_owned(),
+    };
+    bail!("machines boot {} ({}): {remedy}, or remove it with --force", boot.image, boot.reason)
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@ use config::configuration::one_text;
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{KeyDir, Loader, Operator, RootFormat, RootMode, Settings, encode_configuration};
 use operator::publish::{Publication, publish};
+use rollout::Rollout;
 use tempfile::TempDir;
 
 use super::*;
@@ -205,7 +206,8 @@ fn machines_of_a_rollout_boot_its_versions_and_not_the_released_one() {
     assert_eq!(bench.list(), ["test@3*", "test@2*", "test@1+"]);
     roll_out(rollout::Action::Finished);
     assert_eq!(bench.list(), ["test@3*", "test@2", "test@1+"]);
-    assert!(words(bench.remove("test@3", false)).contains("machines boot test@3"));
+    let refusal = words(bench.remove("test@3", false));
+    assert!(refusal.contains("machines boot test@3") && refusal.contains("test@VERSION --all"), "{refusal}");
 }
 
 #[test]

@@ -2,16 +2,18 @@
 //!
 //! | module | owns |
 //! |---|---|
+//! | [`choice`] | what a machine boots next, and why; no I/O |
 //! | [`home`] | an operator's directory: keys, store, backups |
 //! | [`marks`] | machines that are off on purpose, or in repair |
 //! | [`members`] | the rules for admitting machines to a private fabric |
 //! | [`publish`] | what operators publish: signed heads, objects, blobs |
 //! | [`revoked`] | the keys of machines that operators have revoked |
-//! | `rollouts` | reading the rollouts of a fabric; their rules are the crate `rollout` |
+//! | [`rollouts`] | reading the rollouts of a fabric; their rules are the crate `rollout` |
 
+pub mod choice;
 pub mod home;
 pub mod marks;
 pub mod members;
 pub mod publish;
 pub mod revoked;
-mod rollouts;
+pub mod rollouts;

@@ -13,7 +13,7 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use config::assignment::Assignment;
 use config::configuration::Configuration;
-use config::release::{find_release, release_for, released};
+use config::release::{find_release, released};
 use fabric::heads::{Heads, may_lose, merge_batch};
 use fabric::id::{BlobId, Hash, ObjectId};
 use fabric::store::{Store, StoreOptions};
@@ -27,6 +27,8 @@ use model::{foreign, secure_boot, settings};
 use serde::{Deserialize, Serialize};
 pub use signature::Signature;
 pub use signature::now;
+
+use crate::choice::{BootingMachine, Chooser};
 
 /// Prefix of the store's own heads for releases: `release.ID` keeps the release ID and its blobs.
 const KEPT_RELEASE: &str = "release.";
@@ -390,7 +392,9 @@ fn keep_config(fabric: &Fabric) -> anyhow::Result<()> {
     settings::keep_settings(store, id, &settings)?;
     // The release that a node serves to other machines when it starts.
     let Ok(configuration) = fabric.configuration(&settings) else { return Ok(()) };
-    let for_arch = |arch| release_for(&fabric.heads, &settings, &configuration, None, arch).ok();
+    // Without rollouts, because their objects may arrive later than their heads.
+    let chooser = Chooser::new(&fabric.heads, &settings, &configuration, []);
+    let for_arch = |arch| chooser.next_boot(BootingMachine::default(), arch).ok()?.release;
     let for_unlisted = [arch::OWN].into_iter().chain(arch::ALL).find_map(for_arch);
     let any = || released(&fabric.heads).find(|id| store.object(id).is_some());
     match for_unlisted.or_else(any) {

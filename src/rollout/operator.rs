@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
+use crate::plan::WITHDRAWN;
 use crate::status::{RolloutStatus, Verdict};
 use crate::{ALL, Action, Mac, Rollout, State};
 
 /// How many replaced rollouts and abandoned versions a rollout remembers.
 const HISTORY: usize = 16;
 
-/// A machine of the group that runs the image.
+/// A machine of the group that has the image.
 #[derive(Debug, Clone)]
 pub struct Candidate {
     /// Its hardware address.
@@ -47,15 +48,16 @@ pub enum Amount {
 /// Why a command signs nothing.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// No machine of the group is online.
+    /// The group has no known machine that follows rollouts of the image.
     #[error(
-        "no machine of {group} runs {image} now: others boot the version that `bootfabric image release` names"
+        "no known machine of {group} can take part: `{}` gives that version to all machines of the image that are not pinned",
+        release_for_all(target)
     )]
     NoMachines {
         /// The group.
         group: String,
-        /// The image.
-        image: String,
+        /// `NAME@VERSION`.
+        target: String,
     },
     /// There is no version to return to.
     #[error("no version of {0} is released: use `bootfabric image release` for the first one")]
@@ -73,6 +75,15 @@ pub enum Refusal {
     /// The rollout is finished.
     #[error("this rollout is finished: `bootfabric rollout start` starts a new one")]
     Finished,
+    /// The rollout is withdrawn.
+    #[error("this rollout is withdrawn: `bootfabric rollout start` starts a new one")]
+    Withdrawn,
+}
+
+/// Returns the command that makes all machines of an image boot `label`, a `NAME@VERSION`, whatever rollouts came before.
+#[must_use]
+pub fn release_for_all(label: &str) -> String {
+    format!("bootfabric image release {label} --all")
 }
 
 /// Remedy for starting the version that an open rollout leaves.
@@ -107,29 +118,37 @@ impl Amount {
 impl Situation<'_> {
     /// Returns a new rollout. `wish` has the image, the target, the canaries, the times and the commands.
     ///
+    /// Machines that are off get no turn, so they are no canaries and do not count as down. If all are off, none can try
+    /// the version first, and the old one may be what keeps them from booting. The rollout is then finished at once.
+    ///
     /// # Errors
-    /// If no machine is online, or there is no other version to return to.
+    /// If there is no machine, or there is no other version to return to.
     pub fn start(&self, wish: Rollout, wave: Amount, max_down: Amount) -> Result<Rollout, Refusal> {
         let group = self.group.to_owned();
-        if !self.candidates.iter().any(|machine| machine.is_online) {
-            return Err(Refusal::NoMachines { group, image: wish.image });
+        if self.candidates.is_empty() {
+            return Err(Refusal::NoMachines { group, target: format!("{}@{}", wish.image, wish.to) });
         }
         let previous = self.previous(&wish.image);
-        let mut abandoned = previous.map(|known| known.rollout.abandoned.clone()).unwrap_or_default();
-        let from = self.old_version(previous, &abandoned).ok_or(Refusal::NoRelease(wish.image.clone()))?;
+        let mut abandoned = self.abandoned(&wish.image);
+        let from =
+            self.old_version(previous, &abandoned, &wish.to).ok_or(Refusal::NoRelease(wish.image.clone()))?;
         if from == wish.to {
             let (target, is_open) = (format!("{}@{from}", wish.image), previous.is_some_and(is_open));
             return Err(Refusal::Same { group, target, is_open });
         }
         abandoned.retain(|version| *version != wish.to);
         let unfinished = self.unfinished();
-        let is_listed =
-            |it: &&Candidate| it.is_online || unfinished.get(&it.mac).is_some_and(|counts| *counts);
-        let machines: Vec<Mac> = self.candidates.iter().filter(is_listed).map(|it| it.mac).collect();
+        let are_all_off = self.candidates.iter().all(|it| !it.is_online);
+        let is_awaited = |it: &Candidate| unfinished.get(&it.mac).is_some_and(|counts| *counts);
+        let mut listed: Vec<&Candidate> =
+            self.candidates.iter().filter(|it| it.is_online || are_all_off || is_awaited(it)).collect();
+        listed.sort_by_key(|it| !it.is_online);
+        let machines: Vec<Mac> = listed.iter().map(|it| it.mac).collect();
         // A limit is rounded down, so that it holds.
         let (wave, max_down) = (wave.of(machines.len(), 99), max_down.of(machines.len(), 0));
         let (from, number) = (from.to_owned(), self.next_number());
-        Ok(self.renew(Rollout { number, from, machines, wave, max_down, abandoned, ..wish }))
+        let rollout = self.renew(Rollout { number, from, machines, wave, max_down, abandoned, ..wish });
+        Ok(if are_all_off { Rollout { action: Action::Finished, ..rollout } } else { rollout })
     }
 
     /// Returns the rollout that undoes `known`. If that is a way back already, its machines try again.
@@ -163,8 +182,19 @@ impl Situation<'_> {
     /// Returns the rollout that decides which version of `image` the group boots.
     #[must_use]
     pub fn previous(&self, image: &str) -> Option<&RolloutStatus> {
+        self.newest(|rollout| rollout.image == image)
+    }
+
+    /// Returns the versions of `image` that operators have gone back from. A withdrawn rollout remembers them too.
+    #[must_use]
+    pub fn abandoned(&self, image: &str) -> Vec<String> {
+        let newest = self.newest(|rollout| rollout.image_name() == image);
+        newest.map(|known| known.rollout.abandoned.clone()).unwrap_or_default()
+    }
+
+    fn newest(&self, is_meant: impl Fn(&Rollout) -> bool) -> Option<&RolloutStatus> {
         let applies = |known: &&RolloutStatus| {
-            (known.group == self.group || known.group == ALL) && known.rollout.image == image
+            (known.group == self.group || known.group == ALL) && is_meant(&known.rollout)
         };
         self.rollouts.iter().filter(applies).max_by_key(|known| known.rollout.number)
     }
@@ -174,6 +204,7 @@ impl Situation<'_> {
         &'a self,
         previous: Option<&'a RolloutStatus>,
         abandoned: &[String],
+        new: &str,
     ) -> Option<&'a str> {
         if let Some(open) = previous.filter(|known| is_open(known)) {
             return Some(open.rollout.safe_version());
@@ -181,7 +212,20 @@ impl Situation<'_> {
         let mut running = self.candidates.iter().filter(|it| it.is_online).map(|it| &it.version);
         let common = running.next().filter(|first| running.all(|other| other == *first));
         let common = common.filter(|version| self.versions.contains(version) && !abandoned.contains(version));
-        common.or(previous.map(|known| &known.rollout.to)).map(String::as_str).or(self.released)
+        if let Some(version) = common.or(previous.map(|known| &known.rollout.to)) {
+            return Some(version);
+        }
+        if self.released != Some(new) {
+            return self.released;
+        }
+        // The new version is released, and machines that have not rebooted run several others.
+        let mut counts = BTreeMap::<&str, usize>::new();
+        for Candidate { version, .. } in self.candidates.iter().filter(|it| it.is_online) {
+            if version != new && self.versions.contains(version) && !abandoned.contains(version) {
+                *counts.entry(version).or_default() += 1;
+            }
+        }
+        counts.into_iter().max_by_key(|(_, count)| *count).map(|(version, _)| version).or(self.released)
     }
 
     /// Returns the machines that an earlier rollout has down or may still take down, and whether it waits for them.
@@ -224,6 +268,20 @@ impl Situation<'_> {
     }
 }
 
+/// Returns what replaces the rollout `known`, one of `rollouts`, so that its machines boot the `released` version.
+///
+/// Withdrawing its head would lose the resume commands, and leave drained machines out of service. So the replacement
+/// keeps those, and names an image that does not exist. Machines end their turns without a reboot.
+#[must_use]
+pub fn withdrawal(rollouts: &[RolloutStatus], known: &RolloutStatus, released: &str) -> Rollout {
+    let mut rollout = known.rollout.clone();
+    rollout.image.push_str(WITHDRAWN);
+    rollout.abandoned.retain(|version| version != released);
+    let situation =
+        Situation { group: &known.group, rollouts, candidates: &[], versions: &[], released: None };
+    Rollout { action: Action::Finished, ..situation.renew(rollout) }
+}
+
 /// Returns the indexes of the machines for which `is_meant` is true.
 fn numbers(machines: &[Mac], is_meant: impl Fn(&Mac) -> bool) -> BTreeSet<u32> {
     (0..).zip(machines).filter(|(_, mac)| is_meant(mac)).map(|(number, _)| number).collect()
@@ -261,6 +319,10 @@ pub enum Change {
     Resume,
     /// The others do not wait for the machine with this index, and it does not go down.
     Skip(u32),
+    /// The same because of an order to boot once, which [`Self::Rejoin`] can undo.
+    SkipForOrder(u32),
+    /// The machine takes part again, at the end of the list.
+    Rejoin(Mac),
     /// All machines boot the new version.
     Finish,
 }
@@ -269,25 +331,145 @@ impl Rollout {
     /// Returns the next revision. It is always a new object, because a member's hold applies to the old one.
     ///
     /// # Errors
-    /// If a finished rollout would continue.
+    /// If a finished or withdrawn rollout would continue.
     pub fn changed(&self, change: Change) -> Result<Self, Refusal> {
         let mut next = Self { revision: self.revision.wrapping_add(1), ..self.clone() };
         match change {
+            Change::Hold | Change::Resume | Change::Finish if self.is_withdrawn() => {
+                return Err(Refusal::Withdrawn);
+            }
             Change::Hold | Change::Resume if self.action == Action::Finished => {
                 return Err(Refusal::Finished);
             }
             Change::Hold => next.action = Action::Hold,
             Change::Resume => (next.action, next.resumed) = (Action::Go, self.resumed.wrapping_add(1)),
-            Change::Skip(number) => next.skipped.extend([number]),
+            Change::Skip(number) => {
+                next.skipped.insert(number);
+                next.ordered.retain(|mac| self.machines.get(number as usize) != Some(mac));
+            }
+            Change::SkipForOrder(number) => {
+                next.skipped.insert(number);
+                next.ordered.extend(self.machines.get(number as usize));
+            }
+            Change::Rejoin(mac) => next.rejoin(mac),
             Change::Finish => next.action = Action::Finished,
         }
         Ok(next)
+    }
+
+    /// Gives a machine the last turn. In its old place it would not count those that have gone ahead without it.
+    fn rejoin(&mut self, mac: Mac) {
+        let macs = |numbers: &BTreeSet<u32>| -> BTreeSet<Mac> {
+            numbers.iter().filter_map(|number| self.machines.get(*number as usize).copied()).collect()
+        };
+        let skipped = macs(&self.skipped);
+        let unfinished = macs(&self.unfinished);
+        self.machines.retain(|other| *other != mac);
+        self.machines.push(mac);
+        self.skipped = numbers(&self.machines, |other| *other != mac && skipped.contains(other));
+        self.unfinished = numbers(&self.machines, |other| unfinished.contains(other));
+        self.ordered.remove(&mac);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::plan::example;
+    use crate::progress::reports;
+    use crate::status::Details;
+    use crate::{Knowledge, Progress, Reports};
+
+    fn status(rollout: &Rollout, reports: &Reports) -> RolloutStatus {
+        let known = Knowledge { rollouts: &[], reports, online: &BTreeSet::new() };
+        RolloutStatus::new(ALL.into(), &Progress::new(rollout, false, known), |_| Details::default())
+    }
+
+    /// Starts a rollout of version 8 with two canaries. The machines are those of the example, and run version 6.
+    fn start(rollouts: &[RolloutStatus], online: [bool; 3]) -> Rollout {
+        let candidate = |(mac, is_online)| Candidate { mac, version: "6".into(), is_online };
+        let candidates: Vec<_> = example(3).machines.into_iter().zip(online).map(candidate).collect();
+        let situation =
+            Situation { group: ALL, rollouts, candidates: &candidates, versions: &[], released: Some("6") };
+        let wish = Rollout { image: "debian".into(), to: "8".into(), canary: 2, ..Rollout::default() };
+        situation.start(wish, Amount::Count(1), Amount::Count(1)).unwrap()
+    }
+
+    #[test]
+    fn machines_that_are_off_are_no_canaries() {
+        let macs = example(3).machines;
+        let rollout = start(&[], [false, true, false]);
+        assert_eq!((rollout.action, rollout.machines.as_slice()), (Action::Go, &macs[1..2]));
+        assert_eq!(rollout.version_for(Some(macs[0]), true, &Reports::new()), "6");
+        assert_eq!(rollout.version_for(Some(macs[0]), true, &reports(&rollout, &[State::Healthy])), "8");
+
+        let open = status(&example(1), &reports(&example(1), &[State::Starting]));
+        assert_eq!(
+            start(&[open], [false, true, false]).machines,
+            [macs[1], macs[0]],
+            "the awaited one is last"
+        );
+    }
+
+    #[test]
+    fn the_released_version_is_rolled_out_to_machines_that_run_several_others() {
+        let versions = ["6", "7", "8"].map(str::to_owned);
+        let old_version = |running: [&str; 4]| {
+            let candidates = running.map(|it| Candidate { mac: [2; 6], version: it.into(), is_online: true });
+            let situation = Situation {
+                group: ALL,
+                rollouts: &[],
+                candidates: &candidates,
+                versions: &versions,
+                released: Some("8"),
+            };
+            situation.old_version(None, &[], "8").map(str::to_owned)
+        };
+        assert_eq!(old_version(["6", "6", "7", "8"]).unwrap(), "6");
+        assert_eq!(old_version(["8"; 4]).unwrap(), "8");
+    }
+
+    #[test]
+    fn a_group_that_is_all_off_boots_the_new_version_at_once() {
+        let steps = reports(&example(3), &[State::Starting]);
+        let rollout = start(&[status(&example(3), &steps)], [false; 3]);
+        assert_eq!(rollout.machines.len(), 3);
+        assert!(rollout.machines.iter().all(|mac| rollout.version_for(Some(*mac), true, &steps) == "8"));
+    }
+
+    #[test]
+    fn a_withdrawn_rollout_keeps_its_resume_command_and_shows_who_is_still_down() {
+        let old =
+            Rollout { resume: "uncordon".into(), abandoned: vec!["4".into(), "5".into()], ..example(2) };
+        let steps = reports(&old, &[State::Draining, State::Staged]);
+        let known = [status(&old, &steps)];
+        let withdrawn = withdrawal(&known, &known[0], "4");
+        assert!(
+            withdrawn.is_withdrawn() && withdrawn.image != old.image && withdrawn.image_name() == old.image
+        );
+        assert_eq!(withdrawn.summary_of(old.id), Some(old.summary()));
+        assert_eq!(withdrawn.changed(Change::Resume), Err(Refusal::Withdrawn));
+        assert_eq!(status(&withdrawn, &steps).verdict(), Verdict::Running);
+        assert_eq!(status(&withdrawn, &reports(&old, &[State::Staged; 2])).verdict(), Verdict::Done);
+
+        let next = start(&[status(&withdrawn, &steps)], [true; 3]);
+        assert_eq!(next.summary_of(old.id), Some(old.summary()));
+        assert_eq!((next.abandoned, next.unfinished), (vec!["5".to_owned()], [0, 1].into()));
+    }
+
+    #[test]
+    fn a_machine_that_an_order_has_taken_out_returns_with_the_last_turn() {
+        let macs = example(3).machines;
+        let mut rollout = Rollout { unfinished: [0].into(), ..example(3) };
+        for change in [Change::SkipForOrder(0), Change::SkipForOrder(2), Change::Skip(2)] {
+            rollout = rollout.changed(change).unwrap();
+        }
+        assert_eq!(macs.iter().map(|mac| rollout.can_rejoin(*mac)).collect::<Vec<_>>(), [true, false, false]);
+        assert!(!rollout.changed(Change::Finish).unwrap().can_rejoin(macs[0]));
+        let rollout = rollout.changed(Change::Rejoin(macs[0])).unwrap();
+        assert_eq!(rollout.machines, [macs[1], macs[2], macs[0]]);
+        assert_eq!((rollout.skipped, rollout.unfinished), ([1].into(), [2].into()));
+    }
 
     #[test]
     fn an_amount_is_a_number_or_a_share() {

@@ -13,7 +13,9 @@ pub const ALL: &str = "all";
 /// First line of the object.
 const FORMAT: &[u8] = b"bootfabric rollout 1\n";
 /// The encoded defaults of the fields from [`Rollout::resumed`] on, which an object may lack.
-const OPTIONAL_FIELDS: [u8; 5] = [0; 5];
+const OPTIONAL_FIELDS: [u8; 6] = [0; 6];
+/// Ends the `image` of a withdrawn rollout. No image has such a name, so nodes of all releases apply it to no machine.
+pub(crate) const WITHDRAWN: &str = " (withdrawn)";
 /// Maximum number of machines in a rollout.
 const MAX_MACHINES: usize = 65_536;
 
@@ -71,6 +73,9 @@ pub struct Rollout {
     /// Whether machines try a soft reboot first. `restart` is then the firmware, which nodes of earlier releases use.
     #[serde(default)]
     pub soft: bool,
+    /// The machines that it skips or does not list only because they had an order to boot once.
+    #[serde(default)]
+    pub ordered: BTreeSet<Mac>,
 }
 
 /// What a machine needs to know about the rollout that drained it.
@@ -159,6 +164,18 @@ impl Rollout {
         self.canary == 0
     }
 
+    /// Whether an operator has [withdrawn](crate::operator::withdrawal) it.
+    #[must_use]
+    pub fn is_withdrawn(&self) -> bool {
+        self.image.ends_with(WITHDRAWN)
+    }
+
+    /// Returns the name of its image, also after it was withdrawn.
+    #[must_use]
+    pub fn image_name(&self) -> &str {
+        self.image.strip_suffix(WITHDRAWN).unwrap_or(&self.image)
+    }
+
     /// Whether a machine on which the new version fails returns to the old one.
     #[must_use]
     pub fn can_return(&self) -> bool {
@@ -187,6 +204,13 @@ impl Rollout {
     #[must_use]
     pub fn is_skipped(&self, number: usize) -> bool {
         u32::try_from(number).is_ok_and(|number| self.skipped.contains(&number))
+    }
+
+    /// Whether only an order to boot once has kept a machine from a turn that it could still take.
+    #[must_use]
+    pub fn can_rejoin(&self, mac: Mac) -> bool {
+        let is_out = || self.number_of(mac).is_none_or(|number| self.is_skipped(number));
+        self.action != Action::Finished && self.ordered.contains(&mac) && is_out()
     }
 
     pub(crate) fn is_unfinished(&self, number: usize) -> bool {

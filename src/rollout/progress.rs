@@ -81,20 +81,32 @@ impl Rollout {
     /// whether its firmware has just asked for an address.
     #[must_use]
     pub fn version_for(&self, mac: Option<Mac>, from_firmware: bool, reports: &Reports) -> &str {
+        self.version_if(mac, from_firmware, reports, || self.is_proven(reports))
+    }
+
+    /// As [`Self::version_for`], for callers that remember the result of [`Self::is_proven`], which reads all steps.
+    pub fn version_if(
+        &self,
+        mac: Option<Mac>,
+        from_firmware: bool,
+        reports: &Reports,
+        is_proven: impl FnOnce() -> bool,
+    ) -> &str {
         let step = mac.and_then(|mac| reports.get(&mac)).map(|report| report.step).unwrap_or_default();
         let step = if from_firmware { step.after_firmware() } else { step };
         let is_new = match step.state {
-            _ if step.rollout != self.id => !step.is_down() && self.is_proven(reports),
+            _ if step.rollout != self.id => !step.is_down() && is_proven(),
             State::Restarting | State::Starting | State::Checking | State::Healthy | State::Settled => true,
             State::Failed | State::Returned | State::Unable => false,
             // It is down anyway, so it needs no turn.
-            State::Waiting | State::Staged | State::Draining => self.is_proven(reports),
+            State::Waiting | State::Staged | State::Draining => is_proven(),
         };
         if is_new { &self.to } else { self.safe_version() }
     }
 
     /// Whether the canaries have shown that the new version works, and no machine in service contradicts them.
-    fn is_proven(&self, reports: &Reports) -> bool {
+    #[must_use]
+    pub fn is_proven(&self, reports: &Reports) -> bool {
         let known = Knowledge { rollouts: &[], reports, online: &BTreeSet::new() };
         let progress = Progress::new(self, false, known);
         let proofs = progress.machines.iter().filter(|machine| self.is_proven_by(machine.step.state));

@@ -1,5 +1,6 @@
 //! Reads and checks an operator's files for the commands of `bootfabric config`.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use config::configuration::folder::Folder;
@@ -16,7 +17,9 @@ use model::identity::KeepIdentity;
 use model::kernel_line::sealed;
 use model::secure_boot::{self, SIGNED_IMAGE};
 use model::settings;
+use operator::choice::{Chooser, Reason};
 use operator::publish::Fabric;
+use operator::rollouts::borrowed;
 
 use super::{LoadedConfig, too_old};
 
@@ -102,8 +105,10 @@ impl Checked {
 
     /// Finds the faults with the releases for `arch`. An image without one is checked with the release that it has.
     fn faults_on(&self, arch: Arch, fabric: Option<&Fabric>, settings: &Settings) -> Findings {
+        let rolled_out = fabric.map(|fabric| self.rolled_out(arch, fabric, settings)).unwrap_or_default();
         let release_of = |image: Option<&str>| {
             let (fabric, image) = fabric.zip(image.or(settings.image.as_deref()))?;
+            let image = rolled_out.get(image).map_or(image, String::as_str);
             let id =
                 [Some(arch), None].into_iter().find_map(|it| find_release(&fabric.heads, image, it).ok());
             let release = fabric.release(id?).ok()??;
@@ -116,6 +121,25 @@ impl Checked {
         let signed_of = |image: Option<&str>| signed(fabric?, settings, &release_of(image)?.1);
         let LoadedConfig { files, configuration } = &self.loaded;
         review::faults(configuration, files, &root_of, &signed_of, self.is_thorough)
+    }
+
+    /// Returns `NAME@VERSION` for each image of which most machines get their version from a rollout.
+    fn rolled_out(&self, arch: Arch, fabric: &Fabric, settings: &Settings) -> BTreeMap<String, String> {
+        let rollouts = fabric.rollouts();
+        let chooser = Chooser::new(&fabric.heads, settings, &self.loaded.configuration, borrowed(&rollouts));
+        let mut shares = chooser.shares(rollout::ALL, arch);
+        // The largest share of an image comes last, and decides.
+        shares.sort_by_key(|share| (share.machines.len(), share.unlisted));
+        let mut versions = BTreeMap::new();
+        for mut share in shares {
+            let Some(boot) = share.boots.pop() else { continue };
+            match boot.reason {
+                Reason::Rollout { .. } => drop(versions.insert(share.image, boot.image)),
+                Reason::Released => drop(versions.remove(&share.image)),
+                Reason::Order | Reason::Pinned => {}
+            }
+        }
+        versions
     }
 }
 

@@ -114,11 +114,12 @@ pub(super) fn show(
     release: &Release,
 ) -> anyhow::Result<()> {
     let manifest = Manifest::of(&fabric.store, release)?;
+    let shares = versions::shares(fabric).unwrap_or_default();
     if target.common.json {
-        let listed = serde_json::to_value(Listed::new(version, &versions::list(fabric)?))?;
+        let listed = serde_json::to_value(Listed::new(version, &versions::list(fabric)?, &shares))?;
         return print_json(&with_manifest(listed, &manifest));
     }
-    print_line(&format!("{} {}  {}", release.name, release.version, state(version)))?;
+    print_line(&format!("{} {}  {}", release.name, release.version, state(version, &shares)))?;
     print_content(release, &manifest)?;
     print_line(&format!("  release     {}", version.id))
 }

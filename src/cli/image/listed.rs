@@ -2,6 +2,7 @@
 
 use fabric::trust::Release;
 use image::versions::Version;
+use operator::choice::{Reason, Share};
 use serde::Serialize;
 
 /// A version, with the fields that scripts for the first release read.
@@ -17,15 +18,42 @@ pub(super) struct Listed<'a> {
     bytes: u64,
     /// Whether it is a foreign image.
     foreign: bool,
+    /// Which machines boot it, and why.
+    boots: Vec<Use<'a>>,
+}
+
+/// Machines that boot a version for one reason.
+#[derive(Serialize)]
+pub(super) struct Use<'a> {
+    #[serde(flatten)]
+    pub(super) reason: &'a Reason,
+    /// Those that the configuration lists.
+    machines: &'a [String],
+    /// Whether all others are among them.
+    unlisted: bool,
+    /// False if their steps in a rollout decide between this version and another.
+    pub(super) certain: bool,
+}
+
+/// Returns the machines that boot `version`, by reason.
+pub(super) fn uses<'a>(version: &Version, shares: &'a [Share]) -> Vec<Use<'a>> {
+    let mut uses = Vec::new();
+    for Share { boots, machines, unlisted, .. } in shares {
+        if let Some(boot) = boots.iter().find(|boot| boot.release == Some(version.id)) {
+            uses.push(Use { reason: &boot.reason, machines, unlisted: *unlisted, certain: boots.len() == 1 });
+        }
+    }
+    uses
 }
 
 impl<'a> Listed<'a> {
     /// `all` are the fabric's versions, the newest of each image first.
-    pub(super) fn new(version: &'a Version, all: &[Version]) -> Self {
+    pub(super) fn new(version: &'a Version, all: &[Version], shares: &'a [Share]) -> Self {
         let newest = all.iter().find(|other| (&other.name, &other.arch) == (&version.name, &version.arch));
         Self {
             version,
             foreign: version.is_foreign(),
+            boots: uses(version, shares),
             current: version.booted_by.others,
             newest: newest.is_some_and(|newest| newest.id == version.id),
             bytes: version.release.iter().flat_map(Release::blobs).map(|blob| blob.size).sum(),

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use model::text::Table;
 use model::units::human_seconds;
+use rollout::operator::release_for_all;
 use rollout::status::{RolloutMachine, RolloutStatus, Verdict};
 use rollout::{Action, RestartBy, Rollout, State};
 
@@ -34,6 +35,9 @@ pub(super) fn status(rollouts: &[RolloutStatus]) -> String {
 fn headline(known: &RolloutStatus) -> String {
     let RolloutStatus { group, rollout, machines, .. } = known;
     let Rollout { image, from, to, max_down, .. } = rollout;
+    if rollout.is_withdrawn() {
+        return format!("{group}  {} {from} → {to}  withdrawn", rollout.image_name());
+    }
     let (healthy, down) = (known.healthy(), machines.iter().filter(|machine| machine.is_down()).count());
     let filled = (BAR * healthy).checked_div(machines.len()).unwrap_or(BAR);
     let bar = "█".repeat(filled) + &"░".repeat(BAR - filled);
@@ -85,6 +89,16 @@ fn remedies(known: &RolloutStatus) -> Vec<String> {
                 .to_owned(),
         );
     }
+    if known.rollout.is_withdrawn() {
+        return lines;
+    }
+    let has_failed = |it: &RolloutMachine| {
+        known.is_stuck(it) && (it.state == State::Returned || it.unhealthy || it.is_down())
+    };
+    if !known.rollout.can_return() && known.machines.iter().any(has_failed) {
+        let command = release_for_all(&format!("{image}@VERSION"));
+        lines.push(format!("`{command}` gives all machines another version at their next boot"));
+    }
     if *action == Action::Finished {
         let behind = known.machines.len() - known.healthy();
         lines.extend(
@@ -100,9 +114,6 @@ fn remedies(known: &RolloutStatus) -> Vec<String> {
     if has_alarm(known) {
         lines.push("`bootfabric rollout resume` checks the unhealthy machines again".to_owned());
     }
-    let has_failed = |it: &RolloutMachine| {
-        known.is_stuck(it) && (it.state == State::Returned || it.unhealthy || it.is_down())
-    };
     if known.rollout.can_return() && known.machines.iter().any(has_failed) {
         lines.push(format!("`bootfabric rollout back` returns all machines to {image} {from}"));
     }
@@ -181,6 +192,11 @@ pub(super) fn plan(group: &str, rollout: &Rollout, names: &[&str], order: bool) 
     let Rollout { image, from, to, canary, max_down, wave, .. } = rollout;
     let first = names.iter().take(*canary as usize).copied();
     print_line(&format!("{group}: {image} {from} → {to} on {} machines", names.len()))?;
+    if rollout.action == Action::Finished {
+        return print_line(&format!(
+            "  all are off, so the rollout is finished at once: each boots {image}@{to} next"
+        ));
+    }
     print_line(&format!(
         "  first {}, then waves of {wave}; at most {max_down} are down at once",
         first.collect::<Vec<_>>().join(", ")

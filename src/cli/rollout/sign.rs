@@ -1,30 +1,31 @@
 //! The commands that sign a rollout or change one. They collect the facts; `rollout::operator` decides.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::IsTerminal;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use config::configuration::{Configuration, names};
+use config::configuration::names;
 use config::release::find_release;
 use image::versions;
-use linux::mac::Mac;
 use machine::soft_reboot::obstacles::{self, Blobs};
 use model::names::split;
 use model::secure_boot::signed_image_of;
-use node::control::status::{MachineStatus, Status};
+use node::control::status::Status;
 use node::control::{Request, ask_node};
-use node::fleet::{self, Machine};
-use operator::marks::Kind;
 use operator::publish::{Fabric, Signer};
-use rollout::operator::{Amount, Candidate, Change, Situation, finish_warning, is_open};
-use rollout::status::{Details, RolloutStatus};
-use rollout::{ALL, Action, HEAD, Knowledge, Progress, Reports, Rollout, State};
+use operator::rollouts::Choices;
+use rollout::operator::{Amount, Change, Refusal, Situation, finish_warning, is_open};
+use rollout::status::RolloutStatus;
+use rollout::{Action, Rollout, State};
 
+use super::super::outlook::{Outlook, architectures};
 use super::super::output::{confirm, print_json, print_line};
 use super::super::target::TargetArgs;
-use super::super::{arch, foreign, naming};
+use super::super::{arch, naming};
 use super::commands::{check_syntax, drain_and_resume};
+use super::members::{Known, Members, octets};
+use super::signed::{self, statuses};
 use super::{BackArgs, FinishArgs, GroupArgs, How, SkipArgs, StartArgs, print};
 
 pub(super) fn start(args: &StartArgs) -> anyhow::Result<()> {
@@ -52,20 +53,11 @@ pub(super) fn start(args: &StartArgs) -> anyhow::Result<()> {
          configuration, and reboot them",
         args.image
     );
-    let mut status = node_status(target, &fabric)?;
-    let configuration = fabric.configuration(&fabric.settings()?)?;
-    // Earlier nodes know neither marks nor foreign images.
+    let status = node_status(target, &fabric)?;
+    let choices = fabric.choices()?;
     let fleet = target.node.machines().unwrap_or_default();
-    let marked = fleet.iter().filter(|it| it.mark.as_ref().is_some_and(|mark| mark.kind != Kind::On));
-    leave_out(&mut status.machines, marked, "are marked as off or in repair");
-    leave_out_foreign(&mut status.machines, &fleet, &fabric, &configuration, group);
-    let members = Members::of(&status.machines, &configuration, image, group)?;
-    ensure!(
-        members.pinned.is_empty(),
-        "the configuration pins the version of these machines, so a rollout cannot change it: {}; write \
-         image = \"{image}\" without a version",
-        members.pinned.join(", ")
-    );
+    let known = Known { heads: &fabric.heads, choices: &choices, machines: &status.machines, fleet: &fleet };
+    let members = Members::of(known, image, group, true)?;
     let mut all_versions = versions::list(&fabric)?;
     all_versions.retain(|known| known.name == image);
     let situation = Situation {
@@ -75,51 +67,75 @@ pub(super) fn start(args: &StartArgs) -> anyhow::Result<()> {
         versions: &all_versions.iter().map(|known| known.version.clone()).collect::<Vec<_>>(),
         released: all_versions.iter().find(|known| known.released).map(|known| known.version.as_str()),
     };
-    let (drain, resume) = drain_and_resume(&args.drain, &args.resume, args.patience);
-    let wish = Rollout {
-        image: image.to_owned(),
-        to: version.to_owned(),
-        canary: args.canary,
-        soak: args.soak,
-        patience: args.patience,
-        restart: args.restart.into(),
-        soft: args.restart == How::Soft,
-        drain,
-        health: args.health.clone(),
-        resume,
-        ..Rollout::default()
+    let wish = Rollout { ordered: members.ordered.clone(), ..args.wish(image, version) };
+    let rollout = match situation.start(wish, wave, args.max_down) {
+        Ok(rollout) => rollout,
+        Err(refusal) => {
+            members.print(None);
+            return Err(explain_refusal(&fabric, &choices, args, refusal));
+        }
     };
-    let rollout = situation.start(wish, wave, args.max_down)?;
     arch::check(&fabric, &args.image, &fleet, &members.macs())?;
     let old = format!("{image}@{}", rollout.from);
-    if find_release(&fabric.heads, &old, None).is_ok() {
+    if rollout.can_return() && find_release(&fabric.heads, &old, None).is_ok() {
         arch::check(&fabric, &old, &fleet, &members.macs())
             .context("a machine that fails could not roll back")?;
     }
-    let listed = members.warn_and_list(&rollout);
-    warn_about_start(&situation, &rollout);
-    if let Some(Err(why)) = rollout.soft.then(|| check_soft(&fabric, &rollout)) {
-        eprintln!(
-            "WARNING: machines that run version {} will reboot through their firmware: {why:#}",
-            rollout.from
-        );
-    }
+    members.print(Some(&rollout));
+    warn_about_start(&fabric, &situation, &rollout)?;
+    let result = serde_json::json!({ "group": group, "rollout": rollout, "left_out": members.left_out(Some(&rollout)) });
     match (target.common.json, args.dry_run) {
-        (true, true) => return print_json(&serde_json::json!({ "group": group, "rollout": rollout })),
+        (true, true) => return print_json(&result),
         (true, false) => {}
-        (false, _) => print::plan(group, &rollout, &listed, args.dry_run)?,
+        (false, _) => print::plan(group, &rollout, &members.names_in(&rollout), args.dry_run)?,
     }
     if args.dry_run {
         return Ok(());
     }
     ensure!(args.yes || confirm("Start it?")?, "nothing was changed");
-    sign(
-        target,
-        &fabric,
-        group,
-        &rollout,
-        "signed; `bootfabric rollout status --follow` shows the progress on any node",
-    )
+    publish(target, &fabric, group, &rollout)?;
+    if target.common.json {
+        return target.print_json(&result);
+    }
+    print_line("signed; `bootfabric rollout status --follow` shows the progress on any node")
+}
+
+impl StartArgs {
+    /// Returns the parts of a rollout that the options give.
+    fn wish(&self, image: &str, version: &str) -> Rollout {
+        let (drain, resume) = drain_and_resume(&self.drain, &self.resume, self.patience);
+        Rollout {
+            image: image.to_owned(),
+            to: version.to_owned(),
+            canary: self.canary,
+            soak: self.soak,
+            patience: self.patience,
+            restart: self.restart.into(),
+            soft: self.restart == How::Soft,
+            drain,
+            health: self.health.clone(),
+            resume,
+            ..Rollout::default()
+        }
+    }
+}
+
+/// Returns the error for a refusal. A rollout's old version need not be the one that its machines would boot.
+fn explain_refusal(
+    fabric: &Fabric,
+    choices: &Choices<'_>,
+    args: &StartArgs,
+    refusal: Refusal,
+) -> anyhow::Error {
+    let StartArgs { image: label, group, .. } = args;
+    let outlook = Outlook::new(choices, split(label).0, group, &architectures(fabric, label));
+    let Refusal::Same { is_open, .. } = refusal else { return refusal.into() };
+    if outlook.all_boot(label) {
+        return refusal.into();
+    }
+    outlook.print_unless_all_boot(label);
+    let remedy = if is_open { ": `bootfabric rollout back` returns to it" } else { "" };
+    anyhow!("a rollout of {group} would start from {label}, so it cannot lead there{remedy}")
 }
 
 /// Checks that the versions of a rollout allow a soft reboot, as far as this computer has them. Each machine checks again.
@@ -136,38 +152,56 @@ fn check_soft(fabric: &Fabric, Rollout { image, from, to, .. }: &Rollout) -> any
     })
 }
 
-fn warn_about_start(situation: &Situation<'_>, rollout: &Rollout) {
-    let (group, previous) = (situation.group, situation.previous(&rollout.image));
-    if previous.is_some_and(is_open) {
+fn warn_about_start(fabric: &Fabric, situation: &Situation<'_>, rollout: &Rollout) -> anyhow::Result<()> {
+    let Rollout { image, to, .. } = rollout;
+    let group = situation.group;
+    if situation.previous(image).is_some_and(is_open) {
         eprintln!("this replaces a rollout of {group} that is not finished");
     }
-    if previous.is_some_and(|known| known.rollout.abandoned.contains(&rollout.to)) {
-        eprintln!("WARNING: an operator has gone back from {} {} before", rollout.image, rollout.to);
+    if situation.abandoned(image).contains(to) {
+        eprintln!("WARNING: an operator has gone back from {image} {to} before");
     }
-    let replaced = situation.rollouts.iter().find(|known| known.group == group);
-    if let Some(Rollout { image, .. }) =
-        replaced.map(|known| &known.rollout).filter(|it| it.image != rollout.image)
-    {
+    let replaced = situation.rollouts.iter().find(|known| known.group == group).map(|known| &known.rollout);
+    if let Some(other) = replaced.filter(|other| other.image != *image && !other.is_withdrawn()) {
+        let mut choices = fabric.choices()?;
+        choices.set_rollout(group, rollout);
+        let architectures = architectures(fabric, &format!("{}@{}", other.image, other.to));
+        let sentences = Outlook::new(&choices, &other.image, group, &architectures).sentences("then ");
         eprintln!(
-            "WARNING: a group has one rollout, so this replaces that of {image}. Its machines will boot the released \
-             version: check it with `bootfabric image ls`"
+            "WARNING: a group has one rollout, so this replaces that of {}. {}",
+            other.image,
+            sentences.join(" ")
+        );
+    }
+    if rollout.action == Action::Finished {
+        eprintln!(
+            "WARNING: no machine of {group} is online to try {image} {to} first, and none will roll back by itself"
+        );
+        return Ok(());
+    }
+    if let Some(Err(why)) = rollout.soft.then(|| check_soft(fabric, rollout)) {
+        eprintln!(
+            "WARNING: machines that run version {} will reboot through their firmware: {why:#}",
+            rollout.from
         );
     }
     if rollout.max_down as usize >= rollout.machines.len() && rollout.machines.len() > 1 {
         eprintln!("WARNING: --max-down {} allows all machines to be down at once", rollout.max_down);
     }
+    Ok(())
 }
 
 pub(super) fn back(BackArgs { health, group: args }: &BackArgs) -> anyhow::Result<()> {
     let (target, fabric) = (&args.target, args.target.open()?);
-    let mut status = node_status(target, &fabric)?;
+    let status = node_status(target, &fabric)?;
     let rollouts = statuses(target, &fabric);
     let known = args.select(&rollouts)?;
+    ensure!(!known.rollout.is_withdrawn(), Refusal::Withdrawn);
     let (group, image) = (&known.group, &known.rollout.image);
-    let configuration = fabric.configuration(&fabric.settings()?)?;
+    let choices = fabric.choices()?;
     let fleet = target.node.machines().unwrap_or_default();
-    leave_out_foreign(&mut status.machines, &fleet, &fabric, &configuration, group);
-    let members = Members::of(&status.machines, &configuration, image, group)?;
+    let seen = Known { heads: &fabric.heads, choices: &choices, machines: &status.machines, fleet: &fleet };
+    let members = Members::of(seen, image, group, false)?;
     let situation = Situation {
         group,
         rollouts: &rollouts,
@@ -176,6 +210,7 @@ pub(super) fn back(BackArgs { health, group: args }: &BackArgs) -> anyhow::Resul
         released: None,
     };
     let mut rollout = situation.back(known);
+    rollout.ordered.extend(&members.ordered);
     if let Some(health) = health {
         check_syntax("--health", health)?;
         rollout.health.clone_from(health);
@@ -188,8 +223,24 @@ pub(super) fn back(BackArgs { health, group: args }: &BackArgs) -> anyhow::Resul
             "{group} is going back already, so its machines try again. `bootfabric rollout start {image}@{from}` goes forward"
         );
     }
-    members.warn_and_list(&rollout);
-    sign(target, &fabric, group, &rollout, &format!("{group}: all machines return to {image} {to}"))
+    members.print(Some(&rollout));
+    let message = if all_boot_target(&fabric, group, &rollout) {
+        format!("{group}: all machines return to {image} {to}")
+    } else {
+        format!("{group}: the rollout goes back to {image} {to}")
+    };
+    sign(target, &fabric, group, &rollout, &message)
+}
+
+/// Whether all machines of the group that have the image will boot the target of `rollout`. If not, says what they boot.
+fn all_boot_target(fabric: &Fabric, group: &str, rollout: &Rollout) -> bool {
+    let Ok(mut choices) = fabric.choices() else { return false };
+    choices.set_rollout(group, rollout);
+    let label = format!("{}@{}", rollout.image, rollout.to);
+    let architectures = architectures(fabric, &label);
+    let outlook = Outlook::new(&choices, &rollout.image, group, &architectures);
+    outlook.print_unless_all_boot(&label);
+    !architectures.is_empty() && outlook.all_boot(&label)
 }
 
 pub(super) fn hold(args: &GroupArgs) -> anyhow::Result<()> {
@@ -226,7 +277,7 @@ pub(super) fn skip(args: &SkipArgs) -> anyhow::Result<()> {
     let (target, fabric) = (&args.group.target, args.group.target.open()?);
     let seen = target.status(&fabric)?.map(|status| status.machines).unwrap_or_default();
     let directory = naming::with_seen(fabric.configuration(&fabric.settings()?).ok().as_ref(), &seen);
-    let mut by_group = BTreeMap::<&str, (u32, Vec<(u32, &str)>)>::new();
+    let mut by_group = BTreeMap::<&str, (&Rollout, Vec<(u32, &str)>)>::new();
     let typed = names::typed(&args.nodes.join(",")).map_err(anyhow::Error::msg)?;
     for word in &typed {
         let find = |is_meant: &dyn Fn(&rollout::Mac, &str) -> bool| {
@@ -240,14 +291,15 @@ pub(super) fn skip(args: &SkipArgs) -> anyhow::Result<()> {
             found.or_else(|| find(&|_, name| Some(name) == directory.find(word))).with_context(|| {
                 format!("`{word}` is not part of any rollout: `bootfabric rollout log` lists all machines")
             })?;
-        let (_, machines) = by_group.entry(&seen.group).or_insert((seen.rollout.id, Vec::new()));
+        let (_, machines) = by_group.entry(&seen.group).or_insert((&seen.rollout, Vec::new()));
         machines.push((u32::try_from(number)?, word));
     }
-    for (group, (id, machines)) in by_group {
+    for (group, (seen, machines)) in by_group {
         let target = GroupArgs { group: Some(group.to_owned()), target: target.clone() };
         let skips: Vec<Change> = machines.iter().map(|(number, _)| Change::Skip(*number)).collect();
         change(&target, &skips, |known| {
-            ensure!(known.rollout.id == id, "the rollout has just been replaced: try again");
+            let is_same = known.rollout.id == seen.id && known.rollout.machines == seen.machines;
+            ensure!(is_same, "the rollout has just been changed: try again");
             Ok(format!("the others continue without {}", names::fold(machines.iter().map(|(_, word)| *word))))
         })?;
     }
@@ -262,7 +314,12 @@ pub(super) fn finish(args: &FinishArgs) -> anyhow::Result<()> {
             let is_sure = args.yes || !std::io::stdin().is_terminal() || confirm("Finish it anyway?")?;
             ensure!(is_sure, "nothing was changed");
         }
-        Ok(format!("machines boot {} {} from now on", known.rollout.image, known.rollout.to))
+        let finished = known.rollout.changed(Change::Finish)?;
+        Ok(if all_boot_target(&args.group.target.open()?, &known.group, &finished) {
+            format!("machines boot {} {} from now on", finished.image, finished.to)
+        } else {
+            format!("the rollout of {} {} is finished", finished.image, finished.to)
+        })
     })
 }
 
@@ -289,29 +346,18 @@ fn sign(
     rollout: &Rollout,
     message: &str,
 ) -> anyhow::Result<()> {
-    let operator = target.home()?.operator()?;
-    let mut signer = Signer::new(fabric, &operator);
-    let object = signer.object(&rollout.encode()?);
-    signer.head(format!("{HEAD}{group}"), Some(object.0))?;
-    target.publish(fabric, signer.publication)?;
+    publish(target, fabric, group, rollout)?;
     if target.common.json {
         return target.print_json(&serde_json::json!({ "group": group, "rollout": rollout }));
     }
     print_line(message)
 }
 
-/// Returns the signed rollouts with the progress that this machine's node knows. Without a node, no machine has begun.
-fn statuses(target: &TargetArgs, fabric: &Fabric) -> Vec<RolloutStatus> {
-    let seen: Vec<RolloutStatus> =
-        target.ask_node(fabric, &Request::Rollouts).ok().flatten().unwrap_or_default();
-    let status = |(group, rollout): (String, Rollout)| {
-        if let Some(seen) = seen.iter().find(|seen| seen.group == group && seen.rollout.id == rollout.id) {
-            return RolloutStatus { rollout, ..seen.clone() };
-        }
-        let nothing = Knowledge { rollouts: &[], reports: &Reports::new(), online: &BTreeSet::new() };
-        RolloutStatus::new(group, &Progress::new(&rollout, false, nothing), |_| Details::default())
-    };
-    fabric.rollouts().into_iter().map(status).collect()
+fn publish(target: &TargetArgs, fabric: &Fabric, group: &str, rollout: &Rollout) -> anyhow::Result<()> {
+    let operator = target.home()?.operator()?;
+    let mut signer = Signer::new(fabric, &operator);
+    signed::sign(&mut signer, group, rollout)?;
+    target.publish(fabric, signer.publication).map(drop)
 }
 
 impl GroupArgs {
@@ -338,133 +384,4 @@ fn node_status(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<Status> {
     target.refuse_other_node(fabric)?;
     ask_node(&target.node.state, &Request::Status, None)
         .context("a rollout needs the list of machines: run this command on a running node of the fabric")
-}
-
-/// Takes out the machines of a group that run a foreign image, or would start one at their next boot.
-fn leave_out_foreign(
-    machines: &mut Vec<MachineStatus>,
-    fleet: &[Machine],
-    fabric: &Fabric,
-    configuration: &Configuration,
-    group: &str,
-) {
-    let members = fleet.iter().filter(|it| {
-        it.state != fleet::State::Operator && (group == ALL || it.groups.iter().any(|own| own == group))
-    });
-    let foreign = members.filter(|it| {
-        it.state == fleet::State::Foreign
-            || !it.next_boot.is_empty()
-            || foreign::is_assigned(fabric, configuration, Some(&it.name))
-    });
-    leave_out(machines, foreign, "run a foreign image, or boot one next");
-}
-
-/// Takes `those` out of the machines, and says `why`.
-fn leave_out<'a>(machines: &mut Vec<MachineStatus>, those: impl Iterator<Item = &'a Machine>, why: &str) {
-    let those: BTreeSet<&str> = those.map(Machine::label).collect();
-    machines.retain(|machine| !those.contains(machine.name.as_str()));
-    if !those.is_empty() {
-        eprintln!("no part of the rollout, because they {why}: {}", names::fold(those));
-    }
-}
-
-/// The machines of a group that a rollout of one image concerns.
-struct Members<'a> {
-    /// Those that run the image, and follow rollouts.
-    free: Vec<&'a MachineStatus>,
-    /// The names of those whose version of it the configuration pins.
-    pinned: Vec<&'a str>,
-}
-
-impl<'a> Members<'a> {
-    fn of(
-        machines: &'a [MachineStatus],
-        configuration: &Configuration,
-        image: &str,
-        group: &str,
-    ) -> anyhow::Result<Self> {
-        let names: BTreeSet<&str> = configuration.members(group).into_iter().collect();
-        let groups: Vec<&str> = configuration.group_names().into_iter().chain([ALL]).collect();
-        ensure!(
-            group == ALL || !names.is_empty(),
-            "the configuration has no machines in a group `{group}` (there are: {})",
-            groups.join(", ")
-        );
-        let mut members = Self { free: Vec::new(), pinned: Vec::new() };
-        for machine in machines.iter().filter(|machine| group == ALL || names.contains(machine.name.as_str()))
-        {
-            match configuration.image_of(Some(&machine.name)).map(split) {
-                Some((pinned, Some(_))) if pinned == image || machine.image == image => {
-                    members.pinned.push(&machine.name);
-                }
-                _ if machine.image == image => members.free.push(machine),
-                _ => {}
-            }
-        }
-        Ok(members)
-    }
-
-    fn macs(&self) -> BTreeSet<&'a str> {
-        self.free.iter().map(|machine| machine.mac.as_str()).collect()
-    }
-
-    fn candidates(&self) -> Vec<Candidate> {
-        let candidate = |it: &&MachineStatus| {
-            Some(Candidate { mac: octets(&it.mac)?, version: it.version.clone(), is_online: it.online })
-        };
-        self.free.iter().filter_map(candidate).collect()
-    }
-
-    /// Says what happens to the machines that are offline, and returns the names of those in `rollout`.
-    fn warn_and_list(&self, rollout: &Rollout) -> Vec<&'a str> {
-        let macs: BTreeSet<_> = rollout.machines.iter().collect();
-        let names = |is_listed: bool, only_offline: bool| -> Vec<&'a str> {
-            let is_meant = |it: &&&MachineStatus| {
-                octets(&it.mac).is_some_and(|mac| macs.contains(&mac)) == is_listed
-                    && !(only_offline && it.online)
-            };
-            self.free
-                .iter()
-                .filter(is_meant)
-                .map(|it| if it.name.is_empty() { &it.mac } else { &it.name }.as_str())
-                .collect()
-        };
-        let (excluded, awaited) = (names(false, true).join(", "), names(true, true).join(", "));
-        if !excluded.is_empty() {
-            eprintln!(
-                "excluded because they are offline: {excluded}. The rollout applies to them at their next boot"
-            );
-        }
-        if !awaited.is_empty() {
-            eprintln!("offline, and counted as down until they boot or you skip them: {awaited}");
-        }
-        names(true, false)
-    }
-}
-
-/// Parses a hardware address into the form that the rules of rollouts use.
-fn octets(text: &str) -> Option<rollout::Mac> {
-    text.parse().ok().map(|Mac(octets)| octets)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_pinned_version_of_the_same_image_prevents_a_rollout() {
-        let running = |name: &str, image: &str| MachineStatus {
-            name: name.into(),
-            image: image.into(),
-            online: true,
-            ..MachineStatus::default()
-        };
-        let machines = [running("n1", "debian"), running("n2", "rocky")];
-        let text = config::configuration::one_text("[node.n2]\nmac = '02:00:00:00:00:02'\nimage = 'rocky@9'");
-        let settings = fabric::trust::Settings::default_for_bare_switch("test");
-        let configuration = Configuration::read(&text, &settings).unwrap();
-        let debian = Members::of(&machines, &configuration, "debian", ALL).unwrap();
-        assert_eq!((debian.free, debian.pinned), (vec![&machines[0]], vec![]));
-        assert_eq!(Members::of(&machines, &configuration, "rocky", ALL).unwrap().pinned, ["n2"]);
-    }
 }

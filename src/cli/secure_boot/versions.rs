@@ -134,8 +134,8 @@ pub(super) fn revoke(RevokeArgs { label, kek, target }: &RevokeArgs) -> anyhow::
     if let Some(version) = versions::list(&fabric)?.iter().find(|version| version.label() == *label) {
         ensure!(
             !version.is_booted(),
-            "machines may boot {label}, and could not start again: release another version, finish the rollout, or \
-             change each `image` of the configuration that names it"
+            "machines may boot {label}, and could not start again: release another version with `image release --all`, \
+             finish the rollout, or change each `image` of the configuration that names it"
         );
         versions::remove(&mut signer, label, false)?;
     }

@@ -1,35 +1,27 @@
-//! Decides which release a machine boots, from signed heads, settings and rollouts.
+//! Gives the [`Chooser`] what this node knows, and refuses to answer while a part of that is missing.
 //!
-//! [`Choice`] has the rules, without I/O. [`Catalog`] reads their inputs.
+//! [`Choice`] has no I/O. [`Catalog`] reads its inputs.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Context, ensure};
-use config::release::{find_release, release_for};
+use config::release::find_release;
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::swarm::SwarmHandle;
 use fabric::trust::{Arch, Head};
 use linux::mac::Mac;
 use model::arch::{self, OWN as OWN_ARCH};
+use model::foreign::once::Orders;
 use model::foreign::{self, once};
-use model::names::split;
+pub(crate) use operator::choice::BootingMachine;
+use operator::choice::{Boot, Chooser};
 use pxe::dhcp::ClientKey;
-use rollout::{ALL, HEAD, Rollout, State};
+use rollout::{ALL, HEAD};
 
 use crate::subjects::{
     ActiveSettings, KnownRollout, NOT_KNOWN, Reader, Revision, Rollouts, Shared, any_change,
 };
-
-/// A machine that is about to boot.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct BootingMachine<'a> {
-    /// Its name in the configuration.
-    pub(crate) name: Option<&'a str>,
-    pub(crate) mac: Option<Mac>,
-    /// Whether its firmware has just asked for an address.
-    pub(crate) from_firmware: bool,
-}
 
 /// Reads the inputs of a [`Choice`].
 #[derive(Clone)]
@@ -76,19 +68,34 @@ pub(crate) struct Choice<'a> {
 }
 
 impl<'a> Choice<'a> {
-    /// Returns the release that a machine boots, whether it is here or not.
+    /// Returns the rules with all that this node knows, apart from orders to boot once.
+    pub(crate) fn chooser(self) -> Chooser<'a> {
+        let ActiveSettings { signed, configuration, .. } = self.settings;
+        let rollouts = self.rollouts.by_group.iter().map(|(group, known)| (group.as_str(), &*known.rollout));
+        Chooser::new(self.heads, signed, configuration, rollouts).with_steps(&self.rollouts.steps)
+    }
+
+    /// Returns what a machine boots from the network, whether it is here or not.
+    ///
+    /// # Errors
+    /// If there is nothing, or not enough is known yet.
+    pub(crate) fn next_boot(
+        self,
+        machine: BootingMachine<'_>,
+        arch: Arch,
+        orders: &Orders,
+    ) -> anyhow::Result<Boot> {
+        self.check_complete(machine.name)?;
+        self.chooser().with_orders(orders).next_boot(machine, arch)
+    }
+
+    /// Returns the release that a machine boots if it has no order.
     ///
     /// # Errors
     /// If there is none, or not enough is known yet.
     pub(crate) fn release_for(self, machine: BootingMachine<'_>, arch: Arch) -> anyhow::Result<ObjectId> {
-        let ActiveSettings { signed, configuration, .. } = self.settings;
-        self.check_complete(machine.name)?;
-        let rolled = self.rollout_of(machine.name).and_then(|rollout| {
-            let mac = machine.mac.map(|mac| mac.0);
-            let version = rollout.version_for(mac, machine.from_firmware, &self.rollouts.steps);
-            find_release(self.heads, &format!("{}@{version}", rollout.image), Some(arch)).ok()
-        });
-        rolled.map_or_else(|| release_for(self.heads, signed, configuration, machine.name, arch), Ok)
+        let boot = self.next_boot(machine, arch, &Orders::new())?;
+        boot.release.context("the configuration lets this machine boot from its local disk")
     }
 
     /// Returns the foreign image that the configuration gives a machine, if it gives it one.
@@ -108,43 +115,42 @@ impl<'a> Choice<'a> {
     /// chosen between them, from steps that the machine may not have received yet.
     pub(crate) fn own_releases(self, mac: Option<Mac>) -> anyhow::Result<Vec<ObjectId>> {
         let step = mac.and_then(|mac| self.rollouts.step_of(mac)).unwrap_or_default();
+        let name = self.settings.own_name.as_deref();
+        let chooser = self.chooser();
+        let known = chooser.image_of(name).and_then(|image| self.rollout_for(name, image));
         let is_done =
-            |it: &&Rollout| step.rollout == it.id && matches!(step.state, State::Healthy | State::Settled);
-        let rollout = self.rollout_of(self.settings.own_name.as_deref()).filter(|rollout| !is_done(rollout));
-        let versions = rollout.into_iter().flat_map(Rollout::versions);
-        let rolled = versions.filter_map(|version| find_release(self.heads, &version, Some(OWN_ARCH)).ok());
-        Ok([self.own_release(mac)?].into_iter().chain(rolled).collect())
-    }
-
-    /// Returns the rollout that decides about the version of a machine.
-    fn rollout_of(self, machine: Option<&str>) -> Option<&'a Rollout> {
-        let ActiveSettings { signed, configuration, .. } = self.settings;
-        match split(configuration.image_of(machine).or(signed.image.as_deref()).unwrap_or_default()) {
-            (image, None) => self.rollout_for(machine, image).map(|(_, known)| &*known.rollout),
-            // The configuration names the version itself.
-            _ => None,
+            known.is_some_and(|(_, known)| step.rollout == known.rollout.id && step.state.is_done());
+        let mut releases = vec![self.own_release(mac)?];
+        if known.is_some() && !is_done {
+            releases
+                .extend(chooser.possible_boots(name, OWN_ARCH).into_iter().filter_map(|boot| boot.release));
         }
+        Ok(releases)
     }
 
-    /// Whether a machine that runs the release `runs` would boot another one now.
+    /// Whether a machine that runs the release `runs` would boot another one now. `chooser` is [`Self::chooser`].
     /// `name` is the name in its state: the configuration may know the machine only by its UUID.
-    pub(crate) fn is_behind(self, mac: Mac, name: &str, runs: ObjectId, arch: Arch) -> bool {
+    pub(crate) fn is_behind(
+        self,
+        chooser: &Chooser<'_>,
+        mac: Mac,
+        name: &str,
+        runs: ObjectId,
+        arch: Arch,
+    ) -> bool {
         let listed = self.settings.configuration.name_of(Some(ClientKey::ethernet(mac.0)), None);
         let machine = BootingMachine { name: listed.or(Some(name)), mac: Some(mac), from_firmware: false };
-        self.release_for(machine, arch).is_ok_and(|next| next != runs)
+        let next = chooser.next_boot(machine, arch).ok().and_then(|boot| boot.release);
+        self.check_complete(machine.name).is_ok() && next.is_some_and(|next| next != runs)
     }
 
-    /// Returns the newest rollout of `image` that applies to a machine, and its group.
+    /// Returns the rollout of `image` that applies to a machine, and its group.
     pub(crate) fn rollout_for(
         self,
         machine: Option<&str>,
         image: &str,
     ) -> Option<(&'a String, &'a KnownRollout)> {
-        let groups = self.settings.configuration.groups_of(machine);
-        let is_meant = |(group, known): &(&String, &KnownRollout)| {
-            (*group == ALL || groups.contains(group)) && known.rollout.image == image
-        };
-        self.rollouts.by_group.iter().filter(is_meant).max_by_key(|(_, known)| known.rollout.number)
+        self.rollouts.by_group.get_key_value(self.chooser().rollout_group(machine, image)?)
     }
 
     /// Checks that everything has arrived that decides which version a machine boots.
@@ -188,7 +194,7 @@ mod tests {
     use config::configuration::{Configuration, one_text};
     use fabric::id::Hash;
     use fabric::trust::{KeyDir, Settings, SignedHead};
-    use rollout::{Report, Step};
+    use rollout::{Report, Rollout, State, Step};
 
     use super::*;
 
@@ -250,10 +256,8 @@ mod tests {
             [boots(None, Some(MAC)), boots(Some("n2"), Some(MAC)), boots(None, None)],
             ["2", "1", "1"].map(object)
         );
-        assert!(
-            choice.is_behind(MAC, "", object("1"), OWN_ARCH)
-                && !choice.is_behind(MAC, "", object("2"), OWN_ARCH)
-        );
+        let is_behind = |runs| choice.is_behind(&choice.chooser(), MAC, "", object(runs), OWN_ARCH);
+        assert!(is_behind("1") && !is_behind("2"));
         assert_eq!(choice.own_releases(Some(MAC)).unwrap(), ["2", "1", "2"].map(object));
         let healthy = Choice { rollouts: &self::rollouts(State::Healthy), ..choice };
         assert_eq!(healthy.own_releases(Some(MAC)).unwrap(), [object("2")]);

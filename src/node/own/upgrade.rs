@@ -222,10 +222,9 @@ fn observe<T>(
     last_copy: Option<LastCopy>,
     decide: impl FnOnce(&Observation<'_>) -> T,
 ) -> Option<(T, Option<Assignment>)> {
-    let (configuration, name) = (&choice.settings.configuration, choice.settings.own_name.as_deref());
+    let name = choice.settings.own_name.as_deref();
     choice.check_complete(name).ok()?;
-    let is_pinned = configuration.image_of(name).is_some_and(|image| image.contains('@'));
-    let current = choice.rollout_for(name, &runs.release.name).filter(|_| !is_pinned);
+    let current = choice.rollout_for(name, &runs.release.name);
     let assignment = current.map(|(group, known)| Assignment {
         group: group.clone(),
         rollout: known.rollout.clone(),

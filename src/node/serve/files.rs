@@ -24,7 +24,7 @@ use tokio::time::timeout;
 
 use super::boot_blob::BootBlob;
 use super::dhcp;
-use super::foreign::Client;
+use super::foreign::{Client, ForeignBoot};
 use super::own_files::OwnFiles;
 use super::script::{
     KERNEL_HEADER, Script, boot_peers, identify_script, only_as_last_resort, only_for_x86, wait_script,
@@ -111,9 +111,19 @@ impl NodeFiles {
         let chosen = boot_peers(author, &self.members.get(), (client, &rack), configuration);
         let (peers, mates) = if serves { chosen } else { with_author_last(chosen, me) };
         let arch = arch_of(&request.query);
-        if let Some(boot) = self.foreign_boot(machine.as_deref(), mac).await {
+        let from_firmware =
+            mac.is_some_and(|mac| self.boots.read(|boots| boots.is_firmware(&mac.to_string())));
+        let booting = BootingMachine { name: machine.as_deref(), mac, from_firmware };
+        let orders = once::pending(&self.catalog.swarm).await;
+        let boot = match self.catalog.read(|choice| choice.next_boot(booting, arch, &orders)).flatten() {
+            Ok(boot) => boot,
+            Err(why) => return wait(&why.to_string(), &self.some_nodes(|it| it.boots)),
+        };
+        let is_foreign = self.catalog.swarm.heads(|heads| model::foreign::is_image(heads, &boot.image));
+        let Some(id) = boot.release.filter(|_| !is_foreign) else {
+            let boot = ForeignBoot::new(boot, booting, &orders);
             let kernel_args = configuration.kernel_args(machine.as_deref());
-            let client = Client { address: client, arch, kernel_args, server: me, peers: &peers };
+            let client = Client { address: client, kernel_args, server: me, peers: &peers };
             return match self.foreign_script(&boot, &client) {
                 Ok(script) if serves => guard(script),
                 // That script loads everything from its author.
@@ -122,13 +132,6 @@ impl NodeFiles {
                 }
                 Err(why) => wait(&why.to_string(), &self.some_nodes(|it| it.boots)),
             };
-        }
-        let from_firmware =
-            mac.is_some_and(|mac| self.boots.read(|boots| boots.is_firmware(&mac.to_string())));
-        let boots = BootingMachine { name: machine.as_deref(), mac, from_firmware };
-        let id = match self.catalog.read(|choice| choice.release_for(boots, arch)).flatten() {
-            Ok(id) => id,
-            Err(why) => return wait(&why.to_string(), &self.some_nodes(|it| it.boots)),
         };
         let Some(current) = self.releases.get(id) else {
             // A node that runs the release has its kernel. Other nodes have it unless they are sick.

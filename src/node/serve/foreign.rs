@@ -7,19 +7,18 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use config::release::find_release;
 use fabric::id::{Hash, ObjectId};
-use fabric::trust::Arch;
-use linux::mac::Mac;
 use model::foreign::arguments::Values;
+use model::foreign::once::Orders;
 use model::foreign::{self, once};
+use operator::choice::{Boot, BootingMachine};
 use pxe::files::{FileBody, FileError, ServedFile, Slice};
 
 use self::script::Script;
 use super::files::{NodeFiles, field};
 use super::route::Foreign;
 use crate::content::foreign::servable;
-use crate::content::once::{finish, pending};
+use crate::content::once::finish;
 use crate::content::relay::Relay;
 use crate::subjects::{ForeignImage, Shared};
 
@@ -29,16 +28,26 @@ const AHEAD: usize = 1 << 20;
 /// A foreign image that a machine is to boot now.
 pub(super) struct ForeignBoot {
     image: String,
+    /// Its release; `None` for the local disk.
+    release: Option<ObjectId>,
     /// The machine's name.
     name: String,
     /// The order, if it is for one boot.
     order: Option<Hash>,
 }
 
+impl ForeignBoot {
+    /// Adds to the `boot` of a machine what its script needs.
+    pub(super) fn new(boot: Boot, machine: BootingMachine<'_>, orders: &Orders) -> Self {
+        let name = once::machine(machine.name, machine.mac);
+        let order = orders.get(&once::head(&name)).map(|order| order.id);
+        Self { image: boot.image, release: boot.release, name, order }
+    }
+}
+
 /// A machine that requests a script.
 pub(super) struct Client<'a> {
     pub(super) address: Ipv4Addr,
-    pub(super) arch: Arch,
     pub(super) kernel_args: &'a str,
     /// The HTTP service that it has reached, and those that it may try later.
     pub(super) server: SocketAddrV4,
@@ -46,29 +55,14 @@ pub(super) struct Client<'a> {
 }
 
 impl NodeFiles {
-    /// Returns the foreign image that a machine boots now: that of its order, else that of the configuration.
-    /// `listed` is its name there.
-    pub(super) async fn foreign_boot(&self, listed: Option<&str>, mac: Option<Mac>) -> Option<ForeignBoot> {
-        let name = once::machine(listed, mac);
-        if let Some(order) = pending(&self.catalog.swarm).await.remove(&once::head(&name)) {
-            return Some(ForeignBoot { image: order.image, name, order: Some(order.id) });
-        }
-        let image = self.catalog.read(|choice| choice.foreign_image(listed).map(str::to_owned)).ok()??;
-        Some(ForeignBoot { image, name, order: None })
-    }
-
     /// Renders the script of a foreign boot.
     ///
     /// # Errors
     /// If this node cannot serve the image now.
     pub(super) fn foreign_script(&self, boot: &ForeignBoot, client: &Client<'_>) -> anyhow::Result<String> {
-        let swarm = &self.catalog.swarm;
-        self.catalog.read(|choice| choice.check_complete(None))??;
-        let image = if swarm.heads(|heads| foreign::is_local_disk(heads, &boot.image)) {
-            None
-        } else {
-            let id = swarm.heads(|heads| find_release(heads, &boot.image, Some(client.arch)))?;
-            Some(servable(&self.foreign, &self.store, &self.fetcher.holders, id)?)
+        let image = match boot.release {
+            Some(id) => Some(servable(&self.foreign, &self.store, &self.fetcher.holders, id)?),
+            None => None,
         };
         let id = image.as_ref().map_or_else(foreign::local_disk, |image| image.known.id);
         let base = format!("http://{}/boot/{id}", client.server);

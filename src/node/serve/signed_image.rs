@@ -15,6 +15,7 @@ use pxe::files::{FileError, FileRequest, ServedFile};
 use super::dhcp;
 use super::files::{NodeFiles, loader_names};
 use crate::content::choice::BootingMachine;
+use crate::content::once;
 use crate::subjects::{KnownRelease, Shared};
 
 /// What firmware gets if its release is not signed.
@@ -39,7 +40,7 @@ impl NodeFiles {
 
     async fn boot_file_of(&self, client: Ipv4Addr) -> Result<ServedFile, FileError> {
         let (name, mac) = self.identify(client).await;
-        if self.foreign_boot(name.as_deref(), mac).await.is_some() {
+        if self.boots_foreign(name.as_deref(), mac).await {
             return self.loader(UNSIGNED).await;
         }
         let known = self.release_of(name.as_deref(), mac).filter(|known| self.can_send_image(known));
@@ -49,6 +50,17 @@ impl NodeFiles {
         };
         self.events.emit(Event::SignedImageChosen { client, release: known.id.to_string() });
         self.boot_blob(image)
+    }
+
+    /// Whether a machine boots a foreign image next, as far as this node knows.
+    async fn boots_foreign(&self, name: Option<&str>, mac: Option<Mac>) -> bool {
+        let orders = once::pending(&self.catalog.swarm).await;
+        let machine = BootingMachine { name, mac, from_firmware: true };
+        let is_foreign = self.catalog.read(|choice| {
+            let boot = choice.chooser().with_orders(&orders).next_boot(machine, Arch::X86_64);
+            boot.is_ok_and(|boot| model::foreign::is_image(choice.heads, &boot.image))
+        });
+        is_foreign.unwrap_or(false)
     }
 
     /// Whether the signed image of a release, if it has one, is here or on its way. Firmware asks no other node.

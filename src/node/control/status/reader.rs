@@ -172,11 +172,12 @@ impl StatusReader {
         let settings = self.catalog.settings.get();
         let online = online(&self.members.get(), self.options.mac);
         let behind = self.catalog.read(|choice| {
+            let chooser = choice.chooser();
             let is_behind = |mac: Mac, state: &MachineState| {
                 state
                     .release
                     .zip(state.arch())
-                    .is_some_and(|(runs, arch)| choice.is_behind(mac, &state.name, runs, arch))
+                    .is_some_and(|(runs, arch)| choice.is_behind(&chooser, mac, &state.name, runs, arch))
             };
             states.iter().filter(|(mac, known)| is_behind(**mac, &known.state)).map(|(mac, _)| *mac).collect()
         });

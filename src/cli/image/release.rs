@@ -1,0 +1,151 @@
+//! `bootfabric image release`: chooses the version that the machines of an image boot.
+
+use anyhow::{Context, bail};
+use config::configuration::names::fold;
+use image::versions::{self, Version};
+use model::foreign::once;
+use model::text::Printable;
+use operator::publish::{Fabric, Signer};
+use rollout::operator::withdrawal;
+use rollout::status::RolloutStatus;
+use rollout::{ALL, HEAD};
+
+use super::super::outlook::{Outlook, architectures};
+use super::super::output::print_line;
+use super::super::rollout::signed;
+use super::super::target::TargetArgs;
+use super::{Listed, foreign, left_behind, outlook};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+To roll back, release an earlier version. Machines that use other images are not
+affected; the configuration assigns images to machines.
+
+A rollout takes precedence over the released version, even if it is finished.
+With --all, every machine of the image boots this version, unless the
+configuration pins another. No machine reboots because of this command.")]
+pub(super) struct ReleaseArgs {
+    /// NAME (the newest version) or NAME@VERSION; /ARCH may follow
+    #[arg(value_name = "IMAGE")]
+    name: String,
+    /// Also withdraw the image's rollouts, finished or not
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+/// Runs the command.
+pub(super) fn run(args: &ReleaseArgs) -> anyhow::Result<()> {
+    let target = &args.target;
+    let operator = target.home()?.operator()?;
+    let fabric = target.open()?;
+    let mut signer = Signer::new(&fabric, &operator);
+    let released = versions::release(&mut signer, &args.name)?;
+    released.iter().try_for_each(|version| foreign::check_release(&fabric, version))?;
+    let new = released.first().context("there is no such version")?;
+    let withdrawn = if args.all { withdraw_rollouts(target, &mut signer, new)? } else { Vec::new() };
+    target.publish(&fabric, signer.publication)?;
+    for version in released.iter().filter(|version| !version.complete) {
+        eprintln!(
+            "Warning: {} is incomplete in this store. Machines can boot it only if another node has all of it.",
+            version.label()
+        );
+    }
+    withdrawn.iter().for_each(print_withdrawn);
+    report(target, &released)
+}
+
+/// Signs the withdrawal of each rollout of the image of `new`, and returns those rollouts.
+fn withdraw_rollouts(
+    target: &TargetArgs,
+    signer: &mut Signer<'_>,
+    new: &Version,
+) -> anyhow::Result<Vec<RolloutStatus>> {
+    let fabric = signer.fabric;
+    let mut rollouts = signed::statuses(target, fabric);
+    for known in fabric.heads.below(HEAD).filter(|known| known.head.target.is_some()) {
+        let group = known.head.name.trim_start_matches(HEAD);
+        if rollouts.iter().all(|status| status.group != group) {
+            bail!(
+                "the rollout of {group} has not arrived on this computer, or is from a later version of this program: \
+                 run `bootfabric up`, and try again"
+            );
+        }
+    }
+    // The oldest goes first. Otherwise it would apply again on a node that has received only a part of the change.
+    rollouts.sort_by_key(|known| known.rollout.number);
+    let mut withdrawn = Vec::new();
+    for known in rollouts.iter().filter(|known| known.rollout.image == new.name) {
+        signed::sign(signer, &known.group, &withdrawal(&rollouts, known, &new.version))?;
+        withdrawn.push(known.clone());
+    }
+    Ok(withdrawn)
+}
+
+fn print_withdrawn(known: &RolloutStatus) {
+    eprintln!("The rollout of {} is withdrawn.", known.group);
+    let down = known.machines.iter().filter(|machine| machine.is_down());
+    let down =
+        fold(down.map(|machine| if machine.name.is_empty() { &machine.mac } else { &machine.name }.as_str()));
+    if !down.is_empty() {
+        eprintln!(
+            "It had taken {} out of service. Each returns with the version that it runs then, without a health \
+             check: see `bootfabric rollout status`.",
+            Printable::line(&down)
+        );
+    }
+}
+
+/// Prints what machines boot after the release.
+fn report(target: &TargetArgs, released: &[Version]) -> anyhow::Result<()> {
+    let fabric = target.open()?;
+    let all = versions::list(&fabric)?;
+    for version in released.iter().filter(|_| !target.common.json) {
+        let Version { name, version: number, arch, .. } = version;
+        print_line(
+            &if outlook(&fabric, version).is_some_and(|outlook| outlook.all_boot(&version.label())) {
+                format!(
+                    "machines of the image `{name}` boot version {number} after their next reboot ({arch})"
+                )
+            } else {
+                format!("version {number} of the image `{name}` is released ({arch})")
+            },
+        )?;
+    }
+    if let (Some(new), Ok(choices)) = (released.first(), fabric.choices()) {
+        let label = new.label();
+        let mut meant = architectures(&fabric, &label);
+        meant.retain(|arch| released.iter().any(|version| version.arch == arch.to_string()));
+        Outlook::new(&choices, &new.name, ALL, &meant).print_unless_all_boot(&label);
+        for old in left_behind(&all, new) {
+            let sentences =
+                outlook(&fabric, old).map(|outlook| outlook.sentences("still ")).unwrap_or_default();
+            eprintln!("Warning: this version does not exist for {}. {}", old.arch, sentences.join(" "));
+        }
+        print_orders(target, &fabric)?;
+    }
+    if !target.common.json {
+        return Ok(());
+    }
+    let shares = versions::shares(&fabric).unwrap_or_default();
+    let changed = all.iter().filter(|version| released.iter().any(|it| it.id == version.id));
+    target.print_json(&changed.map(|version| Listed::new(version, &all, &shares)).collect::<Vec<_>>())
+}
+
+/// Names the machines that boot something else once before that.
+fn print_orders(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
+    // Only a node knows which orders still count.
+    if once::signed(&fabric.heads, operator::publish::now()).is_empty() || target.status(fabric)?.is_none() {
+        return Ok(());
+    }
+    let machines = target.node.machines().unwrap_or_default();
+    let ordered = fold(machines.iter().filter(|it| !it.next_boot.is_empty()).map(|it| it.label()));
+    if !ordered.is_empty() {
+        eprintln!(
+            "An order to boot once comes first for {}: see `bootfabric boot ls`.",
+            Printable::line(&ordered)
+        );
+    }
+    Ok(())
+}

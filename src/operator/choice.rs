@@ -1,0 +1,230 @@
+//! Core: what a machine boots next, and why.
+//!
+//! [`Chooser::next_boot`] is the only place that decides this. Boot scripts, `explain` and the commands all ask it. The
+//! first of these that applies counts: an order to boot once, a version that the configuration pins, the newest rollout
+//! of the machine's groups, the released version. Nodes of all releases apply the same rules to the same signed data.
+
+mod shares;
+#[cfg(test)]
+mod tests;
+
+use std::cell::OnceCell;
+use std::fmt;
+
+use anyhow::Context;
+use config::configuration::Configuration;
+use config::release::find_release;
+use fabric::heads::Heads;
+use fabric::id::ObjectId;
+use fabric::trust::{Arch, Settings};
+use linux::mac::Mac;
+use model::foreign::once::Orders;
+use model::foreign::{self, once};
+use model::names::{split, version_of};
+use rollout::{ALL, Action, Reports, Rollout};
+use serde::{Deserialize, Serialize};
+
+pub use self::shares::Share;
+
+/// A machine that is about to boot.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct BootingMachine<'a> {
+    /// Its name in the configuration.
+    pub name: Option<&'a str>,
+    /// Its hardware address.
+    pub mac: Option<Mac>,
+    /// Whether its firmware has just asked for an address.
+    pub from_firmware: bool,
+}
+
+/// What a machine boots.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Boot {
+    /// `NAME@VERSION`, or the local disk.
+    pub image: String,
+    /// Its release for the machine's architecture; `None` for the local disk.
+    pub release: Option<ObjectId>,
+    /// Why this one.
+    pub reason: Reason,
+}
+
+/// Why a machine boots a version, in the order of precedence. The names in its JSON are an interface.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(tag = "reason", rename_all = "kebab-case")]
+pub enum Reason {
+    /// An operator has ordered it for one boot.
+    Order,
+    /// The configuration names the version, or the local disk.
+    Pinned,
+    /// The newest rollout of its groups gives it that version.
+    Rollout {
+        /// The group of the rollout.
+        group: String,
+        /// Whether an operator has finished the rollout.
+        finished: bool,
+    },
+    /// It is the released version of its image.
+    Released,
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Order => f.write_str("an order to boot once"),
+            Self::Pinned => f.write_str("pinned in the configuration"),
+            Self::Rollout { group, finished: true } => write!(f, "the finished rollout of {group}"),
+            Self::Rollout { group, finished: false } => write!(f, "the rollout of {group}"),
+            Self::Released => f.write_str("the released version"),
+        }
+    }
+}
+
+/// All that decides what machines boot. Ask one value about many machines: it looks at the steps of a rollout only once.
+#[derive(Debug)]
+pub struct Chooser<'a> {
+    heads: &'a Heads,
+    settings: &'a Settings,
+    configuration: &'a Configuration,
+    rollouts: Vec<GroupRollout<'a>>,
+    steps: &'a Reports,
+    orders: &'a Orders,
+}
+
+#[derive(Debug)]
+struct GroupRollout<'a> {
+    group: &'a str,
+    rollout: &'a Rollout,
+    is_proven: OnceCell<bool>,
+}
+
+impl<'a> Chooser<'a> {
+    /// Returns a chooser that knows no steps of machines and no orders. `rollouts` has the latest one of each group.
+    pub fn new(
+        heads: &'a Heads,
+        settings: &'a Settings,
+        configuration: &'a Configuration,
+        rollouts: impl IntoIterator<Item = (&'a str, &'a Rollout)>,
+    ) -> Self {
+        static NO_STEPS: Reports = Reports::new();
+        static NO_ORDERS: Orders = Orders::new();
+        let known = |(group, rollout)| GroupRollout { group, rollout, is_proven: OnceCell::new() };
+        let rollouts = rollouts.into_iter().map(known).collect();
+        Self { heads, settings, configuration, rollouts, steps: &NO_STEPS, orders: &NO_ORDERS }
+    }
+
+    /// Adds the steps that machines have made in rollouts.
+    #[must_use]
+    pub fn with_steps(self, steps: &'a Reports) -> Self {
+        Self { steps, ..self }
+    }
+
+    /// Adds the orders that wait for their machines.
+    #[must_use]
+    pub fn with_orders(self, orders: &'a Orders) -> Self {
+        Self { orders, ..self }
+    }
+
+    /// Returns what a machine boots next, and why.
+    ///
+    /// # Errors
+    /// If its image does not exist, has no released version, or is for another architecture.
+    pub fn next_boot(&self, machine: BootingMachine<'_>, arch: Arch) -> anyhow::Result<Boot> {
+        if let Some(order) = self.orders.get(&once::head(&once::machine(machine.name, machine.mac))) {
+            return self.find(&order.image, arch, Reason::Order);
+        }
+        let Some(known) = self.deciding_rollout(machine.name) else {
+            return self.configured(machine.name, arch);
+        };
+        let mac = machine.mac.map(|mac| mac.0);
+        let is_proven = || *known.is_proven.get_or_init(|| known.rollout.is_proven(self.steps));
+        let version = known.rollout.version_if(mac, machine.from_firmware, self.steps, is_proven);
+        self.rolled_out(known, &format!("{}@{version}", known.rollout.image), machine.name, arch)
+    }
+
+    /// Returns all that [`Self::next_boot`] may answer for a machine without an order, whatever its step is: both versions
+    /// of a rollout that can still roll back, the old one first, and otherwise one. Empty if there is nothing to boot.
+    #[must_use]
+    pub fn possible_boots(&self, machine: Option<&str>, arch: Arch) -> Vec<Boot> {
+        let Some(known) = self.deciding_rollout(machine) else {
+            return self.configured(machine, arch).into_iter().collect();
+        };
+        let labels = known.rollout.versions();
+        let mut boots: Vec<Boot> =
+            labels.filter_map(|label| self.rolled_out(known, &label, machine, arch).ok()).collect();
+        boots.dedup_by_key(|boot| boot.release);
+        boots
+    }
+
+    /// Returns the image that the configuration gives a machine, else the default image: `NAME` or `NAME@VERSION`.
+    #[must_use]
+    pub fn image_of(&self, machine: Option<&str>) -> Option<&'a str> {
+        self.configuration.image_of(machine).or(self.settings.image.as_deref())
+    }
+
+    /// Returns the group whose rollout of `image` applies to a machine. None does if its version is pinned.
+    #[must_use]
+    pub fn rollout_group(&self, machine: Option<&str>, image: &str) -> Option<&'a str> {
+        self.newest_rollout(machine, image).map(|known| known.group)
+    }
+
+    fn deciding_rollout(&self, machine: Option<&str>) -> Option<&GroupRollout<'a>> {
+        self.newest_rollout(machine, self.image_of(machine)?)
+    }
+
+    fn newest_rollout(&self, machine: Option<&str>, image: &str) -> Option<&GroupRollout<'a>> {
+        if self.image_of(machine).is_some_and(is_pinned) {
+            return None;
+        }
+        let applies =
+            |known: &&GroupRollout<'_>| known.rollout.image == image && self.is_in(machine, known.group);
+        self.rollouts.iter().filter(applies).max_by_key(|known| known.rollout.number)
+    }
+
+    fn is_in(&self, machine: Option<&str>, group: &str) -> bool {
+        group == ALL || self.configuration.groups_of(machine).iter().any(|own| own == group)
+    }
+
+    /// Returns the version `label` of a rollout. If that is missing for `arch`, the rollout does not count.
+    fn rolled_out(
+        &self,
+        known: &GroupRollout<'_>,
+        label: &str,
+        machine: Option<&str>,
+        arch: Arch,
+    ) -> anyhow::Result<Boot> {
+        let finished = known.rollout.action == Action::Finished;
+        let reason = Reason::Rollout { group: known.group.to_owned(), finished };
+        self.find(label, arch, reason).or_else(|_| self.configured(machine, arch))
+    }
+
+    fn configured(&self, machine: Option<&str>, arch: Arch) -> anyhow::Result<Boot> {
+        let image = self.image_of(machine);
+        let image = image.context("the fabric has no image: `bootfabric image build` makes one")?;
+        let is_fixed = is_pinned(image) || foreign::is_local_disk(self.heads, image);
+        self.find(image, arch, if is_fixed { Reason::Pinned } else { Reason::Released })
+    }
+
+    /// Looks up `NAME@VERSION`, the released version of `NAME`, or the local disk.
+    fn find(&self, image: &str, arch: Arch, reason: Reason) -> anyhow::Result<Boot> {
+        if foreign::is_local_disk(self.heads, image) {
+            return Ok(Boot { image: image.to_owned(), release: None, reason });
+        }
+        let release = find_release(self.heads, image, Some(arch))?;
+        let image = if is_pinned(image) { image.to_owned() } else { self.label_of(image, release) };
+        Ok(Boot { image, release: Some(release), reason })
+    }
+
+    /// Returns `NAME@VERSION` of a release of the image `name`; only the name while the version's head is missing.
+    fn label_of(&self, name: &str, release: ObjectId) -> String {
+        let prefix = format!("version/{name}/");
+        let known = self.heads.below(&prefix).find(|known| known.head.object() == Some(release));
+        match known.and_then(|known| version_of(&known.head)) {
+            Some((_, version, _)) => format!("{name}@{version}"),
+            None => name.to_owned(),
+        }
+    }
+}
+
+fn is_pinned(image: &str) -> bool {
+    split(image).1.is_some()
+}
