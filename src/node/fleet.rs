@@ -8,12 +8,14 @@
 //! | `finding` | the one rule that says what is the matter with a machine |
 //! | [`overview`], [`rollouts`], [`images`], [`downloads`] | the sentence, the counts, and the other summaries |
 //! | [`explain`], `causes` | how far one machine came, the likely causes, and what to do |
+//! | [`boots`] | what one machine boots next |
 //! | `faults` | the words for each fault of a node |
 //! | [`feed`] | what changed since a reader last asked |
 //! | [`text`] | the same for a terminal |
 //!
 //! Field names are an interface: `docs/guide/page.md` lists them.
 
+pub mod boots;
 mod causes;
 pub mod downloads;
 pub mod explain;

@@ -7,6 +7,7 @@ use model::names::is_host_name;
 use operator::marks::{Kind, Mark};
 use serde::{Deserialize, Serialize};
 
+use super::boots::Boots;
 use super::facts::{Facts, FaultKind, MachineFacts, Obstacle};
 use super::finding::{Finding, Findings, Gap, Pace};
 use super::{Machine, State, Time, causes, rollouts};
@@ -34,6 +35,9 @@ pub struct Explanation {
     /// The log of its last failed boot, if it has not run since.
     #[serde(default)]
     pub log: Option<Log>,
+    /// What it boots next; `None` if there is nothing, or that is not known.
+    #[serde(default)]
+    pub boots: Option<Boots>,
 }
 
 /// The messages of the kernel and the first stage until a failure.
@@ -131,6 +135,7 @@ fn explanation(facts: &Facts, machine: &MachineFacts) -> Explanation {
         commands: commands(&shown, machine),
         sources: machine.sources.iter().map(|(address, percent)| (name(*address), *percent)).collect(),
         log: None,
+        boots: machine.boots.as_ref().map(|boot| Boots::new(boot, shown.state().needs_person())),
     }
 }
 

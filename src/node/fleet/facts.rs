@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 
 use fabric::trust::Arch;
+use operator::choice::Boot;
 use operator::marks::{Kind, Mark};
 use rollout::status::RolloutStatus;
 
@@ -140,6 +141,8 @@ pub struct MachineFacts {
     pub next_boot: String,
     /// The foreign image that the configuration gives it; empty if there is none.
     pub foreign_image: String,
+    /// What it boots next; `None` if there is nothing, or that is not known yet.
+    pub boots: Option<Boot>,
 }
 
 impl MachineFacts {
@@ -161,7 +164,7 @@ impl MachineFacts {
         self.is_revoked() && (self.is_running() || self.stage.is_empty())
     }
 
-    pub(super) fn is_operator(&self) -> bool {
+    pub(crate) fn is_operator(&self) -> bool {
         self.is_running() && self.image.is_empty() && self.configured == 0
     }
 

@@ -140,9 +140,7 @@ pub fn explanation(explanation: &Explanation) -> Vec<String> {
     let known = if known.is_empty() { String::new() } else { format!(" ({})", known.join(", ")) };
     let mut lines = vec![format!("{}{known}: {}", machine.label(), situation(machine, *now))];
     lines.push(format!("\n{reached}"));
-    lines.extend(
-        (!machine.next_boot.is_empty()).then(|| format!("Its next network boot is {}.", machine.next_boot)),
-    );
+    lines.extend(explanation.boots.as_ref().map(|boots| boots.text.clone()));
     lines.extend(reached_at.map(|at| format!("Its last step was {} ago.", age(at, *now))));
     lines.extend((!machine.detail.is_empty()).then(|| format!("Reported: {}", machine.detail)));
     if let Some(Log { at, lines: log }) = log {

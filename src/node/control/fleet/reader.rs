@@ -153,6 +153,7 @@ impl FleetReader {
         catalog.swarm.heads(|heads| add_marks(&mut machines, heads, states));
         // Fails until the settings have arrived.
         let _ = catalog.read(|choice| add_foreign(&mut machines, choice, orders));
+        let _ = catalog.read(|choice| add_boots(&mut machines, choice, orders));
         machines.iter_mut().for_each(|machine| self.add_missing_release(machine));
         catalog.swarm.heads(|heads| hide_sole_arch(&mut machines, heads));
         let notices = notices.into_iter().map(|(number, at, text)| Notice {
@@ -343,6 +344,18 @@ fn add_foreign(machines: &mut [MachineFacts], choice: Choice<'_>, orders: &Order
         {
             machine.next_boot.clone_from(&order.image);
         }
+    }
+}
+
+/// Adds what the machines boot next.
+fn add_boots(machines: &mut [MachineFacts], choice: Choice<'_>, orders: &Orders) {
+    let chooser = choice.chooser().with_orders(orders);
+    for machine in machines.iter_mut().filter(|machine| !machine.is_operator()) {
+        let name = machine.listed.then_some(machine.name.as_str());
+        let booting = BootingMachine { name, mac: machine.id.parse().ok(), from_firmware: true };
+        let mut possible = arch::ALL.into_iter().filter(|arch| machine.arch.is_none_or(|own| own == *arch));
+        let boot = possible.find_map(|arch| chooser.next_boot(booting, arch).ok());
+        machine.boots = boot.filter(|_| choice.check_complete(name).is_ok());
     }
 }
 

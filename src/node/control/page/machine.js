@@ -22,7 +22,7 @@ function withCode(text) {
 }
 
 /** @param {import('./feed.js').Explanation} explanation */
-function explanationParts({ machine, reached, reached_at: reachedAt, causes, commands, sources, log }) {
+function explanationParts({ machine, reached, reached_at: reachedAt, causes, commands, sources, log, boots }) {
   const { id, state, note, since, stage, detail, address, image, arch, behind, rack, groups, percent } = machine;
   // For these, `since` is the time of the latest report. As a duration it would look like a reboot.
   const time = age(['running', 'misconfigured', 'operator'].includes(state) ? null : since);
@@ -32,6 +32,7 @@ function explanationParts({ machine, reached, reached_at: reachedAt, causes, com
     el('div', { class: 'state' }, sign(state), el('p', {}, el('b', {}, state), note && `: ${note}`), time),
     steps,
     el('p', {}, reached, reachedAt !== null && el('span', { class: 'dim' }, ' Its last step was ', age(reachedAt, ' ago.'))),
+    boots && el('p', {}, ...withCode(boots.text)),
     detail && el('p', { class: 'words' }, detail),
     causes.length > 0 && el('h3', {}, state === 'booting' ? 'If it stays there' : 'Likely causes'),
     el('ol', {}, ...causes.map(({ cause, remedy }) => el('li', {}, ...withCode(cause), el('p', { class: 'dim' }, ...withCode(remedy))))),
