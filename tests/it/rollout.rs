@@ -6,6 +6,7 @@ mod machines;
 mod operator;
 mod released;
 mod trial;
+mod versions;
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};

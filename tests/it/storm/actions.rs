@@ -3,9 +3,10 @@
 mod commands;
 mod network;
 mod power;
+mod rollouts;
 mod sicknesses;
 
-use super::harness::{COMMON, Machine, Sickness};
+use super::harness::{Machine, Sickness};
 use super::world::World;
 
 pub(super) struct Action {
@@ -23,6 +24,9 @@ const fn row(name: &'static str, weight: usize, run: fn(&mut World) -> anyhow::R
 pub(super) const ACTIONS: &[Action] = &[
     row("release", 4, commands::release),
     row("roll-back", 1, commands::roll_back),
+    row("rollout", 3, rollouts::roll_out),
+    row("release-all", 1, rollouts::release_for_all),
+    row("mark", 1, rollouts::mark),
     row("try-version", 1, commands::try_version),
     row("assign", 1, commands::assign),
     row("order", 2, commands::order_or_cancel),
@@ -55,7 +59,7 @@ pub(super) const ACTIONS: &[Action] = &[
 fn victim(world: &mut World, wanted: impl Fn(&Machine) -> bool) -> Option<String> {
     let mut names = world.workers_that(wanted);
     if world.dice.one_in(2) {
-        let common = world.site.home.released(COMMON);
+        let common = world.site.home.common();
         let mut holders = Vec::new();
         for version in world.site.home.in_use().iter().filter(|version| **version != common) {
             holders.extend(world.site.holders(version).iter().map(|machine| machine.name.clone()));

@@ -4,6 +4,7 @@ mod boots;
 mod copies;
 mod rest;
 mod status;
+pub(super) mod versions;
 
 use super::world::World;
 
@@ -18,6 +19,7 @@ pub(super) const CHECKS: &[Check] = &[
     Check { name: "begun-boots", run: boots::begun },
     Check { name: "copies", run: copies::check },
     Check { name: "status", run: status::check },
+    Check { name: "versions", run: versions::check },
     Check { name: "boots", run: boots::bare },
     Check { name: "rest", run: rest::check },
 ];

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
 
+use super::checks::versions::check_said;
 use super::harness::{COMMON, Goal, Listing, Machine, Options, Sickness, Site, Sizes, Version, eventually};
 use super::last_copies::{Holder, LastCopies};
 use super::plan::Plan;
@@ -21,6 +22,9 @@ pub(super) const FOREIGN: &str = "installer";
 pub(super) const TRIAL: [&str; 2] = ["r3m2", "bare-trial"];
 /// The bare machine with the common image.
 pub(super) const PLAIN: &str = "bare-node";
+/// A group with rollouts of its own. The first of its machines runs.
+pub(super) const GROUP: &str = "some";
+pub(super) const MEMBERS: [&str; 2] = ["r0m2", PLAIN];
 /// The name of the operator's computer among the holders.
 const OPERATOR: &str = "the operator";
 
@@ -33,6 +37,8 @@ pub(super) struct World {
     pub(super) bare: Vec<String>,
     /// The racks that are cut off from the router.
     pub(super) cut_off: BTreeSet<usize>,
+    /// Whether the check `versions` is on, which also reads what each command prints.
+    pub(super) checks_versions: bool,
     agents: usize,
     last_copies: LastCopies,
     history: Vec<String>,
@@ -48,6 +54,7 @@ impl World {
             workers: Vec::new(),
             bare: Vec::new(),
             cut_off: BTreeSet::new(),
+            checks_versions: plan.checks.iter().any(|check| check.name == "versions"),
             agents: plan.agents,
             last_copies: LastCopies::default(),
             history: Vec::new(),
@@ -64,13 +71,15 @@ impl World {
     /// Builds the next version of an image.
     pub(super) fn build(&mut self, image: &str) -> anyhow::Result<Version> {
         let home = &mut self.site.home;
-        match image {
+        let version = match image {
             COMMON => home.build(image, Sizes::SMALL),
-            FOREIGN => home.add_foreign(image, 2 << 10),
+            FOREIGN => return home.add_foreign(image, 2 << 10),
             // A copy takes six seconds: a keeper that does not wait for its successors loses it.
             SPARE => home.build(image, Sizes::root(12 << 10)),
             _ => home.build(image, Sizes::root(2 << 10)),
-        }
+        }?;
+        check_said(self)?;
+        Ok(version)
     }
 
     /// Adds the machines `r0m1` and so on, and the bare ones.
@@ -100,6 +109,9 @@ impl World {
             let name = format!("bare-{image}");
             site.home.listed.insert(name.clone(), Listing::of(image));
             self.bare.push(name);
+        }
+        for name in MEMBERS {
+            site.home.listed.entry(name.into()).or_default().group = Some(GROUP.into());
         }
         for name in &self.bare {
             site.add(name, self.dice.below(FIRST_RACKS), Goal::Init)?;
@@ -152,7 +164,7 @@ impl World {
         let is_target =
             |machine: &Machine| machine.is_healthy() && machine.address() == Site::relay_target(machine.rack);
         let can_boot_racks =
-            !self.workers_that(is_target).is_empty() && self.can_get(&self.site.home.released(COMMON));
+            !self.workers_that(is_target).is_empty() && self.can_get(&self.site.home.common());
         if !can_boot_racks && !self.site.home.is_here() {
             self.note("the operator returns, because an empty rack could not boot");
             self.site.operator_arrives()?;

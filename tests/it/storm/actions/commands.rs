@@ -2,6 +2,7 @@
 
 use super::power::cycle;
 use super::victim;
+use crate::storm::checks::versions::check_said;
 use crate::storm::harness::{COMMON, Machine, eventually};
 use crate::storm::world::{FOREIGN, PLAIN, RARE, SPARE, TRIAL, World};
 
@@ -20,7 +21,8 @@ pub(super) fn release(world: &mut World) -> anyhow::Result<bool> {
 pub(super) fn release_next(world: &mut World, image: &str) -> anyhow::Result<()> {
     let version = world.build(image)?;
     world.note(format!("the operator releases {version}"));
-    world.site.home.release(&version)
+    world.site.home.release(&version)?;
+    check_said(world)
 }
 
 pub(super) fn roll_back(world: &mut World) -> anyhow::Result<bool> {
@@ -35,6 +37,7 @@ pub(super) fn roll_back(world: &mut World) -> anyhow::Result<bool> {
     let version = world.dice.pick(&older);
     world.note(format!("the operator goes back to {version}"));
     world.site.home.release(&version)?;
+    check_said(world)?;
     Ok(true)
 }
 

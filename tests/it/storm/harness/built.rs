@@ -10,6 +10,8 @@ use super::kernel::Kernel;
 
 /// The files of a version, by their paths in a store.
 pub(crate) struct Built {
+    /// The id of its release.
+    pub(super) id: String,
     pub(super) is_foreign: bool,
     kernel_path: PathBuf,
     pub(super) root_path: PathBuf,
@@ -25,7 +27,8 @@ impl Built {
         };
         let root_path = path("root")?;
         let root = fs::read(store.join(&root_path))?;
-        Ok(Self { is_foreign: shown["foreign"] == true, kernel_path: path("kernel")?, root_path, root })
+        let id = shown["id"].as_str().context("`image show` names no release")?.to_owned();
+        Ok(Self { id, is_foreign: shown["foreign"] == true, kernel_path: path("kernel")?, root_path, root })
     }
 
     /// Whether `store` has each byte of the root, or of the files of a foreign image.

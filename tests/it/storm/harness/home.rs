@@ -16,8 +16,9 @@ use super::boot::FirstStage;
 use super::built::Built;
 use super::kernel::{Kernel, noise};
 use super::machine::{mac_of, plug};
-use super::{DEADLINE, Status, Version, eventually};
+use super::{DEADLINE, Status, Version, eventually, http};
 use crate::parts::KERNEL;
+use crate::racks::site::ORIGIN;
 use crate::released::operator::{Operator, PARTS};
 
 /// The image of all machines that the configuration gives no other.
@@ -46,11 +47,16 @@ pub(crate) struct Listing {
     /// Its version; `None` for the released one.
     pub(crate) number: Option<u32>,
     pub(crate) address: Option<Ipv4Addr>,
+    pub(crate) group: Option<String>,
 }
 
 impl Listing {
     pub(crate) fn of(image: &str) -> Self {
         Self { image: Some(image.into()), ..Self::default() }
+    }
+
+    pub(crate) fn is_in(&self, group: &str) -> bool {
+        group == "all" || self.group.as_deref() == Some(group)
     }
 }
 
@@ -58,6 +64,10 @@ pub(crate) struct Home {
     pub(crate) built: BTreeMap<Version, Built>,
     /// The released version of each image.
     released: BTreeMap<String, u32>,
+    /// The finished rollout of each group that has one, the newest last.
+    rollouts: Vec<(String, Version)>,
+    /// All that the last command of [`Home::tell`] has printed.
+    pub(crate) said: String,
     /// The machines in the configuration. [`Home::configure`] puts a change into force.
     pub(crate) listed: BTreeMap<String, Listing>,
     /// The version of a foreign image that each machine is to boot once.
@@ -87,6 +97,8 @@ impl Home {
         Ok(Self {
             built: BTreeMap::new(),
             released: BTreeMap::new(),
+            rollouts: Vec::new(),
+            said: String::new(),
             listed: BTreeMap::new(),
             orders: BTreeMap::new(),
             ever_ordered: BTreeSet::new(),
@@ -105,11 +117,19 @@ impl Home {
         Ok(output.stdout)
     }
 
+    /// Runs a command that must succeed, and keeps what it prints in `said`.
+    pub(crate) fn tell(&mut self, words: &str) -> anyhow::Result<()> {
+        let output = self.operator.bare(words);
+        self.said = String::from_utf8([output.stdout, output.stderr].concat())?;
+        ensure!(output.status.success(), "{words}: {}", self.said);
+        Ok(())
+    }
+
     /// Builds the next version of an image. Only the first one is released.
     pub(crate) fn build(&mut self, image: &str, sizes: Sizes) -> anyhow::Result<Version> {
         let version = self.write_kernel(image, sizes.kernel)?;
         fs::write(self.operator.path("root/noise"), noise(&version.to_string(), sizes.root << 10))?;
-        self.run(&format!("image build --name {image} --version {} --fast {PARTS}", version.number))?;
+        self.tell(&format!("image build --name {image} --version {} --fast {PARTS}", version.number))?;
         self.remember(version)
     }
 
@@ -143,21 +163,43 @@ impl Home {
     }
 
     pub(crate) fn release(&mut self, version: &Version) -> anyhow::Result<()> {
-        self.run(&format!("image release {version}"))?;
+        self.tell(&format!("image release {version}"))?;
         self.released.insert(version.image.clone(), version.number);
         Ok(())
+    }
+
+    pub(crate) fn release_for_all(&mut self, version: &Version) -> anyhow::Result<()> {
+        self.tell(&format!("image release {version} --all"))?;
+        self.released.insert(version.image.clone(), version.number);
+        self.rollouts.retain(|(_, rolled_out)| rolled_out.image != version.image);
+        Ok(())
+    }
+
+    /// Finishes the rollout of `group`, which is the newest one and leads to `version`.
+    pub(crate) fn finish(&mut self, group: &str, version: Version) -> anyhow::Result<()> {
+        self.rollouts.retain(|(other, _)| other != group);
+        self.rollouts.push((group.into(), version));
+        self.tell(&format!("rollout finish --yes --group {group}"))
     }
 
     /// Sets a new configuration, which differs from the last one even if `listed` does not.
     pub(crate) fn configure(&mut self) -> anyhow::Result<()> {
         self.changes += 1;
         let mut text = format!("{}all.vars.change = {}\n", self.subnets, self.changes);
+        for group in
+            self.listed.values().filter_map(|listing| listing.group.as_ref()).collect::<BTreeSet<_>>()
+        {
+            writeln!(text, "[group.{group}]")?;
+        }
         for (name, listing) in &self.listed {
             writeln!(text, "[node.{name}]\nmac = '{}'", mac_of(name))?;
             let image = listing.image.as_deref().unwrap_or(COMMON);
             match listing.number {
                 Some(number) => writeln!(text, "image = '{image}@{number}'")?,
                 None => writeln!(text, "image = '{image}'")?,
+            }
+            if let Some(group) = &listing.group {
+                writeln!(text, "group = '{group}'")?;
             }
             if let Some(address) = listing.address {
                 writeln!(text, "address = '{address}'")?;
@@ -209,16 +251,41 @@ impl Home {
         self.orders.get(name).cloned().unwrap_or_else(|| self.configured(name))
     }
 
-    fn configured(&self, name: &str) -> Version {
-        let listing = self.listed.get(name).cloned().unwrap_or_default();
-        let released = self.released(listing.image.as_deref().unwrap_or(COMMON));
-        Version { number: listing.number.unwrap_or(released.number), ..released }
+    /// Returns the version that the machine `name` must boot if it has no order.
+    pub(crate) fn configured(&self, name: &str) -> Version {
+        self.version_for(&self.listed.get(name).cloned().unwrap_or_default())
     }
 
-    /// Returns the versions that some machine boots, and the released ones of foreign images.
+    /// Returns the version that unlisted machines must boot.
+    pub(crate) fn common(&self) -> Version {
+        self.version_for(&Listing::default())
+    }
+
+    fn version_for(&self, listing: &Listing) -> Version {
+        let image = listing.image.as_deref().unwrap_or(COMMON);
+        if let Some(number) = listing.number {
+            return Version { image: image.into(), number };
+        }
+        let rollout =
+            self.rollouts.iter().rfind(|(group, version)| version.image == image && listing.is_in(group));
+        rollout.map_or_else(|| self.released(image), |(_, version)| version.clone())
+    }
+
+    /// Returns the version that the boot script of the operator's node gives to the machine `name`.
+    pub(crate) fn scripted(&self, name: &str) -> anyhow::Result<&Version> {
+        let (host, _) = self.node().context("the operator is away")?;
+        let url = format!("http://{ORIGIN}/boot.ipxe?mac={}&uuid=", mac_of(name));
+        let script = String::from_utf8(http::get(host, &url, DEADLINE)?)?;
+        let found = self.built.iter().find(|(_, built)| script.contains(&built.id));
+        found.map(|(version, _)| version).with_context(|| format!("{name} gets no version: {script}"))
+    }
+
+    /// Returns the versions that some machine boots, those that only a rollout keeps from that, and the released ones
+    /// of foreign images.
     pub(crate) fn in_use(&self) -> BTreeSet<Version> {
         let mut versions = BTreeSet::from([self.released(COMMON)]);
         versions.extend(self.listed.keys().map(|name| self.configured(name)));
+        versions.extend(self.rollouts.iter().map(|(_, version)| version.clone()));
         versions.extend(self.orders.values().cloned());
         let released = self.released.keys().map(|image| self.released(image));
         versions.extend(released.filter(|version| self.built[version].is_foreign));
