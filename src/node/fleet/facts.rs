@@ -6,6 +6,7 @@ use fabric::id::ObjectId;
 use fabric::trust::Arch;
 use model::identity::WAITING;
 use model::identity::admission::Request;
+use operator::choice::Boot;
 use operator::marks::{Kind, Mark};
 use rollout::status::RolloutStatus;
 
@@ -157,6 +158,8 @@ pub struct MachineFacts {
     pub next_boot: String,
     /// The foreign image that the configuration gives it; empty if there is none.
     pub foreign_image: String,
+    /// What it boots next; `None` if there is nothing, or that is not known yet.
+    pub boots: Option<Boot>,
 }
 
 impl MachineFacts {
@@ -188,7 +191,7 @@ impl MachineFacts {
         self.is_revoked() && (self.is_running() || self.stage.is_none())
     }
 
-    pub(super) fn is_operator(&self) -> bool {
+    pub(crate) fn is_operator(&self) -> bool {
         self.is_running() && self.image.is_empty() && self.configured == 0
     }
 

@@ -22,7 +22,7 @@ function withCode(text) {
 }
 
 /** @param {import('./feed.js').Explanation} explanation */
-function explanationParts({ machine, reached, reached_at: reachedAt, causes, commands, sources, log }) {
+function explanationParts({ machine, reached, reached_at: reachedAt, causes, commands, sources, log, boots }) {
   const { id, state, note, began, booted, stage, detail, address, image, arch, behind, rack, groups, percent } = machine;
   const steps = stage && track(machine);
   if (steps) steps.append(...stageTitles());
@@ -31,6 +31,7 @@ function explanationParts({ machine, reached, reached_at: reachedAt, causes, com
     steps,
     el('p', {}, reached, reachedAt !== null && el('span', { class: 'dim' }, ' Its last step was ', age(reachedAt, ' ago.'))),
     typeof booted === 'number' && el('p', {}, 'It booted ', age(booted, ' ago.')),
+    boots && el('p', {}, ...withCode(boots.text)),
     detail && el('p', { class: 'words' }, detail),
     causes.length > 0 && el('h3', {}, state === 'booting' ? 'If it stays there' : 'Likely causes'),
     el('ol', {}, ...causes.map(({ cause, remedy }) => el('li', {}, ...withCode(cause), el('p', { class: 'dim' }, ...withCode(remedy))))),
