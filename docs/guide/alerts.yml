@@ -33,11 +33,21 @@ groups:
           summary: "Machines with a configuration error: {{ $value }}. Run `bootfabric config status`."
 
       - alert: BootfabricNodeFaults
-        expr: max by (job, kind) (bootfabric_faults) > 0
+        expr: max by (job, kind) (bootfabric_faults{kind!="health-check"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Nodes with the fault {{ $labels.kind }}: {{ $value }}. Run `bootfabric status --only attention`."
+
+      # Each machine reports its own. The line is no label of the alert, because a new one would restart it.
+      - alert: BootfabricHealthCheckFails
+        expr: max by (job, instance, check) (bootfabric_health_check_failed) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The health check {{ $labels.check }} fails on {{ $labels.instance }}:
+            {{ range printf "bootfabric_health_check_failed{job=%q,instance=%q}" $labels.job $labels.instance | query }}{{ .Labels.line }}{{ end }}
 
       - alert: BootfabricRolloutStuck
         expr: max by (job) (bootfabric_rollouts{state="stuck"}) > 0

@@ -395,6 +395,15 @@ pub enum Event {
     },
     /// The node does not send far more slowly than other nodes any more.
     SpeedRecovered,
+    /// A health check of this machine fails outside of a rollout.
+    HealthCheckFailed {
+        /// The name of its file.
+        check: String,
+        /// The last line of its output, or another reason.
+        line: String,
+    },
+    /// All health checks pass again.
+    HealthChecksPassed,
     /// Chunks of a peer take another route.
     PeerRoute {
         /// Its id.

@@ -67,6 +67,7 @@
 //! | `journal` | `own/system/background` | its problem, for `system` | restart | first |
 //! | `hosts` | `own/hosts` | | restart | first |
 //! | `upgrade` | `own/upgrade` | `step`, `staged` | restart | first |
+//! | `health-checks` | `own/health_checks` | `health_fault` | restart | first |
 //! | `watchdog` | `own/watchdog` | | restart | first |
 //! | `commands` | `control/commands` | `phase` | exit | first |
 //! | `history` | `control/history` | `history` | restart | last |

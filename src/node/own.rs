@@ -4,6 +4,7 @@ mod demand;
 pub(crate) mod download;
 pub(crate) mod early_chunks;
 pub(crate) mod firmware;
+pub(crate) mod health_checks;
 pub(crate) mod hosts;
 mod init;
 pub(crate) mod job_limit;

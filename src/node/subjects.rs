@@ -168,6 +168,8 @@ subjects! {
         configured: Configured,
         /// This machine's step in a rollout.
         step: OwnStep,
+        /// The health check that fails outside of a rollout.
+        health_fault: Option<Fault>,
         /// The root that this machine boots next.
         staged: Option<BlobId>,
     }

@@ -2,6 +2,7 @@
 
 mod clones;
 mod copies;
+mod health;
 mod network;
 mod stores;
 

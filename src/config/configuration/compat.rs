@@ -21,6 +21,7 @@ mod fifth_edition;
 mod first_edition;
 mod fourth_edition;
 mod second_edition;
+mod seventh_edition;
 mod sixth_edition;
 mod third_edition;
 mod uuids;
@@ -55,6 +56,9 @@ const FOURTH: u32 = 4;
 const FIFTH: u32 = 5;
 /// The edition that [`sixth_edition`] describes.
 const SIXTH: u32 = 6;
+/// The editions that [`seventh_edition`] describes.
+const SEVENTH: u32 = 7;
+const EIGHTH: u32 = 8;
 /// First lines of the generated text.
 const NOTICE: &str = "\
 # Generated for older versions of bootfabric, without the fields that they do not know.
@@ -107,6 +111,7 @@ pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
     let (fourth, fourth_lacks) = fourth_edition::reduce(whole.clone());
     let (fifth, fifth_lacks) = fifth_edition::reduce(whole.clone());
     let (sixth, sixth_lacks) = sixth_edition::reduce(whole.clone());
+    let (seventh, seventh_lacks) = seventh_edition::reduce(whole.clone());
     let unidentified = remove_unidentified(&mut whole);
     let (first, lacks) = match first_edition::reduce(whole.clone()) {
         Some(reduced) => reduced,
@@ -128,6 +133,8 @@ pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
         (FOURTH, &fourth, fourth_lacks),
         (FIFTH, &fifth, fifth_lacks),
         (SIXTH, &sixth, sixth_lacks),
+        (SEVENTH, &seventh, seventh_lacks.clone()),
+        (EIGHTH, &seventh, seventh_lacks),
     ] {
         if lacks.is_empty() {
             break;

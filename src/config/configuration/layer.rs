@@ -4,6 +4,7 @@
 //! lower layer made.
 
 mod agent;
+mod health_checks;
 mod mounts;
 pub mod scratch;
 
@@ -25,6 +26,7 @@ use super::words::{
     UnitName, UserName, VlanId,
 };
 pub use agent::Agent;
+pub use health_checks::HealthChecks;
 pub use mounts::Mount;
 pub(crate) use mounts::{MountPoint, Swap, SwapDevice};
 use scratch::{Scratch, ScratchName};
@@ -196,6 +198,8 @@ pub struct SystemLayer {
     pub(crate) syslog: Option<Collector>,
     /// How much of the machine the node may use.
     pub(crate) agent: Agent,
+    /// When the health checks run outside of rollouts.
+    pub(crate) health_checks: Option<HealthChecks>,
     /// Name of a file of the configuration for cloud-init.
     pub(crate) user_data: Option<Spanned<String>>,
     /// Values for templates.
@@ -209,7 +213,7 @@ pub struct SystemLayer {
 }
 
 layered!(SystemLayer: timezone ntp users groups files units mounts swap sysctl modules network packages syslog
-    scratch agent user_data vars admin_group unit_names time_sources);
+    scratch agent health_checks user_data vars admin_group unit_names time_sources);
 layered!(Agent: cpus job_upload_limit open_ports);
 
 /// A user (passwd(5)). Unset fields keep the image's values.

@@ -289,6 +289,11 @@ impl Configuration {
         self.system_layer(machine, os).agent
     }
 
+    /// Returns when a machine runs its health checks outside of rollouts.
+    pub fn health_checks(&self, machine: Option<&str>, os: &Os) -> layer::HealthChecks {
+        self.system_layer(machine, os).health_checks.unwrap_or_default()
+    }
+
     /// Returns a machine's merged layers.
     pub(crate) fn system_layer(&self, machine: Option<&str>, os: &Os) -> SystemLayer {
         let mut whole = SystemLayer::default();

@@ -135,6 +135,10 @@ fn describe(event: &Event) -> Option<(String, String)> {
             )
         }
         Event::SpeedRecovered => about("speed", "this node sends at a normal rate again".to_owned()),
+        Event::HealthCheckFailed { check, line } => {
+            about("health", format!("WARNING: the health check {check} fails: {line}"))
+        }
+        Event::HealthChecksPassed => about("health", "all health checks pass again".to_owned()),
         Event::PeerBanned { node, address, why } => {
             about(node, format!("WARNING: {address} is banned: {why}"))
         }

@@ -1,6 +1,6 @@
 //! The node's counters in Prometheus' text format (version 0.0.4), for `/metrics`.
 //!
-//! Contains counts only, no names or addresses of clients. Names of metrics are an interface: add, never rename.
+//! Contains no names or addresses of clients. Names of metrics are an interface: add, never rename.
 
 use std::fmt::Write as _;
 
@@ -15,7 +15,7 @@ use crate::fleet::images::Risk;
 use crate::fleet::overview::Overview;
 use crate::fleet::rollouts::RolloutState;
 use crate::subjects::boots::BootStage;
-use crate::subjects::{Ownership, Services};
+use crate::subjects::{Fault, Ownership, Services};
 
 /// The format's media type.
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -77,6 +77,26 @@ pub(crate) async fn of(services: &Services, peers: usize, serves_boot: bool) -> 
         family.write(&mut text);
     }
     text
+}
+
+/// Returns the metric of this machine's failing health check; nothing if there is none.
+///
+/// Everybody can read the metrics, so those of a private fabric lack the check's line.
+pub(crate) fn of_health_check(faults: &[Fault], is_private: bool) -> String {
+    const NAME: &str = "bootfabric_health_check_failed";
+    // The texts have no line breaks.
+    let escaped = |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"");
+    for fault in faults {
+        if let Fault::HealthCheck { check, line } = fault {
+            let check = escaped(check);
+            let line = if is_private { String::new() } else { escaped(line) };
+            return format!(
+                "# HELP {NAME} The health check that fails on this machine.\n# TYPE {NAME} gauge\n\
+                 {NAME}{{check=\"{check}\",line=\"{line}\"}} 1\n"
+            );
+        }
+    }
+    String::new()
 }
 
 /// Whether a node reports the metrics of the whole fabric. `before` of its `peers` have a lower id.

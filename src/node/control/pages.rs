@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use operator::marks;
 use pxe::dhcp::Standing;
 use pxe::files::{BootFiles, FileError, FileRequest, ServedFile};
 use pxe::http::RETRY_AFTER;
@@ -165,6 +166,17 @@ impl Pages {
         self.fleet.overview().await.map(|overview| metrics::of_fabric(&overview)).unwrap_or_default()
     }
 
+    /// Returns the metric of this machine's failing health check. A machine in repair raises no alert.
+    fn health_metric(&self) -> String {
+        let StatusReader { options, catalog, fitness, .. } = &self.status;
+        let name = catalog.settings.get().and_then(|settings| settings.own_name.clone());
+        let mark = catalog.swarm.heads(|heads| marks::kind(heads, name.as_ref().unwrap_or(&options.name)));
+        if mark == Some(marks::Kind::Repair) {
+            return String::new();
+        }
+        metrics::of_health_check(&fitness.get().faults, options.private)
+    }
+
     async fn about_node(&self, page: Page) -> ServedFile {
         let json = |value: serde_json::Value| ServedFile::memory("application/json", value.to_string());
         let status = &self.status;
@@ -173,6 +185,7 @@ impl Pages {
             Page::Metrics => {
                 let peers = status.members.get().len();
                 let own = metrics::of(&status.services.get(), peers, status.serves_boot()).await;
+                let own = own + &self.health_metric();
                 let others = exporters::collect(&status.options.state).await;
                 ServedFile::memory(metrics::CONTENT_TYPE, own + &self.fleet_metrics().await + &others)
             }

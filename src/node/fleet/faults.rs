@@ -14,6 +14,7 @@ pub(super) fn note(kind: FaultKind) -> &'static str {
         FaultKind::NoMemory => "ran short of memory",
         FaultKind::Damaged => "found damaged data in the store",
         FaultKind::Slow => "sent much more slowly than other nodes",
+        FaultKind::HealthCheck => "failed a health check",
         FaultKind::OtherFabric => "saw another fabric on the switch",
         FaultKind::FilesDiffer => "served other boot files than other nodes",
         FaultKind::Repaired => "repaired damaged data in the store",
@@ -58,6 +59,10 @@ pub(super) fn cause(kind: FaultKind) -> (&'static str, &'static str) {
         FaultKind::Slow => (
             "Its link is slow or loses packets, or the machine is overloaded.",
             "Check the cable, the speed of the port (`ethtool`), and the machine's load.",
+        ),
+        FaultKind::HealthCheck => (
+            "A program in /etc/bootfabric/health.d fails on the machine.",
+            "Run it there, and repair what it finds. The machine repeats it within a minute (docs/guide/health.md).",
         ),
         FaultKind::OtherFabric => (
             "A cable or a VLAN joins two fabrics, so machines may boot the wrong one.",

@@ -5,7 +5,7 @@
 //! `step` and `staged`. Aborting it loses nothing: the next process of the node continues from the saved memory. A kexec carries
 //! the memory into the next kernel. After any other boot the machine waits for the step that other nodes know.
 
-mod health;
+pub(super) mod health;
 mod last_copy;
 pub(crate) mod tasks;
 

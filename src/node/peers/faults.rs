@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use fabric::codec::{self, CodecError};
 use fabric::id::NodeId;
-use fabric::swarm::{MemberInfo, Record, SwarmHandle};
+use fabric::swarm::{MAX_VALUE, MemberInfo, Record, SwarmHandle};
 use linux::mac::Mac;
 
 use crate::subjects::{Fault, FilesSummary};
@@ -17,7 +17,7 @@ use crate::topic::FAULTS;
 
 /// Name of a report in errors.
 const REPORT: &str = "report of faults";
-/// Most revoked machines in a report, so that it fits a record. Other members report the rest.
+/// Most revoked machines in a report. Other members report the rest.
 const MAX_REVOKED: usize = 16;
 
 /// The value of a record: the faults, the revoked machines, and the summary of the files.
@@ -35,6 +35,15 @@ pub(crate) struct Report {
 }
 
 impl Report {
+    /// Leaves out the revoked machines for which a record has no room.
+    fn shortened(mut self) -> Self {
+        self.revoked.truncate(MAX_REVOKED);
+        while !self.revoked.is_empty() && self.encode().is_ok_and(|bytes| bytes.len() > MAX_VALUE) {
+            self.revoked.pop();
+        }
+        self
+    }
+
     fn encode(&self) -> Result<Vec<u8>, CodecError> {
         let faults =
             self.faults.iter().map(|fault| codec::encode(REPORT, fault)).collect::<Result<_, _>>()?;
@@ -82,8 +91,6 @@ pub(crate) async fn reports(swarm: &SwarmHandle) -> Reports {
 
 #[cfg(test)]
 mod tests {
-    use fabric::swarm::MAX_VALUE;
-
     use super::*;
 
     #[test]
@@ -96,10 +103,13 @@ mod tests {
                 Fault::Slow { bytes_per_second: u64::MAX },
                 Fault::SameKey { other },
                 Fault::OtherFabric { server: other },
+                Fault::HealthCheck { check: "c".repeat(Fault::MAX_CHECK), line: "l".repeat(Fault::MAX_LINE) },
             ],
             revoked: vec![Mac([255; 6]); MAX_REVOKED],
             files: Some(FilesSummary { digest: u64::MAX, replaces_loader: true }),
         };
+        let report = report.shortened();
+        assert!(!report.revoked.is_empty());
         let bytes = report.encode().unwrap();
         assert!(bytes.len() <= MAX_VALUE, "{}", bytes.len());
         assert_eq!(Report::decode(&bytes), Some(report));

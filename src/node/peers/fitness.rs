@@ -1,8 +1,8 @@
 //! Decides whether this node is fit to boot machines, and tells its DHCP service. [`rules`] has the decision.
 //!
-//! [`FitnessCheck`] reads `heads`, `refused`, `refused_by`, `connected`, `obstacles`, `room_fault`, the group
-//! `faults`, and `services`. While the node is sick, it reads `members` and `faults_received` too. It alone writes
-//! `fitness`.
+//! [`FitnessCheck`] reads `heads`, `refused`, `refused_by`, `connected`, `obstacles`, `room_fault`,
+//! `health_fault`, the group `faults`, and `services`. While the node is sick, it reads `members` and `faults_received`
+//! too. It alone writes `fitness`.
 
 mod rules;
 
@@ -36,8 +36,8 @@ pub(crate) struct FitnessCheck {
     pub(crate) refused_by: Reader<BTreeSet<NodeId>>,
     pub(crate) connected: Reader<usize>,
     pub(crate) obstacles: Reader<Obstacles>,
-    /// The subjects `room_fault`, `damage_fault`, `speed_fault` and `clone_fault`.
-    pub(crate) found: [Reader<Option<Fault>>; 4],
+    /// The subjects whose names end in `_fault`.
+    pub(crate) found: [Reader<Option<Fault>>; 5],
     pub(crate) services: Reader<Services>,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) faults_received: Reader<Revision>,
@@ -72,9 +72,9 @@ impl Task for FitnessCheck {
             self.report(standing, &symptoms);
 
             let Self { heads, refused, refused_by, connected, obstacles, found, services, .. } = self;
-            let [room, damage, speed, clone] = found;
+            let [room, damage, speed, clone, health] = found;
             tokio::select! {
-                () = any_change([heads, refused, refused_by, connected, obstacles, room, damage, speed, clone, services]) => {}
+                () = any_change([heads, refused, refused_by, connected, obstacles, room, damage, speed, clone, health, services]) => {}
                 () = any_change([&mut self.members, &mut self.faults_received]), if is_sick => sleep(PACE).await,
             }
         }

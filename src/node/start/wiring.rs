@@ -274,7 +274,8 @@ impl Wiring {
         own: Option<OwnFiles>,
     ) {
         let read = &self.read;
-        let found = [&read.room_fault, &read.damage_fault, &read.speed_fault, &read.clone_fault];
+        let found =
+            [&read.room_fault, &read.damage_fault, &read.speed_fault, &read.clone_fault, &read.health_fault];
         let check = FitnessCheck {
             options: Arc::clone(&self.options),
             swarm: self.swarm.clone(),

@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 
+use model::text::Printable;
 use model::units::human_bytes;
 use pxe::dhcp::Standing;
 use serde::{Deserialize, Serialize};
@@ -67,9 +68,20 @@ pub(crate) enum Fault {
         /// The address of that node.
         server: Ipv4Addr,
     },
+    /// A health check of its machine fails.
+    HealthCheck {
+        /// The name of its file.
+        check: String,
+        /// The last line of its output, or another reason.
+        line: String,
+    },
 }
 
 impl Fault {
+    /// Longest name and line of a health check in bytes. With all other faults, they fit into one record.
+    pub(crate) const MAX_CHECK: usize = 40;
+    pub(crate) const MAX_LINE: usize = 120;
+
     pub(crate) fn kind(&self) -> FaultKind {
         match self {
             Self::StoreFull => FaultKind::StoreFull,
@@ -80,6 +92,7 @@ impl Fault {
             Self::SameMac { .. } => FaultKind::SameMac,
             Self::SameKey { .. } => FaultKind::SameKey,
             Self::OtherFabric { .. } => FaultKind::OtherFabric,
+            Self::HealthCheck { .. } => FaultKind::HealthCheck,
         }
     }
 
@@ -93,6 +106,7 @@ impl Fault {
             Self::SameMac { other } => format!("the node at {other} has the same hardware address"),
             Self::SameKey { other } => format!("the node at {other} has the same node key"),
             Self::OtherFabric { server } => format!("{server} answers DHCP for another fabric"),
+            Self::HealthCheck { check, line } => Printable::line(&format!("{check}: {line}")).to_string(),
         };
         Symptom { kind: self.kind(), detail }
     }
@@ -119,6 +133,8 @@ pub enum FaultKind {
     Damaged,
     /// It sends much more slowly than other nodes.
     Slow,
+    /// A health check of its machine fails.
+    HealthCheck,
     /// Another fabric answers DHCP on its switch.
     OtherFabric,
     /// Machines get other files from its `up --files` than from other nodes.
@@ -129,7 +145,7 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// All kinds, in order.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Revoked,
         Self::Blocked,
         Self::PortTaken,
@@ -139,6 +155,7 @@ impl FaultKind {
         Self::NoMemory,
         Self::Damaged,
         Self::Slow,
+        Self::HealthCheck,
         Self::OtherFabric,
         Self::FilesDiffer,
         Self::Repaired,
@@ -156,6 +173,7 @@ impl FaultKind {
             Self::NoMemory => "no-memory",
             Self::Damaged => "damaged",
             Self::Slow => "slow",
+            Self::HealthCheck => "health-check",
             Self::OtherFabric => "other-fabric",
             Self::FilesDiffer => "files-differ",
             Self::Repaired => "repaired",
@@ -168,7 +186,7 @@ impl FaultKind {
             Self::SameKey | Self::SameMac | Self::StoreFull | Self::NoMemory | Self::Damaged | Self::Slow => {
                 Harm::Impaired
             }
-            Self::OtherFabric | Self::FilesDiffer | Self::Repaired => Harm::None,
+            Self::HealthCheck | Self::OtherFabric | Self::FilesDiffer | Self::Repaired => Harm::None,
         }
     }
 }

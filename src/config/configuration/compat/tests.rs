@@ -167,3 +167,18 @@ fn no_earlier_edition_gets_an_entry_with_an_encrypted_file() {
     let has_entry = |name: &&String| String::from_utf8_lossy(&files[*name]).contains("/etc/k");
     assert_eq!(files.keys().filter(has_entry).collect::<Vec<_>>(), ["bootfabric.edition-7"]);
 }
+
+#[test]
+fn the_eighth_edition_gets_all_but_the_health_checks() {
+    let text = "all.health-checks = 60\nall.files.'/etc/k' = {encrypted = 'k', mode = '0400'}";
+    let Signable { files, left_out } = signable(&one_text(text)).unwrap();
+    let editions: Vec<_> = left_out.iter().map(|it| (it.field(), it.edition)).collect();
+    assert_eq!(editions, [("all.files.\"/etc/k\"".to_owned(), 7), ("all.health-checks".to_owned(), 9)]);
+    let seventh = String::from_utf8_lossy(&files[&format!("{LATER}{SEVENTH}")]).into_owned();
+    assert!(
+        seventh.contains("encrypted") && seventh.contains("0400") && !seventh.contains("health"),
+        "{seventh}"
+    );
+    assert!(!files.contains_key(&format!("{LATER}{EIGHTH}")));
+    assert_eq!(*as_written(&files), one_text(text));
+}

@@ -1,14 +1,27 @@
-//! Finds the image's own health checks.
+//! Finds the image's own health checks, and says how they run.
 
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::time::Duration;
+
+use tokio::sync::Mutex;
 
 /// Programs of the image that must all succeed on a healthy machine.
 pub(crate) const DIRECTORY: &str = "/etc/bootfabric/health.d";
+/// How long a check may run.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Endings of notes, and of the copies that editors and package managers leave.
 const IGNORED: [&str; 10] =
     ["~", ".md", ".txt", ".bak", ".orig", ".swp", ".disabled", ".rpmnew", ".rpmorig", ".rpmsave"];
+
+/// Locked while checks run. A check that tests a device may fail beside a copy of itself.
+pub(crate) static RUNNING: Mutex<()> = Mutex::const_new(());
+
+/// Returns the command that runs a check: through the shell, which also runs a script without `#!`.
+pub(crate) fn words(path: &str) -> Vec<String> {
+    ["sh", "-c", "\"$0\"", path].map(str::to_owned).to_vec()
+}
 
 /// Returns the paths of the executable files in `directory`, by name.
 ///

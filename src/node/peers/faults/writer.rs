@@ -12,7 +12,7 @@ use linux::mac::Mac;
 use operator::revoked::is_revoked;
 use tokio::time::sleep;
 
-use super::{MAX_REVOKED, Report, reports};
+use super::{Report, reports};
 use crate::peers::own_records;
 use crate::subjects::{Fault, FilesSummary, Fitness, Options, Reader, Revision, Services, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
@@ -73,8 +73,7 @@ impl FaultWriter {
         }
         let mut faults = self.fitness.get().faults;
         faults.extend(seen.other_fabric.map(|server| Fault::OtherFabric { server }));
-        seen.revoked.truncate(MAX_REVOKED);
-        let report = Report { faults, revoked: seen.revoked, files: self.own_files.get() };
+        let report = Report { faults, revoked: seen.revoked, files: self.own_files.get() }.shortened();
         if report == published {
             return Ok(true);
         }

@@ -17,6 +17,7 @@ use crate::control::commands::Commands;
 use crate::own::download::Download;
 use crate::own::early_chunks::EarlyChunks;
 use crate::own::firmware::Firmware;
+use crate::own::health_checks::HealthChecker;
 use crate::own::hosts::Hosts;
 use crate::own::lazy_root::LazyRoot;
 use crate::own::neighbour_table::NeighbourTable;
@@ -143,6 +144,15 @@ impl Wiring {
         let manages = ownership == Ownership::Fabric && origin != Origin::StandIn;
         if manages {
             self.start_upgrade(write.step, write.staged);
+            self.tasks.spawn(HealthChecker {
+                options: Arc::clone(&self.options),
+                events: self.events.clone(),
+                phase: self.read.phase.clone(),
+                settings: self.read.settings.clone(),
+                configured: self.read.configured.clone(),
+                step: self.read.step.clone(),
+                health_fault: write.health_fault,
+            });
         }
         if ownership == Ownership::Operator {
             self.tasks.spawn(NeighbourTable { settings: self.read.settings.clone() });
