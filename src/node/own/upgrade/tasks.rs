@@ -185,8 +185,8 @@ impl Tasks {
         let usual = if has_systemd() { "systemctl is-system-running" } else { "" };
         let command = if rollout.health.is_empty() { usual } else { &rollout.health };
         let own = health::programs(health::DIRECTORY.as_ref()).map_err(Failure::Error)?;
-        // Through the shell, which also runs a script without `#!`.
-        let own = own.iter().map(|path| (path.as_str(), [shell("\"$0\""), vec![path.clone()]].concat()));
+        let own = own.iter().map(|path| (path.as_str(), health::words(path)));
+        let _running = cancel.run_until_cancelled(health::RUNNING.lock()).await;
         for (name, words) in [(command, shell(command))].into_iter().chain(own).collect::<Vec<_>>() {
             let done = self.execute(words, group, &rollout.summary(), COMMAND_TIMEOUT, cancel).await;
             done.map_err(|failed| Failure::Error(format!("`{}`: {failed}", shortened(name))))?;
