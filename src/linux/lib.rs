@@ -18,6 +18,7 @@
 //! | [`memory`] | the memory of this machine |
 //! | [`module_index`] | the index of a kernel's modules |
 //! | [`neighbour_table`] | the limits of the kernel's ARP table |
+//! | [`pstore`] | the log that a crashed kernel has left in the firmware |
 //! | [`root_dir`] | files of a mounted image, opened inside that image only |
 //! | [`selinux`] | the SELinux settings of a root, and the labels of its files |
 //! | [`squashfs`] | reading a root without mounting it, also during its download |
@@ -39,6 +40,7 @@ pub mod mac;
 pub mod memory;
 pub mod module_index;
 pub mod neighbour_table;
+pub mod pstore;
 pub mod root_dir;
 pub mod selinux;
 pub mod squashfs;

@@ -14,6 +14,9 @@ pub const STORE: &str = "/run/bootfabric/store";
 /// Where PID 1 writes the agent's configuration.
 pub const CONFIG: &str = "/run/bootfabric/stage.json";
 
+/// The file in the state directory in which PID 1 saves the kernel's last crash.
+pub const CRASH: &str = "crash.json";
+
 /// This program, copied for the booted system.
 pub const PROGRAM: &str = "/run/bootfabric/bin/bootfabric";
 

@@ -68,6 +68,7 @@
 //! | `hosts` | `own/hosts` | | restart | first |
 //! | `upgrade` | `own/upgrade` | `step`, `staged` | restart | first |
 //! | `health-checks` | `own/health_checks` | `health_fault` | restart | first |
+//! | `crash` | `own/crash` | the log of this machine's last crash | restart | first |
 //! | `watchdog` | `own/watchdog` | | restart | first |
 //! | `commands` | `control/commands` | `phase` | exit | first |
 //! | `history` | `control/history` | `history` | restart | last |

@@ -1,4 +1,4 @@
-//! The phase `firmware`: makes the UEFI variables readable.
+//! The phase `firmware`: makes the UEFI variables readable, and looks for the log of a crash.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,10 +9,11 @@ use nix::mount::MsFlags;
 use crate::boot::Boot;
 use crate::mount_point::{is_mount_point, mount_on};
 use crate::phase::PhaseError;
-use crate::sealed;
+use crate::{crash, sealed};
 
 /// Mounts efivarfs on a UEFI machine. The mount moves into the booted system. A machine boots without it, too.
 pub(crate) fn firmware(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
+    crash::save(boot);
     if !Path::new(efi::FIRMWARE).exists() {
         return Ok("BIOS".into());
     }

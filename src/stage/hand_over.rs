@@ -25,7 +25,7 @@ use crate::init::Init;
 use crate::mount_point::{is_mount_point, mount_on};
 use crate::mounted::SYSROOT;
 use crate::phase::PhaseError;
-use crate::{console, lazy_root, old_root, selinux, soft_reboot, systemd};
+use crate::{console, crash, lazy_root, old_root, selinux, soft_reboot, systemd};
 
 /// Mount points that move into the new root, with everything below.
 const MOVED: [&str; 4] = ["/dev", "/proc", "/sys", "/run"];
@@ -64,6 +64,7 @@ pub(crate) fn hand_over(boot: &mut Boot, deadline: Duration) -> Result<String, P
                 .context("cannot write units for systemd")?;
         }
     }
+    crash::archive(boot);
     MOVED.into_iter().try_for_each(bind)?;
     if let Err(error) = move_agent(boot, deadline) {
         if !boot.is_local() {

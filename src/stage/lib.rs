@@ -15,6 +15,7 @@ mod agent_view;
 mod agent_wait;
 mod boot;
 mod console;
+mod crash;
 pub(crate) mod disk;
 mod event_sink;
 mod firmware;

@@ -102,9 +102,11 @@ const NETWORK_STACK: Group = Group { load: true, members: &["af_packet", "ipv6"]
 // The kernel asks for them when the configuration wants such an interface.
 const NETWORK_LINKS: Group = Group { members: &["bonding", "8021q", "bridge"], ..HELPER };
 
-// For the state of Secure Boot and the node's lasting key. Grace has its TPM on an SPI bus.
-const FIRMWARE: Group =
-    Group { members: &["efivarfs", "tpm_crb", "tpm_tis", "tpm_tis_spi", "spi_tegra210_quad"], ..HELPER };
+// For the state of Secure Boot, the node's lasting key and the log of a crash. Grace has its TPM on an SPI bus.
+const FIRMWARE: Group = Group {
+    members: &["efivarfs", "efi_pstore", "tpm_crb", "tpm_tis", "tpm_tis_spi", "spi_tegra210_quad"],
+    ..HELPER
+};
 
 const VIRTIO_BUS: Group = Group { members: &["virtio_pci"], ..DRIVER };
 const VIRTIO_NETWORK: Group = Group { members: &["virtio_net"], ..NETWORK };
@@ -209,7 +211,6 @@ const CONSOLE: Group = Group {
         "uhci_hcd",
         "ohci_pci",
         "xhci_pci_renesas",
-        "efi_pstore",
         "simplefb",
         "simpledrm",
     ],

@@ -1,12 +1,14 @@
-//! The logs of failed boots. Each stays with the node that the machine has reported to.
+//! The logs of failed boots and of crashes. The first stay with the node that the machine has reported to, the second
+//! with the machine's own node.
 //!
-//! A log is too large for a record. The node writes an empty one, so that others know whom to ask.
+//! A log is too large for a record. The node writes one without it, so that others know whom to ask. Its value is
+//! empty for a failed boot, and for a crash the seconds that had passed since.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fabric::swarm::{NodeKey, SwarmHandle};
+use fabric::swarm::{NodeKey, Record, SwarmHandle};
 use linux::mac::Mac;
 use model::boot_log;
 use parking_lot::Mutex;
@@ -46,6 +48,17 @@ impl Kept {
     }
 }
 
+/// A log that a node has sent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FoundLog {
+    /// The time since the failure.
+    pub age: Duration,
+    /// Whether the kernel crashed. Otherwise a phase of the first stage failed.
+    pub is_crash: bool,
+    /// The messages, oldest first.
+    pub lines: Vec<String>,
+}
+
 /// Keeps logs, and finds those that other nodes keep.
 #[derive(Clone)]
 pub(crate) struct BootLogs {
@@ -57,20 +70,29 @@ pub(crate) struct BootLogs {
 impl BootLogs {
     /// Keeps the log in the `query` of a machine's report, if that has one.
     pub(crate) async fn keep(&self, mac: Mac, query: &str) {
-        if boot_log::lines(query).is_none() {
-            return;
+        if boot_log::lines(query).is_some() {
+            self.offer(mac, query.to_owned(), Vec::new()).await;
         }
-        self.kept.put(mac, query.to_owned());
-        let record = topic::record(BOOT_LOGS, mac.0.to_vec(), Vec::new());
+    }
+
+    /// Keeps the log of a crash of this node's machine, which was `age` ago.
+    pub(crate) async fn keep_crash(&self, mac: Mac, age: Duration, lines: &[String]) {
+        self.offer(mac, boot_log::query(lines), age.as_secs().to_be_bytes().to_vec()).await;
+    }
+
+    async fn offer(&self, mac: Mac, query: String, value: Vec<u8>) {
+        self.kept.put(mac, query);
+        let record = topic::record(BOOT_LOGS, mac.0.to_vec(), value);
         if let Err(error) = self.swarm.put_records(vec![record]).await {
             tracing::debug!(%error, "other nodes do not learn of a boot log");
         }
     }
 
-    /// Returns the latest log of a machine with its age; `None` if there is none, or its node does not answer.
-    pub(crate) async fn find(&self, mac: Mac) -> Option<(Duration, Vec<String>)> {
+    /// Returns the latest log of a machine; `None` if there is none, or its node does not answer.
+    /// That of a failed boot counts only while the machine `is_booting`.
+    pub(crate) async fn find(&self, mac: Mac, is_booting: bool) -> Option<FoundLog> {
         let records = self.swarm.records(BOOT_LOGS).await;
-        let latest = records.iter().filter(|record| record.key == mac.0).min_by_key(|record| record.age)?;
+        let latest = latest(&records, mac, is_booting)?;
         let log = if latest.author == self.swarm.node() {
             self.kept.get(mac)?
         } else {
@@ -78,13 +100,48 @@ impl BootLogs {
             let keeper = members.iter().find(|member| member.node == latest.author)?;
             tokio::time::timeout(TIMEOUT, get(&self.swarm, &self.key, keeper, &route)).await.ok()?.ok()??
         };
-        Some((latest.age, boot_log::lines(&log)?))
+        let crash = crash_age(latest);
+        Some(FoundLog {
+            age: crash.unwrap_or(latest.age),
+            is_crash: crash.is_some(),
+            lines: boot_log::lines(&log)?,
+        })
     }
+}
+
+/// Returns the record that was written last of those that count for a machine.
+fn latest(records: &[Record], mac: Mac, is_booting: bool) -> Option<&Record> {
+    let counts = |record: &&Record| record.key == mac.0 && (is_booting || crash_age(record).is_some());
+    records.iter().filter(counts).min_by_key(|record| record.age)
+}
+
+/// Returns the time since the crash; `None` if the record is about a failed boot.
+fn crash_age(record: &Record) -> Option<Duration> {
+    let seconds = u64::from_be_bytes(*record.value.first_chunk()?);
+    Some(Duration::from_secs(seconds).saturating_add(record.age))
 }
 
 #[cfg(test)]
 mod tests {
+    use fabric::id::{Hash, NodeId};
+
     use super::*;
+
+    #[test]
+    fn a_crash_outlasts_the_failures_of_the_next_boot() {
+        let mac = Mac([2; 6]);
+        let record = |value: &[u8], age| Record {
+            topic: BOOT_LOGS,
+            key: mac.0.to_vec(),
+            author: NodeId(Hash::of(value)),
+            value: value.to_vec(),
+            age: Duration::from_secs(age),
+        };
+        let records = [record(&100_u64.to_be_bytes(), 20), record(&[], 10)];
+        assert_eq!(latest(&records, mac, true).map(crash_age), Some(None));
+        assert_eq!(latest(&records, mac, false).and_then(crash_age), Some(Duration::from_secs(120)));
+        assert_eq!(latest(&records[1..], mac, false), None);
+    }
 
     #[test]
     fn the_log_that_was_written_first_makes_room() {

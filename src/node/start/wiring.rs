@@ -36,6 +36,7 @@ use crate::control::history::Historian;
 use crate::control::pages::Pages;
 use crate::control::requests::{Answers, Control, Successor};
 use crate::control::status::reader::StatusReader;
+use crate::own::crash::CrashReport;
 use crate::own::job_limit::JobLimit;
 use crate::own::next_boot::BootPlanner;
 use crate::own::sources::RootSources;
@@ -112,6 +113,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     };
 
     wiring.tasks.spawn(hardware);
+    wiring.tasks.spawn(CrashReport { options: Arc::clone(&wiring.options), boot_logs: boot_logs.clone() });
     let fleet = wiring.start_observing(write.observed, inventory.clone(), boot_logs.clone());
     wiring.start_fitness(write.fitness, startup.own_files.clone());
     let views = Views { fleet, inventory, boot_logs };
