@@ -24,7 +24,7 @@ pub(crate) struct Args {
     /// Its name, hardware address or IP address
     #[arg(value_name = "NAME|MAC", required = true)]
     machines: Vec<String>,
-    /// Print only the whole log of its failed boot
+    /// Print only the whole log of its failed boot or crash
     #[arg(long, conflicts_with = "json")]
     log: bool,
     #[command(flatten)]
@@ -59,7 +59,10 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         _ if args.json => print_json(&all),
         [one] if args.log => {
             let log = one.log.as_ref().with_context(|| {
-                format!("no node that is online has the log of a failed boot of {}", one.machine.label())
+                format!(
+                    "no node that is online has the log of a failed boot or a crash of {}",
+                    one.machine.label()
+                )
             })?;
             print_line(&Printable::lines(&log.lines.join("\n")).to_string())
         }

@@ -23,6 +23,7 @@ use crate::fleet::facts::Facts;
 use crate::fleet::feed::Feed;
 use crate::fleet::overview::Overview;
 use crate::fleet::{explain, text};
+pub use crate::peers::boot_logs::FoundLog;
 
 /// Shortest time between two updates of the model.
 const PACE: Duration = Duration::from_secs(1);
@@ -64,8 +65,8 @@ pub trait Observer: Send + Sync + 'static {
         None
     }
 
-    /// Returns the age and the lines of the log of a machine's last failed boot.
-    async fn boot_log(&self, _mac: Mac) -> Option<(Duration, Vec<String>)> {
+    /// Returns the log of a machine's last crash, or of its last failed boot while it is booting.
+    async fn boot_log(&self, _mac: Mac, _is_booting: bool) -> Option<FoundLog> {
         None
     }
 }
@@ -162,12 +163,14 @@ impl<O: Observer> Source for LiveFleet<O> {
                 let explained = self.read(move |model| explain::explain(model.feed.facts(), &name)).await?;
                 let mut explained = explained.map_err(Refusal::Unknown)?;
                 // Only a machine whose last boot has not ended has a stage.
+                let is_booting = !explained.machine.stage.is_empty();
                 if let Ok(mac) = explained.machine.id.parse()
-                    && !explained.machine.stage.is_empty()
-                    && let Some((age, lines)) = self.observer.boot_log(mac).await
+                    && let Some(FoundLog { age, is_crash, lines }) =
+                        self.observer.boot_log(mac, is_booting).await
                 {
                     explained.log = Some(explain::Log {
                         at: explained.now.saturating_sub_unsigned(age.as_secs()),
+                        crash: is_crash,
                         lines,
                     });
                 }

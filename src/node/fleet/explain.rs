@@ -31,7 +31,7 @@ pub struct Explanation {
     pub commands: Vec<Command>,
     /// The nodes that sent the most of its root, each with its part in percent.
     pub sources: Vec<(String, u8)>,
-    /// The log of its last failed boot, if it has not run since.
+    /// The log of its last failed boot, if it has not run since; else that of the crash before this boot.
     #[serde(default)]
     pub log: Option<Log>,
 }
@@ -39,8 +39,11 @@ pub struct Explanation {
 /// The messages of the kernel and the first stage until a failure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Log {
-    /// When the machine sent them.
+    /// When it failed.
     pub at: Time,
+    /// Whether its kernel crashed. Otherwise a phase of the first stage failed.
+    #[serde(default)]
+    pub crash: bool,
     /// The messages, oldest first.
     pub lines: Vec<String>,
 }

@@ -127,7 +127,17 @@ pub fn table(machines: &[&Machine], now: Time) -> Vec<String> {
     table.lines()
 }
 
-/// Returns the lines of an explanation, with only the end of its log.
+/// Returns the end of a log. That of a crash ends with registers, so it is shown from where the crash begins.
+fn excerpt(log: &Log) -> impl Iterator<Item = &String> {
+    // A panic that follows an oops only says "Fatal exception".
+    let starts =
+        ["] BUG: ", "] kernel BUG at ", "] Unable to handle kernel ", "] Oops: ", "] Kernel panic - "];
+    let is_start = |line: &String| log.crash && starts.iter().any(|start| line.contains(start));
+    let end = log.lines.len().saturating_sub(LOG_LINES);
+    log.lines.iter().skip(log.lines.iter().position(is_start).unwrap_or(end)).take(LOG_LINES)
+}
+
+/// Returns the lines of an explanation, with only a part of its log.
 pub fn explanation(explanation: &Explanation) -> Vec<String> {
     let Explanation { now, machine, reached, reached_at, causes, commands, log, .. } = explanation;
     let address = machine.address.map(|address| address.to_string()).unwrap_or_default();
@@ -145,9 +155,10 @@ pub fn explanation(explanation: &Explanation) -> Vec<String> {
     );
     lines.extend(reached_at.map(|at| format!("Its last step was {} ago.", age(at, *now))));
     lines.extend((!machine.detail.is_empty()).then(|| format!("Reported: {}", machine.detail)));
-    if let Some(Log { at, lines: log }) = log {
-        lines.push(format!("\nIts log at the failure {} ago (--log prints all):", age(*at, *now)));
-        lines.extend(log.iter().skip(log.len().saturating_sub(LOG_LINES)).map(|line| format!("  {line}")));
+    if let Some(log) = log {
+        let what = if log.crash { "when its kernel crashed" } else { "at the failure" };
+        lines.push(format!("\nIts log {what} {} ago (--log prints all):", age(log.at, *now)));
+        lines.extend(excerpt(log).map(|line| format!("  {line}")));
     }
     if !causes.is_empty() {
         let is_on_time = machine.state == State::Booting;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Instant, SystemTime};
 
 use async_trait::async_trait;
 use config::configuration::Configuration;
@@ -30,7 +30,7 @@ use crate::fleet::Time;
 use crate::fleet::explain::is_plain;
 use crate::fleet::facts::{DhcpFacts, Facts, MachineFacts, Notice};
 use crate::fleet::images::{Count, ImageCopies, Risk};
-use crate::peers::boot_logs::BootLogs;
+use crate::peers::boot_logs::{BootLogs, FoundLog};
 use crate::peers::faults::symptoms::Symptoms;
 use crate::peers::hardware::Inventory;
 use crate::peers::machine_states::KnownState;
@@ -71,8 +71,8 @@ impl Observer for FleetReader {
         Some(self.inventory.page(&format!("mac={mac}")).await)
     }
 
-    async fn boot_log(&self, mac: Mac) -> Option<(Duration, Vec<String>)> {
-        self.boot_logs.find(mac).await
+    async fn boot_log(&self, mac: Mac, is_booting: bool) -> Option<FoundLog> {
+        self.boot_logs.find(mac, is_booting).await
     }
 }
 

@@ -17,7 +17,7 @@
  * @typedef {{cursor: string, now: number, full: boolean, overview?: Overview, machines: Machine[], removed: string[],
  *   events: Happening[]}} Changes
  * @typedef {{machine: Machine, reached: string, reached_at: number | null, causes: {cause: string, remedy: string}[],
- *   commands: Command[], sources: [string, number][], log?: {at: number, lines: string[]} | null}} Explanation
+ *   commands: Command[], sources: [string, number][], log?: {at: number, crash?: boolean, lines: string[]} | null}} Explanation
  */
 
 /** Seconds that a request waits for a change. A node without power closes no connection, so this bounds the delay. */

@@ -37,7 +37,7 @@ function explanationParts({ machine, reached, reached_at: reachedAt, causes, com
     el('ol', {}, ...causes.map(({ cause, remedy }) => el('li', {}, ...withCode(cause), el('p', { class: 'dim' }, ...withCode(remedy))))),
     commands.length > 0 && el('h3', {}, 'Commands'),
     commandList(commands),
-    log && el('h3', {}, 'Log at the failure ', age(log.at, ' ago')),
+    log && el('h3', {}, log.crash ? 'Log of the kernel crash ' : 'Log at the failure ', age(log.at, ' ago')),
     log && el('div', { class: 'words log', tabindex: '0' }, el('pre', {}, log.lines.join('\n'))),
     el('h3', {}, 'Machine'),
     definitions([
