@@ -42,6 +42,7 @@
 //! | `rollouts` | `peers/rollouts` | `rollouts` | restart | last |
 //! | `machine-states` | `peers/machine_states/writer` | `states_written` | restart | last |
 //! | `clones` | `peers/clones` | `clone_fault` | restart | first |
+//! | `clock` | `peers/clock` | `clock_fault` | restart | first |
 //! | `identity` | `peers/identities` | the source of this node's key, in the swarm | restart | first |
 //! | `lldp` | `peers/hardware/local` | | restart | first |
 //! | `download` | `own/download` | `release`, `downloaded`, `root` | restart | first |

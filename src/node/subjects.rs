@@ -96,6 +96,8 @@ subjects! {
         speed_fault: Option<Fault>,
         /// The other node that has this one's hardware address or key.
         clone_fault: Option<Fault>,
+        /// Whether this computer's clock is far from those of most other nodes.
+        clock_fault: Option<Fault>,
     }
     fitness: FitnessWriters {
         /// Whether this node boots machines, and what it has found wrong with itself.

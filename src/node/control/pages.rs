@@ -18,6 +18,7 @@ use super::status::reader::StatusReader;
 use super::{exporters, metrics};
 use crate::own::job_limit::JobLimit;
 use crate::peers::boot_logs::BootLogs;
+use crate::peers::clock;
 use crate::peers::hardware::Inventory;
 use crate::peers::identities::Applicants;
 use crate::peers::speed::witness::Witness;
@@ -95,6 +96,7 @@ impl BootFiles for Pages {
             }
             Route::SpeedTest => self.witness.measure(request.client.ip()).await,
             Route::SpeedSample => Ok(Witness::sample()),
+            Route::Clock => Ok(clock::answer()),
             Route::Page(page) => Ok(self.about_node(page).await),
             Route::File(name) => self.files.named(name, request).await,
         }

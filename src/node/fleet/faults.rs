@@ -15,6 +15,7 @@ pub(super) fn note(kind: FaultKind) -> &'static str {
         FaultKind::Damaged => "found damaged data in the store",
         FaultKind::Slow => "sent much more slowly than other nodes",
         FaultKind::HealthCheck => "failed a health check",
+        FaultKind::Clock => "had a wrong clock",
         FaultKind::OtherFabric => "saw another fabric on the switch",
         FaultKind::FilesDiffer => "served other boot files than other nodes",
         FaultKind::Repaired => "repaired damaged data in the store",
@@ -63,6 +64,10 @@ pub(super) fn cause(kind: FaultKind) -> (&'static str, &'static str) {
         FaultKind::HealthCheck => (
             "A program in /etc/bootfabric/health.d fails on the machine.",
             "Run it there, and repair what it finds. The machine repeats it within a minute (docs/guide/health.md).",
+        ),
+        FaultKind::Clock => (
+            "It reaches no time server, and its firmware has a wrong time, or the local time instead of UTC.",
+            "Set `ntp` in the configuration, and check `chronyc tracking` on the machine. If its clock is right, correct the others.",
         ),
         FaultKind::OtherFabric => (
             "A cable or a VLAN joins two fabrics, so machines may boot the wrong one.",

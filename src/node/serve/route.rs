@@ -12,6 +12,8 @@ pub(crate) const BOOT_LOG: &str = "boot-log/";
 /// The names of [`Route::SpeedTest`] and [`Route::SpeedSample`].
 pub(crate) const SPEED_TEST: &str = "speed-test";
 pub(crate) const SPEED_SAMPLE: &str = "speed-sample";
+/// The name of [`Route::Clock`].
+pub(crate) const CLOCK: &str = "clock";
 
 /// What a client asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,6 +38,8 @@ pub(crate) enum Route<'a> {
     SpeedTest,
     /// The bytes that another node downloads to measure this one.
     SpeedSample,
+    /// The time of this computer.
+    Clock,
     /// A page about the node itself.
     Page(Page),
     /// The whole fabric, for browsers and scripts. Only HTTP serves it.
@@ -114,6 +118,7 @@ impl<'a> Route<'a> {
             (HARDWARE, _) => Self::Hardware,
             (SPEED_TEST, _) => Self::SpeedTest,
             (SPEED_SAMPLE, _) => Self::SpeedSample,
+            (CLOCK, _) => Self::Clock,
             ("status", _) => Self::Page(Page::Status),
             ("metrics", _) => Self::Page(Page::Metrics),
             ("targets.json", _) => Self::Page(Page::Targets),
@@ -162,7 +167,7 @@ mod tests {
     #[test]
     fn the_reference_lists_every_route() {
         let rows = include_str!("../../../docs/reference.md").lines().filter(|line| line.starts_with("| `/"));
-        let mut listed = [false; 16];
+        let mut listed = [false; 17];
         for row in rows {
             for name in row.split(" | ").next().unwrap().split('`').skip(1).step_by(2) {
                 let name = name.replace("RELEASE", &"0".repeat(64));
@@ -185,13 +190,14 @@ mod tests {
                     Route::Foreign(..) => 13,
                     Route::SpeedTest => 14,
                     Route::SpeedSample => 15,
+                    Route::Clock => 16,
                     Route::File(_) => panic!("{name} is no route"),
                 };
                 listed[number] = true;
                 assert_eq!(route.is_for_members(), row.contains("closed in a private fabric"), "{name}");
             }
         }
-        assert_eq!(listed, [true; 16]);
+        assert_eq!(listed, [true; 17]);
         assert_eq!(Route::of("status/x.efi"), Route::File("status/x.efi"));
     }
 }

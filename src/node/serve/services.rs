@@ -17,7 +17,7 @@ use pxe::tftp::{TftpConfig, TftpServer};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::sync::CancellationToken;
 
-use super::route::{HARDWARE, SPEED_SAMPLE, SPEED_TEST};
+use super::route::{CLOCK, HARDWARE, SPEED_SAMPLE, SPEED_TEST};
 use super::sockets::{SocketRole, Sockets, bind_tftp};
 
 /// Bounds of an HTTP service.
@@ -87,7 +87,7 @@ fn served(events: Events) -> EventSink {
     Arc::new(move |Finished { service, client, name, status, bytes, elapsed, outcome }| {
         // Peers download chunks by the hundred: those are counted only.
         if name.starts_with("blob/")
-            || ["status", HARDWARE, SPEED_TEST, SPEED_SAMPLE].contains(&name.as_str())
+            || ["status", CLOCK, HARDWARE, SPEED_TEST, SPEED_SAMPLE].contains(&name.as_str())
         {
             return;
         }

@@ -42,6 +42,7 @@ use crate::own::next_boot::BootPlanner;
 use crate::own::sources::RootSources;
 use crate::peers::announce::Announcer;
 use crate::peers::boot_logs::{BootLogs, Kept};
+use crate::peers::clock::Clock;
 use crate::peers::clones::Clones;
 use crate::peers::faults::writer::FaultWriter;
 use crate::peers::fitness::FitnessCheck;
@@ -125,6 +126,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     wiring.start_repair(write.faults.damage_fault);
     wiring.start_speed(write.faults.speed_fault, &bounds);
     wiring.start_clones(write.faults.clone_fault);
+    wiring.start_clock(write.faults.clock_fault);
     let (publisher, rollouts) = wiring.start_fabric(write.fabric, last_settings);
     wiring.start_machine(write.machine, write.content);
     let successors = wiring.start_control(control, views, publisher, rollouts, &stop);
@@ -276,8 +278,14 @@ impl Wiring {
         own: Option<OwnFiles>,
     ) {
         let read = &self.read;
-        let found =
-            [&read.room_fault, &read.damage_fault, &read.speed_fault, &read.clone_fault, &read.health_fault];
+        let found = [
+            &read.room_fault,
+            &read.damage_fault,
+            &read.speed_fault,
+            &read.clone_fault,
+            &read.clock_fault,
+            &read.health_fault,
+        ];
         let check = FitnessCheck {
             options: Arc::clone(&self.options),
             swarm: self.swarm.clone(),
@@ -317,6 +325,15 @@ impl Wiring {
             members: self.read.members.clone(),
             contradicted: self.read.contradicted.clone(),
             clone_fault,
+        });
+    }
+
+    /// Starts the task that compares this computer's clock with others.
+    fn start_clock(&mut self, clock_fault: Writer<Option<Fault>>) {
+        self.tasks.spawn(Clock {
+            phase: self.read.phase.clone(),
+            members: self.read.members.clone(),
+            clock_fault,
         });
     }
 

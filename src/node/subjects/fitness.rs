@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use model::text::Printable;
-use model::units::human_bytes;
+use model::units::{human_bytes, human_seconds};
 use pxe::dhcp::Standing;
 use serde::{Deserialize, Serialize};
 
@@ -75,6 +75,11 @@ pub(crate) enum Fault {
         /// The last line of its output, or another reason.
         line: String,
     },
+    /// Its clock is far from those of most other nodes.
+    Clock {
+        /// By how much it is ahead; negative if it is behind.
+        seconds: i64,
+    },
 }
 
 impl Fault {
@@ -93,6 +98,7 @@ impl Fault {
             Self::SameKey { .. } => FaultKind::SameKey,
             Self::OtherFabric { .. } => FaultKind::OtherFabric,
             Self::HealthCheck { .. } => FaultKind::HealthCheck,
+            Self::Clock { .. } => FaultKind::Clock,
         }
     }
 
@@ -107,6 +113,10 @@ impl Fault {
             Self::SameKey { other } => format!("the node at {other} has the same node key"),
             Self::OtherFabric { server } => format!("{server} answers DHCP for another fabric"),
             Self::HealthCheck { check, line } => Printable::line(&format!("{check}: {line}")).to_string(),
+            Self::Clock { seconds } => {
+                let side = if *seconds > 0 { "ahead of" } else { "behind" };
+                format!("its clock is {} {side} those of most nodes", human_seconds(seconds.unsigned_abs()))
+            }
         };
         Symptom { kind: self.kind(), detail }
     }
@@ -135,6 +145,8 @@ pub enum FaultKind {
     Slow,
     /// A health check of its machine fails.
     HealthCheck,
+    /// Its clock is far from those of most other nodes.
+    Clock,
     /// Another fabric answers DHCP on its switch.
     OtherFabric,
     /// Machines get other files from its `up --files` than from other nodes.
@@ -145,7 +157,7 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// All kinds, in order.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Revoked,
         Self::Blocked,
         Self::PortTaken,
@@ -156,6 +168,7 @@ impl FaultKind {
         Self::Damaged,
         Self::Slow,
         Self::HealthCheck,
+        Self::Clock,
         Self::OtherFabric,
         Self::FilesDiffer,
         Self::Repaired,
@@ -174,6 +187,7 @@ impl FaultKind {
             Self::Damaged => "damaged",
             Self::Slow => "slow",
             Self::HealthCheck => "health-check",
+            Self::Clock => "clock",
             Self::OtherFabric => "other-fabric",
             Self::FilesDiffer => "files-differ",
             Self::Repaired => "repaired",
@@ -186,7 +200,9 @@ impl FaultKind {
             Self::SameKey | Self::SameMac | Self::StoreFull | Self::NoMemory | Self::Damaged | Self::Slow => {
                 Harm::Impaired
             }
-            Self::HealthCheck | Self::OtherFabric | Self::FilesDiffer | Self::Repaired => Harm::None,
+            Self::HealthCheck | Self::Clock | Self::OtherFabric | Self::FilesDiffer | Self::Repaired => {
+                Harm::None
+            }
         }
     }
 }

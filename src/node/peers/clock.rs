@@ -1,0 +1,111 @@
+//! Finds out whether this computer's clock is far from those of most other nodes. [`rules`] judges.
+//!
+//! The node asks a few members that it picks at random, so its traffic does not grow with the fabric. It never sets
+//! the clock.
+//!
+//! [`Clock`] reads `phase` and `members`. It alone writes `clock_fault`.
+
+mod rules;
+
+use std::net::SocketAddrV4;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use machine::http::Get;
+use model::version::Version;
+use operator::publish::now;
+use pxe::files::ServedFile;
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use crate::serve::route::CLOCK;
+use crate::subjects::{Fault, Member, Phase, Reader, Writer};
+use crate::supervisor::{OnFailure, Stops, Task};
+
+/// The first edition whose nodes tell the time.
+const FIRST_EDITION: u32 = 9;
+/// Most nodes that are asked in one comparison. Their majority is nearly always that of the fabric.
+const MAX_ASKED: usize = 30;
+/// Timeout of a request. It bounds the error of an answer.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest answer in bytes, with its head.
+const MAX_ANSWER: u64 = 1024;
+/// The pause between two comparisons doubles between these. It is short after a change, because more may follow.
+const FIRST_PAUSE: Duration = Duration::from_secs(10);
+const LONGEST_PAUSE: Duration = Duration::from_secs(600);
+/// How often the node looks whether its clock was set.
+const POLL: Duration = Duration::from_secs(5);
+
+pub(crate) struct Clock {
+    pub(crate) phase: Reader<Phase>,
+    pub(crate) members: Reader<Arc<[Member]>>,
+    pub(crate) clock_fault: Writer<Option<Fault>>,
+}
+
+impl Task for Clock {
+    const NAME: &'static str = "clock";
+    const ON_FAILURE: OnFailure = OnFailure::Restart;
+    const STOPS: Stops = Stops::First;
+
+    async fn run(&mut self) -> anyhow::Result<()> {
+        self.phase.until(|phase| *phase == Phase::Running).await;
+        let mut pause = FIRST_PAUSE;
+        let mut known = None;
+        loop {
+            let was_set = sleep_unless_set(pause).await;
+            // Alone, it has nothing to compare, and the first members must not wait for the longest pause.
+            if known.is_none() {
+                self.members.until(|members| !members.is_empty()).await;
+            }
+            known = self.compare(known).await;
+            let has_changed = self.clock_fault.set(known.map(|seconds| Fault::Clock { seconds }));
+            pause = if was_set || has_changed { FIRST_PAUSE } else { LONGEST_PAUSE.min(pause * 2) };
+        }
+    }
+}
+
+impl Clock {
+    /// Returns the seconds by which this clock is ahead of most others, if that is far. `known` is the last result.
+    async fn compare(&self, known: Option<i64>) -> Option<i64> {
+        let mut others = Vec::new();
+        for Member { info } in self.members.get().iter() {
+            if Version::from_announced(&info.version).edition >= FIRST_EDITION {
+                others.push(SocketAddrV4::new(info.address, info.http_port));
+            }
+        }
+        fastrand::shuffle(&mut others);
+        let mut leads = Vec::new();
+        for other in others.into_iter().take(MAX_ASKED) {
+            leads.extend(timeout(TIMEOUT, lead_over(other)).await.ok().flatten());
+            if rules::is_enough(&leads, known) {
+                break;
+            }
+        }
+        rules::judge(&leads, known)
+    }
+}
+
+/// Answers another node's request for the time.
+pub(crate) fn answer() -> ServedFile {
+    ServedFile::memory("text/plain", format!("{}\n", now().unwrap_or(0)))
+}
+
+/// Returns the seconds by which this clock is ahead of that of a node.
+async fn lead_over(node: SocketAddrV4) -> Option<i64> {
+    let stream = TcpStream::connect(node).await.ok()?;
+    let answer = Get::new(node, &format!("/{CLOCK}"), MAX_ANSWER).send(stream).await.ok()??;
+    now()?.checked_signed_diff(answer.trim().parse().ok()?)
+}
+
+/// Sleeps for `pause`. Returns true, and earlier, if the clock is set meanwhile.
+async fn sleep_unless_set(pause: Duration) -> bool {
+    let began = Instant::now();
+    let then = now().unwrap_or(0);
+    while began.elapsed() < pause {
+        sleep(POLL).await;
+        if now().unwrap_or(0).abs_diff(then + began.elapsed().as_secs()) > rules::TOLERANCE {
+            return true;
+        }
+    }
+    false
+}
