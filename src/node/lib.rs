@@ -41,6 +41,7 @@
 //! | `settings` | `peers/settings` | `settings` | restart | last |
 //! | `rollouts` | `peers/rollouts` | `rollouts` | restart | last |
 //! | `machine-states` | `peers/machine_states/writer` | `states_written` | restart | last |
+//! | `marks` | `peers/marks` | `ended_marks` | restart | first |
 //! | `clones` | `peers/clones` | `clone_fault` | restart | first |
 //! | `clock` | `peers/clock` | `clock_fault` | restart | first |
 //! | `identity` | `peers/identities` | the source of this node's key, in the swarm | restart | first |

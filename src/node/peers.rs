@@ -13,6 +13,7 @@ pub mod hardware;
 pub(crate) mod heads;
 pub(crate) mod identities;
 pub(crate) mod machine_states;
+pub(crate) mod marks;
 pub mod members;
 pub(crate) mod neighbours;
 pub(crate) mod own_records;

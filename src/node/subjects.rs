@@ -16,6 +16,7 @@ use std::sync::Arc;
 use ::fabric::exchange::ShareReport;
 use ::fabric::id::{BlobId, NodeId};
 use ::fabric::store::Blob;
+use operator::marks::Generations;
 
 pub(crate) use self::channel::{Client, Reader, Requests, Revision, Shared, Writer, any_change, requests};
 pub use self::fabric::Obstacle;
@@ -70,7 +71,7 @@ subjects! {
         refused_by: BTreeSet<NodeId>,
         /// Changes when signed heads arrive. The swarm holds them.
         heads: Revision,
-        /// Changes when states of machines, or holds of rollouts, arrive. The swarm holds them.
+        /// Changes when states of machines, holds of rollouts or ends of marks arrive. The swarm holds them.
         states_received: Revision,
         /// Changes when another node has written a state for this machine.
         contradicted: Revision,
@@ -104,6 +105,10 @@ subjects! {
         fitness: Fitness,
         /// A summary of this node's `up --files`.
         own_files: Option<FilesSummary>,
+    }
+    marks: MarkWriters {
+        /// The marks that a boot has ended, or may have ended.
+        ended_marks: Generations,
     }
     search: SearchWriters {
         /// Whether an operator's node has ever seen another node, in this run or an earlier one.

@@ -34,6 +34,8 @@ pub(crate) const ACTIVE_ORDERS: u8 = 14;
 pub(crate) const DONE_ORDERS: u8 = 15;
 /// The faults that the author has found in itself.
 pub(crate) const FAULTS: u8 = 16;
+/// The marks that a boot has ended, by the name of their machine.
+pub(crate) const ENDED_MARKS: u8 = 17;
 
 /// The swarm renews such a record while its author runs.
 const RENEWED: Option<Duration> = None;
@@ -44,7 +46,9 @@ const HOLD: Duration = Duration::from_secs(3600);
 ///
 /// Full tables converge only if all nodes have the same order. A new topic at the top keeps it, because the swarm evicts
 /// unknown topics first, the highest first.
-const TABLE: [(u8, Option<Duration>); 14] = [
+const TABLE: [(u8, Option<Duration>); 15] = [
+    // A node that has just booted shows a mark that has ended.
+    (ENDED_MARKS, Some(MAX_AGE)),
     // A lazy root starts more slowly.
     (BOOT_SETS, RENEWED),
     // A log cannot be found.
@@ -92,7 +96,7 @@ mod tests {
     fn each_topic_has_one_row() {
         let mut topics = eviction_order();
         topics.sort_unstable();
-        assert_eq!(topics, (1..=4).chain(7..=FAULTS).collect::<Vec<_>>());
+        assert_eq!(topics, (1..=4).chain(7..=ENDED_MARKS).collect::<Vec<_>>());
     }
 
     #[test]

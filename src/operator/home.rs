@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `keys/` | root key, operator key, trust root |
 //! | `store/` | blobs, signed releases, signed settings |
+//! | `store/marks.json` | the marks that boots have ended; in no backup |
 //! | `store/peers.json` | addresses of other nodes; in no backup and no copy |
 //! | `copies.json` | which configuration each of the operator's copies was |
 //! | `bmc/` | passwords and pinned keys of BMCs; in no backup and no copy |

@@ -3,6 +3,8 @@
 //! A mark is the head `mark/NAME`. Its target is the hash of its kind, and its reason follows the time in the same
 //! payload, where other programs skip it. So it needs no object, and commands for different machines never conflict.
 
+use std::collections::BTreeMap;
+
 use fabric::codec;
 use fabric::heads::{Heads, KnownHead};
 use fabric::id::Hash;
@@ -15,6 +17,11 @@ use crate::publish::Signer;
 const HEAD: &str = "mark/";
 /// Longest reason in bytes. With the longest name of a machine, it fills the payload of a head.
 pub const MAX_REASON: usize = 160;
+/// The file in a store's directory in which its node remembers the marks that have ended.
+pub const ENDS_FILE: &str = "marks.json";
+
+/// The generations of marks, by the names of their machines in lower case.
+pub type Generations = BTreeMap<String, u64>;
 
 /// What a mark says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -94,6 +101,19 @@ pub fn generation(heads: &Heads, machine: &str) -> u64 {
 /// Returns the kind of the last mark of `machine`, even if a boot has ended it.
 pub fn kind(heads: &Heads, machine: &str) -> Option<Kind> {
     Kind::of(heads.get(&head_name(machine))?)
+}
+
+/// Returns the marks that a boot ends, also those that one has ended.
+pub fn ended_by_boot(heads: &Heads) -> Generations {
+    let mut marks = Generations::new();
+    for known in heads.below(HEAD) {
+        if let Some(machine) = known.head.name.strip_prefix(HEAD)
+            && matches!(Kind::of(known), Some(Kind::Off | Kind::On))
+        {
+            marks.insert(machine.to_owned(), known.head.generation);
+        }
+    }
+    marks
 }
 
 /// Returns the mark of a machine that last began to boot while its mark had the generation `booted_at`.

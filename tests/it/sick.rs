@@ -3,6 +3,7 @@
 mod clones;
 mod copies;
 mod health;
+mod marks;
 mod network;
 mod stores;
 

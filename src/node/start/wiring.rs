@@ -51,6 +51,7 @@ use crate::peers::hardware::local::Local;
 use crate::peers::heads::{HeadWriter, HeadsLock};
 use crate::peers::identities::{Applicants, IdentityWriter};
 use crate::peers::machine_states::writer::{Reported, StateWriter};
+use crate::peers::marks::{MarkKeeper, Saved};
 use crate::peers::members;
 use crate::peers::members::OwnFacts;
 use crate::peers::neighbours::Neighbours;
@@ -72,9 +73,9 @@ use crate::serve::slow::Slowness;
 use crate::serve::sockets::SocketRole;
 use crate::serve::steps::BootSteps;
 use crate::subjects::{
-    FabricWriters, Fault, FitnessWriters, ForeignReleases, Link, NeighbourWriters, ObservedWriters, Options,
-    ReachWriters, Readers, SearchWriters, ServeWriters, Shared, Storage, UefiFiles, Writer, Writers,
-    requests,
+    FabricWriters, Fault, FitnessWriters, ForeignReleases, Link, MarkWriters, NeighbourWriters,
+    ObservedWriters, Options, ReachWriters, Readers, SearchWriters, ServeWriters, Shared, Storage, UefiFiles,
+    Writer, Writers, requests,
 };
 use crate::supervisor::Supervisor;
 use crate::topic;
@@ -115,6 +116,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
 
     wiring.tasks.spawn(hardware);
     wiring.tasks.spawn(CrashReport { options: Arc::clone(&wiring.options), boot_logs: boot_logs.clone() });
+    wiring.start_marks(write.marks);
     let fleet = wiring.start_observing(write.observed, inventory.clone(), boot_logs.clone());
     wiring.start_fitness(write.fitness, startup.own_files.clone());
     let views = Views { fleet, inventory, boot_logs };
@@ -266,6 +268,7 @@ impl Wiring {
             self.status(),
             history,
             has_known_peers,
+            self.read.ended_marks.clone(),
             inventory,
             boot_logs,
         )))
@@ -315,6 +318,23 @@ impl Wiring {
         if let Some(own) = own {
             self.tasks.spawn(FilesSurvey { own, releases: read.releases(), own_files });
         }
+    }
+
+    /// Starts the task that remembers the ends of marks.
+    fn start_marks(&mut self, MarkWriters { ended_marks }: MarkWriters) {
+        let is_on_disk = self.options.storage == Storage::Disk;
+        let memory = Saved::read(is_on_disk.then(|| self.store.path().join(operator::marks::ENDS_FILE)));
+        ended_marks.set(memory.void());
+        self.tasks.spawn(MarkKeeper {
+            swarm: self.swarm.clone(),
+            heads: self.read.heads.clone(),
+            states_received: self.read.states_received.clone(),
+            states_written: self.read.states_written.clone(),
+            connected: self.read.connected.clone(),
+            ended_marks,
+            memory,
+            started: tokio::time::Instant::now(),
+        });
     }
 
     /// Starts the task that looks for clones of this node.

@@ -17,7 +17,7 @@ use model::arch;
 use model::foreign::LOCAL_DISK;
 use model::foreign::once::{self, Orders};
 use model::identity::Identity;
-use operator::marks;
+use operator::marks::{self, Generations};
 use pxe::dhcp::Mode;
 
 use super::Observer;
@@ -49,6 +49,7 @@ pub(crate) struct FleetReader {
     status: Arc<StatusReader>,
     history: Reader<History>,
     has_known_peers: Reader<bool>,
+    ended_marks: Reader<Generations>,
     inventory: Inventory,
     boot_logs: BootLogs,
     /// The node's start by both clocks. The time of the model does not jump when somebody sets the clock.
@@ -81,6 +82,7 @@ impl FleetReader {
         status: StatusReader,
         history: Reader<History>,
         has_known_peers: Reader<bool>,
+        ended_marks: Reader<Generations>,
         inventory: Inventory,
         boot_logs: BootLogs,
     ) -> Self {
@@ -89,6 +91,7 @@ impl FleetReader {
             status: Arc::new(status),
             history,
             has_known_peers,
+            ended_marks,
             inventory,
             boot_logs,
             started: (Instant::now(), unix.unwrap_or(0)),
@@ -150,7 +153,8 @@ impl FleetReader {
             add_configuration(&mut machines, configuration);
         }
         add_waiting(&mut machines, catalog.swarm.waiting());
-        catalog.swarm.heads(|heads| add_marks(&mut machines, heads, states));
+        let ended = self.ended_marks.get();
+        catalog.swarm.heads(|heads| add_marks(&mut machines, heads, states, &ended));
         // Fails until the settings have arrived.
         let _ = catalog.read(|choice| add_foreign(&mut machines, choice, orders));
         machines.iter_mut().for_each(|machine| self.add_missing_release(machine));
@@ -323,11 +327,18 @@ fn add_configuration(machines: &mut Vec<MachineFacts>, configuration: &Configura
 }
 
 /// Adds what operators have said about the machines.
-fn add_marks(machines: &mut [MachineFacts], heads: &Heads, states: &BTreeMap<Mac, KnownState>) {
+fn add_marks(
+    machines: &mut [MachineFacts],
+    heads: &Heads,
+    states: &BTreeMap<Mac, KnownState>,
+    ended: &Generations,
+) {
     let now = operator::publish::now();
     for machine in machines {
         let state = machine.id.parse().ok().and_then(|mac: Mac| states.get(&mac));
-        machine.mark = marks::of(heads, &machine.name, state.map_or(0, |known| known.state.booted_at));
+        let remembered = ended.get(&machine.name.to_ascii_lowercase()).copied();
+        let booted_at = state.map(|known| known.state.booted_at).max(remembered);
+        machine.mark = marks::of(heads, &machine.name, booted_at.unwrap_or(0));
         let signed_at = machine.mark.as_ref().and_then(|mark| mark.signed_at);
         machine.marked_for = now.zip(signed_at).map(|(now, signed_at)| now.abs_diff(signed_at));
     }

@@ -258,6 +258,11 @@ impl Home {
         self.node.as_ref()
     }
 
+    /// Returns the directory of the operator's store.
+    pub(crate) fn store(&self) -> PathBuf {
+        self.operator.path("home/store")
+    }
+
     pub(crate) fn is_here(&self) -> bool {
         self.node.is_some()
     }

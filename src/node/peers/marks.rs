@@ -1,0 +1,172 @@
+//! Remembers which [marks](operator::marks) a boot has ended. [`rules`] decides.
+//!
+//! A mark is a head, which lasts for ever. Its end is a field of the machine's state, which expires, and which a power
+//! failure erases. So each node remembers the ends, and writes one into a record before the swarm forgets it. Only a
+//! store on a disk brings a head back after a power failure, so the ends are saved beside such a store.
+//!
+//! [`MarkKeeper`] reads `heads`, `states_received`, `states_written` and `connected`. It alone writes `ended_marks`.
+
+mod rules;
+
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context;
+use fabric::swarm::{Record, SwarmHandle};
+use fabric::whole_file;
+use operator::marks::{self, Generations};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use self::rules::{End, Memory};
+use super::machine_states;
+use crate::subjects::{Reader, Revision, Writer, any_change};
+use crate::supervisor::{OnFailure, Stops, Task};
+use crate::topic::{self, ENDED_MARKS};
+
+/// Shortest time between two looks at the states: thousands may change at once.
+const PACE: Duration = Duration::from_secs(1);
+/// Longest time between two looks. Records expire without notice.
+const REVIEW: Duration = Duration::from_secs(3600);
+
+pub(crate) struct MarkKeeper {
+    pub(crate) swarm: SwarmHandle,
+    pub(crate) heads: Reader<Revision>,
+    pub(crate) states_received: Reader<Revision>,
+    pub(crate) states_written: Reader<Revision>,
+    pub(crate) connected: Reader<usize>,
+    pub(crate) ended_marks: Writer<Generations>,
+    pub(crate) memory: Saved,
+    /// When this process of the node started.
+    pub(crate) started: Instant,
+}
+
+impl Task for MarkKeeper {
+    const NAME: &'static str = "marks";
+    const ON_FAILURE: OnFailure = OnFailure::Restart;
+    const STOPS: Stops = Stops::First;
+
+    async fn run(&mut self) -> anyhow::Result<()> {
+        let mut turn = None;
+        loop {
+            let marks = self.swarm.heads(marks::ended_by_boot);
+            let fading = self.review(&marks).await;
+            if fading.is_empty() {
+                turn = None;
+            } else if *turn.get_or_insert_with(|| self.random_turn()) <= Instant::now() {
+                turn = None;
+                self.publish(fading).await?;
+            }
+            let is_open = !self.memory.value.open(&marks).is_empty();
+            let polls = self.memory.value.has_doubts() && self.connected.get() > 0;
+            tokio::select! {
+                () = self.heads.changed() => {}
+                () = any_change([&mut self.states_received, &mut self.states_written, &mut self.connected]), if is_open => {}
+                () = sleep_until(turn.unwrap_or_else(|| Instant::now() + REVIEW)), if !marks.is_empty() => {}
+                () = std::future::ready(()), if polls => {}
+            }
+            sleep(PACE).await;
+        }
+    }
+}
+
+impl MarkKeeper {
+    /// Learns the ends of `marks` that the swarm knows. Returns those that it is about to forget, or has forgotten.
+    async fn review(&mut self, marks: &Generations) -> Generations {
+        let mut ends = Vec::new();
+        if !marks.is_empty() {
+            if self.memory.value.has_doubts() && self.swarm.has_all_records().await {
+                let remembers = self.has_earlier_records().await;
+                self.memory.value.resolve(remembers);
+            }
+            for known in machine_states::all(&self.swarm).await.into_values() {
+                let machine = known.state.name.to_ascii_lowercase();
+                ends.push(End { machine, generation: known.state.booted_at, age: known.age });
+            }
+            ends.extend(self.swarm.records(ENDED_MARKS).await.into_iter().filter_map(decode));
+        }
+        let fading = self.memory.value.learn(marks, &ends);
+        self.ended_marks.set(self.memory.value.void());
+        self.memory.save();
+        fading
+    }
+
+    /// Whether the swarm has a record from before this node started. Then the fabric has run in its absence.
+    async fn has_earlier_records(&self) -> bool {
+        for topic in topic::eviction_order() {
+            if self.swarm.records(topic).await.iter().any(|record| record.age > self.started.elapsed()) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Returns a time within as many seconds as there are nodes. The first one's record then spares the others theirs.
+    fn random_turn(&self) -> Instant {
+        Instant::now() + Duration::from_secs(fastrand::u64(..self.swarm.members().len().max(1) as u64))
+    }
+
+    async fn publish(&self, ends: Generations) -> anyhow::Result<()> {
+        let mut records = Vec::new();
+        for (machine, generation) in ends {
+            records.push(topic::record(ENDED_MARKS, machine.into_bytes(), generation.to_be_bytes().to_vec()));
+        }
+        self.swarm.put_records(records).await.context("cannot publish the ends of marks")
+    }
+}
+
+impl Drop for MarkKeeper {
+    /// Runs when the node stops in order, and not when its power fails.
+    fn drop(&mut self) {
+        let mut others = Vec::new();
+        for member in self.swarm.members().iter().filter(|member| member.node != self.swarm.node()) {
+            others.push(member.name.to_ascii_lowercase());
+        }
+        self.memory.value.leave(&self.swarm.heads(marks::ended_by_boot), &others);
+        self.memory.save();
+    }
+}
+
+fn decode(record: Record) -> Option<End> {
+    let generation = u64::from_be_bytes(*record.value.first_chunk()?);
+    Some(End { machine: String::from_utf8(record.key).ok()?, generation, age: record.age })
+}
+
+/// The node's memory of marks, with its file.
+pub(crate) struct Saved {
+    value: Memory,
+    /// What the file has.
+    written: Memory,
+    /// `None` if the store is in memory.
+    file: Option<PathBuf>,
+}
+
+impl Saved {
+    /// Reads the `file`. The memory is empty if there is none, or if it is damaged.
+    pub(crate) fn read(file: Option<PathBuf>) -> Self {
+        let mut value = Memory::default();
+        if let Some(path) = &file {
+            match std::fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
+                Ok(read) => value = read,
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) => tracing::warn!("cannot read {}: {error}", path.display()),
+            }
+        }
+        Self { written: value.clone(), value, file }
+    }
+
+    /// Returns the marks that do not count.
+    pub(crate) fn void(&self) -> Generations {
+        self.value.void()
+    }
+
+    fn save(&mut self) {
+        let Some(path) = self.file.as_ref().filter(|_| self.value != self.written) else { return };
+        let text = serde_json::to_vec(&self.value).map_err(std::io::Error::from);
+        // Root's node may write it for the directory's owner.
+        match text.and_then(|text| whole_file::replace(path, &text, 0o644)) {
+            Ok(()) => self.written = self.value.clone(),
+            Err(error) => tracing::warn!("cannot write {}: {error}", path.display()),
+        }
+    }
+}
