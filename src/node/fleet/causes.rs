@@ -124,7 +124,7 @@ const SWARM_BLOCKED: Text =
     ("It cannot reach the swarm of other nodes.", "Open the port 7744/tcp on all nodes.");
 const CRASHED: Text = (
     "It ran out of memory, was reset, or lost its link.",
-    "Look at its console. `bootfabric.root=overlay` needs the least memory.",
+    "Look at its console. `bootfabric.root-cache` needs the least memory (docs/guide/large-images.md).",
 );
 const SLOW_ROOT: Text = (
     "The root is large, or the link is slow.",
@@ -188,6 +188,10 @@ const NO_MEMORY: Text = (
     "The machine has too little memory for this root.",
     "Add memory, build a smaller image, boot with `bootfabric.root=overlay`, or install on a disk.",
 );
+const NO_MEMORY_FOR_ROOT: Text = (
+    NO_MEMORY.0,
+    "Put `bootfabric.root-cache=512M` into its `kernel-args`: an overlay root then keeps only that much in memory (docs/guide/large-images.md). Or add memory, build a smaller image, or install on a disk.",
+);
 const DISK: Text = (
     "The disk is missing, too small, in use or faulty, or holds other data.",
     "Check `bootfabric.disk` on its kernel line (docs/guide/disks.md).",
@@ -219,7 +223,8 @@ pub(super) fn of_phase(phase: &str) -> &'static [Text] {
             ),
         ],
         "boot-blobs" | "root" | "whole-root" => &[NO_HOLDER, SWARM_BLOCKED, BAD_LINK],
-        "memory" | "empty-root" | "unpack" => &[NO_MEMORY],
+        "memory" => &[NO_MEMORY_FOR_ROOT],
+        "empty-root" | "unpack" => &[NO_MEMORY],
         "mount" => &[(
             "The root has no init, or the kernel lacks loop, squashfs or overlay.",
             "Build the image again with them; `bootfabric lab try` checks it.",

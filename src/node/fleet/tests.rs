@@ -484,3 +484,10 @@ fn an_image_that_no_node_has_is_named_first_of_all() {
     let lines = text::of_fabric(&overview, &all.iter().collect::<Vec<_>>(), facts.now);
     assert_eq!(lines[lines.len() - 3..], ["\nimages at risk (2)", "  gpu 1  why", "  web 2  why"]);
 }
+
+#[test]
+fn a_machine_without_memory_for_an_overlay_is_advised_to_use_a_cache() {
+    let machine = at("first-stage", "", "report", "memory: os 1 needs 484 MiB of memory as overlay");
+    let remedy = explain(&facts([machine]), "n01").unwrap().causes.remove(0).remedy;
+    assert!(remedy.contains("root-cache") && !remedy.contains("root=overlay"), "{remedy}");
+}

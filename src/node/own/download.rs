@@ -370,7 +370,7 @@ impl Download {
         if self.fetcher.complete(&release.root).is_some() && self.phase.get() != Phase::FirstStage {
             return;
         }
-        let remedy = "give the machine more memory, or boot a smaller image";
+        let remedy = "give the machine more memory, boot a smaller image, or keep a part of it with bootfabric.root-cache";
         self.until_done("memory", remedy, || async { self.check_memory(release) }).await;
     }
 
