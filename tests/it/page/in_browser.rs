@@ -17,6 +17,7 @@ fn the_page_is_complete_keeps_text_as_text_and_outlives_its_node() -> anyhow::Re
     browser.open("http://10.77.0.1/")?;
     browser.shows("#sentence", "No machine has booted yet.")?;
     browser.shows("#map", "node2")?;
+    browser.until("document.getElementById('by').value === 'group'")?;
 
     let report =
         format!("/report/root/{}", HOSTILE.bytes().map(|byte| format!("%{byte:02x}")).collect::<String>());

@@ -47,6 +47,9 @@ function go(change) {
 
 function draw() {
   const [view, { machines, overview, events }] = [currentView(), fleet];
+  const hasRacks = [...machines.values()].some((machine) => machine.rack);
+  if (!hasRacks) view.by = 'group';
+  byId('by-rack').toggleAttribute('disabled', !hasRacks);
   for (const id of CONTROLS) if (control(id).value !== view[id]) control(id).value = view[id];
   if (!overview) return;
   showSummary(overview, view.state, go);

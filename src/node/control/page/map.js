@@ -41,7 +41,7 @@ let painted = '';
  */
 function blockOf(machine, view) {
   if (machine.state === 'operator') return 'Operators';
-  return (view.by === 'group' ? machine.groups?.at(-1) : machine.rack ?? machine.groups?.at(-1)) ?? '';
+  return (view.by === 'group' ? machine.groups?.at(-1) : machine.rack) ?? '';
 }
 
 /**
