@@ -109,6 +109,11 @@ Example:
     Sweep,
 }
 
+/// Whether one lab of this user is running.
+pub(super) fn is_running() -> bool {
+    Client::find(None).is_ok()
+}
+
 pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     let find = || Client::find(args.lab.as_deref());
     match args.command {

@@ -200,6 +200,11 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("bootfabric: {error:#}");
+            if error.is::<::node::control::NoNode>() && lab::is_running() {
+                eprintln!(
+                    "A lab is running. To ask its node: `bootfabric lab exec HOST -- bootfabric COMMAND`"
+                );
+            }
             ExitCode::from(FAILED)
         }
     }

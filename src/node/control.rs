@@ -193,15 +193,18 @@ pub(crate) async fn answer(stream: &mut UnixStream, value: &impl Serialize) -> i
     stream.write_all(&line).await
 }
 
+/// No node serves the control socket at this path.
+#[derive(Debug, thiserror::Error)]
+#[error("no node answers at {0}: start one with `bootfabric up`, or name its directory with --state")]
+pub struct NoNode(String);
+
 /// Explains why there is no connection to the node behind `path`, and what to do.
 fn unreachable(path: &Path, error: &io::Error) -> anyhow::Error {
     let path = path.display();
     if error.kind() == io::ErrorKind::PermissionDenied {
         anyhow::anyhow!("only root may talk to the node at {path}: run this command with sudo")
     } else {
-        anyhow::anyhow!(
-            "no node answers at {path}: start one with `bootfabric up`, or name its directory with --state"
-        )
+        NoNode(path.to_string()).into()
     }
 }
 

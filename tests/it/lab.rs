@@ -115,6 +115,27 @@ fn a_user_breaks_cables_with_a_script_and_nothing_outlives_a_killed_lab() {
     }
 }
 
+#[test]
+fn commands_beside_a_lab_say_what_happens_once() {
+    if !netlab::ready_or_skip().unwrap() {
+        return;
+    }
+    let user = User::new();
+    fs::write(user.path("lab.toml"), LAB).unwrap();
+    done(&user.run(&["lab", "deploy", "lab.toml"]));
+    let waited = user.run(&["lab", "wait", "healthy", "a"]);
+    let count = format!(
+        "echo >>{0}; echo attempt $(wc -l <{0}) >&2; [ $(wc -l <{0}) = 3 ]",
+        user.path("runs").display()
+    );
+    let repeated = user.run(&["lab", "exec", "a", "--within", "60s", "--", "sh", "-c", &count]);
+    let status = user.run(&["status", "--state", "none"]);
+    done(&user.run(&["lab", "destroy"]));
+    assert_eq!(String::from_utf8_lossy(&waited.stderr).lines().last(), Some("a: healthy"));
+    assert_eq!(String::from_utf8_lossy(&repeated.stderr), "attempt 1\nattempt 3\n");
+    assert!(refused(&status).contains("lab exec"));
+}
+
 const SERVICES: &str = "\
 name = 'services'
 fabric = 'own'

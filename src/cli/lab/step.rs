@@ -1,7 +1,8 @@
 //! Commands that act on a running lab. Scripts use the same syntax, one step per line.
 
 use std::collections::BTreeMap;
-use std::io::Write;
+use std::fs::File;
+use std::io::{Seek, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -174,7 +175,11 @@ impl Step {
                 Fault::Speak { nodes } => Request::Silence(nodes.clone(), Vec::new()),
                 Fault::Corrupt { nodes } => Request::Corrupt(nodes.clone()),
             },
-            Self::Wait { state, nodes, within } => Request::Wait(*state, nodes.clone(), within.0.as_secs()),
+            Self::Wait { state, nodes, within } => {
+                lab.ask::<()>(&Request::Wait(*state, nodes.clone(), within.0.as_secs()))?;
+                eprintln!("{}: {}", nodes.join(" "), format!("{state:?}").to_lowercase());
+                return Ok(0);
+            }
             Self::Exec { node, within, command } => return execute(lab, node, command, within.as_ref()),
             Self::Expect { figure, node, at_most, at_least } => {
                 let found: f64 = lab.ask(&Request::Measure(*figure, node.clone()))?;
@@ -241,17 +246,36 @@ const NODES: Kinds = &["host", "machine"];
 const CABLES: Kinds = &["switch", "host", "machine"];
 const ANY: Kinds = &["switch", TOP, "host", "machine"];
 
-/// Runs a command, once or until it succeeds.
+/// Runs a command, once or until it succeeds. Prints the output of the first attempt and of the last one.
 fn execute(lab: &Client, name: &str, command: &[String], within: Option<&Time>) -> anyhow::Result<i32> {
     let began = Instant::now();
+    let mut held = None;
     loop {
         let left = within.map(|time| time.0.saturating_sub(began.elapsed()));
-        let done = execute_once(lab, name, command, left);
+        let done = execute_once(lab, name, command, left, held.as_ref());
         // A machine that is still booting does not answer yet.
         if matches!(done, Ok(0)) || left.is_none_or(|left| left <= PAUSE) {
+            if let Some(held) = held {
+                held.print();
+            }
             return done;
         }
+        held = Some(Held { stdout: tempfile::tempfile()?, stderr: tempfile::tempfile()? });
         std::thread::sleep(PAUSE);
+    }
+}
+
+/// The output of an attempt that may not be the last. With pipes, a daemon that the command starts would hold it up.
+struct Held {
+    stdout: File,
+    stderr: File,
+}
+
+impl Held {
+    fn print(mut self) {
+        // The reader may have closed the pipe.
+        let _ = self.stdout.rewind().and_then(|()| std::io::copy(&mut self.stdout, &mut std::io::stdout()));
+        let _ = self.stderr.rewind().and_then(|()| std::io::copy(&mut self.stderr, &mut std::io::stderr()));
     }
 }
 
@@ -260,6 +284,7 @@ fn execute_once(
     name: &str,
     command: &[String],
     longest: Option<Duration>,
+    held: Option<&Held>,
 ) -> anyhow::Result<i32> {
     let node = lab.node(name)?;
     if node.kind == "machine" {
@@ -268,11 +293,17 @@ fn execute_once(
         let seconds = longest.unwrap_or(LONGEST).as_secs().max(1);
         let executed: Executed = lab.ask(&Request::Execute(name.to_owned(), line, seconds))?;
         // The reader may have closed the pipe.
-        let _ = std::io::stdout().write_all(executed.output.as_bytes());
+        let _ = match held {
+            Some(held) => (&held.stdout).write_all(executed.output.as_bytes()),
+            None => std::io::stdout().write_all(executed.output.as_bytes()),
+        };
         return Ok(executed.status);
     }
     let mut words = lab.enter(&node, if longest.is_some() { "timeout" } else { "env" })?;
     words.args(longest.map(|longest| longest.as_secs().max(1).to_string())).args(command);
+    if let Some(held) = held {
+        words.stdout(held.stdout.try_clone()?).stderr(held.stderr.try_clone()?);
+    }
     let status = words.status().context("cannot run `nsenter` (Debian package util-linux)")?;
     Ok(status.code().unwrap_or(-1))
 }
