@@ -328,6 +328,15 @@ fn state(version: &Version) -> String {
 fn show(args: &NameArgs) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let (version, release) = versions::find(&fabric, &args.name)?;
+    for other in versions::list(&fabric)? {
+        if other.label() == version.label() && other.arch != version.arch {
+            eprintln!(
+                "note: this version also exists for {}: `bootfabric image show {}`",
+                other.arch,
+                other.full_label()
+            );
+        }
+    }
     if version.is_foreign() {
         return foreign::show(&args.target, &fabric, &version, &release);
     }

@@ -142,6 +142,7 @@ fn both_architectures_share_the_versions_of_an_image() -> anyhow::Result<()> {
     has(&build(&operator, ARM)?, &["joins that for x86_64 in os@1"]);
     assert_eq!(released(), json!([["1", "aarch64"], ["1", "x86_64"]]));
     has(&refused(&operator.run("secure-boot init")), &["Secure Boot is not supported on aarch64"]);
+    has(&operator.done("image show os/amd64")?, &["image show os@1/aarch64"]);
     // Each small file takes a page.
     let line = &operator.json("image show os/arm64")?["release"]["cmdline"];
     assert_eq!(line, "console=tty0 console=ttyAMA0,115200 bootfabric.unpacked=11");
