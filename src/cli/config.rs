@@ -267,7 +267,16 @@ fn sign(args: &SetArgs, fabric: &Fabric, settings: &Settings, next: &LoadedConfi
             return unchanged.print(target);
         }
         if !target.common.json {
-            print::difference(&now.changes_to(next), std::io::stderr().lock())?;
+            let changes = now.changes_to(next);
+            if !changes.fields.is_empty() || !changes.files.is_empty() {
+                print::difference(&changes, std::io::stderr().lock())?;
+            } else if encryption.is_changed {
+                eprintln!("the settings stay the same, and files are encrypted again");
+            } else if now.files == next.files {
+                eprintln!("the settings stay the same, and the listed members are signed again");
+            } else {
+                eprintln!("the settings stay the same, and only their text changes");
+            }
         }
     }
     // An operator who names the parent has seen it.

@@ -118,7 +118,10 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         print_line("members     only machines admitted by `bootfabric member admit`")?;
     }
     if args.keep_identity != KeepIdentity::default() {
-        print_line(&format!("identity    machines {} keep their key", args.keep_identity.word()))?;
+        print_line(&format!(
+            "identity    {}",
+            super::member::meaning_of(args.keep_identity, settings.private)
+        ))?;
     }
     if settings.private && args.keep_identity == KeepIdentity::Auto && !args.secure_boot {
         eprintln!("{RETURNING}");

@@ -134,6 +134,16 @@ fn list(args: &ListArgs) -> anyhow::Result<()> {
     listing.lines().iter().try_for_each(|line| print_line(line))
 }
 
+/// Says which machines keep their key.
+pub(super) fn meaning_of(when: KeepIdentity, is_private: bool) -> &'static str {
+    match when {
+        KeepIdentity::Always => "machines with a TPM or UEFI keep their key",
+        KeepIdentity::Auto if is_private => "machines keep their key while Secure Boot is on",
+        KeepIdentity::Auto => "in this open fabric, machines use neither the TPM nor UEFI variables",
+        KeepIdentity::Never => "machines use neither the TPM nor UEFI variables",
+    }
+}
+
 fn keep_identity(args: &KeepArgs) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let active = KeepIdentity::of(&fabric.heads);
@@ -147,12 +157,7 @@ fn keep_identity(args: &KeepArgs) -> anyhow::Result<()> {
     if args.target.common.json {
         return args.target.print_json(&serde_json::json!({ "keep_identity": when, "set": when != active }));
     }
-    let meaning = match when {
-        KeepIdentity::Always => "machines with a TPM or UEFI keep their key",
-        KeepIdentity::Auto if fabric.settings()?.private => "machines keep their key while Secure Boot is on",
-        KeepIdentity::Auto => "in this open fabric, machines use neither the TPM nor UEFI variables",
-        KeepIdentity::Never => "machines use neither the TPM nor UEFI variables",
-    };
+    let meaning = meaning_of(when, fabric.settings()?.private);
     print_line(&format!("keep-identity is {}: {meaning}", when.word()))?;
     if when != active {
         print_line("It applies from each machine's next boot through its firmware.")?;

@@ -30,6 +30,17 @@ fn an_existing_fabric_is_not_overwritten() {
 }
 
 #[test]
+fn init_says_which_machines_keep_their_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let home = dir.path().join("fabric");
+    let output = bootfabric(&["init", "--keep-identity", "always", "--fabric", home.to_str().unwrap()]);
+    assert!(
+        String::from_utf8_lossy(&output.stdout).contains("machines with a TPM or UEFI keep"),
+        "{output:?}"
+    );
+}
+
+#[test]
 fn members_are_admitted_and_revoked_without_a_node() {
     let dir = tempfile::tempdir().unwrap();
     let (home, state) = (dir.path().join("fabric"), dir.path().join("state"));

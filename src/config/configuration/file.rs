@@ -191,6 +191,10 @@ impl Reader {
                 known.len().abs_diff(unknown.len()) <= 2 && strsim::damerau_levenshtein(known, unknown) <= 2
             };
             let why = match section.known.iter().find(alike) {
+                _ if ["arch", "architecture"].contains(&unknown) => {
+                    "unknown field: remove it, because each machine gets the release for its own architecture \
+                     (docs/guide/arm64.md)".to_owned()
+                }
                 Some(known) => format!("unknown field: did you mean `{known}`?"),
                 None => format!("unknown field; expected one of {}", section.known.join(", ")),
             };

@@ -189,6 +189,12 @@ fn all_mistakes_are_reported_at_once() {
 }
 
 #[test]
+fn an_architecture_is_not_taken_for_a_rack() {
+    let found = problems("node.n1 = {mac = '52:54:00:00:00:01', arch = 'arm64'}");
+    assert!(found[0].contains("its own architecture") && !found[0].contains("rack"), "{found:?}");
+}
+
+#[test]
 fn machines_are_found_by_their_uuid_in_both_byte_orders() {
     let machines = read("[node.n]\nuuid = '00112233-4455-6677-8899-aabbccddeeff'");
     let id: MachineId = "00112233-4455-6677-8899-aabbccddeeff".parse().unwrap();

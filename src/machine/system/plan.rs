@@ -400,9 +400,9 @@ impl Planner<'_> {
             let Some(name) = name else { return usual };
             let line = text.lines().find(|line| accounts::key(line) == Some(name));
             line.and_then(accounts::id).unwrap_or_else(|| {
-                self.plan
-                    .problems
-                    .push(format!("files.\"{path}\": there is no {what} {name}: using root instead"));
+                self.plan.problems.push(format!(
+                    "files.\"{path}\": there is no {what} {name}: correct the name, or add it to `{what}s`"
+                ));
                 0
             })
         };

@@ -148,7 +148,7 @@ fn entries_are_checked_against_the_image() {
             &["cluster.toml:6: network.ib", "no module ib_ipoib"],
         ),
         ("units.slurmd", "units.slurm", &["cluster.toml:4: units.\"slurm.service\""]),
-        ("owner = 'ann'", "owner = 'anne'", &["cluster.toml:5: ", "anne"]),
+        ("owner = 'ann'", "owner = 'anne'", &["cluster.toml:5: ", "no user anne: correct the name"]),
         ("'t'", "'for-debian'", &["for-debian:1: undefined"]),
         ("'sh'", "'python'", &["cluster.toml:6: packages.a", "no /usr/bin/python3"]),
         ("'sh'", "'bare'", &["cluster.toml:6: packages.a.run", "#!/bin/sh"]),

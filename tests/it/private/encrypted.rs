@@ -84,7 +84,8 @@ fn only_the_named_machine_reads_its_secret_and_a_new_key_needs_it_again() -> any
     // The operator needs no copy of the file.
     operator.done("config get copy")?;
     assert_eq!(fs::read_to_string(operator.path("copy/n1.keytab"))?, KEYTAB);
-    assert_eq!(operator.json("config set --yes copy")?["set"], true);
+    let messages = operator.done("config set --yes copy")?;
+    ensure!(messages.contains("encrypted again") && !messages.contains("nothing changes"), "{messages}");
     operator.wait_for_file(&n1, "krb5.keytab", Some(KEYTAB))
 }
 
