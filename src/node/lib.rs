@@ -41,7 +41,9 @@
 //! | `settings` | `peers/settings` | `settings` | restart | last |
 //! | `rollouts` | `peers/rollouts` | `rollouts` | restart | last |
 //! | `machine-states` | `peers/machine_states/writer` | `states_written` | restart | last |
+//! | `marks` | `peers/marks` | `ended_marks` | restart | first |
 //! | `clones` | `peers/clones` | `clone_fault` | restart | first |
+//! | `clock` | `peers/clock` | `clock_fault` | restart | first |
 //! | `identity` | `peers/identities` | the source of this node's key, in the swarm | restart | first |
 //! | `lldp` | `peers/hardware/local` | | restart | first |
 //! | `download` | `own/download` | `release`, `downloaded`, `root` | restart | first |
@@ -67,6 +69,8 @@
 //! | `journal` | `own/system/background` | its problem, for `system` | restart | first |
 //! | `hosts` | `own/hosts` | | restart | first |
 //! | `upgrade` | `own/upgrade` | `step`, `staged` | restart | first |
+//! | `health-checks` | `own/health_checks` | `health_fault` | restart | first |
+//! | `crash` | `own/crash` | the log of this machine's last crash | restart | first |
 //! | `watchdog` | `own/watchdog` | | restart | first |
 //! | `commands` | `control/commands` | `phase` | exit | first |
 //! | `history` | `control/history` | `history` | restart | last |

@@ -1,9 +1,11 @@
 //! The machine that the node runs on: its release, its system, its network, its next boot and its upgrade.
 
+pub(crate) mod crash;
 mod demand;
 pub(crate) mod download;
 pub(crate) mod early_chunks;
 pub(crate) mod firmware;
+pub(crate) mod health_checks;
 pub(crate) mod hosts;
 mod init;
 pub(crate) mod job_limit;

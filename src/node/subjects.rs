@@ -17,6 +17,7 @@ use std::sync::Arc;
 use ::fabric::exchange::ShareReport;
 use ::fabric::id::{BlobId, NodeId};
 use ::fabric::store::Blob;
+use operator::marks::Generations;
 
 pub(crate) use self::channel::{Client, Reader, Requests, Revision, Shared, Writer, any_change, requests};
 pub use self::fabric::Obstacle;
@@ -71,7 +72,7 @@ subjects! {
         refused_by: BTreeSet<NodeId>,
         /// Changes when signed heads arrive. The swarm holds them.
         heads: Revision,
-        /// Changes when states of machines, or holds of rollouts, arrive. The swarm holds them.
+        /// Changes when states of machines, holds of rollouts or ends of marks arrive. The swarm holds them.
         states_received: Revision,
         /// Changes when another node has written a state for this machine.
         contradicted: Revision,
@@ -97,12 +98,18 @@ subjects! {
         speed_fault: Option<Fault>,
         /// The other node that has this one's hardware address or key.
         clone_fault: Option<Fault>,
+        /// Whether this computer's clock is far from those of most other nodes.
+        clock_fault: Option<Fault>,
     }
     fitness: FitnessWriters {
         /// Whether this node boots machines, and what it has found wrong with itself.
         fitness: Fitness,
         /// A summary of this node's `up --files`.
         own_files: Option<FilesSummary>,
+    }
+    marks: MarkWriters {
+        /// The marks that a boot has ended, or may have ended.
+        ended_marks: Generations,
     }
     search: SearchWriters {
         /// Whether an operator's node has ever seen another node, in this run or an earlier one.
@@ -169,6 +176,8 @@ subjects! {
         configured: Configured,
         /// This machine's step in a rollout.
         step: OwnStep,
+        /// The health check that fails outside of a rollout.
+        health_fault: Option<Fault>,
         /// The root that this machine boots next.
         staged: Option<BlobId>,
     }

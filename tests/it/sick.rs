@@ -2,6 +2,8 @@
 
 mod clones;
 mod copies;
+mod health;
+mod marks;
 mod network;
 mod reboots;
 mod stores;

@@ -36,11 +36,13 @@ use crate::control::history::Historian;
 use crate::control::pages::Pages;
 use crate::control::requests::{Answers, Control, Successor};
 use crate::control::status::reader::StatusReader;
+use crate::own::crash::CrashReport;
 use crate::own::job_limit::JobLimit;
 use crate::own::next_boot::BootPlanner;
 use crate::own::sources::RootSources;
 use crate::peers::announce::Announcer;
 use crate::peers::boot_logs::{BootLogs, Kept};
+use crate::peers::clock::Clock;
 use crate::peers::clones::Clones;
 use crate::peers::faults::writer::FaultWriter;
 use crate::peers::fitness::FitnessCheck;
@@ -49,6 +51,7 @@ use crate::peers::hardware::local::Local;
 use crate::peers::heads::{HeadWriter, HeadsLock};
 use crate::peers::identities::{Applicants, IdentityWriter};
 use crate::peers::machine_states::writer::{Reported, StateWriter};
+use crate::peers::marks::{MarkKeeper, Saved};
 use crate::peers::members;
 use crate::peers::members::OwnFacts;
 use crate::peers::neighbours::Neighbours;
@@ -70,9 +73,9 @@ use crate::serve::slow::Slowness;
 use crate::serve::sockets::SocketRole;
 use crate::serve::steps::BootSteps;
 use crate::subjects::{
-    FabricWriters, Fault, FitnessWriters, ForeignReleases, Link, NeighbourWriters, ObservedWriters, Options,
-    ReachWriters, Readers, SearchWriters, ServeWriters, Shared, Storage, UefiFiles, Writer, Writers,
-    requests,
+    FabricWriters, Fault, FitnessWriters, ForeignReleases, Link, MarkWriters, NeighbourWriters,
+    ObservedWriters, Options, ReachWriters, Readers, SearchWriters, ServeWriters, Shared, Storage, UefiFiles,
+    Writer, Writers, requests,
 };
 use crate::supervisor::Supervisor;
 use crate::topic;
@@ -112,6 +115,8 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     };
 
     wiring.tasks.spawn(hardware);
+    wiring.tasks.spawn(CrashReport { options: Arc::clone(&wiring.options), boot_logs: boot_logs.clone() });
+    wiring.start_marks(write.marks);
     let fleet = wiring.start_observing(write.observed, inventory.clone(), boot_logs.clone());
     wiring.start_fitness(write.fitness, startup.own_files.clone());
     let views = Views { fleet, inventory, boot_logs };
@@ -123,6 +128,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     wiring.start_repair(write.faults.damage_fault);
     wiring.start_speed(write.faults.speed_fault, &bounds);
     wiring.start_clones(write.faults.clone_fault);
+    wiring.start_clock(write.faults.clock_fault);
     let (publisher, rollouts) = wiring.start_fabric(write.fabric, last_settings);
     wiring.start_machine(write.machine, write.content);
     let successors = wiring.start_control(control, views, publisher, rollouts, &stop);
@@ -262,6 +268,7 @@ impl Wiring {
             self.status(),
             history,
             has_known_peers,
+            self.read.ended_marks.clone(),
             inventory,
             boot_logs,
         )))
@@ -274,7 +281,14 @@ impl Wiring {
         own: Option<OwnFiles>,
     ) {
         let read = &self.read;
-        let found = [&read.room_fault, &read.damage_fault, &read.speed_fault, &read.clone_fault];
+        let found = [
+            &read.room_fault,
+            &read.damage_fault,
+            &read.speed_fault,
+            &read.clone_fault,
+            &read.clock_fault,
+            &read.health_fault,
+        ];
         let check = FitnessCheck {
             options: Arc::clone(&self.options),
             swarm: self.swarm.clone(),
@@ -306,6 +320,23 @@ impl Wiring {
         }
     }
 
+    /// Starts the task that remembers the ends of marks.
+    fn start_marks(&mut self, MarkWriters { ended_marks }: MarkWriters) {
+        let is_on_disk = self.options.storage == Storage::Disk;
+        let memory = Saved::read(is_on_disk.then(|| self.store.path().join(operator::marks::ENDS_FILE)));
+        ended_marks.set(memory.void());
+        self.tasks.spawn(MarkKeeper {
+            swarm: self.swarm.clone(),
+            heads: self.read.heads.clone(),
+            states_received: self.read.states_received.clone(),
+            states_written: self.read.states_written.clone(),
+            connected: self.read.connected.clone(),
+            ended_marks,
+            memory,
+            started: tokio::time::Instant::now(),
+        });
+    }
+
     /// Starts the task that looks for clones of this node.
     fn start_clones(&mut self, clone_fault: Writer<Option<Fault>>) {
         self.tasks.spawn(Clones {
@@ -314,6 +345,15 @@ impl Wiring {
             members: self.read.members.clone(),
             contradicted: self.read.contradicted.clone(),
             clone_fault,
+        });
+    }
+
+    /// Starts the task that compares this computer's clock with others.
+    fn start_clock(&mut self, clock_fault: Writer<Option<Fault>>) {
+        self.tasks.spawn(Clock {
+            phase: self.read.phase.clone(),
+            members: self.read.members.clone(),
+            clock_fault,
         });
     }
 

@@ -2,7 +2,8 @@
 
 use std::net::Ipv4Addr;
 
-use model::units::human_bytes;
+use model::text::Printable;
+use model::units::{human_bytes, human_seconds};
 use pxe::dhcp::Standing;
 use serde::{Deserialize, Serialize};
 
@@ -67,9 +68,25 @@ pub(crate) enum Fault {
         /// The address of that node.
         server: Ipv4Addr,
     },
+    /// A health check of its machine fails.
+    HealthCheck {
+        /// The name of its file.
+        check: String,
+        /// The last line of its output, or another reason.
+        line: String,
+    },
+    /// Its clock is far from those of most other nodes.
+    Clock {
+        /// By how much it is ahead; negative if it is behind.
+        seconds: i64,
+    },
 }
 
 impl Fault {
+    /// Longest name and line of a health check in bytes. With all other faults, they fit into one record.
+    pub(crate) const MAX_CHECK: usize = 40;
+    pub(crate) const MAX_LINE: usize = 120;
+
     pub(crate) fn kind(&self) -> FaultKind {
         match self {
             Self::StoreFull => FaultKind::StoreFull,
@@ -80,6 +97,8 @@ impl Fault {
             Self::SameMac { .. } => FaultKind::SameMac,
             Self::SameKey { .. } => FaultKind::SameKey,
             Self::OtherFabric { .. } => FaultKind::OtherFabric,
+            Self::HealthCheck { .. } => FaultKind::HealthCheck,
+            Self::Clock { .. } => FaultKind::Clock,
         }
     }
 
@@ -93,6 +112,11 @@ impl Fault {
             Self::SameMac { other } => format!("the node at {other} has the same hardware address"),
             Self::SameKey { other } => format!("the node at {other} has the same node key"),
             Self::OtherFabric { server } => format!("{server} answers DHCP for another fabric"),
+            Self::HealthCheck { check, line } => Printable::line(&format!("{check}: {line}")).to_string(),
+            Self::Clock { seconds } => {
+                let side = if *seconds > 0 { "ahead of" } else { "behind" };
+                format!("its clock is {} {side} those of most nodes", human_seconds(seconds.unsigned_abs()))
+            }
         };
         Symptom { kind: self.kind(), detail }
     }
@@ -119,6 +143,10 @@ pub enum FaultKind {
     Damaged,
     /// It sends much more slowly than other nodes.
     Slow,
+    /// A health check of its machine fails.
+    HealthCheck,
+    /// Its clock is far from those of most other nodes.
+    Clock,
     /// Another fabric answers DHCP on its switch.
     OtherFabric,
     /// Machines get other files from its `up --files` than from other nodes.
@@ -129,7 +157,7 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// All kinds, in order.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::Revoked,
         Self::Blocked,
         Self::PortTaken,
@@ -139,6 +167,8 @@ impl FaultKind {
         Self::NoMemory,
         Self::Damaged,
         Self::Slow,
+        Self::HealthCheck,
+        Self::Clock,
         Self::OtherFabric,
         Self::FilesDiffer,
         Self::Repaired,
@@ -156,6 +186,8 @@ impl FaultKind {
             Self::NoMemory => "no-memory",
             Self::Damaged => "damaged",
             Self::Slow => "slow",
+            Self::HealthCheck => "health-check",
+            Self::Clock => "clock",
             Self::OtherFabric => "other-fabric",
             Self::FilesDiffer => "files-differ",
             Self::Repaired => "repaired",
@@ -168,7 +200,9 @@ impl FaultKind {
             Self::SameKey | Self::SameMac | Self::StoreFull | Self::NoMemory | Self::Damaged | Self::Slow => {
                 Harm::Impaired
             }
-            Self::OtherFabric | Self::FilesDiffer | Self::Repaired => Harm::None,
+            Self::HealthCheck | Self::Clock | Self::OtherFabric | Self::FilesDiffer | Self::Repaired => {
+                Harm::None
+            }
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Instant, SystemTime};
 
 use async_trait::async_trait;
 use config::configuration::Configuration;
@@ -17,7 +17,7 @@ use model::arch;
 use model::foreign::LOCAL_DISK;
 use model::foreign::once::{self, Orders};
 use model::identity::Identity;
-use operator::marks;
+use operator::marks::{self, Generations};
 use pxe::dhcp::Mode;
 
 use super::Observer;
@@ -29,7 +29,7 @@ use crate::fleet::Time;
 use crate::fleet::explain::is_plain;
 use crate::fleet::facts::{DhcpFacts, Facts, MachineFacts, Notice};
 use crate::fleet::images::{Count, ImageCopies, Risk};
-use crate::peers::boot_logs::BootLogs;
+use crate::peers::boot_logs::{BootLogs, FoundLog};
 use crate::peers::faults::symptoms::Symptoms;
 use crate::peers::hardware::Inventory;
 use crate::peers::machine_states::KnownState;
@@ -48,6 +48,7 @@ pub(crate) struct FleetReader {
     status: Arc<StatusReader>,
     history: Reader<History>,
     has_known_peers: Reader<bool>,
+    ended_marks: Reader<Generations>,
     inventory: Inventory,
     boot_logs: BootLogs,
     /// The node's start by both clocks. The time of the model does not jump when somebody sets the clock.
@@ -70,8 +71,8 @@ impl Observer for FleetReader {
         Some(self.inventory.page(&format!("mac={mac}")).await)
     }
 
-    async fn boot_log(&self, mac: Mac) -> Option<(Duration, Vec<String>)> {
-        self.boot_logs.find(mac).await
+    async fn boot_log(&self, mac: Mac, is_booting: bool) -> Option<FoundLog> {
+        self.boot_logs.find(mac, is_booting).await
     }
 }
 
@@ -80,6 +81,7 @@ impl FleetReader {
         status: StatusReader,
         history: Reader<History>,
         has_known_peers: Reader<bool>,
+        ended_marks: Reader<Generations>,
         inventory: Inventory,
         boot_logs: BootLogs,
     ) -> Self {
@@ -88,6 +90,7 @@ impl FleetReader {
             status: Arc::new(status),
             history,
             has_known_peers,
+            ended_marks,
             inventory,
             boot_logs,
             started: (Instant::now(), unix.unwrap_or(0)),
@@ -150,7 +153,8 @@ impl FleetReader {
             add_configuration(&mut machines, configuration);
         }
         add_waiting(&mut machines, catalog.swarm.waiting());
-        catalog.swarm.heads(|heads| add_marks(&mut machines, heads, states));
+        let ended = self.ended_marks.get();
+        catalog.swarm.heads(|heads| add_marks(&mut machines, heads, states, &ended));
         // Fails until the settings have arrived.
         let _ = catalog.read(|choice| add_foreign(&mut machines, choice, orders));
         let _ = catalog.read(|choice| add_boots(&mut machines, choice, orders));
@@ -310,11 +314,18 @@ fn add_configuration(machines: &mut Vec<MachineFacts>, configuration: &Configura
 }
 
 /// Adds what operators have said about the machines.
-fn add_marks(machines: &mut [MachineFacts], heads: &Heads, states: &BTreeMap<Mac, KnownState>) {
+fn add_marks(
+    machines: &mut [MachineFacts],
+    heads: &Heads,
+    states: &BTreeMap<Mac, KnownState>,
+    ended: &Generations,
+) {
     let now = operator::publish::now();
     for machine in machines {
         let state = machine.id.parse().ok().and_then(|mac: Mac| states.get(&mac));
-        machine.mark = marks::of(heads, &machine.name, state.map_or(0, |known| known.state.booted_at));
+        let remembered = ended.get(&machine.name.to_ascii_lowercase()).copied();
+        let booted_at = state.map(|known| known.state.booted_at).max(remembered);
+        machine.mark = marks::of(heads, &machine.name, booted_at.unwrap_or(0));
         let signed_at = machine.mark.as_ref().and_then(|mark| mark.signed_at);
         machine.marked_for = now.zip(signed_at).map(|(now, signed_at)| now.abs_diff(signed_at));
     }
