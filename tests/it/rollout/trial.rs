@@ -136,6 +136,10 @@ impl Trial {
     /// Boots a machine that hangs from the operator's node.
     pub(super) fn reset(&mut self, name: &str) -> anyhow::Result<()> {
         let (release, machine) = (self.offered(name)?, self.machine(name));
+        // A real machine forgets what it has mounted. The files may not exist.
+        for record in ["configuring", "lasting"] {
+            let _ = fs::remove_file(self.path(&format!("{name}.state/{record}")));
+        }
         let agent =
             self.cluster.boot(&machine.host, machine.address, &release, vec![self.cluster.origin.address])?;
         let machine = self.cluster.machines.iter_mut().find(|machine| machine.host.name() == name).unwrap();
