@@ -93,7 +93,7 @@
 //!    into the lowest module that has what it needs.
 //! 2. Implement `supervisor::Task`. Most tasks are a loop: read, act, wait for `any_change`.
 //! 3. Declare its new subjects in `subjects.rs`. If other tasks must change one, give them a `Client` to ask with.
-//! 4. Spawn it in `start/wiring.rs` or its submodule, and add its row above.
+//! 4. Spawn it in `start/wiring.rs` or one of its submodules, and add its row above.
 
 mod content;
 pub mod control;

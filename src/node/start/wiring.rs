@@ -1,5 +1,6 @@
 //! Starts swarm, services and tasks, and gives each its channels. This is the only place that sees all of them.
 
+mod faults;
 mod own_machine;
 
 use std::net::SocketAddrV4;
@@ -29,7 +30,6 @@ use crate::content::fetch::Fetcher;
 use crate::content::foreign::ForeignImages;
 use crate::content::holders::Holders;
 use crate::content::relay::Relay;
-use crate::content::repair::Repair;
 use crate::control::fleet::LiveFleet;
 use crate::control::fleet::reader::FleetReader;
 use crate::control::history::Historian;
@@ -42,10 +42,6 @@ use crate::own::next_boot::BootPlanner;
 use crate::own::sources::RootSources;
 use crate::peers::announce::Announcer;
 use crate::peers::boot_logs::{BootLogs, Kept};
-use crate::peers::clock::Clock;
-use crate::peers::clones::Clones;
-use crate::peers::faults::writer::FaultWriter;
-use crate::peers::fitness::FitnessCheck;
 use crate::peers::hardware::Inventory;
 use crate::peers::hardware::local::Local;
 use crate::peers::heads::{HeadWriter, HeadsLock};
@@ -56,26 +52,22 @@ use crate::peers::members;
 use crate::peers::members::OwnFacts;
 use crate::peers::neighbours::Neighbours;
 use crate::peers::publish::Publisher;
-use crate::peers::reach::Reach;
 use crate::peers::rollouts::{RolloutRequests, RolloutTracker};
 use crate::peers::search::PeerSearch;
 use crate::peers::settings::{Applier, SettingsClient, SettingsSync, activate};
-use crate::peers::speed::Speed;
 use crate::peers::speed::witness::Witness;
 use crate::serve::boot::BootServices;
 use crate::serve::files::NodeFiles;
 use crate::serve::missing_files::MissingFiles;
 use crate::serve::own_files::OwnFiles;
-use crate::serve::own_files::survey::FilesSurvey;
 use crate::serve::services::{Bounds, Http};
 use crate::serve::signed_image::SignedBoots;
 use crate::serve::slow::Slowness;
 use crate::serve::sockets::SocketRole;
 use crate::serve::steps::BootSteps;
 use crate::subjects::{
-    FabricWriters, Fault, FitnessWriters, ForeignReleases, Link, MarkWriters, NeighbourWriters,
-    ObservedWriters, Options, ReachWriters, Readers, SearchWriters, ServeWriters, Shared, Storage, UefiFiles,
-    Writer, Writers, requests,
+    FabricWriters, ForeignReleases, Link, MarkWriters, NeighbourWriters, ObservedWriters, Options, Readers,
+    SearchWriters, ServeWriters, Shared, Storage, UefiFiles, Writer, Writers, requests,
 };
 use crate::supervisor::Supervisor;
 use crate::topic;
@@ -274,52 +266,6 @@ impl Wiring {
         )))
     }
 
-    /// Starts the tasks that decide whether this node serves, and publish its faults. No service may run before this.
-    fn start_fitness(
-        &mut self,
-        FitnessWriters { fitness, own_files }: FitnessWriters,
-        own: Option<OwnFiles>,
-    ) {
-        let read = &self.read;
-        let found = [
-            &read.room_fault,
-            &read.damage_fault,
-            &read.speed_fault,
-            &read.clone_fault,
-            &read.clock_fault,
-            &read.health_fault,
-        ];
-        let check = FitnessCheck {
-            options: Arc::clone(&self.options),
-            swarm: self.swarm.clone(),
-            events: self.events.clone(),
-            heads: read.heads.clone(),
-            refused: read.refused.clone(),
-            refused_by: read.refused_by.clone(),
-            connected: read.connected.clone(),
-            obstacles: read.obstacles.clone(),
-            found: found.map(Clone::clone),
-            services: read.services.clone(),
-            members: read.members.clone(),
-            faults_received: read.faults_received.clone(),
-            fitness,
-            has_stepped_back: false,
-        };
-        check.set_first_value();
-        self.tasks.spawn(check);
-        self.tasks.spawn(FaultWriter {
-            options: Arc::clone(&self.options),
-            swarm: self.swarm.clone(),
-            fitness: read.fitness.clone(),
-            own_files: read.own_files.clone(),
-            faults_received: read.faults_received.clone(),
-            services: read.services.clone(),
-        });
-        if let Some(own) = own {
-            self.tasks.spawn(FilesSurvey { own, releases: read.releases(), own_files });
-        }
-    }
-
     /// Starts the task that remembers the ends of marks.
     fn start_marks(&mut self, MarkWriters { ended_marks }: MarkWriters) {
         let is_on_disk = self.options.storage == Storage::Disk;
@@ -334,26 +280,6 @@ impl Wiring {
             ended_marks,
             memory,
             started: tokio::time::Instant::now(),
-        });
-    }
-
-    /// Starts the task that looks for clones of this node.
-    fn start_clones(&mut self, clone_fault: Writer<Option<Fault>>) {
-        self.tasks.spawn(Clones {
-            swarm: self.swarm.clone(),
-            mac: self.options.mac,
-            members: self.read.members.clone(),
-            contradicted: self.read.contradicted.clone(),
-            clone_fault,
-        });
-    }
-
-    /// Starts the task that compares this computer's clock with others.
-    fn start_clock(&mut self, clock_fault: Writer<Option<Fault>>) {
-        self.tasks.spawn(Clock {
-            phase: self.read.phase.clone(),
-            members: self.read.members.clone(),
-            clock_fault,
         });
     }
 
@@ -488,37 +414,6 @@ impl Wiring {
             fitness: read.fitness.clone(),
         });
         self.tasks.spawn(IdentityWriter { key, options: Arc::clone(&self.options), swarm: swarm.clone() });
-    }
-
-    /// Starts to replace damaged chunks.
-    fn start_repair(&mut self, damage_fault: Writer<Option<Fault>>) {
-        self.tasks.spawn(Repair { fetcher: self.fetcher(), share: self.read.share.clone(), damage_fault });
-    }
-
-    /// Starts to watch how fast this node sends.
-    fn start_speed(&mut self, speed_fault: Writer<Option<Fault>>, bounds: &Bounds) {
-        self.tasks.spawn(Speed {
-            options: Arc::clone(&self.options),
-            events: self.events.clone(),
-            requested: Arc::clone(&self.requested),
-            upload: bounds.upload.clone(),
-            members: self.read.members.clone(),
-            link: self.read.link.clone(),
-            speed_fault,
-        });
-    }
-
-    /// Starts to test the ports of a neighbour.
-    fn start_reach(&mut self, ReachWriters { obstacles }: ReachWriters) {
-        self.tasks.spawn(Reach {
-            options: Arc::clone(&self.options),
-            swarm: self.swarm.clone(),
-            members: self.read.members.clone(),
-            link: self.read.link.clone(),
-            settings: self.read.settings.clone(),
-            received: self.read.obstacles_received.clone(),
-            obstacles,
-        });
     }
 
     /// Starts the tasks that follow what operators sign and what machines report.

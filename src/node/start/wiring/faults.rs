@@ -1,0 +1,115 @@
+//! Starts the tasks that find this node's faults, and decide whether it serves.
+
+use std::sync::Arc;
+
+use super::Wiring;
+use crate::content::repair::Repair;
+use crate::peers::clock::Clock;
+use crate::peers::clones::Clones;
+use crate::peers::faults::writer::FaultWriter;
+use crate::peers::fitness::FitnessCheck;
+use crate::peers::reach::Reach;
+use crate::peers::speed::Speed;
+use crate::serve::own_files::OwnFiles;
+use crate::serve::own_files::survey::FilesSurvey;
+use crate::serve::services::Bounds;
+use crate::subjects::{Fault, FitnessWriters, ReachWriters, Writer};
+
+impl Wiring {
+    /// Starts the tasks that decide whether this node serves, and publish its faults. No service may run before this.
+    pub(super) fn start_fitness(
+        &mut self,
+        FitnessWriters { fitness, own_files }: FitnessWriters,
+        own: Option<OwnFiles>,
+    ) {
+        let read = &self.read;
+        let found = [
+            &read.room_fault,
+            &read.damage_fault,
+            &read.speed_fault,
+            &read.clone_fault,
+            &read.clock_fault,
+            &read.health_fault,
+        ];
+        let check = FitnessCheck {
+            options: Arc::clone(&self.options),
+            swarm: self.swarm.clone(),
+            events: self.events.clone(),
+            heads: read.heads.clone(),
+            refused: read.refused.clone(),
+            refused_by: read.refused_by.clone(),
+            connected: read.connected.clone(),
+            obstacles: read.obstacles.clone(),
+            found: found.map(Clone::clone),
+            services: read.services.clone(),
+            members: read.members.clone(),
+            faults_received: read.faults_received.clone(),
+            fitness,
+            has_stepped_back: false,
+        };
+        check.set_first_value();
+        self.tasks.spawn(check);
+        self.tasks.spawn(FaultWriter {
+            options: Arc::clone(&self.options),
+            swarm: self.swarm.clone(),
+            fitness: read.fitness.clone(),
+            own_files: read.own_files.clone(),
+            faults_received: read.faults_received.clone(),
+            services: read.services.clone(),
+        });
+        if let Some(own) = own {
+            self.tasks.spawn(FilesSurvey { own, releases: read.releases(), own_files });
+        }
+    }
+
+    /// Starts the task that looks for clones of this node.
+    pub(super) fn start_clones(&mut self, clone_fault: Writer<Option<Fault>>) {
+        self.tasks.spawn(Clones {
+            swarm: self.swarm.clone(),
+            mac: self.options.mac,
+            members: self.read.members.clone(),
+            contradicted: self.read.contradicted.clone(),
+            clone_fault,
+        });
+    }
+
+    /// Starts the task that compares this computer's clock with others.
+    pub(super) fn start_clock(&mut self, clock_fault: Writer<Option<Fault>>) {
+        self.tasks.spawn(Clock {
+            phase: self.read.phase.clone(),
+            members: self.read.members.clone(),
+            clock_fault,
+        });
+    }
+
+    /// Starts to replace damaged chunks.
+    pub(super) fn start_repair(&mut self, damage_fault: Writer<Option<Fault>>) {
+        self.tasks.spawn(Repair { fetcher: self.fetcher(), share: self.read.share.clone(), damage_fault });
+    }
+
+    /// Starts to watch how fast this node sends.
+    pub(super) fn start_speed(&mut self, speed_fault: Writer<Option<Fault>>, bounds: &Bounds) {
+        self.tasks.spawn(Speed {
+            options: Arc::clone(&self.options),
+            events: self.events.clone(),
+            requested: Arc::clone(&self.requested),
+            upload: bounds.upload.clone(),
+            members: self.read.members.clone(),
+            link: self.read.link.clone(),
+            speed_fault,
+        });
+    }
+
+    /// Starts to test the ports of a neighbour.
+    pub(super) fn start_reach(&mut self, ReachWriters { obstacles }: ReachWriters) {
+        self.tasks.spawn(Reach {
+            options: Arc::clone(&self.options),
+            swarm: self.swarm.clone(),
+            members: self.read.members.clone(),
+            link: self.read.link.clone(),
+            settings: self.read.settings.clone(),
+            received: self.read.obstacles_received.clone(),
+            obstacles,
+        });
+    }
+}
