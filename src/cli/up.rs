@@ -6,6 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
 use ipnet::Ipv4Net;
@@ -86,13 +87,15 @@ pub(crate) struct AgentArgs {
 
 /// Fewest and most threads of a node's runtime. A fast download uses several cores; an idle thread sleeps.
 const WORKERS: (usize, usize) = (2, 8);
+/// How long a thread for blocking work waits for more. Each has a heap of its own, which it cannot trim while it waits.
+const IDLE_THREAD: Duration = Duration::from_millis(500);
 /// Environment variable by which `up` tells its next program to go on printing events. Older programs would refuse a flag.
 const PRINTS_EVENTS: &str = "BOOTFABRIC_PRINTS_EVENTS";
 
 fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let workers = std::thread::available_parallelism().map_or(0, usize::from).clamp(WORKERS.0, WORKERS.1);
-    builder.on_thread_park(super::allocator::trim);
+    builder.on_thread_park(super::allocator::trim).thread_keep_alive(IDLE_THREAD);
     builder.worker_threads(workers).enable_all().build().context("cannot start the runtime")
 }
 
