@@ -134,7 +134,10 @@ const LOOPING: Text = (
     "Watch its console during one attempt.",
 );
 const REBOOTING: [Text; 3] = [
-    ("Its kernel panics, or a watchdog resets it.", "Watch its console until the next reboot."),
+    (
+        "Its kernel panics, or a watchdog resets it.",
+        "Read the log of the crash, if the firmware has kept one. Otherwise watch its console.",
+    ),
     ("Its power supply, its memory or its cooling fails.", "Read the event log of its BMC."),
     (
         "A program or a person reboots it.",
