@@ -15,8 +15,6 @@ use serde::{Deserialize, Serialize};
 pub const MOUNT_POINT: &str = "/sys/fs/pstore";
 /// The reasons of dumps that mean a crash. A kernel may be set to save its log at each shutdown too.
 const CRASHES: [&str; 2] = ["Panic", "Oops"];
-/// Longest time between the first and the last record of a dump. Firmware writes slowly, but a reboot takes longer.
-const DUMP_TIME: Duration = Duration::from_secs(30);
 
 /// The last crash of this machine's kernel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,10 +29,12 @@ impl Crash {
     /// Returns the last crash of which `directory` has records. The running kernel has `started` by this clock.
     pub fn last(directory: &Path, started: SystemTime) -> Option<Self> {
         let records: Vec<Record> = files(directory).iter().filter_map(|path| Record::read(path)).collect();
-        let newest = records.iter().max_by_key(|record| (record.time, record.count))?;
+        // The kernel writes part 1 first. Slow firmware takes many seconds for the rest.
+        let firsts = records.iter().filter(|record| record.part == 1);
+        let newest = firsts.max_by_key(|record| (record.time, record.count))?;
         let mut parts = BTreeMap::new();
         for record in &records {
-            if record.count == newest.count && record.time + DUMP_TIME >= newest.time {
+            if record.count == newest.count && record.time >= newest.time {
                 parts.insert(record.part, record.text.as_str());
             }
         }
@@ -111,7 +111,7 @@ mod tests {
             fs::write(&path, content).unwrap();
             fs::File::open(path).unwrap().set_modified(at(seconds)).unwrap();
         };
-        let last = || Crash::last(directory.path(), at(5_060));
+        let last = || Crash::last(directory.path(), at(5_099));
         put("dmesg-efi-1.enc.z", 9_000, b"\xc5\x96\xff");
         put("dmesg-efi-2", 9_000, b"Shutdown#1 Part1\n<6>a reboot\n");
         put("console-ramoops-0", 9_000, b"Panic#1 Part1\nthe console\n");
@@ -121,9 +121,9 @@ mod tests {
         put("dmesg-erst-8", 4_999, b"Oops#1 Part4\n<6>the oops before the panic\n");
         put("dmesg-erst-3", 4_999, b"Panic#2 Part1\n<0>[ 3.0] third\n<0>[ 4.0] <fourth>\n");
         put("dmesg-erst-5", 4_999, b"Panic#2 Part2\n<14>[ 2.0] second");
-        put("dmesg-erst-4", 5_000, b"Panic#2 Part10\n<TASK>\n");
+        put("dmesg-erst-4", 5_040, b"Panic#2 Part10\n<TASK>\n");
         let crash = last().unwrap();
         assert_eq!(crash.lines, ["<TASK>", "[ 2.0] second", "[ 3.0] third", "[ 4.0] <fourth>"]);
-        assert_eq!(crash.age(Duration::from_secs(40)), Duration::from_secs(100));
+        assert_eq!(crash.age(Duration::from_secs(40)), Duration::from_secs(140));
     }
 }

@@ -12,6 +12,7 @@ mod drivers;
 mod examples;
 mod foreign;
 mod hardware;
+mod health;
 mod identity;
 mod images;
 mod interop;

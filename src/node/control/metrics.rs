@@ -317,6 +317,8 @@ mod tests {
         let mut real: Vec<String> = all.into_iter().flatten().map(row).collect();
         // The test of the exporters checks this name.
         real.push("bootfabric_metrics_file_malformed file".into());
+        // The end-to-end test of health checks checks this one.
+        real.push("bootfabric_health_check_failed check line".into());
         listed.sort();
         real.sort();
         assert_eq!(listed, real);
