@@ -175,7 +175,8 @@ fn warn_about_start(fabric: &Fabric, situation: &Situation<'_>, rollout: &Rollou
     }
     if rollout.action == Action::Finished {
         eprintln!(
-            "WARNING: no machine of {group} is online to try {image} {to} first, and none will roll back by itself"
+            "WARNING: no machine of {group} is online to try {image} {to} first, and none will roll back by itself. \
+             If some are running, this computer does not reach them: check its link"
         );
         return Ok(());
     }

@@ -152,7 +152,9 @@ pub struct MachineFacts {
     pub needs_reboot: bool,
     /// What an operator has said about it, unless a boot has ended that.
     pub mark: Option<Mark>,
-    /// Seconds since that mark was signed, by two clocks that may differ; `None` if that is not known.
+    /// Whether it had a mark, which a boot has ended or may have ended.
+    pub has_ended_mark: bool,
+    /// Seconds since its mark was signed, by two clocks that may differ; `None` if that is not known.
     pub marked_for: Option<u64>,
     /// The foreign image that it is to boot once; empty if there is none.
     pub next_boot: String,

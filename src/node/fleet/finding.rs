@@ -349,6 +349,7 @@ impl<'a> Finding<'a> {
             Self::Running { is_applying: true } => "applying the configuration",
             Self::Running { .. } if machine.needs_reboot => "reboot needed",
             Self::Running { .. } if !machine.key_problem.is_empty() => "cannot keep its key",
+            Self::Unseen if machine.has_ended_mark => "its mark has ended",
             Self::Operator | Self::Unseen | Self::Foreign | Self::Running { .. } => "",
             Self::Down => "went down",
             Self::Rebooting => "rebooted again and again",

@@ -178,6 +178,13 @@ fn a_mark_explains_only_what_it_says() {
 }
 
 #[test]
+fn an_unseen_machine_says_that_its_mark_has_ended() {
+    let unseen = MachineFacts { age: None, has_ended_mark: true, ..at("", "", "", "") };
+    let machine = machines(&facts([unseen])).remove(0);
+    assert_eq!((machine.state, machine.note.as_str()), (State::Unseen, "its mark has ended"));
+}
+
+#[test]
 fn a_healthy_machine_needs_nobody() {
     let takes_over = MachineFacts { online: false, age: Some(20), offline_for: Some(1), ..running(1) };
     let applies = MachineFacts { config: ConfigProgress::Waits("mount /home".into()), ..running(1) };

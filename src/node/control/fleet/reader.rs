@@ -326,6 +326,7 @@ fn add_marks(
         let remembered = ended.get(&machine.name.to_ascii_lowercase()).copied();
         let booted_at = state.map(|known| known.state.booted_at).max(remembered);
         machine.mark = marks::of(heads, &machine.name, booted_at.unwrap_or(0));
+        machine.has_ended_mark = machine.mark.is_none() && marks::kind(heads, &machine.name).is_some();
         let signed_at = machine.mark.as_ref().and_then(|mark| mark.signed_at);
         machine.marked_for = now.zip(signed_at).map(|(now, signed_at)| now.abs_diff(signed_at));
     }
