@@ -17,8 +17,12 @@ use crate::boot::Boot;
 use crate::mount_point::{is_mount_point, mount_on};
 use crate::mounted::SYSROOT;
 
-/// The program that archives and erases the records, as the image's `pstore.conf` says (systemd-pstore(8)).
-const ARCHIVER: [&str; 2] = ["/usr/lib/systemd/systemd-pstore", "/lib/systemd/systemd-pstore"];
+/// The links that enable the service which archives and erases the records (systemd-pstore(8)).
+const ARCHIVER: [&str; 3] = [
+    "/etc/systemd/system/sysinit.target.wants/systemd-pstore.service",
+    "/usr/lib/systemd/system/sysinit.target.wants/systemd-pstore.service",
+    "/etc/systemd/system/systemd-remount-fs.service.wants/systemd-pstore.service",
+];
 /// The directory in the state directory that gets the records instead.
 const ARCHIVE: &str = "pstore";
 
@@ -48,7 +52,7 @@ fn mount_and_save(directory: &Path) -> anyhow::Result<()> {
     replace_file(&Path::new(STATE).join(CRASH), &serde_json::to_vec(&crash)?)
 }
 
-/// Moves the records out of the firmware, unless the root has a program for that.
+/// Moves the records out of the firmware, unless the root has enabled a service for that.
 ///
 /// They would fill its small store, and each later boot would find the same crash.
 pub(crate) fn archive(boot: &mut Boot) {
@@ -83,15 +87,18 @@ mod tests {
     fn only_logs_that_the_root_would_leave_are_moved() {
         let all = tempfile::tempdir().unwrap();
         let path = |name: &str| all.path().join(name);
-        for name in
-            ["store/dmesg-efi-1", "store/mce-erst-2", "systemd/lib/systemd/systemd-pstore", "busybox/init"]
-        {
+        for name in [
+            "store/dmesg-efi-1",
+            "store/mce-erst-2",
+            "systemd/etc/systemd/system/sysinit.target.wants/systemd-pstore.service",
+            "disabled/usr/lib/systemd/systemd-pstore",
+        ] {
             fs::create_dir_all(path(name).parent().unwrap()).unwrap();
             fs::write(path(name), name).unwrap();
         }
         move_records(&path("store"), &path("systemd"), &path("archive")).unwrap();
         assert!(path("store/dmesg-efi-1").exists() && !path("archive").exists());
-        move_records(&path("store"), &path("busybox"), &path("archive")).unwrap();
+        move_records(&path("store"), &path("disabled"), &path("archive")).unwrap();
         assert!(!path("store/dmesg-efi-1").exists() && path("store/mce-erst-2").exists());
         assert_eq!(fs::read_to_string(path("archive/dmesg-efi-1")).unwrap(), "store/dmesg-efi-1");
     }

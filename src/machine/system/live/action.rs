@@ -101,8 +101,9 @@ impl Action {
             Self::Mount(point) | Self::Remount(point, _) => {
                 run(&["mkdir", "-p", point]).await?;
                 run(&["mount", point]).await?;
-                // With `nofail`, the program succeeds if the device does not exist (mount(8)).
-                if is_background || is_mounted(point) || is_mounted(&real_path(point)) {
+                // With `nofail`, the program succeeds if the device does not exist. It follows links (mount(8)).
+                let target = tokio::fs::canonicalize(point).await.unwrap_or_default();
+                if is_background || is_mounted(point) || is_mounted(&target.to_string_lossy()) {
                     return Ok(());
                 }
                 Err("its device does not exist: check `what`".to_owned())

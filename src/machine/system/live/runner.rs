@@ -225,6 +225,8 @@ impl Runner {
             Health::NeverStarted => {
                 !self.queue.actions().any(|(action, _)| action.started_unit() == Some(unit))
             }
+            // A file may name a unit to restart that only some images have.
+            Health::Missing => self.units.as_ref().is_some_and(|units| units.on.contains(unit)),
             Health::Failed | Health::Restarting => true,
         };
         // A service that fails and restarts in turn stays failed until it runs.
@@ -234,7 +236,8 @@ impl Runner {
         };
         self.health = found.into_iter().filter(is_news).map(keep_failure).collect();
         let is_starting = self.health.values().any(|health| *health == Health::Starting);
-        self.check_in(match (is_starting, self.health.is_empty()) {
+        let is_at_rest = self.health.values().all(|health| *health == Health::Missing);
+        self.check_in(match (is_starting, is_at_rest) {
             (true, _) => CHECK_STARTING,
             (false, false) => CHECK_FAILED,
             (false, true) => CHECK_AT_REST,
@@ -263,7 +266,8 @@ impl Runner {
             let (what, why) = match health {
                 Health::Failed | Health::Restarting => ("has failed", format!("see `journalctl -u {unit}`")),
                 Health::NeverStarted => ("has not started", "a unit that it requires has failed".to_owned()),
-                Health::Fine | Health::Starting => return None,
+                // The plan reports a unit that the image lacks.
+                Health::Fine | Health::Starting | Health::Missing => return None,
             };
             let is_retried = *health == Health::Restarting || *health == Health::NeverStarted && may_mount;
             Some(format!("{unit} {what}: {}", if is_retried { retrying(why) } else { why }))
@@ -398,5 +402,14 @@ mod tests {
         runner.check_ended(Ok([("db.service".to_owned(), Health::NeverStarted)].into()));
         let names = ["mount /a", "mount /a/in", "scratch fast", "unit db.service"];
         assert_eq!(runner.broken(), names.map(|name| (name.to_owned(), true)).into());
+
+        runner.check_ended(Ok(["db.service", "other.service"]
+            .map(|it| (it.to_owned(), Health::Missing))
+            .into()));
+        assert_eq!(
+            runner.broken(),
+            names.map(|name| (name.to_owned(), true)).into(),
+            "the image lacks the unit"
+        );
     }
 }

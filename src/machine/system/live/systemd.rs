@@ -35,6 +35,8 @@ pub(super) enum Health {
     Restarting,
     /// It is enabled, but systemd has not tried to start it: a unit that it requires has failed.
     NeverStarted,
+    /// systemd has no file for it, or cannot load that.
+    Missing,
 }
 
 /// Whether this system has a file for a unit.
@@ -134,6 +136,9 @@ fn health(properties: &str, is_enabled: impl FnOnce() -> bool) -> Health {
         ("inactive", _) if is_untried && value("LoadState") == "loaded" && is_enabled() => {
             Health::NeverStarted
         }
+        ("inactive", _) if matches!(value("LoadState"), "not-found" | "bad-setting" | "error") => {
+            Health::Missing
+        }
         _ => Health::Fine,
     }
 }
@@ -182,6 +187,7 @@ mod tests {
             (shown("inactive", "dead", "", 0), true, Health::NeverStarted),
             (shown("inactive", "dead", "91", 0), true, Health::Starting),
             (shown("activating", "auto-restart", "", 7) + "\nResult=success", true, Health::Fine),
+            (shown("inactive", "dead", "", 0).replace("=loaded", "=not-found"), false, Health::Missing),
             (shown("failed", "failed", "", 7), false, Health::Failed),
             (shown("activating", "auto-restart", "", 7), true, Health::Restarting),
         ] {
