@@ -409,6 +409,12 @@ fn remove(args: &RemoveArgs) -> anyhow::Result<()> {
         foreign::check_unused(&args.target, &fabric, &removed)?;
     }
     let freed = args.target.publish(&fabric, signer.publication)?.freed;
+    if let Some(version) = removed.iter().find(|version| version.released && !version.is_booted()) {
+        eprintln!(
+            "note: {} was the released version. `bootfabric image release` chooses another one.",
+            version.label()
+        );
+    }
     if removed.iter().any(Version::is_booted) {
         let changed = args.target.open()?;
         let outlooks = removed.iter().filter(|it| it.is_booted()).filter_map(|it| outlook(&changed, it));

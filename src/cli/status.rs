@@ -92,7 +92,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
             [selection.lines(&fleet), if selection.is_all() { about_node } else { Vec::new() }].concat()
         }
         Some(Err(error)) if !(error.is::<OldNode>() && selection.is_all()) => return Err(error),
-        _ => long::lines(&status, &versions),
+        _ => long::lines(&status, &versions, everything().ok().as_ref()),
     };
     if selection.is_all() {
         lines.extend(identity_lines(&answer));

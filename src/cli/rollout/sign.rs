@@ -97,6 +97,9 @@ pub(super) fn start(args: &StartArgs) -> anyhow::Result<()> {
     if target.common.json {
         return target.print_json(&result);
     }
+    if rollout.action == Action::Finished {
+        return print_line("signed; power the machines on");
+    }
     print_line("signed; `bootfabric rollout status --follow` shows the progress on any node")
 }
 

@@ -9,6 +9,7 @@ use model::text::Table;
 use model::units::{human_bytes, human_seconds};
 use node::control::status::versions::{NodeVersion, Versions};
 use node::control::status::{DhcpStatus, ImageStatus, MachineStatus, ShareStatus, Status};
+use node::fleet::feed::Changes;
 
 /// Most nodes of another version that are named.
 const MAX_NAMED: usize = 16;
@@ -42,7 +43,7 @@ fn about_node(status: &Status, versions: &Versions) -> Vec<String> {
     )];
     match &status.release {
         Some(release) => lines.push(format!(
-            "release {} {} (generation {})  {}",
+            "started with the release {} {} (generation {})  {}",
             release.name, release.version, release.generation, release.id
         )),
         None => lines.push("no release yet: `bootfabric image build` makes one".into()),
@@ -108,10 +109,13 @@ fn bans(status: &Status) -> Vec<String> {
     })
 }
 
-/// Returns a line for each machine, peer, blob, lease and boot.
-pub(super) fn lines(status: &Status, versions: &Versions) -> Vec<String> {
+/// Returns a line for each machine, peer, blob, lease and boot. An old node has no `fleet`.
+pub(super) fn lines(status: &Status, versions: &Versions, fleet: Option<&Changes>) -> Vec<String> {
     let mut lines = about_node(status, versions);
-    lines.extend(section("machines", &status.machines, add_machine));
+    let notes = fleet.map(notes).unwrap_or_default();
+    lines.extend(section("machines", &status.machines, |table, machine| {
+        add_machine(table, machine, notes.get(machine.mac.as_str()).map_or("", String::as_str));
+    }));
     lines.extend(images(status));
     let peers: Vec<_> = status.peers.iter().zip(&versions.peers).collect();
     lines.extend(section("peers", &peers, |table, (peer, NodeVersion { version, .. })| {
@@ -140,8 +144,25 @@ pub(super) fn lines(status: &Status, versions: &Versions) -> Vec<String> {
     lines
 }
 
-/// Describes a machine: what it runs, and how far it has booted.
-fn add_machine(table: &mut Table, machine: &MachineStatus) {
+/// Returns what only the summary knows about each machine, by its id: when it booted, and its mark.
+fn notes(fleet: &Changes) -> BTreeMap<&str, String> {
+    let mut notes = BTreeMap::new();
+    for machine in &fleet.machines {
+        let mut parts = Vec::new();
+        if let Some(booted) = machine.booted {
+            parts.push(format!(", booted {} ago", human_seconds(fleet.now.abs_diff(booted))));
+        }
+        if let Some(mark) = &machine.mark {
+            parts.push(format!(", marked {}", mark.kind.word()));
+            parts.extend((!mark.reason.is_empty()).then(|| format!(": {}", mark.reason)));
+        }
+        notes.insert(machine.id.as_str(), parts.concat());
+    }
+    notes
+}
+
+/// Describes a machine: what it runs, how far it has booted, and its `note`.
+fn add_machine(table: &mut Table, machine: &MachineStatus, note: &str) {
     let name = if machine.name.is_empty() { &machine.mac } else { &machine.name };
     let address = machine.address.map(|address| address.to_string()).unwrap_or_default();
     let image = format!("{} {}", machine.image, machine.version);
@@ -158,6 +179,7 @@ fn add_machine(table: &mut Table, machine: &MachineStatus) {
     if machine.behind {
         state.push_str(", behind");
     }
+    state.push_str(note);
     table.row(&[name, &address, &image.trim(), &state]);
 }
 
@@ -214,7 +236,7 @@ mod tests {
             seconds: Some(300),
         };
         let state = |machine: MachineStatus| {
-            let line = section("", &[machine], add_machine).remove(1);
+            let line = section("", &[machine], |table, it| add_machine(table, it, "")).remove(1);
             let rest = line.strip_prefix("  n1  10.77.0.9  debian 12.1  ");
             rest.expect(&line).to_owned()
         };

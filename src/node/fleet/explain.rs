@@ -205,7 +205,9 @@ fn reached(finding: &Finding<'_>, machine: &MachineFacts) -> String {
         Finding::Foreign => {
             "It started a foreign image, which runs no node. Only its console shows what it does now."
         }
-        Finding::Unseen => "No node has answered a DHCP DISCOVER from it in the last three days.",
+        Finding::Unseen => {
+            "No node remembers a DHCP DISCOVER from it. Nodes forget one after three days, and when all of them are off."
+        }
         Finding::Down if machine.lazy.is_cached || machine.lazy.is_arriving => {
             "It booted and ran. Its node does not answer. If its link is down, its programs wait for parts of the root."
         }

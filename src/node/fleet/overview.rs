@@ -139,6 +139,7 @@ pub(super) fn problems(machines: &[&Machine]) -> Vec<Problem> {
     let problem = |((state, note), alike): ((State, &str), Vec<&Machine>)| {
         let first = alike.first()?;
         let line = format!("sudo bootfabric explain {}", command_name(&first.name, &first.id));
+        let is_shared = first.detail.is_empty() || alike.iter().all(|machine| machine.detail == first.detail);
         Some(Problem {
             state,
             note: note.to_owned(),
@@ -146,7 +147,11 @@ pub(super) fn problems(machines: &[&Machine]) -> Vec<Problem> {
             count: alike.len(),
             since: alike.iter().filter_map(|machine| machine.since).min(),
             machine: first.id.clone(),
-            detail: first.detail.clone(),
+            detail: if is_shared {
+                first.detail.clone()
+            } else {
+                format!("{}: {}", first.label(), first.detail)
+            },
             command: Command::new("Show the likely causes", line),
         })
     };

@@ -185,6 +185,19 @@ fn an_unseen_machine_says_that_its_mark_has_ended() {
 }
 
 #[test]
+fn the_error_of_one_machine_is_not_given_to_others() {
+    let detail = |errors: [&str; 2]| {
+        let failed = |(number, error): (usize, &str)| MachineFacts {
+            config: ConfigProgress::Failed(error.into()),
+            ..running(number)
+        };
+        overview(&facts((1..).zip(errors).map(failed))).problems.remove(0).detail
+    };
+    assert_eq!(detail(["no disk", "no disk"]), "no disk");
+    assert_eq!(detail(["no disk", "no user"]), "n01: no disk");
+}
+
+#[test]
 fn a_healthy_machine_needs_nobody() {
     let takes_over = MachineFacts { online: false, age: Some(20), offline_for: Some(1), ..running(1) };
     let applies = MachineFacts { config: ConfigProgress::Waits("mount /home".into()), ..running(1) };

@@ -56,6 +56,8 @@ fn a_power_failure_keeps_the_marks_that_have_not_ended_and_no_others() -> anyhow
 
     site.operator_arrives()?;
     wait_for_marks(&site, None, &["stays"])?;
+    let long = String::from_utf8(site.home.run("status --long")?)?;
+    ensure!(long.matches(", marked off").count() == 1, "{long}");
     site.boot(&["other"])?;
     wait_for_marks(&site, Some("other"), &["stays"])
 }
