@@ -35,8 +35,9 @@ const STARVED: Duration = Duration::from_millis(300);
 const MAX_ASKED: usize = 6;
 /// Longest answer of a witness in bytes, with its head.
 const MAX_ANSWER: u64 = 4096;
-/// Pause between two tests of a slow node.
-const RETEST: Duration = Duration::from_secs(15);
+/// The pause between two tests of a slow node doubles between these, because each test costs its witnesses a download.
+const FIRST_RETEST: Duration = Duration::from_secs(15);
+const LONGEST_RETEST: Duration = Duration::from_secs(120);
 
 pub(crate) struct Speed {
     pub(crate) options: Arc<Options>,
@@ -56,13 +57,16 @@ impl Task for Speed {
 
     async fn run(&mut self) -> anyhow::Result<()> {
         let mut suspicion = Suspicion::default();
+        let mut pause = FIRST_RETEST;
         loop {
             if self.speed_fault.get().is_none() {
                 let bytes_per_second = self.until_slow(&mut suspicion).await;
                 self.speed_fault.set(Some(Fault::Slow { bytes_per_second }));
                 self.events.emit(Event::SendsSlowly { bytes_per_second });
+                pause = FIRST_RETEST;
             }
-            sleep(RETEST).await;
+            sleep(pause).await;
+            pause = LONGEST_RETEST.min(pause * 2);
             if self.test().await == Verdict::Normal {
                 self.speed_fault.set(None);
                 self.events.emit(Event::SpeedRecovered);
