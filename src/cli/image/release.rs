@@ -5,6 +5,7 @@ use config::configuration::names::fold;
 use image::versions::{self, Version};
 use model::foreign::once;
 use model::text::Printable;
+use node::fleet::Machine;
 use operator::publish::{Fabric, Signer};
 use rollout::operator::withdrawal;
 use rollout::status::RolloutStatus;
@@ -140,7 +141,7 @@ fn print_orders(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
         return Ok(());
     }
     let machines = target.node.machines().unwrap_or_default();
-    let ordered = fold(machines.iter().filter(|it| !it.next_boot.is_empty()).map(|it| it.label()));
+    let ordered = fold(machines.iter().filter(|it| !it.next_boot.is_empty()).map(Machine::label));
     if !ordered.is_empty() {
         eprintln!(
             "An order to boot once comes first for {}: see `bootfabric boot ls`.",
