@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::progress::Standing;
 use crate::step::LAST_ROUND;
-use crate::upgrade::RESUME_FAILS;
+use crate::upgrade::{LAST_COPY, RESUME_FAILS};
 use crate::{Action, Mac, Progress, Rollout, State};
 
 /// Maximum number of waiting machines whose reason the status shows; each takes time to compute.
@@ -124,6 +124,7 @@ impl RolloutStatus {
             has_turn |= reason.is_none();
             let Some(machine) = status.machines.get_mut(number) else { continue };
             machine.why = match reason {
+                _ if machine.why.starts_with(LAST_COPY) => format!("because {}", machine.why),
                 _ if !machine.why.is_empty() => format!("for its download: {}", machine.why),
                 Some(reason) => reason.to_string(),
                 None if machine.round > 0 => "to try again".to_owned(),

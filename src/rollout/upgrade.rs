@@ -38,7 +38,7 @@ const RESUME_ATTEMPTS: u32 = 3;
 /// Start of the reason of a machine whose resume command fails.
 pub(crate) const RESUME_FAILS: &str = "resume: ";
 /// Start of the reason of a machine that waits because of a [`LastCopy`].
-const LAST_COPY: &str = "it has the last copy of ";
+pub(crate) const LAST_COPY: &str = "it has the last copy of ";
 /// Maximum length of a reason, in characters.
 const MAX_REASON: usize = 120;
 

@@ -79,24 +79,23 @@ pub(crate) async fn of(services: &Services, peers: usize, serves_boot: bool) -> 
     text
 }
 
-/// Returns the metric of this machine's failing health check; nothing if there is none.
+/// Returns the metric of this machine's failing health check. It has no sample while all pass.
 ///
 /// Everybody can read the metrics, so those of a private fabric lack the check's line.
 pub(crate) fn of_health_check(faults: &[Fault], is_private: bool) -> String {
     const NAME: &str = "bootfabric_health_check_failed";
     // The texts have no line breaks.
     let escaped = |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"");
+    let mut text =
+        format!("# HELP {NAME} The health check that fails on this machine.\n# TYPE {NAME} gauge\n");
     for fault in faults {
         if let Fault::HealthCheck { check, line } = fault {
             let check = escaped(check);
             let line = if is_private { String::new() } else { escaped(line) };
-            return format!(
-                "# HELP {NAME} The health check that fails on this machine.\n# TYPE {NAME} gauge\n\
-                 {NAME}{{check=\"{check}\",line=\"{line}\"}} 1\n"
-            );
+            let _ = writeln!(text, "{NAME}{{check=\"{check}\",line=\"{line}\"}} 1");
         }
     }
-    String::new()
+    text
 }
 
 /// Whether a node reports the metrics of the whole fabric. `before` of its `peers` have a lower id.

@@ -163,7 +163,8 @@ fn the_last_holder_of_an_image_waits_until_a_machine_that_stays_has_it() -> anyh
     wait_until("the last holder says why it waits", PATIENCE, || {
         let machines = trial.cluster.shown_by(&trial.machine("m01").host);
         let why = machines.iter().find(|machine| machine["name"] == "m03")?["why"].as_str()?;
-        why.contains("the last copy of test 3").then_some(())
+        // It has the last copy of the old version too.
+        why.starts_with("because it has the last copy of test ").then_some(())
     })?;
     ensure!(!trial.log().contains(&"drain m03".to_owned()), "{:?}", trial.log());
 
