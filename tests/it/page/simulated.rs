@@ -127,7 +127,9 @@ fn fabric(count: usize) -> Facts {
             blocked: false,
         });
     }
-    let (id, name, stage) = ("52:54:00:ff:ff:ff".into(), "admin".into(), Some(BootStage::Running));
+    let id = "52:54:00:ff:ff:ff".into();
+    let name = "admin".into();
+    let stage = Some(BootStage::Running);
     let (address, age) = (Some(address(0)), Some(95_000));
     machines.push(MachineFacts { id, name, stage, address, age, online: true, ..MachineFacts::default() });
     Facts {

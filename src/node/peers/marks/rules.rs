@@ -1,7 +1,7 @@
 //! Core: decides which marks have ended.
 //!
 //! A node that leaves a running fabric misses its boots. If the fabric has lost its records when the node returns,
-//! nobody knows which marks have ended meanwhile. All of them then count as ended: a false alert is better than a
+//! the node cannot tell which marks have ended. It then treats all of them as ended: a false alert is better than a
 //! dead machine that raises none.
 
 use std::time::Duration;
