@@ -44,7 +44,7 @@ pub(super) const ACTIONS: &[Action] = &[
     row("wrong-cable", 1, network::wrong_cable),
     row("store-full", 2, |world| sicknesses::lack_room(world, Sickness::FullStore)),
     row("no-memory", 2, |world| sicknesses::lack_room(world, Sickness::NoMemory)),
-    row("scarce-memory", 1, sicknesses::scarce_memory),
+    row("scarce-memory", 2, sicknesses::scarce_memory),
     row("damage", 2, sicknesses::damage),
     row("slow", 1, |world| sicknesses::strike(world, Sickness::Slow)),
     row("firewall", 2, |world| sicknesses::with_operator(world, Sickness::Firewall)),

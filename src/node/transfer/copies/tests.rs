@@ -107,8 +107,8 @@ fn nodes_that_report_nothing_are_asked_last_and_never_counted() {
     assert!(sources.len() == 6 && sources.contains(&"21") && sources[5] == "23", "{sources:?}");
 }
 
-/// Lets pairs of machines report images, and others look for them `tries` times. Every `boot_every`th has just booted.
-fn finds_rare_images(machines: usize, tries: usize, boot_every: usize) {
+/// Lets pairs of machines report images, and others look for them `tries` times. The first `fresh` have just booted.
+fn finds_rare_images(machines: usize, tries: usize, fresh: usize) {
     const IMAGES: usize = 10;
     let mut network = Network::acquainted(1, machines);
     network.run_until(Duration::from_secs(30));
@@ -121,14 +121,15 @@ fn finds_rare_images(machines: usize, tries: usize, boot_every: usize) {
         }
     }
     network.run_until(network.now() + Duration::from_secs(5));
+    let seekers: Vec<_> = (0..tries).map(|_| IMAGES + 1 + network.draw(machines - 2 * IMAGES - 1)).collect();
+    // All at once: after each change of the members, every simulated node goes through all of them.
+    for machine in &seekers[..fresh] {
+        let first_peers = [(); 5].map(|()| network.draw(machines));
+        network.start(*machine, &first_peers);
+    }
+    network.run_until(network.now() + Duration::from_secs(5));
     let mut without_neighbour = 0;
-    for attempt in 0..tries {
-        let machine = IMAGES + 1 + network.draw(machines - 2 * IMAGES - 1);
-        if attempt % boot_every == 0 {
-            let first_peers = [(); 5].map(|()| network.draw(machines));
-            network.start(machine, &first_peers);
-            network.run_until(network.now() + Duration::from_secs(5));
-        }
+    for (attempt, machine) in seekers.into_iter().enumerate() {
         let image = network.draw(IMAGES);
         let nodes = network.members(machine);
         let reports = Reports::new(&network.topic(machine, topic::HOLDERS));
@@ -146,11 +147,11 @@ fn finds_rare_images(machines: usize, tries: usize, boot_every: usize) {
 
 #[test]
 fn among_two_hundred_simulated_nodes_a_machine_finds_an_image_that_two_have() {
-    finds_rare_images(200, 100, 20);
+    finds_rare_images(200, 100, 5);
 }
 
 #[test]
 #[ignore = "soak: ten thousand simulated nodes"]
 fn soak_among_ten_thousand_simulated_nodes_a_machine_finds_an_image_that_two_have() {
-    finds_rare_images(10_000, 1000, 50);
+    finds_rare_images(10_000, 1000, 20);
 }

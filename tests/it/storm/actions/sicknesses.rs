@@ -68,6 +68,10 @@ pub(super) fn scarce_memory(world: &mut World) -> anyhow::Result<bool> {
     for name in world.workers_that(Machine::is_healthy) {
         world.site.machine(&name).set_free_memory(SCARCE_MIB)?;
     }
+    // A node that returns has all the neighbours that it wants, and dials no newcomer.
+    world.note("the operator restarts `up`");
+    world.site.home.stop()?;
+    world.site.operator_arrives()?;
     release_next(world, SPARE)?;
     Ok(true)
 }

@@ -5,6 +5,8 @@ use crate::storm::world::{FIRST_RACKS, World};
 
 /// Machines that try a rack with a sick node. Among 13 nodes, that one is the first server of some in four checks of five.
 const VISITORS: usize = 20;
+/// Further boots of a machine whose root one computer has. Among 50 nodes, that one is no neighbour in a boot of three.
+const LONE_BOOTS: usize = 6;
 
 /// The machines that were powered on during the faults finish their boots.
 pub(super) fn begun(world: &mut World) -> anyhow::Result<()> {
@@ -53,6 +55,9 @@ pub(super) fn bare(world: &mut World) -> anyhow::Result<()> {
     world.site.power_off(&names)?;
     world.watch_copies()?;
     result?;
+    for name in &names {
+        boot_from_lone_holder(world, name)?;
+    }
 
     let drawn = world.dice.below(FIRST_RACKS);
     for rack in 0..world.site.racks.switches.len() {
@@ -62,6 +67,22 @@ pub(super) fn bare(world: &mut World) -> anyhow::Result<()> {
         if (rack == drawn && sick.is_empty()) || (!sick.is_empty() && !healthy.is_empty()) {
             world.site.visit(rack, VISITORS)?;
         }
+    }
+    Ok(())
+}
+
+/// Boots a machine again and again while only one computer has its root. Each boot has a new key, and so other neighbours.
+fn boot_from_lone_holder(world: &mut World, name: &str) -> anyhow::Result<()> {
+    for _ in 0..LONE_BOOTS {
+        let version = world.site.home.chosen(name);
+        let holders = world.site.holders(&version).len() + usize::from(world.site.home.is_here());
+        if holders != 1 || !world.can_get(&version) {
+            break;
+        }
+        world.note(format!("{name} boots {version}, which one computer has"));
+        world.site.boot(&[name])?;
+        world.site.power_off(&[name])?;
+        world.watch_copies()?;
     }
     Ok(())
 }
