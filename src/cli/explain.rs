@@ -48,6 +48,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         // Old and new hardware may have one name.
         let is_id = fleet.machines.iter().any(|machine| Some(&machine.id) == mac.as_ref());
         let name = directory.find(word).filter(|_| !is_id).or(mac.as_deref()).ok_or_else(|| {
+            if let Some(address) = naming::device(&args.node, word) {
+                return anyhow::anyhow!(
+                    "`{word}` is a device, not a machine: `bootfabric status --long` shows whether it has leased {address}"
+                );
+            }
             let remedy = "`bootfabric status` lists the names; a machine that has none yet goes by its hardware address";
             anyhow::anyhow!("no machine is called `{}`: {}", word.escape_debug(), directory.advice(word, remedy))
         })?;

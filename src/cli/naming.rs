@@ -1,5 +1,7 @@
 //! The machines that commands can name, by what the configuration lists and a node has seen.
 
+use std::net::Ipv4Addr;
+
 use config::configuration::Configuration;
 use config::configuration::directory::Directory;
 use linux::mac::Mac;
@@ -42,6 +44,11 @@ pub(super) fn of_fleet(node: &NodeArgs, fleet: &[Machine], typed: &[&str]) -> Di
         directory.add_configured(&configuration);
     }
     directory
+}
+
+/// Returns the address of the device `name` in the configuration of a node.
+pub(super) fn device(node: &NodeArgs, name: &str) -> Option<Ipv4Addr> {
+    configuration(&open_node(node)?)?.device(name)
 }
 
 fn configuration(fabric: &Fabric) -> Option<Configuration> {

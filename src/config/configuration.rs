@@ -7,6 +7,7 @@
 //! | [`words`], [`options`], [`names`] | the values: names, addresses, DHCP options, `n[01-32]` |
 //! | [`check`], [`nodes`], [`problem`], [`hints`] | validation, which reports all errors at once |
 //! | [`bmc`] | the BMC of each machine |
+//! | [`devices`], [`taken`] | the hosts that are no machines, and the addresses that DHCP must not give |
 //! | [`racks`] | the default rack of a subnet |
 //! | [`select`], [`directory`] | the machines that a command names: `n[01-32],@gpu` |
 //! | [`review`] | additional checks when an operator sets a configuration |
@@ -29,6 +30,7 @@ pub mod bmc;
 mod check;
 pub mod compare;
 pub mod compat;
+mod devices;
 pub mod directory;
 mod encrypted;
 pub mod explain;
@@ -48,6 +50,7 @@ pub mod progress;
 pub mod saved;
 mod select;
 pub mod system;
+mod taken;
 pub(crate) mod template;
 pub(crate) mod text;
 pub mod undone;
@@ -111,6 +114,8 @@ pub struct Configuration {
     pub(crate) machines: BTreeMap<String, Machine>,
     /// Machine names by client identifier.
     names: BTreeMap<ClientMatch, String>,
+    /// The addresses of the devices, by name.
+    devices: BTreeMap<String, Ipv4Addr>,
     /// The section `[hosts]`.
     outside: hosts::Hosts,
     /// All files, for templates and contents.
@@ -173,6 +178,7 @@ impl Configuration {
             sections: Vec::new(),
             machines: BTreeMap::new(),
             names: BTreeMap::new(),
+            devices: BTreeMap::new(),
             outside: hosts::Hosts::new(),
             files: Arc::default(),
             secrets: Arc::default(),
@@ -269,6 +275,7 @@ impl Configuration {
         let mut config = Config::new(server, own, self.link.clone());
         config.subnets.extend(self.relayed.iter().cloned());
         config.reservations.clone_from(&self.reservations);
+        config.taken = self.taken_addresses();
         config.loaders = self.loaders.clone();
         config.times = self.times;
         config.answer_unknown = self.strangers;
@@ -277,7 +284,8 @@ impl Configuration {
 
     /// Returns the machines whose group or node sections name a loader for this class, each with that loader.
     pub(crate) fn own_loaders(&self, class: ClientClass) -> impl Iterator<Item = (&str, &Loader)> {
-        self.reservations.iter().filter_map(move |it| it.name.as_deref().zip(it.overrides.loaders.get(class)))
+        let of_machines = self.reservations.iter().filter(|it| !it.overrides.is_device);
+        of_machines.filter_map(move |it| it.name.as_deref().zip(it.overrides.loaders.get(class)))
     }
 
     /// Returns the files that `loaders` names, except for the default ones.

@@ -468,3 +468,30 @@ fn the_first_offer_comes_soon_after_up() -> anyhow::Result<()> {
     assert_eq!(offer.kind, DhcpKind::Offer);
     Ok(())
 }
+
+#[test]
+fn a_device_gets_its_address_and_is_no_machine() -> anyhow::Result<()> {
+    let Some(link) = Link::new("devices")? else { return Ok(()) };
+    let operator =
+        crate::released::operator::Operator::new(crate::released::NEW, link.lab.directory().join("op"))?;
+    operator.done("init")?;
+    put_image(&operator.path("home"))?;
+    let [switch, bmc, machine] = [1, 2, 3].map(|number| netlab::Mac(mac(number)));
+    let text = format!(
+        "device.leaf1 = {{mac = '{switch}', address = '10.77.0.20'}}\n\
+         node.n1 = {{mac = '{machine}', bmc = {{mac = '{bmc}', address = '10.77.0.21', user = 'admin'}}}}\n"
+    );
+    std::fs::write(operator.path("c.toml"), text)?;
+    operator.done("config set --yes c.toml")?;
+    let _origin = operator.up(&link, "origin", 1)?;
+    let leases = Farm::new(&link.host("clients", CLIENTS)?)?.lease(&[1, 2].into())?;
+    let addresses: Vec<_> = leases.values().map(|(offer, _)| offer.address.to_string()).collect();
+    assert_eq!(addresses, ["10.77.0.20", "10.77.0.21"]);
+    let machines = operator.json("status")?["machines"].to_string();
+    assert!(
+        machines.contains("n1") && !machines.contains("leaf1") && !machines.contains("n1-bmc"),
+        "{machines}"
+    );
+    assert!(crate::parts::refused(&operator.run("explain leaf1")).contains("device"));
+    Ok(())
+}

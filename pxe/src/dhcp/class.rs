@@ -41,7 +41,7 @@ pub(super) fn canonical(arch: Architecture) -> Architecture {
 /// The kind of a client. It decides which loader the client gets and which options a reply has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ClientClass {
-    /// A BIOS PXE ROM other than iPXE.
+    /// A BIOS PXE ROM other than iPXE, or an iPXE that cannot run the boot script.
     BiosPxe,
     /// iPXE under BIOS: an option ROM, or the loader that a node served.
     BiosIpxe,
@@ -170,7 +170,11 @@ fn classify(packet: &Packet, key: &ClientKey) -> ClientClass {
 
     if let Some(uefi) = ipxe_under_uefi(packet) {
         let is_uefi = |arch| matches!(Firmware::of(arch), Firmware::Uefi | Firmware::Http);
-        return if uefi || arch.is_some_and(is_uefi) { ClientClass::UefiIpxe } else { ClientClass::BiosIpxe };
+        let uefi = uefi || arch.is_some_and(is_uefi);
+        // One that cannot run the boot script counts as firmware, and gets an iPXE that can.
+        if can_run_script(packet, uefi) {
+            return if uefi { ClientClass::UefiIpxe } else { ClientClass::BiosIpxe };
+        }
     }
     // A Raspberry Pi's REQUEST has no vendor class, but only its boot ROM sends a machine id.
     if is_raspberry_pi(key) && (boots || packet.option(OptionCode::ClientMachineIdentifier).is_some()) {
@@ -204,6 +208,17 @@ fn ipxe_under_uefi(packet: &Packet) -> Option<bool> {
         Some(options) => Some(sub_option(options, 36).is_some_and(|value| value != [0])),
         None => is_ipxe_user_class(packet.option(OptionCode::UserClass)?).then_some(false),
     }
+}
+
+/// Whether an iPXE has HTTP, and can start Linux. Its features are sub-options of option 175 (iPXE, `features.h`).
+fn can_run_script(packet: &Packet, is_uefi: bool) -> bool {
+    const HTTP: u8 = 19;
+    const TFTP: u8 = 21;
+    const BZIMAGE: u8 = 24;
+    let features = packet.option(IPXE_OPTIONS).unwrap_or_default();
+    let has = |feature| sub_option(features, feature).is_some();
+    // Without TFTP it lists no features, or could not load another iPXE either.
+    !has(TFTP) || has(HTTP) && (is_uefi || has(BZIMAGE))
 }
 
 /// Recognises iPXE's user class, with and without the length byte of RFC 3004 §4: iPXE omits it.

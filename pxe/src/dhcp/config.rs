@@ -2,6 +2,7 @@
 //!
 //! [`Config`] holds the operator's values; [`Settings`] is their checked form, which the core reads.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -61,6 +62,8 @@ pub struct Config {
     pub subnets: Vec<Subnet>,
     /// Clients with an address, name or settings of their own.
     pub reservations: Vec<Reservation>,
+    /// Addresses of other hosts. No client is offered one, unless it is reserved for that client or was its last.
+    pub taken: BTreeSet<Ipv4Addr>,
     /// The loader of each client class.
     pub loaders: LoaderTable,
     /// Lease times.
@@ -88,6 +91,7 @@ impl Config {
             http_port: 80,
             subnets: vec![subnet],
             reservations: Vec::new(),
+            taken: BTreeSet::new(),
             loaders: LoaderTable::default(),
             times: LeaseTimes::default(),
             step: STEP,
@@ -178,6 +182,11 @@ impl Settings {
     #[must_use]
     pub fn reservation(&self, client: &ClientIdentity<'_>) -> Option<&Reservation> {
         self.reservations.of(client)
+    }
+
+    /// Whether an address is reserved for any client.
+    pub(super) fn is_reserved(&self, address: Ipv4Addr) -> bool {
+        self.reservations.is_reserved(address)
     }
 
     /// Whether an address is reserved for another client.

@@ -6,6 +6,7 @@
 //! Owns the leases, the requests that wait for their turn, and the logical counter. Reads no clock, opens no socket and
 //! draws no random numbers.
 
+mod bootp;
 mod carry_out;
 mod choose;
 mod configure;
@@ -13,6 +14,7 @@ mod confirmed;
 mod decide;
 mod fabrics;
 mod probing;
+mod relays;
 mod replicate;
 mod responders;
 mod site;
@@ -39,6 +41,7 @@ use configure::Identified;
 use confirmed::Confirmed;
 use fabrics::Fabrics;
 use probing::Probing;
+use relays::Relays;
 use responders::Responders;
 use site::Site;
 use solicit::Booting;
@@ -122,6 +125,7 @@ pub struct Core {
     site: Site,
     fabrics: Fabrics,
     probing: Probing,
+    relays: Relays,
     sweep: Sweep,
     /// The nodes that have claimed an address for this node's hardware address, and how often.
     rivals: BTreeMap<MemberId, u32>,
@@ -131,6 +135,8 @@ pub struct Core {
     counters: Counters,
     /// When a full pool was last reported.
     reported_full: Option<Time>,
+    /// When a BOOTP client was last reported.
+    reported_bootp: Option<Time>,
     /// The latest `now` of any input: remaining lease times count from it.
     now: Time,
 }
@@ -162,6 +168,11 @@ impl Request {
     fn names_server(&self, server: Ipv4Addr) -> bool {
         self.packet.address_option(OptionCode::ServerIdentifier) == Some(server)
     }
+
+    /// Whether it names its relay as the server, because that relay overrides the identifier of each server.
+    fn names_relay(&self) -> bool {
+        self.packet.server_override().is_some_and(|relay| self.names_server(relay))
+    }
 }
 
 impl Core {
@@ -190,6 +201,7 @@ impl Core {
             site,
             fabrics: Fabrics::default(),
             probing,
+            relays: Relays::default(),
             sweep,
             rivals: BTreeMap::new(),
             changed: BTreeSet::new(),
@@ -197,6 +209,7 @@ impl Core {
             events: VecDeque::new(),
             counters: Counters::default(),
             reported_full: None,
+            reported_bootp: None,
             now: Time::ZERO,
         };
         core.rank_members();
@@ -213,8 +226,9 @@ impl Core {
         }
         let Ok(packet) = Packet::parse(bytes) else {
             self.counters.malformed += 1;
-            return;
+            return self.report_bootp(bytes);
         };
+        self.note_relay(&packet, arrival);
         if self.handle_probe(&packet) {
             return;
         }
@@ -239,7 +253,10 @@ impl Core {
             }
             MessageType::Decline => return self.decline(&request),
             MessageType::Release => return self.release(&request),
-            MessageType::Inform => self.counters.informs += 1,
+            MessageType::Inform => {
+                self.counters.informs += 1;
+                self.address_taken(self.now, request.packet.ciaddr, Some(request.key()));
+            }
             // Lease queries and the like: no boot client sends them.
             _ => return,
         }
@@ -327,6 +344,7 @@ impl Core {
         if let Some(server) = request.packet.address_option(OptionCode::ServerIdentifier)
             && request.packet.giaddr.is_unspecified()
             && !request.arrival.unicast
+            && !self.takes_offer_through_router(request, server)
         {
             self.note_server(server, Some(request.key()));
         }

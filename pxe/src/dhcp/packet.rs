@@ -10,7 +10,7 @@ use dhcproto::v4::MAGIC;
 use dhcproto::v4::borrowed::Message;
 pub use dhcproto::v4::{Architecture, MessageType, OptionCode};
 
-use super::client::MAX_HARDWARE_ADDRESS;
+use super::client::{ClientKey, ETHERNET, MAX_HARDWARE_ADDRESS};
 
 /// Longest packet that is decoded: an Ethernet jumbo frame. The sockets' buffers have this size.
 pub const MAX_PACKET: usize = 9000;
@@ -172,9 +172,29 @@ impl Packet {
     /// Relays that serve several VLANs from one address send it.
     #[must_use]
     pub fn selected_link(&self) -> Option<Ipv4Addr> {
-        let value = sub_option(self.option(OptionCode::RelayAgentInformation)?, 5)?;
+        self.relay_address(5)
+    }
+
+    /// Returns the address that a relay wants replies to name as their server: sub-option 11 of option 82 (RFC 5107).
+    #[must_use]
+    pub fn server_override(&self) -> Option<Ipv4Addr> {
+        self.relay_address(11).filter(|address| !address.is_unspecified() && !self.giaddr.is_unspecified())
+    }
+
+    fn relay_address(&self, code: u8) -> Option<Ipv4Addr> {
+        let value = sub_option(self.option(OptionCode::RelayAgentInformation)?, code)?;
         <[u8; 4]>::try_from(value).ok().map(Ipv4Addr::from)
     }
+}
+
+/// Returns the client and the relay of a BOOTP request; `None` for DHCP and for other bytes.
+pub(super) fn bootp_request(bytes: &[u8]) -> Option<(ClientKey, Ipv4Addr)> {
+    let is_bootp = matches!(Packet::parse(bytes), Err(PacketError::NoCookie | PacketError::NoMessageType));
+    if !is_bootp || !bytes.starts_with(&[BOOT_REQUEST, ETHERNET, 6]) {
+        return None;
+    }
+    let header = Message::new(bytes).ok()?;
+    Some((ClientKey::new(ETHERNET, header.chaddr())?, header.giaddr()))
 }
 
 /// Finds a sub-option in the value of an option that encapsulates several.

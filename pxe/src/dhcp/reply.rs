@@ -137,7 +137,9 @@ fn header(
     let flags = packet.flags | if to_all { 0x8000 } else { 0 };
     // A Raspberry Pi needs a TFTP server and no file name.
     let raspberry_pi = client.class == ClientClass::RaspberryPi && !matches!(answer, Answer::Nak { .. });
-    let serves = boot_file.is_some() || raspberry_pi;
+    // If the reply names the relay as its server, only this field leads to a node.
+    let serves =
+        boot_file.is_some() || raspberry_pi || server_id(settings, packet, answer) != settings.config.server;
     let (siaddr, sname) = if serves { next_server(settings, client) } else { (none, "".into()) };
     let length = u8::try_from(packet.chaddr().len()).unwrap_or_default();
 
@@ -220,7 +222,7 @@ fn push_all(
     boot_file: Option<&str>,
 ) {
     options.needed(OptionCode::MessageType, &[message_type(answer).into()]);
-    options.needed(OptionCode::ServerIdentifier, &settings.config.server.octets());
+    options.needed(OptionCode::ServerIdentifier, &server_id(settings, packet, answer).octets());
     match answer {
         Answer::Lease { lifetime, subnet, shared, .. } => {
             push_times(options, lifetime);
@@ -247,6 +249,14 @@ fn push_all(
         if let Some(value) = value.filter(|value| !value.is_empty()) {
             options.needed(code, value);
         }
+    }
+}
+
+/// Returns the server that a reply names. Firmware asks a proxy's port 4011 there, which no relay forwards.
+fn server_id(settings: &Settings, packet: &Packet, answer: Answer<'_>) -> Ipv4Addr {
+    match answer {
+        Answer::Proxy { .. } => settings.config.server,
+        _ => packet.server_override().unwrap_or(settings.config.server),
     }
 }
 

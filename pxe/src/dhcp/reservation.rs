@@ -20,11 +20,13 @@ pub struct Overrides {
     pub options: BTreeMap<u8, Vec<u8>>,
     /// Lease times; they replace [`Config::times`](super::Config::times).
     pub times: Option<LeaseTimes>,
+    /// Whether it is a switch, a BMC or the like. Its class is always `plain`, whatever it calls itself.
+    pub is_device: bool,
 }
 
 impl Default for Overrides {
     fn default() -> Self {
-        Self { loaders: LoaderTable::empty(), options: BTreeMap::new(), times: None }
+        Self { loaders: LoaderTable::empty(), options: BTreeMap::new(), times: None, is_device: false }
     }
 }
 

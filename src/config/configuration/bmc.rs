@@ -1,4 +1,4 @@
-//! The BMCs of machines: where each is, and how to log in. Only an operator's commands use these fields.
+//! The BMCs of machines: where each is, and how to log in. Nodes use only `mac` and `address`, for DHCP.
 //!
 //! A configuration has no BMC passwords, because all nodes can read it.
 
@@ -6,13 +6,15 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
 
+use pxe::dhcp::config::{ClientMatch, Overrides};
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
 use super::check::Checker;
+use super::devices::{Device, Placed};
 use super::file::{OneOrMany, field};
 use super::layer::{Entry, Layered, Shorthand};
-use super::words::is_host_name;
+use super::words::{is_host_name, mac};
 use super::{Configuration, names};
 
 /// Stands for the machine's name in an address.
@@ -85,6 +87,7 @@ impl Bmc {
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct BmcLayer {
     address: Option<Spanned<OneOrMany<String>>>,
+    mac: Option<Spanned<String>>,
     protocol: Option<Protocol>,
     port: Option<Spanned<u16>>,
     user: Option<Spanned<String>>,
@@ -103,6 +106,7 @@ pub(super) struct Fields {
     /// Whether lower layers do not count.
     replaces: bool,
     address: Option<Address>,
+    mac: Option<Placed<ClientMatch>>,
     protocol: Option<Protocol>,
     port: Option<u16>,
     user: Option<String>,
@@ -126,6 +130,7 @@ impl Layered for Fields {
             return self.clone_from(above);
         }
         self.address.override_with(&above.address);
+        self.mac.override_with(&above.mac);
         self.protocol.override_with(&above.protocol);
         self.port.override_with(&above.port);
         self.user.override_with(&above.user);
@@ -148,7 +153,10 @@ impl Fields {
             Some(Entry::Removed) => return Self { replaces: true, ..Self::default() },
             Some(Entry::Is(written)) => written,
         };
+        let is_of_one_machine = place.starts_with("node.") && count.is_none();
+        let read_mac = if is_of_one_machine { mac } else { refuse_shared_mac };
         let place = field(place, "bmc");
+        let mac = Placed::read(checker, &place, "mac", written.mac, read_mac);
         let address = written.address.and_then(|written| {
             let (at, place) = (written.span(), field(&place, "address"));
             let texts = checker.take(at.clone(), &place, addresses(&written.get_ref().0, count))?;
@@ -158,6 +166,7 @@ impl Fields {
         Self {
             replaces: false,
             address,
+            mac,
             protocol: written.protocol,
             port: check.that(written.port, "port", |port| *port > 0, "must be 1 to 65535"),
             user: check.that(
@@ -191,6 +200,10 @@ impl Fields {
     pub(super) fn has_address(&self) -> bool {
         self.address.is_some()
     }
+}
+
+fn refuse_shared_mac(_: &str) -> Result<ClientMatch, String> {
+    Err("this must be unique to a machine: set it for each one, like `node.n1.bmc.mac`".into())
 }
 
 struct Check<'a, 'b> {
@@ -266,6 +279,8 @@ type Systems = BTreeMap<Option<String>, String>;
 pub(super) struct Bmcs {
     /// The machines at each address and port, by their systems. The default ports of both protocols lead to one BMC.
     owners: BTreeMap<(String, Option<u16>), Systems>,
+    /// The BMCs that have a `mac`.
+    pub(super) devices: Vec<Device>,
 }
 
 impl Bmcs {
@@ -277,8 +292,29 @@ impl Bmcs {
         position: usize,
         fields: Fields,
     ) -> Option<Bmc> {
-        let Address { at, place, .. } = fields.address.clone()?;
-        checker.take(at, &place, self.resolve(name, position, fields))
+        const NO_ADDRESS: &str =
+            "the BMC gets its `bmc.address` by DHCP, so that must be an IPv4 address: set it";
+        let mac = fields.mac.clone();
+        let Some(Address { at, place, .. }) = fields.address.clone() else {
+            let Placed { at, field, .. } = mac?;
+            return checker.take(at, &field, Err(NO_ADDRESS.into()));
+        };
+        let bmc = checker.take(at.clone(), &place, self.resolve(name, position, fields))?;
+        if let Some(client) = mac {
+            let address = bmc.address.parse().map_err(|_| NO_ADDRESS.to_owned());
+            let address = checker.take(client.at.clone(), &client.field, address)?;
+            self.devices.push(Device {
+                name: Placed {
+                    value: format!("{name}-bmc"),
+                    at: client.at.clone(),
+                    field: client.field.clone(),
+                },
+                address: Placed { value: address, at, field: place },
+                client,
+                dhcp: Overrides::default(),
+            });
+        }
+        Some(bmc)
     }
 
     fn resolve(&mut self, name: &str, position: usize, fields: Fields) -> Result<Bmc, String> {

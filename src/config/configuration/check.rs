@@ -17,7 +17,7 @@ use super::layer::{Entry, File, Layered, SystemLayer};
 use super::nodes::Nodes;
 use super::text::{Mistake, Texts};
 use super::words::{FilePath, domain, group_name, kernel_args, network, rack, range};
-use super::{Configuration, Problem, bmc, hints, hosts, options};
+use super::{Configuration, Problem, bmc, devices, hints, hosts, options};
 
 /// Valid lease times in seconds.
 const LEASES: std::ops::RangeInclusive<u32> = 30..=7 * 24 * 3600;
@@ -184,7 +184,9 @@ impl<'a> Checker<'a> {
         let systems = groups.iter().filter_map(|(name, layer)| Some((name.clone(), layer.system.clone()?)));
         base.groups = systems.collect();
         base.group_sections = groups.keys().cloned().collect();
-        Nodes::new(self, &groups, &all).read(written.nodes, &mut base);
+        let mut devices = Nodes::new(self, &groups, &all).read(written.nodes, &mut base);
+        devices.extend(devices::read(self, written.devices));
+        devices::add(self, devices, &mut base);
         base.outside = hosts::check(self, written.hosts, &base);
         base
     }
@@ -266,7 +268,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    fn boot_layer(&mut self, place: &str, boot: BootLayer) -> Layer {
+    pub(super) fn boot_layer(&mut self, place: &str, boot: BootLayer) -> Layer {
         let mut layer = Layer {
             dhcp: Overrides { options: self.options(place, boot.options), ..Overrides::default() },
             ..Layer::default()

@@ -20,6 +20,7 @@
 mod fifth_edition;
 mod first_edition;
 mod fourth_edition;
+mod ninth_edition;
 mod second_edition;
 mod seventh_edition;
 mod sixth_edition;
@@ -59,6 +60,8 @@ const SIXTH: u32 = 6;
 /// The editions that [`seventh_edition`] describes.
 const SEVENTH: u32 = 7;
 const EIGHTH: u32 = 8;
+/// The edition that [`ninth_edition`] describes.
+const NINTH: u32 = 9;
 /// First lines of the generated text.
 const NOTICE: &str = "\
 # Generated for older versions of bootfabric, without the fields that they do not know.
@@ -112,6 +115,7 @@ pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
     let (fifth, fifth_lacks) = fifth_edition::reduce(whole.clone());
     let (sixth, sixth_lacks) = sixth_edition::reduce(whole.clone());
     let (seventh, seventh_lacks) = seventh_edition::reduce(whole.clone());
+    let (ninth, ninth_lacks) = ninth_edition::reduce(whole.clone());
     let unidentified = remove_unidentified(&mut whole);
     let (first, lacks) = match first_edition::reduce(whole.clone()) {
         Some(reduced) => reduced,
@@ -135,6 +139,7 @@ pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
         (SIXTH, &sixth, sixth_lacks),
         (SEVENTH, &seventh, seventh_lacks.clone()),
         (EIGHTH, &seventh, seventh_lacks),
+        (NINTH, &ninth, ninth_lacks),
     ] {
         if lacks.is_empty() {
             break;

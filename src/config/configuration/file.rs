@@ -14,6 +14,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::admission::Admit;
 use super::bmc::BmcLayer;
+use super::devices::WrittenDevice;
 use super::hosts::WrittenHosts;
 use super::layer::{Entry, SystemLayer};
 use super::text::{Mistake, Texts};
@@ -35,6 +36,7 @@ pub(crate) struct Written {
     pub(crate) systems: Named<SystemLayer>,
     pub(crate) groups: Named<Layer>,
     pub(crate) nodes: Named<Node>,
+    pub(super) devices: Named<WrittenDevice>,
 }
 
 impl Written {
@@ -57,9 +59,10 @@ impl Written {
             identity: reader.part(&mut section),
             layer: reader.layer(section),
         });
+        written.devices = reader.named(&mut top, "device", Reader::whole);
         Top { strangers: written.strangers, admit: written.admit, hosts: written.hosts } =
             reader.part(&mut top);
-        top.known.extend(["all", "subnet", "os", "group", "node"]);
+        top.known.extend(["all", "subnet", "os", "group", "node", "device"]);
         reader.end(top);
         (written, reader.mistakes)
     }

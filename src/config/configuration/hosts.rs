@@ -1,4 +1,4 @@
-//! The lines of `/etc/hosts`: the machines, their further interfaces, and the section `[hosts]`.
+//! The lines of `/etc/hosts`: the machines, their further interfaces, the devices, and the section `[hosts]`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -81,7 +81,8 @@ impl Configuration {
     pub(super) fn hosts(&self, own_name: &str, own_address: Option<Ipv4Addr>) -> Hosts {
         let known = self.machines.iter();
         let known = known.filter_map(|(name, machine)| Some((*machine.addresses.first()?, name.as_str())));
-        let all = known.chain(own_address.map(|address| (address, own_name)));
+        let devices = self.devices.iter().map(|(name, address)| (*address, name.as_str()));
+        let all = known.chain(devices).chain(own_address.map(|address| (address, own_name)));
         let mut hosts: Hosts =
             all.map(|(address, name)| (address.into(), self.host_names(name, address))).collect();
         let outside = self.outside.iter().map(|(address, names)| (*address, names.clone()));

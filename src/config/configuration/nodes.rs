@@ -11,6 +11,7 @@ use toml::Spanned;
 
 use super::bmc::{self, Bmcs};
 use super::check::{Checker, Layer};
+use super::devices::Device;
 use super::file::{Identity, Named, Node, OneOrMany, field};
 use super::layer::SystemLayer;
 use super::words::{MAX_KERNEL_ARGS, client_id, group_name, is_host_name, mac, uuid};
@@ -57,7 +58,8 @@ impl<'a, 'b> Nodes<'a, 'b> {
         }
     }
 
-    pub(super) fn read(mut self, written: Named<Node>, base: &mut Configuration) {
+    /// Adds the nodes to `base`. Returns their BMCs that get an address by DHCP.
+    pub(super) fn read(mut self, written: Named<Node>, base: &mut Configuration) -> Vec<Device> {
         let mut ranges: Vec<Section> = Vec::new();
         // The range section that includes a machine, and the machine's index in it.
         let mut in_range: BTreeMap<String, (usize, usize)> = BTreeMap::new();
@@ -103,6 +105,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
             let range = in_range.get(&name).and_then(|(range, n)| Some((ranges.get(*range)?, *n)));
             self.add(&name, range, single.remove(&name), base);
         }
+        self.bmcs.devices
     }
 
     fn section(&mut self, place: String, at: Range<usize>, node: Node) -> Section {
@@ -258,15 +261,10 @@ impl<'a, 'b> Nodes<'a, 'b> {
     }
 
     fn check_address(&mut self, at: &Range<usize>, place: &str, address: Ipv4Addr, base: &Configuration) {
-        let mut subnets = std::iter::once(&base.link).chain(&base.relayed);
-        let subnet = subnets.find(|subnet| subnet.network.contains(address));
-        let why = match subnet {
-            None => "is not in any subnet: change it, or add a [subnet.\"A.B.C.D/N\"] for it",
-            Some(subnet) if subnet.is_infrastructure(address) => {
-                "belongs to a router, a DNS server or the network itself: choose another"
-            }
-            _ if !self.addresses.insert(address) => "is the address of another node, too: choose another",
-            Some(_) => return,
+        let why = match base.why_not_reservable(address) {
+            Some(why) => why,
+            None if !self.addresses.insert(address) => "is the address of another node, too: choose another",
+            None => return,
         };
         self.checker.problem(at.clone(), place.to_owned(), format!("{address} {why}"));
     }

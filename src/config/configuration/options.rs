@@ -94,6 +94,13 @@ pub(super) fn code(name: &str) -> Result<u8, String> {
     }
 }
 
+/// Returns the servers that the encoded `value` of an option names.
+pub(super) fn servers(code: u8, value: &[u8]) -> impl Iterator<Item = Ipv4Addr> {
+    let is_list = KNOWN.iter().any(|(known, _, kind)| *known == code && *kind == Kind::Addresses);
+    let list = if is_list { value } else { &[] };
+    list.as_chunks::<4>().0.iter().map(|octets| Ipv4Addr::from(*octets))
+}
+
 /// Encodes the value of an option.
 pub(super) fn value(code: u8, value: &Value) -> Result<Vec<u8>, String> {
     let kind = KNOWN.iter().find(|(known, ..)| *known == code).map_or(Kind::Any, |(.., kind)| *kind);

@@ -1,4 +1,4 @@
-//! Checks that the machines of different subnets can reach each other.
+//! Checks that the machines of different subnets can reach each other, and that BMCs get their addresses.
 
 use pxe::dhcp::Subnet;
 
@@ -25,6 +25,25 @@ pub(super) fn check(configuration: &Configuration, places: &Places<'_>, findings
         };
         findings.notes.push(problem(places.texts, &name, why));
     }
+    if let Some(name) = configuration.names().find(|name| lacks_bmc_mac(configuration, name)) {
+        let why = format!(
+            "the BMC of `{name}` has an address of the pool, which DHCP gives to no new client: set its `bmc.mac`, \
+             unless the BMC has that address statically"
+        );
+        findings.notes.push(places.problem("bmc.address", &[name], why));
+    }
+}
+
+/// Whether the BMC of a machine has an address in a pool, and no reservation.
+fn lacks_bmc_mac(configuration: &Configuration, name: &str) -> bool {
+    let Some(address) =
+        configuration.bmc(name).and_then(|bmc| bmc.address.parse::<std::net::Ipv4Addr>().ok())
+    else {
+        return false;
+    };
+    let mut pools = configuration.subnets().flat_map(|subnet| &subnet.ranges);
+    pools.any(|(first, last)| (*first..=*last).contains(&address))
+        && configuration.device(&format!("{name}-bmc")).is_none()
 }
 
 /// Describes an error in a subnet. The fabric's own may have no section.

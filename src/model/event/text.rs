@@ -85,6 +85,9 @@ fn describe(event: &Event) -> Option<(String, String)> {
         {
             about(stage, format!("WARNING: {reason}"))
         }
+        Event::Dhcp { mac, stage, reason: Some(reason), .. } if stage == "unanswered" => {
+            machine(mac, format!("WARNING: DHCP: no answer: {reason}"))
+        }
         Event::BootStage { mac, stage, bytes, since_millis, .. } => {
             let line = match stage.as_str() {
                 "node" => "joined the fabric, downloads its system".to_owned(),

@@ -31,6 +31,23 @@ const NO_DISCOVER: [Text; 4] = [
     ("Spanning tree blocks the port until the firmware gives up.", "Make the port an edge port (PortFast)."),
     ("It boots with another card.", "Look for an unknown hardware address in `bootfabric status`."),
 ];
+const ONLY_LEASE: [Text; 2] = [
+    (
+        "It is no machine, but a switch, a PDU or a BMC.",
+        "List it in a [device] section, or as a machine's `bmc.mac`.",
+    ),
+    (
+        "It has started a system from its disk.",
+        "Put this card first in the firmware's boot order, with PXE over IPv4 enabled.",
+    ),
+];
+const NO_OFFER: [Text; 2] = [
+    (
+        "It is behind a relay for which the configuration has no subnet.",
+        "Add a [subnet] section for its network, or name the relay in `relays` (docs/guide/networks.md).",
+    ),
+    ("It speaks only BOOTP, which nodes do not serve.", "Switch its firmware to DHCP."),
+];
 const DOWN: [Text; 3] = [
     ("It is off, hangs, or is still rebooting.", "Look at its console, and reset it if it hangs."),
     ("Its link is down.", "Check the cable and the switch port."),
@@ -83,7 +100,7 @@ const MISSING_LOADER: Text = (
 );
 const SECURE_BOOT: Text = (
     "Secure Boot refused the file: it is not signed, signed with other keys, or revoked.",
-    "The console then says \"Access Denied\". Check `bootfabric secure-boot status` (docs/guide/secure-boot.md).",
+    "The console then says \"Access Denied\". With the factory's keys, build the image with `--shim`. With your own, check `bootfabric secure-boot status` (docs/guide/secure-boot.md).",
 );
 const LOADER_HANGS: Text = (
     "The loader hangs, or cannot drive the card.",
@@ -323,6 +340,11 @@ pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
     no_release.into_iter().chain(causes).collect()
 }
 
+/// Returns the likely causes for a client that has a lease, and has not booted.
+pub(super) fn of_lease_without_boot() -> Vec<Cause> {
+    ONLY_LEASE.map(|(cause, remedy)| Cause { cause: cause.into(), remedy: remedy.into() }).to_vec()
+}
+
 /// Returns the known reasons why nodes would leave a DISCOVER of this machine unanswered.
 fn unanswered(machine: &MachineFacts, dhcp: DhcpFacts) -> Vec<Text> {
     let all = [
@@ -338,10 +360,7 @@ fn of_failure(failure: &Failure) -> Vec<Text> {
     let is_missing = failure.kind == FailureKind::Refused;
     match failure.stage() {
         Some(BootStage::Foreign) => FOREIGN.to_vec(),
-        Some(BootStage::Dhcp) => vec![(
-            "It is behind a relay for which the configuration has no subnet.",
-            "Add a [subnet] section for its network, or name the relay in `relays` (docs/guide/networks.md).",
-        )],
+        Some(BootStage::Dhcp) => NO_OFFER.to_vec(),
         Some(BootStage::Loader) if is_missing => vec![MISSING_LOADER],
         Some(BootStage::Kernel | BootStage::FirstStage) if is_missing => vec![NO_KERNEL],
         Some(BootStage::FirstStage) => vec![NO_MEMORY_TO_LOAD, BAD_LINK],

@@ -123,7 +123,7 @@ fn explanation(facts: &Facts, machine: &MachineFacts) -> Explanation {
         let owners = facts.machines.iter().filter(|it| it.address == Some(address));
         owners.max_by_key(|it| it.online).map_or_else(|| address.to_string(), |it| it.label().to_owned())
     };
-    Explanation {
+    let mut explanation = Explanation {
         now: facts.now,
         machine: described,
         gap: gap(&finding),
@@ -139,7 +139,14 @@ fn explanation(facts: &Facts, machine: &MachineFacts) -> Explanation {
         sources: machine.sources.iter().map(|(address, percent)| (name(*address), *percent)).collect(),
         log: None,
         boots: machine.boots.as_ref().map(|boot| Boots::new(boot, shown.state().needs_person())),
+    };
+    if let (Finding::Unseen, Some(address)) = (shown, facts.leases.get(&machine.id)) {
+        explanation.gap = "loader".to_owned();
+        explanation.reached =
+            format!("It has {address} by DHCP. No node remembers that it asked for a boot file.");
+        explanation.causes = causes::of_lease_without_boot();
     }
+    explanation
 }
 
 fn gap(finding: &Finding<'_>) -> String {

@@ -1,5 +1,6 @@
 //! What one node knows about the fabric at one moment: the only input of the model.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use fabric::id::ObjectId;
@@ -31,6 +32,8 @@ pub struct Facts {
     pub generation: u64,
     /// Why machines may get no answer to DHCP.
     pub dhcp: DhcpFacts,
+    /// The addresses that clients have by DHCP, by hardware address.
+    pub leases: BTreeMap<String, Ipv4Addr>,
     /// Whether the node is alone, but has had peers.
     pub lost_peers: bool,
     /// All machines.

@@ -209,10 +209,11 @@ impl Core {
         }
     }
 
-    /// Returns the live lease of a client that names this node as its server.
+    /// Returns the live lease of a client that names this node as its server, or the relay that stands for it.
     fn lease_given_to(&self, request: &Request) -> Option<Lease> {
         let lease = self.table.get(&request.holder()).copied();
-        lease.filter(|lease| request.names_server(self.server()) && lease.is_live(self.now))
+        let is_named = request.names_server(self.server()) || request.names_relay();
+        lease.filter(|lease| is_named && lease.is_live(self.now))
     }
 
     /// Marks an address as used by a host that is not a DHCP client.

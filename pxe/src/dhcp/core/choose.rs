@@ -31,9 +31,13 @@ impl Core {
     /// 7. the address of the oldest unanswered offer
     pub(super) fn choose(&self, request: &Request, served: &ServedSubnet) -> Option<Choice> {
         let (key, client, holder) = (request.key(), request.client.identity(), request.holder());
-        let allowed = |address: Ipv4Addr| {
-            served.subnet.network.contains(address) && self.settings.allows(&client, address)
+        let network = served.subnet.network;
+        let may_keep = |address: Ipv4Addr| {
+            let is_relay = self.relays.has(network, address) && !self.settings.is_reserved(address);
+            network.contains(address) && self.settings.allows(&client, address) && !is_relay
         };
+        // The host that the configuration names may be this client.
+        let allowed = |address: Ipv4Addr| may_keep(address) && !self.settings.config.taken.contains(&address);
         let in_use = |address: Ipv4Addr| {
             self.seen.is_offered_to_another(self.now, &key, address)
                 || self.confirmed.is_used_by_another(address, &key)
@@ -52,9 +56,9 @@ impl Core {
 
         let reserved = self.settings.reservation(&client).and_then(|reservation| reservation.address);
         let used = self.confirmed.address_of(&key);
-        let own = [reserved, used].into_iter().flatten().find(|&a| allowed(a) && unconfirmed(a));
+        let own = [reserved, used].into_iter().flatten().find(|&a| may_keep(a) && unconfirmed(a));
         let seen = || self.seen.address_of(self.now, &key);
-        let known = || [last(), seen()].into_iter().flatten().find(|&a| allowed(a) && not_held(a));
+        let known = || [last(), seen()].into_iter().flatten().find(|&a| may_keep(a) && not_held(a));
         let requested = || {
             let address = request.packet.address_option(OptionCode::RequestedIpAddress);
             address.filter(|&a| allowed(a) && free(a))

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
 
-use super::super::class::Client;
+use super::super::class::{Client, ClientClass};
 use super::super::client::ClientKey;
 use super::super::config::{ClientIdentity, ClientMatch, Config, ConfigError, Settings};
 use super::super::lease::{Holder, Lease};
@@ -86,7 +86,9 @@ impl Core {
     /// Remembers which identifier matched a client's reservation, and fills in the UUID if a later packet omits it.
     pub(super) fn identify(&mut self, client: &mut Client) {
         let identity = client.identity();
-        match self.settings.reservation(&identity).map(|reservation| &reservation.client) {
+        let reservation = self.settings.reservation(&identity);
+        let is_device = reservation.is_some_and(|reservation| reservation.overrides.is_device);
+        match reservation.map(|reservation| &reservation.client) {
             Some(ClientMatch::Hardware(_)) => {}
             Some(by) => self.identified.add(identity.key, by.clone()),
             None => {
@@ -94,6 +96,9 @@ impl Core {
                     client.machine = Some(*id);
                 }
             }
+        }
+        if is_device {
+            client.class = ClientClass::Plain;
         }
     }
 

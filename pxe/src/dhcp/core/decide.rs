@@ -70,6 +70,8 @@ impl Core {
             MessageType::Request => match RequestKind::of(&request.packet) {
                 _ if self.acting() == Mode::Proxy => Some(self.decide_proxy_request(request)),
                 None => Some(Plan::Silent),
+                // Each target of the relay gets it.
+                Some(RequestKind::Selecting { .. }) if self.takes_offer_through_relay(request) => None,
                 Some(RequestKind::Selecting { .. }) => Some(self.decide(request)),
                 Some(_) => alone.then(|| self.decide(request)),
             },
@@ -103,7 +105,11 @@ impl Core {
     fn decide_request(&self, request: &Request) -> Plan {
         match RequestKind::of(&request.packet) {
             None => Plan::Silent,
-            Some(RequestKind::Selecting { server, .. }) if server != self.server() => Plan::OtherServerChosen,
+            Some(RequestKind::Selecting { server, .. })
+                if server != self.server() && !self.takes_offer_through_relay(request) =>
+            {
+                Plan::OtherServerChosen
+            }
             Some(RequestKind::Selecting { address, .. }) => self.decide_selecting(request, address),
             Some(RequestKind::InitReboot(address)) => self.decide_init_reboot(request, address),
             Some(RequestKind::Extending(address)) => self.decide_extending(request, address),

@@ -153,7 +153,7 @@ impl Core {
 
     /// Records from a reply on the link that its client has been answered, and which address it got.
     pub(super) fn learn_reply(&mut self, packet: &Packet) {
-        let server = packet.address_option(OptionCode::ServerIdentifier);
+        let server = self.server_of(packet);
         if packet.op != BOOT_REPLY || server == Some(self.settings.config.server) {
             return;
         }

@@ -7,6 +7,7 @@ mod fabrics;
 mod hostile;
 mod interop;
 mod members;
+mod neighbours;
 mod replies;
 mod rules;
 mod simulation;

@@ -14,7 +14,7 @@ pub(super) fn reduce(mut whole: Table) -> (Table, Vec<Vec<String>>) {
     (whole, left_out)
 }
 
-fn is_known(path: &[&str], value: &Value) -> bool {
+pub(super) fn is_known(path: &[&str], value: &Value) -> bool {
     let is_added = match path {
         ["all", setting @ ..] | ["os" | "group" | "node", _, setting @ ..] => match setting {
             ["files", _] => value.get("encrypted").is_some(),

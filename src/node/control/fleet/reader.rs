@@ -18,7 +18,7 @@ use model::foreign::LOCAL_DISK;
 use model::foreign::once::{self, Orders};
 use model::identity::Identity;
 use operator::marks::{self, Generations};
-use pxe::dhcp::Mode;
+use pxe::dhcp::{LeaseState, Mode};
 
 use super::Observer;
 use crate::content::choice::{BootingMachine, Choice};
@@ -64,7 +64,7 @@ impl Observer for FleetReader {
         let symptoms = self.status.symptoms().await;
         let collect = move || reader.collect(&states, &identities, &orders, &symptoms, dhcp);
         let facts = tokio::task::spawn_blocking(collect).await;
-        facts.unwrap_or_default()
+        Facts { leases: self.leases().await, ..facts.unwrap_or_default() }
     }
 
     async fn hardware(&self, mac: Mac) -> Option<String> {
@@ -111,6 +111,13 @@ impl FleetReader {
             pool_full: state.is_some_and(|state| state.pool_size > 0 && state.pool_held >= state.pool_size),
             proxy: state.is_some_and(|state| state.acting == Mode::Proxy),
         }
+    }
+
+    async fn leases(&self) -> BTreeMap<String, Ipv4Addr> {
+        let Some(dhcp) = self.status.services.get().dhcp else { return BTreeMap::new() };
+        let mut leases = dhcp.handle.leases().await.unwrap_or_default();
+        leases.retain(|lease| lease.state == LeaseState::Bound);
+        leases.iter().map(|lease| (lease.holder.to_string(), lease.address)).collect()
     }
 
     fn collect(
@@ -173,6 +180,7 @@ impl FleetReader {
             others: if options.private { Vec::new() } else { self.others(&nodes) },
             generation: settings.as_ref().map_or(0, |settings| settings.signed.generation),
             dhcp,
+            leases: BTreeMap::new(),
             lost_peers: self.has_known_peers.get() && members.get().is_empty(),
             machines,
             rollouts: rollouts::describe(

@@ -1,0 +1,217 @@
+//! The hosts of a boot network that are no machines: switches, PDUs, and the BMCs of machines.
+//!
+//! Each gets a fixed address by DHCP, and a name in `/etc/hosts`. Nothing else knows of them.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::ops::Range;
+
+use model::names::HOST_NAME_RULE;
+use pxe::dhcp::config::{ClientMatch, Overrides, Reservation};
+use serde::Deserialize;
+use toml::Spanned;
+
+use super::check::Checker;
+use super::file::{BootLayer, Named, Options, field};
+use super::words::{client_id, is_host_name, mac};
+use super::{Configuration, options};
+
+/// A section `[device.NAME]` as it is written.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(super) struct WrittenDevice {
+    mac: Option<Spanned<String>>,
+    client_id: Option<Spanned<String>>,
+    address: Option<Spanned<String>>,
+    loaders: BTreeMap<Spanned<String>, Spanned<String>>,
+    options: Options,
+}
+
+/// A checked value, and the field that has it.
+#[derive(Debug, Clone)]
+pub(super) struct Placed<T> {
+    pub(super) value: T,
+    pub(super) at: Range<usize>,
+    pub(super) field: String,
+}
+
+impl<T> Placed<T> {
+    /// Checks the field `name` of the section at `place`, if it is there.
+    pub(super) fn read(
+        checker: &mut Checker<'_>,
+        place: &str,
+        name: &str,
+        written: Option<Spanned<String>>,
+        read: fn(&str) -> Result<T, String>,
+    ) -> Option<Self> {
+        let written = written?;
+        let field = field(place, name);
+        let value = checker.take(written.span(), &field, read(written.get_ref()))?;
+        Some(Self { value, at: written.span(), field })
+    }
+
+    fn refuse(&self, checker: &mut Checker<'_>, why: String) {
+        checker.problem(self.at.clone(), self.field.clone(), why);
+    }
+}
+
+/// A device that has not been compared with the other hosts yet.
+#[derive(Debug)]
+pub(super) struct Device {
+    pub(super) name: Placed<String>,
+    pub(super) client: Placed<ClientMatch>,
+    pub(super) address: Placed<Ipv4Addr>,
+    pub(super) dhcp: Overrides,
+}
+
+/// Checks the sections `[device.NAME]`, each by itself.
+pub(super) fn read(checker: &mut Checker<'_>, written: Named<WrittenDevice>) -> Vec<Device> {
+    written.into_iter().filter_map(|(name, written)| read_one(checker, name, written)).collect()
+}
+
+fn read_one(checker: &mut Checker<'_>, name: Spanned<String>, written: WrittenDevice) -> Option<Device> {
+    let place = field("device", name.get_ref());
+    let name = Placed { at: name.span(), value: name.into_inner(), field: place.clone() };
+    if written.mac.is_some() == written.client_id.is_some() {
+        name.refuse(checker, "set either `mac` or `client-id`; a static address belongs in [hosts]".into());
+    }
+    if written.address.is_none() {
+        name.refuse(checker, "the device has no address: set `address`".into());
+    }
+    let by_mac = Placed::read(checker, &place, "mac", written.mac, mac);
+    let by_id = Placed::read(checker, &place, "client-id", written.client_id, client_id);
+    let address = Placed::read(checker, &place, "address", written.address, options::address);
+    let layer = BootLayer { loaders: written.loaders, options: written.options, ..BootLayer::default() };
+    let dhcp = checker.boot_layer(&place, layer).dhcp;
+    Some(Device { name, client: by_mac.or(by_id)?, address: address?, dhcp })
+}
+
+/// Adds the `devices` to a configuration that has its machines. Refuses what another host has.
+pub(super) fn add(checker: &mut Checker<'_>, devices: Vec<Device>, base: &mut Configuration) {
+    if devices.is_empty() {
+        return;
+    }
+    let mut names: BTreeMap<String, &str> = BTreeMap::new();
+    let mut addresses = BTreeMap::new();
+    for (name, machine) in &base.machines {
+        names.insert(name.to_ascii_lowercase(), "a machine");
+        addresses.extend(machine.addresses.iter().map(|address| (*address, name.clone())));
+    }
+    let mut clients = base.names.clone();
+    for Device { name, client, address, dhcp } in devices {
+        if !is_host_name(&name.value) {
+            name.refuse(checker, format!("`{}` is not a valid host name: use {HOST_NAME_RULE}", name.value));
+        } else if let Some(other) = names.insert(name.value.to_ascii_lowercase(), "another device") {
+            name.refuse(checker, format!("`{}` is the name of {other}, too: rename one", name.value));
+        }
+        if let Some(other) = clients.insert(client.value.clone(), name.value.clone()) {
+            client.refuse(checker, format!("{} belongs to `{other}`, too: correct one", client.value));
+        }
+        let other = addresses.insert(address.value, name.value.clone());
+        let why = base.why_not_reservable(address.value).map(str::to_owned);
+        if let Some(why) =
+            why.or(other.map(|other| format!("is the address of `{other}`, too: choose another")))
+        {
+            address.refuse(checker, format!("{} {why}", address.value));
+        }
+        base.devices.insert(name.value.clone(), address.value);
+        base.reservations.push(Reservation {
+            client: client.value,
+            address: Some(address.value),
+            name: Some(name.value),
+            overrides: Overrides { is_device: true, ..dhcp },
+        });
+    }
+}
+
+impl Configuration {
+    /// Returns the address of the device `name`, if there is one.
+    pub fn device(&self, name: &str) -> Option<Ipv4Addr> {
+        self.devices.get(name).copied()
+    }
+
+    /// Returns why no host can have `address` as its fixed one, as the end of a sentence about it.
+    pub(super) fn why_not_reservable(&self, address: Ipv4Addr) -> Option<&'static str> {
+        match self.subnet_of(address) {
+            None => Some("is not in any subnet: change it, or add a [subnet.\"A.B.C.D/N\"] for it"),
+            Some(subnet) if subnet.is_infrastructure(address) => {
+                Some("belongs to a router, a DNS server or the network itself: choose another")
+            }
+            Some(_) => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pxe::dhcp::ClientKey;
+
+    use super::super::tests::settings;
+    use super::super::{compat, one_text};
+    use super::*;
+
+    const TEXT: &str = "\
+all.bmc.user = 'admin'
+node.n1 = {mac = '02:00:00:00:00:01', address = '10.77.0.1', bmc = {address = '10.77.0.11', mac = '02:00:00:00:01:01'}}
+device.leaf1 = {mac = '02:00:00:00:02:01', address = '10.77.0.12', options.114 = 'http://10.77.0.1/installer'}
+";
+
+    fn read(more: &str) -> anyhow::Result<Configuration> {
+        Configuration::read(&one_text(&format!("{TEXT}{more}")), &settings())
+    }
+
+    #[test]
+    fn devices_get_addresses_and_names_and_are_no_machines() {
+        let read = read("").unwrap();
+        assert_eq!(read.names().collect::<Vec<_>>(), ["n1"]);
+        assert_eq!(read.by_hardware().count(), 1);
+        for (kind, name, last) in [(1, "n1-bmc", 11), (2, "leaf1", 12)] {
+            let address = Ipv4Addr::new(10, 77, 0, last);
+            assert_eq!(read.reserved(ClientKey::ethernet([2, 0, 0, 0, kind, 1])), Some(address));
+            assert_eq!(read.hosts("", None)[&address.into()], [name]);
+        }
+    }
+
+    #[test]
+    fn mistakes_name_the_other_host_and_a_remedy() {
+        for (line, expected) in [
+            (
+                "device.a = {mac = '02:00:00:00:00:01', address = '10.77.0.13'}",
+                "a.mac: 02:00:00:00:00:01 belongs to `n1`",
+            ),
+            ("device.a = {mac = '02:00:00:00:00:09', address = '10.77.0.1'}", "is the address of `n1`, too"),
+            (
+                "device.a = {mac = '02:00:00:00:00:09', address = '10.77.0.11'}",
+                "is the address of `n1-bmc`, too",
+            ),
+            ("device.a = {mac = '02:00:00:00:00:09', address = '192.0.2.1'}", "is not in any subnet"),
+            ("device.N1 = {mac = '02:00:00:00:00:09', address = '10.77.0.13'}", "is the name of a machine"),
+            ("device.'a b' = {mac = '02:00:00:00:00:09', address = '10.77.0.13'}", "not a valid host name"),
+            ("device.a = {address = '10.77.0.13'}", "set either `mac` or `client-id`"),
+            ("device.a = {mac = '02:00:00:00:00:09'}", "set `address`"),
+            ("device.a = {mac = '02:00:00:00:00:09', address = '10.77.0.13', image = 'x'}", "unknown field"),
+            ("hosts.'10.77.0.13' = 'leaf1'", "is the name of 10.77.0.12, too"),
+            ("node.n2.bmc = {address = 'n2-bmc', mac = '02:00:00:00:00:09'}", "must be an IPv4 address"),
+            (
+                "node.n2 = {mac = '02:00:00:00:00:09', bmc.mac = '02:00:00:00:00:0a'}",
+                "must be an IPv4 address",
+            ),
+            (
+                "node.n2.bmc = {address = '10.77.0.1', mac = '02:00:00:00:00:09'}",
+                "n2.bmc.address: 10.77.0.1 is the",
+            ),
+            ("group.g.bmc.mac = '02:00:00:00:00:09'", "set it for each one"),
+            ("node.'m[1-2]'.bmc.mac = '02:00:00:00:00:09'", "set it for each one"),
+        ] {
+            let error = read(line).unwrap_err().to_string();
+            assert!(error.starts_with("cluster.toml:4: ") && error.contains(expected), "{line}: {error}");
+        }
+    }
+
+    #[test]
+    fn earlier_nodes_get_a_text_without_devices() {
+        let signed = compat::signable(&one_text(TEXT)).unwrap();
+        let left_out: Vec<_> = signed.left_out.iter().map(|it| (it.field(), it.edition)).collect();
+        assert_eq!(left_out, [("device".to_owned(), 10), ("node.n1.bmc.mac".to_owned(), 10)]);
+    }
+}
