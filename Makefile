@@ -19,6 +19,8 @@ build packages bench: export BOOTFABRIC_COMMIT ?= $(shell [ -e .git ] && git des
 # Each Rust release formats and lints a little differently. The code follows this one.
 RUST := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 TIME := 60
+# The demo and the tests boot with the iPXE that `make build` brings.
+LOADERS := .packaging/boot-parts.sh $(HOST) target/$(TARGET)/ci
 PACKAGES := target/packages$(if $(CROSS),-$(MACHINE))
 # Root's PATH may lack the directories of ip, tcpdump and depmod.
 export PATH := $(PATH):/usr/sbin:/sbin:$(BOOTFABRIC_ASSETS)/servers/bin
@@ -39,9 +41,10 @@ build: ## build the program, statically linked (ARCH=arm64 or amd64 for other ma
 install: ## install what `make build` built, and its manual (PREFIX, DESTDIR, ARCH)
 	@[ -e $(PROGRAM) ] || { echo "Run 'make build$(if $(CROSS), ARCH=$(ARCH))' first." >&2; exit 1; }
 	$(if $(CROSS),,.packaging/install.sh $(PROGRAM) $(PREFIX)/ $(DESTDIR))
-	@for file in $(if $(CROSS),$(PROGRAM)) $(BUILT)/{ipxe-arm64.efi,busybox}; do \
+	@for file in $(if $(CROSS),$(PROGRAM)) $(BUILT)/busybox; do \
 		[ ! -e $$file ] || install -v -D -t $(DESTDIR)$(PREFIX)/lib/bootfabric/$(MACHINE) $$file || exit; \
 	done
+	$(if $(CROSS),@.packaging/install-loaders.sh $(BUILT) $(DESTDIR)$(PREFIX))
 
 # With PROGRAM=FILE it packs that file and builds nothing. Earlier packages are removed only from the default directory.
 packages: $(if $(filter file,$(origin PROGRAM)),build) ## write a .deb, an .rpm and a tar to target/packages (ARCH)
@@ -55,6 +58,7 @@ demo: ## boot two virtual machines, BIOS and UEFI (KEEP=DIR keeps the consoles)
 	@tests/setup.sh demo
 	@tests/assets.sh kernel debian >/dev/null & assets=$$!; \
 	cargo build --profile ci --workspace --bins --examples || { kill $$assets 2>/dev/null; exit 1; }; wait $$assets
+	@$(LOADERS)
 	target/$(TARGET)/ci/bootfabric lab try $(BOOTFABRIC_ASSETS)/debian-root.tar $(if $(KEEP),--keep '$(KEEP)') -- \
 		--kernel $(BOOTFABRIC_ASSETS)/kernel/current --modules virtio --fast
 
@@ -70,7 +74,7 @@ check: ## check formatting and lints
 # Installing packages and making the roots leaves a processor idle, so the tests are compiled meanwhile.
 test: ## run the tests for every day: core, simulation, loopback, namespaces, machines
 	@tests/setup.sh build
-	@{ tests/setup.sh test && tests/assets.sh kernel debian busybox >/dev/null; } & setup=$$!; \
+	@{ tests/setup.sh test && $(LOADERS) && tests/assets.sh kernel debian busybox >/dev/null; } & setup=$$!; \
 	cargo test --no-run --workspace --profile ci; built=$$?; wait $$setup && exit $$built
 	@tests/run.sh
 
@@ -82,6 +86,7 @@ soak: long-setup ## run all other long tests, for hours (PART=2/4, CONTINUE=1)
 
 long-setup:
 	@tests/setup.sh soak
+	@$(LOADERS)
 	@tests/assets.sh kernel debian busybox foreign >/dev/null
 	@tests/released/build.sh >/dev/null
 	@tests/arm64/prepare.sh

@@ -13,10 +13,11 @@ Name: bootfabric
 Version: %{own_version}
 Release: 1
 Summary: %{own_summary}
-License: Apache-2.0 OR MIT
+# The second is that of iPXE.
+License: (Apache-2.0 OR MIT) AND GPL-2.0-only
 Packager: %{maintainer}
 AutoReqProv: no
-Recommends: kmod, squashfs-tools
+Recommends: kmod, squashfs-tools, squashfs-tools-ng
 
 %description
 %(cat '%{packaging}/description.txt')
@@ -65,6 +66,7 @@ fi
 %files
 %config(noreplace) /etc/default/bootfabric
 /usr/bin/bootfabric
+/usr/lib/bootfabric
 /usr/lib/systemd/system/bootfabric-up.service
 /usr/lib/systemd/system-preset/80-bootfabric.preset
 /usr/share/bash-completion/completions/bootfabric

@@ -60,6 +60,7 @@ mkdir "$work/out"
 # Installs all files with the prefix $1 below the directory $2.
 stage() {
     "$here/install.sh" "$program" "$1" "$2"
+    mkdir -p "$2$1/lib/bootfabric"
     cp "$work/NOTICES.txt" "$2$1/share/doc/bootfabric/"
 }
 
@@ -92,6 +93,8 @@ make_deb() {
         echo "bootfabric is under the Apache License 2.0 or the MIT License, at your option."
         echo "The first is in /usr/share/common-licenses/Apache-2.0; the second follows."
         echo "NOTICES.txt has the licences of the libraries that the program contains."
+        echo "The boot loaders in /usr/lib/bootfabric are those of the package ipxe of Debian 13, unchanged."
+        echo "Their licence lies beside them, and their source is at https://sources.debian.org/src/ipxe/."
         echo
         cat "$doc/LICENSE-MIT"
     } >"$doc/copyright"
@@ -111,7 +114,7 @@ Architecture: $architecture
 Maintainer: $maintainer
 Installed-Size: $size
 Recommends: ipxe, kmod, mmdebstrap, squashfs-tools
-Suggests: arch-test, busybox-static, iproute2, ipxe-qemu, nftables, ovmf, qemu-efi-aarch64, qemu-system-arm, qemu-system-x86, qemu-user-static, seabios, skopeo, squashfs-tools-ng, tcpdump, uidmap
+Suggests: arch-test, busybox-static, iproute2, ipxe-qemu, nftables, ovmf, qemu-efi-aarch64, qemu-system-arm, qemu-system-x86, qemu-user-static, sbsigntool, seabios, skopeo, squashfs-tools-ng, tcpdump, uidmap
 Section: admin
 Priority: optional
 Description: ${summary,}

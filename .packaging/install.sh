@@ -41,6 +41,7 @@ manual() {
 
 # This replaces the file and does not write into it, so a running node is not disturbed.
 install -D "$program" "$destdir$prefix/bin/bootfabric"
+"$here/install-loaders.sh" "${program%/*}" "$destdir$prefix"
 
 "$native" completions bash | put "$share/bash-completion/completions/bootfabric"
 "$native" completions zsh | put "$share/zsh/site-functions/_bootfabric"

@@ -4,7 +4,7 @@
 
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::{self, Read, Seek};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 use std::process::{ChildStdout, Stdio};
 
@@ -26,10 +26,15 @@ pub(crate) enum Unpacked {
 impl Unpacked {
     /// Opens the file `path`.
     pub(crate) fn open(path: &Path) -> anyhow::Result<Self> {
-        let mut file = File::open(path)?;
+        Self::rest_of(File::open(path)?)
+    }
+
+    /// Opens what follows the position of `file`.
+    pub(crate) fn rest_of(mut file: File) -> anyhow::Result<Self> {
+        let start = file.stream_position()?;
         let mut head = Vec::new();
         file.by_ref().take(6).read_to_end(&mut head)?;
-        file.rewind()?;
+        file.seek(SeekFrom::Start(start))?;
         match head.as_slice() {
             [0x1f, 0x8b, ..] => Self::through(GZIP, file),
             [0xfd, b'7', b'z', b'X', b'Z', 0] => Self::through(XZ, file),

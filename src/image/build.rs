@@ -9,7 +9,7 @@ use std::thread;
 use fabric::content::BlobRef;
 use fabric::trust::{Arch, Loader, Release, RootFormat, RootMode, Statement, TrustError, TrustRoot};
 use linux::module_index::ModuleIndex;
-use linux::tool::{MKE2FS, MKSQUASHFS};
+use linux::tool::MKE2FS;
 use machine::disk::grub;
 use model::kernel_features::modes::{Conditions, Wish};
 use model::root_memory;
@@ -23,7 +23,8 @@ use crate::kernel::{Kernel, KernelSource, arm64};
 use crate::loaders::{self, LoaderFile};
 use crate::modules::{self, Absent};
 use crate::progress::{Progress, Step};
-use crate::root::{Content, Root, RootSource, Secret};
+use crate::root::{Content, Root, RootSource, Secret, packer};
+use crate::shim::{self, ShimSource};
 use crate::{Effort, bootable, cross};
 
 /// Whether to add the kernel's modules to a root that has none for it.
@@ -108,9 +109,9 @@ pub fn check(request: &BuildRequest) -> anyhow::Result<()> {
     loaders::read(&request.loaders, arch, &request.program)?;
     first_stage::read_program(&request.program, arch)?;
     request.tools.iter().try_for_each(|tool| closure(tool, arch).map(drop))?;
-    MKSQUASHFS.find()?;
+    packer::find()?;
     if request.disk {
-        MKE2FS.find()?;
+        MKE2FS.check()?;
         grub::parts()?;
     }
     Ok(())
@@ -152,23 +153,24 @@ pub fn build(
     place: &BuildStore,
     progress: &dyn Progress,
 ) -> anyhow::Result<Built> {
-    build_with(request, Wish::Named(request.root_mode), trust_root, place, progress)
+    build_with(request, Wish::Named(request.root_mode), &ShimSource::None, trust_root, place, progress)
 }
 
-/// As [`build`], with `wish` in place of the root mode of `request`.
+/// As [`build`], with `wish` in place of the root mode of `request`, and with the `shim` of its distribution.
 ///
 /// # Errors
 /// As [`build`].
 pub fn build_with(
     request: &BuildRequest,
     wish: Wish,
+    shim: &ShimSource,
     trust_root: &TrustRoot,
     place: &BuildStore,
     progress: &dyn Progress,
 ) -> anyhow::Result<Built> {
     let arch = cross::of_program(&request.program);
     check_metadata(request, arch)?;
-    let loaders = loaders::read(&request.loaders, arch, &request.program)?;
+    let mut loaders = loaders::read(&request.loaders, arch, &request.program)?;
     // Opens a separate kernel first: it is read quickly, and is the most frequent mistake.
     let own_kernel =
         request.kernel.as_ref().map(|source| Kernel::open(source)?.for_arch(arch)).transpose()?;
@@ -185,7 +187,8 @@ pub fn build_with(
     };
     let choice = bootable::choose(&kernel.features, &request.cmdline, &root, request.disk, wish)?;
     let mut of_root = modules::OfRoot::join(&root, &mut kernel)?;
-    if place.secure_boot {
+    let shim_notes = add_shim(request, shim, &root, &kernel, &mut loaders)?;
+    if place.secure_boot || shim_notes.is_some() {
         of_root.check_signatures(&kernel)?;
     }
     let planned = first_stage::Request {
@@ -215,6 +218,7 @@ pub fn build_with(
     let (root_blob, content) = packed?;
     let first_stage = first_stage.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
 
+    let old_loader = loaders::age_note(&loaders);
     let store = &place.store;
     let loader = |(name, bytes): (String, Vec<u8>)| Ok(Loader { name, blob: store.add_bytes(&bytes)? });
     let blobs = Blobs {
@@ -244,8 +248,30 @@ pub fn build_with(
             .chain(root.label_notes())
             .chain(unchecked)
             .chain(of_root.notes)
+            .chain(old_loader)
+            .chain(shim_notes.unwrap_or_default())
             .collect(),
     })
+}
+
+/// Adds shim and GRUB to `loaders`, if the image is to have them. Returns what [`shim::complete`] does.
+fn add_shim(
+    request: &BuildRequest,
+    source: &ShimSource,
+    root: &Root,
+    kernel: &Kernel,
+    loaders: &mut Vec<(String, Vec<u8>)>,
+) -> anyhow::Result<Option<Vec<String>>> {
+    let of_root = root.kernel_directory();
+    let mut places: Vec<&Path> = Vec::new();
+    if let ShimSource::Distribution(downloads) = source {
+        places.extend(downloads.as_deref());
+        places.push(&of_root);
+        if let Some(KernelSource::Directory(directory)) = &request.kernel {
+            places.push(directory);
+        }
+    }
+    shim::complete(loaders, &places, &kernel.bytes)
 }
 
 /// Packs `root`, with the modules of `add_modules`, into a blob.

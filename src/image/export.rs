@@ -14,7 +14,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use fabric::content::BlobRef;
 use fabric::store::Store;
 use fabric::trust::Release;
-use linux::tool::SQFS2TAR;
+use linux::tool::{COMPRESSING_SQFS2TAR, SQFS2TAR};
 use model::root_memory;
 use nix::fcntl::{AT_FDCWD, AtFlags};
 use nix::unistd::linkat;
@@ -55,6 +55,8 @@ pub fn export_root(
             out.display()
         );
     };
+    let needed = if compressor.is_some() { COMPRESSING_SQFS2TAR } else { SQFS2TAR };
+    needed.check().context(NO_TAR)?;
     let mut command = SQFS2TAR.command().context(NO_TAR)?;
     command.args(["--root-becomes", ".", "--no-skip"]);
     if let Some(compressor) = compressor {

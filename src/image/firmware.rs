@@ -18,11 +18,11 @@ const MAX_FIRMWARE: u64 = 32 << 20;
 /// Longest name of a firmware file.
 const MAX_NAME: usize = 255;
 
-/// Where roots keep firmware.
-pub(crate) const DIRECTORIES: [&str; 2] = ["usr/lib/firmware", "lib/firmware"];
+/// Where roots keep firmware, and where a directory with firmware alone has it.
+const DIRECTORIES: [&str; 3] = ["usr/lib/firmware/", "lib/firmware/", ""];
 
-/// Suffixes of the files: none, or that of a compression (Linux, `CONFIG_FW_LOADER_COMPRESS`).
-pub(crate) const ENDINGS: [&str; 3] = ["", ".xz", ".zst"];
+/// Suffixes of the files, in the kernel's order: none, or that of a compression (Linux, `CONFIG_FW_LOADER_COMPRESS`).
+pub(crate) const ENDINGS: [&str; 3] = ["", ".zst", ".xz"];
 
 /// Where to take firmware from.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -34,6 +34,17 @@ pub enum FirmwareSource {
     Directory(PathBuf),
     /// Nowhere: the first stage has none.
     None,
+}
+
+impl FirmwareSource {
+    /// Returns the places to search, if the root's files are in `root`.
+    pub(crate) fn places<'a>(&'a self, root: &'a Path) -> Vec<&'a Path> {
+        match self {
+            Self::Root => vec![root],
+            Self::Directory(path) => vec![path, root],
+            Self::None => Vec::new(),
+        }
+    }
 }
 
 /// Firmware files that are not in the first stage.
@@ -58,7 +69,7 @@ fn is_plain(name: &str) -> bool {
         && !name.contains(char::is_control)
 }
 
-/// Reads the files `wanted`, each from the first of `places` that has it: directories laid out like `/`, or with
+/// Reads the files `wanted` for kernel `version`, each from the first of `places` that has it: directories laid out like `/`, or with
 /// firmware alone. If they exceed [`MAX_FIRMWARE`] together, the largest are left out.
 ///
 /// # Errors
@@ -66,10 +77,11 @@ fn is_plain(name: &str) -> bool {
 pub(crate) fn find(
     wanted: &BTreeSet<String>,
     places: &[&Path],
+    version: &str,
 ) -> anyhow::Result<(BTreeMap<String, Vec<u8>>, FirmwareReport)> {
     let (mut found, mut report) = (Vec::new(), FirmwareReport::default());
     for name in wanted {
-        match places.iter().find_map(|place| locate(place, name)) {
+        match places.iter().find_map(|place| locate(place, name, version)) {
             Some(path) => found.push((name.clone(), unpacked(&path)?)),
             None => report.missing.push(name.clone()),
         }
@@ -88,14 +100,33 @@ pub(crate) fn find(
     Ok((files, report))
 }
 
+/// Returns the directories that kernel `version` searches, in its order (Linux, `fw_path` in the firmware loader).
+/// Each is empty or ends with a slash.
+pub(crate) fn directories(version: &str) -> Vec<String> {
+    let mut all = Vec::new();
+    for below in [format!("updates/{version}/"), "updates/".to_owned(), format!("{version}/"), String::new()]
+    {
+        all.extend(DIRECTORIES.map(|directory| format!("{directory}{below}")));
+    }
+    all
+}
+
+/// Returns the paths at which that kernel looks for the file `name`. It tries all directories before the next suffix.
+pub(crate) fn candidates(name: &str, version: &str) -> Vec<String> {
+    let mut all = Vec::new();
+    for ending in ENDINGS {
+        all.extend(directories(version).iter().map(|directory| format!("{directory}{name}{ending}")));
+    }
+    all
+}
+
 /// Finds the file `name` in `place`. Links are followed inside `place`.
-fn locate(place: &Path, name: &str) -> Option<PathBuf> {
-    let directories = DIRECTORIES.iter().chain(&["."]);
-    let paths = directories.flat_map(|dir| ENDINGS.map(|ending| format!("{dir}/{name}{ending}")));
+fn locate(place: &Path, name: &str, version: &str) -> Option<PathBuf> {
+    let paths = candidates(name, version).into_iter();
     paths.filter_map(|path| root_dir::real_path(place, path).ok()).find(|path| path.is_file())
 }
 
-fn unpacked(path: &Path) -> anyhow::Result<Vec<u8>> {
+pub(crate) fn unpacked(path: &Path) -> anyhow::Result<Vec<u8>> {
     // The kernel does not unpack gzip: such a file is what the driver asks for.
     let suffix = path.extension().filter(|suffix| *suffix != "gz");
     // One byte more than fits shows that it is too large.
@@ -160,14 +191,27 @@ pub(crate) mod tests {
         symlink("a/plain", firmware.join("link")).unwrap();
         symlink(dir.path().join("outside"), firmware.join("out")).unwrap();
         let wanted = set(&["a/plain", "packed", "old", "link", "out", "none"]);
-        let (files, report) = find(&wanted, &[dir.path().join("nowhere").as_path(), &root]).unwrap();
+        let (files, report) = find(&wanted, &[dir.path().join("nowhere").as_path(), &root], "6.1").unwrap();
         let files: Vec<_> = files.iter().map(|(name, bytes)| (name.as_str(), bytes.as_slice())).collect();
         let expected: [(&str, &[u8]); 4] =
             [("a/plain", b"plain"), ("link", b"plain"), ("old", b"old"), ("packed", b"packed")];
         assert_eq!(files, expected);
         assert_eq!(report.missing, ["none", "out"]);
         // A directory of firmware itself serves as well.
-        assert_eq!(find(&set(&["a/plain"]), &[&firmware]).unwrap().0.len(), 1);
+        assert_eq!(find(&set(&["a/plain"]), &[&firmware], "6.1").unwrap().0.len(), 1);
+    }
+
+    #[test]
+    fn files_are_searched_in_the_order_of_the_kernel() {
+        let root = tempfile::tempdir().unwrap();
+        for path in
+            ["updates/6.1/ice.pkg.zst", "ice.pkg", "6.1/ice.pkg", "updates/ice.pkg", "updates/6.1/ice.pkg"]
+        {
+            let file = root.path().join("lib/firmware").join(path);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(&file, "").unwrap();
+            assert_eq!(locate(root.path(), "ice.pkg", "6.1"), Some(file));
+        }
     }
 
     #[test]
@@ -176,7 +220,7 @@ pub(crate) mod tests {
         let big = fs::File::create(dir.path().join("big")).unwrap();
         big.set_len(MAX_FIRMWARE).unwrap();
         fs::write(dir.path().join("small"), "small").unwrap();
-        let (files, report) = find(&set(&["big", "small"]), &[dir.path()]).unwrap();
+        let (files, report) = find(&set(&["big", "small"]), &[dir.path()], "6.1").unwrap();
         assert_eq!(files.into_keys().collect::<Vec<_>>(), ["small"]);
         assert_eq!(report.too_large, ["big"]);
     }

@@ -4,6 +4,7 @@
 //!
 //! | path | content |
 //! |---|---|
+//! | `kernel/x86/microcode/` | the root's microcode, in an [uncompressed archive](machine::microcode) before the rest |
 //! | `init` | the program, without debug information |
 //! | `sbin/modprobe` | a link to the program: the kernel runs it to load a module |
 //! | `etc/bootfabric/trust-root` | the trust root in hexadecimal |
@@ -19,6 +20,7 @@
 //! | `usr/lib/bootfabric/disk/` | the parts of GRUB for disks, in images that can be installed |
 //! | elsewhere | tools at their own paths with their libraries, and links to them in `bin` |
 
+use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
@@ -41,7 +43,7 @@ use crate::kernel::Kernel;
 use crate::modules::{self, Absent, Packed};
 use crate::progress::{Progress, Step};
 use crate::root::Root;
-use crate::{Effort, cross};
+use crate::{Effort, cross, microcode};
 
 /// The set of modules for disks.
 const STORAGE: &str = "storage";
@@ -105,6 +107,8 @@ pub(crate) struct FirstStage {
 
 /// A first stage before compression.
 pub(crate) struct Uncompressed {
+    /// The archive of microcode, which stays uncompressed.
+    microcode: Vec<u8>,
     plain: Vec<u8>,
     zstd: bool,
     parts: Vec<Part>,
@@ -135,6 +139,7 @@ pub(crate) fn collect(request: &Request<'_>, progress: &dyn Progress) -> anyhow:
     let packed = modules::add_to(&mut layout.archive, &selection, &index, request.kernel)?;
     layout.modules(&packed, version);
     let firmware = layout.firmware(request, &packed)?;
+    let microcode = layout.microcode(request)?;
     for tool in request.tools {
         layout.part(&tool.display().to_string(), |archive| add_tool(archive, tool, arch))?;
     }
@@ -158,14 +163,14 @@ pub(crate) fn collect(request: &Request<'_>, progress: &dyn Progress) -> anyhow:
     layout.archive.write(&mut plain)?;
     progress.end();
     let zstd = request.kernel.unpacks_zstd != Some(false);
-    Ok(Uncompressed { plain, zstd, parts: facts.parts, absent: selection.absent, firmware })
+    Ok(Uncompressed { microcode, plain, zstd, parts: facts.parts, absent: selection.absent, firmware })
 }
 
 impl Uncompressed {
     /// Compresses it on one processor.
     pub(crate) fn compress(self, effort: Effort) -> anyhow::Result<FirstStage> {
         let bytes = if self.zstd { compress_zstd(&self.plain, effort) } else { compress_gzip(&self.plain) };
-        let bytes = bytes.context("cannot compress the first stage")?;
+        let bytes = [self.microcode, bytes.context("cannot compress the first stage")?].concat();
         let compression = if self.zstd { "zstd" } else { "gzip" };
         let Self { parts, absent, firmware, .. } = self;
         Ok(FirstStage { bytes, parts, absent, firmware, compression })
@@ -192,7 +197,9 @@ pub fn parts(path: &Path) -> anyhow::Result<Vec<Part>> {
 
 /// Reads the small file `name` of the first stage `path`, if it has one.
 pub(crate) fn read_file(path: &Path, name: &str) -> anyhow::Result<Option<Vec<u8>>> {
-    let mut archive = Unpacked::open(path)?;
+    let mut file = File::open(path)?;
+    machine::microcode::skip(&mut file)?;
+    let mut archive = Unpacked::rest_of(file)?;
     loop {
         let mut entry = ::cpio::NewcReader::new(archive)?;
         if entry.entry().is_trailer() {
@@ -262,14 +269,11 @@ impl Layout {
         if *request.firmware == FirmwareSource::None {
             return Ok(FirmwareReport::default());
         }
-        let unpacked = request.root.firmware(&packed.firmware)?;
+        let unpacked = request.root.firmware(&packed.firmware, &request.kernel.version)?;
         let own =
             unpacked.as_ref().map_or_else(|| request.root.kernel_directory(), |dir| dir.path().to_owned());
-        let places = match request.firmware {
-            FirmwareSource::Directory(path) => vec![path.as_path(), &own],
-            _ => vec![own.as_path()],
-        };
-        let (files, report) = firmware::find(&packed.firmware, &places)?;
+        let places = request.firmware.places(&own);
+        let (files, report) = firmware::find(&packed.firmware, &places, &request.kernel.version)?;
         if !files.is_empty() {
             self.part("firmware", |archive| {
                 for (name, bytes) in files {
@@ -279,6 +283,18 @@ impl Layout {
             })?;
         }
         Ok(report)
+    }
+
+    /// Returns the archive of microcode, and records its size.
+    fn microcode(&mut self, request: &Request<'_>) -> anyhow::Result<Vec<u8>> {
+        let own = request.root.kernel_directory();
+        let places = request.firmware.places(&own);
+        let archive = microcode::archive(&places, &request.kernel.version, request.kernel.arch)?;
+        if !archive.is_empty() {
+            let name = "microcode, which is never compressed".to_owned();
+            self.parts.push(Part { name, files: 1, bytes: archive.len() as u64 });
+        }
+        Ok(archive)
     }
 
     fn part(

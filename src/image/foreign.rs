@@ -8,13 +8,15 @@ use std::path::{Path, PathBuf};
 use anyhow::{bail, ensure};
 use fabric::trust::{Arch, Loader, Release, RootFormat, RootMode, Statement};
 use model::foreign::arguments::{Values, check_placeholders, missing_file};
-use model::foreign::{FORWARDED, LOCAL_DISK, MARK, Manifest, Start};
+use model::foreign::{FORWARDED, LOCAL_DISK, MARK, Manifest, Start, own_loader};
+use model::secure_boot::{GRUB, SECOND_STAGE, SHIM};
 
 use self::files::Files;
 pub use self::files::NamedPath;
 use crate::build_store::BuildStore;
-use crate::loaders;
+use crate::loaders::{self, LoaderFile};
 use crate::progress::Progress;
+use crate::shim;
 
 /// Longest value of `{url}`: address, port and the id of the release.
 const LONGEST_URL: usize = "http://255.255.255.255:65535/boot//files".len() + 64;
@@ -40,6 +42,8 @@ pub struct Request {
     pub arguments: String,
     /// Further files and directories.
     pub files: Vec<NamedPath>,
+    /// Boot loaders, in addition to the default ones or in their place.
+    pub loaders: Vec<LoaderFile>,
 }
 
 /// A new foreign image.
@@ -69,6 +73,7 @@ pub fn add(request: &Request, place: &BuildStore, progress: &dyn Progress) -> an
         ensure!(path.starts_with('/'), "a slash is missing in the arguments: write {{url}}/{path}");
         bail!("the arguments name {{url}}{path}, which is no file of the image: {}", files.remedy());
     }
+    let loaders = request.loaders(&files, &mut warnings)?;
     let store = &place.store;
     let loader = |(name, bytes): (String, Vec<u8>)| Ok(Loader { name, blob: store.add_bytes(&bytes)? });
     let forwarder = store.add_bytes(forwarder().as_bytes())?;
@@ -82,10 +87,7 @@ pub fn add(request: &Request, place: &BuildStore, progress: &dyn Progress) -> an
         first_stage: forwarder,
         root: forwarder,
         root_format: RootFormat::Squashfs,
-        loaders: loaders::read(&[], request.arch, &std::env::current_exe()?)?
-            .into_iter()
-            .map(loader)
-            .collect::<anyhow::Result<_>>()?,
+        loaders: loaders.into_iter().map(loader).collect::<anyhow::Result<_>>()?,
         cmdline: arguments,
         root_mode: RootMode::Overlay,
         memory_needed_mib: 0,
@@ -127,6 +129,37 @@ impl Request {
         Ok(words.join(" "))
     }
 
+    /// Reads the loaders. An EFI program that is a shim is one too, because firmware under Secure Boot refuses iPXE.
+    fn loaders(&self, files: &Files, warnings: &mut Vec<String>) -> anyhow::Result<Vec<(String, Vec<u8>)>> {
+        let mut loaders = loaders::read(&self.loaders, self.arch, &std::env::current_exe()?)?;
+        if self.script.is_some() {
+            warnings.extend(loaders::age_note(&loaders));
+        }
+        for (name, bytes) in loaders.clone() {
+            ensure!(
+                ![SHIM, GRUB].contains(&name.as_str()),
+                "a foreign image has no loader `{name}`: name its shim with --efi, and its {SECOND_STAGE} with --file"
+            );
+            if self.loaders.iter().any(|named| named.name == name) {
+                loaders.push((own_loader(&name), bytes));
+            }
+        }
+        // A program that is too large for a loader is no shim.
+        let program = self.efi.as_deref().and_then(|path| loaders::content(path).ok());
+        let Some(shim) = program.filter(|it| self.arch == Arch::X86_64 && shim::certificates(it).is_some())
+        else {
+            return Ok(loaders);
+        };
+        if files.names().any(|name| name == SECOND_STAGE) {
+            loaders.push((SHIM.to_owned(), shim));
+        } else {
+            warnings.push(format!(
+                "the EFI program is a shim, which loads {SECOND_STAGE}: add that with --file {SECOND_STAGE}=PATH"
+            ));
+        }
+        Ok(loaders)
+    }
+
     /// Checks the programs and adds them to `files`. Returns how each firmware starts them.
     fn add_programs(
         &self,
@@ -142,7 +175,11 @@ impl Request {
             for (number, path) in (1..).zip(&self.initrds) {
                 warnings.extend(programs::initrd(path)?);
                 let name = format!("initrd{number}");
-                files.add(&name, path)?;
+                if number < self.initrds.len() {
+                    files.add_padded(&name, path)?;
+                } else {
+                    files.add(&name, path)?;
+                }
                 start.initrds.push(name);
             }
             let length = longest_line(arguments, &start);

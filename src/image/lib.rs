@@ -12,6 +12,8 @@
 //! | `first_stage`, `cpio`, `closure` | the initramfs with this program as `/init` |
 //! | [`cross`] | whether parts fit an architecture, and finding those for another one |
 //! | [`firmware`] | the firmware files that modules request |
+//! | `microcode` | the processors' microcode, which the kernel loads first |
+//! | [`shim`] | a distribution's signed shim and GRUB, for firmware with the factory's keys |
 //! | [`loaders`], [`grub`] | boot loaders for the network and for disks |
 //! | [`inputs`] | whether the files that an operator names are what their options say |
 //! | [`foreign`] | images from a kernel, an EFI program or an iPXE script as they are |
@@ -47,6 +49,7 @@ pub mod inputs;
 pub mod inside;
 mod kernel;
 pub mod loaders;
+mod microcode;
 mod modules;
 pub mod oci;
 pub mod overlay;
@@ -54,6 +57,7 @@ pub mod progress;
 pub mod recipe;
 mod root;
 pub mod secure_boot;
+pub mod shim;
 mod space;
 mod tar;
 pub mod tree;

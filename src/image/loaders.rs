@@ -6,13 +6,20 @@ use std::str::FromStr;
 use anyhow::{Context, bail, ensure};
 use fabric::trust::Arch;
 use linux::file_head;
-use model::arch::ARM64_LOADER;
+use memchr::memmem;
+use model::arch::{ARM64_LOADER, UEFI_LOADER};
 
 use crate::cross;
 
-/// The default loaders of x86-64: for BIOS and for UEFI.
-const DEFAULTS: [(&str, &str); 2] =
-    [("undionly.kpxe", "/usr/lib/ipxe/undionly.kpxe"), ("snponly.efi", "/usr/lib/ipxe/snponly.efi")];
+/// The default loaders of x86-64, for BIOS and for UEFI, and where Debian and Enterprise Linux have them.
+const DEFAULTS: [(&str, [&str; 2]); 2] = [
+    ("undionly.kpxe", ["/usr/lib/ipxe/undionly.kpxe", "/usr/share/ipxe/undionly.kpxe"]),
+    (UEFI_LOADER, ["/usr/lib/ipxe/snponly.efi", "/usr/share/ipxe/ipxe-snponly-x86_64.efi"]),
+];
+
+/// What every iPXE contains, and an option that it has had since 2023.
+const IPXE: &[u8] = b"ipxe.org";
+const RECENT_IPXE: &[u8] = b"require-loader";
 
 /// Where distributions have iPXE for arm64: Debian from 13 on, and Enterprise Linux.
 const FOR_ARM64: [&str; 2] = ["/usr/lib/ipxe/ipxe-arm64.efi", "/usr/share/ipxe/arm64-efi/snponly.efi"];
@@ -43,25 +50,28 @@ impl FromStr for LoaderFile {
 }
 
 /// Reads the loaders of an image, by name: the default ones and `named`, which can replace them.
-/// The one for arm64 may have been installed with `program`.
+/// Those that were installed with `program` or with the running one come before the computer's own.
 pub(crate) fn read(
     named: &[LoaderFile],
     arch: Arch,
     program: &Path,
 ) -> anyhow::Result<Vec<(String, Vec<u8>)>> {
     let mut loaders = Vec::new();
-    let is_default = |name| named.iter().all(|loader| loader.name != name);
+    let is_default = |name: &str| named.iter().all(|loader| loader.name != name);
     if arch == Arch::Aarch64 && is_default(ARM64_LOADER) {
         loaders.push((ARM64_LOADER.to_owned(), content(&find_for_arm64(program)?)?));
     }
-    for (name, path) in DEFAULTS {
-        // In an image for arm64, they only let an x86-64 machine show that it has no image.
-        if is_default(name) && (arch == Arch::X86_64 || Path::new(path).exists()) {
-            ensure!(
-                Path::new(path).exists(),
-                "the boot loader `{path}` is missing: install iPXE (Debian: apt install ipxe), or name another with --loader {name}=PATH"
-            );
-            loaders.push((name.to_owned(), content(Path::new(path))?));
+    let running = std::env::current_exe().unwrap_or_default();
+    for (name, of_computer) in DEFAULTS.into_iter().filter(|(name, _)| is_default(name)) {
+        let brought = [program, &running].map(|program| cross::places(Arch::X86_64, program, name)).concat();
+        match brought.into_iter().chain(of_computer.map(PathBuf::from)).find(|path| path.is_file()) {
+            Some(path) => loaders.push((name.to_owned(), content(&path)?)),
+            // In an image for arm64, they only let an x86-64 machine show that it has no image.
+            None if arch != Arch::X86_64 => {}
+            None => bail!(
+                "the boot loader `{name}` is missing: install iPXE (Debian: apt install ipxe; Enterprise Linux: dnf \
+                 install ipxe-bootimgs-x86), or name another with --loader {name}=PATH"
+            ),
         }
     }
     for loader in named {
@@ -70,6 +80,18 @@ pub(crate) fn read(
         loaders.push((loader.name.clone(), file));
     }
     Ok(loaders)
+}
+
+/// Returns what the UEFI loader among `loaders` cannot do, if it is an old iPXE. That for a BIOS is compressed.
+pub(crate) fn age_note(loaders: &[(String, Vec<u8>)]) -> Option<String> {
+    let (_, bytes) = loaders.iter().find(|(name, _)| name == UEFI_LOADER)?;
+    (memmem::find(bytes, IPXE).is_some() && memmem::find(bytes, RECENT_IPXE).is_none()).then(|| {
+        format!(
+            "{UEFI_LOADER} is an iPXE from before 2023. Under UEFI it drops the firmware's VLAN tag, and it may fail \
+             with scripts that load an initrd. Install a package of bootfabric, which brings a later one, or use \
+             --loader {UEFI_LOADER}=PATH."
+        )
+    })
 }
 
 fn find_for_arm64(program: &Path) -> anyhow::Result<PathBuf> {
@@ -83,7 +105,7 @@ fn find_for_arm64(program: &Path) -> anyhow::Result<PathBuf> {
     })
 }
 
-fn content(path: &Path) -> anyhow::Result<Vec<u8>> {
+pub(crate) fn content(path: &Path) -> anyhow::Result<Vec<u8>> {
     let bytes = file_head::read(path, MAX_LOADER + 1)
         .with_context(|| format!("cannot read the boot loader `{}`", path.display()))?;
     let size = bytes.len() as u64;

@@ -54,11 +54,19 @@ pub struct Recipe {
     local_packages: Vec<PathBuf>,
     /// The kernel's package.
     pub kernel: Option<String>,
+    /// Whether to download the distribution's signed shim and GRUB.
+    pub shim: bool,
     files: Vec<PlacedFile>,
     commands: Vec<String>,
 }
 
 impl Recipe {
+    /// Returns the packages that are unpacked beside the root.
+    fn downloads(&self) -> Vec<String> {
+        let shim = crate::shim::PACKAGES.into_iter().filter(|_| self.shim);
+        self.kernel.as_deref().into_iter().chain(shim).map(|package| self.package(package)).collect()
+    }
+
     /// Returns the name of `package` for the recipe's architecture, which Debian puts into the names of kernels.
     fn package(&self, package: &str) -> String {
         let stem = package.strip_suffix("-amd64").or_else(|| package.strip_suffix("-arm64"));

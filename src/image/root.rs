@@ -10,6 +10,7 @@ mod add;
 mod firmware;
 mod modules;
 mod pack;
+pub(crate) mod packer;
 mod rules;
 mod secrets;
 mod selinux;
@@ -36,8 +37,8 @@ use crate::kernel::{Kernel, is_part_of_kernel};
 use crate::progress::{Progress, Step};
 use crate::space::TemporaryError;
 use crate::tar::{Kind, Member, TarError, TarReader};
-use crate::{Effort, cross};
-pub use pack::squashfs_options;
+use crate::{Effort, cross, microcode, shim};
+pub use packer::squashfs_options;
 pub(crate) use rules::is_left_out;
 pub use secrets::Secret;
 use selinux::Policy;
@@ -241,7 +242,7 @@ impl Root {
         anyhow::anyhow!("`{path}` has no init (looked for {}): {hint}", rules::INITS.join(", "))
     }
 
-    /// Returns the directory with the parts of the root's kernels, laid out like `/`.
+    /// Returns the directory with the root's kernels, microcode and shim, laid out like `/`.
     pub(crate) fn kernel_directory(&self) -> PathBuf {
         self.kernels.as_ref().map_or(self.source.path().to_owned(), |dir| dir.path().join("root"))
     }
@@ -326,7 +327,7 @@ impl Root {
                     let finding = survey::examine(&real, &archive.reader.head(head).map_err(tar)?);
                     findings.extend(finding.map(|finding| ((layer, number), finding)));
                 } else if let Some(dir) = &self.kernels
-                    && std::str::from_utf8(&real).is_ok_and(is_part_of_kernel)
+                    && std::str::from_utf8(&real).is_ok_and(is_for_boot)
                 {
                     kept += size;
                     let part = File::create(part_of_kernel(dir, (layer, number)));
@@ -366,7 +367,7 @@ impl Root {
                 let is_link = node.member.kind == Kind::Symlink;
                 // Links may lead through a link of a directory, such as /lib.
                 let is_directory_link = is_link && matches!(name, "boot" | "lib" | "usr/lib");
-                if !is_part_of_kernel(name) && !is_directory_link {
+                if !is_for_boot(name) && !is_directory_link {
                     continue;
                 }
                 if let Some(parent) = target.parent() {
@@ -410,6 +411,11 @@ impl Root {
         }
         Ok(())
     }
+}
+
+/// Whether the file `path` of a root may go into the release beside the root.
+fn is_for_boot(path: &str) -> bool {
+    is_part_of_kernel(path) || microcode::is_part(path) || shim::is_part(path)
 }
 
 /// Returns the file in `dir` that keeps a part of a kernel: the member `place`, a layer and a number.

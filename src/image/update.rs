@@ -14,7 +14,7 @@ use crate::build_store::BuildStore;
 use crate::kernel::arm64;
 use crate::progress::Progress;
 use crate::root::{Root, RootSource};
-use crate::{Effort, bootable, cross};
+use crate::{Effort, bootable, cross, microcode};
 
 /// The changes to an image.
 #[derive(Debug, Clone, Default)]
@@ -77,6 +77,9 @@ pub fn update_with_notes(
         let effort = old_root.map(|old| pack_like(&old, &mut root)).transpose()?;
         let (blob, content) = pack_root(place, &root, None, effort.unwrap_or(Effort::Full), progress)?;
         choice.notes.extend(root.label_notes());
+        if let Some(first_stage) = &first_stage {
+            choice.notes.extend(microcode_note(&root, first_stage, &release)?);
+        }
         release.root = blob;
         let head =
             place.existing(&release.kernel).map(|path| file_head::read(&path, arm64::HEAD)).transpose()?;
@@ -92,6 +95,19 @@ pub fn update_with_notes(
         set_memory_needed(&mut release);
     }
     Ok((release, choice.notes))
+}
+
+/// Returns a note if `root` has other microcode than the `first_stage`, which an update keeps.
+fn microcode_note(root: &Root, first_stage: &Path, release: &Release) -> anyhow::Result<Option<String>> {
+    let of_root = microcode::archive(&[&root.kernel_directory()], &release.kernel_version, release.arch)?;
+    if of_root.is_empty() || of_root == machine::microcode::read(first_stage)? {
+        return Ok(None);
+    }
+    let Release { name, version, .. } = release;
+    Ok(Some(format!(
+        "Machines do not load the microcode of this root, because only a build puts it into the first stage. \
+         Use `bootfabric image export {name}@{version}`, and build the image from that tar."
+    )))
 }
 
 /// Orders `root` like the squashfs `old`, and returns the effort that this was made with. Nodes would fetch unchanged

@@ -83,6 +83,8 @@ pub fn first_machine(arch: Arch) -> &'static str {
 
 /// Lines after [`topology`] that give its UEFI machine Secure Boot and a TPM.
 pub const WITH_SECURE_BOOT: &str = "secure-boot = true\ntpm = true\n";
+/// A line after [`topology`] that gives its UEFI machine Secure Boot with the factory's keys.
+pub const WITH_FACTORY_KEYS: &str = "secure-boot = \"factory\"\n";
 /// A line after [`topology`] that gives its UEFI machine a graphics card, which EFI programs expect.
 pub const WITH_DISPLAY: &str = "display = true\n";
 

@@ -113,6 +113,8 @@ pub(crate) struct Defaults {
     pub(crate) disks: Option<Spanned<Vec<Disk>>>,
     /// The protocol of their BMCs.
     pub(crate) bmc: Option<Protocol>,
+    /// How long their cards need for a link when Linux starts.
+    pub(crate) link_delay: Option<Time>,
     /// The rate of their cables, both ways, and that of hosts.
     pub(crate) link: Option<Rate>,
 }
@@ -198,6 +200,8 @@ pub struct MachineSection {
     pub(crate) tpm: Option<bool>,
     /// The state of its Secure Boot.
     pub(crate) secure_boot: Option<SecureBoot>,
+    /// How long its card needs for a link when Linux starts.
+    pub(crate) link_delay: Option<Time>,
     /// The rate of its cable.
     pub(crate) link: Option<Rate>,
     /// Its hardware address. With `count`, that of the first machine; the others get the following ones.

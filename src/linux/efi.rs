@@ -38,6 +38,29 @@ pub const SECURE_BOOT: Variable = Variable { name: "SecureBoot", vendor: GLOBAL 
 /// 1 if the firmware has no platform key, and accepts one from anybody.
 pub const SETUP_MODE: Variable = Variable { name: "SetupMode", vendor: GLOBAL };
 
+/// The vendor of a shim's variables, and those that it leaves for the system. They last until the next reset.
+const SHIM: &str = "605dab50-e046-4300-abb6-3dd810dd8b23";
+const OF_SHIM: [Variable; 2] =
+    [Variable { name: "MokListRT", vendor: SHIM }, Variable { name: "SbatLevelRT", vendor: SHIM }];
+
+/// What Secure Boot has checked on a machine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SecureBoot {
+    /// Nothing.
+    Off,
+    /// A shim, and through it the kernel. Initramfs and kernel line may be anybody's.
+    Shim,
+    /// The one file that has kernel, initramfs and kernel line.
+    Whole,
+}
+
+impl SecureBoot {
+    /// Returns the state of this machine.
+    pub fn of_this_machine() -> Self {
+        Variables::of_this_machine().map_or(Self::Off, |variables| variables.secure_boot())
+    }
+}
+
 /// The variables of a machine.
 #[derive(Debug, Clone)]
 pub struct Variables(PathBuf);
@@ -72,6 +95,17 @@ impl Variables {
     /// Whether a variable has the value 1.
     pub fn is_set(&self, variable: Variable) -> bool {
         self.read(variable).is_ok_and(|value| value.is_some_and(|value| value == [1]))
+    }
+
+    /// Returns what Secure Boot has checked.
+    pub fn secure_boot(&self) -> SecureBoot {
+        if !self.is_set(SECURE_BOOT) {
+            SecureBoot::Off
+        } else if OF_SHIM.iter().any(|variable| self.path(*variable).exists()) {
+            SecureBoot::Shim
+        } else {
+            SecureBoot::Whole
+        }
     }
 
     /// Writes a value. A new variable is readable only by root, until efivarfs is mounted again.

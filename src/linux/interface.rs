@@ -1,10 +1,23 @@
 //! IPv4 addresses with prefix lengths, and hardware addresses and counters of network interfaces.
 
+use std::time::Duration;
+
 use anyhow::{Context, bail};
 use ipnet::Ipv4Net;
 use nix::ifaddrs::{InterfaceAddress, InterfaceAddressIterator, getifaddrs};
+use nix::net::if_::InterfaceFlags;
 
 use crate::mac::Mac;
+
+/// How long a card may need for its link after its driver has reset it. 10GBASE-T and fast optics take up to 30 s.
+pub const SLOWEST_LINK: Duration = Duration::from_secs(35);
+
+/// Whether `interface` is up and has a link.
+pub fn has_link(interface: &str) -> bool {
+    let mut entries = getifaddrs().into_iter().flatten();
+    entries
+        .any(|entry| entry.interface_name == interface && entry.flags.contains(InterfaceFlags::IFF_RUNNING))
+}
 
 /// Parses `ADDRESS/PREFIX`. Unlike the parser of [`Ipv4Net`], it rejects octets with leading zeros, which other
 /// programs read as octal.

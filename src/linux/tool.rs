@@ -1,9 +1,10 @@
 //! Runs the external programs that an operator's commands need.
 //!
-//! Owns their names, their Debian packages, a fixed environment (so that the caller's cannot change the result) and the
+//! Owns their names, their Debian packages, their oldest usable versions, a fixed environment (so that the caller's cannot change the result) and the
 //! end of their messages for errors. Never uses a shell.
 
 use std::ffi::OsStr;
+use std::fmt;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -19,48 +20,76 @@ const ADMIN_DIRS: [&str; 2] = ["/usr/sbin", "/sbin"];
 pub struct Tool {
     name: &'static str,
     package: &'static str,
+    /// The first version with all that we use, and the option that prints the version.
+    oldest: Option<(Version, &'static str)>,
 }
 
-/// Packs roots.
-pub const MKSQUASHFS: Tool = Tool { name: "mksquashfs", package: "squashfs-tools" };
+/// The first two numbers of a version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Version(u32, u32);
+
+impl Version {
+    /// Finds the first version in what a program has printed.
+    fn in_text(text: &str) -> Option<Self> {
+        text.split(|letter: char| !letter.is_ascii_digit() && letter != '.').find_map(|word| {
+            let mut numbers = word.split('.');
+            Some(Self(numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+        })
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.0, self.1)
+    }
+}
+
+/// Packs roots. It reads a tar from 4.5 on.
+pub const MKSQUASHFS: Tool = Tool::new("mksquashfs", "squashfs-tools").since(4, 5, "-version");
+/// Packs roots where `mksquashfs` is too old.
+pub const TAR2SQFS: Tool = Tool::new("tar2sqfs", "squashfs-tools-ng").since(1, 0, "--version");
 /// Enters a user namespace.
-pub const UNSHARE: Tool = Tool { name: "unshare", package: "util-linux" };
+pub const UNSHARE: Tool = Tool::new("unshare", "util-linux");
 /// Turns a packed root into a tar.
-pub const SQFS2TAR: Tool = Tool { name: "sqfs2tar", package: "squashfs-tools-ng" };
-/// Installs the Debian of a recipe.
-pub const MMDEBSTRAP: Tool = Tool { name: "mmdebstrap", package: "mmdebstrap" };
+pub const SQFS2TAR: Tool = Tool::new("sqfs2tar", "squashfs-tools-ng").since(1, 0, "--version");
+/// The same, if it must also compress the tar.
+pub const COMPRESSING_SQFS2TAR: Tool = SQFS2TAR.since(1, 1, "--version");
+/// Installs the Debian of a recipe. It gives hooks apt's configuration from 0.8 on.
+pub const MMDEBSTRAP: Tool = Tool::new("mmdebstrap", "mmdebstrap").since(0, 8, "--version");
 /// Tests whether programs of another architecture run here.
-pub const ARCH_TEST: Tool = Tool { name: "arch-test", package: "arch-test" };
+pub const ARCH_TEST: Tool = Tool::new("arch-test", "arch-test");
 /// Reads Debian packages.
-pub const DPKG_DEB: Tool = Tool { name: "dpkg-deb", package: "dpkg" };
+pub const DPKG_DEB: Tool = Tool::new("dpkg-deb", "dpkg");
 /// Indexes kernel modules.
-pub const DEPMOD: Tool = Tool { name: "depmod", package: "kmod" };
+pub const DEPMOD: Tool = Tool::new("depmod", "kmod");
 /// Unpacks gzip files.
-pub const GZIP: Tool = Tool { name: "gzip", package: "gzip" };
+pub const GZIP: Tool = Tool::new("gzip", "gzip");
 /// Copies container images.
-pub const SKOPEO: Tool = Tool { name: "skopeo", package: "skopeo" };
+pub const SKOPEO: Tool = Tool::new("skopeo", "skopeo");
 /// Unpacks xz files.
-pub const XZ: Tool = Tool { name: "xz", package: "xz-utils" };
-/// Makes ext4 filesystems.
-pub const MKE2FS: Tool = Tool { name: "mke2fs", package: "e2fsprogs" };
+pub const XZ: Tool = Tool::new("xz", "xz-utils");
+/// Makes ext4 filesystems. It fills them from 1.43 on.
+pub const MKE2FS: Tool = Tool::new("mke2fs", "e2fsprogs").since(1, 43, "-V");
 /// Makes the boot loader of disks.
-pub const GRUB_MKIMAGE: Tool = Tool { name: "grub-mkimage", package: "grub-common" };
+pub const GRUB_MKIMAGE: Tool = Tool::new("grub-mkimage", "grub-common");
+/// The same on Enterprise Linux.
+pub const GRUB2_MKIMAGE: Tool = Tool::new("grub2-mkimage", "grub-common");
 /// Speaks IPMI.
-pub const IPMITOOL: Tool = Tool { name: "ipmitool", package: "ipmitool" };
+pub const IPMITOOL: Tool = Tool::new("ipmitool", "ipmitool");
 /// Speaks HTTPS, for Redfish.
-pub const CURL: Tool = Tool { name: "curl", package: "curl" };
+pub const CURL: Tool = Tool::new("curl", "curl");
 /// Lists the signer of a kernel module.
-pub const MODINFO: Tool = Tool { name: "modinfo", package: "kmod" };
+pub const MODINFO: Tool = Tool::new("modinfo", "kmod");
 /// Makes keys and certificates.
-pub const OPENSSL: Tool = Tool { name: "openssl", package: "openssl" };
+pub const OPENSSL: Tool = Tool::new("openssl", "openssl");
 /// Signs UEFI programs.
-pub const SBSIGN: Tool = Tool { name: "sbsign", package: "sbsigntool" };
+pub const SBSIGN: Tool = Tool::new("sbsign", "sbsigntool");
 /// Checks the signatures of UEFI programs.
-pub const SBVERIFY: Tool = Tool { name: "sbverify", package: "sbsigntool" };
+pub const SBVERIFY: Tool = Tool::new("sbverify", "sbsigntool");
 /// Signs updates of the databases of Secure Boot.
-pub const SIGN_LIST: Tool = Tool { name: "sign-efi-sig-list", package: "efitools" };
+pub const SIGN_LIST: Tool = Tool::new("sign-efi-sig-list", "efitools");
 /// Hashes UEFI programs as firmware does.
-pub const HASH_TO_LIST: Tool = Tool { name: "hash-to-efi-sig-list", package: "efitools" };
+pub const HASH_TO_LIST: Tool = Tool::new("hash-to-efi-sig-list", "efitools");
 
 /// Why an external program did not do its work.
 #[derive(Debug, thiserror::Error)]
@@ -72,6 +101,16 @@ pub enum ToolError {
         name: &'static str,
         /// Its Debian package.
         package: &'static str,
+    },
+    /// It lacks something that we use.
+    #[error("`{name}` has version {found}, and bootfabric needs {oldest} or later")]
+    TooOld {
+        /// Name of the program.
+        name: &'static str,
+        /// Its version.
+        found: Version,
+        /// The first version that would do.
+        oldest: Version,
     },
     /// It could not be started, or a pipe to it failed.
     #[error("cannot run `{name}`")]
@@ -103,6 +142,14 @@ pub struct Running {
 }
 
 impl Tool {
+    const fn new(name: &'static str, package: &'static str) -> Self {
+        Self { name, package, oldest: None }
+    }
+
+    const fn since(self, major: u32, minor: u32, option: &'static str) -> Self {
+        Self { oldest: Some((Version(major, minor), option)), ..self }
+    }
+
     /// Returns its name.
     pub const fn name(self) -> &'static str {
         self.name
@@ -116,6 +163,17 @@ impl Tool {
             .map(|dir| dir.join(self.name))
             .find(|candidate| candidate.is_file())
             .ok_or(ToolError::Missing { name: self.name, package: self.package })
+    }
+
+    /// Checks that the program is installed and not too old. One that prints no version passes.
+    pub fn check(self) -> Result<(), ToolError> {
+        let mut command = self.command()?;
+        let Some((oldest, option)) = self.oldest else { return Ok(()) };
+        let output = command.arg(option).stdout(Stdio::piped()).output().map_err(|source| self.io(source))?;
+        match Version::in_text(&String::from_utf8_lossy(&[output.stdout, output.stderr].concat())) {
+            Some(found) if found < oldest => Err(ToolError::TooOld { name: self.name, found, oldest }),
+            _ => Ok(()),
+        }
     }
 
     /// Returns a command with no input and a fixed environment.
@@ -201,9 +259,20 @@ mod tests {
 
     #[test]
     fn a_missing_program_names_its_package() {
-        let tool = Tool { name: "no-such-program", package: "some-package" };
+        let tool = Tool::new("no-such-program", "some-package");
         let error = tool.command().unwrap_err().to_string();
         assert!(error.contains("apt install some-package"), "{error}");
+    }
+
+    #[test]
+    fn versions_are_read_from_the_real_programs() {
+        for tool in [MKSQUASHFS, TAR2SQFS, SQFS2TAR, MKE2FS] {
+            tool.check().unwrap();
+            let error = tool.since(99, 0, tool.oldest.unwrap().1).check().unwrap_err();
+            assert!(error.to_string().contains("needs 99.0 or later"), "{error}");
+        }
+        assert_eq!(Version::in_text("mksquashfs version 4.4-git.1 (2020/02/17)"), Some(Version(4, 4)));
+        assert!(Version::in_text("mke2fs 1.5") < Version::in_text("mke2fs 1.43.4"));
     }
 
     #[test]

@@ -12,6 +12,8 @@ use cpio::NewcBuilder;
 use fabric::store::Store;
 use linux::{initrd, memory};
 
+use crate::microcode;
+
 /// Where the new kernel unpacks these files.
 pub(crate) const DIRECTORY: &str = "/carried";
 const ROOT: &str = "root";
@@ -165,8 +167,12 @@ pub fn take_blobs(store: &Store, state: &Path, progress: &dyn Fn(u64, u64)) -> a
 
 /// Returns the first stage without the archives that a loader or a signed image has appended.
 fn first_stage_in(initramfs: &[u8]) -> &[u8] {
-    let length = zstd::zstd_safe::find_frame_compressed_size(initramfs).ok();
-    length.and_then(|length| initramfs.get(..length)).unwrap_or(initramfs)
+    let find = || {
+        let start = usize::try_from(microcode::skip(&mut io::Cursor::new(initramfs)).ok()?).ok()?;
+        let length = zstd::zstd_safe::find_frame_compressed_size(initramfs.get(start..)?).ok()?;
+        initramfs.get(..start + length)
+    };
+    find().unwrap_or(initramfs)
 }
 
 #[cfg(test)]

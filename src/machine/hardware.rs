@@ -260,10 +260,11 @@ fn file_name(path: &Path) -> String {
 }
 
 fn secure_boot(variables: &efi::Variables) -> &'static str {
-    match [efi::SECURE_BOOT, efi::SETUP_MODE].map(|variable| variables.is_set(variable)) {
-        [true, _] => "on",
-        [false, true] => "setup mode",
-        [false, false] => "off",
+    match variables.secure_boot() {
+        efi::SecureBoot::Whole => "on",
+        efi::SecureBoot::Shim => "through a shim",
+        efi::SecureBoot::Off if variables.is_set(efi::SETUP_MODE) => "setup mode",
+        efi::SecureBoot::Off => "off",
     }
 }
 

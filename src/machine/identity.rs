@@ -25,7 +25,7 @@ use anyhow::Context;
 use fabric::id::Hash;
 use fabric::swarm::NodeKey;
 use fabric::trust::TrustRoot;
-use linux::efi::{SECURE_BOOT, Variables};
+use linux::efi::{SecureBoot, Variables};
 use model::identity::claim::MachineId;
 use model::identity::{Identity, KeepIdentity, KeySource};
 use model::paths::replace_file;
@@ -111,7 +111,8 @@ impl<D: Read + Write, F: FnOnce() -> Option<Result<Tpm<D>, TpmError>>> Sources<F
         if let Some(identity) = read(state) {
             return Ok(identity);
         }
-        let secure_boot = self.variables.as_ref().is_some_and(|variables| variables.is_set(SECURE_BOOT));
+        let secure_boot =
+            self.variables.as_ref().is_some_and(|variables| variables.secure_boot() == SecureBoot::Whole);
         let (keeps, stored) = (keep.applies(secure_boot), stored_source(state));
         let mut identity = Identity {
             source: stored.unwrap_or(KeySource::Memory),

@@ -9,6 +9,7 @@
 //! | [`http`] | small requests to nodes and local programs |
 //! | [`lazy_root`] | the files of a root that is mounted before it is complete |
 //! | [`loop_device`], [`nbd`] | the block devices below a mounted root |
+//! | [`microcode`] | the archive with which a first stage may begin |
 //! | [`network`] | bonds, VLANs, addresses and routes |
 //! | [`soft_reboot`] | starting the next first stage under the running kernel |
 //! | [`system`] | files, users, units and packages of the configuration |
@@ -20,6 +21,7 @@ pub mod http;
 pub mod identity;
 pub mod lazy_root;
 pub mod loop_device;
+pub mod microcode;
 pub mod nbd;
 pub mod network;
 pub mod soft_reboot;

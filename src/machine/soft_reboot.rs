@@ -160,12 +160,14 @@ fn unpack(first_stage: &Path, root: &Path) -> io::Result<()> {
     })
 }
 
-/// Calls `take` with the name, the mode and the content of each entry of a first stage that is compressed with zstd.
+/// Calls `take` with the name, the mode and the content of each entry in the zstd archive of a first stage.
 fn each_entry(
     first_stage: &Path,
     mut take: impl FnMut(&Path, u32, &mut dyn Read) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut archive = zstd::Decoder::new(File::open(first_stage)?)?;
+    let mut file = File::open(first_stage)?;
+    crate::microcode::skip(&mut file)?;
+    let mut archive = zstd::Decoder::new(file)?;
     loop {
         let mut reader = cpio::NewcReader::new(archive)?;
         let entry = reader.entry().clone();

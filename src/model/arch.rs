@@ -11,6 +11,8 @@ pub const ALL: [Arch; 2] = [Arch::X86_64, Arch::Aarch64];
 pub const OWN: Arch = if cfg!(target_arch = "aarch64") { Arch::Aarch64 } else { Arch::X86_64 };
 /// The loader of arm64 firmware. Nodes find loaders by name, so it cannot share one with x86-64.
 pub const ARM64_LOADER: &str = "ipxe-arm64.efi";
+/// The loader that UEFI firmware requests on x86-64.
+pub const UEFI_LOADER: &str = "snponly.efi";
 
 /// Parses the name of an architecture, as Linux or Debian writes it.
 ///

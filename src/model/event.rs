@@ -518,6 +518,13 @@ pub enum Event {
         /// Id of the release.
         release: String,
     },
+    /// The shim of a foreign image, which firmware has started without iPXE, requests its GRUB.
+    ForeignShimStarted {
+        /// The address of the machine.
+        client: Ipv4Addr,
+        /// Id of the release.
+        release: String,
+    },
     /// A machine that has started a signed image knows from the signed data what it must run.
     BootChecked {
         /// Name and version of the image: `NAME@VERSION`.

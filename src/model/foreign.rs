@@ -108,6 +108,12 @@ pub fn is_release(release: &Release) -> bool {
     release.kernel_version == MARK
 }
 
+/// Returns the second name of a loader that the operator has named for a foreign image.
+/// Only such a loader replaces that of the other images, for the machines that boot this one.
+pub fn own_loader(name: &str) -> String {
+    format!("own-{name}")
+}
+
 /// Returns the name of the head that marks the image `name` as foreign.
 pub fn head(name: &str) -> String {
     format!("{HEAD}{name}")

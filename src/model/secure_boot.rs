@@ -3,6 +3,7 @@
 //! | head | target |
 //! |---|---|
 //! | `secure-boot/db` | the hash of the certificate that signs images; withdrawn while Secure Boot is off |
+//! | `secure-boot/shim` | the hash of a shim; it exists once any release has had one |
 //! | `signed/IMAGE/VERSION/TAG` | the hash by which firmware knows one signed image; the tag begins with that of its blob |
 //! | `signer/HASH` | the hash of the certificate that signed the image with this hash |
 //! | `dbx/HASH` | an object: the signed update that makes firmware refuse the image with this hash |
@@ -29,6 +30,14 @@ pub const BOOT_FILE: &str = "boot.efi";
 pub const SIGNED_IMAGE: &str = "signed.efi";
 /// The loader that is a signed copy of the kernel, which kexec accepts and firmware cannot start.
 pub const SIGNED_KERNEL: &str = "signed-kernel";
+/// The loaders that are a distribution's signed shim and GRUB. Firmware with the factory's keys starts that shim.
+pub const SHIM: &str = "shim";
+/// See [`SHIM`].
+pub const GRUB: &str = "grub";
+/// The file that a shim requests.
+pub const SECOND_STAGE: &str = "grubx64.efi";
+/// The head that says that a release with a shim was published, so that UEFI firmware must request [`BOOT_FILE`].
+pub const SHIM_HEAD: &str = "secure-boot/shim";
 /// The directory of the first stage with the updates that enrol the fabric's keys: `db.auth`, `KEK.auth`, `PK.auth`.
 pub const ENROLMENT: &str = "/etc/bootfabric/enrol";
 /// The file of the first stage with a copy of the signed image's kernel line.

@@ -36,8 +36,8 @@ use crate::uevent::Uevents;
 /// How often the first stage looks for a disk that has not appeared.
 const POLL: Duration = Duration::from_millis(100);
 /// How long the first stage waits for a store that the kernel line names.
-/// If none appears, the machine boots over the network.
-const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A RAID or SAS controller can take that long. If none appears, the machine boots over the network.
+const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Looks for a store and a root on disks, and checks the target disk of an installation.
 pub(crate) fn disk(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {

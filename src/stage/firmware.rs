@@ -38,5 +38,10 @@ pub(crate) fn firmware(boot: &mut Boot, _: Duration) -> Result<String, PhaseErro
                 "remove bootfabric.root=disk from the machine's kernel-args; the disk is unchanged",
             ));
     }
-    Ok(format!("UEFI, Secure Boot is {}", if efi::is_secure_boot_on() { "on" } else { "off" }))
+    let state = match efi::SecureBoot::of_this_machine() {
+        efi::SecureBoot::Off => "off",
+        efi::SecureBoot::Shim => "on, through a shim: nothing has verified this first stage",
+        efi::SecureBoot::Whole => "on",
+    };
+    Ok(format!("UEFI, Secure Boot is {state}"))
 }

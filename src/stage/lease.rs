@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::Context;
 use config::network::links::Route;
 use ipnet::Ipv4Net;
+use linux::interface::SLOWEST_LINK;
 use machine::network::netlink;
 use socket2::{Domain, Socket, Type};
 
@@ -53,10 +54,15 @@ struct Asking {
 pub(crate) fn get(boot: &mut Boot, failed: &[Ipv4Net]) -> Result<(Nic, Lease), PhaseError> {
     let (began, mut first_lease, mut list_at) = (boot.now(), None, Duration::ZERO);
     let (mut cards, mut asking) = (Vec::new(), Vec::<Asking>::new());
-    while first_lease.is_some() || boot.now() < began + TIMEOUT {
+    // The right card may be one that has no link yet.
+    let timeout =
+        |cards: &[Nic]| if cards.iter().all(|nic| nic.carrier) { TIMEOUT } else { TIMEOUT + SLOWEST_LINK };
+    let mut end = began + TIMEOUT;
+    while first_lease.is_some() || boot.now() < end {
         if boot.now() >= list_at {
             list_at = boot.now() + CARDS_POLL;
             cards = cards_up(boot)?;
+            end = end.max(began + timeout(&cards));
         }
         for nic in cards.iter().filter(|nic| nic.carrier) {
             if asking.iter().all(|it| it.nic.index != nic.index) {

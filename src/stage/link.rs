@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow};
 use config::network::BOOT_VLAN;
 use config::network::links::{Kind, Route};
+use linux::interface::SLOWEST_LINK;
 use linux::mac::Mac;
 use linux::neighbour_table;
 use machine::network::netlink::{self, LinkIndex};
@@ -24,9 +25,6 @@ const LOOPBACK: LinkIndex = LinkIndex(1);
 
 /// How often links are checked: the kernel announces devices, but not changes of a link.
 const POLL: Duration = Duration::from_millis(100);
-
-/// How long a machine with its root on a disk waits for a link. The agent needs it to check that its address is free.
-const LOCAL_LINK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The prefix length that is assumed for a machine whose agent chooses the address: room for the largest fabric.
 const ASSUMED_PREFIX: u8 = 18;
@@ -55,7 +53,8 @@ pub(crate) fn link(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
             let tag = boot.line.vlan.map(|id| format!("  VLAN {id}")).unwrap_or_default();
             return Ok(format!("{}  {}{tag}", nic.name, nic.mac));
         }
-        if boot.is_local() && began.elapsed() >= LOCAL_LINK_TIMEOUT {
+        // A root on a disk needs no link, but the check that the address is free does.
+        if boot.is_local() && began.elapsed() >= SLOWEST_LINK {
             return Ok(without_link(boot, &present));
         }
         if began.elapsed() >= deadline {

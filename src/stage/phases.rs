@@ -66,7 +66,7 @@ pub(crate) const PHASES: &[Phase<Boot>] = &[
     },
     Phase {
         name: "link",
-        deadline: seconds(15),
+        deadline: linux::interface::SLOWEST_LINK,
         retry: REMOTE,
         remedy: "check the network card, the cable and the switch port",
         run: link::link,

@@ -26,6 +26,7 @@ mod distribute;
 mod drivers;
 mod early_chunks;
 mod export;
+mod factory;
 mod foreign;
 mod hardware;
 mod hostile;

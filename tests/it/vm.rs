@@ -10,6 +10,7 @@ mod disk;
 mod disk_fails;
 mod drivers;
 mod examples;
+mod factory;
 mod foreign;
 mod hardware;
 mod health;

@@ -21,7 +21,7 @@ use std::os::unix::fs::{OpenOptionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 
@@ -306,6 +306,32 @@ impl Machine {
         self.monitor("set_link", &json!({"name": arguments::NETDEV, "up": up}))?;
         self.0.shared.timeline().note(self.name(), json!({"event": "carrier", "up": up}));
         Ok(())
+    }
+
+    /// Takes the link of the first card away for `delay`, each time that the console prints `text`.
+    /// A real card loses its link when a driver resets it. Lasts until the machine is powered off.
+    ///
+    /// # Errors
+    /// When no thread can be started.
+    pub fn delay_link(&self, text: &str, delay: Duration) -> Result<()> {
+        const POLL: Duration = Duration::from_millis(20);
+        let machine = self.clone();
+        let text = text.to_owned();
+        let watch = move || {
+            let mut seen = 0;
+            let mut up_at = None;
+            while machine.is_running() {
+                let count = machine.console().text().matches(&text).count();
+                if count > seen && machine.set_carrier(false).is_ok() {
+                    up_at = Some(Instant::now() + delay);
+                } else if up_at.is_some_and(|at| Instant::now() >= at) && machine.set_carrier(true).is_ok() {
+                    up_at = None;
+                }
+                seen = count;
+                std::thread::sleep(POLL);
+            }
+        };
+        std::thread::Builder::new().spawn(watch).map(drop).map_err(Error::system("start a thread"))
     }
 
     /// Runs a command of the QEMU Machine Protocol (QMP) and returns its result.

@@ -67,6 +67,12 @@ impl Uefi {
         Uefi { code: "/usr/share/OVMF/OVMF_CODE_4M.secboot.fd".into(), ..Uefi::default() }
     }
 
+    /// Returns [`Uefi::secure_boot`] as a server comes from the factory: Secure Boot is on, with Microsoft's keys.
+    #[must_use]
+    pub fn factory_keys() -> Uefi {
+        Uefi { variables: "/usr/share/OVMF/OVMF_VARS_4M.ms.fd".into(), ..Uefi::secure_boot() }
+    }
+
     /// Returns Debian's firmware for arm64 machines.
     #[must_use]
     pub fn arm64() -> Uefi {

@@ -1,4 +1,4 @@
-//! Writes the keys of Secure Boot into a file of OVMF's variables, as if the firmware had enrolled them.
+//! Writes the keys of Secure Boot or a VLAN into a file of OVMF's variables, as if somebody had used its setup.
 //!
 //! The format is that of EDK2's `VariableFormat.h`: a firmware volume's header, the store's header, then the variables.
 
@@ -6,12 +6,13 @@ use std::fs;
 use std::path::Path;
 
 use super::Uefi;
-use crate::{Error, Result};
+use crate::{Error, Mac, Result};
 
 /// Vendors of variables, in the byte order of UEFI.
 const GLOBAL: [u8; 16] = *b"\x61\xdf\xe4\x8b\xca\x93\xd2\x11\xaa\x0d\x00\xe0\x98\x03\x2b\x8c";
 const SECURITY_DATABASE: [u8; 16] = *b"\xcb\xb2\x19\xd7\x3a\x3d\x96\x45\xa3\xbc\xda\xd0\x0e\x67\x65\x6f";
 const SECURE_BOOT_ENABLE: [u8; 16] = *b"\xc7\x0b\xa3\xf0\x08\xaf\x56\x45\x99\xc4\x00\x10\x09\xc9\x3a\x44";
+const VLAN: [u8; 16] = *b"\x68\xd7\x23\x9e\xf3\xd2\x66\x43\x9f\xc3\x3a\x7a\xba\x86\x43\x74";
 /// Attributes of a variable that only a signed update can change, and of one that only firmware can.
 const SIGNED: u32 = 0x27;
 const OF_FIRMWARE: u32 = 0x03;
@@ -36,14 +37,27 @@ impl Uefi {
                 &fs::read(&path).map_err(Error::file("read", &path))?,
             ));
         }
-        let mut store = fs::read(&uefi.variables).map_err(Error::file("read", &uefi.variables))?;
+        uefi.with_records(&records, output)
+    }
+
+    /// Returns firmware that boots from the VLAN `id` of the card `mac`, and writes its variables to the file `output`.
+    ///
+    /// # Errors
+    /// As [`Uefi::with_keys`].
+    pub fn with_vlan(mac: Mac, id: u16, output: &Path) -> Result<Uefi> {
+        let name = mac.to_string().replace(':', "").to_uppercase();
+        Uefi::default().with_records(&record(&name, VLAN, OF_FIRMWARE, &id.to_le_bytes()), output)
+    }
+
+    fn with_records(self, records: &[u8], output: &Path) -> Result<Uefi> {
+        let mut store = fs::read(&self.variables).map_err(Error::file("read", &self.variables))?;
         let free =
             store.get_mut(FIRST..FIRST + records.len()).filter(|free| free.iter().all(|byte| *byte == 0xff));
         let not_empty =
-            || Error::file("add keys to", &uefi.variables)(std::io::ErrorKind::InvalidData.into());
-        free.ok_or_else(not_empty)?.copy_from_slice(&records);
+            || Error::file("add variables to", &self.variables)(std::io::ErrorKind::InvalidData.into());
+        free.ok_or_else(not_empty)?.copy_from_slice(records);
         fs::write(output, store).map_err(Error::file("write", output))?;
-        Ok(Uefi { variables: output.into(), ..uefi })
+        Ok(Uefi { variables: output.into(), ..self })
     }
 }
 

@@ -9,6 +9,7 @@ use image::build_store::BuildStore;
 use image::oci::{self, ImageSource};
 use image::recipe::{Recipe, make};
 use image::secure_boot::{self, Keys};
+use image::shim::ShimSource;
 use image::{KernelSource, RootSource, versions};
 use machine::system::trial;
 use model::arch;
@@ -60,6 +61,9 @@ pub(super) struct BuildArgs {
     /// amd64 or arm64 [default: recipe's, else this one]
     #[arg(long, value_parser = arch::parse)]
     arch: Option<Arch>,
+    /// Boot under Secure Boot with the factory's keys
+    #[arg(long)]
+    shim: bool,
     /// Allow a registry without TLS
     #[arg(long)]
     plain_http: bool,
@@ -96,6 +100,11 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
     let private = fabric.settings()?.private;
     let mut request = args.parts.request(name, version, arch, pending, private)?;
     check(&request)?;
+    let mut shim = ShimSource::None;
+    if args.shim || recipe.as_ref().is_some_and(|recipe| recipe.shim) {
+        shim = ShimSource::Distribution(recipe.is_some().then(|| make::downloads(&work)));
+    }
+    image::shim::check(&shim, &request.loaders, arch)?;
     let loaders = request.loaders.iter().map(|loader| (loader.name.as_str(), loader.path.as_path()));
     image::inputs::doubts(&request.program, loaders)?.iter().for_each(|doubt| eprintln!("Warning: {doubt}"));
     secure_boot::check(&fabric, &Keys::of(&args.target.home()?), &request.cmdline)?;
@@ -107,6 +116,7 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
     }
     if let Some(mut recipe) = recipe {
         recipe.arch = arch;
+        recipe.shim |= args.shim;
         if named_kernel {
             recipe.kernel = None;
         }
@@ -116,7 +126,7 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
     } else {
         request.root = oci::open_for(arch, &source, &work, args.plain_http, &bars)?;
     }
-    let mut built = build_with(&request, wish, &fabric.trust_root, &build_store, &bars)?;
+    let mut built = build_with(&request, wish, &shim, &fabric.trust_root, &build_store, &bars)?;
     let id = add(&args.target, &operator, &build_store, &mut built.release, None, &bars)?;
     report(id, &built, &request, &args.target)?;
     match firewall_warning(&args.target.open()?, &built.release) {

@@ -7,6 +7,7 @@ use config::configuration::names::fold;
 use fabric::trust::{Arch, Release};
 use image::build_store::BuildStore;
 use image::foreign::{self, Added, NamedPath, Request};
+use image::loaders::LoaderFile;
 use image::versions::{self, Version};
 use model::foreign::Manifest;
 use model::text::Printable;
@@ -68,19 +69,22 @@ pub(super) struct AddArgs {
     /// A file or directory to serve (repeatable)
     #[arg(long = "file", value_name = "[NAME=]PATH")]
     files: Vec<NamedPath>,
+    /// Add or replace a boot loader (repeatable)
+    #[arg(long = "loader", value_name = "NAME=PATH")]
+    loaders: Vec<LoaderFile>,
     #[command(flatten)]
     target: TargetArgs,
 }
 
 pub(super) fn run(args: AddArgs) -> anyhow::Result<()> {
-    let AddArgs { name, version, arch, kernel, initrds, efi, script, cmdline, files, target } = args;
+    let AddArgs { name, version, arch, kernel, initrds, efi, script, cmdline, files, loaders, target } = args;
     let (operator, fabric, arch) =
         (target.home()?.operator()?, target.open()?, arch.unwrap_or(model::arch::OWN));
     let version = version.map_or_else(|| default_version(&fabric, &name, arch), Ok)?;
     versions::check_kind(&fabric, &name, true)?;
     versions::check_new(&fabric, &name, &version, arch)?;
     let arguments = cmdline.unwrap_or_default();
-    let request = Request { name, version, arch, kernel, initrds, efi, script, arguments, files };
+    let request = Request { name, version, arch, kernel, initrds, efi, script, arguments, files, loaders };
     let (build_store, bars) = (BuildStore::create(&fabric)?, Bars::default());
     let Added { mut release, manifest, warnings } = foreign::add(&request, &build_store, &bars)?;
     warnings.iter().for_each(|warning| eprintln!("Warning: {warning}"));

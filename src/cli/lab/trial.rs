@@ -17,14 +17,16 @@ use image::versions;
 use lab::boot_watch::Failure;
 use lab::keeper::Keeper;
 use lab::page::{escape, page};
-use lab::rehearsal::{Attempt, Rehearsal, WITH_DISPLAY, WITH_SECURE_BOOT, first_machine, topology};
+use lab::rehearsal::{
+    Attempt, Rehearsal, WITH_DISPLAY, WITH_FACTORY_KEYS, WITH_SECURE_BOOT, first_machine, topology,
+};
 use lab::sandbox::{Prerequisites, STOPPED, WorkDir};
 use lab::topology::Topology;
 use lab::topology::devices::{CardModel, Disk, check_disks};
 use lab::topology::needs::{self, Feature};
 use model::foreign::Manifest;
 use model::root_memory;
-use model::secure_boot::{self, SIGNED_IMAGE};
+use model::secure_boot::{self, SHIM, SIGNED_IMAGE};
 use operator::home::Home;
 use operator::publish::Fabric;
 
@@ -52,6 +54,9 @@ const SYSTEM_MIB: u64 = 384;
 const FOREIGN_COPIES: u64 = 4;
 /// Longest name of the machine's firmware in the verdict.
 const WIDTH: usize = 5;
+
+/// The option of `image build` that adds a shim.
+const WITH_SHIM: &str = "--shim";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -96,6 +101,9 @@ pub(super) struct Args {
     /// Give the UEFI machine Secure Boot and a TPM
     #[arg(long, conflicts_with = "card")]
     secure_boot: bool,
+    /// Give it Secure Boot with the factory's keys
+    #[arg(long, conflicts_with_all = ["card", "secure_boot"])]
+    factory_keys: bool,
     /// Timeout for becoming healthy
     #[arg(long, value_name = "SECONDS", default_value = "600")]
     patience: u64,
@@ -190,6 +198,9 @@ fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
         let features: Vec<_> = [Feature::Tpm, Feature::SecureBoot].into_iter().chain(signing).collect();
         needs::require(&features, image::uki::STUB)?;
     }
+    if args.factory_keys {
+        needs::require(&[Feature::SecureBoot], image::uki::STUB)?;
+    }
     eprintln!("{build} machines boot, in {time}");
     let work = WorkDir::create(&std::env::temp_dir())?;
     // On the filesystem of the fabric, so that its blobs need not be copied.
@@ -199,7 +210,11 @@ fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
         if args.secure_boot {
             prepare::operate(&home, &["secure-boot", "init"], &[])?;
         }
-        prepare::build(&args.image, IMAGE, &args.build, Path::new(""), &home)?;
+        let mut options = args.build.clone();
+        if args.factory_keys && !options.iter().any(|option| option == WITH_SHIM) {
+            options.push(WITH_SHIM.to_owned());
+        }
+        prepare::build(&args.image, IMAGE, &options, Path::new(""), &home)?;
         (None, home)
     } else {
         let copy = copy_fabric(args)?;
@@ -222,8 +237,16 @@ fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
         !args.secure_boot || secure_boot::loader(&release, SIGNED_IMAGE).is_some(),
         "{image} is not signed for Secure Boot: see `bootfabric secure-boot --help`"
     );
+    ensure!(
+        !args.factory_keys || secure_boot::loader(&release, SHIM).is_some(),
+        "{image} has no shim for the factory's keys: build it with {WITH_SHIM}"
+    );
     let has_secure_boot = secure_boot::certificate(&known.heads).is_some();
     drop(known);
+    ensure!(
+        !(args.factory_keys && has_secure_boot),
+        "this fabric signs its images with its own keys, which firmware with the factory's keys refuses: use --secure-boot"
+    );
     if has_secure_boot && version.is_foreign() {
         // In the lab's copy of the fabric, whose machines have none.
         prepare::operate(&home, &["secure-boot", "off", YES], &[])?;
@@ -242,6 +265,7 @@ fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
     let text =
         topology(booted, release.arch, memory_mib, args.card, &args.disks, &args.health, args.patience);
     let text = text + if version.is_foreign() { WITH_DISPLAY } else { "" };
+    let text = text + if args.factory_keys { WITH_FACTORY_KEYS } else { "" };
     std::fs::write(&file, text + if args.secure_boot { WITH_SECURE_BOOT } else { "" })?;
     prepare::configure(&Topology::of_fabric(&file, &home)?, &home)?;
     if let Some(old) = &args.from {
@@ -294,6 +318,7 @@ fn arch(args: &Args) -> Option<Arch> {
 /// Checks that this computer can run arm64 machines with these options.
 fn check_arm64(args: &Args) -> anyhow::Result<()> {
     ensure!(!args.secure_boot, "Secure Boot is not supported on arm64: leave out --secure-boot");
+    ensure!(!args.factory_keys, "Secure Boot is not supported on arm64: leave out --factory-keys");
     ensure!(
         args.card == CardModel::default(),
         "the firmware for arm64 can boot only from a virtio card: leave out --card"

@@ -48,6 +48,8 @@ impl FromStr for NamedPath {
 
 enum Content {
     File(PathBuf),
+    /// A file, and the number of zeros that follow it.
+    Padded(PathBuf, u64),
     Text(String),
 }
 
@@ -83,6 +85,15 @@ impl Files {
     pub(super) fn add(&mut self, name: &str, path: &Path) -> anyhow::Result<()> {
         refuse_precious(path, &head(path, HEAD)?)?;
         self.insert(name, Content::File(path.to_owned()), fs::metadata(path)?.len())
+    }
+
+    /// Adds an initrd that another one follows. A kernel that joins them by itself adds no padding, and then accepts an
+    /// uncompressed archive only at a multiple of four bytes.
+    pub(super) fn add_padded(&mut self, name: &str, path: &Path) -> anyhow::Result<()> {
+        refuse_precious(path, &head(path, HEAD)?)?;
+        let size = fs::metadata(path)?.len();
+        let padded = size.next_multiple_of(4);
+        self.insert(name, Content::Padded(path.to_owned(), padded - size), padded)
     }
 
     pub(super) fn add_text(&mut self, name: &str, text: String) -> anyhow::Result<()> {
@@ -160,6 +171,9 @@ impl Files {
                 Content::File(path) => {
                     File::open(path).and_then(|file| copy(file.take(size + 1), &mut out, progress))
                 }
+                Content::Padded(path, zeros) => File::open(path).and_then(|file| {
+                    copy(file.take(size + 1).chain(io::repeat(0).take(zeros)), &mut out, progress)
+                }),
                 Content::Text(text) => copy(text.as_bytes(), &mut out, progress),
             };
             let copied =

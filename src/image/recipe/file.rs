@@ -44,6 +44,8 @@ struct RawRecipe {
     packages: Vec<Spanned<String>>,
     kernel: Option<Spanned<String>>,
     #[serde(default)]
+    shim: bool,
+    #[serde(default)]
     files: Vec<RawFile>,
     #[serde(default)]
     commands: Vec<Spanned<String>>,
@@ -147,6 +149,7 @@ impl Checker<'_> {
             packages: self.words(packages, "the name of a package", package),
             local_packages: local.iter().filter_map(|path| self.package_file(path)).collect(),
             kernel: raw.kernel.map(|kernel| self.word(kernel, "the name of a package", package)),
+            shim: raw.shim,
             files,
             commands: self
                 .words(raw.commands, "a command", |text| !text.trim().is_empty() && !text.contains('\0')),

@@ -29,7 +29,7 @@ pub(super) const KERNEL: &str = "bootfabric-kernel";
 /// Archive in the root with the files to place.
 const FILES: &str = "bootfabric-files.tar";
 
-/// Downloads the package `$2` and the packages of kernels and modules that it depends on, as linux-image-amd64 does.
+/// Downloads the packages `$2` and the packages of kernels and modules that they depend on, as linux-image-amd64 does.
 const FETCH_KERNEL: &str = r#"set -eu
 export APT_CONFIG="$MMDEBSTRAP_APT_CONFIG"
 mkdir "$1/bootfabric-kernel"
@@ -92,12 +92,9 @@ pub(super) fn customize(recipe: &Recipe, scratch: &Path) -> anyhow::Result<Vec<S
         hooks.extend(numbered.map(|(number, path)| upload(path, &format!("{PACKAGES}/{number}.deb"))));
         hooks.push(format!("sh -c {} install-packages \"$1\"", quoted(INSTALL_PACKAGES)));
     }
-    if let Some(kernel) = &recipe.kernel {
-        hooks.push(format!(
-            "sh -c {} fetch-kernel \"$1\" {}",
-            quoted(FETCH_KERNEL),
-            quoted(&recipe.package(kernel))
-        ));
+    let downloads = recipe.downloads().join(" ");
+    if !downloads.is_empty() {
+        hooks.push(format!("sh -c {} fetch-kernel \"$1\" {}", quoted(FETCH_KERNEL), quoted(&downloads)));
         hooks.push(format!("copy-out /{KERNEL} {}", quoted(&scratch.display().to_string())));
         hooks.push(format!("rm -r \"$1/{KERNEL}\""));
     }

@@ -56,8 +56,9 @@ pub fn make(recipe: &Recipe, scratch: &Path, progress: &dyn Progress) -> anyhow:
     };
     let made = RecipeOutput {
         root: scratch.join("root.tar"),
-        kernel: recipe.kernel.is_some().then(|| scratch.join("kernel")),
+        kernel: recipe.kernel.is_some().then(|| downloads(scratch)),
     };
+    MMDEBSTRAP.check().map_err(tool)?;
     recipe.local_packages.iter().try_for_each(|path| check_package(path, recipe))?;
     crate::cross::check_emulator(recipe.arch)?;
     let mirrors = mirrors(recipe, scratch)?;
@@ -70,10 +71,15 @@ pub fn make(recipe: &Recipe, scratch: &Path, progress: &dyn Progress) -> anyhow:
     let mut command = installation(recipe, &made.root, &setup, &customize, mirrors).map_err(tool)?;
     command.envs(epoch.map(|epoch| (EPOCH, epoch)));
     run(command, progress).map_err(tool)?;
-    if let Some(kernel) = &made.kernel {
-        unpack_kernel(&scratch.join(KERNEL), kernel)?;
+    if !recipe.downloads().is_empty() {
+        unpack_kernel(&scratch.join(KERNEL), &downloads(scratch))?;
     }
     Ok(made)
+}
+
+/// Returns the directory into which [`make`] unpacks kernel, shim and GRUB, laid out like `/`.
+pub fn downloads(scratch: &Path) -> PathBuf {
+    scratch.join("kernel")
 }
 
 /// Refuses a local package for another architecture. apt reports one that cannot be read.

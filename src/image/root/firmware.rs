@@ -8,7 +8,7 @@ use tempfile::{NamedTempFile, TempDir};
 
 use super::tree::Node;
 use super::{Archive, Root, RootSource, bad_tar};
-use crate::firmware::{DIRECTORIES, ENDINGS};
+use crate::firmware::candidates;
 use crate::space::TemporaryError;
 use crate::tar::{Kind, TarError};
 
@@ -16,9 +16,13 @@ use crate::tar::{Kind, TarError};
 const MAX_LINKS: usize = 8;
 
 impl Root {
-    /// Extracts the files `wanted` of the root's archives to a temporary directory.
+    /// Extracts the files `wanted` by kernel `version` from the root's archives to a directory laid out like `/`.
     /// Returns `None` if the root is a directory, where they can be read, or has none of them.
-    pub(crate) fn firmware(&self, wanted: &BTreeSet<String>) -> anyhow::Result<Option<TempDir>> {
+    pub(crate) fn firmware(
+        &self,
+        wanted: &BTreeSet<String>,
+        version: &str,
+    ) -> anyhow::Result<Option<TempDir>> {
         if let RootSource::Directory(_) = self.source {
             return Ok(None);
         }
@@ -26,12 +30,9 @@ impl Root {
         // The names to write, by layer and number of the member.
         let mut targets: HashMap<(usize, usize), Vec<String>> = HashMap::new();
         for name in wanted {
-            let candidates = DIRECTORIES.iter().flat_map(|dir| ENDINGS.map(|ending| (dir, ending)));
-            let found = candidates
-                .filter_map(|(dir, ending)| Some((file(&nodes, format!("{dir}/{name}{ending}"))?, ending)))
-                .next();
-            if let Some((node, ending)) = found {
-                targets.entry(node.place()).or_default().push(format!("{name}{ending}"));
+            let mut paths = candidates(name, version).into_iter();
+            if let Some((node, path)) = paths.find_map(|path| Some((file(&nodes, path.clone())?, path))) {
+                targets.entry(node.place()).or_default().push(path);
             }
         }
         if targets.is_empty() {
@@ -106,7 +107,9 @@ mod tests {
         fs::create_dir_all(root.join("sbin")).unwrap();
         fs::write(root.join("sbin/init"), "#!/bin/sh\n").unwrap();
         fs::write(root.join("usr/lib/firmware/a/one-1.2"), "one").unwrap();
-        fs::write(root.join("usr/lib/firmware/two.xz"), "two").unwrap();
+        fs::create_dir(root.join("usr/lib/firmware/updates")).unwrap();
+        fs::write(root.join("usr/lib/firmware/updates/two.xz"), "two").unwrap();
+        fs::write(root.join("usr/lib/firmware/two.xz"), "older").unwrap();
         fs::write(root.join("usr/lib/firmware/other"), "other").unwrap();
         std::os::unix::fs::symlink("../a/one-1.2", root.join("usr/lib/firmware/a/one")).unwrap();
         std::os::unix::fs::symlink("usr/lib", root.join("lib")).unwrap();
@@ -126,10 +129,11 @@ mod tests {
         let source = RootSource::detect(&tar).unwrap();
         let surveyed = Root::survey(&source, false, dir.path(), &Silent).unwrap();
         let wanted = ["a/one", "two", "circle", "none"].map(str::to_owned).into();
-        let found = surveyed.firmware(&wanted).unwrap().unwrap();
-        assert_eq!(fs::read(found.path().join("a/one")).unwrap(), b"one");
-        assert_eq!(fs::read(found.path().join("two.xz")).unwrap(), b"two");
-        assert_eq!(fs::read_dir(found.path()).unwrap().count(), 2);
-        assert!(surveyed.firmware(&BTreeSet::new()).unwrap().is_none());
+        let found = surveyed.firmware(&wanted, "6.1").unwrap().unwrap();
+        let found = found.path().join("usr/lib/firmware");
+        assert_eq!(fs::read(found.join("a/one")).unwrap(), b"one");
+        assert_eq!(fs::read(found.join("updates/two.xz")).unwrap(), b"two");
+        assert_eq!(fs::read_dir(found).unwrap().count(), 2);
+        assert!(surveyed.firmware(&BTreeSet::new(), "6.1").unwrap().is_none());
     }
 }

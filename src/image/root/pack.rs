@@ -1,38 +1,25 @@
-//! Runs `mksquashfs` on a stream of tar members, and recognizes a root that was packed before.
+//! Passes a stream of tar members to the [packer](super::packer), and recognizes a root that was packed before.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
 use std::path::Path;
-use std::process::{ChildStdin, Command, Stdio};
+use std::process::{ChildStdin, Stdio};
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
-use linux::tool::{MKSQUASHFS, ToolError, UNSHARE};
+use linux::tool::ToolError;
 
 use super::Content;
+use super::packer::{self, squashfs_options};
 use super::selinux::Policy;
 use crate::tar::{END, Member, padding};
 use crate::{Effort, space};
-
-/// Returns the options of `mksquashfs`. Blocks of 128 KiB, each compressed by itself, and no small files packed together
-/// (`-no-fragments`): what did not change between two versions of a root then has the same bytes in both (measured in
-/// docs/benchmarks.md).
-#[must_use]
-pub fn squashfs_options(effort: Effort) -> String {
-    let level = effort.root_level();
-    format!(
-        "-comp zstd -Xcompression-level {level} -b 131072 -no-fragments -noappend -no-progress -quiet -no-recovery"
-    )
-}
-
-/// Options for the root directory, which a tar may not contain.
-const ROOT_OPTIONS: [&str; 6] = ["-root-mode", "0755", "-root-uid", "0", "-root-gid", "0"];
 
 /// Bytes given to `mksquashfs` at a time.
 const PIPE: usize = 1 << 18;
 
 /// Context of the errors of the pipe.
-const CANNOT_PASS: &str = "cannot pass the root to `mksquashfs`";
+const CANNOT_PASS: &str = "cannot pass the root to the program that packs it";
 
 /// Prefix of the label behind the squashfs. Readers of a squashfs ignore what follows it.
 const LABEL: &[u8; 16] = b"bootfabric root\n";
@@ -129,17 +116,6 @@ fn wait_for_clock(newest: u32) {
     }
 }
 
-/// Returns the command, to be run as root: `mksquashfs` 4.5 makes its caller the owner of a tar's root
-/// directory, regardless of its options. Other users are root in a user namespace.
-fn mksquashfs() -> Result<Command, ToolError> {
-    if nix::unistd::geteuid().is_root() {
-        return MKSQUASHFS.command();
-    }
-    let mut command = UNSHARE.command()?;
-    command.args(["--user", "--map-root-user", "--"]).arg(MKSQUASHFS.find()?);
-    Ok(command)
-}
-
 /// Makes the squashfs `out` from the members that `write` writes, `content` in all.
 pub(super) fn squashfs(
     out: &Path,
@@ -148,13 +124,11 @@ pub(super) fn squashfs(
     write: impl FnOnce(&mut Stream<'_>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let Settings { newest, effort, .. } = settings;
-    let mut command = mksquashfs()?;
-    command.arg("-").arg(out).arg("-tar").args(squashfs_options(effort).split(' ')).args(ROOT_OPTIONS);
+    let packer = packer::find()?;
+    let mut command = packer::command(packer, out, effort, newest)?;
     command.stdin(Stdio::piped());
-    // The time options do not affect the root directory of a tar; SOURCE_DATE_EPOCH does.
     wait_for_clock(newest);
-    command.env("SOURCE_DATE_EPOCH", newest.to_string());
-    let mut running = MKSQUASHFS.start(command)?;
+    let mut running = packer.start(command)?;
     let mut stream = Stream::new(running.child.stdin.take(), settings);
     write(&mut stream)?;
     let hash = stream.finish()?;

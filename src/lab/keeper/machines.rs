@@ -13,6 +13,9 @@ use crate::topology::devices::serials;
 use crate::topology::secure_boot::{EXPORTED, SecureBoot};
 use crate::units::Mebibytes;
 
+/// The end of the first line of a first stage, which then loads the drivers.
+const FIRST_STAGE: &str = ": first stage";
+
 impl Keeper {
     pub(super) fn start_machine(&self, name: &str, node: &Node) -> anyhow::Result<On> {
         let machines = self.topology.machines();
@@ -24,6 +27,7 @@ impl Keeper {
                 SecureBoot::Off if self.topology.is_arm64(text) => Uefi::arm64(),
                 SecureBoot::Off => Uefi::default(),
                 SecureBoot::Setup => Uefi::secure_boot(),
+                SecureBoot::Factory => Uefi::factory_keys(),
                 SecureBoot::On => Uefi::with_keys(
                     &self.home.join(EXPORTED),
                     &self.lab.directory().join(format!("{name}.keys.fd")),
@@ -70,6 +74,9 @@ impl Keeper {
         let on = self.lab.machine_with(&spec, &hardware, switch)?;
         if let Some(rate) = text.link.or(self.topology.defaults.link) {
             on.port().shape(shape(rate))?;
+        }
+        if let Some(delay) = text.link_delay.or(self.topology.defaults.link_delay) {
+            on.delay_link(FIRST_STAGE, delay.0)?;
         }
         Ok(On::Machine(on))
     }

@@ -4,6 +4,7 @@ use config::configuration::bmc::Protocol;
 use netlab::{Missing, Uefi, missing, missing_file};
 
 use super::Topology;
+use super::secure_boot::SecureBoot;
 
 /// Something that a lab may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,7 +104,7 @@ impl Topology {
         let machines = || self.machine.values();
         let is_used = |feature: &Feature| match feature {
             Feature::Tpm => machines().any(|machine| machine.tpm.or(self.defaults.tpm) == Some(true)),
-            Feature::SecureBoot => self.needs_secure_boot(),
+            Feature::SecureBoot => machines().any(|machine| self.secure_boot_of(machine) != SecureBoot::Off),
             // The images of an operator's fabric are signed already.
             Feature::Signing => self.needs_secure_boot() && self.fabric.is_none() && !self.image.is_empty(),
             Feature::Bmc => machines().any(|machine| self.bmc_of(machine).is_some()),
@@ -127,6 +128,7 @@ mod tests {
         for (fields, expected) in [
             ("", &[][..]),
             ("tpm = true", &[Feature::Tpm]),
+            ("secure-boot = 'factory'", &[Feature::SecureBoot]),
             ("secure-boot = true", &[Feature::SecureBoot, Feature::Signing]),
             ("bmc = 'redfish'", &[Feature::Bmc, Feature::Redfish]),
         ] {

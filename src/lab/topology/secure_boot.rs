@@ -16,6 +16,8 @@ pub(crate) enum SecureBoot {
     Setup,
     /// The firmware has the fabric's keys.
     On,
+    /// The firmware has Microsoft's keys, and starts a shim.
+    Factory,
 }
 
 impl TryFrom<toml::Value> for SecureBoot {
@@ -26,7 +28,8 @@ impl TryFrom<toml::Value> for SecureBoot {
             (Some(false), _) | (_, Some("off")) => Ok(Self::Off),
             (Some(true), _) | (_, Some("on")) => Ok(Self::On),
             (_, Some("setup")) => Ok(Self::Setup),
-            _ => Err("expected true, false or \"setup\""),
+            (_, Some("factory")) => Ok(Self::Factory),
+            _ => Err("expected true, false, \"setup\" or \"factory\""),
         }
     }
 }
@@ -35,7 +38,9 @@ impl Topology {
     /// Whether a machine needs a fabric with Secure Boot.
     #[must_use]
     pub fn needs_secure_boot(&self) -> bool {
-        self.machine.values().any(|machine| self.secure_boot_of(machine) != SecureBoot::Off)
+        self.machine
+            .values()
+            .any(|machine| matches!(self.secure_boot_of(machine), SecureBoot::Setup | SecureBoot::On))
     }
 
     /// Returns the state of a machine's Secure Boot. The default is not meant for a machine that asks for a BIOS.
@@ -95,6 +100,7 @@ mod tests {
             Ok((FirmwareKind::UefiHttp, SecureBoot::Setup))
         );
         assert!(parse("firmware = 'bios'\nsecure-boot = true").unwrap_err().contains("a BIOS has no"));
+        assert_eq!(parse("secure-boot = 'factory'"), Ok((FirmwareKind::Uefi, SecureBoot::Factory)));
         assert!(parse("card = 'e1000e'").unwrap_err().contains("not signed"));
         assert!(parse("secure-boot = 'maybe'").unwrap_err().contains("expected true, false"));
     }

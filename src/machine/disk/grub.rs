@@ -1,11 +1,11 @@
 //! Makes the parts of GRUB that [`crate::disk`] writes to disks, with `grub-mkimage` of this machine.
 //!
-//! The same version of GRUB gives the same bytes.
+//! The same version of GRUB gives the same bytes. Also quotes text for its configuration.
 
 use std::path::Path;
 
 use anyhow::{Context, anyhow, ensure};
-use linux::tool::GRUB_MKIMAGE;
+use linux::tool::{GRUB_MKIMAGE, GRUB2_MKIMAGE};
 
 use crate::disk::loader::{BOOT, CORE, EFI};
 
@@ -45,11 +45,30 @@ fn missing(path: &Path, package: &str) -> anyhow::Error {
 
 fn mkimage(format: &str, directory: &str, more: &[&str]) -> anyhow::Result<Vec<u8>> {
     let output = tempfile::NamedTempFile::new()?;
-    let mut command = GRUB_MKIMAGE.command()?;
+    let tool = if GRUB2_MKIMAGE.find().is_ok() { GRUB2_MKIMAGE } else { GRUB_MKIMAGE };
+    let mut command = tool.command()?;
     command.args(["--format", format, "--directory", directory, "--prefix", PREFIX, "--output"]);
     command.arg(output.path()).args(more).args(MODULES);
-    GRUB_MKIMAGE.start(command)?.finish()?;
+    tool.start(command)?.finish()?;
     Ok(std::fs::read(output.path())?)
+}
+
+/// Quotes a word for GRUB, if it needs that.
+pub fn quoted(word: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "/=.,:_-".contains(c);
+    if !word.is_empty() && word.chars().all(plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', "'\\''"))
+    }
+}
+
+/// Quotes a kernel line for GRUB's command `linux`.
+pub fn quoted_line(line: &str) -> String {
+    // GRUB itself quotes words with spaces for the kernel.
+    let words: Vec<String> =
+        model::kernel_line::words(line).map(|word| quoted(&word.replace('"', ""))).collect();
+    words.join(" ")
 }
 
 #[cfg(test)]

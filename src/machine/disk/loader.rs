@@ -13,6 +13,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 
 use super::gpt::BOOT_CODE;
+use super::grub::{quoted, quoted_line};
 use super::layout::Extent;
 
 /// GRUB's code for block 0.
@@ -113,26 +114,13 @@ fn copy(from: &mut impl Read, to: &mut (impl Write + Seek)) -> io::Result<()> {
 
 /// Makes GRUB's configuration: boots after one second unless a key is pressed.
 pub(super) fn config(title: &str, line: &str) -> String {
-    // GRUB itself quotes words with spaces for the kernel.
-    let words: Vec<String> =
-        model::kernel_line::words(line).map(|word| quoted(&word.replace('"', ""))).collect();
     format!(
         "# Written when this disk was installed. One entry: the same kernel and first stage for BIOS and UEFI.\n\
          set timeout=1\n\
          menuentry {} {{\n  linux /boot/vmlinuz {}\n  initrd /boot/initrd\n}}\n",
         quoted(title),
-        words.join(" ")
+        quoted_line(line)
     )
-}
-
-/// Quotes a word for GRUB, if it needs that.
-fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/=.,:_-".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', "'\\''"))
-    }
 }
 
 /// A partition as a file.

@@ -115,7 +115,7 @@ impl Preparation<'_> {
     /// # Errors
     /// Nothing is written unless the disk may be used and is large enough.
     pub(super) fn prepare(self, step: &dyn Fn(&str)) -> anyhow::Result<Prepared> {
-        MKE2FS.find().context("cannot make the filesystem for the root")?;
+        MKE2FS.check().context("cannot make the filesystem for the root")?;
         let disk = Disk::claim(self.disk)?;
         // udev opens the partitions whenever it likes, unless the disk is locked.
         disk.file.lock().with_context(cannot_write(&disk.path))?;

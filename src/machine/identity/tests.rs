@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use fabric::id::NodeId;
 use fabric::trust::RootKey;
-use linux::efi::PERSISTENT;
+use linux::efi::{PERSISTENT, SECURE_BOOT, Variable};
 use netlab::wait_until;
 use tempfile::TempDir;
 
@@ -251,6 +251,13 @@ fn without_a_tpm_a_variable_keeps_the_key_and_only_root_can_read_it() {
     board.variables().write(SECURE_BOOT, PERSISTENT, &[1]).unwrap();
     let first = auto(&board);
     assert_eq!((first.identity.source, auto(&board).node), (KeySource::Variable, first.node));
+
+    // Behind a shim, anybody's first stage could read it.
+    let of_shim = Variable { name: "MokListRT", vendor: "605dab50-e046-4300-abb6-3dd810dd8b23" };
+    board.variables().write(of_shim, PERSISTENT, &[0]).unwrap();
+    let Booted { identity, .. } = auto(&board);
+    assert_eq!((identity.source, identity.secure_boot), (KeySource::Memory, false));
+    fs::remove_file(board.variables().path(of_shim)).unwrap();
 
     // A new kernel shows it to all users, whether or not this boot uses it.
     fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();

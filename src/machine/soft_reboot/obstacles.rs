@@ -13,6 +13,7 @@ use model::kernel_line::installed::is_of_loader;
 use model::kernel_line::words;
 
 use super::each_entry;
+use crate::microcode;
 
 /// Exists in a root with systemd 254 or later.
 const TARGET: &str = "usr/lib/systemd/system/soft-reboot.target";
@@ -114,9 +115,11 @@ pub(super) fn check_roots(old: &Excerpt, new: &Excerpt) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the hashes of the modules and the firmware in a first stage.
+/// Returns the hashes of the modules, the firmware and the microcode in a first stage.
 fn drivers(first_stage: &Path) -> anyhow::Result<BTreeMap<PathBuf, blake3::Hash>> {
     let mut hashes = BTreeMap::new();
+    // Even an empty one counts, because no microcode is loaded later.
+    hashes.insert(microcode::DIRECTORY.into(), blake3::hash(&microcode::read(first_stage)?));
     each_entry(first_stage, |name, _, content| {
         let is_module = name.starts_with("lib/modules") && name.extension().is_some_and(|end| end == "ko");
         if is_module || name.starts_with("lib/firmware") {

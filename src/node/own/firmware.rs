@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use fabric::id::{Hash, ObjectId};
 use linux::efi::signatures::{self, APPEND, DBX, Entry};
-use linux::efi::{SECURE_BOOT, Variables};
+use linux::efi::{SecureBoot, Variables};
 use model::event::{Event, Events};
 use model::kernel_line::sealed::{self, NotEnrolled};
 use model::secure_boot;
@@ -36,8 +36,8 @@ impl Task for Firmware {
 
     async fn run(&mut self) -> anyhow::Result<()> {
         let is_own = self.options.ownership == Ownership::Fabric;
-        let variables =
-            Variables::of_this_machine().filter(|variables| is_own && variables.is_set(SECURE_BOOT));
+        let variables = Variables::of_this_machine()
+            .filter(|variables| is_own && variables.secure_boot() == SecureBoot::Whole);
         let not_enrolled = sealed::booted(&self.options.state).ok().and_then(|line| NotEnrolled::on(&line));
         let mut problems = Vec::from_iter(not_enrolled.map(|reason| format!("no Secure Boot: {reason}")));
         // Flash memory wears out, so a process writes each update at most once.

@@ -128,13 +128,18 @@ pub(crate) fn check_running(state: &Path) -> anyhow::Result<()> {
 
 /// Returns the kernel of `release` that kexec accepts on this machine.
 pub(crate) fn kernel_of(release: &Release) -> anyhow::Result<(&BlobRef, Role<'static>)> {
-    if !efi::is_secure_boot_on() {
+    let Release { name, version, .. } = release;
+    let state = efi::SecureBoot::of_this_machine();
+    anyhow::ensure!(
+        state != efi::SecureBoot::Shim || secure_boot::loader(release, secure_boot::SHIM).is_some(),
+        "{name}@{version} has no shim, and this machine has Secure Boot with the factory's keys: build it with --shim"
+    );
+    if state != efi::SecureBoot::Whole {
         return Ok((&release.kernel, Role::Kernel));
     }
     match secure_boot::loader(release, SIGNED_KERNEL) {
         Some(signed) => Ok((signed, Role::Loader(SIGNED_KERNEL))),
         None => {
-            let Release { name, version, .. } = release;
             anyhow::bail!(
                 "{name}@{version} is not signed, and this machine has Secure Boot: `bootfabric secure-boot sign \
                  {name}@{version}` makes a signed version"
@@ -253,6 +258,7 @@ impl BootPlanner {
             title: String::new(),
             cmdline: &release.cmdline,
             kernel_version: &release.kernel_version,
+            has_shim: false,
             more_args: &more_args,
             name,
             client: address.addr(),

@@ -18,7 +18,7 @@ use linux::mac::Mac;
 use model::arch::{self, ARM64_LOADER};
 use model::event::Events;
 use model::identity::KeepIdentity;
-use model::secure_boot;
+use model::secure_boot::{self, SHIM};
 use pxe::files::{FileError, FileRequest, ServedFile};
 use tokio::time::timeout;
 
@@ -26,17 +26,21 @@ use super::boot_blob::BootBlob;
 use super::dhcp;
 use super::foreign::{Client, ForeignBoot};
 use super::own_files::OwnFiles;
+use super::planned::Planned;
 use super::script::{
     KERNEL_HEADER, Script, boot_peers, identify_script, only_as_last_resort, only_for_x86, wait_script,
     with_author_last,
 };
+use super::shim::ForeignClients;
 use super::slow::Slowness;
 use crate::content::choice::{BootingMachine, Catalog};
 use crate::content::fetch::Fetcher;
 use crate::content::once;
 use crate::content::relay::Relay;
 use crate::subjects::boots::Boots;
-use crate::subjects::{Fitness, ForeignReleases, Member, Reader, Releases, Services};
+use crate::subjects::{
+    ActiveSettings, Fitness, ForeignReleases, KnownRelease, Member, Reader, Releases, Services,
+};
 use crate::transfer::blobs::served;
 
 /// Seconds a client waits before it asks for the script again when there is no release yet.
@@ -44,7 +48,7 @@ const NO_RELEASE_PAUSE: u32 = 2;
 /// Most nodes of one kind to which a script refers a client. Each that is dead costs the client a timeout.
 const MAX_REFERRALS: usize = 3;
 /// How long a request for a loader waits while this node fetches it.
-const LOADER_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const LOADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The machine that requests a script.
 enum Machine {
@@ -56,10 +60,34 @@ enum Machine {
     Unknown,
 }
 
+/// The language of a boot script.
+#[derive(Clone, Copy)]
+pub(super) enum Dialect {
+    Ipxe,
+    Grub,
+}
+
+/// A machine that is to get a script, and the nodes that it may load from.
+pub(super) struct Asker<'a> {
+    settings: &'a ActiveSettings,
+    name: Option<&'a str>,
+    address: Ipv4Addr,
+    arch: Arch,
+    rack: String,
+    /// Whether this node is fit to serve it.
+    is_served: bool,
+    peers: Vec<SocketAddrV4>,
+    /// How many of the first peers are in its rack.
+    mates: usize,
+}
+
 /// The files of one node.
 pub(crate) struct NodeFiles {
     /// The node's rack.
     pub(crate) rack: String,
+    /// The port of its HTTP service.
+    pub(crate) http_port: u16,
+    pub(crate) foreign_clients: ForeignClients,
     pub(crate) store: Store,
     pub(crate) fetcher: Fetcher,
     pub(crate) own: Option<OwnFiles>,
@@ -92,6 +120,7 @@ impl NodeFiles {
                 &self.some_nodes(|it| it.boots),
             );
         };
+        self.foreign_clients.remove(client.into());
         let configuration = &settings.configuration;
         let machine = match self.machine(&request.query, client, configuration).await {
             Machine::Named(name) => Some(name),
@@ -105,12 +134,8 @@ impl NodeFiles {
             }
         };
         let me = SocketAddrV4::new(local, request.local.port());
-        let rack = configuration.rack_of(machine.as_deref(), Some(client));
-        let serves = self.fitness.read(Fitness::serves);
-        let author = serves.then_some((me, self.rack.as_str()));
-        let chosen = boot_peers(author, &self.members.get(), (client, &rack), configuration);
-        let (peers, mates) = if serves { chosen } else { with_author_last(chosen, me) };
         let arch = arch_of(&request.query);
+        let asker = self.asker(&settings, machine.as_deref(), client, me, arch);
         let from_firmware =
             mac.is_some_and(|mac| self.boots.read(|boots| boots.is_firmware(&mac.to_string())));
         let booting = BootingMachine { name: machine.as_deref(), mac, from_firmware };
@@ -123,13 +148,14 @@ impl NodeFiles {
         let Some(id) = boot.release.filter(|_| !is_foreign) else {
             let boot = ForeignBoot::new(boot, booting, &orders);
             let kernel_args = configuration.kernel_args(machine.as_deref());
-            let client = Client { address: client, kernel_args, server: me, peers: &peers };
+            let client = Client { address: client, kernel_args, server: me, peers: &asker.peers };
             return match self.foreign_script(&boot, &client) {
-                Ok(script) if serves => guard(script),
+                Ok(script) if asker.is_served => guard(script),
                 // That script loads everything from its author.
-                Ok(script) => {
-                    only_as_last_resort(&guard(script), peers.split_last().map_or(&[], |(_, others)| others))
-                }
+                Ok(script) => only_as_last_resort(
+                    &guard(script),
+                    asker.peers.split_last().map_or(&[], |(_, others)| others),
+                ),
                 Err(why) => wait(&why.to_string(), &self.some_nodes(|it| it.boots)),
             };
         };
@@ -139,28 +165,55 @@ impl NodeFiles {
             others.extend(self.some_nodes(|it| it.boots && it.release != Some(id)));
             return wait("this node is downloading the kernel of this machine's image", &others);
         };
-        let Release { name, version, generation, .. } = &current.release;
+        guard(self.render(&current, &asker, Dialect::Ipxe))
+    }
+
+    /// Chooses the nodes for the machine `name` at `address`, which has reached this node's HTTP service at `me`.
+    pub(super) fn asker<'a>(
+        &self,
+        settings: &'a ActiveSettings,
+        name: Option<&'a str>,
+        address: Ipv4Addr,
+        me: SocketAddrV4,
+        arch: Arch,
+    ) -> Asker<'a> {
+        let rack = settings.configuration.rack_of(name, Some(address));
+        let is_served = self.fitness.read(Fitness::serves);
+        let author = is_served.then_some((me, self.rack.as_str()));
+        let chosen = boot_peers(author, &self.members.get(), (address, &rack), &settings.configuration);
+        let (peers, mates) = if is_served { chosen } else { with_author_last(chosen, me) };
+        Asker { settings, name, address, arch, rack, is_served, peers, mates }
+    }
+
+    /// Renders the script that boots `asker` into the release `known`.
+    pub(super) fn render(&self, known: &KnownRelease, asker: &Asker<'_>, dialect: Dialect) -> String {
+        let configuration = &asker.settings.configuration;
+        let Release { name, version, generation, .. } = &known.release;
         let keep = self.catalog.swarm.heads(KeepIdentity::of);
-        let more_args = keep.before(&configuration.boot_args(machine.as_deref()));
+        let more_args = keep.before(&configuration.boot_args(asker.name));
         let script = Script {
-            arch,
-            release: current.id,
+            arch: asker.arch,
+            release: known.id,
             epoch: self.catalog.swarm.heads(Heads::epoch),
             title: format!("{name} {version} (generation {generation})"),
-            cmdline: &current.release.cmdline,
-            kernel_version: &current.release.kernel_version,
+            cmdline: &known.release.cmdline,
+            kernel_version: &known.release.kernel_version,
+            has_shim: secure_boot::loader(&known.release, SHIM).is_some(),
             more_args: &more_args,
-            name: machine.as_deref(),
-            client,
-            prefix: configuration.prefix_of(client),
-            gateway: configuration.gateway_of(client, machine.as_deref()),
-            peers,
-            mates,
-            rack: &rack,
+            name: asker.name,
+            client: asker.address,
+            prefix: configuration.prefix_of(asker.address),
+            gateway: configuration.gateway_of(asker.address, asker.name),
+            peers: asker.peers.clone(),
+            mates: asker.mates,
+            rack: &asker.rack,
             waits_at: fastrand::usize(..),
-            swarm_port: settings.signed.swarm_port,
+            swarm_port: asker.settings.signed.swarm_port,
         };
-        guard(script.render())
+        match dialect {
+            Dialect::Ipxe => script.render(),
+            Dialect::Grub => script.render_for_grub(),
+        }
     }
 
     /// Returns the HTTP services of a few members that are `wanted`.
@@ -218,6 +271,7 @@ impl NodeFiles {
         match file {
             "kernel" => self.boot_blob(&known.release.kernel),
             "first-stage" => self.boot_blob(&known.release.first_stage),
+            SHIM => self.boot_blob(secure_boot::loader(&known.release, SHIM).ok_or(FileError::NotFound)?),
             KERNEL_HEADER => {
                 let size = known.release.kernel.size.try_into().map_err(|_| FileError::NotFound)?;
                 let header = machine::carry::kernel_header(known.release.first_stage.size, size);
@@ -228,10 +282,22 @@ impl NodeFiles {
     }
 
     pub(crate) async fn loader(&self, name: &str) -> Result<ServedFile, FileError> {
+        self.loader_for(name, None).await
+    }
+
+    /// Returns the operator's own file `name`, else the loader of the release that is `planned`, else that of any.
+    pub(super) async fn loader_for(
+        &self,
+        name: &str,
+        planned: Option<&Planned>,
+    ) -> Result<ServedFile, FileError> {
         for name in loader_names(name) {
             if let Some(own) = &self.own
                 && let Some(file) = own.open(name).await?
             {
+                return Ok(file);
+            }
+            if let Some(file) = planned.and_then(|planned| self.own_loader(planned, name)) {
                 return Ok(file);
             }
             if let Some(blob) = self.releases.loader(name) {

@@ -12,7 +12,7 @@ use model::foreign::arguments::Values;
 use model::foreign::once::Orders;
 use model::foreign::{self, once};
 use operator::choice::{Boot, BootingMachine};
-use pxe::files::{FileBody, FileError, ServedFile, Slice};
+use pxe::files::{FileBody, FileError, FileRequest, ServedFile, Slice};
 
 use self::script::Script;
 use super::files::{NodeFiles, field};
@@ -88,12 +88,12 @@ impl NodeFiles {
         &self,
         id: ObjectId,
         request: Foreign<'_>,
-        query: &str,
+        asked: &FileRequest,
     ) -> Result<ServedFile, FileError> {
         if let Foreign::File(name) = request {
             return self.foreign_file(id, name);
         }
-        if let Some(order) = field(query, "order").filter(|_| request == Foreign::Started) {
+        if let Some(order) = field(&asked.query, "order").filter(|_| request == Foreign::Started) {
             let counted = finish(&self.catalog.swarm, order.parse().map_err(|_| FileError::NotFound)?).await;
             if !counted.map_err(|error| FileError::Io(error.to_string()))? {
                 return Err(FileError::Forbidden(
@@ -101,10 +101,13 @@ impl NodeFiles {
                 ));
             }
         }
+        if request == Foreign::Started {
+            self.foreign_clients.insert(asked.client.ip(), id);
+        }
         Ok(ServedFile::memory("text/plain", "ok\n"))
     }
 
-    fn foreign_file(&self, id: ObjectId, name: &str) -> Result<ServedFile, FileError> {
+    pub(super) fn foreign_file(&self, id: ObjectId, name: &str) -> Result<ServedFile, FileError> {
         let image = self.foreign.read(|all| all.get(&id).cloned()).ok_or(FileError::NotFound)?;
         // Installers join URLs carelessly.
         let name = name.split('/').filter(|part| !matches!(*part, "" | ".")).collect::<Vec<_>>().join("/");

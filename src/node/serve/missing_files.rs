@@ -9,12 +9,14 @@ use std::time::Duration;
 
 use fabric::id::Hash;
 use fabric::swarm::SwarmHandle;
+use model::secure_boot::SHIM;
 use pxe::dhcp::loader;
 use tokio::time::sleep;
 
 use super::files::loader_names;
 use super::own_files::OwnFiles;
 use super::route::Route;
+use super::shim::SHIM_FILE;
 use super::signed_image::is_boot_file;
 use crate::content::holders;
 use crate::subjects::{ActiveSettings, Member, Reader, Releases, Revision, Services, Shared, any_change};
@@ -106,6 +108,7 @@ impl MissingFiles {
     fn is_built_in(&self, name: &str) -> bool {
         !matches!(Route::of(name), Route::File(_))
             || is_boot_file(name)
+            || name == SHIM_FILE && self.releases.loader(SHIM).is_some()
             || loader_names(name).any(|name| self.releases.loader(name).is_some())
     }
 }

@@ -15,6 +15,7 @@ use model::identity::{self, WAITING};
 
 use super::route::{Foreign, Route};
 use super::services::{BUSY, REFUSED};
+use super::shim;
 use crate::subjects::boots::{Boot, BootProgress, BootStage, Boots, LastStep};
 use crate::subjects::failure::{Failure, FailureKind};
 
@@ -63,6 +64,10 @@ pub(super) fn record(Boots(boots): &mut Boots, event: &Event, now: Instant) -> O
             step(boots, address, now, |boot| {
                 match Route::of(name) {
                     Route::Foreign(release, request) => loaded_foreign(boot, release, request, status),
+                    // The image's own shim and GRUB request its files there.
+                    Route::File(_) if boot.progress.stage == BootStage::Foreign => {
+                        FILE.clone_into(&mut boot.step);
+                    }
                     route => {
                         if route == Route::Script && boot.progress.stage == BootStage::Foreign {
                             (boot.began, boot.has_kernel, boot.progress.release) = (now, false, None);
@@ -72,6 +77,13 @@ pub(super) fn record(Boots(boots): &mut Boots, event: &Event, now: Instant) -> O
                 }
                 boot.bytes += bytes;
                 (*bytes, *millis)
+            })
+        }
+        Event::ForeignShimStarted { client, release } => {
+            let release = release.parse().ok()?;
+            step(boots, (*client).into(), now, |boot| {
+                loaded_foreign(boot, release, Foreign::Started, "done");
+                (0, 0)
             })
         }
         Event::PeerUp { address, .. } => {
@@ -328,10 +340,11 @@ fn stage_of(name: &str) -> Option<BootStage> {
         Route::Report => return Some(BootStage::FirstStage),
         Route::Script => return Some(BootStage::Script),
         Route::Foreign(..) => return None,
+        Route::File(_) if shim::is_optional(name) => return None,
         _ => {}
     }
     match name.rsplit('/').next().unwrap_or_default() {
-        "boot.ipxe" => Some(BootStage::Script),
+        "boot.ipxe" | shim::CONFIGURATION => Some(BootStage::Script),
         "kernel" | "boot.efi" if name.starts_with("boot/") => Some(BootStage::Kernel),
         "first-stage" if name.starts_with("boot/") => Some(BootStage::FirstStage),
         file if file.ends_with("pxe") || file.ends_with(".efi") => Some(BootStage::Loader),

@@ -13,6 +13,8 @@
 //!
 //! A client with rack mates leaves out the other racks in round 0, and waits longer for a mate in round 1.
 
+mod grub;
+
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
@@ -26,6 +28,7 @@ use model::crowd::script::{
     MAX_SCRIPT_PEERS, RACK_WAIT, WAITING_ROUND, choose_by_rack, pause_after, wait_at,
 };
 use model::kernel_line::{ALWAYS, appendable, sets};
+use model::secure_boot::SHIM;
 use pxe::http::{LONGEST_WAIT, NO_PROGRESS};
 
 use crate::subjects::Member;
@@ -72,6 +75,8 @@ pub(crate) struct Script<'a> {
     pub cmdline: &'a str,
     /// Version of its kernel.
     pub kernel_version: &'a str,
+    /// Whether it has a shim.
+    pub has_shim: bool,
     /// Kernel arguments of the configuration for this machine.
     pub more_args: &'a str,
     /// The machine's name in the configuration.
@@ -111,11 +116,9 @@ impl Script<'_> {
         request_script(&mut text, &peers);
         let _ = writeln!(text, "goto r{}p0", ROUNDS - 1);
         let wait = LONGEST_WAIT.as_secs();
-        let mut line = self.kernel_line("${netX/mac}", LEASED_GATEWAY);
+        let line = self.kernel_line("${netX/mac}", LEASED_GATEWAY);
         let has_room = line.len() <= LONG_LINE;
-        if has_room && (self.arch == Arch::X86_64 || self.has_kernel(SHOWS_INITRD)) {
-            line = format!("{RETAIN} {line}");
-        }
+        let line = self.retaining(line);
         let _ = writeln!(text, ":load\nimgfree");
         let _ = writeln!(
             text,
@@ -136,8 +139,18 @@ impl Script<'_> {
                 FIRST_TIMEOUT.as_millis()
             );
         }
+        if self.has_shim {
+            // A signed iPXE needs it for a kernel that the firmware refuses. Any other skips it, or lacks the command.
+            let _ = writeln!(text, "iseq ${{platform}} efi && shim ${{base}}/{SHIM} ||");
+        }
         let _ = writeln!(text, "boot || goto ${{next}}");
         text
+    }
+
+    /// Makes the kernel keep the first stage, if it can show it and `line` has room for that.
+    fn retaining(&self, line: String) -> String {
+        let is_shown = self.arch == Arch::X86_64 || self.has_kernel(SHOWS_INITRD);
+        if is_shown && line.len() <= LONG_LINE { format!("{RETAIN} {line}") } else { line }
     }
 
     fn has_kernel(&self, least: [u32; 2]) -> bool {
@@ -312,7 +325,7 @@ mod tests {
         make(peers).render()
     }
 
-    fn make(peers: usize) -> Script<'static> {
+    pub(super) fn make(peers: usize) -> Script<'static> {
         let peers = (1..=peers).map(|n| SocketAddrV4::new([10, 77, 0, u8::try_from(n).unwrap()].into(), 80));
         Script {
             release: ObjectId(Hash::of(b"release")),
@@ -328,6 +341,7 @@ mod tests {
             gateway: None,
             peers: peers.collect(),
             mates: 0,
+            has_shim: false,
             rack: "",
             waits_at: 0,
             swarm_port: 7744,

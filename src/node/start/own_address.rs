@@ -6,10 +6,12 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use config::configuration::Configuration;
 use ipnet::Ipv4Net;
+use linux::interface::has_link;
 use machine::network::netlink::{self, LinkIndex};
 use model::event::{Event, Events};
 use model::node_options::{DhcpMode, NodeConfig};
@@ -26,6 +28,9 @@ use crate::serve::dhcp;
 
 /// Addresses tried before giving up: on a switch with few machines the first one is free.
 const MAX_TRIES: usize = 16;
+/// How often the node looks for a link, and how long it does so before it says why it waits.
+const LINK_POLL: Duration = Duration::from_millis(50);
+const QUIET_WAIT: Duration = Duration::from_secs(2);
 
 /// An address for the node, and why it was added to the interface; `None` if it was there.
 type Chosen = (Ipv4Net, Option<String>);
@@ -42,6 +47,8 @@ pub(crate) struct AddressChooser<'a> {
     pub(crate) node: MemberId,
     pub(crate) fabric: FabricId,
     pub(crate) events: &'a Events,
+    /// How long to wait for a link before a question to it. Without one, silence would pass for an answer.
+    pub(crate) link_timeout: Duration,
 }
 
 impl AddressChooser<'_> {
@@ -50,7 +57,10 @@ impl AddressChooser<'_> {
     pub(crate) async fn choose(&self) -> anyhow::Result<(Ipv4Net, bool)> {
         let (chosen, reason) = self.find().await?;
         let added = reason.is_some();
-        if let Some(reason) = reason {
+        if let Some(mut reason) = reason {
+            if !has_link(&self.config.interface) {
+                reason.push_str("; without a link, nothing shows that it is free");
+            }
             let (address, prefix) = (chosen.addr(), chosen.prefix_len());
             self.events.emit(Event::AddressTaken { address, prefix, reason });
         }
@@ -95,8 +105,31 @@ impl AddressChooser<'_> {
         }
         match pick(&present, subnet.network, self.config.dhcp, offer) {
             Some(address) => configure(&interface, &present, address, Some(subnet.network)),
-            None => take_from_pool(&interface, &present, subnet).await,
+            None => {
+                self.wait_for_link(&interface).await?;
+                take_from_pool(&interface, &present, subnet).await
+            }
         }
+    }
+
+    /// Sets the interface up, and waits until it has a link or the time is over.
+    async fn wait_for_link(&self, interface: &Interface) -> anyhow::Result<()> {
+        let name = &interface.name;
+        if has_link(name) {
+            return Ok(());
+        }
+        netlink::set_up(LinkIndex(interface.index), true)
+            .with_context(|| format!("cannot bring {name} up"))?;
+        let began = Instant::now();
+        let mut has_warned = false;
+        while !has_link(name) && began.elapsed() < self.link_timeout {
+            if !has_warned && began.elapsed() >= QUIET_WAIT {
+                has_warned = true;
+                tracing::warn!("{name} has no link; waiting up to {} s", self.link_timeout.as_secs());
+            }
+            tokio::time::sleep(LINK_POLL).await;
+        }
+        Ok(())
     }
 
     /// Asks the link for another DHCP server where the answer matters: the interface has an address outside of the
@@ -112,6 +145,7 @@ impl AddressChooser<'_> {
         else {
             return Ok(None);
         };
+        self.wait_for_link(interface).await?;
         Ok(find_server(interface, sockets, self.node, self.fabric, outside.addr()).await?)
     }
 }
@@ -179,7 +213,6 @@ async fn take_from_pool(
     subnet: &Subnet,
 ) -> anyhow::Result<Chosen> {
     let name = &interface.name;
-    netlink::set_up(LinkIndex(interface.index), true).with_context(|| format!("cannot bring {name} up"))?;
     let own = ClientKey::ethernet(interface.mac);
     let mut taken: BTreeSet<Ipv4Addr> = BTreeSet::new();
     for _ in 0..MAX_TRIES {

@@ -13,6 +13,7 @@ use fabric::id::{NodeId, ObjectId};
 use fabric::store::{LockMode, Store, StoreOptions};
 use fabric::swarm::FabricTag;
 use fabric::trust::Settings;
+use linux::interface::SLOWEST_LINK;
 use machine::carry;
 use model::event::{Event, Events};
 use model::node_options::NodeConfig;
@@ -212,6 +213,8 @@ async fn choose_address(
         node: dhcp::member_id(node),
         fabric: *FabricTag::of(config.trust_root.as_bytes()).as_bytes(),
         events,
+        // The first stage has waited already.
+        link_timeout: if *origin == Origin::Operator { SLOWEST_LINK } else { Duration::ZERO },
     };
     let (address, is_added) = chooser.choose().await?;
     if let Some(Err(error)) = of_installed.map(|it| installed::set_router(config, it, address)) {

@@ -61,6 +61,7 @@ use crate::serve::files::NodeFiles;
 use crate::serve::missing_files::MissingFiles;
 use crate::serve::own_files::OwnFiles;
 use crate::serve::services::{Bounds, Http};
+use crate::serve::shim::ForeignClients;
 use crate::serve::signed_image::SignedBoots;
 use crate::serve::slow::Slowness;
 use crate::serve::sockets::SocketRole;
@@ -304,6 +305,8 @@ impl Wiring {
             signed: SignedBoots::default(),
         });
         let files = NodeFiles {
+            http_port: at.port(),
+            foreign_clients: ForeignClients::default(),
             rack: self.options.rack().to_owned(),
             store: self.store.clone(),
             fetcher: self.fetcher(),

@@ -153,6 +153,8 @@ pub(crate) struct ActiveSettings {
 pub(crate) struct UefiFiles {
     /// Whether x86-64 gets signed images.
     pub(crate) are_signed: bool,
+    /// Whether some image has had a shim.
+    pub(crate) has_shim: bool,
     /// Whether some image has a loader for arm64.
     pub(crate) has_arm64: bool,
 }
@@ -161,6 +163,7 @@ impl UefiFiles {
     pub(crate) fn of(heads: &Heads) -> Self {
         Self {
             are_signed: secure_boot::certificate(heads).is_some(),
+            has_shim: heads.get(secure_boot::SHIM_HEAD).is_some(),
             has_arm64: arch::has_image(heads, Arch::Aarch64),
         }
     }

@@ -54,6 +54,8 @@ impl Identity {
         };
         if settings.uefi.are_signed {
             use_signed_images(&mut config.loaders);
+        } else if settings.uefi.has_shim {
+            use_shim(&mut config.loaders);
         }
         add_arm64(&mut config.loaders, settings.uefi.has_arm64);
         config
@@ -73,6 +75,14 @@ fn add_arm64(loaders: &mut LoaderTable, has_image: bool) {
             None => loaders.set_notice(class, file),
             Some(_) => {}
         }
+    }
+}
+
+/// Lets a node choose between a shim and iPXE for UEFI's PXE, unless the configuration names another loader.
+fn use_shim(loaders: &mut LoaderTable) {
+    let class = ClientClass::UefiPxe { arch: Architecture::X64 };
+    if loaders.get(class) == LoaderTable::default().get(class) {
+        loaders.set(class, Loader::Tftp(BOOT_FILE.into()));
     }
 }
 

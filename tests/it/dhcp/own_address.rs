@@ -148,3 +148,18 @@ fn on_a_trunk_port_the_servers_of_other_vlans_do_not_count() -> anyhow::Result<(
     wait_until("the same server without a VLAN is reported", PATIENCE, || reported().then_some(()))?;
     Ok(())
 }
+
+#[test]
+fn a_node_waits_for_its_link_before_it_takes_silence_for_a_free_address() -> anyhow::Result<()> {
+    let Some(link) = Link::new("slow-link")? else { return Ok(()) };
+    let home = link.make_home("home", POOL)?;
+    let host = link.lab.host("node", &link.switch)?;
+    host.port().down()?;
+    let process = link.up(&host, &home, &[])?;
+    wait_until("its warning", PATIENCE, || process.describe().contains("has no link").then_some(()))?;
+    ensure!(!ip(&host, &["-4", "address", "show", "dev", "eth0"])?.contains("inet"));
+    host.port().up()?;
+    let added = host.events().wait_for_name("address-taken", PATIENCE)?;
+    assert!(added.text("reason").is_some_and(|reason| !reason.contains("without a link")), "{added:?}");
+    Ok(())
+}

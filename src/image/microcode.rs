@@ -1,0 +1,109 @@
+//! Collects the processor microcode of a root for [`machine::microcode`].
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::ensure;
+use fabric::trust::Arch;
+use linux::root_dir::{RootDir, real_path};
+
+use crate::firmware::{self, ENDINGS};
+
+/// The directories of the makers' files, below a directory of firmware.
+const INTEL: &str = "intel-ucode";
+const AMD: &str = "amd-ucode";
+/// Where Enterprise Linux installs Intel's files. It links them into the firmware directory only for an installed kernel.
+const ENTERPRISE_LINUX: &str = "usr/share/microcode_ctl/ucode_with_caveats/intel/";
+/// Most bytes of one maker. All of Intel's have half as many.
+const MAX_MICROCODE: usize = 64 << 20;
+
+/// Whether the file `path` of a root may be microcode.
+pub(crate) fn is_part(path: &str) -> bool {
+    path.rsplit('/').nth(1).is_some_and(|directory| [INTEL, AMD].contains(&directory))
+}
+
+/// Returns the archive for kernel `version` with the microcode in `places`; empty if they have none.
+/// Of two files with one name, that of the earlier place counts.
+pub(crate) fn archive(places: &[&Path], version: &str, arch: Arch) -> anyhow::Result<Vec<u8>> {
+    if arch != Arch::X86_64 {
+        return Ok(Vec::new());
+    }
+    let intel = joined(places, version, INTEL, is_of_intel)?;
+    let amd = joined(places, version, AMD, is_of_amd)?;
+    Ok(machine::microcode::archive(&intel, &amd)?)
+}
+
+fn joined(
+    places: &[&Path],
+    version: &str,
+    maker: &str,
+    is_wanted: fn(&str) -> bool,
+) -> anyhow::Result<Vec<u8>> {
+    let mut files: BTreeMap<String, PathBuf> = BTreeMap::new();
+    for place in places {
+        let Ok(root) = RootDir::open(place) else { continue };
+        for above in firmware::directories(version).into_iter().chain([ENTERPRISE_LINUX.to_owned()]) {
+            let directory = format!("{above}{maker}");
+            let mut names = root.names(&directory).unwrap_or_default();
+            names.sort();
+            for name in names.iter().filter_map(|name| name.to_str()) {
+                let plain = ENDINGS.iter().rev().find_map(|ending| name.strip_suffix(ending)).unwrap_or(name);
+                let path = real_path(place, format!("{directory}/{name}")).ok().filter(|path| path.is_file());
+                if let Some(path) = path.filter(|_| is_wanted(plain)) {
+                    files.entry(plain.to_owned()).or_insert(path);
+                }
+            }
+        }
+    }
+    let mut bytes = Vec::new();
+    for path in files.values() {
+        bytes.extend(firmware::unpacked(path)?);
+        ensure!(
+            bytes.len() <= MAX_MICROCODE,
+            "the files in {maker} have more than {} MiB: remove those of other processors",
+            MAX_MICROCODE >> 20
+        );
+    }
+    Ok(bytes)
+}
+
+/// Whether `name` is family, model and stepping. The kernel stops its search at the first other file.
+/// Debian adds a suffix to those that are safe only this early.
+fn is_of_intel(name: &str) -> bool {
+    let numbers: Vec<&str> = name.strip_suffix(".initramfs").unwrap_or(name).split('-').collect();
+    numbers.len() == 3 && numbers.iter().all(|it| it.len() == 2 && u8::from_str_radix(it, 16).is_ok())
+}
+
+fn is_of_amd(name: &str) -> bool {
+    name.starts_with("microcode_amd") && Path::new(name).extension().is_some_and(|ending| ending == "bin")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn updates_replace_files_and_other_files_are_left_out() {
+        let root = tempfile::tempdir().unwrap();
+        let packed = zstd::encode_all(b"19h".as_slice(), 3).unwrap();
+        for (path, content) in [
+            ("usr/lib/firmware/intel-ucode/06-8f-08", b"old".as_slice()),
+            ("usr/lib/firmware/updates/intel-ucode/06-8f-08", b"new"),
+            ("usr/lib/firmware/intel-ucode/06-4f-01.initramfs", b"early"),
+            ("usr/lib/firmware/intel-ucode/README", b"text"),
+            ("usr/share/microcode_ctl/ucode_with_caveats/intel/intel-ucode/06-cf-02", b"el"),
+            ("usr/lib/firmware/amd-ucode/microcode_amd_fam19h.bin.zst", &packed),
+            ("usr/lib/firmware/amd-ucode/microcode_amd_fam19h.bin.asc", b"signature"),
+        ] {
+            assert!(is_part(path));
+            let path = root.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, content).unwrap();
+        }
+        let found = archive(&[root.path()], "6.1.0", Arch::X86_64).unwrap();
+        assert_eq!(found, machine::microcode::archive(b"earlynewel", b"19h").unwrap());
+        assert!(archive(&[root.path()], "6.1.0", Arch::Aarch64).unwrap().is_empty());
+    }
+}

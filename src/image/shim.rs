@@ -1,0 +1,210 @@
+//! Finds a distribution's signed shim and GRUB, and checks that the shim accepts GRUB and the kernel.
+//!
+//! Firmware with the factory's keys starts a shim, because Microsoft has signed it. The shim carries its distribution's
+//! certificates in the section `.vendor_cert`, and starts what they have signed.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use fabric::trust::Arch;
+use linux::efi::signatures::{self, Entry};
+use linux::little_endian::u32_at;
+use linux::root_dir::{RootDir, real_path};
+use linux::tool::{SBVERIFY, ToolError};
+use model::secure_boot::{GRUB, SHIM};
+use object::read::pe::PeFile64;
+use object::{Object, ObjectSection};
+
+use crate::loaders::{self, LoaderFile};
+
+/// The packages of Debian and Ubuntu.
+pub(crate) const PACKAGES: [&str; 2] = ["shim-signed", "grub-efi-amd64-signed"];
+
+/// Where Ubuntu, Debian and Enterprise Linux have a shim. `*` stands for any name.
+const SHIMS: [&str; 5] = [
+    "usr/lib/shim/shimx64.efi.signed.latest",
+    "usr/lib/shim/shimx64.efi.signed",
+    "boot/efi/EFI/*/shimx64.efi",
+    "usr/lib/bootupd/updates/EFI/*/shimx64.efi",
+    "usr/lib/efi/shim/*/EFI/*/shimx64.efi",
+];
+/// Where they have a GRUB that can use the network.
+const GRUBS: [&str; 4] = [
+    "usr/lib/grub/x86_64-efi-signed/grubnetx64.efi.signed",
+    "boot/efi/EFI/*/grubx64.efi",
+    "usr/lib/bootupd/updates/EFI/*/grubx64.efi",
+    "usr/lib/efi/grub2/*/EFI/*/grubx64.efi",
+];
+
+/// What the operator must know about every such image.
+const LIMIT: &str = "Machines with the factory's Secure Boot keys can start this image. That stops no attacker, because \
+                     nothing verifies the first stage: see docs/guide/factory-keys.md.";
+
+/// Whether an image takes shim and GRUB from its distribution.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum ShimSource {
+    /// It does not.
+    #[default]
+    None,
+    /// From this directory laid out like `/`, if there is one, else from the root, else from beside the kernel.
+    Distribution(Option<PathBuf>),
+}
+
+/// Whether the file `path` of a root may be a shim or a GRUB.
+pub(crate) fn is_part(path: &str) -> bool {
+    SHIMS.iter().chain(&GRUBS).any(|pattern| {
+        let is_alike = |(wanted, name)| wanted == "*" || wanted == name;
+        pattern.split('/').count() == path.split('/').count()
+            && pattern.split('/').zip(path.split('/')).all(is_alike)
+    })
+}
+
+/// Checks what can be checked before the root is read.
+///
+/// # Errors
+/// If an image for `arch` with these `named` loaders cannot have a shim, or a program is missing.
+pub fn check(source: &ShimSource, named: &[LoaderFile], arch: Arch) -> anyhow::Result<()> {
+    let count = named.iter().filter(|loader| [SHIM, GRUB].contains(&loader.name.as_str())).count();
+    if *source == ShimSource::None && count == 0 {
+        return Ok(());
+    }
+    crate::cross::only_x86(arch, "booting through a shim", "leave out --shim, and switch Secure Boot off")?;
+    ensure!(
+        *source != ShimSource::None || count == 2,
+        "the loaders `{SHIM}` and `{GRUB}` need each other: name both, or add --shim for the distribution's"
+    );
+    Ok(SBVERIFY.check()?)
+}
+
+/// Adds those of shim and GRUB that `loaders` lack from `places`, if there are any, and checks them with the `kernel`.
+/// Returns sentences for the operator; `None` if the image has no shim.
+pub(crate) fn complete(
+    loaders: &mut Vec<(String, Vec<u8>)>,
+    places: &[&Path],
+    kernel: &[u8],
+) -> anyhow::Result<Option<Vec<String>>> {
+    let is_named = loaders.iter().any(|(name, _)| name == SHIM);
+    if !is_named && places.is_empty() {
+        return Ok(None);
+    }
+    let shim = take(loaders, SHIM, &SHIMS, places)?;
+    let grub = take(loaders, GRUB, &GRUBS, places)?;
+    let certificates = certificates(&shim).context("the loader `shim` is no shim: it has no certificates")?;
+    let mut notes = vec![LIMIT.to_owned()];
+    for (what, program) in [("GRUB", grub.as_slice()), ("the kernel", kernel)] {
+        if is_signed_by(&certificates, program)? {
+            continue;
+        }
+        if !is_named {
+            bail!(
+                "the shim would refuse {what}, because the shim's distribution has not signed it: take shim, GRUB and a \
+                 signed kernel from one distribution. If the machines trust your own key, name the shim with \
+                 --loader {SHIM}=PATH"
+            );
+        }
+        notes.push(format!(
+            "The shim's distribution has not signed {what}. Under Secure Boot it starts only on machines that trust its key."
+        ));
+    }
+    Ok(Some(notes))
+}
+
+/// Returns the loader `name`. If `loaders` lack it, it is added from the first of the `places` that has it.
+fn take(
+    loaders: &mut Vec<(String, Vec<u8>)>,
+    name: &str,
+    patterns: &[&str],
+    places: &[&Path],
+) -> anyhow::Result<Vec<u8>> {
+    if let Some((_, bytes)) = loaders.iter().find(|(other, _)| other == name) {
+        return Ok(bytes.clone());
+    }
+    let found = places.iter().find_map(|place| patterns.iter().find_map(|pattern| locate(place, pattern)));
+    let Some(path) = found else {
+        bail!(
+            "the root has no signed {name}: install {} (Enterprise Linux: shim-x64 and grub2-efi-x64) in it, or name \
+             the file with --loader {name}=PATH",
+            PACKAGES.join(" and ")
+        );
+    };
+    let bytes = loaders::content(&path)?;
+    loaders.push((name.to_owned(), bytes.clone()));
+    Ok(bytes)
+}
+
+/// Returns the last file by name that matches `pattern` in `place`.
+fn locate(place: &Path, pattern: &str) -> Option<PathBuf> {
+    let Some((directory, rest)) = pattern.split_once("/*/") else {
+        return real_path(place, pattern).ok().filter(|path| path.is_file());
+    };
+    let mut names = RootDir::open(place).and_then(|root| root.names(directory)).ok()?;
+    names.sort();
+    let mut names = names.iter().rev().filter_map(|name| name.to_str()).filter(|name| *name != "*");
+    names.find_map(|name| locate(place, &format!("{directory}/{name}/{rest}")))
+}
+
+/// Returns the certificates that a shim trusts, in DER; `None` if `program` is no shim.
+pub(crate) fn certificates(program: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let file = PeFile64::parse(program).ok()?;
+    let table = file.section_by_name(".vendor_cert")?.data().ok()?;
+    // The sizes of what is trusted and what is revoked, and then their offsets.
+    let size = u32_at(table, 0)? as usize;
+    let trusted = table.get(u32_at(table, 8)? as usize..)?.get(..size)?;
+    let mut listed = Vec::new();
+    for entry in signatures::decode(trusted) {
+        if let Entry::Certificate(der) = entry {
+            listed.push(der);
+        }
+    }
+    // A shim has either a database or one certificate.
+    Some(if listed.is_empty() { vec![trusted.to_vec()] } else { listed })
+}
+
+fn is_signed_by(certificates: &[Vec<u8>], program: &[u8]) -> anyhow::Result<bool> {
+    let directory = tempfile::tempdir()?;
+    let file = directory.path().join("program");
+    let pem = directory.path().join("certificate");
+    fs::write(&file, program)?;
+    for der in certificates {
+        let lines: Vec<String> = der.chunks(48).map(|chunk| STANDARD.encode(chunk)).collect();
+        let text = format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"));
+        fs::write(&pem, text)?;
+        match SBVERIFY.run([Path::new("--cert"), &pem, &file]) {
+            Ok(()) => return Ok(true),
+            Err(ToolError::Failed { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_files_are_found_at_the_places_of_each_distribution() {
+        for (shim, grub) in [
+            ("usr/lib/shim/shimx64.efi.signed", GRUBS[0]),
+            ("usr/lib/shim/shimx64.efi.signed.latest", GRUBS[0]),
+            ("boot/efi/EFI/rocky/shimx64.efi", "boot/efi/EFI/rocky/grubx64.efi"),
+            ("usr/lib/efi/shim/16.1-5/EFI/a/shimx64.efi", "usr/lib/efi/grub2/1:2.12/EFI/a/grubx64.efi"),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            fs::create_dir_all(root.path().join("boot/efi/EFI/zzz")).unwrap();
+            for (name, path, patterns) in [(SHIM, shim, SHIMS.as_slice()), (GRUB, grub, &GRUBS)] {
+                let take = || take(&mut Vec::new(), name, patterns, &[root.path()]);
+                assert!(take().unwrap_err().to_string().contains(&format!("--loader {name}=PATH")));
+                assert!(is_part(path), "{path}");
+                let file = root.path().join(path);
+                fs::create_dir_all(file.parent().unwrap()).unwrap();
+                fs::write(file, name).unwrap();
+                assert_eq!(take().unwrap(), name.as_bytes());
+            }
+        }
+        assert!(!is_part("boot/efi/EFI/shimx64.efi"));
+    }
+}

@@ -1,0 +1,59 @@
+//! Renders the boot script as a configuration of GRUB.
+//!
+//! It loads by TFTP, because the signed GRUB of Debian has no HTTP. So it cannot wait for its turn at a busy peer, and
+//! goes on to the next one.
+
+use machine::disk::grub::{quoted, quoted_line};
+use model::crowd::script::MAX_SCRIPT_PEERS;
+
+use super::{Script, printable};
+
+/// The pauses in seconds after each round over all peers. Then the machine reboots, and so asks for another script.
+const PAUSES: &str = "1 2 4 8 16 30";
+/// Stands for the hardware address while the kernel line is quoted.
+const MAC: &str = "MAC-OF-THE-CARD";
+
+impl Script<'_> {
+    /// Renders the configuration.
+    pub(crate) fn render_for_grub(&self) -> String {
+        let peers: Vec<String> =
+            self.peers.iter().take(MAX_SCRIPT_PEERS).map(|it| it.ip().to_string()).collect();
+        let line = quoted_line(&self.retaining(self.kernel_line(MAC, "")));
+        let line = line.replace(&format!("bootfabric.mac={MAC}"), "bootfabric.mac=$net_default_mac");
+        format!(
+            "echo {title}
+for pause in {PAUSES}; do
+  for peer in {peers}; do
+    echo Loading from $peer
+    if linux (tftp,$peer)/boot/{release}/kernel {line}; then
+      if initrd (tftp,$peer)/boot/{release}/first-stage; then boot; fi
+    fi
+  done
+  sleep $pause
+done
+reboot
+",
+            title = quoted(&format!("bootfabric: {}", printable(&self.title))),
+            peers = peers.join(" "),
+            release = self.release,
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::super::tests::make;
+    use super::*;
+
+    #[test]
+    fn grub_accepts_the_script_and_arguments_stay_text() {
+        let text = Script { more_args: "a=$b;reboot c='d {e}", ..make(3) }.render_for_grub();
+        assert!(text.contains("for peer in 10.77.0.1 10.77.0.2 10.77.0.3; do"), "{text}");
+        assert!(text.contains(" 'a=$b;reboot' ") && text.contains("mac=$net_default_mac "), "{text}");
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, &text).unwrap();
+        assert!(Command::new("grub-script-check").arg(file.path()).status().unwrap().success(), "{text}");
+    }
+}

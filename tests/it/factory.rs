@@ -1,0 +1,220 @@
+//! Images for servers as they come from the factory: shim, loaders, microcode, and the tools of other distributions.
+//! `vm::factory` boots them.
+
+use std::fs;
+use std::net::Ipv4Addr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::ensure;
+use netlab::Host;
+
+use crate::configuration::operator::{Operator, failed, has, succeeded};
+use crate::dhcp_lab::{CLIENTS, Link, put_image};
+use crate::foreign::{path_in, script};
+use crate::parts::{self, KERNEL};
+use crate::released::operator::get;
+use crate::released::{self, NEW};
+
+const BUILD: &str = "image build root --name t --modules virtio --no-shell --fast --program /bin/busybox";
+const OLD_IPXE: &str = "/usr/lib/ipxe/snponly.efi";
+pub(crate) const SHIM: &str = "usr/lib/shim/shimx64.efi.signed";
+pub(crate) const GRUB: &str = "usr/lib/grub/x86_64-efi-signed/grubnetx64.efi.signed";
+
+/// Returns a directory with these Debian packages, which are downloaded once.
+pub(crate) fn unpacked(suite: &str, packages: &[&str]) -> PathBuf {
+    let directory = bootfabric::lab::assets_directory().join(format!("{suite}-{}", packages.join("-")));
+    fs::create_dir_all(directory.parent().unwrap()).unwrap();
+    let lock = fs::File::create(directory.with_extension("lock")).unwrap();
+    lock.lock().unwrap();
+    if !directory.exists() {
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/unpack.sh");
+        parts::run(Command::new(script).args([suite, "amd64"]).arg(&directory).args(packages));
+    }
+    directory
+}
+
+pub(crate) fn signed_loaders(suite: &str) -> PathBuf {
+    unpacked(suite, &["shim-signed", "grub-efi-amd64-signed"])
+}
+
+fn words(text: &str) -> Vec<&str> {
+    text.split(' ').collect()
+}
+
+fn operator() -> Operator {
+    let operator = Operator::new();
+    parts::make(&operator.path(""));
+    operator.write("root/sbin/init", "#!/bin/sh\n");
+    operator
+}
+
+/// Returns what a command that succeeds says on standard error.
+fn notes(operator: &Operator, command: &str) -> String {
+    let output = operator.run(&words(command));
+    parts::done(&output);
+    String::from_utf8(output.stderr).unwrap()
+}
+
+fn exported(operator: &Operator, blob: &str) -> Vec<u8> {
+    let _ = fs::remove_file(operator.path(blob));
+    operator.done(&["image", "export", "t", "--blob", blob, "-o", blob]);
+    fs::read(operator.path(blob)).unwrap()
+}
+
+#[test]
+fn a_shim_is_taken_from_the_root_and_must_accept_grub_and_kernel() {
+    let operator = operator();
+    let signed = signed_loaders("bookworm");
+    let kernel = bootfabric::lab::assets_directory().join("kernel/current");
+    let build = format!("{BUILD} --no-root-modules --shim --kernel");
+    let with_signed = format!("{build} {}", kernel.display());
+    has(&operator.refused(&words(&with_signed)), &["no signed shim", "shim-x64", "--loader shim=PATH"]);
+    operator.write("root/boot/efi/EFI/rocky/shimx64.efi", fs::read(signed.join(SHIM)).unwrap());
+    has(&operator.refused(&words(&with_signed)), &["no signed grub"]);
+    operator.write("root/boot/efi/EFI/rocky/grubx64.efi", fs::read(OLD_IPXE).unwrap());
+    has(&operator.refused(&words(&with_signed)), &["would refuse GRUB"]);
+    operator.write("root/boot/efi/EFI/rocky/grubx64.efi", fs::read(signed.join(GRUB)).unwrap());
+    has(&operator.refused(&words(&format!("{build} kernel"))), &["would refuse the kernel"]);
+
+    operator.ask("tar", &["-C", "root", "-cf", "root.tar", "."]);
+    has(&notes(&operator, &with_signed.replace("build root", "build root.tar")), &["stops no attacker"]);
+    assert!(exported(&operator, "grub") == fs::read(signed.join(GRUB)).unwrap());
+
+    let named = format!("--kernel kernel --loader shim={}", signed.join(SHIM).display());
+    has(&operator.refused(&words(&format!("{BUILD} {named}"))), &["need each other"]);
+    has(&notes(&operator, &format!("{BUILD} {named} --shim")), &["has not signed the kernel"]);
+}
+
+#[test]
+fn microcode_comes_first_and_uncompressed() {
+    let operator = operator();
+    operator.write("root/usr/lib/firmware/intel-ucode/06-8f-08", "of intel");
+    operator.write("root/usr/lib/firmware/amd-ucode/microcode_amd_fam19h.bin", "of amd");
+    operator.ask("tar", &["-C", "root", "-cf", "root.tar", "."]);
+    for source in ["root", "root.tar"] {
+        let build = format!("{BUILD} --kernel kernel").replace("build root", &format!("build {source}"));
+        has(&operator.done(&words(&build)), &["microcode"]);
+        exported(&operator, "first-stage");
+        for (file, content) in [("GenuineIntel", "of intel"), ("AuthenticAMD", "of amd")] {
+            let path = format!("kernel/x86/microcode/{file}.bin");
+            assert_eq!(operator.ask("cpio", &["-i", "--to-stdout", "-F", "first-stage", &path]), content);
+        }
+        has(&operator.done(&words("image show t")), &["microcode", "program"]);
+    }
+    operator.done(&words(&format!("{BUILD} --kernel kernel --no-firmware")));
+    assert!(!exported(&operator, "first-stage").starts_with(b"070701"));
+}
+
+#[test]
+fn an_old_mksquashfs_is_replaced_or_named_before_the_work() {
+    let operator = operator();
+    let program = |name: &str, version: &str| {
+        let path = format!("old/{name}");
+        operator.write(&path, format!("#!/bin/sh\necho '{name} version {version}'\nexit 1\n"));
+        fs::set_permissions(operator.path(&path), fs::Permissions::from_mode(0o755)).unwrap();
+    };
+    let build = || {
+        let path = format!("{}:{}", operator.path("old").display(), std::env::var("PATH").unwrap());
+        let mut command = operator.command(NEW);
+        command.env("PATH", path).args(words(BUILD)).args(["--kernel", "kernel"]).output().unwrap()
+    };
+    program("mksquashfs", "4.4-git.1 (2020/02/17)");
+    operator.write("root/etc/one", "text");
+    fs::hard_link(operator.path("root/etc/one"), operator.path("root/etc/two")).unwrap();
+    succeeded(build());
+    operator.done(&words("image export t --blob root -o packed"));
+    assert_eq!(operator.ask("unsquashfs", &["-cat", "packed", "etc/two"]), "text");
+    has(&operator.ask("unsquashfs", &["-l", "packed"]), &[&format!("{KERNEL}/kernel/virtio_net.ko")]);
+
+    program("tar2sqfs", "0.6");
+    has(&failed(build()), &["has version 4.4", "4.5 or later", "squashfs-tools-ng"]);
+}
+
+#[test]
+fn the_loaders_of_enterprise_linux_are_found_and_an_old_ipxe_is_named() {
+    let operator = operator();
+    // A copy of the program has no loaders beside it.
+    fs::copy(NEW, operator.path("program")).unwrap();
+    operator.write("ipxe/undionly.kpxe", "for a BIOS");
+    operator.write("ipxe/ipxe-snponly-x86_64.efi", fs::read(OLD_IPXE).unwrap());
+    operator.write("s.ipxe", "#!ipxe\nshell\n");
+    let script = "mount -t tmpfs none /usr/share; cp -r ipxe /usr/share; mount -t tmpfs none /usr/lib/ipxe
+                  for own in /usr/lib/bootfabric /usr/local/lib/bootfabric; do [ ! -d $own ] || mount -t tmpfs none $own; done
+                  ./program image add t --script s.ipxe 2>&1";
+    has(&operator.ask("unshare", &["-rm", "sh", "-ec", script]), &["from before 2023", "VLAN", "initrd"]);
+    let shown: serde_json::Value =
+        serde_json::from_str(&operator.done(&words("image show t --json"))).unwrap();
+    assert_eq!(shown["release"]["loaders"][0]["blob"]["size"], "for a BIOS".len());
+
+    let recent = unpacked("trixie", &["ipxe"]).join("usr/lib/ipxe/snponly.efi");
+    let said =
+        notes(&operator, &format!("image add t --script s.ipxe --loader snponly.efi={}", recent.display()));
+    assert!(!said.contains("2023"), "{said}");
+}
+
+/// A node with the image `test`, and a client that the configuration lists with the image `tool`.
+struct Served {
+    client: Host,
+    node: Ipv4Addr,
+    mac: String,
+    _origin: crate::dhcp_lab::Node,
+    _link: Link,
+}
+
+impl Served {
+    /// Runs the shell script `prepare`, and adds `tool` with these `options`.
+    fn new(name: &'static str, prepare: &str, options: &str) -> anyhow::Result<Option<Self>> {
+        let Some(link) = Link::new(name)? else { return Ok(None) };
+        let operator = released::operator::Operator::new(NEW, link.lab.directory().join("operator"))?;
+        operator.done("init")?;
+        put_image(&operator.path("home"))?;
+        parts::make(&operator.path(""));
+        parts::run(Command::new("sh").args(["-ec", prepare]).current_dir(operator.path("")));
+        operator.done(&format!("image add tool {options}"))?;
+        let client = link.host("client", CLIENTS)?;
+        let mac = client.mac().to_string();
+        fs::write(operator.path("c.toml"), format!("node.n1 = {{mac = '{mac}', image = 'tool'}}"))?;
+        operator.done("config set --yes c.toml")?;
+        let origin = operator.up(&link, "origin", 1)?;
+        Ok(Some(Self { client, node: origin.address, mac, _origin: origin, _link: link }))
+    }
+
+    fn get(&self, path: &str) -> anyhow::Result<Vec<u8>> {
+        let (code, body) = get(&self.client, self.node, path)?;
+        ensure!(code == "200", "{path}: {code}");
+        Ok(body)
+    }
+}
+
+#[test]
+fn a_foreign_image_has_its_own_loader_and_initrds_that_a_kernel_can_join() -> anyhow::Result<()> {
+    let prepare = "printf '070701 odd.' >one; printf 070701second >two; printf special >own";
+    let options =
+        format!("--kernel kernel/boot/vmlinuz-{KERNEL} --initrd one --initrd two --loader undionly.kpxe=own");
+    let Some(served) = Served::new("initrds", prepare, &options)? else { return Ok(()) };
+    let script = script(&served.client, served.node, &served.mac, "initrd2")?;
+    assert_eq!(served.get(path_in(&script, "files/initrd1"))?, b"070701 odd.\0");
+    assert_eq!(served.get(path_in(&script, "files/initrd2"))?, b"070701second");
+    assert_eq!(served.get("/undionly.kpxe")?, b"special");
+    assert!(served.get("/snponly.efi")? != fs::read(OLD_IPXE)?, "only a named loader replaces the fabric's");
+    Ok(())
+}
+
+#[test]
+fn a_foreign_shim_finds_the_files_of_its_image_at_the_top() -> anyhow::Result<()> {
+    let shim = signed_loaders("bookworm").join(SHIM);
+    let prepare = "mkdir -p tree/grub; printf second >tree/grubx64.efi; printf menu >tree/grub/grub.cfg";
+    let options = format!("--efi {} --file .=tree", shim.display());
+    let Some(served) = Served::new("top", prepare, &options)? else { return Ok(()) };
+    script(&served.client, served.node, &served.mac, "program.efi")?;
+    assert!(served.get("/shimx64.efi")? == fs::read(&shim)?);
+    assert_eq!(served.get("/grubx64.efi")?, b"second");
+    assert_eq!(served.get("/grub/grub.cfg")?, b"menu");
+    assert!(served.get("/grub/other.cfg").is_err());
+
+    let alone = notes(&Operator::new(), &format!("image add t --efi {}", shim.display()));
+    has(&alone, &["is a shim", "--file grubx64.efi=PATH"]);
+    Ok(())
+}

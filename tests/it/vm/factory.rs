@@ -1,0 +1,239 @@
+//! Servers as they come from the factory: Microsoft's keys, a VLAN in the firmware, a slow link, and microcode.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use netlab::{EventLog, Firmware, Mac, MachineSpec, Uefi, wait_until};
+use serde_json::Value;
+
+use crate::cluster::assets::{Assets, RootKind::Busybox};
+use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE};
+use crate::factory::{GRUB, SHIM, signed_loaders, unpacked};
+use crate::parts::{done, run};
+use crate::released::NEW;
+use crate::released::operator::get;
+
+const LOCKED_DOWN: &str = "Kernel is locked down from EFI Secure Boot";
+const MEMORY_MIB: u32 = 768;
+const SLOW_LINK: Duration = Duration::from_secs(20);
+
+fn mac(number: u8) -> Mac {
+    Mac([0x52, 0x54, 0, 0xfa, 0, number])
+}
+
+struct Site {
+    cluster: Cluster,
+    origin: HostNode,
+}
+
+impl Site {
+    fn new(name: &'static str, boot: Boot) -> anyhow::Result<Option<Self>> {
+        let Some(cluster) = Cluster::in_test(NEW.as_ref(), name, Busybox, boot)? else { return Ok(None) };
+        let origin = cluster.start_host("origin", cluster.make_home("origin")?, &[])?;
+        Ok(Some(Self { cluster, origin }))
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.cluster.lab().directory().join(name)
+    }
+
+    /// Returns the command that builds an image from the busybox root and the files in the directory `more`.
+    fn build(&self, name: &str, more: &Path, kernel: &Path, options: &[&str]) -> anyhow::Result<Command> {
+        let tar = self.path(&format!("{name}.tar"));
+        fs::copy(self.cluster.assets().root(Busybox)?, &tar)?;
+        run(Command::new("tar").arg("-rf").arg(&tar).arg("-C").arg(more).arg("./usr"));
+        let line = Assets::kernel_line("");
+        let mut command = self.origin.command(&["image", "build", "--fast", "--modules", "virtio"]);
+        command.args(["--name", name, "--cmdline", &line]).args(options).arg("--kernel").arg(kernel).arg(tar);
+        Ok(command)
+    }
+
+    fn configure(&self, text: &str) -> anyhow::Result<()> {
+        let file = self.path("cluster.toml");
+        fs::write(&file, text)?;
+        self.origin.operate(&["config", "set", "--yes", &file.to_string_lossy()]).map(drop)
+    }
+
+    fn power_on(&self, number: u8, uefi: Uefi) -> anyhow::Result<MachineNode> {
+        let spec = MachineSpec::new(&format!("n{number}"), Firmware::Uefi(uefi));
+        self.cluster.power_on_as(&spec.memory_mib(MEMORY_MIB).mac(mac(number)).reboots())
+    }
+}
+
+fn count(machine: &MachineNode, text: &str) -> usize {
+    machine.machine.console().text().matches(text).count()
+}
+
+fn is_healthy(machine: &MachineNode, events: &EventLog) -> anyhow::Result<()> {
+    let is_there = |event: &netlab::Event| event.is("rollout-step") && event.text("state") == Some("healthy");
+    events.wait_for("healthy", BOOT_DEADLINE, is_there).with_context(|| machine.machine.describe())?;
+    Ok(())
+}
+
+#[test]
+#[ignore = "soak: four boots"]
+fn with_microsofts_keys_a_machine_boots_from_a_neighbour_takes_a_rollout_and_boots_the_next()
+-> anyhow::Result<()> {
+    let Some(site) = Site::new("factory", Boot::Uefi)? else { return Ok(()) };
+    let kernel = site.cluster.assets().kernel()?;
+    done(&site.build("busybox", &signed_loaders("bookworm"), &kernel, &["--shim"])?.output()?);
+    site.origin.operate(&["image", "release", "busybox"])?;
+    site.origin.operate(&["image", "set", "busybox", "--cmdline", &Assets::kernel_line("lab.new=1")])?;
+    let neighbour = site
+        .cluster
+        .power_on_as(&site.origin.direct("neighbour", 5, "")?.memory_mib(MEMORY_MIB).reboots())?;
+    neighbour.booted(Busybox)?;
+    let address = neighbour.started()?.address;
+    site.origin.process.kill()?;
+
+    let first = site.power_on(1, Uefi::factory_keys())?;
+    first.booted(Busybox)?;
+    assert_eq!(count(&first, LOCKED_DOWN), 1);
+    assert_eq!(count(&first, "Secure Boot is on, through a shim"), 1);
+    ensure!(first.complete("root")?.iter().all(|source| source.address == address.to_string()));
+    let hardware = get(&site.origin.host, first.started()?.address, "/hardware.json")?.1;
+    ensure!(String::from_utf8(hardware)?.contains("through a shim"));
+    neighbour.machine.kill()?;
+
+    let origin = site.cluster.start_host("returned", site.origin.home.clone(), &[])?;
+    let site = Site { origin, ..site };
+    wait_until("the machine", STEP_DEADLINE, || site.origin.status().ok()?.peers.pop())?;
+    let events = first.later_events();
+    site.origin.operate(&["rollout", "start", "busybox@3", "--yes"])?;
+    is_healthy(&first, &events)?;
+    assert_eq!(count(&first, LOCKED_DOWN), 2);
+    assert_eq!(count(&first, "Loading from"), 1, "the rollout used kexec");
+    wait_until("the end of the rollout", STEP_DEADLINE, || {
+        let script =
+            get(&site.origin.host, site.origin.node.address, "/boot.ipxe?mac=02:00:00:00:00:01").ok()?;
+        String::from_utf8(script.1).ok().filter(|script| script.contains("lab.new=1"))
+    })?;
+    site.origin.process.kill()?;
+
+    let second = site.power_on(2, Uefi::factory_keys())?;
+    second.booted(Busybox)?;
+    assert_eq!(count(&second, LOCKED_DOWN), 1);
+    ensure!(second.machine.console().contains(" lab.new=1 "), "{}", second.machine.describe());
+    Ok(())
+}
+
+/// The second distribution has other files under the same names, and the first boots with Secure Boot off.
+#[test]
+#[ignore = "soak: three boots, and Debian 13's kernel"]
+fn each_machine_gets_the_shim_of_its_own_image() -> anyhow::Result<()> {
+    let Some(site) = Site::new("shims", Boot::Uefi)? else { return Ok(()) };
+    let kernel = site.cluster.assets().kernel()?;
+    let bookworm = signed_loaders("bookworm");
+    done(&site.build("busybox", &bookworm, &kernel, &["--shim"])?.output()?);
+    let kernel = unpacked("trixie", &["linux-image-cloud-amd64"]);
+    done(&site.build("later", &signed_loaders("trixie"), &kernel, &["--shim"])?.output()?);
+    let menu = site.path("grub.cfg");
+    fs::write(&menu, "echo The menu of the installer\nsleep 600\n")?;
+    let mut add = site.origin.command(&["image", "add", "installer", "--efi"]);
+    add.arg(bookworm.join(SHIM)).arg(format!("--file=grubx64.efi={}", bookworm.join(GRUB).display()));
+    done(&add.arg(format!("--file=grub/grub.cfg={}", menu.display())).output()?);
+    for image in ["busybox", "later"] {
+        site.origin.operate(&["image", "release", image])?;
+    }
+    site.configure(&format!(
+        "all.image = 'busybox'\nnode.n2 = {{mac = '{}', image = 'later'}}\nnode.n3.mac = '{}'",
+        mac(2),
+        mac(3)
+    ))?;
+    site.origin.operate(&["boot", "once", "installer", "n3"])?;
+
+    for (number, uefi, locked) in [(1, Uefi::default(), 0), (2, Uefi::factory_keys(), 1)] {
+        let machine = site.power_on(number, uefi)?;
+        machine.booted(Busybox)?;
+        assert_eq!((count(&machine, "Loading from"), count(&machine, LOCKED_DOWN)), (1, locked));
+        machine.machine.kill()?;
+    }
+    let foreign = site.power_on(3, Uefi::factory_keys())?;
+    foreign.machine.console().wait_for("The menu of the installer", BOOT_DEADLINE)?;
+    let shown = || {
+        let page = get(&site.origin.host, site.origin.node.address, "/fleet.json?machine=n3").ok()?;
+        serde_json::from_slice::<Value>(&page.1).ok()
+    };
+    wait_until("a foreign machine without an order", STEP_DEADLINE, || {
+        shown()
+            .filter(|it| it["machine"]["state"] == "foreign" && it["machine"]["next_boot"] != "installer@1")
+    })
+    .with_context(|| format!("{:?}", shown()))?;
+    Ok(())
+}
+
+/// This computer's kernel need not have VLANs, so a first machine routes between the origin and the neighbour.
+#[test]
+#[ignore = "soak: three boots"]
+fn a_machine_with_a_vlan_in_its_uefi_boots() -> anyhow::Result<()> {
+    let Some(site) = Site::new("uefi-vlan", Boot::Uefi)? else { return Ok(()) };
+    site.configure(&format!(
+        "[subnet.'10.90.0.0/24']\npools = '10.90.0.16-10.90.0.99'\nrouters = '10.90.0.1'\n\
+         [node.n1]\nmac = '{}'\nkernel-args = 'bootfabric.vlan=100'\n\
+         [node.neighbour]\nmac = '52:54:00:d1:ec:03'\n\
+         [node.router]\nmac = '52:54:00:d1:ec:02'\nnetwork.tagged = {{on = 'boot', vlan = 100, address = '10.90.0.1/24'}}\n",
+        mac(1)
+    ))?;
+    site.origin.host.namespace().ip(&["route", "add", "10.90.0.0/24", "via", "10.77.0.2"])?;
+    let router =
+        site.cluster.power_on_as(&site.origin.direct("router", 2, "sysctl.net.ipv4.ip_forward=1")?)?;
+    router.booted(Busybox)?;
+    let line = "bootfabric.vlan=100 bootfabric.gateway=10.90.0.1";
+    let neighbour =
+        site.cluster.power_on_as(&site.origin.direct_at("neighbour", 3, "10.90.0.3/24", line)?)?;
+    neighbour.booted(Busybox)?;
+    neighbour.started()?;
+    site.origin.process.kill()?;
+    router.machine.kill()?;
+
+    let machine = site.power_on(1, Uefi::with_vlan(mac(1), 100, &site.path("vlan.fd"))?)?;
+    machine.booted(Busybox)?;
+    assert_eq!(machine.started()?.address.octets()[..3], [10, 90, 0]);
+    Ok(())
+}
+
+#[test]
+#[ignore = "soak: two boots that wait for their link"]
+fn a_machine_with_a_slow_link_boots_from_the_network_and_from_its_disk() -> anyhow::Result<()> {
+    let Some(cluster) = Cluster::in_test(NEW.as_ref(), "slow-link", Busybox, Boot::Bios)? else {
+        return Ok(());
+    };
+    let home = cluster.make_disk_home("origin", "bootfabric.root=disk bootfabric.disk=/dev/vda")?;
+    let origin = cluster.start_host("origin", home, &[])?;
+    let boot = |name: &str| {
+        let machine = cluster.power_on_with_disk(name, mac(1), &cluster.lab().directory().join("a.disk"))?;
+        machine.machine.delay_link(": first stage", SLOW_LINK)?;
+        machine.booted(Busybox)?;
+        ensure!(machine.machine.console().contains("a link"), "the link was not slow");
+        ensure!(!machine.events().all().iter().any(|event| event.is("phase-failed")));
+        let address = machine.started()?.address;
+        machine.machine.kill()?;
+        anyhow::Ok(address)
+    };
+    let last = boot("installs")?;
+    origin.process.kill()?;
+    let _other = cluster.lab().host_at("other", format!("{last}/22").parse()?, cluster.switch())?;
+    assert_ne!(boot("from-disk")?, last, "another host has that address");
+    Ok(())
+}
+
+/// A guest loads no microcode. But the kernel unpacks the same archive, and so shows that it is well-formed.
+#[test]
+#[ignore = "soak: one boot, and Debian 11's tools"]
+fn an_image_with_microcode_that_was_built_beside_mksquashfs_4_4_boots() -> anyhow::Result<()> {
+    let Some(site) = Site::new("old-tools", Boot::Bios)? else { return Ok(()) };
+    let microcode = site.path("more/usr/lib/firmware/intel-ucode");
+    fs::create_dir_all(&microcode)?;
+    fs::write(microcode.join("06-8f-08"), "seven b")?;
+    let old = unpacked("bullseye", &["squashfs-tools"]).join("usr/bin");
+    let mut build = site.build("busybox", &site.path("more"), &site.cluster.assets().kernel()?, &[])?;
+    done(&build.env("PATH", format!("{}:{}", old.display(), std::env::var("PATH")?)).output()?);
+    site.origin.operate(&["image", "release", "busybox"])?;
+    let machine = site.cluster.power_on("n1", None)?;
+    machine.booted(Busybox)?;
+    assert_eq!(count(&machine, "Initramfs unpacking failed"), 0);
+    crate::cluster::check_not_downloaded(machine.events(), &["first-stage"])
+}
