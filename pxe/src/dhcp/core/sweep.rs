@@ -230,6 +230,9 @@ impl Core {
             return;
         }
         let keeper = self.keeper(self.now, address, None).and_then(|holder| self.table.get(&holder)).copied();
+        // A confirmed client may have lost its record, as to a clone of its node. Each ARP packet would write a new one.
+        let blocked = self.table.get(&Holder::Foreign(address)).filter(|lease| lease.is_live(self.now));
+        let keeper = keeper.or(blocked.copied());
         match keeper.map(|lease| lease.state) {
             _ if keeper.is_some_and(|lease| lease.address != address) => return,
             Some(LeaseState::Bound | LeaseState::Member) => return,

@@ -11,6 +11,7 @@ use crate::dhcp::config::{Config, Mode, Network, Overrides, Reservation, Subnet}
 use crate::dhcp::core::{Core, TAKEN_HOLD};
 use crate::dhcp::event::Stage;
 use crate::dhcp::fixtures::{Build, DISCOVER, INFORM, RELEASE, REQUEST, bios_pxe, plain};
+use crate::dhcp::lease::{Holder, LeaseRecord, LeaseState};
 use crate::dhcp::packet::{IPXE_OPTIONS, MessageType, OptionCode};
 
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 5, 0, 1);
@@ -163,4 +164,27 @@ fn an_ipxe_that_cannot_run_the_script_gets_a_loader() {
             .option(IPXE_OPTIONS, &[&[235, 3, 1, 0, 0], &listed[..]].concat());
         assert_eq!(Bench::full().broadcast(discover).reply().file, file.as_bytes(), "{features:?}");
     }
+}
+
+#[test]
+fn a_node_whose_clone_has_displaced_its_record_is_reported_once() {
+    let mut bench = Bench::new(config(1));
+    let claim = |number: u8| LeaseRecord {
+        holder: Holder::Client(ClientKey::ethernet(mac(number))),
+        address: Ipv4Addr::new(10, 0, 0, 150 + number),
+        state: LeaseState::Member,
+        counter: number.into(),
+        since: number.into(),
+        author: member(2),
+        remaining_ms: 60_000,
+    };
+    let sees_original = |bench: &mut Bench| {
+        bench.core.address_taken(bench.now, claim(1).address, Some(ClientKey::ethernet(mac(1))));
+        drain(&mut bench.core).stages()
+    };
+    bench.core.merge(bench.now, &[claim(1)]);
+    assert_eq!(sees_original(&mut bench), []);
+    bench.core.merge(bench.now, &[claim(2)]);
+    assert_eq!(sees_original(&mut bench), [Stage::Foreign]);
+    assert_eq!(sees_original(&mut bench), []);
 }
