@@ -31,6 +31,9 @@ const MAX_BATCH_LEN: usize = 64 * 1024;
 const MAX_ANSWER_LEN: usize = 1024 * 1024;
 /// Timeout of a pull, which usually takes milliseconds; then another neighbour is asked.
 const PULL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout grows up to this while answers arrive slowly. Otherwise a node with a slow link would ask for the table
+/// again and again, until the answers break all its connections.
+const LONGEST_PULL_TIMEOUT: Duration = Duration::from_secs(24);
 /// Pause between pulls from one neighbour: under constant change digests always differ.
 const PULL_AGAIN: Duration = Duration::from_secs(5);
 /// Shortest time between the answers to a neighbour that pulls a large table in parts.
@@ -148,7 +151,9 @@ pub(crate) struct Replica<T: Replicated> {
     pending: BTreeMap<Option<NodeId>, Vec<T::Item>>,
     flush_at: Option<Instant>,
     settled_at: Option<Instant>,
+    /// The neighbour that is being asked, and since when.
     pulling: Option<(NodeId, Instant)>,
+    pull_timeout: Duration,
     pulled_news: bool,
     last_ticket: u64,
     expire_at: Option<Instant>,
@@ -165,6 +170,7 @@ impl<T: Replicated> Replica<T> {
             flush_at: None,
             settled_at: None,
             pulling: None,
+            pull_timeout: PULL_TIMEOUT,
             pulled_news: false,
             last_ticket: 0,
             expire_at: None,
@@ -232,9 +238,15 @@ impl<T: Replicated> Replica<T> {
         }
         match message {
             Message::Items(items) => self.merge(from, &items, false, now),
-            Message::Pulled(items) => self.merge(from, &items, true, now),
+            Message::Pulled(items) => {
+                self.pull_timeout = self.pull_timeout.max(self.timeout_after_answer(from, now));
+                self.merge(from, &items, true, now)
+            }
             Message::Pull(theirs) => self.answer(from, &theirs, now),
-            Message::PullEnd { complete, digest } => self.pull_ended(from, complete, digest),
+            Message::PullEnd { complete, digest } => {
+                self.pull_timeout = self.timeout_after_answer(from, now);
+                self.pull_ended(from, complete, digest)
+            }
             Message::Digest(digest) => {
                 self.set_digest(from, digest);
                 Vec::new()
@@ -254,8 +266,8 @@ impl<T: Replicated> Replica<T> {
             let all = self.neighbours.iter().filter(|(_, it)| it.is_well_connected).map(|(node, _)| *node);
             actions.push(Action::Send(self.thin_out(all.collect(), me), Message::Digest(self.digest())));
         }
-        if let Some((node, until)) = self.pulling
-            && until <= now
+        if let Some((node, since)) = self.pulling
+            && since + self.pull_timeout <= now
         {
             self.pulling = None;
             if let Some(neighbour) = self.neighbours.get_mut(&node) {
@@ -265,7 +277,7 @@ impl<T: Replicated> Replica<T> {
         if self.pulling.is_none()
             && let Some(node) = self.next_pull(now)
         {
-            self.pulling = Some((node, now + PULL_TIMEOUT));
+            self.pulling = Some((node, now));
             if let Some(neighbour) = self.neighbours.get_mut(&node) {
                 neighbour.pulled = Some(neighbour.digest);
                 neighbour.last_pull = Some(now);
@@ -292,7 +304,7 @@ impl<T: Replicated> Replica<T> {
     /// Returns when [`poll`](Self::poll) has more to do.
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let pull = match self.pulling {
-            Some((_, until)) => Some(until),
+            Some((_, since)) => Some(since + self.pull_timeout),
             None => self.wanted().map(|(_, at)| at.unwrap_or(now)).min(),
         };
         [self.flush_at, self.settled_at, pull, self.expire_at].into_iter().flatten().min()
@@ -385,6 +397,13 @@ impl<T: Replicated> Replica<T> {
         let end = Message::PullEnd { complete, digest: self.digest() };
         let answer = batches::<T>(items).into_iter().map(Message::Pulled).chain([end]);
         answer.map(|message| Action::Send(vec![to], message)).collect()
+    }
+
+    /// Returns the timeout that suits an answer from the neighbour `from` which arrives `now`.
+    fn timeout_after_answer(&self, from: NodeId, now: Instant) -> Duration {
+        let asked = self.neighbours.get(&from).and_then(|neighbour| neighbour.last_pull);
+        let taken = asked.map(|asked| now.saturating_duration_since(asked)).unwrap_or_default();
+        (2 * taken).clamp(PULL_TIMEOUT, LONGEST_PULL_TIMEOUT)
     }
 
     fn pull_ended(&mut self, from: NodeId, complete: bool, digest: u64) -> Vec<Action<T::Item>> {

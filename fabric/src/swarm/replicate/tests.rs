@@ -312,3 +312,26 @@ fn neighbours_that_never_answer_do_not_keep_a_node_from_pulling_others() {
     }
     assert_eq!(asked, neighbours);
 }
+
+#[test]
+fn an_answer_that_arrives_slowly_is_not_requested_from_others_too() {
+    let mut replica = Replica::new(table(0));
+    let began = Instant::now();
+    (1..=4).for_each(|number| replica.peer_up(node(number), 7));
+    let asked = |replica: &mut Replica<_>, now| match replica.poll(now).pop() {
+        Some(Action::Send(to, Message::Pull(_))) => Some(to[0]),
+        _ => None,
+    };
+    let first = asked(&mut replica, began).unwrap();
+    for second in (2..24).step_by(2) {
+        let now = began + Duration::from_secs(second);
+        assert_eq!(asked(&mut replica, now - Duration::from_millis(1)), None, "after {second} s");
+        replica.receive(first, Message::Pulled(Vec::new()), now);
+    }
+    // It cannot keep the node waiting for ever, and a quick answer ends the patience.
+    let now = began + LONGEST_PULL_TIMEOUT;
+    let second = asked(&mut replica, now).unwrap();
+    replica.receive(second, Message::PullEnd { complete: true, digest: 7 }, now);
+    assert!(asked(&mut replica, now).is_some());
+    assert!(asked(&mut replica, now + PULL_TIMEOUT).is_some());
+}
