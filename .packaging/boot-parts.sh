@@ -6,7 +6,7 @@
 set -euo pipefail
 [ $# = 2 ] || { sed -n '2,5s/^#* *//p' "$0" >&2; exit 2; }
 debian=${1/x86_64/amd64} debian=${debian/aarch64/arm64}
-files=(usr/share/doc/ipxe/copyright)
+files=()
 [ "$1" = "$(uname -m)" ] || files+=(usr/bin/busybox)
 if [ "$1" = aarch64 ]; then
     files+=(usr/lib/ipxe/ipxe-arm64.efi)
@@ -20,7 +20,11 @@ if [ ! -d "$parts" ] && ! "$(dirname "$0")/../tests/unpack.sh" trixie "$debian" 
     exit 0
 fi
 mkdir -p "$2"
-for file in "${files[@]}"; do
-    name=${file##*/}
-    cp "$parts/$file" "$2/${name/copyright/ipxe.copyright}"
-done
+for file in "${files[@]}"; do cp "$parts/$file" "$2/"; done
+version=$(zcat "$parts/usr/share/doc/ipxe/changelog.Debian.gz" | sed -n '1s/.*(\(.*\)).*/\1/p')
+{
+    echo "These loaders are those of Debian's package ipxe $version, unchanged."
+    echo "Their source is at https://snapshot.debian.org/package/ipxe/. Whoever passes them on must offer it too."
+    echo
+    cat "$parts/usr/share/doc/ipxe/copyright" /usr/share/common-licenses/GPL-2
+} >"$2/ipxe.copyright"

@@ -52,6 +52,9 @@ maintainer=${maintainer:-$(ask_git show -s --format='%an <%ae>' || true)}
 [[ $maintainer =~ ^[^\<[:cntrl:]]+\ \<[^[:space:]]+@[^[:space:]]+\>$ ]] ||
     die "A package names its maintainer: set MAINTAINER='Your Name <your address>'."
 
+[ -e "${program%/*}/ipxe.copyright" ] ||
+    echo "Warning: the packages get no iPXE, because none lies beside $1: 'make build' puts it there." >&2
+
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir "$work/out"
@@ -93,8 +96,7 @@ make_deb() {
         echo "bootfabric is under the Apache License 2.0 or the MIT License, at your option."
         echo "The first is in /usr/share/common-licenses/Apache-2.0; the second follows."
         echo "NOTICES.txt has the licences of the libraries that the program contains."
-        echo "The boot loaders in /usr/lib/bootfabric are those of the package ipxe of Debian 13, unchanged."
-        echo "Their licence lies beside them, and their source is at https://sources.debian.org/src/ipxe/."
+        echo "The licence of the boot loaders in /usr/lib/bootfabric lies beside them."
         echo
         cat "$doc/LICENSE-MIT"
     } >"$doc/copyright"

@@ -45,14 +45,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let directory = naming::of_fleet(&args.node, &fleet.machines, &typed);
     let explain = |word: &&str| {
         let mac = word.parse::<Mac>().ok().map(|mac| mac.to_string());
+        if directory.find(word).is_none() {
+            naming::refuse_device(&args.node, word)?;
+        }
         // Old and new hardware may have one name.
         let is_id = fleet.machines.iter().any(|machine| Some(&machine.id) == mac.as_ref());
         let name = directory.find(word).filter(|_| !is_id).or(mac.as_deref()).ok_or_else(|| {
-            if let Some(address) = naming::device(&args.node, word) {
-                return anyhow::anyhow!(
-                    "`{word}` is a device, not a machine: `bootfabric status --long` shows whether it has leased {address}"
-                );
-            }
             let remedy = "`bootfabric status` lists the names; a machine that has none yet goes by its hardware address";
             anyhow::anyhow!("no machine is called `{}`: {}", word.escape_debug(), directory.advice(word, remedy))
         })?;

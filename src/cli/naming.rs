@@ -1,7 +1,5 @@
 //! The machines that commands can name, by what the configuration lists and a node has seen.
 
-use std::net::Ipv4Addr;
-
 use config::configuration::Configuration;
 use config::configuration::directory::Directory;
 use linux::mac::Mac;
@@ -46,9 +44,15 @@ pub(super) fn of_fleet(node: &NodeArgs, fleet: &[Machine], typed: &[&str]) -> Di
     directory
 }
 
-/// Returns the address of the device `name` in the configuration of a node.
-pub(super) fn device(node: &NodeArgs, name: &str) -> Option<Ipv4Addr> {
-    configuration(&open_node(node)?)?.device(name)
+/// Refuses a `word` that stands for a device in the configuration of a node.
+pub(super) fn refuse_device(node: &NodeArgs, word: &str) -> anyhow::Result<()> {
+    let configuration = open_node(node).and_then(|fabric| configuration(&fabric));
+    let Some((name, address)) = configuration.as_ref().and_then(|it| it.find_device(word)) else {
+        return Ok(());
+    };
+    anyhow::bail!(
+        "`{name}` is a device, not a machine: `bootfabric status --long` shows whether it has leased {address}"
+    )
 }
 
 fn configuration(fabric: &Fabric) -> Option<Configuration> {

@@ -187,8 +187,8 @@ pub fn build_with(
     };
     let choice = bootable::choose(&kernel.features, &request.cmdline, &root, request.disk, wish)?;
     let mut of_root = modules::OfRoot::join(&root, &mut kernel)?;
-    let shim_notes = add_shim(request, shim, &root, &kernel, &mut loaders)?;
-    if place.secure_boot || shim_notes.is_some() {
+    let shim_note = add_shim(request, shim, &root, &kernel, &mut loaders)?;
+    if place.secure_boot || shim_note.is_some() {
         of_root.check_signatures(&kernel)?;
     }
     let planned = first_stage::Request {
@@ -249,7 +249,7 @@ pub fn build_with(
             .chain(unchecked)
             .chain(of_root.notes)
             .chain(old_loader)
-            .chain(shim_notes.unwrap_or_default())
+            .chain(shim_note)
             .collect(),
     })
 }
@@ -261,7 +261,7 @@ fn add_shim(
     root: &Root,
     kernel: &Kernel,
     loaders: &mut Vec<(String, Vec<u8>)>,
-) -> anyhow::Result<Option<Vec<String>>> {
+) -> anyhow::Result<Option<String>> {
     let of_root = root.kernel_directory();
     let mut places: Vec<&Path> = Vec::new();
     if let ShimSource::Distribution(downloads) = source {

@@ -146,10 +146,16 @@ impl Request {
         }
         // A program that is too large for a loader is no shim.
         let program = self.efi.as_deref().and_then(|path| loaders::content(path).ok());
-        let Some(shim) = program.filter(|it| self.arch == Arch::X86_64 && shim::certificates(it).is_some())
+        let Some(shim) =
+            program.filter(|it| self.arch == Arch::X86_64 && shim::trust::certificates(it).is_some())
         else {
             return Ok(loaders);
         };
+        if !shim::trust::names_microsoft(&shim) {
+            warnings.push(
+                "Microsoft has not signed this shim, so the factory's Secure Boot keys refuse it".to_owned(),
+            );
+        }
         if files.names().any(|name| name == SECOND_STAGE) {
             loaders.push((SHIM.to_owned(), shim));
         } else {

@@ -1,22 +1,17 @@
 //! Finds a distribution's signed shim and GRUB, and checks that the shim accepts GRUB and the kernel.
 //!
-//! Firmware with the factory's keys starts a shim, because Microsoft has signed it. The shim carries its distribution's
-//! certificates in the section `.vendor_cert`, and starts what they have signed.
+//! Firmware with the factory's keys starts a shim, because Microsoft has signed it.
 
-use std::fs;
+pub(crate) mod trust;
+
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use fabric::trust::Arch;
-use linux::efi::signatures::{self, Entry};
-use linux::little_endian::u32_at;
 use linux::root_dir::{RootDir, real_path};
-use linux::tool::{SBVERIFY, ToolError};
+use linux::tool::SBVERIFY;
+use memchr::memmem;
 use model::secure_boot::{GRUB, SHIM};
-use object::read::pe::PeFile64;
-use object::{Object, ObjectSection};
 
 use crate::loaders::{self, LoaderFile};
 
@@ -80,36 +75,47 @@ pub fn check(source: &ShimSource, named: &[LoaderFile], arch: Arch) -> anyhow::R
 }
 
 /// Adds those of shim and GRUB that `loaders` lack from `places`, if there are any, and checks them with the `kernel`.
-/// Returns sentences for the operator; `None` if the image has no shim.
+/// Returns a note for the operator; `None` if the image has no shim.
 pub(crate) fn complete(
     loaders: &mut Vec<(String, Vec<u8>)>,
     places: &[&Path],
     kernel: &[u8],
-) -> anyhow::Result<Option<Vec<String>>> {
+) -> anyhow::Result<Option<String>> {
     let is_named = loaders.iter().any(|(name, _)| name == SHIM);
     if !is_named && places.is_empty() {
         return Ok(None);
     }
     let shim = take(loaders, SHIM, &SHIMS, places)?;
     let grub = take(loaders, GRUB, &GRUBS, places)?;
-    let certificates = certificates(&shim).context("the loader `shim` is no shim: it has no certificates")?;
-    let mut notes = vec![LIMIT.to_owned()];
-    for (what, program) in [("GRUB", grub.as_slice()), ("the kernel", kernel)] {
-        if is_signed_by(&certificates, program)? {
-            continue;
-        }
-        if !is_named {
-            bail!(
-                "the shim would refuse {what}, because the shim's distribution has not signed it: take shim, GRUB and a \
-                 signed kernel from one distribution. If the machines trust your own key, name the shim with \
-                 --loader {SHIM}=PATH"
-            );
-        }
-        notes.push(format!(
-            "The shim's distribution has not signed {what}. Under Secure Boot it starts only on machines that trust its key."
-        ));
+    let certificates =
+        trust::certificates(&shim).context("the loader `shim` is no shim: it has no certificates")?;
+    ensure!(
+        memmem::find(&grub, b"tftp").is_some(),
+        "the loader `grub` is no GRUB for the network: take grubnetx64.efi.signed, or Enterprise Linux's grubx64.efi"
+    );
+    ensure!(
+        !trust::has_revoked(&shim, &grub),
+        "the shim would refuse GRUB, because it has revoked so old a version: take the current one of its distribution"
+    );
+    let mut unsigned = Vec::new();
+    if !trust::names_microsoft(&shim) {
+        unsigned.push("Microsoft has not signed the shim".to_owned());
     }
-    Ok(Some(notes))
+    for (what, program) in [("GRUB", grub.as_slice()), ("the kernel", kernel)] {
+        if !trust::is_signed_by(&certificates, program)? {
+            unsigned.push(format!("the shim's distribution has not signed {what}"));
+        }
+    }
+    if unsigned.is_empty() {
+        return Ok(Some(LIMIT.to_owned()));
+    }
+    let refusal = format!("with the factory's keys would refuse this image: {}", unsigned.join(", and "));
+    ensure!(
+        is_named,
+        "machines {refusal}. Take the signed shim, GRUB and kernel of one distribution. If the machines trust your own \
+         key, name the shim with --loader {SHIM}=PATH"
+    );
+    Ok(Some(format!("Warning: machines {refusal}.")))
 }
 
 /// Returns the loader `name`. If `loaders` lack it, it is added from the first of the `places` that has it.
@@ -146,43 +152,10 @@ fn locate(place: &Path, pattern: &str) -> Option<PathBuf> {
     names.find_map(|name| locate(place, &format!("{directory}/{name}/{rest}")))
 }
 
-/// Returns the certificates that a shim trusts, in DER; `None` if `program` is no shim.
-pub(crate) fn certificates(program: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let file = PeFile64::parse(program).ok()?;
-    let table = file.section_by_name(".vendor_cert")?.data().ok()?;
-    // The sizes of what is trusted and what is revoked, and then their offsets.
-    let size = u32_at(table, 0)? as usize;
-    let trusted = table.get(u32_at(table, 8)? as usize..)?.get(..size)?;
-    let mut listed = Vec::new();
-    for entry in signatures::decode(trusted) {
-        if let Entry::Certificate(der) = entry {
-            listed.push(der);
-        }
-    }
-    // A shim has either a database or one certificate.
-    Some(if listed.is_empty() { vec![trusted.to_vec()] } else { listed })
-}
-
-fn is_signed_by(certificates: &[Vec<u8>], program: &[u8]) -> anyhow::Result<bool> {
-    let directory = tempfile::tempdir()?;
-    let file = directory.path().join("program");
-    let pem = directory.path().join("certificate");
-    fs::write(&file, program)?;
-    for der in certificates {
-        let lines: Vec<String> = der.chunks(48).map(|chunk| STANDARD.encode(chunk)).collect();
-        let text = format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"));
-        fs::write(&pem, text)?;
-        match SBVERIFY.run([Path::new("--cert"), &pem, &file]) {
-            Ok(()) => return Ok(true),
-            Err(ToolError::Failed { .. }) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(false)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

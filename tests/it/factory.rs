@@ -74,17 +74,27 @@ fn a_shim_is_taken_from_the_root_and_must_accept_grub_and_kernel() {
     operator.write("root/boot/efi/EFI/rocky/shimx64.efi", fs::read(signed.join(SHIM)).unwrap());
     has(&operator.refused(&words(&with_signed)), &["no signed grub"]);
     operator.write("root/boot/efi/EFI/rocky/grubx64.efi", fs::read(OLD_IPXE).unwrap());
-    has(&operator.refused(&words(&with_signed)), &["would refuse GRUB"]);
-    operator.write("root/boot/efi/EFI/rocky/grubx64.efi", fs::read(signed.join(GRUB)).unwrap());
-    has(&operator.refused(&words(&format!("{build} kernel"))), &["would refuse the kernel"]);
+    has(&operator.refused(&words(&with_signed)), &["has not signed GRUB"]);
+    let grub = fs::read(signed.join(GRUB)).unwrap();
+    let mut revoked = grub.clone();
+    let generation = grub.windows(6).rposition(|it| it == b"\ngrub,").unwrap() + 6;
+    revoked[generation] = b'1';
+    operator.write("root/boot/efi/EFI/rocky/grubx64.efi", revoked);
+    has(&operator.refused(&words(&with_signed)), &["has revoked"]);
+    operator.write("root/boot/efi/EFI/rocky/grubx64.efi", &grub);
+    has(&operator.refused(&words(&format!("{build} kernel"))), &["has not signed the kernel"]);
 
     operator.ask("tar", &["-C", "root", "-cf", "root.tar", "."]);
     has(&notes(&operator, &with_signed.replace("build root", "build root.tar")), &["stops no attacker"]);
-    assert!(exported(&operator, "grub") == fs::read(signed.join(GRUB)).unwrap());
+    assert!(exported(&operator, "grub") == grub);
 
     let named = format!("--kernel kernel --loader shim={}", signed.join(SHIM).display());
     has(&operator.refused(&words(&format!("{BUILD} {named}"))), &["need each other"]);
     has(&notes(&operator, &format!("{BUILD} {named} --shim")), &["has not signed the kernel"]);
+
+    let unsigned = unpacked("bookworm", &["shim-unsigned"]).join("usr/lib/shim/shimx64.efi");
+    operator.write("root/boot/efi/EFI/rocky/shimx64.efi", fs::read(unsigned).unwrap());
+    has(&operator.refused(&words(&with_signed)), &["Microsoft has not signed the shim"]);
 }
 
 #[test]

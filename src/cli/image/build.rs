@@ -98,13 +98,13 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
     // Checked before the source, which can take minutes.
     let pending = RootSource::Tar(work.join("root.tar"));
     let private = fabric.settings()?.private;
-    let mut request = args.parts.request(name, version, arch, pending, private)?;
-    check(&request)?;
     let mut shim = ShimSource::None;
     if args.shim || recipe.as_ref().is_some_and(|recipe| recipe.shim) {
         shim = ShimSource::Distribution(recipe.is_some().then(|| make::downloads(&work)));
     }
-    image::shim::check(&shim, &request.loaders, arch)?;
+    image::shim::check(&shim, args.parts.loaders(), arch)?;
+    let mut request = args.parts.request(name, version, arch, pending, private)?;
+    check(&request)?;
     let loaders = request.loaders.iter().map(|loader| (loader.name.as_str(), loader.path.as_path()));
     image::inputs::doubts(&request.program, loaders)?.iter().for_each(|doubt| eprintln!("Warning: {doubt}"));
     secure_boot::check(&fabric, &Keys::of(&args.target.home()?), &request.cmdline)?;

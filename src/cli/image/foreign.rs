@@ -85,6 +85,10 @@ pub(super) fn run(args: AddArgs) -> anyhow::Result<()> {
     versions::check_new(&fabric, &name, &version, arch)?;
     let arguments = cmdline.unwrap_or_default();
     let request = Request { name, version, arch, kernel, initrds, efi, script, arguments, files, loaders };
+    let named = request.loaders.iter().map(|loader| (loader.name.as_str(), loader.path.as_path()));
+    for doubt in image::inputs::doubts(&std::env::current_exe()?, named)? {
+        eprintln!("Warning: {doubt}");
+    }
     let (build_store, bars) = (BuildStore::create(&fabric)?, Bars::default());
     let Added { mut release, manifest, warnings } = foreign::add(&request, &build_store, &bars)?;
     warnings.iter().for_each(|warning| eprintln!("Warning: {warning}"));
@@ -132,6 +136,11 @@ fn print_content(release: &Release, manifest: &Manifest) -> anyhow::Result<()> {
     print_line(&format!("  boots on    {}, {}", release.arch, manifest.firmware()))?;
     if !release.cmdline.is_empty() {
         print_line(&format!("  arguments   {}", release.cmdline))?;
+    }
+    for loader in &release.loaders {
+        if model::secure_boot::loader(release, &model::foreign::own_loader(&loader.name)).is_some() {
+            row("loader", loader.blob.size, &loader.name)?;
+        }
     }
     for (name, range) in manifest.files.iter().take(MAX_LISTED) {
         row("file", range.end - range.start, &Printable::line(name).to_string())?;

@@ -80,6 +80,11 @@ impl Parts {
         self.kernel.is_some()
     }
 
+    /// Returns the loaders that the operator named.
+    pub(super) fn loaders(&self) -> &[LoaderFile] {
+        &self.loaders
+    }
+
     /// Whether the operator named a root mode.
     pub(super) fn names_root_mode(&self) -> bool {
         self.root_mode.is_some()

@@ -2,11 +2,12 @@
 //!
 //! Each gets a fixed address by DHCP, and a name in `/etc/hosts`. Nothing else knows of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::ops::Range;
 
 use model::names::HOST_NAME_RULE;
+use pxe::dhcp::ClientKey;
 use pxe::dhcp::config::{ClientMatch, Overrides, Reservation};
 use serde::Deserialize;
 use toml::Spanned;
@@ -97,9 +98,20 @@ pub(super) fn add(checker: &mut Checker<'_>, devices: Vec<Device>, base: &mut Co
         names.insert(name.to_ascii_lowercase(), "a machine");
         addresses.extend(machine.addresses.iter().map(|address| (*address, name.clone())));
     }
+    let listed: BTreeSet<&String> = devices.iter().map(|device| &device.name.value).collect();
+    for (name, machine) in &base.machines {
+        let is_static = !listed.contains(&format!("{name}-bmc"));
+        if let Some(address) =
+            machine.bmc.as_ref().and_then(|bmc| bmc.address.parse().ok()).filter(|_| is_static)
+        {
+            addresses.entry(address).or_insert_with(|| format!("{name}-bmc"));
+        }
+    }
     let mut clients = base.names.clone();
     for Device { name, client, address, dhcp } in devices {
-        if !is_host_name(&name.value) {
+        if name.value.contains('[') {
+            name.refuse(checker, "only machines have ranges: write a section for each device".into());
+        } else if !is_host_name(&name.value) {
             name.refuse(checker, format!("`{}` is not a valid host name: use {HOST_NAME_RULE}", name.value));
         } else if let Some(other) = names.insert(name.value.to_ascii_lowercase(), "another device") {
             name.refuse(checker, format!("`{}` is the name of {other}, too: rename one", name.value));
@@ -130,6 +142,13 @@ impl Configuration {
         self.devices.get(name).copied()
     }
 
+    /// Returns name and address of the device that `word` stands for: its name, address or hardware address.
+    pub fn find_device(&self, word: &str) -> Option<(&str, Ipv4Addr)> {
+        let by_mac = || self.reserved(word.parse::<ClientKey>().ok()?);
+        let address = self.device(word).or_else(|| word.parse().ok()).or_else(by_mac)?;
+        self.devices.iter().find(|(_, own)| **own == address).map(|(name, _)| (name.as_str(), address))
+    }
+
     /// Returns why no host can have `address` as its fixed one, as the end of a sentence about it.
     pub(super) fn why_not_reservable(&self, address: Ipv4Addr) -> Option<&'static str> {
         match self.subnet_of(address) {
@@ -144,8 +163,6 @@ impl Configuration {
 
 #[cfg(test)]
 mod tests {
-    use pxe::dhcp::ClientKey;
-
     use super::super::tests::settings;
     use super::super::{compat, one_text};
     use super::*;
@@ -161,6 +178,12 @@ device.leaf1 = {mac = '02:00:00:00:02:01', address = '10.77.0.12', options.114 =
     }
 
     #[test]
+    fn a_device_cannot_have_the_static_address_of_a_bmc() {
+        let error = read("node.n2.bmc.address = '10.77.0.12'").unwrap_err();
+        assert!(format!("{error:#}").contains("is the address of `n2-bmc`"), "{error:#}");
+    }
+
+    #[test]
     fn devices_get_addresses_and_names_and_are_no_machines() {
         let read = read("").unwrap();
         assert_eq!(read.names().collect::<Vec<_>>(), ["n1"]);
@@ -169,7 +192,11 @@ device.leaf1 = {mac = '02:00:00:00:02:01', address = '10.77.0.12', options.114 =
             let address = Ipv4Addr::new(10, 77, 0, last);
             assert_eq!(read.reserved(ClientKey::ethernet([2, 0, 0, 0, kind, 1])), Some(address));
             assert_eq!(read.hosts("", None)[&address.into()], [name]);
+            for word in [name, &address.to_string(), &format!("02:00:00:00:0{kind}:01")] {
+                assert_eq!(read.find_device(word), Some((name, address)));
+            }
         }
+        assert_eq!(read.find_device("02:00:00:00:00:01"), None);
     }
 
     #[test]

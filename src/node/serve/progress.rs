@@ -61,6 +61,9 @@ pub(super) fn record(Boots(boots): &mut Boots, event: &Event, now: Instant) -> O
             if let Some(report) = name.strip_prefix(REPORT) {
                 return reported(boots, address, now, report);
             }
+            if has_failed(status) && shim::is_optional(name) {
+                return None;
+            }
             step(boots, address, now, |boot| {
                 match Route::of(name) {
                     Route::Foreign(release, request) => loaded_foreign(boot, release, request, status),
@@ -340,7 +343,6 @@ fn stage_of(name: &str) -> Option<BootStage> {
         Route::Report => return Some(BootStage::FirstStage),
         Route::Script => return Some(BootStage::Script),
         Route::Foreign(..) => return None,
-        Route::File(_) if shim::is_optional(name) => return None,
         _ => {}
     }
     match name.rsplit('/').next().unwrap_or_default() {
@@ -480,7 +482,7 @@ mod tests {
             (record(&mut boots, &asks, now), unknown_client(&boots, &asks)),
             (None, Some([10, 77, 0, 9].into()))
         );
-        assert_eq!(unknown_client(&boots, &file(9, "grub.cfg", 1, "200")), None);
+        assert_eq!(unknown_client(&boots, &file(9, "menu.cfg", 1, "200")), None);
         record(&mut boots, &dhcp(MAC, "bios-ipxe", "ack", 30), now);
         let later = now + Duration::from_secs(1);
         record(&mut boots, &dhcp("52:54:00:00:00:02", "bios-ipxe", "ack", 30), later);

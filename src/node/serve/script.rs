@@ -141,7 +141,11 @@ impl Script<'_> {
         }
         if self.has_shim {
             // A signed iPXE needs it for a kernel that the firmware refuses. Any other skips it, or lacks the command.
-            let _ = writeln!(text, "iseq ${{platform}} efi && shim ${{base}}/{SHIM} ||");
+            let _ = writeln!(
+                text,
+                "iseq ${{platform}} efi && shim --timeout={} ${{base}}/{SHIM} ||",
+                NO_PROGRESS.as_millis()
+            );
         }
         let _ = writeln!(text, "boot || goto ${{next}}");
         text

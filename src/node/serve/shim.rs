@@ -49,10 +49,13 @@ impl ForeignClients {
     }
 }
 
-/// Whether a shim or GRUB only tries `name`, and goes on without it.
+/// Whether a loader only tries `name`, and goes on without it.
 pub(super) fn is_optional(name: &str) -> bool {
     let file = name.rsplit('/').next().unwrap_or_default();
-    file.starts_with("revocations") || file.starts_with("shim_certificate") || name.ends_with("-efi/grub.cfg")
+    ["autoexec.ipxe", "revocations", "shim_certificate", "grub.cfg-"]
+        .iter()
+        .any(|start| file.starts_with(start))
+        || name.contains("x86_64-efi/")
 }
 
 impl NodeFiles {

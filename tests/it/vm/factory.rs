@@ -132,8 +132,10 @@ fn each_machine_gets_the_shim_of_its_own_image() -> anyhow::Result<()> {
     done(&site.build("later", &signed_loaders("trixie"), &kernel, &["--shim"])?.output()?);
     let menu = site.path("grub.cfg");
     fs::write(&menu, "echo The menu of the installer\nsleep 600\n")?;
-    let mut add = site.origin.command(&["image", "add", "installer", "--efi"]);
-    add.arg(bookworm.join(SHIM)).arg(format!("--file=grubx64.efi={}", bookworm.join(GRUB).display()));
+    let mut add = site.origin.command(&["image", "add", "installer"]);
+    add.arg("--efi")
+        .arg(bookworm.join(SHIM))
+        .arg(format!("--file=grubx64.efi={}", bookworm.join(GRUB).display()));
     done(&add.arg(format!("--file=grub/grub.cfg={}", menu.display())).output()?);
     for image in ["busybox", "later"] {
         site.origin.operate(&["image", "release", image])?;
@@ -165,14 +167,52 @@ fn each_machine_gets_the_shim_of_its_own_image() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The node's own configuration is served as a file, with a first peer that has only the kernel.
+#[test]
+#[ignore = "soak: one boot"]
+fn grub_takes_the_first_stage_from_the_next_node() -> anyhow::Result<()> {
+    let Some(site) = Site::new("next-node", Boot::Uefi)? else { return Ok(()) };
+    let kernel = site.cluster.assets().kernel()?;
+    done(&site.build("busybox", &signed_loaders("bookworm"), &kernel, &["--shim"])?.output()?);
+    site.origin.operate(&["image", "release", "busybox"])?;
+    site.configure(&format!("node.n1 = {{mac = '{}', address = '10.77.0.8'}}", mac(1)))?;
+    let address = site.origin.node.address;
+    let asker = site.cluster.lab().host_at("asker", "10.77.0.9/22".parse()?, site.cluster.switch())?;
+    let text = wait_until("the configuration", STEP_DEADLINE, || {
+        String::from_utf8(get(&asker, address, "/grub/grub.cfg").ok()?.1)
+            .ok()
+            .filter(|it| it.contains("linux"))
+    })?;
+    let path = text.split(['(', ')', ' ']).find(|word| word.ends_with("/kernel")).context("no kernel")?;
+    let copy = site.path(&format!("partial{path}"));
+    fs::create_dir_all(copy.parent().context("no directory")?)?;
+    fs::write(copy, get(&asker, address, path)?.1)?;
+    let mut tftp = asker.command("dnsmasq");
+    tftp.args(["--no-daemon", "--port=0", "--enable-tftp", "--conf-file=/dev/null", "--tftp-root"]);
+    let _tftp = asker.spawn("tftp", tftp.arg(site.path("partial")))?;
+    fs::create_dir_all(site.path("files/grub"))?;
+    let text = text.replace("=10.77.0.9/", "=10.77.0.8/").replace("for peer in", "for peer in 10.77.0.9");
+    site.origin.process.kill()?;
+    let files = site.path("files").display().to_string();
+    let origin = site.cluster.start_host("returned", site.origin.home.clone(), &["--files", &files])?;
+    let text = text.replace(&address.to_string(), &origin.node.address.to_string());
+    fs::write(site.path("files/grub/grub.cfg"), text)?;
+
+    let machine = site.power_on(1, Uefi::factory_keys())?;
+    machine.booted(Busybox)?;
+    assert_eq!(count(&machine, "Loading from"), 2);
+    Ok(())
+}
+
 /// This computer's kernel need not have VLANs, so a first machine routes between the origin and the neighbour.
+/// OVMF's driver has no room for the tag of a full frame.
 #[test]
 #[ignore = "soak: three boots"]
 fn a_machine_with_a_vlan_in_its_uefi_boots() -> anyhow::Result<()> {
     let Some(site) = Site::new("uefi-vlan", Boot::Uefi)? else { return Ok(()) };
     site.configure(&format!(
         "[subnet.'10.90.0.0/24']\npools = '10.90.0.16-10.90.0.99'\nrouters = '10.90.0.1'\n\
-         [node.n1]\nmac = '{}'\nkernel-args = 'bootfabric.vlan=100'\n\
+         [node.n1]\nmac = '{}'\nkernel-args = 'bootfabric.vlan=100'\noptions.mtu = 1496\n\
          [node.neighbour]\nmac = '52:54:00:d1:ec:03'\n\
          [node.router]\nmac = '52:54:00:d1:ec:02'\nnetwork.tagged = {{on = 'boot', vlan = 100, address = '10.90.0.1/24'}}\n",
         mac(1)
@@ -206,8 +246,8 @@ fn a_machine_with_a_slow_link_boots_from_the_network_and_from_its_disk() -> anyh
     let boot = |name: &str| {
         let machine = cluster.power_on_with_disk(name, mac(1), &cluster.lab().directory().join("a.disk"))?;
         machine.machine.delay_link(": first stage", SLOW_LINK)?;
-        machine.booted(Busybox)?;
-        ensure!(machine.machine.console().contains("a link"), "the link was not slow");
+        machine.machine.console().wait_for(Busybox.booted_text(), BOOT_DEADLINE)?;
+        ensure!(machine.machine.console().contains("waiting for a link, 1"), "the link was not slow");
         ensure!(!machine.events().all().iter().any(|event| event.is("phase-failed")));
         let address = machine.started()?.address;
         machine.machine.kill()?;

@@ -1,7 +1,7 @@
 //! Renders the boot script as a configuration of GRUB.
 //!
 //! It loads by TFTP, because the signed GRUB of Debian has no HTTP. So it cannot wait for its turn at a busy peer, and
-//! goes on to the next one.
+//! goes on to the next one. It loads the kernel only once: under Secure Boot, Debian 12's frees the memory of a second one.
 
 use machine::disk::grub::{quoted, quoted_line};
 use model::crowd::script::MAX_SCRIPT_PEERS;
@@ -22,11 +22,15 @@ impl Script<'_> {
         let line = line.replace(&format!("bootfabric.mac={MAC}"), "bootfabric.mac=$net_default_mac");
         format!(
             "echo {title}
+set kernel=
 for pause in {PAUSES}; do
   for peer in {peers}; do
     echo Loading from $peer
-    if linux (tftp,$peer)/boot/{release}/kernel {line}; then
-      if initrd (tftp,$peer)/boot/{release}/first-stage; then boot; fi
+    if [ -z \"$kernel\" ]; then
+      if linux (tftp,$peer)/boot/{release}/kernel {line}; then set kernel=loaded; fi
+    fi
+    if [ -n \"$kernel\" ]; then
+      if initrd (tftp,$peer)/boot/{release}/first-stage; then boot; reboot; fi
     fi
   done
   sleep $pause
