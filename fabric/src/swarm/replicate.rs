@@ -34,6 +34,11 @@ const PULL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout grows up to this while answers arrive slowly. Otherwise a node with a slow link would ask for the table
 /// again and again, until the answers break all its connections.
 const LONGEST_PULL_TIMEOUT: Duration = Duration::from_secs(24);
+/// For this long after a slow pull of its own, a node suspects its link. All neighbours pull from a node that lags, and
+/// the answers would keep that link full for ever. So it sends only one large answer in each [`PULL_AGAIN`].
+const SUSPECT_LINK: Duration = Duration::from_secs(30);
+/// Bytes of items from which on an answer is large.
+const LARGE_ANSWER_LEN: usize = 16 * 1024;
 /// Pause between pulls from one neighbour: under constant change digests always differ.
 const PULL_AGAIN: Duration = Duration::from_secs(5);
 /// Shortest time between the answers to a neighbour that pulls a large table in parts.
@@ -154,6 +159,9 @@ pub(crate) struct Replica<T: Replicated> {
     /// The neighbour that is being asked, and since when.
     pulling: Option<(NodeId, Instant)>,
     pull_timeout: Duration,
+    /// When a pull was last slow.
+    slow_at: Option<Instant>,
+    large_answer_at: Option<Instant>,
     pulled_news: bool,
     last_ticket: u64,
     expire_at: Option<Instant>,
@@ -171,6 +179,8 @@ impl<T: Replicated> Replica<T> {
             settled_at: None,
             pulling: None,
             pull_timeout: PULL_TIMEOUT,
+            slow_at: None,
+            large_answer_at: None,
             pulled_news: false,
             last_ticket: 0,
             expire_at: None,
@@ -245,6 +255,9 @@ impl<T: Replicated> Replica<T> {
             Message::Pull(theirs) => self.answer(from, &theirs, now),
             Message::PullEnd { complete, digest } => {
                 self.pull_timeout = self.timeout_after_answer(from, now);
+                if self.pull_timeout > PULL_TIMEOUT {
+                    self.slow_at = Some(now);
+                }
                 self.pull_ended(from, complete, digest)
             }
             Message::Digest(digest) => {
@@ -270,6 +283,7 @@ impl<T: Replicated> Replica<T> {
             && since + self.pull_timeout <= now
         {
             self.pulling = None;
+            self.slow_at = Some(now);
             if let Some(neighbour) = self.neighbours.get_mut(&node) {
                 neighbour.pulled = None;
             }
@@ -394,9 +408,23 @@ impl<T: Replicated> Replica<T> {
             items.push(item);
         }
         neighbour.answer_after = Some(now + if complete { PULL_AGAIN / 2 } else { NEXT_PART });
+        if len > LARGE_ANSWER_LEN && !self.admits_large_answer(now) {
+            items.clear();
+            complete = false;
+        }
         let end = Message::PullEnd { complete, digest: self.digest() };
         let answer = batches::<T>(items).into_iter().map(Message::Pulled).chain([end]);
         answer.map(|message| Action::Send(vec![to], message)).collect()
+    }
+
+    /// Whether a large answer may be sent `now`. If so, it counts as sent.
+    fn admits_large_answer(&mut self, now: Instant) -> bool {
+        let is_slow = self.slow_at.is_some_and(|at| now < at + SUSPECT_LINK);
+        if is_slow && self.large_answer_at.is_some_and(|at| now < at + PULL_AGAIN) {
+            return false;
+        }
+        self.large_answer_at = Some(now);
+        true
     }
 
     /// Returns the timeout that suits an answer from the neighbour `from` which arrives `now`.

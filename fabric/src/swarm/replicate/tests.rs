@@ -178,7 +178,7 @@ fn along_a_chain_a_record_reaches_the_end() {
 #[test]
 fn a_newcomer_with_many_neighbours_fetches_the_table_once() {
     let mut net = Net::full(12);
-    for key in 0..40 {
+    for key in 0..60 {
         put(&mut net.replicas[0], record(key, 1), net.now);
     }
     net.settle();
@@ -334,4 +334,29 @@ fn an_answer_that_arrives_slowly_is_not_requested_from_others_too() {
     replica.receive(second, Message::PullEnd { complete: true, digest: 7 }, now);
     assert!(asked(&mut replica, now).is_some());
     assert!(asked(&mut replica, now + PULL_TIMEOUT).is_some());
+}
+
+#[test]
+fn a_node_whose_pulls_are_slow_sends_one_large_answer_at_a_time() {
+    let mut replica = Replica::new(table(0));
+    let began = Instant::now();
+    for key in 0..60 {
+        replica.table.put(vec![NewRecord { value: vec![key; 256], ..record(key, 0) }], began);
+    }
+    (1..=4).for_each(|number| replica.peer_up(node(number), 7));
+    let answered = |replica: &mut Replica<Table>, now| {
+        let has_items = |number: &usize| {
+            let answer = replica.receive(node(*number), Message::Pull(Box::new(table(1).digests())), now);
+            assert!(!answer.is_empty(), "a refusal ends the pull too");
+            answer.len() > 1
+        };
+        (1..=4).filter(has_items).count()
+    };
+    assert_eq!(answered(&mut replica, began), 4);
+    replica.poll(began);
+    let slow_at = began + PULL_TIMEOUT;
+    replica.poll(slow_at);
+    assert_eq!(answered(&mut replica, slow_at + PULL_AGAIN), 1);
+    assert_eq!(answered(&mut replica, slow_at + 2 * PULL_AGAIN), 1);
+    assert_eq!(answered(&mut replica, slow_at + SUSPECT_LINK), 4);
 }
