@@ -11,7 +11,7 @@ use anyhow::ensure;
 use netlab::Host;
 
 use crate::configuration::operator::{Operator, failed, has, succeeded};
-use crate::dhcp_lab::{CLIENTS, Link, put_image};
+use crate::dhcp_lab::{CLIENTS, Link};
 use crate::foreign::{path_in, script};
 use crate::parts::{self, KERNEL};
 use crate::released::operator::get;
@@ -164,7 +164,7 @@ fn the_loaders_of_enterprise_linux_are_found_and_an_old_ipxe_is_named() {
     assert!(!said.contains("2023"), "{said}");
 }
 
-/// A node with the image `test`, and a client that the configuration lists with the image `tool`.
+/// A node with the image `t`, and a client that the configuration lists with the image `tool`.
 struct Served {
     client: Host,
     node: Ipv4Addr,
@@ -179,8 +179,12 @@ impl Served {
         let Some(link) = Link::new(name)? else { return Ok(None) };
         let operator = released::operator::Operator::new(NEW, link.lab.directory().join("operator"))?;
         operator.done("init")?;
-        put_image(&operator.path("home"))?;
         parts::make(&operator.path(""));
+        fs::create_dir_all(operator.path("root/sbin"))?;
+        fs::write(operator.path("root/sbin/init"), "#!/bin/sh\n")?;
+        operator.done(&format!(
+            "{BUILD} --kernel kernel --loader undionly.kpxe=loader --loader snponly.efi=loader"
+        ))?;
         parts::run(Command::new("sh").args(["-ec", prepare]).current_dir(operator.path("")));
         operator.done(&format!("image add tool {options}"))?;
         let client = link.host("client", CLIENTS)?;
@@ -208,7 +212,7 @@ fn a_foreign_image_has_its_own_loader_and_initrds_that_a_kernel_can_join() -> an
     assert_eq!(served.get(path_in(&script, "files/initrd1"))?, b"070701 odd.\0");
     assert_eq!(served.get(path_in(&script, "files/initrd2"))?, b"070701second");
     assert_eq!(served.get("/undionly.kpxe")?, b"special");
-    assert!(served.get("/snponly.efi")? != fs::read(OLD_IPXE)?, "only a named loader replaces the fabric's");
+    assert_eq!(served.get("/snponly.efi")?, b"loader", "only a named loader replaces the fabric's");
     Ok(())
 }
 

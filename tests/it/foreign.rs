@@ -191,7 +191,8 @@ fn a_fabric_that_has_lost_its_records_does_not_repeat_an_installation() -> anyho
     configure(&operator, &format!("node.n7 = {{mac = '{N7}', image = 'local-disk'}}"))?;
     has(&refused(&operator.run("boot once tool n7")), &["needs a node"]);
     let Node { host, process, .. } = operator.up(&link, "origin", 1)?;
-    assert_eq!(get(&host, ORIGIN, "/snponly.efi")?.1, fs::read(EFI)?);
+    let brought = fs::read(std::path::Path::new(NEW).with_file_name("snponly.efi"));
+    assert!(get(&host, ORIGIN, "/snponly.efi")?.1 == brought.or_else(|_| fs::read(EFI))?);
     // A foreign image never becomes the default one.
     script(&host, ORIGIN, "02:bf:00:00:00:09", "the fabric has no image")?;
     has(&operator.done("boot once tool n7")?, &["Keep this one running"]);

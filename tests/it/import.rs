@@ -204,7 +204,7 @@ fn unusable_sources_are_refused_and_leave_nothing() {
         let without = without.env("PATH", bench.path("programs")).output().unwrap();
         let remedy = format!("apt install {package}");
         assert!(String::from_utf8_lossy(&without.stderr).contains(&remedy), "{without:?}");
-        fs::write(bench.path("programs").join(program), "").unwrap();
+        std::os::unix::fs::symlink("/bin/true", bench.path("programs").join(program)).unwrap();
     }
 }
 

@@ -121,7 +121,12 @@ fn cluster(name: &'static str, boot: Boot) -> anyhow::Result<Option<Cluster>> {
 fn d2_d11_d12_x7_bios_and_uefi_boot_beside_dnsmasq_by_the_offer_alone() -> anyhow::Result<()> {
     let Some(cluster) = cluster("dnsmasq", Boot::Bios)? else { return Ok(()) };
     let site = start_dnsmasq(&cluster, &[])?;
-    let origin = cluster.start_host("origin", cluster.make_home("origin")?, &["--dhcp", "auto"])?;
+    // Only this computer's old iPXE lets a machine keep its kernel.
+    let files = cluster.lab().directory().join("files");
+    std::fs::create_dir(&files)?;
+    std::fs::copy("/usr/lib/ipxe/snponly.efi", files.join("snponly.efi"))?;
+    let options = ["--dhcp", "auto", "--files", files.to_str().context("a path")?];
+    let origin = cluster.start_host("origin", cluster.make_home("origin")?, &options)?;
     let machines = [(Firmware::Bios, LEAST_MEMORY_MIB), (uefi(UefiBoot::PxeV4), UEFI_MEMORY_MIB)];
     let machines = boot(&cluster, &origin, &machines)?;
     check_not_downloaded(machines[1].events(), &["first-stage", "kernel"])?;
