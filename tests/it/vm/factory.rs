@@ -120,7 +120,7 @@ fn with_microsofts_keys_a_machine_boots_from_a_neighbour_takes_a_rollout_and_boo
     Ok(())
 }
 
-/// The second distribution has other files under the same names, and the first boots with Secure Boot off.
+/// The first distribution boots with Secure Boot off. The second has other files under the same names, and a lazy root.
 #[test]
 #[ignore = "soak: three boots, and Debian 13's kernel"]
 fn each_machine_gets_the_shim_of_its_own_image() -> anyhow::Result<()> {
@@ -141,7 +141,7 @@ fn each_machine_gets_the_shim_of_its_own_image() -> anyhow::Result<()> {
         site.origin.operate(&["image", "release", image])?;
     }
     site.configure(&format!(
-        "all.image = 'busybox'\nnode.n2 = {{mac = '{}', image = 'later'}}\nnode.n3.mac = '{}'",
+        "all.image = 'busybox'\nnode.n2 = {{mac = '{}', image = 'later', kernel-args = 'bootfabric.lazy=yes'}}\nnode.n3.mac = '{}'",
         mac(2),
         mac(3)
     ))?;
@@ -151,6 +151,8 @@ fn each_machine_gets_the_shim_of_its_own_image() -> anyhow::Result<()> {
         let machine = site.power_on(number, uefi)?;
         machine.booted(Busybox)?;
         assert_eq!((count(&machine, "Loading from"), count(&machine, LOCKED_DOWN)), (1, locked));
+        let is_lazy = machine.events().all().iter().any(|event| event.is("root-readable"));
+        ensure!(is_lazy || number == 1, "the locked-down kernel had no lazy root");
         machine.machine.kill()?;
     }
     let foreign = site.power_on(3, Uefi::factory_keys())?;

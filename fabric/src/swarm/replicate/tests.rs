@@ -341,7 +341,7 @@ fn a_node_whose_pulls_are_slow_sends_one_large_answer_at_a_time() {
     let mut replica = Replica::new(table(0));
     let began = Instant::now();
     for key in 0..60 {
-        replica.table.put(vec![NewRecord { value: vec![key; 256], ..record(key, 0) }], began);
+        replica.table.put(vec![NewRecord { value: vec![key; 256], ..record(key, 0) }], began).1.unwrap();
     }
     (1..=4).for_each(|number| replica.peer_up(node(number), 7));
     let answered = |replica: &mut Replica<Table>, now| {
