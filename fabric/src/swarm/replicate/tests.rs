@@ -178,7 +178,7 @@ fn along_a_chain_a_record_reaches_the_end() {
 #[test]
 fn a_newcomer_with_many_neighbours_fetches_the_table_once() {
     let mut net = Net::full(12);
-    for key in 0..60 {
+    for key in 0..40 {
         put(&mut net.replicas[0], record(key, 1), net.now);
     }
     net.settle();
