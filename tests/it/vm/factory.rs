@@ -141,7 +141,7 @@ fn each_machine_gets_the_shim_of_its_own_image() -> anyhow::Result<()> {
         site.origin.operate(&["image", "release", image])?;
     }
     site.configure(&format!(
-        "all.image = 'busybox'\nnode.n2 = {{mac = '{}', image = 'later', kernel-args = 'bootfabric.lazy=yes'}}\nnode.n3.mac = '{}'",
+        "all.image = 'busybox'\nnode.n2 = {{mac = '{}', image = 'later', kernel-args = 'bootfabric.hash=no bootfabric.root-cache=16M'}}\nnode.n3.mac = '{}'",
         mac(2),
         mac(3)
     ))?;
@@ -149,7 +149,7 @@ fn each_machine_gets_the_shim_of_its_own_image() -> anyhow::Result<()> {
 
     for (number, uefi, locked) in [(1, Uefi::default(), 0), (2, Uefi::factory_keys(), 1)] {
         let machine = site.power_on(number, uefi)?;
-        machine.booted(Busybox)?;
+        machine.machine.console().wait_for(Busybox.booted_text(), BOOT_DEADLINE)?;
         assert_eq!((count(&machine, "Loading from"), count(&machine, LOCKED_DOWN)), (1, locked));
         let is_lazy = machine.events().all().iter().any(|event| event.is("root-readable"));
         ensure!(is_lazy || number == 1, "the locked-down kernel had no lazy root");
