@@ -100,9 +100,11 @@ fn with_microsofts_keys_a_machine_boots_from_a_neighbour_takes_a_rollout_and_boo
 
     let origin = site.cluster.start_host("returned", site.origin.home.clone(), &[])?;
     let site = Site { origin, ..site };
-    wait_until("the machine", STEP_DEADLINE, || site.origin.status().ok()?.peers.pop())?;
     let events = first.later_events();
-    site.origin.operate(&["rollout", "start", "busybox@3", "--yes"])?;
+    // The command refuses until the machine's state has reached the new node.
+    wait_until("a rollout", STEP_DEADLINE, || {
+        site.origin.operate(&["rollout", "start", "busybox@3", "--yes"]).ok()
+    })?;
     is_healthy(&first, &events)?;
     assert_eq!(count(&first, LOCKED_DOWN), 2);
     assert_eq!(count(&first, "Loading from"), 1, "the rollout used kexec");
