@@ -24,7 +24,7 @@ for file in "${files[@]}"; do cp "$parts/$file" "$2/"; done
 version=$(zcat "$parts/usr/share/doc/ipxe/changelog.Debian.gz" | sed -n '1s/.*(\(.*\)).*/\1/p')
 {
     echo "These loaders are those of Debian's package ipxe $version, unchanged."
-    echo "Their source is at https://snapshot.debian.org/package/ipxe/. Whoever passes them on must offer it too."
+    echo "Their source is at https://snapshot.debian.org/package/ipxe/. If you distribute the loaders, you must offer that source too."
     echo
     cat "$parts/usr/share/doc/ipxe/copyright" /usr/share/common-licenses/GPL-2
 } >"$2/ipxe.copyright"

@@ -36,6 +36,7 @@ qemu-system-x86_64                     qemu-system-x86   virtual machines
 /usr/share/seabios/bios-256k.bin       seabios           BIOS firmware
 /usr/lib/ipxe/qemu/pxe-virtio.rom      ipxe-qemu         the network card ROM of BIOS machines
 /usr/lib/ipxe/snponly.efi              ipxe              network boot loaders
+/usr/share/keyrings/debian-archive-keyring.gpg debian-archive-keyring verifying the loaders of other Debian releases
 ip                                     iproute2          network namespaces
 tc                                     iproute2          shaped links
 tcpdump                                tcpdump           captures

@@ -1,4 +1,4 @@
-//! Reads who has signed a shim, and what it accepts.
+//! Reads the signer of a shim, and the certificates and program versions that the shim accepts.
 //!
 //! A shim carries its distribution's certificates in the section `.vendor_cert`, and starts what they have signed. The
 //! section `.sbatlevel` has the oldest generation of each program that it still starts (SBAT.md in shim's source).
