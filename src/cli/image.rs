@@ -11,7 +11,7 @@ use image::progress::{Progress, Step};
 use image::secure_boot::{self, Enrolment, Keys};
 use image::versions::{self, BootedBy, Version};
 use image::{Part, parts};
-use model::secure_boot::{SHIM, SHIM_HEAD};
+use model::secure_boot::SHIM_HEAD;
 use model::text::Table;
 use model::units::human_bytes;
 use operator::choice::{Reason, Share};
@@ -169,7 +169,7 @@ pub(super) fn add(
         signer.head(signed.head(), Some(signed.sha256))?;
         signer.head(signed.signer_head(), model::secure_boot::certificate(&before.heads))?;
     }
-    if let Some(shim) = model::secure_boot::loader(release, SHIM)
+    if let Some(shim) = model::secure_boot::shim(release)
         && fabric.heads.get(SHIM_HEAD).is_none()
     {
         signer.head(SHIM_HEAD.to_owned(), Some(shim.blob.0))?;

@@ -9,7 +9,7 @@ use anyhow::{bail, ensure};
 use fabric::trust::{Arch, Loader, Release, RootFormat, RootMode, Statement};
 use model::foreign::arguments::{Values, check_placeholders, missing_file};
 use model::foreign::{FORWARDED, LOCAL_DISK, MARK, Manifest, Start, own_loader};
-use model::secure_boot::{GRUB, SECOND_STAGE, SHIM};
+use model::secure_boot::{SECOND_STAGE, SHIM};
 
 use self::files::Files;
 pub use self::files::NamedPath;
@@ -136,10 +136,6 @@ impl Request {
             warnings.extend(loaders::age_note(&loaders));
         }
         for (name, bytes) in loaders.clone() {
-            ensure!(
-                ![SHIM, GRUB].contains(&name.as_str()),
-                "a foreign image has no loader `{name}`: name its shim with --efi, and its {SECOND_STAGE} with --file"
-            );
             if self.loaders.iter().any(|named| named.name == name) {
                 loaders.push((own_loader(&name), bytes));
             }
@@ -156,7 +152,11 @@ impl Request {
                 "Microsoft has not signed this shim, so the factory's Secure Boot keys refuse it".to_owned(),
             );
         }
-        if files.names().any(|name| name == SECOND_STAGE) {
+        if self.loaders.iter().any(|named| named.name == SHIM) {
+            warnings.push(format!(
+                "UEFI machines start this shim through iPXE, because a loader is named `{SHIM}`"
+            ));
+        } else if files.names().any(|name| name == SECOND_STAGE) {
             loaders.push((SHIM.to_owned(), shim));
         } else {
             warnings.push(format!(

@@ -38,6 +38,10 @@ const GRUBS: [&str; 4] = [
 const LIMIT: &str = "Machines with the factory's Secure Boot keys can start this image. That stops no attacker, because \
                      nothing verifies the first stage: see docs/guide/factory-keys.md.";
 
+/// The warning about a loader `shim` that has no GRUB.
+const ALONE: &str = "Warning: machines get the loader `shim` only if `loaders` in the configuration names it. To boot through \
+                     it, add --shim, or --loader grub=PATH.";
+
 /// Whether an image takes shim and GRUB from its distribution.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum ShimSource {
@@ -63,14 +67,11 @@ pub(crate) fn is_part(path: &str) -> bool {
 /// If an image for `arch` with these `named` loaders cannot have a shim, or a program is missing.
 pub fn check(source: &ShimSource, named: &[LoaderFile], arch: Arch) -> anyhow::Result<()> {
     let count = named.iter().filter(|loader| [SHIM, GRUB].contains(&loader.name.as_str())).count();
-    if *source == ShimSource::None && count == 0 {
+    // One of them alone is an ordinary loader.
+    if *source == ShimSource::None && count < 2 {
         return Ok(());
     }
     crate::cross::only_x86(arch, "booting through a shim", "leave out --shim, and switch Secure Boot off")?;
-    ensure!(
-        *source != ShimSource::None || count == 2,
-        "the loaders `{SHIM}` and `{GRUB}` need each other: name both, or add --shim for the distribution's"
-    );
     Ok(SBVERIFY.check()?)
 }
 
@@ -82,8 +83,9 @@ pub(crate) fn complete(
     kernel: &[u8],
 ) -> anyhow::Result<Option<String>> {
     let is_named = loaders.iter().any(|(name, _)| name == SHIM);
-    if !is_named && places.is_empty() {
-        return Ok(None);
+    let has_grub = loaders.iter().any(|(name, _)| name == GRUB);
+    if places.is_empty() && !(is_named && has_grub) {
+        return Ok(is_named.then(|| ALONE.to_owned()));
     }
     let shim = take(loaders, SHIM, &SHIMS, places)?;
     let grub = take(loaders, GRUB, &GRUBS, places)?;

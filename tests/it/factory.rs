@@ -16,6 +16,7 @@ use crate::foreign::{path_in, script};
 use crate::parts::{self, KERNEL};
 use crate::released::operator::get;
 use crate::released::{self, NEW};
+use crate::wrong_files::{operator, words};
 
 const BUILD: &str = "image build root --name t --modules virtio --no-shell --fast --program /bin/busybox";
 const OLD_IPXE: &str = "/usr/lib/ipxe/snponly.efi";
@@ -37,17 +38,6 @@ pub(crate) fn unpacked(suite: &str, packages: &[&str]) -> PathBuf {
 
 pub(crate) fn signed_loaders(suite: &str) -> PathBuf {
     unpacked(suite, &["shim-signed", "grub-efi-amd64-signed"])
-}
-
-fn words(text: &str) -> Vec<&str> {
-    text.split(' ').collect()
-}
-
-fn operator() -> Operator {
-    let operator = Operator::new();
-    parts::make(&operator.path(""));
-    operator.write("root/sbin/init", "#!/bin/sh\n");
-    operator
 }
 
 /// Returns what a command that succeeds says on standard error.
@@ -89,7 +79,12 @@ fn a_shim_is_taken_from_the_root_and_must_accept_grub_and_kernel() {
     assert!(exported(&operator, "grub") == grub);
 
     let named = format!("--kernel kernel --loader shim={}", signed.join(SHIM).display());
-    has(&operator.refused(&words(&format!("{BUILD} {named}"))), &["need each other"]);
+    has(&notes(&operator, &format!("{BUILD} {named}")), &["only if `loaders`"]);
+    operator.write("other", "any loader");
+    for name in ["shim", "grub"] {
+        notes(&operator, &format!("{BUILD} --kernel kernel --loader {name}=other"));
+        assert_eq!(exported(&operator, name), b"any loader");
+    }
     has(&notes(&operator, &format!("{BUILD} {named} --shim")), &["has not signed the kernel"]);
 
     let unsigned = unpacked("bookworm", &["shim-unsigned"]).join("usr/lib/shim/shimx64.efi");

@@ -8,12 +8,12 @@ use crate::parts::{self, KERNEL};
 const IPXE: &str = "/usr/lib/ipxe/snponly.efi";
 const ROOT_KEY: &str = "fabric/keys/root.key";
 
-fn words(text: &str) -> Vec<&str> {
+pub(crate) fn words(text: &str) -> Vec<&str> {
     text.split(' ').collect()
 }
 
 /// Returns an operator with the parts of an image.
-fn operator() -> Operator {
+pub(crate) fn operator() -> Operator {
     let operator = Operator::new();
     parts::make(&operator.path(""));
     operator.write("root/sbin/init", "#!/bin/sh\n");

@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use fabric::trust::Arch;
 use linux::mac::Mac;
 use model::event::Event;
-use model::secure_boot::{self, BOOT_FILE, SHIM, SIGNED_IMAGE};
+use model::secure_boot::{self, BOOT_FILE, SIGNED_IMAGE};
 use pxe::files::{FileError, FileRequest, ServedFile};
 
 use super::files::{NodeFiles, loader_names};
@@ -33,12 +33,13 @@ impl NodeFiles {
         planned: &Planned,
         request: &FileRequest,
     ) -> Result<ServedFile, FileError> {
-        let has = |name| {
-            planned.release.as_ref().is_some_and(|it| secure_boot::loader(&it.release, name).is_some())
-        };
+        let starts_with_shim = planned.release.as_ref().is_some_and(|known| {
+            secure_boot::shim(&known.release).is_some()
+                && secure_boot::loader(&known.release, SIGNED_IMAGE).is_none()
+        });
         // Not every GRUB speaks HTTP, or finds a server that only a proxy offer names.
         let suits_grub = planned.is_leased && request.local.port() != self.http_port;
-        if has(SHIM) && !has(SIGNED_IMAGE) && suits_grub {
+        if starts_with_shim && suits_grub {
             return self.shim(planned).await;
         }
         let known = planned.release.clone().filter(|known| self.can_send_image(known));
