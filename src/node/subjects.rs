@@ -7,6 +7,7 @@ mod channel;
 mod fabric;
 pub(crate) mod failure;
 mod fitness;
+pub(crate) mod foreign_clients;
 mod machine;
 mod options;
 mod services;
@@ -154,6 +155,8 @@ subjects! {
         boots: boots::Boots,
         /// The foreign images whose lists of files are here.
         foreign: ForeignReleases,
+        /// The foreign images that machines have started from this node. The file services write it.
+        foreign_clients: foreign_clients::ForeignClients,
     }
     observed: ObservedWriters {
         /// How much of this machine's root has arrived, and from where.

@@ -1,11 +1,11 @@
 //! Finds the releases from which machines still download, so that nodes keep them after operators have replaced them.
 //!
-//! [`Downloaders`] reads `members` and the states of machines, and writes no subject. It works only when it is asked, because
-//! it reads the states of all machines.
+//! [`Downloaders`] reads `members`, `foreign_clients` and the states of machines, and writes no subject. It works only when it
+//! is asked, because it reads the states of all machines.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use fabric::id::ObjectId;
 use fabric::swarm::SwarmHandle;
@@ -15,6 +15,7 @@ use model::arch;
 
 use super::machine_states::{self, KnownState, MachineState};
 use crate::subjects::boots::BootStage;
+use crate::subjects::foreign_clients::ForeignClients;
 use crate::subjects::{Member, Reader, Requests, online};
 use crate::supervisor::{OnFailure, Stops, Task};
 
@@ -27,6 +28,7 @@ pub(crate) struct Downloaders {
     pub(crate) swarm: SwarmHandle,
     pub(crate) mac: Option<Mac>,
     pub(crate) members: Reader<Arc<[Member]>>,
+    pub(crate) foreign_clients: Reader<ForeignClients>,
     pub(crate) requests: Requests<(), BTreeSet<ObjectId>>,
 }
 
@@ -38,7 +40,10 @@ impl Task for Downloaders {
     async fn run(&mut self) -> anyhow::Result<()> {
         while let Some(((), answer)) = self.requests.recv().await {
             let online = online(&self.members.get(), self.mac);
-            let mut releases = BTreeSet::new();
+            // A machine that has not used DHCP has no state.
+            let mut releases: BTreeSet<ObjectId> = self
+                .foreign_clients
+                .read(|clients| clients.started_within(INSTALLATION, Instant::now()).collect());
             for (mac, known) in machine_states::all(&self.swarm).await {
                 if still_downloads(&known, online.contains(&mac)) {
                     releases.extend(self.releases_of(&known.state));

@@ -31,13 +31,14 @@ use super::script::{
     KERNEL_HEADER, Script, boot_peers, identify_script, only_as_last_resort, only_for_x86, wait_script,
     with_author_last,
 };
-use super::shim::ForeignClients;
 use super::slow::Slowness;
 use crate::content::choice::{BootingMachine, Catalog};
 use crate::content::fetch::Fetcher;
 use crate::content::once;
 use crate::content::relay::Relay;
+use crate::subjects::Writer;
 use crate::subjects::boots::Boots;
+use crate::subjects::foreign_clients::ForeignClients;
 use crate::subjects::{
     ActiveSettings, Fitness, ForeignReleases, KnownRelease, Member, Reader, Releases, Services,
 };
@@ -87,7 +88,7 @@ pub(crate) struct NodeFiles {
     pub(crate) rack: String,
     /// The port of its HTTP service.
     pub(crate) http_port: u16,
-    pub(crate) foreign_clients: ForeignClients,
+    pub(crate) foreign_clients: Writer<ForeignClients>,
     pub(crate) store: Store,
     pub(crate) fetcher: Fetcher,
     pub(crate) own: Option<OwnFiles>,
@@ -120,7 +121,7 @@ impl NodeFiles {
                 &self.some_nodes(|it| it.boots),
             );
         };
-        self.foreign_clients.remove(client.into());
+        self.foreign_clients.modify(|clients| clients.remove(client.into()));
         let configuration = &settings.configuration;
         let machine = match self.machine(&request.query, client, configuration).await {
             Machine::Named(name) => Some(name),
@@ -198,7 +199,7 @@ impl NodeFiles {
             title: format!("{name} {version} (generation {generation})"),
             cmdline: &known.release.cmdline,
             kernel_version: &known.release.kernel_version,
-            has_shim: secure_boot::loader(&known.release, SHIM).is_some(),
+            has_shim: secure_boot::shim(&known.release).is_some(),
             more_args: &more_args,
             name: asker.name,
             client: asker.address,

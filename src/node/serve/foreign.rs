@@ -5,6 +5,7 @@ mod script;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Instant;
 
 use async_trait::async_trait;
 use fabric::id::{Hash, ObjectId};
@@ -102,7 +103,7 @@ impl NodeFiles {
             }
         }
         if request == Foreign::Started {
-            self.foreign_clients.insert(asked.client.ip(), id);
+            self.foreign_clients.modify(|clients| clients.insert(asked.client.ip(), id, Instant::now()));
         }
         Ok(ServedFile::memory("text/plain", "ok\n"))
     }

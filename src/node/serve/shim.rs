@@ -5,14 +5,13 @@
 //! | built with a shim | its GRUB | [rendered](super::script::Script::render_for_grub) | none |
 //! | foreign | its file | its file | its files |
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddrV4};
+use std::time::Instant;
 
 use fabric::id::ObjectId;
 use fabric::trust::Arch;
 use model::event::Event;
 use model::secure_boot::{self, GRUB, SECOND_STAGE, SHIM};
-use parking_lot::Mutex;
 use pxe::files::{FileError, FileRequest, ServedFile};
 
 use super::files::{Dialect, NodeFiles};
@@ -23,31 +22,6 @@ use crate::content::once::finish;
 pub(super) const SHIM_FILE: &str = "shimx64.efi";
 /// The configuration of GRUB. Each distribution looks for it in another directory.
 pub(super) const CONFIGURATION: &str = "grub.cfg";
-/// Most clients that [`ForeignClients`] remembers.
-const MAX_CLIENTS: usize = 4096;
-
-/// The foreign release that each client has started. An order for one boot is over by then, and no longer says so.
-#[derive(Default)]
-pub(crate) struct ForeignClients(Mutex<BTreeMap<IpAddr, ObjectId>>);
-
-impl ForeignClients {
-    pub(super) fn insert(&self, client: IpAddr, release: ObjectId) {
-        let mut clients = self.0.lock();
-        if clients.len() >= MAX_CLIENTS {
-            clients.pop_first();
-        }
-        clients.insert(client, release);
-    }
-
-    /// Forgets a client that begins another boot.
-    pub(super) fn remove(&self, client: IpAddr) {
-        self.0.lock().remove(&client);
-    }
-
-    fn get(&self, client: IpAddr) -> Option<ObjectId> {
-        self.0.lock().get(&client).copied()
-    }
-}
 
 /// Whether a loader only tries `name`, and goes on without it.
 pub(super) fn is_optional(name: &str) -> bool {
@@ -61,7 +35,7 @@ pub(super) fn is_optional(name: &str) -> bool {
 impl NodeFiles {
     /// Returns the shim of the machine's release.
     pub(super) async fn shim(&self, planned: &Planned) -> Result<ServedFile, FileError> {
-        self.foreign_clients.remove(planned.address.into());
+        self.foreign_clients.modify(|clients| clients.remove(planned.address.into()));
         self.loader_of(planned, SHIM).await
     }
 
@@ -72,11 +46,11 @@ impl NodeFiles {
         planned: &Planned,
         request: &FileRequest,
     ) -> Result<ServedFile, FileError> {
-        if let Some(id) = self.foreign_clients.get(planned.address.into()) {
+        if let Some(id) = self.foreign_clients.reader().read(|clients| clients.get(planned.address.into())) {
             return self.foreign_file(id, name);
         }
         let known = planned.release.as_ref().ok_or(FileError::NotFound)?;
-        if secure_boot::loader(&known.release, SHIM).is_none() {
+        if secure_boot::shim(&known.release).is_none() {
             return Err(FileError::NotFound);
         }
         if model::foreign::is_release(&known.release) {
@@ -107,7 +81,7 @@ impl NodeFiles {
             finish(&self.catalog.swarm, order).await.map_err(|error| FileError::Io(error.to_string()))?;
         }
         let client = planned.address;
-        self.foreign_clients.insert(client.into(), release);
+        self.foreign_clients.modify(|clients| clients.insert(client.into(), release, Instant::now()));
         self.events.emit(Event::ForeignShimStarted { client, release: release.to_string() });
         Ok(())
     }

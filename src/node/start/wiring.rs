@@ -61,7 +61,6 @@ use crate::serve::files::NodeFiles;
 use crate::serve::missing_files::MissingFiles;
 use crate::serve::own_files::OwnFiles;
 use crate::serve::services::{Bounds, Http};
-use crate::serve::shim::ForeignClients;
 use crate::serve::signed_image::SignedBoots;
 use crate::serve::slow::Slowness;
 use crate::serve::sockets::SocketRole;
@@ -287,7 +286,7 @@ impl Wiring {
     /// Starts the HTTP service, and prepares the other boot services.
     fn start_serving(
         &mut self,
-        ServeWriters { services, boots, foreign }: ServeWriters,
+        ServeWriters { services, boots, foreign, foreign_clients }: ServeWriters,
         startup: &mut Startup,
         Views { fleet, inventory, boot_logs }: Views,
         at: SocketAddrV4,
@@ -306,7 +305,7 @@ impl Wiring {
         });
         let files = NodeFiles {
             http_port: at.port(),
-            foreign_clients: ForeignClients::default(),
+            foreign_clients,
             rack: self.options.rack().to_owned(),
             store: self.store.clone(),
             fetcher: self.fetcher(),

@@ -138,3 +138,33 @@ fn an_installer_keeps_its_files_when_the_next_version_is_released() -> anyhow::R
     }
     Ok(())
 }
+
+#[test]
+fn an_installer_that_has_not_used_dhcp_keeps_its_files_too() -> anyhow::Result<()> {
+    let Some(mut site) = Site::running("static", &Options::default(), 1)? else { return Ok(()) };
+    let first = site.home.add_foreign("installer", 32)?;
+    site.add("n", 0, Goal::Kernel)?;
+    site.home.listed.insert("n".into(), Listing::of("installer"));
+    site.home.configure()?;
+    let node = site.machines["m1"].address().context("m1 has no address")?;
+    let script = format!("http://{node}/boot.ipxe?mac={}&arch=x86_64", site.machines["n"].mac);
+    let mut answers = String::new();
+    eventually("the node serves the installer", || {
+        let script = String::from_utf8(site.home.get(&script)?)?;
+        let url =
+            script.split_whitespace().find(|word| word.starts_with("http://") && word.ends_with("/answers"));
+        answers = url.with_context(|| script.clone())?.to_owned();
+        Ok(())
+    })?;
+    site.home.get(&answers.replace("/files/answers", "/started"))?;
+
+    for _ in 0..2 {
+        let next = site.home.add_foreign("installer", 32)?;
+        site.home.release(&next)?;
+        eventually("the node knows the next version", || {
+            site.machines["m1"].status()?.image(&next).map(drop)
+        })?;
+    }
+    ensure!(site.home.get(&answers)? == first.to_string().as_bytes(), "the installer has got other answers");
+    Ok(())
+}

@@ -65,6 +65,7 @@ impl Wiring {
             swarm: self.swarm.clone(),
             mac: options.mac,
             members: read.members.clone(),
+            foreign_clients: read.foreign_clients.clone(),
             requests,
         });
         self.tasks.spawn(Images {

@@ -330,6 +330,12 @@ impl Home {
         self.operator.path("home/store")
     }
 
+    /// Downloads `url` to the operator's computer, whose address is no lease.
+    pub(crate) fn get(&self, url: &str) -> anyhow::Result<Vec<u8>> {
+        let (host, _) = self.node.as_ref().context("the operator has left")?;
+        http::get(host, url, DEADLINE).with_context(|| format!("the operator cannot get {url}"))
+    }
+
     pub(crate) fn is_here(&self) -> bool {
         self.node.is_some()
     }
