@@ -6,6 +6,8 @@ mod power;
 mod rollouts;
 mod sicknesses;
 
+pub(super) use sicknesses::keep_memory_scarce;
+
 use super::harness::{Machine, Sickness};
 use super::world::World;
 

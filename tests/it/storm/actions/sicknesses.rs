@@ -64,6 +64,18 @@ pub(super) fn scarce_memory(world: &mut World) -> anyhow::Result<bool> {
     if !world.site.home.is_here() {
         return Ok(false);
     }
+    start_jobs(world)?;
+    Ok(true)
+}
+
+/// Gives jobs to the machines that have booted while memory is scarce. Otherwise they would keep every image.
+pub(in crate::storm) fn keep_memory_scarce(world: &mut World) -> anyhow::Result<()> {
+    let is_scarce = !world.workers_that(|machine| machine.free_mib == SCARCE_MIB).is_empty();
+    if is_scarce && world.site.home.is_here() { start_jobs(world) } else { Ok(()) }
+}
+
+/// Fills the memory of all healthy workers, and releases a version that only the operator's computer has room for.
+fn start_jobs(world: &mut World) -> anyhow::Result<()> {
     world.note("jobs take most of the memory of all healthy machines");
     for name in world.workers_that(Machine::is_healthy) {
         world.site.machine(&name).set_free_memory(SCARCE_MIB)?;
@@ -72,8 +84,7 @@ pub(super) fn scarce_memory(world: &mut World) -> anyhow::Result<bool> {
     world.note("the operator restarts `up`");
     world.site.home.stop()?;
     world.site.operator_arrives()?;
-    release_next(world, SPARE)?;
-    Ok(true)
+    release_next(world, SPARE)
 }
 
 pub(super) fn heal(world: &mut World) -> anyhow::Result<bool> {

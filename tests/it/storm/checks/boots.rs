@@ -1,5 +1,6 @@
 //! Machines get an address of their own, the chosen version and its whole root, if a healthy computer has that.
 
+use crate::storm::actions::keep_memory_scarce;
 use crate::storm::harness::{Machine, eventually};
 use crate::storm::world::{FIRST_RACKS, World};
 
@@ -21,7 +22,7 @@ pub(super) fn begun(world: &mut World) -> anyhow::Result<()> {
     for name in world.workers_that(Machine::is_on) {
         world.site.check_address(&world.site.machines[&name])?;
     }
-    Ok(())
+    keep_memory_scarce(world)
 }
 
 /// Powers a machine off if no healthy computer has its root. Reboots it if that root is of a version out of use.
