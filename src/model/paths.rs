@@ -11,6 +11,12 @@ pub const STATE: &str = "/run/bootfabric";
 /// The store, in [`STATE`].
 pub const STORE: &str = "/run/bootfabric/store";
 
+/// Where the blob of an overlay root is mounted.
+pub const LOWER: &str = "/run/bootfabric/lower";
+
+/// Where the filesystem with its writable layer is mounted.
+pub const UPPER: &str = "/run/bootfabric/upper";
+
 /// Where PID 1 writes the agent's configuration.
 pub const CONFIG: &str = "/run/bootfabric/stage.json";
 

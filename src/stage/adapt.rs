@@ -11,7 +11,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use fabric::swarm::NodeKey;
-use linux::root_dir::RootDir;
+use linux::root_dir::{Node, RootDir};
 use machine::disk::{KEY_FILE, fstab};
 use machine::identity::host_key::HostKey;
 use model::paths::{PROGRAM, STATE, STORE};
@@ -62,6 +62,8 @@ const KEY_TYPES: [&str; 2] = [DERIVED, "ecdsa"];
 /// The type of the host key that is derived from the node's key.
 const DERIVED: &str = "ed25519";
 
+const RESOLVER: &str = "/etc/resolv.conf";
+const RESOLVED: [&str; 2] = ["/usr/lib/systemd/systemd-resolved", "/lib/systemd/systemd-resolved"];
 const MACHINE_ID: &str = "/etc/machine-id";
 /// The command of the booted system. Some distributions leave `/usr/local/bin` out of the `PATH` of `sudo`.
 const COMMAND: &str = "/usr/bin/bootfabric";
@@ -84,6 +86,11 @@ pub(crate) fn adapt(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
             boot.console.print("changed in the root: deleted /.dockerenv, this machine is not a container");
         }
     }
+    if !boot.is_local()
+        && let Err(error) = resolver_file(&root)
+    {
+        boot.console.print(&format!("warning: cannot make {RESOLVER}: {error}"));
+    }
     if !boot.is_local() && !boot.root_on_disk() {
         match root.symlink(PROGRAM, COMMAND) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
@@ -103,6 +110,19 @@ pub(crate) fn adapt(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
         }
     }
     Ok(if made.is_empty() { "nothing to make".to_owned() } else { format!("made {}", made.join(" and ")) })
+}
+
+/// Makes an empty [`RESOLVER`] if nothing provides one. A kubelet starts no pod without it.
+fn resolver_file(root: &RootDir) -> io::Result<()> {
+    let has_resolved = RESOLVED.iter().any(|program| root.file(program).is_ok());
+    match root.node(RESOLVER)? {
+        // At boot, systemd links to the file of its own resolver.
+        Node::Nothing if has_resolved => Ok(()),
+        Node::Link(target) if has_resolved || !target.contains("systemd/resolve") => Ok(()),
+        Node::Link(_) => root.remove(RESOLVER).and_then(|()| root.write(RESOLVER, b"", 0o644)),
+        Node::Nothing => root.write(RESOLVER, b"", 0o644),
+        _ => Ok(()),
+    }
 }
 
 /// Generates the machine id if the image leaves it empty.
@@ -260,6 +280,23 @@ mod tests {
         assert!(id.len() == 32 && id.as_bytes()[12] == b'4', "{id}");
         assert_eq!(id, id_of(b"52:54:00:00:00:01"));
         assert_ne!(id, id_of(b"52:54:00:00:00:02"));
+    }
+
+    #[test]
+    fn the_resolver_file_exists_unless_systemd_makes_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = RootDir::open(directory.path()).unwrap();
+        root.create_dir_all("/etc").unwrap();
+        root.symlink("../run/systemd/resolve/stub-resolv.conf", RESOLVER).unwrap();
+        resolver_file(&root).unwrap();
+        assert_eq!(root.read(RESOLVER).unwrap(), "");
+        root.write(RESOLVER, b"own", 0o644).unwrap();
+        resolver_file(&root).unwrap();
+        assert_eq!(root.read(RESOLVER).unwrap(), "own");
+        root.remove(RESOLVER).unwrap();
+        root.write(RESOLVED[0], b"", 0o755).unwrap();
+        resolver_file(&root).unwrap();
+        assert_eq!(root.node(RESOLVER).unwrap(), Node::Nothing);
     }
 
     #[test]

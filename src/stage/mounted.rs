@@ -4,18 +4,13 @@ use std::fmt;
 
 use fabric::trust::RootMode;
 use machine::loop_device::LoopDevice;
+pub(crate) use model::paths::{LOWER, UPPER};
 
 use crate::agent_view::Blob;
 use crate::init::Init;
 
 /// Where the root is mounted until the hand-over.
 pub(crate) const SYSROOT: &str = "/sysroot";
-
-/// Where the blob is mounted.
-pub(crate) const LOWER: &str = "/run/bootfabric/lower";
-
-/// Where the writable layer is mounted.
-pub(crate) const UPPER: &str = "/run/bootfabric/upper";
 
 /// Where the files of the root are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

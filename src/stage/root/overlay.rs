@@ -39,7 +39,9 @@ pub(super) fn mount(boot: &mut Boot, memory: u64) -> anyhow::Result<String> {
     };
     let (data, work) = (Path::new(UPPER).join("data"), Path::new(UPPER).join("work"));
     make_upper(&data, &work).context("cannot prepare the writable layer of the root")?;
-    let options = format!("lowerdir={LOWER},upperdir={},workdir={}", data.display(), work.display());
+    // Without `redirect_dir`, renaming a directory of the image fails.
+    let options =
+        format!("lowerdir={LOWER},upperdir={},workdir={},redirect_dir=on", data.display(), work.display());
     mount_on("overlay", "bootfabric", Path::new(SYSROOT), MsFlags::empty(), &options)?;
     Ok(format!("up to {} MiB writable on {note}", size >> 20))
 }
