@@ -6,6 +6,7 @@
 //!
 //! Has no task: the caller of [`Peering::next`] drives it.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use tokio::sync::mpsc;
 use crate::exchange::{ChunkSource, Exchange, ExchangeEvent, ExchangeHandle, FallbackSource, HttpSource};
 use crate::id::NodeId;
 use crate::store::Store;
-use crate::swarm::{BulkSource, SwarmEvent, SwarmHandle};
+use crate::swarm::{BulkSource, MemberInfo, SwarmEvent, SwarmHandle};
 use crate::tls;
 
 /// An event of the swarm or of the exchange.
@@ -35,6 +36,8 @@ pub struct Peering {
     exchange: ExchangeHandle,
     exchange_events: broadcast::Receiver<ExchangeEvent>,
     rack: String,
+    /// The HTTP service of each peer.
+    http: BTreeMap<NodeId, SocketAddr>,
 }
 
 impl Peering {
@@ -51,7 +54,10 @@ impl Peering {
     ) -> (ExchangeHandle, Self) {
         let exchange = Exchange::start(store, swarm.clone());
         let exchange_events = exchange.events();
-        (exchange.clone(), Self { swarm, swarm_events, exchange, exchange_events, rack })
+        (
+            exchange.clone(),
+            Self { swarm, swarm_events, exchange, exchange_events, rack, http: BTreeMap::new() },
+        )
     }
 
     /// Waits for the next event of the swarm or the exchange and applies it to the other; `None` when the swarm has
@@ -76,15 +82,37 @@ impl Peering {
                 },
             };
             match &event {
-                SwarmEvent::PeerUp(peer, member, remote, channel) => {
-                    let source = self.source(*peer, member.http_address(*remote));
-                    self.exchange.peer_up(*peer, source, member.hint_from(&self.rack)).await;
+                SwarmEvent::PeerUp(_, member, remote, channel) => {
+                    self.connect(member, member.http_address(*remote)).await;
                     channel.deliver_to(self.exchange.inbox());
                 }
-                SwarmEvent::PeerDown(peer) => self.exchange.peer_down(*peer).await,
+                SwarmEvent::PeerDown(peer) => {
+                    self.http.remove(peer);
+                    self.exchange.peer_down(*peer).await;
+                }
+                SwarmEvent::Members(members) => self.follow_ports(members).await,
                 _ => {}
             }
             return Some(PeeringEvent::Swarm(event));
+        }
+    }
+
+    /// Lets the exchange fetch from a peer whose HTTP service is at `http`.
+    async fn connect(&mut self, member: &MemberInfo, http: SocketAddr) {
+        self.http.insert(member.node, http);
+        self.exchange
+            .peer_up(member.node, self.source(member.node, http), member.hint_from(&self.rack))
+            .await;
+    }
+
+    /// Replaces the source of each peer that has moved its HTTP service to another port.
+    async fn follow_ports(&mut self, members: &[MemberInfo]) {
+        for member in members {
+            if let Some(&known) = self.http.get(&member.node)
+                && known.port() != member.http_port
+            {
+                self.connect(member, SocketAddr::new(known.ip(), member.http_port)).await;
+            }
         }
     }
 
