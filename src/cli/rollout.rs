@@ -97,7 +97,7 @@ struct StartArgs {
     /// Health check command
     #[arg(long, value_name = "COMMAND", default_value = "")]
     health: String,
-    /// Command that drains a machine, or `slurm`
+    /// Drain command, or slurm, kubernetes, ceph
     #[arg(long, value_name = "COMMAND", default_value = "")]
     drain: String,
     /// Command that returns a machine to service

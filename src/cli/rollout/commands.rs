@@ -1,30 +1,54 @@
-//! The shell commands of a rollout: those for Slurm, and the check of the operator's own.
+//! The shell commands of a rollout: the built-in ones, and the check of the operator's own.
 
 use std::process::{Command, Stdio};
 
 use anyhow::bail;
 
-/// The `--drain` value that selects the built-in Slurm commands.
+/// The only built-in drain whose resume command an operator can replace. The others must remove their marks.
 const SLURM: &str = "slurm";
-/// The shell functions `drain` and `resume` for Slurm.
-const SLURM_FUNCTIONS: &str = include_str!("slurm.sh");
-/// How long before the drain's timeout a Slurm node that still has jobs gives up its turn, in seconds.
-const SLURM_MARGIN: u32 = 10;
-/// Shortest wait for the jobs of a Slurm node, in seconds.
-const SLURM_LEAST: u32 = 5;
+/// The values of `--drain` that select built-in commands, each with its shell functions: `drain`, `resume`, and perhaps
+/// `ready`.
+const BUILT_IN: [(&str, &str); 3] = [
+    (SLURM, include_str!("slurm.sh")),
+    ("kubernetes", include_str!("kubernetes.sh")),
+    ("ceph", include_str!("ceph.sh")),
+];
+/// How long before the drain's timeout a machine that is still busy gives up its turn, in seconds.
+const MARGIN: u32 = 10;
+/// Shortest wait for a busy machine, in seconds.
+const LEAST: u32 = 5;
+/// What a node checks if a rollout has no health command.
+const USUAL_HEALTH: &str = "[ ! -d /run/systemd/system ] || systemctl is-system-running";
 
-/// Returns the drain and resume commands for these options.
-pub(super) fn drain_and_resume(drain: &str, resume: &str, patience: u32) -> (String, String) {
-    if drain != SLURM {
-        return (drain.to_owned(), resume.to_owned());
+/// The commands of a rollout.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Commands {
+    pub(super) drain: String,
+    pub(super) health: String,
+    pub(super) resume: String,
+}
+
+impl Commands {
+    /// Replaces the name of a cluster in `drain` by its commands. The operator's health and resume commands still run.
+    pub(super) fn expanded(self, patience: u32) -> Self {
+        let Some((name, script)) = BUILT_IN.iter().find(|(name, _)| *name == self.drain) else { return self };
+        let code = script.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let functions = code.collect::<Vec<_>>().join("\n");
+        let limit = patience.saturating_sub(MARGIN).max(LEAST);
+        let mut commands = Self { drain: format!("{functions}\ndrain {limit}"), ..self };
+        let has_own_resume = !["", name].contains(&commands.resume.as_str());
+        if !has_own_resume {
+            commands.resume = format!("{functions}\nresume");
+        } else if *name != SLURM {
+            commands.resume = format!("(\n{}\n) || exit 1\n{functions}\nresume", commands.resume);
+        }
+        if functions.contains("\nready() {") {
+            let own = if commands.health.is_empty() { USUAL_HEALTH } else { &commands.health };
+            // A failure's message begins with the command. The parentheses keep the functions from the operator's part.
+            commands.health = format!("# --drain {name} and --health\n({functions}\nready) || exit 1\n{own}");
+        }
+        commands
     }
-    let code =
-        SLURM_FUNCTIONS.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let functions = code.collect::<Vec<_>>().join("\n");
-    let limit = patience.saturating_sub(SLURM_MARGIN).max(SLURM_LEAST);
-    let resume =
-        if matches!(resume, "" | SLURM) { format!("{functions}\nresume") } else { resume.to_owned() };
-    (format!("{functions}\ndrain {limit}"), resume)
 }
 
 /// Checks the syntax of the command that `option` names, without running it.
@@ -64,14 +88,27 @@ mod tests {
     }
 
     #[test]
-    fn the_commands_for_slurm_contain_nothing_that_systemd_expands() {
-        let (drain, resume) = drain_and_resume(SLURM, "", 600);
-        for command in [drain, resume] {
-            check_syntax(SLURM, &command).unwrap();
-            assert!(
-                !command.contains("${") && !command.contains("$$") && !command.starts_with('$'),
-                "{command}"
-            );
+    fn own_commands_are_added_to_those_of_a_cluster() {
+        let typed = Commands { drain: "ceph".into(), health: "mine".into(), resume: "exit 0 # mine".into() };
+        let Commands { health, resume, .. } = typed.expanded(600);
+        assert!(health.ends_with("ready) || exit 1\nmine"), "{health}");
+        assert!(resume.contains("# mine\n)") && resume.ends_with("\nresume"), "{resume}");
+        check_syntax("--resume", &resume).unwrap();
+    }
+
+    #[test]
+    fn the_built_in_commands_contain_nothing_that_systemd_expands() {
+        for (name, _) in BUILT_IN {
+            let typed = Commands { drain: name.into(), health: String::new(), resume: String::new() };
+            let Commands { drain, health, resume } = typed.expanded(600);
+            assert_eq!(health.is_empty(), name == "slurm");
+            for command in [drain, health, resume] {
+                check_syntax(name, &command).unwrap();
+                assert!(
+                    !command.contains("${") && !command.contains("$$") && !command.starts_with('$'),
+                    "{command}"
+                );
+            }
         }
     }
 }

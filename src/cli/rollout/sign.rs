@@ -23,7 +23,7 @@ use super::super::outlook::{Outlook, architectures};
 use super::super::output::{confirm, print_json, print_line};
 use super::super::target::TargetArgs;
 use super::super::{arch, naming};
-use super::commands::{check_syntax, drain_and_resume};
+use super::commands::{Commands, check_syntax};
 use super::members::{Known, Members, octets};
 use super::signed::{self, statuses};
 use super::{BackArgs, FinishArgs, GroupArgs, How, SkipArgs, StartArgs, print};
@@ -106,7 +106,9 @@ pub(super) fn start(args: &StartArgs) -> anyhow::Result<()> {
 impl StartArgs {
     /// Returns the parts of a rollout that the options give.
     fn wish(&self, image: &str, version: &str) -> Rollout {
-        let (drain, resume) = drain_and_resume(&self.drain, &self.resume, self.patience);
+        let typed =
+            Commands { drain: self.drain.clone(), health: self.health.clone(), resume: self.resume.clone() };
+        let Commands { drain, health, resume } = typed.expanded(self.patience);
         Rollout {
             image: image.to_owned(),
             to: version.to_owned(),
@@ -116,7 +118,7 @@ impl StartArgs {
             restart: self.restart.into(),
             soft: self.restart == How::Soft,
             drain,
-            health: self.health.clone(),
+            health,
             resume,
             ..Rollout::default()
         }
