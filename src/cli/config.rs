@@ -5,6 +5,7 @@
 mod assign;
 mod basis;
 mod encrypted;
+mod http_port;
 mod import;
 mod load;
 mod old_templates;
@@ -286,6 +287,7 @@ fn sign(args: &SetArgs, fabric: &Fabric, settings: &Settings, next: &LoadedConfi
     };
     let mut files = too_old::signable(target, fabric, &next.files, &next.configuration)?;
     files.extend(encryption.files);
+    http_port::warn(fabric, &next.configuration)?;
     old_templates::warn(target, fabric, &next.configuration)?;
     super::arch::warn(target, fabric, &next.configuration)?;
     super::foreign::warn_of_old_nodes(target, fabric, &next.configuration)?;

@@ -8,6 +8,7 @@ use fabric::trust::{Settings, Subnet};
 use ipnet::Ipv4Net;
 use linux::interface::parse_cidr;
 use model::identity::KeepIdentity;
+use model::ports::{self, Ports};
 use operator::home::Home;
 use operator::publish::{Fabric, Signer, publish};
 
@@ -53,6 +54,9 @@ pub(crate) struct Args {
     /// Addresses for machines
     #[arg(long, value_name = "FIRST-LAST", requires = "subnet", value_parser = parse_pool)]
     pool: Option<(Ipv4Addr, Ipv4Addr)>,
+    /// TCP port of every node's HTTP service
+    #[arg(long, value_name = "PORT", default_value_t = ports::HTTP, value_parser = parse_port)]
+    http_port: u16,
     /// Only give images to admitted machines
     #[arg(long)]
     private: bool,
@@ -73,6 +77,11 @@ fn parse_pool(text: &str) -> Result<(Ipv4Addr, Ipv4Addr), String> {
     Ok((first.trim().parse().map_err(|_| error())?, last.trim().parse().map_err(|_| error())?))
 }
 
+fn parse_port(text: &str) -> Result<u16, String> {
+    let port = text.trim().parse().map_err(|_| format!("`{text}` is not a port, like 7780"))?;
+    Ports::default().check_http(port)
+}
+
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let home = Home::at(args.fabric.as_deref())?;
     let mut settings = Settings::default_for_bare_switch(&args.name);
@@ -81,6 +90,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         (settings.pool_first, settings.pool_last) = (first, last);
     }
     settings.private = args.private;
+    settings.http_port = args.http_port;
     let trust_root = home.init(&settings)?;
     if args.keep_identity != KeepIdentity::default() {
         let (fabric, operator) = (Fabric::of(home.store()?, trust_root)?, home.operator()?);
@@ -114,6 +124,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         settings.subnet,
         settings.pool_size()
     ))?;
+    if settings.http_port != ports::HTTP {
+        print_line(&format!("HTTP port   {}", settings.http_port))?;
+    }
     if settings.private {
         print_line("members     only machines admitted by `bootfabric member admit`")?;
     }

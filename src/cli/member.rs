@@ -126,7 +126,8 @@ fn open(target: &TargetArgs) -> anyhow::Result<(Fabric, Members)> {
 
 fn list(args: &ListArgs) -> anyhow::Result<()> {
     let (fabric, members) = open(&args.target)?;
-    let said = identities::ask(&members.waiting.iter().collect::<Vec<_>>(), fabric.settings()?.http_port);
+    let said =
+        identities::ask(&members.waiting.iter().collect::<Vec<_>>(), fabric.settings_with_port()?.http_port);
     let listing = show::listing(&members, &said, args.waiting);
     if args.target.common.json {
         return print_json(&listing);
@@ -202,7 +203,7 @@ fn admit(args: &AdmitArgs) -> anyhow::Result<()> {
     }
     let is_chosen = |waiting: &&WaitingStatus| chosen.iter().any(|(_, node)| *node == waiting.node);
     let asked: Vec<_> = members.waiting.iter().filter(is_chosen).collect();
-    let mut said = identities::ask(&asked, fabric.settings()?.http_port);
+    let mut said = identities::ask(&asked, fabric.settings_with_port()?.http_port);
     chosen.retain(|(name, node)| {
         let is_withdrawn = said.get(node).is_some_and(|identity| identity.source == KeySource::List);
         if is_withdrawn {

@@ -11,6 +11,7 @@ mod bmc_target;
 mod bmcs;
 mod boot;
 mod boot_warnings;
+mod clock;
 mod completions;
 mod config;
 mod console;
@@ -152,6 +153,9 @@ enum Command {
     /// Set up the scratch disks of the configuration (started by the node and by a unit)
     #[command(hide = true)]
     ScratchUp(disks::UpArgs),
+    /// Set the clock of this machine once (started by a unit)
+    #[command(hide = true)]
+    SetClock(clock::Args),
     /// The former name of `config`
     #[command(hide = true)]
     Machines(aliases::MachinesArgs),
@@ -196,6 +200,7 @@ pub fn main() -> ExitCode {
         Command::Agent(args) => up::run_agent(args),
         Command::DiskInstall(args) => image::install::run_step(&args),
         Command::ScratchUp(args) => disks::set_up(&args),
+        Command::SetClock(args) => clock::run(&args),
         Command::Machines(args) => aliases::machines(&args),
     };
     match done {

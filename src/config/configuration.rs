@@ -13,6 +13,7 @@
 //! | [`review`] | additional checks when an operator sets a configuration |
 //! | [`system`], [`template`] | the resolved system settings of one machine |
 //! | [`hosts`] | the lines of `/etc/hosts` |
+//! | [`time`] | the group that `ntp` names |
 //! | [`admission`] | whether members admit the listed machines |
 //! | [`encrypted`] | secrets for some machines only |
 //! | [`compare`] | what changes from one configuration to the next |
@@ -53,6 +54,7 @@ pub mod system;
 mod taken;
 pub(crate) mod template;
 pub(crate) mod text;
+pub mod time;
 pub mod undone;
 pub mod words;
 
@@ -93,6 +95,8 @@ pub struct Configuration {
     /// Subnets behind relays.
     relayed: Vec<Subnet>,
     ports: Ports,
+    /// Whether the field `http-port` is set.
+    names_http_port: bool,
     reservations: Vec<Reservation>,
     loaders: LoaderTable,
     times: LeaseTimes,
@@ -166,6 +170,7 @@ impl Configuration {
             link: own_subnet(settings)?,
             relayed: Vec::new(),
             ports: Ports::of(settings),
+            names_http_port: false,
             reservations: Vec::new(),
             loaders: LoaderTable::default(),
             times: times(settings),
@@ -263,6 +268,16 @@ impl Configuration {
     /// Whether this program can parse the configuration.
     pub fn is_understood(&self) -> bool {
         self.understood
+    }
+
+    /// Returns the ports of the nodes.
+    pub fn ports(&self) -> Ports {
+        self.ports
+    }
+
+    /// Returns the HTTP port, if an operator has chosen one: here, or with `init`.
+    pub fn chosen_http_port(&self) -> Option<u16> {
+        (self.names_http_port || self.ports.http != model::ports::HTTP).then_some(self.ports.http)
     }
 
     /// Whether unlisted machines may boot.

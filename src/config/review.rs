@@ -184,10 +184,21 @@ impl Configuration {
         let (configuration, mut problems) =
             Self::valid_part(files, &texts, (written, mistakes), checks.settings)?;
         let places = Places::new(&texts);
-        let Findings { problems: mut of_machines, notes } =
-            Trials::new(&configuration, &places, checks.is_thorough).on_any_system(&configuration.kinds());
+        let kinds = configuration.kinds();
+        let Findings { problems: mut of_machines, mut notes } =
+            Trials::new(&configuration, &places, checks.is_thorough).on_any_system(&kinds);
+        for kind in &kinds {
+            for (path, why) in configuration.dropped_directories(kind.first()) {
+                notes.push(kind.problem(&configuration, &places, &path, why));
+            }
+        }
         of_machines.extend(configuration.try_networks(&places));
         of_machines.extend(configuration.without_content(&places));
+        for (name, layer) in configuration.named_layers() {
+            let refusal = configuration.check_time_group(layer).err();
+            of_machines.extend(refusal.map(|why| places.problem("ntp", &[name], why)));
+            notes.extend(configuration.group_as_server(layer).map(|why| places.problem("ntp", &[name], why)));
+        }
         of_machines.extend(configuration.toml_as_content(&texts));
         drop_consequences(&mut of_machines, &problems);
         problems.extend(of_machines);
@@ -223,9 +234,11 @@ impl Configuration {
             })
         };
         let (mut kinds, mut indexes) = (Vec::new(), BTreeMap::new());
+        let time_keepers = self.time_keepers();
         for machine in self.names_in_order().into_iter().map(Some).chain(self.strangers.then_some(None)) {
             let layers: Vec<_> = self.layers_of(machine).filter(&mut has_more).map(Arc::as_ptr).collect();
-            let index = *indexes.entry((layers, self.image_of(machine))).or_insert(kinds.len());
+            let keeps_time = machine.is_some_and(|name| time_keepers.contains(&name));
+            let index = *indexes.entry((layers, self.image_of(machine), keeps_time)).or_insert(kinds.len());
             match kinds.get_mut(index) {
                 Some(Kind { machines }) => machines.push(machine),
                 None => kinds.push(Kind { machines: vec![machine] }),

@@ -56,7 +56,7 @@ pub fn sign(
     let file = |blob| place.file(blob).context("the kernel or the first stage is missing in the store");
     let (kernel, first_stage) = (uki::part(&file(&release.kernel)?)?, file(&release.first_stage)?);
     check_sealable(&first_stage)?;
-    let line = sealed::line(release, &fabric.settings()?, &fabric.heads);
+    let line = sealed::line(release, &fabric.settings_with_port()?, &fabric.heads);
     let initrd = with_additions(uki::part(&first_stage)?, &line, enrolment)?;
     let work = place.directory()?;
     let programs = [

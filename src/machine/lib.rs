@@ -3,7 +3,8 @@
 //! | module | owns |
 //! |---|---|
 //! | [`carry`] | passing blobs and the node's key to the next first stage |
-//! | [`disk`] | images installed on disks; scratch and swap |
+//! | [`clock`] | setting the clock at boot |
+//! | [`disk`] | images installed on disks; scratch, swap and the directories that live there |
 //! | [`identity`] | the node's key and the SSH host key: from the TPM, a UEFI variable or the list |
 //! | [`hardware`] | the inventory of the machine; it only reads |
 //! | [`http`] | small requests to nodes and local programs |
@@ -15,6 +16,7 @@
 //! | [`system`] | files, users, units and packages of the configuration |
 
 pub mod carry;
+pub mod clock;
 pub mod disk;
 pub mod hardware;
 pub mod http;

@@ -2,6 +2,10 @@
 
 use fabric::trust::Settings;
 
+/// The default port of the HTTP service.
+pub const HTTP: u16 = 80;
+/// The port of ssh servers.
+const SSH: u16 = 22;
 /// TFTP (RFC 1350).
 pub const TFTP: u16 = 69;
 /// All UDP ports: DHCP, TFTP, the boot server of PXE, and mDNS.
@@ -30,6 +34,22 @@ impl Ports {
     pub fn of(settings: &Settings) -> Self {
         let bulk = settings.private.then(|| bulk_port(settings.swarm_port));
         Self { http: settings.http_port, swarm: settings.swarm_port, bulk }
+    }
+
+    /// Checks a port for the HTTP service.
+    ///
+    /// # Errors
+    /// If it is no port, or the node or an ssh server uses it.
+    pub fn check_http(self, port: u16) -> Result<u16, String> {
+        let why = match port {
+            0 => "is not a port",
+            SSH => "is the port of ssh",
+            _ if port == self.swarm => "is the port of the node's swarm",
+            _ if port == bulk_port(self.swarm) => "is the node's port for the transfers of a private fabric",
+            _ if UDP.contains(&port) => "is the port of one of the node's other boot services",
+            _ => return Ok(port),
+        };
+        Err(format!("{port} {why}: choose another, like 7780"))
     }
 
     /// Returns all ports of both protocols, by the name of the protocol.

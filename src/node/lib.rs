@@ -58,7 +58,7 @@
 //! | `missing-files` | `serve/missing_files` | the files that DHCP does not offer here | restart | first |
 //! | `sharing` | `content/sharing` | `share` | restart | first |
 //! | `repair` | `content/repair` | `damage_fault` | restart | first |
-//! | the main loop | `serve/boot` | `services` | exit | |
+//! | the main loop | `serve/boot`, `serve/http` | `services` | exit | |
 //! | `dhcp` | `serve/dhcp` | leases in the swarm | exit | last |
 //! | `boot-steps` | `serve/steps` | `boots` | restart | last |
 //! | `network` | `own/network` | `link`, `network_problems` | restart | first |

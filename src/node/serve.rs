@@ -5,6 +5,7 @@ mod boot_blob;
 pub(crate) mod dhcp;
 pub(crate) mod files;
 mod foreign;
+pub(crate) mod http;
 pub(crate) mod missing_files;
 pub(crate) mod own_files;
 mod planned;

@@ -79,6 +79,18 @@ impl Fabric {
         Ok(SignedSettings::decode(&signed)?.verify(&self.trust_root)?)
     }
 
+    /// Returns the settings with the HTTP port of the configuration, if this program can read that.
+    ///
+    /// # Errors
+    /// If there are no settings.
+    pub fn settings_with_port(&self) -> anyhow::Result<Settings> {
+        let mut settings = self.settings()?;
+        if let Ok(configuration) = self.configuration(&settings) {
+            settings.http_port = configuration.ports().http;
+        }
+        Ok(settings)
+    }
+
     /// Returns the configuration that `settings` name.
     ///
     /// # Errors

@@ -5,6 +5,7 @@ mod copies;
 mod health;
 mod marks;
 mod network;
+mod port;
 mod reboots;
 mod stores;
 

@@ -147,6 +147,12 @@ impl<'a> Checker<'a> {
     fn configuration(&mut self, written: Written, mut base: Configuration) -> Configuration {
         base.strangers = written.strangers.is_none_or(|written| written.0);
         base.admit = written.admit.map(Spanned::into_inner).unwrap_or_default();
+        if let Some(port) = written.http_port
+            && let Some(port) = self.take(port.span(), "http-port", base.ports.check_http(*port.get_ref()))
+        {
+            base.ports.http = port;
+            base.names_http_port = true;
+        }
         let all = self.layer("all", written.all);
         base.times = all.times(base.times);
         base.loaders.extend(&all.dhcp.loaders);

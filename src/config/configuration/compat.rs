@@ -24,6 +24,7 @@ mod ninth_edition;
 mod second_edition;
 mod seventh_edition;
 mod sixth_edition;
+mod tenth_edition;
 mod third_edition;
 mod uuids;
 mod write;
@@ -62,6 +63,8 @@ const SEVENTH: u32 = 7;
 const EIGHTH: u32 = 8;
 /// The edition that [`ninth_edition`] describes.
 const NINTH: u32 = 9;
+/// The edition that [`tenth_edition`] describes.
+const TENTH: u32 = 10;
 /// First lines of the generated text.
 const NOTICE: &str = "\
 # Generated for older versions of bootfabric, without the fields that they do not know.
@@ -116,6 +119,7 @@ pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
     let (sixth, sixth_lacks) = sixth_edition::reduce(whole.clone());
     let (seventh, seventh_lacks) = seventh_edition::reduce(whole.clone());
     let (ninth, ninth_lacks) = ninth_edition::reduce(whole.clone());
+    let (tenth, tenth_lacks) = tenth_edition::reduce(whole.clone());
     let unidentified = remove_unidentified(&mut whole);
     let (first, lacks) = match first_edition::reduce(whole.clone()) {
         Some(reduced) => reduced,
@@ -140,6 +144,7 @@ pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
         (SEVENTH, &seventh, seventh_lacks.clone()),
         (EIGHTH, &seventh, seventh_lacks),
         (NINTH, &ninth, ninth_lacks),
+        (TENTH, &tenth, tenth_lacks),
     ] {
         if lacks.is_empty() {
             break;

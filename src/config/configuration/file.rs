@@ -30,6 +30,7 @@ pub(super) type Named<T> = Vec<(Spanned<String>, T)>;
 pub(crate) struct Written {
     pub(super) strangers: Option<YesNo>,
     pub(crate) admit: Option<Spanned<Admit>>,
+    pub(super) http_port: Option<Spanned<u16>>,
     pub(super) hosts: WrittenHosts,
     pub(crate) all: Layer,
     pub(super) subnets: Named<Subnet>,
@@ -60,8 +61,12 @@ impl Written {
             layer: reader.layer(section),
         });
         written.devices = reader.named(&mut top, "device", Reader::whole);
-        Top { strangers: written.strangers, admit: written.admit, hosts: written.hosts } =
-            reader.part(&mut top);
+        Top {
+            strangers: written.strangers,
+            admit: written.admit,
+            http_port: written.http_port,
+            hosts: written.hosts,
+        } = reader.part(&mut top);
         top.known.extend(["all", "subnet", "os", "group", "node", "device"]);
         reader.end(top);
         (written, reader.mistakes)
@@ -69,10 +74,11 @@ impl Written {
 }
 
 #[derive(Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "kebab-case")]
 struct Top {
     strangers: Option<YesNo>,
     admit: Option<Spanned<Admit>>,
+    http_port: Option<Spanned<u16>>,
     hosts: WrittenHosts,
 }
 

@@ -34,6 +34,17 @@ pub(super) fn explain(texts: &Texts<'_>, mistake: &Mistake) -> String {
         _ if field.starts_with("hosts.") && why.starts_with("invalid type: map") => {
             "write the address in quotes, like \"10.77.0.5\" = \"head\"".to_owned()
         }
+        "http-port" | "strangers" | "admit" if why.starts_with("unknown field") => {
+            "this is a setting of the whole fabric: move it to the top of the file, before the first section"
+                .to_owned()
+        }
+        "groups"
+            if field.starts_with("node.")
+                && field.matches('.').count() == 2
+                && why.contains("expected a map") =>
+        {
+            format!("`groups` defines groups of users: write group = {value}")
+        }
         "mode" if field.contains(".network.") && is_bond_mode() => {
             format!("`mode` is for InfiniBand: write bond = \"{bare}\"")
         }

@@ -4,6 +4,7 @@
 //! lower layer made.
 
 mod agent;
+mod directories;
 mod health_checks;
 mod mounts;
 pub mod scratch;
@@ -21,9 +22,9 @@ use toml::Spanned;
 use super::file::OneOrMany;
 use super::modes::{BondMode, HashPolicy, InfinibandMode, LacpRate};
 use super::words::{
-    AccountPath, Collector, Destination, FileMode, FilePath, Host, InterfaceAddress, InterfaceName, Line,
-    ModuleName, Mtu, NameSuffix, Offload, PackageName, PasswordHash, PortName, Router, SysctlName, TimeZone,
-    UnitName, UserName, VlanId,
+    AccountPath, Collector, Destination, FileMode, FilePath, InterfaceAddress, InterfaceName, Line,
+    ModuleName, Mtu, NameSuffix, Offload, PackageName, PasswordHash, PortName, Router, SysctlName,
+    TimeSource, TimeZone, UnitName, UserName, VlanId,
 };
 pub use agent::Agent;
 pub use health_checks::HealthChecks;
@@ -170,8 +171,8 @@ impl<'de, T: Deserialize<'de> + Shorthand> Deserialize<'de> for Entry<T> {
 pub struct SystemLayer {
     /// A name of the time zone database, such as `Europe/Berlin`.
     pub(crate) timezone: Option<TimeZone>,
-    /// Time servers.
-    pub(crate) ntp: Option<OneOrMany<Host>>,
+    /// Time servers, and a group that keeps the time.
+    pub(crate) ntp: Option<OneOrMany<TimeSource>>,
     /// Users of the system.
     pub users: Entries<UserName, User>,
     /// Groups of the system.
@@ -367,7 +368,7 @@ impl Shorthand for Unit {
 }
 
 layered!(Mount: what kind options);
-layered!(Scratch: disks count kind mount options mode keep erase);
+layered!(Scratch: disks count kind mount directories options mode keep erase);
 
 /// A network interface. With only `ports` set, it is a physical network card.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]

@@ -7,11 +7,11 @@ use std::sync::{Arc, LazyLock};
 use pxe::dhcp::packet::OptionCode;
 use serde::Deserialize;
 
-use super::file::OneOrMany;
 use super::hosts::Hosts;
 use super::interfaces::Interfaces;
 use super::layer::{self, Entries, Entry, Layered, SystemLayer, Unit};
 use super::template::Templates;
+use super::time::TimeGroup;
 use super::words::{FileMode, UnitName};
 use super::{Configuration, Problem};
 
@@ -29,8 +29,10 @@ pub struct System {
     pub hosts: Hosts,
     /// DNS servers.
     pub name_servers: Vec<Ipv4Addr>,
-    /// Time servers.
+    /// Time servers outside of the group.
     pub ntp: Vec<String>,
+    /// The group that keeps the time.
+    pub time_group: Option<TimeGroup>,
     /// The file from which chrony reads them.
     pub time_sources: Option<String>,
     /// A name of the time zone database.
@@ -49,7 +51,6 @@ pub struct System {
     pub mounts: BTreeMap<String, layer::Mount>,
     /// Swap devices with their options.
     pub swap: BTreeMap<String, String>,
-    /// Kernel settings by name.
     /// Filesystems and swap on local disks, by name.
     pub scratch: BTreeMap<String, layer::scratch::Volume>,
     /// Kernel parameters with their values.
@@ -64,6 +65,8 @@ pub struct System {
     pub user_data: Option<Vec<u8>>,
     /// The node's ports.
     pub ports: model::ports::Ports,
+    /// The ports on which its HTTP service listens now, which differ while it moves to another.
+    pub http_ports: Vec<u16>,
     /// Whether to open them in the image's firewall.
     pub opens_ports: bool,
 }
@@ -235,6 +238,8 @@ impl Configuration {
         let address = query.address.or(machine.and_then(|machine| machine.addresses.first().copied()));
         let templates = Templates::new(self, SystemQuery { address, ..query });
         let scratch = layer.volumes();
+        let ntp = layer.time_servers();
+        let time_group = self.time_group(query.machine, &layer);
         let mut problems = Vec::new();
         let mut files = BTreeMap::new();
         // An entry may have its content in another machine's layer. It must not empty a file of the image.
@@ -248,10 +253,8 @@ impl Configuration {
             hosts: self.hosts(query.name, address),
             name_servers: self.name_servers(address),
             domain,
-            ntp: layer
-                .ntp
-                .map(|OneOrMany(all)| all.into_iter().map(|host| host.0).collect())
-                .unwrap_or_default(),
+            ntp,
+            time_group,
             time_sources: layer.time_sources.map(|path| path.0),
             timezone: layer.timezone.map(|zone| zone.0),
             admin_group: layer.admin_group.map(|name| name.0),
@@ -272,6 +275,7 @@ impl Configuration {
             syslog: layer.syslog.map(|collector| collector.0.trim_start_matches("tcp:").to_owned()),
             user_data: layer.user_data.map(|name| self.file_content(name.get_ref())),
             ports: self.ports,
+            http_ports: Vec::new(),
             opens_ports: layer.agent.opens_ports(),
         };
         (system, problems)

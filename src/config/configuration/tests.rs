@@ -218,7 +218,7 @@ fn cluster() -> ConfigurationFiles {
 }
 
 /// Returns an empty set of heads.
-fn no_heads() -> fabric::heads::Heads {
+pub(super) fn no_heads() -> fabric::heads::Heads {
     let directory = tempfile::tempdir().unwrap();
     let operator = fabric::trust::KeyDir::new(directory.path().join("keys")).init("test").unwrap();
     fabric::heads::Heads::new(operator.trust_root())

@@ -230,6 +230,15 @@ word!(
     }
 );
 word!(
+    /// A time server, or `@GROUP`.
+    TimeSource,
+    |text| match text.strip_prefix('@') {
+        Some("all") => Ok(()),
+        Some(group) => group_name(group).map(drop),
+        None => Host::try_from(text.to_owned()).map(drop),
+    }
+);
+word!(
     /// The name of a kernel parameter (sysctl.d(5)).
     SysctlName,
     |text| {

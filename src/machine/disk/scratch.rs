@@ -7,6 +7,7 @@
 //! | [`code`] | the erase code of a disk with data |
 //! | [`decide`] | which disks each entry gets, and which may be erased; no I/O |
 //! | [`volume`] | partitions, stripes, filesystems and mounts, by the system's own programs |
+//! | [`directories`] | the directories of the system that live on an entry |
 //! | [`needs`] | the programs and modules that an entry needs |
 //! | this one | one attempt, and the record of what this boot has set up |
 //!
@@ -17,17 +18,18 @@
 mod code;
 mod content;
 mod decide;
+mod directories;
 mod label;
 pub(crate) mod needs;
 mod survey;
 mod volume;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use config::configuration::layer::scratch::Volume;
 use model::node_options::NodeConfig;
 use model::paths::{CONFIG, STATE, replace_file};
@@ -35,6 +37,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use decide::{Decision, Step};
+use directories::Directory;
 use survey::Disk;
 pub use survey::{Listed, list};
 
@@ -42,6 +45,8 @@ pub use survey::{Listed, list};
 pub(crate) const UNIT: &str = "bootfabric-scratch.service";
 /// How long the boot waits for that unit. Checking a large filesystem takes minutes.
 pub(crate) const UNIT_TIMEOUT: Duration = Duration::from_secs(900);
+/// The drop-in that keeps a service from starting without its directories.
+pub(crate) const DROP_IN: &str = "bootfabric-directories.conf";
 /// Files in the state directory: the configured [`Entries`], the [`Record`], and the lock of an attempt.
 pub(crate) const ENTRIES: &str = "scratch.json";
 const RECORD: &str = "scratch-active.json";
@@ -67,6 +72,9 @@ struct Active {
     notes: Vec<String>,
     /// The erase codes that would change it.
     codes: Vec<String>,
+    /// The directories that are bound to it.
+    #[serde(default)]
+    bound: BTreeSet<String>,
 }
 
 impl Active {
@@ -74,7 +82,13 @@ impl Active {
     fn is_outdated(&self, now: Option<&Volume>) -> bool {
         now.is_none_or(|now| {
             now.erase.iter().any(|code| self.codes.contains(code))
-                || *now != Volume { erase: now.erase.clone(), ..self.volume.clone() }
+                || self.bound.iter().any(|path| !now.directories.contains_key(path))
+                || *now
+                    != Volume {
+                        erase: now.erase.clone(),
+                        directories: now.directories.clone(),
+                        ..self.volume.clone()
+                    }
         })
     }
 }
@@ -118,6 +132,11 @@ pub fn set_up(is_unit: bool) -> anyhow::Result<Outcome> {
     while !is_unit && began.elapsed() < UNIT_TIMEOUT && needs::is_initializing() {
         std::thread::sleep(QUIET);
     }
+    let is_early = is_unit && needs::is_initializing();
+    if is_early {
+        // Before anything can fail or hang.
+        cover_directories(state)?;
+    }
     if !state.join(RECORD).exists() {
         let _ = needs::run("udevadm", &["settle", &format!("--timeout={}", DISK_TIMEOUT.as_secs())]);
     }
@@ -126,7 +145,7 @@ pub fn set_up(is_unit: bool) -> anyhow::Result<Outcome> {
         fabric: code::digest(&[&serde_json::to_vec(&node.trust_root)?]),
         boot: crate::soft_reboot::boot_id(state).context("cannot identify this boot")?,
         is_unit,
-        is_early: is_unit && needs::is_initializing(),
+        is_early,
         disks: &survey::disks,
         waits: (QUIET, DISK_TIMEOUT),
     };
@@ -136,6 +155,15 @@ pub fn set_up(is_unit: bool) -> anyhow::Result<Outcome> {
         let _ = needs::run("systemctl", &["reset-failed", UNIT]);
     }
     Ok(outcome)
+}
+
+/// Makes all configured directories read-only. The attempt reports those for which that fails.
+fn cover_directories(state: &Path) -> anyhow::Result<()> {
+    let entries: Entries = load(&state.join(ENTRIES))?.unwrap_or_default();
+    for path in entries.values().flat_map(|entry| entry.directories.keys()) {
+        let _ = directories::cover(path);
+    }
+    Ok(())
 }
 
 /// Makes an attempt in a process of its own, which continues if this is cancelled. Fails with all that is wrong.
@@ -163,7 +191,12 @@ pub(crate) fn needs_reboot(state: &Path) -> bool {
 pub(crate) fn missing(state: &Path) -> Vec<String> {
     let record: Record = load(&state.join(RECORD)).ok().flatten().unwrap_or_default();
     let entries: Entries = load(&state.join(ENTRIES)).ok().flatten().unwrap_or_default();
-    entries.into_keys().filter(|name| !record.contains_key(name)).collect()
+    let is_complete = |name: &String, entry: &Volume| {
+        record
+            .get(name)
+            .is_some_and(|active| entry.directories.keys().all(|path| active.bound.contains(path)))
+    };
+    entries.into_iter().filter(|(name, entry)| !is_complete(name, entry)).map(|(name, _)| name).collect()
 }
 
 fn load<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Option<T>> {
@@ -192,12 +225,19 @@ impl Attempt<'_> {
             match self.carry_out(&name, entry, &step, &disks, &mut notes) {
                 Ok((device, done)) => {
                     outcome.done.push(format!("{name}: {done}"));
-                    record.insert(name, Active { volume: entry.clone(), device, notes, codes });
+                    record.insert(
+                        name,
+                        Active { volume: entry.clone(), device, notes, codes, bound: BTreeSet::new() },
+                    );
                     self.save(&record)?;
                 }
                 Err(error) => outcome.failures.push(format!("{name}: {error:#}")),
             }
         }
+        for (name, entry) in &entries {
+            self.bind_directories(name, entry, record.get_mut(name), &mut outcome);
+        }
+        self.save(&record)?;
         for (name, active) in record.iter().filter(|(name, active)| !active.is_outdated(entries.get(*name))) {
             if !volume::is_active(&active.volume, &active.device) {
                 outcome
@@ -208,6 +248,61 @@ impl Attempt<'_> {
             outcome.notes.extend(notes.map(|note| format!("{name}: {note}")));
         }
         Ok(outcome)
+    }
+
+    /// Binds the directories of an entry that are not on its disk yet. Those that cannot be bound become read-only.
+    fn bind_directories(
+        &self,
+        name: &str,
+        entry: &Volume,
+        active: Option<&mut Active>,
+        outcome: &mut Outcome,
+    ) {
+        let device = active.as_ref().map(|active| active.device.clone());
+        let mut active = active
+            .filter(|active| entry.fault.is_none() && volume::is_active(&active.volume, &active.device));
+        let mut has_covered = false;
+        let mut has_uncovered = false;
+        for (path, files) in &entry.directories {
+            let directory = Directory { path, files };
+            let was_covered = directories::is_covered(path);
+            let is_on_disk = device.as_ref().is_some_and(|device| directories::is_on(path, device));
+            // Whether a mount on it hides nothing that is in use.
+            let is_safe = !is_on_disk && (self.is_early || was_covered || directory.is_unused());
+            let Some(active) = active.as_deref_mut() else {
+                has_covered |= is_safe && directories::cover(path).is_ok();
+                continue;
+            };
+            let done = if is_on_disk {
+                directory.record_files(&active.volume)
+            } else if active.bound.contains(path) && !self.is_unit {
+                Err(anyhow!("it was unmounted: `systemctl restart {UNIT}`, or reboot"))
+            } else if is_safe {
+                directory.bind(&active.volume, &mut active.notes).inspect(|()| {
+                    outcome.done.push(format!("{name}: {path} is on the disk"));
+                    has_uncovered |= was_covered;
+                })
+            } else {
+                Err(anyhow!(
+                    "it has files in memory, which the disk would hide: save what you need, and reboot"
+                ))
+            };
+            match done {
+                Ok(()) => drop(active.bound.insert(path.clone())),
+                Err(error) => {
+                    outcome.failures.push(format!("{name}: {path}: {error:#}"));
+                    if is_safe && !directories::is_on(path, &active.device) {
+                        let _ = directories::cover(path);
+                    }
+                }
+            }
+        }
+        if has_covered {
+            outcome.failures.push(format!("{name}: the services that need its directories do not start"));
+        }
+        if has_uncovered && !self.is_early {
+            directories::start_held_services();
+        }
     }
 
     /// Whether a recorded note offers the code of a disk that something has begun to use since.

@@ -12,7 +12,7 @@ mod action;
 mod persistent;
 mod queue;
 mod runner;
-mod systemd;
+pub(super) mod systemd;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

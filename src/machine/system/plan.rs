@@ -1,11 +1,14 @@
 //! Computes the desired state of each path in a system. Reads the root, changes nothing.
 
+mod containers;
+mod directories;
 pub(super) mod firewall;
 mod mounts;
 mod scratch;
 mod sources;
 mod ssh;
 mod time;
+mod time_group;
 mod users;
 
 use std::collections::BTreeMap;
@@ -24,6 +27,8 @@ const ROOT: Owner = Owner { mode: 0o644, uid: 0, gid: 0 };
 /// Where the programs of a service may be.
 const PROGRAMS: [&str; 4] = ["/usr/sbin", "/usr/bin", "/usr/lib/systemd", "/lib/systemd"];
 
+/// Where units for this boot are.
+pub(crate) const RUN_UNITS: &str = "/run/systemd/system";
 /// Lists what is mounted at boot.
 pub(super) const FSTAB: &str = "/etc/fstab";
 /// Tells the ssh server where keys are.
@@ -143,11 +148,14 @@ pub(super) fn plan(system: &System, root: &Root, backup: &Backup) -> Plan {
     planner.time_servers();
     planner.kernel();
     planner.mounts();
-    planner.scratch();
     units::plan(&mut planner);
     planner.cloud_init();
     planner.files();
+    planner.time_group();
     planner.firewall();
+    planner.containers();
+    // Last, because it lists all that the plan puts into the directories on disks.
+    planner.scratch();
     planner.plan
 }
 
@@ -183,6 +191,16 @@ impl Planner<'_> {
 
     pub(super) fn want(&mut self, path: impl Into<String>, wanted: Wanted) {
         self.plan.nodes.insert(path.into(), wanted);
+    }
+
+    /// Plans another text for a file of the image or of `files`, which keeps its owner and mode.
+    fn replace_text(&mut self, path: &str, text: String) {
+        let planned = self.plan.nodes.get(path).map(|wanted| wanted.node.clone());
+        let wanted = match planned.unwrap_or_else(|| self.before(path)) {
+            Node::File { owner, .. } => Wanted::new(Node::File { content: text.into(), owner }),
+            _ => Wanted::text(text),
+        };
+        self.want(path, wanted);
     }
 
     pub(super) fn problem(&mut self, why: String) {

@@ -109,7 +109,9 @@ impl Image for Unpacked {
         let zone = system.timezone.iter().map(|zone| format!("/usr/share/zoneinfo/{zone}"));
         let directories: Vec<String> =
             system.files.keys().filter(|path| self.excerpt.is_directory(path)).cloned().collect();
-        zone.chain(directories).try_for_each(|path| self.excerpt.add_name(&path))?;
+        let on_disks = system.scratch.values().flat_map(|entry| entry.directories.keys());
+        let on_disks: Vec<String> = on_disks.filter(|path| self.excerpt.has(path)).cloned().collect();
+        zone.chain(directories).chain(on_disks).try_for_each(|path| self.excerpt.add_name(&path))?;
         let root = Root::with_own_run(self.directory.path())?;
         let plan = plan::plan(system, &root, &Backup::default());
         let firewall = plan.firewall.map(|name| ("agent.open-ports".to_owned(), blocked_by(name)));
@@ -180,7 +182,9 @@ impl Trial<'_> {
             .lines()
             .filter_map(plan::mount_point)
             .filter(|point| point.starts_with('/') && *point != "/");
-        let scratch = self.system.scratch.values().filter_map(|entry| entry.mount.as_deref());
+        let scratch =
+            self.system.scratch.values().flat_map(|entry| entry.mount.iter().chain(entry.directories.keys()));
+        let scratch = scratch.map(String::as_str);
         mounted.chain(scratch).chain(VOLATILE).any(|point| is_below(path, point))
     }
 }

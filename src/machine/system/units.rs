@@ -202,7 +202,7 @@ fn find(plan: &Planner<'_>, name: &str) -> Option<Found> {
 }
 
 /// Returns the paths of a unit's drop-ins, in the order in which they apply.
-fn drop_ins(plan: &Planner<'_>, name: &str) -> Vec<String> {
+pub(super) fn drop_ins(plan: &Planner<'_>, name: &str) -> Vec<String> {
     let mut by_name = BTreeMap::new();
     for unit in [Some(name.to_owned()), Name::of(name).template()].into_iter().flatten() {
         for path in

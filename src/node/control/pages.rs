@@ -192,7 +192,8 @@ impl Pages {
                 ServedFile::memory(metrics::CONTENT_TYPE, own + &self.fleet_metrics().await + &others)
             }
             Page::Targets => {
-                let port = status.catalog.settings.get().map_or(80, |settings| settings.signed.http_port);
+                let port =
+                    status.catalog.settings.get().map_or(80, |settings| settings.configuration.ports().http);
                 json(metrics::targets(status.machines().await, port))
             }
         }

@@ -247,7 +247,7 @@ impl BootPlanner {
         let (mut peers, mates) =
             boot_peers(None, &self.members.get(), (address.addr(), &rack), configuration);
         if peers.is_empty() {
-            let port = options.http_port.unwrap_or(settings.http_port);
+            let port = configuration.chosen_http_port().or(options.http_port).unwrap_or(settings.http_port);
             peers = options.first_peers.iter().map(|peer| std::net::SocketAddrV4::new(*peer, port)).collect();
         }
         let more_args = self.fetcher.swarm.heads(KeepIdentity::of).before(&configuration.boot_args(name));

@@ -3,8 +3,8 @@
 //!
 //! An operator's computer is never changed: the task runs only on machines that the fabric booted.
 //!
-//! [`SystemSync`] reads `phase`, `settings`, `network_problems` and `firmware_problems`, and asks for the network, for
-//! packages and for the journal's forwarding. It alone writes `configured`.
+//! [`SystemSync`] reads `phase`, `settings`, `services`, `network_problems` and `firmware_problems`, and asks for the
+//! network, for packages and for the journal's forwarding. It alone writes `configured`.
 
 pub(crate) mod background;
 pub(crate) mod footprint;
@@ -36,7 +36,9 @@ use self::footprint::Footprint;
 pub(super) use self::modules::RECORD as LOADED_MODULES;
 use super::init;
 use super::network::NetworkClient;
-use crate::subjects::{ActiveSettings, ConfigProgress, Configured, Options, Phase, Reader, Shared, Writer};
+use crate::subjects::{
+    ActiveSettings, ConfigProgress, Configured, Options, Phase, Reader, Services, Shared, Writer,
+};
 use crate::supervisor::{OnFailure, Stops, Task, spawn_change};
 
 /// The units that can get an address by DHCP.
@@ -139,6 +141,7 @@ pub(crate) struct OwnSystem {
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) network_problems: Reader<Vec<String>>,
     pub(crate) firmware_problems: Reader<Vec<String>>,
+    pub(crate) services: Reader<Services>,
     pub(crate) configured: Writer<Configured>,
 }
 
@@ -190,6 +193,8 @@ impl OwnSystem {
             problems.extend(footprint.clone());
             let firmware = self.firmware_problems.get();
             problems.extend(firmware.clone());
+            let port = self.services.read(|services| services.port_problem.clone());
+            problems.extend(port.clone());
             let modules = self.judge_modules(settings, written.system.as_ref());
             problems.extend(modules.problems);
             let stays = modules.needs_reboot || runner.needs_reboot(&packages.directory);
@@ -220,6 +225,7 @@ impl OwnSystem {
                 () = packages.changed() => {}
                 () = journal.changed() => {}
                 () = self.firmware_problems.until(|now| *now != firmware) => {}
+                () = self.services.until(|now| now.port_problem != port) => {}
                 () = sleep_until(settled), if !is_settled => {}
                 () = sleep_until(written.retry.unwrap_or(settled)), if written.retry.is_some() => {
                     self.write_files(settings, workers, &mut written).await;
@@ -272,6 +278,7 @@ impl OwnSystem {
             "this program is too old for the configuration: build the image again with a newer one"
         );
         let (settings, node, key) = (settings.clone(), Arc::clone(&self.options), self.key.clone());
+        let http_ports = self.services.read(|services| services.open_http_ports.clone());
         let done = spawn_change(move || {
             let (os, machine) = (distribution(&root), settings.own_name.as_deref());
             let query = SystemQuery {
@@ -281,6 +288,7 @@ impl OwnSystem {
                 os: &os,
             };
             let (mut system, problems) = settings.configuration.system(query);
+            system.http_ports = http_ports;
             let unreadable = system.decrypt(&key);
             modules::Loaded::note(&node.state, &system.modules, root != Path::new("/"));
             let mut applied = Root::open(&root).and_then(|root| apply_with(&system, &root, &options))?;

@@ -27,7 +27,8 @@ impl Task for Announcer {
             let boots = has_started && self.fitness.read(Fitness::serves);
             let Offer { release, own_root, spare_mib } = self.offer.get();
             let keeping = self.me.keeping.map(|keeping| Keeping { own_root, ..keeping });
-            let me = MemberInfo { boots, release, spare_mib, keeping, ..self.me.clone() };
+            let http_port = self.services.read(|services| services.http_port);
+            let me = MemberInfo { boots, http_port, release, spare_mib, keeping, ..self.me.clone() };
             if let Err(error) = self.swarm.update_me(me).await {
                 tracing::warn!(%error, "this node's description is not valid");
             }

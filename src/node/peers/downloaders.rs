@@ -20,9 +20,9 @@ use crate::subjects::{Member, Reader, Requests, online};
 use crate::supervisor::{OnFailure, Stops, Task};
 
 /// How long a machine that has started a foreign image may fetch its files: longer than an installation takes.
-const INSTALLATION: Duration = Duration::from_secs(6 * 3600);
+pub(crate) const INSTALLATION: Duration = Duration::from_secs(6 * 3600);
 /// How long a machine may take from its last step in the firmware until its node joins.
-const BOOT: Duration = Duration::from_secs(600);
+pub(crate) const BOOT: Duration = Duration::from_secs(600);
 
 pub(crate) struct Downloaders {
     pub(crate) swarm: SwarmHandle,

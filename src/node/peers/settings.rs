@@ -155,9 +155,11 @@ impl Applier {
     async fn put_in_force(&self, active: Shared<ActiveSettings>) -> anyhow::Result<()> {
         self.settings.set(Some(active.clone()));
         // A service that starts after this line reads the new settings itself.
-        let Some(dhcp) = self.services.get().dhcp else { return Ok(()) };
+        let Services { dhcp: Some(dhcp), http_port, .. } = self.services.get() else { return Ok(()) };
         // A service that has ended needs no configuration.
-        let Ok(done) = dhcp.handle.configure(dhcp.identity.config(&active)).await else { return Ok(()) };
+        let Ok(done) = dhcp.handle.configure(dhcp.identity.config(&active, http_port)).await else {
+            return Ok(());
+        };
         done.context("the DHCP service refuses the configuration")
     }
 

@@ -15,6 +15,7 @@ use pxe::files::BootFiles;
 use pxe::tftp::TftpServer;
 use tokio_util::sync::CancellationToken;
 
+use super::http::HttpService;
 use super::sockets::Sockets;
 use super::{dhcp, services};
 use crate::subjects::{
@@ -108,10 +109,9 @@ impl BootServices {
             fabric: *FabricTag::of(self.options.trust_root.as_bytes()).as_bytes(),
             own: ClientKey::ethernet(own.0),
             address: *self.http.ip(),
-            http_port: self.http.port(),
         };
         let settings = self.settings.get().context("the fabric's settings are not known")?;
-        let config = identity.config(&settings);
+        let config = identity.config(&settings, self.http.port());
         // The task `fitness` passes on a later standing when it sees the service.
         let standing = self.fitness.read(|fitness| fitness.standing);
         let (handle, output) =
@@ -128,7 +128,7 @@ impl BootServices {
     /// Such a task may overtake this function, so each value is read again after it was passed on.
     async fn catch_up(&self, dhcp: &Dhcp, mut applied: Shared<ActiveSettings>) -> anyhow::Result<()> {
         while let Some(newer) = self.settings.get().filter(|now| *now != applied) {
-            if let Err(error) = dhcp.handle.configure(dhcp.identity.config(&newer)).await? {
+            if let Err(error) = dhcp.handle.configure(dhcp.identity.config(&newer, self.http.port())).await? {
                 tracing::warn!("the DHCP service refuses the configuration: {error}");
             }
             applied = newer;
@@ -140,6 +140,25 @@ impl BootServices {
             if members == self.members.get() {
                 return Ok(());
             }
+        }
+    }
+
+    /// Tells other nodes and DHCP clients where the HTTP service is.
+    pub(crate) async fn announce_http(&mut self, http: &HttpService) {
+        self.http.set_port(http.port());
+        self.services.update(|services| {
+            services.http = Some(Shared(http.counters()));
+            services.http_port = http.port();
+            services.open_http_ports = http.open_ports();
+            services.port_problem = http.problem();
+        });
+        let Some(dhcp) = self.services.get().dhcp else { return };
+        // The task `settings` may overtake this function.
+        let mut applied = None;
+        while let Some(settings) = self.settings.get().filter(|now| applied.as_ref() != Some(now)) {
+            // That task reports what the service refuses.
+            let _ = dhcp.handle.configure(dhcp.identity.config(&settings, http.port())).await;
+            applied = Some(settings);
         }
     }
 

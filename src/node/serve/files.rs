@@ -86,8 +86,6 @@ pub(super) struct Asker<'a> {
 pub(crate) struct NodeFiles {
     /// The node's rack.
     pub(crate) rack: String,
-    /// The port of its HTTP service.
-    pub(crate) http_port: u16,
     pub(crate) foreign_clients: Writer<ForeignClients>,
     pub(crate) store: Store,
     pub(crate) fetcher: Fetcher,

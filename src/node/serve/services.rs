@@ -26,6 +26,7 @@ pub(super) const REFUSED: &str = "refused: ";
 pub(super) const BUSY: &str = "refused: 503 ";
 
 /// Bounds of an HTTP service.
+#[derive(Clone)]
 pub(crate) struct Bounds {
     /// Connections and downloads at once.
     pub(crate) limits: Limits,

@@ -71,7 +71,7 @@ impl NodeFiles {
         if file != CONFIGURATION || is_optional(name) {
             return Err(FileError::NotFound);
         }
-        let server = SocketAddrV4::new(local, self.http_port);
+        let server = SocketAddrV4::new(local, self.services.read(|services| services.http_port));
         let asker = self.asker(&settings, planned.name.as_deref(), planned.address, server, Arch::X86_64);
         Ok(ServedFile::memory("text/plain", self.render(known, &asker, Dialect::Grub)))
     }

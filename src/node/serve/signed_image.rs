@@ -38,7 +38,7 @@ impl NodeFiles {
                 && secure_boot::loader(&known.release, SIGNED_IMAGE).is_none()
         });
         // Not every GRUB speaks HTTP, or finds a server that only a proxy offer names.
-        let suits_grub = planned.is_leased && request.local.port() != self.http_port;
+        let suits_grub = planned.is_leased && request.local.port() == model::ports::TFTP;
         if starts_with_shim && suits_grub {
             return self.shim(planned).await;
         }

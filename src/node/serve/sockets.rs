@@ -68,11 +68,15 @@ impl Sockets {
     }
 
     /// Binds the socket of the HTTP service, which starts later. Clients wait in its queue until then.
-    pub(crate) fn bind_http(&mut self, at: SocketAddrV4) -> anyhow::Result<()> {
-        if !self.has(SocketRole::Http) {
-            self.ready.push((SocketRole::Http, bind::tcp(at.into())?.into_std()?.into()));
-        }
-        Ok(())
+    /// Returns its address: the socket of a previous process keeps its port.
+    pub(crate) fn bind_http(&mut self, at: SocketAddrV4) -> anyhow::Result<SocketAddrV4> {
+        let listener = match self.take(SocketRole::Http) {
+            Some(socket) => std::net::TcpListener::from(socket),
+            None => bind::tcp(at.into())?.into_std()?,
+        };
+        let port = listener.local_addr()?.port();
+        self.ready.push((SocketRole::Http, listener.into()));
+        Ok(SocketAddrV4::new(*at.ip(), port))
     }
 
     /// Closes the sockets of the boot services, which are bound to an interface.
@@ -101,9 +105,11 @@ impl Sockets {
         Some(DhcpSockets::from_fds(server, self.take(SocketRole::DhcpBoot)))
     }
 
-    /// Keeps a duplicate of `socket` for a successor.
+    /// Keeps a duplicate of `socket` for a successor, in place of an earlier one.
     pub(crate) fn keep(&mut self, role: SocketRole, socket: &impl AsFd) -> std::io::Result<()> {
-        self.kept.push((role, socket.as_fd().try_clone_to_owned()?));
+        let duplicate = socket.as_fd().try_clone_to_owned()?;
+        self.kept.retain(|(other, _)| *other != role);
+        self.kept.push((role, duplicate));
         Ok(())
     }
 

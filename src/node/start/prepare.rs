@@ -77,14 +77,22 @@ pub(super) async fn prepare(startup: &mut Startup, events: &Events) -> anyhow::R
         // A port in use is an error now, not when the first machine boots.
         startup.sockets.bind_boot(config)?;
     }
-    let http_port = config.http_port.or(signed.map(|signed| signed.http_port)).unwrap_or(80);
+    let chosen = settings.as_ref().and_then(|stored| stored.configuration.chosen_http_port());
+    let http_port = chosen.or(config.http_port).unwrap_or(model::ports::HTTP);
     let swarm_port = config.swarm_port.or(signed.map(|signed| signed.swarm_port)).unwrap_or(7744);
     choose_address(startup, node, settings.as_ref(), events).await?;
     settle_in(startup, settings.as_ref());
     let added_address = (startup.origin == Origin::Operator).then(|| AddedAddress::of(&startup.config));
     let http =
         SocketAddrV4::new(startup.config.address.context("the node has no address")?.addr(), http_port);
-    startup.sockets.bind_http(http)?;
+    let http = match (startup.sockets.bind_http(http), startup.config.http_port) {
+        (Ok(http), _) => http,
+        // A machine stays on the port that it has booted with, and reports that.
+        (Err(_), Some(earlier)) if earlier != http_port => {
+            startup.sockets.bind_http(SocketAddrV4::new(*http.ip(), earlier))?
+        }
+        (Err(error), _) => return Err(error),
+    };
     let control = first.map_or_else(|| control_socket(startup), Ok)?;
     Ok(Prepared { control, store, settings, http, swarm_port, added_address })
 }

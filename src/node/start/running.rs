@@ -12,7 +12,9 @@ use fabric::codec;
 use fabric::exchange::ExchangeHandle;
 use fabric::store::Store;
 use fabric::swarm::{NodeKey, SwarmHandle};
+use futures::future::OptionFuture;
 use model::event::{Event, Events};
+use model::node_options::NodeConfig;
 use pxe::dhcp::LeaseRecord;
 use pxe::http::HttpServer;
 use pxe::tftp::TftpServer;
@@ -30,6 +32,7 @@ use super::wiring;
 use crate::control::requests::Successor;
 use crate::control::socket_path;
 use crate::serve::boot::BootServices;
+use crate::serve::http::HttpService;
 use crate::serve::own_files::OwnFiles;
 use crate::serve::sockets::{SocketRole, Sockets};
 use crate::subjects::{Link, Options, Origin, Phase, Reader};
@@ -132,8 +135,10 @@ pub(super) struct Node {
     pub(super) phase: Reader<Phase>,
     pub(super) tasks: Supervisor,
     pub(super) boot: BootServices,
-    /// The public service, and in a private fabric the one for members.
-    pub(super) http: Vec<HttpServer>,
+    /// The public service; `None` once it has stopped.
+    pub(super) http: Option<HttpService>,
+    /// The service for the members of a private fabric.
+    pub(super) bulk: Option<HttpServer>,
     pub(super) successors: mpsc::Receiver<Successor>,
     pub(super) stop: Stop,
 }
@@ -150,11 +155,19 @@ impl Node {
                 () = signals.next() => return Ok(None),
                 error = self.tasks.fatal() => return Err(error),
                 () = self.boot.due() => self.boot.start(&mut self.sockets, &mut self.tasks).await?,
+                Some(()) = OptionFuture::from(self.http.as_ref().map(HttpService::due)) => self.follow_port().await,
                 Some(successor) = async {
                     sleep_until(next_handover).await;
                     self.successors.recv().await
                 } => return Ok(Some(successor)),
             }
+        }
+    }
+
+    async fn follow_port(&mut self) {
+        if let Some(http) = &mut self.http {
+            http.advance(&mut self.sockets).await;
+            self.boot.announce_http(http).await;
         }
     }
 
@@ -175,7 +188,9 @@ impl Node {
     /// Stops accepting requests for files. Returns the servers, which finish their transfers.
     fn stop_files(&mut self) -> (Vec<HttpServer>, Option<TftpServer>) {
         self.stop.http.cancel();
-        (std::mem::take(&mut self.http), self.boot.stop_tftp())
+        let mut servers = self.http.take().map(HttpService::into_servers).unwrap_or_default();
+        servers.extend(self.bulk.take());
+        (servers, self.boot.stop_tftp())
     }
 
     /// Shuts down in order.
@@ -236,7 +251,10 @@ impl Node {
         sockets: &mut Vec<(SocketRole, OwnedFd)>,
     ) -> anyhow::Result<()> {
         let handover = Handover {
-            config: self.options.config(&self.link.get().name),
+            config: NodeConfig {
+                http_port: Some(self.boot.http.port()),
+                ..self.options.config(&self.link.get().name)
+            },
             key: self.key.to_bytes().to_vec(),
             leases: codec::encode(LEASES, leases)?,
             sockets: sockets.iter().map(|(role, _)| *role).collect(),

@@ -58,12 +58,12 @@ use crate::peers::settings::{Applier, SettingsClient, SettingsSync, activate};
 use crate::peers::speed::witness::Witness;
 use crate::serve::boot::BootServices;
 use crate::serve::files::NodeFiles;
+use crate::serve::http::{HttpService, Setup};
 use crate::serve::missing_files::MissingFiles;
 use crate::serve::own_files::OwnFiles;
-use crate::serve::services::{Bounds, Http};
+use crate::serve::services::Bounds;
 use crate::serve::signed_image::SignedBoots;
 use crate::serve::slow::Slowness;
-use crate::serve::sockets::SocketRole;
 use crate::serve::steps::BootSteps;
 use crate::subjects::{
     FabricWriters, ForeignReleases, Link, MarkWriters, NeighbourWriters, ObservedWriters, Options, Readers,
@@ -129,7 +129,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     }
     let Wiring { options, store, swarm, exchange, events, read, tasks, .. } = wiring;
     let Startup { key, sockets, own_files, .. } = startup;
-    let (link, phase, http) = (read.link, read.phase, [server].into_iter().chain(bulk).collect());
+    let (link, phase) = (read.link, read.phase);
     Ok(Node {
         options,
         key,
@@ -143,7 +143,8 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         phase,
         tasks,
         boot,
-        http,
+        http: Some(server),
+        bulk,
         successors,
         stop,
     })
@@ -292,7 +293,7 @@ impl Wiring {
         at: SocketAddrV4,
         bounds: &Bounds,
         stop: &Stop,
-    ) -> anyhow::Result<(BootServices, HttpServer)> {
+    ) -> anyhow::Result<(BootServices, HttpService)> {
         self.start_locating(foreign, startup.own_files.clone());
         let (read, events) = (&self.read, &self.events);
         let records = events.subscribe();
@@ -304,7 +305,6 @@ impl Wiring {
             signed: SignedBoots::default(),
         });
         let files = NodeFiles {
-            http_port: at.port(),
             foreign_clients,
             rack: self.options.rack().to_owned(),
             store: self.store.clone(),
@@ -338,9 +338,20 @@ impl Wiring {
             witness: Witness::new(Arc::clone(&self.options), read.members.clone()),
             requested: Arc::clone(&self.requested),
         });
-        let http = Http { role: SocketRole::Http, at, files: Arc::clone(&files), wrapper: None };
-        let http = http.start(&mut startup.sockets, bounds, events, stop.http.child_token())?;
-        services.update(|services| services.http = Some(Shared(Arc::clone(http.counters()))));
+        let setup = Setup {
+            files: Arc::clone(&files),
+            bounds: bounds.clone(),
+            events: events.clone(),
+            stop: stop.http.clone(),
+            settings: read.settings.clone(),
+            foreign_clients: read.foreign_clients.clone(),
+        };
+        services.update(|services| services.http_port = at.port());
+        let http = HttpService::start(setup, at, &mut startup.sockets)?;
+        services.update(|services| {
+            services.http = Some(Shared(http.counters()));
+            services.open_http_ports = http.open_ports();
+        });
         let boot = BootServices {
             options: Arc::clone(&self.options),
             http: at,

@@ -19,6 +19,12 @@ use super::{ActiveSettings, Shared};
 #[derive(Clone, Default, PartialEq)]
 pub(crate) struct Services {
     pub(crate) http: Option<Shared<HttpCounters>>,
+    /// The port of the HTTP service.
+    pub(crate) http_port: u16,
+    /// Why that is not the configured one.
+    pub(crate) port_problem: Option<String>,
+    /// That port, and the earlier ones that are still open.
+    pub(crate) open_http_ports: Vec<u16>,
     pub(crate) tftp: Option<Shared<TftpCounters>>,
     pub(crate) dhcp: Option<Shared<Dhcp>>,
     /// Whether all that are wanted have started, so that the node boots others.
@@ -39,17 +45,16 @@ pub(crate) struct Identity {
     pub(crate) fabric: FabricId,
     pub(crate) own: ClientKey,
     pub(crate) address: Ipv4Addr,
-    pub(crate) http_port: u16,
 }
 
 impl Identity {
     /// Returns the whole configuration of the DHCP service.
-    pub(crate) fn config(&self, settings: &ActiveSettings) -> Config {
+    pub(crate) fn config(&self, settings: &ActiveSettings, http_port: u16) -> Config {
         let mut config = Config {
             mode: self.mode,
             proxy_style: self.proxy_style,
             fabric: self.fabric,
-            http_port: self.http_port,
+            http_port,
             ..settings.configuration.dhcp(self.address, self.own)
         };
         if settings.uefi.are_signed {

@@ -86,9 +86,18 @@ pub(super) fn is_known(path: &[&str], value: &Value) -> bool {
     }
 }
 
+/// Whether the value of `ntp` has a group.
+fn names_group(value: &Value) -> bool {
+    match value {
+        Value::Array(all) => all.iter().any(names_group),
+        one => one.as_str().is_some_and(|text| text.starts_with('@')),
+    }
+}
+
 fn is_known_setting(path: &[&str], value: &Value) -> bool {
     let fields = |kind: &str| ENTRIES.iter().find(|(known, _)| *known == kind).map(|(_, fields)| *fields);
     match path {
+        ["ntp"] => !names_group(value),
         [kind, ..] if SYSTEM.contains(kind) => true,
         // Without that field the entry would have no content, or that of another layer.
         ["files", _] if value.get("encrypted").is_some() => false,

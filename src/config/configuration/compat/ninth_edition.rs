@@ -14,7 +14,7 @@ pub(super) fn reduce(mut whole: Table) -> (Table, Vec<Vec<String>>) {
     (whole, left_out)
 }
 
-fn is_known(path: &[&str], value: &Value) -> bool {
+pub(super) fn is_known(path: &[&str], value: &Value) -> bool {
     let is_added = matches!(path, ["all", "health-checks"] | ["os" | "group" | "node", _, "health-checks"]);
     is_added || seventh_edition::is_known(path, value)
 }

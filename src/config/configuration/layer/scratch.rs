@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::file::{OneOrMany, field};
 use super::super::words::{FileMode, FilePath, MountWord};
+use super::directories::Directory;
 use super::{Entry, Shorthand, SystemLayer};
 
 /// Number of hexadecimal digits in an [`EraseCode`].
@@ -18,6 +19,9 @@ pub const CODE_DIGITS: usize = 12;
 const MAX_NAME: usize = 24;
 /// Default mode of the filesystem's top directory: like `/tmp`.
 const MODE: u32 = 0o1777;
+/// Where an entry with `directories` is mounted by default, and its mode there. SELinux's policies relabel nothing in it.
+const HIDDEN: &str = "/mnt/bootfabric";
+const HIDDEN_MODE: u32 = 0o700;
 /// Directories whose files the system needs. An empty filesystem must not hide them.
 const NEEDED: [&str; 8] = ["/boot", "/root", "/usr", "/usr/bin", "/usr/lib", "/usr/sbin", "/var", "/var/lib"];
 /// The same, with everything below.
@@ -32,6 +36,7 @@ pub(crate) struct Scratch {
     #[serde(rename = "type")]
     pub(super) kind: Option<Kind>,
     pub(super) mount: Option<Point>,
+    pub(super) directories: Option<OneOrMany<Directory>>,
     pub(super) options: Option<MountWord>,
     pub(super) mode: Option<FileMode>,
     pub(super) keep: Option<bool>,
@@ -46,7 +51,7 @@ impl Shorthand for Scratch {
 /// The name of an entry. Disks carry it, so it identifies kept data.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(try_from = "String")]
-pub(crate) struct ScratchName(String);
+pub(crate) struct ScratchName(pub(super) String);
 
 impl TryFrom<String> for ScratchName {
     type Error = String;
@@ -200,7 +205,9 @@ impl TryFrom<String> for Point {
         let FilePath(path) = FilePath::try_from(text)?;
         if NEEDED.contains(&path.as_str()) || NEEDED_TREES.iter().any(|top| Path::new(&path).starts_with(top))
         {
-            return Err(format!("the system needs the files in {path}: choose a directory like /scratch"));
+            return Err(format!(
+                "the system needs the files in {path}: choose a directory like /scratch, or list what to keep in `directories`"
+            ));
         }
         Ok(Self(path))
     }
@@ -237,6 +244,9 @@ pub struct Volume {
     pub kind: Kind,
     /// The mount point; `None` for swap.
     pub mount: Option<String>,
+    /// The directories of the system that live on it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub directories: BTreeMap<String, ConfiguredFiles>,
     /// Options of `mount` or `swapon`.
     pub options: Option<String>,
     /// Permissions of the filesystem's top directory.
@@ -249,7 +259,15 @@ pub struct Volume {
     pub fault: Option<String>,
 }
 
+/// The paths that the configuration writes in a directory. `false` marks one whose content is not known now.
+pub type ConfiguredFiles = BTreeMap<String, bool>;
+
 impl Volume {
+    /// Whether it is mounted only for its `directories`.
+    pub fn is_hidden(&self) -> bool {
+        self.mount.as_ref().is_some_and(|point| Path::new(point).starts_with(HIDDEN))
+    }
+
     /// Whether it may have more than one disk.
     pub fn may_be_striped(&self) -> bool {
         match &self.disks {
@@ -268,13 +286,22 @@ impl SystemLayer {
     /// Returns the entries of `scratch` in a machine's merged layers.
     pub(crate) fn volumes(&self) -> BTreeMap<String, Volume> {
         let volume = |(name, entry): (&ScratchName, &Scratch)| {
+            let usual_mode = if entry.mount.is_none() && entry.directories().next().is_some() {
+                HIDDEN_MODE
+            } else {
+                MODE
+            };
             let volume = Volume {
                 disks: entry.disks.clone(),
                 count: entry.count,
                 kind: entry.kind.unwrap_or_default(),
-                mount: entry.mount.as_ref().map(|point| point.0.clone()),
+                mount: entry.point(name),
+                directories: entry
+                    .directories()
+                    .map(|path| (path.to_owned(), ConfiguredFiles::new()))
+                    .collect(),
                 options: entry.options.as_ref().map(|options| options.0.clone()),
-                mode: entry.mode.map_or(MODE, |mode| mode.0),
+                mode: entry.mode.map_or(usual_mode, |mode| mode.0),
                 keep: entry.keep == Some(true),
                 erase: entry.erase.iter().flat_map(|all| &all.0).map(|code| code.0.clone()).collect(),
                 fault: entry.fault().map(str::to_owned).or_else(|| self.conflict(name, entry)),
@@ -292,7 +319,9 @@ impl SystemLayer {
     /// Describes how an entry collides with another one, a mount or a file.
     fn conflict(&self, name: &ScratchName, entry: &Scratch) -> Option<String> {
         let mut others = present(&self.scratch).filter(|(other, _)| *other != name);
-        let with_other = others.find_map(|(ScratchName(name), other)| {
+        let own_point = entry.point(name);
+        let with_other = others.find_map(|(other_name, other)| {
+            let ScratchName(name) = other_name;
             if let Some(disk) = entry.names().iter().find(|disk| other.names().contains(disk)) {
                 return Some(format!("scratch.{name} names {disk} too: a disk belongs to one entry"));
             }
@@ -301,12 +330,12 @@ impl SystemLayer {
                     "scratch.{name} has the same rule, so one of them gets no disk: set `count` in one"
                 ));
             }
-            let (Point(own), Point(point)) = entry.mount.as_ref().zip(other.mount.as_ref())?;
-            are_nested(own, point)
+            let point = other.point(other_name)?;
+            are_nested(own_point.as_ref()?, &point)
                 .then(|| format!("scratch.{name} is mounted on {point}: choose another mount point"))
         });
-        with_other.or_else(|| {
-            let Point(own) = entry.mount.as_ref()?;
+        with_other.or_else(|| self.directory_conflict(name, entry)).or_else(|| {
+            let own = own_point.as_ref()?;
             if let Some((point, _)) = present(&self.mounts).find(|(point, _)| are_nested(own, point)) {
                 return Some(format!("`mounts` has an entry for {}: choose another mount point", point.0));
             }
@@ -324,6 +353,18 @@ impl SystemLayer {
 }
 
 impl Scratch {
+    pub(super) fn directories(&self) -> impl Iterator<Item = &str> {
+        self.directories.iter().flat_map(|all| &all.0).map(Directory::path)
+    }
+
+    /// Returns the mount point of the entry `name`.
+    pub(super) fn point(&self, ScratchName(name): &ScratchName) -> Option<String> {
+        match &self.mount {
+            Some(Point(point)) => Some(point.clone()),
+            None => self.directories().next().map(|_| format!("{HIDDEN}/{name}")),
+        }
+    }
+
     fn names(&self) -> &[DiskName] {
         match &self.disks {
             Some(Disks::Named(names)) => names,
@@ -343,19 +384,21 @@ impl Scratch {
             Some("`count` differs from the number of disks in `disks`: correct one of them")
         } else if is_swap && (self.mount.is_some() || self.mode.is_some() || self.keep == Some(true)) {
             Some("swap has no `mount`, `mode` or `keep`: remove them")
+        } else if is_swap && self.directories().next().is_some() {
+            Some("swap has no `directories`: remove them, or `type`")
         } else if has("size=") {
             Some("an entry takes whole disks: remove `size=` from `options`")
         } else if has("priority=") || !is_swap && has("pri=") {
             Some("only swap has a priority, and its option is `pri=`: correct `options`")
-        } else if !is_swap && self.mount.is_none() {
-            Some("set `mount`, or `type = \"swap\"`")
+        } else if !is_swap && self.mount.is_none() && self.directories().next().is_none() {
+            Some("set `mount`, `directories`, or `type = \"swap\"`")
         } else {
             None
         }
     }
 }
 
-fn present<K, T>(entries: &BTreeMap<K, Entry<T>>) -> impl Iterator<Item = (&K, &T)> {
+pub(super) fn present<K, T>(entries: &BTreeMap<K, Entry<T>>) -> impl Iterator<Item = (&K, &T)> {
     entries.iter().filter_map(|(name, entry)| match entry {
         Entry::Is(entry) => Some((name, entry)),
         Entry::Removed => None,

@@ -82,7 +82,7 @@ pub(super) fn output(program: &str, arguments: &[&str]) -> anyhow::Result<Output
 }
 
 /// Runs a program of the system, which must succeed.
-pub(super) fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
+pub(crate) fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
     let Output { status, stderr, .. } = output(program, arguments)?;
     let said = String::from_utf8_lossy(&stderr).split_whitespace().collect::<Vec<_>>().join(" ");
     let why = if said.is_empty() { status.to_string() } else { said.chars().take(MAX_MESSAGE).collect() };

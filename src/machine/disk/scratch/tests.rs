@@ -15,6 +15,7 @@ use super::label::Label;
 use super::survey::Medium;
 use super::*;
 
+mod directories;
 mod judged;
 pub(in crate::disk) mod others;
 mod released;

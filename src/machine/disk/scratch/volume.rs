@@ -217,6 +217,13 @@ fn start(entry: &Volume, device: &str) -> anyhow::Result<()> {
     }
 }
 
+/// Whether the files of an entry get their SELinux labels from the policy.
+pub(super) fn needs_labels(entry: &Volume) -> bool {
+    let has_context =
+        entry.options.iter().flat_map(|all| all.split(',')).any(|it| it.starts_with("context="));
+    Path::new(SELINUX).exists() && find("restorecon").is_some() && !has_context
+}
+
 /// Gives a mounted filesystem its mode and, if it `is_new`, its SELinux labels.
 pub(super) fn finish(entry: &Volume, is_new: bool) -> anyhow::Result<()> {
     let Some(point) = &entry.mount else { return Ok(()) };
@@ -224,9 +231,7 @@ pub(super) fn finish(entry: &Volume, is_new: bool) -> anyhow::Result<()> {
     if fs::metadata(point).with_context(context)?.permissions().mode() & 0o7777 != entry.mode {
         fs::set_permissions(point, Permissions::from_mode(entry.mode)).with_context(context)?;
     }
-    let has_context =
-        entry.options.iter().flat_map(|all| all.split(',')).any(|it| it.starts_with("context="));
-    if Path::new(SELINUX).exists() && find("restorecon").is_some() && !has_context {
+    if needs_labels(entry) {
         // A kept filesystem may have millions of files.
         run("restorecon", &is_new.then_some("-R").into_iter().chain([point.as_str()]).collect::<Vec<_>>())?;
     }

@@ -144,7 +144,7 @@ fn health(properties: &str, is_enabled: impl FnOnce() -> bool) -> Health {
 }
 
 /// Returns the name of the unit for a mount point or a device (systemd-escape(1), `--path`).
-pub(super) fn unit_of(path: &str, kind: &str) -> String {
+pub(in crate::system) fn unit_of(path: &str, kind: &str) -> String {
     let escape = |(index, byte): (usize, u8)| match byte {
         b'/' => "-".to_owned(),
         b'.' if index > 0 => ".".to_owned(),

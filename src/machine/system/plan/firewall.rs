@@ -4,7 +4,6 @@
 //! own form, and loads them with the others: firewalld.policy(5), ufw-framework(8), nft(8).
 
 use linux::root_dir::Node;
-use model::ports::Ports;
 
 use super::{Planner, Wanted};
 
@@ -26,6 +25,12 @@ const NFT_RULES: [&str; 2] = ["/etc/nftables.conf", "/etc/sysconfig/nftables.con
 /// The targets that distributions start their firewalls with.
 const TARGETS: [&str; 3] = ["sysinit", "basic", "multi-user"];
 
+/// The port of a time server (RFC 5905).
+const NTP: u16 = 123;
+
+/// The ports to open, by protocol.
+type Ports = [(&'static str, Vec<u16>); 2];
+
 impl Planner<'_> {
     /// Plans the rules for each firewall of the image. They come after `files`, which may replace the rules of ufw.
     pub(super) fn firewall(&mut self) {
@@ -33,15 +38,22 @@ impl Planner<'_> {
             self.plan.firewall = self.blocking_firewall();
             return;
         }
-        let ports = self.system.ports;
+        let mut ports = self.system.ports.all();
+        for (protocol, ports) in &mut ports {
+            if *protocol == "tcp" {
+                ports.extend(self.system.http_ports.iter().filter(|port| **port != self.system.ports.http));
+            } else if self.serves_time() {
+                ports.push(NTP);
+            }
+        }
         if self.has_program("firewalld") {
-            self.want(POLICY, Wanted::text(policy(ports)));
+            self.want(POLICY, Wanted::text(policy(&ports)));
         }
         if let Some(rules) = self.content(UFW_RULES) {
-            self.ufw(&rules);
+            self.ufw(&rules, &ports);
         }
         if self.has_program("nft") {
-            self.want(NFT_SCRIPT, Wanted::text(script(ports)));
+            self.want(NFT_SCRIPT, Wanted::text(script(&ports)));
             let run = format!("/bin/sh {NFT_SCRIPT}");
             self.want(
                 NFT_DROP_IN,
@@ -50,17 +62,12 @@ impl Planner<'_> {
         }
     }
 
-    fn ufw(&mut self, rules: &str) {
-        let Some(text) = with_ufw_rules(rules, self.system.ports) else {
+    fn ufw(&mut self, rules: &str, ports: &Ports) {
+        let Some(text) = with_ufw_rules(rules, ports) else {
             return self
                 .problem(format!("agent.open-ports: {UFW_RULES} has no table `*filter`: restore the file"));
         };
-        let planned = self.plan.nodes.get(UFW_RULES).map(|wanted| wanted.node.clone());
-        let node = match planned.unwrap_or_else(|| self.before(UFW_RULES)) {
-            Node::File { owner, .. } => Wanted::new(Node::File { content: text.into(), owner }),
-            _ => Wanted::text(text),
-        };
-        self.want(UFW_RULES, node);
+        self.replace_text(UFW_RULES, text);
     }
 
     /// Returns the name of a firewall that starts with the machine, and whose rules do not mention the swarm's port.
@@ -121,9 +128,9 @@ fn list(ports: &[u16]) -> String {
     ports.iter().map(u16::to_string).collect::<Vec<_>>().join(",")
 }
 
-fn policy(ports: Ports) -> String {
-    let lines = ports.all().into_iter().flat_map(|(protocol, ports)| {
-        ports.into_iter().map(move |port| format!("  <port port=\"{port}\" protocol=\"{protocol}\"/>\n"))
+fn policy(ports: &Ports) -> String {
+    let lines = ports.iter().flat_map(|(protocol, ports)| {
+        ports.iter().map(move |port| format!("  <port port=\"{port}\" protocol=\"{protocol}\"/>\n"))
     });
     format!(
         "<?xml version=\"1.0\" encoding=\"utf-8\"?>\n<policy target=\"CONTINUE\">\n  <short>bootfabric</short>\n  \
@@ -133,21 +140,21 @@ fn policy(ports: Ports) -> String {
 }
 
 /// Adds the rules at the end of the table `filter`; `None` if there is none.
-fn with_ufw_rules(rules: &str, ports: Ports) -> Option<String> {
+fn with_ufw_rules(rules: &str, ports: &Ports) -> Option<String> {
     let starts_line = |at: &usize| *at == 0 || rules.get(..*at).is_some_and(|before| before.ends_with('\n'));
     let table = rules.match_indices("*filter").map(|(at, _)| at).find(starts_line)?;
     let (before, after) = rules.split_at(table + rules.get(table..)?.find("\nCOMMIT")?);
-    let own = ports.all().map(|(protocol, ports)| {
-        format!("\n-A ufw-before-input -p {protocol} -m multiport --dports {} -j ACCEPT", list(&ports))
+    let own = ports.each_ref().map(|(protocol, ports)| {
+        format!("\n-A ufw-before-input -p {protocol} -m multiport --dports {} -j ACCEPT", list(ports))
     });
     Some(format!("{before}\n# bootfabric: agent.open-ports{}{after}", own.concat()))
 }
 
-fn script(ports: Ports) -> String {
-    let rules = ports.all().map(|(protocol, ports)| {
+fn script(ports: &Ports) -> String {
+    let rules = ports.each_ref().map(|(protocol, ports)| {
         format!(
             "            nft \"insert rule $table $chain {protocol} dport {{ {} }} accept comment bootfabric\"\n",
-            list(&ports)
+            list(ports)
         )
     });
     format!(

@@ -9,23 +9,22 @@ use model::paths::{PROGRAM, STATE};
 
 use super::super::units;
 use super::mounts::mount_point;
-use super::{FSTAB, Planner, Wanted};
+use super::{FSTAB, Planner, RUN_UNITS, Wanted};
 use crate::disk::scratch::{ENTRIES, UNIT, UNIT_TIMEOUT};
 
-/// Where units for this boot are.
-const UNITS: &str = "/run/systemd/system";
-
 /// Returns the unit that sets up the disks before any service starts. The machine boots even if it fails.
-fn unit(is_in_tmp: bool) -> String {
+fn unit(is_in_tmp: bool, has_journal: bool) -> String {
     // A `/tmp` from a server comes after `local-fs.target`, so waiting for it in all cases would make a cycle.
     let tmp = if is_in_tmp { " tmp.mount" } else { "" };
+    // That unit does not wait for `local-fs.target`.
+    let journal = if has_journal { " systemd-journal-flush.service" } else { "" };
     format!(
         "[Unit]\n\
          Description=Scratch and swap on local disks\n\
          DefaultDependencies=no\n\
          After=systemd-udevd.service systemd-udev-trigger.service\n\
          After=systemd-modules-load.service systemd-remount-fs.service{tmp}\n\
-         Before=local-fs.target shutdown.target\n\
+         Before=local-fs.target shutdown.target{journal}\n\
          Conflicts=shutdown.target\n\
          \n\
          [Service]\n\
@@ -38,20 +37,32 @@ fn unit(is_in_tmp: bool) -> String {
 }
 
 impl Planner<'_> {
+    /// Returns the mount points in the planned fstab, except for the root.
+    pub(super) fn mount_points(&self) -> Vec<String> {
+        let fstab = self.plan.texts.iter().filter(|text| text.path == FSTAB);
+        let points = fstab.flat_map(|text| text.now.lines()).filter_map(mount_point);
+        points.filter(|point| point.starts_with('/') && *point != "/").map(str::to_owned).collect()
+    }
+
     /// Plans the list of entries, and the unit that sets them up at boot.
     pub(super) fn scratch(&mut self) {
         let mut entries = self.system.scratch.clone();
         if entries.is_empty() {
             return;
         }
-        let fstab = self.plan.texts.iter().find(|text| text.path == FSTAB).map(|text| text.now.clone());
+        let points = self.mount_points();
         for (name, entry) in &mut entries {
-            let points = fstab.iter().flat_map(|text| text.lines()).filter_map(mount_point);
-            let mut points = points.filter(|point| point.starts_with('/') && *point != "/");
-            let other = entry.mount.as_ref().and_then(|own| points.find(|point| are_nested(own, point)));
+            let other =
+                entry.mount.as_ref().and_then(|own| points.iter().find(|point| are_nested(own, point)));
             if let (None, Some(point)) = (&entry.fault, other) {
                 entry.fault =
                     Some(format!("{FSTAB} of the image mounts {point}: choose another mount point"));
+            }
+            if entry.fault.is_none() {
+                entry.fault = entry.directories.keys().find_map(|path| self.directory_fault(path, &points));
+            }
+            for (path, files) in &mut entry.directories {
+                *files = self.files_in(path);
             }
             if let Some(why) = &entry.fault {
                 self.problem(format!("{}: {why}", field("scratch", name)));
@@ -64,10 +75,14 @@ impl Planner<'_> {
         if units::has_systemd(self) {
             let mut points =
                 entries.values().filter(|it| it.fault.is_none()).filter_map(|it| it.mount.as_ref());
-            let text = unit(points.any(|point| are_nested(point, "/tmp")));
-            self.want(format!("{UNITS}/{UNIT}"), Wanted::text(text));
+            let directories: Vec<&str> =
+                entries.values().flat_map(|entry| entry.directories.keys()).map(String::as_str).collect();
+            self.hold_services(&directories);
+            let has_journal = directories.iter().any(|path| are_nested(path, "/var/log/journal"));
+            let text = unit(points.any(|point| are_nested(point, "/tmp")), has_journal);
+            self.want(format!("{RUN_UNITS}/{UNIT}"), Wanted::text(text));
             let link = Node::Link(format!("../{UNIT}"));
-            self.want(format!("{UNITS}/local-fs.target.wants/{UNIT}"), Wanted::new(link));
+            self.want(format!("{RUN_UNITS}/local-fs.target.wants/{UNIT}"), Wanted::new(link));
         }
     }
 }
@@ -89,6 +104,49 @@ mod tests {
             fs::write(path, text).unwrap();
         }
         root
+    }
+
+    /// Applies a configuration to an image with systemd and these further files. Returns the image, and the problems.
+    fn applied(files: &[(&str, &str)], text: &str) -> (tempfile::TempDir, Vec<String>) {
+        let image = image(&[files, &[("usr/lib/systemd/systemd", "")]].concat());
+        let root = Root::with_own_run(image.path()).unwrap();
+        let problems = apply_with(&system(text), &root, &Options::default()).unwrap().problems;
+        (image, problems)
+    }
+
+    #[test]
+    fn services_wait_for_their_directories_and_the_disk_gets_the_configured_files() {
+        let units = [
+            ("usr/lib/systemd/system/db.service", ""),
+            ("usr/lib/systemd/system/app.service", ""),
+            ("usr/lib/systemd/system/other.service", ""),
+        ];
+        let text = "all.scratch.a = {disks = 'nvme', directories = '/var/lib/db'}\nall.files.'/var/lib/db/a'.text = ''\n\
+                    all.files.'/etc/systemd/system/app.service.d/a.conf'.text = 'RequiresMountsFor=/var/lib/db'";
+        let (image, problems) = applied(&units, text);
+        assert_eq!(problems, [""; 0]);
+        let is_held = |name: &str| image.path().join(format!("run/systemd/system/{name}.service.d")).exists();
+        assert!(is_held("db") && is_held("app") && !is_held("other"));
+        let entries = fs::read_to_string(image.path().join("run/bootfabric").join(ENTRIES)).unwrap();
+        assert!(entries.contains("\"/var/lib/db/a\": true"), "{entries}");
+        let (_, problems) =
+            applied(&[("var/lib/db", "")], "all.scratch.a = {disks = 'nvme', directories = '/var/lib/db'}");
+        assert_eq!(problems, ["scratch.a: /var/lib/db is a file: correct `directories`"]);
+    }
+
+    #[test]
+    fn containers_are_in_memory_unless_the_configuration_has_a_place_for_them() {
+        let is_mounted = |program: &str, text: &str| {
+            let (image, _) = applied(&[(program, "")], text);
+            image.path().join("run/systemd/system/local-fs.target.wants/var-lib-containers.mount").exists()
+        };
+        assert!(is_mounted("usr/bin/podman", "") && !is_mounted("usr/bin/dockerd", ""));
+        assert!(is_mounted("usr/bin/other", "all.packages.a.container = 'a'"));
+        assert!(!is_mounted("usr/bin/podman", "all.mounts.'/var/lib/containers'.what = 'tmpfs'"));
+        assert!(!is_mounted(
+            "usr/bin/podman",
+            "all.scratch.a = {disks = 'nvme', directories = '/var/lib/containers'}"
+        ));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use super::{Planner, TIMESYNCD, Wanted};
 /// Where time zones are.
 const ZONES: &str = "/usr/share/zoneinfo";
 /// The configuration file of chrony; the first that exists counts.
-const CHRONY: [&str; 2] = ["/etc/chrony/chrony.conf", "/etc/chrony.conf"];
+pub(super) const CHRONY: [&str; 2] = ["/etc/chrony/chrony.conf", "/etc/chrony.conf"];
 /// Maximum number of its files to read, which ends loops of `include`.
 const MAX_FILES: usize = 64;
 
@@ -72,12 +72,17 @@ impl Planner<'_> {
     }
 
     pub(super) fn time_servers(&mut self) {
-        let ntp = &self.system.ntp;
-        if ntp.is_empty() {
+        if self.system.ntp.is_empty() && self.system.time_group.is_none() {
             return;
         }
+        let ntp = self.time_sources();
         let (has_chrony, has_timesyncd) =
             (self.has_program("chronyd"), self.has_program("systemd-timesyncd"));
+        if self.serves_time() && !has_chrony {
+            return self.problem(
+                "ntp: the machines of its group need chrony: add that package to the image".to_owned(),
+            );
+        }
         if has_chrony {
             self.chrony();
         }
@@ -98,7 +103,7 @@ impl Planner<'_> {
         let mut options = "iburst";
         if let Some(config) = CHRONY.iter().find(|path| self.content(path).is_some()) {
             let chrony = Chrony::read(self, config);
-            let names_all = self.system.ntp.iter().all(|server| chrony.servers.contains(server));
+            let names_all = self.time_sources().iter().all(|server| chrony.servers.contains(server));
             if !chrony.patterns.iter().any(|pattern| matches(pattern, sources)) && !names_all {
                 self.problem(format!(
                     "ntp: chrony would not use these servers: add `include {sources}` to {config}"
@@ -113,7 +118,8 @@ impl Planner<'_> {
                 _ => {}
             }
         }
-        let servers = self.system.ntp.iter().map(|server| format!("server {server} {options}\n"));
-        self.want(sources.clone(), Wanted::text(servers.collect::<String>()));
+        let mut text = self.group_sources(options);
+        text.extend(self.outside_servers().iter().map(|server| format!("server {server} {options}\n")));
+        self.want(sources.clone(), Wanted::text(text));
     }
 }

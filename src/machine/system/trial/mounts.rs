@@ -5,6 +5,7 @@ use std::path::Path;
 
 use config::configuration::file::field;
 use config::configuration::layer::Mount;
+use config::configuration::layer::scratch::Disks;
 use config::review::image::{Module, Verdict};
 
 use super::{Trial, VOLATILE, is_below};
@@ -176,6 +177,18 @@ impl Trial<'_> {
                     }
                     found => verdict.needs_module(path.clone(), module, found),
                 }
+            }
+            if !entry.directories.is_empty() && !self.has_program("cp") {
+                verdict.faults.push((path.clone(), needs::lacks(("cp", "coreutils"))));
+            }
+            if !entry.directories.is_empty() && entry.keep && matches!(entry.disks, Some(Disks::Rule(_))) {
+                let why = "if its disk is missing, the rule takes any empty one, and services lose their data: name the disk";
+                verdict.notes.push((path.clone(), why.to_owned()));
+            }
+            if !entry.directories.is_empty() && !entry.keep {
+                let why =
+                    "its directories lose their files at each boot: set `keep = true` unless they are caches";
+                verdict.notes.push((path.clone(), why.to_owned()));
             }
             let Some(point) = &entry.mount else { continue };
             self.hidden_files(&path, point, verdict);

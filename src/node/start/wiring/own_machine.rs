@@ -190,6 +190,7 @@ impl Wiring {
             settings: read.settings.clone(),
             network_problems: read.network_problems.clone(),
             firmware_problems: read.firmware_problems.clone(),
+            services: read.services.clone(),
             configured,
         };
         self.tasks.spawn(SystemSync { system, roots, phase: read.phase.clone(), packages, journal });

@@ -74,6 +74,8 @@ pub(crate) struct Home {
     pub(crate) orders: BTreeMap<String, Version>,
     /// Every version that an order has named. The fabric may still keep it, because an installer may be running.
     pub(crate) ever_ordered: BTreeSet<Version>,
+    /// The field `http-port`.
+    pub(crate) http_port: Option<u16>,
     /// The `[subnet]` sections.
     pub(super) subnets: String,
     changes: u32,
@@ -102,6 +104,7 @@ impl Home {
             listed: BTreeMap::new(),
             orders: BTreeMap::new(),
             ever_ordered: BTreeSet::new(),
+            http_port: None,
             subnets: String::new(),
             changes: 0,
             operator,
@@ -185,7 +188,8 @@ impl Home {
     /// Sets a new configuration, which differs from the last one even if `listed` does not.
     pub(crate) fn configure(&mut self) -> anyhow::Result<()> {
         self.changes += 1;
-        let mut text = format!("{}all.vars.change = {}\n", self.subnets, self.changes);
+        let mut text = self.http_port.map(|port| format!("http-port = {port}\n")).unwrap_or_default();
+        writeln!(text, "{}all.vars.change = {}", self.subnets, self.changes)?;
         for group in
             self.listed.values().filter_map(|listing| listing.group.as_ref()).collect::<BTreeSet<_>>()
         {
@@ -274,7 +278,8 @@ impl Home {
     /// Returns the version that the boot script of the operator's node gives to the machine `name`.
     pub(crate) fn scripted(&self, name: &str) -> anyhow::Result<&Version> {
         let (host, _) = self.node().context("the operator is away")?;
-        let url = format!("http://{ORIGIN}/boot.ipxe?mac={}&uuid=", mac_of(name));
+        let port = self.http_port.unwrap_or(80);
+        let url = format!("http://{ORIGIN}:{port}/boot.ipxe?mac={}&uuid=", mac_of(name));
         let script = String::from_utf8(http::get(host, &url, DEADLINE)?)?;
         let found = self.built.iter().find(|(_, built)| script.contains(&built.id));
         found.map(|(version, _)| version).with_context(|| format!("{name} gets no version: {script}"))
@@ -332,7 +337,7 @@ impl Home {
 
     /// Downloads `url` to the operator's computer, whose address is no lease.
     pub(crate) fn get(&self, url: &str) -> anyhow::Result<Vec<u8>> {
-        let (host, _) = self.node.as_ref().context("the operator has left")?;
+        let (host, _) = self.node().context("the operator is away")?;
         http::get(host, url, DEADLINE).with_context(|| format!("the operator cannot get {url}"))
     }
 

@@ -1,0 +1,80 @@
+//! A running fabric moves its HTTP service to another port.
+
+use std::net::{Ipv4Addr, TcpListener};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use netlab::wait_until;
+
+use crate::racks::site::ORIGIN;
+use crate::storm::harness::{Goal, Options, Site, eventually};
+
+const PORT: u16 = 7780;
+
+fn serves(site: &Site, address: Ipv4Addr, port: u16) -> anyhow::Result<()> {
+    site.home.get(&format!("http://{address}:{port}/clock")).map(drop)
+}
+
+fn set_port(site: &mut Site, port: Option<u16>) -> anyhow::Result<()> {
+    site.home.http_port = port;
+    site.home.configure()
+}
+
+/// Boots a machine, and checks that it has got `port` and serves it.
+fn boots_with(site: &mut Site, name: &str, port: u16) -> anyhow::Result<()> {
+    site.add(name, 0, Goal::Init)?;
+    site.boot(&[name])?;
+    let line = site.machines[name].progress().line;
+    ensure!(line.contains(&format!("bootfabric.http-port={PORT}")) == (port == PORT), "{line}");
+    serves(site, site.machines[name].address().context("no address")?, port)
+}
+
+#[test]
+fn machines_boot_while_the_port_changes() -> anyhow::Result<()> {
+    let Some(mut site) = Site::running("port", &Options::default(), 2)? else { return Ok(()) };
+    let free = site.machines["m1"].address().context("no address")?;
+    let taken = site.machines["m2"].address().context("no address")?;
+    let other_server = site.machines["m2"].host()?.run_in(|| TcpListener::bind((taken, PORT)))??;
+
+    let booting = site.add_many("b", 3, 0, Goal::Init)?;
+    site.power_on(&booting)?;
+    set_port(&mut site, Some(PORT))?;
+    for name in &booting {
+        let machine = &site.machines[name];
+        eventually("a machine has booted", || machine.check_booted())?;
+        ensure!(machine.progress().failures == 0, "{}", machine.describe());
+        eventually("it has the new port", || serves(&site, machine.address().context("no address")?, PORT))?;
+    }
+    for address in [ORIGIN, free] {
+        eventually("a node has the new port", || serves(&site, address, PORT))?;
+        serves(&site, address, 80)?;
+    }
+    serves(&site, taken, 80)?;
+    drop(other_server);
+    eventually("the last node has the new port", || serves(&site, taken, PORT))?;
+    boots_with(&mut site, "new", PORT)?;
+
+    set_port(&mut site, None)?;
+    let address = site.machines["new"].address().context("no address")?;
+    eventually("a node returns to port 80", || serves(&site, address, 80))?;
+
+    for (port, why) in [(7744, "swarm"), (22, "ssh"), (0, "not a port")] {
+        let refusal = set_port(&mut site, Some(port)).err().context("it was accepted")?.to_string();
+        ensure!(refusal.contains("http-port") && refusal.contains(why), "{refusal}");
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "soak: waits ten minutes"]
+fn the_old_port_becomes_free() -> anyhow::Result<()> {
+    let Some(mut site) = Site::running("old-port", &Options::default(), 1)? else { return Ok(()) };
+    let address = site.machines["m1"].address().context("no address")?;
+    set_port(&mut site, Some(PORT))?;
+    let host = site.machines["m1"].host()?.clone();
+    let bind = || host.run_in(|| TcpListener::bind((address, 80))).ok()?.ok();
+    let _other_server = wait_until("port 80 to be free", Duration::from_secs(700), bind)?;
+    site.home.stop()?;
+    site.add("new", 0, Goal::Init)?;
+    site.boot(&["new"])
+}
