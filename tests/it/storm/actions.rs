@@ -6,7 +6,7 @@ mod power;
 mod rollouts;
 mod sicknesses;
 
-pub(super) use sicknesses::keep_memory_scarce;
+pub(super) use sicknesses::{end_jobs, keep_memory_scarce};
 
 use super::harness::{Machine, Sickness};
 use super::world::World;
@@ -32,6 +32,7 @@ pub(super) const ACTIONS: &[Action] = &[
     row("try-version", 1, commands::try_version),
     row("assign", 1, commands::assign),
     row("order", 2, commands::order_or_cancel),
+    row("http-port", 1, commands::move_port),
     row("leave", 3, commands::leave),
     row("return", 8, commands::come_back),
     row("die", 3, power::die),

@@ -114,7 +114,9 @@ impl World {
             site.home.listed.entry(name.into()).or_default().group = Some(GROUP.into());
         }
         for name in &self.bare {
-            site.add(name, self.dice.below(FIRST_RACKS), Goal::Init)?;
+            // In the operator's rack, its boot script would name the only computer that has its root.
+            let first = usize::from(name.ends_with(SPARE));
+            site.add(name, self.dice.below(FIRST_RACKS).max(first), Goal::Init)?;
         }
         site.home.configure()
     }

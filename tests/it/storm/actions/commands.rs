@@ -25,6 +25,18 @@ pub(super) fn release_next(world: &mut World, image: &str) -> anyhow::Result<()>
     check_said(world)
 }
 
+/// Moves the HTTP services to another port, or back.
+pub(super) fn move_port(world: &mut World) -> anyhow::Result<bool> {
+    if !world.site.home.is_here() {
+        return Ok(false);
+    }
+    let port = if world.site.home.http_port.is_some() { None } else { Some(7780) };
+    world.note(format!("the operator sets http-port to {port:?}"));
+    world.site.home.http_port = port;
+    world.site.home.configure()?;
+    Ok(true)
+}
+
 pub(super) fn roll_back(world: &mut World) -> anyhow::Result<bool> {
     let home = &world.site.home;
     let mut older = Vec::new();

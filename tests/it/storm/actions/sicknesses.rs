@@ -51,17 +51,9 @@ pub(super) fn revoke(world: &mut World) -> anyhow::Result<bool> {
     Ok(world.site.home.is_private() && with_operator(world, Sickness::Revoked)?)
 }
 
-/// Jobs take the memory of all healthy machines, or give it back. Meanwhile only the operator has a new spare image.
+/// Jobs take the memory of all healthy machines until the next boots are checked. Meanwhile only the operator has a new spare image.
 pub(super) fn scarce_memory(world: &mut World) -> anyhow::Result<bool> {
-    let scarce = world.workers_that(|machine| machine.free_mib == SCARCE_MIB);
-    if !scarce.is_empty() {
-        world.note("jobs end, and free the memory");
-        for name in scarce {
-            world.site.machine(&name).set_free_memory(PLENTY_MIB)?;
-        }
-        return Ok(true);
-    }
-    if !world.site.home.is_here() {
+    if !busy_workers(world).is_empty() || !world.site.home.is_here() {
         return Ok(false);
     }
     start_jobs(world)?;
@@ -70,8 +62,21 @@ pub(super) fn scarce_memory(world: &mut World) -> anyhow::Result<bool> {
 
 /// Gives jobs to the machines that have booted while memory is scarce. Otherwise they would keep every image.
 pub(in crate::storm) fn keep_memory_scarce(world: &mut World) -> anyhow::Result<()> {
-    let is_scarce = !world.workers_that(|machine| machine.free_mib == SCARCE_MIB).is_empty();
+    let is_scarce = !busy_workers(world).is_empty();
     if is_scarce && world.site.home.is_here() { start_jobs(world) } else { Ok(()) }
+}
+
+/// Frees the memory again.
+pub(in crate::storm) fn end_jobs(world: &mut World) -> anyhow::Result<()> {
+    let names = busy_workers(world);
+    if !names.is_empty() {
+        world.note("jobs end, and free the memory");
+    }
+    names.iter().try_for_each(|name| world.site.machine(name).set_free_memory(PLENTY_MIB))
+}
+
+fn busy_workers(world: &World) -> Vec<String> {
+    world.workers_that(|machine| machine.free_mib == SCARCE_MIB)
 }
 
 /// Fills the memory of all healthy workers, and releases a version that only the operator's computer has room for.

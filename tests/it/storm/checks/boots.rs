@@ -1,6 +1,6 @@
 //! Machines get an address of their own, the chosen version and its whole root, if a healthy computer has that.
 
-use crate::storm::actions::keep_memory_scarce;
+use crate::storm::actions::{end_jobs, keep_memory_scarce};
 use crate::storm::harness::{Machine, eventually};
 use crate::storm::world::{FIRST_RACKS, World};
 
@@ -59,6 +59,7 @@ pub(super) fn bare(world: &mut World) -> anyhow::Result<()> {
     for name in &names {
         boot_from_lone_holder(world, name)?;
     }
+    end_jobs(world)?;
 
     let drawn = world.dice.below(FIRST_RACKS);
     for rack in 0..world.site.racks.switches.len() {

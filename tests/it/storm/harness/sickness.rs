@@ -21,10 +21,10 @@ const SHRINK_MARGIN: u64 = 16 << 20;
 /// The distance between two damaged places of a root. It is several chunks.
 const DAMAGE_STEP: usize = 1 << 20;
 const FIREWALL: &str = "add table ip sick; add chain ip sick in { type filter hook input priority 0; }; \
-    add rule ip sick in tcp dport 80 reject with tcp reset";
+    add rule ip sick in tcp dport { 80, 7780 } reject with tcp reset";
 /// What a `hostPort` of Kubernetes does.
 const REDIRECT: &str = "add table ip sick; add chain ip sick in { type nat hook prerouting priority -100; }; \
-    add rule ip sick in tcp dport 80 redirect to :8081";
+    add rule ip sick in tcp dport { 80, 7780 } redirect to :8081";
 /// The end of the name of a clone.
 pub(super) const CLONE: &str = "-clone";
 
@@ -36,7 +36,7 @@ pub(crate) enum Sickness {
     Damaged(u64),
     Slow,
     Firewall,
-    /// Another web server gets the requests for its port 80.
+    /// Another web server gets the requests for its HTTP port.
     PortTaken,
     /// A clone with its hardware address boots in the next rack.
     SameMac,
