@@ -242,6 +242,16 @@ if [ "${1:-build}" = soak ] && ! command -v sushy-emulator >/dev/null && [ ! -x 
     ln -sfn "$cache/servers/sushy-tools/bin/sushy-emulator" "$cache/servers/bin/sushy-emulator"
 fi
 
+# Debian has no servers of it.
+if [ "${1:-build}" = soak ] && [ ! -x "$cache/servers/kubernetes/bin/kubelet" ]; then
+    if ! command -v micromamba >/dev/null; then
+        echo "The soak tests take Kubernetes from conda-forge: install micromamba, then run this again." >&2
+        exit 1
+    fi
+    echo "Installing Kubernetes from conda-forge into $cache/servers: a cluster to join and to drain" >&2
+    micromamba create -q -y -p "$cache/servers/kubernetes" -c conda-forge kubernetes-{server,node,client}=1.34 >&2
+fi
+
 # The copy of the lock file is written last, and marks the tools as complete.
 page=$(dirname "$0")/page tools=$cache/page-tools
 if [ "${1:-build}" = check ] && ! cmp -s "$page/package-lock.json" "$tools/installed.json"; then

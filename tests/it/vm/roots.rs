@@ -290,15 +290,14 @@ modules.dummy = true
 files."/etc/greeting".template = "greeting"
 "#;
 
-/// What the one with systemd gets as well. Containers need a filesystem that is no overlay.
+/// What the one with systemd gets as well.
 const CONTAINER: &str = r#"
-mounts."/var/lib/containers" = {what = "tmpfs", type = "tmpfs"}
 files."/srv/sleeper.tar".source = "sleeper.tar"
 packages.sleeper.container = "oci-archive:/srv/sleeper.tar:1"
 "#;
 
 /// Makes a container image in which busybox sleeps.
-fn make_sleeper(archive: &Path) -> anyhow::Result<()> {
+pub(super) fn make_sleeper(archive: &Path) -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
     let layout = directory.path().join("layout").display().to_string();
     let image = format!("{layout}:1");
