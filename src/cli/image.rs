@@ -169,7 +169,7 @@ pub(super) fn add(
         signer.head(signed.head(), Some(signed.sha256))?;
         signer.head(signed.signer_head(), model::secure_boot::certificate(&before.heads))?;
     }
-    if let Some(shim) = model::secure_boot::shim(release)
+    if let Some(shim) = model::shim::of(release)
         && fabric.heads.get(SHIM_HEAD).is_none()
     {
         signer.head(SHIM_HEAD.to_owned(), Some(shim.blob.0))?;

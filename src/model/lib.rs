@@ -22,6 +22,7 @@
 //! | [`root_memory`] | the memory that a machine needs for a release |
 //! | [`secure_boot`] | what a fabric with Secure Boot signs and records |
 //! | [`settings`] | the signed settings in a store |
+//! | [`shim`] | which releases boot through a shim |
 //! | [`text`] | foreign text and tables on terminals |
 //! | [`units`] | numbers for people |
 //! | [`version`] | the version of this program, and of other nodes |
@@ -46,6 +47,7 @@ pub mod ports;
 pub mod root_memory;
 pub mod secure_boot;
 pub mod settings;
+pub mod shim;
 pub mod text;
 pub mod units;
 pub mod version;

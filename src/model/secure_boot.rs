@@ -16,8 +16,6 @@ use fabric::id::{Hash, ObjectId};
 use fabric::trust::{Loader, Release};
 use serde::Serialize;
 
-use crate::foreign;
-
 /// The head that switches Secure Boot on.
 pub const CERTIFICATE_HEAD: &str = "secure-boot/db";
 const SIGNED: &str = "signed/";
@@ -61,17 +59,6 @@ pub fn is_signed(loader: &Loader) -> bool {
 #[must_use]
 pub fn loader<'a>(release: &'a Release, name: &str) -> Option<&'a BlobRef> {
     release.loaders.iter().find(|loader| loader.name == name).map(|loader| &loader.blob)
-}
-
-/// Returns the shim through which a release boots. Without a GRUB, a loader with that name is an ordinary one.
-#[must_use]
-pub fn shim(release: &Release) -> Option<&BlobRef> {
-    let is_ordinary = if foreign::is_release(release) {
-        loader(release, &foreign::own_loader(SHIM)).is_some()
-    } else {
-        loader(release, GRUB).is_none()
-    };
-    loader(release, SHIM).filter(|_| !is_ordinary)
 }
 
 /// Returns the seal by which a signed image recognises its release.

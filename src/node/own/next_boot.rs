@@ -131,7 +131,7 @@ pub(crate) fn kernel_of(release: &Release) -> anyhow::Result<(&BlobRef, Role<'st
     let Release { name, version, .. } = release;
     let state = efi::SecureBoot::of_this_machine();
     anyhow::ensure!(
-        state != efi::SecureBoot::Shim || secure_boot::shim(release).is_some(),
+        state != efi::SecureBoot::Shim || model::shim::of(release).is_some(),
         "{name}@{version} has no shim, and this machine has Secure Boot with the factory's keys: build it with --shim"
     );
     if state != efi::SecureBoot::Whole {

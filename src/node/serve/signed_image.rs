@@ -34,7 +34,7 @@ impl NodeFiles {
         request: &FileRequest,
     ) -> Result<ServedFile, FileError> {
         let starts_with_shim = planned.release.as_ref().is_some_and(|known| {
-            secure_boot::shim(&known.release).is_some()
+            model::shim::of(&known.release).is_some()
                 && secure_boot::loader(&known.release, SIGNED_IMAGE).is_none()
         });
         // Not every GRUB speaks HTTP, or finds a server that only a proxy offer names.
