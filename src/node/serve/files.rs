@@ -119,7 +119,7 @@ impl NodeFiles {
                 &self.some_nodes(|it| it.boots),
             );
         };
-        self.foreign_clients.modify(|clients| clients.remove(client.into()));
+        self.foreign_clients.modify(|clients| clients.end(client.into()));
         let configuration = &settings.configuration;
         let machine = match self.machine(&request.query, client, configuration).await {
             Machine::Named(name) => Some(name),
@@ -197,7 +197,7 @@ impl NodeFiles {
             title: format!("{name} {version} (generation {generation})"),
             cmdline: &known.release.cmdline,
             kernel_version: &known.release.kernel_version,
-            has_shim: secure_boot::shim(&known.release).is_some(),
+            has_shim: model::shim::of(&known.release).is_some(),
             more_args: &more_args,
             name: asker.name,
             client: asker.address,

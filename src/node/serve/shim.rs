@@ -11,7 +11,7 @@ use std::time::Instant;
 use fabric::id::ObjectId;
 use fabric::trust::Arch;
 use model::event::Event;
-use model::secure_boot::{self, GRUB, SECOND_STAGE, SHIM};
+use model::secure_boot::{GRUB, SECOND_STAGE, SHIM};
 use pxe::files::{FileError, FileRequest, ServedFile};
 
 use super::files::{Dialect, NodeFiles};
@@ -35,7 +35,7 @@ pub(super) fn is_optional(name: &str) -> bool {
 impl NodeFiles {
     /// Returns the shim of the machine's release.
     pub(super) async fn shim(&self, planned: &Planned) -> Result<ServedFile, FileError> {
-        self.foreign_clients.modify(|clients| clients.remove(planned.address.into()));
+        self.foreign_clients.modify(|clients| clients.end(planned.address.into()));
         self.loader_of(planned, SHIM).await
     }
 
@@ -50,7 +50,7 @@ impl NodeFiles {
             return self.foreign_file(id, name);
         }
         let known = planned.release.as_ref().ok_or(FileError::NotFound)?;
-        if secure_boot::shim(&known.release).is_none() {
+        if model::shim::of(&known.release).is_none() {
             return Err(FileError::NotFound);
         }
         if model::foreign::is_release(&known.release) {

@@ -157,6 +157,8 @@ fn an_installer_that_has_not_used_dhcp_keeps_its_files_too() -> anyhow::Result<(
         Ok(())
     })?;
     site.home.get(&answers.replace("/files/answers", "/started"))?;
+    // Another machine behind the same address begins to boot.
+    site.home.get(&script)?;
 
     for _ in 0..2 {
         let next = site.home.add_foreign("installer", 32)?;
