@@ -28,3 +28,6 @@ pub mod nbd;
 pub mod network;
 pub mod soft_reboot;
 pub mod system;
+
+/// Where systemd's units for this boot are.
+const RUN_UNITS: &str = "/run/systemd/system";

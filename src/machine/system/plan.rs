@@ -19,6 +19,7 @@ use linux::root_dir::{Node, Owner};
 use super::lines::{Changed, Format, decode, encode, leave, redo, undo};
 use super::present::{self, HOSTS};
 use super::{Backup, Root, accounts, units};
+use crate::RUN_UNITS;
 pub(super) use mounts::{is_of_init, mount_line, mount_point};
 pub(super) use sources::link_target;
 
@@ -27,8 +28,6 @@ const ROOT: Owner = Owner { mode: 0o644, uid: 0, gid: 0 };
 /// Where the programs of a service may be.
 const PROGRAMS: [&str; 4] = ["/usr/sbin", "/usr/bin", "/usr/lib/systemd", "/lib/systemd"];
 
-/// Where units for this boot are.
-pub(crate) const RUN_UNITS: &str = "/run/systemd/system";
 /// Lists what is mounted at boot.
 pub(super) const FSTAB: &str = "/etc/fstab";
 /// Tells the ssh server where keys are.

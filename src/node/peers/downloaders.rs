@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use fabric::id::ObjectId;
 use fabric::swarm::SwarmHandle;
@@ -14,15 +14,10 @@ use linux::mac::Mac;
 use model::arch;
 
 use super::machine_states::{self, KnownState, MachineState};
-use crate::subjects::boots::BootStage;
+use crate::subjects::boots::{BOOT, BootStage, INSTALLATION};
 use crate::subjects::foreign_clients::ForeignClients;
 use crate::subjects::{Member, Reader, Requests, online};
 use crate::supervisor::{OnFailure, Stops, Task};
-
-/// How long a machine that has started a foreign image may fetch its files: longer than an installation takes.
-pub(crate) const INSTALLATION: Duration = Duration::from_secs(6 * 3600);
-/// How long a machine may take from its last step in the firmware until its node joins.
-pub(crate) const BOOT: Duration = Duration::from_secs(600);
 
 pub(crate) struct Downloaders {
     pub(crate) swarm: SwarmHandle,
@@ -80,6 +75,8 @@ fn still_downloads(known: &KnownState, is_online: bool) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use fabric::id::{Hash, NodeId};
 
     use super::*;

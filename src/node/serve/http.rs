@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::services::{Bounds, Http};
 use super::sockets::{SocketRole, Sockets};
-use crate::peers::downloaders::{BOOT, INSTALLATION};
+use crate::subjects::boots::{BOOT, INSTALLATION};
 use crate::subjects::foreign_clients::ForeignClients;
 use crate::subjects::{ActiveSettings, Reader, Shared};
 

@@ -2,13 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use fabric::id::ObjectId;
 use fabric::trust::Arch;
 use serde::{Deserialize, Serialize};
 
 use super::failure::Failure;
+
+/// How long a machine that has started a foreign image may fetch its files: longer than an installation takes.
+pub(crate) const INSTALLATION: Duration = Duration::from_secs(6 * 3600);
+/// How long a machine may take from its last step in the firmware until its node joins.
+pub(crate) const BOOT: Duration = Duration::from_secs(600);
 
 /// A stage of a network boot.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

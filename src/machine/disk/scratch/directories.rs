@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::needs::{output, run};
 use super::{DROP_IN, load, survey, volume};
-use crate::system::plan::RUN_UNITS;
+use crate::RUN_UNITS;
 
 const TOP: &str = "directories";
 const FILES: &str = "files";
