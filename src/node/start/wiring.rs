@@ -129,7 +129,8 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     }
     let Wiring { options, store, swarm, exchange, events, read, tasks, .. } = wiring;
     let Startup { key, sockets, own_files, .. } = startup;
-    let (link, phase) = (read.link, read.phase);
+    let link = read.link;
+    let phase = read.phase;
     Ok(Node {
         options,
         key,
