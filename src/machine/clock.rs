@@ -13,8 +13,8 @@ use model::ports;
 use nix::sys::time::TimeSpec;
 use nix::time::{ClockId, clock_settime};
 
-use crate::disk::scratch::needs;
 use crate::http::Get;
+use crate::programs;
 
 /// How long the boot waits for a time server, in seconds.
 const SERVER_TIMEOUT: &str = "4";
@@ -51,7 +51,7 @@ fn ask_servers(servers: &[String]) -> anyhow::Result<()> {
         servers.iter().map(|server| format!("server {server} iburst maxsamples 1")).collect();
     let mut arguments = vec!["-q", "-t", SERVER_TIMEOUT];
     arguments.extend(sources.iter().map(String::as_str));
-    needs::run("chronyd", &arguments)
+    programs::run("chronyd", &arguments)
 }
 
 /// Returns the times of the nodes on the kernel line, in seconds since 1970.

@@ -26,6 +26,7 @@ pub mod loop_device;
 pub mod microcode;
 pub mod nbd;
 pub mod network;
+mod programs;
 pub mod soft_reboot;
 pub mod system;
 

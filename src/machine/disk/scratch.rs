@@ -138,7 +138,8 @@ pub fn set_up(is_unit: bool) -> anyhow::Result<Outcome> {
         cover_directories(state)?;
     }
     if !state.join(RECORD).exists() {
-        let _ = needs::run("udevadm", &["settle", &format!("--timeout={}", DISK_TIMEOUT.as_secs())]);
+        let _ =
+            crate::programs::run("udevadm", &["settle", &format!("--timeout={}", DISK_TIMEOUT.as_secs())]);
     }
     let attempt = Attempt {
         state,
@@ -152,7 +153,7 @@ pub fn set_up(is_unit: bool) -> anyhow::Result<Outcome> {
     let outcome = attempt.run()?;
     if !is_unit && outcome.failures.is_empty() {
         // Otherwise a failure at boot would leave the system degraded.
-        let _ = needs::run("systemctl", &["reset-failed", UNIT]);
+        let _ = crate::programs::run("systemctl", &["reset-failed", UNIT]);
     }
     Ok(outcome)
 }

@@ -6,7 +6,11 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use netlab::wait_until;
 
+use crate::dhcp_lab::{CLIENTS, Farm, Link, PATIENCE, RETRY, put_image};
+use crate::page::explain::IPXE;
 use crate::racks::site::ORIGIN;
+use crate::released::NEW;
+use crate::released::operator::Operator;
 use crate::storm::harness::{Goal, Options, Site, eventually};
 
 const PORT: u16 = 7780;
@@ -62,6 +66,29 @@ fn machines_boot_while_the_port_changes() -> anyhow::Result<()> {
         let refusal = set_port(&mut site, Some(port)).err().context("it was accepted")?.to_string();
         ensure!(refusal.contains("http-port") && refusal.contains(why), "{refusal}");
     }
+    Ok(())
+}
+
+#[test]
+fn a_fabric_that_begins_on_another_port_leaves_port_80_alone() -> anyhow::Result<()> {
+    let Some(link) = Link::new("init-port")? else { return Ok(()) };
+    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    let refusal = operator.done("init --http-port 7744").err().context("it was accepted")?.to_string();
+    ensure!(refusal.contains("swarm"), "{refusal}");
+    operator.done(&format!("init --http-port {PORT}"))?;
+    put_image(&operator.path("home"))?;
+    let host = link.host("origin", "10.77.0.1/22")?;
+    let _ingress = host.run_in(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, 80)))??;
+    let _node = operator.up_on(&host)?;
+
+    let farm = Farm::new(&link.host("clients", CLIENTS)?)?;
+    let offered = || {
+        farm.send(1, 1, Ipv4Addr::UNSPECIFIED, IPXE).unwrap();
+        farm.within(RETRY / 2).map(|offer| offer.file).find(|file| !file.is_empty())
+    };
+    let url = wait_until("an offer with a script", PATIENCE, offered)?;
+    ensure!(url.starts_with(&format!("http://10.77.0.1:{PORT}/")), "{url}");
+    host.run_in(|| std::net::TcpStream::connect(("10.77.0.1", PORT)))??;
     Ok(())
 }
 

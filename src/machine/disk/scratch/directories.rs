@@ -22,9 +22,9 @@ use nix::mount::{MsFlags, mount};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use serde::{Deserialize, Serialize};
 
-use super::needs::{output, run};
 use super::{DROP_IN, load, survey, volume};
 use crate::RUN_UNITS;
+use crate::programs::{output, run};
 
 const TOP: &str = "directories";
 const FILES: &str = "files";

@@ -1,16 +1,11 @@
-//! The programs and kernel modules that scratch disks need from the image, and how the programs are run.
+//! The programs and kernel modules that scratch disks need from the image.
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::path::Path;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use config::configuration::layer::scratch::Kind;
 
-/// Where programs are. The first stage starts the node without a `PATH`.
-const DIRECTORIES: [&str; 6] =
-    ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
-/// How much of a program's messages an error repeats, in characters.
-const MAX_MESSAGE: usize = 200;
+use crate::programs::{find, output, run};
 
 /// Returns the programs that an entry needs, each with its package. `is_kept` adds the check of an existing filesystem.
 pub(crate) fn programs(kind: Kind, is_striped: bool, is_kept: bool) -> Vec<(&'static str, &'static str)> {
@@ -68,24 +63,4 @@ pub(super) fn is_initializing() -> bool {
         && state().is_ok_and(|state| {
             state.stdout.starts_with(b"initializing") || !Path::new("/run/systemd/private").exists()
         })
-}
-
-pub(super) fn find(program: &str) -> Option<PathBuf> {
-    DIRECTORIES.iter().map(|directory| Path::new(directory).join(program)).find(|path| path.is_file())
-}
-
-/// Runs a program of the system, whatever its exit status is.
-pub(super) fn output(program: &str, arguments: &[&str]) -> anyhow::Result<Output> {
-    let mut command = Command::new(find(program).with_context(|| format!("there is no {program}"))?);
-    command.args(arguments).env("PATH", DIRECTORIES.join(":")).env("LC_ALL", "C").stdin(Stdio::null());
-    command.output().with_context(|| format!("cannot run {program}"))
-}
-
-/// Runs a program of the system, which must succeed.
-pub(crate) fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
-    let Output { status, stderr, .. } = output(program, arguments)?;
-    let said = String::from_utf8_lossy(&stderr).split_whitespace().collect::<Vec<_>>().join(" ");
-    let why = if said.is_empty() { status.to_string() } else { said.chars().take(MAX_MESSAGE).collect() };
-    ensure!(status.success(), "{program} failed: {why}");
-    Ok(())
 }

@@ -29,7 +29,7 @@ pub(super) fn entries(text: &str) -> Entries {
 }
 
 fn run(program: &str, arguments: &[&str]) -> String {
-    let output = needs::output(program, arguments).unwrap();
+    let output = crate::programs::output(program, arguments).unwrap();
     assert!(output.status.success(), "{program} {arguments:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
@@ -100,7 +100,7 @@ impl Machine {
 
     fn stop(&self) {
         let _ = Command::new("umount").arg(self.point()).output();
-        let _ = needs::output("swapoff", &[&self.partition()]);
+        let _ = crate::programs::output("swapoff", &[&self.partition()]);
     }
 
     fn forget(&self) {
@@ -121,7 +121,7 @@ impl Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         self.stop();
-        let _ = needs::output("losetup", &["--detach", &self.disk]);
+        let _ = crate::programs::output("losetup", &["--detach", &self.disk]);
     }
 }
 

@@ -15,8 +15,8 @@ use super::super::probe::ENDS;
 use super::super::{gpt, partitions};
 use super::content::{Change, Content, swap_uuid};
 use super::label::{CHUNK, GUARD, Label};
-use super::needs::{find, output, run};
 use super::survey::{self, Disk, STRIPE};
+use crate::programs::{find, output, run};
 
 /// The permissions that a mount point loses: without the disk, jobs must not fill the memory instead.
 const WRITE: u32 = 0o222;
