@@ -27,10 +27,10 @@ export PATH := $(PATH):/usr/sbin:/sbin:$(BOOTFABRIC_ASSETS)/servers/bin
 # Some scripts pass commands to other shells in single quotes, on purpose (SC2016).
 SHELLCHECK := shellcheck --exclude=SC2016 $(wildcard .cargo/*.sh src/*/*/*.sh tests/*.sh tests/*/*.sh .packaging/*.sh .packaging/debian/p*)
 
-.PHONY: help build install packages demo test check verify soak long-setup fuzz docs bench clean setup assets
+.PHONY: help build install packages demo distributions test check verify soak long-setup fuzz docs bench clean setup assets
 
 help: ## print this text
-	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 10
+	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
 
 build: ## build the program, statically linked (ARCH=arm64 or amd64 for other machines)
 	@tests/setup.sh build
@@ -61,6 +61,12 @@ demo: ## boot two virtual machines, BIOS and UEFI (KEEP=DIR keeps the consoles)
 	@$(LOADERS)
 	target/$(TARGET)/ci/bootfabric lab try $(BOOTFABRIC_ASSETS)/debian-root.tar $(if $(KEEP),--keep '$(KEEP)') -- \
 		--kernel $(BOOTFABRIC_ASSETS)/kernel/current --modules virtio --fast
+
+distributions: ## build and boot Rocky, AlmaLinux, Ubuntu and a bootc image (NAMES='rocky alma')
+	@tests/setup.sh distributions
+	cargo build --profile ci --workspace --bins --examples
+	@$(LOADERS)
+	tests/distributions.sh target/$(TARGET)/ci/bootfabric $(NAMES)
 
 check: ## check formatting and lints
 	@tests/setup.sh check

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs missing dependencies and prints why each is needed. The Rust toolchain must already be installed.
 #
-#   tests/setup.sh [build|cross|check|fuzz|packages|demo|test|soak|bench]     cross, check, fuzz and demo include build, test includes demo, soak and bench include test
+#   tests/setup.sh [build|cross|check|fuzz|packages|demo|distributions|test|soak|bench]     cross, check, fuzz and demo include build, test includes demo, soak and bench include test
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 cache=${BOOTFABRIC_ASSETS:-${XDG_CACHE_HOME:-$HOME/.cache}/bootfabric}
@@ -97,8 +97,12 @@ bsdtar                                 libarchive-tools  unpacking it
 qemu-system-aarch64                    qemu-system-arm   arm64 machines
 /usr/share/AAVMF/AAVMF_CODE.fd         qemu-efi-aarch64  their firmware
 arch-test                              arch-test         recipes for arm64
+buildah                                buildah           container images from the Containerfiles of the guide
 softhsm2-util                          softhsm2          a PKCS#11 token
 /usr/lib/x86_64-linux-gnu/engines-3/pkcs11.so libengine-pkcs11-openssl signing with it
+'
+containers='
+buildah                                buildah           building the Containerfiles of the guide
 '
 bench='
 b3sum                                  b3sum             hashing to compare with
@@ -139,6 +143,7 @@ cryptsetup                             cryptsetup-bin    LUKS volumes, for the s
 mkfs.btrfs                             btrfs-progs       btrfs, for the same
 '
 soak_servers='
+docker-registry                        docker-registry   a registry of container images
 '
 bench_servers='
 nginx                                  nginx-light       an HTTP server to compare with
@@ -153,6 +158,7 @@ case ${1:-build} in
     fuzz) needs=$build$fuzz servers= ;;
     packages) needs=$packing servers= ;;
     demo) needs=$build$demo servers= ;;
+    distributions) needs=$build$demo$containers servers= ;;
     test) needs=$build$demo$test servers=$test_servers ;;
     soak) needs=$build$packing$demo$test$soak servers=$test_servers$soak_servers ;;
     bench) needs=$build$demo$test$bench servers=$test_servers$bench_servers ;;

@@ -103,7 +103,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     let home = Home::at(args.fabric.as_deref())?;
     let trust_root = home.trust_root()?;
     args.events.as_deref().map(refuse_as_output).transpose()?;
-    args.files.as_deref().map(|directory| home.refuse_to_serve(directory)).transpose()?;
+    if let Some(directory) = &args.files {
+        for warning in home.check_served(directory)? {
+            eprintln!("Warning: {warning}");
+        }
+    }
     let mac = interface::hardware_address(&args.interface)?;
     let events = Events::new();
     let store = args.store.unwrap_or_else(|| home.store_path());

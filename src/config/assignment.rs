@@ -47,8 +47,7 @@ impl<'a> Assignment<'a> {
             return Some(SECURE_BOOT.to_owned());
         }
         let ((arguments, manifest), name) = self.content.as_ref().zip(machine)?;
-        let lacks =
-            |word: &&str| missing_file(&word.replace("{name}", name), &manifest.files.keys()).is_some();
+        let lacks = |word: &&str| missing_file(&word.replace("{name}", name), manifest).is_some();
         let word = arguments.split(' ').filter(|word| word.contains("{name}")).find(lacks)?;
         Some(format!("the image lacks the file that its argument `{word}` names: add a version that has it"))
     }

@@ -8,6 +8,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 use std::process::{ChildStdout, Stdio};
 
+use linux::file_head::is_zstd;
 use linux::tool::{GZIP, Running, Tool, XZ};
 
 /// Largest window of a zstd archive (log2 of bytes): that of `zstd --ultra --long=31`.
@@ -38,7 +39,7 @@ impl Unpacked {
         match head.as_slice() {
             [0x1f, 0x8b, ..] => Self::through(GZIP, file),
             [0xfd, b'7', b'z', b'X', b'Z', 0] => Self::through(XZ, file),
-            [0x28, 0xb5, 0x2f, 0xfd, ..] => {
+            head if is_zstd(head) => {
                 let mut decoder = zstd::Decoder::new(file)?;
                 decoder.window_log_max(MAX_ZSTD_WINDOW)?;
                 Ok(Self::Zstd(Box::new(decoder)))

@@ -47,6 +47,7 @@ pub(crate) fn choose_packed(
     let mut excerpt = Excerpt::open(squashfs, directory.path()).context("cannot read the image's root")?;
     excerpt.add(selinux::CONFIG, true).map_err(TemporaryError::from)?;
     let config = RootDir::open(directory.path())?.selinux_config();
+    let config = config.map(|config| config.with_module(|path| excerpt.has(path)));
     let has_policy = config.as_ref().is_some_and(|config| excerpt.has(&config.file_contexts()));
     let mut conditions =
         Conditions { kernel, line, selinux: config.as_ref(), has_attributes: excerpt.has_attributes() };

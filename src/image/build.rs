@@ -9,6 +9,7 @@ use std::thread;
 use fabric::content::BlobRef;
 use fabric::trust::{Arch, Loader, Release, RootFormat, RootMode, Statement, TrustError, TrustRoot};
 use linux::module_index::ModuleIndex;
+use linux::squashfs::Tree;
 use linux::tool::MKE2FS;
 use machine::disk::grub;
 use model::kernel_features::modes::{Conditions, Wish};
@@ -246,6 +247,7 @@ pub fn build_with(
             .notes
             .into_iter()
             .chain(root.label_notes())
+            .chain(root.mask_note())
             .chain(unchecked)
             .chain(of_root.notes)
             .chain(old_loader)
@@ -288,7 +290,11 @@ pub(crate) fn pack_root(
     let paths: Vec<PathBuf> = known.iter().map(|root| root.path.clone()).collect();
     let squashfs = place.directory()?.join("root.squashfs");
     let (content, same) = root.pack(add_modules, effort, &paths, &squashfs, progress)?;
-    let blob = match same.and_then(|at| known.get(at)) {
+    let same = same.and_then(|at| known.get(at));
+    // Layers store holes as zeros, so only the packer knows them.
+    let packed = std::fs::File::open(same.map_or(&squashfs, |root| &root.path))?;
+    let content = content.without(Tree::of_file(&packed)?.holes());
+    let blob = match same {
         Some(root) => root.blob,
         None => {
             progress.begin(Step::Store, std::fs::metadata(&squashfs).ok().map(|metadata| metadata.len()));

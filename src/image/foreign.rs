@@ -2,17 +2,18 @@
 
 mod files;
 mod programs;
+mod script;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{bail, ensure};
 use fabric::trust::{Arch, Loader, Release, RootFormat, RootMode, Statement};
 use model::foreign::arguments::{Values, check_placeholders, missing_file};
-use model::foreign::{FORWARDED, LOCAL_DISK, MARK, Manifest, Start, own_loader};
+use model::foreign::{FORWARDED, LOCAL_DISK, MARK, Manifest, Start, grub_words, own_loader};
 use model::secure_boot::{SECOND_STAGE, SHIM};
 
-use self::files::Files;
 pub use self::files::NamedPath;
+use self::files::{Files, Text};
 use crate::build_store::BuildStore;
 use crate::loaders::{self, LoaderFile};
 use crate::progress::Progress;
@@ -20,6 +21,9 @@ use crate::shim;
 
 /// Longest value of `{url}`: address, port and the id of the release.
 const LONGEST_URL: usize = "http://255.255.255.255:65535/boot//files".len() + 64;
+
+/// Most warnings about the files of an image.
+const MAX_WARNINGS: usize = 20;
 
 /// What to add.
 #[derive(Debug, Clone)]
@@ -44,6 +48,8 @@ pub struct Request {
     pub files: Vec<NamedPath>,
     /// Boot loaders, in addition to the default ones or in their place.
     pub loaders: Vec<LoaderFile>,
+    /// Whether a private key in a file gets only a warning.
+    pub allows_private_keys: bool,
 }
 
 /// A new foreign image.
@@ -66,13 +72,20 @@ pub fn add(request: &Request, place: &BuildStore, progress: &dyn Progress) -> an
         request.name != LOCAL_DISK,
         "`{LOCAL_DISK}` stands for a machine's own disk: choose another name"
     );
-    let (mut files, mut warnings, arguments) = (Files::default(), Vec::new(), request.checked_arguments()?);
+    let mut files = Files::new(request.allows_private_keys);
+    let mut warnings = Vec::new();
+    let arguments = request.checked_arguments(&mut warnings)?;
     request.files.iter().try_for_each(|file| files.add_tree(file))?;
     let mut manifest = request.add_programs(&arguments, &mut files, &mut warnings)?;
-    if let Some(path) = missing_file(&arguments, &files.names()) {
+    let listing = files.listing();
+    if let Some(path) = missing_file(&arguments, &listing) {
         ensure!(path.starts_with('/'), "a slash is missing in the arguments: write {{url}}/{path}");
         bail!("the arguments name {{url}}{path}, which is no file of the image: {}", files.remedy());
     }
+    let mut of_files = std::mem::take(&mut files.warnings);
+    of_files.extend(request.missing_of_scripts(&files.scripts, &listing));
+    warnings.extend(shortened(of_files));
+    manifest.links = listing.links;
     let loaders = request.loaders(&files, &mut warnings)?;
     let store = &place.store;
     let loader = |(name, bytes): (String, Vec<u8>)| Ok(Loader { name, blob: store.add_bytes(&bytes)? });
@@ -99,6 +112,18 @@ pub fn add(request: &Request, place: &BuildStore, progress: &dyn Progress) -> an
     Ok(Added { release, manifest, warnings })
 }
 
+/// Sorts `warnings`, and replaces all but the first few by their number.
+fn shortened(mut warnings: Vec<String>) -> Vec<String> {
+    warnings.sort();
+    warnings.dedup();
+    let more = warnings.len().saturating_sub(MAX_WARNINGS);
+    warnings.truncate(MAX_WARNINGS);
+    if more > 0 {
+        warnings.push(format!("there are {more} more such warnings"));
+    }
+    warnings
+}
+
 /// Returns the script that a node which knows no foreign images serves as the kernel.
 /// It fails at such a node, and that node's boot script goes on to the next one.
 /// The URL has no hardware address, because iPXE takes a relative URL with a colon for an absolute one.
@@ -111,10 +136,21 @@ fn forwarder() -> String {
 
 impl Request {
     /// Returns the arguments on one line, without `initrd=`: the boot script has its own names for those files.
-    fn checked_arguments(&self) -> anyhow::Result<String> {
+    fn checked_arguments(&self, warnings: &mut Vec<String>) -> anyhow::Result<String> {
         check_placeholders(&self.arguments)?;
         let mut words = Vec::new();
-        for word in self.arguments.split_whitespace().filter(|word| *word != "\\") {
+        for written in self.arguments.split_whitespace().filter(|word| *word != "\\") {
+            let word = grub_words::mended(written);
+            if word != written {
+                warnings.push(format!(
+                    "`{written}` becomes `{word}`: only GRUB needs backslashes and quotes there"
+                ));
+            }
+            if let Some(name) = grub_words::variable(&word) {
+                warnings.push(format!(
+                    "the kernel gets `${name}` as it is: use a placeholder for a variable of GRUB"
+                ));
+            }
             let Some(named) = word.strip_prefix("initrd=") else {
                 words.push(word);
                 continue;
@@ -127,6 +163,32 @@ impl Request {
             );
         }
         Ok(words.join(" "))
+    }
+
+    /// Returns a warning for each of the further `scripts` that names a missing file. A boot may never reach it.
+    fn missing_of_scripts(&self, scripts: &[Text], listing: &Manifest) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for Text { name, path, text } in scripts {
+            let missing = match text.starts_with("#!ipxe") {
+                true if self
+                    .script
+                    .as_ref()
+                    .is_some_and(|own| own.canonicalize().ok() != path.canonicalize().ok()) =>
+                {
+                    script::missing(
+                        text,
+                        name.rsplit_once('/').map_or("", |(directory, _)| directory),
+                        listing,
+                    )
+                }
+                false if self.efi.is_some() => script::missing_of_grub(text, listing),
+                _ => continue,
+            };
+            if let Some(script::Missing { line, file, .. }) = missing.first() {
+                warnings.push(format!("{}:{line}: `{file}` is no file of the image", path.display()));
+            }
+        }
+        warnings
     }
 
     /// Reads the loaders. An EFI program that is a shim is one too, because firmware under Secure Boot refuses iPXE.
@@ -177,7 +239,10 @@ impl Request {
         let mut manifest = Manifest::default();
         if let Some(path) = &self.kernel {
             let (kernel, mut start) = (programs::kernel(path, self.arch)?, alone("kernel"));
-            files.add(&start.program, path)?;
+            match kernel.unpacked {
+                Some(bytes) => files.add_bytes(&start.program, path, bytes)?,
+                None => files.add(&start.program, path)?,
+            }
             for (number, path) in (1..).zip(&self.initrds) {
                 warnings.extend(programs::initrd(path)?);
                 let name = format!("initrd{number}");
@@ -203,12 +268,25 @@ impl Request {
             files.add(&manifest.uefi.insert(alone("program.efi")).program, path)?;
         }
         if let Some(path) = &self.script {
-            files.add_text(Manifest::SCRIPT, programs::script(path, files)?)?;
+            add_script(path, files, warnings)?;
             manifest.uefi = Some(alone(Manifest::SCRIPT));
             manifest.bios = manifest.uefi.clone().filter(|_| self.arch == Arch::X86_64);
         }
         Ok(manifest)
     }
+}
+
+/// Adds the script that machines start. Refuses it if it certainly ends at a missing file.
+fn add_script(path: &Path, files: &mut Files, warnings: &mut Vec<String>) -> anyhow::Result<()> {
+    let text = programs::script(path)?;
+    for script::Missing { line, file, is_fatal } in script::missing(&text, "", &files.listing()) {
+        let finding = format!("{}:{line}: `{file}` is no file of the image", path.display());
+        ensure!(!is_fatal, "{finding}: {}", files.remedy());
+        warnings.push(finding);
+    }
+    // The directory of its files may have the script too.
+    files.remove(Manifest::SCRIPT);
+    files.add_bytes(Manifest::SCRIPT, path, format!("{}\n", text.trim()).into_bytes())
 }
 
 /// Estimates the length of the kernel line, without the arguments of the configuration.

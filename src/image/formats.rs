@@ -45,13 +45,7 @@ const MOUNT: &str =
     "mount it with `mount -o loop,ro FILE DIR`, and give the directory to `bootfabric image build`";
 
 /// Further formats that are no root. Some marks are short, so the order matters.
-const OTHERS: [Format; 7] = [
-    (
-        0x202,
-        b"HdrS",
-        "a kernel",
-        "name it with --kernel beside a root, or boot it as it is with `bootfabric image add`",
-    ),
+const OTHERS: [Format; 6] = [
     (0, b"MZ", "an EFI program", "boot it with `bootfabric image add --efi`"),
     (0, b"#!ipxe", "an iPXE script", "boot it with `bootfabric image add --script`"),
     (
@@ -66,7 +60,7 @@ const OTHERS: [Format; 7] = [
 ];
 
 /// Whether `head` has `mark` at the offset `at`.
-pub(crate) fn has(head: &[u8], at: usize, mark: &[u8]) -> bool {
+fn has(head: &[u8], at: usize, mark: &[u8]) -> bool {
     head.get(at..).is_some_and(|rest| rest.starts_with(mark))
 }
 
@@ -92,5 +86,11 @@ pub(crate) fn refuse_as_root(path: &Path) -> anyhow::Result<()> {
     if has(&head, 257, b"ustar") {
         return Ok(());
     }
-    refuse_container(path, &head).and_then(|()| refuse(&OTHERS, path, &head))
+    refuse_container(path, &head)?;
+    anyhow::ensure!(
+        crate::kernel::Format::of(&head).is_none(),
+        "`{}` is a kernel: name it with --kernel beside a root, or boot it as it is with `bootfabric image add`",
+        path.display()
+    );
+    refuse(&OTHERS, path, &head)
 }

@@ -5,11 +5,11 @@
 
 use std::path::Path;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use model::arch::ARM64_LOADER;
+use model::secrets::{self, Kind};
 use object::read::pe::PeFile64;
 use object::{FileKind, Object};
-use operator::home::precious::Precious;
 
 use crate::kernel;
 use crate::uki::{Uki, part};
@@ -30,19 +30,23 @@ fn contains(file: &[u8], text: &[u8]) -> bool {
     memchr::memmem::find(file, text).is_some()
 }
 
-/// Refuses a key or a backup as a part that everybody can download.
-pub(crate) fn refuse_precious(path: &Path, file: &[u8]) -> anyhow::Result<()> {
-    let Some(kind) = Precious::of(file) else { return Ok(()) };
-    bail!(
-        "`{}` is a {}, and everybody on the switch could read it: name another file",
-        path.display(),
-        kind.words()
-    )
+/// Refuses a key or a backup in a `file` that everybody can download. Returns a warning about any other secret.
+///
+/// Programs and their archives have private keys for their self-tests, so these get only a warning.
+pub(crate) fn check_secrets(path: &Path, file: &[u8], allows_keys: bool) -> anyhow::Result<Option<String>> {
+    let Some(found) = secrets::find_unpacked(&path.to_string_lossy(), file) else { return Ok(None) };
+    let is_text = secrets::is_text(file);
+    let line = if is_text { format!(" in line {}", found.line) } else { String::new() };
+    let finding =
+        format!("`{}` has a {}{line}, and everybody on the switch", path.display(), found.kind.words());
+    let is_refused = found.kind.signs() || found.kind == Kind::PrivateKey && is_text && !allows_keys;
+    ensure!(!is_refused, "{finding} could read it: remove it, or name another file");
+    Ok(Some(format!("{finding} can read it")))
 }
 
 /// Refuses the `file` at `path` as the loader `name` if it is clearly none.
 pub(crate) fn check_loader(name: &str, path: &Path, file: &[u8]) -> anyhow::Result<()> {
-    refuse_precious(path, file)?;
+    check_secrets(path, file, false)?;
     ensure!(
         ![model::secure_boot::SIGNED_IMAGE, model::secure_boot::SIGNED_KERNEL].contains(&name),
         "the name `{name}` is reserved for the images that Secure Boot signs: give the loader another"
@@ -115,10 +119,10 @@ pub fn check_uki(uki: &Uki) -> anyhow::Result<Option<String>> {
         program.section_table().iter().all(|section| section.raw_name() != b".linux"),
         "`{path}` has a kernel already: give --stub the stub alone"
     );
-    refuse_precious(&uki.initrd, &initrd)?;
+    check_secrets(&uki.initrd, &initrd, false)?;
     let path = uki.initrd.display();
     ensure!(
-        kernel::bzimage::version(&initrd).is_err() && !is_uefi_program(&initrd),
+        kernel::Format::of(&initrd).is_none() && !is_uefi_program(&initrd),
         "`{path}` is a kernel or a UEFI program: check --initrd"
     );
     let is_known = INITRAMFS.iter().any(|start| initrd.starts_with(start));

@@ -6,6 +6,7 @@
 pub(crate) mod arm64;
 pub(crate) mod bzimage;
 mod find;
+mod format;
 
 use std::fs;
 use std::io;
@@ -24,10 +25,15 @@ use model::kernel_features::Features;
 
 use crate::cross;
 use crate::space::TemporaryError;
-pub(crate) use find::is_part as is_part_of_kernel;
+pub(crate) use find::{IN_MODULES as NAMES_IN_MODULES, is_part as is_part_of_kernel};
+pub(crate) use format::Format;
 
 /// First bytes of a Debian package.
 const PACKAGE_MAGIC: &[u8] = b"!<arch>\n";
+
+/// What to do about a package that has only a part of a kernel.
+const SPLIT: &str = "Debian's linux-image-amd64 only depends on linux-image-VERSION, and newer kernels are in \
+    linux-binary-VERSION, linux-modules-VERSION and linux-base-VERSION: give each of these with --kernel";
 
 /// Largest kernel that is read, in bytes; distributions' are below 100 MB.
 const MAX_KERNEL: u64 = 512 << 20;
@@ -46,6 +52,8 @@ pub enum KernelSource {
         /// Its modules.
         modules: PathBuf,
     },
+    /// Several Debian packages that make up one kernel.
+    Packages(Vec<PathBuf>),
 }
 
 impl KernelSource {
@@ -55,9 +63,13 @@ impl KernelSource {
     /// If `path` cannot be read, or is a kernel file alone.
     pub fn detect(path: &Path, modules: Option<&Path>) -> anyhow::Result<Self> {
         if fs::metadata(path).with_context(|| format!("cannot read `{}`", path.display()))?.is_dir() {
+            let packages = find::packages(path);
+            if !packages.is_empty() && find::candidates(path).is_empty() {
+                return Ok(Self::Packages(packages));
+            }
             return Ok(Self::Directory(path.to_owned()));
         }
-        if read(path, PACKAGE_MAGIC.len() as u64)? == PACKAGE_MAGIC {
+        if is_package(path)? {
             return Ok(Self::Package(path.to_owned()));
         }
         let Some(modules) = modules else {
@@ -67,6 +79,26 @@ impl KernelSource {
             );
         };
         Ok(Self::Files { vmlinuz: path.to_owned(), modules: modules.to_owned() })
+    }
+
+    /// As [`detect`](Self::detect), for one path or several. Several must all be packages.
+    ///
+    /// # Errors
+    /// As [`detect`](Self::detect), and if one of several is no package.
+    pub fn detect_all(paths: &[PathBuf], modules: Option<&Path>) -> anyhow::Result<Option<Self>> {
+        match paths {
+            [] => return Ok(None),
+            [path] => return Self::detect(path, modules).map(Some),
+            _ => {}
+        }
+        for path in paths {
+            ensure!(
+                !path.is_dir() && is_package(path)?,
+                "`{}` is no Debian package: repeat --kernel only for the packages of one kernel",
+                path.display()
+            );
+        }
+        Ok(Some(Self::Packages(paths.to_vec())))
     }
 }
 
@@ -100,13 +132,8 @@ impl Kernel {
     /// Finds the kernel of `source` and checks it.
     pub(crate) fn open(source: &KernelSource) -> anyhow::Result<Self> {
         match source {
-            KernelSource::Package(path) => {
-                let dir = TempDir::new().map_err(TemporaryError::from)?;
-                DPKG_DEB.run([Path::new("-x"), path, dir.path()])?;
-                let mut kernel = Self::in_directory(dir.path(), &format!("the package {}", path.display()))?;
-                kernel.kept.push(dir);
-                Ok(kernel)
-            }
+            KernelSource::Package(path) => Self::in_packages(std::slice::from_ref(path)),
+            KernelSource::Packages(paths) => Self::in_packages(paths),
             KernelSource::Directory(path) => Self::in_directory(path, &path.display().to_string()),
             KernelSource::Files { vmlinuz, modules } => {
                 let version = version_of(vmlinuz)?;
@@ -115,6 +142,18 @@ impl Kernel {
                 Self::complete(version, vmlinuz, found, Path::new("/"))
             }
         }
+    }
+
+    fn in_packages(paths: &[PathBuf]) -> anyhow::Result<Self> {
+        let dir = TempDir::new().map_err(TemporaryError::from)?;
+        for path in paths {
+            DPKG_DEB.run([Path::new("-x"), path, dir.path()])?;
+        }
+        let names: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();
+        let place = format!("the package{} {}", if paths.len() > 1 { "s" } else { "" }, names.join(", "));
+        let mut kernel = Self::in_directory(dir.path(), &place)?;
+        kernel.kept.push(dir);
+        Ok(kernel)
     }
 
     /// Finds the newest kernel in `root`, a directory laid out like `/`; `place` names it in errors.
@@ -137,8 +176,7 @@ impl Kernel {
             return Err(problem.unwrap_or_else(|| {
                 anyhow!(
                     "there is no kernel in {place} (looked for boot/vmlinuz* and lib/modules/VERSION/vmlinuz): \
-                     name a kernel package with --kernel (Debian: `apt-get download` the package that \
-                     linux-image-amd64 or linux-image-arm64 depends on)"
+                     name a kernel package with --kernel. {SPLIT}"
                 )
             }));
         };
@@ -207,13 +245,17 @@ fn version_of(path: &Path) -> anyhow::Result<String> {
         .with_context(|| format!("`{}` cannot be booted", path.display()))
 }
 
+fn is_package(path: &Path) -> anyhow::Result<bool> {
+    Ok(read(path, PACKAGE_MAGIC.len() as u64)? == PACKAGE_MAGIC)
+}
+
 fn read(path: &Path, limit: u64) -> anyhow::Result<Vec<u8>> {
     file_head::read(path, limit).with_context(|| format!("cannot read `{}`", path.display()))
 }
 
 fn no_modules(version: &str, place: &str) -> anyhow::Error {
     anyhow!(
-        "there are no modules for kernel {version} in {place} (lib/modules/{version}): take kernel and modules from one package"
+        "there are no modules for kernel {version} in {place} (lib/modules/{version}): take kernel and modules from one source. {SPLIT}"
     )
 }
 

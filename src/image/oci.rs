@@ -3,7 +3,8 @@
 //! | module | owns |
 //! |---|---|
 //! | `source` | the sources that an operator can name |
-//! | `document` | indexes, manifests and configurations, and the choice of the platform |
+//! | `document` | indexes, manifests and configurations |
+//! | `platform` | the choice among the variants of an image |
 //! | `digest` | SHA-256 and SHA-512 of the content |
 //! | `layout` | images in a directory or an archive |
 //!
@@ -15,20 +16,22 @@
 mod digest;
 mod document;
 mod layout;
+mod platform;
 mod source;
 
-use std::io;
+use std::io::{self, Read};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use fabric::trust::Arch;
 use linux::tool::{SKOPEO, ToolError};
 use model::arch;
 
 use crate::progress::{Progress, Step};
 use crate::root::RootSource;
 pub use digest::Digest;
+use document::Document;
 use layout::Layout;
+pub use platform::Platform;
 pub use source::{ImageSource, SourceError};
 
 /// Largest index, manifest or configuration, in bytes: the limit of registries (OCI distribution specification,
@@ -43,6 +46,15 @@ const MAX_INDEXES: usize = 4;
 
 /// Where the signature policy of container tools is (containers-policy.json(5)).
 const POLICIES: [&str; 2] = ["/etc/containers/policy.json", ".config/containers/policy.json"];
+
+/// A root, and how it was chosen.
+#[derive(Debug)]
+pub struct Opened {
+    /// The root.
+    pub root: RootSource,
+    /// A sentence about its variant, if there are several or not all processors run it.
+    pub note: Option<String>,
+}
 
 /// Returns a hint for errors of `skopeo` that do not suggest a fix themselves.
 fn hint(error: &ToolError) -> &'static str {
@@ -69,60 +81,101 @@ pub fn open(
     plain_http: bool,
     progress: &dyn Progress,
 ) -> anyhow::Result<RootSource> {
-    open_for(arch::OWN, source, scratch, plain_http, progress)
+    Ok(open_for(&arch::OWN.into(), source, scratch, plain_http, progress)?.root)
 }
 
-/// As [`open`], with the variant for `arch` in place of that for this computer.
+/// As [`open`], with the variant for `platform` in place of that for this computer.
 ///
 /// # Errors
 /// As [`open`].
 pub fn open_for(
-    arch: Arch,
+    platform: &Platform,
     source: &ImageSource,
     scratch: &Path,
     plain_http: bool,
     progress: &dyn Progress,
-) -> anyhow::Result<RootSource> {
-    let name = source.to_string();
-    let layout = match source {
-        ImageSource::Root(path) => return RootSource::detect(path),
-        ImageSource::Layout { directory, tag } => {
-            Layout { directory: directory.clone(), tag: tag.clone(), name, arch }
-        }
+) -> anyhow::Result<Opened> {
+    let layout = |directory, tag: &Option<String>| Layout {
+        directory,
+        tag: tag.clone(),
+        name: source.to_string(),
+        platform: platform.clone(),
+    };
+    match source {
+        ImageSource::Root(path) => Ok(Opened { root: RootSource::detect(path)?, note: None }),
+        ImageSource::Layout { directory, tag } => layout(directory.clone(), tag).open(progress),
         ImageSource::Archive { file, tag } => {
             let directory = scratch.join("archive");
             layout::unpack(file, &directory, progress)?;
-            if !directory.join("index.json").exists() {
-                return layout::docker_archive(&directory, &name, tag.as_deref(), arch, progress);
+            if directory.join("index.json").exists() {
+                return layout(directory, tag).open(progress);
             }
-            Layout { directory, tag: tag.clone(), name, arch }
+            layout::docker_archive(&directory, &source.to_string(), tag.as_deref(), platform, progress)
         }
         ImageSource::Registry(image) => {
             let directory = scratch.join("registry");
             progress.begin(Step::Download, None);
-            copy(image, arch, &directory, plain_http).map_err(|source| {
-                let context = format!("cannot copy `{image}` from its registry{}", hint(&source));
-                anyhow::Error::new(source).context(context)
-            })?;
+            let note = download(image, platform, &directory, plain_http)?;
             progress.end();
-            Layout { directory, tag: None, name, arch }
+            let opened = layout(directory, &None).open(progress)?;
+            Ok(Opened { root: opened.root, note: note.or(opened.note) })
         }
-    };
-    layout.open(progress)
+    }
 }
 
-/// Copies `image` from its registry to a new layout in `directory`. `skopeo` shows its progress on standard error.
-fn copy(image: &str, arch: Arch, directory: &Path, plain_http: bool) -> Result<(), ToolError> {
-    // With the caller's environment: it names proxies, credentials and the programs that keep them.
+/// Copies the best variant of `image` from its registry to a new layout in `directory`. Returns a sentence about it.
+fn download(
+    image: &str,
+    platform: &Platform,
+    directory: &Path,
+    plain_http: bool,
+) -> anyhow::Result<Option<String>> {
+    let explain = |source: ToolError| {
+        let context = format!("cannot copy `{image}` from its registry{}", hint(&source));
+        anyhow::Error::new(source).context(context)
+    };
+    let chosen = match serde_json::from_slice(&inspect(image, plain_http).map_err(explain)?) {
+        Ok(Document::Index(index)) => Some(index.choose(&format!("docker://{image}"), platform)?),
+        _ => None,
+    };
+    let variant = chosen.as_ref().and_then(|chosen| chosen.variant.clone());
+    copy(image, &Platform { arch: platform.arch, variant }, directory, plain_http).map_err(explain)?;
+    Ok(chosen.and_then(|chosen| chosen.note))
+}
+
+/// Returns `skopeo` with the caller's environment: it names proxies, credentials and the programs that keep them.
+fn skopeo() -> Result<Command, ToolError> {
     let mut command = Command::new(SKOPEO.find()?);
     let home = std::env::home_dir().unwrap_or_default();
     if !POLICIES.iter().any(|path| home.join(path).exists()) {
         command.arg("--insecure-policy");
     }
-    command.args(["--override-os=linux", &format!("--override-arch={}", arch::debian(arch)), "copy"]);
-    command.args(plain_http.then_some("--src-tls-verify=false"));
+    command.stdin(Stdio::null());
+    Ok(command)
+}
+
+/// Returns the index or the manifest that a registry has for `image`.
+fn inspect(image: &str, plain_http: bool) -> Result<Vec<u8>, ToolError> {
+    let mut command = skopeo()?;
+    command.args(["inspect", "--raw"]).args(plain_http.then_some("--tls-verify=false"));
+    command.arg(format!("docker://{image}")).stdout(Stdio::piped());
+    let mut running = SKOPEO.start(command)?;
+    let mut document = Vec::new();
+    if let Some(output) = running.child.stdout.take() {
+        output.take(MAX_DOCUMENT).read_to_end(&mut document).map_err(|source| SKOPEO.io(source))?;
+    }
+    running.finish()?;
+    Ok(document)
+}
+
+/// Copies the variant of `image` for exactly this `platform`. `skopeo` shows its progress on standard error.
+fn copy(image: &str, platform: &Platform, directory: &Path, plain_http: bool) -> Result<(), ToolError> {
+    let mut command = skopeo()?;
+    command.args(["--override-os=linux", &format!("--override-arch={}", arch::debian(platform.arch))]);
+    command.args(platform.variant.iter().map(|variant| format!("--override-variant={variant}")));
+    command.arg("copy").args(plain_http.then_some("--src-tls-verify=false"));
     command.arg(format!("docker://{image}")).arg(format!("oci:{}", directory.display()));
-    command.stdin(Stdio::null()).stdout(io::stderr());
+    command.stdout(io::stderr());
     SKOPEO.start(command)?.finish()
 }
 

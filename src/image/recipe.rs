@@ -61,17 +61,18 @@ pub struct Recipe {
 }
 
 impl Recipe {
-    /// Returns the packages that are unpacked beside the root.
-    fn downloads(&self) -> Vec<String> {
-        let shim = crate::shim::PACKAGES.into_iter().filter(|_| self.shim);
-        self.kernel.as_deref().into_iter().chain(shim).map(|package| self.package(package)).collect()
+    /// Whether packages are unpacked beside the root.
+    fn has_downloads(&self) -> bool {
+        self.kernel.is_some() || self.shim
     }
 
     /// Returns the name of `package` for the recipe's architecture, which Debian puts into the names of kernels.
     fn package(&self, package: &str) -> String {
-        let stem = package.strip_suffix("-amd64").or_else(|| package.strip_suffix("-arm64"));
+        // A suite or a version may follow the name.
+        let (name, choice) = package.split_at(package.find(['/', '=']).unwrap_or(package.len()));
+        let stem = name.strip_suffix("-amd64").or_else(|| name.strip_suffix("-arm64"));
         match stem.filter(|stem| stem.starts_with("linux-image") || stem.starts_with("linux-headers")) {
-            Some(stem) => format!("{stem}-{}", model::arch::debian(self.arch)),
+            Some(stem) => format!("{stem}-{}{choice}", model::arch::debian(self.arch)),
             None => package.to_owned(),
         }
     }

@@ -7,6 +7,8 @@
 //! The same source gives the same bytes: members in the order of the archive, or sorted by name, with their own times.
 
 mod add;
+mod container;
+mod contents;
 mod firmware;
 mod modules;
 mod pack;
@@ -20,7 +22,7 @@ mod walk;
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::symlink;
@@ -38,6 +40,7 @@ use crate::progress::{Progress, Step};
 use crate::space::TemporaryError;
 use crate::tar::{Kind, Member, TarError, TarReader};
 use crate::{Effort, cross, microcode, shim};
+use contents::Contents;
 pub use packer::squashfs_options;
 pub(crate) use rules::is_left_out;
 pub use secrets::Secret;
@@ -122,6 +125,11 @@ impl Content {
             *bytes += size.next_multiple_of(page);
         }
         self.inodes += 1;
+    }
+
+    /// Returns it without the `holes` of sparse files, which take no memory.
+    pub(crate) fn without(self, holes: u64) -> Self {
+        Self { by_page: self.by_page.map(|bytes| bytes.saturating_sub(holes)), ..self }
     }
 
     /// Returns the bytes of its files in the smallest pages.
@@ -277,7 +285,8 @@ impl Root {
         out: &Path,
         progress: &dyn Progress,
     ) -> anyhow::Result<(Content, Option<usize>)> {
-        let added = add::added(&self.survey, add_modules)?;
+        let mut added = add::added(&self.survey, add_modules)?;
+        added.extend(self.link_targets());
         let mut content = self.survey.content;
         for one in &added {
             content.add(one.size());
@@ -305,55 +314,35 @@ impl Root {
 
     fn survey_archives(&mut self, progress: &dyn Progress) -> anyhow::Result<()> {
         let mut tree = Tree::default();
-        // The findings by layer and member number, and the total size of the extracted kernel files.
-        let (mut findings, mut kept) = (HashMap::new(), 0);
-        let mut policy_texts = HashMap::new();
+        let mut contents = Contents::new(self.kernels.as_ref());
         let whiteouts = matches!(self.source, RootSource::Layers { .. });
         for (layer, path) in self.source.archives().iter().enumerate() {
-            let tar = |source| bad_tar(path, source);
             let mut archive = Archive::open(path)?;
             while let Some((number, member)) = archive.next()? {
                 progress.advance(member.size);
-                let (kind, size) = (member.kind, member.size);
-                let Some(real) = tree.apply(layer, number, member, whiteouts).map_err(tar)? else { continue };
-                let head = Survey::head_size(&real, size);
-                if kind != Kind::File {
-                    continue;
-                }
-                if selinux::is_text(&real) {
-                    policy_texts
-                        .insert((layer, number), archive.reader.head(selinux::MAX_TEXT).map_err(tar)?);
-                } else if head > 0 {
-                    let finding = survey::examine(&real, &archive.reader.head(head).map_err(tar)?);
-                    findings.extend(finding.map(|finding| ((layer, number), finding)));
-                } else if let Some(dir) = &self.kernels
-                    && std::str::from_utf8(&real).is_ok_and(is_for_boot)
-                {
-                    kept += size;
-                    let part = File::create(part_of_kernel(dir, (layer, number)));
-                    let copied =
-                        part.map_err(TarError::Io).and_then(|mut part| archive.reader.copy(&mut part));
-                    copied.map_err(|error| match error {
-                        TarError::Io(source) => TemporaryError::of(source, kept).into(),
-                        other => tar(other),
-                    })?;
+                let Member { kind, size, .. } = member;
+                let real =
+                    tree.apply(layer, number, member, whiteouts).map_err(|source| bad_tar(path, source))?;
+                if let Some(real) = real.filter(|_| kind == Kind::File) {
+                    contents.take(&mut archive, (layer, number), &real, size)?;
                 }
             }
             archive.finish()?;
         }
         self.plan = tree.finish();
-        self.policy = Policy::of_archives(&self.plan, &policy_texts);
+        contents.take_linked(self.source.archives(), &self.plan)?;
+        self.policy = Policy::of_archives(&self.plan, &contents.policy_texts);
         for node in self.plan.nodes() {
             for (at, name) in node.names.iter().enumerate() {
                 let size = if at == 0 { node.member.size } else { 0 };
                 self.survey.observe(&Member { path: name.clone(), size, ..node.member.clone() });
             }
-            findings.get(&node.place()).into_iter().for_each(|found| self.survey.record(found));
+            contents.findings.get(&node.place()).into_iter().for_each(|found| self.survey.record(found));
         }
         for path in &self.plan.implied {
             self.survey.observe(&Member::new(path, Kind::Directory, 0o755));
         }
-        self.lay_out_kernels().map_err(|source| TemporaryError::of(source, kept).into())
+        self.lay_out_kernels().map_err(|source| TemporaryError::of(source, contents.copied).into())
     }
 
     /// Links the extracted kernel files to their paths in the root, and recreates the root's symbolic links to them.
@@ -434,7 +423,7 @@ struct Archive<'a> {
 impl<'a> Archive<'a> {
     fn open(path: &'a Path) -> anyhow::Result<Self> {
         let unpacked = Unpacked::open(path).with_context(|| format!("cannot read `{}`", path.display()))?;
-        Ok(Self { path, reader: TarReader::new(unpacked), count: 0 })
+        Ok(Self { path, reader: TarReader::new(unpacked).ignoring(rules::is_login_record), count: 0 })
     }
 
     /// Returns the next member and its number.

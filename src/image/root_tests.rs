@@ -241,7 +241,7 @@ fn links_in_a_tar_do_not_redirect_the_kernels_files() {
 
 #[test]
 fn secrets_are_listed_and_keys_of_one_machine_left_out() {
-    let key = b"-----BEGIN OPENSSH PRIVATE KEY-----\n";
+    let key = b"-----BEGIN OPENSSH PRIVATE KEY-----\nAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA\n";
     let members = [
         member("usr/lib/systemd/systemd", b"#!"),
         member("etc/machine-id", b"0123456789abcdef0123456789abcdef\n"),

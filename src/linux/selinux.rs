@@ -40,6 +40,8 @@ pub struct Config {
     pub mode: Mode,
     /// The directory of the policy, such as `/etc/selinux/targeted`.
     pub directory: String,
+    /// Whether the policy has this program's module, which allows an overlay and a root that is mounted early.
+    pub has_module: bool,
 }
 
 impl Config {
@@ -58,7 +60,18 @@ impl Config {
         Some(Self {
             mode: mode.unwrap_or(Some(Mode::Permissive))?,
             directory: format!("/etc/selinux/{}", policy.map_or(DEFAULT_POLICY, str::trim)),
+            has_module: false,
         })
+    }
+
+    /// Returns it with the knowledge whether the root has the module. `exists` looks for an absolute path.
+    #[must_use]
+    pub fn with_module(self, exists: impl Fn(&str) -> bool) -> Self {
+        // bootc images keep the store of modules in `/etc`.
+        let stores = [self.directory.replacen("/etc/", "/var/lib/", 1), self.directory.clone()];
+        let has_module =
+            stores.iter().any(|store| exists(&format!("{store}/active/modules/400/bootfabric/cil")));
+        Self { has_module, ..self }
     }
 
     /// Returns the path of the policy's main list of labels.

@@ -198,7 +198,7 @@ impl Root {
             let link = above.find(|above| matches!(self.node(above, None), Ok(Node::Link(_))));
             match link.filter(|_| error.kind() == io::ErrorKind::NotFound) {
                 Some(link) => io::Error::other(format!(
-                    "the link {link} leads out of the root: choose another path, or change the link in the image"
+                    "the link {link} leads to nothing in the root: choose another path, or make its target in the image"
                 )),
                 None => error,
             }

@@ -13,6 +13,8 @@
 //! The head `foreign/NAME` says that an image is foreign, for stores that do not have its releases.
 
 pub mod arguments;
+pub mod grub_words;
+mod names;
 pub mod once;
 
 use std::collections::BTreeMap;
@@ -52,6 +54,10 @@ pub struct Manifest {
     pub uefi: Option<Start>,
     /// The bytes of each file within the root's blob.
     pub files: BTreeMap<String, Range<u64>>,
+    /// Links to a directory above them, each with the name of that directory. They follow the other fields, if there
+    /// are any.
+    #[serde(skip)]
+    pub links: BTreeMap<String, String>,
 }
 
 /// The files that iPXE loads and starts.
@@ -72,7 +78,10 @@ impl Manifest {
     /// # Errors
     /// If it cannot be encoded.
     pub fn encode(&self) -> anyhow::Result<Vec<u8>> {
-        Ok(codec::encode(MANIFEST, self)?)
+        if self.links.is_empty() {
+            return Ok(codec::encode(MANIFEST, self)?);
+        }
+        Ok(codec::encode(MANIFEST, &(self, &self.links))?)
     }
 
     /// Reads the manifest of a foreign release. Blocks.
@@ -84,7 +93,10 @@ impl Manifest {
         let blob = store.blob(&first_stage.blob).filter(|blob| blob.is_complete());
         let bytes = blob.map(|blob| blob.read_verified(0..first_stage.size)).transpose()?.flatten();
         let bytes = bytes.with_context(|| format!("this store does not have {name}@{version}"))?;
-        let manifest: Self = codec::decode_prefix(MANIFEST, &bytes)?;
+        let manifest = match codec::decode_prefix(MANIFEST, &bytes) {
+            Ok((manifest, links)) => Self { links, ..manifest },
+            Err(_) => codec::decode_prefix(MANIFEST, &bytes)?,
+        };
         let is_inside = manifest.files.values().all(|file| file.start <= file.end && file.end <= root.size);
         anyhow::ensure!(
             is_inside,

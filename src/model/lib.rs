@@ -20,6 +20,7 @@
 //! | [`paths`] | the paths that several processes have in common |
 //! | [`ports`] | the ports that a node listens on |
 //! | [`root_memory`] | the memory that a machine needs for a release |
+//! | [`secrets`] | finding keys and passwords in files that are published |
 //! | [`secure_boot`] | what a fabric with Secure Boot signs and records |
 //! | [`settings`] | the signed settings in a store |
 //! | [`shim`] | which releases boot through a shim |
@@ -45,6 +46,7 @@ pub mod node_options;
 pub mod paths;
 pub mod ports;
 pub mod root_memory;
+pub mod secrets;
 pub mod secure_boot;
 pub mod settings;
 pub mod shim;

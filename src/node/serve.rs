@@ -9,6 +9,7 @@ pub(crate) mod http;
 pub(crate) mod missing_files;
 pub(crate) mod own_files;
 mod planned;
+mod probes;
 mod progress;
 pub(crate) mod route;
 pub(crate) mod script;

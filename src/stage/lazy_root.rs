@@ -93,7 +93,9 @@ pub(crate) fn whole_root(boot: &mut Boot, deadline: Duration) -> Result<String, 
     let why = match files().wish().filter(|_| boot.lazy.is_some()) {
         None => return Ok("nothing to wait for".to_owned()),
         Some(Wish::IfFaster) if !boot.init()?.is_systemd => "its init is not systemd",
-        Some(Wish::IfFaster) if selinux::own_labels().is_some() => "it has SELinux",
+        Some(Wish::IfFaster) if selinux::may_deny_reader(boot) => {
+            "its SELinux policy lacks the module `bootfabric`"
+        }
         Some(Wish::Cache(_)) => return Ok("not needed: bootfabric.root-cache".to_owned()),
         Some(_) => return Ok("not needed: the rest arrives while the system starts".to_owned()),
     };

@@ -12,6 +12,9 @@ use crate::init::Init;
 /// Where the root is mounted until the hand-over.
 pub(crate) const SYSROOT: &str = "/sysroot";
 
+/// The files that were written to an overlay, in [`UPPER`].
+pub(crate) const WRITTEN: &str = "/run/bootfabric/upper/data";
+
 /// Where the files of the root are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RootKind {

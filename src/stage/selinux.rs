@@ -2,17 +2,17 @@
 //!
 //! The first stage loads no policy itself, so the system starts as it does from a disk. Until then the kernel gives
 //! new files no label, but a filesystem on a device keeps those that are set by hand. A tmpfs forgets them, so the
-//! node's service labels its own files below `/run` ([`systemd`](crate::systemd)).
+//! node's files below `/run` get theirs from a unit ([`systemd`](crate::systemd)).
 
 use std::path::Path;
 use std::time::Duration;
 
 use linux::root_dir::RootDir;
 use linux::selinux::{self, Class, Mode, sweep};
-use model::kernel_features::modes::{is_ruled_out, selinux_mode, selinux_obstacle};
+use model::kernel_features::modes::{may_work, selinux_mode, selinux_obstacle};
 
 use crate::boot::Boot;
-use crate::mounted::SYSROOT;
+use crate::mounted::{RootKind, SYSROOT, WRITTEN};
 use crate::phase::PhaseError;
 
 /// A path that no policy knows, in a directory whose programs run as unconfined services.
@@ -35,8 +35,10 @@ pub(crate) fn label(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
     };
     let is_enforcing = selinux_mode(config.mode, &boot.raw_line) == Mode::Enforcing;
     let in_memory = boot.root_kind().in_memory().filter(|_| !boot.is_local());
-    if let Some((mode, why)) = in_memory.and_then(|mode| Some((mode, selinux_obstacle(mode)?))) {
-        if is_enforcing && is_ruled_out(&config, mode) {
+    if let Some(mode) = in_memory
+        && let Some(why) = selinux_obstacle(&config, mode, boot.zram.is_some())
+    {
+        if is_enforcing && !may_work(&config, mode) {
             return Err(PhaseError::message(format!("the root mode {mode} cannot boot, because {why}"))
                 .with_remedy("boot with bootfabric.root=zram, or with enforcing=0"));
         }
@@ -56,7 +58,10 @@ pub(crate) fn label(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
         boot.console.print(&format!("warning: {why}"));
         return Ok("nothing labelled".to_owned());
     }
-    let count = sweep::label_missing(Path::new(SYSROOT), &contexts, || drop(boot.turn(Duration::ZERO)))?;
+    // The files of the image have their labels, and may not have arrived yet.
+    let is_overlay = in_memory.is_some() && boot.root_kind() == RootKind::Overlay;
+    let top = if is_overlay { WRITTEN } else { SYSROOT };
+    let count = sweep::label_missing(Path::new(top), &contexts, || drop(boot.turn(Duration::ZERO)))?;
     Ok(format!("{count} files for SELinux"))
 }
 
@@ -64,6 +69,13 @@ pub(crate) fn label(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
 fn hides_labels() -> bool {
     xattr::get(SYSROOT, selinux::ATTRIBUTE)
         .is_ok_and(|label| label.is_some_and(|label| !label.contains(&b':')))
+}
+
+/// Whether the root's policy may deny the network to the reader, which stays in the kernel's domain.
+pub(crate) fn may_deny_reader(boot: &Boot) -> bool {
+    let root = RootDir::open(Path::new(SYSROOT)).ok().filter(|_| selinux::is_in_kernel());
+    let Some(config) = root.and_then(|root| root.selinux_config()) else { return false };
+    selinux_mode(config.mode, &boot.raw_line) == Mode::Enforcing && !config.has_module
 }
 
 /// Returns the labels of the node's files; `None` if the booted system has no SELinux.

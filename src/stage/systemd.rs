@@ -43,6 +43,17 @@ const SKIP_LDCONFIG: &str = "\
 [Unit]
 ConditionPathExists=!/
 ";
+/// A drop-in for the services that run this program.
+const AFTER_LABELS: &str = "\
+# Written by the first stage, because this system has SELinux.
+[Unit]
+Wants=label-bootfabric.service
+After=label-bootfabric.service
+
+[Service]
+# It would keep the service, and the programs that it starts, from entering their domains.
+NoNewPrivileges=no
+";
 /// The units that extend a register of the TPM at each boot, and the libraries that they need for that.
 const MEASUREMENTS: [&str; 3] =
     ["systemd-pcrphase.service", "systemd-pcrphase-sysinit.service", "systemd-pcrmachine.service"];
@@ -108,15 +119,22 @@ fn link(target: &str, path: &Path) -> io::Result<()> {
         .or_else(|error| if error.kind() == io::ErrorKind::AlreadyExists { Ok(()) } else { Err(error) })
 }
 
-/// Makes the service label the node's files, which are on a tmpfs and older than the SELinux policy.
+/// Writes the unit that labels the node's files, which are on a tmpfs and older than the SELinux policy.
 pub(crate) fn write_labels(run: &Path, labels: &OwnLabels) -> io::Result<()> {
-    let directory = run.join("systemd/system/bootfabric.service.d");
-    fs::create_dir_all(&directory)?;
+    let units = run.join("systemd/system");
+    // The second directory counts for all units whose names begin like that (systemd.unit(5)).
+    for directory in ["bootfabric.service.d", "bootfabric-.service.d"] {
+        fs::create_dir_all(units.join(directory))?;
+        fs::write(units.join(directory).join("selinux.conf"), AFTER_LABELS)?;
+    }
     let mounts = fs::read("/proc/self/mounts")?;
-    fs::write(directory.join("selinux.conf"), label_commands(labels, &String::from_utf8_lossy(&mounts)))
+    fs::write(
+        units.join("label-bootfabric.service"),
+        label_commands(labels, &String::from_utf8_lossy(&mounts)),
+    )
 }
 
-/// Returns the drop-in that sets `labels`. `mounts` is the table of mounts.
+/// Returns the unit that sets `labels`. `mounts` is the table of mounts.
 fn label_commands(OwnLabels { program, state }: &OwnLabels, mounts: &str) -> String {
     // An upgrade of the node puts a new file there, which gets the label of the directory.
     let programs = Path::new(PROGRAM).parent().unwrap_or(Path::new(PROGRAM));
@@ -126,11 +144,14 @@ fn label_commands(OwnLabels { program, state }: &OwnLabels, mounts: &str) -> Str
     let below = if points.any(|point| point.starts_with(STATE) && !own(point)) { "" } else { "-R " };
     format!(
         "# Written by the first stage, because this system has SELinux.\n\
+         [Unit]\n\
+         Description=bootfabric: label the program and its state\n\
+         DefaultDependencies=no\n\
          [Service]\n\
-         # It would keep the service, and the programs that it starts, from entering their domains.\n\
-         NoNewPrivileges=no\n\
-         ExecStartPre=-/bin/chcon {below}{state} {STATE}\n\
-         ExecStartPre=-/bin/chcon -R {program} {}\n",
+         Type=oneshot\n\
+         RemainAfterExit=yes\n\
+         ExecStart=-/bin/chcon {below}{state} {STATE}\n\
+         ExecStart=-/bin/chcon -R {program} {}\n",
         programs.display()
     )
 }

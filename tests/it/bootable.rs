@@ -13,7 +13,7 @@ use crate::parts::{KERNEL, User, refused, run};
 const EL8: &str =
     "CONFIG_ZRAM=y\nCONFIG_EXT4_FS=y\n# CONFIG_SQUASHFS_ZSTD is not set\n# CONFIG_CRYPTO_ZSTD is not set\n";
 /// The same for Rocky Linux 9.
-const EL9: &str = "CONFIG_ZRAM=y\nCONFIG_EXT4_FS=y\nCONFIG_RD_ZSTD=y\nCONFIG_SECURITY_SELINUX=y\nCONFIG_LSM=\"yama,selinux\"\n";
+const EL9: &str = "CONFIG_ZRAM=y\nCONFIG_XFS_FS=y\nCONFIG_EXT4_FS=y\nCONFIG_RD_ZSTD=y\nCONFIG_SECURITY_SELINUX=y\nCONFIG_LSM=\"yama,selinux\"\n";
 
 const RULES: &str = r"
 /.*                    u:r:default_t:s0
@@ -129,11 +129,11 @@ fn an_enforcing_image_gets_a_mode_that_keeps_labels() {
     assert!(error.contains("use `--root-mode zram`, or add `enforcing=0`"), "{error}");
     assert_eq!(mode(&bench.build("root", &[])).0, "zram");
     let set = |args: &[&str]| bench.run(&[&["image", "set", "test"], args].concat());
-    assert!(refused(&set(&["--root-mode", "overlay"])).contains("SELinux policies deny"));
+    assert!(refused(&set(&["--root-mode", "overlay"])).contains("lacks the module `bootfabric`"));
     let (kept, notes) = mode(&set(&["--root-mode", "overlay", "--cmdline", "enforcing=0"]));
     assert!(kept == "overlay" && notes.contains("many denials"), "{kept} {notes}");
     let (chosen, notes) = mode(&set(&["--cmdline", "quiet"]));
-    assert!(chosen == "zram" && notes.contains("SELinux policies deny"), "{chosen} {notes}");
+    assert!(chosen == "zram" && notes.contains("lacks the module `bootfabric`"), "{chosen} {notes}");
 }
 
 #[test]

@@ -28,6 +28,9 @@ pub(crate) fn add_tool(operator: &Operator) -> anyhow::Result<Vec<u8>> {
     fs::create_dir_all(operator.path("live"))?;
     fs::write(operator.path("live/root"), &root)?;
     fs::write(operator.path("live/empty"), "")?;
+    if !operator.path("live/debian").exists() {
+        std::os::unix::fs::symlink(".", operator.path("live/debian"))?;
+    }
     operator.done(&format!(
         "image add tool --efi {EFI} --file live --cmdline 'fetch={{url}}/live/root host={{name}}'"
     ))?;
@@ -114,6 +117,7 @@ fn every_member_serves_the_files_that_two_keep_after_the_operator_has_left() -> 
             client.command("curl").args(["-s", "--noproxy", "*", "-r", "1234567-3456789", &url]).output()?;
         ensure!(part.stdout == root[1_234_567..=3_456_789], "{} sent another range", node.address);
         assert_eq!(get(&client, node.address, &path.replace("root", "/empty"))?, ("200".into(), Vec::new()));
+        assert_eq!(get(&client, node.address, &path.replace("root", "debian/EMPTY"))?.0, "200");
         assert_eq!(get(&client, node.address, &path.replace("root", "none"))?.0, "404");
         Ok(())
     };
@@ -165,6 +169,8 @@ fn an_order_counts_for_one_boot_at_every_node_and_status_follows_it() -> anyhow:
     assert_eq!(get(&n7, nodes[0], path_in(&ordered, "/started"))?.0, "200");
     get(&n7, nodes[0], &path_in(&ordered, "fetch=").replace("root", "optional.efi"))?;
     assert_eq!(state("n7", "foreign")?["machine"]["image"], "tool 2");
+    operator
+        .wait("explain n7", |it| it["causes"].to_string().contains("It requested `live/optional.efi`"))?;
     assert_eq!(operator.json("boot ls")?, json!([]));
     operator.done("config status --wait")?;
     assert_eq!(operator.json("config status")?["foreign"], json!(["n7", "n8"]));

@@ -58,6 +58,7 @@ mod rollout;
 mod secure_boot;
 mod sick;
 mod slurm;
+mod sources;
 mod storm;
 mod templates;
 mod upgrade;

@@ -9,6 +9,7 @@ mod crowd;
 mod debian;
 mod disk;
 mod disk_fails;
+mod distributions;
 mod drivers;
 mod examples;
 mod factory;

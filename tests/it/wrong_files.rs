@@ -34,7 +34,7 @@ fn an_image_gets_no_key_and_no_loader_for_other_firmware() {
     let build =
         "image build root --name t --kernel kernel --modules virtio --no-shell --fast --program /bin/busybox";
     for (loader, why) in [
-        (format!("snponly.efi={ROOT_KEY}"), "is a key of a fabric"),
+        (format!("snponly.efi={ROOT_KEY}"), "has a key of a fabric"),
         (format!("undionly.kpxe={IPXE}"), "a BIOS cannot start it"),
         (format!("signed.efi={IPXE}"), "reserved"),
     ] {
@@ -63,7 +63,7 @@ fn a_unified_kernel_image_is_made_of_a_kernel_an_initramfs_and_a_stub() {
     for (command, why) in [
         (format!("image uki --kernel initrd --initrd {kernel} -o new"), "check --kernel"),
         (format!("image uki --kernel {kernel} --initrd {kernel} -o new"), "check --initrd"),
-        (format!("image uki --kernel {kernel} --initrd {ROOT_KEY} -o new"), "is a key of a fabric"),
+        (format!("image uki --kernel {kernel} --initrd {ROOT_KEY} -o new"), "has a key of a fabric"),
         (format!("{good} --stub {IPXE} -o new"), "is not a UEFI stub"),
         (format!("{good} --stub uki.efi -o new"), "has a kernel already"),
         (format!("{good} -o ./initrd"), "is also a part"),

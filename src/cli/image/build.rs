@@ -2,11 +2,10 @@
 
 use anyhow::Context;
 use config::configuration::Configuration;
-use fabric::trust::Arch;
 use fabric::trust::Release;
 use image::build::{build_with, check, check_kernel};
 use image::build_store::BuildStore;
-use image::oci::{self, ImageSource};
+use image::oci::{self, ImageSource, Platform};
 use image::recipe::{Recipe, make};
 use image::secure_boot::{self, Keys};
 use image::shim::ShimSource;
@@ -35,13 +34,13 @@ Sources:
   docker://[HOST/]NAME[:TAG]     an image in a registry (needs skopeo)
 
 Sets of modules: virtio (virtual machines), pc (PCs, servers, hypervisors),
-storage (disks).
+storage (disks). Repeat --kernel for a kernel that comes in several packages.
+For a container image, --arch can name a variant, such as amd64/v2.
 
 Examples:
   bootfabric image build node.toml
   bootfabric image build node.toml --arch arm64
-  bootfabric image build root.tar --kernel linux-image-6.1.0-40-amd64.deb \\
-    --name debian --version 1
+  bootfabric image build root.tar --kernel linux-image.deb --name debian
 
 docs/guide/images.md describes recipes, kernels and container images."
 )]
@@ -59,8 +58,8 @@ pub(super) struct BuildArgs {
     #[arg(long)]
     version: Option<String>,
     /// amd64 or arm64 [default: recipe's, else this one]
-    #[arg(long, value_parser = arch::parse)]
-    arch: Option<Arch>,
+    #[arg(long)]
+    arch: Option<Platform>,
     /// Boot under Secure Boot with the factory's keys
     #[arg(long)]
     shim: bool,
@@ -86,7 +85,13 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
     let name = args.name.or_else(|| of_recipe(|recipe| recipe.name.as_ref()));
     let name = name.context("the image needs a name: use --name, or `name` in a recipe")?;
     let fabric = args.target.open()?;
-    let arch = args.arch.or(recipe.as_ref().map(|recipe| recipe.arch)).unwrap_or(arch::OWN);
+    let platform = args.arch.unwrap_or(recipe.as_ref().map_or(arch::OWN, |recipe| recipe.arch).into());
+    let arch = platform.arch;
+    anyhow::ensure!(
+        platform.variant.is_none() || !matches!(source, ImageSource::Root(_)),
+        "only container images have variants such as {platform}: use --arch {}",
+        arch::debian(arch)
+    );
     secure_boot::check_arch(&fabric, arch)?;
     let version = match args.version.or_else(|| of_recipe(|recipe| recipe.version.as_ref())) {
         Some(version) => version,
@@ -114,6 +119,7 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
     if recipe.is_some() || !matches!(source, ImageSource::Root(_)) {
         check_kernel(&request, wish)?;
     }
+    let mut variant_note = None;
     if let Some(mut recipe) = recipe {
         recipe.arch = arch;
         recipe.shim |= args.shim;
@@ -124,9 +130,12 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
         request.root = RootSource::Tar(made.root);
         request.kernel = request.kernel.or(made.kernel.map(KernelSource::Directory));
     } else {
-        request.root = oci::open_for(arch, &source, &work, args.plain_http, &bars)?;
+        let opened = oci::open_for(&platform, &source, &work, args.plain_http, &bars)?;
+        request.root = opened.root;
+        variant_note = opened.note;
     }
     let mut built = build_with(&request, wish, &shim, &fabric.trust_root, &build_store, &bars)?;
+    built.notes.extend(variant_note);
     let id = add(&args.target, &operator, &build_store, &mut built.release, None, &bars)?;
     report(id, &built, &request, &args.target)?;
     match firewall_warning(&args.target.open()?, &built.release) {

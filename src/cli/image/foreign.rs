@@ -72,19 +72,47 @@ pub(super) struct AddArgs {
     /// Add or replace a boot loader (repeatable)
     #[arg(long = "loader", value_name = "NAME=PATH")]
     loaders: Vec<LoaderFile>,
+    /// Publish files that have private keys
+    #[arg(long)]
+    allow_private_keys: bool,
     #[command(flatten)]
     target: TargetArgs,
 }
 
 pub(super) fn run(args: AddArgs) -> anyhow::Result<()> {
-    let AddArgs { name, version, arch, kernel, initrds, efi, script, cmdline, files, loaders, target } = args;
+    let AddArgs {
+        name,
+        version,
+        arch,
+        kernel,
+        initrds,
+        efi,
+        script,
+        cmdline,
+        files,
+        loaders,
+        allow_private_keys,
+        target,
+    } = args;
     let (operator, fabric, arch) =
         (target.home()?.operator()?, target.open()?, arch.unwrap_or(model::arch::OWN));
     let version = version.map_or_else(|| default_version(&fabric, &name, arch), Ok)?;
     versions::check_kind(&fabric, &name, true)?;
     versions::check_new(&fabric, &name, &version, arch)?;
     let arguments = cmdline.unwrap_or_default();
-    let request = Request { name, version, arch, kernel, initrds, efi, script, arguments, files, loaders };
+    let request = Request {
+        name,
+        version,
+        arch,
+        kernel,
+        initrds,
+        efi,
+        script,
+        arguments,
+        files,
+        loaders,
+        allows_private_keys: allow_private_keys,
+    };
     let named = request.loaders.iter().map(|loader| (loader.name.as_str(), loader.path.as_path()));
     for doubt in image::inputs::doubts(&std::env::current_exe()?, named)? {
         eprintln!("Warning: {doubt}");
@@ -151,7 +179,7 @@ fn print_content(release: &Release, manifest: &Manifest) -> anyhow::Result<()> {
     }
 }
 
-fn with_manifest(mut value: Value, Manifest { bios, uefi, files }: &Manifest) -> Value {
+fn with_manifest(mut value: Value, Manifest { bios, uefi, files, .. }: &Manifest) -> Value {
     value["bios"] = bios.is_some().into();
     value["uefi"] = uefi.is_some().into();
     value["files"] =

@@ -30,9 +30,9 @@ fn installed_program(arch: Arch) -> anyhow::Result<PathBuf> {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Parts {
-    /// Package, directory or vmlinuz [default: the root's]
+    /// Packages, directory or vmlinuz [default: root's]
     #[arg(long, value_name = "PATH")]
-    kernel: Option<PathBuf>,
+    kernel: Vec<PathBuf>,
     /// Modules of a vmlinuz: lib/modules/VERSION
     #[arg(long, value_name = "DIR", requires = "kernel")]
     module_dir: Option<PathBuf>,
@@ -77,7 +77,7 @@ pub(super) struct Parts {
 impl Parts {
     /// Whether the operator named a kernel.
     pub(super) fn names_kernel(&self) -> bool {
-        self.kernel.is_some()
+        !self.kernel.is_empty()
     }
 
     /// Returns the loaders that the operator named.
@@ -102,8 +102,7 @@ impl Parts {
         let program = self.program.map_or_else(|| installed_program(arch), Ok)?;
         image::build::check_program(&program, arch)?;
         let consoles = || format!("console=tty0 console={},115200", arch::serial_console(arch));
-        let kernel =
-            self.kernel.as_deref().map(|path| KernelSource::detect(path, self.module_dir.as_deref()));
+        let kernel = KernelSource::detect_all(&self.kernel, self.module_dir.as_deref())?;
         let firmware = match self.firmware {
             _ if self.no_firmware => FirmwareSource::None,
             Some(path) => {
@@ -116,7 +115,7 @@ impl Parts {
         Ok(BuildRequest {
             private,
             root,
-            kernel: kernel.transpose()?,
+            kernel,
             name,
             version,
             cmdline: self.cmdline.unwrap_or_else(consoles),

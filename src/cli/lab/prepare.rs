@@ -71,7 +71,7 @@ pub(super) fn build(
 pub(super) fn arch_of(source: &Path, options: &[String]) -> Option<Arch> {
     let words = options.iter().flat_map(|word| word.splitn(2, '='));
     match words.skip_while(|word| *word != "--arch").nth(1) {
-        Some(name) => model::arch::parse(name).ok(),
+        Some(name) => name.parse().ok().map(|platform: image::oci::Platform| platform.arch),
         None if source.extension().is_some_and(|ending| ending == "toml") => {
             Some(Recipe::open(source).ok()?.arch)
         }

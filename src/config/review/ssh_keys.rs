@@ -41,7 +41,7 @@ pub(super) fn check(line: &str) -> Result<(), String> {
     if line.is_empty() || line.starts_with('#') {
         return Ok(());
     }
-    if super::secrets::has_private_key(line) {
+    if model::secrets::find_key(line.as_bytes()).is_some() {
         return Err("this is a private key: paste the line from its .pub file".into());
     }
     let words = split_unquoted(line, &[' ', '\t']);

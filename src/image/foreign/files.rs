@@ -10,9 +10,11 @@ use std::str::FromStr;
 use anyhow::{Context, ensure};
 use fabric::content::{BlobRef, MAX_BLOB};
 use linux::file_head;
+use model::foreign::Manifest;
+use model::secrets;
 
 use crate::build_store::BuildStore;
-use crate::inputs::refuse_precious;
+use crate::inputs::check_secrets;
 use crate::progress::{Progress, Step};
 
 /// Most files of an image. Every node keeps their names in memory.
@@ -21,8 +23,9 @@ const MAX_FILES: usize = 10_000;
 const MAX_NAME: usize = 255;
 /// Most names that an error lists.
 const MAX_LISTED: usize = 10;
-/// Bytes that tell whether a file is a key.
-const HEAD: u64 = 256;
+/// Bytes of a file that are searched for secrets. Programs and archives come from a vendor, and fill whole DVDs.
+const SEARCHED: u64 = 1 << 20;
+const SEARCHED_OF_TEXT: u64 = 64 << 20;
 /// Bytes that are copied between two reports of progress.
 const PIECE: u64 = 8 << 20;
 
@@ -50,12 +53,29 @@ enum Content {
     File(PathBuf),
     /// A file, and the number of zeros that follow it.
     Padded(PathBuf, u64),
-    Text(String),
+    Bytes(Vec<u8>),
 }
 
-/// The files by name, each with its size.
+/// A file that names other files.
+pub(super) struct Text {
+    /// Its name in the image.
+    pub(super) name: String,
+    pub(super) path: PathBuf,
+    pub(super) text: String,
+}
+
+/// The files of an image.
 #[derive(Default)]
-pub(super) struct Files(BTreeMap<String, (Content, u64)>);
+pub(super) struct Files {
+    /// By name, each with its size.
+    all: BTreeMap<String, (Content, u64)>,
+    /// As in [`Manifest::links`].
+    links: BTreeMap<String, String>,
+    allows_keys: bool,
+    /// The iPXE scripts and GRUB configurations among them.
+    pub(super) scripts: Vec<Text>,
+    pub(super) warnings: Vec<String>,
+}
 
 /// Returns the first `bytes` of a regular file.
 pub(super) fn head(path: &Path, bytes: u64) -> anyhow::Result<Vec<u8>> {
@@ -69,13 +89,24 @@ fn cannot_read(path: &Path) -> String {
 }
 
 impl Files {
-    pub(super) fn names(&self) -> impl Iterator<Item = &String> + Clone {
-        self.0.keys()
+    /// `allows_keys`: a private key gets only a warning.
+    pub(super) fn new(allows_keys: bool) -> Self {
+        Self { allows_keys, ..Self::default() }
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = &String> {
+        self.all.keys()
+    }
+
+    /// Returns a manifest that has the names, but no places yet.
+    pub(super) fn listing(&self) -> Manifest {
+        let files = self.names().map(|name| (name.clone(), 0..0)).collect();
+        Manifest { files, links: self.links.clone(), ..Manifest::default() }
     }
 
     /// Says what to do about a missing file.
     pub(super) fn remedy(&self) -> String {
-        let more = (self.0.len() > MAX_LISTED).then_some("…");
+        let more = (self.all.len() > MAX_LISTED).then_some("…");
         let names: Vec<&str> = self.names().take(MAX_LISTED).map(String::as_str).chain(more).collect();
         let known =
             if names.is_empty() { String::new() } else { format!(" (there are: {})", names.join(", ")) };
@@ -83,54 +114,104 @@ impl Files {
     }
 
     pub(super) fn add(&mut self, name: &str, path: &Path) -> anyhow::Result<()> {
-        refuse_precious(path, &head(path, HEAD)?)?;
+        self.examine(name, path)?;
         self.insert(name, Content::File(path.to_owned()), fs::metadata(path)?.len())
     }
 
     /// Adds an initrd that another one follows. A kernel that joins them by itself adds no padding, and then accepts an
     /// uncompressed archive only at a multiple of four bytes.
     pub(super) fn add_padded(&mut self, name: &str, path: &Path) -> anyhow::Result<()> {
-        refuse_precious(path, &head(path, HEAD)?)?;
+        self.examine(name, path)?;
         let size = fs::metadata(path)?.len();
         let padded = size.next_multiple_of(4);
         self.insert(name, Content::Padded(path.to_owned(), padded - size), padded)
     }
 
-    pub(super) fn add_text(&mut self, name: &str, text: String) -> anyhow::Result<()> {
-        let size = text.len() as u64;
-        // The directory of its files may have the script too.
-        self.0.remove(name);
-        self.insert(name, Content::Text(text), size)
+    /// Adds what was made of the file at `path`.
+    pub(super) fn add_bytes(&mut self, name: &str, path: &Path, bytes: Vec<u8>) -> anyhow::Result<()> {
+        self.warnings.extend(check_secrets(path, &bytes, self.allows_keys)?);
+        let size = bytes.len() as u64;
+        self.insert(name, Content::Bytes(bytes), size)
+    }
+
+    /// Removes the file `name`, if there is one.
+    pub(super) fn remove(&mut self, name: &str) {
+        self.all.remove(name);
+        self.scripts.retain(|script| script.name != name);
+    }
+
+    /// Looks for secrets in a file, and for the names of other files.
+    fn examine(&mut self, name: &str, path: &Path) -> anyhow::Result<()> {
+        let mut content = head(path, SEARCHED)?;
+        let is_text = secrets::is_text(&content);
+        if is_text && content.len() as u64 == SEARCHED {
+            content = head(path, SEARCHED_OF_TEXT)?;
+        }
+        self.warnings.extend(check_secrets(path, &content, self.allows_keys)?);
+        if !is_text {
+            return Ok(());
+        }
+        let text = String::from_utf8_lossy(&content);
+        if text.replace("${url}", "").contains("{url}/") {
+            let path = path.display();
+            self.warnings.push(format!(
+                "`{path}` has {{url}}, which only --cmdline fills in: files are served as they are"
+            ));
+        }
+        if text.starts_with("\u{feff}#!ipxe") {
+            let path = path.display();
+            self.warnings
+                .push(format!("iPXE cannot run `{path}`: save it as UTF-8 without a byte order mark"));
+        }
+        if text.starts_with("#!ipxe") || name.rsplit('/').next() == Some("grub.cfg") {
+            self.scripts.push(Text { name: name.to_owned(), path: path.to_owned(), text: text.into_owned() });
+        }
+        Ok(())
     }
 
     /// Adds a file, or all files below a directory.
     pub(super) fn add_tree(&mut self, NamedPath { name, path }: &NamedPath) -> anyhow::Result<()> {
-        let before = self.0.len();
+        let before = self.all.len();
         self.walk(name, path, &mut Vec::new())?;
-        ensure!(self.0.len() > before, "`{}` has no files", path.display());
+        ensure!(self.all.len() > before, "`{}` has no files", path.display());
         Ok(())
     }
 
-    /// Follows links within the first of the directories `above`. ISO images have links to `.`, which are left out.
-    fn walk(&mut self, name: &str, path: &Path, above: &mut Vec<PathBuf>) -> anyhow::Result<()> {
+    /// Follows links within the first of the directories `above`, which come with their names in the image.
+    fn walk(&mut self, name: &str, path: &Path, above: &mut Vec<(PathBuf, String)>) -> anyhow::Result<()> {
+        if !above.is_empty() && path.is_symlink() && !path.exists() {
+            self.warnings.push(format!("the link `{}` leads to nothing, and is left out", path.display()));
+            return Ok(());
+        }
         let real = path.canonicalize().with_context(|| cannot_read(path))?;
         ensure!(
-            above.first().is_none_or(|top| real.starts_with(top)),
+            above.first().is_none_or(|(top, _)| real.starts_with(top)),
             "the link `{}` leads out of its directory, and everybody could read its target: remove it, or copy the file",
             path.display()
         );
         if !real.is_dir() {
             return self.add(name, path);
-        } else if above.contains(&real) {
+        }
+        // ISO images have links to `.`.
+        if let Some((_, target)) = above.iter().find(|(directory, _)| *directory == real) {
+            ensure!(self.links.len() < MAX_FILES, "an image has at most {MAX_FILES} links");
+            self.links.insert(name.to_owned(), target.clone());
             return Ok(());
         }
-        above.push(real);
+        above.push((real, name.to_owned()));
         for entry in fs::read_dir(path).with_context(|| cannot_read(path))? {
             let entry = entry.with_context(|| cannot_read(path))?;
             let own = entry.file_name().into_string().ok();
             let own = own.with_context(|| {
                 format!("the name of `{}` is not UTF-8: rename it", entry.path().display())
             })?;
+            if secrets::is_history(&own) {
+                self.warnings.push(format!(
+                    "`{}` belongs to version control, and is left out",
+                    entry.path().display()
+                ));
+                continue;
+            }
             self.walk(format!("{name}/{own}").trim_start_matches('/'), &entry.path(), above)?;
         }
         above.pop();
@@ -146,10 +227,10 @@ impl Files {
             name.escape_debug()
         );
         ensure!(
-            self.0.len() < MAX_FILES,
+            self.all.len() < MAX_FILES,
             "an image has at most {MAX_FILES} files: name only those that it needs"
         );
-        let is_new = self.0.insert(name.to_owned(), (content, size)).is_none();
+        let is_new = self.all.insert(name.to_owned(), (content, size)).is_none();
         ensure!(is_new, "two files have the name `{name}`: give one another name with --file NAME=PATH");
         Ok(())
     }
@@ -160,13 +241,13 @@ impl Files {
         place: &BuildStore,
         progress: &dyn Progress,
     ) -> anyhow::Result<(BlobRef, BTreeMap<String, Range<u64>>)> {
-        let total = self.0.values().fold(0, |sum, (_, size)| size.saturating_add(sum));
+        let total = self.all.values().fold(0, |sum, (_, size)| size.saturating_add(sum));
         ensure!(total <= MAX_BLOB, "the files have {total} bytes, and an image has at most {MAX_BLOB}");
         let path = place.directory()?.join("files");
         let (mut out, mut ranges, mut end) = (File::create(&path)?, BTreeMap::new(), 0);
         // Each byte is copied, and then hashed.
         progress.begin(Step::Store, Some(2 * total));
-        for (name, (content, size)) in self.0 {
+        for (name, (content, size)) in self.all {
             let copied = match content {
                 Content::File(path) => {
                     File::open(path).and_then(|file| copy(file.take(size + 1), &mut out, progress))
@@ -174,7 +255,7 @@ impl Files {
                 Content::Padded(path, zeros) => File::open(path).and_then(|file| {
                     copy(file.take(size + 1).chain(io::repeat(0).take(zeros)), &mut out, progress)
                 }),
-                Content::Text(text) => copy(text.as_bytes(), &mut out, progress),
+                Content::Bytes(bytes) => copy(bytes.as_slice(), &mut out, progress),
             };
             let copied =
                 copied.with_context(|| format!("cannot copy `{name}` to {}", place.target.display()))?;

@@ -1,6 +1,6 @@
 //! Checks the kernel, the initrds, the EFI program and the script of a foreign image.
 //!
-//! The offsets are those of Linux (Documentation/arch/x86/boot.rst and arch/arm64/booting.rst) and of the PE format.
+//! The offsets are those of the PE format.
 
 use std::path::Path;
 
@@ -8,17 +8,15 @@ use anyhow::{Context, bail, ensure};
 use config::configuration::saved;
 use fabric::trust::Arch;
 use linux::little_endian::{u16_at, u32_at};
-use model::foreign::arguments::{Values, missing_file};
 
-use super::files::{Files, head};
+use super::files::head;
 use crate::archive::Unpacked;
-use crate::formats::{self, has};
+use crate::formats;
 use crate::inputs::INITRAMFS;
+use crate::kernel::{Format, arm64, bzimage};
 
-/// The commands of iPXE that load a file, and their options that take a value.
-const LOADING: [&str; 8] =
-    ["kernel", "initrd", "chain", "module", "imgfetch", "imgload", "imgselect", "imgexec"];
-const WITH_VALUE: [&str; 4] = ["--name", "-n", "--timeout", "-t"];
+/// The longest command line of a kernel for arm64.
+const ARM64_LINE: usize = 2047;
 /// The subsystem of a PE file that firmware starts.
 const EFI_APPLICATION: u16 = 10;
 
@@ -28,6 +26,8 @@ pub(super) struct Kernel {
     pub(super) uefi: bool,
     /// Its longest command line.
     pub(super) max_line: usize,
+    /// The kernel in a compressed file, which not every iPXE starts.
+    pub(super) unpacked: Option<Vec<u8>>,
 }
 
 /// The header of a PE file.
@@ -69,15 +69,6 @@ fn open(path: &Path) -> anyhow::Result<Vec<u8>> {
     Ok(head)
 }
 
-fn is_x86_kernel(head: &[u8]) -> bool {
-    has(head, 0x202, b"HdrS")
-}
-
-fn is_arm_kernel(head: &[u8]) -> bool {
-    // The second kind unpacks itself.
-    has(head, 0x38, b"ARM\x64") || has(head, 0, b"MZ\0\0zimg")
-}
-
 fn is_initrd(head: &[u8]) -> bool {
     INITRAMFS.iter().any(|start| head.starts_with(start))
 }
@@ -105,29 +96,26 @@ fn check_length(path: &Path, least: u64) -> anyhow::Result<()> {
 pub(super) fn kernel(path: &Path, arch: Arch) -> anyhow::Result<Kernel> {
     let (head, name) = (open(path)?, path.display());
     let pe = Pe::of(&head);
-    if is_x86_kernel(&head) {
+    let format = Format::of(&head);
+    if format == Some(Format::BzImage) {
         check_machine(path, "x86_64", arch)?;
-        check_length(path, crate::kernel::bzimage::length(&head))?;
-        // Its field `cmdline_size` needs the protocol 2.06.
-        let max_line =
-            u32_at(&head, 0x238).filter(|_| u16_at(&head, 0x206) >= Some(0x206)).unwrap_or(255) as usize;
+        check_length(path, bzimage::length(&head))?;
         // A BIOS also starts a kernel of 32 bits.
         let uefi = pe.is_some_and(|pe| pe.machine == "x86_64");
-        return Ok(Kernel { bios: true, uefi, max_line });
+        return Ok(Kernel { bios: true, uefi, max_line: bzimage::max_line(&head), unpacked: None });
     }
     if let Some(pe) = pe {
         check_machine(path, pe.machine, arch)?;
-        ensure!(is_arm_kernel(&head), "`{name}` is an EFI program, not a kernel: use --efi");
+        ensure!(format.is_some(), "`{name}` is an EFI program, not a kernel: use --efi");
         check_length(path, pe.end)?;
-        return Ok(Kernel { bios: false, uefi: true, max_line: 2047 });
+        return Ok(Kernel { bios: false, uefi: true, max_line: ARM64_LINE, unpacked: None });
     }
-    if is_arm_kernel(&head) {
+    if format == Some(Format::Arm64) {
         check_machine(path, "aarch64", arch)?;
+    } else if let Ok(unpacked @ Some(_)) = arm64::read(path) {
+        check_machine(path, "aarch64", arch)?;
+        return Ok(Kernel { bios: false, uefi: true, max_line: ARM64_LINE, unpacked });
     }
-    ensure!(
-        !matches!(crate::kernel::arm64::read(path), Ok(Some(_))),
-        "`{name}` is a compressed kernel for arm64, which not every iPXE starts: unpack it first, as with zcat"
-    );
     ensure!(
         !is_initrd(&head),
         "`{name}` is an initrd or another compressed file: are --kernel and --initrd swapped?"
@@ -140,7 +128,7 @@ pub(super) fn initrd(path: &Path) -> anyhow::Result<Option<String>> {
     let (head, name) = (head(path, formats::HEAD)?, path.display());
     ensure!(!head.is_empty(), "`{name}` is empty: download or copy it again");
     ensure!(
-        !is_x86_kernel(&head) && !is_arm_kernel(&head) && Pe::of(&head).is_none(),
+        Format::of(&head).is_none() && Pe::of(&head).is_none(),
         "`{name}` is a kernel or an EFI program: check --initrd"
     );
     ensure!(!head.trim_ascii_start().starts_with(b"<"), "`{name}` is a web page: download the file itself");
@@ -150,13 +138,13 @@ pub(super) fn initrd(path: &Path) -> anyhow::Result<Option<String>> {
     let is_cut = error.is_some_and(|error| error.contains("unexpected end") || error.contains("cut off"));
     ensure!(!is_cut, "`{name}` is cut off: download or copy it again");
     Ok((!is_initrd(&head))
-        .then(|| format!("`{name}` is neither a cpio archive nor compressed: check --initrd")))
+        .then(|| format!("`{name}` is neither a cpio archive nor compressed: check --initrd. A script can add it to the initramfs as a file")))
 }
 
 /// Checks an EFI program for `arch`.
 pub(super) fn efi(path: &Path, arch: Arch, arguments: &str) -> anyhow::Result<()> {
     let (head, name) = (open(path)?, path.display());
-    let remedy = if is_x86_kernel(&head) { "use --kernel" } else { "take the file that ends in .efi" };
+    let remedy = if Format::of(&head).is_some() { "use --kernel" } else { "take the file that ends in .efi" };
     let pe = Pe::of(&head).with_context(|| format!("`{name}` is not an EFI program: {remedy}"))?;
     ensure!(
         pe.subsystem == EFI_APPLICATION,
@@ -171,60 +159,15 @@ pub(super) fn efi(path: &Path, arch: Arch, arguments: &str) -> anyhow::Result<()
     check_length(path, pe.end)
 }
 
-/// Reads an iPXE script, and checks that it loads only `files` by a relative name.
-pub(super) fn script(path: &Path, files: &Files) -> anyhow::Result<String> {
+/// Reads an iPXE script, as an editor may have saved it.
+pub(super) fn script(path: &Path) -> anyhow::Result<String> {
     formats::refuse_container(path, &head(path, formats::HEAD)?)?;
-    let (text, name) = (saved::read(path)?, path.display());
+    let text = saved::read(path)?;
+    let name = path.display().to_string();
     ensure!(
         text.trim_start().starts_with("#!ipxe"),
         "`{name}` is no iPXE script: its first line must be #!ipxe"
     );
-    let mut loaded = Vec::new();
-    for (number, line) in (1..).zip(text.lines()) {
-        let words: Vec<&str> = line.split_whitespace().take_while(|word| !word.starts_with('#')).collect();
-        check_settings(&words.join(" ")).with_context(|| format!("{name}:{number}"))?;
-        let commands = words.split(|word| matches!(*word, "||" | "&&" | ";"));
-        let relative = commands.filter_map(|words| loaded_file(words, &mut loaded));
-        let urls = relative.map(|file| format!(" {{url}}/{}", file.trim_start_matches("./")));
-        let urls = (words.join(" ") + &urls.collect::<String>()).replace("${url}", "");
-        let urls = urls.replace("${bootfabric-url}", "{url}").replace("${", "{");
-        if let Some(file) = missing_file(&urls, &files.names()) {
-            bail!(
-                "{name}:{number}: `{}` is no file of the image: {}",
-                file.trim_start_matches('/'),
-                files.remedy()
-            );
-        }
-    }
-    Ok(format!("{}\n", text.trim()))
-}
-
-/// Refuses a misspelt setting, which iPXE would replace with nothing, and a placeholder of `--cmdline`.
-fn check_settings(line: &str) -> anyhow::Result<()> {
-    let known = Values::EMPTY.all().map(|(name, _)| format!("${{bootfabric-{name}}}"));
-    for rest in line.split("${bootfabric").skip(1) {
-        // A type may follow the name.
-        let setting = format!("${{bootfabric{}}}", rest.split(['}', ':']).next().unwrap_or_default());
-        ensure!(known.contains(&setting), "there is no setting {setting}: use one of {}", known.join(" "));
-    }
-    ensure!(!line.replace("${", "").contains("{url}"), "in a script, write ${{bootfabric-url}} for {{url}}");
-    Ok(())
-}
-
-/// Returns the file that a command loads by a relative name. `loaded` collects the names of iPXE's images, which
-/// commands take in place of a file.
-fn loaded_file<'a>(command: &[&'a str], loaded: &mut Vec<&'a str>) -> Option<&'a str> {
-    let mut words = command.iter().copied();
-    words.next().filter(|word| LOADING.contains(word))?;
-    let mut names = Vec::new();
-    let file = loop {
-        match words.next()? {
-            option if WITH_VALUE.contains(&option) => names.extend(words.next()),
-            option if option.starts_with('-') => names.extend(option.strip_prefix("--name=")),
-            file => break file,
-        }
-    };
-    let is_relative = !file.starts_with(['/', '$', '\\']) && !file.contains(':') && !loaded.contains(&file);
-    loaded.extend(names.into_iter().chain(file.rsplit('/').next()));
-    is_relative.then_some(file)
+    super::script::check_words(&name, &text)?;
+    Ok(text)
 }

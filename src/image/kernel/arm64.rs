@@ -11,29 +11,32 @@ use anyhow::{Context, ensure};
 use linux::little_endian::u32_at;
 use object::read::pe::PeFile64;
 
-use super::MAX_KERNEL;
+use super::{Format, MAX_KERNEL};
 use crate::archive::Unpacked;
 use crate::space::TemporaryError;
 
 /// Bytes of the header.
 pub(crate) const HEAD: u64 = 64;
-/// The beginning of a zboot program (drivers/firmware/efi/libstub/zboot-header.S). Offset and size of the kernel follow.
-const ZBOOT: &[u8] = b"MZ\0\0zimg";
 /// The header has no version, so it is taken from the kernel's first message.
 const BANNER: &[u8] = b"Linux version ";
 
 fn is_plain(head: &[u8]) -> bool {
-    head.get(0x38..).is_some_and(|rest| rest.starts_with(b"ARM\x64"))
+    Format::of(head) == Some(Format::Arm64)
+}
+
+fn is_zboot(head: &[u8]) -> bool {
+    Format::of(head) == Some(Format::Zboot)
 }
 
 /// Returns the plain kernel in the file `path`; `None` if that is no kernel for arm64.
 pub(crate) fn read(path: &Path) -> anyhow::Result<Option<Vec<u8>>> {
     let Some(mut kernel) = unpack(path)? else { return Ok(None) };
-    if !is_plain(&kernel) && !kernel.starts_with(ZBOOT) {
+    if !is_plain(&kernel) && !is_zboot(&kernel) {
         let Some(inner) = in_stub(&kernel) else { return Ok(None) };
         kernel = inner.to_vec();
     }
-    if kernel.starts_with(ZBOOT) {
+    if is_zboot(&kernel) {
+        // Offset and size of the kernel follow its mark.
         let place = u32_at(&kernel, 8).zip(u32_at(&kernel, 12));
         let payload = place.and_then(|(at, size)| kernel.get(at as usize..)?.get(..size as usize));
         let mut packed = tempfile::NamedTempFile::new().map_err(TemporaryError::from)?;
@@ -49,7 +52,7 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<Option<Vec<u8>>> {
 fn in_stub(program: &[u8]) -> Option<&[u8]> {
     let sections = PeFile64::parse(program).ok()?.section_table();
     let kernel = sections.iter().find(|section| section.raw_name() == b".linux")?.pe_data(program).ok()?;
-    (is_plain(kernel) || kernel.starts_with(ZBOOT)).then_some(kernel)
+    (is_plain(kernel) || is_zboot(kernel)).then_some(kernel)
 }
 
 /// Reads a file that may be compressed, if it is a plain kernel or an EFI program.
@@ -103,7 +106,7 @@ mod tests {
 
     fn zboot(payload: &[u8]) -> Vec<u8> {
         let size = u32::try_from(payload.len()).unwrap().to_le_bytes();
-        [ZBOOT, &64_u32.to_le_bytes(), &size, &[0; 48], payload, b"a signature"].concat()
+        [&b"MZ\0\0zimg"[..], &64_u32.to_le_bytes(), &size, &[0; 48], payload, b"a signature"].concat()
     }
 
     #[test]

@@ -3,10 +3,10 @@
 use anyhow::{Context, ensure};
 use linux::little_endian::{u16_at, u32_at};
 
+use super::Format;
+
 /// Offset of `boot_flag` and its value.
 const BOOT_FLAG: (usize, [u8; 2]) = (0x1fe, [0x55, 0xaa]);
-/// Offset of `header` and its value.
-const HEADER: (usize, &[u8]) = (0x202, b"HdrS");
 /// Offset of `kernel_version`: the offset of the version string, minus 0x200.
 const KERNEL_VERSION: usize = 0x20e;
 /// Offset of `xloadflags`; bit 0: has the 64-bit entry point.
@@ -19,12 +19,13 @@ pub(super) const HEAD: u64 = 0x200 + 0xffff + MAX_VERSION as u64;
 
 /// Reads the version of the kernel that begins with `bytes`, as `uname -r` will print it.
 pub(crate) fn version(bytes: &[u8]) -> anyhow::Result<String> {
-    let has = |at: usize, magic: &[u8]| bytes.get(at..).is_some_and(|rest| rest.starts_with(magic));
+    let format = Format::of(bytes);
     let other = |machine| format!("it is a kernel for {machine}, which is not supported here");
-    ensure!(!has(0x38, b"ARM\x64"), other("arm64"));
-    ensure!(!has(0x30, b"RISCV\0\0\0"), other("RISC-V"));
+    ensure!(!matches!(format, Some(Format::Arm64 | Format::Zboot)), other("arm64"));
+    ensure!(format != Some(Format::RiscV), other("RISC-V"));
     ensure!(
-        has(BOOT_FLAG.0, &BOOT_FLAG.1) && has(HEADER.0, HEADER.1),
+        format == Some(Format::BzImage)
+            && bytes.get(BOOT_FLAG.0..).is_some_and(|rest| rest.starts_with(&BOOT_FLAG.1)),
         "it is not an x86 bzImage, nor a kernel for arm64: take the file vmlinuz of a kernel package, not vmlinux"
     );
     ensure!(u16_at(bytes, LOAD_FLAGS).is_some_and(|flags| flags & 1 != 0), other("32-bit x86"));
@@ -36,6 +37,11 @@ pub(crate) fn length(head: &[u8]) -> u64 {
     let paragraphs = u32_at(head, 0x1f4).filter(|_| u16_at(head, 0x206) >= Some(0x206)).unwrap_or(0);
     (u64::from(head.get(0x1f1).copied().unwrap_or(0)) + 1) * 512
         + u64::from(paragraphs.saturating_sub(1)) * 16
+}
+
+/// Returns the longest command line of the kernel that begins with `head`. Its field needs the protocol 2.06.
+pub(crate) fn max_line(head: &[u8]) -> usize {
+    u32_at(head, 0x238).filter(|_| u16_at(head, 0x206) >= Some(0x206)).unwrap_or(255) as usize
 }
 
 fn version_text(bytes: &[u8]) -> Option<String> {

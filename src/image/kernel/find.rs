@@ -15,7 +15,11 @@ const MODULE_DIRS: [&str; 2] = ["usr/lib/modules", "lib/modules"];
 
 /// Prefixes of the names of kernels in `/boot`. What follows is the version (Debian, Fedora), the flavour (Alpine's
 /// `vmlinuz-lts`, Arch's `vmlinuz-linux`) or nothing.
-const KERNEL_NAMES: [&str; 4] = ["vmlinuz", "bzImage", "Image", "kernel-"];
+const KERNEL_NAMES: [&str; 5] = ["vmlinuz", "bzImage", "Image", "kernel-", "vmlinux"];
+
+/// The names of a kernel in the directory of its modules. openSUSE has `Image` for arm64.
+pub(crate) const IN_MODULES: [&str; 6] =
+    ["vmlinuz", "vmlinuz.efi", "bzImage", "Image", "Image.gz", "vmlinux"];
 
 /// Words in the versions of kernels for special purposes, which are taken only where there is no other.
 const SPECIAL: [&str; 7] = ["debug", "dbg", "rt", "realtime", "kasan", "rescue", "zfcpdump"];
@@ -35,13 +39,21 @@ pub(super) fn candidates(root: &Path) -> Vec<PathBuf> {
     let boot = boot.filter(|name| KERNEL_NAMES.iter().any(|start| name.starts_with(start)));
     let mut paths: Vec<_> = boot.map(|name| format!("boot/{name}")).collect();
     for dir in MODULE_DIRS {
-        paths.extend(entries(root, dir).into_iter().map(|version| format!("{dir}/{version}/vmlinuz")));
+        for version in entries(root, dir) {
+            paths.extend(IN_MODULES.map(|name| format!("{dir}/{version}/{name}")));
+        }
     }
     paths
         .into_iter()
         .filter_map(|path| root_dir::real_path(root, path).ok())
         .filter(|path| path.is_file())
         .collect()
+}
+
+/// Returns the Debian packages in `directory`.
+pub(super) fn packages(directory: &Path) -> Vec<PathBuf> {
+    let paths = entries(directory, "/").into_iter().map(|name| directory.join(name));
+    paths.filter(|path| path.extension().is_some_and(|ending| ending == "deb")).collect()
 }
 
 /// Returns the modules of kernel `version` below `root`.

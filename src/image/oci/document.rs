@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use anyhow::anyhow;
-use fabric::trust::Arch;
-use model::arch::debian;
+use model::arch;
 use serde::Deserialize;
 
+use super::Platform;
 use super::digest::Digest;
 
 /// Annotation with the name of an image in a layout (OCI image specification, "Annotations").
@@ -42,22 +42,25 @@ pub(super) struct Descriptor {
     pub(super) digest: Digest,
     /// The size of the content in bytes.
     pub(super) size: u64,
-    platform: Option<Platform>,
+    platform: Option<Written>,
     #[serde(default)]
     annotations: BTreeMap<String, String>,
 }
 
+/// A platform as a document has it.
 #[derive(Debug, Clone, Deserialize)]
-struct Platform {
+struct Written {
     architecture: String,
     os: String,
+    #[serde(default)]
+    variant: Option<String>,
 }
 
 /// The configuration of an image.
 #[derive(Debug, Deserialize)]
 pub(super) struct ImageConfig {
     #[serde(flatten)]
-    platform: Option<Platform>,
+    platform: Option<Written>,
     #[serde(default)]
     rootfs: RootFs,
 }
@@ -68,14 +71,28 @@ struct RootFs {
     diff_ids: Vec<Digest>,
 }
 
-impl Platform {
-    fn fits(&self, arch: Arch) -> bool {
-        self.os == "linux" && self.architecture == debian(arch)
+impl Written {
+    /// Returns the platform, if images can be built for it.
+    fn known(&self) -> Option<Platform> {
+        let arch = arch::ALL.into_iter().find(|arch| arch::debian(*arch) == self.architecture)?;
+        let variant = self.variant.clone().filter(|variant| !variant.is_empty());
+        (self.os == "linux").then_some(Platform { arch, variant })
     }
 
     fn text(&self) -> String {
-        format!("{}/{}", self.os, self.architecture)
+        let variant = self.variant.iter().filter(|variant| !variant.is_empty());
+        let variant: String = variant.map(|variant| format!("/{variant}")).collect();
+        format!("{}/{}{variant}", self.os, self.architecture)
     }
+}
+
+/// The manifest that an index has for a platform.
+pub(super) struct Chosen {
+    pub(super) manifest: Descriptor,
+    /// The variant, as the index names it.
+    pub(super) variant: Option<String>,
+    /// A sentence about the choice.
+    pub(super) note: Option<String>,
 }
 
 impl Descriptor {
@@ -91,29 +108,38 @@ impl Descriptor {
 }
 
 impl Index {
-    /// Returns the manifest for `arch` from an index with variants of the image `name`.
-    pub(super) fn for_arch(mut self, name: &str, arch: Arch) -> anyhow::Result<Descriptor> {
-        if let [_] = self.manifests.as_slice()
-            && let Some(only) = self.manifests.pop()
-        {
-            return Ok(only);
+    /// Chooses among the variants of the image `name`.
+    pub(super) fn choose(self, name: &str, wanted: &Platform) -> anyhow::Result<Chosen> {
+        let mut offered = Vec::new();
+        for (position, manifest) in self.manifests.iter().enumerate() {
+            offered.extend(manifest.platform.as_ref().and_then(Written::known).map(|it| (position, it)));
         }
-        let platforms = || self.manifests.iter().filter_map(|manifest| manifest.platform.as_ref());
-        let there: Vec<_> =
-            platforms().map(Platform::text).filter(|text| text != "unknown/unknown").collect();
-        let ours = self.manifests.iter().find(|one| one.platform.as_ref().is_some_and(|it| it.fits(arch)));
-        let there = if there.is_empty() { "none".into() } else { there.join(", ") };
-        ours.cloned().ok_or_else(|| other_platform(name, arch, &there))
+        let best = wanted.choose(offered.iter().map(|(position, platform)| (*position, platform)));
+        // The only entry may be an index, or have its platform in its configuration.
+        let is_only = self.manifests.len() == 1 && (offered.is_empty() || wanted.variant.is_none());
+        let position = best.or(is_only.then_some(0));
+        let Some(manifest) = position.and_then(|position| self.manifests.get(position)) else {
+            let platforms = self.manifests.iter().filter_map(|manifest| manifest.platform.as_ref());
+            let there: Vec<_> =
+                platforms.map(Written::text).filter(|text| text != "unknown/unknown").collect();
+            let there = if there.is_empty() { "none".into() } else { there.join(", ") };
+            return Err(other_platform(name, wanted, &there));
+        };
+        let platform = manifest.platform.as_ref().and_then(Written::known);
+        let note = platform.as_ref().and_then(|chosen| chosen.note(offered.iter().map(|(_, other)| other)));
+        Ok(Chosen { manifest: manifest.clone(), variant: platform.and_then(|it| it.variant), note })
     }
 }
 
 impl ImageConfig {
-    /// Refuses an image for another platform.
-    pub(super) fn check(&self, name: &str, arch: Arch) -> anyhow::Result<()> {
-        match &self.platform {
-            Some(platform) if !platform.fits(arch) => Err(other_platform(name, arch, &platform.text())),
-            _ => Ok(()),
-        }
+    /// Refuses an image for another platform. Returns a sentence if it needs newer processors.
+    pub(super) fn check(&self, name: &str, wanted: &Platform) -> anyhow::Result<Option<String>> {
+        let Some(written) = &self.platform else { return Ok(None) };
+        // Often only the index names the variant.
+        let fits = |it: &Platform| wanted.accepts(it) || it.arch == wanted.arch && it.variant.is_none();
+        let platform =
+            written.known().filter(fits).ok_or_else(|| other_platform(name, wanted, &written.text()))?;
+        Ok(platform.note(std::iter::empty()))
     }
 
     /// Returns the digests of the uncompressed layers, the lowest first.
@@ -122,6 +148,6 @@ impl ImageConfig {
     }
 }
 
-fn other_platform(image: &str, arch: Arch, there: &str) -> anyhow::Error {
-    anyhow!("`{image}` has no variant for linux/{} (see --arch); it has {there}", debian(arch))
+fn other_platform(image: &str, wanted: &Platform, there: &str) -> anyhow::Error {
+    anyhow!("`{image}` has no variant for linux/{wanted} (see --arch); it has {there}")
 }

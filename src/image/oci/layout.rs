@@ -7,12 +7,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail, ensure};
-use fabric::trust::Arch;
 use linux::file_head;
 use serde::Deserialize;
 
-use super::document::{Descriptor, Document, ImageConfig, Index, Manifest};
-use super::{Digest, MAX_DOCUMENT, MAX_INDEXES, MAX_LAYERS};
+use super::document::{Chosen, Descriptor, Document, ImageConfig, Index, Manifest};
+use super::{Digest, MAX_DOCUMENT, MAX_INDEXES, MAX_LAYERS, Opened, Platform};
 use crate::archive::Unpacked;
 use crate::progress::{Progress, Step};
 use crate::root::RootSource;
@@ -28,16 +27,17 @@ pub(super) struct Layout {
     pub(super) tag: Option<String>,
     /// Its name for errors.
     pub(super) name: String,
-    /// The architecture of the wanted variant.
-    pub(super) arch: Arch,
+    /// The wanted variant.
+    pub(super) platform: Platform,
 }
 
 impl Layout {
     /// Checks the image and returns its layers.
-    pub(super) fn open(&self, progress: &dyn Progress) -> anyhow::Result<RootSource> {
-        let manifest = self.manifest()?;
+    pub(super) fn open(&self, progress: &dyn Progress) -> anyhow::Result<Opened> {
+        let (manifest, note) = self.manifest()?;
         let config = self.document(&manifest.config, "configuration")?;
-        parse::<ImageConfig>(&config, "configuration")?.check(&self.name, self.arch)?;
+        let note =
+            note.or(parse::<ImageConfig>(&config, "configuration")?.check(&self.name, &self.platform)?);
         check_count(manifest.layers.len())?;
         let size = manifest.layers.iter().map(|layer| layer.size).fold(0, u64::saturating_add);
         progress.begin(Step::Layers, Some(size));
@@ -49,19 +49,17 @@ impl Layout {
         };
         let layers = manifest.layers.iter().map(layer).collect::<anyhow::Result<Vec<_>>>()?;
         progress.end();
-        Ok(RootSource::Layers { name: self.name.clone(), layers })
+        Ok(Opened { root: RootSource::Layers { name: self.name.clone(), layers }, note })
     }
 
-    /// Follows indexes to the manifest for this platform.
-    fn manifest(&self) -> anyhow::Result<Manifest> {
+    /// Follows indexes to the manifest for this platform. Returns it with a sentence about the choice.
+    fn manifest(&self) -> anyhow::Result<(Manifest, Option<String>)> {
         let index = parse(&read(&self.directory.join("index.json"))?, "index.json")?;
-        let mut bytes = self.document(&self.choose(index)?, "manifest")?;
+        let mut chosen = self.choose(index)?;
         for _ in 0..MAX_INDEXES {
-            match parse::<Document>(&bytes, "manifest")? {
-                Document::Manifest(manifest) => return Ok(manifest),
-                Document::Index(index) => {
-                    bytes = self.document(&index.for_arch(&self.name, self.arch)?, "manifest")?;
-                }
+            match parse::<Document>(&self.document(&chosen.manifest, "manifest")?, "manifest")? {
+                Document::Manifest(manifest) => return Ok((manifest, chosen.note)),
+                Document::Index(index) => chosen = index.choose(&self.name, &self.platform)?,
                 Document::Other {} => return Err(no_image(&self.name)),
             }
         }
@@ -80,7 +78,7 @@ impl Layout {
     }
 
     /// Returns the image with the right tag.
-    fn choose(&self, index: Index) -> anyhow::Result<Descriptor> {
+    fn choose(&self, index: Index) -> anyhow::Result<Chosen> {
         let names = |all: &[Descriptor]| {
             let names: Vec<_> = all.iter().map(|one| one.name().unwrap_or("one without a name")).collect();
             if names.is_empty() { "no image".into() } else { names.join(", ") }
@@ -92,7 +90,7 @@ impl Layout {
         if fitting.is_empty() || several {
             bail!("`oci:{0}` contains {there}: name one as oci:{0}:TAG", self.directory.display());
         }
-        Index { manifests: fitting }.for_arch(&self.name, self.arch)
+        Index { manifests: fitting }.choose(&self.name, &self.platform)
     }
 }
 
@@ -154,9 +152,9 @@ pub(super) fn docker_archive(
     directory: &Path,
     name: &str,
     tag: Option<&str>,
-    arch: Arch,
+    platform: &Platform,
     progress: &dyn Progress,
-) -> anyhow::Result<RootSource> {
+) -> anyhow::Result<Opened> {
     let list = directory.join("manifest.json");
     if !list.exists() {
         return Err(no_image(name));
@@ -177,7 +175,7 @@ pub(super) fn docker_archive(
         None => Err(no_image(name)),
     };
     let config: ImageConfig = parse(&read(&place(&image.config)?)?, "configuration")?;
-    config.check(name, arch)?;
+    let note = config.check(name, platform)?;
     let digests = config.layers();
     if digests.len() != image.layers.len() {
         return Err(no_image(name));
@@ -193,7 +191,7 @@ pub(super) fn docker_archive(
     };
     let layers = image.layers.iter().zip(digests).map(layer).collect::<anyhow::Result<Vec<_>>>()?;
     progress.end();
-    Ok(RootSource::Layers { name: name.to_owned(), layers })
+    Ok(Opened { root: RootSource::Layers { name: name.to_owned(), layers }, note })
 }
 
 fn check_count(layers: usize) -> anyhow::Result<()> {

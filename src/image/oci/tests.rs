@@ -157,3 +157,22 @@ fn sources_are_distinguished() {
         assert!(parse(bad).unwrap_err().to_string().contains("docker://[HOST/]NAME"), "{bad}");
     }
 }
+
+#[test]
+fn the_order_of_variants_does_not_decide() {
+    let dir = TempDir::new().unwrap();
+    let variant = |name: &str| image(dir.path(), &format!(r#"amd64", "variant": "{name}"#), "");
+    let source = ImageSource::Layout { directory: dir.path().to_owned(), tag: None };
+    let note = |wanted: &str| {
+        let opened = open_for(&wanted.parse().unwrap(), &source, dir.path(), false, &Silent);
+        opened.map_or_else(|error| error.to_string(), |opened| opened.note.unwrap_or_default())
+    };
+    for order in [["v3", "v2", ""], ["", "v2", "v3"]] {
+        fs::write(dir.path().join("index.json"), index(&order.map(variant))).unwrap();
+        assert!(note("amd64").starts_with("The root is the variant amd64, and not"), "{}", note("amd64"));
+        assert!(note("amd64/v2").starts_with("The root is the variant amd64/v2,"));
+        assert!(note("amd64/v4").contains("no variant for linux/amd64/v4"));
+    }
+    fs::write(dir.path().join("index.json"), index(&[variant("v3")])).unwrap();
+    assert!(note("amd64").contains("older processors cannot run it"));
+}

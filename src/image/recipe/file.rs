@@ -137,7 +137,7 @@ impl Checker<'_> {
             name: raw.name,
             arch: arch.unwrap_or(arch::OWN),
             version: raw.version,
-            suite: self.word(raw.suite, "a suite such as bookworm", word),
+            suite: self.word(raw.suite, "a suite such as trixie", word),
             mirrors,
             repositories,
             keys: keys.found,

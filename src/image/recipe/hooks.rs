@@ -29,22 +29,8 @@ pub(super) const KERNEL: &str = "bootfabric-kernel";
 /// Archive in the root with the files to place.
 const FILES: &str = "bootfabric-files.tar";
 
-/// Downloads the packages `$2` and the packages of kernels and modules that they depend on, as linux-image-amd64 does.
-const FETCH_KERNEL: &str = r#"set -eu
-export APT_CONFIG="$MMDEBSTRAP_APT_CONFIG"
-mkdir "$1/bootfabric-kernel"
-todo=$2 all=
-while [ -n "$todo" ]; do
-    next=
-    for package in $todo; do
-        case " $all " in *" $package "*) continue ;; esac
-        all="$all $package"
-        next="$next $(apt-cache depends "$package" | sed -n 's/^ *Depends: \(linux-\(image\|modules\)-[^ ]*\)$/\1/p')"
-    done
-    todo=$(echo $next)
-done
-cd "$1/bootfabric-kernel"
-apt-get -q -o APT::Sandbox::User=root download $all"#;
+/// Downloads the packages of the kernel, and further ones.
+const FETCH_KERNEL: &str = include_str!("fetch-kernel.sh");
 
 /// Installs the local packages with their dependencies. Like `mmdebstrap`, it runs apt outside the root and dpkg inside.
 const INSTALL_PACKAGES: &str = r#"set -eu
@@ -53,6 +39,15 @@ apt-get -q --yes -o APT::Sandbox::User=root -o Dpkg::Use-Pty=false -o Dir::Bin::
     -o DPkg::Options::=--unset=APT_CONFIG -o DPkg::Options::=dpkg -o DPkg::Chroot-Directory="$1" \
     install "$1"/bootfabric-packages/*.deb >&2
 rm -r "$1/bootfabric-packages""#;
+
+/// The SELinux module that allows an overlay root.
+const SELINUX_MODULE: &str = include_str!("../../../docs/guide/containers/bootfabric.cil");
+/// Installs the module `$1`, if the root has a policy. Without the module the build chooses another root mode.
+const INSTALL_MODULE: &str = r#"if [ -x /usr/sbin/semodule ] && ls /etc/selinux/*/policy/policy.* >/dev/null 2>&1; then
+    printf %s "$1" >/bootfabric.cil
+    /usr/sbin/semodule --noreload --install /bootfabric.cil >&2 || true
+    rm /bootfabric.cil
+fi"#;
 
 /// Replaces the beginning `$2` of the paths in the source lists by `$3`.
 const MOVE_KEYS: &str = r#"set -eu
@@ -92,9 +87,10 @@ pub(super) fn customize(recipe: &Recipe, scratch: &Path) -> anyhow::Result<Vec<S
         hooks.extend(numbered.map(|(number, path)| upload(path, &format!("{PACKAGES}/{number}.deb"))));
         hooks.push(format!("sh -c {} install-packages \"$1\"", quoted(INSTALL_PACKAGES)));
     }
-    let downloads = recipe.downloads().join(" ");
-    if !downloads.is_empty() {
-        hooks.push(format!("sh -c {} fetch-kernel \"$1\" {}", quoted(FETCH_KERNEL), quoted(&downloads)));
+    if recipe.has_downloads() {
+        let kernel = recipe.kernel.as_deref().map(|name| recipe.package(name)).unwrap_or_default();
+        let shim = if recipe.shim { crate::shim::PACKAGES.join(" ") } else { String::new() };
+        hooks.push(format!("sh -c {} fetch-kernel \"$1\" {} {shim}", quoted(FETCH_KERNEL), quoted(&kernel)));
         hooks.push(format!("copy-out /{KERNEL} {}", quoted(&scratch.display().to_string())));
         hooks.push(format!("rm -r \"$1/{KERNEL}\""));
     }
@@ -108,6 +104,7 @@ pub(super) fn customize(recipe: &Recipe, scratch: &Path) -> anyhow::Result<Vec<S
         hooks.push(in_root(&placing(&recipe.files)));
     }
     hooks.extend(recipe.commands.iter().map(|command| in_root(command)));
+    hooks.push(format!("{} install-module {}", in_root(INSTALL_MODULE), quoted(SELINUX_MODULE)));
     // What the recipe places itself stays as it is.
     let is_placed = |path: &str| recipe.files.iter().any(|file| file.path == path);
     let placed: Vec<&str> =
@@ -205,7 +202,7 @@ mod tests {
         let recipe = Recipe::parse(text, Path::new("/")).unwrap();
         let dir = tempfile::tempdir().unwrap();
         let hooks = customize(&recipe, dir.path()).unwrap();
-        assert_eq!(hooks.len(), 7, "{hooks:?}");
+        assert_eq!(hooks.len(), 8, "{hooks:?}");
         assert!(hooks[0].starts_with("upload "), "{hooks:?}");
         assert!(hooks[1].find("chown").unwrap() < hooks[1].find("chmod -- 4755").unwrap(), "{hooks:?}");
         assert_eq!(hooks[2], "chroot \"$1\" /bin/sh -euc 'one'");

@@ -71,7 +71,7 @@ pub fn make(recipe: &Recipe, scratch: &Path, progress: &dyn Progress) -> anyhow:
     let mut command = installation(recipe, &made.root, &setup, &customize, mirrors).map_err(tool)?;
     command.envs(epoch.map(|epoch| (EPOCH, epoch)));
     run(command, progress).map_err(tool)?;
-    if !recipe.downloads().is_empty() {
+    if recipe.has_downloads() {
         unpack_kernel(&scratch.join(KERNEL), &downloads(scratch))?;
     }
     Ok(made)

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use super::pack::Stream;
 use super::survey::Survey;
 use super::{cannot_read, rules, walk};
-use crate::kernel::Kernel;
+use crate::kernel::{Kernel, NAMES_IN_MODULES};
 use crate::progress::Progress;
 use crate::tar::{Kind, Member};
 
@@ -90,7 +90,7 @@ fn collect(
         }
         if metadata.is_dir() {
             collect(kernel, &from, &path, entries)?;
-        } else if metadata.is_file() && name != "vmlinuz" {
+        } else if metadata.is_file() && !NAMES_IN_MODULES.contains(&name.as_str()) {
             entries.insert(path.clone(), Added::File { path, from, size: metadata.len() });
         }
     }

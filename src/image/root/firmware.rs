@@ -78,7 +78,7 @@ pub(super) fn file<'a>(nodes: &HashMap<&[u8], &'a Node>, path: String) -> Option
 }
 
 /// Returns the path that the symbolic link `link` at `path` leads to.
-fn target(path: &[u8], link: &[u8]) -> Vec<u8> {
+pub(super) fn target(path: &[u8], link: &[u8]) -> Vec<u8> {
     let mut at: Vec<&[u8]> =
         if link.starts_with(b"/") { Vec::new() } else { path.split(|byte| *byte == b'/').collect() };
     at.pop();

@@ -15,6 +15,12 @@ const IDENTITY: [&str; 5] = [
 /// Prefixes of the paths of such files.
 const IDENTITY_PREFIXES: [&str; 2] = ["etc/ssh/ssh_host_", "etc/dropbear/dropbear_"];
 
+/// The logins during the build. These files have a place for each user id, so a large id makes them terabytes long.
+const LOGIN_RECORDS: [&str; 3] = ["var/log/lastlog", "var/log/faillog", "var/log/tallylog"];
+
+/// The objects of a bootc image. Its files are hard links to them, and only bootc's own installation reads them.
+const OBJECTS: &str = "sysroot/ostree/repo/objects/";
+
 /// Makes a system label all its files and reboot. A root in memory would have it again after each reboot.
 const AUTORELABEL: &str = ".autorelabel";
 
@@ -46,8 +52,15 @@ pub(super) fn reveals_architecture(path: &[u8]) -> bool {
 pub(crate) fn is_left_out(path: &[u8]) -> bool {
     EMPTIED.iter().any(|dir| path.strip_prefix(dir.as_bytes()).is_some_and(|rest| rest.starts_with(b"/")))
         || path == AUTORELABEL.as_bytes()
+        || is_login_record(path)
+        || path.starts_with(OBJECTS.as_bytes())
         || IDENTITY.iter().any(|file| file.as_bytes() == path)
         || IDENTITY_PREFIXES.iter().any(|start| path.starts_with(start.as_bytes()))
+}
+
+/// Whether `path` is a record of logins.
+pub(super) fn is_login_record(path: &[u8]) -> bool {
+    LOGIN_RECORDS.iter().any(|file| file.as_bytes() == path)
 }
 
 /// Whether an extended attribute goes into an image: a squashfs can hold it, and it is not overlayfs metadata.

@@ -60,6 +60,7 @@ impl Policy {
             Some(String::from_utf8_lossy(texts.get(&node.place())?).into_owned())
         };
         let config = Config::parse(&read(selinux::CONFIG)?)?;
+        let config = config.with_module(|path| nodes.contains_key(path.trim_start_matches('/').as_bytes()));
         let groups = plan.nodes().iter().map(|node| &node.names).filter(|names| names.len() > 1);
         Some(Self::new(config, FileContexts::read(read), nodes.keys().copied(), groups))
     }

@@ -76,11 +76,18 @@ pub(crate) struct TarReader<R> {
     map: Option<Map>,
     /// Name of the last member, for errors.
     after: String,
+    /// Whether nobody reads the member with a path.
+    is_ignored: fn(&[u8]) -> bool,
 }
 
 impl<R: Read> TarReader<R> {
     pub(crate) fn new(input: R) -> Self {
-        Self { input, left: 0, padding: 0, map: None, after: BEGINNING.into() }
+        Self { input, left: 0, padding: 0, map: None, after: BEGINNING.into(), is_ignored: |_| false }
+    }
+
+    /// Lets members whose path `is_ignored` have holes of any size. They are then not filled.
+    pub(crate) fn ignoring(self, is_ignored: fn(&[u8]) -> bool) -> Self {
+        Self { is_ignored, ..self }
     }
 
     /// Moves to the next member and skips the rest of the current one; `None` at the end of the archive.
@@ -208,7 +215,7 @@ impl<R: Read> TarReader<R> {
         (self.left, self.padding) = (stored, stored.wrapping_neg() % BLOCK as u64);
         self.after = name;
         if kind == Kind::File {
-            self.map = self.sparse_map(header, &extended)?;
+            self.map = self.sparse_map(header, &extended, (self.is_ignored)(&path))?;
         } else {
             self.copy(&mut io::sink())?;
         }
@@ -245,7 +252,12 @@ impl<R: Read> TarReader<R> {
     }
 
     /// Reads the map of the current member, if it is a sparse file.
-    fn sparse_map(&mut self, header: &Header, extended: &Extended) -> Result<Option<Map>, TarError> {
+    fn sparse_map(
+        &mut self,
+        header: &Header,
+        extended: &Extended,
+        is_ignored: bool,
+    ) -> Result<Option<Map>, TarError> {
         let map = if header.entry_type().is_gnu_sparse() {
             // Blocks with the rest of the map follow the header.
             let mut rest = Vec::new();
@@ -266,6 +278,9 @@ impl<R: Read> TarReader<R> {
         } else {
             return Ok(None);
         };
+        if is_ignored {
+            return Ok(None);
+        }
         let map = map.filter(|map| map.is_valid(self.left));
         map.map(Some).ok_or_else(|| {
             self.damaged("the map of a sparse file is wrong, or the file is larger than 64 GiB")

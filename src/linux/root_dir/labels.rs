@@ -31,7 +31,8 @@ impl RootDir {
 
     /// Reads the SELinux settings; `None` if the root loads no policy.
     pub fn selinux_config(&self) -> Option<Config> {
-        Config::parse(&self.lossy_text(selinux::CONFIG)?)
+        let config = Config::parse(&self.lossy_text(selinux::CONFIG)?)?;
+        Some(config.with_module(|path| self.file(path).is_ok()))
     }
 
     /// Reads the labels of the SELinux policy; `None` if the root loads no policy, or that has no list of labels.

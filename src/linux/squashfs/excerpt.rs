@@ -51,10 +51,7 @@ impl Excerpt {
     /// [`SquashfsError`].
     pub fn open(squashfs: &Path, directory: &Path) -> Result<Self, SquashfsError> {
         let file = File::open(squashfs)?;
-        let superblock = Superblock::read(&file)?;
-        let mut tables = vec![0; superblock.tables().count()];
-        file.read_exact_at(&mut tables, superblock.tables().start)?;
-        let tree = Tree::read(&superblock, &tables)?;
+        let tree = Tree::of_file(&file)?;
         let directories = tree.directories.iter().map(|entry| (entry.path.clone(), None));
         let entries = tree.entries.iter().enumerate().map(|(index, entry)| (entry.path.clone(), Some(index)));
         let links = tree.links.iter().map(|(path, index)| (path.clone(), Some(*index)));

@@ -132,9 +132,31 @@ impl Tree {
         Ok(tree)
     }
 
-    /// Returns the size of all files in whole pages, uncompressed and with holes.
+    /// Reads the complete squashfs `file`.
+    ///
+    /// # Errors
+    /// [`SquashfsError`].
+    pub fn of_file(file: &std::fs::File) -> Result<Self, SquashfsError> {
+        let superblock = Superblock::read(file)?;
+        let mut tables = vec![0; superblock.tables().count()];
+        super::Source::read(file, &mut tables, superblock.tables().start)?;
+        Self::read(&superblock, &tables)
+    }
+
+    /// Returns the size of all files in whole pages, uncompressed and without holes.
     pub fn bytes(&self) -> u64 {
-        self.bytes
+        self.bytes.saturating_sub(self.holes())
+    }
+
+    /// Returns the bytes of all holes, which take no room when it is unpacked.
+    pub fn holes(&self) -> u64 {
+        let mut sizes: u64 = 0;
+        for entry in &self.entries {
+            if let Node::File { size, .. } = entry.node {
+                sizes = sizes.saturating_add(size);
+            }
+        }
+        sizes.saturating_sub(self.content())
     }
 
     /// Returns the number of files of all kinds.

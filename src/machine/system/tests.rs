@@ -346,7 +346,7 @@ fn links_of_an_image_stay_inside_its_root() {
     symlink("../../../../../../../../..", root.path().join("srv")).unwrap();
     let text = "all.files = {'/opt/a'.text = 'a', '/srv/b'.text = 'b', '/etc/motd'.text = 'new'}\n";
     let problems = apply_to(&root, &system(text)).problems;
-    assert!(problems[0].starts_with("/opt/a: the link /opt leads out of the root"), "{problems:?}");
+    assert!(problems[0].starts_with("/opt/a: the link /opt leads to nothing in the root"), "{problems:?}");
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
     assert!(!Path::new("/b").exists() && root.path().join("b").exists());
     assert_eq!(fs::read_to_string(root.path().join("etc/motd")).unwrap(), "new");

@@ -2,6 +2,11 @@
 
 use anyhow::{bail, ensure};
 
+use super::Manifest;
+
+/// The forms in which iPXE can print a setting, as in `${mac:hexhyp}`.
+const IPXE_TYPES: [&str; 8] = ["hex", "hexhyp", "hexraw", "string", "uristring", "ipv4", "uuid", "base64"];
+
 /// The values of the placeholders for one boot.
 #[derive(Debug, Clone, Copy)]
 pub struct Values<'a> {
@@ -62,43 +67,31 @@ pub fn check_placeholders(arguments: &str) -> anyhow::Result<()> {
         known()
     );
     ensure!(!arguments.contains("://{url}"), "{{url}} begins with http:// already: leave that out");
-    let words = arguments.split('{').skip(1).filter_map(|part| Some(part.split_once('}')?.0));
-    let is_word = |word: &&str| word.chars().all(|c| c.is_ascii_alphabetic() || matches!(c, '-' | '_' | ' '));
-    match words.filter(is_word).find(|word| Values::EMPTY.get(word).is_none()) {
-        Some(word) => bail!("`{{{word}}}` in the arguments is no placeholder: use one of {}", known()),
-        None => Ok(()),
+    let is_word =
+        |word: &str| word.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | ' ' | '/'));
+    for part in arguments.split('{').skip(1) {
+        let Some((word, _)) = part.split_once('}') else { continue };
+        if word.split_once(':').is_some_and(|(name, kind)| is_word(name) && IPXE_TYPES.contains(&kind)) {
+            bail!(
+                "`{{{word}}}` in the arguments is a setting of iPXE: use --script, and write ${{{word}}} there"
+            );
+        }
+        let is_name = is_word(word) && !word.starts_with(|c: char| c.is_ascii_digit());
+        if is_name && Values::EMPTY.get(word).is_none() {
+            bail!("`{{{word}}}` in the arguments is no placeholder: use one of {}", known());
+        }
     }
+    Ok(())
 }
 
-/// Returns a path behind `{url}` that is neither one of the `files` nor a directory of them.
-pub fn missing_file<'a, 'b>(
-    arguments: &'a str,
-    files: &(impl Iterator<Item = &'b String> + Clone),
-) -> Option<&'a str> {
+/// Returns a path behind `{url}` that is neither a file of the `image` nor a directory of one.
+pub fn missing_file<'a>(arguments: &'a str, image: &Manifest) -> Option<&'a str> {
     let mut paths = arguments
         .split("{url}")
         .skip(1)
-        .filter_map(|rest| rest.split([' ', '"', '\'', ';', ',', '?']).next());
-    let exists = |path: &str| {
-        let Some(path) = path.strip_prefix('/') else { return path.is_empty() };
-        let path = path.trim_end_matches('/');
-        let or_directory = |file: &String| {
-            let directories = file.match_indices('/').filter_map(|(at, _)| file.get(..at));
-            directories.chain([file.as_str()]).any(|name| matches(path, name))
-        };
-        path.is_empty() || files.clone().any(or_directory)
-    };
+        .filter_map(|rest| rest.split([' ', '"', '\'', ';', ',', '?', '#']).next());
+    let exists = |path: &str| path.is_empty() || path.starts_with('/') && image.may_have(path);
     paths.find(|path| !exists(path))
-}
-
-/// Whether `name` fits a `pattern`, in which the text from the first to the last placeholder stands for any.
-fn matches(pattern: &str, name: &str) -> bool {
-    match pattern.split_once('{').zip(pattern.rsplit_once('}')) {
-        Some(((before, _), (_, after))) => {
-            name.strip_prefix(before).is_some_and(|rest| rest.ends_with(after))
-        }
-        None => pattern == name,
-    }
 }
 
 #[cfg(test)]
@@ -117,15 +110,20 @@ mod tests {
         for wrong in ["{URL}", "{hostname}", "${mac}", "{{ name }}", "{ name }"] {
             assert!(check_placeholders(wrong).unwrap_err().to_string().contains("{url} {name}"), "{wrong}");
         }
+        for setting in ["{mac:hexhyp}", "{net0/mac:hexraw}"] {
+            assert!(check_placeholders(setting).unwrap_err().to_string().contains("--script"), "{setting}");
+        }
     }
 
     #[test]
     fn an_argument_names_a_file_or_a_directory_of_the_image() {
-        let files = ["preseed.cfg", "repo/images/install.img", "hosts/n1.yaml"].map(str::to_owned);
+        let files =
+            ["preseed.cfg", "repo/images/install.img", "hosts/n1.yaml"].map(|name| (name.to_owned(), 0..1));
+        let image = Manifest { files: files.into(), ..Manifest::default() };
         let all = "a={url}/preseed.cfg?x b={url}/repo c=\"{url}/repo/images/\" d={url}/;e={url} f={url}/hosts/{name}.yaml";
-        assert_eq!(missing_file(all, &files.iter()), None);
+        assert_eq!(missing_file(all, &image), None);
         for path in ["/preseed", "/rep", "preseed.cfg", "/hosts/{name}.yml", "/hosts/n2.yaml"] {
-            assert_eq!(missing_file(&format!("{all} z={{url}}{path} quiet"), &files.iter()), Some(path));
+            assert_eq!(missing_file(&format!("{all} z={{url}}{path} quiet"), &image), Some(path));
         }
     }
 }

@@ -55,22 +55,26 @@ pub fn selinux_mode(configured: Mode, line: &str) -> Mode {
     }
 }
 
-/// Returns why the policy would deny the programs of a root in `mode` what they need.
-pub fn selinux_obstacle(mode: RootMode) -> Option<&'static str> {
+/// Returns why the policy of `config` would deny the programs of a root in `mode` what they need.
+/// `has_zram`: an overlay has its writable layer there, and not on a tmpfs.
+pub fn selinux_obstacle(config: &Config, mode: RootMode, has_zram: bool) -> Option<&'static str> {
     match mode {
-        RootMode::Overlay => {
-            Some("SELinux policies deny programs the files of an overlay that is older than the policy")
-        }
+        RootMode::Overlay if !has_zram => Some(
+            "the overlay's writable layer is a tmpfs, which loses its SELinux labels when the policy is loaded",
+        ),
+        RootMode::Overlay if !config.has_module => Some(
+            "the SELinux policy lacks the module `bootfabric` (docs/guide/enterprise-linux.md), and denies programs \
+             the files of an overlay",
+        ),
         RootMode::Tmpfs => Some("a tmpfs loses its SELinux labels when the policy is loaded"),
-        RootMode::Zram => None,
+        RootMode::Overlay | RootMode::Zram => None,
     }
 }
 
-/// Whether the policy of `config` is known to stop a boot in `mode`. Red Hat's lets all programs use the files that
-/// others have opened (the boolean `domain_fd_use`), so an overlay may work there.
-pub fn is_ruled_out(config: &Config, mode: RootMode) -> bool {
-    let may_work = mode == RootMode::Overlay && config.directory.ends_with("/targeted");
-    selinux_obstacle(mode).is_some() && !may_work
+/// Whether the policy of `config` may let a machine boot in `mode`, despite an obstacle. Red Hat's lets all programs
+/// use the files that others have opened (the boolean `domain_fd_use`).
+pub fn may_work(config: &Config, mode: RootMode) -> bool {
+    mode == RootMode::Overlay && config.directory.ends_with("/targeted")
 }
 
 impl Conditions<'_> {
@@ -83,8 +87,7 @@ impl Conditions<'_> {
     /// Returns why a machine cannot boot in `mode`.
     pub fn obstacle(&self, mode: RootMode) -> Option<String> {
         let enforced = self.selinux.filter(|_| self.selinux_mode() == Some(Mode::Enforcing));
-        let by_selinux =
-            selinux_obstacle(mode).filter(|_| enforced.is_some_and(|own| is_ruled_out(own, mode)));
+        let by_selinux = self.denials(mode).filter(|_| enforced.is_some_and(|own| !may_work(own, mode)));
         self.kernel_obstacle(mode).or_else(|| by_selinux.map(str::to_owned))
     }
 
@@ -93,11 +96,22 @@ impl Conditions<'_> {
         MODES.into_iter().filter(|mode| self.obstacle(*mode).is_none())
     }
 
+    /// Returns why SELinux would deny or log much in `mode`.
+    fn denials(&self, mode: RootMode) -> Option<&'static str> {
+        let config = self.selinux.filter(|_| self.selinux_mode().is_some())?;
+        selinux_obstacle(config, mode, self.has_compressed_layer())
+    }
+
+    /// Whether the writable layer of an overlay is on zram.
+    fn has_compressed_layer(&self) -> bool {
+        self.kernel.lacking(&["ZRAM", "XFS_FS"]).is_none()
+    }
+
     fn kernel_obstacle(&self, mode: RootMode) -> Option<String> {
         let kernel = self.kernel;
         let (needed, for_attributes, uses_zram): (&[&str], _, _) = match mode {
             RootMode::Overlay => {
-                let is_compressed = kernel.lacking(&["ZRAM", "XFS_FS"]).is_none();
+                let is_compressed = self.has_compressed_layer();
                 // Otherwise the writable layer is a tmpfs, in whose attributes the overlay keeps its own records.
                 let needed = &["BLK_DEV_LOOP", "SQUASHFS", "SQUASHFS_ZSTD", "OVERLAY_FS", "TMPFS_XATTR"];
                 (if is_compressed { &needed[..4] } else { needed }, "SQUASHFS_XATTR", is_compressed)
@@ -156,10 +170,9 @@ impl Conditions<'_> {
                 None => Ok(Choice { mode: first, notes: self.notes(Some(mode)) }),
             };
         }
-        let avoids_denials = wish == Wish::Any && self.selinux_mode().is_some();
-        let flaw = |mode| {
-            self.obstacle(mode).or(selinux_obstacle(mode).filter(|_| avoids_denials).map(str::to_owned))
-        };
+        let avoids_denials = wish == Wish::Any;
+        let flaw =
+            |mode| self.obstacle(mode).or(self.denials(mode).filter(|_| avoids_denials).map(str::to_owned));
         let Some(why) = flaw(first) else {
             return Ok(Choice { mode: first, notes: self.notes(Some(first)) });
         };
@@ -178,7 +191,7 @@ impl Conditions<'_> {
             None => ", or add `enforcing=0` to `--cmdline`",
             Some(_) => ", or use another kernel",
         };
-        let is_safe = |mode: &RootMode| self.selinux_mode().is_none() || selinux_obstacle(*mode).is_none();
+        let is_safe = |mode: &RootMode| self.denials(*mode).is_none();
         if let Some(other) = self.working().find(is_safe).or_else(|| self.working().next()) {
             return format!(
                 "the root mode {mode} cannot boot, because {why}: use `{option}{other}`{permissive}"
@@ -202,7 +215,7 @@ impl Conditions<'_> {
         {
             notes.push(format!("SELinux is set to enforcing, and stays off because {why}."));
         }
-        if let Some(why) = mode.and_then(selinux_obstacle).filter(|_| self.selinux_mode().is_some()) {
+        if let Some(why) = mode.and_then(|mode| self.denials(mode)) {
             notes.push(format!("Expect many denials, because {why}."));
         }
         notes

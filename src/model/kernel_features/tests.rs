@@ -31,7 +31,7 @@ fn choose(kernel: &Features, line: &str, selinux: Option<Mode>, wish: Wish) -> R
 }
 
 fn debians(mode: Mode) -> Config {
-    Config { mode, directory: "/etc/selinux/default".into() }
+    Config { mode, directory: "/etc/selinux/default".into(), has_module: false }
 }
 
 #[test]
@@ -151,6 +151,21 @@ fn enforcing_selinux_needs_zram_or_a_disk() {
     assert!(error.contains("zram: kernel V lacks the module zram"), "{error}");
     let disk = "security=selinux bootfabric.root=disk bootfabric.disk=vda";
     assert!(choose(&small, disk, Some(Enforcing), Wish::Any).is_ok());
+}
+
+#[test]
+fn the_module_allows_an_overlay_whose_layer_is_on_zram() {
+    let config = Config { has_module: true, ..debians(Enforcing) };
+    for (absent, mode) in [(&[][..], Overlay), (&["xfs"], Zram)] {
+        let kernel = kernel_without(DEBIAN, absent);
+        let conditions = Conditions {
+            kernel: &kernel,
+            line: "security=selinux",
+            selinux: Some(&config),
+            has_attributes: true,
+        };
+        assert_eq!(conditions.choose(Wish::Any).unwrap().mode, mode);
+    }
 }
 
 #[test]

@@ -337,7 +337,17 @@ pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
     });
     let causes =
         texts.into_iter().map(|(cause, remedy)| Cause { cause: cause.into(), remedy: remedy.into() });
-    no_release.into_iter().chain(causes).collect()
+    no_release.into_iter().chain(missing_file(finding, machine)).chain(causes).collect()
+}
+
+/// Returns the cause that names the last file which a machine has missed in this boot.
+fn missing_file(finding: &Finding<'_>, machine: &MachineFacts) -> Option<Cause> {
+    let is_booting = matches!(finding, Finding::Foreign | Finding::Failed(_) | Finding::Booting(..));
+    (is_booting && !machine.missing_file.is_empty()).then(|| Cause {
+        cause: format!("It requested `{}`, and the node has no such file.", machine.missing_file),
+        remedy: "If it needs that file, correct the name, or add it to the image or to `up --files`."
+            .to_owned(),
+    })
 }
 
 /// Returns the likely causes for a client that has a lease, and has not booted.

@@ -209,6 +209,9 @@ fn reached(finding: &Finding<'_>, machine: &MachineFacts) -> String {
         Finding::Foreign if machine.stage.is_none() => {
             "The configuration gives it a foreign image. No node has seen it boot in the last three days."
         }
+        Finding::Foreign if machine.image.is_empty() => {
+            "It runs a loader of `up --files`, and no node. Only its console shows what it does now."
+        }
         Finding::Foreign => {
             "It started a foreign image, which runs no node. Only its console shows what it does now."
         }

@@ -115,6 +115,8 @@ pub struct MachineFacts {
     pub class: String,
     /// The last thing that happened within the stage.
     pub last: Option<LastStep>,
+    /// The last file that it has requested in vain during this boot; empty if there is none.
+    pub missing_file: String,
     /// Seconds from its first attempt to boot until its state was written.
     pub booting_for: u64,
     /// Seconds since its kernel started; `None` unless its system runs and reports that.

@@ -78,6 +78,8 @@ pub(crate) struct Attempt {
     pub(crate) last: Option<LastStep>,
     /// Seconds from the machine's first attempt to boot until this state was written.
     pub(crate) seconds: u32,
+    /// The last file that it has requested in vain; empty if there is none.
+    pub(crate) missing: String,
 }
 
 /// The newest state of a machine.
@@ -111,11 +113,15 @@ impl MachineState {
 
     /// Applies what this node has seen of a machine that boots from it. `release` is the one that `progress` names.
     fn apply(&mut self, progress: BootProgress, release: Option<&KnownRelease>, rollouts: &Rollouts) {
-        let BootProgress { address, stage, last, class, failure, ends_failures, is_firmware, .. } = progress;
+        let BootProgress {
+            address, stage, last, class, failure, ends_failures, is_firmware, missing, ..
+        } = progress;
         let has_left_firmware = last == Some(LastStep::Report) || stage == BootStage::Node;
         if has_left_firmware {
             self.boot.class.clear();
+            self.boot.missing.clear();
         } else {
+            self.boot.missing = missing;
             (self.fetched, self.lazy) = Default::default();
             self.boot.class = if class.is_empty() { std::mem::take(&mut self.boot.class) } else { class };
         }
@@ -155,6 +161,10 @@ impl MachineState {
     fn start_foreign(&mut self, release: Option<ObjectId>) {
         if release == Some(foreign::local_disk()) {
             (self.image, self.version) = (foreign::LOCAL_DISK.to_owned(), String::new());
+        } else if release.is_none() {
+            // A loader of the operator's own has chosen the system.
+            self.image.clear();
+            self.version.clear();
         }
         (self.release, self.spare_mib, self.configured, self.config, self.needs_reboot) = Default::default();
     }

@@ -110,12 +110,11 @@ impl NodeFiles {
 
     pub(super) fn foreign_file(&self, id: ObjectId, name: &str) -> Result<ServedFile, FileError> {
         let image = self.foreign.read(|all| all.get(&id).cloned()).ok_or(FileError::NotFound)?;
-        // Installers join URLs carelessly.
-        let name = name.split('/').filter(|part| !matches!(*part, "" | ".")).collect::<Vec<_>>().join("/");
-        let range = image.manifest.files.get(&name).ok_or(FileError::NotFound)?.clone();
+        let (name, range) = image.manifest.find(name).ok_or(FileError::NotFound)?;
+        let range = range.clone();
         // The script loads these files, and tries another node if that fails. An installer would give up.
         let mut starts = image.manifest.bios.iter().chain(&image.manifest.uefi);
-        let is_of_script = starts.any(|start| start.program == name || start.initrds.contains(&name));
+        let is_of_script = starts.any(|start| start.program == *name || start.initrds.contains(name));
         let root = image.known.release.root;
         let whole = if self.store.blob(&root.blob).is_some_and(|blob| blob.is_complete()) {
             self.boot_blob(&root)?.body

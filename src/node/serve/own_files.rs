@@ -1,21 +1,26 @@
 //! The operator's own files (`up --files DIR`), read-only.
 //!
 //! The kernel resolves names below the directory only (`openat2(2)`, `RESOLVE_BENEATH`): `..`, absolute paths, links
-//! that lead out and links of `/proc` are refused. Links within the directory work. Only regular files are served.
+//! that lead out and links of `/proc` are refused. Links within the directory work. Only regular files are served,
+//! and none that belongs to version control.
 
 pub(crate) mod survey;
 
 use std::fs::{File, Metadata};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
+use model::secrets::is_history;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat2};
 use nix::sys::stat::Mode;
 use pxe::files::{DiskBody, FileError, ServedFile};
+
+/// Most names of a directory that are compared with one that differs in case.
+const MAX_COMPARED: usize = 10_000;
 
 /// A served directory.
 #[derive(Debug, Clone)]
@@ -43,14 +48,40 @@ impl OwnFiles {
 }
 
 fn served(directory: &OwnedFd, name: &str) -> Result<Option<ServedFile>, FileError> {
-    let Some((file, meta)) = open_regular(directory, name)? else { return Ok(None) };
+    let mut found = open_regular(directory, name)?;
+    if found.is_none()
+        && let Some(name) = in_other_case(directory, name)
+    {
+        found = open_regular(directory, &name)?;
+    }
+    let Some((file, meta)) = found else { return Ok(None) };
     let etag = format!("{:x}-{:x}-{:x}.{:x}", meta.ino(), meta.len(), meta.mtime(), meta.mtime_nsec());
     let body = DiskBody::new(Arc::new(file))?;
     Ok(Some(ServedFile { content_type: None, etag: Some(etag), body: Arc::new(body) }))
 }
 
+/// Returns the only path that differs from `name` in case. A copy of an ISO image may have capitals.
+fn in_other_case(directory: &OwnedFd, name: &str) -> Option<String> {
+    let mut path = String::from(".");
+    for part in name.split('/') {
+        let entries = std::fs::read_dir(format!("/proc/self/fd/{}/{path}", directory.as_raw_fd())).ok()?;
+        let names =
+            entries.flatten().take(MAX_COMPARED).filter_map(|entry| entry.file_name().into_string().ok());
+        let alike: Vec<String> = names.filter(|known| known.eq_ignore_ascii_case(part)).collect();
+        let part = match alike.as_slice() {
+            [only] => only,
+            several => several.iter().find(|known| *known == part)?,
+        };
+        path = format!("{path}/{part}");
+    }
+    Some(path)
+}
+
 /// Opens the file `name`; `None` if there is none that may be served.
 fn open_regular(directory: &OwnedFd, name: &str) -> Result<Option<(File, Metadata)>, FileError> {
+    if name.split('/').any(is_history) {
+        return Ok(None);
+    }
     let how = OpenHow::new()
         // Opening a pipe without a writer must not block.
         .flags(OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY | OFlag::O_CLOEXEC)
@@ -87,6 +118,8 @@ mod tests {
         let dir = outer.path().join("files");
         std::fs::create_dir_all(dir.join("boot/deep")).unwrap();
         std::fs::write(dir.join("boot/grub.cfg"), "menu").unwrap();
+        std::fs::create_dir(dir.join(".git")).unwrap();
+        std::fs::write(dir.join(".git/config"), "token").unwrap();
         symlink("grub.cfg", dir.join("boot/link")).unwrap();
         symlink("../boot", dir.join("boot/up-and-down")).unwrap();
         symlink("../../secret", dir.join("boot/out")).unwrap();
@@ -105,9 +138,14 @@ mod tests {
     #[test]
     fn files_and_links_within_the_directory_are_served() {
         let (_outer, files) = directory();
-        for name in
-            ["boot/grub.cfg", "boot//grub.cfg", "./boot/grub.cfg", "boot/link", "boot/up-and-down/grub.cfg"]
-        {
+        for name in [
+            "boot/grub.cfg",
+            "boot//grub.cfg",
+            "./boot/grub.cfg",
+            "BOOT/Grub.cfg",
+            "boot/link",
+            "boot/up-and-down/grub.cfg",
+        ] {
             assert_eq!(length(&files, name), Some(4), "{name}");
         }
     }
@@ -126,6 +164,9 @@ mod tests {
             "boot/grub.cfg/x",
             "boot/out",
             "absolute",
+            ".git/config",
+            ".GIT/config",
+            "BOOT/OUT",
             "magic",
             "loop",
             "pipe",

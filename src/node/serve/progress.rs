@@ -13,6 +13,7 @@ use model::event::{self, Event, REPORT};
 use model::identity::admission::Request;
 use model::identity::{self, WAITING};
 
+use super::probes::is_probe;
 use super::route::{Foreign, Route};
 use super::services::{BUSY, REFUSED};
 use super::shim;
@@ -61,15 +62,19 @@ pub(super) fn record(Boots(boots): &mut Boots, event: &Event, now: Instant) -> O
             if let Some(report) = name.strip_prefix(REPORT) {
                 return reported(boots, address, now, report);
             }
-            if has_failed(status) && shim::is_optional(name) {
+            if has_failed(status) && is_probe(name) {
                 return None;
             }
             step(boots, address, now, |boot| {
+                note_missing(&mut boot.progress, name, status);
                 match Route::of(name) {
                     Route::Foreign(release, request) => loaded_foreign(boot, release, request, status),
                     // The image's own shim and GRUB request its files there.
                     Route::File(_) if boot.progress.stage == BootStage::Foreign => {
                         FILE.clone_into(&mut boot.step);
+                    }
+                    Route::File(_) if stage_of(name).is_none() && !has_failed(status) => {
+                        loaded_own(boot, name, *bytes > 0 && status != "probe");
                     }
                     route => {
                         if route == Route::Script && boot.progress.stage == BootStage::Foreign {
@@ -202,7 +207,11 @@ fn loaded(boot: &mut Boot, name: &str, status: &str) {
     let failed = has_failed(status);
     boot.has_kernel |= stage == Some(BootStage::Kernel) && !failed;
     boot.progress.is_firmware &= !boot.has_kernel;
-    boot.step = if failed { format!("{shown}: {status}") } else { shown.to_owned() };
+    boot.step = match stage {
+        None if failed => format!("{shown}: {status}: {name}"),
+        Some(_) if failed => format!("{shown}: {status}"),
+        _ => shown.to_owned(),
+    };
     if stage == Some(BootStage::Kernel) && status.starts_with(BUSY) {
         // In a crowd most requests end like this. The machine still runs its script.
         reach(&mut boot.progress, BootStage::Script, None);
@@ -211,6 +220,44 @@ fn loaded(boot: &mut Boot, name: &str, status: &str) {
         reach(&mut boot.progress, stage, transfer_failure(stage, status));
         boot.progress.last = Some(LastStep::File);
         boot.progress.release = release_of(name).or(boot.progress.release);
+    }
+}
+
+/// Records the transfer of a file of `up --files` that belongs to no stage.
+///
+/// The first one is a loader or a script of the operator's own. If that loads more, it boots another system.
+fn loaded_own(boot: &mut Boot, name: &str, is_complete: bool) {
+    FILE.clone_into(&mut boot.step);
+    let stage = match boot.progress.stage {
+        _ if !is_complete || is_probe(name) => return,
+        BootStage::Dhcp => BootStage::Loader,
+        BootStage::Loader | BootStage::Script => BootStage::Foreign,
+        _ => return,
+    };
+    stage.name().clone_into(&mut boot.step);
+    reach(&mut boot.progress, stage, None);
+    boot.progress.last = Some(LastStep::File);
+    if stage == BootStage::Foreign {
+        boot.has_kernel = true;
+        boot.progress.release = None;
+        boot.progress.failure = None;
+        boot.progress.ends_failures = true;
+    }
+}
+
+/// Remembers the last file that a machine has missed, until it finds one of that name, perhaps in another directory.
+fn note_missing(progress: &mut BootProgress, name: &str, status: &str) {
+    let name = match Route::of(name) {
+        Route::File(name) | Route::Foreign(_, Foreign::File(name)) => name,
+        Route::Script => return progress.missing.clear(),
+        _ => return,
+    };
+    let is_missing =
+        status.strip_prefix(REFUSED).is_some_and(|why| why.starts_with("404") || why == "no such file");
+    if is_missing {
+        name.clone_into(&mut progress.missing);
+    } else if !has_failed(status) && name.rsplit('/').next() == progress.missing.rsplit('/').next() {
+        progress.missing.clear();
     }
 }
 
@@ -347,8 +394,8 @@ fn stage_of(name: &str) -> Option<BootStage> {
     }
     match name.rsplit('/').next().unwrap_or_default() {
         "boot.ipxe" | shim::CONFIGURATION => Some(BootStage::Script),
-        "kernel" | "boot.efi" if name.starts_with("boot/") => Some(BootStage::Kernel),
-        "first-stage" if name.starts_with("boot/") => Some(BootStage::FirstStage),
+        "kernel" | "boot.efi" if release_of(name).is_some() => Some(BootStage::Kernel),
+        "first-stage" if release_of(name).is_some() => Some(BootStage::FirstStage),
         file if file.ends_with("pxe") || file.ends_with(".efi") => Some(BootStage::Loader),
         _ => None,
     }
@@ -380,7 +427,16 @@ mod tests {
     fn a_machine_that_waits_for_its_turn_has_not_failed() {
         let (mut boots, now) = (Boots::default(), Instant::now());
         record(&mut boots, &dhcp(MAC, "bios-ipxe", "ack", 30), now);
-        record(&mut boots, &file(30, "boot/ab/kernel", 0, "refused: 503 Service Unavailable: …"), now);
+        record(
+            &mut boots,
+            &file(
+                30,
+                "boot/abababababababababababababababababababababababababababababababab/kernel",
+                0,
+                "refused: 503 Service Unavailable: …",
+            ),
+            now,
+        );
         let BootProgress { stage, failure, .. } = &boots.0[MAC].progress;
         assert_eq!((*stage, failure), (BootStage::Script, &None));
     }
@@ -389,8 +445,16 @@ mod tests {
     fn each_failure_gets_its_kind() {
         let revoked = FailureKind::Admission(Request { id: "3f".into(), is_revoked: true });
         for (name, status, kind) in [
-            ("boot/ab/first-stage", "refused: 503 Service Unavailable", FailureKind::Busy),
-            ("boot/ab/kernel", "refused: 404 Not Found", FailureKind::Refused),
+            (
+                "boot/abababababababababababababababababababababababababababababababab/first-stage",
+                "refused: 503 Service Unavailable",
+                FailureKind::Busy,
+            ),
+            (
+                "boot/abababababababababababababababababababababababababababababababab/kernel",
+                "refused: 404 Not Found",
+                FailureKind::Refused,
+            ),
             ("snponly.efi", "timeout", FailureKind::Broken),
             ("report/release/its key was revoked", "200", FailureKind::Phase),
             ("report/waiting/its membership was revoked, its id is 3f", "200", revoked),
@@ -411,9 +475,33 @@ mod tests {
         let stages = [
             (file(30, "snponly.efi", 9, "done"), "loader"),
             (file(30, "boot.ipxe", 5, "200"), "script"),
-            (file(30, "boot/ab/kernel", 0, "refused: busy"), "kernel: refused: busy"),
-            (file(30, "boot/ab/kernel", 100, "200"), "kernel"),
-            (file(30, "boot/ab/first-stage", 50, "200"), "first-stage"),
+            (
+                file(
+                    30,
+                    "boot/abababababababababababababababababababababababababababababababab/kernel",
+                    0,
+                    "refused: busy",
+                ),
+                "kernel: refused: busy",
+            ),
+            (
+                file(
+                    30,
+                    "boot/abababababababababababababababababababababababababababababababab/kernel",
+                    100,
+                    "200",
+                ),
+                "kernel",
+            ),
+            (
+                file(
+                    30,
+                    "boot/abababababababababababababababababababababababababababababababab/first-stage",
+                    50,
+                    "200",
+                ),
+                "first-stage",
+            ),
             (Event::PeerUp { node: "n".into(), address: "10.77.0.30".into() }, "node"),
         ];
         for (n, (event, expected)) in stages.into_iter().enumerate() {
@@ -437,7 +525,16 @@ mod tests {
         assert_eq!((status.seconds, status.stage.as_str()), (7, "node"));
         record(&mut boots, &dhcp(MAC, "uefi-pxe-7", "discover", 0), at(9020));
         record(&mut boots, &dhcp(MAC, "uefi-pxe-7", "ack", 30), at(9021));
-        record(&mut boots, &file(30, "boot/ab/kernel", 100, "200"), at(9030));
+        record(
+            &mut boots,
+            &file(
+                30,
+                "boot/abababababababababababababababababababababababababababababababab/kernel",
+                100,
+                "200",
+            ),
+            at(9030),
+        );
         assert_eq!(boots.status(at(9030))[0].seconds, 10, "times count from the latest boot");
         // A reset in the middle of a boot.
         record(&mut boots, &dhcp(MAC, "uefi-pxe-7", "discover", 0), at(9040));
@@ -547,5 +644,27 @@ mod tests {
         let status = boots.status(now);
         assert_eq!(status.len(), MAX_BOOTS);
         assert_eq!(status[0].mac, format!("{:012x}", 2 * MAX_BOOTS - 1));
+    }
+
+    #[test]
+    fn an_own_loader_is_foreign_and_only_a_needed_file_is_missed() {
+        let mut boots = Boots::default();
+        let now = Instant::now();
+        record(&mut boots, &dhcp(MAC, "bios-pxe", "ack", 30), now);
+        let mut load = |name: &str, status: &str| {
+            let step = record(&mut boots, &file(30, name, 1, status), now);
+            let BootProgress { stage, missing, failure, .. } = boots.0[MAC].progress.clone();
+            assert_eq!(failure, None);
+            (step.is_some(), stage, missing)
+        };
+        let missed = "refused: no such file";
+        assert_eq!(load("pxelinux.0", "done"), (true, BootStage::Loader, String::new()));
+        assert_eq!(load("ldlinux.c32", "done"), (true, BootStage::Foreign, String::new()));
+        for probe in ["pxelinux.cfg/01-52-54-00-00-00-01", "pxelinux.cfg/0A4D", "boot/grub/i386-pc/fs.lst"] {
+            assert_eq!(load(probe, missed), (false, BootStage::Foreign, String::new()));
+        }
+        assert_eq!(load("menu.c32", missed).2, "menu.c32");
+        assert_eq!(load("syslinux/menu.c32", "done").2, "");
+        assert_eq!(load("boot/kernel/kernel", "refused: 404 Not Found").2, "boot/kernel/kernel");
     }
 }

@@ -125,7 +125,12 @@ impl<'a> Route<'a> {
             ("", _) => Self::View(View::Document),
             ("fleet.json", _) => Self::View(View::Json),
             ("fleet.txt", _) => Self::View(View::Text),
-            (_, Some(("boot", path))) => Self::foreign(path).unwrap_or(Self::Boot(path)),
+            // The trees of GRUB, FreeBSD and Windows are in a directory of that name too.
+            (_, Some(("boot", path)))
+                if path.split('/').next().is_some_and(|id| id.parse::<ObjectId>().is_ok()) =>
+            {
+                Self::foreign(path).unwrap_or(Self::Boot(path))
+            }
             (_, Some(("blob", id))) => Self::Blob(id),
             (_, Some(("boot-log", mac))) => Self::BootLog(mac),
             _ if name.starts_with(REPORT) => Self::Report,
@@ -198,6 +203,7 @@ mod tests {
             }
         }
         assert_eq!(listed, [true; 17]);
+        assert_eq!(Route::of("boot/grub/grub.cfg"), Route::File("boot/grub/grub.cfg"));
         assert_eq!(Route::of("status/x.efi"), Route::File("status/x.efi"));
     }
 }

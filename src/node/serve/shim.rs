@@ -16,21 +16,13 @@ use pxe::files::{FileError, FileRequest, ServedFile};
 
 use super::files::{Dialect, NodeFiles};
 use super::planned::Planned;
+use super::probes::is_probe;
 use crate::content::once::finish;
 
 /// The name under which every client gets the shim of its release.
 pub(super) const SHIM_FILE: &str = "shimx64.efi";
 /// The configuration of GRUB. Each distribution looks for it in another directory.
 pub(super) const CONFIGURATION: &str = "grub.cfg";
-
-/// Whether a loader only tries `name`, and goes on without it.
-pub(super) fn is_optional(name: &str) -> bool {
-    let file = name.rsplit('/').next().unwrap_or_default();
-    ["autoexec.ipxe", "revocations", "shim_certificate", "grub.cfg-"]
-        .iter()
-        .any(|start| file.starts_with(start))
-        || name.contains("x86_64-efi/")
-}
 
 impl NodeFiles {
     /// Returns the shim of the machine's release.
@@ -68,7 +60,7 @@ impl NodeFiles {
         let (IpAddr::V4(local), Some(settings)) = (request.local.ip(), self.catalog.settings.get()) else {
             return Err(FileError::NotFound);
         };
-        if file != CONFIGURATION || is_optional(name) {
+        if file != CONFIGURATION || is_probe(name) {
             return Err(FileError::NotFound);
         }
         let server = SocketAddrV4::new(local, self.services.read(|services| services.http_port));

@@ -154,6 +154,8 @@ pub(crate) struct BootProgress {
     pub(crate) release: Option<ObjectId>,
     /// Whether its firmware has begun a boot, and has no kernel yet.
     pub(crate) is_firmware: bool,
+    /// The last file that it has requested in vain; empty if there is none.
+    pub(crate) missing: String,
 }
 
 /// The machines, by their DHCP client key as text. Not all of them have an Ethernet address.

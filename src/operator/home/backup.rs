@@ -2,15 +2,19 @@
 //!
 //! | member, in this order | content |
 //! |---|---|
-//! | `bootfabric-backup-1/HASH` | the [`Manifest`] as JSON; the name has the format and the manifest's hash |
+//! | `bootfabric-backup-2/HASH` | the [`Manifest`] as JSON; the name has the format and the manifest's hash |
 //! | `keys/NAME` | the files of the directory `keys` |
 //! | `signed-heads` | the signed heads |
-//! | `objects/ID`, `blobs/ID` | the objects, then the complete blobs, index blobs first |
+//! | `objects/ID` | the objects |
+//! | `blobs/ID` | the complete blobs, index blobs first. The others lack the chunks that came earlier in the file |
+//!
+//! Format 1 has every blob whole.
 //!
 //! The manifest leads to a hash of every member, so a restore finds any damage and any missing part.
 
 #[doc(hidden)]
 pub mod fuzz;
+mod layout;
 mod read;
 mod replace;
 
@@ -36,17 +40,18 @@ use super::gaps::{self, Gap, Holdings};
 use super::restore::{KeyFiles, OPERATOR_KEY, ROOT_KEY, read_key_files};
 use super::{Bars, Home};
 use crate::publish::now;
+use layout::{Layout, Piece};
 pub use read::unpack;
 pub use replace::is_replaceable;
 
 /// Start of the first member's name; the format follows.
-pub(super) const MAGIC: &str = "bootfabric-backup-";
-/// The format that this program writes and reads.
-const FORMAT: &str = "1";
+const MAGIC: &str = model::secrets::BACKUP;
+/// The format that this program writes.
+const FORMAT: &str = "2";
+/// The earlier one, which it reads too.
+const WHOLE_BLOBS: &str = "1";
 /// Name of the member with the signed heads.
 const SIGNED_HEADS: &str = "signed-heads";
-/// Bytes of a blob that are read at a time.
-const PIECE: u64 = 4 << 20;
 
 /// What a backup contains.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -200,11 +205,16 @@ impl Snapshot {
         }
         let bar = bars("writing images", manifest.blobs.iter().map(|blob| blob.size).sum());
         let mut done = 0;
+        let mut layout =
+            Layout::new(self.blobs.iter().filter_map(|blob| blob.index().index_blob()).collect());
         for blob in &self.blobs {
-            let (size, progress) = (blob.index().size(), |bytes| bar(done + bytes));
-            let mut reader = BlobReader { blob, next: 0, piece: Bytes::new(), progress: &progress };
-            add(&format!("blobs/{}", blob.id()), size, &mut reader)?;
-            done += size;
+            let pieces = layout.pieces(blob.index());
+            let stored = pieces.iter().map(Piece::stored).sum();
+            let progress = |bytes| bar(done + bytes);
+            let mut reader =
+                BlobReader { blob, pieces: pieces.iter(), read: Bytes::new(), progress: &progress };
+            add(&format!("blobs/{}", blob.id()), stored, &mut reader)?;
+            done += blob.index().size();
         }
         archive.into_inner()?.flush()?;
         Ok(file.sync_all()?)
@@ -233,28 +243,29 @@ fn check_keys(home: &Home, files: &KeyFiles) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Reads a blob and verifies it.
+/// Reads the pieces of a blob that the file stores, and verifies them.
 struct BlobReader<'a> {
     blob: &'a Blob,
-    /// The offset after `piece`.
-    next: u64,
-    piece: Bytes,
+    /// The pieces after `read`.
+    pieces: std::slice::Iter<'a, Piece>,
+    read: Bytes,
     progress: &'a dyn Fn(u64),
 }
 
 impl Read for BlobReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let end = self.blob.index().size().min(self.next + PIECE);
-        if self.piece.is_empty() && self.next < end {
-            let Ok(Some(piece)) = self.blob.read_verified(self.next..end) else {
+        if self.read.is_empty()
+            && let Some(piece) = self.pieces.find(|piece| piece.earlier.is_none())
+        {
+            let Ok(Some(bytes)) = self.blob.read_verified(piece.range.clone()) else {
                 let path = self.blob.path();
                 let why = format!("{} is damaged: `bootfabric store verify` says what to do", path.display());
                 return Err(io::Error::other(why));
             };
-            (self.piece, self.next) = (piece.into(), end);
-            (self.progress)(end);
+            self.read = bytes.into();
+            (self.progress)(piece.range.end);
         }
-        (&mut self.piece).reader().read(buffer)
+        (&mut self.read).reader().read(buffer)
     }
 }
 
@@ -282,5 +293,29 @@ mod tests {
         }
         std::fs::write(&path, &whole[..whole.len() - 512]).unwrap();
         assert!(snapshot.read_back(&path, bars).is_err());
+    }
+
+    #[test]
+    fn two_nearly_equal_blobs_take_the_room_of_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let home = Home(directory.path().join("fabric"));
+        home.init(&Settings::default_for_bare_switch("test")).unwrap();
+        // Large enough for an index blob.
+        let mut first = vec![0; 24 << 20];
+        blake3::Hasher::new().finalize_xof().fill(&mut first);
+        let second = [&first[..1 << 20], b"a change", &first[..]].concat();
+        let store = home.store().unwrap();
+        let blobs = [&first, &second].map(|bytes| store.add_bytes(bytes).unwrap());
+        assert!(store.index(&blobs[0]).unwrap().index_blob().is_some());
+        let path = directory.path().join("backup");
+        let bars: Bars<'_> = &|_, _| Box::new(|_| ());
+        let length = Snapshot::take(&home, &home.store_path()).unwrap().save(&path, false, bars).unwrap();
+        assert!(length < 25 << 20, "{length}");
+
+        let restored = Store::open(&directory.path().join("restored"), StoreOptions::default()).unwrap();
+        read::read(&path, Some(&restored), |_| Ok(()), &|_| Box::new(drop::<u64>)).unwrap();
+        for (blob, bytes) in blobs.iter().zip([first, second]) {
+            assert!(std::fs::read(restored.blob(&blob.blob).unwrap().path()).unwrap() == bytes);
+        }
     }
 }

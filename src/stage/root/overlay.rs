@@ -17,7 +17,7 @@ use super::empty::Empty;
 use super::{tmpfs, zram};
 use crate::boot::Boot;
 use crate::mount_point::mount_on;
-use crate::mounted::{LOWER, SYSROOT, UPPER};
+use crate::mounted::{LOWER, SYSROOT, UPPER, WRITTEN};
 use crate::zram_device::Zram;
 
 /// Default size of the writable layer.
@@ -37,8 +37,9 @@ pub(super) fn mount(boot: &mut Boot, memory: u64) -> anyhow::Result<String> {
         let compression = boot.zram.as_ref().map(Zram::compression).unwrap_or_default();
         format!("zram ({compression}, {})", Empty::Xfs.name())
     };
-    let (data, work) = (Path::new(UPPER).join("data"), Path::new(UPPER).join("work"));
-    make_upper(&data, &work).context("cannot prepare the writable layer of the root")?;
+    let data = Path::new(WRITTEN);
+    let work = Path::new(UPPER).join("work");
+    make_upper(data, &work).context("cannot prepare the writable layer of the root")?;
     // Without `redirect_dir`, renaming a directory of the image fails.
     let options =
         format!("lowerdir={LOWER},upperdir={},workdir={},redirect_dir=on", data.display(), work.display());

@@ -88,6 +88,44 @@ fn wrong_files_are_refused_when_they_are_added() -> anyhow::Result<()> {
 }
 
 #[test]
+fn no_secret_is_published_without_a_word() -> anyhow::Result<()> {
+    let (_directory, operator) = operator(
+        r"openssl req -x509 -newkey ed25519 -nodes -subj /CN=test -keyout key -out certificate; cat certificate key >both.pem
+        { printf '#cloud-config\nkey: |\n'; sed 's/^/  /' key; } >user-data; echo key | cpio -oH newc | gzip >keys.gz
+        mkdir -p site/.git; echo token >site/.git/config; : >site/.treeinfo; echo rootpw --plaintext x >site/ks.cfg
+        { echo '#!ipxe'; sed 's/^/# /' key; } >key.ipxe",
+    )?;
+    for options in ["--efi a.efi --file both.pem", "--efi a.efi --file user-data", "--script key.ipxe"] {
+        has(&refused(&operator.run(&format!("image add x {options}"))), &["has a private key in line"]);
+    }
+    let warnings = operator.done(
+        "image add x --kernel vmlinuz --initrd keys.gz --file .=site --file both.pem --allow-private-keys",
+    )?;
+    has(
+        &warnings,
+        &["`keys.gz` has a private key", "`both.pem` has", "ks.cfg` has a password", "`site/.git` belongs"],
+    );
+    let files = operator.json("image show x")?["files"].to_string();
+    assert!(files.contains(".treeinfo") && !files.contains(".git"), "{files}");
+    Ok(())
+}
+
+#[test]
+fn what_can_boot_is_accepted_and_doubts_are_named() -> anyhow::Result<()> {
+    let (_directory, operator) = operator(
+        r"mkdir -p seed menus; : >seed/meta-data; ln -s gone seed/dangling; echo 'late={url}/late.sh' >seed/user-data
+        printf '#!ipxe\nchain site.ipxe ||\nchain menus/one.ipxe\n' >a.ipxe; printf '#!ipxe\nkernel vmlinuz\n' >menus/one.ipxe",
+    )?;
+    let warnings = operator.done("image add s --script a.ipxe --file menus --file vmlinuz")?;
+    has(&warnings, &["a.ipxe:2: `site.ipxe` is no file", "one.ipxe:2: `menus/vmlinuz` is no file"]);
+    let warnings =
+        operator.done(r"image add k --kernel vmlinuz --file seed --cmdline 'ds=nocloud\;s={url}/seed/'")?;
+    has(&warnings, &["only GRUB needs", "dangling` leads to nothing", "user-data` has {url}"]);
+    assert_eq!(operator.json("image show k")?["release"]["cmdline"], "ds=nocloud;s={url}/seed/");
+    Ok(())
+}
+
+#[test]
 fn formats_that_are_no_root_are_named() -> anyhow::Result<()> {
     let (_directory, operator) = operator(
         r"put a.iso 32769 CD001; put a.iso 510 '\125\252'; put plain.iso 32769 CD001; put a.qcow2 0 'QFI\373'; xz -k a.qcow2

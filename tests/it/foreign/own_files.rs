@@ -7,11 +7,14 @@ use std::net::Ipv4Addr;
 use anyhow::Context;
 use netlab::wait_until;
 
-use super::configure;
+use super::{N7, configure};
 use crate::dhcp_lab::{CLIENTS, Farm, Link, PATIENCE, PXE_CLIENT, RETRY, put_image};
-use crate::page::explain::IPXE;
+use crate::page::explain::{IPXE, boot};
 use crate::released::NEW;
 use crate::released::operator::{ORIGIN, Operator};
+
+/// The DHCP options of a BIOS: its class and its architecture.
+const BIOS: &[u8] = b"\x3c\x14PXEClient:Arch:00000\x5d\x02\0\0";
 
 #[test]
 fn a_node_names_the_node_that_has_a_file_and_offers_none_that_nobody_has() -> anyhow::Result<()> {
@@ -44,4 +47,42 @@ fn a_node_names_the_node_that_has_a_file_and_offers_none_that_nobody_has() -> an
     expect(&PXE_CLIENT, 2, Ipv4Addr::UNSPECIFIED, "")?;
     first.process.kill()?;
     expect(IPXE, 1, Ipv4Addr::UNSPECIFIED, "")
+}
+
+#[test]
+fn a_tree_below_boot_is_served_and_explain_names_the_file_that_it_lacks() -> anyhow::Result<()> {
+    let Some(link) = Link::new("own-tree")? else { return Ok(()) };
+    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    operator.done("init")?;
+    put_image(&operator.path("home"))?;
+    let grub = operator.path("files/boot/grub");
+    fs::create_dir_all(grub.join("i386-pc"))?;
+    for name in ["i386-pc/core.0", "i386-pc/normal.mod", "grub.cfg"] {
+        fs::write(grub.join(name), name)?;
+    }
+    configure(
+        &operator,
+        &format!("node.n7.mac = '{N7}'\nall.loaders.bios-pxe = 'tftp:boot/grub/i386-pc/core.0'"),
+    )?;
+    let files = operator.path("files").display().to_string();
+    let _node = link.start("first", 1, &operator.path("home"), &["--files", &files])?;
+    let n7 = boot(&link, &Farm::new(&link.host("clients", CLIENTS)?)?, 7, BIOS, &[])?;
+    let load = |name: &str| {
+        let mut curl = n7.command("curl");
+        curl.args(["-s", &format!("tftp://{ORIGIN}/boot/grub/{name}")]).output().unwrap().stdout
+    };
+    for name in ["i386-pc/core.0", "i386-pc/normal.mod", "grub.cfg"] {
+        assert_eq!(load(name), name.as_bytes());
+    }
+    for name in ["vmlinuz", "i386-pc/command.lst", "grub.cfg-01-02-bf-00-00-00-07"] {
+        assert!(load(name).is_empty());
+    }
+    let explain = || {
+        let output = operator.bare("explain n7 --json --state ../first.own/state");
+        serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap_or_default()
+    };
+    let names = || Some(explain()).filter(|it| it["causes"].to_string().contains("`boot/grub/vmlinuz`"));
+    let explained = wait_until("the missing file", PATIENCE, names).with_context(explain)?;
+    assert_eq!(explained["machine"]["state"], "foreign");
+    Ok(())
 }

@@ -56,8 +56,12 @@ const UNUSED: [&str; 11] = [
     "./var/lib/selinux",
 ];
 
+/// Installs the guide's module `$1` in the root `$0`, as the guide does.
+const ADD_MODULE: &str = r#"mkdir "$0.d"; cd "$0.d"; tar -xf "$0"; cp "$1" tmp
+chroot . semodule --noreload --install /tmp/bootfabric.cil; tar -cf "$0" .; cd /; rm -r "$0.d""#;
+
 /// Starts a lab whose origin has the image, and the first configuration.
-fn lab(name: &'static str) -> anyhow::Result<Option<Debian>> {
+fn lab(name: &'static str, has_module: bool) -> anyhow::Result<Option<Debian>> {
     let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
     let Some(cluster) = Cluster::in_test(program, name, RootKind::Debian, Boot::Bios)? else {
         return Ok(None);
@@ -67,7 +71,12 @@ fn lab(name: &'static str) -> anyhow::Result<Option<Debian>> {
     let made = String::from_utf8(run(&mut make).stdout)?;
     let root = cluster.lab().directory().join("root.tar");
     std::fs::copy(made.trim().strip_prefix("DEBIAN_ROOT=").context("no root")?, &root)?;
-    run(Command::new("tar").args(["--delete", "-f"]).arg(&root).args(UNUSED));
+    if has_module {
+        let module = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guide/containers/bootfabric.cil");
+        run(Command::new("sh").args(["-ec", ADD_MODULE]).arg(&root).arg(module));
+    } else {
+        run(Command::new("tar").args(["--delete", "-f"]).arg(&root).args(UNUSED));
+    }
     let home = cluster.lab().directory().join("origin.home");
     run(Command::new(program).args(["init", "--fabric"]).arg(&home));
     // Denials are audit messages.
@@ -119,6 +128,10 @@ fn check(bench: &Debian, machine: &MachineNode) -> anyhow::Result<()> {
          /run/bootfabric/bin/bootfabric status >/dev/null && echo answers",
     )?;
     ensure!(looks == "1\ninitrc_t\nbin_t\ninitrc_runtime_t\nvar_run_t\nanswers", "{looks}");
+    no_denials(bench, machine)
+}
+
+fn no_denials(bench: &Debian, machine: &MachineNode) -> anyhow::Result<()> {
     let log = bench.ssh(machine, "dmesg; journalctl --boot --output=cat")?;
     ensure!(
         log.contains("policy loaded") || log.contains("lsm=selinux"),
@@ -145,7 +158,7 @@ fn change_live(bench: &Debian, machine: &MachineNode) -> anyhow::Result<()> {
 #[test]
 #[ignore = "soak: a Debian of its own, with SELinux"]
 fn an_enforcing_machine_takes_a_login_and_a_live_change() -> anyhow::Result<()> {
-    let Some(bench) = lab("selinux")? else { return Ok(()) };
+    let Some(bench) = lab("selinux", false)? else { return Ok(()) };
     let machine = bench.cluster.power_on_as(&bench.origin.direct("a", 61, "")?.memory_mib(1024))?;
     let Event::RootMounted { mode, .. } = machine.wait_for("root-mounted")? else {
         anyhow::bail!("another event")
@@ -161,8 +174,8 @@ fn an_enforcing_machine_takes_a_login_and_a_live_change() -> anyhow::Result<()> 
 
 #[test]
 #[ignore = "soak: a Debian of its own, with SELinux"]
-fn an_enforcing_machine_runs_from_a_disk_and_not_from_an_overlay() -> anyhow::Result<()> {
-    let Some(bench) = lab("selinux-disk")? else { return Ok(()) };
+fn an_enforcing_machine_runs_from_a_disk_and_without_the_module_not_from_an_overlay() -> anyhow::Result<()> {
+    let Some(bench) = lab("selinux-disk", false)? else { return Ok(()) };
     let spec = bench.origin.direct("a", 61, "bootfabric.root=overlay")?.memory_mib(1024);
     let overlay = bench.cluster.power_on_as(&spec)?;
     let failed = |event: &netlab::Event| event.is("phase-failed") && event.text("phase") == Some("label");
@@ -177,4 +190,33 @@ fn an_enforcing_machine_runs_from_a_disk_and_not_from_an_overlay() -> anyhow::Re
     machine.wait_for("disk-installed")?;
     check(&bench, &machine)?;
     log_in(&bench, &machine, "ann")
+}
+
+#[test]
+#[ignore = "soak: a Debian of its own, with SELinux"]
+fn with_the_module_an_enforcing_machine_runs_from_an_overlay_that_is_still_arriving() -> anyhow::Result<()> {
+    let Some(bench) = lab("selinux-overlay", true)? else { return Ok(()) };
+    // With a cache the root never arrives, so the reader works for the whole test.
+    for (name, number, line) in [("a", 61, "bootfabric.root-cache=256M"), ("b", 62, "bootfabric.lazy=yes")] {
+        let machine =
+            bench.cluster.power_on_as(&bench.origin.direct(name, number, line)?.memory_mib(1024))?;
+        let Event::RootMounted { mode, .. } = machine.wait_for("root-mounted")? else {
+            anyhow::bail!("another event")
+        };
+        ensure!(mode == "overlay", "the builder has chosen {mode}");
+        machine.wait_for("handed-over")?;
+        bench.sound(&machine)?;
+        log_in(&bench, &machine, "ann")?;
+        if name == "a" {
+            bench.ssh(&machine, "test -e /sys/block/nbd0/pid")?;
+        } else {
+            change_live(&bench, &machine)?;
+            bench.ssh(&machine, "systemctl start bootfabric-root.target")?;
+        }
+        let looks = bench.ssh(&machine, "cat /sys/fs/selinux/enforce; restorecon -nvRx / 2>&1")?;
+        ensure!(looks == "1", "{looks}");
+        no_denials(&bench, &machine)?;
+        machine.machine.kill()?;
+    }
+    Ok(())
 }

@@ -269,6 +269,7 @@ fn facts(known: &KnownState) -> MachineFacts {
         stage: Some(state.stage),
         class: state.boot.class,
         last: state.boot.last,
+        missing_file: state.boot.missing,
         booting_for: state.boot.seconds.into(),
         uptime: uptime.map(|uptime| uptime.as_secs()),
         frequent_reboots: state.run.frequent_reboots(known.age),

@@ -26,6 +26,8 @@ const OPTIONAL_FIELDS: [u8; 32] = [0; 32];
 /// Maximum string lengths in bytes, which leave room for a failure reason.
 const MAX_NAME: usize = 48;
 const MAX_IMAGE: usize = 40;
+/// What stands for the beginning of a path that does not fit.
+const CUT: &str = "...";
 /// Most digits of the id with which a machine waits. They identify it, and leave room for the reason.
 const MAX_ID: usize = 20;
 
@@ -63,6 +65,7 @@ struct Wire {
     run: Run,
     baseline: Option<Baseline>,
     downloaded: u8,
+    missing: String,
 }
 
 /// Decodes a peer's state, and makes it safe to print. It may end before `step` or anywhere after that.
@@ -105,6 +108,7 @@ pub(super) fn decode(value: &[u8]) -> Result<MachineState, CodecError> {
             class: printable(&wire.class),
             last: LastStep::named(&wire.last),
             seconds: wire.booting_seconds,
+            missing: printable(&wire.missing),
         },
         fetched,
         lazy: wire.lazy,
@@ -152,6 +156,7 @@ pub(super) fn encode(state: MachineState) -> Result<Vec<u8>, CodecError> {
         run: state.run,
         baseline: state.baseline,
         downloaded: state.downloaded,
+        missing: state.boot.missing,
         ..Wire::default()
     };
     if let Some(mut failure) = state.failure {
@@ -168,6 +173,12 @@ pub(super) fn encode(state: MachineState) -> Result<Vec<u8>, CodecError> {
     // The least important parts give way first.
     if excess(&wire)? > 0 {
         wire.fetched.sources.clear();
+    }
+    // The end of a path says more than its beginning.
+    let too_long = excess(&wire)?;
+    if too_long > 0 {
+        let rest = wire.missing.split_off(wire.missing.ceil_char_boundary(too_long + CUT.len()));
+        wire.missing = if rest.is_empty() { rest } else { format!("{CUT}{rest}") };
     }
     let room = wire.config_problem.len().saturating_sub(excess(&wire)?);
     shorten(&mut wire.config_problem, room);
@@ -218,7 +229,8 @@ mod tests {
     /// Returns the state that a node of release 0.2.0 writes, which knows no field after `arch`.
     fn released(wire: &Wire) -> MachineState {
         let later =
-            codec::encode(STATE, &(Vec::<u8>::new(), false, Run::default(), None::<Baseline>, 0_u8)).unwrap();
+            codec::encode(STATE, &(Vec::<u8>::new(), false, Run::default(), None::<Baseline>, 0_u8, ""))
+                .unwrap();
         decode(codec::encode(STATE, wire).unwrap().strip_suffix(later.as_slice()).unwrap()).unwrap()
     }
 
@@ -286,7 +298,12 @@ mod tests {
             configured: 12,
             needs_reboot: true,
             step: Step { rollout: u32::MAX, state: State::Settled, round: u16::MAX, alarm: Some(u32::MAX) },
-            boot: Attempt { class: String::new(), last: Some(LastStep::Report), seconds: 9000 },
+            boot: Attempt {
+                class: String::new(),
+                last: Some(LastStep::Report),
+                seconds: 9000,
+                missing: text("m"),
+            },
             fetched: Fetched { percent: 50, sources: vec![(Ipv4Addr::BROADCAST, 6); Fetched::MAX_SOURCES] },
             booted_at: 1000,
             ..MachineState::default()

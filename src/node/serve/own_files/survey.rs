@@ -10,11 +10,13 @@ use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use fabric::id::Hash;
+use model::secrets::is_history;
 use model::secure_boot::BOOT_FILE;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::{OwnFiles, open_regular};
+use crate::serve::route::Route;
 use crate::subjects::{FilesSummary, Releases, Writer, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
 
@@ -39,12 +41,19 @@ impl Task for FilesSurvey {
     const STOPS: Stops = Stops::First;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        let mut known = Vec::new();
+        let mut known: Vec<Listed> = Vec::new();
         let mut digest = 0;
         loop {
             let own = self.own.clone();
             let files = spawn_blocking(move || list(&own)).await?;
             if files != known {
+                for Listed { name, .. } in files.iter().filter(|file| !known.contains(*file)) {
+                    if !matches!(Route::of(name), Route::File(_) | Route::Applicant(_)) {
+                        tracing::warn!(
+                            "the node has its own `{name}`, and does not serve that of --files: rename it"
+                        );
+                    }
+                }
                 known.clone_from(&files);
                 let own = self.own.clone();
                 digest = spawn_blocking(move || digest_of(&own, &files)).await?;
@@ -86,6 +95,9 @@ fn list(own: &OwnFiles) -> Vec<Listed> {
         room -= entries.len();
         for entry in entries {
             let name = format!("{directory}{}", entry.file_name().to_string_lossy());
+            if is_history(&entry.file_name().to_string_lossy()) {
+                continue;
+            }
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 directories.push_back(name + "/");
             } else if let Ok(Some((_, meta))) = open_regular(&own.0, &name) {

@@ -1,28 +1,25 @@
 //! Reads a backup file: to restore it, or to check one that was just written.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
-use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
-use fabric::bitfield::Run;
 use fabric::codec;
-use fabric::content::BlobRef;
-use fabric::id::Hash;
+use fabric::content::{BlobIndex, BlobRef, IndexObject};
+use fabric::id::{BlobId, Hash};
 use fabric::store::{Store, WriteError};
 use fabric::trust::TrustRoot;
 
-use super::{Contents, FORMAT, MAGIC, Manifest, PIECE, SIGNED_HEADS};
+use super::layout::{Layout, Piece};
+use super::{Contents, FORMAT, MAGIC, Manifest, SIGNED_HEADS, WHOLE_BLOBS};
 use crate::home::Bars;
 use crate::home::restore::{KeyFiles, Restore};
 
 /// Longest member that is read into memory (bytes): a full table of signed heads has a third of it.
 const MAX_SMALL: u64 = 64 << 20;
-/// Chunks that are verified at a time: about a mebibyte.
-const CHUNKS: u32 = 32;
 /// A tar archive consists of blocks of this length, and ends with two empty ones.
 const BLOCK: u64 = 512;
 
@@ -44,16 +41,10 @@ pub fn unpack(
         "{} is a directory: to restore from keys, use --keys DIR --peer ADDRESS",
         path.display()
     );
-    let (mut archive, store) = (open(path)?, restore.store());
-    let mut members = Members::of(path, &mut archive)?;
-    let manifest = members.manifest()?;
-    let Contents { manifest, keys, signed, objects } = members.contents(manifest)?;
-    restore.add_keys(manifest.trust_root, &keys)?;
-    objects.values().try_for_each(|object| store.put_object(object).map(drop))?;
-    manifest.each_blob("reading images", bars, |blob, progress| members.blob(store, blob, progress))?;
-    let is_last = members.entries.next().is_none();
-    check_end(path, is_last, archive)?;
-
+    let store = restore.store();
+    let add_keys = |contents: &Contents| restore.add_keys(contents.manifest.trust_root, &contents.keys);
+    let Contents { manifest, signed, .. } =
+        read(path, Some(store), add_keys, &|total| bars("reading images", total))?;
     store.keep_signed_heads(&signed)?;
     manifest.heads.iter().try_for_each(|(name, object)| store.set_head(name, object))?;
     manifest.pins.iter().try_for_each(|pin| store.pin(pin))?;
@@ -64,13 +55,30 @@ pub fn unpack(
 
 /// Reads and verifies the whole backup at `path`.
 pub(super) fn verify(path: &Path, bars: Bars<'_>) -> anyhow::Result<Contents> {
+    read(path, None, |_| Ok(()), &|total| bars("checking the file", total))
+}
+
+/// Reads and verifies the whole backup at `path`, and puts its objects and blobs into `store`.
+///
+/// `before_blobs` may end that before the long part. `bar` starts the progress of so many bytes.
+pub(super) fn read(
+    path: &Path,
+    store: Option<&Store>,
+    before_blobs: impl FnOnce(&Contents) -> anyhow::Result<()>,
+    bar: &dyn Fn(u64) -> Box<dyn Fn(u64)>,
+) -> anyhow::Result<Contents> {
     let mut archive = open(path)?;
     let mut members = Members::of(path, &mut archive)?;
     let manifest = members.manifest()?;
     let contents = members.contents(manifest)?;
-    contents
-        .manifest
-        .each_blob("checking the file", bars, |blob, progress| members.verify_blob(blob, progress))?;
+    before_blobs(&contents)?;
+    if let Some(store) = store {
+        for object in contents.objects.values() {
+            store.put_object(object)?;
+        }
+    }
+    let total = contents.manifest.blobs.iter().fold(0, |sum, blob| blob.size.saturating_add(sum));
+    members.blobs(&contents, store, &bar(total))?;
     let is_last = members.entries.next().is_none();
     check_end(path, is_last, archive)?;
     Ok(contents)
@@ -83,22 +91,38 @@ fn check_end(path: &Path, is_last: bool, archive: Archive) -> anyhow::Result<()>
     Ok(())
 }
 
-impl Manifest {
-    /// Calls `read` with each blob, and with a function that takes the bytes of it that are done.
-    fn each_blob(
-        &self,
-        title: &str,
-        bars: Bars<'_>,
-        mut read: impl FnMut(&BlobRef, &dyn Fn(u64)) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
-        let bar = bars(title, self.blobs.iter().fold(0, |sum, blob| blob.size.saturating_add(sum)));
-        let mut done = 0;
-        for blob in &self.blobs {
-            read(blob, &|bytes| bar(done + bytes))?;
-            done += blob.size;
-        }
-        Ok(())
+impl Contents {
+    /// Decodes the object that has the index of a blob, or that of its index blob.
+    fn index_object(&self, reference: &BlobRef) -> Option<IndexObject> {
+        reference.index_from(self.objects.get(&reference.index)?).ok()
     }
+
+    /// Returns the blobs that are the index of another.
+    fn index_blobs(&self) -> HashSet<BlobId> {
+        let mut found = HashSet::new();
+        for reference in &self.manifest.blobs {
+            if let Some(IndexObject::IndexBlob(index)) = self.index_object(reference) {
+                found.insert(index.blob());
+            }
+        }
+        found
+    }
+
+    /// Returns the original index of a blob, which this program might compute differently.
+    fn index(&self, reference: &BlobRef, index_blobs: &HashMap<BlobId, Vec<u8>>) -> Option<BlobIndex> {
+        match self.index_object(reference)? {
+            IndexObject::Index(index) => Some(index),
+            IndexObject::IndexBlob(outer) => reference.index_in(&outer, index_blobs.get(&outer.blob())?).ok(),
+        }
+    }
+}
+
+/// Whether `bytes` are the chunks of `piece`.
+fn is_intact(index: &BlobIndex, piece: &Piece, mut bytes: &[u8]) -> bool {
+    (piece.run.first..piece.run.first + piece.run.count).all(|number| {
+        let Some(chunk) = index.entry(number) else { return false };
+        bytes.split_off(..chunk.len as usize).is_some_and(|bytes| Hash::of(bytes) == chunk.id.0)
+    })
 }
 
 fn damaged(path: &Path, why: &str) -> anyhow::Error {
@@ -112,11 +136,13 @@ fn damaged(path: &Path, why: &str) -> anyhow::Error {
 pub(super) struct Members<'a> {
     path: &'a Path,
     entries: tar::Entries<'a, BufReader<File>>,
+    /// Whether the format stores repeated chunks again.
+    has_whole_blobs: bool,
 }
 
 impl<'a> Members<'a> {
     pub(super) fn of(path: &'a Path, archive: &'a mut Archive) -> anyhow::Result<Self> {
-        Ok(Self { path, entries: archive.entries()? })
+        Ok(Self { path, entries: archive.entries()?, has_whole_blobs: false })
     }
 
     /// Reads and verifies the members between the `manifest` and the blobs.
@@ -144,7 +170,11 @@ impl<'a> Members<'a> {
                 "{path} is not a file from `bootfabric backup`, or is truncated. If you compressed it, decompress it"
             );
         };
-        ensure!(format == FORMAT, "a later version of bootfabric wrote {path}: restore it with that version");
+        ensure!(
+            [FORMAT, WHOLE_BLOBS].contains(&format),
+            "a later version of bootfabric wrote {path}: restore it with that version"
+        );
+        self.has_whole_blobs = format == WHOLE_BLOBS;
         Ok(serde_json::from_slice(&self.read("the list of contents", entry, hash.parse().ok())?)?)
     }
 
@@ -170,43 +200,48 @@ impl<'a> Members<'a> {
         Ok(content)
     }
 
-    /// Verifies the next member, which is the blob `reference`.
-    fn verify_blob(&mut self, reference: &BlobRef, progress: &dyn Fn(u64)) -> anyhow::Result<()> {
-        let name = format!("blobs/{}", reference.blob);
-        let (mut entry, mut hasher) = (self.next(&name)?, blake3::Hasher::new());
-        loop {
-            let before = hasher.count();
-            hasher.update_reader((&mut entry).take(PIECE))?;
-            if hasher.count() == before {
-                break;
+    /// Verifies the members that are blobs, and adds them to `store`. `progress` takes the bytes that are done.
+    fn blobs(
+        &mut self,
+        contents: &Contents,
+        store: Option<&Store>,
+        progress: &dyn Fn(u64),
+    ) -> anyhow::Result<()> {
+        let references = &contents.manifest.blobs;
+        let index_blobs = contents.index_blobs();
+        let mut layout = if self.has_whole_blobs {
+            Layout::new(references.iter().map(|reference| reference.blob).collect())
+        } else {
+            Layout::new(index_blobs.clone())
+        };
+        let mut indexes: HashMap<BlobId, Vec<u8>> = HashMap::new();
+        let mut done: u64 = 0;
+        for reference in references {
+            let name = format!("blobs/{}", reference.blob);
+            let mut entry = self.next(&name)?;
+            let bad = |why: &str| damaged(self.path, &format!("{name} {why}"));
+            let index = contents.index(reference, &indexes).ok_or_else(|| bad("has no index"))?;
+            let blob = store.map(|store| store.begin(index.clone())).transpose()?;
+            for piece in layout.pieces(&index) {
+                let mut bytes = vec![0; usize::try_from(piece.stored())?];
+                entry.read_exact(&mut bytes).map_err(|_| bad("is incomplete"))?;
+                if let (Some((from, range)), Some(store)) = (&piece.earlier, store) {
+                    let from = store.blob(from).context("a restored blob has disappeared")?;
+                    bytes =
+                        from.read_verified(range.clone())?.context("the disk has damaged a restored blob")?;
+                }
+                let is_intact = match blob.as_ref().map(|blob| blob.write_run(piece.run.first, &bytes)) {
+                    Some(Err(WriteError::Store(error))) => return Err(error.into()),
+                    Some(written) => written.is_ok(),
+                    None => piece.earlier.is_some() || is_intact(&index, &piece, &bytes),
+                };
+                ensure!(is_intact, bad("has a wrong checksum"));
+                if index_blobs.contains(&reference.blob) {
+                    indexes.entry(reference.blob).or_default().extend(bytes);
+                }
+                progress(done.saturating_add(piece.range.end));
             }
-            progress(hasher.count());
-        }
-        ensure!(
-            Hash::from(hasher.finalize()) == reference.blob.0,
-            damaged(self.path, &format!("{name} has a wrong checksum"))
-        );
-        Ok(())
-    }
-
-    /// Adds the next member to `store` under its original index, which this program might compute differently.
-    fn blob(&mut self, store: &Store, reference: &BlobRef, progress: &dyn Fn(u64)) -> anyhow::Result<()> {
-        let (name, path) = (format!("blobs/{}", reference.blob), self.path);
-        let mut entry = self.next(&name)?;
-        let bad = |why: &str| damaged(path, &format!("{name} {why}"));
-        let index = store.index(reference).ok_or_else(|| bad("has no index"))?;
-        let blob = store.begin(Arc::unwrap_or_clone(index))?;
-        let (index, mut bytes) = (blob.index(), Vec::new());
-        for first in (0..index.count()).step_by(CHUNKS as usize) {
-            let run = Run { first, count: CHUNKS.min(index.count() - first) };
-            let range = index.byte_range(run).ok_or_else(|| bad("has a wrong index"))?;
-            bytes.resize(usize::try_from(range.end - range.start)?, 0);
-            entry.read_exact(&mut bytes).map_err(|_| bad("is incomplete"))?;
-            match blob.write_run(first, &bytes) {
-                Ok(_) => progress(range.end),
-                Err(WriteError::Store(error)) => return Err(error.into()),
-                Err(_) => return Err(bad("has a wrong checksum")),
-            }
+            done = done.saturating_add(reference.size);
         }
         Ok(())
     }

@@ -1,0 +1,110 @@
+//! Keeps the contents that a build needs from a root's archives: kernels, SELinux labels, and what reveals a secret.
+
+use std::collections::HashMap;
+use std::fs::File;
+
+use tempfile::TempDir;
+
+use super::survey::{self, Finding, Survey};
+use super::tree::Plan;
+use super::{Archive, bad_tar, is_for_boot, part_of_kernel, selinux};
+use crate::space::TemporaryError;
+use crate::tar::{Kind, TarError};
+
+/// A layer, and the number of a member in it.
+type Place = (usize, usize);
+
+/// What a build needs of a file. If it has several names, the last of these counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Need {
+    Nothing,
+    /// So many of its first bytes.
+    Head(u64),
+    PolicyText,
+    Copy,
+}
+
+/// The contents so far, by the places of their members.
+#[derive(Default)]
+pub(super) struct Contents<'a> {
+    /// The directory for the parts of kernels, if they are wanted.
+    kernels: Option<&'a TempDir>,
+    met: HashMap<Place, Need>,
+    pub(super) findings: HashMap<Place, Finding>,
+    pub(super) policy_texts: HashMap<Place, Vec<u8>>,
+    /// The bytes in `kernels`.
+    pub(super) copied: u64,
+}
+
+impl<'a> Contents<'a> {
+    pub(super) fn new(kernels: Option<&'a TempDir>) -> Self {
+        Self { kernels, ..Self::default() }
+    }
+
+    fn need(&self, name: &[u8], size: u64) -> Need {
+        if selinux::is_text(name) {
+            return Need::PolicyText;
+        }
+        match Survey::head_size(name, size) {
+            0 if self.kernels.is_some() && std::str::from_utf8(name).is_ok_and(is_for_boot) => Need::Copy,
+            0 => Need::Nothing,
+            bytes => Need::Head(bytes),
+        }
+    }
+
+    /// Takes what is needed of the current member of `archive`, which is the file `name`.
+    pub(super) fn take(
+        &mut self,
+        archive: &mut Archive<'_>,
+        place: Place,
+        name: &[u8],
+        size: u64,
+    ) -> anyhow::Result<()> {
+        let tar = |source| bad_tar(archive.path, source);
+        let need = self.need(name, size);
+        match (need, self.kernels) {
+            (Need::Head(bytes), _) => {
+                let head = archive.reader.head(bytes).map_err(tar)?;
+                self.findings.extend(survey::examine(name, &head).map(|finding| (place, finding)));
+            }
+            (Need::PolicyText, _) => {
+                self.policy_texts.insert(place, archive.reader.head(selinux::MAX_TEXT).map_err(tar)?);
+            }
+            (Need::Copy, Some(directory)) => {
+                self.copied += size;
+                let part = File::create(part_of_kernel(directory, place)).map_err(TarError::Io);
+                match part.and_then(|mut part| archive.reader.copy(&mut part)) {
+                    Err(TarError::Io(source)) => return Err(TemporaryError::of(source, self.copied).into()),
+                    copied => copied.map_err(tar)?,
+                }
+            }
+            (Need::Nothing | Need::Copy, _) => return Ok(()),
+        }
+        self.met.insert(place, need);
+        Ok(())
+    }
+
+    /// Reads those `archives` again that have a file which matters only under the name of a later hard link.
+    ///
+    /// In a bootc image every file is such a link to an object.
+    pub(super) fn take_linked(&mut self, archives: &[std::path::PathBuf], plan: &Plan) -> anyhow::Result<()> {
+        let mut wanted: HashMap<Place, &[u8]> = HashMap::new();
+        for node in plan.nodes().iter().filter(|node| node.member.kind == Kind::File) {
+            let need = |name: &[u8]| self.need(name, node.member.size);
+            let Some(name) = node.names.iter().max_by_key(|name| need(name)) else { continue };
+            if need(name) > self.met.get(&node.place()).copied().unwrap_or(Need::Nothing) {
+                wanted.insert(node.place(), name);
+            }
+        }
+        for (layer, path) in archives.iter().enumerate() {
+            let Some(&(_, last)) = wanted.keys().filter(|place| place.0 == layer).max() else { continue };
+            let mut archive = Archive::open(path)?;
+            while let Some((number, member)) = archive.next()?.filter(|(number, _)| *number <= last) {
+                if let Some(name) = wanted.get(&(layer, number)) {
+                    self.take(&mut archive, (layer, number), name, member.size)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,169 @@
+//! Finds secrets in a file that is about to be published. Each command decides what follows from a finding.
+
+mod compressed;
+mod passwords;
+
+use memchr::memmem;
+
+pub use compressed::unpack;
+
+/// How a file from `bootfabric backup` begins.
+pub const BACKUP: &str = "bootfabric-backup-";
+
+/// Shortest run of Base64 or hexadecimal digits that is taken for a key.
+const KEY_LENGTH: usize = 40;
+/// A file is text if it has no zero byte among so many.
+const TEXT_HEAD: usize = 4096;
+
+/// What comes in front of a private key, and within how many bytes the key itself must begin.
+const PRIVATE_KEYS: [(&str, usize); 14] = [
+    // PEM and OpenSSH, PGP, and RFC 4716. Headers may come first.
+    ("PRIVATE KEY-----", 120),
+    ("PRIVATE KEY BLOCK-----", 200),
+    ("PRIVATE KEY ----", 200),
+    // OpenSSH's format without its first line.
+    ("b3BlbnNzaC1rZXktdjE", 0),
+    // PEM in Base64, as cloud-init, Kubernetes and Talos have it: PKCS #8, RSA, EC, Ed25519, OpenSSH.
+    ("LS0tLS1CRUdJTiBQUklWQVRFIEtFW", 0),
+    ("LS0tLS1CRUdJTiBSU0EgUFJJVkFURSBLRV", 0),
+    ("LS0tLS1CRUdJTiBFQyBQUklWQVRFIEtFW", 0),
+    ("LS0tLS1CRUdJTiBFRDI1NTE5IFBSSVZBVEUgS0VZ", 0),
+    ("LS0tLS1CRUdJTiBPUEVOU1NIIFBSSVZBVEUgS0VZ", 0),
+    // PuTTY, age, WireGuard, kubectl.
+    ("Private-Lines: ", 8),
+    ("AGE-SECRET-KEY-1", 0),
+    ("PrivateKey=", 0),
+    ("PrivateKey = ", 0),
+    ("client-key-data: ", 0),
+];
+/// What comes in front of the keys that sign for a fabric. Their digits are hexadecimal.
+const FABRIC_KEYS: [(&str, usize); 2] = [("bootfabric root key ", 4), ("bootfabric operator key ", 4)];
+/// The directories in which version control keeps its history, and the addresses of its servers with their tokens.
+const HISTORIES: [&str; 5] = [".git", ".hg", ".svn", ".bzr", ".jj"];
+
+/// The kinds of secrets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// A root key or an operator key.
+    FabricKey,
+    /// A file from `bootfabric backup`.
+    Backup,
+    /// Any other private key.
+    PrivateKey,
+    /// What looks like a password or a token, by its file's name or by the words in front of it.
+    Likely(&'static str),
+}
+
+impl Kind {
+    /// Returns its description.
+    pub const fn words(self) -> &'static str {
+        match self {
+            Self::FabricKey => "key of a fabric",
+            Self::Backup => "backup of a fabric",
+            Self::PrivateKey => "private key",
+            Self::Likely(words) => words,
+        }
+    }
+
+    /// Whether it lets its readers sign for a fabric.
+    pub const fn signs(self) -> bool {
+        matches!(self, Self::FabricKey | Self::Backup)
+    }
+}
+
+/// A secret in a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Found {
+    /// What it is.
+    pub kind: Kind,
+    /// Its line, from 1.
+    pub line: usize,
+}
+
+/// Returns the most serious secret in `content`, which is the file `path` or its beginning.
+pub fn find(path: &str, content: &[u8]) -> Option<Found> {
+    find_key(content).or_else(|| passwords::find(path, content))
+}
+
+/// As [`find`], but searches what a compressed file contains. That can start a program.
+pub fn find_unpacked(path: &str, content: &[u8]) -> Option<Found> {
+    match unpack(content) {
+        Some(unpacked) => Some(Found { line: 1, ..find(path, &unpacked)? }),
+        None => find(path, content),
+    }
+}
+
+/// Returns a key or a backup in `content`. A script that only mentions the first line of a key has none.
+pub fn find_key(content: &[u8]) -> Option<Found> {
+    if content.starts_with(BACKUP.as_bytes()) {
+        return Some(Found { kind: Kind::Backup, line: 1 });
+    }
+    if let Some(line) = line_of_key(content, &FABRIC_KEYS, u8::is_ascii_hexdigit) {
+        return Some(Found { kind: Kind::FabricKey, line });
+    }
+    let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/".contains(byte);
+    let line = line_of_key(content, &PRIVATE_KEYS, is_base64)?;
+    Some(Found { kind: Kind::PrivateKey, line })
+}
+
+/// Whether `content` is text, as opposed to a program or an archive.
+pub fn is_text(content: &[u8]) -> bool {
+    !content.iter().take(TEXT_HEAD).any(|byte| *byte == 0)
+}
+
+/// Whether a file or directory of this name belongs to version control.
+pub fn is_history(name: &str) -> bool {
+    HISTORIES.iter().any(|known| known.eq_ignore_ascii_case(name))
+}
+
+/// Returns the line of the first mark that a key follows.
+fn line_of_key(content: &[u8], marks: &[(&str, usize)], is_digit: fn(&u8) -> bool) -> Option<usize> {
+    for (mark, distance) in marks {
+        for at in memmem::find_iter(content, mark) {
+            let after = content.get(at + mark.len()..).unwrap_or_default();
+            if after.windows(KEY_LENGTH).take(distance + 1).any(|run| run.iter().all(is_digit)) {
+                return Some(1 + memchr::memchr_iter(b'\n', content.get(..at)?).count());
+            }
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::prelude::{BASE64_STANDARD, Engine};
+
+    use super::*;
+
+    fn pem(kind: &str) -> String {
+        format!("-----BEGIN {kind}PRIVATE KEY-----\n{}\n", "A".repeat(64))
+    }
+
+    #[test]
+    fn a_private_key_is_found_wherever_it_stands() {
+        let key = pem("RSA ");
+        for (text, line) in [
+            (key.clone(), 1),
+            (format!("-----BEGIN CERTIFICATE-----\nAAAA\n{key}"), 3),
+            (format!("#cloud-config\nkey: |\n    {}", key.replace('\n', "\r\n    ")), 3),
+            (serde_json::json!({ "key": key }).to_string(), 1),
+        ] {
+            assert_eq!(find("file", text.as_bytes()), Some(Found { kind: Kind::PrivateKey, line }), "{text}");
+        }
+        for kind in ["", "RSA ", "EC ", "ED25519 ", "OPENSSH "] {
+            let text = format!("content: {}", BASE64_STANDARD.encode(pem(kind)));
+            assert_eq!(find_key(text.as_bytes()).map(|found| found.kind), Some(Kind::PrivateKey), "{kind}");
+        }
+        let packed = zstd::encode_all(key.as_bytes(), 1).unwrap();
+        assert_eq!(find_unpacked("file", &packed).map(|found| found.kind), Some(Kind::PrivateKey));
+    }
+
+    #[test]
+    fn a_mention_is_no_key() {
+        for text in ["grep 'BEGIN OPENSSH PRIVATE KEY-----' x", "-----BEGIN PRIVATE KEY-----\n{{ key }}\n"] {
+            assert_eq!(find("file", text.as_bytes()), None, "{text}");
+        }
+        let program = std::fs::read(std::env::current_exe().unwrap()).unwrap();
+        assert!(find_key(&program).is_none_or(|found| !found.kind.signs()));
+    }
+}

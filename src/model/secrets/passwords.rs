@@ -1,0 +1,122 @@
+//! Finds what looks like a password or a token.
+
+use super::{Found, Kind, is_text};
+
+/// Files that are secret whatever they contain, by the suffix of their name.
+const NAMES: [(&str, &str); 8] = [
+    ("munge.key", "munge key"),
+    (".keytab", "Kerberos key"),
+    ("corosync/authkey", "corosync key"),
+    (".erlang.cookie", "Erlang cookie"),
+    (".vault-token", "token"),
+    ("/.git-credentials", "password"),
+    ("/.netrc", "password"),
+    ("/.pgpass", "password"),
+];
+
+/// Prefixes of lines that contain a secret, without white space. A non-empty value must follow.
+const LINES: [(&str, &str); 12] = [
+    ("PrivateKey=", "private key"),
+    ("psk=", "Wi-Fi password"),
+    ("wpa_passphrase=", "Wi-Fi password"),
+    ("aws_secret_access_key=", "token"),
+    ("client-key-data:", "private key"),
+    ("token:", "token"),
+    ("\"auth\":\"", "password"),
+    ("//registry.npmjs.org/:_authToken=", "token"),
+    ("key=AQ", "Ceph key"),
+    // The answers for Anaconda and for Debian's installer.
+    ("rootpw--plaintext", "password"),
+    ("d-ipasswd/root-passwordpassword", "password"),
+    ("d-ipasswd/user-passwordpassword", "password"),
+];
+
+/// The settings of package managers in a root, whose repositories may need a password.
+const REPOSITORIES: [&str; 7] =
+    ["etc/apt/", "etc/yum", "etc/dnf/", "etc/zypp/", "etc/apk/", "etc/pacman", "etc/pip.conf"];
+
+pub(super) fn find(path: &str, content: &[u8]) -> Option<Found> {
+    let whole_path = format!("/{path}");
+    if let Some((_, words)) = NAMES.iter().find(|(end, _)| whole_path.ends_with(end)) {
+        return Some(Found { kind: Kind::Likely(words), line: 1 });
+    }
+    if !is_text(content) {
+        return None;
+    }
+    let is_shadow = ["etc/shadow", "etc/gshadow"].contains(&path.trim_end_matches('-'));
+    let has_addresses =
+        whole_path.ends_with("/.git/config") || REPOSITORIES.iter().any(|start| path.starts_with(start));
+    for (line, text) in (1..).zip(String::from_utf8_lossy(content).lines()) {
+        let words = if has_addresses && has_password(text) {
+            Some("password")
+        } else if is_shadow {
+            has_hash(text).then_some("password hash")
+        } else {
+            by_prefix(text)
+        };
+        if let Some(words) = words {
+            return Some(Found { kind: Kind::Likely(words), line });
+        }
+    }
+    None
+}
+
+/// Whether a line has a password: in an address, in apt's `auth.conf`, or as `password=`.
+fn has_password(line: &str) -> bool {
+    let has_login = |rest: &str| rest.split(['/', ' ', '\t']).next().is_some_and(|host| host.contains('@'));
+    let mut words = line.split([' ', '\t', '=']).filter(|word| !word.is_empty());
+    let is_comment = ["#", "//", ";"].iter().any(|start| line.trim_start().starts_with(start));
+    let in_field = words.any(|word| matches!(word, "password" | "proxy_password")) && words.next().is_some();
+    // An address for SSH has only a user's name.
+    let in_address = !line.contains("ssh://") && line.split("://").skip(1).any(has_login);
+    !is_comment && (in_field || in_address)
+}
+
+/// Whether a line of shadow(5) has a hash. Without a password the field is empty, or has `*` or `!`.
+fn has_hash(line: &str) -> bool {
+    let hash = line.split(':').nth(1).unwrap_or_default();
+    !hash.is_empty() && !hash.starts_with(['*', '!'])
+}
+
+fn by_prefix(line: &str) -> Option<&'static str> {
+    let line: String = line.chars().filter(|letter| !letter.is_whitespace()).collect();
+    let starts = |start: &str| line.strip_prefix(start).is_some_and(|value| !value.is_empty());
+    LINES.iter().find(|(start, _)| starts(start)).map(|(_, words)| *words)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_are_recognized_by_name_and_content() {
+        for (path, content, words) in [
+            ("etc/shadow", "daemon:*:19000::::::\nroot:$y$j9T$abc$def:19000::::::\n", "password hash"),
+            ("etc/munge/munge.key", "\u{1}\0", "munge key"),
+            ("etc/wireguard/wg0.conf", "[Interface]\nPrivateKey = aGVsbG8=\n", "private key"),
+            ("home/me/.docker/config.json", "{ \"auths\": { \"x\": {\n \"auth\": \"dTpw\" } } }", "password"),
+            ("etc/apt/sources.list", "deb https://me:word@repo.example/debian trixie main\n", "password"),
+            ("etc/apt/auth.conf.d/x.conf", "machine repo.example login me password word\n", "password"),
+            ("etc/yum.repos.d/x.repo", "[x]\nusername=me\npassword = word\n", "password"),
+            ("root/.kube/config", "users:\n- user:\n    client-key-data: LS0t\n", "private key"),
+            ("opt/site/.git/config", "\turl = https://me:token@git.example/site.git\n", "password"),
+            (".netrc", "machine x\n", "password"),
+            ("ks.cfg", "text\nrootpw --plaintext word\n", "password"),
+        ] {
+            assert_eq!(find(path, content.as_bytes()).map(|found| found.kind.words()), Some(words), "{path}");
+        }
+    }
+
+    #[test]
+    fn ordinary_files_are_not_reported() {
+        for (path, content) in [
+            ("etc/shadow", "root:*:19000:0:99999:7:::\nsshd:!:19000::::::\nempty::19000::::::\n"),
+            ("etc/apt/sources.list", "# deb http://me:word@host/ x\ndeb http://host/a@b x\n"),
+            ("etc/wpa.conf", "# psk=\"example\"\npsk=\n"),
+            ("opt/site/.git/config", "\turl = ssh://git@git.example/site.git\n"),
+            ("preseed.cfg", "d-i passwd/root-password-crypted password $y$j9T$abc\n"),
+        ] {
+            assert_eq!(find(path, content.as_bytes()), None, "{path}");
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! `image build` takes roots and kernels as distributions publish them.
+
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::configuration::operator::has;
+use crate::parts::{KERNEL, refused, run};
+use crate::released::NEW;
+use crate::released::operator::Operator;
+
+const OPTIONS: &str = "--name x --modules virtio_net --program init --no-shell --no-firmware --fast \
+    --loader undionly.kpxe=loader --loader snponly.efi=loader";
+
+/// Returns an operator whose directory has a `root`, a `kernel` of the version `$V`, and what `script` makes.
+fn operator(script: &str) -> anyhow::Result<(tempfile::TempDir, Operator)> {
+    let directory = tempfile::tempdir()?;
+    let operator = Operator::new(NEW, directory.path().to_owned())?;
+    operator.done("init")?;
+    operator.make_parts()?;
+    run(Command::new("sh").args(["-ec", script]).env("V", KERNEL).current_dir(&directory));
+    Ok((directory, operator))
+}
+
+fn build(operator: &Operator, source: &str) -> anyhow::Result<Value> {
+    operator.json(&format!("image build {source} {OPTIONS}"))
+}
+
+/// Lists the root of the newest version.
+fn listing(operator: &Operator) -> anyhow::Result<String> {
+    operator.done("image export x --blob root -o root.squashfs")?;
+    Ok(String::from_utf8(
+        run(Command::new("unsquashfs").arg("-ll").arg(operator.path("root.squashfs"))).stdout,
+    )?)
+}
+
+#[test]
+fn a_bootc_root_gives_its_kernel_and_secrets_through_hard_links_and_gets_its_homes() -> anyhow::Result<()> {
+    let (_directory, operator) = operator(
+        r"cd root; mkdir -p usr etc/systemd/system sysroot/ostree/repo/objects; mkdir -m 750 etc/site
+        cp -a ../kernel/lib usr; cp ../kernel/boot/vmlinuz-$V usr/lib/modules/$V/vmlinuz; echo token: 1 >etc/site/login
+        cp -al usr etc sbin sysroot/ostree/repo/objects; ln -s /dev/null etc/systemd/system/getty.target
+        ln -s var/roothome root; ln -s var/home home; ln -s ../var/usrlocal usr/local; ln -s run/media media
+        tar -cf ../bootc.tar sysroot etc sbin usr root home media",
+    )?;
+    let built = build(&operator, "bootc.tar")?;
+    assert_eq!(built["release"]["kernel_version"], KERNEL);
+    assert_eq!(built["secrets"][0]["path"], "etc/site/login");
+    has(&built["notes"].to_string(), &["systemctl unmask getty.target"]);
+    let listing = listing(&operator)?;
+    let mode = |path: &str| {
+        listing.lines().find(|line| line.ends_with(&format!("squashfs-root{path}"))).map(|line| &line[..10])
+    };
+    assert_eq!(mode("/var/roothome"), Some("drwx------"), "{listing}");
+    assert_eq!([mode("/var/home"), mode("/var/usrlocal")], [Some("drwxr-xr-x"); 2], "{listing}");
+    assert_eq!(mode("/etc/site"), Some("drwxr-x---"), "{listing}");
+    assert!(!listing.contains("objects/"), "{listing}");
+    Ok(())
+}
+
+#[test]
+fn holes_are_no_memory_and_pzstd_is_zstd() -> anyhow::Result<()> {
+    let (_directory, operator) = operator(
+        "mkdir -p root/var/log; truncate -s 1200G root/var/log/lastlog; truncate -s 64M root/holes
+        tar --sparse -C root -cf - . | pzstd -q >root.tar.zst",
+    )?;
+    for source in ["root", "root.tar.zst"] {
+        let built = build(&operator, &format!("{source} --kernel kernel"))?;
+        let line = built["release"]["cmdline"].as_str().unwrap();
+        let mebibytes = line.rsplit('=').next().unwrap();
+        assert_eq!(mebibytes, "1", "{line}");
+    }
+    has(&listing(&operator)?, &["67108864"]);
+    Ok(())
+}
+
+#[test]
+fn a_kernel_may_come_in_several_packages_and_under_other_names() -> anyhow::Result<()> {
+    let (_directory, operator) = operator(
+        r#"mkdir -p packages image binary/lib/modules/$V modules; cp -a kernel/lib modules
+        cp kernel/boot/vmlinuz-$V binary/lib/modules/$V/vmlinuz
+        for name in image binary modules; do
+            mkdir $name/DEBIAN
+            printf 'Package: %s\nVersion: 1\nArchitecture: all\nMaintainer: x\nDescription: x\n' $name >$name/DEBIAN/control
+            dpkg-deb -b $name packages/$name.deb
+        done
+        cp -a modules suse; cp kernel/boot/vmlinuz-$V suse/lib/modules/$V/Image
+        cp -a kernel own; mv own/boot/vmlinuz-$V own/boot/vmlinux-$V"#,
+    )?;
+    for kernel in ["packages", "packages/binary.deb --kernel packages/modules.deb", "suse", "own"] {
+        assert_eq!(
+            build(&operator, &format!("root --kernel {kernel}"))?["release"]["kernel_version"],
+            KERNEL
+        );
+    }
+    for (kernel, words) in [
+        ("packages/image.deb", "give each of these with --kernel"),
+        ("packages/binary.deb", "give each of these with --kernel"),
+        ("packages/binary.deb --kernel own", "`own` is no Debian package"),
+        ("kernel --arch amd64/v2", "only container images have variants"),
+    ] {
+        has(&refused(&operator.run(&format!("image build root --kernel {kernel} {OPTIONS}"))), &[words]);
+    }
+    Ok(())
+}
+
+#[test]
+fn every_example_that_installs_a_package_reads_the_lists_first() {
+    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/docs");
+    let examples =
+        run(Command::new("grep").args(["-rhE", "image shell.*apt.*(install|upgrade)", manual])).stdout;
+    for example in String::from_utf8(examples).unwrap().lines() {
+        has(example, &["apt-get update &&"]);
+    }
+}
+
+#[test]
+fn the_guide_shows_the_containerfile_that_is_tried() {
+    let file = include_str!("../../docs/guide/containers/rocky.Containerfile");
+    has(include_str!("../../docs/guide/enterprise-linux.md"), &[file]);
+}

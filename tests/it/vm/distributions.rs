@@ -1,0 +1,178 @@
+//! The releases of Debian from recipes, the layout of bootc, and the guide's `Containerfile`s.
+
+use std::fs;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use bootfabric::event::Event;
+use netlab::wait_until;
+
+use super::debian::Debian;
+use crate::cluster::assets::{Assets, RootKind};
+use crate::cluster::{Boot, Cluster, STEP_DEADLINE};
+use crate::configuration::operator::has;
+use crate::parts::{done, run};
+use crate::released::NEW;
+
+const RECIPE: &str = r#"
+name = "debian"
+packages = ["systemd-sysv", "udev", "dbus", "iproute2", "kmod", "openssh-server"]
+commands = ["passwd --delete root", "printf 'PermitRootLogin yes\nPermitEmptyPasswords yes\n' >/etc/ssh/sshd_config.d/lab.conf"]
+"#;
+
+/// Makes `bootc.tar` from the lab's Debian `$0` and its kernel `$1`. Nothing of it comes from bootc itself.
+const BOOTC: &str = r#"mkdir root; cd root; tar -xf "$0"
+modules=$(echo "$1"/lib/modules/* "$1"/usr/lib/modules/* | tr ' ' '\n' | grep -v '*' | head -n 1)
+mkdir -p usr/lib/modules; cp -a "$modules" usr/lib/modules
+cp "$1"/boot/vmlinuz-* usr/lib/modules/"${modules##*/}"/vmlinuz; cp "$1"/boot/config-* usr/lib/modules/"${modules##*/}"/config
+rm -r root home opt srv mnt usr/local var; mkdir var
+for name in home opt srv mnt; do ln -s var/$name $name; done; ln -s var/roothome root; ln -s ../var/usrlocal usr/local
+ln -s /bin/true usr/sbin/semodule
+names=$(ls); mkdir -p sysroot/ostree/repo/objects; cp -al usr etc sysroot/ostree/repo/objects
+tar -cf ../bootc.tar sysroot $names; cd ..; rm -r root"#;
+
+fn make_bootc(directory: &Path) -> anyhow::Result<PathBuf> {
+    let assets = Assets::find(Path::new(NEW))?;
+    let mut make = Command::new("sh");
+    run(make
+        .args(["-ec", BOOTC])
+        .arg(assets.root(RootKind::Debian)?)
+        .arg(assets.kernel()?)
+        .current_dir(directory));
+    Ok(directory.join("bootc.tar"))
+}
+
+/// Builds `source`, boots it with a configuration, and checks that the machine has applied all of that.
+/// Returns the versions of its kernel and of its Debian.
+fn boots(cluster: Cluster, source: &Path) -> anyhow::Result<String> {
+    let home = cluster.lab().directory().join("origin.home");
+    let text = cluster.lab().directory().join("all.toml");
+    fs::write(
+        &text,
+        "[all]\nusers.ann.uid = 1234\nfiles.'/root/a'.text = 'a'\nfiles.'/opt/site/b'.text = 'b'\n",
+    )?;
+    let operate = |words: &[&str], path: &Path| {
+        run(Command::new(NEW).args(words).arg(path).env("BOOTFABRIC_DIR", &home))
+    };
+    operate(&["init", "--fabric"], &home);
+    let line = Assets::kernel_line("bootfabric.hash=no");
+    operate(
+        &["image", "build", "--name", "debian", "--fast", "--modules", "virtio", "--cmdline", &line],
+        source,
+    );
+    operate(&["config", "set", "--yes"], &text);
+    let origin = cluster.start_host("origin", home.clone(), &[])?;
+    let bench = Debian { cluster, origin };
+    let machine = bench.cluster.power_on_as(&bench.origin.direct("a", 61, "")?.memory_mib(1024))?;
+    let Event::Configured { problems, .. } = machine.wait_for("configured")? else {
+        anyhow::bail!("another event")
+    };
+    ensure!(problems.is_empty(), "{problems:?}");
+    machine.wait_for("took-over")?;
+    bench.sound(&machine)?;
+    assert_eq!(bench.ssh(&machine, "cat /root/a /opt/site/b; stat -c %U /home/ann")?, "abann");
+    let versions = bench.ssh(&machine, "echo $(uname -r) $(cat /etc/debian_version)")?;
+    bench.log(&versions);
+    Ok(versions)
+}
+
+/// Returns what [`boots`] does; `None` where labs cannot run.
+fn recipe_boots(name: &'static str, fields: &str) -> anyhow::Result<Option<String>> {
+    let Some(cluster) = Cluster::in_test(Path::new(NEW), name, RootKind::Debian, Boot::Bios)? else {
+        return Ok(None);
+    };
+    let recipe = cluster.lab().directory().join("node.toml");
+    fs::write(&recipe, format!("{fields}{RECIPE}"))?;
+    boots(cluster, &recipe).map(Some)
+}
+
+// `roots` builds and boots recipes for Debian 12 and 13.
+#[test]
+#[ignore = "soak: installs a Debian, and boots it"]
+fn debian_13_boots_with_the_kernel_of_its_backports() -> anyhow::Result<()> {
+    let fields = "suite = 'trixie'\nkernel = 'linux-image-cloud-amd64/trixie-backports'\n\
+                  repositories = ['deb http://deb.debian.org/debian trixie-backports main']";
+    if let Some(versions) = recipe_boots("backports", fields)? {
+        ensure!(!versions.starts_with("6.12.") && versions.contains(" 13."), "{versions}");
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "soak: installs a Debian, and boots it"]
+fn debian_testing_boots() -> anyhow::Result<()> {
+    if let Some(versions) = recipe_boots("testing", "suite = 'testing'\nkernel = 'linux-image-cloud-amd64'")?
+    {
+        ensure!(!versions.contains(" 13."), "{versions}");
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "soak: packs a Debian of its own, and boots it"]
+fn a_root_with_the_layout_of_bootc_takes_its_configuration() -> anyhow::Result<()> {
+    let Some(cluster) = Cluster::in_test(Path::new(NEW), "bootc", RootKind::Debian, Boot::Bios)? else {
+        return Ok(());
+    };
+    let root = make_bootc(cluster.lab().directory())?;
+    boots(cluster, &root).map(drop)
+}
+
+/// Pushes `bootc.tar` under the name that the guide has. Its variant for newer processors is empty.
+const PUSH: &str = r#"b() { buildah --root "$PWD/storage" --runroot "$PWD/run" --storage-driver vfs "$@"; }
+umoci init --layout layout; umoci new --image layout:empty; umoci new --image layout:full
+umoci raw add-layer --image layout:full bootc.tar
+b manifest create list; b manifest add --variant v3 list oci:layout:empty; b manifest add list oci:layout:full
+b manifest push --all --tls-verify=false list "docker://$0/centos-bootc/centos-bootc:stream10""#;
+
+#[test]
+#[ignore = "soak: builds a container image, and boots it twice"]
+fn the_command_for_other_distributions_builds_from_a_registry_and_names_what_fails() -> anyhow::Result<()> {
+    if !netlab::ready_or_skip()? {
+        return Ok(());
+    }
+    let work = tempfile::tempdir()?;
+    let path = |name: &str| work.path().join(name);
+    make_bootc(work.path())?;
+    let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+    let storage = path("registry").display().to_string();
+    let settings = format!(
+        "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {storage}}}}}\nhttp: {{addr: '{address}'}}\n"
+    );
+    fs::write(path("registry.yml"), settings)?;
+    let mut serve = Command::new("setpriv");
+    serve.args(["--pdeathsig", "KILL", "docker-registry", "serve"]).arg(path("registry.yml"));
+    let mut registry = serve.stdout(fs::File::create(path("registry.log"))?).spawn()?;
+    wait_until("the registry", STEP_DEADLINE, || std::net::TcpStream::connect(&address).ok())?;
+    run(Command::new("sh").args(["-ec", PUSH, &address]).current_dir(&work));
+
+    let build = |more: &[&str]| {
+        let mut build = Command::new(NEW);
+        build
+            .args(["image", "build", "--name", "x", "--fast", "--modules", "virtio", "--plain-http"])
+            .args(more);
+        build.arg(format!("docker://{address}/centos-bootc/centos-bootc:stream10"));
+        build.env("BOOTFABRIC_DIR", path("fabric")).output()
+    };
+    run(Command::new(NEW).args(["init", "--fabric"]).arg(path("fabric")));
+    let lowest = build(&[])?;
+    done(&lowest);
+    has(&String::from_utf8(lowest.stderr)?, &["the variant amd64, and not amd64/v3"]);
+    has(&String::from_utf8(build(&["--arch", "amd64/v3"])?.stderr)?, &["has no init"]);
+
+    let mirror = |name| format!("[[registry]]\nprefix = '{name}'\nlocation = '{address}'\ninsecure = true\n");
+    fs::write(path("registries.conf"), mirror("quay.io") + &mirror("docker.io"))?;
+    let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/distributions.sh"));
+    let output = script
+        .args([NEW, "rocky", "bootc"])
+        .env("CONTAINERS_REGISTRIES_CONF", path("registries.conf"))
+        .output();
+    registry.kill()?;
+    registry.wait()?;
+    let output = output.context("cannot start the script")?;
+    ensure!(output.stdout.ends_with(b"\nrocky: buildah cannot build it\nbootc: boots\n"), "{output:?}");
+    assert_eq!(output.status.code(), Some(1));
+    Ok(())
+}
