@@ -63,6 +63,8 @@ make_kernel() {
         new=$dir/kernel/.new
         rm -rf "$new"
         unpack "$package" "$new"
+        # From Debian 13 on the package has only usr/lib.
+        [ -e "$new/lib" ] || ln -s usr/lib "$new/lib"
         depmod -b "$new" "$version"
         mv "$new" "$dir/kernel/$version"
     fi
@@ -191,8 +193,9 @@ make_foreign() {
     new=$dir/.foreign.new
     rm -rf "$new" "$dir/foreign"
     unpack memtest86+ "$new"
-    unpack debian-installer-12-netboot-amd64 "$new"
-    installer=$new/usr/lib/debian-installer/images/12/amd64/text/debian-installer/amd64
+    release=$(cut -d. -f1 /etc/debian_version)
+    unpack "debian-installer-$release-netboot-amd64" "$new"
+    installer=$new/usr/lib/debian-installer/images/$release/amd64/text/debian-installer/amd64
     mv "$installer/linux" "$installer/initrd.gz" "$new/boot"
     mv "$new/boot" "$dir/foreign"
     rm -rf "$new"
