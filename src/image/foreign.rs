@@ -22,6 +22,8 @@ use crate::shim;
 /// Longest value of `{url}`: address, port and the id of the release.
 const LONGEST_URL: usize = "http://255.255.255.255:65535/boot//files".len() + 64;
 
+/// The words with which GRUB, pxelinux and iPXE begin a kernel's line.
+const COMMANDS: [&str; 5] = ["linux", "linuxefi", "kernel", "append", "APPEND"];
 /// Most warnings about the files of an image.
 const MAX_WARNINGS: usize = 20;
 
@@ -82,6 +84,7 @@ pub fn add(request: &Request, place: &BuildStore, progress: &dyn Progress) -> an
         ensure!(path.starts_with('/'), "a slash is missing in the arguments: write {{url}}/{path}");
         bail!("the arguments name {{url}}{path}, which is no file of the image: {}", files.remedy());
     }
+    warnings.extend(incomplete_seed(&arguments, &listing));
     let mut of_files = std::mem::take(&mut files.warnings);
     of_files.extend(request.missing_of_scripts(&files.scripts, &listing));
     warnings.extend(shortened(of_files));
@@ -112,6 +115,15 @@ pub fn add(request: &Request, place: &BuildStore, progress: &dyn Progress) -> an
     Ok(Added { release, manifest, warnings })
 }
 
+/// Returns a warning if the arguments name a directory for cloud-init that lacks a file which that needs.
+fn incomplete_seed(arguments: &str, listing: &Manifest) -> Option<String> {
+    let source = arguments.split(' ').find(|word| word.starts_with("ds=nocloud"))?;
+    let directory = source.split(';').find_map(|field| Some(field.split_once("={url}")?.1))?;
+    let lacks = |file: &&str| !listing.may_have(&format!("{directory}/{file}"));
+    let file = ["meta-data", "user-data"].into_iter().find(lacks).filter(|_| !directory.contains("%s"))?;
+    Some(format!("cloud-init needs the file `{file}` in {{url}}{directory}, even an empty one"))
+}
+
 /// Sorts `warnings`, and replaces all but the first few by their number.
 fn shortened(mut warnings: Vec<String>) -> Vec<String> {
     warnings.sort();
@@ -138,8 +150,14 @@ impl Request {
     /// Returns the arguments on one line, without `initrd=`: the boot script has its own names for those files.
     fn checked_arguments(&self, warnings: &mut Vec<String>) -> anyhow::Result<String> {
         check_placeholders(&self.arguments)?;
+        let line = grub_words::with_double_quotes(&self.arguments);
+        if let Some(command) = line.split_whitespace().next().filter(|word| COMMANDS.contains(word)) {
+            warnings.push(format!(
+                "the arguments begin with `{command}`: leave out a loader's command and its file"
+            ));
+        }
         let mut words = Vec::new();
-        for written in self.arguments.split_whitespace().filter(|word| *word != "\\") {
+        for written in line.split_whitespace().filter(|word| *word != "\\") {
             let word = grub_words::mended(written);
             if word != written {
                 warnings.push(format!(
@@ -150,6 +168,9 @@ impl Request {
                 warnings.push(format!(
                     "the kernel gets `${name}` as it is: use a placeholder for a variable of GRUB"
                 ));
+            }
+            if let Some((key, _)) = word.split_once('=').filter(|(key, _)| key.ends_with("password")) {
+                warnings.push(format!("everybody on the switch can read the value of `{key}`"));
             }
             let Some(named) = word.strip_prefix("initrd=") else {
                 words.push(word);

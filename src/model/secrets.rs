@@ -85,8 +85,11 @@ pub fn find(path: &str, content: &[u8]) -> Option<Found> {
     find_key(content).or_else(|| passwords::find(path, content))
 }
 
-/// As [`find`], but searches what a compressed file contains. That can start a program.
+/// As [`find`], but also reads UTF-16, and what a compressed file contains. That can start a program.
 pub fn find_unpacked(path: &str, content: &[u8]) -> Option<Found> {
+    if let Some(text) = from_utf16(content) {
+        return find(path, text.as_bytes());
+    }
     match unpack(content) {
         Some(unpacked) => Some(Found { line: 1, ..find(path, &unpacked)? }),
         None => find(path, content),
@@ -108,12 +111,24 @@ pub fn find_key(content: &[u8]) -> Option<Found> {
 
 /// Whether `content` is text, as opposed to a program or an archive.
 pub fn is_text(content: &[u8]) -> bool {
-    !content.iter().take(TEXT_HEAD).any(|byte| *byte == 0)
+    matches!(content, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
+        || !content.iter().take(TEXT_HEAD).any(|byte| *byte == 0)
 }
 
 /// Whether a file or directory of this name belongs to version control.
 pub fn is_history(name: &str) -> bool {
     HISTORIES.iter().any(|known| known.eq_ignore_ascii_case(name))
+}
+
+/// Decodes a text that begins with the byte order mark of UTF-16, as Windows saves it.
+fn from_utf16(content: &[u8]) -> Option<String> {
+    let (unit, rest): (fn([u8; 2]) -> u16, _) = match content {
+        [0xff, 0xfe, rest @ ..] => (u16::from_le_bytes, rest),
+        [0xfe, 0xff, rest @ ..] => (u16::from_be_bytes, rest),
+        _ => return None,
+    };
+    let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(unit).collect();
+    Some(String::from_utf16_lossy(&units))
 }
 
 /// Returns the line of the first mark that a key follows.
@@ -155,7 +170,10 @@ mod tests {
             assert_eq!(find_key(text.as_bytes()).map(|found| found.kind), Some(Kind::PrivateKey), "{kind}");
         }
         let packed = zstd::encode_all(key.as_bytes(), 1).unwrap();
-        assert_eq!(find_unpacked("file", &packed).map(|found| found.kind), Some(Kind::PrivateKey));
+        let wide: Vec<u8> = format!("\u{feff}{key}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for content in [packed, wide] {
+            assert_eq!(find_unpacked("file", &content).map(|found| found.kind), Some(Kind::PrivateKey));
+        }
     }
 
     #[test]

@@ -189,6 +189,12 @@ impl Files {
             "the link `{}` leads out of its directory, and everybody could read its target: remove it, or copy the file",
             path.display()
         );
+        // A link may lead there too.
+        let inside = above.first().and_then(|(top, _)| real.strip_prefix(top).ok()).unwrap_or(Path::new(""));
+        if inside.iter().any(|part| secrets::is_history(&part.to_string_lossy())) {
+            self.warnings.push(format!("`{}` belongs to version control, and is left out", path.display()));
+            return Ok(());
+        }
         if !real.is_dir() {
             return self.add(name, path);
         }
@@ -205,13 +211,6 @@ impl Files {
             let own = own.with_context(|| {
                 format!("the name of `{}` is not UTF-8: rename it", entry.path().display())
             })?;
-            if secrets::is_history(&own) {
-                self.warnings.push(format!(
-                    "`{}` belongs to version control, and is left out",
-                    entry.path().display()
-                ));
-                continue;
-            }
             self.walk(format!("{name}/{own}").trim_start_matches('/'), &entry.path(), above)?;
         }
         above.pop();

@@ -11,8 +11,8 @@ const LOADING: [&str; 8] =
 const USING: [&str; 7] = ["boot", "imgextract", "imgverify", "imgdecrypt", "shim", "fdt", "certstore"];
 /// The options of both that take a value.
 const WITH_VALUE: [&str; 8] = ["--name", "-n", "--timeout", "-t", "--signer", "-s", "--subject", "--picture"];
-/// The commands whose arguments are text for people.
-const PRINTING: [&str; 4] = ["echo", "menu", "item", "prompt"];
+/// The commands whose arguments may be text for people.
+const PRINTING: [&str; 5] = ["echo", "menu", "item", "prompt", "set"];
 /// The commands of GRUB that load a file. `initrd` takes several.
 const OF_GRUB: [&str; 8] =
     ["linux", "linuxefi", "initrd", "initrdefi", "chainloader", "configfile", "source", "multiboot2"];
@@ -43,7 +43,7 @@ fn lines(text: &str) -> Vec<(usize, Vec<&str>)> {
     all
 }
 
-/// Divides a line into commands. Each comes with whether a later `||` handles its failure.
+/// Divides a line into commands. Each comes with whether the script goes on if it fails.
 fn commands<'a, 'b>(mut words: &'b [&'a str]) -> Vec<(&'b [&'a str], bool)> {
     // A command may follow a label.
     if words.first().is_some_and(|word| word.starts_with(':')) {
@@ -53,7 +53,7 @@ fn commands<'a, 'b>(mut words: &'b [&'a str]) -> Vec<(&'b [&'a str], bool)> {
     let mut rest = words;
     for command in words.split(|word| matches!(*word, "||" | "&&" | ";")) {
         rest = rest.get(command.len()..).unwrap_or_default();
-        all.push((command, rest.iter().take_while(|word| **word != ";").any(|word| *word == "||")));
+        all.push((command, rest.iter().any(|word| matches!(*word, "||" | ";"))));
         rest.split_off_first();
     }
     all
@@ -104,15 +104,17 @@ pub(super) fn missing(text: &str, directory: &str, image: &Manifest) -> Vec<Miss
                 }
             };
             look_for(&command.join(" "), true);
-            let is_loading = command.first().is_some_and(|word| LOADING.contains(word));
+            // Nothing may ever jump to a label.
+            let has_label = words.first().is_some_and(|word| word.starts_with(':'));
+            let is_loading = !has_label && command.first().is_some_and(|word| LOADING.contains(word));
             for file in files_of(command, &mut loaded) {
                 if let Some(path) = at_top(file) {
                     // `up --files` may have it.
                     look_for(&format!("{{url}}{path}"), false);
-                } else if !file.starts_with(['/', '$', '\\'])
-                    && !file.split('$').next().unwrap_or(file).contains(':')
-                {
-                    look_for(&format!("{{url}}/{}", joined(directory, file)), is_loading);
+                } else if is_relative(file) {
+                    // A setting with a type, such as `${mac:hexhyp}`, names a file that few machines have.
+                    let is_certain = is_loading && !file.contains(':');
+                    look_for(&format!("{{url}}/{}", joined(directory, file)), is_certain);
                 }
             }
         }
@@ -161,6 +163,12 @@ fn at_top(file: &str) -> Option<&str> {
         None => file,
     };
     (path.starts_with('/') && !path.starts_with("//") && !path.starts_with("/boot.ipxe")).then_some(path)
+}
+
+/// Whether `file` is a relative URL. A setting at its beginning may be a whole one.
+fn is_relative(file: &str) -> bool {
+    let has_scheme = file.contains("://") || file.split('$').next().is_some_and(|start| start.contains(':'));
+    !has_scheme && !file.starts_with(['/', '$', '\\'])
 }
 
 /// Resolves the relative URL `file` in `directory`. One that leaves the image keeps its `..`.
@@ -217,8 +225,8 @@ mod tests {
             ("chain --autofree site.ipxe ||", "site.ipxe"),
             ("kernel a && initrd b || shell", "a b"),
             ("isset ${x} || chain site.ipxe", "site.ipxe!"),
-            ("chain a ; chain b ||", "a! b"),
-            (":label chain a", "a!"),
+            ("chain a ; chain b ||", "a b"),
+            (":label chain a", "a"),
             ("chain site.ipxe \\\n  || goto next", "site.ipxe"),
         ] {
             assert_eq!(lacked("", text), expected, "{text}");
@@ -229,9 +237,12 @@ mod tests {
     fn every_way_to_name_a_file_is_followed() {
         for (text, expected) in [
             ("kernel -n k ./vmlinuz?x ks=${bootfabric-url}/ks.cfg\nboot k", "ks.cfg!"),
-            ("chain hosts/${mac:hexhyp}.ipxe\nchain a-${mac:hexhyp}.cfg", "a-{mac:hexhyp}.cfg!"),
+            ("chain hosts/${mac:hexhyp}.ipxe\nchain a-${mac:hexhyp}.cfg", "a-{mac:hexhyp}.cfg"),
             ("kernel /vmlinuz\ninitrd /other\nchain /boot.ipxe", "other"),
-            ("chain tftp://${next-server}/other\nchain http://far/x\nchain ${base}/x", "other"),
+            (
+                "chain tftp://${next-server}/other\nchain http://far/x\nchain ${base}/x\nchain http${s}://far/x",
+                "other",
+            ),
             ("console --x 800 --picture logo.png\nimgverify vmlinuz vmlinuz.sig", "logo.png vmlinuz.sig"),
             ("imgextract initrd.gz\nboot initrd\nshim shimx64.efi", "shimx64.efi"),
             ("chain ../x", "../x!"),

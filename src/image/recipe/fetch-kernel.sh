@@ -28,8 +28,8 @@ dependencies() {
 # Whether a look at the package $1 is worth its download.
 may_be_of_kernel() {
     case $1 in *firmware* | *microcode* | *-headers-*) return 1 ;; esac
-    # The root has it, or it is a virtual package.
-    ! grep -Fqx "Package: ${1%%=*}" "$root/var/lib/dpkg/status" && [ -n "$(apt-cache show "$1" 2>/dev/null)" ]
+    # A virtual package has no record.
+    [ -n "$(apt-cache show "$1" 2>/dev/null)" ]
 }
 
 todo=$kernel

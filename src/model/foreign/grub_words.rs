@@ -9,7 +9,11 @@ const ESCAPED: &str = ";$&|<>\"";
 pub fn mended(word: &str) -> String {
     let mut word = word.to_owned();
     for letter in ESCAPED.chars() {
-        word = word.replace(&format!("\\{letter}"), &letter.to_string());
+        let escaped = format!("\\{letter}");
+        // The shell script needs further backslashes.
+        while word.contains(&escaped) {
+            word = word.replace(&escaped, &letter.to_string());
+        }
     }
     if let Some(inner) = unquoted(&word) {
         return inner.to_owned();
@@ -30,6 +34,22 @@ pub fn variable(word: &str) -> Option<&str> {
     is_name.then_some(name)
 }
 
+/// Replaces the single quotes around a text with spaces by double quotes, the only ones that the kernel knows.
+pub fn with_double_quotes(line: &str) -> String {
+    let parts: Vec<&str> = line.split('\'').collect();
+    let mut mended = String::new();
+    let mut rest = parts.as_slice();
+    while let [before, quoted, after, ..] = rest {
+        let starts_word = before.ends_with([' ', '=']) || before.is_empty() && mended.is_empty();
+        let ends_word = after.is_empty() || after.starts_with(' ');
+        let is_argument = starts_word && ends_word && quoted.contains(' ') && !quoted.contains('"');
+        let quote = if is_argument { '"' } else { '\'' };
+        mended.push_str(&format!("{before}{quote}{quoted}{quote}"));
+        rest = rest.get(2..).unwrap_or_default();
+    }
+    mended + &rest.join("'")
+}
+
 fn unquoted(text: &str) -> Option<&str> {
     let quote = text.chars().next().filter(|letter| matches!(letter, '"' | '\''))?;
     let inner = text.strip_prefix(quote)?.strip_suffix(quote)?;
@@ -45,7 +65,8 @@ mod tests {
         for word in [r"ds=nocloud\;s=u", r#""ds=nocloud;s=u""#, "'ds=nocloud;s=u'", r#"ds="nocloud;s=u""#] {
             assert_eq!(mended(word), "ds=nocloud;s=u");
         }
-        assert_eq!(mended(r"memmap=4G\$0x100"), "memmap=4G$0x100");
+        assert_eq!(mended(r"memmap=4G\\\$0x100"), "memmap=4G$0x100");
+        assert_eq!(with_double_quotes("'a=b c' d='e f' g='h' it's"), r#""a=b c" d="e f" g='h' it's"#);
         for word in [r"inst.stage2=hd:LABEL=Rocky\x209", r#"acpi_osi="Windows"#, r#"2020""#, r#"j={"a":1}"#] {
             assert_eq!(mended(word), word);
         }

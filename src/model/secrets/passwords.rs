@@ -15,7 +15,7 @@ const NAMES: [(&str, &str); 8] = [
 ];
 
 /// Prefixes of lines that contain a secret, without white space. A non-empty value must follow.
-const LINES: [(&str, &str); 12] = [
+const LINES: [(&str, &str); 17] = [
     ("PrivateKey=", "private key"),
     ("psk=", "Wi-Fi password"),
     ("wpa_passphrase=", "Wi-Fi password"),
@@ -25,10 +25,22 @@ const LINES: [(&str, &str); 12] = [
     ("\"auth\":\"", "password"),
     ("//registry.npmjs.org/:_authToken=", "token"),
     ("key=AQ", "Ceph key"),
-    // The answers for Anaconda and for Debian's installer.
+    // The answers for cloud-init, Proxmox, Anaconda and Debian's installer.
+    ("password:", "password"),
+    ("plain_text_passwd:", "password"),
+    ("hashed_passwd:", "password hash"),
+    ("root_password=", "password"),
+    ("root-password=", "password"),
     ("rootpw--plaintext", "password"),
     ("d-ipasswd/root-passwordpassword", "password"),
     ("d-ipasswd/user-passwordpassword", "password"),
+];
+
+/// What a password follows anywhere in a line, or in the next ones: for Ignition, Windows and cloud-init.
+const WORDS: [(&str, &str); 3] = [
+    ("\"passwordHash\":", "password hash"),
+    ("<AdministratorPassword>", "password"),
+    ("chpasswd:", "password"),
 ];
 
 /// The settings of package managers in a root, whose repositories may need a password.
@@ -52,7 +64,7 @@ pub(super) fn find(path: &str, content: &[u8]) -> Option<Found> {
         } else if is_shadow {
             has_hash(text).then_some("password hash")
         } else {
-            by_prefix(text)
+            in_any_file(text)
         };
         if let Some(words) = words {
             return Some(Found { kind: Kind::Likely(words), line });
@@ -78,7 +90,18 @@ fn has_hash(line: &str) -> bool {
     !hash.is_empty() && !hash.starts_with(['*', '!'])
 }
 
-fn by_prefix(line: &str) -> Option<&'static str> {
+fn in_any_file(line: &str) -> Option<&'static str> {
+    if line.trim_start().starts_with('#') {
+        return None;
+    }
+    if let Some((_, words)) = WORDS.iter().find(|(word, _)| line.contains(word)) {
+        return Some(words);
+    }
+    // A variable stands for a password that is somewhere else.
+    let is_login = |login: &str| login.contains(':') && !login.contains(['/', ' ', '$', '{', '<', '%']);
+    if line.split("://").skip(1).any(|rest| rest.split_once('@').is_some_and(|(login, _)| is_login(login))) {
+        return Some("password");
+    }
     let line: String = line.chars().filter(|letter| !letter.is_whitespace()).collect();
     let starts = |start: &str| line.strip_prefix(start).is_some_and(|value| !value.is_empty());
     LINES.iter().find(|(start, _)| starts(start)).map(|(_, words)| *words)
@@ -100,6 +123,9 @@ mod tests {
             ("etc/yum.repos.d/x.repo", "[x]\nusername=me\npassword = word\n", "password"),
             ("root/.kube/config", "users:\n- user:\n    client-key-data: LS0t\n", "private key"),
             ("opt/site/.git/config", "\turl = https://me:token@git.example/site.git\n", "password"),
+            ("user-data", "identity:\n  password: \"$6$x\"\n", "password"),
+            ("config.ign", r#"{"passwd":{"users":[{"passwordHash":"$y$x"}]}}"#, "password hash"),
+            ("ks.cfg", "url --url=https://me:token@repo.example/os\n", "password"),
             (".netrc", "machine x\n", "password"),
             ("ks.cfg", "text\nrootpw --plaintext word\n", "password"),
         ] {

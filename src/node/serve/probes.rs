@@ -2,11 +2,19 @@
 
 /// How the names of such files begin: those of iPXE, of shim, and GRUB's for one machine or one network.
 const STARTS: [&str; 4] = ["autoexec.ipxe", "revocations", "shim_certificate", "grub.cfg-"];
-/// How they end: GRUB's lists, translations, fonts and signatures.
-const ENDS: [&str; 5] = [".lst", ".mo", ".gmo", ".pf2", ".sig"];
+/// How they end: GRUB's lists, translations and fonts.
+const ENDS: [&str; 4] = [".lst", ".mo", ".gmo", ".pf2"];
 /// Whole names: those of GRUB, Anaconda and cloud-init.
-const NAMES: [&str; 7] =
-    ["grubenv", "custom.cfg", "updates.img", "product.img", "treeinfo", "vendor-data", "network-config"];
+const NAMES: [&str; 8] = [
+    "grubenv",
+    "custom.cfg",
+    "updates.img",
+    "product.img",
+    ".treeinfo",
+    "treeinfo",
+    "vendor-data",
+    "network-config",
+];
 /// GRUB's directories for one kind of firmware. Of their files it needs only its programs.
 const PLATFORMS: [&str; 3] = ["x86_64-efi", "arm64-efi", "i386-pc"];
 const PROGRAMS: [&str; 3] = [".efi", ".0", ".mod"];

@@ -74,7 +74,9 @@ pub(super) fn record(Boots(boots): &mut Boots, event: &Event, now: Instant) -> O
                         FILE.clone_into(&mut boot.step);
                     }
                     Route::File(_) if stage_of(name).is_none() && !has_failed(status) => {
-                        loaded_own(boot, name, *bytes > 0 && status != "probe");
+                        // Much later, it is a system from the machine's disk that downloads something.
+                        let is_in_boot = now.saturating_duration_since(boot.last) < NEW_BOOT;
+                        loaded_own(boot, name, is_in_boot && *bytes > 0 && status != "probe");
                     }
                     route => {
                         if route == Route::Script && boot.progress.stage == BootStage::Foreign {
@@ -226,10 +228,10 @@ fn loaded(boot: &mut Boot, name: &str, status: &str) {
 /// Records the transfer of a file of `up --files` that belongs to no stage.
 ///
 /// The first one is a loader or a script of the operator's own. If that loads more, it boots another system.
-fn loaded_own(boot: &mut Boot, name: &str, is_complete: bool) {
+fn loaded_own(boot: &mut Boot, name: &str, counts: bool) {
     FILE.clone_into(&mut boot.step);
     let stage = match boot.progress.stage {
-        _ if !is_complete || is_probe(name) => return,
+        _ if !counts || is_probe(name) || boot.progress.failure.is_some() => return,
         BootStage::Dhcp => BootStage::Loader,
         BootStage::Loader | BootStage::Script => BootStage::Foreign,
         _ => return,
@@ -240,7 +242,6 @@ fn loaded_own(boot: &mut Boot, name: &str, is_complete: bool) {
     if stage == BootStage::Foreign {
         boot.has_kernel = true;
         boot.progress.release = None;
-        boot.progress.failure = None;
         boot.progress.ends_failures = true;
     }
 }
@@ -396,7 +397,7 @@ fn stage_of(name: &str) -> Option<BootStage> {
         "boot.ipxe" | shim::CONFIGURATION => Some(BootStage::Script),
         "kernel" | "boot.efi" if release_of(name).is_some() => Some(BootStage::Kernel),
         "first-stage" if release_of(name).is_some() => Some(BootStage::FirstStage),
-        file if file.ends_with("pxe") || file.ends_with(".efi") => Some(BootStage::Loader),
+        file if [".efi", "pxe", ".0"].iter().any(|end| file.ends_with(end)) => Some(BootStage::Loader),
         _ => None,
     }
 }

@@ -92,7 +92,7 @@ fn no_secret_is_published_without_a_word() -> anyhow::Result<()> {
     let (_directory, operator) = operator(
         r"openssl req -x509 -newkey ed25519 -nodes -subj /CN=test -keyout key -out certificate; cat certificate key >both.pem
         { printf '#cloud-config\nkey: |\n'; sed 's/^/  /' key; } >user-data; echo key | cpio -oH newc | gzip >keys.gz
-        mkdir -p site/.git; echo token >site/.git/config; : >site/.treeinfo; echo rootpw --plaintext x >site/ks.cfg
+        mkdir -p site/.git; echo token >site/.git/config; : >site/.treeinfo; ln -s .git/config site/link; echo rootpw --plaintext x >site/ks.cfg
         { echo '#!ipxe'; sed 's/^/# /' key; } >key.ipxe",
     )?;
     for options in ["--efi a.efi --file both.pem", "--efi a.efi --file user-data", "--script key.ipxe"] {
@@ -106,7 +106,7 @@ fn no_secret_is_published_without_a_word() -> anyhow::Result<()> {
         &["`keys.gz` has a private key", "`both.pem` has", "ks.cfg` has a password", "`site/.git` belongs"],
     );
     let files = operator.json("image show x")?["files"].to_string();
-    assert!(files.contains(".treeinfo") && !files.contains(".git"), "{files}");
+    assert!(files.contains(".treeinfo") && !files.contains(".git") && !files.contains("link"), "{files}");
     Ok(())
 }
 
@@ -122,6 +122,9 @@ fn what_can_boot_is_accepted_and_doubts_are_named() -> anyhow::Result<()> {
         operator.done(r"image add k --kernel vmlinuz --file seed --cmdline 'ds=nocloud\;s={url}/seed/'")?;
     has(&warnings, &["only GRUB needs", "dangling` leads to nothing", "user-data` has {url}"]);
     assert_eq!(operator.json("image show k")?["release"]["cmdline"], "ds=nocloud;s={url}/seed/");
+    let warnings =
+        operator.done("image add k --kernel vmlinuz --file menus --cmdline 'ds=nocloud;s={url}/menus/'")?;
+    has(&warnings, &["needs the file `meta-data`"]);
     Ok(())
 }
 

@@ -24,7 +24,7 @@ commands = ["passwd --delete root", "printf 'PermitRootLogin yes\nPermitEmptyPas
 
 /// Makes `bootc.tar` from the lab's Debian `$0` and its kernel `$1`. Nothing of it comes from bootc itself.
 const BOOTC: &str = r#"mkdir root; cd root; tar -xf "$0"
-modules=$(echo "$1"/lib/modules/* "$1"/usr/lib/modules/* | tr ' ' '\n' | grep -v '*' | head -n 1)
+modules=$(echo "$1"/lib/modules/*)
 mkdir -p usr/lib/modules; cp -a "$modules" usr/lib/modules
 cp "$1"/boot/vmlinuz-* usr/lib/modules/"${modules##*/}"/vmlinuz; cp "$1"/boot/config-* usr/lib/modules/"${modules##*/}"/config
 rm -r root home opt srv mnt usr/local var; mkdir var

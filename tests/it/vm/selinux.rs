@@ -197,7 +197,7 @@ fn an_enforcing_machine_runs_from_a_disk_and_without_the_module_not_from_an_over
 fn with_the_module_an_enforcing_machine_runs_from_an_overlay_that_is_still_arriving() -> anyhow::Result<()> {
     let Some(bench) = lab("selinux-overlay", true)? else { return Ok(()) };
     // With a cache the root never arrives, so the reader works for the whole test.
-    for (name, number, line) in [("a", 61, "bootfabric.root-cache=256M"), ("b", 62, "bootfabric.lazy=yes")] {
+    for (name, number, line) in [("b", 62, "bootfabric.lazy=yes"), ("a", 61, "bootfabric.root-cache=256M")] {
         let machine =
             bench.cluster.power_on_as(&bench.origin.direct(name, number, line)?.memory_mib(1024))?;
         let Event::RootMounted { mode, .. } = machine.wait_for("root-mounted")? else {
