@@ -41,6 +41,9 @@ use empty::Empty;
 use machine::lazy_root::Wish;
 use machine::loop_device::LoopDevice;
 
+/// How often PID 1 checks whether the modules are loaded.
+const POLL: Duration = Duration::from_millis(50);
+
 /// Waits for the root's blob, or until it can be [mounted early](lazy_root).
 pub(crate) fn download(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
     if boot.is_local() {
@@ -149,10 +152,19 @@ pub(crate) fn drivers(boot: &mut Boot, _: Duration) -> Result<String, PhaseError
     };
     // The kernel would load the compressor by itself, but with a new process for each module.
     let compression = boot.line.root.compression.unwrap_or(root::Compression::Zstd).name();
-    if let Some(modules) = boot.modules.as_mut() {
-        for name in [empty.name(), "zram", compression] {
-            let _ = modules.load(name);
-        }
+    if let Some(mut modules) = boot.modules.take() {
+        // XFS can take seconds, in which the agent's events must still be passed on.
+        std::thread::scope(|scope| {
+            let loading = scope.spawn(|| {
+                for name in [empty.name(), "zram", compression] {
+                    let _ = modules.load(name);
+                }
+            });
+            while !loading.is_finished() {
+                boot.turn(POLL);
+            }
+        });
+        boot.modules = Some(modules);
     }
     Ok(format!("for {kind}, while the root arrives"))
 }
