@@ -25,8 +25,10 @@ const PROFILES: &str = "NetworkManager/system-connections";
 ///
 /// The service fails after two minutes unless networkd manages an interface, and only networkd knows whether the image's
 /// own files give it one. Such a file may also match a port without a cable, so the wait is short and never fails.
+/// networkd reports that it is ready before it has written a file for any link, even for the first one.
 const WAIT_IF_MANAGED: &str = "-/bin/sh -c 'cd /run/systemd/netif/links; \
-    for second in 1 2 3 4 5 6 7 8 9 10; do grep -qsxE \"ADMIN_STATE=(pending|initialized)\" * && sleep 1; done; \
+    for second in 1 2 3 4 5 6 7 8 9 10; do \
+    if [ ! -e 1 ] || grep -qsxE \"ADMIN_STATE=(pending|initialized)\" *; then sleep 1; fi; done; \
     ! grep -qsx REQUIRED_FOR_ONLINE=yes * || exec /lib/systemd/systemd-networkd-wait-online --timeout=30'";
 
 /// Returns each file below `/run` with its content.
