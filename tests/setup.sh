@@ -222,8 +222,14 @@ unpack() {
         rm "$root"/*.deb
         touch "$root/complete"
     fi
-    # Debian adds -wlm to the names of Slurm's programs.
+    # From Debian 13 on, packages have only usr/lib.
+    [ -e "$root/lib" ] || ln -s usr/lib "$root/lib"
     program=$(find "$root" \( -path "*bin/$1" -o -path "*bin/$1-wlm" \) | head -n 1)
+    # Debian adds -wlm to the names of Slurm's programs, which recognise themselves by their usual names.
+    if [[ $program == *-wlm ]]; then
+        ln -sf "${program##*/}" "${program%-wlm}"
+        program=${program%-wlm}
+    fi
     lib=$root/usr/lib/$(uname -m)-linux-gnu
     libraries=$lib:$root/lib/${lib##*/}:$lib/slurm-wlm:$root/usr/lib/syslog-ng:$root/usr/libexec/sudo
     # rsyslog loads its own modules from another place.

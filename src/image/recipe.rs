@@ -106,6 +106,9 @@ pub struct Problem {
     pub why: String,
 }
 
+/// What gpgv and, from Debian 13 on, sqv say about a signature whose key apt lacks or that has expired.
+const UNKNOWN_KEY: [&str; 4] = ["NO_PUBKEY", "EXPKEYSIG", "Missing key", "Expired on"];
+
 /// Returns a hint for errors of `mmdebstrap` that do not suggest a fix themselves.
 fn hint(error: &ToolError, recipe: &Recipe) -> String {
     let ToolError::Failed { stderr, .. } = error else { return String::new() };
@@ -117,12 +120,10 @@ fn hint(error: &ToolError, recipe: &Recipe) -> String {
                 std::env::temp_dir().display()
             );
         }
-        () if has(&["NO_PUBKEY", "EXPKEYSIG"])
-            && !(recipe.keys.is_empty() && recipe.repositories.is_empty()) =>
-        {
+        () if has(&UNKNOWN_KEY) && !(recipe.keys.is_empty() && recipe.repositories.is_empty()) => {
             " (the repository that apt names below is signed with another key: download its vendor's current key, and name it with `[signed-by=FILE]`)"
         }
-        () if has(&["NO_PUBKEY", "EXPKEYSIG"]) => {
+        () if has(&UNKNOWN_KEY) => {
             " (the keys of the archive are missing: install debian-archive-keyring or ubuntu-keyring, or name a file with them in `keyring`; a repository names its key with `[signed-by=FILE]`)"
         }
         () if has(&[

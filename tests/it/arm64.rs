@@ -110,7 +110,8 @@ fn a_part_for_the_other_architecture_is_refused_with_its_name() -> anyhow::Resul
 
 /// Checks that the build refuses the kernel in the directory `assets` without its end.
 pub(crate) fn refuses_a_cut_kernel(operator: &Operator, assets: &str, options: &str) {
-    let copy = "mkdir -p cut/boot; cp -r $0/lib cut; head -c -3000000 $0/boot/vmlinuz* >cut/boot/vmlinuz";
+    let copy =
+        "mkdir -p cut/boot; cp -r $0/lib/. cut/lib; head -c -3000000 $0/boot/vmlinuz* >cut/boot/vmlinuz";
     let kernel = model::paths::assets_directory().join(assets);
     run(Command::new("sh").args(["-ec", copy]).arg(kernel).current_dir(&operator.directory));
     has(

@@ -145,7 +145,7 @@ fn start_kea(link: &Link, site: Site) -> anyhow::Result<Host> {
     let config = directory.join("kea.json");
     let text = format!(
         r#"{{"Dhcp4": {{"interfaces-config": {{"interfaces": ["{}"]}}, "lease-database": {{"type": "memfile", "persist": false}},
-        "subnet4": [{{"subnet": "10.77.0.0/22", "pools": [{{"pool": "{first}-{last}"}}]}}],
+        "subnet4": [{{"id": 1, "subnet": "10.77.0.0/22", "pools": [{{"pool": "{first}-{last}"}}]}}],
         "loggers": [{{"name": "kea-dhcp4", "severity": "INFO", "output_options": [{{"output": "stderr"}}]}}]}}}}"#,
         host.interface()
     );

@@ -63,7 +63,7 @@ impl Bench {
     fn add_real_modules(&self) {
         let real = Assets::find(Path::new(PROGRAM)).unwrap().kernel().unwrap();
         self.shell(&format!(
-            "real() {{ find {}/lib/modules/ -name $1.ko; }}
+            "mkdir -p real; real() {{ xz -dcf $(find {}/lib/modules/ -name $1.ko -o -name $1.ko.xz) >real/$1.ko; echo real/$1.ko; }}
              tree=kernel/lib/modules/{KERNEL} own=root/lib/modules/{KERNEL}/updates/dkms
              rm $tree/modules.dep; mkdir -p $own
              cp $(real virtio_net) $(real bonding) $(real dummy) $tree/kernel

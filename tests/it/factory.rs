@@ -19,7 +19,6 @@ use crate::released::{self, NEW};
 use crate::wrong_files::{operator, words};
 
 const BUILD: &str = "image build root --name t --modules virtio --no-shell --fast --program /bin/busybox";
-const OLD_IPXE: &str = "/usr/lib/ipxe/snponly.efi";
 pub(crate) const SHIM: &str = "usr/lib/shim/shimx64.efi.signed";
 pub(crate) const GRUB: &str = "usr/lib/grub/x86_64-efi-signed/grubnetx64.efi.signed";
 
@@ -34,6 +33,11 @@ pub(crate) fn unpacked(suite: &str, packages: &[&str]) -> PathBuf {
         parts::run(Command::new(script).args([suite, "amd64"]).arg(&directory).args(packages));
     }
     directory
+}
+
+/// Returns Debian 12's iPXE for UEFI, which is from 2019.
+pub(crate) fn old_ipxe() -> PathBuf {
+    unpacked("bookworm", &["ipxe"]).join("usr/lib/ipxe/snponly.efi")
 }
 
 pub(crate) fn signed_loaders(suite: &str) -> PathBuf {
@@ -63,7 +67,7 @@ fn a_shim_is_taken_from_the_root_and_must_accept_grub_and_kernel() {
     has(&operator.refused(&words(&with_signed)), &["no signed shim", "shim-x64", "--loader shim=PATH"]);
     operator.write("root/boot/efi/EFI/rocky/shimx64.efi", fs::read(signed.join(SHIM)).unwrap());
     has(&operator.refused(&words(&with_signed)), &["no signed grub"]);
-    operator.write("root/boot/efi/EFI/rocky/grubx64.efi", fs::read(OLD_IPXE).unwrap());
+    operator.write("root/boot/efi/EFI/rocky/grubx64.efi", fs::read(old_ipxe()).unwrap());
     has(&operator.refused(&words(&with_signed)), &["has not signed GRUB"]);
     let grub = fs::read(signed.join(GRUB)).unwrap();
     let mut revoked = grub.clone();
@@ -143,7 +147,7 @@ fn the_loaders_of_enterprise_linux_are_found_and_an_old_ipxe_is_named() {
     // A copy of the program has no loaders beside it.
     fs::copy(NEW, operator.path("program")).unwrap();
     operator.write("ipxe/undionly.kpxe", "for a BIOS");
-    operator.write("ipxe/ipxe-snponly-x86_64.efi", fs::read(OLD_IPXE).unwrap());
+    operator.write("ipxe/ipxe-snponly-x86_64.efi", fs::read(old_ipxe()).unwrap());
     operator.write("s.ipxe", "#!ipxe\nshell\n");
     let script = "mount -t tmpfs none /usr/share; cp -r ipxe /usr/share; mount -t tmpfs none /usr/lib/ipxe
                   for own in /usr/lib/bootfabric /usr/local/lib/bootfabric; do [ ! -d $own ] || mount -t tmpfs none $own; done

@@ -220,7 +220,10 @@ fn a_build_names_the_modules_that_will_not_load() {
     let extra = operator.path("root/lib/modules").join(modules.file_name()).join("extra");
     fs::create_dir_all(&extra).unwrap();
     run(operator.command("tar").args(["-C", "root", "-xf"]).arg(assets.root(RootKind::Busybox).unwrap()));
-    let signed = fs::read(modules.path().join("kernel/drivers/net/dummy.ko")).unwrap();
+    let signed = run(Command::new("sh")
+        .args(["-c", "xz -dcf kernel/drivers/net/dummy.ko*"])
+        .current_dir(modules.path()))
+    .stdout;
     fs::write(extra.join("of_the_kernel.ko"), &signed).unwrap();
     fs::write(extra.join("home_made.ko"), &signed[..signed.len() - 1]).unwrap();
     let built = operator.build(Some(Path::new("root")), &[]);

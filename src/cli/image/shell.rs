@@ -19,8 +19,8 @@ use super::{add, print_notes, print_what_boots};
 #[command(after_help = "\
 Examples:
   bootfabric image shell debian
-  bootfabric image shell debian -- sh -c 'apt-get update && apt-get -y upgrade &&
-    apt-get clean && rm -r /var/lib/apt/lists/*'
+  bootfabric image shell debian -- sh -c 'apt-get update &&
+    apt-get -y upgrade && apt-get clean && rm -r /var/lib/apt/lists/*'
 
 If the shell or command succeeds, its changes become the next version of the
 image; use `image release` to activate it. Otherwise they are discarded.

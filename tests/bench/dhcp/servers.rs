@@ -210,7 +210,7 @@ fn kea_config(interface: &str) -> String {
             "interfaces-config": {{"interfaces": ["{interface}"]}},
             "lease-database": {{"type": "memfile", "persist": false}},
             "valid-lifetime": 3600,
-            "subnet4": [{{"subnet": "{SUBNET}", "pools": [{{"pool": "{POOL}"}}]}}],
+            "subnet4": [{{"id": 1, "subnet": "{SUBNET}", "pools": [{{"pool": "{POOL}"}}]}}],
             "loggers": [{{"name": "kea-dhcp4", "severity": "WARN", "output_options": [{{"output": "stderr"}}]}},
                 {{"name": "kea-dhcp4.dhcp4", "severity": "INFO", "output_options": [{{"output": "stderr"}}]}},
                 {{"name": "kea-dhcp4.leases", "severity": "WARN", "output_options": [{{"output": "stderr"}}]}}]

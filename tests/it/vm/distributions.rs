@@ -103,8 +103,10 @@ fn debian_13_boots_with_the_kernel_of_its_backports() -> anyhow::Result<()> {
 #[test]
 #[ignore = "soak: installs a Debian, and boots it"]
 fn debian_testing_boots() -> anyhow::Result<()> {
-    if let Some(versions) = recipe_boots("testing", "suite = 'testing'\nkernel = 'linux-image-cloud-amd64'")?
-    {
+    // The lists of testing expire within a week, and a mirror may lag.
+    let fields = "suite = 'testing'\nkernel = 'linux-image-cloud-amd64'\n\
+                  mirror = 'deb [check-valid-until=no] http://deb.debian.org/debian testing main'";
+    if let Some(versions) = recipe_boots("testing", fields)? {
         ensure!(!versions.contains(" 13."), "{versions}");
     }
     Ok(())
@@ -139,7 +141,7 @@ fn the_command_for_other_distributions_builds_from_a_registry_and_names_what_fai
     let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
     let storage = path("registry").display().to_string();
     let settings = format!(
-        "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {storage}}}}}\nhttp: {{addr: '{address}'}}\n"
+        "version: 0.1\nlog: {{level: fatal}}\nstorage: {{filesystem: {{rootdirectory: {storage}}}}}\nhttp: {{addr: '{address}'}}\n"
     );
     fs::write(path("registry.yml"), settings)?;
     let mut serve = Command::new("setpriv");

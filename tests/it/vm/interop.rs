@@ -43,7 +43,7 @@ fn start_kea(cluster: &Cluster) -> anyhow::Result<Host> {
     let config = directory.join("kea.json");
     let text = format!(
         r#"{{"Dhcp4": {{"interfaces-config": {{"interfaces": ["{}"]}}, "lease-database": {{"type": "memfile", "persist": false}},
-        "subnet4": [{{"subnet": "10.77.0.0/22", "pools": [{{"pool": "{first}-{last}"}}]}}],
+        "subnet4": [{{"id": 1, "subnet": "10.77.0.0/22", "pools": [{{"pool": "{first}-{last}"}}]}}],
         "loggers": [{{"name": "kea-dhcp4", "severity": "INFO", "output_options": [{{"output": "stderr"}}]}}]}}}}"#,
         host.interface()
     );
@@ -121,10 +121,10 @@ fn cluster(name: &'static str, boot: Boot) -> anyhow::Result<Option<Cluster>> {
 fn d2_d11_d12_x7_bios_and_uefi_boot_beside_dnsmasq_by_the_offer_alone() -> anyhow::Result<()> {
     let Some(cluster) = cluster("dnsmasq", Boot::Bios)? else { return Ok(()) };
     let site = start_dnsmasq(&cluster, &[])?;
-    // Only this computer's old iPXE lets a machine keep its kernel.
+    // Only an old iPXE lets a machine keep its kernel.
     let files = cluster.lab().directory().join("files");
     std::fs::create_dir(&files)?;
-    std::fs::copy("/usr/lib/ipxe/snponly.efi", files.join("snponly.efi"))?;
+    std::fs::copy(crate::factory::old_ipxe(), files.join("snponly.efi"))?;
     let options = ["--dhcp", "auto", "--files", files.to_str().context("a path")?];
     let origin = cluster.start_host("origin", cluster.make_home("origin")?, &options)?;
     let machines = [(Firmware::Bios, LEAST_MEMORY_MIB), (uefi(UefiBoot::PxeV4), UEFI_MEMORY_MIB)];
