@@ -1,5 +1,6 @@
 //! Makes a [foreign image](model::foreign) from an operator's files. Everything is checked before anything is copied.
 
+mod arguments;
 mod files;
 mod programs;
 mod script;
@@ -8,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{bail, ensure};
 use fabric::trust::{Arch, Loader, Release, RootFormat, RootMode, Statement};
-use model::foreign::arguments::{Values, check_placeholders, missing_file};
-use model::foreign::{FORWARDED, LOCAL_DISK, MARK, Manifest, Start, grub_words, own_loader};
+use model::foreign::arguments::{Values, missing_file};
+use model::foreign::{FORWARDED, LOCAL_DISK, MARK, Manifest, Start, own_loader};
 use model::secure_boot::{SECOND_STAGE, SHIM};
 
 pub use self::files::NamedPath;
@@ -22,9 +23,7 @@ use crate::shim;
 /// Longest value of `{url}`: address, port and the id of the release.
 const LONGEST_URL: usize = "http://255.255.255.255:65535/boot//files".len() + 64;
 
-/// The words with which GRUB, pxelinux and iPXE begin a kernel's line.
-const COMMANDS: [&str; 5] = ["linux", "linuxefi", "kernel", "append", "APPEND"];
-/// Most warnings about the files of an image.
+/// Most warnings of one kind about the files of an image.
 const MAX_WARNINGS: usize = 20;
 
 /// What to add.
@@ -76,7 +75,7 @@ pub fn add(request: &Request, place: &BuildStore, progress: &dyn Progress) -> an
     );
     let mut files = Files::new(request.allows_private_keys);
     let mut warnings = Vec::new();
-    let arguments = request.checked_arguments(&mut warnings)?;
+    let arguments = arguments::checked(&request.arguments, &request.initrds, &mut warnings)?;
     request.files.iter().try_for_each(|file| files.add_tree(file))?;
     let mut manifest = request.add_programs(&arguments, &mut files, &mut warnings)?;
     let listing = files.listing();
@@ -84,7 +83,8 @@ pub fn add(request: &Request, place: &BuildStore, progress: &dyn Progress) -> an
         ensure!(path.starts_with('/'), "a slash is missing in the arguments: write {{url}}/{path}");
         bail!("the arguments name {{url}}{path}, which is no file of the image: {}", files.remedy());
     }
-    warnings.extend(incomplete_seed(&arguments, &listing));
+    warnings.extend(arguments::incomplete_seed(&arguments, &listing));
+    warnings.extend(shortened(std::mem::take(&mut files.secrets)));
     let mut of_files = std::mem::take(&mut files.warnings);
     of_files.extend(request.missing_of_scripts(&files.scripts, &listing));
     warnings.extend(shortened(of_files));
@@ -115,15 +115,6 @@ pub fn add(request: &Request, place: &BuildStore, progress: &dyn Progress) -> an
     Ok(Added { release, manifest, warnings })
 }
 
-/// Returns a warning if the arguments name a directory for cloud-init that lacks a file which that needs.
-fn incomplete_seed(arguments: &str, listing: &Manifest) -> Option<String> {
-    let source = arguments.split(' ').find(|word| word.starts_with("ds=nocloud"))?;
-    let directory = source.split(';').find_map(|field| Some(field.split_once("={url}")?.1))?;
-    let lacks = |file: &&str| !listing.may_have(&format!("{directory}/{file}"));
-    let file = ["meta-data", "user-data"].into_iter().find(lacks).filter(|_| !directory.contains("%s"))?;
-    Some(format!("cloud-init needs the file `{file}` in {{url}}{directory}, even an empty one"))
-}
-
 /// Sorts `warnings`, and replaces all but the first few by their number.
 fn shortened(mut warnings: Vec<String>) -> Vec<String> {
     warnings.sort();
@@ -147,63 +138,19 @@ fn forwarder() -> String {
 }
 
 impl Request {
-    /// Returns the arguments on one line, without `initrd=`: the boot script has its own names for those files.
-    fn checked_arguments(&self, warnings: &mut Vec<String>) -> anyhow::Result<String> {
-        check_placeholders(&self.arguments)?;
-        let line = grub_words::with_double_quotes(&self.arguments);
-        if let Some(command) = line.split_whitespace().next().filter(|word| COMMANDS.contains(word)) {
-            warnings.push(format!(
-                "the arguments begin with `{command}`: leave out a loader's command and its file"
-            ));
-        }
-        let mut words = Vec::new();
-        for written in line.split_whitespace().filter(|word| *word != "\\") {
-            let word = grub_words::mended(written);
-            if word != written {
-                warnings.push(format!(
-                    "`{written}` becomes `{word}`: only GRUB needs backslashes and quotes there"
-                ));
-            }
-            if let Some(name) = grub_words::variable(&word) {
-                warnings.push(format!(
-                    "the kernel gets `${name}` as it is: use a placeholder for a variable of GRUB"
-                ));
-            }
-            if let Some((key, _)) = word.split_once('=').filter(|(key, _)| key.ends_with("password")) {
-                warnings.push(format!("everybody on the switch can read the value of `{key}`"));
-            }
-            let Some(named) = word.strip_prefix("initrd=") else {
-                words.push(word);
-                continue;
-            };
-            let is_given =
-                |name| self.initrds.iter().any(|path| path.file_name() == Path::new(name).file_name());
-            ensure!(
-                named.split(',').all(is_given),
-                "`{word}` names a file that is no initrd of the image: add it with --initrd, or leave the argument out"
-            );
-        }
-        Ok(words.join(" "))
-    }
-
     /// Returns a warning for each of the further `scripts` that names a missing file. A boot may never reach it.
     fn missing_of_scripts(&self, scripts: &[Text], listing: &Manifest) -> Vec<String> {
         let mut warnings = Vec::new();
+        let first = self.script.as_ref().and_then(|path| path.canonicalize().ok());
         for Text { name, path, text } in scripts {
-            let missing = match text.starts_with("#!ipxe") {
-                true if self
-                    .script
-                    .as_ref()
-                    .is_some_and(|own| own.canonicalize().ok() != path.canonicalize().ok()) =>
-                {
-                    script::missing(
-                        text,
-                        name.rsplit_once('/').map_or("", |(directory, _)| directory),
-                        listing,
-                    )
-                }
-                false if self.efi.is_some() => script::missing_of_grub(text, listing),
-                _ => continue,
+            let is_ipxe = text.starts_with("#!ipxe");
+            let missing = if is_ipxe && first.is_some() && first != path.canonicalize().ok() {
+                let directory = name.rsplit_once('/').map_or("", |(directory, _)| directory);
+                script::missing(text, directory, listing)
+            } else if !is_ipxe && self.efi.is_some() {
+                script::missing_of_grub(text, listing)
+            } else {
+                continue;
             };
             if let Some(script::Missing { line, file, .. }) = missing.first() {
                 warnings.push(format!("{}:{line}: `{file}` is no file of the image", path.display()));

@@ -224,7 +224,8 @@ fn the_commands_for_slurm_keep_what_an_administrator_has_decided() -> anyhow::Re
         ("secret", "secret", true),
         ("host", "renamed", true),
         ("future", "future", false),
-        ("cloud", "cloud", false),
+        // Slurm 22.05 hides a CLOUD node that is powered down, and 24.11 does not.
+        ("cloud", "cloud", slurm.run("scontrol --all show node cloud").is_ok()),
     ] {
         let before = shown(node)?;
         ends(&slurm, machine, drain, 0);

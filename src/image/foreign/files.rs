@@ -74,6 +74,8 @@ pub(super) struct Files {
     allows_keys: bool,
     /// The iPXE scripts and GRUB configurations among them.
     pub(super) scripts: Vec<Text>,
+    /// Warnings about secrets, and all others.
+    pub(super) secrets: Vec<String>,
     pub(super) warnings: Vec<String>,
 }
 
@@ -129,7 +131,7 @@ impl Files {
 
     /// Adds what was made of the file at `path`.
     pub(super) fn add_bytes(&mut self, name: &str, path: &Path, bytes: Vec<u8>) -> anyhow::Result<()> {
-        self.warnings.extend(check_secrets(path, &bytes, self.allows_keys)?);
+        self.secrets.extend(check_secrets(path, &bytes, self.allows_keys)?);
         let size = bytes.len() as u64;
         self.insert(name, Content::Bytes(bytes), size)
     }
@@ -147,7 +149,7 @@ impl Files {
         if is_text && content.len() as u64 == SEARCHED {
             content = head(path, SEARCHED_OF_TEXT)?;
         }
-        self.warnings.extend(check_secrets(path, &content, self.allows_keys)?);
+        self.secrets.extend(check_secrets(path, &content, self.allows_keys)?);
         if !is_text {
             return Ok(());
         }

@@ -416,7 +416,7 @@ mod tests {
     fn file(last: u8, name: &str, bytes: u64, status: &str) -> Event {
         Event::FileServed {
             service: "http".into(),
-            name: name.into(),
+            name: name.replace("boot/ab/", &format!("boot/{}/", "ab".repeat(32))),
             client: format!("10.77.0.{last}:1025"),
             bytes,
             status: status.into(),
@@ -428,16 +428,7 @@ mod tests {
     fn a_machine_that_waits_for_its_turn_has_not_failed() {
         let (mut boots, now) = (Boots::default(), Instant::now());
         record(&mut boots, &dhcp(MAC, "bios-ipxe", "ack", 30), now);
-        record(
-            &mut boots,
-            &file(
-                30,
-                "boot/abababababababababababababababababababababababababababababababab/kernel",
-                0,
-                "refused: 503 Service Unavailable: …",
-            ),
-            now,
-        );
+        record(&mut boots, &file(30, "boot/ab/kernel", 0, "refused: 503 Service Unavailable: …"), now);
         let BootProgress { stage, failure, .. } = &boots.0[MAC].progress;
         assert_eq!((*stage, failure), (BootStage::Script, &None));
     }
@@ -446,16 +437,8 @@ mod tests {
     fn each_failure_gets_its_kind() {
         let revoked = FailureKind::Admission(Request { id: "3f".into(), is_revoked: true });
         for (name, status, kind) in [
-            (
-                "boot/abababababababababababababababababababababababababababababababab/first-stage",
-                "refused: 503 Service Unavailable",
-                FailureKind::Busy,
-            ),
-            (
-                "boot/abababababababababababababababababababababababababababababababab/kernel",
-                "refused: 404 Not Found",
-                FailureKind::Refused,
-            ),
+            ("boot/ab/first-stage", "refused: 503 Service Unavailable", FailureKind::Busy),
+            ("boot/ab/kernel", "refused: 404 Not Found", FailureKind::Refused),
             ("snponly.efi", "timeout", FailureKind::Broken),
             ("report/release/its key was revoked", "200", FailureKind::Phase),
             ("report/waiting/its membership was revoked, its id is 3f", "200", revoked),
@@ -476,33 +459,9 @@ mod tests {
         let stages = [
             (file(30, "snponly.efi", 9, "done"), "loader"),
             (file(30, "boot.ipxe", 5, "200"), "script"),
-            (
-                file(
-                    30,
-                    "boot/abababababababababababababababababababababababababababababababab/kernel",
-                    0,
-                    "refused: busy",
-                ),
-                "kernel: refused: busy",
-            ),
-            (
-                file(
-                    30,
-                    "boot/abababababababababababababababababababababababababababababababab/kernel",
-                    100,
-                    "200",
-                ),
-                "kernel",
-            ),
-            (
-                file(
-                    30,
-                    "boot/abababababababababababababababababababababababababababababababab/first-stage",
-                    50,
-                    "200",
-                ),
-                "first-stage",
-            ),
+            (file(30, "boot/ab/kernel", 0, "refused: busy"), "kernel: refused: busy"),
+            (file(30, "boot/ab/kernel", 100, "200"), "kernel"),
+            (file(30, "boot/ab/first-stage", 50, "200"), "first-stage"),
             (Event::PeerUp { node: "n".into(), address: "10.77.0.30".into() }, "node"),
         ];
         for (n, (event, expected)) in stages.into_iter().enumerate() {
@@ -526,16 +485,7 @@ mod tests {
         assert_eq!((status.seconds, status.stage.as_str()), (7, "node"));
         record(&mut boots, &dhcp(MAC, "uefi-pxe-7", "discover", 0), at(9020));
         record(&mut boots, &dhcp(MAC, "uefi-pxe-7", "ack", 30), at(9021));
-        record(
-            &mut boots,
-            &file(
-                30,
-                "boot/abababababababababababababababababababababababababababababababab/kernel",
-                100,
-                "200",
-            ),
-            at(9030),
-        );
+        record(&mut boots, &file(30, "boot/ab/kernel", 100, "200"), at(9030));
         assert_eq!(boots.status(at(9030))[0].seconds, 10, "times count from the latest boot");
         // A reset in the middle of a boot.
         record(&mut boots, &dhcp(MAC, "uefi-pxe-7", "discover", 0), at(9040));

@@ -241,6 +241,45 @@ fn t1_t4_h3_h4_h5_h6_firmware_starts_a_unified_kernel_by_tftp_and_by_http() -> a
     Ok(())
 }
 
+#[test]
+#[ignore = "soak: downloads pxelinux, and boots it"]
+fn pxelinux_is_foreign_and_explain_names_the_kernel_that_it_misses() -> anyhow::Result<()> {
+    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let Some(cluster) = Cluster::in_test(program, "pxelinux", RootKind::Busybox, Boot::Bios)? else {
+        return Ok(());
+    };
+    let files = cluster.lab().directory().join("files");
+    let tree = files.join("boot");
+    std::fs::create_dir_all(tree.join("pxelinux.cfg"))?;
+    let packages = crate::factory::unpacked("trixie", &["pxelinux", "syslinux-common"]).join("usr/lib");
+    std::fs::copy(packages.join("PXELINUX/pxelinux.0"), tree.join("pxelinux.0"))?;
+    std::fs::copy(packages.join("syslinux/modules/bios/ldlinux.c32"), tree.join("ldlinux.c32"))?;
+    std::fs::write(tree.join("pxelinux.cfg/default"), "default one\nlabel one\nlinux vmlinuz\n")?;
+    let origin = cluster.start_host(
+        "origin",
+        cluster.make_home("origin")?,
+        &["--files", files.to_str().context("a path")?],
+    )?;
+    let text = cluster.lab().directory().join("all.toml");
+    std::fs::write(
+        &text,
+        "all.loaders = {bios-pxe = 'tftp:boot/pxelinux.0', bios-ipxe = 'tftp:boot/pxelinux.0'}",
+    )?;
+    origin.operate(&["config", "set", "--yes", text.to_str().context("a path")?])?;
+
+    let machine = cluster.lab().machine(&MachineSpec::new("a", Firmware::Bios), cluster.switch())?;
+    let explain = || {
+        let output = origin.ask(&["explain", &machine.mac().to_string()]).output();
+        output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
+    };
+    let names_it = || Some(explain()).filter(|text| text.contains("It requested `boot/vmlinuz`"));
+    let explained = wait_until("the missing kernel", STEP_DEADLINE, names_it).with_context(explain)?;
+    ensure!(explained.contains("It runs a loader of `up --files`"), "{explained}");
+    let log = origin.process.describe();
+    ensure!(!log.contains("FAILED"), "{log}");
+    Ok(())
+}
+
 /// Link of the node in the crowd.
 const LINK_BIT: u64 = 200_000_000;
 const CROWD: u8 = 64;

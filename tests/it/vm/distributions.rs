@@ -18,9 +18,10 @@ use crate::released::NEW;
 
 const RECIPE: &str = r#"
 name = "debian"
-packages = ["systemd-sysv", "udev", "dbus", "iproute2", "kmod", "openssh-server"]
 commands = ["passwd --delete root", "printf 'PermitRootLogin yes\nPermitEmptyPasswords yes\n' >/etc/ssh/sshd_config.d/lab.conf"]
 "#;
+
+const PACKAGES: &str = "'systemd-sysv', 'udev', 'dbus', 'iproute2', 'kmod', 'openssh-server'";
 
 /// Makes `bootc.tar` from the lab's Debian `$0` and its kernel `$1`. Nothing of it comes from bootc itself.
 const BOOTC: &str = r#"mkdir root; cd root; tar -xf "$0"
@@ -45,7 +46,7 @@ fn make_bootc(directory: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// Builds `source`, boots it with a configuration, and checks that the machine has applied all of that.
-/// Returns the versions of its kernel and of its Debian.
+/// Returns the versions of its kernel and of its Debian, and `bootfabric` if its SELinux policy has that module.
 fn boots(cluster: Cluster, source: &Path) -> anyhow::Result<String> {
     let home = cluster.lab().directory().join("origin.home");
     let text = cluster.lab().directory().join("all.toml");
@@ -73,18 +74,21 @@ fn boots(cluster: Cluster, source: &Path) -> anyhow::Result<String> {
     machine.wait_for("took-over")?;
     bench.sound(&machine)?;
     assert_eq!(bench.ssh(&machine, "cat /root/a /opt/site/b; stat -c %U /home/ann")?, "abann");
-    let versions = bench.ssh(&machine, "echo $(uname -r) $(cat /etc/debian_version)")?;
+    let versions = bench.ssh(
+        &machine,
+        "echo $(uname -r) $(cat /etc/debian_version) $(ls /var/lib/selinux/*/active/modules/400)",
+    )?;
     bench.log(&versions);
     Ok(versions)
 }
 
 /// Returns what [`boots`] does; `None` where labs cannot run.
-fn recipe_boots(name: &'static str, fields: &str) -> anyhow::Result<Option<String>> {
+fn recipe_boots(name: &'static str, fields: &str, more_packages: &str) -> anyhow::Result<Option<String>> {
     let Some(cluster) = Cluster::in_test(Path::new(NEW), name, RootKind::Debian, Boot::Bios)? else {
         return Ok(None);
     };
     let recipe = cluster.lab().directory().join("node.toml");
-    fs::write(&recipe, format!("{fields}{RECIPE}"))?;
+    fs::write(&recipe, format!("{fields}\npackages = [{PACKAGES}, {more_packages}]{RECIPE}"))?;
     boots(cluster, &recipe).map(Some)
 }
 
@@ -94,8 +98,9 @@ fn recipe_boots(name: &'static str, fields: &str) -> anyhow::Result<Option<Strin
 fn debian_13_boots_with_the_kernel_of_its_backports() -> anyhow::Result<()> {
     let fields = "suite = 'trixie'\nkernel = 'linux-image-cloud-amd64/trixie-backports'\n\
                   repositories = ['deb http://deb.debian.org/debian trixie-backports main']";
-    if let Some(versions) = recipe_boots("backports", fields)? {
+    if let Some(versions) = recipe_boots("backports", fields, "'selinux-policy-default'")? {
         ensure!(!versions.starts_with("6.12.") && versions.contains(" 13."), "{versions}");
+        ensure!(versions.ends_with(" bootfabric"), "the recipe has added no module: {versions}");
     }
     Ok(())
 }
@@ -106,7 +111,7 @@ fn debian_testing_boots() -> anyhow::Result<()> {
     // The lists of testing expire within a week, and a mirror may lag.
     let fields = "suite = 'testing'\nkernel = 'linux-image-cloud-amd64'\n\
                   mirror = 'deb [check-valid-until=no] http://deb.debian.org/debian testing main'";
-    if let Some(versions) = recipe_boots("testing", fields)? {
+    if let Some(versions) = recipe_boots("testing", fields, "")? {
         ensure!(!versions.contains(" 13."), "{versions}");
     }
     Ok(())

@@ -55,7 +55,7 @@ fn no_content_counts_as_former(kind: &str, is_in_partition: bool) {
     for_each_content(|name, make| {
         if !is_in_partition && name.starts_with("lvm") {
             // LVM refuses a disk with partitions. The label of scratch survives this.
-            shell("delpart $0 1; wipefs -q --all --force $0", &device);
+            shell("partx --delete --nr 1 $0; wipefs -q --all --force $0", &device);
         }
         let erase = machine.spares(&fields, &device, (name, make));
         assert_eq!(machine.attempt(&format!("{fields}; {erase}")), made, "{name}");
