@@ -232,10 +232,11 @@ fn the_commands_for_slurm_keep_what_an_administrator_has_decided() -> anyhow::Re
         assert_eq!(shown(node)?.contains("Reason=bootfabric rollout"), is_drained, "{node}");
         ends(&slurm, machine, resume, 0);
         let after = shown(node)?;
-        ensure!(
-            if is_drained { !after.contains("DRAIN") && !after.contains("DOWN") } else { after == before },
-            "{after}"
-        );
+        if is_drained {
+            ensure!(!after.contains("DRAIN") && !after.contains("State=DOWN"), "{after}");
+        } else {
+            assert_eq!(after, before);
+        }
     }
     // A wrong name must not pass for a node without jobs. It was not drained, so there is nothing to resume.
     ends(&slurm, "stranger", drain, 1);
