@@ -57,10 +57,10 @@ disks = ['sata:64M:S1', 'sata:64M:S2']
 on = false
 ";
 
-/// The steps. `DIR` stands for the directory of the test.
+/// The steps. `DIR` stands for the directory of the test. udev may load the driver of a disk after the machine is healthy.
 const STEPS: &str = r#"
 wait healthy a --within 30m
-exec a -- sh -xec 'ls /sys/bus/pci/drivers/e1000e/0000*/net; lsblk -dno TRAN,SERIAL | tr -s " " | grep -c "^nvme N[12]$" | grep -x 2'
+exec a --within 1m -- sh -xec 'ls /sys/bus/pci/drivers/e1000e/0000*/net; lsblk -dno TRAN,SERIAL | grep -cE "^nvme +N[12] *$" | grep -x 2'
 exec a -- sh -xec 'grep -x 128 /sys/module/e1000e/parameters/copybreak; grep -x 7 /sys/module/vendor_card/parameters/level'
 exec a -- sh -xec 'dmesg | grep -m 1 -e "vendor_card is loaded" -e "systemd\[1\]" | grep vendor_card'
 exec a -- sh -xec 'test ! -e /sys/module/lpc_ich; test ! -e /sys/module/i2c_i801; test ! -e /run/reboot-required'
@@ -70,7 +70,7 @@ exec a --within 3m -- test -e /run/reboot-required
 power off a
 power on b
 wait healthy b --within 30m
-exec b -- sh -xec 'ls /sys/bus/pci/drivers/vmxnet3/0000*/net; lsblk -dno TRAN,SERIAL | tr -s " " | grep -c "^sata S[12]$" | grep -x 2'
+exec b --within 1m -- sh -xec 'ls /sys/bus/pci/drivers/vmxnet3/0000*/net; lsblk -dno TRAN,SERIAL | grep -cE "^sata +S[12] *$" | grep -x 2'
 exec b -- sh -xec 'grep -x 0 /sys/module/vendor_card/parameters/level; test -e /sys/module/lpc_ich'
 exec origin --within 3m -- sh -c 'bootfabric config status 2>&1 | grep "the driver refused"'
 "#;
