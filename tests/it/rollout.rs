@@ -29,7 +29,8 @@ const ROLLOUT: Duration = Duration::from_secs(240);
 /// Longer than a machine takes to see that it is its turn.
 const SILENCE: Duration = Duration::from_secs(7);
 /// Starts a node as if this were a machine that the fabric has booted. Its system is this one, without `/etc` and `/run`.
-/// It can neither reboot this computer nor start its watchdog.
+/// It can neither reboot this computer nor start its watchdog. Empty files mask the mounts for this computer's
+/// container runtimes, whose units would say that systemd runs.
 const BOOTED: &str = r#"mount -t tmpfs tmpfs /run && mount -t tmpfs tmpfs /etc && mount --bind "$1" /proc/cmdline || exit 1
 [ ! -e /dev/watchdog ] || mount --bind /dev/null /dev/watchdog || exit 1
 mkdir /run/bin && : >/run/bin/reboot || exit 1
@@ -37,6 +38,8 @@ export PATH=/run/bin:$PATH
 shift
 echo root:x:0:0::/:/bin/sh >/etc/passwd
 echo root:x:0: >/etc/group
+mkdir -p /etc/systemd/system
+for store in containers containerd docker; do : >/etc/systemd/system/var-lib-$store.mount; done
 echo "enter /" | setpriv --bounding-set=-sys_boot "$@""#;
 /// The program that is tested.
 const PROGRAM: &str = env!("CARGO_BIN_EXE_bootfabric");

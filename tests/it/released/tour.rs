@@ -7,7 +7,7 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, ensure};
 use netlab::Host;
@@ -46,7 +46,7 @@ pub(super) fn run(program: &Path, private: bool) -> anyhow::Result<Option<Tour>>
         tour.services(&client, &release)?;
         tour.transfer(&client)?;
         tour.look("lab sim --nodes 4 --size 1 --json");
-        tour.look("lab check --json");
+        tour.prerequisites()?;
     }
     for node in machine.into_iter().chain([origin]) {
         node.process.kill()?;
@@ -234,8 +234,24 @@ impl Tour {
         self.note_exit(words)
     }
 
+    /// Runs `lab check` with only the programs that every lab needs, so that it lists others as missing on any computer.
+    fn prerequisites(&mut self) -> anyhow::Result<()> {
+        let tools = tempfile::tempdir()?;
+        let link = "ln -s $(command -v unshare sh mount ip tc tcpdump nft qemu-system-x86_64) .";
+        parts::run(Command::new("bash").args(["-c", link]).current_dir(&tools));
+        let words = "lab check --json";
+        let mut command = Command::new(&self.operator.program);
+        command.args(words.split(' ')).env("PATH", tools.path()).env("NETLAB_ACCEL", "tcg");
+        self.note_output(words, &command.output()?);
+        Ok(())
+    }
+
     fn note_exit(&mut self, words: &str) -> Option<String> {
         let output = self.operator.run(words);
+        self.note_output(words, &output)
+    }
+
+    fn note_output(&mut self, words: &str, output: &Output) -> Option<String> {
         let short = words.replace(PARTS, "PARTS").replace(MEMBER, "ID");
         self.seen.insert(format!("exit {} {short}", output.status.code().unwrap_or(-1)));
         if let Ok(json) = serde_json::from_slice(&output.stdout) {

@@ -15,9 +15,12 @@ use crate::released::operator::ETC;
 pub(super) const STORE_BYTES: u64 = 512 << 20;
 /// Starts a node with the files in the directory `$1`, and a store of `$2` bytes in memory. Its first events go
 /// to the file `$3`, as PID 1 would forward them. It may not reboot this computer or set its clock, and finds no watchdog.
+/// Empty files mask the mounts for this computer's container runtimes, whose units would say that systemd runs.
 const MACHINE: &str = r#"set -e
 cd "$1"
 mount --bind etc /etc; mount -t tmpfs tmpfs /run; mount -t tmpfs -o "size=$2" tmpfs store
+mkdir -p /etc/systemd/system
+for store in containers containerd docker; do : >/etc/systemd/system/var-lib-$store.mount; done
 mount --bind cmdline /proc/cmdline; mount --bind meminfo /proc/meminfo
 mount --bind uptime /proc/uptime; cat /proc/sys/kernel/random/uuid >boot_id; mount --bind boot_id /proc/sys/kernel/random/boot_id
 [ ! -e /dev/watchdog ] || mount --bind /dev/null /dev/watchdog
