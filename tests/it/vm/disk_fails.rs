@@ -109,8 +109,10 @@ fn a_disk_is_erased_when_the_image_arrives_and_filled_even_if_the_agent_dies() -
     console.wait_for("first stage#", STEP_DEADLINE)?;
     // As soon as a part of the large file is there.
     console.send("until [ $(du -m /sysroot/noise | cut -f1) -gt 2 ]; do usleep 50000; done; kill -9 $(pidof @bootfabric); exit\n")?;
-    // The download may be complete by then, so the phase is `root` or `unpack`.
     let failure = machine.machine.events().wait_for_name("phase-failed", BOOT_DEADLINE)?;
+    // The download may be complete by then.
+    let phase = failure.text("phase");
+    ensure!(matches!(phase, Some("root" | "unpack")), "{phase:?} has failed");
     let error = failure.text("error").context("no error")?;
     ensure!(error.contains("agent: ended (killed by SIGKILL)"), "{error}");
     ensure!(!machine.machine.events().all().iter().any(|event| event.is("root-filled")), "it was too late");
