@@ -44,6 +44,8 @@ pub(super) fn has_systemd(plan: &Planner<'_>) -> bool {
 }
 
 /// Whether the image has systemd, and `/sbin/init` is no other program.
+///
+/// Only such an image may get files in [`crate::RUN_UNITS`]: that directory tells all programs that systemd runs.
 pub(super) fn starts_with_systemd(plan: &Planner<'_>) -> bool {
     let identity = |path: &str| {
         let metadata = plan.root.at(path).file(path).ok()?.metadata().ok()?;

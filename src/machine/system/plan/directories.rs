@@ -54,7 +54,7 @@ fn needs(name: &str, text: &str, directory: &str) -> bool {
 impl Planner<'_> {
     /// Describes why the image does not allow a directory on a disk. `points` are those of its fstab.
     pub(super) fn directory_fault(&self, directory: &str, points: &[String]) -> Option<String> {
-        if !units::has_systemd(self) {
+        if !units::starts_with_systemd(self) {
             return Some(
                 "without systemd, services would not wait for `directories`: use `mount`".to_owned(),
             );

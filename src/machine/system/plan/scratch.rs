@@ -72,7 +72,7 @@ impl Planner<'_> {
             Ok(text) => self.want(format!("{STATE}/{ENTRIES}"), Wanted::text(text + "\n")),
             Err(error) => return self.problem(format!("scratch: {error}")),
         }
-        if units::has_systemd(self) {
+        if units::starts_with_systemd(self) {
             let mut points =
                 entries.values().filter(|it| it.fault.is_none()).filter_map(|it| it.mount.as_ref());
             let directories: Vec<&str> =
@@ -144,6 +144,27 @@ mod tests {
         let root = Root::with_own_run(image.path()).unwrap();
         apply_with(&system(""), &root, &Options::default()).unwrap();
         assert!(image.path().join("run/systemd/system/var-lib-containers.mount").exists());
+    }
+
+    #[test]
+    fn disks_and_a_time_group_do_not_make_a_machine_with_another_init_seem_to_run_systemd() {
+        let files = [("usr/lib/systemd/system/db.service", ""), ("sbin/init", "")];
+        let directories = "all.scratch.a = {disks = 'nvme', directories = '/var/lib/db'}";
+        for text in [
+            directories,
+            "all.scratch.a = {disks = 'nvme', mount = '/scratch'}",
+            "all.ntp = '@all'\nnode.n2 = {mac = '52:54:00:00:00:02', address = '10.77.0.12'}",
+        ] {
+            let (image, _) = applied(&files, text);
+            assert!(!image.path().join("run/systemd/system").exists(), "{text}");
+            let (image, _) = applied(&[], text);
+            assert!(image.path().join("run/systemd/system").exists(), "{text}");
+        }
+        let (_, problems) = applied(&files, directories);
+        assert_eq!(
+            problems,
+            ["scratch.a: without systemd, services would not wait for `directories`: use `mount`"]
+        );
     }
 
     #[test]

@@ -69,7 +69,7 @@ impl Planner<'_> {
     }
 
     fn clock_unit(&mut self) {
-        if !units::has_systemd(self) {
+        if !units::starts_with_systemd(self) {
             return;
         }
         let text = format!(
