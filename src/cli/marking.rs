@@ -38,7 +38,7 @@ fn try_set(
     let mut signer = Signer::new(&fabric, operator);
     marks::change(&mut signer, names, kind, reason)?;
     // Without a node no machine has a name, so no rollout changes: those in the store may be outdated.
-    let rollouts = target.rollouts(&fabric);
+    let rollouts = target.rollouts(&fabric)?;
     let skipped = marks::skip_in_rollouts(&mut signer, &rollouts, names, kind, Change::Skip)?;
     target.publish_if_changed(signer)?;
     print_skipped(&skipped);

@@ -101,11 +101,16 @@ impl TargetArgs {
     }
 
     /// Returns the signed rollouts with the progress that this machine's node knows.
-    /// If no node answers, no machine has begun, and none has a name.
-    pub(super) fn rollouts(&self, fabric: &Fabric) -> Vec<RolloutStatus> {
+    /// Without a node, or with one whose version this command cannot read, no machine has begun, and none has a name.
+    pub(super) fn rollouts(&self, fabric: &Fabric) -> anyhow::Result<Vec<RolloutStatus>> {
         match self.ask_node::<Vec<RolloutStatus>>(fabric, &Request::Rollouts) {
-            Ok(Some(seen)) => fabric.rollout_statuses(&seen),
-            Ok(None) | Err(_) => fabric.rollout_statuses(&[]),
+            Ok(Some(seen)) => Ok(fabric.rollout_statuses(&seen)),
+            Ok(None) => Ok(fabric.rollout_statuses(&[])),
+            Err(error) if error.is::<serde_json::Error>() => Ok(fabric.rollout_statuses(&[])),
+            Err(error) => Err(error.context(format!(
+                "cannot ask the node in {} how far the rollouts are (try again, or restart it)",
+                self.node.state.display()
+            ))),
         }
     }
 
@@ -247,5 +252,46 @@ impl TargetArgs {
             |named: &Path| std::fs::canonicalize(named).ok() == std::fs::canonicalize(&node.store).ok();
         let is_meant = self.common.store.as_deref().is_none_or(is_same);
         Ok((node.trust_root == *trust_root && is_meant).then_some(node.store))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::os::unix::net::UnixListener;
+
+    use fabric::trust::Settings;
+    use node::control::Outcome;
+
+    use super::*;
+
+    /// Names its fabric as a node does, and closes the connection after any other request.
+    fn serve_only_fabric(listener: &UnixListener, own: NodeFabric) {
+        let answer: Outcome<NodeFabric> = Ok(own);
+        for stream in listener.incoming() {
+            let mut stream = stream.unwrap();
+            let mut line = String::new();
+            BufReader::new(&stream).read_line(&mut line).unwrap();
+            if matches!(serde_json::from_str::<Request>(&line), Ok(Request::Fabric)) {
+                writeln!(stream, "{}", serde_json::to_string(&answer).unwrap()).unwrap();
+            }
+        }
+    }
+
+    #[test]
+    fn a_node_that_fails_to_list_its_rollouts_is_not_taken_for_no_node() {
+        let directory = tempfile::tempdir().unwrap();
+        let common = FabricArgs { fabric: Some(directory.path().join("fabric")), store: None, json: false };
+        let target = TargetArgs::new(common, NodeArgs { state: directory.path().to_owned() });
+        let home = target.home().unwrap();
+        let trust_root = home.init(&Settings::default_for_bare_switch("test")).unwrap();
+        let fabric = Fabric::of(home.store().unwrap(), trust_root).unwrap();
+        assert!(target.rollouts(&fabric).unwrap().is_empty());
+
+        let listener = UnixListener::bind(socket_path(directory.path())).unwrap();
+        let own = NodeFabric { trust_root, store: home.store_path() };
+        std::thread::spawn(move || serve_only_fabric(&listener, own));
+        let error = format!("{:#}", target.rollouts(&fabric).unwrap_err());
+        assert!(error.contains("how far the rollouts are") && error.contains("without an answer"), "{error}");
     }
 }

@@ -12,7 +12,7 @@ pub(super) fn leave(target: &TargetArgs, names: &[&str]) -> anyhow::Result<()> {
     let operator = target.home()?.operator()?;
     let fabric = target.open()?;
     let mut signer = Signer::new(&fabric, &operator);
-    let skipped = orders::leave_rollouts(&mut signer, &target.rollouts(&fabric), names)?;
+    let skipped = orders::leave_rollouts(&mut signer, &target.rollouts(&fabric)?, names)?;
     target.publish_if_changed(signer)?;
     print_skipped(&skipped);
     Ok(())

@@ -63,7 +63,7 @@ fn withdraw_rollouts(
     new: &Version,
 ) -> anyhow::Result<Vec<RolloutStatus>> {
     let fabric = signer.fabric;
-    let mut rollouts = target.rollouts(fabric);
+    let mut rollouts = target.rollouts(fabric)?;
     for known in fabric.heads.below(HEAD).filter(|known| known.head.target.is_some()) {
         let group = known.head.name.trim_start_matches(HEAD);
         if rollouts.iter().all(|status| status.group != group) {

@@ -61,7 +61,7 @@ pub(super) fn start(args: &StartArgs) -> anyhow::Result<()> {
     all_versions.retain(|known| known.name == image);
     let situation = Situation {
         group,
-        rollouts: &target.rollouts(&fabric),
+        rollouts: &target.rollouts(&fabric)?,
         candidates: &members.candidates(),
         versions: &all_versions.iter().map(|known| known.version.clone()).collect::<Vec<_>>(),
         released: all_versions.iter().find(|known| known.released).map(|known| known.version.as_str()),
@@ -202,7 +202,7 @@ pub(super) fn back(BackArgs { health, group: args }: &BackArgs) -> anyhow::Resul
     let target = &args.target;
     let fabric = args.target.open()?;
     let status = node_status(target, &fabric)?;
-    let rollouts = target.rollouts(&fabric);
+    let rollouts = target.rollouts(&fabric)?;
     let known = args.select(&rollouts)?;
     ensure!(!known.rollout.is_withdrawn(), Refusal::Withdrawn);
     let group = &known.group;
@@ -261,7 +261,7 @@ pub(super) fn hold(args: &GroupArgs) -> anyhow::Result<()> {
     let target = &args.target;
     // Members of a private fabric may pause a rollout. Only an operator can resume it.
     let fabric = args.target.open()?;
-    let group = args.select(&target.rollouts(&fabric))?.group.clone();
+    let group = args.select(&target.rollouts(&fabric)?)?.group.clone();
     target.note_reach(
         &fabric,
         target.node.ask(&Request::HoldRollout { group: group.clone(), confirm: true }, None)?,
@@ -341,7 +341,7 @@ fn change(
     approve: impl FnOnce(&RolloutStatus) -> anyhow::Result<String>,
 ) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
-    let rollouts = args.target.rollouts(&fabric);
+    let rollouts = args.target.rollouts(&fabric)?;
     let known = args.select(&rollouts)?;
     let mut rollout = known.rollout.clone();
     for change in changes {
