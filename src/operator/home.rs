@@ -52,14 +52,14 @@ impl Home {
     /// [`service`] or `/var/lib/bootfabric`, and other users one below their data directory.
     ///
     /// # Errors
-    /// If no directory is given and there is no `HOME`.
+    /// If no directory is given, and there is no `HOME` or the service's settings cannot be read.
     pub fn at(path: Option<&Path>) -> anyhow::Result<Self> {
         let variable = || std::env::var_os(DIRECTORY).filter(|path| !path.is_empty()).map(PathBuf::from);
         if let Some(path) = path.map(Path::to_owned).or_else(variable) {
             return Ok(Self(path));
         }
         if nix::unistd::geteuid().is_root() {
-            return Ok(Self(service::directory().unwrap_or_else(|| "/var/lib/bootfabric".into())));
+            return Ok(Self(service::directory()?.unwrap_or_else(|| "/var/lib/bootfabric".into())));
         }
         let data = std::env::var_os("XDG_DATA_HOME").map(PathBuf::from);
         let data = data.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/share")));

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::ErrorKind;
 use std::iter::Peekable;
 use std::path::{Path, PathBuf};
 use std::str::Chars;
 
+use anyhow::Context;
 use model::paths;
 
 /// The file, unless the program's own unit names another.
@@ -18,15 +20,17 @@ const UNIT: &str = "lib/systemd/system/bootfabric-up.service";
 struct Settings(BTreeMap<String, String>);
 
 /// Returns the fabric's directory of the service, if its settings name one.
-pub(super) fn directory() -> Option<PathBuf> {
-    Settings::read().directory()
+pub(super) fn directory() -> anyhow::Result<Option<PathBuf>> {
+    Ok(Settings::read()?.directory())
 }
 
 /// Returns the state directory of this machine's node.
 #[must_use]
 pub fn state() -> PathBuf {
+    // Every command computes this default, even `--help`, so it must not fail. `directory` reports an unreadable file.
+    let settings = Settings::read().unwrap_or_default();
     // The node of a booted machine is not this service, although its image may have the file.
-    let named = Settings::read().path("BOOTFABRIC_STATE").filter(|_| !Path::new(paths::CONFIG).exists());
+    let named = settings.path("BOOTFABRIC_STATE").filter(|_| !Path::new(paths::CONFIG).exists());
     named.unwrap_or_else(|| paths::STATE.into())
 }
 
@@ -39,12 +43,22 @@ fn installed() -> Option<PathBuf> {
 
 impl Settings {
     /// Reads the file. Other users than root have fabrics of their own.
-    fn read() -> Self {
+    fn read() -> anyhow::Result<Self> {
         if !nix::unistd::geteuid().is_root() {
-            return Self::default();
+            return Ok(Self::default());
         }
-        let bytes = fs::read(installed().unwrap_or_else(|| USUAL.into())).unwrap_or_default();
-        Self::parse(&String::from_utf8_lossy(&bytes))
+        Self::read_file(&installed().unwrap_or_else(|| USUAL.into()))
+    }
+
+    /// Reads the file at `path`. A missing file sets nothing.
+    fn read_file(path: &Path) -> anyhow::Result<Self> {
+        match fs::read(path) {
+            Ok(bytes) => Ok(Self::parse(&String::from_utf8_lossy(&bytes))),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
+            Err(error) => Err(error).with_context(|| {
+                format!("cannot read {} (repair it, or name the directory with --fabric DIR)", path.display())
+            }),
+        }
     }
 
     /// Parses the format of `EnvironmentFile=` (systemd.exec(5)).
@@ -139,5 +153,15 @@ mod tests {
         ] {
             assert_eq!(Settings::parse(text).directory(), expected.map(PathBuf::from), "{text}");
         }
+    }
+
+    #[test]
+    fn only_a_missing_file_selects_the_default_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("settings");
+        assert_eq!(Settings::read_file(&path).unwrap().directory(), None);
+        fs::create_dir(&path).unwrap();
+        let error = Settings::read_file(&path).unwrap_err().to_string();
+        assert!(error.contains(path.to_str().unwrap()) && error.contains("--fabric"), "{error}");
     }
 }
