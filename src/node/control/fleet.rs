@@ -7,11 +7,13 @@ mod query;
 pub(crate) mod reader;
 
 use std::hash::{BuildHasher, RandomState};
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::FutureExt;
 use linux::mac::Mac;
 use model::text::Printable;
 use serde::{Deserialize, Serialize};
@@ -120,6 +122,16 @@ impl<O: Observer> LiveFleet<O> {
         self.read(|model| model.feed.overview().clone()).await
     }
 
+    /// Returns the observer's facts, or a refusal if it panics.
+    async fn facts(&self) -> Result<Facts, Refusal> {
+        let facts = AssertUnwindSafe(self.observer.facts()).catch_unwind().await;
+        facts.map_err(|_| {
+            Refusal::Unavailable(
+                "this node failed to list the machines: see its log, or ask another node".to_owned(),
+            )
+        })
+    }
+
     /// Updates the model if that is due, and calls `read` with it. Cancel safe.
     async fn read<T: Send + 'static>(
         &self,
@@ -128,7 +140,7 @@ impl<O: Observer> LiveFleet<O> {
         let mut locked = Arc::clone(&self.model).lock_owned().await;
         let began = Instant::now();
         let is_due = locked.as_ref().is_none_or(|model| model.next_update <= began);
-        let facts = if is_due { Some(self.observer.facts().await) } else { None };
+        let facts = if is_due { Some(self.facts().await?) } else { None };
         if locked.is_none() {
             tokio::spawn(free_when_unused(Arc::downgrade(&self.model)));
         }
@@ -219,5 +231,25 @@ impl<O: Observer> Source for LiveFleet<O> {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Broken;
+
+    #[async_trait]
+    impl Observer for Broken {
+        async fn facts(&self) -> Facts {
+            std::panic::resume_unwind(Box::new("a defect"))
+        }
+    }
+
+    #[tokio::test]
+    async fn an_observer_that_panics_gives_a_refusal() {
+        let answer = LiveFleet::new(Broken).answer(&Query::Text).await;
+        assert!(matches!(answer, Err(Refusal::Unavailable(_))), "{answer:?}");
     }
 }

@@ -65,8 +65,11 @@ impl Observer for FleetReader {
         let orders = pending(&self.status.catalog.swarm).await;
         let symptoms = self.status.symptoms().await;
         let collect = move || reader.collect(&states, &identities, &orders, &symptoms, dhcp);
-        let facts = tokio::task::spawn_blocking(collect).await;
-        Facts { leases: self.leases().await, ..facts.unwrap_or_default() }
+        match tokio::task::spawn_blocking(collect).await {
+            Ok(facts) => Facts { leases: self.leases().await, ..facts },
+            // `LiveFleet` turns a panic into a refusal.
+            Err(error) => std::panic::resume_unwind(Box::new(error)),
+        }
     }
 
     async fn hardware(&self, mac: Mac) -> Option<String> {
