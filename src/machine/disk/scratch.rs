@@ -182,22 +182,25 @@ pub(crate) async fn attempt() -> Result<(), String> {
 }
 
 /// Whether an entry that is set up has been changed or removed since. `state` is the node's directory.
+///
+/// A file that cannot be read proves no change. The attempt reports it.
 pub(crate) fn needs_reboot(state: &Path) -> bool {
     let Ok(Some(record)) = load::<Record>(&state.join(RECORD)) else { return false };
-    let entries: Entries = load(&state.join(ENTRIES)).ok().flatten().unwrap_or_default();
+    let Ok(entries) = load::<Entries>(&state.join(ENTRIES)) else { return false };
+    let entries = entries.unwrap_or_default();
     record.iter().any(|(name, active)| active.is_outdated(entries.get(name)))
 }
 
 /// Returns the names of the configured entries that this boot has not set up. `state` is the node's directory.
-pub(crate) fn missing(state: &Path) -> Vec<String> {
-    let record: Record = load(&state.join(RECORD)).ok().flatten().unwrap_or_default();
-    let entries: Entries = load(&state.join(ENTRIES)).ok().flatten().unwrap_or_default();
+pub(crate) fn missing(state: &Path) -> anyhow::Result<Vec<String>> {
+    let record: Record = load(&state.join(RECORD))?.unwrap_or_default();
+    let entries: Entries = load(&state.join(ENTRIES))?.unwrap_or_default();
     let is_complete = |name: &String, entry: &Volume| {
         record
             .get(name)
             .is_some_and(|active| entry.directories.keys().all(|path| active.bound.contains(path)))
     };
-    entries.into_iter().filter(|(name, entry)| !is_complete(name, entry)).map(|(name, _)| name).collect()
+    Ok(entries.into_iter().filter(|(name, entry)| !is_complete(name, entry)).map(|(name, _)| name).collect())
 }
 
 fn load<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Option<T>> {

@@ -274,3 +274,23 @@ fn a_disk_is_recognised_at_each_stage_of_an_attempt() {
     disk.write_all_at(&[0; 1024], 0).unwrap();
     assert!(matches!(content(), Content::Foreign { .. }), "the label counts only with its table");
 }
+
+#[test]
+fn a_damaged_list_of_entries_is_not_taken_for_an_empty_one() {
+    let directory = tempfile::tempdir().unwrap();
+    let state = directory.path();
+    let active = Active {
+        volume: entries("a = {disks = 'nvme', mount = '/scratch'}").remove("a").unwrap(),
+        device: PathBuf::new(),
+        notes: Vec::new(),
+        codes: Vec::new(),
+        bound: BTreeSet::new(),
+    };
+    let record = Record::from([("a".to_owned(), active)]);
+    fs::write(state.join(RECORD), serde_json::to_vec(&record).unwrap()).unwrap();
+    assert!(needs_reboot(state) && missing(state).unwrap().is_empty(), "the entry was removed");
+
+    fs::write(state.join(ENTRIES), "{").unwrap();
+    assert!(!needs_reboot(state));
+    assert!(missing(state).unwrap_err().to_string().contains(ENTRIES));
+}

@@ -298,11 +298,17 @@ impl Runner {
                 Action::Swap(what) => {
                     broken.insert(format!("swap {what}"), has_failed);
                 }
-                Action::Scratch => {
-                    for name in crate::disk::scratch::missing(&self.state) {
-                        broken.insert(format!("scratch {name}"), has_failed);
+                Action::Scratch => match crate::disk::scratch::missing(&self.state) {
+                    Ok(names) => {
+                        for name in names {
+                            broken.insert(format!("scratch {name}"), has_failed);
+                        }
                     }
-                }
+                    // The attempt reads the same files, and its error names the one that is damaged.
+                    Err(_) => {
+                        broken.insert("scratch".to_owned(), has_failed);
+                    }
+                },
                 Action::Start(unit) | Action::Restart(unit) | Action::TryRestart(unit) => {
                     broken.insert(format!("unit {unit}"), has_failed);
                 }

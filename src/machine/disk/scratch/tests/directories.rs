@@ -69,7 +69,7 @@ fn a_directory_begins_as_the_image_has_it_and_outlasts_images_and_entries() {
     let found = fs::metadata(DATA).unwrap();
     assert_eq!((found.uid(), found.gid(), mode(Path::new(DATA))), (101, 101, 0o750));
     write("data", "kept");
-    assert!(!machine.needs_reboot() && missing(machine.directory.path()).is_empty());
+    assert!(!machine.needs_reboot() && missing(machine.directory.path()).unwrap().is_empty());
 
     assert_eq!(machine.bring_up("", &[], false, true), "");
     assert!(machine.needs_reboot() && read("data").is_some());
@@ -97,7 +97,7 @@ fn without_its_disk_a_directory_is_read_only_until_the_disk_returns() {
         fs::write(format!("{DATA}/data"), "").unwrap_err().kind(),
         std::io::ErrorKind::ReadOnlyFilesystem
     );
-    assert_eq!(missing(machine.directory.path()), ["a"]);
+    assert_eq!(missing(machine.directory.path()).unwrap(), ["a"]);
     assert_eq!(machine.bring_up(ENTRY, &[], false, true), "");
     assert_eq!(read("data").unwrap(), "kept");
 
