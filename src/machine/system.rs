@@ -39,7 +39,7 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-pub use distribution::distribution;
+pub use distribution::{distribution, read_distribution};
 use lines::Changed;
 use notes::Notes;
 use plan::{Plan, Wanted, is_below};

@@ -22,7 +22,7 @@ use config::configuration::words::InterfaceAddress;
 use fabric::swarm::NodeKey;
 use machine::network::ports;
 use machine::system::live::{Runner, retry_pause};
-use machine::system::{self, Applied, Root, apply_with, distribution};
+use machine::system::{self, Applied, Root, apply_with, read_distribution};
 use model::event::{Event, Events};
 use model::kernel_line::sealed;
 use model::paths::replace_file;
@@ -293,7 +293,12 @@ impl OwnSystem {
         let key = self.key.clone();
         let http_ports = self.services.read(|services| services.open_http_ports.clone());
         let done = spawn_change(move || {
-            let os = distribution(&root);
+            // The rest of the configuration applies, so that the machine boots.
+            let os = read_distribution(&root);
+            let unknown_os = os.as_ref().err().map(|error| {
+                format!("os: {error:#}, so no [os.ID] section applies: correct that file in the image")
+            });
+            let os = os.unwrap_or_default();
             let machine = settings.own_name.as_deref();
             let query = SystemQuery {
                 machine,
@@ -307,6 +312,7 @@ impl OwnSystem {
             modules::Loaded::note(&node.state, &system.modules, root != Path::new("/"));
             let mut applied = Root::open(&root).and_then(|root| apply_with(&system, &root, &options))?;
             applied.problems.splice(0..0, problems.iter().map(ToString::to_string).chain(unreadable));
+            applied.problems.extend(unknown_os);
             std::io::Result::Ok((system, applied))
         });
         done.await?.context("cannot write the files of the configuration")
