@@ -93,9 +93,7 @@ pub(super) fn refuse_exposure(
     if readers.is_empty() {
         refuse_leftovers(fabric, &next.files)?;
     }
-    let mut active = settings::configuration_files(&fabric.store, &fabric.settings()?).unwrap_or_default();
-    active.retain(|_, content| Encrypted::is_marked(content));
-    let active = opened(target, active);
+    let active = opened(target, active_secrets(fabric)?);
     let (own, shared): (Vec<_>, Vec<_>) =
         next.files.iter().partition(|(name, _)| readers.contains_key(*name));
     let secrets: BTreeMap<_, _> = active.iter().chain(own).map(|(name, content)| (content, name)).collect();
@@ -108,6 +106,29 @@ pub(super) fn refuse_exposure(
         }
     }
     Ok(())
+}
+
+/// Returns the encrypted files of the active configuration.
+///
+/// If the store has lost it, this only warns, because a new configuration is the remedy.
+fn active_secrets(fabric: &Fabric) -> anyhow::Result<ConfigurationFiles> {
+    let in_force = fabric.settings()?;
+    match settings::configuration_files(&fabric.store, &in_force) {
+        Ok(mut files) => {
+            files.retain(|_, content| Encrypted::is_marked(content));
+            Ok(files)
+        }
+        Err(error) => {
+            if in_force.private {
+                eprintln!(
+                    "Warning: cannot compare your files with the encrypted files of the active configuration in {}: \
+                     {error:#}. Make sure that `encrypted` names each file that not all members may read",
+                    fabric.store.path().display()
+                );
+            }
+            Ok(ConfigurationFiles::new())
+        }
+    }
 }
 
 /// Refuses `files` that no field names, if a recent configuration had encrypted files: they may be those secrets.

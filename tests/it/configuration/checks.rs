@@ -86,6 +86,23 @@ fn ssh_keys_pass_if_openssh_reads_them() {
 }
 
 #[test]
+fn set_warns_if_it_cannot_compare_files_with_the_active_secrets() {
+    let operator = Operator::with(&["--private"]);
+    let warnings = || String::from_utf8(operator.run(&SET).stderr).unwrap();
+    operator.write("cluster/cluster.toml", "all.files.'/etc/motd'.text = 'soon-lost'\n");
+    operator.done(&SET);
+    assert!(!warnings().contains("cannot compare"));
+
+    for entry in std::fs::read_dir(operator.path("fabric/store/objects")).unwrap() {
+        let path = entry.unwrap().path();
+        if String::from_utf8_lossy(&std::fs::read(&path).unwrap()).contains("soon-lost") {
+            std::fs::remove_file(path).unwrap();
+        }
+    }
+    has(&warnings(), &["cannot compare your files with the encrypted files", "the store has lost"]);
+}
+
+#[test]
 fn entries_are_checked_against_the_image() {
     let operator = Operator::new();
     parts::make(&operator.path("parts"));
