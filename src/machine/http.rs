@@ -97,6 +97,13 @@ mod tests {
     }
 
     #[test]
+    fn a_length_that_is_no_number_is_an_error() {
+        let error =
+            Get::new("", "/", 100).body(b"HTTP/1.0 200 OK\r\nContent-Length: four\r\n\r\n").unwrap_err();
+        assert_eq!(error.to_string(), "the answer has an invalid length");
+    }
+
+    #[test]
     fn a_server_that_never_ends_is_cut_off_at_the_limit() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();

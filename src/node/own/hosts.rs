@@ -246,12 +246,17 @@ fn list<'a>(
     std::iter::once(NOTE.to_owned()).chain(lines.into_values()).collect()
 }
 
-/// Writes the first of the [`FILES`] that is missing or that a node has written. The image's own list stays.
+/// Writes the list, if the image has SSH.
 fn write_known_hosts(text: &str) -> anyhow::Result<()> {
     if !Path::new("/etc/ssh").is_dir() {
         return Ok(());
     }
-    for path in FILES {
+    write_first_own(&FILES, text)
+}
+
+/// Writes the first of the `files` that is missing or that a node has written. The image's own list stays.
+fn write_first_own(files: &[&str], text: &str) -> anyhow::Result<()> {
+    for &path in files {
         match std::fs::read(path) {
             Ok(found) if found == text.as_bytes() => return Ok(()),
             Ok(found) if !found.starts_with(NOTE.as_bytes()) => continue,
@@ -307,6 +312,17 @@ mod tests {
             text,
             format!("{NOTE}n1,n1.a.b,10.77.0.9 ssh-ed25519 AAAA\nn2,n2.a.b,10.77.1.5 ssh-ed25519 BBBB\n")
         );
+    }
+
+    #[test]
+    fn a_list_of_the_image_stays_even_if_it_is_not_utf_8() {
+        let directory = tempfile::tempdir().unwrap();
+        let first = directory.path().join("first");
+        let second = directory.path().join("second");
+        std::fs::write(&first, b"# R\xe9seau\n").unwrap();
+        write_first_own(&[first.to_str().unwrap(), second.to_str().unwrap()], NOTE).unwrap();
+        assert_eq!(std::fs::read(&first).unwrap(), b"# R\xe9seau\n");
+        assert_eq!(std::fs::read_to_string(&second).unwrap(), NOTE);
     }
 
     fn cluster(more: &str) -> Configuration {
