@@ -2,6 +2,7 @@
 
 mod arguments;
 mod files;
+pub(crate) mod fuzz;
 mod programs;
 mod script;
 

@@ -1,5 +1,8 @@
 //! Entry points for `tests/fuzz`. The program does not call them.
 
+pub use crate::foreign::fuzz::{efi_program, foreign_arguments, foreign_script};
+use crate::kernel::{arm64, bzimage};
+use crate::shim::trust;
 use crate::tar::{Member, TarReader};
 use crate::uki;
 
@@ -33,5 +36,26 @@ pub fn pe(bytes: &[u8]) -> Option<()> {
     assert!(uki::only_for_kexec(&kernel).is_ok());
     let image = uki::join(bytes, b"kernel", b"initrd", "quiet").ok()?;
     assert!(uki::only_for_kexec(&image).is_ok());
+    Some(())
+}
+
+/// Reads a kernel for x86-64 or arm64, without unpacking it. Its version must be usable as the name of a directory.
+pub fn kernel(bytes: &[u8]) -> Option<()> {
+    let kernel = arm64::in_stub(bytes).unwrap_or(bytes);
+    let _ = bzimage::length(kernel);
+    let _ = bzimage::max_line(kernel);
+    let _ = arm64::length(kernel);
+    let _ = arm64::page_size(kernel);
+    let version = bzimage::version(kernel).or_else(|_| arm64::version(kernel)).ok()?;
+    assert!(!version.is_empty() && !version.starts_with('.') && !version.contains('/'), "{version:?}");
+    Some(())
+}
+
+/// Reads the signer, the revocations and the certificates of a shim.
+pub fn shim(bytes: &[u8]) -> Option<()> {
+    let _ = trust::names_microsoft(bytes);
+    let _ = trust::has_revoked(bytes, bytes);
+    let certificates = trust::certificates(bytes)?;
+    assert!(certificates.concat().len() <= bytes.len());
     Some(())
 }

@@ -49,7 +49,7 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<Option<Vec<u8>>> {
 }
 
 /// Returns the kernel in the section `.linux` of an EFI program.
-fn in_stub(program: &[u8]) -> Option<&[u8]> {
+pub(crate) fn in_stub(program: &[u8]) -> Option<&[u8]> {
     let sections = PeFile64::parse(program).ok()?.section_table();
     let kernel = sections.iter().find(|section| section.raw_name() == b".linux")?.pe_data(program).ok()?;
     (is_plain(kernel) || is_zboot(kernel)).then_some(kernel)
@@ -70,14 +70,14 @@ fn unpack(path: &Path) -> anyhow::Result<Option<Vec<u8>>> {
 }
 
 /// Returns the least length of a plain kernel: the end of its last section.
-pub(super) fn length(kernel: &[u8]) -> u64 {
+pub(crate) fn length(kernel: &[u8]) -> u64 {
     let Ok(program) = PeFile64::parse(kernel) else { return 0 };
     let ranges = program.section_table().iter().map(object::pe::ImageSectionHeader::pe_file_range);
     ranges.map(|(at, size)| u64::from(at) + u64::from(size)).max().unwrap_or(0)
 }
 
 /// Returns the version of a plain kernel, as `uname -r` will print it.
-pub(super) fn version(kernel: &[u8]) -> anyhow::Result<String> {
+pub(crate) fn version(kernel: &[u8]) -> anyhow::Result<String> {
     let mut texts =
         memchr::memmem::find_iter(kernel, BANNER).filter_map(|at| kernel.get(at + BANNER.len()..));
     texts.find_map(super::bzimage::first_word).context("it contains no version: it is damaged")

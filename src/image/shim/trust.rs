@@ -31,7 +31,7 @@ pub(crate) fn names_microsoft(program: &[u8]) -> bool {
 }
 
 /// Whether `shim` has revoked the generation of `program`.
-pub(super) fn has_revoked(shim: &[u8], program: &[u8]) -> bool {
+pub(crate) fn has_revoked(shim: &[u8], program: &[u8]) -> bool {
     // A version, and then the offset of the list that applies by default. It counts from the end of the version.
     let level = section(shim, ".sbatlevel").and_then(|level| level.get(4 + u32_at(level, 4)? as usize..));
     let own = generations(section(program, ".sbat").unwrap_or_default());

@@ -2,6 +2,7 @@
 //!
 //! [`writer`] publishes this node's record. [`symptoms`] combines all of them into the faults of each machine.
 
+pub(super) mod fuzz;
 pub(crate) mod symptoms;
 pub(crate) mod writer;
 

@@ -4,6 +4,7 @@
 //! [`probe`] tests, and [`witnesses`] judges the reports of all nodes.
 //! [`Reach`] reads `members`, `link`, `settings` and `obstacles_received`. It alone writes `obstacles`.
 
+pub(super) mod fuzz;
 pub(crate) mod probe;
 mod rules;
 mod witnesses;

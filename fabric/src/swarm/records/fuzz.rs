@@ -13,6 +13,7 @@ pub fn records(parts: &[&[u8]]) -> Option<()> {
         Some(Signer { key: NodeKey::from_bytes(&[author % 4; 32]).ok()?, tag: FabricTag::of(b"fuzz") })
     };
     let mut table = Table::with_capacity(signer(0)?, 4);
+    table.set_eviction_order(vec![2, 3, 1]);
     let mut now = Instant::now();
     for part in parts {
         let (&[author, seconds], body) = part.split_first_chunk()?;

@@ -1,4 +1,4 @@
-//! Entry point for `tests/fuzz`. The program does not call it.
+//! Entry points for `tests/fuzz`. The program does not call them.
 
 use std::time::Duration;
 
@@ -6,6 +6,8 @@ use fabric::id::{Hash, NodeId};
 use fabric::swarm::{MAX_VALUE, Record};
 
 use super::{MachineState, STATES, newest, next, wire};
+pub use crate::peers::faults::fuzz::faults;
+pub use crate::peers::reach::fuzz::obstacles;
 
 /// Reads what several nodes wrote about one machine, and writes the next state. Texts must be printable.
 pub fn machine_states(values: &[&[u8]]) -> Option<()> {
@@ -20,7 +22,7 @@ pub fn machine_states(values: &[&[u8]]) -> Option<()> {
     let (mac, known) = newest(&records).pop_first()?;
     let MachineState { name, image, version, failure, config, boot, .. } = &known.state;
     let failure = failure.as_ref().map(ToString::to_string).unwrap_or_default();
-    for text in [name, image, version, &failure, &config.text(), &boot.class] {
+    for text in [name, image, version, &failure, &config.text(), &boot.class, &boot.missing] {
         assert!(!text.contains(char::is_control), "{:?}", known.state);
     }
     let own = wire::decode(&records.first()?.value).ok()?;
