@@ -1,6 +1,6 @@
 //! File formats. A fuzzer cannot guess checksums, so the targets fill them in.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Cursor, Read, Write};
 use std::ops::Range;
 
 use fabric::id::Hash;
@@ -75,6 +75,21 @@ fn with_hashes(text: &[u8], members: &[(&[u8], Vec<u8>)]) -> String {
         }
     }
     text
+}
+
+/// Reads a file as a kernel, a shim, an EFI program, and a first stage that begins with microcode.
+pub(crate) fn kernels(bytes: &[u8]) -> Option<()> {
+    let mut file = tempfile::NamedTempFile::new().unwrap();
+    file.write_all(bytes).unwrap();
+    let kernel = image::fuzz::kernel(bytes);
+    let shim = image::fuzz::shim(bytes);
+    let program = image::fuzz::efi_program(file.path());
+    kernel.or(shim).or(program).or(microcode(bytes))
+}
+
+fn microcode(bytes: &[u8]) -> Option<()> {
+    let length = machine::microcode::skip(&mut Cursor::new(bytes)).ok()?;
+    (length > 0).then_some(())
 }
 
 /// Reads the event log of a TPM.

@@ -12,6 +12,7 @@ mod claims;
 mod dhcp;
 mod files;
 mod services;
+mod texts;
 
 /// Runs one input, and panics on a finding. Returns `None` if the code refuses the input.
 pub type Target = fn(&[u8]) -> Option<()>;
@@ -23,14 +24,16 @@ const TARGETS: &[(&str, Target)] = &[
     ("dhcp", dhcp::run),
     ("frames", fabric::swarm::fuzz::frame),
     ("http", |bytes| services::http(bytes).or_else(|| fabric::exchange::http::fuzz::response(bytes))),
+    ("kernels", files::kernels),
     ("lldp", |bytes| machine::hardware::lldp::fuzz::frames(&parts(bytes))),
-    ("machine-states", |bytes| node::peers::fuzz::machine_states(&parts(bytes))),
+    ("machine-states", machine_states),
     ("membership", fabric::swarm::fuzz::membership),
     ("pe", image::fuzz::pe),
     ("records", |bytes| fabric::swarm::fuzz::records(&parts(bytes))),
     ("redfish", |bytes| bmc::fuzz::redfish(&parts(bytes))),
     ("squashfs", files::squashfs),
     ("tar", files::tar),
+    ("texts", texts::run),
     ("tftp", services::tftp),
     ("tpm", |bytes| machine::identity::fuzz::tpm(&parts(bytes)).or_else(|| files::event_log(bytes))),
     ("yaml", config::import::fuzz::yaml),
@@ -43,6 +46,14 @@ const SEPARATOR: &[u8] = b"\n~~\n";
 pub fn chosen() -> Target {
     let wanted = std::env::var("FUZZ_TARGET").unwrap_or_default();
     TARGETS.iter().find(|(name, _)| *name == wanted).expect("set FUZZ_TARGET to the name of a target").1
+}
+
+/// Reads each kind of record that says how a machine is: states, faults and obstacles.
+fn machine_states(bytes: &[u8]) -> Option<()> {
+    let states = node::peers::fuzz::machine_states(&parts(bytes));
+    let faults = node::peers::fuzz::faults(bytes);
+    let obstacles = node::peers::fuzz::obstacles(bytes);
+    states.or(faults).or(obstacles)
 }
 
 /// Splits an input into at least one message.
