@@ -1,6 +1,7 @@
 //! A switch: a network namespace that holds a Linux bridge, and a second one while the switch is split.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde_json::json;
@@ -8,11 +9,14 @@ use serde_json::json;
 use crate::netns::Namespace;
 use crate::port::{self, Port};
 use crate::shared::{Shared, Stage};
+use crate::wait::{Progress, wait_progress};
 use crate::{Capture, CaptureOptions, Error, Mac, Result};
 
 const BRIDGE: &str = "br0";
 /// The bridge of the other half while the switch is split.
 const OTHER_BRIDGE: &str = "br1";
+/// Longest time until a new port forwards. It takes milliseconds, unless the computer is overloaded.
+const FORWARDING_WAIT: Duration = Duration::from_secs(30);
 
 /// A switch of the lab. Clones are handles to the same switch.
 #[derive(Clone)]
@@ -103,6 +107,7 @@ impl Switch {
         let uplink = self.0.shared.next_port();
         let port = self.plug(lower.name(), lower.namespace(), &uplink, None)?;
         lower.namespace().ip(&["link", "set", &uplink, "master", BRIDGE])?;
+        lower.wait_until_forwarding(&uplink)?;
         self.0.shared.own(Stage::Node, Arc::new(port.clone()));
         Ok(port)
     }
@@ -150,6 +155,7 @@ impl Switch {
         self.namespace().ip(&args)?;
         self.namespace().ip(&["link", "set", &interface, "master", BRIDGE, "up"])?;
         far.ip(&["link", "set", far_interface, "up"])?;
+        self.wait_until_forwarding(&interface)?;
         Ok(Port::new(port::Inner {
             node: node.into(),
             switch: self.clone(),
@@ -159,6 +165,21 @@ impl Switch {
             shaped: Mutex::default(),
             relay: Mutex::default(),
         }))
+    }
+
+    /// Waits until the bridge forwards the frames of the port `interface`.
+    ///
+    /// The kernel tells the bridge about a new link some time after `ip link set up` has returned. Until then frames
+    /// are lost, and a lost ARP request delays the first connection by a second.
+    fn wait_until_forwarding(&self, interface: &str) -> Result<()> {
+        wait_progress(&format!("the port {interface} to forward"), FORWARDING_WAIT, || {
+            let link = self.namespace().ip(&["-details", "link", "show", "dev", interface])?;
+            if link.contains("bridge_slave state forwarding") {
+                Ok(Progress::Done(()))
+            } else {
+                Ok(Progress::Pending(link))
+            }
+        })
     }
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {
