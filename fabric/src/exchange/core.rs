@@ -152,6 +152,8 @@ pub struct Core {
     /// Bytes under way, over all peers, and how fast they come.
     in_flight: u64,
     rate: Rate,
+    /// See [`tempo::relays`].
+    relays: u64,
     /// The latest time passed in.
     seen: Time,
     /// When the last backoff of a neighbour ends.
@@ -178,6 +180,7 @@ impl Core {
             next_id: 0,
             in_flight: 0,
             rate: Rate::default(),
+            relays: 1,
             seen: Time::default(),
             backoff_until: Time::default(),
             outputs: VecDeque::new(),
@@ -187,6 +190,17 @@ impl Core {
     /// Takes the next output.
     pub fn poll(&mut self) -> Option<Output> {
         self.outputs.pop_front()
+    }
+
+    /// Sets the number of nodes in the whole swarm, neighbours or not. In a large one, each node passes chunks on sooner.
+    pub fn set_members(&mut self, members: usize) {
+        let relays = tempo::relays(members);
+        if relays != self.relays {
+            self.relays = relays;
+            for blob in self.blobs.values_mut() {
+                blob.relays = relays;
+            }
+        }
     }
 
     /// Adds a neighbour, or changes the hint of a known one. The swarm bounds their number.
@@ -255,6 +269,7 @@ impl Core {
             return self.schedule(now);
         }
         let mut blob = Blob::new(Arc::clone(grid), have.clone());
+        blob.relays = self.relays;
         self.peers.iter().for_each(|(&slot, peer)| blob.set_far(slot, peer.hint.far));
         self.blobs.insert(id, blob);
         let remembered = |(&slot, peer): (&Slot, &mut Peer)| peer.interests.remove(&id).then_some(slot);

@@ -58,6 +58,11 @@ pub trait Messenger: Send + Sync + 'static {
     /// Returns the key by which the neighbours know this node.
     fn me(&self) -> NodeId;
 
+    /// Returns the number of nodes in the whole swarm; 0 if that is not known.
+    fn member_count(&self) -> usize {
+        0
+    }
+
     /// Sends a message without waiting.
     /// The connection of a neighbour that is too slow is closed: it starts over when it is back.
     fn send(&self, to: NodeId, message: Message);

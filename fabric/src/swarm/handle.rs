@@ -422,6 +422,10 @@ impl Messenger for SwarmHandle {
         self.node()
     }
 
+    fn member_count(&self) -> usize {
+        self.shared.members.borrow().len()
+    }
+
     fn send(&self, to: NodeId, message: Message) {
         // Fails if the peer is gone or too slow: then its `PeerDown` follows.
         let _ = Self::send(self, to, message);

@@ -45,6 +45,8 @@ pub(crate) struct Blob {
     pub(crate) governor: Governor,
     pub(crate) announcer: Announcer,
     pub(crate) partners: Partners,
+    /// See [`tempo::relays`].
+    pub(crate) relays: u64,
     /// Whether this node has announced its interest to the neighbours.
     pub(crate) interested: bool,
     /// [`FirstCopyOut`](super::super::event::ExchangeEvent::FirstCopyOut) was published.
@@ -74,6 +76,7 @@ impl Blob {
             governor: Governor::default(),
             announcer: Announcer::default(),
             partners: Partners::default(),
+            relays: 1,
             interested: false,
             copied: false,
         }
@@ -91,7 +94,9 @@ impl Blob {
     /// Returns the tempo of a fetch that receives `rate` bytes per second.
     pub(crate) fn tempo(&self, rate: Option<u64>) -> Tempo {
         let partners = tempo::fan_out(rate, self.views.len(), self.imports.is_some());
-        Tempo::new(&self.grid, rate, self.missing_bytes(), partners)
+        let tempo = Tempo::new(&self.grid, rate, self.missing_bytes(), partners);
+        // Among racks a stripe reaches all rack mates at once.
+        if self.imports.is_some() { tempo } else { tempo.with_relays(self.relays) }
     }
 
     /// Returns the view of neighbour `slot`, a new one if there is none.

@@ -46,6 +46,13 @@ pub(crate) fn partners(rate: Option<u64>) -> usize {
     usize::try_from(PARTNERS + rate.unwrap_or(0) / RATE_PER_PARTNER).unwrap_or(usize::MAX)
 }
 
+/// Returns how many nodes pass a stripe on before it reaches the last of a swarm of `members`: 1 for up to 144, 2 for up
+/// to 1,728. They share the delay that one may cause, so stripes and announcements are shorter in a large swarm.
+pub(crate) fn relays(members: usize) -> u64 {
+    let others = (members as u64).saturating_sub(1);
+    u64::from(others.checked_ilog(PARTNERS).unwrap_or(0)).max(1)
+}
+
 /// Returns to how many of its `neighbours` a node passes a stripe on. Among racks all are its partners.
 pub(crate) fn fan_out(rate: Option<u64>, neighbours: usize, has_racks: bool) -> usize {
     if has_racks { neighbours } else { neighbours.min(partners(rate)) }
@@ -68,19 +75,26 @@ pub(crate) struct Tempo {
     cell: u64,
     left: u64,
     partners: u64,
+    /// See [`relays`].
+    relays: u64,
 }
 
 impl Tempo {
     pub(crate) fn new(grid: &Grid, rate: Option<u64>, left: u64, partners: usize) -> Self {
         let partners = (partners as u64).clamp(FAN_OUT.0, FAN_OUT.1);
-        Self { rate: rate.unwrap_or(0), size: grid.size(), cell: grid.cell_bytes(), left, partners }
+        Self { rate: rate.unwrap_or(0), size: grid.size(), cell: grid.cell_bytes(), left, partners, relays: 1 }
+    }
+
+    /// Returns the tempo for a swarm in which `relays` nodes pass a stripe on.
+    pub(crate) fn with_relays(self, relays: u64) -> Self {
+        Self { relays, ..self }
     }
 
     /// Returns how long the announcement of a rare cell may wait for further cells.
     pub(crate) fn rare_wait(&self) -> u64 {
         let edge = self.left.min(self.size.saturating_sub(self.left));
         let bytes = (edge / EDGE_PART).clamp(self.size / LEAST_PART, self.size / RARE_PART);
-        self.time_for(bytes, (RARE_WAIT.0, stretch(RARE_WAIT.1, self.rate)))
+        self.time_for(bytes, (RARE_WAIT.0, stretch(RARE_WAIT.1, self.rate) / self.relays))
     }
 
     /// Returns the same for a cell that many nodes hold.
@@ -116,7 +130,7 @@ impl Tempo {
 
     /// Returns the cells of a stripe: adjacent cells that are offered and requested together.
     pub(crate) fn stripe(&self) -> u32 {
-        let most = (self.size / STRIPES).min(self.left / STRIPES_LEFT) / self.partners;
+        let most = (self.size / STRIPES / self.relays).min(self.left / STRIPES_LEFT) / self.partners;
         let bytes = self.bytes_in(stretch(STRIPE_TIME, self.rate)).min(most).min(MAX_CELL);
         u32::try_from((bytes + self.cell / 2) / self.cell).unwrap_or(u32::MAX).max(1)
     }
@@ -146,7 +160,7 @@ mod tests {
     const MBIT: u64 = 125_000;
 
     fn halfway(size: u64, cell: u64, rate: u64) -> Tempo {
-        Tempo { rate, size, cell, left: size / 2, partners: 12 }
+        Tempo { rate, size, cell, left: size / 2, partners: 12, relays: 1 }
     }
 
     #[test]
@@ -186,10 +200,19 @@ mod tests {
         assert_eq!(partners(Some(2000 * MBIT)), 32);
     }
 
+    #[test]
+    fn only_a_large_swarm_has_shorter_stripes_and_delays() {
+        assert_eq!([0, 1, 144, 145, 1728, 10_000].map(relays), [1, 1, 1, 2, 2, 3]);
+        let small = halfway(64 * MIB, 32 * 1024, 50 * MBIT);
+        let large = small.with_relays(2);
+        assert_eq!((small.stripe(), large.stripe()), (4, 3));
+        assert_eq!(small.rare_wait(), 2 * large.rare_wait());
+    }
+
     proptest! {
         #[test]
-        fn results_stay_within_their_limits(rate: u64, size in 0..=crate::content::MAX_BLOB, left: u64, cell in 1..=MAX_CELL) {
-            let tempo = Tempo { rate, size, cell, left, partners: 8 };
+        fn results_stay_within_their_limits(members: usize, rate: u64, size in 0..=crate::content::MAX_BLOB, left: u64, cell in 1..=MAX_CELL) {
+            let tempo = Tempo { rate, size, cell, left, partners: 8, relays: relays(members) };
             prop_assert!((MS..=500 * MS).contains(&tempo.rare_wait()));
             prop_assert!(u64::from(tempo.stripe()) * cell <= MAX_CELL + cell / 2);
             prop_assert!(tempo.horizon() / 2 <= rate);

@@ -164,6 +164,7 @@ impl Task {
                 }
                 () = &mut timer, if deadline.is_some() => self.core.tick(self.now()),
             }
+            self.core.set_members(self.messenger.member_count());
             self.act();
         }
         self.cancels.values().for_each(CancellationToken::cancel);

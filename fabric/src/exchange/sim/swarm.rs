@@ -288,6 +288,10 @@ impl<'a> Swarm<'a> {
         let hint = self.hint(one.node, other.node);
         let hint_of_one = self.hint(other.node, one.node);
         self.net.connect(one.node, other.node);
+        let members = self.nodes.len();
+        for life in [one, other] {
+            self.with(life, |node| node.core.set_members(members));
+        }
         self.with(one, |node| node.core.peer_up(now, other.key(), hint));
         self.with(other, |node| node.core.peer_up(now, one.key(), hint_of_one));
     }
