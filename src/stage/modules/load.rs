@@ -147,8 +147,10 @@ impl Modules {
     }
 }
 
+/// Whether a module is ready for use. One that another thread is loading has the state `coming`.
 fn is_live(name: &ModuleName) -> bool {
-    Path::new("/sys/module").join(name.as_str()).join("initstate").exists()
+    let state = std::fs::read_to_string(Path::new("/sys/module").join(name.as_str()).join("initstate"));
+    state.is_ok_and(|state| state.trim() == "live")
 }
 
 fn insert(directory: &Path, module: &Module, parameters: &str) -> anyhow::Result<()> {
