@@ -43,7 +43,7 @@ pub(super) fn has_systemd(plan: &Planner<'_>) -> bool {
     SYSTEMD.iter().any(|path| plan.exists(path))
 }
 
-/// Whether the image has systemd, and `/sbin/init` is no other program.
+/// Whether the image has systemd, and `/sbin/init` is no other program, except a script that names systemd.
 ///
 /// Only such an image may get files in [`crate::RUN_UNITS`]: that directory tells all programs that systemd runs.
 pub(super) fn starts_with_systemd(plan: &Planner<'_>) -> bool {
@@ -52,9 +52,15 @@ pub(super) fn starts_with_systemd(plan: &Planner<'_>) -> bool {
         Some((metadata.dev(), metadata.ino()))
     };
     match identity("/sbin/init") {
-        Some(init) => SYSTEMD.iter().any(|path| identity(path) == Some(init)),
+        Some(init) if SYSTEMD.iter().any(|path| identity(path) == Some(init)) => true,
+        Some(_) => has_systemd(plan) && is_wrapper(plan),
         None => has_systemd(plan),
     }
+}
+
+fn is_wrapper(plan: &Planner<'_>) -> bool {
+    let init = plan.root.at("/sbin/init").read("/sbin/init");
+    init.is_ok_and(|text| text.starts_with("#!") && SYSTEMD.iter().any(|path| text.contains(path)))
 }
 
 pub(super) fn plan(plan: &mut Planner<'_>) {

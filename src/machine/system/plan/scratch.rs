@@ -165,6 +165,9 @@ mod tests {
             problems,
             ["scratch.a: without systemd, services would not wait for `directories`: use `mount`"]
         );
+        let wrapper = [("sbin/init", "#!/bin/sh\nexec /usr/lib/systemd/systemd\n")];
+        let (image, _) = applied(&wrapper, directories);
+        assert!(image.path().join("run/systemd/system").exists());
     }
 
     #[test]
