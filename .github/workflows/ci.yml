@@ -17,7 +17,8 @@ jobs:
       # tests/setup.sh installs Debian's packages. The version of Rust is `rust-version` in Cargo.toml.
       image: rust:1.95-bookworm
       # The tests create network namespaces and mounts, and need a PID 1 that reaps orphans.
-      options: --privileged --init
+      # Without the host's /dev, the partitions of a new loop device would not appear.
+      options: --privileged --init -v /dev:/dev
     steps:
       - uses: actions/checkout@v5
         with:
