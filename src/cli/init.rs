@@ -87,7 +87,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let mut settings = Settings::default_for_bare_switch(&args.name);
     if let (Some(subnet), Some((first, last))) = (args.subnet, args.pool) {
         settings.subnet = Subnet { network: subnet.network(), prefix: subnet.prefix_len() };
-        (settings.pool_first, settings.pool_last) = (first, last);
+        settings.pool_first = first;
+        settings.pool_last = last;
     }
     settings.private = args.private;
     settings.http_port = args.http_port;

@@ -230,8 +230,8 @@ impl Request {
                 path.display(),
                 kernel.max_line
             );
-            (manifest.bios, manifest.uefi) =
-                (kernel.bios.then(|| start.clone()), kernel.uefi.then_some(start));
+            manifest.bios = kernel.bios.then(|| start.clone());
+            manifest.uefi = kernel.uefi.then_some(start);
         }
         if let Some(path) = &self.efi {
             programs::efi(path, self.arch, arguments)?;

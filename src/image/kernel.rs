@@ -226,7 +226,8 @@ impl Kernel {
 
     /// Replaces its modules and their index by those in `directory`, which is inside `temporary`.
     pub(crate) fn use_modules(&mut self, directory: PathBuf, temporary: TempDir) {
-        (self.modules, self.index) = (directory.clone(), directory);
+        self.modules = directory.clone();
+        self.index = directory;
         self.kept.push(temporary);
     }
 

@@ -86,7 +86,10 @@ impl BootWatch {
         let text = |name: &str| event.text(name).unwrap_or_default().to_owned();
         match event.name().unwrap_or_default() {
             "power-on" => *self = Self::new(self.in_rollout),
-            "kill" => (self.phase, self.outcome) = ("off".to_owned(), None),
+            "kill" => {
+                self.phase = "off".to_owned();
+                self.outcome = None;
+            }
             "rollout-step" if self.in_rollout => match event.text("state").unwrap_or_default() {
                 "healthy" => self.outcome = Some(Ok(())),
                 "returned" | "unable" => self.outcome = Some(Err(Failure::new("rollout", text("why")))),
@@ -96,7 +99,10 @@ impl BootWatch {
             HEALTH if self.in_rollout => {}
             HEALTH if event.text("ok") == Some("yes") => self.outcome = Some(Ok(())),
             HEALTH => self.outcome = Some(Err(Failure::new(HEALTH, text("why")))),
-            "phase-started" => (self.phase, self.outcome) = (text("phase"), None),
+            "phase-started" => {
+                self.phase = text("phase");
+                self.outcome = None;
+            }
             "phase-failed" => {
                 let known = self.failing.take().filter(|(_, known)| known.phase == text("phase"));
                 let since = known.map_or(event.at, |(since, _)| since);
@@ -106,10 +112,14 @@ impl BootWatch {
             }
             "phase-done" | "blob-complete" => self.failing = None,
             "progress" if event.number("bytes") != self.bytes => {
-                (self.bytes, self.failing) = (event.number("bytes"), None);
+                self.bytes = event.number("bytes");
+                self.failing = None;
             }
             "node-started" => self.address = text("address"),
-            "handed-over" => (self.phase, self.failing) = ("start of the system".to_owned(), None),
+            "handed-over" => {
+                self.phase = "start of the system".to_owned();
+                self.failing = None;
+            }
             _ => {}
         }
     }

@@ -133,7 +133,8 @@ impl<D: Read + Write, F: FnOnce() -> Option<Result<Tpm<D>, TpmError>>> Sources<F
             let lasting = match (&mut tpm, &self.variables) {
                 (Some(Ok(tpm)), _) => {
                     tpm.secret(trust_root).map_err(|error| error.to_string()).map(|found| {
-                        (identity.source, identity.boot_state) = (KeySource::Tpm, found.boot_state);
+                        identity.source = KeySource::Tpm;
+                        identity.boot_state = found.boot_state;
                         Some(found.secret)
                     })
                 }

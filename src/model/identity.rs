@@ -243,12 +243,25 @@ mod tests {
         type Change = fn(&mut Identity);
         let cases: [(&str, Change); 7] = [
             ("cleared", |_| ()),
-            ("another mainboard", |it| (it.board, it.boot_state) = ("b2".into(), "s2".into())),
+            ("another mainboard", |it| {
+                it.board = "b2".into();
+                it.boot_state = "s2".into();
+            }),
             ("firmware update", |it| it.boot_state = "s2".into()),
-            ("switched off", |it| (it.secure_boot, it.boot_state) = (false, "s2".into())),
-            ("switched off", |it| (it.secure_boot, it.keeps, it.source) = (false, false, KeySource::Memory)),
+            ("switched off", |it| {
+                it.secure_boot = false;
+                it.boot_state = "s2".into();
+            }),
+            ("switched off", |it| {
+                it.secure_boot = false;
+                it.keeps = false;
+                it.source = KeySource::Memory;
+            }),
             ("had a key from the TPM, and has a key from a UEFI", |it| it.source = KeySource::Variable),
-            ("password", |it| (it.source, it.problem) = (KeySource::Memory, "password".into())),
+            ("password", |it| {
+                it.source = KeySource::Memory;
+                it.problem = "password".into();
+            }),
         ];
         for (reason, change) in cases {
             let mut now = before.clone();

@@ -350,7 +350,10 @@ impl Rollout {
                 return Err(Refusal::Finished);
             }
             Change::Hold => next.action = Action::Hold,
-            Change::Resume => (next.action, next.resumed) = (Action::Go, self.resumed.wrapping_add(1)),
+            Change::Resume => {
+                next.action = Action::Go;
+                next.resumed = self.resumed.wrapping_add(1);
+            }
             Change::Skip(number) => {
                 next.skipped.insert(number);
                 next.ordered.retain(|mac| self.machines.get(number as usize) != Some(mac));

@@ -166,7 +166,8 @@ impl Upgrade {
 
     /// Decides what to do. `ended` is the outcome of the running task; the task in the answer is then a new one.
     pub fn poll(&mut self, now: Duration, seen: &Observation<'_>, ended: Option<Outcome>) -> Next {
-        (self.now, self.ended) = (now, ended);
+        self.now = now;
+        self.ended = ended;
         self.steps.clear();
         let next = loop {
             if let Break(next) = self.decide(seen) {
@@ -191,7 +192,8 @@ impl Upgrade {
             Some(progress) if progress.rollout.id == step.rollout => self.take_part(progress, seen),
             _ if step.is_down() => self.wind_up(seen),
             Some(Progress { rollout, .. }) if rollout.number_of(seen.mac).is_some() => {
-                (self.download, self.busy_until) = (None, self.now);
+                self.download = None;
+                self.busy_until = self.now;
                 self.report(Step { rollout: rollout.id, ..Step::default() }, "")
             }
             _ => {
@@ -481,13 +483,17 @@ impl Upgrade {
     /// Begins to return the machine to service. It reports `step` when the resume command has succeeded.
     fn leave(&mut self, step: Step, why: &str, seen: &Observation<'_>) -> Flow {
         self.memory.exit = Some(Exit { by: self.drained_by(seen), step, why: why.to_owned() });
-        (self.failures, self.pause_until) = (0, self.now);
+        self.failures = 0;
+        self.pause_until = self.now;
         Continue(())
     }
 
     fn resume(&mut self, mut exit: Exit, seen: &Observation<'_>) -> Flow {
         let Err(failure) = self.run(Task::Resume(exit.by.clone()))? else {
-            (self.memory.exit, self.is_drained, self.loaded, self.soft) = (None, false, None, None);
+            self.memory.exit = None;
+            self.is_drained = false;
+            self.loaded = None;
+            self.soft = None;
             return self.report(exit.step, &exit.why);
         };
         let why = format!("{RESUME_FAILS}{failure}");
@@ -519,8 +525,9 @@ impl Upgrade {
             self.memory.why.clear();
             return Continue(());
         };
-        (self.memory.why, self.announced, self.pause_until) =
-            (failure.to_string(), None, self.now + TRIAL_PAUSE);
+        self.memory.why = failure.to_string();
+        self.announced = None;
+        self.pause_until = self.now + TRIAL_PAUSE;
         Break(Next::Sleep(self.pause_until))
     }
 
@@ -560,12 +567,16 @@ impl Upgrade {
     }
 
     fn report(&mut self, step: Step, why: &str) -> Flow {
-        (self.memory.step, self.memory.why) = (step, why.chars().take(MAX_REASON).collect());
+        self.memory.step = step;
+        self.memory.why = why.chars().take(MAX_REASON).collect();
         if !step.state.is_down() && step.state != State::Healthy {
             self.memory.baseline = None;
         }
         self.steps.push((step, self.memory.why.clone()));
-        (self.since, self.failures, self.pause_until, self.announced) = (self.now, 0, self.now, None);
+        self.since = self.now;
+        self.failures = 0;
+        self.pause_until = self.now;
+        self.announced = None;
         Continue(())
     }
 }

@@ -82,7 +82,8 @@ pub(crate) fn apply(answer: Option<Answer<NodeKey>>, own: &mut Identity) -> anyh
     let mut new = None;
     // Other members know a key from the list, so an operator must get another one to admit.
     if own.source == KeySource::List && matches!(answer, Some(Answer::NoList | Answer::Refused(_))) {
-        (own.source, new) = (KeySource::Memory, Some(NodeKey::generate()));
+        own.source = KeySource::Memory;
+        new = Some(NodeKey::generate());
     }
     own.refusal = match answer {
         None => return Ok(false),

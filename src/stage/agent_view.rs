@@ -164,9 +164,13 @@ impl AgentView {
             Event::MemoryChecked { needed_mib, available_mib } => {
                 self.memory = Some(Memory { needed_mib: *needed_mib, available_mib: *available_mib });
             }
-            Event::BootBlobsHeld { bytes } => (self.boot_blobs, self.deferred_bytes) = (Some(*bytes), 0),
+            Event::BootBlobsHeld { bytes } => {
+                self.boot_blobs = Some(*bytes);
+                self.deferred_bytes = 0;
+            }
             Event::BootBlobsDeferred { servers, bytes } => {
-                (self.other_servers, self.deferred_bytes) = (Some(*servers), *bytes);
+                self.other_servers = Some(*servers);
+                self.deferred_bytes = *bytes;
             }
             Event::BlobComplete { role, blob, bytes, sources, .. } => {
                 // The id becomes part of a path.
@@ -202,7 +206,8 @@ impl AgentView {
                 return;
             }
             Event::PeerUp { .. } => {
-                (self.waiting, self.has_met_node) = (None, true);
+                self.waiting = None;
+                self.has_met_node = true;
                 return;
             }
             _ => return,
@@ -356,7 +361,8 @@ mod tests {
         assert_eq!(view.take_failure(), None);
         // A new agent unpacks again, in the same root mode.
         view.root_mode = Some(RootMode::Zram);
-        (view.unpack_error, view.filled) = (None, true);
+        view.unpack_error = None;
+        view.filled = true;
         view.restart();
         assert_eq!((view.filled, view.root_mode), (false, Some(RootMode::Zram)));
     }

@@ -40,7 +40,8 @@ pub(crate) fn until<T>(
             continue;
         }
         if boot.view.steps != steps {
-            (steps, since) = (boot.view.steps, boot.now());
+            steps = boot.view.steps;
+            since = boot.now();
             boot.stalls = 0;
         }
         let quiet = boot.now().saturating_sub(since);

@@ -218,7 +218,8 @@ fn ask_for_last_address(boot: &mut Boot) {
     let Some(lease) = lease::get_again(boot, &nic, last) else { return };
     let line = &mut boot.line;
     line.gateway = lease.gateway.or(line.gateway.filter(|gateway| lease.address.contains(gateway)));
-    (line.address, line.peers) = (Some(lease.address), lease.servers);
+    line.address = Some(lease.address);
+    line.peers = lease.servers;
 }
 
 /// Leaves the address to the agent, which knows the configuration.

@@ -34,7 +34,8 @@ pub(crate) fn is_unchecked(boot: &Boot) -> bool {
 /// Makes `line` the kernel line of this boot, for PID 1 and for all nodes.
 pub(crate) fn set_line(boot: &mut Boot, line: String) -> anyhow::Result<()> {
     sealed::complete(Path::new(STATE), &line)?;
-    (boot.line, boot.raw_line) = (Parsed::read(&line).line, line);
+    boot.line = Parsed::read(&line).line;
+    boot.raw_line = line;
     Ok(())
 }
 

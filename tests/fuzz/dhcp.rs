@@ -53,7 +53,8 @@ fn core(setup: u8) -> Core {
     config.subnets.push(subnet(1));
     config.mode = [Mode::Full, Mode::Auto, Mode::Proxy, Mode::Full][usize::from(setup % 4)];
     config.proxy_style = if setup & 4 == 0 { ProxyStyle::Bypass } else { ProxyStyle::Port4011 };
-    (config.sweep, config.answer_unknown) = (setup & 8 != 0, setup & 16 == 0);
+    config.sweep = setup & 8 != 0;
+    config.answer_unknown = setup & 16 == 0;
     let mut core = Core::new(config, MemberId::new([0; 32])).unwrap();
     core.set_members(Time::ZERO, (0..=setup >> 6).map(|number| MemberId::new([number; 32])));
     core

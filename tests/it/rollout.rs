@@ -234,7 +234,8 @@ impl Cluster {
         })?;
         let agent = self.boot(&host, address, &release, peers)?;
         let machine = &mut self.machines[number];
-        (machine.agent, machine.release) = (agent, release);
+        machine.agent = agent;
+        machine.release = release;
         Ok(())
     }
 

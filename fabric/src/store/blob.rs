@@ -310,7 +310,8 @@ impl Blob {
             && let Some(chunk) = first.checked_add(run.count).and_then(|chunk| self.index.entry(chunk))
             && let Some(after) = rest.checked_sub(chunk.len as usize)
         {
-            (run.count, rest) = (run.count + 1, after);
+            run.count = run.count + 1;
+            rest = after;
         }
         (run, rest)
     }

@@ -116,7 +116,10 @@ pub(super) async fn ask(
                 progress += read;
             }
             Ok(Err(error)) => return Err(unreachable(error)),
-            Err(_) if progress >= MIN_PROGRESS => (until, progress) = (Instant::now() + window, 0),
+            Err(_) if progress >= MIN_PROGRESS => {
+                until = Instant::now() + window;
+                progress = 0;
+            }
             Err(_) => return Err(SourceError::Stalled { bytes: progress as u64, window }),
         }
     }

@@ -169,7 +169,8 @@ impl DialPolicy {
         if self.reunite_at.is_some_and(|at| now < at) {
             return false;
         }
-        (self.reunite_at, self.draws) = (Some(now + REUNITE_EVERY - YIELD), self.draws + 1);
+        self.reunite_at = Some(now + REUNITE_EVERY - YIELD);
+        self.draws = self.draws + 1;
         if self.draw(&self.draws.to_be_bytes()) % (members.max(1) as u64) >= REUNITING {
             return false;
         }
@@ -194,7 +195,8 @@ impl DialPolicy {
         if let Some(known) = self.addresses.get_mut(&at) {
             if known.failures >= MAX_FAILURES && !known.first && node.is_some() {
                 // Its machine is back.
-                (known.failures, known.not_before) = (0, now + wait);
+                known.failures = 0;
+                known.not_before = now + wait;
             }
             if matches!(source, Source::Listed(_)) && known.failures == 0 {
                 known.not_before = known.not_before.min(now);
@@ -358,7 +360,8 @@ impl DialPolicy {
         let due: Vec<SocketAddr> = due.into_iter().map(|(at, _)| *at).collect();
         for at in &due {
             if let Some(address) = self.addresses.get_mut(at) {
-                (address.dialing, address.urgent) = (true, false);
+                address.dialing = true;
+                address.urgent = false;
             }
         }
         due

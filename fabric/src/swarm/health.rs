@@ -30,11 +30,13 @@ impl Health {
         let halvings = now.duration_since(self.since).as_secs() / HALF_LIFE.as_secs();
         if halvings > 0 {
             let millis = self.grace.as_millis() >> halvings.min(64);
-            (self.grace, self.since) = (Duration::from_millis(millis.try_into().unwrap_or(0)), now);
+            self.grace = Duration::from_millis(millis.try_into().unwrap_or(0));
+            self.since = now;
         }
         let grace = delay.saturating_sub(NORMAL).saturating_mul(WAKE_UPS).min(LONGEST_GRACE);
         if grace > self.grace {
-            (self.grace, self.since) = (grace, now);
+            self.grace = grace;
+            self.since = now;
         }
         self.grace
     }

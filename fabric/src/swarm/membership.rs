@@ -390,7 +390,8 @@ impl Membership {
 
     /// Marks the list as changed, also for an external reason such as a change of memberships.
     pub(crate) fn mark_changed(&mut self) {
-        (self.is_changed, self.is_ring_changed) = (true, true);
+        self.is_changed = true;
+        self.is_ring_changed = true;
     }
 
     /// Whether [`Self::take_changed`] would return true.

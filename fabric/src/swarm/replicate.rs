@@ -232,7 +232,8 @@ impl<T: Replicated> Replica<T> {
     pub(crate) fn set_digest(&mut self, node: NodeId, digest: u64) {
         let agreed = digest == self.digest();
         if let Some(neighbour) = self.neighbours.get_mut(&node) {
-            (neighbour.digest, neighbour.agreed) = (digest, agreed);
+            neighbour.digest = digest;
+            neighbour.agreed = agreed;
         }
     }
 

@@ -161,7 +161,10 @@ impl Network {
     /// Cuts the power of a machine.
     pub fn power_off(&mut self, machine: usize) {
         let Some(it) = self.machines.get_mut(machine) else { return };
-        (it.boot, it.node, it.wake_at, it.paused_until) = (it.boot + 1, None, None, 0);
+        it.boot = it.boot + 1;
+        it.node = None;
+        it.wake_at = None;
+        it.paused_until = 0;
     }
 
     /// Shuts a machine down in order.
@@ -332,7 +335,9 @@ impl Network {
         self.machines.resize_with(self.machines.len().max(machine + 1), Machine::default);
         self.power_off(machine);
         if let Some(it) = self.machines.get_mut(machine) {
-            (it.node, it.wake_at, it.due) = (Some(Box::new(node)), Some(self.now), self.now);
+            it.node = Some(Box::new(node));
+            it.wake_at = Some(self.now);
+            it.due = self.now;
         }
         self.queue.push(self.now, Event::Wake(machine));
     }
@@ -358,7 +363,8 @@ impl Network {
         let deadline = if has_acted { node.next_deadline(now) } else { now + ACT_AFTER };
         let wake_at = micros(deadline - self.start).max(self.now + 1);
         if it.wake_at.is_none_or(|at| wake_at < at) {
-            (it.wake_at, it.due) = (Some(wake_at), wake_at);
+            it.wake_at = Some(wake_at);
+            it.due = wake_at;
             self.queue.push(wake_at, Event::Wake(machine));
         }
         for output in outputs {

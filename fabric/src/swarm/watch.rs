@@ -74,7 +74,10 @@ struct WatchedPeer {
 
 impl WatchedPeer {
     fn ask(&mut self, reports: bool, now: Instant) {
-        (self.asked, self.awaits_answer, self.reports, self.is_our_turn) = (now, true, reports, false);
+        self.asked = now;
+        self.awaits_answer = true;
+        self.reports = reports;
+        self.is_our_turn = false;
     }
 }
 

@@ -25,7 +25,8 @@ pub(super) fn run(common: &FabricArgs, node: &NodeArgs) -> anyhow::Result<()> {
     let absent = names(false);
     if common.json {
         let mut value = serde_json::to_value(&report)?;
-        (value["lost"], value["absent"]) = (serde_json::json!(lost), serde_json::json!(absent));
+        value["lost"] = serde_json::json!(lost);
+        value["absent"] = serde_json::json!(absent);
         print_json(&value)?;
     } else {
         show(&report, lost.is_empty())?;

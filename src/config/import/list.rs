@@ -94,7 +94,8 @@ fn rows(text: &str, separator: u8, most: usize) -> Vec<Row> {
     let mut line = 1;
     while rows.len() < most {
         let (result, read, written) = reader.read_field(rest, buffer.get_mut(length..).unwrap_or_default());
-        (rest, length) = (rest.get(read..).unwrap_or_default(), length + written);
+        rest = rest.get(read..).unwrap_or_default();
+        length = length + written;
         let is_last = match result {
             ReadFieldResult::InputEmpty => continue,
             ReadFieldResult::Field { record_end } => record_end,
@@ -110,7 +111,8 @@ fn rows(text: &str, separator: u8, most: usize) -> Vec<Row> {
             let is_open = rest.is_empty() && has_break && count(b'"') % 2 == 1;
             let row = Row { line: first, cells: std::mem::take(&mut cells), is_open };
             rows.extend(Some(row).filter(|row| row.cells.iter().any(|cell| !cell.is_empty())));
-            (start, line) = (rest, line + count(b'\n'));
+            start = rest;
+            line = line + count(b'\n');
         }
     }
     rows

@@ -100,7 +100,9 @@ mod tests {
 
     fn plain() -> Vec<u8> {
         let mut kernel = [0; 0x38];
-        (kernel[0], kernel[1], kernel[0x18]) = (b'M', b'Z', 0b1110);
+        kernel[0] = b'M';
+        kernel[1] = b'Z';
+        kernel[0x18] = 0b1110;
         [&kernel[..], b"ARM\x64\0\0\0\0Linux version %s\0Linux version 6.12.0-55.el10.aarch64+64k (a@b)"]
             .concat()
     }

@@ -114,7 +114,8 @@ fn compare_versions(a: &str, b: &str) -> Ordering {
         if order.is_ne() {
             return order;
         }
-        (a, b) = (a_rest, b_rest);
+        a = a_rest;
+        b = b_rest;
     }
     a.len().cmp(&b.len())
 }

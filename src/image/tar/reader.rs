@@ -213,7 +213,8 @@ impl<R: Read> TarReader<R> {
         if stored > MAX_SIZE {
             return Err(TarError::refused(&raw, "is larger than 1 TiB"));
         }
-        (self.left, self.padding) = (stored, stored.wrapping_neg() % BLOCK as u64);
+        self.left = stored;
+        self.padding = stored.wrapping_neg() % BLOCK as u64;
         self.after = name;
         if kind == Kind::File {
             self.map = self.sparse_map(header, &extended, (self.is_ignored)(&path))?;
@@ -293,7 +294,8 @@ impl<R: Read> TarReader<R> {
         let taken = size.saturating_add(BLOCK as u64);
         *room = room.checked_sub(taken).ok_or_else(|| self.damaged("extended headers are too long"))?;
         let mut data = Vec::new();
-        (self.left, self.padding) = (size, size.wrapping_neg() % BLOCK as u64);
+        self.left = size;
+        self.padding = size.wrapping_neg() % BLOCK as u64;
         self.copy(&mut data)?;
         Ok(data)
     }

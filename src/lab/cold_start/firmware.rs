@@ -198,7 +198,9 @@ impl Crowd<'_> {
         let peers = choose_peers(Some(ORIGIN), servers, address(machine));
         let waits_at = usize::try_from(self.draw() % peers.len() as u64).unwrap_or(0);
         let client = &mut self.clients[machine];
-        (client.peers, client.waits_at, client.attempts) = (peers, waits_at, 0);
+        client.peers = peers;
+        client.waits_at = waits_at;
+        client.attempts = 0;
         self.ask(machine, Part::Kernel);
     }
 

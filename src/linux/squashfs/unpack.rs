@@ -177,7 +177,8 @@ fn split(pieces: &[Piece]) -> Vec<(Range<u64>, Range<usize>)> {
         let end = piece.start + u64::from(piece.length);
         match portions.last_mut() {
             Some((bytes, numbers)) if end.saturating_sub(bytes.start) <= PORTION => {
-                (bytes.end, numbers.end) = (bytes.end.max(end), number + 1);
+                bytes.end = bytes.end.max(end);
+                numbers.end = number + 1;
             }
             _ => portions.push((piece.start..end, number..number + 1)),
         }

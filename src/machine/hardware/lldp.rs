@@ -180,7 +180,8 @@ impl Listener {
                         socket.senders = Senders::default();
                     }
                     if let Some(found) = socket.senders.switch() {
-                        (port.switch, port.switch_port) = (found.switch.clone(), found.port.clone());
+                        port.switch = found.switch.clone();
+                        port.switch_port = found.port.clone();
                     }
                     self.sockets.insert(link.ifindex(), socket);
                 }

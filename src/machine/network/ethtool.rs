@@ -84,7 +84,8 @@ pub(super) fn current(link: LinkIndex, tuning: &Tuning) -> Result<Tuning, Netlin
     if tuning.rx.or(tuning.tx).is_some() {
         let answer = command("report the ring sizes", link, RINGS_GET, Vec::new())?;
         let size = |kind| Some(u32::from_ne_bytes(*find(&answer, kind)?.first_chunk()?));
-        (now.rx, now.tx) = (tuning.rx.and_then(|_| size(RINGS_RX)), tuning.tx.and_then(|_| size(RINGS_TX)));
+        now.rx = tuning.rx.and_then(|_| size(RINGS_RX));
+        now.tx = tuning.tx.and_then(|_| size(RINGS_TX));
     }
     if !tuning.offloads.is_empty() {
         let answer = command("report the offloads", link, FEATURES_GET, Vec::new())?;

@@ -333,7 +333,8 @@ fn the_summary_of_64_machines_has_a_few_lines() {
     let mut facts = facts((1..=64).map(running));
     assert_eq!(overview(&facts).sentence, "All 64 machines are up.");
     for (place, offline_for) in [(61, 200), (62, 500)] {
-        (facts.machines[place].online, facts.machines[place].offline_for) = (false, Some(offline_for));
+        facts.machines[place].online = false;
+        facts.machines[place].offline_for = Some(offline_for);
     }
     let MachineFacts { id, name, .. } = running(64);
     facts.machines[63] = MachineFacts { id, name, ..at("node", "", "", "root: no peer") };
@@ -422,7 +423,9 @@ fn events_that_nobody_watched_keep_their_own_time() {
     let mut feed = Feed::new(7);
     let mut facts = facts([running(1)]);
     feed.update(facts.clone());
-    (facts.now, facts.machines[0].online, facts.machines[0].offline_for) = (5200, false, Some(150));
+    facts.now = 5200;
+    facts.machines[0].online = false;
+    facts.machines[0].offline_for = Some(150);
     feed.update(facts);
     let events = feed.changes(None).events;
     let events: Vec<_> = events.iter().map(|event| (event.at, event.text.as_str())).collect();

@@ -240,7 +240,8 @@ mod tests {
             [(false, false, Storage::Disk), (true, false, Storage::Memory), (true, true, Storage::AwaitsDisk)]
         {
             let options = Options::example(Origin::FirstStage, |it| {
-                (it.volatile, it.awaits_disk) = (volatile, awaits_disk);
+                it.volatile = volatile;
+                it.awaits_disk = awaits_disk;
             });
             assert_eq!((options.storage, options.storage.is_memory()), (storage, volatile));
             let passed = options.config("bond0");
@@ -249,8 +250,10 @@ mod tests {
                 (volatile, awaits_disk, "bond0")
             );
         }
-        let laptop =
-            Options::example(Origin::Operator, |it| (it.configures, it.mac) = (false, "00:01".into()));
+        let laptop = Options::example(Origin::Operator, |it| {
+            it.configures = false;
+            it.mac = "00:01".into();
+        });
         assert_eq!(
             (laptop.ownership, laptop.mac, laptop.hardware_address()),
             (Ownership::Operator, None, "00:01")

@@ -43,7 +43,8 @@ impl View {
         self.signed = self.signed.max(other.signed);
         for (mine, theirs) in self.records.iter_mut().zip(&other.records) {
             if theirs.order > mine.order {
-                (*mine, is_new) = (*theirs, true);
+                *mine = *theirs;
+                is_new = true;
             }
         }
         is_new
@@ -215,7 +216,8 @@ impl World {
         let written = &mut self.machines[me].written;
         if (known.step, known.has_failure, known.order) != (memory.step, has_failure, written.order) {
             *written = Record { order: (written.order.0 + 1, 0), step: memory.step, has_failure };
-            (self.views[me].records[me], self.has_changed) = (*written, true);
+            self.views[me].records[me] = *written;
+            self.has_changed = true;
         }
     }
 
@@ -230,7 +232,8 @@ impl World {
         machine.node_mut().unwrap().ends = ends;
         match task {
             Task::Drain => {
-                (machine.drained_by, self.has_changed) = (Some(machine.written.step.rollout), true);
+                machine.drained_by = Some(machine.written.step.rollout);
+                self.has_changed = true;
             }
             // The driver unloads a kernel that is not needed.
             Task::Resume(_) => machine.loaded = None,
@@ -306,7 +309,8 @@ impl World {
                     || self.machines[me].written.has_failure
                     || self.machines[me].has_lost_step;
                 assert!(is_right, "m{me} runs {by:?} after the drain of {owed:?}");
-                (self.machines[me].drained_by, self.machines[me].is_empty) = (None, false);
+                self.machines[me].drained_by = None;
+                self.machines[me].is_empty = false;
             }
         }
         Ok(())
@@ -396,7 +400,9 @@ impl World {
         trace!(self, "m{me} boots {}", kernel.version);
         let power = Power::Kernel(self.now + self.seconds(10));
         let machine = &mut self.machines[me];
-        (machine.runs, machine.power, machine.loaded) = (kernel.version.clone(), power, None);
+        machine.runs = kernel.version.clone();
+        machine.power = power;
+        machine.loaded = None;
         machine.kernel = kernel;
     }
 
@@ -431,7 +437,8 @@ impl World {
             }
         };
         let machine = &mut self.machines[me];
-        (machine.power, machine.booted) = (Power::Up(Node::start(memory, self.now)), self.now);
+        machine.power = Power::Up(Node::start(memory, self.now));
+        machine.booted = self.now;
         self.poll(me, None);
     }
 

@@ -116,7 +116,8 @@ impl Client {
         let is_chosen = self.offer.is_some_and(|(chosen, _)| chosen == server);
         match (reply.message_type, Lease::of(&reply)) {
             (MessageType::Offer, Some(_)) if self.offer.is_none() => {
-                (self.offer, self.requests) = (Some((server, reply.yiaddr)), 0);
+                self.offer = Some((server, reply.yiaddr));
+                self.requests = 0;
                 Next::Send
             }
             (MessageType::Ack, Some(lease)) if is_chosen => Next::Done(lease),

@@ -35,7 +35,8 @@ pub(crate) fn empty_root(boot: &mut Boot, deadline: Duration) -> Result<String, 
     }
     // An agent that was started again finds the release first.
     until(boot, deadline, |view| view.release.as_ref().map(drop))?;
-    (boot.view.filled, boot.view.unpack_error) = (false, None);
+    boot.view.filled = false;
+    boot.view.unpack_error = None;
     unmount(&[SYSROOT])?;
     boot.zram = None;
     boot.agent.list_root()?;

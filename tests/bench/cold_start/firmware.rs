@@ -143,7 +143,8 @@ impl Ipxe<'_> {
         if command == "chain" {
             let mut script = Vec::new();
             download(self.machine, words[at], timeout, &mut script)?;
-            (self.script, self.next) = (script.lines().collect::<Result<_, _>>()?, 0);
+            self.script = script.lines().collect::<Result<_, _>>()?;
+            self.next = 0;
             return Ok(Status::Jumped);
         }
         let mut file = Vec::new();

@@ -153,7 +153,8 @@ fn soak_twenty_open_pages_do_not_slow_a_boot() -> anyhow::Result<()> {
         let mut answers = 0;
         while !is_over.load(Ordering::Relaxed) {
             let changes = get(&readers, &node, &format!("/fleet.json?wait=4&since={cursor}"))?.json()?;
-            (cursor, answers) = (changes["cursor"].as_str().context("no cursor")?.to_owned(), answers + 1);
+            cursor = changes["cursor"].as_str().context("no cursor")?.to_owned();
+            answers = answers + 1;
         }
         Ok(answers)
     };

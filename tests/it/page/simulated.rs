@@ -73,7 +73,9 @@ fn boots(machine: &mut MachineFacts, stage: BootStage, age: u64, percent: u8) {
     machine.stage = Some(stage);
     machine.class = "bios-ipxe".into();
     machine.last = Some(LastStep::File);
-    (machine.online, machine.age, machine.percent) = (stage == BootStage::Node, Some(age), percent);
+    machine.online = stage == BootStage::Node;
+    machine.age = Some(age);
+    machine.percent = percent;
     machine.sources.retain(|_| stage == BootStage::Node);
     machine
         .sources
@@ -94,7 +96,8 @@ fn fabric(count: usize) -> Facts {
             boots(&mut machines[at(place)], stage, age, 0);
         }
         for machine in machines.iter_mut().skip(at(28)).take(count.div_ceil(250)) {
-            (machine.online, machine.offline_for) = (false, Some(2500));
+            machine.online = false;
+            machine.offline_for = Some(2500);
         }
         for machine in machines.iter_mut().skip(at(50)).take(count / 200) {
             boots(machine, BootStage::Node, 12, 25);

@@ -314,7 +314,8 @@ impl State {
         {
             return refusal(400, "InvalidOperationForSystemState");
         }
-        (self.is_on, self.is_busy) = (!self.is_on, self.vendor == Vendor::Hpe);
+        self.is_on = !self.is_on;
+        self.is_busy = self.vendor == Vendor::Hpe;
         let boots_pxe = self.is_on && self.boot[TARGET] == "Pxe" && self.boot[ENABLED] == "Once";
         if boots_pxe {
             self.boot[ENABLED] = "Disabled".into();

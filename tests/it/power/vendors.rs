@@ -76,7 +76,8 @@ fn only_a_real_card_with_a_known_link_names_a_machine() {
     const OTHER: &str = "00:00:5e:00:53:02";
     let card = |mac: &str, link: Option<&str>, more: Value| {
         let mut card = more;
-        (card["MACAddress"], card["LinkStatus"]) = (mac.into(), link.into());
+        card["MACAddress"] = mac.into();
+        card["LinkStatus"] = link.into();
         card
     };
     let up = Some("LinkUp");

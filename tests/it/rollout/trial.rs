@@ -144,7 +144,8 @@ impl Trial {
         let agent =
             self.cluster.boot(&machine.host, machine.address, &release, vec![self.cluster.origin.address])?;
         let machine = self.cluster.machines.iter_mut().find(|machine| machine.host.name() == name).unwrap();
-        (machine.agent, machine.release) = (agent, release);
+        machine.agent = agent;
+        machine.release = release;
         Ok(())
     }
 

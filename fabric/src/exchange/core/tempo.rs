@@ -82,7 +82,14 @@ pub(crate) struct Tempo {
 impl Tempo {
     pub(crate) fn new(grid: &Grid, rate: Option<u64>, left: u64, partners: usize) -> Self {
         let partners = (partners as u64).clamp(FAN_OUT.0, FAN_OUT.1);
-        Self { rate: rate.unwrap_or(0), size: grid.size(), cell: grid.cell_bytes(), left, partners, relays: 1 }
+        Self {
+            rate: rate.unwrap_or(0),
+            size: grid.size(),
+            cell: grid.cell_bytes(),
+            left,
+            partners,
+            relays: 1,
+        }
     }
 
     /// Returns the tempo for a swarm in which `relays` nodes pass a stripe on.

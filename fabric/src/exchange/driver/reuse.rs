@@ -79,7 +79,10 @@ impl Reuse {
             }
             let held = self.blob.held_bytes();
             copied += held.saturating_sub(before);
-            progress.send_modify(|progress| (progress.bytes, progress.reused) = (held, copied));
+            progress.send_modify(|progress| {
+                progress.bytes = held;
+                progress.reused = copied;
+            });
         }
         Ok(copied)
     }

@@ -38,7 +38,9 @@ impl Blob {
         };
         let mut state = self.state.lock();
         self.held.send_replace(have.count());
-        (state.held_bytes, state.have, state.phase) = (bytes_of(&self.index, &have), have, phase);
+        state.held_bytes = bytes_of(&self.index, &have);
+        state.have = have;
+        state.phase = phase;
         Ok(())
     }
 

@@ -39,7 +39,8 @@ impl Driver {
         if *self.timers.mdns_at.get_or_insert(now + MDNS_SETTLE) > now {
             return;
         }
-        (self.timers.mdns_at, self.discovery.mdns_mode) = (None, mode);
+        self.timers.mdns_at = None;
+        self.discovery.mdns_mode = mode;
         let start =
             |mode| Mdns::start(mode, *self.swarm.local_peer_id(), self.discovery.listeners.subscribe());
         self.discovery.mdns = mode.and_then(|mode| start(mode).inspect_err(mdns::warn).ok());

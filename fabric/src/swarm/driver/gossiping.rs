@@ -87,7 +87,8 @@ impl Driver {
         if *self.timers.publish_at.get_or_insert(now + SUBSCRIBING) > now {
             return;
         }
-        (self.timers.publish_at, self.replication.me_unpublished) = (None, false);
+        self.timers.publish_at = None;
+        self.replication.me_unpublished = false;
         let bytes = match gossip::encode(&self.discovery.members.own().signed) {
             Ok(bytes) => bytes,
             Err(error) => return tracing::warn!(%error, "this node's description cannot be published"),
@@ -96,8 +97,8 @@ impl Driver {
             Ok(_) | Err(PublishError::Duplicate) => {}
             Err(error) => {
                 tracing::debug!(%error, "no peer accepts this node's description yet");
-                (self.timers.publish_at, self.replication.me_unpublished) =
-                    (Some(now + 4 * SUBSCRIBING), true);
+                self.timers.publish_at = Some(now + 4 * SUBSCRIBING);
+                self.replication.me_unpublished = true;
             }
         }
     }

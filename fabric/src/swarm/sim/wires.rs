@@ -192,7 +192,8 @@ impl Network {
         let mut delay = DELAY.0 + self.rng.within(DELAY.1 - DELAY.0);
         let mut timeout = RETRANSMIT;
         while self.rng.below(1000) < self.wires.loss && delay < micros(USER_TIMEOUT) {
-            (delay, timeout) = (delay + timeout, 2 * timeout);
+            delay = delay + timeout;
+            timeout = 2 * timeout;
         }
         delay
     }

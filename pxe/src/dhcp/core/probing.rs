@@ -153,7 +153,8 @@ impl Core {
     }
 
     pub(super) fn send_probe(&mut self, kind: Kind) {
-        (self.probing.sent, self.probing.has_doubt) = (Some(self.now), false);
+        self.probing.sent = Some(self.now);
+        self.probing.has_doubt = false;
         self.put_off_probe();
         let config = &self.settings.config;
         let Some(mac) = config.own.mac() else { return };

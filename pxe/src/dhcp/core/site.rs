@@ -139,11 +139,14 @@ impl Core {
             return;
         }
         if self.settings.is_on_its_subnet() {
-            (self.site.acting, self.site.listening) = (Mode::Full, Some(self.now + LISTEN_TIME));
-            (self.probing, self.sweep) = (Probing::starting(), Sweep::new(self.settings.config.sweep));
+            self.site.acting = Mode::Full;
+            self.site.listening = Some(self.now + LISTEN_TIME);
+            self.probing = Probing::starting();
+            self.sweep = Sweep::new(self.settings.config.sweep);
             self.claim_own_address();
         } else {
-            (self.site.acting, self.site.listening) = (Mode::Proxy, None);
+            self.site.acting = Mode::Proxy;
+            self.site.listening = None;
             self.stop_looking();
         }
     }

@@ -90,7 +90,9 @@ impl Sweep {
     /// Starts the first round of a new pool.
     pub(super) fn restart(&mut self, now: Time) {
         self.next = self.next.map(|next| next.min(now));
-        (self.cursor, self.pace, self.rounds) = (0, Pace::Fast, 0);
+        self.cursor = 0;
+        self.pace = Pace::Fast;
+        self.rounds = 0;
     }
 
     /// Forgets that the pool was probed, because another node may have been responsible for this node's part.
@@ -115,7 +117,8 @@ impl Core {
             return;
         };
         if self.sweep.pace == Pace::Starting && !self.is_alone_on_link() {
-            (self.sweep.pace, self.sweep.next) = (Pace::Slow, Some(self.now + STEP * STEPS_AT_ONCE));
+            self.sweep.pace = Pace::Slow;
+            self.sweep.next = Some(self.now + STEP * STEPS_AT_ONCE);
             return;
         }
         let is_fast = self.sweep.pace != Pace::Slow;
@@ -132,7 +135,8 @@ impl Core {
         let most_steps = if is_fast { 1 } else { STEPS_AT_ONCE };
         while steps == 0 || steps < most_steps && end < size && asked.len() < BURST {
             let start = end;
-            (end, steps) = (size.min(start.saturating_add(count)), steps + 1);
+            end = size.min(start.saturating_add(count));
+            steps = steps + 1;
             asked.extend(
                 (start..end)
                     .filter(|&index| ranking.leader(served.pool.bucket_of(index)) == Some(self.me))
@@ -144,7 +148,8 @@ impl Core {
         let done = end >= size;
         self.sweep.cursor = if done { 0 } else { end };
         if done {
-            (self.sweep.pace, self.sweep.rounds) = (Pace::Slow, self.sweep.rounds.saturating_add(1));
+            self.sweep.pace = Pace::Slow;
+            self.sweep.rounds = self.sweep.rounds.saturating_add(1);
         }
         self.sweep.next = Some(self.now + if is_fast { FIRST_STEP } else { STEP * steps });
     }
@@ -210,7 +215,8 @@ impl Core {
         }
         let (since, count) = &mut self.sweep.asked;
         if self.now.since(*since) >= Duration::from_secs(1) {
-            (*since, *count) = (self.now, 0);
+            *since = self.now;
+            *count = 0;
         }
         *count += 1;
         let may_send = *count <= MAX_EXTRA_PROBES;

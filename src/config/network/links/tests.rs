@@ -100,7 +100,8 @@ fn network(bond: Option<bool>, vlan: Option<u16>, bridge: bool, mtu: u32, prefix
         top = "bond0".into();
         for port in if both { &["eth0", "eth1"][..] } else { &["eth0"] } {
             let link = links.entry((*port).to_owned()).or_insert_with(Link::port);
-            (link.master, link.mtu) = (Some(top.clone()), mtu);
+            link.master = Some(top.clone());
+            link.mtu = mtu;
         }
     }
     if let Some(id) = vlan {

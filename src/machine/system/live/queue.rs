@@ -103,7 +103,9 @@ impl Queue {
     /// Forgets all failures, and retries those actions at once.
     pub(super) fn retry_all(&mut self, now: Instant) {
         for entry in &mut self.entries {
-            (entry.error, entry.failures, entry.due) = (None, 0, entry.due.and(Some(now)));
+            entry.error = None;
+            entry.failures = 0;
+            entry.due = entry.due.and(Some(now));
             entry.is_parked = false;
         }
     }
@@ -148,8 +150,10 @@ impl Queue {
         let index = self.entries.iter().position(|entry| entry.id == id)?;
         let Err(error) = result else { return Some(self.entries.remove(index).action) };
         let entry = self.entries.get_mut(index)?;
-        (entry.failures, entry.was_tried) = (entry.failures + 1, true);
-        (entry.error, entry.due) = (Some(error), Some(now + retry_pause(entry.failures)));
+        entry.failures = entry.failures + 1;
+        entry.was_tried = true;
+        entry.error = Some(error);
+        entry.due = Some(now + retry_pause(entry.failures));
         None
     }
 

@@ -151,7 +151,8 @@ impl Runner {
             let mounts = system.mounts.iter().filter(|(_, mount)| mount.has_option(option));
             mounts.map(|(point, _)| point.clone()).collect()
         });
-        (self.units, self.configured) = (Some(units), Persistent::of(system));
+        self.units = Some(units);
+        self.configured = Persistent::of(system);
         self.save();
         let _ = std::fs::remove_file(self.notes());
         self.check_in(CHECK_STARTING);

@@ -79,7 +79,8 @@ mod tests {
         ];
         let mut states = BTreeMap::from(machines.map(|(number, name, stage, seconds, _)| {
             let mut state = MachineState::default();
-            (state.name, state.stage) = (name.into(), BootStage::named(stage).unwrap());
+            state.name = name.into();
+            state.stage = BootStage::named(stage).unwrap();
             let age = Duration::from_secs(seconds);
             let author = NodeId(Hash::of(b"a"));
             (Mac([number; 6]), KnownState { state, age, author })

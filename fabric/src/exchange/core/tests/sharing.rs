@@ -125,7 +125,8 @@ impl Fetcher {
             request.comes = Some(free_at);
         }
         let supplier = self.suppliers.get_mut(&peer(number)).unwrap();
-        (supplier.rate, supplier.free_at) = (Some(rate), free_at);
+        supplier.rate = Some(rate);
+        supplier.free_at = free_at;
     }
 
     fn gave(&self, number: u8) -> u64 {
@@ -170,7 +171,8 @@ fn a_peer_that_stalls_during_a_fetch_gets_few_requests() {
     fetcher.run(1);
     let before = fetcher.now;
     let stalled = fetcher.suppliers.get_mut(&peer(1)).unwrap();
-    (stalled.rate, stalled.asked) = (None, 0);
+    stalled.rate = None;
+    stalled.asked = 0;
     fetcher
         .pending
         .values_mut()

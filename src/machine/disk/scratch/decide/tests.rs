@@ -278,7 +278,10 @@ fn an_interrupted_attempt_starts_again() {
 /// Returns a disk, and whether it must never be erased without a code.
 fn any_disk() -> impl Strategy<Value = (Disk, bool)> {
     let set = |name: &'static str| {
-        move |label: &mut Label| (label.set, label.entry) = (name.repeat(12), name.into())
+        move |label: &mut Label| {
+            label.set = name.repeat(12);
+            label.entry = name.into();
+        }
     };
     prop::sample::select(vec![
         (empty(), false),

@@ -84,7 +84,8 @@ impl Link {
         };
         link.start(0..nodes);
         link.run(SECOND);
-        (link.probes, link.arp) = (0, Vec::new());
+        link.probes = 0;
+        link.arp = Vec::new();
         link
     }
 

@@ -184,7 +184,9 @@ impl World {
                 self.notice();
             }
             Fault::Heal => {
-                (self.split, self.spine_down, self.swarm_cut) = (false, false, false);
+                self.split = false;
+                self.spine_down = false;
+                self.swarm_cut = false;
                 self.notice();
                 self.exchange_all_leases();
             }

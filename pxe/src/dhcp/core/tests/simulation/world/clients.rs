@@ -86,7 +86,9 @@ impl World {
         let jitter = Duration::from_millis(self.roll(30));
         let xid = u32::try_from(self.roll(1 << 32)).unwrap();
         let one = &mut self.clients[client];
-        (one.xid, one.state, one.rounds) = (xid, State::Selecting, one.rounds + 1);
+        one.xid = xid;
+        one.state = State::Selecting;
+        one.rounds = one.rounds + 1;
         let mac = one.mac;
         self.discovers += 1;
         self.client_sends(client, &fixtures::bios_ipxe(DISCOVER, mac), None, LINK, self.loss_of_discovers);

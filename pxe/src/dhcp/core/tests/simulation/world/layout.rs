@@ -43,7 +43,8 @@ impl Layout {
             ..Subnet::whole(Network::new(in_rack(rack, 0), 24).unwrap())
         };
         let mut config = config(number(node));
-        (config.server, config.subnets) = (self.address_of(node), (0..self.racks).map(subnet).collect());
+        config.server = self.address_of(node);
+        config.subnets = (0..self.racks).map(subnet).collect();
         Node { core: Core::new(config, member_of(node)).unwrap(), alive: true, deadline: None }
     }
 }
