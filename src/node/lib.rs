@@ -16,7 +16,7 @@
 //! | [`peers`] | what nodes tell each other: members, settings, rollouts, states of machines |
 //! | `serve` | booting others: DHCP, TFTP, HTTP, the progress of each boot |
 //! | `content` | blobs: fetching, choosing and keeping images, unpacking and sharing the root |
-//! | `subjects`, `supervisor` | the data that tasks share; the owner of the tasks |
+//! | `subjects`, `supervisor`, `poll` | the data that tasks share; the owner of the tasks; their common wake-up |
 //! | [`distribute`], [`recover`] | short-lived nodes for `seed`, `fetch` and `restore`. They use only the next row |
 //! | [`root_reader`] | processes of their own that answer reads of a root which is not complete |
 //! | `transfer` | what all kinds of nodes need to exchange content |
@@ -101,6 +101,7 @@ pub mod distribute;
 pub mod fleet;
 pub mod own;
 pub mod peers;
+mod poll;
 pub mod recover;
 pub mod root_reader;
 mod serve;

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 use super::fetch::{Fetcher, RESERVE};
 use super::holders;
 use super::keeping::rules::{Duty, KEEPERS, Stored, duty, offer_mib, report_delay};
+use crate::poll::next_poll;
 use crate::subjects::{
     Downloaded, Fitness, KnownRelease, Offer, Options, OwnStep, Phase, Reader, Revision, Writer, any_change,
 };
@@ -63,6 +64,7 @@ impl Task for CopyReporter {
         let mut exchanged = None;
         let mut exchanged_at = Instant::now();
         let mut spare_mib = self.spare_mib();
+        let mut has_changed = true;
         loop {
             let own = self.fetcher.releases.own.get();
             let own_root = own.as_ref().map_or(OwnRoot::Missing, |own| self.own_root(own));
@@ -78,9 +80,14 @@ impl Task for CopyReporter {
                 exchanged_at = Instant::now();
             }
 
-            sleep(COLLECT).await;
+            if has_changed {
+                sleep(COLLECT).await;
+            }
+            has_changed = tokio::select! {
+                () = self.changed() => true,
+                () = next_poll(POLL) => false,
+            };
             // Measured only on a change: the memory of jobs would change the descriptions of thousands of nodes.
-            let has_changed = tokio::time::timeout(POLL, self.changed()).await.is_ok();
             if has_changed || spare_mib == 0 {
                 spare_mib = self.spare_mib();
             }

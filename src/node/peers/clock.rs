@@ -16,8 +16,9 @@ use model::version::Version;
 use operator::publish::now;
 use pxe::files::ServedFile;
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
+use crate::poll::next_poll;
 use crate::serve::route::CLOCK;
 use crate::subjects::{Fault, Member, Phase, Reader, Writer};
 use crate::supervisor::{OnFailure, Stops, Task};
@@ -102,7 +103,7 @@ async fn sleep_unless_set(pause: Duration) -> bool {
     let began = Instant::now();
     let then = now().unwrap_or(0);
     while began.elapsed() < pause {
-        sleep(POLL).await;
+        next_poll(POLL).await;
         if now().unwrap_or(0).abs_diff(then + began.elapsed().as_secs()) > rules::TOLERANCE {
             return true;
         }

@@ -10,10 +10,10 @@ use std::time::Duration;
 use fabric::swarm::{MAX_AGE, NewRecord, SwarmHandle, Waiting};
 use linux::mac::Mac;
 use operator::revoked::is_revoked;
-use tokio::time::sleep;
 
 use super::{Report, reports};
 use crate::peers::own_records;
+use crate::poll::next_poll;
 use crate::subjects::{Fault, FilesSummary, Fitness, Options, Reader, Revision, Services, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic::{self, FAULTS};
@@ -52,7 +52,7 @@ impl Task for FaultWriter {
             }
             tokio::select! {
                 () = any_change([&mut self.fitness, &mut self.own_files]) => {}
-                () = sleep(POLL) => {}
+                () = next_poll(POLL) => {}
             }
         }
     }

@@ -13,9 +13,9 @@ use fabric::id::Hash;
 use model::secrets::is_history;
 use model::secure_boot::BOOT_FILE;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 
 use super::{OwnFiles, open_regular};
+use crate::poll::next_poll;
 use crate::serve::route::Route;
 use crate::subjects::{FilesSummary, Releases, Writer, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
@@ -63,7 +63,7 @@ impl Task for FilesSurvey {
             self.own_files.set(Some(FilesSummary { digest, replaces_loader }));
             tokio::select! {
                 () = any_change([&mut self.releases.own, &mut self.releases.held]) => {}
-                () = sleep(POLL) => {}
+                () = next_poll(POLL) => {}
             }
         }
     }

@@ -1,0 +1,35 @@
+//! Lets the tasks that look for changes every few seconds wake together.
+//!
+//! Each timer of its own wakes an idle node three times, because tokio approaches a deadline in steps.
+
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+/// Differs between nodes, so they do not all wake at once.
+static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+
+/// Sleeps for at most `period`, until the time at which all tasks with that period or a divisor of it wake.
+pub(crate) async fn next_poll(period: Duration) {
+    sleep_until(*ORIGIN + next_multiple(ORIGIN.elapsed(), period)).await;
+}
+
+fn next_multiple(elapsed: Duration, period: Duration) -> Duration {
+    let passed = elapsed.as_millis().checked_div(period.as_millis()).unwrap_or(0);
+    period.saturating_mul(u32::try_from(passed + 1).unwrap_or(u32::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tasks_that_began_at_different_times_wake_together() {
+        let next =
+            |millis, seconds| next_multiple(Duration::from_millis(millis), Duration::from_secs(seconds));
+        assert_eq!(next(15_001, 5), Duration::from_secs(20));
+        assert_eq!(next(10_700, 10), Duration::from_secs(20));
+        assert_eq!(next(20_000, 5), Duration::from_secs(25));
+    }
+}
