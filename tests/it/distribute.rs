@@ -287,6 +287,40 @@ fn a_crowd_completes_the_file_without_its_seeder() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// There are more nodes than one has neighbours or partners. Old nodes never agree to a quiet link.
+#[test]
+#[ignore = "soak: needs the program of the last release"]
+fn forty_nodes_of_two_releases_complete_a_file_beside_a_slow_one() -> anyhow::Result<()> {
+    if !netlab::ready_or_skip()? {
+        return Ok(());
+    }
+    let old = crate::released::last_release()?;
+    let lab = Lab::new("mixed")?;
+    let dir = tempfile::tempdir()?;
+    let source = dir.path().join("source");
+    noise(&source, 16 << 20);
+    let hosts = hosts(&lab, 42, Some(20_000_000));
+    hosts[41].port().shape(LinkShape::rate(1_000_000))?;
+    let mut seeder = Running::start(
+        hosts[0].command(PROGRAM).arg("seed").arg(&source).args(["--json", "--listen", "10.9.0.1"]),
+    );
+    let ticket = seeder.event("seeding")["ticket"].as_str().unwrap().to_owned();
+    let copy = |number: usize| dir.path().join(format!("copy{number}"));
+    let mut nodes = Vec::new();
+    for (number, host) in hosts.iter().enumerate().skip(1) {
+        let program = if number % 3 == 0 { &old } else { Path::new(PROGRAM) };
+        let mut command = host.command(program);
+        command.args(["fetch", &ticket, "--json", "--seed-after", "-o"]).arg(copy(number));
+        nodes.push(Running::start(&mut command));
+    }
+    wait_until("forty copies", DEADLINE, || (1..=40).all(|number| copy(number).exists()).then_some(()))?;
+    for number in 1..=40 {
+        assert!(same(&source, &copy(number)), "node {number}");
+    }
+    assert!(!copy(41).exists(), "the others have waited for the slow node");
+    Ok(())
+}
+
 /// Creates a file of `size` bytes with a new chunk every 40 KiB, as many as noise would have. It is sparse and needs a
 /// tenth of the disk.
 fn sparse(path: &Path, size: u64) {

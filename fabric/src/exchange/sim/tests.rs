@@ -160,6 +160,16 @@ fn five_per_cent_of_liars_cost_one_chunk_per_offence_and_at_most_a_tenth_more_ti
     assert_eq!((outcome.offences, outcome.failures), (outcome.bans, outcome.bans));
 }
 
+/// Each node has more neighbours than partners, so it must replace those that fail.
+#[test]
+fn a_hundred_nodes_replace_partners_that_lie_or_die() {
+    let healthy = Scenario { degree: 32, ..Scenario::flash_crowd(100, S / 2, B50) };
+    let before = healthy.run().last();
+    let outcome = healthy.clone().with_liars(5).with_churn(10, None).run();
+    assert!(outcome.liars == 5 && outcome.complete() >= 85, "{} have finished", outcome.complete());
+    assert!(outcome.last() <= 1.15 * before, "{:.3} with faults, {before:.3} without", outcome.last());
+}
+
 #[test]
 fn each_rack_imports_about_one_copy_if_all_its_nodes_are_neighbours() {
     let scenario = Scenario { degree: 36, ..Scenario::flash_crowd(99, S / 4, B50) }.in_racks(5, 4);

@@ -57,6 +57,7 @@ impl Lab {
         ]);
         ip(&["-n", &switch, "link", "set", host, "master", "br0", "up"]);
         ip(&["-n", &namespace, "link", "set", INTERFACE, "up"]);
+        wait_until_forwarding(&switch, host);
         Host { namespace, mac, files: self.files.path().to_owned() }
     }
 }
@@ -66,6 +67,22 @@ impl Drop for Lab {
         for namespace in self.namespaces.iter().rev() {
             let _ = Command::new("ip").args(["netns", "del", namespace]).output();
         }
+    }
+}
+
+/// The bridge learns of a new link some time after `ip` has returned, and loses frames until then.
+fn wait_until_forwarding(switch: &str, port: &str) {
+    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(30);
+    loop {
+        let link = Command::new("ip")
+            .args(["-n", switch, "-details", "link", "show", "dev", port])
+            .output()
+            .unwrap();
+        if String::from_utf8_lossy(&link.stdout).contains("bridge_slave state forwarding") {
+            return;
+        }
+        assert!(std::time::Instant::now() < deadline, "the port {port} does not forward");
+        std::thread::sleep(std::time::Duration::from_millis(10));
     }
 }
 
