@@ -55,7 +55,9 @@ fn udpcast(arena: &Arena) -> Figures {
     let rate = (arena.rate_bit / 100 * 98).to_string();
     let before = arena.begin();
     let busy = BusyTime::start();
-    let sender = run(0, "udp-sender", &["--full-duplex", "--min-receivers", &nodes, "--max-bitrate", &rate]);
+    // The sender counts its receivers after each HELLO, and otherwise only after two seconds.
+    let start = ["--min-receivers", &nodes, "--rexmit-hello-interval", "50"];
+    let sender = run(0, "udp-sender", &[&start[..], &["--full-duplex", "--max-bitrate", &rate]].concat());
     let begun = Instant::now();
     let receivers: Vec<Child> =
         (1..=arena.nodes()).map(|number| run(number, "udp-receiver", &["--exit-wait", "0"])).collect();

@@ -21,11 +21,11 @@ bench() {
 # Prints a row for the arguments of `lab sim --cold-start`.
 simulate() {
     # shellcheck disable=SC2086 # The arguments are separate words.
-    "$BOOTFABRIC_PROGRAM" lab sim --cold-start --size 1024 --json $1 2>/dev/null | python3 -c '
+    "$BOOTFABRIC_PROGRAM" lab sim --cold-start --size 1024 --firmware-time 0 --json $1 2>/dev/null | python3 -c '
 import json, sys
 run = json.load(sys.stdin)
 sides = [run["fabric"], run["central"]]
-cells = [side[time] - run["firmware"] for time in ["last_kernel", "last"] for side in sides]
+cells = [side[time] for time in ["last_kernel", "last"] for side in sides]
 print(f"| `{sys.argv[1]}` |", " | ".join(f"{cell:.1f}" for cell in cells), "|")' "$1"
 }
 

@@ -55,7 +55,7 @@ fn main() {
     let wanted = |name: &str| words.is_empty() || words.iter().any(|word| name.contains(word.as_str()));
     let field = Field::new();
     let mut ours = 1000;
-    table::header(&["", "bootfabric", "Kea, leases in memory", "dnsmasq"]);
+    table::header(&["", "bootfabric", "Kea, leases in memory", "dnsmasq, with a lease file"]);
     if wanted("rate") || wanted("five") {
         let rates = SERVERS.map(|kind| best("rate", &field, &field.start(kind)));
         ours = rates[0];
