@@ -68,12 +68,13 @@ distributions: ## build and boot Rocky, AlmaLinux, Ubuntu and a bootc image (NAM
 	@$(LOADERS)
 	tests/distributions.sh target/$(TARGET)/ci/bootfabric $(NAMES)
 
-check: ## check formatting, lints, and the licences of libraries
+check: ## check formatting, lints, links in comments, and the licences of libraries
 	@tests/setup.sh check
 	@[[ $$(rustc -V) == "rustc $(RUST)."* ]] || echo "Note: the code follows the lints of Rust $(RUST): set RUSTUP_TOOLCHAIN=$(RUST)."
 	cargo fmt --all -- --check
 	tests/one-binding.py fabric netlab pxe src tests
 	cargo clippy --workspace --all-targets --profile ci -- -D warnings
+	RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --document-private-items --profile ci
 	cargo deny --locked check licenses bans sources
 	@$(SHELLCHECK)
 	tests/page/lint.sh

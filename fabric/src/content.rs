@@ -1,6 +1,6 @@
 //! Cuts blobs into chunks.
 //!
-//! Owns the cutting rule ([`cut`]), the index of a blob ([`BlobIndex`]), the computation of indexes ([`index_bytes`],
+//! Owns the cutting rule ([`cut()`]), the index of a blob ([`BlobIndex`]), the computation of indexes ([`index_bytes`],
 //! [`index_reader`]) and the comparison of blobs ([`Difference`], [`shared_runs`]). Never stores anything and never
 //! talks to a peer.
 //!

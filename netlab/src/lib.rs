@@ -22,7 +22,7 @@
 //! ```
 //!
 //! The crate knows nothing of what runs in the lab. It needs the rights of root, at least in a user namespace of its own;
-//! [`check`] lists what else is missing. Everything is synchronous: threads and deadlines, no runtime.
+//! [`check()`] lists what else is missing. Everything is synchronous: threads and deadlines, no runtime.
 
 mod addr;
 mod capture;

@@ -33,6 +33,7 @@ pub(crate) struct Args {
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
     /// A running machine of the fabric, as A.B.C.D[:PORT]
+    #[allow(rustdoc::broken_intra_doc_links, reason = "the comment is the text of --help")]
     #[arg(long, value_name = "ADDRESS", value_parser = parse_peer)]
     peer: Option<SocketAddrV4>,
     /// Copy of the directory `keys` [default: the fabric's]

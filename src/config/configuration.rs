@@ -2,20 +2,18 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`text`] | several TOML files as one, with file and line of every value |
-//! | [`file`], [`layer`] | the sections and fields as they are written; how layers override each other |
-//! | [`words`], [`options`], [`names`] | the values: names, addresses, DHCP options, `n[01-32]` |
-//! | [`check`], [`nodes`], [`problem`], [`hints`] | validation, which reports all errors at once |
+//! | `text` | several TOML files as one, with file and line of every value |
+//! | [`mod@file`], [`layer`] | the sections and fields as they are written; how layers override each other |
+//! | [`words`], `options`, [`names`] | the values: names, addresses, DHCP options, `n[01-32]` |
+//! | `check`, `nodes`, `problem`, `hints` | validation, which reports all errors at once |
 //! | [`bmc`] | the BMC of each machine |
-//! | [`devices`], [`taken`] | the hosts that are no machines, and the addresses that DHCP must not give |
-//! | [`racks`] | the default rack of a subnet |
-//! | [`select`], [`directory`] | the machines that a command names: `n[01-32],@gpu` |
-//! | [`review`] | additional checks when an operator sets a configuration |
-//! | [`system`], [`template`] | the resolved system settings of one machine |
+//! | `devices`, `taken` | the hosts that are no machines, and the addresses that DHCP must not give |
+//! | `select`, [`directory`] | the machines that a command names: `n[01-32],@gpu` |
+//! | [`system`], `template` | the resolved system settings of one machine |
 //! | [`hosts`] | the lines of `/etc/hosts` |
 //! | [`time`] | the group that `ntp` names |
-//! | [`admission`] | whether members admit the listed machines |
-//! | [`encrypted`] | secrets for some machines only |
+//! | `admission` | whether members admit the listed machines |
+//! | `encrypted` | secrets for some machines only |
 //! | [`compare`] | what changes from one configuration to the next |
 //! | [`undone`] | the changes that an older copy would undo |
 //! | [`compat`] | what is signed, so that nodes of earlier releases can read it |
@@ -23,7 +21,7 @@
 //! | [`progress`] | how a machine says that it retries a step |
 //! | [`explain`] | the values of one machine, and where each is defined |
 //!
-//! [`Configuration::read`] reads and checks it. DHCP, the boot script and [`machine::system`] query the result.
+//! [`Configuration::read`] reads and checks it. DHCP, the boot script and `machine::system` query the result.
 //! `docs/guide/config.md` describes the format.
 
 pub(crate) mod admission;

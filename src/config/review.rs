@@ -3,13 +3,13 @@
 //! | module | checks |
 //! |---|---|
 //! | this one | images that do not exist, kernel arguments without effect, entries without content |
-//! | [`secrets`] | private keys that everybody could read |
-//! | [`encrypted`] | secrets of some machines that all could read |
-//! | [`machines`], [`network`] | the templates, IDs and interfaces of every machine |
-//! | [`foreign`] | foreign images that their machines cannot boot |
-//! | [`subnets`] | subnets without a router |
-//! | [`faults`], [`image`] | entries that machines could not apply |
-//! | [`accounts`], [`infiniband`], [`kernel_args`], [`modules`], [`mounts`], [`ssh_keys`], [`sysctl`], [`units`] | such entries of one kind each |
+//! | `secrets` | private keys that everybody could read |
+//! | `encrypted` | secrets of some machines that all could read |
+//! | `machines`, `network` | the templates, IDs and interfaces of every machine |
+//! | `foreign` | foreign images that their machines cannot boot |
+//! | `subnets` | subnets without a router |
+//! | `faults`, [`image`] | entries that machines could not apply |
+//! | `accounts`, `infiniband`, `kernel_args`, `modules`, `mounts`, `ssh_keys`, `sysctl`, `units` | such entries of one kind each |
 //!
 //! Nodes make none of them. A signed configuration keeps applying when images come and go, and when checks are added.
 

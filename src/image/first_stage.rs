@@ -261,8 +261,8 @@ impl Layout {
         for (class, (of_class, their_bytes)) in &packed.classes {
             let name = format!("modules: {class}");
             self.parts.push(Part { name, files: *of_class, bytes: *their_bytes });
-            files = files - of_class;
-            bytes = bytes - their_bytes;
+            files -= of_class;
+            bytes -= their_bytes;
         }
         self.parts.push(Part { name: "index of the modules".into(), files, bytes });
     }

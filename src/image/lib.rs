@@ -14,7 +14,7 @@
 //! | [`firmware`] | the firmware files that modules request |
 //! | `microcode` | the processors' microcode, which the kernel loads first |
 //! | [`shim`] | a distribution's signed shim and GRUB, for firmware with the factory's keys |
-//! | [`loaders`], [`grub`] | boot loaders for the network and for disks |
+//! | [`loaders`] | boot loaders for the network |
 //! | [`inputs`] | whether the files that an operator names are what their options say |
 //! | [`foreign`] | images from a kernel, an EFI program or an iPXE script as they are |
 //! | `formats` | ISO files, disk images and others that people bring, and the way to use them |

@@ -1,6 +1,6 @@
 //! Which kernel modules go into the first stage.
 //!
-//! Owns the sets of modules as data ([`sets`], [`family`]), the choice with all dependencies ([`select`]), copying
+//! Owns the sets of modules as data ([`sets`], [`family`]), the choice with all dependencies ([`select()`]), copying
 //! ([`pack`]), and the drivers and settings that come with the root ([`of_root`], [`tree`]). The first stage loads them.
 
 mod family;

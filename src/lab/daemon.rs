@@ -3,11 +3,11 @@
 //! | module | owns |
 //! |---|---|
 //! | [`request`] | requests and responses |
-//! | [`bmcs`] | the emulated BMCs of machines |
-//! | [`cables`] | rates, faults, splits |
-//! | [`inspect`] | node states and metrics |
-//! | [`machines`] | the firmware, cards and disks of machines |
-//! | [`shell`] | commands in machines, over a serial port |
+//! | `bmcs` | the emulated BMCs of machines |
+//! | `cables` | rates, faults, splits |
+//! | `inspect` | node states and metrics |
+//! | `machines` | the firmware, cards and disks of machines |
+//! | `shell` | commands in machines, over a serial port |
 //!
 //! The daemon is the first process of its namespaces: when it exits, the kernel kills and removes everything in them.
 

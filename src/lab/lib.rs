@@ -12,7 +12,7 @@
 //! | `probe` | what the lab adds to its machines to watch them |
 //! | [`rehearsal`] | boots any image on BIOS and UEFI, and reports why it fails |
 //! | [`page`] | a report: what each machine did when |
-//! | [`show`] | the live timeline on the terminal |
+//! | `show` | the live timeline on the terminal |
 //!
 //! Checks use events, captures and device hashes, never log text.
 

@@ -1,7 +1,7 @@
 //! Tests an image: boots a BIOS machine, switches off the origin, and boots a UEFI machine from the BIOS machine. Both
 //! must become healthy. For arm64, both machines have UEFI.
 //!
-//! A script of the fabric's configuration ([`crate::probe`]) checks each machine and writes the result to its event port.
+//! A script of the fabric's configuration (`crate::probe`) checks each machine and writes the result to its event port.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

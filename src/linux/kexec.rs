@@ -97,7 +97,7 @@ pub fn has_systemd() -> bool {
     Path::new("/run/systemd/system").is_dir()
 }
 
-/// Reboots at once, without a shutdown. Writes cached data to the disks first, for at most [`SYNC_TIMEOUT`]: a
+/// Reboots at once, without a shutdown. Writes cached data to the disks first, for at most `SYNC_TIMEOUT`: a
 /// filesystem that hangs must not prevent the reboot.
 ///
 /// # Errors

@@ -8,11 +8,11 @@
 //! |---|---|
 //! | [`compare`] | comparing the files of two complete squashfs |
 //! | [`excerpt`] | copying a few files of a complete squashfs |
-//! | [`metadata`] | blocks of metadata, and numbers in them |
-//! | [`holes`] | the holes of a file |
-//! | [`inode`] | the attributes of a file and the location of its content |
-//! | [`xattr`] | extended attributes |
-//! | [`tree`] | all names, and all blocks of content, sorted by offset |
+//! | `metadata` | blocks of metadata, and numbers in them |
+//! | `holes` | the holes of a file |
+//! | `inode` | the attributes of a file and the location of its content |
+//! | `xattr` | extended attributes |
+//! | `tree` | all names, and all blocks of content, sorted by offset |
 //! | [`unpack`] | unpacking on all processors while the bytes arrive |
 
 pub mod compare;

@@ -1,7 +1,7 @@
 //! Passes files to the next first stage: the blobs of its release, so that nothing is downloaded again, the node's key
 //! with its description, so that the node keeps its identity, and its step in a rollout.
 //!
-//! For kexec they are in a second archive appended to the first stage. The kernel unpacks it into [`DIRECTORY`]. A boot
+//! For kexec they are in a second archive appended to the first stage. The kernel unpacks it into `DIRECTORY`. A boot
 //! loader can put the kernel there too, with [`kernel_header`].
 
 use std::fs::{self, File};

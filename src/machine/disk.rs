@@ -8,17 +8,17 @@
 //!
 //! | part | owns |
 //! |---|---|
-//! | [`device`] | finds disks by name |
-//! | [`probe`], [`check`] | what a disk holds, and whether it may be erased |
-//! | [`signature`], [`tables`] | the signatures and partition tables of other programs |
-//! | [`layout`], [`gpt`] | the plan, and the partition table |
-//! | [`mke2fs`], [`loader`], [`partitions`] | filesystems, boot loader, the kernel's partitions |
+//! | `device` | finds disks by name |
+//! | `probe`, `check` | what a disk holds, and whether it may be erased |
+//! | `signature`, `tables` | the signatures and partition tables of other programs |
+//! | `layout`, `gpt` | the plan, and the partition table |
+//! | `mke2fs`, [`loader`], `partitions` | filesystems, boot loader, the kernel's partitions |
 //! | `fstab` | `/etc/fstab` of a root that was made for another machine |
 //! | `image`, `line` | the blobs and the kernel line that are installed |
-//! | [`prepare`], [`finish`] | the work before and after store and root are filled |
-//! | [`install`] | `image install`: copies an image that is complete |
-//! | [`step`] | the first stage: the agent fills the disk while chunks arrive |
-//! | [`snapshot`] | the part of a store that belongs to an image |
+//! | `prepare`, `finish` | the work before and after store and root are filled |
+//! | `install` | `image install`: copies an image that is complete |
+//! | `step` | the first stage: the agent fills the disk while chunks arrive |
+//! | `snapshot` | the part of a store that belongs to an image |
 //! | [`scratch`] | scratch filesystems and swap of the configuration, under the same rules for erasing |
 //!
 //! All functions block. The first stage runs each half in a process of its own (`bootfabric disk-install`), so that PID

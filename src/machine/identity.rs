@@ -1,12 +1,12 @@
 //! Gives a booting machine its node key, the same at each boot if it can.
 //!
 //! The first of these counts: the key that the last kernel [carried](crate::carry), that of a store on a disk, the
-//! [TPM](tpm), a [UEFI variable](variable), a new key. A TPM that fails is reported and leads to a new key, not to the
+//! TPM, a UEFI variable, a new key. A TPM that fails is reported and leads to a new key, not to the
 //! variable: any system that the firmware starts can read that. The [SSH host key](host_key) follows from the node key.
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`tpm`], [`variable`] | a secret that lasts, and hiding it from the users of the booted system |
+//! | `tpm`, `variable` | a secret that lasts, and hiding it from the users of the booted system |
 //! | [`host_key`] | the files of the SSH host key |
 //! | [`client`] | requests to other machines: the key of a listed machine, the identity of a waiting one |
 

@@ -2,9 +2,9 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`step`] | carries out the steps that `config::network` plans |
+//! | `step` | carries out the steps that `config::network` plans |
 //! | [`ports`] | finds network cards by PCI address or hardware address |
-//! | [`netlink`], [`generic`], [`ethtool`] | requests to the kernel |
+//! | [`netlink`], `generic`, `ethtool` | requests to the kernel |
 //! | [`managers`] | tells the image's own network manager what to leave alone |
 //!
 //! [`State`] records the current settings, including for a successor process. It does not survive a reboot.

@@ -3,11 +3,11 @@
 //! | module | owns |
 //! |---|---|
 //! | [`plan`] | the desired state of each path; reads the root and changes nothing |
-//! | [`accounts`], [`units`] | users and groups; units of systemd |
-//! | [`lines`] | single lines of files that others write, too |
-//! | [`present`] | names of machines whose address is not in the configuration |
+//! | `accounts`, `units` | users and groups; units of systemd |
+//! | `lines` | single lines of files that others write, too |
+//! | `present` | names of machines whose address is not in the configuration |
 //! | [`live`] | the commands that a running system needs after a change |
-//! | [`notes`] | the changes whose commands are still to come |
+//! | `notes` | the changes whose commands are still to come |
 //! | [`packages`] | packages installed after each boot |
 //!
 //! [`apply_with`] compares the plan with the root and writes only the difference. It saves the original of each path, and
@@ -119,7 +119,7 @@ pub struct Applied {
 /// How [`apply_with`] changes a running system.
 #[derive(Debug, Default)]
 pub struct Options {
-    /// The file for the [`notes`]. The changes that it already lists are part of the result.
+    /// The file for the `notes`. The changes that it already lists are part of the result.
     pub notes: Option<PathBuf>,
     /// The only paths to write, so that a retry overwrites no manual change elsewhere. `None` for all.
     pub only: Option<BTreeSet<String>>,

@@ -244,7 +244,7 @@ pub(crate) async fn ask_line(
     Ok(line)
 }
 
-/// Returns the answer of the node with state directory `state` to `request`. Blocks; `deadline` as for [`ask_line`].
+/// Returns the answer of the node with state directory `state` to `request`. Blocks; `deadline` as for `ask_line`.
 pub fn ask_node<T: DeserializeOwned>(
     state: &Path,
     request: &Request,

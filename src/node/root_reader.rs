@@ -6,7 +6,7 @@
 //! | process | does |
 //! |---|---|
 //! | the parent | starts the other two again when they die. The agent does the same for the parent |
-//! | the [server] | answers reads, from the [chunks] of the store, of its [cache], or of [other nodes](remote) |
+//! | the server | answers reads, from the chunks of the store, of its cache, or of other nodes |
 //! | the switch | waits for the complete blob, points the loop device to it, and ends the reader |
 //!
 //! The switch waits for the reads under way and cannot be interrupted, so it must not share a process with the server.

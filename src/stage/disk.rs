@@ -1,8 +1,8 @@
 //! Disks in the first stage: finds a store or a root on them, and installs an image.
 //!
 //! Owns the phase `disk`, which looks at the disks before the network is set up, and in [`install`] the phases that
-//! install an image. [`found`] holds what they pass on, [`options`] the keys of the kernel line. [`machine::disk`] writes
-//! to disks, in a process of its own.
+//! install an image. [`crate::found_disks`] holds what they pass on, [`model::kernel_line::disk`] the keys of the kernel line.
+//! [`machine::disk`] writes to disks, in a process of its own.
 //!
 //! | the kernel line says | `disk` | `partition` | `install` |
 //! |---|---|---|---|

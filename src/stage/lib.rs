@@ -2,10 +2,10 @@
 //!
 //! Owns the machine until it executes that init: filesystems, modules, the network interface, the mounted root, the
 //! console. The agent, a child process, fetches, verifies and serves. PID 1 reads its events ([`model::event`]) and
-//! writes commands to it ([`agent`]).
+//! writes commands to it (`agent`).
 //!
-//! Synchronous code on one thread, as a list of [`phases`]. PID 1 never exits and never gives up: a phase that fails
-//! prints the reason and a remedy, and is tried again. To add a phase, see [`phase`].
+//! Synchronous code on one thread, as a list of `phases`. PID 1 never exits and never gives up: a phase that fails
+//! prints the reason and a remedy, and is tried again. To add a phase, see `phase`.
 
 mod adapt;
 mod admission;

@@ -12,12 +12,12 @@
 //!   task. Runs on the blocking pool, then the fetch asks peers for the rest.
 //!
 //! # Channels
-//! - commands, bounded by [`COMMANDS`]: callers wait while it is full.
-//! - messages of neighbours, bounded by [`MESSAGES`]: the neighbours wait while it is full. They take turns, so one
+//! - commands, bounded by `COMMANDS`: callers wait while it is full.
+//! - messages of neighbours, bounded by `MESSAGES`: the neighbours wait while it is full. They take turns, so one
 //!   that sends many messages delays each of the others by one at a time.
 //! - messages to neighbours go straight to the [`Messenger`], which never waits and bounds what is queued for each.
 //! - the store's notice of damage: the task stops offering the damaged chunks. Its owner fetches them again.
-//! - events, a broadcast of [`EVENTS`]: slow readers lose the oldest.
+//! - events, a broadcast of `EVENTS`: slow readers lose the oldest.
 //!
 //! Dropping the runtime or the handle loses nothing verified: the store keeps it, and a later fetch resumes.
 

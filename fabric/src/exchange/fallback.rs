@@ -1,6 +1,6 @@
 //! Two routes to one peer: HTTP while it works, the swarm's own streams otherwise.
 //!
-//! Owns two sources of the same peer and the [choice] between them. A request fails only if both routes fail: the
+//! Owns two sources of the same peer and the choice between them. A request fails only if both routes fail: the
 //! second continues it from the byte where the first broke off. Never verifies content: bad bytes are no reason to
 //! change the route.
 //!

@@ -4,8 +4,8 @@
 //! chooses the peer. In a private fabric a [`Secure`] encrypts the connection, and each request carries a token; all
 //! else is the same.
 //!
-//! Task: one per [`HttpSource`], owned by it; dropping the source ends it. Channel: requests, bounded by [`QUEUE`]. Up
-//! to [`PIPELINE`] requests are written before the first is answered, so that the peer's sender never waits for a round
+//! Task: one per [`HttpSource`], owned by it; dropping the source ends it. Channel: requests, bounded by `QUEUE`. Up
+//! to `PIPELINE` requests are written before the first is answered, so that the peer's sender never waits for a round
 //! trip (RFC 9112 §9.3.2). Cancel safety: a dropped `fetch` leaves the queue at once. If its answer is already
 //! arriving, the connection is closed: reading the rest would cost more than a new connection.
 

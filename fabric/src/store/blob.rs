@@ -310,7 +310,7 @@ impl Blob {
             && let Some(chunk) = first.checked_add(run.count).and_then(|chunk| self.index.entry(chunk))
             && let Some(after) = rest.checked_sub(chunk.len as usize)
         {
-            run.count = run.count + 1;
+            run.count += 1;
             rest = after;
         }
         (run, rest)

@@ -170,7 +170,7 @@ impl DialPolicy {
             return false;
         }
         self.reunite_at = Some(now + REUNITE_EVERY - YIELD);
-        self.draws = self.draws + 1;
+        self.draws += 1;
         if self.draw(&self.draws.to_be_bytes()) % (members.max(1) as u64) >= REUNITING {
             return false;
         }

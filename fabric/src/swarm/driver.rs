@@ -2,7 +2,7 @@
 //!
 //! It waits for the first of: a libp2p event, a command, a frame from a session, the end of a session or of a serving
 //! task, a finding of mDNS, room in the channel of events, a deadline of a core, shutdown. It handles each without waiting. While
-//! [`EVENTS`](super::EVENTS) events wait for the user it reads no frames, so that sessions, and then peers, wait too.
+//! [`EVENTS`] events wait for the user it reads no frames, so that sessions, and then peers, wait too.
 //! All branches are cancel safe: `recv`, `join_next`, `reserve`, `changed` and `select_next_some` lose nothing.
 //!
 //! Its parts: [`connections`] (libp2p events), [`peers`] (greetings and frames), [`admitting`], [`describing`],

@@ -161,7 +161,7 @@ impl Network {
     /// Cuts the power of a machine.
     pub fn power_off(&mut self, machine: usize) {
         let Some(it) = self.machines.get_mut(machine) else { return };
-        it.boot = it.boot + 1;
+        it.boot += 1;
         it.node = None;
         it.wake_at = None;
         it.paused_until = 0;

@@ -41,7 +41,7 @@ pub trait Statement: Sized {
     /// Encodes a statement in its [`format`](Self::format).
     ///
     /// The payload of a new kind or format begins with the list of blobs that it names; see
-    /// [`references`](super::references).
+    /// [`references`](super::references()).
     ///
     /// # Errors
     /// [`TrustError::Invalid`] if it is not valid: nothing is signed that a node would refuse.

@@ -1,7 +1,7 @@
 //! Finds out by ARP whether an address is in use on the link (RFC 5227).
 //!
 //! A node that chooses its own address waits for the answer ([`probe`]). Offers do not wait: the node probes the
-//! addresses of the pool in the background ([`send_probe`]).
+//! addresses of the pool in the background (`send_probe`).
 
 use std::io;
 use std::net::Ipv4Addr;

@@ -1,7 +1,7 @@
 //! Runs the DHCP core on one interface.
 //!
-//! One task owns the core and all sockets; nothing is shared or locked. Channels: commands in ([`COMMANDS`]); lease
-//! records out ([`REPLICATION`]; while it is full, changes wait in the core, one per holder); events out ([`EVENTS`]; a
+//! One task owns the core and all sockets; nothing is shared or locked. Channels: commands in (`COMMANDS`); lease
+//! records out (`REPLICATION`; while it is full, changes wait in the core, one per holder); events out (`EVENTS`; a
 //! slow reader loses the oldest). The task ends when its handle is stopped or dropped. A client in the middle of an
 //! exchange then retries, and another node answers. Aborting the task loses only leases that were not replicated yet.
 
@@ -102,7 +102,7 @@ pub type BootEvents = broadcast::Receiver<BootEvent>;
 /// a predecessor process, or `None` to bind new ones. The service ends when `cancel` is cancelled.
 ///
 /// The caller must read the returned [`Replication`] and send its records to all other nodes. A reader that lags more
-/// than [`EVENTS`] behind loses the oldest events.
+/// than `EVENTS` behind loses the oldest events.
 ///
 /// # Errors
 /// [`DriverError`] if the interface, the configuration or a socket cannot be used.

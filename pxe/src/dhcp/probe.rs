@@ -1,6 +1,6 @@
 //! Encodes the probes by which nodes detect other DHCP servers on a link, and the answers to them.
 //!
-//! A probe is a DISCOVER for the node's own interface, with the vendor class [`VENDOR_CLASS`] and the fabric in the
+//! A probe is a DISCOVER for the node's own interface, with the vendor class `VENDOR_CLASS` and the fabric in the
 //! vendor options. The site's server offers an address as to any client; a node of another fabric answers without an
 //! address; a node of the same fabric is silent.
 //!

@@ -5,7 +5,7 @@
 //!
 //! | file | read by | content |
 //! |---|---|---|
-//! | `cluster.toml` | edition 1 | generated: all texts in one, without what [`first_edition`] lacks |
+//! | `cluster.toml` | edition 1 | generated: all texts in one, without what `first_edition` lacks |
 //! | `bootfabric.edition-N` | edition N and later | the hash of `cluster.toml`, then the texts for edition N |
 //! | `bootfabric.edition-0` | edition 3 and later | the secret for `admit = "listed"`, which `config set` adds |
 //! | all but `*.toml` | all | as written |

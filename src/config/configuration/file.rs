@@ -1,6 +1,6 @@
 //! The configuration as it is written: its sections, their fields, and their locations.
 //!
-//! [`Written::read`] finds every malformed or unknown field in one go; [`check`](super::check) decides what the others
+//! `Written::read` finds every malformed or unknown field in one go; `check` decides what the others
 //! mean.
 
 use std::collections::BTreeMap;

@@ -95,7 +95,7 @@ fn rows(text: &str, separator: u8, most: usize) -> Vec<Row> {
     while rows.len() < most {
         let (result, read, written) = reader.read_field(rest, buffer.get_mut(length..).unwrap_or_default());
         rest = rest.get(read..).unwrap_or_default();
-        length = length + written;
+        length += written;
         let is_last = match result {
             ReadFieldResult::InputEmpty => continue,
             ReadFieldResult::Field { record_end } => record_end,
@@ -112,7 +112,7 @@ fn rows(text: &str, separator: u8, most: usize) -> Vec<Row> {
             let row = Row { line: first, cells: std::mem::take(&mut cells), is_open };
             rows.extend(Some(row).filter(|row| row.cells.iter().any(|cell| !cell.is_empty())));
             start = rest;
-            line = line + count(b'\n');
+            line += count(b'\n');
         }
     }
     rows

@@ -1,4 +1,4 @@
-//! Passes a stream of tar members to the [packer](super::packer), and recognizes a root that was packed before.
+//! Passes a stream of tar members to the [packer], and recognizes a root that was packed before.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};

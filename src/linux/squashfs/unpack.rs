@@ -4,7 +4,7 @@
 //! time with its last piece, a directory after its contents. After an error the caller removes the unfinished tree.
 //!
 //! Threads: one for each processor; they end before [`unpack`] returns. The calling thread waits for bytes and queues
-//! work, at most [`AHEAD`] portions for each thread.
+//! work, at most `AHEAD` portions for each thread.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;

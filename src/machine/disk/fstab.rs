@@ -2,7 +2,7 @@
 //!
 //! A root that was copied from an installed machine names that machine's disks. systemd waits 90 s for each of them and
 //! then stops in emergency mode. Here they become optional: a disk that exists is mounted before any service starts, as
-//! before, and one that does not costs [`TIMEOUT`]. A crypttab entry that formats its device at each start is disabled:
+//! before, and one that does not costs `TIMEOUT`. A crypttab entry that formats its device at each start is disabled:
 //! here that device may hold data.
 
 use std::io::{self, ErrorKind};

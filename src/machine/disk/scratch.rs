@@ -2,13 +2,13 @@
 //!
 //! | part | owns |
 //! |---|---|
-//! | [`survey`] | the disks of this machine, and what uses them; writes nothing |
-//! | [`label`], [`content`] | how a scratch disk is marked, and how it is recognised |
-//! | [`code`] | the erase code of a disk with data |
-//! | [`decide`] | which disks each entry gets, and which may be erased; no I/O |
-//! | [`volume`] | partitions, stripes, filesystems and mounts, by the system's own programs |
-//! | [`directories`] | the directories of the system that live on an entry |
-//! | [`needs`] | the programs and modules that an entry needs |
+//! | `survey` | the disks of this machine, and what uses them; writes nothing |
+//! | `label`, `content` | how a scratch disk is marked, and how it is recognised |
+//! | `code` | the erase code of a disk with data |
+//! | `decide` | which disks each entry gets, and which may be erased; no I/O |
+//! | `volume` | partitions, stripes, filesystems and mounts, by the system's own programs |
+//! | `directories` | the directories of the system that live on an entry |
+//! | `needs` | the programs and modules that an entry needs |
 //! | this one | one attempt, and the record of what this boot has set up |
 //!
 //! An attempt runs in a process of its own (`bootfabric scratch-up`), so that it can outlast the node: once from a unit
@@ -120,7 +120,7 @@ struct Attempt<'a> {
     waits: (Duration, Duration),
 }
 
-/// Sets up the configured entries that are not set up yet. `is_unit` says that [`UNIT`] runs this.
+/// Sets up the configured entries that are not set up yet. `is_unit` says that `UNIT` runs this.
 ///
 /// # Errors
 /// If the fabric has not booted this machine, or the state directory cannot be used.

@@ -1,6 +1,6 @@
 //! A secret that a TPM 2.0 derives at each boot. Nothing is stored, in the TPM or elsewhere.
 //!
-//! The TPM derives a primary HMAC key from its seed and a [template](template). The template contains a policy: the
+//! The TPM derives a primary HMAC key from its seed and a [template]. The template contains a policy: the
 //! present values of PCR 7, which records the state of Secure Boot, and of PCR 15, which is zero at boot. So another
 //! boot state gets another key, and cannot use this one. Afterwards PCR 15 is extended, so that no user of the booted
 //! system can repeat these commands.

@@ -3,10 +3,10 @@
 //! | module | owns |
 //! |---|---|
 //! | this one | which actions a change needs; no I/O |
-//! | [`queue`] | their order and their retries; no I/O |
-//! | [`action`], [`systemd`] | how each is done, mostly by the system's own programs |
-//! | [`persistent`] | settings that stay in effect until the next boot |
-//! | [`runner`] | the tasks, and the record for a successor process |
+//! | `queue` | their order and their retries; no I/O |
+//! | `action`, `systemd` | how each is done, mostly by the system's own programs |
+//! | `persistent` | settings that stay in effect until the next boot |
+//! | `runner` | the tasks, and the record for a successor process |
 
 mod action;
 mod persistent;

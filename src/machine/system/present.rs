@@ -1,7 +1,7 @@
 //! The lines of `/etc/hosts` for machines without a fixed address.
 //!
 //! These lines come last and end with a marker. The node replaces them whenever an address changes, and
-//! [`apply`](super::apply) preserves them.
+//! [`apply_with`](super::apply_with) preserves them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

@@ -5,9 +5,9 @@
 //!
 //! | module | checks |
 //! |---|---|
-//! | [`modules`] | which kernel modules the image has |
-//! | [`mounts`] | the helpers and modules of filesystems, and the files that mounts and scratch would hide |
-//! | [`programs`] | scripts, shells, units, and the programs that other fields need |
+//! | `modules` | which kernel modules the image has |
+//! | `mounts` | the helpers and modules of filesystems, and the files that mounts and scratch would hide |
+//! | `programs` | scripts, shells, units, and the programs that other fields need |
 
 mod modules;
 mod mounts;

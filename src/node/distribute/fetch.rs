@@ -1,4 +1,4 @@
-//! Fetches a file: joins the swarm of a ticket, downloads and verifies the file, and finishes the [`Output`].
+//! Fetches a file: joins the swarm of a ticket, downloads and verifies the file, and finishes the `Output`.
 //!
 //! The chunks are in a store of their own, so that an interrupted fetch resumes from the verified ones.
 

@@ -3,7 +3,7 @@
 //!
 //! An operator's computer is never changed: the task runs only on machines that the fabric booted.
 //!
-//! [`SystemSync`] reads `phase`, `settings`, `services`, `network_problems` and `firmware_problems`, and asks for the
+//! `SystemSync` reads `phase`, `settings`, `services`, `network_problems` and `firmware_problems`, and asks for the
 //! network, for packages and for the journal's forwarding. It alone writes `configured`.
 
 pub(crate) mod background;

@@ -1,4 +1,4 @@
-//! Remembers which [marks](operator::marks) a boot has ended. [`rules`] decides.
+//! Remembers which [marks] a boot has ended. [`rules`] decides.
 //!
 //! A mark is a head, which lasts for ever. Its end is a field of the machine's state, which expires, and which a power
 //! failure erases. So each node remembers the ends, and writes one into a record before the swarm forgets it. Only a

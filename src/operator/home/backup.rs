@@ -2,7 +2,7 @@
 //!
 //! | member, in this order | content |
 //! |---|---|
-//! | `bootfabric-backup-2/HASH` | the [`Manifest`] as JSON; the name has the format and the manifest's hash |
+//! | `bootfabric-backup-2/HASH` | the `Manifest` as JSON; the name has the format and the manifest's hash |
 //! | `keys/NAME` | the files of the directory `keys` |
 //! | `signed-heads` | the signed heads |
 //! | `objects/ID` | the objects |

@@ -154,7 +154,7 @@ fn soak_twenty_open_pages_do_not_slow_a_boot() -> anyhow::Result<()> {
         while !is_over.load(Ordering::Relaxed) {
             let changes = get(&readers, &node, &format!("/fleet.json?wait=4&since={cursor}"))?.json()?;
             cursor = changes["cursor"].as_str().context("no cursor")?.to_owned();
-            answers = answers + 1;
+            answers += 1;
         }
         Ok(answers)
     };

@@ -192,8 +192,8 @@ impl Network {
         let mut delay = DELAY.0 + self.rng.within(DELAY.1 - DELAY.0);
         let mut timeout = RETRANSMIT;
         while self.rng.below(1000) < self.wires.loss && delay < micros(USER_TIMEOUT) {
-            delay = delay + timeout;
-            timeout = 2 * timeout;
+            delay += timeout;
+            timeout *= 2;
         }
         delay
     }

@@ -1,6 +1,6 @@
 //! Detects other DHCP servers on this link: mode auto yields to the site's own one, but to no [fabric](super::fabrics).
 //!
-//! A node sends a DISCOVER of its own ([`probe`](super::super::probe)). No node of a fabric answers it with an address,
+//! A node sends a DISCOVER of its own ([`probe`]). No node of a fabric answers it with an address,
 //! only the site's server does. The node holds the clients' requests while it probes at its start;
 //! [`probing`](super::probing) says when it probes later. A server that ignores unknown clients is detected by the clients
 //! that choose it. A node that has yielded stays a proxy: if the site's server fails for an hour, its clients must not be

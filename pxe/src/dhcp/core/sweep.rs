@@ -136,7 +136,7 @@ impl Core {
         while steps == 0 || steps < most_steps && end < size && asked.len() < BURST {
             let start = end;
             end = size.min(start.saturating_add(count));
-            steps = steps + 1;
+            steps += 1;
             asked.extend(
                 (start..end)
                     .filter(|&index| ranking.leader(served.pool.bucket_of(index)) == Some(self.me))

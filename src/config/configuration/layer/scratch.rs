@@ -13,7 +13,7 @@ use super::super::words::{FileMode, FilePath, MountWord};
 use super::directories::Directory;
 use super::{Entry, Shorthand, SystemLayer};
 
-/// Number of hexadecimal digits in an [`EraseCode`].
+/// Number of hexadecimal digits in an `EraseCode`.
 pub const CODE_DIGITS: usize = 12;
 /// Longest name of an entry. With its prefix it must fit into the name of a partition.
 const MAX_NAME: usize = 24;

@@ -150,7 +150,7 @@ impl Queue {
         let index = self.entries.iter().position(|entry| entry.id == id)?;
         let Err(error) = result else { return Some(self.entries.remove(index).action) };
         let entry = self.entries.get_mut(index)?;
-        entry.failures = entry.failures + 1;
+        entry.failures += 1;
         entry.was_tried = true;
         entry.error = Some(error);
         entry.due = Some(now + retry_pause(entry.failures));

@@ -88,7 +88,7 @@ impl World {
         let one = &mut self.clients[client];
         one.xid = xid;
         one.state = State::Selecting;
-        one.rounds = one.rounds + 1;
+        one.rounds += 1;
         let mac = one.mac;
         self.discovers += 1;
         self.client_sends(client, &fixtures::bios_ipxe(DISCOVER, mac), None, LINK, self.loss_of_discovers);
