@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use fabric::id::BlobId;
 use operator::marks;
 use pxe::dhcp::Standing;
 use pxe::files::{BootFiles, FileError, FileRequest, ServedFile};
@@ -51,11 +52,20 @@ pub(crate) struct Pages {
     pub(crate) requested: Arc<Notify>,
 }
 
+/// Whether the answer to a request may be large. Neighbours that test the port ask for a blob without a valid id.
+fn asks_for_content(route: &Route<'_>) -> bool {
+    match route {
+        Route::Boot(_) | Route::Foreign(..) => true,
+        Route::Blob(id) => id.parse::<BlobId>().is_ok(),
+        _ => false,
+    }
+}
+
 #[async_trait]
 impl BootFiles for Pages {
     async fn open(&self, request: &FileRequest) -> Result<ServedFile, FileError> {
         let route = Route::of(request.name.as_str());
-        if matches!(route, Route::Boot(_) | Route::Foreign(..) | Route::Blob(_)) {
+        if asks_for_content(&route) {
             self.requested.notify_one();
         }
         match route {
@@ -205,5 +215,17 @@ impl Pages {
                 json(metrics::targets(status.machines().await, port))
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_test_of_a_neighbour_is_no_request_for_content() {
+        assert!(!asks_for_content(&Route::of("blob/none")));
+        let id = BlobId(fabric::id::Hash::of(b"root"));
+        assert!(asks_for_content(&Route::of(&format!("blob/{id}"))));
     }
 }
