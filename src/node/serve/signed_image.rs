@@ -37,8 +37,13 @@ impl NodeFiles {
             model::shim::of(&known.release).is_some()
                 && secure_boot::loader(&known.release, SIGNED_IMAGE).is_none()
         });
+        // Each TFTP transfer has a port of its own, so only HTTP can be recognised by its port.
+        let port = request.local.port();
+        let is_http = self
+            .services
+            .read(|services| services.http_port == port || services.open_http_ports.contains(&port));
         // Not every GRUB speaks HTTP, or finds a server that only a proxy offer names.
-        let suits_grub = planned.is_leased && request.local.port() == model::ports::TFTP;
+        let suits_grub = planned.is_leased && !is_http;
         if starts_with_shim && suits_grub {
             return self.shim(planned).await;
         }
