@@ -339,8 +339,9 @@ impl<'a> Facts<'a> {
                 .then_some((found, label.count))
         });
         // A rule passes over a disk that has another purpose. Only data or a defect is worth a report.
-        let is_reported =
-            |(_, disk): &Placed<'_>| matches!(disk.obstacle, None | Some(Obstacle::Unreadable(_)));
+        let is_reported = |(_, disk): &Placed<'_>| {
+            matches!(disk.obstacle, None | Some(Obstacle::Unreadable(_) | Obstacle::PerhapsInFstab(_)))
+        };
         let (reported, passed): (Vec<Placed<'_>>, Vec<_>) = left.into_iter().partition(is_reported);
         if entry.keep && reported.iter().any(|(_, disk)| disk.obstacle.is_some()) {
             // The kept files may be on the disk that cannot be read.

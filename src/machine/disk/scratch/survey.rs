@@ -62,6 +62,8 @@ pub(super) enum Obstacle {
     /// In use by a program that the kernel's tables do not name, such as Ceph, or in another mount namespace.
     Claimed,
     InFstab,
+    /// fstab or crypttab cannot be read, and may list it. Contains the file and the error.
+    PerhapsInFstab(String),
     /// Other machines may see it too.
     Shared,
     Unsuitable,
@@ -73,6 +75,7 @@ impl fmt::Display for Obstacle {
         match self {
             Self::InUse | Self::Claimed => f.write_str("is in use"),
             Self::InFstab => f.write_str("is listed in fstab or crypttab"),
+            Self::PerhapsInFstab(why) => write!(f, "may be listed in a file that cannot be read ({why})"),
             Self::Shared => f.write_str("is on a SAN or has several paths"),
             Self::Unsuitable => f.write_str("is read-only, zoned, too small or has unusual blocks"),
             Self::Unreadable(why) => write!(f, "cannot be read ({why})"),
@@ -114,11 +117,14 @@ pub(super) fn stripe(name: &str) -> Option<PathBuf> {
     entries(Path::new(CLASS)).find(|sys| attribute(sys, "dm/name") == wanted).map(|sys| node(&sys))
 }
 
-/// Returns the lines of a table such as fstab, split into fields.
+/// Returns the lines of one of the kernel's tables, split into fields. A kernel without swap has no table of it.
 fn table(path: &str) -> Vec<Vec<String>> {
-    let text = fs::read(path).unwrap_or_default();
+    rows(&fs::read(path).unwrap_or_default())
+}
+
+fn rows(text: &[u8]) -> Vec<Vec<String>> {
     let fields = |line: &str| line.split_whitespace().map(|field| field.replace("\\040", " ")).collect();
-    String::from_utf8_lossy(&text).lines().map(fields).collect()
+    String::from_utf8_lossy(text).lines().map(fields).collect()
 }
 
 /// Returns the lines of a table whose first field is `device`, or a link to it.
@@ -129,13 +135,22 @@ fn lines_about(path: &str, device: &Path) -> Vec<Vec<String>> {
 }
 
 /// Returns the devices that init may mount or open, as fstab and crypttab name them.
-fn listed_devices() -> impl Iterator<Item = String> {
-    let column = |path, index: usize| {
-        let lines =
-            table(path).into_iter().filter(|line| line.first().is_some_and(|it| !it.starts_with('#')));
-        lines.filter_map(move |line| Some(line.get(index)?.replace('"', "")))
-    };
-    column("/etc/fstab", 0).chain(column("/etc/crypttab", 1))
+fn listed_devices() -> Result<Vec<String>, String> {
+    let mut names = Vec::new();
+    for (path, column) in [("/etc/fstab", 0), ("/etc/crypttab", 1)] {
+        let text = match fs::read(path) {
+            Ok(text) => text,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            Err(error) => return Err(format!("{path}: {error}")),
+        };
+        for row in rows(&text) {
+            let is_comment = row.first().is_some_and(|field| field.starts_with('#'));
+            if !is_comment && let Some(name) = row.get(column) {
+                names.push(name.replace('"', ""));
+            }
+        }
+    }
+    Ok(names)
 }
 
 /// Returns the path of a device that is named by a path, or by a tag such as `UUID=`.
@@ -146,9 +161,15 @@ fn path_of(name: &str) -> String {
     }
 }
 
-fn is_listed(device: &Path) -> bool {
-    let mut paths = listed_devices().map(|name| path_of(&name)).filter(|path| path.starts_with("/dev/"));
-    paths.any(|path| fs::canonicalize(path).is_ok_and(|path| path == device))
+/// Returns an obstacle if fstab or crypttab lists one of `devices`, or may do so.
+fn listing(devices: &[PathBuf]) -> Option<Obstacle> {
+    let names = match listed_devices() {
+        Ok(names) => names,
+        Err(why) => return Some(Obstacle::PerhapsInFstab(why)),
+    };
+    let mut paths = names.iter().map(|name| path_of(name)).filter(|path| path.starts_with("/dev/"));
+    let is_listed = paths.any(|path| fs::canonicalize(path).is_ok_and(|path| devices.contains(&path)));
+    is_listed.then_some(Obstacle::InFstab)
 }
 
 /// Returns the mount points: those of `device`, or all.
@@ -237,7 +258,7 @@ impl Disk {
         } else if devices.iter().any(|device| is_used(device)) {
             Some(Obstacle::InUse)
         } else {
-            devices.iter().any(|it| is_listed(it)).then_some(Obstacle::InFstab)
+            listing(&devices)
         };
         Self {
             path: path.to_owned(),
@@ -267,7 +288,7 @@ impl Disk {
         }
         // udev may not have made the link yet.
         if let Some(Content::Scratch { label, .. }) = &self.content
-            && listed_devices().any(|name| name.ends_with(&label.set))
+            && listed_devices().is_ok_and(|names| names.iter().any(|name| name.ends_with(&label.set)))
         {
             self.obstacle.get_or_insert(Obstacle::InFstab);
         }

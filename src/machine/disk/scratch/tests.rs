@@ -294,3 +294,17 @@ fn a_damaged_list_of_entries_is_not_taken_for_an_empty_one() {
     assert!(!needs_reboot(state));
     assert!(missing(state).unwrap_err().to_string().contains(ENTRIES));
 }
+
+#[test]
+fn no_disk_is_erased_while_fstab_or_crypttab_cannot_be_read() {
+    let Some(machine) = Machine::new(32) else { return };
+    let before = machine.digest();
+    run("mount", &["-t", "tmpfs", "none", "/etc"]);
+    for table in ["/etc/fstab", "/etc/crypttab"] {
+        fs::create_dir(table).unwrap();
+        let said = machine.attempt("");
+        assert!(said.contains(&format!("may be listed in a file that cannot be read ({table}: ")), "{said}");
+        fs::remove_dir(table).unwrap();
+    }
+    assert_eq!(machine.digest(), before);
+}
