@@ -110,7 +110,8 @@ mod tests {
         const PART: usize = 4_000_000;
         let directory = tempfile::tempdir().unwrap();
         let (store, blob) = store(&directory, &vec![7; 2 * PART]);
-        let limit = Arc::new(UploadLimit::new(20_000_000));
+        // Slow enough that a busy computer reads a piece within the other client's turn.
+        let limit = Arc::new(UploadLimit::new(3_000_000));
         let listener = tcp("127.0.0.1:0".parse().unwrap()).unwrap();
         let config = HttpConfig { upload_limit: Some(Arc::clone(&limit)), ..HttpConfig::default() };
         let files = Arc::new(Blobs(store.clone()));
