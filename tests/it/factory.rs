@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use netlab::Host;
 
 use crate::configuration::operator::{Operator, failed, has, succeeded};
@@ -199,6 +199,21 @@ impl Served {
         ensure!(code == "200", "{path}: {code}");
         Ok(body)
     }
+
+    /// Replaces the client's address by one that the node leases to it.
+    fn lease(&self) -> anyhow::Result<()> {
+        let interface = self.client.interface();
+        let mut udhcpc = self.client.command("busybox");
+        let output =
+            udhcpc.args(["udhcpc", "-i", interface, "-n", "-q", "-f", "-s", "/bin/true"]).output()?;
+        parts::done(&output);
+        let said = String::from_utf8(output.stderr)?;
+        let address = said.split("lease of ").nth(1).and_then(|rest| rest.split(' ').next());
+        let address = address.with_context(|| format!("no lease in: {said}"))?;
+        self.client.namespace().ip(&["-4", "address", "flush", "dev", interface])?;
+        self.client.add_address(format!("{address}/22").parse()?)?;
+        Ok(())
+    }
 }
 
 #[test]
@@ -229,5 +244,27 @@ fn a_foreign_shim_finds_the_files_of_its_image_at_the_top() -> anyhow::Result<()
 
     let alone = notes(&Operator::new(), &format!("image add t --efi {}", shim.display()));
     has(&alone, &["is a shim", "--file grubx64.efi=PATH"]);
+    Ok(())
+}
+
+/// GRUB speaks TFTP, and takes its address from a lease.
+#[test]
+fn only_firmware_that_has_a_lease_and_asks_by_tftp_gets_the_shim() -> anyhow::Result<()> {
+    let path = signed_loaders("bookworm").join(SHIM);
+    let shim = fs::read(&path)?;
+    let options = format!("--efi {} --file grubx64.efi=second", path.display());
+    let Some(served) = Served::new("shim", "printf second >second", &options)? else { return Ok(()) };
+    script(&served.client, served.node, &served.mac, "program.efi")?;
+    let boot_file = |protocol: &str| {
+        let url = format!("{protocol}://{}/boot.efi", served.node);
+        let output = served.client.command("curl").args(["-sSf", "--max-time", "20", &url]).output()?;
+        parts::done(&output);
+        anyhow::Ok(output.stdout)
+    };
+    assert!(boot_file("tftp")? == b"loader", "a machine without a lease gets iPXE");
+
+    served.lease()?;
+    assert!(boot_file("tftp")? == shim);
+    assert!(boot_file("http")? == b"loader");
     Ok(())
 }

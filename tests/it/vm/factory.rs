@@ -14,7 +14,7 @@ use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_D
 use crate::factory::{GRUB, SHIM, signed_loaders, unpacked};
 use crate::parts::{done, run};
 use crate::released::NEW;
-use crate::released::operator::get;
+use crate::released::operator::{each, get};
 
 const LOCKED_DOWN: &str = "Kernel is locked down from EFI Secure Boot";
 const MEMORY_MIB: u32 = 768;
@@ -55,6 +55,13 @@ impl Site {
         let file = self.path("cluster.toml");
         fs::write(&file, text)?;
         self.origin.operate(&["config", "set", "--yes", &file.to_string_lossy()]).map(drop)
+    }
+
+    /// Returns the addresses of the machines that `status` shows as running and online.
+    fn online(&self) -> anyhow::Result<Vec<String>> {
+        let status: Value = serde_json::from_slice(&self.origin.ask(&["status", "--json"]).output()?.stdout)?;
+        let online = each(&status["machines"]).filter(|it| it["online"] == true && it["stage"] == "running");
+        Ok(online.filter_map(|it| it["address"].as_str().map(str::to_owned)).collect())
     }
 
     fn power_on(&self, number: u8, uefi: Uefi) -> anyhow::Result<MachineNode> {
@@ -101,10 +108,13 @@ fn with_microsofts_keys_a_machine_boots_from_a_neighbour_takes_a_rollout_and_boo
     let origin = site.cluster.start_host("returned", site.origin.home.clone(), &[])?;
     let site = Site { origin, ..site };
     let events = first.later_events();
-    // The command refuses until the machine's state has reached the new node.
-    wait_until("a rollout", STEP_DEADLINE, || {
-        site.origin.operate(&["rollout", "start", "busybox@3", "--yes"]).ok()
-    })?;
+    // A rollout would wait for the neighbour, if it started before its death is known.
+    let remaining = first.started()?.address;
+    wait_until("only the first machine online", STEP_DEADLINE, || {
+        (site.online().ok()? == [remaining.to_string()]).then_some(())
+    })
+    .with_context(|| format!("{:?}", site.online()))?;
+    site.origin.operate(&["rollout", "start", "busybox@3", "--yes"])?;
     is_healthy(&first, &events)?;
     assert_eq!(count(&first, LOCKED_DOWN), 2);
     assert_eq!(count(&first, "Loading from"), 1, "the rollout used kexec");
