@@ -294,6 +294,11 @@ pub fn sets(text: &str, key: &str) -> bool {
     values(text, key).next().is_some()
 }
 
+/// Returns the program that `init=` names in the line `text`.
+pub fn init_of(text: &str) -> Option<String> {
+    Parsed::read(text).line.init.map(|init| init.to_string_lossy().into_owned())
+}
+
 /// A word of the line: `key` or `key=value`.
 #[derive(Debug, PartialEq, Eq)]
 struct Parameter {

@@ -69,6 +69,8 @@ pub struct System {
     pub http_ports: Vec<u16>,
     /// Whether to open them in the image's firewall.
     pub opens_ports: bool,
+    /// The program that `init=` names on the kernel line.
+    pub init: Option<String>,
 }
 
 /// A package to install after boot.
@@ -276,6 +278,7 @@ impl Configuration {
             user_data: layer.user_data.map(|name| self.file_content(name.get_ref())),
             ports: self.ports,
             http_ports: Vec::new(),
+            init: None,
             opens_ports: layer.agent.opens_ports(),
         };
         (system, problems)

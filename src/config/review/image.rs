@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use fabric::trust::Arch;
-use model::kernel_line::Parsed;
+use model::kernel_line::{Parsed, init_of};
 
 use super::machines::Trials;
 use super::places::Places;
@@ -104,7 +104,10 @@ pub(super) fn check<'a>(
         let (checked, rest) =
             kinds.split_at(if is_thorough { kinds.len() } else { kinds.len().min(MAX_KINDS) });
         for kind in checked {
-            let system = system_of(configuration, kind, &os);
+            let mut system = system_of(configuration, kind, &os);
+            let mut lines = kind.by_kernel_args(configuration).into_iter();
+            system.init =
+                lines.find_map(|(arguments, _)| init_of(&format!("{} {arguments}", image.kernel_args())));
             let label = |why| format!("{why}; image {name}");
             let mut verdicts = vec![(kind.clone(), image.try_system(&system)?)];
             for (kind, interfaces) in network::distinct(configuration, kind) {
@@ -143,8 +146,7 @@ pub(super) fn check<'a>(
 /// Finds the kernel `arguments` with which `image` cannot boot. Returns a word of each, and the reason.
 fn that_stop_the_boot(image: &dyn Image, arguments: &str) -> impl Iterator<Item = (&'static str, String)> {
     let line = Parsed::read(arguments).line;
-    let init = line.init.map(|init| init.to_string_lossy().into_owned());
-    let init = init
+    let init = init_of(arguments)
         .filter(|init| !image.has_program(init))
         .map(|init| ("init=", format!("there is no {init}, so the machine cannot boot: correct `init=`")));
     init.into_iter().chain(line.disk.check_arch(image.arch()).err().map(|why| ("disk", why)))

@@ -43,24 +43,29 @@ pub(super) fn has_systemd(plan: &Planner<'_>) -> bool {
     SYSTEMD.iter().any(|path| plan.exists(path))
 }
 
-/// Whether the image has systemd, and `/sbin/init` is no other program, except a script that names systemd.
+/// Whether the image has systemd, and starts it: with `init=`, with `/sbin/init`, or for want of another init.
 ///
 /// Only such an image may get files in [`crate::RUN_UNITS`]: that directory tells all programs that systemd runs.
 pub(super) fn starts_with_systemd(plan: &Planner<'_>) -> bool {
+    if !has_systemd(plan) {
+        return false;
+    }
+    let is_named = plan.system.init.as_deref().is_some_and(|init| leads_to_systemd(plan, init));
+    is_named || !plan.exists("/sbin/init") || leads_to_systemd(plan, "/sbin/init")
+}
+
+/// Whether `program` is systemd, or a script that names it.
+fn leads_to_systemd(plan: &Planner<'_>, program: &str) -> bool {
     let identity = |path: &str| {
         let metadata = plan.root.at(path).file(path).ok()?.metadata().ok()?;
         Some((metadata.dev(), metadata.ino()))
     };
-    match identity("/sbin/init") {
-        Some(init) if SYSTEMD.iter().any(|path| identity(path) == Some(init)) => true,
-        Some(_) => has_systemd(plan) && is_wrapper(plan),
-        None => has_systemd(plan),
+    let Some(file) = identity(program) else { return false };
+    if SYSTEMD.iter().any(|path| identity(path) == Some(file)) {
+        return true;
     }
-}
-
-fn is_wrapper(plan: &Planner<'_>) -> bool {
-    let init = plan.root.at("/sbin/init").read("/sbin/init");
-    init.is_ok_and(|text| text.starts_with("#!") && SYSTEMD.iter().any(|path| text.contains(path)))
+    let script = plan.root.at(program).read(program);
+    script.is_ok_and(|text| text.starts_with("#!") && SYSTEMD.iter().any(|path| text.contains(path)))
 }
 
 pub(super) fn plan(plan: &mut Planner<'_>) {

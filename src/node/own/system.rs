@@ -24,7 +24,7 @@ use machine::network::ports;
 use machine::system::live::{Runner, retry_pause};
 use machine::system::{self, Applied, Root, apply_with, read_distribution};
 use model::event::{Event, Events};
-use model::kernel_line::sealed;
+use model::kernel_line::{self, sealed};
 use model::paths::replace_file;
 use pxe::dhcp::ClientKey;
 use rollout::Part;
@@ -308,6 +308,7 @@ impl OwnSystem {
             };
             let (mut system, problems) = settings.configuration.system(query);
             system.http_ports = http_ports;
+            system.init = sealed::booted(&node.state).ok().and_then(|line| kernel_line::init_of(&line));
             let unreadable = system.decrypt(&key);
             modules::Loaded::note(&node.state, &system.modules, root != Path::new("/"));
             let mut applied = Root::open(&root).and_then(|root| apply_with(&system, &root, &options))?;

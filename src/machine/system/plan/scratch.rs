@@ -171,6 +171,17 @@ mod tests {
     }
 
     #[test]
+    fn a_machine_that_names_systemd_with_init_can_have_directories() {
+        let image = image(&[("usr/lib/systemd/systemd", ""), ("sbin/init", "")]);
+        let root = Root::with_own_run(image.path()).unwrap();
+        let mut system = system("all.scratch.a = {disks = 'nvme', directories = '/var/lib/db'}");
+        system.init = Some("/usr/lib/systemd/systemd".to_owned());
+        let applied = apply_with(&system, &root, &Options::default()).unwrap();
+        assert_eq!(applied.problems, [""; 0]);
+        assert!(image.path().join("run/systemd/system").exists());
+    }
+
+    #[test]
     fn containers_are_in_memory_unless_the_configuration_has_a_place_for_them() {
         let is_mounted = |program: &str, text: &str| {
             let (image, _) = applied(&[(program, "")], text);
