@@ -24,6 +24,8 @@ use crate::space;
 
 /// Bytes read at a time.
 const PIECE: usize = 1 << 18;
+/// The size of GNU tar's records. `sqfs2tar` does not fill the last one, and `tar --delete` damages such an archive.
+const RECORD: u64 = 10_240;
 /// The context of errors of `sqfs2tar`.
 const NO_TAR: &str = "cannot make a tar of the root";
 
@@ -69,7 +71,10 @@ pub fn export_root(
     command.arg(&path).stdout(Stdio::piped());
     let mut running = SQFS2TAR.start(command).context(NO_TAR)?;
     if let Some(mut stdout) = running.child.stdout.take() {
-        io::copy(&mut stdout, &mut target.file()).map_err(|source| target.error(source))?;
+        let size = io::copy(&mut stdout, &mut target.file()).map_err(|source| target.error(source))?;
+        if compressor.is_none() {
+            target.file().set_len(size.next_multiple_of(RECORD)).map_err(|source| target.error(source))?;
+        }
     }
     running.finish().context(NO_TAR)?;
     progress.end();

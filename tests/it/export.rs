@@ -125,6 +125,21 @@ fn tree(root: &Path) -> BTreeMap<PathBuf, String> {
 }
 
 #[test]
+fn gnu_tar_can_delete_from_an_exported_root() {
+    if !netlab::ready_or_skip().unwrap() {
+        return;
+    }
+    let bench = Bench::new();
+    run(&mut bench.export(&["test"], "out.tar"));
+    let archive = bench.path("out.tar");
+    assert_eq!(fs::metadata(&archive).unwrap().len() % 10_240, 0, "the last record is not full");
+    let names = || String::from_utf8(run(Command::new("tar").arg("-tf").arg(&archive)).stdout).unwrap();
+    let expected = names().replace("./bin/busybox\n", "");
+    run(Command::new("tar").args(["--delete", "./bin/busybox", "-f"]).arg(&archive));
+    assert_eq!(names(), expected);
+}
+
+#[test]
 fn an_exported_root_equals_the_original() {
     // Devices and owners require root, which the lab needs too.
     if !netlab::ready_or_skip().unwrap() {
