@@ -1,6 +1,7 @@
 //! Servers as they come from the factory: Microsoft's keys, a VLAN in the firmware, a slow link, and microcode.
 
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -57,11 +58,15 @@ impl Site {
         self.origin.operate(&["config", "set", "--yes", &file.to_string_lossy()]).map(drop)
     }
 
-    /// Returns the addresses of the machines that `status` shows as running and online.
-    fn online(&self) -> anyhow::Result<Vec<String>> {
-        let status: Value = serde_json::from_slice(&self.origin.ask(&["status", "--json"]).output()?.stdout)?;
-        let online = each(&status["machines"]).filter(|it| it["online"] == true && it["stage"] == "running");
-        Ok(online.filter_map(|it| it["address"].as_str().map(str::to_owned)).collect())
+    /// Waits until `status` shows the machine at `address` as online, or as offline.
+    fn wait_for_status(&self, address: Ipv4Addr, is_online: bool) -> anyhow::Result<()> {
+        wait_until(&format!("{address} with online = {is_online}"), STEP_DEADLINE, || {
+            let output = self.origin.ask(&["status", "--json"]).output().ok()?;
+            let status: Value = serde_json::from_slice(&output.stdout).ok()?;
+            let machine = each(&status["machines"]).find(|it| it["address"] == address.to_string())?;
+            (machine["online"] == is_online).then_some(())
+        })?;
+        Ok(())
     }
 
     fn power_on(&self, number: u8, uefi: Uefi) -> anyhow::Result<MachineNode> {
@@ -109,11 +114,8 @@ fn with_microsofts_keys_a_machine_boots_from_a_neighbour_takes_a_rollout_and_boo
     let site = Site { origin, ..site };
     let events = first.later_events();
     // A rollout would wait for the neighbour, if it started before its death is known.
-    let remaining = first.started()?.address;
-    wait_until("only the first machine online", STEP_DEADLINE, || {
-        (site.online().ok()? == [remaining.to_string()]).then_some(())
-    })
-    .with_context(|| format!("{:?}", site.online()))?;
+    site.wait_for_status(address, false)?;
+    site.wait_for_status(first.started()?.address, true)?;
     site.origin.operate(&["rollout", "start", "busybox@3", "--yes"])?;
     is_healthy(&first, &events)?;
     assert_eq!(count(&first, LOCKED_DOWN), 2);
