@@ -176,8 +176,11 @@ fn an_image_larger_than_memory_is_installed_after_a_power_cut() -> anyhow::Resul
 
     let disk = directory.join("large.disk");
     make_disk(&disk)?;
+    // In so little memory the first stage fits only with the arguments that every boot script has.
     let power_on = |name: &str| -> anyhow::Result<MachineNode> {
-        cluster.power_on_as(&origin.direct(name, 9, "")?.memory_mib(MEMORY_MIB).disk(&disk))
+        cluster.power_on_as(
+            &origin.direct(name, 9, model::kernel_line::ALWAYS)?.memory_mib(MEMORY_MIB).disk(&disk),
+        )
     };
     let cut = power_on("cut")?;
     let arrives = |event: &netlab::Event| {

@@ -146,7 +146,7 @@ fn the_command_for_other_distributions_builds_from_a_registry_and_names_what_fai
     let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
     let storage = path("registry").display().to_string();
     let settings = format!(
-        "version: 0.1\nlog: {{level: fatal}}\nstorage: {{filesystem: {{rootdirectory: {storage}}}}}\nhttp: {{addr: '{address}'}}\n"
+        "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {storage}}}}}\nhttp: {{addr: '{address}'}}\n"
     );
     fs::write(path("registry.yml"), settings)?;
     let mut serve = Command::new("setpriv");
