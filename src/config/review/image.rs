@@ -144,12 +144,18 @@ pub(super) fn check<'a>(
 }
 
 /// Finds the kernel `arguments` with which `image` cannot boot. Returns a word of each, and the reason.
-fn that_stop_the_boot(image: &dyn Image, arguments: &str) -> impl Iterator<Item = (&'static str, String)> {
+fn that_stop_the_boot(image: &dyn Image, arguments: &str) -> Vec<(&'static str, String)> {
     let line = Parsed::read(arguments).line;
-    let init = init_of(arguments)
-        .filter(|init| !image.has_program(init))
-        .map(|init| ("init=", format!("there is no {init}, so the machine cannot boot: correct `init=`")));
-    init.into_iter().chain(line.disk.check_arch(image.arch()).err().map(|why| ("disk", why)))
+    let mut found = Vec::new();
+    if let Some(init) = line.init.as_ref().map(|init| init.to_string_lossy())
+        && !image.has_program(&init)
+    {
+        found.push(("init=", format!("there is no {init}, so the machine cannot boot: correct `init=`")));
+    }
+    if let Err(why) = line.disk.check_arch(image.arch()) {
+        found.push(("disk", why));
+    }
+    found
 }
 
 /// Checks that an image has the modules and the network manager that `interfaces` need.

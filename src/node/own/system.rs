@@ -308,12 +308,16 @@ impl OwnSystem {
             };
             let (mut system, problems) = settings.configuration.system(query);
             system.http_ports = http_ports;
-            system.init = sealed::booted(&node.state).ok().and_then(|line| kernel_line::init_of(&line));
+            let line = sealed::booted(&node.state);
+            let unknown_init =
+                line.as_ref().err().map(|error| format!("{error:#}, so `init=` is not known: mount /proc"));
+            system.init = line.ok().and_then(|line| kernel_line::init_of(&line));
             let unreadable = system.decrypt(&key);
             modules::Loaded::note(&node.state, &system.modules, root != Path::new("/"));
             let mut applied = Root::open(&root).and_then(|root| apply_with(&system, &root, &options))?;
             applied.problems.splice(0..0, problems.iter().map(ToString::to_string).chain(unreadable));
             applied.problems.extend(unknown_os);
+            applied.problems.extend(unknown_init);
             std::io::Result::Ok((system, applied))
         });
         done.await?.context("cannot write the files of the configuration")

@@ -31,15 +31,16 @@ blacklist_exceptions {
 "#;
 
 /// The configuration that uses the volumes. The service stops after `blk-availability` has deactivated the idle ones.
+/// On a busy computer, udev may start later than a mount waits by default.
 pub(super) const USERS: &str = r#"
 [all.files."/etc/crypttab"]
 text = "vault /dev/disk/by-id/virtio-CRYPT /etc/vault.key luks\n"
 [all.mounts]
-"/srv/plain".what = "/dev/plain/busy"
-"/srv/raid".what = "/dev/raid/busy"
-"/srv/idle".what = "/dev/raid/idle"
-"/srv/crypt".what = "/dev/crypt/busy"
-"/srv/multipath".what = "/dev/mapper/mpatha"
+"/srv/plain" = { what = "/dev/plain/busy", options = "x-systemd.device-timeout=5min" }
+"/srv/raid" = { what = "/dev/raid/busy", options = "x-systemd.device-timeout=5min" }
+"/srv/idle" = { what = "/dev/raid/idle", options = "x-systemd.device-timeout=5min" }
+"/srv/crypt" = { what = "/dev/crypt/busy", options = "x-systemd.device-timeout=5min" }
+"/srv/multipath" = { what = "/dev/mapper/mpatha", options = "x-systemd.device-timeout=5min" }
 [all.units.store]
 text = """
 [Unit]
