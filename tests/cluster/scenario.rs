@@ -21,6 +21,8 @@ use super::{Cluster, HostNode, MachineNode, STEP_DEADLINE, Started, by_address, 
 const ORIGIN_BIT: u64 = 80_000_000;
 /// The origin's link while a second machine powers on, so that the root of the first is not complete by then.
 const SLOW_ORIGIN_BIT: u64 = 8_000_000;
+/// The links of two equal seeders. Without a limit, each sends as fast as this computer happens to emulate it.
+const EQUAL_SEEDER_BIT: u64 = 20_000_000;
 /// Least part of its root that a machine fetches from each of two equal seeders, per cent.
 const LEAST_SHARE: u64 = 30;
 
@@ -164,8 +166,14 @@ pub fn two_seeders(
     other: &Survivor,
     report: Report<'_>,
 ) -> anyhow::Result<()> {
+    for seeder in [one, other] {
+        seeder.machine.machine.port().shape(LinkShape::rate(EQUAL_SEEDER_BIT))?;
+    }
     let d = cluster.power_on("d", None)?;
     let sources = by_address(&d.complete("root")?);
+    for seeder in [one, other] {
+        seeder.machine.machine.port().unshape()?;
+    }
     let total: u64 = sources.values().sum();
     let share = |node: &Started| sources.get(&node.address).copied().unwrap_or(0) * 100 / total.max(1);
     let shares = (share(&one.node), share(&other.node));
