@@ -240,9 +240,12 @@ fn copied_root(cluster: &Cluster) -> anyhow::Result<PathBuf> {
 fn unpacked(bench: &Debian, machine: &MachineNode, mounted: &str) -> anyhow::Result<()> {
     bench.ssh(machine, &format!("grep -q '^{mounted}' /proc/mounts"))?;
     machine.wait_for("root-dropped")?;
-    // Only kernel, first stage and loaders are left.
+    // Only kernel, first stage and loaders are left, and one MiB for the store's own files.
+    let blobs = bench.origin.status()?.blobs;
+    let boot_files = blobs.iter().filter(|blob| blob.role != "root" && blob.role != "other");
+    let allowed = boot_files.map(|blob| blob.size).sum::<u64>().div_ceil(1 << 20) + 1;
     let left = bench.ssh(machine, "du -sm /run/bootfabric/store | cut -f1")?.parse::<u64>()?;
-    ensure!(left < 30, "{left} MiB are left in the store");
+    ensure!(left <= allowed, "{left} MiB are left in the store, not {allowed}");
     // A set-user-id bit and a device must survive unpacking.
     bench.ssh(machine, "test -u /usr/bin/passwd && test -c /dev/null")?;
     Ok(())
