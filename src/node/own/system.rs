@@ -309,8 +309,10 @@ impl OwnSystem {
             let (mut system, problems) = settings.configuration.system(query);
             system.http_ports = http_ports;
             let line = sealed::booted(&node.state);
-            let unknown_init =
-                line.as_ref().err().map(|error| format!("{error:#}, so `init=` is not known: mount /proc"));
+            let unknown_init = line
+                .as_ref()
+                .err()
+                .map(|error| format!("{error:#}, so `init=` is not known: check that /proc is mounted"));
             system.init = line.ok().and_then(|line| kernel_line::init_of(&line));
             let unreadable = system.decrypt(&key);
             modules::Loaded::note(&node.state, &system.modules, root != Path::new("/"));

@@ -76,7 +76,7 @@ impl fmt::Display for Obstacle {
             Self::InUse | Self::Claimed => f.write_str("is in use"),
             Self::InFstab => f.write_str("is listed in fstab or crypttab"),
             Self::PerhapsInFstab(why) => {
-                write!(f, "may be listed in a file that cannot be read ({why}: repair or remove it)")
+                write!(f, "may be listed in a file that cannot be read ({why}: repair it)")
             }
             Self::Shared => f.write_str("is on a SAN or has several paths"),
             Self::Unsuitable => f.write_str("is read-only, zoned, too small or has unusual blocks"),

@@ -304,7 +304,7 @@ fn no_disk_is_erased_while_fstab_or_crypttab_cannot_be_read() {
         fs::create_dir(table).unwrap();
         let said = machine.attempt("");
         assert!(said.contains(&format!("may be listed in a file that cannot be read ({table}: ")), "{said}");
-        assert!(said.contains("repair or remove it"), "{said}");
+        assert!(said.contains(": repair it)"), "{said}");
         fs::remove_dir(table).unwrap();
     }
     assert_eq!(machine.digest(), before);
