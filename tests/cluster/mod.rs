@@ -533,6 +533,19 @@ pub fn parse(event: &Arc<netlab::Event>) -> anyhow::Result<Event> {
         .with_context(|| format!("not an event of this program: {}", event.value))
 }
 
+/// Waits for a failure of `phase`, and returns its error and remedy. It ignores other phases: on a busy computer, one
+/// may fail and then succeed.
+///
+/// # Errors
+/// If it does not come within [`BOOT_DEADLINE`].
+pub fn failure_of(events: &EventLog, phase: &str) -> anyhow::Result<(String, String)> {
+    let failed = |event: &netlab::Event| event.is("phase-failed") && event.text("phase") == Some(phase);
+    let event = events.wait_for(&format!("a failure of {phase}"), BOOT_DEADLINE, failed)?;
+    let error = event.text("error").context("no error")?;
+    let remedy = event.text("remedy").context("no remedy")?;
+    Ok((error.to_owned(), remedy.to_owned()))
+}
+
 /// Adds up the bytes of `sources` by address.
 #[must_use]
 pub fn by_address(sources: &[Source]) -> BTreeMap<Ipv4Addr, u64> {

@@ -8,10 +8,10 @@ use std::process::Command;
 
 use crate::cluster::assets::{Assets, RootKind};
 use crate::cluster::scenario::root_blob;
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, STEP_DEADLINE, by_address};
+use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, STEP_DEADLINE, by_address, failure_of};
 use anyhow::{Context, ensure};
 use bootfabric::event::Event;
-use netlab::{EventLog, LinkShape, Mac, wait_until};
+use netlab::{LinkShape, Mac, wait_until};
 
 const A: Mac = Mac([0x52, 0x54, 0x00, 0xd1, 0x5c, 0x1a]);
 const B: Mac = Mac([0x52, 0x54, 0x00, 0xd1, 0x5c, 0x1b]);
@@ -71,14 +71,6 @@ impl Bench {
     }
 }
 
-/// Waits for a failure of `phase`. Returns error and remedy.
-fn fails(events: &EventLog, phase: &str) -> anyhow::Result<(String, String)> {
-    let failed = |event: &netlab::Event| event.is("phase-failed") && event.text("phase") == Some(phase);
-    let event = events.wait_for(&format!("a failure of {phase}"), BOOT_DEADLINE, failed)?;
-    let text = |name: &str| event.text(name).map(str::to_owned).context("no text");
-    Ok((text("error")?, text("remedy")?))
-}
-
 /// The machine erases the disk only after it has received and verified a part of the root. If the agent dies while it
 /// fills the disk, the next agent fills it from the beginning, and nothing is missing.
 #[test]
@@ -107,13 +99,14 @@ fn a_disk_is_erased_when_the_image_arrives_and_filled_even_if_the_agent_dies() -
     let console = machine.machine.console();
     console.wait_for("break before root", BOOT_DEADLINE)?;
     console.wait_for("first stage#", STEP_DEADLINE)?;
+    let events = machine.later_events();
     // As soon as a part of the large file is there.
     console.send("until [ $(du -m /sysroot/noise | cut -f1) -gt 2 ]; do usleep 50000; done; kill -9 $(pidof @bootfabric); exit\n")?;
-    let failure = machine.machine.events().wait_for_name("phase-failed", BOOT_DEADLINE)?;
+    let failure = events.wait_for_name("phase-failed", BOOT_DEADLINE)?;
+    let error = failure.text("error").context("no error")?;
     // The download may be complete by then.
     let phase = failure.text("phase");
-    ensure!(matches!(phase, Some("root" | "unpack")), "{phase:?} has failed");
-    let error = failure.text("error").context("no error")?;
+    ensure!(matches!(phase, Some("root" | "unpack")), "{phase:?} has failed: {error}");
     ensure!(error.contains("agent: ended (killed by SIGKILL)"), "{error}");
     ensure!(!machine.machine.events().all().iter().any(|event| event.is("root-filled")), "it was too late");
     machine.wait_for("disk-installed")?;
@@ -151,7 +144,7 @@ fn a_disk_that_fails_while_it_is_filled_is_not_made_bootable() -> anyhow::Result
     // It fails again, however often the machine tries.
     let mut events = machine.later_events();
     for _ in 0..2 {
-        let (error, remedy) = fails(&events, "install")?;
+        let (error, remedy) = failure_of(&events, "install")?;
         ensure!(error.contains("cannot write to /sysroot: I/O error"), "{error}");
         ensure!(remedy.contains("start this machine again"), "{remedy}");
         events = machine.later_events();

@@ -9,7 +9,7 @@ use netlab::wait_until;
 
 use super::debian::Debian;
 use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, make_disk};
+use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, failure_of, make_disk};
 use crate::parts::run;
 
 /// What is written before init starts.
@@ -178,9 +178,8 @@ fn an_enforcing_machine_runs_from_a_disk_and_without_the_module_not_from_an_over
     let Some(bench) = lab("selinux-disk", false)? else { return Ok(()) };
     let spec = bench.origin.direct("a", 61, "bootfabric.root=overlay")?.memory_mib(1024);
     let overlay = bench.cluster.power_on_as(&spec)?;
-    let failed = |event: &netlab::Event| event.is("phase-failed") && event.text("phase") == Some("label");
-    let event = overlay.events().wait_for("the refusal", BOOT_DEADLINE, failed)?;
-    ensure!(event.text("remedy").is_some_and(|remedy| remedy.contains("bootfabric.root=zram")), "{event:?}");
+    let (error, remedy) = failure_of(overlay.events(), "label")?;
+    ensure!(remedy.contains("bootfabric.root=zram"), "{error} / {remedy}");
     overlay.machine.kill()?;
 
     let disk = bench.cluster.lab().directory().join("b.disk");
