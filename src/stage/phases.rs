@@ -108,7 +108,8 @@ pub(crate) const PHASES: &[Phase<Boot>] = &[
     },
     Phase {
         name: "memory",
-        deadline: seconds(30),
+        // First the agent waits up to 30 s for the settings, and may need 45 s to try and undo a wrong network.
+        deadline: seconds(90),
         retry: LOCAL,
         remedy: "give the machine more memory, or build a smaller image",
         run: agent_phases::memory,

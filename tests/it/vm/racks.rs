@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use bootfabric::event::Event;
 use netlab::{Mac, PortFilter, wait_until};
 use serde_json::Value;
 
@@ -135,4 +136,22 @@ fn the_first_stage_works_on_a_tagged_network() -> anyhow::Result<()> {
     let (code, _) = get(&origin.host, Ipv4Addr::new(10, 90, 0, 3), "/boot.ipxe")?;
     assert_eq!(code, "200", "it serves on the VLAN, which has moved onto the bond");
     Ok(())
+}
+
+/// A phase that fails ends each wait for the machine, and so this test.
+#[test]
+#[ignore = "soak: a boot that waits half a minute"]
+fn no_phase_fails_while_the_first_stage_undoes_a_wrong_network() -> anyhow::Result<()> {
+    let Some(cluster) = Cluster::in_test(Path::new(NEW), "misled", Busybox, Boot::Bios)? else {
+        return Ok(());
+    };
+    let origin = cluster.start_host("origin", cluster.make_home("origin")?, &[])?;
+    configure(
+        &origin,
+        "[node.misled]\nmac = '52:54:00:d1:ec:02'\nnetwork.wrong = {on = 'boot', vlan = 99, address = '10.77.0.0/22'}\n",
+    )?;
+    let machine = cluster.power_on_as(&origin.direct("misled", 2, "")?)?;
+    let set = machine.wait_for("network-set")?;
+    ensure!(matches!(set, Event::NetworkSet { undone: true, .. }), "{set:?}");
+    machine.booted(Busybox).map(drop)
 }
