@@ -27,8 +27,8 @@ routes."10.99.0.0/16" = "10.80.0.1"
 guests = {on = "bond0", vlan = 30}
 br0 = {ports = "guests", bridge = true}
 "#;
-/// Least memory for a machine that only gets as far as its first stage.
-const SMALL_MIB: u32 = 128;
+/// Enough memory for a machine that only gets as far as its first stage.
+const SMALL_MIB: u32 = 224;
 
 /// Longest time until a wrong network is undone.
 const PATIENCE: Duration = Duration::from_secs(120);
