@@ -138,7 +138,6 @@ fn the_first_stage_works_on_a_tagged_network() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A phase that fails ends each wait for the machine, and so this test.
 #[test]
 #[ignore = "soak: a boot that waits half a minute"]
 fn no_phase_fails_while_the_first_stage_undoes_a_wrong_network() -> anyhow::Result<()> {
@@ -153,5 +152,8 @@ fn no_phase_fails_while_the_first_stage_undoes_a_wrong_network() -> anyhow::Resu
     let machine = cluster.power_on_as(&origin.direct("misled", 2, "")?)?;
     let set = machine.wait_for("network-set")?;
     ensure!(matches!(set, Event::NetworkSet { undone: true, .. }), "{set:?}");
-    machine.booted(Busybox).map(drop)
+    machine.booted(Busybox)?;
+    let failure = machine.events().all().into_iter().find(|event| event.is("phase-failed"));
+    ensure!(failure.is_none(), "{failure:?}");
+    Ok(())
 }
