@@ -15,7 +15,7 @@ use crate::cluster::assets::{Assets, RootKind};
 use crate::cluster::{Boot, Cluster, MachineNode, check_not_downloaded};
 
 /// Longest time from the start of a rollout until the end of the machine's trial.
-const PATIENCE: Duration = Duration::from_secs(900);
+const PATIENCE: Duration = Duration::from_secs(1200);
 /// A network that the first stage cannot use, scratch, and a module whose option can be set only once.
 const CONFIGURATION: &str = "
 [all.network.bond0]
@@ -73,7 +73,8 @@ fn check_compared_first(events: &EventLog) -> anyhow::Result<()> {
 
 /// Rolls out the version that has another kernel and no multipath daemon.
 fn check_broken_version(lab: &Debian, machine: &MachineNode) -> anyhow::Result<()> {
-    let arguments = ["trixie@4", "--health", "true", "--patience", "3m"];
+    // Longer than the mount waits for its device. Until then it counts as starting, and only the service has failed.
+    let arguments = ["trixie@4", "--health", "true", "--patience", "6m"];
     let (warnings, events) = roll_out(lab, machine, &arguments, "failed")?;
     ensure!(warnings.contains("through their firmware: the kernel differs"), "{warnings}");
     let is_explained =
