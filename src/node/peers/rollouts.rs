@@ -177,16 +177,23 @@ impl RolloutRequests {
     /// Returns all rollouts for display.
     pub(crate) async fn list(&self) -> Vec<RolloutStatus> {
         let states = machine_states::all(&self.swarm).await;
-        describe(&self.rollouts.get(), &states, &online(&self.members.get(), self.options.mac))
+        let online = online(&self.members.get(), self.options.mac);
+        describe(self.rollouts.get(), &states, &self.swarm.members(), &online)
     }
 }
 
 /// Describes all rollouts, with the machines' `states`.
 pub(crate) fn describe(
-    rollouts: &Rollouts,
+    mut rollouts: Rollouts,
     states: &BTreeMap<Mac, KnownState>,
+    nodes: &[MemberInfo],
     online: &BTreeSet<Mac>,
 ) -> Vec<RolloutStatus> {
+    if rollouts.by_group.is_empty() {
+        return Vec::new();
+    }
+    // The tracker may not have read these states yet. A machine's step and its reason must come from the same one.
+    rollouts.steps = Arc::new(reports(states, nodes, &rollouts.steps));
     let details = |mac: &rollout::Mac| {
         states.get(&Mac(*mac)).map_or_else(Details::default, |KnownState { state, age, .. }| Details {
             name: state.name.clone(),
@@ -210,6 +217,29 @@ mod tests {
 
     use super::*;
     use crate::peers::machine_states::MachineState;
+    use crate::subjects::failure::Failure;
+
+    #[test]
+    fn a_step_is_shown_with_its_own_reason_before_the_tracker_has_read_it() {
+        let mac = Mac([2; 6]);
+        let rollout = Arc::new(Rollout { id: 7, machines: vec![mac.0], canary: 1, ..Rollout::default() });
+        let known = KnownRollout { object: ObjectId(Hash::of(b"rollout")), rollout, is_held: false };
+        let checking = Step { rollout: 7, state: State::Checking, ..Step::default() };
+        let steps = Arc::new([(mac.0, Report { step: checking, is_confirmed: true })].into());
+        let rollouts =
+            Rollouts { by_group: [("all".to_owned(), known)].into(), steps, ..Rollouts::default() };
+
+        let mut state = MachineState::default();
+        state.step = Step { state: State::Failed, ..checking };
+        state.failure = Some(Failure::in_rollout("not healthy"));
+        let author = NodeId(Hash::of(b"own"));
+        let states = [(mac, KnownState { state, age: Duration::ZERO, author })].into();
+
+        let described = describe(rollouts, &states, &[], &[mac].into());
+        let machine = &described[0].machines[0];
+        assert_eq!(machine.state, State::Failed);
+        assert_eq!(machine.why, "not healthy");
+    }
 
     #[test]
     fn only_a_step_that_the_machine_itself_has_signed_is_confirmed() {

@@ -191,8 +191,9 @@ impl FleetReader {
             lost_peers: self.has_known_peers.get() && members.get().is_empty(),
             machines,
             rollouts: rollouts::describe(
-                &catalog.rollouts.get(),
+                catalog.rollouts.get(),
                 states,
+                &nodes,
                 &online(&members.get(), options.mac),
             ),
             images: self.images(),
