@@ -36,6 +36,8 @@ const CHECK_TIME: Duration = Duration::from_secs(30);
 pub(super) const REPORT_AGAIN: Duration = Duration::from_secs(300);
 /// Most servers remembered. A link has one, or a few by mistake.
 const MAX_SERVERS: usize = 16;
+/// The reason in the event about another server.
+const OTHER_SERVER: &str = "another DHCP server gives addresses on this link";
 
 /// A server that is not known to be a node of a fabric.
 #[derive(Debug, Clone)]
@@ -189,7 +191,7 @@ impl Core {
         if let Some((fabric, _)) = probe::sender(packet) {
             self.note_fabric(fabric, server);
         } else if packet.message_type == MessageType::Offer && !packet.yiaddr.is_unspecified() {
-            self.report(server, "another DHCP server gives addresses on this link");
+            self.report(server, OTHER_SERVER);
             if kind == Kind::Shared && self.may_yield() && self.is_for_this_node(packet) {
                 // The server or a switch may have sent the answer to this node alone.
                 self.send_probe(Kind::Yielded);
@@ -216,8 +218,14 @@ impl Core {
         if self.fabrics.has_node(now, server) {
             return self.report_own_stranger(server);
         }
-        let why = "another DHCP server gives addresses on this link: stop it, or run this fabric's nodes with --dhcp proxy";
-        self.report(server, why);
+        if self.acting() == Mode::Full {
+            self.report(
+                server,
+                &format!("{OTHER_SERVER}: stop it, or run this fabric's nodes with --dhcp proxy"),
+            );
+        } else {
+            self.report(server, OTHER_SERVER);
+        }
         if self.site.yielded_to() == Some(server) || self.count_client(server, client) {
             self.yield_to(server, false);
         } else if self.may_yield() {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
+use super::super::site::REPORT_AGAIN;
 use super::super::{LISTEN_TIME, TAKEN_HOLD};
 use super::bench::{Bench, Done, MAC, SERVER, config, drain, member, select};
 use crate::dhcp::client::ClientKey;
@@ -49,6 +50,22 @@ fn a_node_yields_to_a_server_that_answers_its_probe_before_it_gives_an_address()
     let done = bench.wait(LISTEN_TIME);
     assert!(done.reply().yiaddr.is_unspecified(), "the boot client gets a file and no address");
     assert!(bench.broadcast(fixtures::plain(DISCOVER, MAC)).is_silent());
+}
+
+#[test]
+fn only_a_node_that_gives_addresses_advises_to_stop_another_server() {
+    let advises = |bench: &mut Bench| {
+        let offer = fixtures::plain(OFFER, MAC).field(0, &[2]).field(16, &[10, 0, 0, 9]);
+        let done = see(bench, &offer.address(OptionCode::ServerIdentifier, SITE).end());
+        assert_eq!(done.stages(), [Stage::OtherServer]);
+        done.events[0].reason.as_ref().unwrap().contains("stop it")
+    };
+    assert!(advises(&mut Bench::full()));
+
+    let (mut yielded, probe) = auto();
+    see(&mut yielded, &offer_to(&probe, Ipv4Addr::new(10, 0, 0, 9)));
+    yielded.wait(REPORT_AGAIN);
+    assert!(!advises(&mut yielded));
 }
 
 #[test]
