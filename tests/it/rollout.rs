@@ -365,7 +365,7 @@ fn machines_take_their_turns_through_two_splits() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "soak: the same with 64 machines takes more than two minutes of both processors"]
+#[ignore = "soak: the same with 64 machines takes up to half an hour"]
 fn soak_sixty_four_machines_take_their_turns_through_two_splits() -> anyhow::Result<()> {
     through_two_splits("rollout64", 64)
 }
