@@ -6,6 +6,7 @@
 //! | Does this node answer it? | [`rank`], `core/standing.rs`, `core/responders.rs`, `core/standby.rs` |
 //! | With which address? | `core/decide.rs`, `core/choose.rs`, [`pool`], [`table`] |
 //! | With which options and boot file? | `reply.rs`, [`loader`] |
+//! | How does a machine get and keep its own address? | [`host`] |
 //!
 //! [`core::Core`] is a pure state machine. Its input is packets, lease records of other nodes, the live members and the
 //! time; its output is replies, records to replicate, events and the next deadline. [`driver`] owns sockets, timer and
@@ -26,6 +27,7 @@ pub mod event;
 pub mod find_server;
 #[cfg(test)]
 mod fixtures;
+pub mod host;
 mod identity;
 pub mod interface;
 pub mod lease;

@@ -337,16 +337,20 @@ impl Configuration {
     /// overrides that of its subnet.
     pub fn gateway_of(&self, address: Ipv4Addr, name: Option<&str>) -> Option<Ipv4Addr> {
         let subnet = self.subnet_of(address)?;
-        let of_node =
-            self.reservations.iter().filter(|known| name.is_some() && known.name.as_deref() == name);
-        let router = u8::from(OptionCode::Router);
-        let own = of_node.filter_map(|known| known.overrides.options.get(&router)).next();
-        let routers = own.or_else(|| subnet.options.get(&router));
+        let own = self.own_option(name, OptionCode::Router);
+        let routers = own.or_else(|| subnet.options.get(&OptionCode::Router.into()));
         let first = |option: &Vec<u8>| option.first_chunk::<4>().map(|octets| Ipv4Addr::from(*octets));
         match (own, subnet.routers.first()) {
             (None, Some(router)) => Some(*router),
             _ => routers.and_then(first),
         }
+    }
+
+    /// Returns a DHCP option that the machine `name` or one of its groups sets.
+    fn own_option(&self, name: Option<&str>, code: OptionCode) -> Option<&Vec<u8>> {
+        let mut of_node =
+            self.reservations.iter().filter(|known| name.is_some() && known.name.as_deref() == name);
+        of_node.find_map(|known| known.overrides.options.get(&code.into()))
     }
 
     /// Returns the configured subnet that contains `address`.

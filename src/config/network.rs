@@ -8,7 +8,7 @@
 pub mod links;
 pub mod resolve;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
@@ -20,7 +20,7 @@ use links::{Kind, Link, Links, Route};
 /// The name of the interface of a tagged boot network, without the tag.
 pub const BOOT_VLAN: &str = "boot.";
 
-/// The boot network, as configured by the first stage.
+/// The boot network, as the first stage and the lease configure it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Base {
     /// The network card that the firmware booted over.
@@ -34,6 +34,9 @@ pub struct Base {
     pub address: Ipv4Net,
     /// The default router.
     pub gateway: Option<Ipv4Addr>,
+    /// The other routes of the lease.
+    #[serde(default)]
+    pub routes: BTreeSet<Route>,
 }
 
 impl Base {
@@ -41,7 +44,7 @@ impl Base {
     pub fn links(&self) -> Links {
         let mut links = BTreeMap::from([(self.port.clone(), Link::port())]);
         let name = self.boot_network(&mut links, self.port.clone());
-        links.entry(name).and_modify(|link| self.assign_fabric_address(link));
+        self.assign_fabric_address(&mut links, &name);
         links
     }
 
@@ -59,10 +62,32 @@ impl Base {
         name
     }
 
-    /// Gives `link` the machine's address in the fabric, and the default route.
-    fn assign_fabric_address(&self, link: &mut Link) {
+    /// Returns its routes, the default one included.
+    fn all_routes(&self) -> impl Iterator<Item = Route> {
+        self.routes.iter().cloned().chain(self.gateway.map(|gateway| Route::default_via(gateway.into())))
+    }
+
+    /// Gives the interface `name` the machine's address in the fabric, and the routes that no configured one replaces.
+    fn assign_fabric_address(&self, links: &mut Links, name: &str) {
+        let configured = links.values().flat_map(|link| &link.routes).filter(|route| route.table.is_none());
+        let replaced: Vec<_> = configured.map(|route| route.to).collect();
+        let Some(link) = links.get_mut(name) else { return };
+        link.addresses.retain(|own| own.addr() != self.address.addr());
         link.addresses.insert(self.address.into());
-        link.routes.extend(self.gateway.map(|gateway| Route::default_via(gateway.into())));
+        link.routes.extend(self.all_routes().filter(|route| !replaced.contains(&route.to)));
+    }
+
+    /// Returns `links` with this address and these routes on the interface `name`, in place of those of `earlier`.
+    pub fn replacing(&self, earlier: &Self, links: &Links, name: &str) -> Links {
+        let mut links = links.clone();
+        if let Some(link) = links.get_mut(name) {
+            link.addresses.remove(&earlier.address.into());
+            for route in earlier.all_routes() {
+                link.routes.remove(&route);
+            }
+        }
+        self.assign_fabric_address(&mut links, name);
+        links
     }
 }
 

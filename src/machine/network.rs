@@ -36,7 +36,7 @@ const ROUTES: &str = "/proc/net/route";
 /// The network of this machine as the program has set it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
-    /// What the first stage has set.
+    /// What the first stage and the lease have set.
     pub base: Base,
     /// What is set now.
     pub links: Links,
@@ -122,6 +122,35 @@ impl State {
         }
         self.links = next;
         Ok(refused)
+    }
+
+    /// Changes the address in the fabric and its routes to those of `base`. Also undoes [`Self::withdraw`].
+    ///
+    /// # Errors
+    /// The step that failed. The earlier ones are reverted.
+    pub fn rebase(&mut self, base: Base) -> Result<(), NetlinkError> {
+        let name = self.interface().to_owned();
+        let next = base.replacing(&self.base, &self.links, &name);
+        // Adding is repeatable, and removing what is gone succeeds.
+        let mut withdrawn = self.links.clone();
+        if let Some(link) = withdrawn.get_mut(&name) {
+            link.addresses.remove(&self.base.address.into());
+            link.routes.clear();
+        }
+        for step in self.steps(&withdrawn, &self.links) {
+            step::run(&step)?;
+        }
+        self.change(next)?;
+        self.base = base;
+        Ok(())
+    }
+
+    /// Takes the address in the fabric off its interface. The state keeps it.
+    ///
+    /// # Errors
+    /// If the kernel refuses.
+    pub fn withdraw(&self) -> Result<(), NetlinkError> {
+        step::run(&Step::RemoveAddress(self.interface().to_owned(), self.base.address.into()))
     }
 
     /// Returns the steps from `old` to `new`. The fabric address is added first: the first address of a subnet is the
@@ -212,6 +241,7 @@ mod tests {
             vlan: None,
             address: "10.77.0.9/22".parse().unwrap(),
             gateway: None,
+            routes: [].into(),
         };
         let mut state = State { links: Links::new(), ..State::new(base.clone()) };
         let mut set = |addresses: &[&str]| {

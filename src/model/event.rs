@@ -126,6 +126,17 @@ pub enum Event {
         /// Whether the change was reverted, because no other node answered.
         undone: bool,
     },
+    /// A DHCP server has granted or extended the lease of this machine's address.
+    Leased {
+        /// The address.
+        address: Ipv4Addr,
+        /// The length of its netmask.
+        prefix: u8,
+        /// The server.
+        server: Ipv4Addr,
+        /// How long the lease lasts.
+        seconds: u64,
+    },
     /// This machine has made a step in a rollout.
     RolloutStep {
         /// The group of the rollout.

@@ -61,7 +61,8 @@
 //! | the main loop | `serve/boot`, `serve/http` | `services` | exit | |
 //! | `dhcp` | `serve/dhcp` | leases in the swarm | exit | last |
 //! | `boot-steps` | `serve/steps` | `boots` | restart | last |
-//! | `network` | `own/network` | `link`, `network_problems` | restart | first |
+//! | `lease` | `own/lease` | `lease`, `lease_fault` | restart | first |
+//! | `network` | `own/network` | `link`, `has_moved`, `network_problems` | restart | first |
 //! | `neighbour-table` | `own/neighbour_table` | | restart | first |
 //! | `firmware` | `own/firmware` | `firmware_problems` | restart | first |
 //! | `system` | `own/system` | `configured` | restart | first |

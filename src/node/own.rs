@@ -11,6 +11,7 @@ mod init;
 pub(crate) mod job_limit;
 mod journal;
 pub(crate) mod lazy_root;
+pub(crate) mod lease;
 pub(crate) mod neighbour_table;
 pub(crate) mod network;
 pub mod next_boot;

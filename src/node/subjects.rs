@@ -19,6 +19,7 @@ use ::fabric::exchange::ShareReport;
 use ::fabric::id::{BlobId, NodeId};
 use ::fabric::store::Blob;
 use operator::marks::Generations;
+use pxe::dhcp::host::Holding;
 
 pub(crate) use self::channel::{Client, Reader, Requests, Revision, Shared, Writer, any_change, requests};
 pub use self::fabric::Obstacle;
@@ -169,6 +170,12 @@ subjects! {
         phase: Phase,
         /// The interface that has the node's address.
         link: Link,
+        /// The DHCP lease of this machine's address.
+        lease: Holding,
+        /// Whether a server has refused that lease, or has let it end.
+        lease_fault: Option<Fault>,
+        /// Whether the interface has a new address, with which the node must start again.
+        has_moved: bool,
         /// The problems of the network configuration that was applied last.
         network_problems: Vec<String>,
         /// What the firmware has refused: the fabric's keys, or a revocation.

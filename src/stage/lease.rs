@@ -4,7 +4,7 @@
 //! If the firmware has not named the card either, it asks on all cards at once.
 
 mod choice;
-mod client;
+mod granted;
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -14,17 +14,15 @@ use config::network::links::Route;
 use ipnet::Ipv4Net;
 use linux::interface::SLOWEST_LINK;
 use machine::network::netlink;
+use pxe::dhcp::host::{Client, Identity};
 use socket2::{Domain, Socket, Type};
 
 use self::choice::Merits;
-pub(crate) use self::client::Lease;
-use self::client::{Client, Next};
+pub(crate) use self::granted::Lease;
 use crate::boot::Boot;
 use crate::nic::{Nic, candidates, nics};
 use crate::phase::{Host, PhaseError};
 
-/// Pauses between the packets on one card; the last one repeats. dnsmasq pings an address for 3 s before it offers it.
-const PAUSES: [u64; 4] = [1, 2, 4, 4];
 /// Time without any lease after which the phase fails.
 const TIMEOUT: Duration = Duration::from_secs(19);
 /// The same for a start from the disk: two DISCOVERs, and the last standby of the second.
@@ -44,8 +42,6 @@ struct Asking {
     nic: Nic,
     socket: UdpSocket,
     client: Client,
-    sent: usize,
-    send_at: Duration,
     lease: Option<(Lease, Merits)>,
 }
 
@@ -69,7 +65,7 @@ pub(crate) fn get(boot: &mut Boot, failed: &[Ipv4Net]) -> Result<(Nic, Lease), P
         }
         for nic in cards.iter().filter(|nic| nic.carrier) {
             if asking.iter().all(|it| it.nic.index != nic.index) {
-                asking.push(Asking::new(nic, boot.now())?);
+                asking.push(Asking::new(nic, boot.now(), None)?);
             }
         }
         for card in asking.iter_mut().filter(|card| card.lease.is_none()) {
@@ -106,9 +102,8 @@ pub(crate) fn get(boot: &mut Boot, failed: &[Ipv4Net]) -> Result<(Nic, Lease), P
 
 /// Asks on one card for the address `last`, or for any other; `None` if no server answers soon.
 pub(crate) fn get_again(boot: &mut Boot, nic: &Nic, last: Option<Ipv4Addr>) -> Option<Lease> {
-    let mut asking = Asking::new(nic, boot.now()).ok()?;
+    let mut asking = Asking::new(nic, boot.now(), last).ok()?;
     let end = boot.now() + SHORT_TIMEOUT;
-    asking.client.wanted = last;
     while boot.now() < end {
         if let Some(lease) = asking.poll(boot.now()) {
             return Some(lease);
@@ -133,14 +128,14 @@ fn cards_up(boot: &mut Boot) -> Result<Vec<Nic>, PhaseError> {
 }
 
 impl Asking {
-    fn new(nic: &Nic, now: Duration) -> anyhow::Result<Self> {
+    fn new(nic: &Nic, now: Duration, wanted: Option<Ipv4Addr>) -> anyhow::Result<Self> {
         let socket = open(nic).with_context(|| format!("cannot use DHCP on {}", nic.name))?;
-        let uuid = std::fs::read_to_string(UUID_FILE).unwrap_or_default().trim().replace('-', "");
-        let uuid = hex::decode(uuid).ok().and_then(|uuid| uuid.try_into().ok());
+        let machine = std::fs::read_to_string(UUID_FILE).unwrap_or_default().trim().parse().ok();
+        let identity = Identity { mac: nic.mac.0, machine };
         // The kernel may not have random bytes yet, and the number only tells this machine's boots apart.
         let [_, _, card @ ..] = nic.mac.0;
-        let client = Client::new(nic.mac, uuid, now.subsec_nanos() ^ u32::from_be_bytes(card));
-        Ok(Self { nic: nic.clone(), socket, client, sent: 0, send_at: now, lease: None })
+        let client = Client::new(identity, now.subsec_nanos() ^ u32::from_be_bytes(card), wanted);
+        Ok(Self { nic: nic.clone(), socket, client, lease: None })
     }
 
     /// Reads the answers, and sends what is due. Returns the lease once a server has granted one.
@@ -148,23 +143,15 @@ impl Asking {
         let mut buffer = [0; 1500];
         for _ in 0..MAX_PACKETS {
             let Ok(length) = self.socket.recv(&mut buffer) else { break };
-            match self.client.receive(&buffer[..length]) {
-                Next::Done(lease) => return Some(lease),
-                Next::Send => self.send(),
-                Next::Wait => {}
+            if let Some(lease) = self.client.receive(now, &buffer[..length]) {
+                return Lease::of(&lease.terms);
             }
         }
-        if now >= self.send_at {
-            self.send_at = now + Duration::from_secs(PAUSES[self.sent.min(PAUSES.len() - 1)]);
-            self.sent += 1;
-            self.send();
+        if let Some(packet) = self.client.poll(now) {
+            // A card that loses its link is like one that gets no answer.
+            let _ = self.socket.send_to(&packet.bytes, (packet.to, 67));
         }
         None
-    }
-
-    fn send(&mut self) {
-        // A card that loses its link is like one that gets no answer.
-        let _ = self.socket.send_to(&self.client.packet(), (Ipv4Addr::BROADCAST, 67));
     }
 }
 

@@ -36,6 +36,7 @@ mod interop;
 mod judges;
 mod lab;
 mod layers;
+mod leases;
 mod machine_states;
 mod manual;
 mod membership;

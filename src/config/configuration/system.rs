@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::{Arc, LazyLock};
 
+use pxe::dhcp::host::search_list;
 use pxe::dhcp::packet::OptionCode;
 use serde::Deserialize;
 
@@ -29,6 +30,8 @@ pub struct System {
     pub hosts: Hosts,
     /// DNS servers.
     pub name_servers: Vec<Ipv4Addr>,
+    /// The domains in which short names are looked up.
+    pub search: Vec<String>,
     /// Time servers outside of the group.
     pub ntp: Vec<String>,
     /// The group that keeps the time.
@@ -253,7 +256,8 @@ impl Configuration {
         let system = System {
             name: query.name.to_owned(),
             hosts: self.hosts(query.name, address),
-            name_servers: self.name_servers(address),
+            name_servers: self.name_servers(query.machine, address),
+            search: self.search_domains(query.machine, address),
             domain,
             ntp,
             time_group,
@@ -372,7 +376,7 @@ impl Configuration {
     /// Returns domain and DNS servers of a machine.
     pub(super) fn resolver(&self, machine: Option<&str>) -> (Option<String>, Vec<Ipv4Addr>) {
         let address = machine.and_then(|name| self.addresses_of(name).first().copied());
-        (self.domain(address), self.name_servers(address))
+        (self.domain(address), self.name_servers(machine, address))
     }
 
     /// Returns the domain that DHCP sends to a machine with this address.
@@ -382,13 +386,24 @@ impl Configuration {
         subnet.domain.clone().or_else(|| String::from_utf8(option()?).ok())
     }
 
-    /// Returns the DNS servers that DHCP sends to a machine with this address.
-    fn name_servers(&self, address: Option<Ipv4Addr>) -> Vec<Ipv4Addr> {
+    /// Returns the search domains that DHCP sends to a machine with this address, or else its domain.
+    fn search_domains(&self, machine: Option<&str>, address: Option<Ipv4Addr>) -> Vec<String> {
         let subnet = address.and_then(|address| self.subnet_of(address)).unwrap_or(&self.link);
-        if !subnet.name_servers.is_empty() {
+        let own = self.own_option(machine, OptionCode::DomainSearch);
+        match own.or_else(|| subnet.options.get(&OptionCode::DomainSearch.into())) {
+            Some(option) => search_list(option),
+            None => self.domain(address).into_iter().collect(),
+        }
+    }
+
+    /// Returns the DNS servers that DHCP sends to a machine with this address.
+    fn name_servers(&self, machine: Option<&str>, address: Option<Ipv4Addr>) -> Vec<Ipv4Addr> {
+        let subnet = address.and_then(|address| self.subnet_of(address)).unwrap_or(&self.link);
+        let own = self.own_option(machine, OptionCode::DomainNameServer);
+        if own.is_none() && !subnet.name_servers.is_empty() {
             return subnet.name_servers.clone();
         }
-        let option = subnet.options.get(&OptionCode::DomainNameServer.into());
+        let option = own.or_else(|| subnet.options.get(&OptionCode::DomainNameServer.into()));
         let (addresses, _) = option.map_or(&[][..], Vec::as_slice).as_chunks::<4>();
         addresses.iter().map(|octets| Ipv4Addr::from(*octets)).collect()
     }

@@ -1,6 +1,6 @@
 //! Resolves a machine's network configuration to its actual interfaces.
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::IpNet;
 
 use super::links::kernel_names;
 use super::links::{Kind, Link, Links, Route, Rule, Tuning, is_in_loop, order};
@@ -280,17 +280,7 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
         let named = self.links.iter().find(|(_, link)| is_named(link)).map(|(name, _)| name.clone());
         let top = topmost(&self.links, self.base.port.clone());
         let name = named.unwrap_or_else(|| self.base.boot_network(&mut self.links, top));
-        let mut base = self.base.clone();
-        let default: IpNet = Ipv4Net::default().into();
-        let mut routes = self.links.values().flat_map(|link| &link.routes);
-        if routes.any(|route| route.to == default && route.table.is_none()) {
-            // The configured default route replaces that of the first stage.
-            base.gateway = None;
-        }
-        if let Some(link) = self.links.get_mut(&name) {
-            link.addresses.retain(|own| own.addr() != address.addr());
-            base.assign_fabric_address(link);
-        }
+        self.base.assign_fabric_address(&mut self.links, &name);
         // A VLAN on a port of a bond gets no packets.
         let lost = self.links.iter().find_map(|(name, link)| match &link.kind {
             Kind::Vlan { on, .. } => Some((name, self.links.get(on)?.master.as_ref()?)),
@@ -338,6 +328,7 @@ mod tests {
             mac: linux::mac::Mac([2, 0, 0, 0, 0, 1]),
             address: "10.77.1.7/22".parse().unwrap(),
             gateway: Some([10, 77, 0, 1].into()),
+            routes: [].into(),
         }
     }
 
@@ -431,6 +422,25 @@ mod tests {
         let (links, _) =
             read("outside = {ports = 'pci:0000:3b:00.1', table = 7, routes = {default = '192.0.2.1'}}");
         assert_eq!((links["eth0"].routes.len(), links["eth1"].routes.len()), (1, 1));
+    }
+
+    #[test]
+    fn a_new_lease_replaces_address_and_routes_but_no_configured_route() {
+        let route =
+            |to: &str, via: &str| Route { to: to.parse().unwrap(), via: via.parse().ok(), table: None };
+        let routes = [route("10.1.0.0/16", "172.20.0.7"), route("10.2.0.0/16", "172.20.0.7")];
+        let leased = Base {
+            address: "172.20.8.9/16".parse().unwrap(),
+            gateway: Some([172, 20, 0, 1].into()),
+            routes: routes.clone().into(),
+            ..base()
+        };
+        let (links, _) =
+            read("outside = {ports = 'pci:0000:3b:00.1', routes = {'10.2.0.0/16' = '192.0.2.1'}}");
+        let next = leased.replacing(&base(), &links, "eth0");
+        assert_eq!(addresses(&next, "eth0"), ["172.20.8.9/16"]);
+        assert_eq!(next["eth0"].routes, [route("0.0.0.0/0", "172.20.0.1"), routes[0].clone()].into());
+        assert_eq!(base().replacing(&leased, &next, "eth0"), links);
     }
 
     #[test]

@@ -114,7 +114,14 @@ impl Configuration {
 
 /// Resolves the network of a machine with this `address`, assuming that all its cards exist.
 fn try_network(address: Ipv4Net, wanted: &Interfaces) -> Vec<Mistake> {
-    let base = Base { port: "the boot port".into(), mac: Mac([0; 6]), vlan: None, address, gateway: None };
+    let base = Base {
+        port: "the boot port".into(),
+        mac: Mac([0; 6]),
+        vlan: None,
+        address,
+        gateway: None,
+        routes: [].into(),
+    };
     let find = |card: &str| if card.contains(':') { Ok(card.to_owned()) } else { Err(not_a_card(card)) };
     resolve(wanted, &base, find).1
 }

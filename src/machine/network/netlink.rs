@@ -97,6 +97,19 @@ pub fn set_up(link: LinkIndex, up: bool) -> Result<(), NetlinkError> {
     request(what, RouteNetlinkMessage::SetLink(message), 0)
 }
 
+/// Returns how often the link of an interface has dropped or returned.
+pub fn carrier_changes(link: LinkIndex) -> Result<u32, NetlinkError> {
+    let mut message = LinkMessage::default();
+    message.header.index = link.0;
+    let answer = ask(NETLINK_ROUTE, "describe the interface", RouteNetlinkMessage::GetLink(message), 0)?;
+    let Some(RouteNetlinkMessage::NewLink(described)) = answer else { return Ok(0) };
+    let changes = described.attributes.into_iter().find_map(|attribute| match attribute {
+        LinkAttribute::CarrierChanges(changes) => Some(changes),
+        _ => None,
+    });
+    Ok(changes.unwrap_or(0))
+}
+
 /// Makes a bond, a bridge, a VLAN or an InfiniBand partition.
 pub fn create(name: &str, kind: &Kind) -> Result<(), NetlinkError> {
     let mut message = LinkMessage::default();

@@ -274,13 +274,14 @@ impl Planner<'_> {
         self.lines(HOSTS, text, lines, format);
     }
 
-    /// Plans the name servers and the search domain.
+    /// Plans the name servers and the search domains.
     fn resolver(&mut self) {
-        let System { domain, name_servers, .. } = self.system;
+        let System { search, name_servers, .. } = self.system;
         if name_servers.is_empty() {
             return;
         }
         let servers = name_servers.iter().map(ToString::to_string).collect::<Vec<_>>();
+        let domain = Some(search.join(" ")).filter(|domains| !domains.is_empty());
         // The link points to a file of systemd-resolved, which then queries these servers.
         let resolver = "/etc/resolv.conf";
         if matches!(self.before(resolver), Node::Link(target) if target.contains("systemd/resolve")) {

@@ -15,6 +15,7 @@ pub(super) fn note(kind: FaultKind) -> &'static str {
         FaultKind::Damaged => "found damaged data in the store",
         FaultKind::Slow => "sent much more slowly than other nodes",
         FaultKind::HealthCheck => "failed a health check",
+        FaultKind::Lease => "lost the DHCP lease",
         FaultKind::Clock => "had a wrong clock",
         FaultKind::OtherFabric => "saw another fabric on the switch",
         FaultKind::FilesDiffer => "served other boot files than other nodes",
@@ -64,6 +65,10 @@ pub(super) fn cause(kind: FaultKind) -> (&'static str, &'static str) {
         FaultKind::HealthCheck => (
             "A program in /etc/bootfabric/health.d fails on the machine.",
             "Run it there, and repair what it finds. The machine repeats it within a minute (docs/guide/health.md).",
+        ),
+        FaultKind::Lease => (
+            "The DHCP server that gave it its address is away, or a server refuses that address. The machine keeps it, and asks on.",
+            "Start the server, or remove one that does not belong there. To take another address, reboot the machine (docs/guide/addresses.md).",
         ),
         FaultKind::Clock => (
             "It reaches no time server, and its firmware has a wrong time, or the local time instead of UTC.",

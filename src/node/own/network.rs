@@ -5,9 +5,10 @@
 //! [`REVERT_TIMEOUT`] after it, the change is undone and not tried again until the configuration changes. So is a larger MTU
 //! whose packets are lost.
 //!
-//! [`Network`] takes requests to apply a configuration, and reads `members` and `phase`. It alone writes `link` and
-//! `network_problems`.
+//! [`Network`] takes requests to apply a configuration, and reads `members`, `phase`, `settings` and `lease`. It alone
+//! writes `link`, `has_moved` and `network_problems`.
 
+mod lease;
 mod witnesses;
 
 use std::net::SocketAddr;
@@ -25,6 +26,7 @@ use linux::mac::Mac;
 use machine::lazy_root::LazyFiles;
 use machine::network::{State, Trial, card_of, gateway, managers, ports};
 use model::event::{Event, Events};
+use pxe::dhcp::host::Holding;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
@@ -54,7 +56,10 @@ pub(crate) struct Network {
     pub(crate) requests: Requests<Shared<ActiveSettings>, Vec<String>>,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) phase: Reader<Phase>,
+    pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
+    pub(crate) lease: Reader<Holding>,
     pub(crate) link: Writer<Link>,
+    pub(crate) has_moved: Writer<bool>,
     pub(crate) network_problems: Writer<Vec<String>>,
     /// The settings that are being applied.
     pub(crate) applying: Option<Shared<ActiveSettings>>,
@@ -70,11 +75,18 @@ impl Task for Network {
         if let Some(settings) = self.applying.clone() {
             self.serve(settings).await;
         }
-        while let Some((settings, answer)) = self.requests.recv().await {
-            // The client may be gone.
-            let _ = answer.send(self.serve(settings).await);
+        loop {
+            if let Err(error) = self.follow_lease().await {
+                tracing::warn!("cannot apply the DHCP lease: {error:#}");
+            }
+            tokio::select! {
+                Some((settings, answer)) = self.requests.recv() => {
+                    // The client may be gone.
+                    let _ = answer.send(self.serve(settings).await);
+                }
+                () = self.lease.changed() => {}
+            }
         }
-        Ok(())
     }
 }
 
@@ -97,19 +109,10 @@ impl Network {
         let options = &self.options;
         let generation = settings.signed.generation;
         let wanted = settings.configuration.network(settings.own_name.as_deref());
-        let known = State::read(&options.state);
-        if wanted.is_empty() && known.is_none() {
+        if wanted.is_empty() && State::read(&options.state).is_none() {
             return Ok(Vec::new());
         }
-        let mut state = match known {
-            Some(state) => state,
-            None => {
-                let mac = options.mac.context("the card has no Ethernet address")?;
-                let interface = self.link.get().name;
-                let (port, vlan) = card_of(&interface);
-                State::new(Base { gateway: gateway(&interface)?, port, vlan, mac, address: options.address })
-            }
-        };
+        let mut state = self.state()?;
         // The node was restarted in the middle of a change.
         self.confirm_or_revert(&mut state).await?;
         let cards = ports::all();
@@ -155,6 +158,23 @@ impl Network {
         let links = state.links.keys().cloned().collect();
         self.events.emit(Event::NetworkSet { links, undone: state.refused.is_some() });
         Ok(problems)
+    }
+
+    /// Returns the network as a node has set it, or else as the first stage has.
+    fn state(&self) -> anyhow::Result<State> {
+        if let Some(state) = State::read(&self.options.state) {
+            return Ok(state);
+        }
+        let interface = self.link.get().name;
+        let (port, vlan) = card_of(&interface);
+        Ok(State::new(Base {
+            port,
+            vlan,
+            mac: self.options.mac.context("the card has no Ethernet address")?,
+            address: self.options.address,
+            gateway: gateway(&interface)?,
+            routes: [].into(),
+        }))
     }
 
     /// Waits until the root is complete: undoing a change runs programs of it. Returns false if it never will be.

@@ -25,6 +25,7 @@ use model::kernel_line::installed::is_of_loader;
 use model::kernel_line::sealed::{self, NotEnrolled};
 use model::kernel_line::words;
 use model::secure_boot::{self, SIGNED_KERNEL};
+use pxe::dhcp::host::Holding;
 use serde::{Deserialize, Serialize};
 
 use crate::content::choice::Catalog;
@@ -156,6 +157,7 @@ pub(crate) struct BootPlanner {
     pub(crate) fetcher: Fetcher,
     pub(crate) catalog: Catalog,
     pub(crate) members: Reader<Arc<[Member]>>,
+    pub(crate) lease: Reader<Holding>,
 }
 
 impl BootPlanner {
@@ -240,7 +242,7 @@ impl BootPlanner {
     }
 
     /// Returns the kernel line that a boot script would contain for this machine.
-    /// The router is kept from the line `booted`: it may have come from a site's DHCP server. So is a failed enrolment.
+    /// A site's lease names netmask and router. The line `booted` adds a failed enrolment, and a router that nothing names.
     pub(super) fn fresh_line(&self, id: ObjectId, release: &Release, booted: &str) -> anyhow::Result<String> {
         let options = &self.options;
         let active = self.catalog.settings.get().context(NOT_KNOWN)?;
@@ -255,6 +257,14 @@ impl BootPlanner {
             peers = options.first_peers.iter().map(|peer| std::net::SocketAddrV4::new(*peer, port)).collect();
         }
         let more_args = self.fetcher.swarm.heads(KeepIdentity::of).before(&configuration.boot_args(name));
+        let holding = self.lease.get();
+        let configured = configuration.subnet_of(address.addr()).map(|subnet| subnet.network.prefix());
+        let prefix = match &holding.lease {
+            Some(lease) if lease.terms.is_from_node => configured.unwrap_or(lease.terms.prefix),
+            Some(lease) => lease.terms.prefix,
+            None => address.prefix_len(),
+        };
+        let leased_router = holding.site_lease().and_then(|lease| lease.terms.router());
         let script = Script {
             release: id,
             epoch: self.fetcher.swarm.heads(Heads::epoch),
@@ -266,8 +276,8 @@ impl BootPlanner {
             more_args: &more_args,
             name,
             client: address.addr(),
-            prefix: configuration.prefix_of(address.addr()),
-            gateway: configuration.gateway_of(address.addr(), name),
+            prefix,
+            gateway: leased_router.or_else(|| configuration.gateway_of(address.addr(), name)),
             peers,
             mates,
             rack: &rack,

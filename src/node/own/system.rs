@@ -3,7 +3,7 @@
 //!
 //! An operator's computer is never changed: the task runs only on machines that the fabric booted.
 //!
-//! `SystemSync` reads `phase`, `settings`, `services`, `network_problems` and `firmware_problems`, and asks for the
+//! `SystemSync` reads `phase`, `settings`, `services`, `lease`, `network_problems` and `firmware_problems`, and asks for the
 //! network, for packages and for the journal's forwarding. It alone writes `configured`.
 
 pub(crate) mod background;
@@ -11,6 +11,7 @@ pub(crate) mod footprint;
 mod modules;
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,7 @@ use model::event::{Event, Events};
 use model::kernel_line::{self, sealed};
 use model::paths::replace_file;
 use pxe::dhcp::ClientKey;
+use pxe::dhcp::host::Holding;
 use rollout::Part;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
@@ -142,6 +144,7 @@ pub(crate) struct OwnSystem {
     pub(crate) network_problems: Reader<Vec<String>>,
     pub(crate) firmware_problems: Reader<Vec<String>>,
     pub(crate) services: Reader<Services>,
+    pub(crate) lease: Reader<Holding>,
     pub(crate) configured: Writer<Configured>,
 }
 
@@ -170,9 +173,11 @@ impl OwnSystem {
         self.network.ask(settings.clone()).await.unwrap_or_else(|error| vec![format!("network: {error:#}")])
     }
 
-    /// Applies one configuration, retries what fails, and reports the progress. Returns when there is another one.
+    /// Applies one configuration, retries what fails, and reports the progress. Returns when there is another one,
+    /// or the lease has other name servers.
     async fn follow(&self, settings: &Shared<ActiveSettings>, workers: &mut Workers<'_>) {
         let generation = settings.signed.generation;
+        let resolver = self.lease.read(leased_resolver);
         let mut cards = ports::all();
         let footprint = self.footprint.apply(settings);
         let mut network = self.set_network(settings).await;
@@ -228,6 +233,7 @@ impl OwnSystem {
             });
             tokio::select! {
                 () = self.settings.until(|now| now.as_ref() != Some(settings)) => return,
+                () = self.lease.until(|now| leased_resolver(now) != resolver) => return,
                 () = runner.advance() => {}
                 () = packages.changed() => {}
                 () = journal.changed() => {}
@@ -292,6 +298,7 @@ impl OwnSystem {
         let node = Arc::clone(&self.options);
         let key = self.key.clone();
         let http_ports = self.services.read(|services| services.open_http_ports.clone());
+        let (name_servers, search) = self.lease.read(leased_resolver);
         let done = spawn_change(move || {
             // The rest of the configuration applies, so that the machine boots.
             let os = read_distribution(&root);
@@ -308,6 +315,12 @@ impl OwnSystem {
             };
             let (mut system, problems) = settings.configuration.system(query);
             system.http_ports = http_ports;
+            if system.name_servers.is_empty() {
+                system.name_servers = name_servers;
+            }
+            if system.search.is_empty() {
+                system.search = search;
+            }
             let line = sealed::booted(&node.state);
             let unknown_init = line
                 .as_ref()
@@ -355,6 +368,12 @@ impl OwnSystem {
         }
         differs
     }
+}
+
+/// Returns the name servers and search domains of a site's lease. Those of the fabric's own are in the configuration.
+fn leased_resolver(holding: &Holding) -> (Vec<Ipv4Addr>, Vec<String>) {
+    let terms = holding.site_lease().map(|lease| &lease.terms);
+    terms.map(|terms| (terms.name_servers.clone(), terms.search.clone())).unwrap_or_default()
 }
 
 /// Returns the image and the kernel arguments with which this machine would boot.

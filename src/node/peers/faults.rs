@@ -105,6 +105,7 @@ mod tests {
                 Fault::SameKey { other },
                 Fault::OtherFabric { server: other },
                 Fault::Clock { seconds: i64::MIN },
+                Fault::LeaseEnded { server: other },
                 Fault::HealthCheck { check: "c".repeat(Fault::MAX_CHECK), line: "l".repeat(Fault::MAX_LINE) },
             ],
             revoked: vec![Mac([255; 6]); MAX_REVOKED],

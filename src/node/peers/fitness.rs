@@ -37,7 +37,7 @@ pub(crate) struct FitnessCheck {
     pub(crate) connected: Reader<usize>,
     pub(crate) obstacles: Reader<Obstacles>,
     /// The subjects whose names end in `_fault`.
-    pub(crate) found: [Reader<Option<Fault>>; 6],
+    pub(crate) found: [Reader<Option<Fault>>; 7],
     pub(crate) services: Reader<Services>,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) faults_received: Reader<Revision>,
@@ -72,9 +72,9 @@ impl Task for FitnessCheck {
             self.report(standing, &symptoms);
 
             let Self { heads, refused, refused_by, connected, obstacles, found, services, .. } = self;
-            let [room, damage, speed, clone, clock, health] = found;
+            let [room, damage, speed, clone, clock, health, lease] = found;
             tokio::select! {
-                () = any_change([heads, refused, refused_by, connected, obstacles, room, damage, speed, clone, clock, health, services]) => {}
+                () = any_change([heads, refused, refused_by, connected, obstacles, room, damage, speed, clone, clock, health, lease, services]) => {}
                 () = any_change([&mut self.members, &mut self.faults_received]), if is_sick => sleep(PACE).await,
             }
         }

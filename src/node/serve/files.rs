@@ -14,6 +14,7 @@ use fabric::id::ObjectId;
 use fabric::store::Store;
 use fabric::swarm::MemberInfo;
 use fabric::trust::{Arch, Release};
+use ipnet::Ipv4Net;
 use linux::mac::Mac;
 use model::arch::{self, ARM64_LOADER};
 use model::event::Events;
@@ -84,6 +85,8 @@ pub(super) struct Recipient<'a> {
 
 /// The files of one node.
 pub(crate) struct NodeFiles {
+    /// The node's address.
+    pub(crate) address: Ipv4Net,
     /// The node's rack.
     pub(crate) rack: String,
     pub(crate) foreign_clients: Writer<ForeignClients>,
@@ -203,7 +206,7 @@ impl NodeFiles {
             more_args: &more_args,
             name: recipient.name,
             client: recipient.address,
-            prefix: configuration.prefix_of(recipient.address),
+            prefix: self.prefix_of(recipient.address, configuration),
             gateway: configuration.gateway_of(recipient.address, recipient.name),
             peers: recipient.peers.clone(),
             mates: recipient.mates,
@@ -214,6 +217,15 @@ impl NodeFiles {
         match dialect {
             Dialect::Ipxe => script.render(),
             Dialect::Grub => script.render_for_grub(),
+        }
+    }
+
+    /// Returns the likely prefix of a client. In a site's network that is the node's own.
+    fn prefix_of(&self, client: Ipv4Addr, configuration: &Configuration) -> u8 {
+        if configuration.subnet_of(client).is_none() && self.address.contains(&client) {
+            self.address.prefix_len()
+        } else {
+            configuration.prefix_of(client)
         }
     }
 

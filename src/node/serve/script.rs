@@ -1,7 +1,7 @@
 //! Renders the iPXE boot script from plain values.
 //!
 //! The script names several peers and tries them in turn until one boots the machine. It puts all that the first stage
-//! needs on the kernel line, so that Linux needs no DHCP.
+//! needs on the kernel line, so that Linux need not wait for DHCP.
 //!
 //! - Round 0: a busy peer answers 503 at once, and the script goes on to the next peer.
 //! - Round 1: the client waits briefly for its turn (`?wait=`) at one of the peers. After it the script requests a new
@@ -46,6 +46,9 @@ const FIRST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The iPXE setting with the kernel argument for the router of the loader's lease; unset if the lease names none.
 const LEASED_GATEWAY: &str = "${via}";
 
+/// The setting with the kernel argument for the address, if the loader's lease has another netmask than expected.
+const LEASED_ADDRESS: &str = "${net}";
+
 /// The query with which a machine describes itself.
 const IDENTITY: &str = "mac=${netX/mac}&uuid=${uuid}&arch=${buildarch}";
 
@@ -84,7 +87,7 @@ pub(crate) struct Script<'a> {
     pub name: Option<&'a str>,
     /// The client's address.
     pub client: Ipv4Addr,
-    /// Length of the subnet prefix.
+    /// Length of the subnet prefix, unless the loader's lease has another.
     pub prefix: u8,
     /// The router of its network, if the configuration names one. Otherwise the lease's router is used.
     pub gateway: Option<Ipv4Addr>,
@@ -111,13 +114,14 @@ impl Script<'_> {
             text.push_str("clear via ||\n");
             text.push_str("isset ${netX/gateway} && set via bootfabric.gateway=${netX/gateway} ||\n");
         }
+        self.read_netmask(&mut text);
         for round in 0..ROUNDS {
             self.round(&mut text, round, &peers);
         }
         request_script(&mut text, &peers);
         let _ = writeln!(text, "goto r{}p0", ROUNDS - 1);
         let wait = LONGEST_WAIT.as_secs();
-        let line = self.kernel_line("${netX/mac}", LEASED_GATEWAY);
+        let line = format!("{} {LEASED_ADDRESS}", self.kernel_line("${netX/mac}", LEASED_GATEWAY));
         let has_room = line.len() <= LONG_LINE;
         let line = self.retaining(line);
         let _ = writeln!(text, ":load\nimgfree");
@@ -150,6 +154,16 @@ impl Script<'_> {
         }
         let _ = writeln!(text, "boot || goto ${{next}}");
         text
+    }
+
+    /// Renders the lines that set [`LEASED_ADDRESS`]. iPXE cannot count bits, and older first stages read only a prefix.
+    fn read_netmask(&self, text: &mut String) {
+        text.push_str("clear bits ||\nclear net ||\n");
+        for prefix in (8..=32).filter(|prefix| *prefix != self.prefix) {
+            let mask = Ipv4Addr::from_bits(u32::MAX << (32 - prefix));
+            let _ = writeln!(text, "iseq ${{netX/netmask}} {mask} && set bits {prefix} ||");
+        }
+        let _ = writeln!(text, "isset ${{bits}} && set net bootfabric.address={}/${{bits}} ||", self.client);
     }
 
     /// Adds the argument that keeps the first stage in memory, if the kernel can expose it and `line` has room.

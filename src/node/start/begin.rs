@@ -63,6 +63,10 @@ impl Startup {
         // The state comes first, because the ports of a bond have the same hardware address.
         if let Some(network) = network::State::read(&self.config.state) {
             network.interface().clone_into(&mut self.config.interface);
+            if self.config.configures {
+                // A lease may have changed it.
+                self.config.address = Some(network.base.address);
+            }
         } else if interface::hardware_address(&self.config.interface).is_ok_and(|mac| mac == self.config.mac)
         {
             // It stays. A bridge or a VLAN has the same hardware address as the interface below it.

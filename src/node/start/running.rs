@@ -1,7 +1,8 @@
 //! The running node: its main loop, its shutdown, and the handover to a successor.
 //!
 //! A node that has handed over stays until the successor serves. If the successor fails before that, the node starts
-//! again in the same process, with the sockets, the key and the leases that it has passed on.
+//! again in the same process, with the sockets, the key and the leases that it has passed on. It also starts again
+//! when its machine has got another address.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::begin::{LEASES, Startup};
 use super::handover::{self, Handover};
+use super::installed;
 use super::own_address::AddedAddress;
 use super::wiring;
 use crate::control::requests::Successor;
@@ -35,7 +37,7 @@ use crate::serve::boot::BootServices;
 use crate::serve::http::HttpService;
 use crate::serve::own_files::OwnFiles;
 use crate::serve::sockets::{SocketRole, Sockets};
-use crate::subjects::{Link, Options, Origin, Phase, Reader};
+use crate::subjects::{Link, Member, Options, Origin, Phase, Reader, Storage};
 use crate::supervisor::Supervisor;
 
 /// How long the running transfers may take after a handover: a root of a gigabyte at 10 Mbit/s.
@@ -44,6 +46,9 @@ const LAST_TRANSFERS: Duration = Duration::from_secs(15 * 60);
 /// How long a node serves after a failed handover before it tries the next, and the limit to which that doubles.
 /// Each attempt interrupts it, and systemd restarts a failing service without end.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
+
+/// Most members at which a node with a new address asks to join again.
+const MAX_FIRST_PEERS: usize = 16;
 
 /// What the process does after the node has stopped.
 #[derive(Debug)]
@@ -59,6 +64,13 @@ pub enum Ended {
     },
 }
 
+/// Why a node stops serving.
+enum Interruption {
+    Signal,
+    Successor(Successor),
+    NewAddress,
+}
+
 /// Runs a node until a signal, a failure or a successor ends it.
 pub(crate) async fn run(startup: Startup, events: &Events) -> anyhow::Result<Ended> {
     let mut node = wiring::start(startup, events).await?;
@@ -68,7 +80,12 @@ pub(crate) async fn run(startup: Startup, events: &Events) -> anyhow::Result<End
     let mut pause = PAUSES.0;
     loop {
         let Successor { stream, then } = match node.serve(&mut signals, next_handover).await {
-            Ok(Some(successor)) => successor,
+            Ok(Interruption::Successor(successor)) => successor,
+            Ok(Interruption::NewAddress) => {
+                let startup = node.leave_address().await?;
+                node = wiring::start(startup, events).await.context("cannot serve from the new address")?;
+                continue;
+            }
             ended => {
                 node.end().await;
                 return ended.map(|_| Ended::Exit);
@@ -136,6 +153,8 @@ pub(super) struct Node {
     pub(super) events: Events,
     pub(super) link: Reader<Link>,
     pub(super) phase: Reader<Phase>,
+    pub(super) has_moved: Reader<bool>,
+    pub(super) members: Reader<Arc<[Member]>>,
     pub(super) tasks: Supervisor,
     pub(super) boot: BootServices,
     /// The public service; `None` once it has stopped.
@@ -147,22 +166,19 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Serves until a successor asks to take over, at `next_handover` or later. Returns `None` after a signal.
-    async fn serve(
-        &mut self,
-        signals: &mut Signals,
-        next_handover: Instant,
-    ) -> anyhow::Result<Option<Successor>> {
+    /// Serves until something interrupts it. A successor has to wait until `next_handover`.
+    async fn serve(&mut self, signals: &mut Signals, next_handover: Instant) -> anyhow::Result<Interruption> {
         loop {
             tokio::select! {
-                () = signals.next() => return Ok(None),
+                () = signals.next() => return Ok(Interruption::Signal),
+                () = self.has_moved.until(|has_moved| *has_moved) => return Ok(Interruption::NewAddress),
                 error = self.tasks.fatal() => return Err(error),
                 () = self.boot.due() => self.boot.start(&mut self.sockets, &mut self.tasks).await?,
                 Some(()) = OptionFuture::from(self.http.as_ref().map(HttpService::due)) => self.follow_port().await,
                 Some(successor) = async {
                     sleep_until(next_handover).await;
                     self.successors.recv().await
-                } => return Ok(Some(successor)),
+                } => return Ok(Interruption::Successor(successor)),
             }
         }
     }
@@ -236,7 +252,42 @@ impl Node {
         };
         tracing::error!("the handover failed, so this process serves again: {error:#}");
         self.events.emit(Event::HandoverFailed { error: format!("{error:#}") });
-        // The successor may have put another socket at its path, so the node binds a new one.
+        Some(self.into_startup(leases, sockets))
+    }
+
+    /// Stops the node, whose address is gone. Returns what it starts with at the new one.
+    async fn leave_address(mut self) -> anyhow::Result<Startup> {
+        let members = self.members.get();
+        let leases = self.stop_work().await;
+        let (http, tftp) = self.stop_files();
+        for http in http {
+            http.stopped_within(Duration::ZERO).await;
+        }
+        if let Some(tftp) = tftp {
+            tftp.stopped_within(Duration::ZERO).await;
+        }
+        self.leave_swarm().await;
+        self.store.unlock();
+        let mut sockets = std::mem::take(&mut self.sockets).into_handover();
+        sockets.retain(|(role, _)| !matches!(role, SocketRole::Http | SocketRole::Bulk));
+        let mut startup = self.into_startup(leases, sockets);
+        startup.find_interface()?;
+        let config = &mut startup.config;
+        // The nodes that it has booted from may be long gone.
+        let present = fastrand::choose_multiple(members.iter().map(|it| it.info.address), MAX_FIRST_PEERS);
+        config.first_peers.splice(0..0, present);
+        config.first_peers.truncate(MAX_FIRST_PEERS);
+        if Storage::of(config) == Storage::Disk
+            && let Err(error) = installed::remember(config)
+        {
+            tracing::warn!("{error:#}; a start from the disk may ask for the old address");
+        }
+        Ok(startup)
+    }
+
+    /// Returns what this process starts the stopped node with again.
+    fn into_startup(self, leases: Vec<LeaseRecord>, mut sockets: Vec<(SocketRole, OwnedFd)>) -> Startup {
+        // A successor may have put another socket at its path, so the node binds a new one.
         sockets.retain(|(role, _)| *role != SocketRole::Control);
         let Self { options, key, own_files, link, phase, .. } = self;
         // A machine whose service cannot start must not count as healthy in a rollout, so its node keeps waiting for it.
@@ -244,7 +295,7 @@ impl Node {
         let origin = if options.origin == Origin::StandIn { Origin::StandIn } else { Origin::Resumed };
         let config = options.config(&link.get().name);
         let sockets = Sockets::received(sockets);
-        Some(Startup { config, origin, phase, key, leases, sockets, own_files, operator: None })
+        Startup { config, origin, phase, key, leases, sockets, own_files, operator: None }
     }
 
     /// Sends state and sockets to the successor, and waits until it serves. Closes the control socket here.

@@ -28,6 +28,7 @@ use crate::control::fleet::LiveFleet;
 use crate::control::fleet::reader::FleetReader;
 use crate::own::crash::CrashReport;
 use crate::own::job_limit::JobLimit;
+use crate::own::lease;
 use crate::peers::boot_logs::{BootLogs, Kept};
 use crate::peers::hardware::Inventory;
 use crate::peers::hardware::local::Local;
@@ -109,6 +110,8 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         events,
         link,
         phase,
+        has_moved: read.has_moved,
+        members: read.members,
         tasks,
         boot,
         http: Some(server),
@@ -129,6 +132,7 @@ fn set_first_values(
 ) -> Option<ObjectId> {
     write.machine.link.set(Link::named(&startup.config.interface));
     write.machine.phase.set(startup.phase);
+    write.machine.lease.set(lease::inherited(options));
     let StoredSettings { id, signed, configuration } = settings?;
     let is_whole = signed.configuration.is_none_or(|files| store.object(&files).is_some());
     write.fabric.settings.set(Some(activate(signed, configuration, UefiFiles::default(), options)));

@@ -80,6 +80,16 @@ pub(crate) enum Fault {
         /// By how much it is ahead; negative if it is behind.
         seconds: i64,
     },
+    /// A DHCP server refuses its address.
+    LeaseRefused {
+        /// That server.
+        server: Ipv4Addr,
+    },
+    /// The lease of its address has ended, and no server answers.
+    LeaseEnded {
+        /// The server that had granted it.
+        server: Ipv4Addr,
+    },
 }
 
 impl Fault {
@@ -99,6 +109,7 @@ impl Fault {
             Self::OtherFabric { .. } => FaultKind::OtherFabric,
             Self::HealthCheck { .. } => FaultKind::HealthCheck,
             Self::Clock { .. } => FaultKind::Clock,
+            Self::LeaseRefused { .. } | Self::LeaseEnded { .. } => FaultKind::Lease,
         }
     }
 
@@ -113,6 +124,8 @@ impl Fault {
             Self::SameKey { other } => format!("the node at {other} has the same node key"),
             Self::OtherFabric { server } => format!("{server} answers DHCP for another fabric"),
             Self::HealthCheck { check, line } => Printable::line(&format!("{check}: {line}")).to_string(),
+            Self::LeaseRefused { server } => format!("the DHCP server {server} refuses its address"),
+            Self::LeaseEnded { server } => format!("its lease has ended, and {server} does not answer"),
             Self::Clock { seconds } => {
                 let side = if *seconds > 0 { "ahead of" } else { "behind" };
                 format!("its clock is {} {side} those of most nodes", human_seconds(seconds.unsigned_abs()))
@@ -145,6 +158,8 @@ pub enum FaultKind {
     Slow,
     /// A health check of its machine fails.
     HealthCheck,
+    /// It uses its address without a lease.
+    Lease,
     /// Its clock is far from those of most other nodes.
     Clock,
     /// Another fabric answers DHCP on its switch.
@@ -157,7 +172,7 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// All kinds, in order.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Revoked,
         Self::Blocked,
         Self::PortTaken,
@@ -168,6 +183,7 @@ impl FaultKind {
         Self::Damaged,
         Self::Slow,
         Self::HealthCheck,
+        Self::Lease,
         Self::Clock,
         Self::OtherFabric,
         Self::FilesDiffer,
@@ -187,6 +203,7 @@ impl FaultKind {
             Self::Damaged => "damaged",
             Self::Slow => "slow",
             Self::HealthCheck => "health-check",
+            Self::Lease => "lease",
             Self::Clock => "clock",
             Self::OtherFabric => "other-fabric",
             Self::FilesDiffer => "files-differ",
@@ -200,9 +217,12 @@ impl FaultKind {
             Self::SameKey | Self::SameMac | Self::StoreFull | Self::NoMemory | Self::Damaged | Self::Slow => {
                 Harm::Impaired
             }
-            Self::HealthCheck | Self::Clock | Self::OtherFabric | Self::FilesDiffer | Self::Repaired => {
-                Harm::None
-            }
+            Self::HealthCheck
+            | Self::Lease
+            | Self::Clock
+            | Self::OtherFabric
+            | Self::FilesDiffer
+            | Self::Repaired => Harm::None,
         }
     }
 }

@@ -14,6 +14,8 @@ use machine::lazy_root::{LazyFiles, LazyMode};
 use model::kernel_line::sealed;
 use model::node_options::{DhcpMode, NodeConfig};
 use model::root_memory;
+use pxe::dhcp::config::MachineId;
+use pxe::dhcp::host::Identity;
 
 /// File in the state directory with the configuration, for a successor whose predecessor is gone.
 const CONFIG_FILE: &str = "node.json";
@@ -24,10 +26,14 @@ const UUID_FILE: &str = "/sys/class/dmi/id/product_uuid";
 
 /// Returns the name that `configuration` gives this machine, whose boot card has the hardware address `mac`.
 pub(crate) fn name_in(configuration: &Configuration, mac: &str) -> Option<String> {
+    configuration.name_of(mac.parse().ok(), machine_id()).map(str::to_owned)
+}
+
+/// Returns the UUID of this machine, unless many machines share it.
+fn machine_id() -> Option<MachineId> {
     // Read once: the agent of the first stage enters a root without `/sys`.
     static UUID: LazyLock<Option<String>> = LazyLock::new(|| std::fs::read_to_string(UUID_FILE).ok());
-    let uuid = UUID.as_ref().and_then(|uuid| uuid.trim().parse().ok());
-    configuration.name_of(mac.parse().ok(), uuid).map(str::to_owned)
+    UUID.as_ref()?.trim().parse().ok()
 }
 
 /// How a node started.
@@ -94,7 +100,8 @@ pub(crate) struct Options {
     pub(crate) ownership: Ownership,
     /// The hardware address of the boot link; `None` if it is not an Ethernet one.
     pub(crate) mac: Option<Mac>,
-    /// The node's address. It can move to another [interface](super::Link), but never changes.
+    /// The node's address. It can move to another [interface](super::Link), but never changes: with a new lease
+    /// the node starts again.
     pub(crate) address: Ipv4Net,
     pub(crate) trust_root: TrustRoot,
     pub(crate) private: bool,
@@ -177,6 +184,11 @@ impl Options {
     /// Returns the name that `configuration` gives this machine.
     pub(crate) fn name_in(&self, configuration: &Configuration) -> Option<String> {
         name_in(configuration, &self.config.mac)
+    }
+
+    /// Returns what DHCP servers know this machine by; `None` if its boot link is not an Ethernet one.
+    pub(crate) fn dhcp_identity(&self) -> Option<Identity> {
+        Some(Identity { mac: self.mac?.0, machine: machine_id() })
     }
 
     /// Returns the name of the node's rack; empty if it has none.

@@ -60,6 +60,11 @@ impl Core {
                 self.offer(request, choice.address);
             }
             Plan::Ack(address) => self.ack(request, address),
+            // The node's claim protects the address. A record for each renewal would reach all nodes.
+            Plan::NodeAck(address) => {
+                self.counters.acks += 1;
+                self.send_lease(request, MessageType::Ack, address, Stage::Ack);
+            }
             Plan::InformAck => self.inform_ack(request),
             Plan::Nak(why) => self.nak(request, why),
             Plan::ProxyOffer => self.proxy(request, MessageType::Offer, Stage::ProxyOffer),

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 
 use super::super::class::ClientClass;
 use super::super::config::Mode;
-use super::super::lease::LeaseState;
+use super::super::lease::{Lease, LeaseState};
 use super::super::packet::{MessageType, OptionCode, Packet};
 use super::super::reply;
 use super::choose::Choice;
@@ -28,6 +28,8 @@ pub(super) enum Plan {
     ProxyOffer,
     /// Confirm an address.
     Ack(Ipv4Addr),
+    /// Confirm to a live node the address that it has claimed.
+    NodeAck(Ipv4Addr),
     /// Name the boot file on port 4011.
     ProxyAck,
     /// Answer an INFORM.
@@ -111,9 +113,26 @@ impl Core {
                 Plan::OtherServerChosen
             }
             Some(RequestKind::Selecting { address, .. }) => self.decide_selecting(request, address),
+            Some(RequestKind::InitReboot(address) | RequestKind::Extending(address))
+                if self.is_node_at(request, address) =>
+            {
+                Plan::NodeAck(address)
+            }
             Some(RequestKind::InitReboot(address)) => self.decide_init_reboot(request, address),
             Some(RequestKind::Extending(address)) => self.decide_extending(request, address),
         }
+    }
+
+    /// Whether the client is a live node with the strongest claim to this address.
+    /// It keeps the address until it reboots, even if the configuration now gives that to another host.
+    fn is_node_at(&self, request: &Request, address: Ipv4Addr) -> bool {
+        let is_claim = |lease: &Lease| {
+            lease.state == LeaseState::Member && lease.address == address && lease.expires.is_none()
+        };
+        !request.client.class.boots()
+            && self.table.get(&request.holder()).is_some_and(is_claim)
+            && self.is_on_its_network(request, address)
+            && self.owner(self.now, address, None) == Some(request.holder())
     }
 
     /// Decides about a client that takes this node's offer.

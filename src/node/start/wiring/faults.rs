@@ -30,6 +30,7 @@ impl Wiring {
             &read.clone_fault,
             &read.clock_fault,
             &read.health_fault,
+            &read.lease_fault,
         ];
         let check = FitnessCheck {
             options: Arc::clone(&self.options),

@@ -58,7 +58,8 @@ impl Wiring {
     pub(super) fn planner(&self) -> BootPlanner {
         let options = Arc::clone(&self.options);
         let members = self.read.members.clone();
-        BootPlanner { options, fetcher: self.fetcher(), catalog: self.catalog(), members }
+        let lease = self.read.lease.clone();
+        BootPlanner { options, fetcher: self.fetcher(), catalog: self.catalog(), members, lease }
     }
 
     pub(super) fn publisher(&self, settings: SettingsClient, lock: HeadsLock) -> Publisher {

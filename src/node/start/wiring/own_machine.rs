@@ -20,6 +20,7 @@ use crate::own::firmware::Firmware;
 use crate::own::health_checks::HealthChecker;
 use crate::own::hosts::Hosts;
 use crate::own::lazy_root::LazyRoot;
+use crate::own::lease::LeaseKeeper;
 use crate::own::neighbour_table::NeighbourTable;
 use crate::own::network::{Network, NetworkClient};
 use crate::own::soft_reboot::Comparison;
@@ -123,7 +124,10 @@ impl Wiring {
             requests,
             members: self.read.members.clone(),
             phase: self.read.phase.clone(),
+            settings: self.read.settings.clone(),
+            lease: self.read.lease.clone(),
             link: write.link,
+            has_moved: write.has_moved,
             network_problems: write.network_problems,
             applying: None,
         });
@@ -156,6 +160,21 @@ impl Wiring {
                 configured: self.read.configured.clone(),
                 step: self.read.step.clone(),
                 health_fault: write.health_fault,
+            });
+        }
+        // The first agent of a signed image applies nothing to the machine.
+        if let Some(identity) = self.options.dhcp_identity()
+            && manages
+            && self.options.unchecked.is_none()
+        {
+            self.tasks.spawn(LeaseKeeper {
+                options: Arc::clone(&self.options),
+                identity,
+                events: self.events.clone(),
+                link: self.read.link.clone(),
+                phase: self.read.phase.clone(),
+                lease: write.lease,
+                lease_fault: write.lease_fault,
             });
         }
         if ownership == Ownership::Operator {
@@ -195,6 +214,7 @@ impl Wiring {
             network_problems: read.network_problems.clone(),
             firmware_problems: read.firmware_problems.clone(),
             services: read.services.clone(),
+            lease: read.lease.clone(),
             configured,
         };
         self.tasks.spawn(SystemSync { system, roots, phase: read.phase.clone(), packages, journal });

@@ -48,6 +48,7 @@ impl Wiring {
         });
         let files = NodeFiles {
             foreign_clients,
+            address: self.options.address,
             rack: self.options.rack().to_owned(),
             store: self.store.clone(),
             fetcher: self.fetcher(),

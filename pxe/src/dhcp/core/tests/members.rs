@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::super::{Core, MEMBER_GRACE};
 use super::bench::{Bench, Done, MAC, config, drain, member};
 use crate::dhcp::client::ClientKey;
-use crate::dhcp::config::STEP;
+use crate::dhcp::config::{Config, Reservation, STEP};
 use crate::dhcp::event::Stage;
 use crate::dhcp::fixtures::{self, DISCOVER, OFFER, REQUEST};
 use crate::dhcp::lease::{Holder, LeaseRecord, LeaseState};
@@ -40,6 +40,22 @@ fn record(mac: [u8; 6], last: u8, state: LeaseState, counter: u64, author: u8) -
         author: member(author),
         remaining_ms: 60_000,
     }
+}
+
+#[test]
+fn a_node_renews_its_address_without_a_record_even_if_it_is_reserved_for_another() {
+    let address = Ipv4Addr::new(10, 0, 0, 150);
+    let device = Reservation::of_address(ClientKey::ethernet([2; 6]), address);
+    let mut bench = Bench::new(Config { reservations: vec![device], ..config(1) });
+    bench.core.set_members(bench.now, (1..=2).map(member));
+    bench.merge(&[record(MAC, 150, LeaseState::Member, 5, 2)]);
+    let renewal = fixtures::plain(REQUEST, MAC).ciaddr(address);
+    let done = bench.unicast(renewal.clone(), address);
+    assert_eq!((done.reply().message_type, done.reply().yiaddr), (MessageType::Ack, address));
+    assert_eq!(done.records, []);
+
+    bench.core.set_members(bench.now, [member(1)]);
+    assert_eq!(bench.unicast(renewal, address).reply().message_type, MessageType::Nak, "it is no node now");
 }
 
 /// The OFFER that node 2 sends to a client.

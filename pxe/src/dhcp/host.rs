@@ -1,0 +1,294 @@
+//! Core: the DHCP client of a machine. It gets an address, and keeps it (RFC 2131 §3.1, §3.2, §4.4).
+//!
+//! Contract: call [`Client::poll`] after each input, and at [`Client::deadline`] at the latest. Times are those of one
+//! monotonic clock. [`socket`] sends and receives the packets of a running machine.
+//!
+//! A change of the address breaks all connections of a machine, so the client departs from the RFC in two ways:
+//!
+//! - It keeps an address whose lease has ended, and asks on. A server that is away gives it to nobody else.
+//! - It gives an address up only if a site's server has leased it, and such a server refuses it or offers another. So
+//!   neither a router that somebody has plugged in, nor a change of the configuration, moves the machines of a fabric.
+
+mod message;
+pub mod socket;
+mod terms;
+#[cfg(test)]
+mod tests;
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use self::message::Message;
+pub use self::message::{Identity, Outgoing};
+pub use self::terms::{Lease, Route, Terms, search_list};
+use super::packet::{BOOT_REPLY, MessageType, OptionCode, Packet};
+use super::probe::marked_fabric;
+
+/// Seconds between the packets of a client without a confirmed lease; the last pause repeats.
+/// dnsmasq pings an address for 3 s before it offers it.
+const PAUSES: [u64; 11] = [1, 2, 4, 4, 4, 4, 8, 8, 16, 32, 64];
+/// Requests for the present address before the first DISCOVER. They outlast the 30 s of spanning tree.
+const CONFIRMATIONS: usize = 8;
+/// REQUESTs for an offer after which the client looks for another server.
+const MAX_REQUESTS: u32 = 3;
+/// How long a refusal waits for an ACK: a server refuses the addresses of another one on its link.
+const REFUSAL_WAIT: Duration = Duration::from_secs(1);
+/// Pause after a DECLINE (RFC 2131 §3.1).
+const DECLINE_PAUSE: Duration = Duration::from_secs(10);
+
+/// What a machine knows about its right to its address. A successor process continues with it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holding {
+    /// The last lease, even if it has ended.
+    pub lease: Option<Lease>,
+    /// The server that has refused the address since then.
+    pub refused_by: Option<Ipv4Addr>,
+    /// Whether the machine must not use the address any more.
+    pub is_withdrawn: bool,
+}
+
+impl Holding {
+    /// Returns the last lease, if a server outside of all fabrics has granted it.
+    #[must_use]
+    pub fn site_lease(&self) -> Option<&Lease> {
+        self.lease.as_ref().filter(|lease| !lease.terms.is_from_node)
+    }
+
+    fn valid_lease(&self, now: Duration) -> Option<&Lease> {
+        self.lease.as_ref().filter(|lease| now < lease.ends_at && self.refused_by.is_none())
+    }
+}
+
+/// The offer that the client has chosen.
+#[derive(Debug, Clone, Copy)]
+struct Offer {
+    server: Ipv4Addr,
+    address: Ipv4Addr,
+    requests: u32,
+}
+
+/// A NAK that an ACK of another server may still overrule.
+#[derive(Debug, Clone, Copy)]
+struct Refusal {
+    server: Ipv4Addr,
+    is_from_node: bool,
+}
+
+/// The client of one interface.
+#[derive(Debug)]
+pub struct Client {
+    identity: Identity,
+    transaction: u32,
+    /// The address that it asks for.
+    wanted: Option<Ipv4Addr>,
+    /// Whether the machine was running with that address. If not, it takes any.
+    is_running: bool,
+    may_move: bool,
+    holding: Holding,
+    /// Whether the lease must be confirmed before it is due, because the link may be another one.
+    is_in_doubt: bool,
+    offer: Option<Offer>,
+    refusal: Option<Refusal>,
+    /// Packets without an answer.
+    sent: usize,
+    sent_at: Duration,
+    send_at: Duration,
+}
+
+impl Client {
+    /// Makes the client of a machine without an address. It prefers `wanted`. `transaction` must be random.
+    #[must_use]
+    pub fn new(identity: Identity, transaction: u32, wanted: Option<Ipv4Addr>) -> Self {
+        Self {
+            identity,
+            transaction,
+            wanted,
+            is_running: false,
+            may_move: false,
+            holding: Holding::default(),
+            is_in_doubt: false,
+            offer: None,
+            refusal: None,
+            sent: 0,
+            sent_at: Duration::ZERO,
+            send_at: Duration::ZERO,
+        }
+    }
+
+    /// Makes the client of a machine that uses `address`. Without a lease in `holding`, it asks for one at once.
+    #[must_use]
+    pub fn running(identity: Identity, transaction: u32, address: Ipv4Addr, holding: Holding) -> Self {
+        Self { is_running: true, holding, ..Self::new(identity, transaction, Some(address)) }
+    }
+
+    /// Allows the client to give up its address, and to take another.
+    pub fn allow_move(&mut self) {
+        self.may_move = true;
+    }
+
+    /// Confirms the lease at once. A switch forgets its binding when a link drops, and the cable may lead elsewhere now.
+    pub fn link_returned(&mut self) {
+        self.is_in_doubt = true;
+        self.sent = 0;
+        self.send_at = Duration::ZERO;
+    }
+
+    /// Returns the state of the lease.
+    #[must_use]
+    pub fn holding(&self) -> &Holding {
+        &self.holding
+    }
+
+    /// Whether it expects a reply.
+    #[must_use]
+    pub fn is_asking(&self) -> bool {
+        self.sent > 0
+    }
+
+    /// Returns the time of the next packet.
+    #[must_use]
+    pub fn deadline(&self) -> Duration {
+        self.send_at
+    }
+
+    /// Returns the packet that is due.
+    pub fn poll(&mut self, now: Duration) -> Option<Outgoing> {
+        if now < self.send_at {
+            return None;
+        }
+        if let Some(refusal) = self.refusal.take() {
+            self.note_refusal(refusal);
+        }
+        self.offer = self.offer.filter(|offer| offer.requests < MAX_REQUESTS);
+        let lease = self.holding.valid_lease(now).filter(|_| !self.is_in_doubt);
+        let (message, next) = match lease.zip(self.wanted) {
+            Some((lease, _)) if now < lease.renew_at => {
+                self.send_at = lease.renew_at;
+                return None;
+            }
+            Some((lease, address)) if now < lease.rebind_at => {
+                (Message::Renew { server: lease.terms.server, address }, lease.retry_at(now, lease.rebind_at))
+            }
+            Some((lease, address)) => (Message::Rebind(address), lease.retry_at(now, lease.ends_at)),
+            None => (self.ask(), now + self.pause()),
+        };
+        self.sent = self.sent.saturating_add(1);
+        self.sent_at = now;
+        self.send_at = next;
+        Some(message.encode(&self.identity, self.transaction))
+    }
+
+    /// Returns the next message of a client without a confirmed lease.
+    fn ask(&mut self) -> Message {
+        if let Some(offer) = &mut self.offer {
+            offer.requests += 1;
+            return Message::Select { server: offer.server, address: offer.address };
+        }
+        // A server that has lost the lease answers only a DISCOVER. One that gives out no more leases answers only a REQUEST.
+        let is_discover_due =
+            self.sent.is_multiple_of(2) && (self.sent >= CONFIRMATIONS || self.holding.refused_by.is_some());
+        match self.wanted {
+            Some(address) if self.is_running && !self.holding.is_withdrawn && !is_discover_due => {
+                Message::Confirm(address)
+            }
+            wanted => Message::Discover(wanted),
+        }
+    }
+
+    /// Returns the pause after this packet. It varies by up to an eighth, so that machines drift apart (RFC 2131 §4.1).
+    fn pause(&self) -> Duration {
+        // An offer lasts only seconds.
+        let step = self.offer.map_or(self.sent, |offer| offer.requests as usize);
+        let pause = Duration::from_secs(PAUSES[step.min(PAUSES.len() - 1)]);
+        pause + pause * (self.transaction % 64) / 512
+    }
+
+    fn note_refusal(&mut self, Refusal { server, is_from_node }: Refusal) {
+        if self.holding.refused_by.replace(server).is_none() {
+            self.sent = 0;
+        }
+        self.holding.is_withdrawn |= self.obeys(is_from_node);
+    }
+
+    /// Whether a server may take the machine's address away.
+    fn obeys(&self, is_from_node: bool) -> bool {
+        self.may_move && !is_from_node && self.holding.site_lease().is_some()
+    }
+
+    /// Handles a packet to port 68. Returns a lease that a server has granted: [accept](Self::accept) or
+    /// [decline](Self::decline) it.
+    pub fn receive(&mut self, now: Duration, bytes: &[u8]) -> Option<Lease> {
+        let reply = Packet::parse(bytes).ok()?;
+        let is_ours =
+            reply.op == BOOT_REPLY && reply.xid == self.transaction && reply.chaddr() == self.identity.mac;
+        let server = reply.address_option(OptionCode::ServerIdentifier).filter(|_| is_ours)?;
+        let is_chosen = self.offer.is_some_and(|offer| offer.server == server);
+        match reply.message_type {
+            MessageType::Offer => self.consider(now, &Terms::of(&reply)?),
+            MessageType::Ack => {
+                let is_offered = is_chosen && self.offer.is_some_and(|offer| offer.address == reply.yiaddr);
+                let is_present = self.is_running && self.wanted == Some(reply.yiaddr);
+                return Lease::of(&reply, self.sent_at).filter(|_| is_offered || is_present);
+            }
+            // The next timeout starts again, so that a server that always refuses causes no flood.
+            MessageType::Nak if is_chosen => self.offer = None,
+            MessageType::Nak if self.is_running && self.offer.is_none() => {
+                let is_from_node = marked_fabric(&reply).is_some();
+                if self.refusal.is_none() || !is_from_node {
+                    self.refusal = Some(Refusal { server, is_from_node });
+                }
+                if self.holding.refused_by.is_none() {
+                    self.send_at = self.send_at.min(now + REFUSAL_WAIT);
+                }
+            }
+            _ => {}
+        }
+        None
+    }
+
+    /// Chooses the first offer that the machine can take.
+    fn consider(&mut self, now: Duration, offered: &Terms) {
+        if self.offer.is_some() {
+            return;
+        }
+        if self.is_running && self.wanted != Some(offered.address) {
+            if offered.is_from_node || self.holding.valid_lease(now).is_some() {
+                return;
+            }
+            if !self.obeys(offered.is_from_node) {
+                self.holding.refused_by = Some(offered.server);
+                return;
+            }
+        }
+        self.offer = Some(Offer { server: offered.server, address: offered.address, requests: 0 });
+        self.send_at = now;
+    }
+
+    /// Takes a lease that [`Self::receive`] has returned.
+    pub fn accept(&mut self, mut lease: Lease) {
+        // A mistake in the configuration must not cut running machines off from its correction.
+        if let Some(Lease { terms: earlier, .. }) = self.holding.lease.take()
+            && earlier.is_from_node
+            && lease.terms.is_from_node
+        {
+            lease.terms.prefix = earlier.prefix;
+            lease.terms.routes = earlier.routes;
+        }
+        let address = lease.terms.address;
+        let holding = Holding { lease: Some(lease), ..Holding::default() };
+        // Late replies belong to the old transaction.
+        let transaction = self.transaction.wrapping_add(1);
+        *self =
+            Self { may_move: self.may_move, ..Self::running(self.identity, transaction, address, holding) };
+    }
+
+    /// Refuses a lease whose address another host uses. Returns the packet that tells the server.
+    pub fn decline(&mut self, now: Duration, lease: &Lease) -> Outgoing {
+        self.offer = None;
+        self.send_at = now + DECLINE_PAUSE;
+        let Terms { server, address, .. } = lease.terms;
+        Message::Decline { server, address }.encode(&self.identity, self.transaction)
+    }
+}

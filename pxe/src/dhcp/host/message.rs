@@ -1,0 +1,110 @@
+//! Encodes the messages of a client (RFC 2131 §4.3.6, table 5).
+//!
+//! It asks as an operating system does. A node would take a request with the options of PXE for a reboot, and so for
+//! the failure of a new version.
+
+use std::net::Ipv4Addr;
+
+use dhcproto::v4::{self, DhcpOption, Encodable, Flags, MIN_PACKET_SIZE};
+
+use super::super::identity::MachineId;
+use super::super::packet::{MessageType, OptionCode};
+
+/// The options that the client asks for. The routes must come before the router (RFC 3442).
+const WANTED: [OptionCode; 7] = [
+    OptionCode::SubnetMask,
+    OptionCode::ClasslessStaticRoute,
+    OptionCode::Router,
+    OptionCode::DomainNameServer,
+    OptionCode::Hostname,
+    OptionCode::DomainName,
+    OptionCode::DomainSearch,
+];
+/// The largest reply that it accepts: one Ethernet frame.
+const MAX_REPLY: u16 = 1500;
+/// The hardware type at the start of a client identifier.
+const ETHERNET: u8 = 1;
+
+/// What servers know a machine by.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Identity {
+    /// The hardware address of its boot card.
+    pub mac: [u8; 6],
+    /// Its UUID.
+    pub machine: Option<MachineId>,
+}
+
+/// A packet from port 68 to port 67.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Outgoing {
+    /// Its content.
+    pub bytes: Vec<u8>,
+    /// The source; 0.0.0.0 without a confirmed lease.
+    pub from: Ipv4Addr,
+    /// A server, or 255.255.255.255.
+    pub to: Ipv4Addr,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Message {
+    /// Looks for servers, and names the address that the client prefers.
+    Discover(Option<Ipv4Addr>),
+    /// Takes an offer.
+    Select { server: Ipv4Addr, address: Ipv4Addr },
+    /// Asks whether an address is still right (INIT-REBOOT).
+    Confirm(Ipv4Addr),
+    /// Asks the server of the lease to extend it.
+    Renew { server: Ipv4Addr, address: Ipv4Addr },
+    /// Asks any server to extend it.
+    Rebind(Ipv4Addr),
+    /// Says that another host uses the address.
+    Decline { server: Ipv4Addr, address: Ipv4Addr },
+}
+
+impl Message {
+    pub(super) fn encode(self, identity: &Identity, transaction: u32) -> Outgoing {
+        let none = Ipv4Addr::UNSPECIFIED;
+        let from = match self {
+            Self::Renew { address, .. } | Self::Rebind(address) => address,
+            _ => none,
+        };
+        let to = match self {
+            Self::Renew { server, .. } => server,
+            _ => Ipv4Addr::BROADCAST,
+        };
+        let mut message = v4::Message::new_with_id(transaction, from, none, none, none, &identity.mac);
+        if from == none {
+            // An interface without an address receives only broadcasts.
+            message.set_flags(Flags::default().set_broadcast());
+        }
+        for option in self.options(identity) {
+            message.opts_mut().insert(option);
+        }
+        // Encoding fails only where an option is longer than a packet.
+        let mut bytes = message.to_vec().unwrap_or_default();
+        bytes.resize(bytes.len().max(MIN_PACKET_SIZE), 0);
+        Outgoing { bytes, from, to }
+    }
+
+    fn options(self, identity: &Identity) -> Vec<DhcpOption> {
+        let (kind, server, requested) = match self {
+            Self::Discover(wanted) => (MessageType::Discover, None, wanted),
+            Self::Select { server, address } => (MessageType::Request, Some(server), Some(address)),
+            Self::Confirm(address) => (MessageType::Request, None, Some(address)),
+            Self::Renew { .. } | Self::Rebind(_) => (MessageType::Request, None, None),
+            Self::Decline { server, address } => (MessageType::Decline, Some(server), Some(address)),
+        };
+        // iPXE has got the lease with this identifier, and servers look a lease up by it.
+        let id = [&[ETHERNET], &identity.mac[..]].concat();
+        let mut options = vec![DhcpOption::MessageType(kind), DhcpOption::ClientIdentifier(id)];
+        options.extend(server.map(DhcpOption::ServerIdentifier));
+        options.extend(requested.map(DhcpOption::RequestedIpAddress));
+        if kind != MessageType::Decline {
+            options.push(DhcpOption::ParameterRequestList(WANTED.to_vec()));
+            options.push(DhcpOption::MaxMessageSize(MAX_REPLY));
+            let machine = identity.machine.map(|machine| [&[0], &machine.0[..]].concat());
+            options.extend(machine.map(DhcpOption::ClientMachineIdentifier));
+        }
+        options
+    }
+}

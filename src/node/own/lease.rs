@@ -1,0 +1,190 @@
+//! Keeps the DHCP lease of this machine's address for as long as the machine runs. [`pxe::dhcp::host`] has the rules.
+//!
+//! The loader has got the address, so the first request only confirms it. The state directory keeps the lease for a
+//! successor; after kexec or a soft reboot the new node confirms it again.
+//!
+//! [`LeaseKeeper`] reads `link` and `phase`. It alone writes `lease` and `lease_fault`. The tasks `network` and `system`
+//! apply the lease.
+
+use std::future::pending;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use machine::network::netlink;
+use model::event::{Event, Events};
+use model::paths::replace_file;
+use nix::time::{ClockId, clock_gettime};
+use pxe::dhcp::arp;
+use pxe::dhcp::host::socket::ClientSocket;
+use pxe::dhcp::host::{Client, Holding, Identity, Lease, Outgoing};
+use pxe::dhcp::interface::Interface;
+use tokio::time::sleep;
+
+use crate::poll::next_poll;
+use crate::subjects::{Fault, Link, Options, Phase, Reader, Writer};
+use crate::supervisor::{OnFailure, Stops, Task};
+
+/// File in the state directory with the lease.
+const FILE: &str = "lease.json";
+/// How often the task looks whether the link has dropped.
+const LINK_POLL: Duration = Duration::from_secs(5);
+
+/// Returns what an earlier node of this boot knew about the address of this one.
+pub(crate) fn inherited(options: &Options) -> Holding {
+    let bytes = std::fs::read(options.state.join(FILE)).unwrap_or_default();
+    let holding: Holding = serde_json::from_slice(&bytes).unwrap_or_default();
+    let is_own = holding.lease.as_ref().is_some_and(|lease| lease.terms.address == options.address.addr());
+    if is_own { holding } else { Holding::default() }
+}
+
+pub(crate) struct LeaseKeeper {
+    pub(crate) options: Arc<Options>,
+    pub(crate) identity: Identity,
+    pub(crate) events: Events,
+    pub(crate) link: Reader<Link>,
+    pub(crate) phase: Reader<Phase>,
+    pub(crate) lease: Writer<Holding>,
+    pub(crate) lease_fault: Writer<Option<Fault>>,
+}
+
+impl Task for LeaseKeeper {
+    const NAME: &'static str = "lease";
+    const ON_FAILURE: OnFailure = OnFailure::Restart;
+    const STOPS: Stops = Stops::First;
+
+    async fn run(&mut self) -> anyhow::Result<()> {
+        let mut client = Client::running(self.identity, fastrand::u32(..), self.address(), self.lease.get());
+        // Open only during an exchange: all replies on the link would wake it.
+        let mut socket = None;
+        let mut link = self.link_state();
+        loop {
+            // PID 1 has started this node with the address, and could not follow it to another.
+            if self.phase.get() != Phase::FirstStage {
+                client.allow_move();
+            }
+            if let Some(packet) = client.poll(now()?) {
+                self.send(&mut socket, &packet);
+            }
+            if !client.is_asking() {
+                socket = None;
+            }
+            self.publish(client.holding(), now()?);
+            tokio::select! {
+                () = sleep(client.deadline().saturating_sub(now()?)) => {}
+                () = next_poll(LINK_POLL) => {
+                    let present = self.link_state();
+                    if present != link {
+                        link = present;
+                        socket = None;
+                        client.link_returned();
+                    }
+                }
+                reply = receive(socket.as_ref()) => match reply {
+                    Ok(reply) => {
+                        if let Some(lease) = client.receive(now()?, &reply) {
+                            self.take(&mut client, &mut socket, lease).await?;
+                        }
+                    }
+                    // The next packet opens it again.
+                    Err(_) => socket = None,
+                },
+            }
+        }
+    }
+}
+
+impl LeaseKeeper {
+    /// Returns the address of the last lease, which the node may not have moved to yet.
+    fn address(&self) -> Ipv4Addr {
+        self.lease.get().lease.map_or(self.options.address.addr(), |lease| lease.terms.address)
+    }
+
+    /// Returns a value that changes when the address moves to another interface, or its link drops or returns.
+    fn link_state(&self) -> (Link, Option<u32>) {
+        let link = self.link.get();
+        let changes = link.index.and_then(|index| netlink::carrier_changes(index).ok());
+        (link, changes)
+    }
+
+    /// Sends a packet. One that cannot be sent counts as lost.
+    fn send(&self, socket: &mut Option<ClientSocket>, packet: &Outgoing) {
+        let mut attempt = || {
+            let open = match socket.take() {
+                Some(open) => open,
+                None => ClientSocket::open(Interface::find(&self.link.get().name)?)?,
+            };
+            anyhow::Ok(socket.insert(open).send(packet)?)
+        };
+        if let Err(error) = attempt() {
+            tracing::debug!("cannot send a DHCP request to {}: {error:#}", packet.to);
+        }
+    }
+
+    /// Accepts a lease, unless it has a new address that another host uses (RFC 2131 §4.4.1).
+    async fn take(
+        &self,
+        client: &mut Client,
+        socket: &mut Option<ClientSocket>,
+        lease: Lease,
+    ) -> anyhow::Result<()> {
+        let address = lease.terms.address;
+        if address != self.address() {
+            let interface = Interface::find(&self.link.get().name)?;
+            if arp::probe(&interface, address, arp::PROBE_TIME).await? {
+                tracing::warn!("{} has leased {address}, which another host uses", lease.terms.server);
+                self.send(socket, &client.decline(now()?, &lease));
+                return Ok(());
+            }
+        }
+        let event = Event::Leased {
+            address,
+            prefix: lease.terms.prefix,
+            server: lease.terms.server,
+            seconds: lease.length().as_secs(),
+        };
+        client.accept(lease);
+        self.publish(client.holding(), now()?);
+        self.events.emit(event);
+        Ok(())
+    }
+
+    fn publish(&self, holding: &Holding, now: Duration) {
+        if self.lease.set(holding.clone())
+            && let Err(error) = self.save(holding)
+        {
+            tracing::warn!("{error:#}; the next node of this machine confirms its lease again");
+        }
+        let fault = fault(holding, now);
+        if self.lease_fault.set(fault.clone())
+            && let Some(fault) = fault
+        {
+            tracing::warn!("{}", fault.symptom().detail);
+        }
+    }
+
+    fn save(&self, holding: &Holding) -> anyhow::Result<()> {
+        replace_file(&self.options.state.join(FILE), &serde_json::to_vec_pretty(holding)?)
+    }
+}
+
+/// Returns what is wrong with the lease. The fabric's own may end: nodes keep the addresses of nodes free.
+fn fault(holding: &Holding, now: Duration) -> Option<Fault> {
+    if let Some(server) = holding.refused_by {
+        return Some(Fault::LeaseRefused { server });
+    }
+    let ended = holding.site_lease().filter(|lease| lease.ends_at <= now)?;
+    Some(Fault::LeaseEnded { server: ended.terms.server })
+}
+
+async fn receive(socket: Option<&ClientSocket>) -> std::io::Result<Vec<u8>> {
+    match socket {
+        Some(socket) => socket.receive().await,
+        None => pending().await,
+    }
+}
+
+/// Returns the time since the kernel started, which is the same for a successor process.
+fn now() -> nix::Result<Duration> {
+    clock_gettime(ClockId::CLOCK_BOOTTIME).map(Duration::from)
+}

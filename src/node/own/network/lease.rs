@@ -1,0 +1,71 @@
+//! Gives the interface the address, the netmask and the routes of the machine's lease.
+
+use std::collections::BTreeSet;
+
+use config::network::Base;
+use config::network::links::Route;
+use ipnet::Ipv4Net;
+use model::kernel_line::{sealed, sets};
+use pxe::dhcp::host::Terms;
+use pxe::dhcp::interface::Interface;
+
+use super::Network;
+use crate::supervisor::spawn_change;
+
+/// The kernel argument that names the default router.
+const GATEWAY: &str = "bootfabric.gateway";
+
+impl Network {
+    /// Applies the lease. Changes nothing if the interface has what it grants.
+    pub(super) async fn follow_lease(&self) -> anyhow::Result<()> {
+        let holding = self.lease.get();
+        let Some(lease) = holding.lease else { return Ok(()) };
+        let mut state = self.state()?;
+        let base = leased(&state.base, &lease.terms, self.takes_router())?;
+        let own = (state.base.address.addr(), state.base.address.prefix_len());
+        let has_address = Interface::find(state.interface())?.addresses.contains(&own);
+        if holding.is_withdrawn {
+            // The kernel forgets the routes with the address.
+            state.write(&self.options.state)?;
+            return Ok(spawn_change(move || state.withdraw()).await??);
+        }
+        if base == state.base && has_address {
+            return Ok(());
+        }
+        self.confirm_or_revert(&mut state).await?;
+        let directory = self.options.state.clone();
+        let changed = spawn_change(move || {
+            state.rebase(base)?;
+            state.write(&directory)
+        });
+        changed.await??;
+        self.has_moved.set(lease.terms.address != self.options.address.addr());
+        Ok(())
+    }
+
+    /// Whether the lease names the default router. The operator's kernel argument takes precedence.
+    fn takes_router(&self) -> bool {
+        match self.settings.get() {
+            Some(it) => !sets(it.configuration.kernel_args(it.own_name.as_deref()), GATEWAY),
+            // That argument may be the operator's or the boot script's.
+            None => sealed::booted(&self.options.state).is_ok_and(|line| !sets(&line, GATEWAY)),
+        }
+    }
+}
+
+/// Returns the boot network with the `terms` of a lease. Without a router in them, one that is in reach stays.
+fn leased(base: &Base, terms: &Terms, takes_router: bool) -> anyhow::Result<Base> {
+    let address = Ipv4Net::new(terms.address, terms.prefix)?;
+    let kept =
+        base.gateway.filter(|router| address.addr() == base.address.addr() || address.contains(router));
+    let mut routes = BTreeSet::new();
+    for route in terms.routes.iter().filter(|route| route.prefix > 0) {
+        let to = Ipv4Net::new(route.network, route.prefix)?;
+        // The kernel has a route to the machine's own network, which must stay.
+        if to != address.trunc() {
+            routes.insert(Route { to: to.into(), via: route.via.map(Into::into), table: None });
+        }
+    }
+    let gateway = terms.router().filter(|_| takes_router).or(kept);
+    Ok(Base { address, gateway, routes, ..base.clone() })
+}

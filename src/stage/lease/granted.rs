@@ -1,0 +1,72 @@
+//! Turns a lease into words of the kernel line.
+
+use std::net::Ipv4Addr;
+
+use ipnet::Ipv4Net;
+use model::kernel_line::value::node_name;
+use pxe::dhcp::host::Terms;
+
+/// What a server has granted. Anybody can send it, so none of it decides what the machine runs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Lease {
+    pub(crate) address: Ipv4Net,
+    pub(crate) gateway: Option<Ipv4Addr>,
+    /// The machines that may be nodes: the DHCP server, and the boot server that it names.
+    pub(crate) servers: Vec<Ipv4Addr>,
+    pub(super) name: Option<String>,
+}
+
+impl Lease {
+    pub(super) fn of(terms: &Terms) -> Option<Self> {
+        let mut servers: Vec<_> = terms.boot_server.into_iter().chain([terms.server]).collect();
+        servers.dedup();
+        Some(Self {
+            address: Ipv4Net::new(terms.address, terms.prefix).ok()?,
+            gateway: terms.router(),
+            servers,
+            name: terms.name.as_deref().and_then(|name| node_name(name).ok()),
+        })
+    }
+
+    /// Returns it as words of a kernel line.
+    pub(crate) fn words(&self) -> String {
+        let peers: Vec<_> = self.servers.iter().map(Ipv4Addr::to_string).collect();
+        let mut words = vec![format!("bootfabric.address={}", self.address)];
+        words.extend((!peers.is_empty()).then(|| format!("bootfabric.peers={}", peers.join(","))));
+        words.extend(self.gateway.map(|gateway| format!("bootfabric.gateway={gateway}")));
+        words.extend(self.name.as_ref().map(|name| format!("bootfabric.name={name}")));
+        words.join(" ")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pxe::dhcp::host::Route;
+
+    use super::*;
+
+    fn words(name: &str) -> String {
+        let default = Route { network: Ipv4Addr::UNSPECIFIED, prefix: 0, via: Some([10, 0, 0, 254].into()) };
+        let terms = Terms {
+            address: [10, 0, 0, 9].into(),
+            prefix: 24,
+            routes: vec![default],
+            name_servers: Vec::new(),
+            search: Vec::new(),
+            name: Some(name.to_owned()),
+            server: [10, 0, 0, 1].into(),
+            boot_server: None,
+            is_from_node: true,
+        };
+        Lease::of(&terms).unwrap().words()
+    }
+
+    #[test]
+    fn a_server_can_add_no_word_to_the_kernel_line() {
+        let plain = "bootfabric.address=10.0.0.9/24 bootfabric.peers=10.0.0.1 bootfabric.gateway=10.0.0.254";
+        assert_eq!(words("n1"), format!("{plain} bootfabric.name=n1"));
+        for hostile in ["n1 bootfabric.shell=yes", "n1\trdinit=/bin/sh", "\"", "n1\n"] {
+            assert_eq!(words(hostile), plain);
+        }
+    }
+}
