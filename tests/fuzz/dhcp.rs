@@ -1,10 +1,11 @@
-//! The DHCP core, with requests of clients, replies of other servers and leases of other nodes.
+//! The DHCP cores, with requests of clients, replies of other servers and leases of other nodes.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 use pxe::dhcp::config::ProxyStyle;
 use pxe::dhcp::core::{Arrival, Core, Output};
+use pxe::dhcp::host::{Client, Holding, Identity};
 use pxe::dhcp::packet::{BOOT_REPLY, MessageType, Packet};
 use pxe::dhcp::time::Time;
 use pxe::dhcp::{ClientKey, Config, LeaseRecord, MemberId, Mode, Network, Subnet};
@@ -28,7 +29,10 @@ pub(crate) fn run(bytes: &[u8]) -> Option<()> {
             0 => core.handle_packet(now, message, Arrival::broadcast()),
             1 => core.handle_packet(now, message, unicast(67)),
             2 => core.handle_packet(now, message, unicast(4011)),
-            3 => core.observe_reply(now, message).ok()?,
+            3 => {
+                receive_as_client(message);
+                core.observe_reply(now, message).ok()?;
+            }
             4 => core.merge(now, &[fabric::codec::decode_prefix::<LeaseRecord>("lease", message).ok()?]),
             _ => core.address_taken(now, Ipv4Addr::from(*message.first_chunk::<4>()?), None),
         }
@@ -40,6 +44,18 @@ pub(crate) fn run(bytes: &[u8]) -> Option<()> {
         assert!(state.pool_held <= state.pool_size);
     }
     (replies > 0).then_some(())
+}
+
+/// Gives a reply to the client that it is meant for.
+fn receive_as_client(message: &[u8]) -> Option<()> {
+    let reply = Packet::parse(message).ok()?;
+    let identity = Identity { mac: reply.chaddr().try_into().ok()?, machine: None };
+    let mut client = Client::running(identity, reply.xid, reply.yiaddr, Holding::default());
+    let lease = client.receive(Duration::ZERO, message)?;
+    assert!(lease.renew_at <= lease.rebind_at && lease.rebind_at < lease.ends_at);
+    client.accept(lease);
+    assert!(client.poll(Duration::ZERO).is_none());
+    Some(())
 }
 
 /// Serves the link and a relayed subnet. Their pools are small, so that a few packets fill them.

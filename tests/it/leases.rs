@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use bootfabric::node::config::NodeConfig;
 use netlab::pcap::Trace;
 use netlab::{EventLog, Host, Lab, PortFilter, Process, Switch, wait_until};
-use node::control::{Request, ask_node};
+use node::control::{Outcome, Request, ask_node};
 use node::own::next_boot::NextBoot;
 use serde_json::{Value, json};
 
@@ -172,7 +172,9 @@ fn a_machine_takes_its_network_from_dnsmasq_and_moves_when_that_refuses_its_addr
     world.wait_for_resolver(&machine, &format!("search lab.example campus.example\n{servers}"))?;
     machine.wait_for_lease(&machine.host.events().from_now(), SERVER)?;
 
-    let next: NextBoot = ask_node(&machine.config.state, &Request::NextBoot { image: None }, Some(PATIENCE))?;
+    let next: Outcome<NextBoot> =
+        ask_node(&machine.config.state, &Request::NextBoot { image: None }, Some(PATIENCE))?;
+    let next = next.map_err(anyhow::Error::msg)?;
     let line = model::kernel_line::Parsed::read(&next.line).line;
     ensure!(line.address == format!("{address}/16").parse().ok(), "kexec would use {}", next.line);
     ensure!(line.gateway == Some([172, 20, 0, 254].into()), "kexec would use {}", next.line);
