@@ -62,7 +62,7 @@ pub use impair::Impairment;
 pub use ipnet::IpNet as Cidr;
 pub use lab::Lab;
 pub use machine::{
-    Accel, Card, DirectKernel, DiskBus, Firmware, Hardware, Machine, MachineSpec, Uefi, UefiBoot,
+    Accel, Card, DirectKernel, DiskBus, Firmware, Hardware, Machine, MachineSpec, ScreenText, Uefi, UefiBoot,
 };
 pub use missing::Missing;
 pub use netns::Namespace;

@@ -57,7 +57,8 @@ pub(super) fn arguments(
     // Without graphics SeaBIOS and iPXE write to the first serial port. OVMF always does.
     let memory = spec.memory_mib;
     let shared = if files.wires.is_some() { ",memory-backend=ram" } else { "" };
-    args.add("-machine", &format!("{board},graphics=off{shared}"));
+    let screen = if hardware.lacks_serial_console { "on" } else { "off" };
+    args.add("-machine", &format!("{board},graphics={screen}{shared}"));
     args.add("-m", &memory.to_string());
     if files.wires.is_some() {
         args.add("-object", &format!("memory-backend-memfd,id=ram,share=on,size={memory}M"));
@@ -73,12 +74,7 @@ pub(super) fn arguments(
     if let Some(clock) = &spec.clock {
         args.add("-rtc", &format!("base={clock}"));
     }
-    serial_ports(&mut args, files);
-    if hardware.is_arm64 {
-        arm64_devices(&mut args, hardware);
-    } else {
-        args.add("-serial", "chardev:events");
-    }
+    serial_ports(&mut args, hardware, files);
     args.add("-chardev", &format!("socket,id=qmp,server=on,wait=off,path={}", escaped(&files.monitor)));
     args.add("-mon", "chardev=qmp,mode=control");
     network(&mut args, files, 0, NETDEV);
@@ -158,11 +154,21 @@ fn processors(count: u8, accel: Accel) -> String {
     }
 }
 
-/// Adds the console, and the backend of the event port.
-fn serial_ports(args: &mut Arguments, files: &Files) {
-    args.add("-chardev", "stdio,id=console,signal=off");
-    args.add("-serial", "chardev:console");
+/// Adds the console and the event port.
+fn serial_ports(args: &mut Arguments, hardware: &Hardware, files: &Files) {
+    if !hardware.lacks_serial_console {
+        args.add("-chardev", "stdio,id=console,signal=off");
+        args.add("-serial", "chardev:console");
+    }
     args.add("-chardev", &format!("pipe,id=events,path={}", escaped(&files.port)));
+    if hardware.is_arm64 {
+        arm64_devices(args, hardware);
+    } else if hardware.lacks_serial_console {
+        // `-serial` would make it the first port.
+        args.add("-device", "isa-serial,chardev=events,index=1");
+    } else {
+        args.add("-serial", "chardev:events");
+    }
 }
 
 /// Adds what a PC has on its mainboard.
@@ -217,6 +223,7 @@ fn rom(firmware: &Firmware, card: Card) -> &'static str {
 
 fn firmware(args: &mut Arguments, firmware: &Firmware, hardware: &Hardware, files: &Files) {
     match firmware {
+        Firmware::Bios if hardware.retries_boot => args.add("-boot", "order=n,reboot-timeout=1000"),
         Firmware::Bios => args.add("-boot", "order=n"),
         Firmware::Uefi(uefi) => {
             // The arm64 board has no such order, and its firmware would wait five seconds for a key.

@@ -43,6 +43,8 @@ pub struct Hardware {
     pub(super) card: Card,
     pub(super) disks: Vec<Disk>,
     pub(super) display: bool,
+    pub(super) lacks_serial_console: bool,
+    pub(super) retries_boot: bool,
     pub(super) tpm: Option<PathBuf>,
     pub(super) program: Option<(PathBuf, String)>,
 }
@@ -90,6 +92,19 @@ impl Hardware {
         Hardware { display: true, ..self }
     }
 
+    /// Replaces the first serial port by a graphics card: the machine's console stays empty, and
+    /// [`Machine::screen`](super::Machine::screen) shows its text. The event port stays. Not for arm64.
+    #[must_use]
+    pub fn without_serial_console(self) -> Hardware {
+        Hardware { lacks_serial_console: true, ..self.display() }
+    }
+
+    /// Makes a BIOS reboot when nothing has booted, as that of a server does. The spec must allow reboots.
+    #[must_use]
+    pub fn retry_boot(self) -> Hardware {
+        Hardware { retries_boot: true, ..self }
+    }
+
     /// Lets UEFI firmware start the `program` with these load options, from a boot entry that names no network card.
     #[must_use]
     pub fn boot_program(self, program: &Path, options: &str) -> Hardware {
@@ -101,6 +116,9 @@ impl Hardware {
         let sata = self.disks.iter().filter(|disk| disk.bus == DiskBus::Sata).count();
         if self.card != Card::Virtio && !has_taps {
             return Err("only virtio cards work without access to /dev/net/tun".into());
+        }
+        if self.is_arm64 && self.lacks_serial_console {
+            return Err("an arm64 machine always has a serial console".into());
         }
         if self.disks.len() > Self::MAX_DISKS || sata > Self::MAX_SATA_DISKS {
             return Err(format!(

@@ -3,7 +3,7 @@
 //! QEMU runs in a namespace of its own, where a bridge connects its tap with the cable to the switch. Where taps are
 //! forbidden, a [`cable`] takes their place. [`spec`] and [`hardware`] describe a machine,
 //! [`arguments`] turns that into QEMU's command line, [`accel`] checks whether KVM works, [`qmp`] talks
-//! to QEMU's monitor.
+//! to QEMU's monitor, and [`vga`] reads the screen.
 
 mod accel;
 mod arguments;
@@ -13,6 +13,7 @@ mod qmp;
 mod spec;
 mod tpm;
 mod variables;
+mod vga;
 mod vhost;
 
 use std::fs;
@@ -32,6 +33,7 @@ pub use hardware::{Card, DiskBus, Hardware};
 use parking_lot::Mutex;
 pub use spec::{DirectKernel, Firmware, MachineSpec, Uefi, UefiBoot};
 use tpm::Tpm;
+pub use vga::ScreenText;
 
 use crate::events::{EventLog, Health};
 use crate::netns::Namespace;
@@ -61,7 +63,10 @@ struct Inner {
     tpm: Mutex<Option<Tpm>>,
     console: Console,
     events: EventLog,
-    monitor: PathBuf,
+    /// The socket of QEMU's monitor. Locked while in use, so that no command runs while the screen is read.
+    monitor: Mutex<PathBuf>,
+    has_vga: bool,
+    has_serial_console: bool,
     /// The FIFO that its second serial port reads from.
     input: PathBuf,
     variables: PathBuf,
@@ -159,7 +164,9 @@ impl Machine {
             tpm: Mutex::new(tpm),
             console,
             events,
-            monitor: files.monitor,
+            monitor: Mutex::new(files.monitor),
+            has_vga: hardware.display && !hardware.is_arm64,
+            has_serial_console: !hardware.lacks_serial_console,
             input,
             variables,
         };
@@ -196,6 +203,22 @@ impl Machine {
     #[must_use]
     pub fn console(&self) -> &Console {
         &self.0.console
+    }
+
+    /// Checks whether it has that port. If not, its console stays empty.
+    #[must_use]
+    pub fn has_serial_console(&self) -> bool {
+        self.0.has_serial_console
+    }
+
+    /// Returns the text on its screen.
+    ///
+    /// # Errors
+    /// When it has no VGA card, that card is not in text mode, or the monitor does not answer.
+    pub fn screen(&self) -> Result<ScreenText> {
+        let text =
+            if self.0.has_vga { vga::read(&self.0.monitor.lock()) } else { Err("it has no VGA card".into()) };
+        text.map_err(|problem| Error::Monitor { machine: self.name().into(), problem })
     }
 
     /// Returns the events from its second serial port, `ttyS1`: one JSON object per line.
@@ -340,7 +363,7 @@ impl Machine {
     /// # Errors
     /// When the monitor refuses it or does not answer.
     pub fn monitor(&self, command: &str, arguments: &serde_json::Value) -> Result<serde_json::Value> {
-        qmp::execute(&self.0.monitor, command, arguments)
+        qmp::execute(&self.0.monitor.lock(), command, arguments)
             .map_err(|problem| Error::Monitor { machine: self.name().into(), problem })
     }
 
