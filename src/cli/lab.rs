@@ -4,6 +4,8 @@ mod client;
 mod deploy;
 mod page;
 mod prepare;
+mod screen;
+mod site;
 mod step;
 mod trial;
 

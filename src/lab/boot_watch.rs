@@ -177,7 +177,7 @@ pub(crate) fn watch(
         if began.elapsed() >= patience {
             let why = format!("it is not healthy after {} s", patience.as_secs());
             let remedy = "give it more time with --patience, or look at its console".to_owned();
-            let tail = machine.console().tail();
+            let tail = console_tail(machine);
             let panic = tail.lines().find(|line| line.contains(PANIC));
             break match (panic, boot.problem()) {
                 (Some(line), _) => Failure::new("kernel", line.trim()),
@@ -190,8 +190,19 @@ pub(crate) fn watch(
     Err(Failure { console: console_end(machine), ..failure })
 }
 
+/// Returns the last lines of a machine's serial console, or its screen if it has none.
+pub(crate) fn console_tail(machine: &Machine) -> String {
+    if machine.has_serial_console() {
+        return machine.console().tail();
+    }
+    machine.screen().map_or_else(|error| error.to_string(), |screen| screen.visible.trim_end().to_owned())
+}
+
 /// Returns the last lines of the console, without the progress of the first stage.
 fn console_end(machine: &Machine) -> String {
+    if !machine.has_serial_console() {
+        return console_tail(machine);
+    }
     let text = machine.console().text();
     let is_relevant = |line: &&str| !line.trim().is_empty() && !line.starts_with("[    ]");
     let lines: Vec<&str> = text.lines().filter(is_relevant).collect();

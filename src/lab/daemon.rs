@@ -8,6 +8,7 @@
 //! | `inspect` | node states and metrics |
 //! | `machines` | the firmware, cards and disks of machines |
 //! | `shell` | commands in machines, over a serial port |
+//! | `site` | the other computers of the site, and the watch over its leases |
 //!
 //! The daemon is the first process of its namespaces: when it exits, the kernel kills and removes everything in them.
 
@@ -17,6 +18,7 @@ mod inspect;
 mod machines;
 pub mod request;
 pub(crate) mod shell;
+mod site;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -33,6 +35,7 @@ use parking_lot::Mutex;
 
 use crate::boot_watch::{Failure, watch};
 use crate::show::Show;
+use crate::site::Report;
 use crate::topology::{Admit, HostSection, Topology, matches, router};
 use crate::{damage, spawn_up};
 use cables::{Cable, block, shape};
@@ -57,6 +60,8 @@ pub struct Daemon {
     powering: Mutex<()>,
     /// The network of the BMCs, if there are any.
     management: OnceLock<bmcs::Management>,
+    /// What the site has seen, if there is one.
+    site: Mutex<Report>,
 }
 
 /// A host or machine.
@@ -121,6 +126,7 @@ impl Daemon {
             commands: AtomicU64::new(1),
             powering: Mutex::default(),
             management: OnceLock::new(),
+            site: Mutex::default(),
             topology,
         })
     }
@@ -212,13 +218,14 @@ impl Daemon {
         let cable = self.cables.lock().get(name).cloned().unwrap_or_default();
         let machines = self.topology.machines();
         let machine = machines.iter().find(|machine| machine.name == name);
-        let blocked = machine.and_then(|machine| machine.text.blocked);
+        let blocked =
+            machine.and_then(|it| self.topology.blocked_at(it.text.switch.get_ref(), it.text.blocked));
         let filter = machine.map(|machine| self.topology.filter_at(machine.text.switch.get_ref(), name));
         let filtered = on.port().filter(filter.unwrap_or_default()).map_err(Into::into);
         let connected =
             filtered.and_then(|()| cable.apply(on.port(), &Cable::default())).and_then(|()| match blocked {
                 // The kernel refuses this for a port that is down.
-                Some(time) if !cable.is_down => block(on.port(), time.0),
+                Some(time) if !cable.is_down => block(on.port(), time),
                 _ => Ok(()),
             });
         if let Err(error) = connected {
@@ -252,17 +259,23 @@ impl Daemon {
         addresses: &[String],
     ) -> anyhow::Result<Vec<Process>> {
         let is_router = self.topology.router.is_some() && name == router::ROUTER;
+        let keeps_mac = is_router || self.topology.is_site_host(name);
         for (number, above) in text.switch.get_ref().0.iter().enumerate() {
             let interface = format!("eth{number}");
             let port =
                 if number > 0 { host.connect(self.switch(above)?, &interface)? } else { host.port().clone() };
             port.filter(self.topology.filter_at(above, name))?;
+            if let Some(time) = self.topology.blocked_at(above, text.blocked) {
+                block(&port, time)?;
+            }
             if let Some(address) = addresses.get(number) {
-                if let Some(mac) = router::mac_at(address).filter(|_| is_router) {
+                if let Some(mac) = router::mac_at(address).filter(|_| keeps_mac) {
                     host.namespace().ip(&["link", "set", &interface, "address", &mac])?;
                 }
                 host.namespace().ip(&["address", "add", address, "dev", &interface])?;
-                if let Some(router) = self.topology.gateway_at(above).filter(|_| number == 0) {
+                let gateway =
+                    self.topology.gateway_at(above).or(self.topology.site_gateway(name, above, address));
+                if let Some(router) = gateway.filter(|_| number == 0) {
                     host.namespace().ip(&["route", "add", "default", "via", &router.to_string()])?;
                 }
             }
@@ -539,6 +552,12 @@ impl Daemon {
             }
             Request::Type(name, text) => self.machine(name)?.console().send(text)?,
             Request::Measure(measure, name) => return Ok(self.measure(*measure, name)?.into()),
+            Request::Screen(name, with_scrolled) => {
+                let screen = self.machine(name)?.screen()?;
+                let scrolled = if *with_scrolled { screen.scrolled } else { String::new() };
+                return Ok((scrolled + &screen.visible).into());
+            }
+            Request::Site => return Ok(serde_json::to_value(self.site_report()?)?),
             Request::Lanes => return Ok(serde_json::to_value(self.lanes())?),
             Request::Destroy => {}
         }

@@ -11,6 +11,7 @@
 //! | [`boot_watch`] | whether a machine is healthy, or why not |
 //! | `probe` | what the lab adds to its machines to watch them |
 //! | [`rehearsal`] | boots any image on BIOS and UEFI, and reports why it fails |
+//! | [`site`] | whether the fabric is a good guest on somebody else's network |
 //! | [`page`] | a report: what each machine did when |
 //! | `show` | the live timeline on the terminal |
 //!
@@ -27,6 +28,7 @@ pub mod rehearsal;
 pub mod sandbox;
 pub(crate) mod show;
 pub mod sim;
+pub mod site;
 pub mod topology;
 pub mod units;
 

@@ -87,6 +87,8 @@ pub const WITH_SECURE_BOOT: &str = "secure-boot = true\ntpm = true\n";
 pub const WITH_FACTORY_KEYS: &str = "secure-boot = \"factory\"\n";
 /// A line after [`topology`] that gives its UEFI machine a graphics card, which EFI programs expect.
 pub const WITH_DISPLAY: &str = "display = true\n";
+/// Lines after all others that put the lab into a site.
+pub const IN_SITE: &str = "[site]\nswitch = \"switch\"\n";
 
 impl Rehearsal<'_> {
     /// Boots the machines of a lab with [`topology`]. Stops at the first that fails.

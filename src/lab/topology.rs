@@ -9,6 +9,7 @@ pub mod devices;
 pub mod needs;
 pub(crate) mod router;
 pub mod secure_boot;
+pub mod site;
 mod sources;
 
 use std::collections::BTreeMap;
@@ -31,6 +32,7 @@ use check::Mistakes;
 use devices::{CardModel, Disk};
 use router::RouterSection;
 use secure_boot::SecureBoot;
+use site::SiteSection;
 
 /// Default machine memory in MiB.
 const MEMORY: u32 = 1024;
@@ -59,6 +61,8 @@ pub struct Topology {
     pub(crate) switch: BTreeMap<Spanned<String>, SwitchSection>,
     /// The router between the switches that have a subnet.
     pub(crate) router: Option<RouterSection>,
+    /// Somebody else's network, in which the fabric is a guest.
+    pub(crate) site: Option<SiteSection>,
     /// Hosts by name.
     pub host: BTreeMap<Spanned<String>, HostSection>,
     /// Machines by name.
@@ -166,6 +170,8 @@ pub struct HostSection {
     pub(crate) run: Option<String>,
     /// The rate of its first cable.
     pub(crate) link: Option<Rate>,
+    /// How long its switches block its ports after it is powered on, as with spanning tree.
+    pub(crate) blocked: Option<Time>,
     /// Whether it is on from the start.
     #[serde(default = "yes")]
     pub(crate) on: bool,
@@ -196,6 +202,9 @@ pub struct MachineSection {
     /// Whether it has a graphics card.
     #[serde(default)]
     pub(crate) display: bool,
+    /// Whether it has a serial console. If not, it has a graphics card.
+    #[serde(default = "yes")]
+    pub(crate) serial: bool,
     /// Whether it has a TPM.
     pub(crate) tpm: Option<bool>,
     /// The state of its Secure Boot.
@@ -291,6 +300,7 @@ impl Topology {
         topology.check(&mut mistakes);
         if mistakes.0.is_empty() {
             topology.add_router();
+            topology.add_site();
             return Ok(topology);
         }
         mistakes.0.sort_by_key(|(at, _, _)| at.start);
@@ -367,7 +377,7 @@ impl Topology {
             |trusted: &Spanned<OneOrMany<String>>| !trusted.get_ref().0.iter().any(|it| matches(it, node));
         PortFilter {
             multicast: *multicast == Some(false),
-            dhcp_replies: dhcp_trust.as_ref().is_some_and(distrusts),
+            dhcp_replies: dhcp_trust.as_ref().is_some_and(distrusts) && !self.is_site_host(node),
         }
     }
 

@@ -1,5 +1,7 @@
 //! `bootfabric lab deploy` and its commands, as an unprivileged user. No machine boots here: `vm::trial` does that.
 
+mod site;
+
 use std::fs;
 use std::path::Path;
 use std::time::Duration;

@@ -35,6 +35,7 @@ mod scratch;
 mod secure_boot;
 mod selinux;
 mod shares;
+mod site;
 mod soft_reboot;
 mod state;
 mod time;

@@ -77,9 +77,9 @@ pub(super) struct KeepArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Each line of a script is a `power`, `fault`, `wait`, `exec` or `expect` command
-without `bootfabric lab`. `#` begins a comment. The script is checked before
-anything runs, and stops at the first step that fails.
+Each line of a script is a `power`, `fault`, `wait`, `exec`, `expect`, `screen`
+or `site` command without `bootfabric lab`. `#` begins a comment. The script is
+checked before anything runs, and stops at the first step that fails.
 
 Example:
   power off origin
@@ -228,6 +228,7 @@ pub(super) fn keep(args: &KeepArgs) -> anyhow::Result<()> {
         Arc::new(Daemon::new(topology, &std::env::current_exe()?, &args.home, args.keep.as_deref())?);
     daemon.admit_all();
     daemon.start_bmcs()?;
+    daemon.start_site()?;
     daemon.power_on_all()?;
     // Publish the name only once the lab accepts requests.
     let new = args.work.join("new.sock");
@@ -424,7 +425,9 @@ pub(super) fn ssh(lab: &Client, name: &str, arguments: &[String]) -> anyhow::Res
 /// Shows the output of a machine's console or a host's programs, and forwards input to the console.
 pub(super) fn console(lab: &Client, name: &str) -> anyhow::Result<()> {
     let node = lab.node(name)?;
-    let path = node.log.with_context(|| format!("{name} is off, or has no console"))?;
+    let path = node.log.with_context(|| {
+        format!("{name} is off, or has no console; `bootfabric lab screen` shows a screen")
+    })?;
     let mut output = std::fs::File::open(&path)?;
     if node.kind != "machine" || !std::io::stdin().is_terminal() {
         std::io::copy(&mut output, &mut std::io::stdout())?;

@@ -9,11 +9,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use clap::ValueEnum;
 use lab::daemon::request::{Executed, LinkChange, Measure, Power, Request, Service, State};
+use lab::topology::site::SERVER as SITE_SERVER;
 use lab::topology::{TOP, matches};
 use lab::units::{Fraction, Time};
 use model::limits::Rate;
 
 use super::client::Client;
+use super::{screen, site};
 
 /// Delay between retries of a command.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -68,6 +70,10 @@ pub(super) enum Step {
         #[arg(long, value_name = "N")]
         at_least: Option<f64>,
     },
+    /// Print the text on a machine's screen
+    Screen(screen::Args),
+    /// Check leases and offers in the lab's site
+    Site(site::Args),
 }
 
 #[derive(Debug, Clone, clap::Subcommand)]
@@ -181,6 +187,8 @@ impl Step {
                 return Ok(0);
             }
             Self::Exec { node, within, command } => return execute(lab, node, command, within.as_ref()),
+            Self::Screen(args) => return screen::run(lab, args).map(|()| 0),
+            Self::Site(args) => return site::run(lab, args).map(|()| 0),
             Self::Expect { figure, node, at_most, at_least } => {
                 let found: f64 = lab.ask(&Request::Measure(*figure, node.clone()))?;
                 let is_right =
@@ -205,6 +213,8 @@ impl Step {
             Self::Power { action: Power::Hang | Power::Resume, nodes } => all(nodes, &["machine"]),
             Self::Power { nodes, .. } | Self::Wait { nodes, .. } => all(nodes, NODES),
             Self::Exec { node, .. } => vec![(node, NODES)],
+            Self::Screen(args) => vec![(&args.node, &["machine"])],
+            Self::Site(_) => Vec::new(),
             Self::Expect { figure: Measure::MegabytesIn, node, .. } => vec![(node, CABLES)],
             Self::Expect { node, .. } => vec![(node, ANY)],
             Self::Fault(fault) => match fault {
@@ -219,12 +229,16 @@ impl Step {
 
     /// Checks the step's names against the lab's switches and nodes, and returns any error.
     fn mistake(&self, known: &BTreeMap<String, String>) -> Option<String> {
+        if matches!(self, Self::Site(_)) && !known.contains_key(SITE_SERVER) {
+            return Some("the lab has no [site]".to_owned());
+        }
         self.names().into_iter().find_map(|(name, kinds)| {
             let meant: Vec<_> = known.iter().filter(|(other, _)| matches(name, other)).collect();
             if meant.is_empty() {
                 return Some(format!("the lab has no `{name}`"));
             }
-            let is_single = kinds == SWITCH || matches!(self, Self::Exec { .. } | Self::Expect { .. });
+            let is_single =
+                kinds == SWITCH || matches!(self, Self::Exec { .. } | Self::Expect { .. } | Self::Screen(_));
             if is_single && name.contains('*') {
                 return Some(format!("`{name}`: this needs a single name"));
             }

@@ -18,9 +18,10 @@ use lab::boot_watch::Failure;
 use lab::daemon::Daemon;
 use lab::page::{escape, page};
 use lab::rehearsal::{
-    Attempt, Rehearsal, WITH_DISPLAY, WITH_FACTORY_KEYS, WITH_SECURE_BOOT, first_machine, topology,
+    Attempt, IN_SITE, Rehearsal, WITH_DISPLAY, WITH_FACTORY_KEYS, WITH_SECURE_BOOT, first_machine, topology,
 };
 use lab::sandbox::{Prerequisites, STOPPED, WorkDir};
+use lab::site::Report;
 use lab::topology::Topology;
 use lab::topology::devices::{CardModel, Disk, check_disks};
 use lab::topology::needs::{self, Feature};
@@ -34,7 +35,7 @@ use super::super::output::{print_json, print_line};
 use super::super::{runtime, until_stopped};
 use super::client::{NAME, SOCKET};
 use super::deploy::require_memory;
-use super::prepare;
+use super::{prepare, site};
 
 /// The fabric's directory in the working directory.
 const HOME: &str = "fabric";
@@ -52,6 +53,8 @@ const LEAST_MIB: u64 = 1024;
 const SYSTEM_MIB: u64 = 384;
 /// The copies of a foreign image that a machine may hold: that of iPXE, that of the kernel, and two for unpacking it.
 const FOREIGN_COPIES: u64 = 4;
+/// How long machines run in a site, in leases. That outlasts a lease which a node confirms only at its start.
+const LEASE_TIMES: f64 = 1.25;
 /// Longest name of the machine's firmware in the verdict.
 const WIDTH: usize = 5;
 
@@ -104,6 +107,9 @@ pub(super) struct Args {
     /// Give it Secure Boot with the factory's keys
     #[arg(long, conflicts_with_all = ["card", "secure_boot"])]
     factory_keys: bool,
+    /// Boot beside a site's DHCP server, and check the leases
+    #[arg(long, conflicts_with = "expect")]
+    site: bool,
     /// Timeout for becoming healthy
     #[arg(long, value_name = "SECONDS", default_value = "600")]
     patience: u64,
@@ -204,7 +210,11 @@ fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
     if args.factory_keys {
         needs::require(&[Feature::SecureBoot], image::uki::STUB)?;
     }
-    eprintln!("{build} machines boot, in {time}");
+    if args.site {
+        needs::require(&[Feature::Site], image::uki::STUB)?;
+    }
+    let more = if args.site { ". The site adds four minutes" } else { "" };
+    eprintln!("{build} machines boot, in {time}{more}");
     let work = WorkDir::create(&std::env::temp_dir())?;
     // On the filesystem of the fabric, so that its blobs need not be copied.
     let (copy, home) = if is_source(args) {
@@ -275,6 +285,9 @@ fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
     }
     if args.secure_boot {
         text.push_str(WITH_SECURE_BOOT);
+    }
+    if args.site {
+        text.push_str(IN_SITE);
     }
     std::fs::write(&file, text)?;
     prepare::configure(&Topology::of_fabric(&file, &home)?, &home)?;
@@ -381,6 +394,7 @@ fn rehearse(args: &Args, work: &Path) -> anyhow::Result<()> {
     let program = std::env::current_exe()?;
     let daemon = Arc::new(Daemon::new(topology, &program, home, args.keep.as_deref())?);
     daemon.admit_all();
+    daemon.start_site()?;
     let (version, release) = versions::find(&fabric, args.version_inside.as_ref().unwrap_or(&args.image))?;
     let rollout = args.from.as_ref().map(|_| rollout_words(args, &version.label())).transpose()?;
     let rehearsal = Rehearsal {
@@ -393,18 +407,23 @@ fn rehearse(args: &Args, work: &Path) -> anyhow::Result<()> {
         Some(text) => rehearsal.run_foreign(&daemon, &Manifest::of(&fabric.store, &release)?, text)?,
         None => rehearsal.run(&daemon)?,
     };
-    let works = attempts.iter().all(|attempt| attempt.failure.is_none());
-    let mut verdict = verdict(&args.image, &attempts);
+    let site = args.site.then(|| judge_site(&daemon, &attempts)).transpose()?;
+    let mut cases = attempts.clone();
+    cases.extend(site.as_ref().map(site_case));
+    let works = cases.iter().all(|case| case.failure.is_none());
+    let mut verdict = verdict(&args.image, &attempts, site.as_ref());
     if let Some(rollout) = rollout.filter(|_| works) {
         let words = rollout.iter().map(String::as_str).filter(|word| *word != YES);
         let line = shlex::try_join(words).context("a command must not contain NUL")?;
         verdict.push_str(&format!("\nTo repeat this on your cluster: bootfabric {line}"));
     }
     // The outer command copies the reports: their final paths may not exist in this namespace.
-    std::fs::write(work.join(JUNIT), junit(&args.image, &attempts))?;
+    std::fs::write(work.join(JUNIT), junit(&args.image, &cases))?;
     std::fs::write(work.join(REPORT), page(&args.image, works, &verdict, &daemon.lanes()))?;
     if args.json {
-        print_json(&serde_json::json!({ "image": args.image, "works": works, "machines": attempts }))?;
+        print_json(
+            &serde_json::json!({ "image": args.image, "works": works, "machines": attempts, "site": site }),
+        )?;
     } else {
         print_line(&verdict)?;
     }
@@ -424,6 +443,27 @@ fn rehearse(args: &Args, work: &Path) -> anyhow::Result<()> {
     bail!("{} does not boot correctly", args.image)
 }
 
+/// Returns what the site has seen. If the machines are healthy, it first lets them run beyond the end of a lease.
+fn judge_site(daemon: &Daemon, attempts: &[Attempt]) -> anyhow::Result<Report> {
+    if attempts.iter().any(|attempt| attempt.failure.is_some()) {
+        return daemon.site_report();
+    }
+    eprintln!("Waiting for the machines to renew their leases …");
+    site::wait(LEASE_TIMES, || daemon.site_report())
+}
+
+/// Returns the site's report as a case of the JUnit report.
+fn site_case(report: &Report) -> Attempt {
+    let why = report.faults.join("; ");
+    let failure = Failure { phase: "site".into(), why, console: report.text(), ..Failure::default() };
+    Attempt {
+        firmware: "site".into(),
+        what: "saw no wrong offer and no lost lease".into(),
+        seconds: 0,
+        failure: (!report.faults.is_empty()).then_some(failure),
+    }
+}
+
 /// Returns the command that starts the rollout.
 fn rollout_words(args: &Args, image: &str) -> anyhow::Result<Vec<String>> {
     let mut words = ["rollout", "start", image, YES].map(str::to_owned).to_vec();
@@ -436,7 +476,7 @@ fn rollout_words(args: &Args, image: &str) -> anyhow::Result<Vec<String>> {
     Ok(words)
 }
 
-fn verdict(image: &str, attempts: &[Attempt]) -> String {
+fn verdict(image: &str, attempts: &[Attempt], site: Option<&Report>) -> String {
     let mut text = String::new();
     for Attempt { firmware, what, seconds, failure } in attempts {
         let firmware = firmware.to_uppercase();
@@ -457,12 +497,17 @@ fn verdict(image: &str, attempts: &[Attempt]) -> String {
         text.push_str(&line);
         text.push('\n');
     }
+    text.extend(site.map(|site| site.text() + "\n"));
     let failed = attempts.iter().find(|attempt| attempt.failure.is_some());
     let end = match failed {
+        None if site.is_some_and(|site| !site.faults.is_empty()) => {
+            format!("{image} boots, but does not work beside a site's DHCP server.")
+        }
         None => {
             let mut tried: Vec<_> = attempts.iter().map(|attempt| attempt.firmware.to_uppercase()).collect();
             tried.dedup();
-            format!("{image} works on {}.", tried.join(" and "))
+            let place = if site.is_some() { ", beside a site's DHCP server" } else { "" };
+            format!("{image} works on {}{place}.", tried.join(" and "))
         }
         Some(failed) => format!("{image} does not work on {}.", failed.firmware.to_uppercase()),
     };
@@ -498,6 +543,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_fault_in_the_site_fails_an_image_that_boots() {
+        let booted = [Attempt { firmware: "bios".into(), what: "booted".into(), seconds: 9, failure: None }];
+        let mut site = Report::default();
+        assert!(
+            verdict("x", &booted, Some(&site)).ends_with("x works on BIOS, beside a site's DHCP server.")
+        );
+        assert_eq!(site_case(&site).failure, None);
+        site.faults.push("a lease ended".into());
+        let text = verdict("x", &booted, Some(&site));
+        assert!(text.contains("✘ a lease ended\n\nVERDICT: x boots, but does not work beside"), "{text}");
+        assert!(junit("x", &[site_case(&site)]).contains("message=\"site: a lease ended\""));
+    }
+
+    #[test]
     fn a_failure_says_what_to_do() {
         let failure = Failure {
             phase: "network".into(),
@@ -507,7 +566,7 @@ mod tests {
         };
         let failed =
             Attempt { firmware: "bios".into(), what: "booted".into(), seconds: 9, failure: Some(failure) };
-        let text = verdict("node.toml", std::slice::from_ref(&failed));
+        let text = verdict("node.toml", std::slice::from_ref(&failed), None);
         let expected = "  ✘ BIOS  after 9 s: network: no driver for <8086:15f3>\n    → add it with --modules\n    | one\n    | two\n\n\
                         VERDICT: node.toml does not work on BIOS.";
         assert_eq!(text, expected);

@@ -8,7 +8,7 @@ use netlab::Process;
 
 use super::request::{Measure, NodeStatus};
 use super::{Daemon, Node, On};
-use crate::boot_watch::BootWatch;
+use crate::boot_watch::{BootWatch, console_tail};
 use crate::page::{Lane, Part};
 use crate::topology::{HostSection, MachineSection};
 
@@ -137,7 +137,7 @@ impl Daemon {
             status.problem = boot.problem().map(|failure| failure.why.clone()).unwrap_or_default();
             status.namespace = machine.namespace().name().to_owned();
             status.interface = "br0".into();
-            status.log = Some(machine.console().transcript_path().to_owned());
+            status.log = text.serial.then(|| machine.console().transcript_path().to_owned());
         }
         status
     }
@@ -164,7 +164,7 @@ impl Daemon {
                     parts.push(Part { what: boot.phase().to_owned(), from: at, to: now });
                 }
             }
-            let console = self.machine(&name).map_or(String::new(), |machine| machine.console().tail());
+            let console = self.machine(&name).map_or(String::new(), |machine| console_tail(&machine));
             Lane { name, parts, console }
         };
         self.topology.machines().into_iter().map(|machine| lane(machine.name)).collect()

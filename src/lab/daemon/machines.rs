@@ -62,6 +62,13 @@ impl Daemon {
         if text.display {
             hardware = hardware.display();
         }
+        if !text.serial {
+            hardware = hardware.without_serial_console();
+        }
+        // iPXE gives up before spanning tree lets the port forward.
+        if self.topology.is_in_site(text.switch.get_ref()) {
+            hardware = hardware.retry_boot();
+        }
         if text.tpm.or(self.topology.defaults.tpm) == Some(true) {
             hardware = hardware.tpm(&self.lab.directory().join(format!("{name}.tpm")));
         }

@@ -35,6 +35,10 @@ pub enum Request {
     Type(String, String),
     /// Return a metric for a node or a switch.
     Measure(Measure, String),
+    /// Return the text on a machine's screen, and if `true` also the lines that have scrolled off it.
+    Screen(String, bool),
+    /// Return what the site has seen: a [`Report`](crate::site::Report).
+    Site,
     /// Return what each machine did: a list of [`Lane`](crate::page::Lane).
     Lanes,
     /// Destroy the lab.

@@ -28,6 +28,7 @@ impl Topology {
         if mistakes.0.is_empty() {
             self.check_identities(mistakes);
             self.check_router(mistakes);
+            self.check_site(mistakes);
             self.check_trust(mistakes);
         }
         for (name, switch) in &self.switch {
@@ -160,6 +161,9 @@ impl Topology {
         if let Some(why) = self.secure_boot_problem(machine) {
             mistakes.add(machine.switch.span(), &field("secure-boot"), why.to_owned());
         }
+        if let Some(why) = self.serial_problem(machine) {
+            mistakes.add(machine.switch.span(), &field("serial"), why.to_owned());
+        }
         if machine.count == Some(0) || machine.cpus == 0 || machine.cards == 0 {
             let why = "count, cpus and cards must be at least 1".to_owned();
             mistakes.add(machine.switch.span(), &format!("machine.{name}"), why);
@@ -204,8 +208,27 @@ impl Topology {
         }
     }
 
+    /// Returns why a machine cannot do without a serial console, if it asks for that.
+    fn serial_problem(&self, machine: &MachineSection) -> Option<&'static str> {
+        if machine.serial {
+            None
+        } else if self.is_arm64(machine) {
+            Some("an arm64 machine always has a serial console: remove `serial`")
+        } else if machine.link_delay.or(self.defaults.link_delay).is_some() {
+            Some("`link-delay` follows the serial console: remove one of the two")
+        } else {
+            None
+        }
+    }
+
     /// Returns whether there is a switch of that name.
-    fn check_switch(&self, field: &str, at: Range<usize>, name: &str, mistakes: &mut Mistakes) -> bool {
+    pub(super) fn check_switch(
+        &self,
+        field: &str,
+        at: Range<usize>,
+        name: &str,
+        mistakes: &mut Mistakes,
+    ) -> bool {
         let is_known = self.switch.contains_key(name);
         if !is_known {
             let switches = known(self.switch.keys().map(Spanned::get_ref));

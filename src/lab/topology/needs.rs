@@ -5,6 +5,7 @@ use netlab::{Missing, Uefi, missing, missing_file};
 
 use super::Topology;
 use super::secure_boot::SecureBoot;
+use crate::sandbox::search_path;
 
 /// Something that a lab may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,13 +24,15 @@ pub enum Feature {
     Ssh,
     /// The section `[router]`.
     Router,
+    /// The section `[site]`.
+    Site,
     /// arm64 machines.
     Arm64,
 }
 
 impl Feature {
     /// All of them.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Tpm,
         Self::SecureBoot,
         Self::Signing,
@@ -37,6 +40,7 @@ impl Feature {
         Self::Redfish,
         Self::Ssh,
         Self::Router,
+        Self::Site,
         Self::Arm64,
     ];
 
@@ -70,8 +74,13 @@ impl Feature {
                 all
             }
             Self::Router => {
-                missing(&[("dnsmasq", "a router", "dnsmasq-base"), ("sysctl", "a router", "procps")])
+                missing_in_lab(&[("dnsmasq", "a router", "dnsmasq-base"), ("sysctl", "a router", "procps")])
             }
+            Self::Site => missing_in_lab(&[
+                ("dnsmasq", "a site", "dnsmasq-base"),
+                ("sysctl", "a site", "procps"),
+                ("nft", "a site", "nftables"),
+            ]),
             Self::Arm64 => {
                 let mut all = missing(&[("qemu-system-aarch64", "arm64 machines", "qemu-system-arm")]);
                 all.extend(missing_file(
@@ -84,6 +93,15 @@ impl Feature {
             Self::Ssh => missing(&[("ssh", "`lab ssh`", "openssh-client")]),
         }
     }
+}
+
+/// Like [`missing`], for programs that run inside a lab, whose search path also has the directories of root's programs.
+fn missing_in_lab(programs: &[(&str, &str, &str)]) -> Vec<Missing> {
+    let path = search_path();
+    let mut programs = programs.to_vec();
+    programs
+        .retain(|(name, ..)| !std::env::split_paths(&path).any(|directory| directory.join(name).is_file()));
+    missing(&programs)
 }
 
 /// Checks that this computer has all that `features` need. `stub` is the path of the UEFI stub of signed images.
@@ -110,6 +128,7 @@ impl Topology {
             Feature::Bmc => machines().any(|machine| self.bmc_of(machine).is_some()),
             Feature::Redfish => machines().any(|machine| self.bmc_of(machine) == Some(Protocol::Redfish)),
             Feature::Router => self.router.is_some(),
+            Feature::Site => self.site.is_some(),
             Feature::Arm64 => self.has_arm64(),
             Feature::Ssh => false,
         };

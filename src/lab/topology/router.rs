@@ -171,6 +171,7 @@ impl Topology {
             options: Vec::new(),
             run: Some(run),
             link: None,
+            blocked: None,
             on: true,
         };
         self.host.insert(Spanned::new(at, ROUTER.to_owned()), host);

@@ -36,4 +36,4 @@ macro_rules! examples {
     };
 }
 
-examples!(bad_release, blackout, one_switch, private, relay, two_racks);
+examples!(bad_release, blackout, one_switch, private, relay, site, two_racks);

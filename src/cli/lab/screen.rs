@@ -1,0 +1,50 @@
+//! `bootfabric lab screen`: prints the text on a machine's screen.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use lab::daemon::request::Request;
+use lab::units::Time;
+
+use super::super::output::print_line;
+use super::client::Client;
+
+/// Polling interval for the screen. Each look stops the machine for a moment.
+const POLL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, clap::Args)]
+#[command(after_help = "\
+Needs a BIOS machine with `display = true` or `serial = false`.")]
+pub(super) struct Args {
+    #[arg(value_name = "MACHINE")]
+    pub(super) node: String,
+    /// Wait until it shows this text
+    #[arg(long, value_name = "TEXT")]
+    until: Option<String>,
+    /// Timeout
+    #[arg(long, value_name = "TIME", default_value = "10m", requires = "until")]
+    within: Time,
+    /// Include the lines that have scrolled off the top
+    #[arg(long)]
+    scrollback: bool,
+}
+
+pub(super) fn run(lab: &Client, Args { node, until, within, scrollback }: &Args) -> anyhow::Result<()> {
+    let wanted = until.as_deref().unwrap_or_default();
+    let request = Request::Screen(node.clone(), *scrollback);
+    let began = Instant::now();
+    let text = loop {
+        let text: String = lab.ask(&request).with_context(|| format!("cannot read the screen of {node}"))?;
+        if text.contains(wanted) || began.elapsed() >= within.0 {
+            break text;
+        }
+        std::thread::sleep(POLL);
+    };
+    print_line(text.trim_end())?;
+    ensure!(
+        text.contains(wanted),
+        "the screen of {node} does not show {wanted:?} after {} s",
+        within.0.as_secs()
+    );
+    Ok(())
+}
