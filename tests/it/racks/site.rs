@@ -76,6 +76,17 @@ impl Racks {
         Ok(Self { switches, router, subnets: addresses.iter().map(|it| it.parse().unwrap()).collect(), legs })
     }
 
+    /// Adds a rack in which the router has `address`, but which the relay and the `[subnet]` sections leave out.
+    pub(crate) fn add_without_relay(&mut self, lab: &Lab, address: Ipv4Net) -> anyhow::Result<Switch> {
+        let rack = self.switches.len();
+        let switch = lab.switch(&format!("rack{rack}"))?;
+        let interface = format!("eth{rack}");
+        self.legs.push(self.router.connect(&switch, &interface)?);
+        self.router.namespace().ip(&["address", "add", &address.to_string(), "dev", &interface])?;
+        self.switches.push(switch.clone());
+        Ok(switch)
+    }
+
     /// Returns the `[subnet]` sections.
     pub(crate) fn sections(&self) -> String {
         let section = |router: &Ipv4Net| {

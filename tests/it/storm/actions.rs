@@ -8,7 +8,7 @@ mod sicknesses;
 
 pub(super) use sicknesses::{end_jobs, keep_memory_scarce};
 
-use super::harness::{Machine, Sickness};
+use super::harness::{FIRST_GUEST, Machine, Sickness};
 use super::world::World;
 
 pub(super) struct Action {
@@ -60,7 +60,7 @@ pub(super) const ACTIONS: &[Action] = &[
 
 /// Draws a worker that is as `wanted`. Every other time it holds a rare image: few do, and they matter most.
 fn victim(world: &mut World, wanted: impl Fn(&Machine) -> bool) -> Option<String> {
-    let mut names = world.workers_that(wanted);
+    let mut names = world.workers_that(|machine| wanted(machine) && machine.name != FIRST_GUEST);
     if world.dice.one_in(2) {
         let common = world.site.home.common();
         let mut holders = Vec::new();

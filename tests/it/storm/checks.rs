@@ -2,6 +2,7 @@
 
 mod boots;
 mod copies;
+mod leases;
 mod rest;
 mod status;
 pub(super) mod versions;
@@ -21,5 +22,6 @@ pub(super) const CHECKS: &[Check] = &[
     Check { name: "status", run: status::check },
     Check { name: "versions", run: versions::check },
     Check { name: "boots", run: boots::bare },
+    Check { name: "leases", run: leases::check },
     Check { name: "rest", run: rest::check },
 ];

@@ -7,6 +7,7 @@ mod agent;
 mod boot;
 mod built;
 mod dhcp;
+mod guest_rack;
 mod home;
 mod http;
 mod ipxe;
@@ -23,6 +24,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 
 pub(crate) use self::boot::Goal;
+pub(crate) use self::guest_rack::{FIRST_GUEST, LEASE_SECONDS};
 pub(crate) use self::home::{COMMON, Home, Listing, Sizes};
 pub(crate) use self::kernel::Version;
 pub(crate) use self::machine::{Machine, PLENTY_MIB};

@@ -1,11 +1,14 @@
 //! The site of a storm: its images and machines, the faults that are in force, and its history.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
 
 use anyhow::ensure;
 
 use super::checks::versions::check_said;
-use super::harness::{COMMON, Goal, Listing, Machine, Options, Sickness, Site, Sizes, Version, eventually};
+use super::harness::{
+    COMMON, FIRST_GUEST, Goal, Listing, Machine, Options, Sickness, Site, Sizes, Version, eventually,
+};
 use super::last_copies::{Holder, Holders, LastCopies};
 use super::plan::Plan;
 use crate::dice::Dice;
@@ -13,6 +16,10 @@ use crate::dice::Dice;
 /// The racks that run from the beginning, and those that come later.
 pub(super) const FIRST_RACKS: usize = 4;
 pub(super) const RACKS: usize = FIRST_RACKS + 2;
+/// One more rack, in which a site's DHCP server gives the addresses. It runs from the beginning.
+pub(super) const GUEST_RACK: usize = RACKS;
+/// Its machines beside the first. No fault strikes the first, because the empty rack could not boot.
+const GUESTS: usize = 3;
 /// The images that one machine runs.
 pub(super) const RARE: [&str; 2] = ["login", "gpu"];
 /// The image that no machine runs, so that only its keepers have it.
@@ -39,6 +46,8 @@ pub(super) struct World {
     pub(super) cut_off: BTreeSet<usize>,
     /// Whether the check `versions` is on, which also reads what each command prints.
     pub(super) checks_versions: bool,
+    /// When the first machine of the guest rack had booted.
+    pub(super) first_guest_booted: SystemTime,
     agents: usize,
     last_copies: LastCopies,
     history: Vec<String>,
@@ -47,7 +56,8 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(plan: &Plan) -> anyhow::Result<Option<Self>> {
         let options = Options { racks: RACKS, private: plan.is_private(), ..Options::default() };
-        let Some(site) = Site::new("storm", &options)? else { return Ok(None) };
+        let Some(mut site) = Site::new("storm", &options)? else { return Ok(None) };
+        site.add_guest_rack()?;
         let mut world = Self {
             site,
             dice: Dice::new(&plan.seed.to_le_bytes()),
@@ -55,6 +65,7 @@ impl World {
             bare: Vec::new(),
             cut_off: BTreeSet::new(),
             checks_versions: plan.checks.iter().any(|check| check.name == "versions"),
+            first_guest_booted: SystemTime::now(),
             agents: plan.agents,
             last_copies: LastCopies::default(),
             history: Vec::new(),
@@ -96,6 +107,8 @@ impl World {
                     .insert(names[0].clone(), Listing { address: Some(address), ..Listing::default() });
             }
         }
+        site.add(FIRST_GUEST, GUEST_RACK, Goal::Init)?;
+        site.add_many(&format!("r{GUEST_RACK}m"), GUESTS, GUEST_RACK, Goal::Init)?;
         for (name, image) in ["r1m2", "r2m2"].into_iter().zip(RARE) {
             site.home.listed.insert(name.into(), Listing::of(image));
         }
@@ -121,18 +134,20 @@ impl World {
         site.home.configure()
     }
 
-    /// The operator boots two machines and often leaves. Then the first racks are powered on.
+    /// The operator boots two machines and the first guest, and often leaves. Then the first racks are powered on.
     pub(super) fn open(&mut self) -> anyhow::Result<()> {
         self.site.operator_arrives()?;
-        self.site.boot(&["r0m1", "r0m2"])?;
+        self.site.boot(&["r0m1", "r0m2", FIRST_GUEST])?;
+        self.first_guest_booted = SystemTime::now();
+        self.workers.push(FIRST_GUEST.into());
         self.wait_for_a_copy()?;
         if !self.dice.one_in(3) {
-            self.note("the operator boots r0m1 and r0m2, and leaves");
+            self.note("the operator boots r0m1, r0m2 and the first guest, and leaves");
             self.site.home.stop()?;
             self.wait_for_a_copy()?;
         }
         self.watch_copies()?;
-        self.open_racks(&(0..FIRST_RACKS).collect::<Vec<_>>())
+        self.open_racks(&(0..FIRST_RACKS).chain([GUEST_RACK]).collect::<Vec<_>>())
     }
 
     /// Waits until a machine has a copy of each image.
@@ -192,7 +207,7 @@ impl World {
     /// Returns a healthy machine of each rack that has one.
     pub(super) fn one_of_each_rack(&mut self) -> Vec<String> {
         let mut chosen = Vec::new();
-        for rack in 0..RACKS {
+        for rack in 0..=GUEST_RACK {
             let names = self.workers_that(|machine| machine.rack == rack && machine.is_healthy());
             if !names.is_empty() {
                 chosen.push(self.dice.pick(&names));

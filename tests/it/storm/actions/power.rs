@@ -1,7 +1,7 @@
 //! Machines that die, boot or stand still.
 
 use super::victim;
-use crate::storm::harness::Machine;
+use crate::storm::harness::{FIRST_GUEST, Machine};
 use crate::storm::world::{RACKS, World};
 
 /// Most machines that one action strikes, unless it strikes a rack.
@@ -57,7 +57,7 @@ pub(super) fn rack_off(world: &mut World) -> anyhow::Result<bool> {
     let Some(name) = victim(world, Machine::is_on) else { return Ok(false) };
     let rack = world.site.machines[&name].rack;
     world.note(format!("rack {rack} loses its power"));
-    world.site.power_off(&world.site.names(|machine| machine.rack == rack))?;
+    world.site.power_off(&world.site.names(|machine| machine.rack == rack && machine.name != FIRST_GUEST))?;
     Ok(true)
 }
 

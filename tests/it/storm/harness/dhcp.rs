@@ -1,4 +1,6 @@
 //! The DHCP client of a machine's iPXE. It takes the first offer of an address.
+//!
+//! If that names no boot file, it takes the file of a ProxyDHCP server.
 
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -42,16 +44,22 @@ pub(super) fn lease(host: &Host, mac: Mac) -> anyhow::Result<Option<Lease>> {
     host.namespace().ip(&["-4", "address", "flush", "dev", host.interface()])?;
     let transaction = NEXT_TRANSACTION.fetch_add(1, Ordering::Relaxed);
     let client = Client { farm: Farm::new(host)?, mac, transaction };
-    let Some(offer) = client.ask(DhcpKind::Discover, &[], DhcpKind::Offer)? else { return Ok(None) };
+    let gives_address = |it: &DhcpMessage, kind| it.kind == kind && !it.yiaddr.is_unspecified();
+    let is_proxy = |it: &DhcpMessage| it.yiaddr.is_unspecified() && !file_in(it).is_empty();
+    let offers = client.ask(DhcpKind::Discover, &[], |answers| {
+        let offer = answers.iter().find(|it| gives_address(it, DhcpKind::Offer))?;
+        let boot = if file_in(offer).is_empty() { answers.iter().find(|it| is_proxy(it))? } else { offer };
+        Some((offer.clone(), file_in(boot)))
+    })?;
+    let Some((offer, offered_file)) = offers else { return Ok(None) };
     let server = offer.server_id().context("an offer names no server")?;
     let chosen = [&[54, 4][..], &server.octets(), &[50, 4], &offer.yiaddr.octets()].concat();
-    let Some(ack) = client.ask(DhcpKind::Request, &chosen, DhcpKind::Ack)? else { return Ok(None) };
+    let find_ack =
+        |answers: &[DhcpMessage]| answers.iter().find(|it| gives_address(it, DhcpKind::Ack)).cloned();
+    let Some(ack) = client.ask(DhcpKind::Request, &chosen, find_ack)? else { return Ok(None) };
 
     let mask = address_in(&ack, MASK).context("a lease has no subnet mask")?;
-    let file = match ack.options.get(&BOOT_FILE) {
-        Some(name) => String::from_utf8_lossy(name).trim_end_matches('\0').to_owned(),
-        None => ack.file.clone(),
-    };
+    let file = if file_in(&offer).is_empty() { offered_file } else { file_in(&ack) };
     let address = Ipv4Net::with_netmask(ack.yiaddr, mask)?;
     let router = address_in(&ack, ROUTER);
     host.add_address(address.into())?;
@@ -62,8 +70,14 @@ pub(super) fn lease(host: &Host, mac: Mac) -> anyhow::Result<Option<Lease>> {
 }
 
 impl Client {
-    /// Repeats a message until an answer of the kind `wanted` gives an address.
-    fn ask(&self, kind: DhcpKind, options: &[u8], wanted: DhcpKind) -> anyhow::Result<Option<DhcpMessage>> {
+    /// Repeats a message until `find` finds something in the answers.
+    fn ask<T>(
+        &self,
+        kind: DhcpKind,
+        options: &[u8],
+        find: impl Fn(&[DhcpMessage]) -> Option<T>,
+    ) -> anyhow::Result<Option<T>> {
+        let mut answers = Vec::new();
         let mut message = packet(0, kind.into(), Ipv4Addr::UNSPECIFIED, &[options, IPXE].concat());
         message[4..8].copy_from_slice(&self.transaction.to_be_bytes());
         message[28..34].copy_from_slice(&self.mac.0);
@@ -72,13 +86,20 @@ impl Client {
             message[8..10].copy_from_slice(&u16::try_from(began.elapsed().as_secs())?.to_be_bytes());
             self.farm.socket.send_to(&message, "255.255.255.255:67")?;
             for answer in self.farm.within(Duration::from_secs(timeout)) {
-                if answer.xid == self.transaction && answer.kind == wanted && !answer.yiaddr.is_unspecified()
-                {
-                    return Ok(Some(answer));
+                answers.extend((answer.xid == self.transaction).then_some(answer));
+                if let Some(found) = find(&answers) {
+                    return Ok(Some(found));
                 }
             }
         }
         Ok(None)
+    }
+}
+
+fn file_in(message: &DhcpMessage) -> String {
+    match message.options.get(&BOOT_FILE) {
+        Some(name) => String::from_utf8_lossy(name).trim_end_matches('\0').to_owned(),
+        None => message.file.clone(),
     }
 }
 

@@ -48,6 +48,7 @@ pub(super) fn run(boot: &Boot, lease: &Lease) -> anyhow::Result<Option<Started>>
     let settings = [
         ("netX/mac", boot.mac.to_string()),
         ("netX/ip", lease.address.addr().to_string()),
+        ("netX/netmask", lease.address.netmask().to_string()),
         ("netX/gateway", lease.router.map(|router| router.to_string()).unwrap_or_default()),
         ("buildarch", "i386".to_owned()),
         ("platform", "pcbios".to_owned()),

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use netlab::Lab;
 
+use super::guest_rack::GuestRack;
 use super::neighbour::Neighbour;
 use super::{COMMON, Goal, Home, Machine, Sizes, Version, eventually};
 use crate::racks::site::{ORIGIN, Racks, Relay};
@@ -34,6 +35,7 @@ pub(crate) struct Site {
     pub(crate) home: Home,
     pub(crate) racks: Racks,
     pub(super) neighbour: Option<Neighbour>,
+    pub(super) guest_rack: Option<GuestRack>,
     pub(crate) lab: Lab,
 }
 
@@ -63,7 +65,7 @@ impl Site {
         home.build(COMMON, options.common)?;
         home.subnets = racks.sections();
         home.configure()?;
-        Ok(Some(Self { machines: BTreeMap::new(), home, racks, neighbour: None, lab }))
+        Ok(Some(Self { machines: BTreeMap::new(), home, racks, neighbour: None, guest_rack: None, lab }))
     }
 
     /// Makes a site whose operator has booted `count` machines in rack 0: `m1`, `m2` and so on.
@@ -182,7 +184,8 @@ impl Site {
     pub(crate) fn check_address(&self, machine: &Machine) -> anyhow::Result<()> {
         let name = &machine.name;
         let address = machine.progress().lease.with_context(|| format!("{name} has no address"))?.address;
-        ensure!(address.contains(&Self::address(machine.rack, 1)), "{name} has {address}, of another rack");
+        let router = self.guest_router(machine.rack).unwrap_or(Self::address(machine.rack, 1));
+        ensure!(address.contains(&router), "{name} has {address}, of another rack");
         let users = self.names(|other| other.address() == Some(address.addr()));
         ensure!(users.len() == 1, "these machines all have {address}: {users:?}");
         Ok(())

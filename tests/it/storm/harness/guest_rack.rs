@@ -1,0 +1,80 @@
+//! A rack in which the fabric is a guest: a real dnsmasq gives the addresses, and the configuration lacks the subnet.
+
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+use anyhow::{Context, ensure};
+use ipnet::Ipv4Net;
+use lab::site::leases::Lease;
+
+use super::machine::{mac_of, plug};
+use super::{DEADLINE, Machine, Site};
+use crate::racks::site::ORIGIN;
+
+/// The router's address, with a netmask that the fabric has nowhere.
+const ROUTER: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(172, 20, 0, 254), 20);
+const SERVER: &str = "172.20.0.253/20";
+/// So large that a lease which ends while its machine stands still hardly ever goes to another.
+const POOL: &str = "172.20.8.1,172.20.14.254";
+/// The duration of a lease in seconds: the shortest that dnsmasq gives.
+pub(crate) const LEASE_SECONDS: u64 = 120;
+/// The machine that the site's server sends to the operator's computer. All others boot by ProxyDHCP, and need it.
+pub(crate) const FIRST_GUEST: &str = "first-guest";
+
+pub(super) struct GuestRack {
+    pub(super) number: usize,
+    leases: PathBuf,
+}
+
+impl Site {
+    /// Adds that rack behind the others. The router does not relay its DHCP.
+    pub(crate) fn add_guest_rack(&mut self) -> anyhow::Result<()> {
+        let number = self.racks.switches.len();
+        let switch = self.racks.add_without_relay(&self.lab, ROUTER)?;
+        let host = plug(&self.lab, &switch, "site-server", mac_of("site-server"))?;
+        host.add_address(SERVER.parse()?)?;
+        let leases = self.lab.directory().join("site.leases");
+        let mut dnsmasq = host.command("dnsmasq");
+        dnsmasq.args(["-d", "-C", "/dev/null", "--port=0", "--no-ping", "--dhcp-authoritative"]).args([
+            format!("--dhcp-leasefile={}", leases.display()),
+            format!("--dhcp-range={POOL},{LEASE_SECONDS}"),
+            format!("--dhcp-option=option:router,{}", ROUTER.addr()),
+            format!("--dhcp-host={},set:first", mac_of(FIRST_GUEST)),
+            format!("--dhcp-boot=tag:first,http://{ORIGIN}/boot.ipxe"),
+            // The imitation of iPXE gets only broadcasts while it has no address.
+            "--dhcp-broadcast".to_owned(),
+        ]);
+        host.spawn("dnsmasq", &mut dnsmasq)?.wait_for_log("IP range", DEADLINE)?;
+        self.guest_rack = Some(GuestRack { number, leases });
+        Ok(())
+    }
+
+    /// Returns the router's address in `rack`, if that is the guest rack.
+    pub(super) fn guest_router(&self, rack: usize) -> Option<Ipv4Addr> {
+        self.guest_rack.as_ref().filter(|guest| guest.number == rack).map(|_| ROUTER.addr())
+    }
+
+    /// Checks that a machine of that rack has only the address that it booted with, and a lease for it. Returns its end.
+    pub(crate) fn check_lease(&self, machine: &Machine) -> anyhow::Result<u64> {
+        let name = &machine.name;
+        let booted = machine.progress().lease.with_context(|| format!("{name} has no address"))?.address;
+        let host = machine.host()?;
+        let shown = host.namespace().ip(&["-4", "-brief", "address", "show", "dev", host.interface()])?;
+        let addresses: Vec<Ipv4Net> = shown.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+        ensure!(addresses == [booted], "{name} has booted with {booted}, and has {addresses:?}");
+
+        let file = &self.guest_rack.as_ref().context("there is no guest rack")?.leases;
+        let lease = Lease::find(&fs::read_to_string(file)?, machine.mac);
+        let lease =
+            lease.with_context(|| format!("the site has no lease for {name}, which uses {booted}"))?;
+        ensure!(
+            lease.address == booted.addr(),
+            "{name} uses {booted}, but its lease is for {}",
+            lease.address
+        );
+        ensure!(lease.end >= SystemTime::UNIX_EPOCH.elapsed()?.as_secs(), "the lease of {name} has ended");
+        Ok(lease.end)
+    }
+}
