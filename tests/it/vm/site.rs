@@ -15,8 +15,9 @@ const LAB: &str = include_str!("../../../docs/guide/lab/site.toml");
 const STEPS: &str = include_str!("../../../docs/guide/lab/site.steps");
 /// The line of the guide's lab that names its image.
 const RECIPE: &str = "source = \"node.toml\"";
-/// One more machine, for whose card the image has no driver.
-const ODD: &str = "\n[machine.odd]\nswitch = 'office'\nserial = false\ncard = 'e1000e'\non = false\n";
+/// One more machine, for whose card the image has no driver. Its fixed version keeps it out of the rollout.
+const ODD: &str =
+    "\n[machine.odd]\nswitch = 'office'\nserial = false\ncard = 'e1000e'\nimage = 'node@1'\non = false\n";
 
 /// What a machine has from its lease: the netmask, the router, and a name server with search domains.
 const FROM_LEASE: &str = "set -x; ip -4 address; ip route; cat /etc/resolv.conf; \
