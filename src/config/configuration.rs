@@ -133,7 +133,7 @@ pub(crate) struct Machine {
     image: Option<String>,
     /// The groups that it belongs to, lowest precedence first.
     groups: Vec<String>,
-    /// One address for each interface that boots.
+    /// The addresses of the interfaces that boot, each once.
     pub(crate) addresses: Vec<Ipv4Addr>,
     /// System settings from its own sections, lowest precedence first.
     systems: Vec<Arc<SystemLayer>>,
@@ -225,6 +225,20 @@ impl Configuration {
         let others = others.map(|(name, content)| (name.clone(), content.clone())).collect();
         let secrets = checked.named_secrets();
         Ok((Self { files: Arc::new(others), secrets: Arc::new(secrets), ..checked }, problems))
+    }
+
+    /// Returns the valid part of `files` for a caller that lacks the fabric's settings. Its subnets may be wrong.
+    fn in_any_fabric(files: &ConfigurationFiles) -> Option<Self> {
+        let texts = Texts::of(files).ok()?;
+        let settings = Settings::default_for_bare_switch("any");
+        let (read, _) = Self::valid_part(files, &texts, Written::read(&texts), &settings).ok()?;
+        Some(read)
+    }
+
+    /// Returns the fixed addresses of the machines and devices.
+    fn fixed_addresses(&self) -> BTreeSet<Ipv4Addr> {
+        let of_machines = self.machines.values().flat_map(|machine| &machine.addresses);
+        of_machines.chain(self.devices.values()).copied().collect()
     }
 
     /// Returns the system settings of all sections.
@@ -334,7 +348,7 @@ impl Configuration {
     }
 
     /// Returns the first router in the DHCP lease of the machine `name` at `address`. A router set for the node
-    /// overrides that of its subnet.
+    /// overrides that of its subnet, and the subnet's `routers` themselves have none.
     pub fn gateway_of(&self, address: Ipv4Addr, name: Option<&str>) -> Option<Ipv4Addr> {
         let subnet = self.subnet_of(address)?;
         let of_node =
@@ -344,6 +358,7 @@ impl Configuration {
         let routers = own.or_else(|| subnet.options.get(&router));
         let first = |option: &Vec<u8>| option.first_chunk::<4>().map(|octets| Ipv4Addr::from(*octets));
         match (own, subnet.routers.first()) {
+            (None, Some(_)) if subnet.routers.contains(&address) => None,
             (None, Some(router)) => Some(*router),
             _ => routers.and_then(first),
         }
@@ -418,9 +433,7 @@ impl Configuration {
 /// Returns how many bytes `[all]` can add to the kernel arguments of every machine in `files`.
 pub fn room_for_kernel_args(files: &ConfigurationFiles) -> usize {
     let longest = || {
-        let texts = Texts::of(files).ok()?;
-        let settings = Settings::default_for_bare_switch("any");
-        let (read, _) = Configuration::valid_part(files, &texts, Written::read(&texts), &settings).ok()?;
+        let read = Configuration::in_any_fabric(files)?;
         read.names().map(Some).chain([None]).map(|name| read.kernel_args(name).len()).max()
     };
     // One byte is the space behind them.

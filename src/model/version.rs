@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// The edition of the configuration language that this program reads. It rises by one with the first new field or
 /// value after a release: see `configuration::compat`.
-pub const EDITION: u32 = 11;
+pub const EDITION: u32 = 12;
 /// The edition of nodes that announce none.
 pub const FIRST_EDITION: u32 = 1;
 

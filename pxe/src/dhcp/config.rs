@@ -190,6 +190,11 @@ impl Settings {
         self.reservations.is_reserved(address)
     }
 
+    /// Whether an address is reserved for several cards of one machine.
+    pub(super) fn is_shared(&self, address: Ipv4Addr) -> bool {
+        self.reservations.is_shared(address)
+    }
+
     /// Whether an address is reserved for another client.
     #[must_use]
     pub fn is_reserved_for_another(&self, client: &ClientIdentity<'_>, address: Ipv4Addr) -> bool {
@@ -197,14 +202,14 @@ impl Settings {
             && self.reservation(client).is_none_or(|own| own.address != Some(address))
     }
 
-    /// Whether a client may get `address`: it must be in a pool or reserved for this client, and must not belong to a
-    /// router, a DNS server, another client's reservation or this node.
+    /// Whether a client may get `address`: it is reserved for this client, or it is in a pool and belongs to no router,
+    /// DNS server or reservation. No client gets this node's address.
     #[must_use]
     pub fn allows(&self, client: &ClientIdentity<'_>, address: Ipv4Addr) -> bool {
         let Some(served) = self.subnet_of(address) else { return false };
         let own = self.reservation(client).is_some_and(|reservation| reservation.address == Some(address));
         let pooled = served.pool.contains(address) && !self.reservations.is_reserved(address);
-        (own || pooled) && !served.subnet.is_infrastructure(address) && address != self.config.server
+        (own || pooled && !served.subnet.is_infrastructure(address)) && address != self.config.server
     }
 }
 

@@ -7,6 +7,7 @@
 //! draws no random numbers.
 
 mod bootp;
+mod cards;
 mod carry_out;
 mod choose;
 mod configure;
@@ -245,6 +246,7 @@ impl Core {
             return;
         }
         self.note_boot(&request);
+        self.take_from_other_cards(&request);
         match request.packet.message_type {
             MessageType::Discover => self.counters.discovers += 1,
             MessageType::Request => {

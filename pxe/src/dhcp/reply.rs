@@ -282,7 +282,9 @@ fn push_subnet(options: &mut Options<'_>, settings: &Settings, client: &Client, 
     let own = reservation.map(|reservation| &reservation.overrides.options);
     let is_own = |code: u8| own.is_some_and(|own| own.contains_key(&code));
     options.needed(OptionCode::SubnetMask, &subnet.network.mask().octets());
-    if !subnet.routers.is_empty() && !is_own(OptionCode::Router.into()) {
+    // A router that is a client gets its default route from elsewhere.
+    let is_router = reservation.and_then(|it| it.address).is_some_and(|own| subnet.routers.contains(&own));
+    if !subnet.routers.is_empty() && !is_router && !is_own(OptionCode::Router.into()) {
         options.addresses(OptionCode::Router, &subnet.routers);
     }
     if !subnet.name_servers.is_empty() && !is_own(OptionCode::DomainNameServer.into()) {

@@ -31,6 +31,7 @@ impl Default for Overrides {
 }
 
 /// A client that the operator configured. Several may have one name: a machine with two interfaces.
+/// Those may have the same address, which then goes to the one that asked last.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reservation {
     /// What identifies the client.
@@ -56,7 +57,10 @@ impl Reservation {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Reservations {
     by_client: BTreeMap<ClientMatch, Reservation>,
-    addresses: BTreeSet<Ipv4Addr>,
+    /// The reserved addresses, each with the name of its clients.
+    addresses: BTreeMap<Ipv4Addr, Option<String>>,
+    /// The addresses that several clients have.
+    shared: BTreeSet<Ipv4Addr>,
 }
 
 impl Reservations {
@@ -77,13 +81,16 @@ impl Reservations {
         if let Some(address) = reservation.address {
             match subnets.iter().find(|subnet| subnet.network.contains(address)) {
                 None => return Err("lies in no configured subnet"),
-                Some(subnet) if subnet.is_infrastructure(address) => {
-                    return Err("belongs to a router, a DNS server or the network itself");
+                Some(subnet) if !subnet.network.is_host(address) => {
+                    return Err("belongs to the network itself");
                 }
                 Some(_) => {}
             }
-            if !self.addresses.insert(address) {
-                return Err("is reserved twice");
+            if let Some(other) = self.addresses.insert(address, reservation.name.clone()) {
+                if other.is_none() || other != reservation.name {
+                    return Err("is reserved twice");
+                }
+                self.shared.insert(address);
             }
         }
         let twice = Err("is the client's second reservation");
@@ -110,7 +117,11 @@ impl Reservations {
     }
 
     pub(super) fn is_reserved(&self, address: Ipv4Addr) -> bool {
-        self.addresses.contains(&address)
+        self.addresses.contains_key(&address)
+    }
+
+    pub(super) fn is_shared(&self, address: Ipv4Addr) -> bool {
+        self.shared.contains(&address)
     }
 }
 

@@ -55,6 +55,13 @@ impl Network {
         (Ipv4Addr::from(u32::from(self.address) + 1), Ipv4Addr::from(u32::from(self.broadcast()) - 1))
     }
 
+    /// Whether an address lies in it, and is neither its first one nor its broadcast address.
+    #[must_use]
+    pub fn is_host(self, address: Ipv4Addr) -> bool {
+        let (first, last) = self.hosts();
+        (first..=last).contains(&address)
+    }
+
     /// Whether an address lies in it.
     #[must_use]
     pub fn contains(self, address: Ipv4Addr) -> bool {
@@ -92,11 +99,10 @@ impl Subnet {
         Self { network, ranges, routers, name_servers, domain: None, options, relays: Vec::new() }
     }
 
-    /// Whether no client can have the address: it belongs to a router or DNS server, or is not a host address.
+    /// Whether the pool never gives the address: it belongs to a router or DNS server, or is not a host address.
     #[must_use]
     pub fn is_infrastructure(&self, address: Ipv4Addr) -> bool {
-        let (first, last) = self.network.hosts();
-        !(first..=last).contains(&address)
+        !self.network.is_host(address)
             || self.routers.contains(&address)
             || self.name_servers.contains(&address)
     }

@@ -17,6 +17,8 @@
 //! edited and signed `cluster.toml` again; then that text counts. A configuration within the first edition is signed as
 //! it is.
 
+mod address_plans;
+mod eleventh_edition;
 mod fifth_edition;
 mod first_edition;
 mod fourth_edition;
@@ -65,6 +67,8 @@ const EIGHTH: u32 = 8;
 const NINTH: u32 = 9;
 /// The edition that [`tenth_edition`] describes.
 const TENTH: u32 = 10;
+/// The edition that [`eleventh_edition`] describes.
+const ELEVENTH: u32 = 11;
 /// First lines of the generated text.
 const NOTICE: &str = "\
 # Generated for older versions of bootfabric, without the fields that they do not know.
@@ -100,6 +104,10 @@ impl LeftOut {
             [kind, group, ..] if kind == "group" => {
                 Some(configuration.members(group).into_iter().map(str::to_owned).collect())
             }
+            // Any node may answer a further card.
+            [kind, _, field, _] if kind == "node" && address_plans::IDENTIFIERS.contains(&field.as_str()) => {
+                None
+            }
             [kind, pattern, ..] if kind == "node" => names::expand(pattern).ok(),
             _ => None,
         }
@@ -113,6 +121,7 @@ impl LeftOut {
 pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
     let written = as_written(written).into_owned();
     let mut whole = merged(&written)?;
+    let plans = address_plans::rewrite(&mut whole, &written);
     let (third, third_lacks) = third_edition::reduce(whole.clone());
     let (fourth, fourth_lacks) = fourth_edition::reduce(whole.clone());
     let (fifth, fifth_lacks) = fifth_edition::reduce(whole.clone());
@@ -120,10 +129,13 @@ pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
     let (seventh, seventh_lacks) = seventh_edition::reduce(whole.clone());
     let (ninth, ninth_lacks) = ninth_edition::reduce(whole.clone());
     let (tenth, tenth_lacks) = tenth_edition::reduce(whole.clone());
+    let (eleventh, eleventh_lacks) = eleventh_edition::reduce(whole.clone());
     let unidentified = remove_unidentified(&mut whole);
     let (first, lacks) = match first_edition::reduce(whole.clone()) {
         Some(reduced) => reduced,
-        None if unidentified.is_empty() => return Ok(Signable { files: written, left_out: Vec::new() }),
+        None if unidentified.is_empty() && plans.is_empty() => {
+            return Ok(Signable { files: written, left_out: Vec::new() });
+        }
         None => (whole.clone(), Vec::new()),
     };
     let (second, mut second_lacks) = second_edition::reduce(whole);
@@ -137,7 +149,7 @@ pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
     let mut previous = generated.clone();
     let mut left_out: Vec<LeftOut> =
         lacks.into_iter().map(|path| LeftOut { path, edition: SECOND }).collect();
-    for (edition, table, lacks) in [
+    for (edition, table, mut lacks) in [
         (SECOND, &second, second_lacks),
         (THIRD, &third, third_lacks),
         (FOURTH, &fourth, fourth_lacks),
@@ -147,7 +159,9 @@ pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
         (EIGHTH, &seventh, seventh_lacks),
         (NINTH, &ninth, ninth_lacks),
         (TENTH, &tenth, tenth_lacks),
+        (ELEVENTH, &eleventh, eleventh_lacks),
     ] {
+        lacks.extend(plans.iter().cloned());
         if lacks.is_empty() {
             break;
         }
@@ -167,6 +181,7 @@ pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
     files.insert(GENERATED.to_owned(), generated);
     // No node uses these fields.
     left_out.retain(|field| !is_bmc(&field.path));
+    left_out.retain(|field| !address_plans::is_option(&field.path));
     left_out.sort_by(|a, b| a.path.cmp(&b.path));
     encode_configuration(&files).context(
         "with a second text for older nodes, the configuration is too large: put large files into the image",

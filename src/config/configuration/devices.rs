@@ -153,8 +153,8 @@ impl Configuration {
     pub(super) fn why_not_reservable(&self, address: Ipv4Addr) -> Option<&'static str> {
         match self.subnet_of(address) {
             None => Some("is not in any subnet: change it, or add a [subnet.\"A.B.C.D/N\"] for it"),
-            Some(subnet) if subnet.is_infrastructure(address) => {
-                Some("belongs to a router, a DNS server or the network itself: choose another")
+            Some(subnet) if !subnet.network.is_host(address) => {
+                Some("belongs to the network itself: choose another")
             }
             Some(_) => None,
         }

@@ -181,7 +181,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
         let position = range.map_or(0, |(_, position)| position);
         let bmc = self.bmcs.add(self.checker, name, position, whole.bmc).map(Box::new);
         let counted = range.and_then(|(section, n)| section.addresses.get(n).copied());
-        let addresses = match (identity.address.take(), counted) {
+        let mut addresses = match (identity.address.take(), counted) {
             (None, Some(address)) => {
                 let (section, _) = range.unwrap_or((last, 0));
                 self.check_address(&section.at.clone(), &field(&section.place, "address"), address, base);
@@ -200,6 +200,8 @@ impl<'a, 'b> Nodes<'a, 'b> {
                 overrides: own.dhcp.clone(),
             });
         }
+        let mut distinct = BTreeSet::new();
+        addresses.retain(|address| distinct.insert(*address));
         let machine = Machine { kernel_args, image: whole.image, groups, addresses, systems, bmc };
         base.machines.insert(name.to_owned(), machine);
     }
@@ -232,7 +234,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
         all
     }
 
-    /// Returns the addresses of a single node.
+    /// Returns the addresses of a single node, in the order of its `clients`. Several of them may have the same.
     fn addresses(
         &mut self,
         section: &Section,
@@ -242,21 +244,24 @@ impl<'a, 'b> Nodes<'a, 'b> {
     ) -> Vec<Ipv4Addr> {
         let place = field(&section.place, "address");
         let at = written.as_ref().map_or(section.at.clone(), Spanned::span);
-        let addresses = self.checker.list(&place, written, options::address).unwrap_or_default();
+        let mut addresses = self.checker.list(&place, written, options::address).unwrap_or_default();
         // A UUID beside other identifiers needs no address of its own.
         let cards = clients.iter().filter(|client| !matches!(client, ClientMatch::Machine(_))).count();
+        if let [only] = addresses[..] {
+            addresses.resize(cards.max(1), only);
+        }
         let clients = if cards == addresses.len() { cards } else { clients.len() };
         // A node of a range may get its identifier later.
         if clients > 0
             && (addresses.len() > 1 && addresses.len() != clients || addresses.len() == 1 && clients > 1)
         {
             let why = format!(
-                "{} address(es) for {clients} interfaces: write a list with one for each, in the same order",
+                "{} address(es) for {clients} interfaces: write one for all, or a list with one for each, in the same order",
                 addresses.len()
             );
             self.checker.problem(at.clone(), place.clone(), why);
         }
-        for &address in &addresses {
+        for address in BTreeSet::from_iter(addresses.iter().copied()) {
             self.check_address(&at, &place, address, base);
         }
         addresses

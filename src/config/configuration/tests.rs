@@ -152,7 +152,7 @@ fn each_mistake_has_its_line_its_field_and_a_remedy() {
             "another node",
         ),
         (
-            "[node.n1]\nmac = ['02:00:00:00:00:01', '02:00:00:00:00:02']\naddress = '10.77.0.9'",
+            "[node.n1]\nmac = '02:00:00:00:00:01'\naddress = ['10.77.0.9', '10.77.0.10']",
             3,
             "node.n1.address",
             "one for each",

@@ -46,3 +46,23 @@ fn the_last_release_gets_exactly_the_fields_that_it_knows() -> anyhow::Result<()
     ensure!(old.json("inventory")? == new.json("inventory")?, "the old program sees other machines");
     Ok(())
 }
+
+#[test]
+#[ignore = "soak: needs the program of the last release"]
+fn the_last_release_reads_shared_addresses_and_servers_that_are_machines() -> anyhow::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let new = Operator::new(NEW, directory.path().to_owned())?;
+    let old = new.using(last_release()?);
+    old.done("init --subnet 172.20.8.0/23 --pool 172.20.9.100-172.20.9.200")?;
+    let text = "subnet.'172.20.8.0/23' = {routers = '172.20.8.1', dns = ['172.20.8.11', '192.0.2.1']}\n\
+                device.gate = {mac = '52:54:00:00:01:01', address = '172.20.8.1'}\n\
+                node.n1 = {mac = ['52:54:00:00:00:01', '52:54:00:00:00:02'], address = '172.20.8.11'}\n";
+    fs::write(new.path("plans.toml"), text)?;
+    new.done("config set plans.toml --yes")?;
+    old.done("config get exported")?;
+    old.done("config check exported")?;
+    let rendered = old.json("config render n1")?.to_string();
+    ensure!(rendered.contains("nameserver 172.20.8.11\\nnameserver 192.0.2.1"), "{rendered}");
+    ensure!(rendered.contains("172.20.8.11\\tn1"), "{rendered}");
+    Ok(())
+}

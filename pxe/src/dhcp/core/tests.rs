@@ -8,6 +8,7 @@ mod hostile;
 mod interop;
 mod members;
 mod neighbours;
+mod plans;
 mod replies;
 mod rules;
 mod simulation;

@@ -17,7 +17,7 @@ pub(super) fn reduce(mut whole: Table) -> (Table, Vec<Vec<String>>) {
     (whole, left_out)
 }
 
-fn is_known(path: &[&str], value: &Value) -> bool {
+pub(super) fn is_known(path: &[&str], value: &Value) -> bool {
     let is_added = match path {
         ["device"] | ["device", _] | ["all", "bmc", "mac"] | ["group" | "node", _, "bmc", "mac"] => true,
         ["device", _, field, ..] => DEVICE.contains(field),

@@ -9,6 +9,7 @@ use std::time::Duration;
 use config::configuration::Configuration;
 use config::list;
 use linux::mac::Mac;
+use pxe::dhcp::ClientKey;
 
 use crate::peers::machine_states::KnownState;
 
@@ -39,7 +40,10 @@ pub(super) fn correct(
             true
         } else if let Some(name) = named.get(mac) {
             (*name).clone_into(&mut state.name);
-            true
+            // Cards with one address take turns, so the latest one stands for the machine.
+            let address = |mac: &Mac| configuration.reserved(ClientKey::ethernet(mac.0));
+            let other = latest.get(name).map(|(.., latest)| latest).filter(|latest| *latest != mac);
+            other.and_then(address).is_none_or(|shared| address(mac) != Some(shared))
         } else if by_mac_alone.contains(name) || latest.get(name).is_some_and(|(.., latest)| latest != mac) {
             state.name.clear();
             !state.is_running() && *age < BOOTING
@@ -62,7 +66,8 @@ mod tests {
     #[test]
     fn the_configuration_decides_about_the_names_of_offline_machines() {
         let text = "node.n1.mac = '02:02:02:02:02:02'\nnode.u.uuid = '6f2a7c11-52c0-4f63-9f0b-1f3bb2f5a001'\n\
-                    node.b = {mac = '20:20:20:20:20:20', uuid = '6f2a7c11-52c0-4f63-9f0b-1f3bb2f5a002'}";
+                    node.b = {mac = '20:20:20:20:20:20', uuid = '6f2a7c11-52c0-4f63-9f0b-1f3bb2f5a002'}\n\
+                    node.bond = {mac = ['0c:0c:0c:0c:0c:0c', '0e:0e:0e:0e:0e:0e'], address = '10.77.0.9'}";
         let configuration =
             Configuration::read(&one_text(text), &Settings::default_for_bare_switch("a")).unwrap();
         // Each with the name under which it stays.
@@ -75,6 +80,8 @@ mod tests {
             (7, "u", "running", 900, None),
             (8, "u", "running", 800, Some("u")),
             (10, "b", "running", 900, Some("b")),
+            (12, "bond", "running", 900, None),
+            (14, "bond", "running", 800, Some("bond")),
             (9, "stranger", "running", 900, Some("stranger")),
         ];
         let mut states = BTreeMap::from(machines.map(|(number, name, stage, seconds, _)| {
