@@ -82,7 +82,7 @@ Example:
     Status(status::Args),
     /// Name unknown machines in the order in which they are powered on
     Name(assign::Args),
-    /// Convert a CSV list or Warewulf's nodes.conf to a configuration
+    /// Convert a CSV list or another tool's hosts to a configuration
     Import(import::Args),
     /// Give a machine's name and settings to new hardware
     Replace(replace::Args),

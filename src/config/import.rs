@@ -2,18 +2,28 @@
 //!
 //! | module | owns |
 //! |---|---|
+//! | `format` | which reader a file needs |
 //! | `list` | reading CSV lists |
-//! | `warewulf`, `yaml` | reading Warewulf's nodes.conf |
-//! | `values`, `mended` | the values and names that both have |
+//! | `warewulf`, `ansible`, `yaml` | reading Warewulf's nodes.conf, and Ansible's inventories |
+//! | `dhcpd`, `dnsmasq` | reading the host lists of DHCP servers, and `/etc/ethers` |
+//! | `hosts` | which hosts of those lists are one machine, or its BMC |
+//! | `files` | the files that another one includes, and the numbers of their lines |
+//! | `values`, `mended` | the values and names that all have |
 //! | `draft` | the configuration that they make, its check and its text |
 //!
 //! No I/O.
 
+mod ansible;
+mod dhcpd;
+mod dnsmasq;
 pub mod draft;
+pub mod files;
+pub mod format;
 #[doc(hidden)]
 pub mod fuzz;
+mod hosts;
 pub mod list;
 mod mended;
 mod values;
-pub mod warewulf;
+mod warewulf;
 mod yaml;

@@ -24,6 +24,7 @@ const TARGETS: &[(&str, Target)] = &[
     ("dhcp", dhcp::run),
     ("frames", fabric::swarm::fuzz::frame),
     ("http", |bytes| services::http(bytes).or_else(|| fabric::exchange::http::fuzz::response(bytes))),
+    ("import", config::import::fuzz::any),
     ("kernels", files::kernels),
     ("lldp", |bytes| machine::hardware::lldp::fuzz::frames(&parts(bytes))),
     ("machine-states", machine_states),
@@ -36,7 +37,6 @@ const TARGETS: &[(&str, Target)] = &[
     ("texts", texts::run),
     ("tftp", services::tftp),
     ("tpm", |bytes| machine::identity::fuzz::tpm(&parts(bytes)).or_else(|| files::event_log(bytes))),
-    ("yaml", config::import::fuzz::yaml),
 ];
 
 /// Separates the messages of one input. Unlike a length, it stays valid when the fuzzer inserts a byte.

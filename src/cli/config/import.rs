@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use config::configuration::{Problem, Problems, compat, one_text, saved};
-use config::import::{list, warewulf};
+use config::import::files::Disk;
+use config::import::{format, list};
 use fabric::trust::{MAX_CONFIGURATION, Settings, encode_configuration};
 use ipnet::Ipv4Net;
 use model::text::Printable;
@@ -25,10 +26,16 @@ const WINDOWS: &str = "€?‚ƒ„…†‡ˆ‰Š‹Œ?Ž??‘’“”•–�
 The configuration goes to standard output, and what was not carried over to
 standard error. Passwords are never carried over. Nothing is signed.
   bootfabric config import delivery.csv >cluster/nodes.toml
+  bootfabric config import /etc/dhcp/dhcpd.conf >cluster/nodes.toml
   bootfabric config set cluster
 
+The content shows the format: a CSV list, ISC's dhcpd.conf, dnsmasq's
+configuration or dhcp-hostsfile, /etc/ethers, an Ansible inventory in INI or
+YAML, or Warewulf's nodes.conf. Included files are read too.
+
 Fields of a list: name, mac, address, group, rack, image, kernel-args, bmc,
-bmc-user, bmc-port, bmc-protocol. Titles and cells show which column has which.
+bmc-mac, bmc-user, bmc-port, bmc-protocol. Titles and cells show which column
+has which.
   --column mac=\"LAN2 MAC\"   takes the column with this title
   --column name=3           takes the third column
   --column address=         takes no column
@@ -36,7 +43,7 @@ See docs/guide/hardware.md and docs/guide/warewulf.md.
 
 Exit status: 1 if the file has errors. The other machines are still printed.")]
 pub(super) struct Args {
-    /// A CSV file, or Warewulf's nodes.conf
+    /// A list of machines, in one of the formats below
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// User for the BMCs that have none in the file
@@ -53,23 +60,16 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let settings = fabric.settings()?;
     let subnet = Ipv4Net::new(settings.subnet.network, settings.subnet.prefix)?;
-    let file = args.file.display();
+    let file = args.file.display().to_string();
     let text = read(&args.file)?;
-    let user = args.bmc_user.as_deref();
-    ensure!(
-        !text.lines().any(|line| line.starts_with("c_name[")),
-        "{file} is a shell script of OpenHPC: import the /etc/warewulf/nodes.conf that was made from it"
-    );
-    let draft = if is_warewulf(&args.file, &text) {
-        ensure!(
-            args.column.is_empty(),
-            "{file} is read as a nodes.conf, which has no columns: remove --column"
-        );
-        warewulf::read(&text, subnet, user)
-    } else {
-        list::read(&text, &args.column, subnet, user)
-    };
-    let draft = draft.map_err(|(line, why)| anyhow::anyhow!("{file}:{line}: {why}"))?;
+    let draft = format::read(&format::Input {
+        path: &args.file,
+        text: &text,
+        disk: &OwnDisk,
+        subnet,
+        columns: &args.column,
+        bmc_user: args.bmc_user.as_deref(),
+    })?;
     let imported = draft.finish(subnet, |text| check(text, &fabric, &settings))?;
     if args.target.common.json {
         print_json(&imported)?;
@@ -80,6 +80,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         }
         for remark in &imported.not_carried_over {
             let label = if remark.is_error { "error" } else { "not carried over" };
+            let file = remark.file.as_ref().unwrap_or(&file);
             let line = format!("{label}: {file}:{}: {remark}", remark.line);
             eprintln!("{}", Printable::line(&line));
         }
@@ -123,6 +124,22 @@ fn check(text: &str, fabric: &Fabric, settings: &Settings) -> anyhow::Result<Vec
     Ok(problems)
 }
 
+/// The disk of this computer.
+struct OwnDisk;
+
+impl Disk for OwnDisk {
+    fn read(&self, path: &Path) -> anyhow::Result<String> {
+        // A pipe would never end.
+        ensure!(path.is_file() || !path.exists(), "{} is not a plain file", path.display());
+        read(path)
+    }
+
+    fn list(&self, path: &Path) -> Option<Vec<String>> {
+        let files = std::fs::read_dir(path).ok()?.flatten().filter(|entry| entry.path().is_file());
+        Some(files.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect())
+    }
+}
+
 /// Reads the file in any encoding that spreadsheets use.
 fn read(path: &Path) -> anyhow::Result<String> {
     let name = path.display().to_string();
@@ -146,17 +163,4 @@ fn read(path: &Path) -> anyhow::Result<String> {
         .with_context(|| format!("{name} is not a text file"))?;
     // DOS programs end a file with Ctrl-Z.
     Ok(text.trim_end_matches('\u{1a}').to_owned())
-}
-
-fn is_warewulf(path: &Path, text: &str) -> bool {
-    let is_section = |line: &str| {
-        ["nodes:", "nodeprofiles:", "network devices:", "profiles:"]
-            .iter()
-            .any(|key| line.trim_start().starts_with(key))
-    };
-    match path.extension().map(|it| it.to_string_lossy().to_lowercase()).as_deref() {
-        Some("csv" | "tsv") => false,
-        Some("conf" | "yaml" | "yml") => true,
-        _ => text.lines().any(is_section),
-    }
 }

@@ -11,6 +11,7 @@ use ipnet::Ipv4Net;
 use linux::mac::Mac;
 use serde::Serialize;
 
+use super::files::Lines;
 use super::mended::Mended;
 use super::values::{read_address, read_mac, read_name};
 use crate::configuration::Problem;
@@ -42,6 +43,11 @@ impl Entry {
 
     pub(super) fn text(key: &str, text: &str, line: usize) -> Self {
         Self::new(key, quoted(text), line)
+    }
+
+    /// Returns its value, if that is an IPv4 address and no comment.
+    pub(super) fn address(&self) -> Option<Ipv4Addr> {
+        self.value.trim_matches('"').parse().ok().filter(|_| !self.is_comment)
     }
 
     /// Returns it as a comment, for the operator to complete.
@@ -76,10 +82,18 @@ pub(super) fn one_or_many(texts: &[String]) -> String {
 pub(super) struct Listed {
     pub(super) line: usize,
     pub(super) name: String,
-    pub(super) mac: String,
+    /// Its cards, which share the address.
+    pub(super) macs: Vec<String>,
     pub(super) address: String,
     pub(super) groups: Vec<String>,
     pub(super) entries: Vec<Entry>,
+}
+
+impl Listed {
+    /// Whether it has an entry with this key.
+    pub(super) fn has(&self, key: &str) -> bool {
+        self.entries.iter().any(|entry| entry.key == key)
+    }
 }
 
 /// A machine with a valid name and valid addresses.
@@ -87,15 +101,30 @@ pub(super) struct Listed {
 struct Machine {
     line: usize,
     name: String,
-    mac: Option<Mac>,
+    macs: Vec<Mac>,
     address: Option<Ipv4Addr>,
     prefix: Option<u8>,
     entries: Vec<Entry>,
 }
 
+impl Machine {
+    fn is_identified(&self) -> bool {
+        !self.macs.is_empty() || self.entries.iter().any(|entry| entry.key == "client-id")
+    }
+}
+
+/// Returns `all` without those that repeat an earlier one.
+fn distinct<T: Ord + Clone>(all: impl IntoIterator<Item = T>) -> Vec<T> {
+    let mut seen = BTreeSet::new();
+    all.into_iter().filter(|one| seen.insert(one.clone())).collect()
+}
+
 /// Something that was not carried over. Field names are an interface.
 #[derive(Debug, Serialize)]
 pub struct Remark {
+    /// The included file that has it, if it is not in the first file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file: Option<String>,
     /// Its first line in the file.
     pub line: usize,
     field: String,
@@ -136,13 +165,18 @@ impl Remarks {
     }
 
     /// Returns them in the order of the file, the errors last.
-    fn in_order(self) -> Vec<Remark> {
+    fn in_order(self, lines: &Lines) -> Vec<Remark> {
         let remarks = self.0.into_iter().map(|((is_error, field, why), (line, owners))| {
             let of = sorted(owners.iter().map(String::as_str)).into_iter().map(str::to_owned).collect();
-            Remark { line, field, of, why, is_error }
+            Remark { file: None, line, field, of, why, is_error }
         });
         let mut remarks: Vec<Remark> = remarks.collect();
         remarks.sort_by_key(|remark| (remark.is_error, remark.line));
+        for remark in &mut remarks {
+            let (file, line) = lines.place(remark.line);
+            remark.file = file.map(str::to_owned);
+            remark.line = line;
+        }
         remarks
     }
 }
@@ -168,6 +202,7 @@ pub struct Draft {
     pub(super) remarks: Remarks,
     /// What was carried over, and the operator should check.
     pub(super) notes: Vec<String>,
+    pub(super) lines: Lines,
     groups: BTreeMap<String, Vec<Entry>>,
     group_names: Mended,
     rack_names: Mended,
@@ -209,46 +244,47 @@ impl Draft {
 
     /// Adds a machine, or reports why it is left out.
     pub(super) fn add(&mut self, listed: Listed) {
-        let Listed { line, name: given, mac, address, groups, mut entries } = listed;
-        let checked = match (read_name(&given), read_mac(&mac), read_address(&address)) {
+        let Listed { line, name: given, macs, address, groups, mut entries } = listed;
+        let macs: Result<Vec<Option<Mac>>, String> = macs.iter().map(|mac| read_mac(mac)).collect();
+        let checked = match (read_name(&given), macs, read_address(&address)) {
             (Err(why), ..) => Err(("name", why)),
             (_, Err(why), _) => Err(("mac", why)),
             (.., Err(why)) => Err(("address", why)),
-            (Ok(name), Ok(mac), Ok(address)) => Ok((name, mac, address)),
+            (Ok(name), Ok(macs), Ok(address)) => Ok((name, distinct(macs.into_iter().flatten()), address)),
         };
-        let ((name, domain), mac, (address, prefix)) = match checked {
+        let ((name, domain), macs, (address, prefix)) = match checked {
             Ok(checked) => checked,
             Err((field, why)) => {
                 return self.remarks.error(line, field, &given, &format!("{why}. The machine is left out"));
             }
         };
-        if !domain.is_empty() {
+        let is_set = self.subnet.iter().any(|entry| entry.key == "domain" && entry.value == quoted(domain));
+        if !domain.is_empty() && !is_set {
             let why = format!("names have no domain: set `domain = \"{domain}\"` in the [subnet] section");
             self.remarks.note(line, "domain", name, &why);
         }
         if !groups.is_empty() {
-            let groups: Vec<String> =
-                groups.iter().map(|group| self.group(line, group, Vec::new())).collect();
+            let groups = distinct(groups.iter().map(|group| self.group(line, group, Vec::new())));
             entries.insert(0, Entry::new("group", one_or_many(&groups), line));
         }
-        self.machines.push(Machine { line, name: name.to_owned(), mac, address, prefix, entries });
+        self.machines.push(Machine { line, name: name.to_owned(), macs, address, prefix, entries });
     }
 
     /// Leaves out all machines that share a name or an address: the file does not say which of them is right.
     fn remove_duplicates(&mut self) {
         let mut users = BTreeMap::<(&str, String), Vec<usize>>::new();
-        for (index, Machine { name, mac, address, .. }) in self.machines.iter().enumerate() {
+        for (index, Machine { name, macs, address, .. }) in self.machines.iter().enumerate() {
             let keys = [
                 Some(("name", name.to_lowercase())),
-                mac.map(|mac| ("mac", mac.to_string())),
                 address.map(|address| ("address", address.to_string())),
             ];
-            keys.into_iter().flatten().for_each(|key| users.entry(key).or_default().push(index));
+            let cards = macs.iter().map(|mac| ("mac", mac.to_string()));
+            keys.into_iter().flatten().chain(cards).for_each(|key| users.entry(key).or_default().push(index));
         }
         let mut removed = BTreeSet::new();
         for ((field, value), indexes) in users.into_iter().filter(|(_, indexes)| indexes.len() > 1) {
             let machines = || indexes.iter().filter_map(|index| self.machines.get(*index));
-            let lines = machines().take(MAX_LINES).map(|machine| machine.line.to_string());
+            let lines = machines().take(MAX_LINES).map(|machine| self.lines.label(machine.line));
             let more = (indexes.len() > MAX_LINES).then(|| format!("{} more", indexes.len() - MAX_LINES));
             let lines = lines.chain(more).collect::<Vec<_>>().join(" and ");
             let why =
@@ -285,12 +321,13 @@ impl Draft {
 
     /// Returns the section that lists the machines without a hardware address. Only a range may lack it.
     fn unidentified(&mut self) -> Option<Section> {
-        let without: Vec<&Machine> = self.machines.iter().filter(|machine| machine.mac.is_none()).collect();
+        let without: Vec<&Machine> =
+            self.machines.iter().filter(|machine| !machine.is_identified()).collect();
         let mut range = fold(without.iter().map(|machine| machine.name.as_str()));
         if let [Machine { line, name, .. }] = without.as_slice() {
             let Some(digit) = name.rfind(|c: char| c.is_ascii_digit()) else {
                 self.remarks.error(*line, "mac", name, "it has none: add it. The machine is left out");
-                self.machines.retain(|machine| machine.mac.is_some());
+                self.machines.retain(Machine::is_identified);
                 return None;
             };
             range.insert(digit + 1, ']');
@@ -321,12 +358,13 @@ impl Draft {
         let by_name: BTreeMap<&str, &Machine> =
             self.machines.iter().map(|it| (it.name.as_str(), it)).collect();
         for machine in sorted(by_name.keys().copied()).into_iter().filter_map(|name| by_name.get(name)) {
-            let Machine { line, name, mac, address, prefix, entries } = *machine;
+            let Machine { line, name, macs, address, prefix, entries } = *machine;
             if prefix.is_some_and(|prefix| prefix != subnet.prefix_len()) {
                 let why = format!("the machines get that of the fabric's subnet, {subnet}");
                 self.remarks.note(*line, "prefix length", name, &why);
             }
-            let mac = mac.map(|mac| Entry::text("mac", &mac.to_string(), *line));
+            let macs: Vec<String> = macs.iter().map(Mac::to_string).collect();
+            let mac = (!macs.is_empty()).then(|| Entry::new("mac", one_or_many(&macs), *line));
             let address = address.map(|address| {
                 let entry = Entry::text("address", &address.to_string(), *line);
                 if subnet.contains(&address) {
@@ -365,7 +403,7 @@ impl Draft {
             let problems = check(&configuration)?;
             if problems.is_empty() {
                 let machines = self.machines.len();
-                let not_carried_over = self.remarks.in_order();
+                let not_carried_over = self.remarks.in_order(&self.lines);
                 return Ok(Imported { configuration, machines, not_carried_over, notes: self.notes });
             }
             for problem in problems {

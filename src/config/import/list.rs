@@ -10,9 +10,10 @@ use linux::mac::Mac;
 use model::names::is_host_name;
 
 use super::draft::{Draft, Entry, Listed, Remarks, Unreadable, number};
-use super::values::{bmc_address, is_secret, kernel_args, kernel_words};
+use super::values::{REFUSED, bmc_address, bmc_mac, is_secret, kernel_args, kernel_words};
 pub use columns::Choice;
-use columns::{Column, Columns, address, is_mac};
+pub(super) use columns::{Column, is_bmc};
+use columns::{Columns, address, is_mac};
 
 const SEPARATORS: [u8; 4] = *b",;\t|";
 /// How many rows of titles may precede the header.
@@ -81,6 +82,11 @@ fn table(text: &str, choices: &[Choice]) -> Option<(Vec<Row>, usize)> {
         })
 }
 
+/// Whether `text` has a row that can be the header of a list.
+pub(super) fn has_header(text: &str, choices: &[Choice]) -> bool {
+    table(text, choices).is_some()
+}
+
 /// Splits `text` into rows, of which it returns at most `most`.
 fn rows(text: &str, separator: u8, most: usize) -> Vec<Row> {
     let mut reader = ReaderBuilder::new().delimiter(separator).build();
@@ -129,7 +135,7 @@ fn cell(text: &str) -> String {
 }
 
 /// Reads a list. `bmc_user` is for the BMCs that have no user in it.
-pub fn read(
+pub(super) fn read(
     text: &str,
     choices: &[Choice],
     subnet: Ipv4Net,
@@ -175,14 +181,14 @@ pub fn read(
                 format!("line {} lacks cells, so its password may be in another column: add them", row.line);
             draft.remarks.error(row.line, "row", "", &format!("{why}. It is left out"));
         } else {
-            add(&mut draft, row, &columns, bmc_user);
+            add(&mut draft, row, &columns, subnet, bmc_user);
         }
     }
     Ok(draft)
 }
 
 /// Adds the machine of one row.
-fn add(draft: &mut Draft, row: &Row, columns: &Columns, bmc_user: Option<&str>) {
+fn add(draft: &mut Draft, row: &Row, columns: &Columns, subnet: Ipv4Net, bmc_user: Option<&str>) {
     let line = row.line;
     let get = |column| columns.get(row, column);
     let name = get(Column::Name);
@@ -197,6 +203,10 @@ fn add(draft: &mut Draft, row: &Row, columns: &Columns, bmc_user: Option<&str>) 
             name,
             "it has no mac, address or bmc, so it is not taken for a machine",
         );
+    }
+    // As in a list of dnsmasq.
+    if name == "ignore" {
+        return remarks.note(line, "ignore", get(Column::Mac), REFUSED);
     }
     if name.is_empty() {
         return remarks.error(
@@ -220,34 +230,43 @@ fn add(draft: &mut Draft, row: &Row, columns: &Columns, bmc_user: Option<&str>) 
     entries.extend(filled(Column::Image).map(|image| Entry::text("image", image, line)));
     let words = kernel_words(get(Column::KernelArgs));
     entries.extend(kernel_args(&words, line, name, &mut draft.remarks));
-    entries.extend(bmc(line, filled, bmc_user, &mut draft.remarks));
+    entries.extend(bmc(line, filled, subnet, bmc_user, &mut draft.remarks));
     let mut seen = BTreeSet::new();
     let groups = columns.cells(row, Column::Group).flat_map(|cell| cell.split([',', ';', '|', ' ', '\n']));
     let groups = groups.filter(|group| !group.is_empty() && seen.insert(*group));
     let [name, mac, address] =
         [Column::Name, Column::Mac, Column::Address].map(|column| get(column).to_owned());
-    // Word processors and PDF files have other hyphens.
-    let mac = mac.replace(['‐', '‑', '–'], "-");
     let name = name.to_ascii_lowercase();
-    draft.add(Listed { line, name, mac, address, groups: groups.map(str::to_owned).collect(), entries });
+    draft.add(Listed {
+        line,
+        name,
+        macs: vec![mac],
+        address,
+        groups: groups.map(str::to_owned).collect(),
+        entries,
+    });
 }
 
 /// Returns the entries for the BMC in a row, whose cells `filled` returns.
-fn bmc<'a>(
+pub(super) fn bmc<'a>(
     line: usize,
     filled: impl Fn(Column) -> Option<&'a str>,
+    subnet: Ipv4Net,
     default_user: Option<&str>,
     remarks: &mut Remarks,
 ) -> Vec<Entry> {
     let name = filled(Column::Name).unwrap_or_default();
     let port = filled(Column::BmcPort);
+    let mac = |address: Option<&Entry>, remarks: &mut Remarks| {
+        bmc_mac(filled(Column::BmcMac)?, address, subnet, line, name, remarks)
+    };
     let Some(address) = filled(Column::Bmc) else {
         for column in [Column::BmcUser, Column::BmcPort, Column::BmcProtocol] {
             if filled(column).is_some() {
-                remarks.note(line, &column.name(), name, "the row has no address of a BMC");
+                remarks.note(line, &column.name(), name, "the machine has no address of a BMC");
             }
         }
-        return Vec::new();
+        return Vec::from_iter(mac(None, remarks));
     };
     let user = filled(Column::BmcUser).or(default_user);
     // People write `admin:password` and `admin/password`.
@@ -256,8 +275,11 @@ fn bmc<'a>(
         return Vec::new();
     }
     let protocol = filled(Column::BmcProtocol).or((port == Some("623")).then_some("ipmi"));
+    let address = bmc_address(address, user.is_some(), line, name, remarks);
+    let mac = mac(address.as_ref(), remarks);
     let entries = [
-        bmc_address(address, user.is_some(), line, name, remarks),
+        address,
+        mac,
         user.map(|user| Entry::text("bmc.user", user, line)),
         protocol.map(|protocol| Entry::text("bmc.protocol", &protocol.to_lowercase(), line)),
         port.map(|port| Entry::new("bmc.port", number(port), line)),

@@ -1,4 +1,4 @@
-//! Reads single values that lists and nodes.conf both have, and keeps secrets out of the configuration.
+//! Reads single values that several formats have, and keeps secrets out of the configuration.
 
 use std::net::Ipv4Addr;
 
@@ -15,6 +15,22 @@ pub(super) const PASSWORD: &str =
     "all nodes can read the configuration: store a BMC's password with `bootfabric bmc password all`";
 /// Why another secret is left out.
 pub(super) const SECRET: &str = "it may be a secret, and all nodes can read the configuration";
+/// What to do about a host that the DHCP server refuses.
+pub(super) const REFUSED: &str = "the server refuses such hosts, so they are no machines: with `strangers = \"no\"` the fabric refuses them too";
+/// What to do about the settings of a DHCP server.
+pub(super) const POOLS: &str = "set `pools` in [subnet]";
+pub(super) const OPTIONS: &str =
+    "set `routers`, `dns` and `domain` in [subnet], and other DHCP options in `options`";
+pub(super) const LEASES: &str = "set `lease`, in seconds";
+pub(super) const BOOT_FILES: &str = "the fabric serves its own boot files";
+pub(super) const NO_SETTING: &str = "bootfabric has no such setting";
+
+/// Returns the name of a setting for a remark. What looks like none may be a secret, and is not repeated.
+pub(super) fn keyword(word: &str) -> String {
+    let is_name = word.starts_with(char::is_alphabetic)
+        && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    if is_name { word.to_ascii_lowercase() } else { "line".to_owned() }
+}
 
 /// Whether a value with this name may be a secret.
 pub(super) fn is_secret(name: &str) -> bool {
@@ -47,7 +63,8 @@ pub(super) fn read_name(given: &str) -> Result<(&str, &str), String> {
 }
 
 pub(super) fn read_mac(text: &str) -> Result<Option<Mac>, String> {
-    match text.parse::<Mac>() {
+    // Word processors and PDF files have other hyphens.
+    match text.replace(['‐', '‑', '–'], "-").parse::<Mac>() {
         _ if text.is_empty() => Ok(None),
         Ok(mac) if mac.is_unicast() => Ok(Some(mac)),
         Ok(mac) => Err(format!("no card can have the address {mac}: check it")),
@@ -125,4 +142,25 @@ pub(super) fn bmc_address(
         );
     }
     Some(if has_user { entry } else { entry.commented() })
+}
+
+/// Returns the entry for the hardware address of a BMC. It is a comment unless the fabric can give that BMC its `address`.
+pub(super) fn bmc_mac(
+    mac: &str,
+    address: Option<&Entry>,
+    subnet: Ipv4Net,
+    line: usize,
+    owner: &str,
+    remarks: &mut Remarks,
+) -> Option<Entry> {
+    let mac = read_mac(mac).map_err(|why| remarks.error(line, "bmc.mac", owner, &why)).ok()??;
+    let entry = Entry::text("bmc.mac", &mac.to_string(), line);
+    if address.and_then(Entry::address).is_some_and(|address| subnet.contains(&address)) {
+        return Some(entry);
+    }
+    let why = format!(
+        "it needs a `bmc.address` in a subnet of the fabric, such as {subnet}. It is written as a comment"
+    );
+    remarks.note(line, "bmc.mac", owner, &why);
+    Some(entry.commented())
 }

@@ -337,8 +337,16 @@ impl Sections {
     }
 }
 
+/// Whether `text` has a section of a nodes.conf.
+pub(super) fn is_nodes_conf(text: &str) -> bool {
+    let keys = ["nodes:", "nodeprofiles:", "network devices:", "profiles:"];
+    // JSON is YAML too.
+    let mut lines = text.lines().map(|line| line.replace(['{', '"', '\''], ""));
+    lines.any(|line| keys.iter().any(|key| line.trim_start().starts_with(key)))
+}
+
 /// Reads a nodes.conf for a fabric in `subnet`. `bmc_user` is for the BMCs that have no user in it.
-pub fn read(text: &str, subnet: Ipv4Net, bmc_user: Option<&str>) -> Result<Draft, Unreadable> {
+pub(super) fn read(text: &str, subnet: Ipv4Net, bmc_user: Option<&str>) -> Result<Draft, Unreadable> {
     let mut draft = Draft::default();
     let Sections { profiles, nodes, mut is_old } = Sections::read(&yaml::parse(text)?, &mut draft.remarks)?;
     if profiles.len() > MAX_PROFILES {

@@ -1,6 +1,8 @@
 //! `config import`: lists as spreadsheets save them, and Warewulf's nodes.conf.
 
 mod columns;
+mod hosts;
+mod inventories;
 mod property;
 mod warewulf;
 

@@ -24,7 +24,7 @@ const DOUBTFUL: &str = "mgmt mgt manage";
 
 /// A field that a column can fill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub(super) enum Column {
+pub(in super::super) enum Column {
     Name,
     Mac,
     Address,
@@ -33,6 +33,7 @@ pub(super) enum Column {
     Image,
     KernelArgs,
     Bmc,
+    BmcMac,
     BmcUser,
     BmcPort,
     BmcProtocol,
@@ -50,6 +51,11 @@ fn mentions(title: &str, words: &str) -> bool {
     words.split(' ').any(|word| plain(title).contains(word))
 }
 
+/// Whether `word` is a name for a BMC, in lower case.
+pub(in super::super) fn is_bmc(word: &str) -> bool {
+    is_in(BMCS, word) || is_in(RARE_BMCS, word)
+}
+
 impl Column {
     /// Returns its name in `--column`.
     pub(super) fn name(self) -> String {
@@ -57,7 +63,7 @@ impl Column {
     }
 
     /// Returns the column with this title, whatever its case and punctuation.
-    pub(super) fn titled(title: &str) -> Option<Self> {
+    pub(in super::super) fn titled(title: &str) -> Option<Self> {
         Self::usual(title).or_else(|| Self::rare(title))
     }
 
@@ -69,6 +75,7 @@ impl Column {
         Some(match (short.unwrap_or(&title), of_bmc) {
             ("", _) if short.is_none() => return None,
             (_, Some("user" | "username")) => Self::BmcUser,
+            (_, Some("mac")) => Self::BmcMac,
             (_, Some(rest)) if is_address(rest) => Self::Bmc,
             ("name" | "host" | "hostname" | "node" | "nodename" | "machine", _) if short.is_none() => {
                 Self::Name
@@ -95,6 +102,8 @@ impl Column {
         Some(match (title.as_str(), of_bmc) {
             (_, Some("" | "ip" | "ipv4" | "host" | "hostname")) => Self::Bmc,
             (_, Some("user" | "username")) => Self::BmcUser,
+            (_, Some("mac" | "lanmac" | "nicmac" | "hw")) => Self::BmcMac,
+            _ if title.strip_prefix("mac").is_some_and(is_bmc) => Self::BmcMac,
             (_, Some("port")) => Self::BmcPort,
             (_, Some("protocol")) => Self::BmcProtocol,
             ("devicename" | "servername" | "machinename" | "computername" | "fqdn", _) => Self::Name,
@@ -186,7 +195,7 @@ impl Source<'_> {
     /// Whether its cells look like those of `column`.
     fn fits(&self, column: Column) -> bool {
         match column {
-            Column::Mac => self.is_mostly(|cell| cell.parse::<Mac>().is_ok()),
+            Column::Mac | Column::BmcMac => self.is_mostly(|cell| cell.parse::<Mac>().is_ok()),
             Column::Address => self.is_mostly(|cell| address(cell).is_some()),
             // A `BMC port` may also be the port of a switch.
             Column::BmcPort => self.is_mostly(|cell| matches!(cell.parse::<u16>(), Ok(443 | 623 | 1024..))),
@@ -221,9 +230,15 @@ impl Source<'_> {
         if mentions(self.title, "gateway router mask dns nameserver") && self.fits(Column::Address) {
             return "it describes the network: set `routers` or `dns` in [subnet], which also has the netmask".to_owned();
         }
-        let (what, column) = match Column::titled(self.title) {
-            Some(column) => ("another column fits its field better, or its cells do not", column),
-            None if self.has_macs() => ("it has MAC addresses, but not those of the boot card", Column::Mac),
+        let column = match Column::titled(self.title) {
+            Some(column) => column,
+            None if self.has_macs() => {
+                let mac = self.option(Column::Mac);
+                let bmc = self.option(Column::BmcMac);
+                return format!(
+                    "it has MAC addresses: `{mac}` takes them for the boot card, `{bmc}` for the BMC"
+                );
+            }
             None if self.fits(Column::Address) => {
                 let address = self.option(Column::Address);
                 let bmc = self.option(Column::Bmc);
@@ -233,7 +248,10 @@ impl Source<'_> {
             }
             None => return "no setting has this title: --column gives it one".to_owned(),
         };
-        format!("{what}. If that is wrong, add `{}`", self.option(column))
+        format!(
+            "another column fits its field better, or its cells do not. If that is wrong, add `{}`",
+            self.option(column)
+        )
     }
 }
 
@@ -313,11 +331,16 @@ impl Columns {
 /// Returns the best of the columns with a title for `column`: first by their cells, then by how usual the title is.
 fn by_title<'a>(column: Column, free: impl Iterator<Item = &'a Source<'a>>) -> Vec<&'a Source<'a>> {
     let rank = |source: &Source<'_>| (source.fits(column), Column::usual(source.title).is_some());
-    let mut titled: Vec<_> = free.filter(|it| Column::titled(it.title) == Some(column)).collect();
+    let is_titled = |source: &&Source<'_>| match Column::titled(source.title) {
+        // Another column has the BMC's address, so this one may have its MAC address.
+        Some(Column::Bmc) if column == Column::BmcMac => source.has_macs(),
+        titled => titled == Some(column),
+    };
+    let mut titled: Vec<_> = free.filter(is_titled).collect();
     let best = titled.iter().map(|it| rank(it)).max();
     titled.retain(|it| match column {
         Column::Group => true,
-        Column::BmcPort => it.fits(column),
+        Column::BmcPort | Column::BmcMac => it.fits(column),
         _ => Some(rank(it)) == best,
     });
     titled

@@ -211,7 +211,7 @@ pub(super) fn convert(
     };
     let Some(boot) = all.iter().min_by_key(rank) else { return Options::default() };
     let card = card_below(&all, boot);
-    listed.mac = card.card().unwrap_or_default();
+    listed.macs.extend(card.card());
     listed.address = boot.address.clone();
     report(&all, card, &listed.name, remarks);
     if boot.prefix.is_some_and(|prefix| prefix != subnet.prefix_len()) {

@@ -19,8 +19,36 @@ fn titles_of_vendors_and_other_tools_are_known() {
         let Imported { text, messages, is_success } =
             import_with(&operator, "a.csv", list, &["--bmc-user", "admin"]);
         assert!(is_success, "{header}: {messages}");
+        let text = text.replace("# bmc.mac = \"52:54:00:00:00:02\"\n", "");
         assert_eq!(text, format!("{N1}bmc.address = \"10.78.0.1\"\nbmc.user = \"admin\"\n"), "{header}");
-        has(&messages, &[&format!("column `{}`", header.split(',').nth(3).unwrap())]);
+        let title = header.split(',').nth(3).unwrap();
+        let is_of_bmc = title.contains("BMC") || title.contains("IPMI");
+        has(&messages, &[&if is_of_bmc { "bmc.mac of n1".to_owned() } else { format!("column `{title}`") }]);
+    }
+}
+
+#[test]
+fn the_mac_addresses_of_bmcs_are_carried_over() {
+    let operator = Operator::with(&["--subnet", "172.20.8.0/23", "--pool", "172.20.9.100-172.20.9.200"]);
+    let list = |title: &str, mac: &str| {
+        format!("name,NIC MAC,NIC IP,{title},BMC IP\nn1,525400000001,172.20.8.11,{mac},172.20.9.11\n")
+    };
+    let user = "--bmc-user=admin";
+    for (title, options) in
+        [("BMC MAC", &[user][..]), ("iDRAC MAC address", &[user]), ("Label", &[user, "--column=bmc-mac=4"])]
+    {
+        let Imported { text, messages, .. } =
+            import_with(&operator, "a.csv", list(title, "52-54-00-00-01-01"), options);
+        has(&text, &["\nbmc.address = \"172.20.9.11\"\nbmc.mac = \"52:54:00:00:01:01\"\n"]);
+        assert_eq!(messages, "1 machine(s) imported\n");
+    }
+    let without_user = import(&operator, "a.csv", list("BMC MAC", "52:54:00:00:01:01"));
+    assert!(without_user.is_success, "{}", without_user.messages);
+    has(&without_user.text, &["\n# bmc.mac = "]);
+    has(&import(&operator, "a.csv", list("Label", "52:54:00:00:01:01")).messages, &["`--column bmc-mac=4`"]);
+    for mac in ["52:54:00:00:01", "52:54:00:00:00:01"] {
+        let bad = import_with(&operator, "a.csv", list("BMC MAC", mac), &[user, "--column=bmc-mac=4"]);
+        assert!(!bad.is_success && bad.messages.contains("a.csv:2: bmc.mac of n1"), "{}", bad.messages);
     }
 }
 
