@@ -1,6 +1,6 @@
 //! `bootfabric image`: build, list, show, release, compare, change, export and remove images.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Subcommand;
 use fabric::id::ObjectId;
@@ -11,6 +11,7 @@ use image::progress::{Progress, Step};
 use image::secure_boot::{self, Enrolment, Keys};
 use image::versions::{self, BootedBy, Version};
 use image::{Part, parts};
+use machine::firmware_files;
 use model::secure_boot::SHIM_HEAD;
 use model::text::Table;
 use model::units::human_bytes;
@@ -240,6 +241,8 @@ fn report(id: ObjectId, built: &Built, request: &BuildRequest, target: &TargetAr
     if target.common.json {
         let mut value = serde_json::to_value(built)?;
         value["id"] = serde_json::to_value(id)?;
+        let packages = by_package(&built.firmware.missing).into_keys().filter(|name| !name.is_empty());
+        value["firmware"]["debian_packages"] = packages.collect();
         return target.print_json(&value);
     }
     let release = &built.release;
@@ -266,12 +269,12 @@ fn report(id: ObjectId, built: &Built, request: &BuildRequest, target: &TargetAr
         let absent: Vec<_> = built.absent_modules.iter().map(|absent| absent.module.as_str()).collect();
         eprintln!("Drivers of {} that this kernel lacks: {}.", request.modules.join(", "), absent.join(", "));
     }
-    for (files, why) in
-        [(&built.firmware.missing, "missing"), (&built.firmware.too_large, "left out as too large")]
-    {
-        if let Some(first) = files.first() {
-            eprintln!("Firmware that drivers may request is {why}: {first}{}.", others(files.len() - 1));
-        }
+    print_missing_firmware(&built.firmware.missing);
+    if let Some((first, rest)) = built.firmware.too_large.split_first() {
+        eprintln!(
+            "Firmware that drivers may request is left out as too large: {first}{}.",
+            others(rest.len())
+        );
     }
     if request.shell && built.first_stage.iter().all(|part| !part.name.contains("shell")) {
         let source = if release.arch == model::arch::OWN {
@@ -303,6 +306,35 @@ fn print_notes(notes: &[String]) {
 /// Formats the suffix " and N more"; empty if `count` is 0.
 fn others(count: usize) -> String {
     if count == 0 { String::new() } else { format!(" and {count} more (--json lists all)") }
+}
+
+/// Groups firmware files by their package in Debian. Those of no known package have an empty name.
+fn by_package(files: &[String]) -> BTreeMap<&'static str, Vec<&String>> {
+    let mut packages = BTreeMap::<_, Vec<_>>::new();
+    for file in files {
+        packages.entry(firmware_files::debian_package(file).unwrap_or_default()).or_default().push(file);
+    }
+    packages
+}
+
+fn print_missing_firmware(files: &[String]) {
+    let mut packages = by_package(files);
+    let unknown = packages.remove("").unwrap_or_default();
+    if !packages.is_empty() {
+        eprintln!(
+            "The root lacks firmware, without which some cards do not work. Debian has it in these packages of \
+             non-free-firmware, Ubuntu and Enterprise Linux in {}:",
+            firmware_files::COMPLETE_PACKAGE
+        );
+    }
+    for (package, files) in packages {
+        if let Some((first, rest)) = files.split_first() {
+            eprintln!("  {package:<22} {first}{}", others(rest.len()));
+        }
+    }
+    if let Some((first, rest)) = unknown.split_first() {
+        eprintln!("Firmware that drivers may request is missing: {first}{}.", others(rest.len()));
+    }
 }
 
 fn print_parts(parts: &[Part]) -> anyhow::Result<()> {

@@ -140,7 +140,8 @@ pub fn check_kernel(request: &BuildRequest, wanted: WantedMode) -> anyhow::Resul
         conditions.check_disk().map_err(anyhow::Error::msg)?;
     }
     conditions.choose(wanted).map_err(anyhow::Error::msg)?;
-    modules::select(&ModuleIndex::open(&kernel.index)?, &kernel.version, &request.modules).map(drop)
+    modules::select(&ModuleIndex::open(&kernel.index)?, &kernel.version, kernel.arch, &request.modules)
+        .map(drop)
 }
 
 /// Builds the image of `request` for the fabric with this trust root. The blobs go into `place`, except for a root

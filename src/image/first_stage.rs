@@ -129,8 +129,9 @@ pub(crate) fn collect(request: &Request<'_>, progress: &dyn Progress) -> anyhow:
     if request.disk && !wanted.iter().any(|set| set == STORAGE) {
         wanted.push(STORAGE.to_owned());
     }
-    let selection =
-        modules::select_with(&index, version, &wanted, &|module| modules::read(request.kernel, module))?;
+    let selection = modules::select_with(&index, version, arch, &wanted, &|module| {
+        modules::read(request.kernel, module)
+    })?;
     layout.archive.file(
         rules::OF_IMAGE.trim_start_matches('/'),
         0o644,

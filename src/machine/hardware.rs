@@ -28,6 +28,10 @@ use std::path::{Path, PathBuf};
 use model::text::Printable;
 
 pub use describe::{Detail, Line, MODULE};
+
+/// The firmware's texts that name the machine, the better one first.
+const VENDOR: [&str; 2] = ["sys_vendor", "board_vendor"];
+const MODEL: [&str; 2] = ["product_name", "board_name"];
 use linux::efi;
 pub use pci::name_cards;
 use serde::{Deserialize, Serialize};
@@ -190,8 +194,8 @@ impl Hardware {
         };
         let cards = pci::cards(&sys.join("bus/pci/devices"));
         Self {
-            vendor: firmware(&["sys_vendor", "board_vendor"]),
-            model: firmware(&["product_name", "board_name"]),
+            vendor: firmware(&VENDOR),
+            model: firmware(&MODEL),
             serial: dmi::serial(&id),
             uuid: crate::identity::uuid().map(|uuid| uuid.to_string()).unwrap_or_default(),
             firmware: firmware(&["bios_version"]),
@@ -245,6 +249,15 @@ fn clean(value: &mut Value) {
 /// Returns an attribute in `/sys`; empty if it cannot be read.
 fn text(directory: &Path, name: &str) -> String {
     String::from_utf8_lossy(&fs::read(directory.join(name)).unwrap_or_default()).trim().to_owned()
+}
+
+/// Returns the vendor and model of this machine, and the version of its firmware. Asks no BMC.
+pub fn model() -> (String, String) {
+    let firmware = |names: &[&str]| dmi::first(Path::new("/sys/class/dmi/id"), names);
+    let name = format!("{} {}", firmware(&VENDOR), firmware(&MODEL));
+    let of_tree = text(Path::new("/sys/firmware/devicetree/base"), "model");
+    let name = if name.trim().is_empty() { of_tree.trim_end_matches('\0') } else { name.trim() };
+    (name.to_owned(), firmware(&["bios_version"]))
 }
 
 /// Returns the entries of a directory, sorted.

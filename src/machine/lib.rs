@@ -5,6 +5,7 @@
 //! | [`carry`] | passing blobs and the node's key to the next first stage |
 //! | [`clock`] | setting the clock at boot |
 //! | [`disk`] | images installed on disks; scratch, swap and the directories that live there |
+//! | [`firmware_files`] | the packages of firmware files, and the files that the kernel has missed |
 //! | [`identity`] | the node's key and the SSH host key: from the TPM, a UEFI variable or the list |
 //! | [`hardware`] | the inventory of the machine; it only reads |
 //! | [`http`] | small requests to nodes and local programs |
@@ -18,6 +19,7 @@
 pub mod carry;
 pub mod clock;
 pub mod disk;
+pub mod firmware_files;
 pub mod hardware;
 pub mod http;
 pub mod identity;

@@ -105,6 +105,7 @@ pub(crate) fn release(boot: &mut Boot, deadline: Duration) -> Result<String, Pha
         link::set_name(boot)?;
         agent(boot, deadline)?;
     }
+    link::stand_in::end(boot);
     until(boot, deadline, |view| view.release.clone())
 }
 

@@ -13,16 +13,18 @@ use model::kernel_line::KernelLine;
 use crate::agent::Agent;
 use crate::agent_view::{AgentView, ROOT, UNPACK};
 use crate::console::Console;
+use crate::essentials::Essentials;
 use crate::event_sink::EventSink;
 use crate::found_disks::Disks;
 use crate::init::Init;
 use crate::modules::{Loading, Modules};
 use crate::mount_point::unmount;
 use crate::mounted::{LOWER, LazyRoot, MountedRoot, RootKind, SYSROOT, UPPER};
-use crate::nic::{CardSearch, Nic};
+use crate::nic::{CardSearch, Nic, StandIns, nics};
 use crate::phase::{Host, PhaseError, Report};
 use crate::reap::{Exit, reap};
 use crate::report::Reporter;
+use crate::screen;
 use crate::zram_device::Zram;
 
 /// The result of phases that have nothing to do because the root is on a disk.
@@ -62,6 +64,8 @@ pub(crate) struct Boot {
     pub(crate) nic: Option<Nic>,
     /// Which cards were tried, if the firmware has named none.
     pub(crate) card_search: CardSearch,
+    /// The cards that are tried in place of the one that the firmware has named.
+    pub(crate) stand_ins: StandIns,
     /// The agent, from the phase `agent` on.
     pub(crate) agent: Agent,
     /// What the agent has reported.
@@ -93,12 +97,13 @@ impl Boot {
             name: String::new(),
             line: KernelLine::default(),
             raw_line: String::new(),
-            console: Console::default(),
+            console: Console::open(),
             events: EventSink::default(),
             modules: None,
             loading: None,
             nic: None,
             card_search: CardSearch::default(),
+            stand_ins: StandIns::default(),
             agent: Agent::default(),
             view: AgentView::default(),
             stalls: 0,
@@ -183,6 +188,7 @@ impl Boot {
     /// Waits until there is something to do, at most `timeout` or 200 ms. Returns the children that have ended.
     pub(crate) fn turn(&mut self, timeout: Duration) -> Vec<Exit> {
         self.events.flush();
+        self.console.flush();
         self.agent.wait(timeout.min(TURN));
         for line in self.agent.read() {
             self.take_line(&line);
@@ -261,6 +267,13 @@ impl Boot {
         }
     }
 
+    /// Shows what a bug report needs, in at most `room` rows.
+    pub(crate) fn show_essentials(&mut self, room: usize) {
+        let nics = self.stand_ins.with_own_addresses(nics());
+        let essentials = Essentials::read(&self.raw_line, self.view.release.clone(), nics);
+        self.console.print_again(&essentials.text(room));
+    }
+
     fn take_line(&mut self, line: &str) {
         let Ok(record) = serde_json::from_str::<Record>(line) else {
             return self.console.log(&format!("the agent wrote a line that is not an event: {line}"));
@@ -323,6 +336,10 @@ impl Host for Boot {
 
     fn report(&mut self, phase: &'static str, report: Report<'_>) {
         self.phase = phase;
+        // With each failure, so that the screen always has both.
+        if matches!(report, Report::Failed { .. }) {
+            self.show_essentials(screen::room_above(phase, &report));
+        }
         self.console.report(phase, &report);
         self.report_to_node(phase, &report);
         if report == Report::Started && self.line.breaks.iter().any(|wanted| wanted == phase) {

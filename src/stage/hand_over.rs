@@ -25,7 +25,7 @@ use crate::init::Init;
 use crate::mount_point::{is_mount_point, mount_on};
 use crate::mounted::SYSROOT;
 use crate::phase::PhaseError;
-use crate::{console, crash, lazy_root, old_root, selinux, soft_reboot, systemd};
+use crate::{console, crash, lazy_root, old_root, screen, selinux, soft_reboot, systemd};
 
 /// Mount points that move into the new root, with everything below.
 const MOVED: [&str; 4] = ["/dev", "/proc", "/sys", "/run"];
@@ -168,6 +168,7 @@ fn become_init(boot: &mut Boot, init: &Init) -> io::Error {
     let _ = console::adopt();
     boot.emit(Event::HandedOver { init: init.path.display().to_string() });
     boot.events.drain(DRAIN);
+    boot.console.drain();
     // The environment that the kernel itself gives an init.
     Command::new(&init.path)
         .args(std::env::args_os().skip(1))
@@ -179,11 +180,13 @@ fn become_init(boot: &mut Boot, init: &Init) -> io::Error {
 
 /// Prints the error and reboots: the machine will boot over the network again.
 fn reboot_after_error(boot: &mut Boot, init: &Init, error: &io::Error) -> ! {
-    boot.console.print(&format!(
+    let failure = format!(
         "[fail] cannot start {}: {error}\n       the machine reboots in {} s",
         init.path.display(),
         REBOOT_DELAY.as_secs()
-    ));
+    );
+    boot.show_essentials(screen::ROWS.saturating_sub(screen::rows(&failure)));
+    boot.console.print(&failure);
     loop {
         boot.idle(REBOOT_DELAY);
         let refused = reboot(RebootMode::RB_AUTOBOOT);

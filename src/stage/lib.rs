@@ -17,6 +17,7 @@ mod boot;
 mod console;
 mod crash;
 pub(crate) mod disk;
+mod essentials;
 mod event_sink;
 mod firmware;
 mod found_disks;
@@ -48,6 +49,7 @@ mod shell;
 mod soft_reboot;
 mod systemd;
 mod uevent;
+mod write_queue;
 mod zram_device;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -69,7 +71,7 @@ pub fn main() -> ! {
     std::panic::set_hook(Box::new(|info| {
         // The failed phase prints the message; this adds the source location.
         let place = info.location().map(ToString::to_string).unwrap_or_default();
-        eprint_quietly(&format!("bootfabric: panic at {place}\n"));
+        console::print_through_kernel(&format!("panic at {place}"));
     }));
     loop {
         let outcome = catch_unwind(AssertUnwindSafe(|| {
@@ -80,16 +82,10 @@ pub fn main() -> ! {
         }));
         if let Err(payload) = outcome {
             let text = phase::panic_text(&*payload);
-            eprint_quietly(&format!(
-                "bootfabric: the first stage restarts after a fault in the program: {text}\n"
+            console::print_through_kernel(&format!(
+                "the first stage restarts after a fault in the program: {text}"
             ));
             std::thread::sleep(RESTART_DELAY);
         }
     }
-}
-
-/// Writes to the console and ignores errors, where `eprintln!` would panic.
-fn eprint_quietly(text: &str) {
-    use std::io::Write as _;
-    let _ = std::io::stderr().write_all(text.as_bytes());
 }

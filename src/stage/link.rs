@@ -1,21 +1,25 @@
 //! The phases `link` and `address`: set up the interface that this machine boots over.
 
+mod explain;
+pub(crate) mod stand_in;
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use config::network::BOOT_VLAN;
 use config::network::links::{Kind, Route};
 use linux::interface::SLOWEST_LINK;
-use linux::mac::Mac;
-use linux::neighbour_table;
+use linux::{kernel_log, neighbour_table};
+use machine::firmware_files;
 use machine::network::netlink::{self, LinkIndex};
 use model::kernel_line::value::default_name;
 use model::paths::STORE;
 use operator::home::address::LastAddress;
 
+use self::explain::Findings;
 use crate::boot::Boot;
-use crate::modules::Modules;
-use crate::nic::{Nic, candidates, choose, nics};
+use crate::modules::{Modules, orphan_nics};
+use crate::nic::{self, Nic, candidates, nics};
 use crate::phase::PhaseError;
 use crate::uevent::Uevents;
 use crate::{lease, sealed};
@@ -26,6 +30,9 @@ const LOOPBACK: LinkIndex = LinkIndex(1);
 /// How often links are checked: the kernel announces devices, but not changes of a link.
 const POLL: Duration = Duration::from_millis(100);
 
+/// Most lines of the kernel's log that are searched for missing firmware.
+const LOG_LINES: usize = 10_000;
+
 /// The prefix length that is assumed for a machine whose agent chooses the address: room for the largest fabric.
 const ASSUMED_PREFIX: u8 = 18;
 
@@ -35,30 +42,40 @@ pub(crate) fn link(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
     let wanted = boot.line.mac;
     let uevents = Uevents::open();
     let began = Instant::now();
-    let mut brought_up: Vec<LinkIndex> = Vec::new();
+    let mut tried: Vec<LinkIndex> = Vec::new();
+    let mut refused = Vec::new();
     loop {
         boot.modules()?.load_for_devices();
+        stand_in::update(boot, deadline);
         let present = nics();
         for nic in candidates(&present, wanted) {
-            if !brought_up.contains(&nic.index) {
-                up(nic, true)?;
-                brought_up.push(nic.index);
+            if !tried.contains(&nic.index) {
+                tried.push(nic.index);
+                // One card that fails must not stop the others.
+                if let Err(error) = up(nic, true) {
+                    refused.push((nic.name.clone(), format!("{error:#}")));
+                }
             }
         }
-        if let Some(nic) = choose(&present, wanted) {
+        let mut linked = candidates(&present, wanted).filter(|nic| nic.carrier);
+        if let Some(nic) = linked.find(|nic| stand_in::may_be_boot_card(boot, nic)) {
+            warn_of_refusals(boot, &present, refused);
             if sealed::needs_lease(boot) && has_choice(boot) {
                 return Ok(format!("{} and other cards; DHCP decides", nic.name));
             }
             use_only(boot, nic)?;
+            stand_in::end(boot);
             let tag = boot.line.vlan.map(|id| format!("  VLAN {id}")).unwrap_or_default();
             return Ok(format!("{}  {}{tag}", nic.name, nic.mac));
         }
         // A root on a disk needs no link, but the check that the address is free does.
         if boot.is_local() && began.elapsed() >= SLOWEST_LINK {
-            return Ok(without_link(boot, &present));
+            stand_in::end(boot);
+            return Ok(without_link(boot, &nics()));
         }
-        if began.elapsed() >= deadline {
-            return Err(explain(&present, wanted, boot.modules()?));
+        let has_boot_card_failed = wanted.is_some() && !refused.is_empty() && boot.stand_ins.cards.is_empty();
+        if began.elapsed() >= deadline || has_boot_card_failed && !boot.is_local() {
+            return Err(explain(boot, refused));
         }
         boot.show_waiting("link", began.elapsed(), "a link");
         uevents.wait(POLL);
@@ -67,9 +84,11 @@ pub(crate) fn link(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
 
 /// Boots over `nic`, and sets the other candidates down: they may be connected to networks that this machine must not use.
 pub(crate) fn use_only(boot: &mut Boot, nic: &Nic) -> anyhow::Result<()> {
-    candidates(&nics(), boot.line.mac)
-        .filter(|other| other.index != nic.index)
-        .try_for_each(|other| up(other, false))?;
+    for other in candidates(&nics(), boot.line.mac).filter(|other| other.index != nic.index) {
+        if let Err(error) = up(other, false) {
+            boot.console.print(&format!("warning: {error:#}"));
+        }
+    }
     boot.nic = Some(tagged(boot, nic)?);
     Ok(())
 }
@@ -115,36 +134,43 @@ fn up(nic: &Nic, up: bool) -> anyhow::Result<()> {
     netlink::set_up(nic.index, up).with_context(|| format!("cannot set up {}", nic.name))
 }
 
-/// Explains why there is no interface, and which driver the image lacks.
-fn explain(present: &[Nic], wanted: Option<Mac>, modules: &Modules) -> PhaseError {
-    let names = |nics: &mut dyn Iterator<Item = &Nic>| {
-        nics.map(|nic| format!("{} ({})", nic.name, nic.mac)).collect::<Vec<_>>().join(", ")
-    };
-    if candidates(present, wanted).next().is_some() {
-        let error = anyhow!("no link on {}", names(&mut candidates(present, wanted)));
-        return PhaseError::from(error).with_remedy("check the cable and the switch port");
+/// Explains why no card works. `refused` has those that cannot be set up, with the error.
+fn explain(boot: &Boot, refused: Vec<(String, String)>) -> PhaseError {
+    let wanted = boot.line.mac;
+    let present = nics();
+    let mut devices: Vec<String> = candidates(&present, wanted).filter_map(nic::device).collect();
+    let has_stand_ins =
+        !boot.stand_ins.cards.is_empty() && candidates(&present, wanted).any(|nic| nic.carrier);
+    let present = boot.stand_ins.with_own_addresses(present);
+    if wanted.is_none() || candidates(&present, wanted).next().is_none() {
+        devices.extend(orphan_nics().into_iter().map(|orphan| orphan.device));
     }
-    let missing = wanted.filter(|_| !present.is_empty()).map(|wanted| {
-        let present = names(&mut present.iter());
-        format!(
-            "the interface {wanted}, over which the firmware booted, is missing; this machine has {present}"
-        )
-    });
-    let (error, remedy) = match (missing, modules.diagnose()) {
-        (Some(missing), Some(found)) => {
-            (format!("{missing}, and cards without an interface ({})", found.cards), found.remedy)
-        }
-        (None, Some(found)) => (format!("no network interface has a driver ({})", found.cards), found.remedy),
-        (Some(missing), None) => (
-            missing,
-            "boot the machine again over the network; a USB card may need its module in the image".into(),
-        ),
-        (None, None) => (
-            "no network interface was found".into(),
-            "connect a wired network card; a USB card may need its module in the image".into(),
-        ),
+    let findings = Findings {
+        present,
+        wanted,
+        has_stand_ins,
+        refused,
+        firmware: missing_firmware(devices),
+        orphans: boot.modules.as_ref().and_then(Modules::diagnose),
     };
-    PhaseError::from(anyhow!(error)).with_remedy(remedy)
+    let (error, remedy) = findings.words();
+    PhaseError::message(error).with_remedy(remedy)
+}
+
+/// Prints why some of the `present` cards cannot be set up, on a machine that boots over another one.
+fn warn_of_refusals(boot: &mut Boot, present: &[Nic], refused: Vec<(String, String)>) {
+    let mut present = present.to_vec();
+    present.retain(|nic| refused.iter().any(|(name, _)| *name == nic.name));
+    if !present.is_empty() {
+        let firmware = missing_firmware(present.iter().filter_map(nic::device));
+        let (error, remedy) = Findings { present, refused, firmware, ..Findings::default() }.words();
+        boot.console.print(&format!("warning: {error}; {remedy}"));
+    }
+}
+
+/// Returns the firmware files that the kernel has not found for the `devices`.
+fn missing_firmware(devices: impl IntoIterator<Item = String>) -> Vec<String> {
+    firmware_files::missed(&kernel_log::last(LOG_LINES).unwrap_or_default(), &Vec::from_iter(devices))
 }
 
 /// Sets address and default route from the kernel line, and the host name.

@@ -13,4 +13,6 @@ mod sysfs;
 pub use modprobe::modprobe_main;
 
 pub(crate) use background::Loading;
+pub(crate) use explain::Diagnosis;
 pub(crate) use load::Modules;
+pub(crate) use sysfs::orphan_nics;

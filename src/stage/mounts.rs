@@ -57,9 +57,13 @@ pub(crate) fn mounts(boot: &mut Boot, _: Duration) -> Result<String, PhaseError>
         if !is_mount_point(Path::new(target)) {
             mount_on(kind, kind, Path::new(target), *flags, options)?;
         }
-        // As early as possible: later errors appear on the console.
         if *target == "/dev" {
-            console::adopt()?;
+            // For the programs that PID 1 starts. A machine boots without a console, too.
+            let _ = console::adopt();
+        }
+        // As early as possible: later errors appear on all terminals.
+        if *target == "/sys" {
+            boot.console.find_terminals(&std::fs::read_to_string("/proc/cmdline").unwrap_or_default());
         }
     }
     boot.console.open_log();

@@ -1,7 +1,8 @@
 //! Finds the network interfaces and chooses the one to boot over.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use linux::mac::Mac;
@@ -17,6 +18,27 @@ pub(crate) struct CardSearch {
     pub(crate) line: Option<String>,
     /// A network once for each time that the agent has found no node there.
     pub(crate) failed: Vec<Ipv4Net>,
+}
+
+/// The cards that have the firmware's hardware address for a trial, because no card has it by itself.
+#[derive(Default)]
+pub(crate) struct StandIns {
+    /// Since when no card has that address.
+    pub(crate) missing_since: Option<Duration>,
+    /// The cards, with their own addresses.
+    pub(crate) cards: Vec<Nic>,
+}
+
+impl StandIns {
+    /// Returns `nics` with the addresses that they had before the trial.
+    pub(crate) fn with_own_addresses(&self, mut nics: Vec<Nic>) -> Vec<Nic> {
+        for nic in &mut nics {
+            if let Some(own) = self.cards.iter().find(|own| own.index == nic.index) {
+                nic.mac = own.mac;
+            }
+        }
+        nics
+    }
 }
 
 /// A physical Ethernet interface.
@@ -57,21 +79,42 @@ fn read(path: &Path) -> Option<Nic> {
     })
 }
 
-/// Chooses the interface to boot over: the first one that has a link and, if given, the hardware address `wanted`.
-pub(crate) fn choose(nics: &[Nic], wanted: Option<Mac>) -> Option<&Nic> {
-    candidates(nics, wanted).find(|nic| nic.carrier)
+fn directory(nic: &Nic) -> PathBuf {
+    Path::new("/sys/class/net").join(&nic.name)
 }
 
-/// Returns the interfaces that [`choose`] picks from.
+/// Returns the kernel's name for the card of `nic`: `0000:3b:00.0`.
+pub(crate) fn device(nic: &Nic) -> Option<String> {
+    Some(fs::read_link(directory(nic).join("device")).ok()?.file_name()?.to_str()?.to_owned())
+}
+
+/// Returns the driver of `nic`, and the ids of a card on PCI or USB: `igb 8086:1521`.
+pub(crate) fn hardware(nic: &Nic) -> String {
+    let uevent = fs::read_to_string(directory(nic).join("device/uevent")).unwrap_or_default();
+    let value = |key: &str| uevent.lines().find_map(|line| line.strip_prefix(key));
+    let id = value("PCI_ID=").or_else(|| value("PRODUCT=")).map(|id| format!(" {}", id.to_lowercase()));
+    format!("{}{}", value("DRIVER=").unwrap_or("no driver"), id.unwrap_or_default())
+}
+
+/// Returns the state of the link in a word or two.
+pub(crate) fn link_state(nic: &Nic) -> &'static str {
+    match fs::read_to_string(directory(nic).join("carrier")) {
+        Ok(_) if nic.carrier => "link",
+        Ok(_) => "no link",
+        Err(_) => "off",
+    }
+}
+
+/// Returns the interfaces that the machine may boot over: all, or those with the hardware address `wanted`.
 pub(crate) fn candidates(nics: &[Nic], wanted: Option<Mac>) -> impl Iterator<Item = &Nic> {
     nics.iter().filter(move |nic| wanted.is_none_or(|mac| mac == nic.mac))
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn nic(index: u32, carrier: bool) -> Nic {
+    pub(crate) fn nic(index: u32, carrier: bool) -> Nic {
         Nic {
             name: format!("eth{index}"),
             index: LinkIndex(index),
@@ -81,13 +124,18 @@ mod tests {
     }
 
     #[test]
-    fn the_wanted_interface_is_chosen_else_the_first_with_a_link() {
+    fn the_wanted_interface_is_the_only_candidate() {
         let nics = [nic(2, false), nic(3, true), nic(4, true)];
-        assert_eq!(choose(&nics, None), Some(&nics[1]));
-        assert_eq!(choose(&nics, Some(nics[2].mac)), Some(&nics[2]));
+        assert!(candidates(&nics, None).eq(&nics));
         // The firmware loaded us over the wanted one: another interface's link does not count.
-        assert_eq!(choose(&nics, Some(nics[0].mac)), None);
-        assert_eq!(choose(&[], None), None);
-        assert_eq!(candidates(&nics, None).count(), 3);
+        assert!(candidates(&nics, Some(nics[0].mac)).eq(&nics[..1]));
+    }
+
+    #[test]
+    fn a_stand_in_is_told_from_the_card_that_owns_the_address() {
+        let late = nic(3, false);
+        let stand_ins = StandIns { missing_since: None, cards: vec![nic(2, false)] };
+        let present = vec![Nic { mac: late.mac, ..nic(2, true) }, late.clone()];
+        assert_eq!(stand_ins.with_own_addresses(present), [nic(2, true), late]);
     }
 }

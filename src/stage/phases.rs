@@ -252,6 +252,8 @@ fn modules(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
         }
     }
     modules.load_for_devices();
+    // The driver of a serial port may be a module.
+    boot.console.find_terminals(&boot.raw_line);
     let note = if modules.is_empty() {
         "none in the image".to_owned()
     } else {

@@ -1,20 +1,50 @@
-//! Formats the console: one line for each phase, a progress line that is overwritten, and errors in full.
+//! Formats the console: one line for each phase, a progress line that is overwritten, and errors.
 //!
 //! Pure: takes reports and returns the text to write. Uses plain ASCII and no control character but the carriage
 //! return, because the console may be a serial line into a log or the remote console of a BMC.
 
 use std::time::Duration;
 
+use model::text::Printable;
+
 use crate::phase::Report;
 
 /// Shortest time between two versions of the progress line: at 115200 baud a line takes 8 ms.
 const REFRESH: Duration = Duration::from_millis(400);
 
+/// The columns of the smallest screen, and its rows above the cursor.
+const WIDTH: usize = 80;
+pub(crate) const ROWS: usize = 24;
+
+/// Most rows of an error and of a remedy, so that the essentials fit above them. The events have the whole text.
+const ERROR_ROWS: usize = 8;
+const REMEDY_ROWS: usize = 6;
+
 /// Longest progress line: a terminal of 80 columns would wrap a longer one, and `\r` could not overwrite it.
-const COLUMNS: usize = 79;
+const COLUMNS: usize = WIDTH - 1;
 
 /// Width of the column with the phase's name.
 const NAMES: usize = 11;
+
+/// Returns the number of rows that `text` takes on the screen.
+pub(crate) fn rows(text: &str) -> usize {
+    text.lines().map(|line| line.chars().count().div_ceil(WIDTH).max(1)).sum()
+}
+
+/// Makes `text` one printable line that takes at most `rows` rows.
+pub(crate) fn clipped(text: &str, rows: usize) -> String {
+    let line = Printable::line(text).to_string();
+    let most = rows * WIDTH;
+    if line.chars().count() <= most {
+        return line;
+    }
+    line.chars().take(most.saturating_sub(3)).chain("...".chars()).collect()
+}
+
+/// Returns the rows that the screen has above a report.
+pub(crate) fn room_above(phase: &str, report: &Report<'_>) -> usize {
+    ROWS.saturating_sub(rows(&Screen::default().report(phase, report)))
+}
 
 /// The state of the console's last line.
 #[derive(Debug, Default)]
@@ -60,11 +90,15 @@ impl Screen {
             Report::Done { took, note } => {
                 self.lines(&format!("[ ok ] {phase:NAMES$} {:6.1} s  {note}", took.as_secs_f64()))
             }
-            Report::Failed { took, error, remedy, retry_in } => self.lines(&format!(
-                "[fail] {phase:NAMES$} {:6.1} s  {error}\n       what to do: {remedy}\n       retrying in {} s",
-                took.as_secs_f64(),
-                retry_in.as_secs_f64().ceil(),
-            )),
+            Report::Failed { took, error, remedy, retry_in } => {
+                let error = format!("[fail] {phase:NAMES$} {:6.1} s  {error}", took.as_secs_f64());
+                self.lines(&format!(
+                    "{}\n{}\n       retrying in {} s",
+                    clipped(&error, ERROR_ROWS),
+                    clipped(&format!("       what to do: {remedy}"), REMEDY_ROWS),
+                    retry_in.as_secs_f64().ceil(),
+                ))
+            }
         }
     }
 

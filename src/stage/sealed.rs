@@ -76,6 +76,7 @@ pub(crate) fn check(boot: &mut Boot, deadline: Duration) -> Result<(), PhaseErro
     if kexec {
         boot.console.print(&format!("starting {image} with the arguments of this machine"));
         boot.events.drain(DRAIN);
+        boot.console.drain();
         kexec::restart_at_once(Restart::Kexec).with_context(|| format!("cannot start {image}"))?;
     }
     Ok(set_line(boot, line)?)

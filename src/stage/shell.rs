@@ -1,16 +1,25 @@
-//! Opens a shell on the console if the kernel line asks for it (`bootfabric.shell`, `bootfabric.break`).
+//! Opens a shell on each terminal if the kernel line asks for it (`bootfabric.shell`, `bootfabric.break`).
 
-use std::fs::{self, OpenOptions};
-use std::path::{Path, PathBuf};
+use std::fs::File;
+use std::io;
+use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::boot::Boot;
 
 /// The shell and its tools, if the image carries them.
 const BUSYBOX: &str = "/bin/busybox";
 
-/// Runs a shell until the user exits it. PID 1 continues its other duties.
+/// How long PID 1 waits for the shells that it has killed. Their end discards the text that waits on their terminals.
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often PID 1 checks whether a shell has exited.
+const POLL: Duration = Duration::from_millis(50);
+
+/// Runs the shells until the user exits one of them. PID 1 continues its other duties.
 pub(crate) fn run(boot: &mut Boot) {
     if !Path::new(BUSYBOX).exists() {
         boot.console.print("no shell: the first stage does not contain busybox");
@@ -18,13 +27,26 @@ pub(crate) fn run(boot: &mut Boot) {
     }
     boot.console.print("opening a shell because the kernel line asks for it; `exit` continues the boot. The agent's log is /run/bootfabric/agent.log");
     // Links for all tools. If this fails, the built-in ones still work.
-    finish(boot, Command::new(BUSYBOX).args(["--install", "-s", "/bin"]).stdin(Stdio::null()));
-    let terminal = terminal();
-    let open = || OpenOptions::new().read(true).write(true).open(&terminal);
-    let (Ok(input), Ok(output), Ok(errors)) = (open(), open(), open()) else {
-        boot.console.print(&format!("no shell: cannot open {}", terminal.display()));
-        return;
-    };
+    let links = start(Command::new(BUSYBOX).args(["--install", "-s", "/bin"]).stdin(Stdio::null()));
+    wait_for_one(boot, Vec::from_iter(links));
+    let mut shells = Vec::new();
+    for terminal in boot.console.open_for_shells() {
+        match start_shell(terminal) {
+            Ok(pid) => shells.push(pid),
+            Err(error) => boot.console.print(&format!("no shell: {error}")),
+        }
+    }
+    let mut others = wait_for_one(boot, shells);
+    for pid in &others {
+        let _ = kill(*pid, Signal::SIGKILL);
+    }
+    let end = Instant::now() + KILL_TIMEOUT;
+    while !others.is_empty() && Instant::now() < end {
+        forget_ended(boot, &mut others);
+    }
+}
+
+fn start_shell(terminal: File) -> io::Result<Pid> {
     // `setsid -c` gives the shell the terminal, so that ^C interrupts its commands and not PID 1.
     let mut command = Command::new(BUSYBOX);
     command
@@ -34,28 +56,27 @@ pub(crate) fn run(boot: &mut Boot) {
         .env("TERM", std::env::var_os("TERM").unwrap_or_else(|| "linux".into()))
         .env("HOME", "/")
         .env("PS1", "first stage# ")
-        .stdin(input)
-        .stdout(output)
-        .stderr(errors);
-    finish(boot, &mut command);
+        .stdin(terminal.try_clone()?)
+        .stdout(terminal.try_clone()?)
+        .stderr(terminal);
+    start(&mut command)
 }
 
-/// Runs a command to its end while PID 1 continues its duties.
-fn finish(boot: &mut Boot, command: &mut Command) {
-    let child = match command.spawn() {
-        Ok(child) => child,
-        Err(error) => return boot.console.print(&format!("no shell: {error}")),
-    };
-    let pid = i64::from(child.id());
-    while !boot.turn(Duration::from_secs(1)).iter().any(|exit| i64::from(exit.pid.as_raw()) == pid) {}
+fn start(command: &mut Command) -> io::Result<Pid> {
+    Ok(Pid::from_raw(command.spawn()?.id().cast_signed()))
 }
 
-/// Finds the terminal behind `/dev/console`, which itself cannot be a controlling terminal.
-fn terminal() -> PathBuf {
-    let active = fs::read_to_string("/sys/class/tty/console/active").unwrap_or_default();
-    // /dev/console is the last in the list.
-    match active.split_whitespace().last() {
-        Some(name) if !name.contains('/') => Path::new("/dev").join(name),
-        _ => PathBuf::from("/dev/console"),
+/// Waits until one of the `children` has ended, if there are any. Returns the others.
+fn wait_for_one(boot: &mut Boot, mut children: Vec<Pid>) -> Vec<Pid> {
+    let count = children.len();
+    while count > 0 && children.len() == count {
+        forget_ended(boot, &mut children);
     }
+    children
+}
+
+/// Does the duties of PID 1 once, and removes the `children` that have ended.
+fn forget_ended(boot: &mut Boot, children: &mut Vec<Pid>) {
+    let exits = boot.turn(POLL);
+    children.retain(|pid| exits.iter().all(|exit| exit.pid != *pid));
 }

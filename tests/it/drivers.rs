@@ -138,6 +138,56 @@ fn the_first_stage_gets_the_rules_of_the_root() {
 }
 
 #[test]
+fn the_build_names_missing_firmware_and_its_package() {
+    let bench = Bench::new();
+    bench.add_real_modules();
+    // Both texts have the same length, so the module stays intact.
+    bench.shell(&format!(
+        "rm -r root/lib; cd kernel/lib/modules/{KERNEL}/kernel
+         sed -i 's|description=Virtio network driver|firmware=bnx2x/bnx2x-e2-7.13.1.fw|' virtio_net.ko"
+    ));
+    let build = |more: &[&str]| {
+        let output = bench.build(&[&["root", "--kernel", "kernel"], more].concat());
+        done(&output);
+        output
+    };
+    let said = String::from_utf8(build(&[]).stderr).unwrap();
+    let row = ["firmware-bnx2x", "bnx2x/bnx2x-e2-7.13.1.fw"];
+    assert!(said.lines().any(|line| line.split_whitespace().eq(row)), "{said}");
+    assert!(said.contains("linux-firmware"), "{said}");
+    let shown: serde_json::Value = serde_json::from_slice(&build(&["--json"]).stdout).unwrap();
+    assert_eq!(shown["firmware"]["debian_packages"], serde_json::json!(["firmware-bnx2x"]));
+    write(&bench.path("root/lib/firmware/bnx2x/bnx2x-e2-7.13.1.fw"), "firmware");
+    let said = String::from_utf8(build(&[]).stderr).unwrap();
+    assert!(!said.contains("bnx2x-e2"), "{said}");
+}
+
+#[test]
+fn the_recipes_for_real_machines_install_the_firmware_that_the_guide_lists() {
+    let guide = include_str!("../../docs/guide/drivers.md");
+    let rows = guide.lines().filter(|line| line.starts_with('|'));
+    let packages: Vec<_> =
+        rows.flat_map(|row| row.split('`')).filter(|it| it.starts_with("firmware-")).collect();
+    assert!(packages.contains(&"firmware-bnx2x"), "{packages:?}");
+    for page in [
+        include_str!("../../README.md"),
+        include_str!("../../docs/guide/first-boot.md"),
+        include_str!("../../docs/guide/images.md"),
+    ] {
+        for name in packages.iter().chain(&["non-free-firmware"]) {
+            assert!(page.contains(&format!("\"{name}\"")), "{name} is not in {:?}", page.lines().next());
+        }
+    }
+    for file in [
+        include_str!("../../docs/guide/containers/rocky.Containerfile"),
+        include_str!("../../docs/guide/containers/alma.Containerfile"),
+        include_str!("../../docs/guide/containers/ubuntu.Containerfile"),
+    ] {
+        assert!(file.contains(" linux-firmware "), "{file}");
+    }
+}
+
+#[test]
 fn the_build_names_passwords_of_repositories_and_drivers_that_were_not_built() {
     let bench = Bench::new();
     write(

@@ -5,6 +5,7 @@ mod boot_files;
 mod cargo_install;
 mod ceph;
 mod configured;
+mod consoles;
 mod crowd;
 mod debian;
 mod disk;

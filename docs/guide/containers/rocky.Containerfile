@@ -1,7 +1,7 @@
 FROM docker.io/rockylinux/rockylinux:9
 COPY bootfabric.cil /tmp/
 RUN dnf -y install --setopt=install_weak_deps=False \
-        systemd systemd-udev dbus kernel-core kernel-modules openssh-server \
+        systemd systemd-udev dbus kernel-core kernel-modules linux-firmware openssh-server \
         selinux-policy-targeted policycoreutils iproute \
     && semodule --noreload --install /tmp/bootfabric.cil \
     && dnf clean all

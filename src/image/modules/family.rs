@@ -9,13 +9,6 @@ use super::sets::Family;
 
 /// The directory of the modules that come with the kernel. DKMS and vendors use `updates/` and `extra/`.
 pub(super) const IN_TREE: &str = "kernel/";
-/// The beginnings of the aliases of cards and their parts.
-const CARD_ALIASES: [&str; 2] = ["pci:", "auxiliary:"];
-
-/// Whether `alias` is that of a card.
-pub(super) fn is_of_card(alias: &str) -> bool {
-    CARD_ALIASES.iter().any(|bus| alias.starts_with(bus))
-}
 
 impl Family {
     /// Returns its drivers in the kernel's own tree.
@@ -33,22 +26,26 @@ impl Family {
         &'a self,
         index: &'a ModuleIndex,
     ) -> impl Iterator<Item = (&'a ModuleName, &'a Module)> {
-        self.card_drivers(index).filter(|(_, module)| !module.path.starts_with(IN_TREE))
+        self.card_drivers(index)
+            .filter(|(_, module)| self.calls.is_some() && !module.path.starts_with(IN_TREE))
     }
 
     /// Whether the module with the content `file` belongs to it.
     pub(super) fn claims(&self, file: &[u8]) -> bool {
         // The linker stores a name only once if it is the end of another, such as `unregister_netdev`.
         let names = elf::section(file, b".strtab").unwrap_or_default();
-        names.split(|byte| *byte == 0).any(|name| name.ends_with(self.calls.as_bytes()))
+        names
+            .split(|byte| *byte == 0)
+            .any(|name| self.calls.is_some_and(|calls| name.ends_with(calls.as_bytes())))
     }
 
     fn card_drivers<'a>(
         &'a self,
         index: &'a ModuleIndex,
     ) -> impl Iterator<Item = (&'a ModuleName, &'a Module)> {
+        let is_on_bus = |alias: &str| self.buses.iter().any(|bus| alias.starts_with(bus));
         let names: BTreeSet<_> =
-            index.aliases.iter().filter(|(alias, _)| is_of_card(alias)).map(|(_, name)| name).collect();
+            index.aliases.iter().filter(|(alias, _)| is_on_bus(alias)).map(|(_, name)| name).collect();
         let is_wanted =
             |module: &Module| !module.needs.iter().any(|name| self.unless_needing.contains(&name.as_str()));
         names

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use anyhow::{bail, ensure};
+use fabric::trust::Arch;
 use linux::module_index::{Module, ModuleIndex, ModuleName};
 use serde::Serialize;
 
-use super::family::is_of_card;
-use super::sets::{ALWAYS, ModuleSet, Need, SETS};
+use super::sets::{ALWAYS, Family, ModuleSet, Need, SETS};
 
 /// A module that a set names and the kernel does not have.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -31,8 +31,13 @@ pub(crate) struct Selection {
 
 /// Chooses the modules that are always needed and those of `requested`, sets or single modules, from the `index` of
 /// kernel version `kernel`. Finds no vendors' drivers: [`select_with`] does.
-pub(crate) fn select(index: &ModuleIndex, kernel: &str, requested: &[String]) -> anyhow::Result<Selection> {
-    select_with(index, kernel, requested, &|_| Ok(Vec::new()))
+pub(crate) fn select(
+    index: &ModuleIndex,
+    kernel: &str,
+    arch: Arch,
+    requested: &[String],
+) -> anyhow::Result<Selection> {
+    select_with(index, kernel, arch, requested, &|_| Ok(Vec::new()))
 }
 
 /// Returns the content of a module's file.
@@ -42,11 +47,19 @@ type Read<'a> = &'a dyn Fn(&Module) -> anyhow::Result<Vec<u8>>;
 pub(crate) fn select_with(
     index: &ModuleIndex,
     kernel: &str,
+    arch: Arch,
     requested: &[String],
     read: Read<'_>,
 ) -> anyhow::Result<Selection> {
-    let mut choice =
-        Choice { index, kernel, read, network: false, names_modules: false, selection: Selection::default() };
+    let mut choice = Choice {
+        index,
+        kernel,
+        arch,
+        read,
+        network: false,
+        names_modules: false,
+        selection: Selection::default(),
+    };
     choice.add_set(&ALWAYS)?;
     for name in requested {
         match SETS.iter().find(|set| set.name == name) {
@@ -66,6 +79,7 @@ pub(crate) fn select_with(
 struct Choice<'a> {
     index: &'a ModuleIndex,
     kernel: &'a str,
+    arch: Arch,
     read: Read<'a>,
     /// Whether a driver of a network interface was chosen.
     network: bool,
@@ -85,7 +99,15 @@ impl Choice<'_> {
                 }
             }
         }
-        let Some(family) = &set.family else { return Ok(()) };
+        for family in set.families {
+            if family.arch.is_none_or(|arch| arch == self.arch) {
+                self.add_family(family)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_family(&mut self, family: &Family) -> anyhow::Result<()> {
         let mut drivers: Vec<_> = family.members(self.index).collect();
         for (name, module) in family.candidates(self.index) {
             if family.claims(&(self.read)(module)?) {
@@ -152,10 +174,14 @@ impl Selection {
     pub(super) fn left_out(&self, index: &ModuleIndex) -> String {
         let is_wired = |module: &Module| {
             let directory = module.path.strip_prefix("kernel/drivers/net/");
-            directory.is_some_and(|path| path.starts_with("ethernet/") || path.starts_with("vmxnet3/"))
+            directory.is_some_and(|path| {
+                ["ethernet/", "usb/", "vmxnet3/"].iter().any(|start| path.starts_with(start))
+            })
         };
         let aliases = index.aliases.iter().filter(|(alias, name)| {
-            is_of_card(alias) && !self.modules.contains(name) && index.modules.get(name).is_some_and(is_wired)
+            alias.contains(':')
+                && !self.modules.contains(name)
+                && index.modules.get(name).is_some_and(is_wired)
         });
         aliases.map(|(alias, name)| format!("alias {alias} {name}\n")).collect()
     }
@@ -226,7 +252,7 @@ kernel/other.ko:
     #[test]
     fn a_set_brings_its_dependencies_and_nothing_else() {
         let index = index("kernel/loop.ko\n");
-        let selection = select(&index, "6.1", &requested(&["virtio"])).unwrap();
+        let selection = select(&index, "6.1", Arch::X86_64, &requested(&["virtio"])).unwrap();
         let names: Vec<_> = selection.modules.iter().map(ToString::to_string).collect();
         let expected = [
             "failover",
@@ -254,11 +280,12 @@ kernel/other.ko:
     #[test]
     fn selections_that_cannot_boot_are_refused() {
         let whole = index("kernel/loop.ko\n");
-        let error =
-            |index: &ModuleIndex, set| select(index, "6.1", &requested(&[set])).unwrap_err().to_string();
+        let error = |index: &ModuleIndex, set| {
+            select(index, "6.1", Arch::X86_64, &requested(&[set])).unwrap_err().to_string()
+        };
         assert!(error(&whole, "virtoi").contains("`virtoi` is neither a set"));
         assert!(error(&whole, "storage").contains("none of the network drivers of storage"));
-        assert!(select(&whole, "6.1", &requested(&["storage", "virtio-net"])).is_ok());
+        assert!(select(&whole, "6.1", Arch::X86_64, &requested(&["storage", "virtio-net"])).is_ok());
         let hole = ModuleIndex::parse(
             "kernel/loop.ko: kernel/lost.ko\nkernel/squashfs.ko:\nkernel/overlay.ko:\n",
             "",
@@ -270,7 +297,7 @@ kernel/other.ko:
 
     #[test]
     fn drivers_that_a_kernel_lacks_are_reported() {
-        let selection = select(&index("kernel/loop.ko\n"), "6.1", &requested(&["pc"])).unwrap();
+        let selection = select(&index("kernel/loop.ko\n"), "6.1", Arch::X86_64, &requested(&["pc"])).unwrap();
         assert!(selection.absent.iter().any(|absent| absent.module == "e1000e" && absent.set == "pc"));
     }
 
@@ -291,9 +318,36 @@ kernel/other.ko:
         let name = |path| ModuleName::of_path(path).unwrap();
         let alias = drivers.map(|(path, _)| format!("alias pci:{0} {0}\n", name(path))).concat();
         let index = ModuleIndex::parse(&dep, &alias, "", "");
-        let selection = select(&index, "6.1", &requested(&["pc", "storage"])).unwrap();
+        let selection = select(&index, "6.1", Arch::X86_64, &requested(&["pc", "storage"])).unwrap();
         let names: Vec<_> = selection.modules.iter().map(ModuleName::as_str).collect();
         assert_eq!(names, ["card2030", "enic", "mpi3mr", "smartpqi", "vmd"]);
         assert_eq!(selection.left_out(&index), "alias pci:typhoon typhoon\n");
+    }
+
+    #[test]
+    fn phys_and_usb_adapters_are_for_all_and_the_devices_of_processors_for_arm64() {
+        let drivers = [
+            ("net/phy/aquantia/aquantia", "mdio:0011", ""),
+            ("net/usb/aqc111", "usb:v2ECA", ""),
+            ("net/usb/qmi_wwan", "usb:v05C6", ""),
+            ("input/serio/hyperv-keyboard", "vmbus:6d", ""),
+            ("net/ethernet/apm/xgene/xgene-enet", "acpi*:APMC0D05:*", ""),
+            ("net/ethernet/cavium/thunder/nicvf", "pci:v177D", ""),
+            ("net/ethernet/freescale/dpaa2/fsl-dpaa2-eth", "fsl-mc:v1957", ""),
+            ("regulator/fixed", "of:N*T*Cregulator-fixed", ""),
+            ("phy/mediatek/phy-mtk-hdmi", "of:N*T*Chdmi", "kernel/drm.ko"),
+        ];
+        let dep = drivers.map(|(path, _, needs)| format!("kernel/drivers/{path}.ko: {needs}\n")).concat();
+        let name = |path| ModuleName::of_path(path).unwrap();
+        let alias = drivers.map(|(path, alias, _)| format!("alias {alias} {}\n", name(path))).concat();
+        let index = ModuleIndex::parse(&dep, &alias, "", "");
+        let chosen = |arch| select(&index, "6.12", arch, &requested(&["pc"])).unwrap();
+        let names = |arch| Vec::from_iter(chosen(arch).modules.iter().map(ModuleName::as_str)).join(" ");
+        assert_eq!(names(Arch::X86_64), "aqc111 aquantia hyperv_keyboard");
+        assert_eq!(
+            names(Arch::Aarch64),
+            "aqc111 aquantia fixed fsl_dpaa2_eth hyperv_keyboard nicvf xgene_enet"
+        );
+        assert!(chosen(Arch::X86_64).left_out(&index).contains("alias acpi*:APMC0D05:* xgene_enet\n"));
     }
 }

@@ -4,6 +4,8 @@
 //! missing, as kernels for virtual machines have few. A [`Family`] adds the drivers of a part of the kernel's tree, so
 //! that a newer kernel brings the drivers for newer hardware.
 
+use fabric::trust::Arch;
+
 /// Whether an image can do without a module.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
@@ -24,11 +26,15 @@ pub(super) struct Group {
     pub(super) members: &'static [&'static str],
 }
 
-/// All drivers for one kind of PCI card, whatever their names.
+/// All drivers for one kind of device, whatever their names.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Family {
     /// Whether they drive network interfaces.
     pub(super) network: bool,
+    /// The architecture that needs them; `None` for all.
+    pub(super) arch: Option<Arch>,
+    /// The beginnings of the aliases of their devices.
+    pub(super) buses: &'static [&'static str],
     /// Their directories below `kernel/drivers/`.
     pub(super) directories: &'static [&'static str],
     /// The beginnings of paths in these directories that are left out.
@@ -36,7 +42,7 @@ pub(super) struct Family {
     /// Drivers that need one of these modules are left out.
     pub(super) unless_needing: &'static [&'static str],
     /// The kernel function that such a driver calls. It identifies a vendor's driver, which is not in the kernel's tree.
-    pub(super) calls: &'static str,
+    pub(super) calls: Option<&'static str>,
 }
 
 /// A named set.
@@ -45,12 +51,12 @@ pub struct ModuleSet {
     /// Its name.
     pub name: &'static str,
     pub(super) groups: &'static [Group],
-    pub(super) family: Option<Family>,
+    pub(super) families: &'static [Family],
 }
 
 /// The module sets that `--modules` accepts.
 pub const SETS: [ModuleSet; 3] = [
-    ModuleSet { name: "virtio", groups: &[VIRTIO_BUS, VIRTIO_NETWORK, VIRTIO_DEVICES], family: None },
+    ModuleSet { name: "virtio", groups: &[VIRTIO_BUS, VIRTIO_NETWORK, VIRTIO_DEVICES], families: &[] },
     ModuleSet {
         name: "pc",
         groups: &[
@@ -61,16 +67,15 @@ pub const SETS: [ModuleSet; 3] = [
             GIGABIT_NETWORK,
             FAST_NETWORK,
             USB_NETWORK,
-            PHYS,
             CONSOLE,
             WATCHDOGS,
         ],
-        family: Some(ETHERNET),
+        families: &[ETHERNET, USB_ADAPTERS, PHYS, ARM_ETHERNET, ARM_SERVER_ETHERNET, ARM_PLATFORM],
     },
     ModuleSet {
         name: "storage",
         groups: &[DISKS, DISK_BUSES, DISK_FILE_SYSTEMS],
-        family: Some(DISK_CONTROLLERS),
+        families: &[DISK_CONTROLLERS],
     },
 ];
 
@@ -78,7 +83,20 @@ pub const SETS: [ModuleSet; 3] = [
 pub(super) const ALWAYS: ModuleSet = ModuleSet {
     name: "always",
     groups: &[ROOT, LAZY_ROOT, RAM_ROOTS, NETWORK_STACK, NETWORK_LINKS, FIRMWARE],
-    family: None,
+    families: &[],
+};
+
+/// The beginnings of the aliases of PCI cards and their parts.
+const PCI: &[&str] = &["pci:", "auxiliary:"];
+
+const FAMILY: Family = Family {
+    network: false,
+    arch: None,
+    buses: PCI,
+    directories: &[],
+    except: &[],
+    unless_needing: &[],
+    calls: None,
 };
 
 const DRIVER: Group = Group { need: Need::Expected, network: false, load: false, members: &[] };
@@ -176,7 +194,8 @@ const ETHERNET: Family = Family {
         "marvell/octeon", "marvell/prestera/", "mellanox/mlxsw/", "netronome/", "rocker/",
     ],
     unless_needing: &["cfg80211", "pcmcia"],
-    calls: "register_netdev",
+    calls: Some("register_netdev"),
+    ..FAMILY
 };
 
 const USB_NETWORK: Group = Group {
@@ -196,10 +215,55 @@ const USB_NETWORK: Group = Group {
     ],
 };
 
+const USB_ADAPTERS: Family = Family {
+    network: true,
+    buses: &["usb:"],
+    directories: &["net/usb/"],
+    #[rustfmt::skip]
+    except: &[
+        // Modems and telephones.
+        "cdc-phonet", "cdc_mbim", "cx82310", "hso", "huawei", "ipheth", "kalmia", "lg-vl600", "qmi_wwan", "sierra", "zaurus",
+        // Cables between two computers, and adapters for USB 1.1.
+        "catc", "cdc_subset", "gl620a", "kaweth", "net1080", "plusb",
+    ],
+    ..FAMILY
+};
+
 // Network drivers request these by the id of the chip on the card.
-const PHYS: Group = Group {
-    members: &["realtek", "broadcom", "bcm_phy_lib", "marvell", "at803x", "smsc", "intel_xway"],
-    ..HELPER
+const PHYS: Family = Family { buses: &[""], directories: &["net/phy/", "net/mdio/", "net/pcs/"], ..FAMILY };
+
+// The ports that are part of the processor.
+const ARM_ETHERNET: Family = Family {
+    network: true,
+    arch: Some(Arch::Aarch64),
+    buses: &["of:", "acpi", "platform:", "fsl-mc:"],
+    directories: &["net/ethernet/"],
+    ..FAMILY
+};
+
+// Those of ThunderX and Octeon look like PCI cards.
+const ARM_SERVER_ETHERNET: Family = Family {
+    buses: PCI,
+    directories: &["net/ethernet/cavium/thunder/", "net/ethernet/marvell/octeontx2/"],
+    ..ARM_ETHERNET
+};
+
+// What these ports, PCI and USB need on a machine with a device tree. No module depends on them.
+const ARM_PLATFORM: Family = Family {
+    network: false,
+    #[rustfmt::skip]
+    directories: &[
+        "clk/", "dma/ti/", "gpio/", "i2c/busses/", "i2c/muxes/", "interconnect/", "mailbox/", "mfd/", "nvmem/",
+        "pci/controller/", "phy/", "pinctrl/", "pmdomain/", "regulator/", "reset/", "soc/fsl/", "soc/rockchip/",
+        "usb/dwc2/", "usb/dwc3/", "usb/host/",
+    ],
+    // The clocks of telephones and tablets, and of cameras, displays and sound.
+    #[rustfmt::skip]
+    except: &[
+        "mediatek/clk-mt6", "mediatek/clk-mt8", "qcom/cam", "qcom/disp", "qcom/gpu", "qcom/lpass", "qcom/mmcc", "qcom/video",
+    ],
+    unless_needing: &["drm", "snd", "videodev"],
+    ..ARM_ETHERNET
 };
 
 const CONSOLE: Group = Group {
@@ -208,6 +272,7 @@ const CONSOLE: Group = Group {
         "hid_generic",
         "atkbd",
         "i8042",
+        "hyperv_keyboard",
         "uhci_hcd",
         "ohci_pci",
         "xhci_pci_renesas",
@@ -247,11 +312,11 @@ const DISK_BUSES: Group = Group { members: &["vmd", "hv_storvsc", "xen_blkfront"
 
 // Local disks only: no Fibre Channel and no iSCSI. Parallel SCSI and ATA are left out as well.
 const DISK_CONTROLLERS: Family = Family {
-    network: false,
     directories: &["scsi/", "ata/", "nvme/host/", "message/fusion/"],
     except: &["pata_"],
     unless_needing: &["scsi_transport_fc", "scsi_transport_iscsi", "scsi_transport_spi", "pcmcia"],
-    calls: "scsi_add_host_with_dma",
+    calls: Some("scsi_add_host_with_dma"),
+    ..FAMILY
 };
 
 const DISK_FILE_SYSTEMS: Group = Group {

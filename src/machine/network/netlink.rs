@@ -173,7 +173,7 @@ pub(super) fn set_infiniband_mode(link: LinkIndex, mode: InfinibandMode) -> Resu
 }
 
 /// Deletes a virtual interface.
-pub(super) fn delete(link: LinkIndex) -> Result<(), NetlinkError> {
+pub fn delete(link: LinkIndex) -> Result<(), NetlinkError> {
     let mut message = LinkMessage::default();
     message.header.index = link.0;
     request("delete the interface", RouteNetlinkMessage::DelLink(message), 0)
@@ -192,6 +192,11 @@ pub(super) fn set_master(link: LinkIndex, master: Option<LinkIndex>) -> Result<(
 /// Sets the MTU of an interface in bytes.
 pub(super) fn set_mtu(link: LinkIndex, mtu: u32) -> Result<(), NetlinkError> {
     change("set this MTU", link, LinkAttribute::Mtu(mtu))
+}
+
+/// Sets the hardware address of an interface.
+pub fn set_hardware_address(link: LinkIndex, mac: Mac) -> Result<(), NetlinkError> {
+    change("set the hardware address", link, LinkAttribute::Address(mac.0.to_vec()))
 }
 
 fn change(what: &'static str, link: LinkIndex, attribute: LinkAttribute) -> Result<(), NetlinkError> {

@@ -34,13 +34,13 @@ impl Drivers<'_> {
         (!cards.is_empty()).then(|| Diagnosis { cards: cards.join("; "), remedy: self.remedy(orphans) })
     }
 
-    fn describe(&self, Orphan { id, modalias, driver }: &Orphan) -> String {
+    fn describe(&self, Orphan { id, modalias, driver, .. }: &Orphan) -> String {
         let modules: Vec<String> = self.index.matching(modalias).iter().map(ToString::to_string).collect();
         match (driver, self.blacklisted(modalias)) {
             (Some(driver), _) => format!("{id}, for which {driver} made no interface"),
             (None, Some(why)) => format!("{id}, for which {why}"),
             (None, None) if modules.is_empty() => format!("{id}, {modalias}"),
-            (None, None) => format!("{id}, which the module {} does not support", modules.join(" or ")),
+            (None, None) => format!("{id}, which the module {} has not taken", modules.join(" or ")),
         }
     }
 
@@ -101,8 +101,12 @@ mod tests {
             failures: Vec::new(),
         };
         assert_eq!(drivers.diagnose(&[]), None);
-        let orphan =
-            Orphan { id: "card".into(), modalias: modalias.into(), driver: driver.map(str::to_owned) };
+        let orphan = Orphan {
+            id: "card".into(),
+            device: String::new(),
+            modalias: modalias.into(),
+            driver: driver.map(str::to_owned),
+        };
         let Diagnosis { cards, remedy } = drivers.diagnose(&[orphan]).unwrap();
         format!("{cards}: {remedy}")
     }

@@ -14,7 +14,8 @@ use nix::kmod::{ModuleInitFlags, finit_module};
 
 use super::explain::{Diagnosis, Drivers};
 use super::policy::Policy;
-use super::sysfs;
+use super::sysfs::{self, Orphan};
+use crate::console::print_through_kernel;
 
 /// Where the kernel's modules are.
 const ROOT: &str = "/lib/modules";
@@ -95,7 +96,9 @@ impl Modules {
             return Err(error);
         }
         insert(&self.directory, module, "")?;
-        eprintln!("warning: the module {name} refused `{parameters}`, and was loaded without parameters");
+        print_through_kernel(&format!(
+            "warning: the module {name} refused `{parameters}`, and was loaded without parameters"
+        ));
         // The node reports it in `config status`. The console has the warning in any case.
         let list = File::options().create(true).append(true).open(rules::REFUSED);
         let _ = list.and_then(|mut list| writeln!(list, "{name}"));
@@ -136,14 +139,24 @@ impl Modules {
     /// Explains the network cards that have no interface. Returns `None` if all have one.
     pub(crate) fn diagnose(&self) -> Option<Diagnosis> {
         let left_out = module_index::read(&self.directory.join(module_index::LEFT_OUT)).unwrap_or_default();
+        let left_out = ModuleIndex::parse("", &left_out, "", "");
+        let mut orphans = sysfs::orphan_nics();
+        // On other buses only the alias says that a device is a network card.
+        let is_on_pci = |alias: &str| alias.starts_with("pci:") || alias.starts_with("auxiliary:");
+        for alias in self.seen.iter().filter(|alias| !is_on_pci(alias)) {
+            if !left_out.matching(alias).is_empty() && self.index.matching(alias).is_empty() {
+                let modalias = alias.clone();
+                orphans.push(Orphan { id: "a card".into(), device: String::new(), modalias, driver: None });
+            }
+        }
         let drivers = Drivers {
             index: &self.index,
-            left_out: &ModuleIndex::parse("", &left_out, "", ""),
+            left_out: &left_out,
             policy: &self.policy,
             devices: &self.seen,
             failures: self.failures.iter().map(|error| format!("{error:#}")).collect(),
         };
-        drivers.diagnose(&sysfs::orphan_nics())
+        drivers.diagnose(&orphans)
     }
 }
 

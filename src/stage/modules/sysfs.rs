@@ -24,6 +24,8 @@ fn modaliases_below(sys: &Path) -> BTreeSet<String> {
 pub(crate) struct Orphan {
     /// Its bus and ids: `pci 8086:100e`.
     pub(crate) id: String,
+    /// Its name in the kernel: `0000:3b:00.0`.
+    pub(crate) device: String,
     /// Its modalias, by which a driver is found.
     pub(crate) modalias: String,
     /// The driver that has taken it.
@@ -46,7 +48,8 @@ fn orphans_below(sys: &Path) -> Vec<Orphan> {
         let is_transport = driver.as_deref() == Some("virtio-pci");
         let has_interface = interfaces.iter().any(|interface| interface.starts_with(&real));
         let modalias = line_of(&device.join("modalias"))?;
-        (!is_transport && !has_interface).then_some(Orphan { id, modalias, driver })
+        let device = real.file_name()?.to_str()?.to_owned();
+        (!is_transport && !has_interface).then_some(Orphan { id, device, modalias, driver })
     };
     let mut orphans = Vec::new();
     for device in entries(&sys.join("bus/pci/devices")) {
@@ -136,6 +139,6 @@ mod tests {
         let id = "pci 15b3:1003".into();
         let modalias = "pci:02".into();
         let driver = Some("mlx4_core".into());
-        assert_eq!(orphans_below(machine().path()), [Orphan { id, modalias, driver }]);
+        assert_eq!(orphans_below(machine().path()), [Orphan { id, device: "02".into(), modalias, driver }]);
     }
 }

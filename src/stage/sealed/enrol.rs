@@ -43,6 +43,7 @@ pub(super) fn enrol(boot: &mut Boot, line: &str) -> Result<(), NotEnrolled> {
     boot.console.print("the fabric's keys are enrolled; rebooting with Secure Boot");
     boot.emit(Event::KeysEnrolled);
     boot.events.drain(DRAIN);
+    boot.console.drain();
     kexec::restart_at_once(Restart::Firmware).map_err(|_| NotEnrolled::SwitchedOff)
 }
 

@@ -1,0 +1,172 @@
+//! Describes a failing machine in a few lines, so that a photograph of its screen is a bug report.
+
+use std::fs;
+
+use linux::efi;
+use linux::mac::Mac;
+use linux::module_index::rules::parameters;
+use model::kernel_line::Parsed;
+
+use crate::modules::orphan_nics;
+use crate::nic::{self, Nic};
+use crate::screen::{clipped, rows};
+
+/// Kernel arguments whose value is shown. The value of any other may be a secret, unless it is a small number or a switch.
+const PUBLIC_KEYS: &str = "BOOT_IMAGE acpi amd_iommu console earlycon init initrd intel_iommu iommu modprobe.blacklist \
+                           module_blacklist pci rd.driver.blacklist rootfstype security";
+const SWITCHES: [&str; 6] = ["on", "off", "yes", "no", "y", "n"];
+/// Digits of the release's id that are shown.
+const ID_DIGITS: usize = 12;
+
+/// The rows of the heading, the program, the image and the machine.
+const FIXED_ROWS: usize = 4;
+/// The rows that the cards leave to the kernel line, if it needs them.
+const LINE_ROWS: usize = 6;
+
+/// What a bug report needs to know.
+#[derive(Debug)]
+pub(crate) struct Essentials {
+    program: String,
+    image: String,
+    machine: String,
+    /// The most important first.
+    cards: Vec<String>,
+    line: String,
+}
+
+impl Essentials {
+    /// Reads them for a machine with the kernel `line`, the `release` if it is verified, and the interfaces `nics`.
+    pub(crate) fn read(line: &str, release: Option<String>, nics: Vec<Nic>) -> Self {
+        let parsed = Parsed::read(line).line;
+        let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+        let id = parsed.release.map(|id| format!("release {:.ID_DIGITS$}, not verified yet", id.to_string()));
+        let firmware = if fs::exists(efi::FIRMWARE).unwrap_or(false) { "UEFI" } else { "BIOS" };
+        let (model, version) = machine::hardware::model();
+        Self {
+            program: format!(
+                "bootfabric {}, Linux {} {}",
+                model::version::text(),
+                kernel.trim(),
+                std::env::consts::ARCH
+            ),
+            image: release.or(id).unwrap_or_else(|| "not known yet".into()),
+            machine: format!("{model}, {firmware} {version}"),
+            cards: cards(nics, parsed.mac),
+            line: without_secrets(line),
+        }
+    }
+
+    /// Formats them in at most `room` rows of the screen, but in no fewer than the fixed ones and two more.
+    pub(crate) fn text(&self, room: usize) -> String {
+        let row = |title: &str, text: &str| clipped(&format!("{title:8} {text}"), 1);
+        let line = format!("{:8} {}", "line", self.line);
+        let room = room.saturating_sub(FIXED_ROWS).max(2);
+        let for_cards = room.saturating_sub(rows(&line).min(LINE_ROWS)).max(room / 2);
+        let mut cards = self.cards.clone();
+        if cards.len() > for_cards {
+            let hidden = cards.split_off(for_cards - 1).len();
+            cards.push(format!("and {hidden} more"));
+        }
+        let mut lines = vec![
+            "---- For a bug report, send a photograph of this screen ----".to_owned(),
+            row("program", &self.program),
+            row("image", &self.image),
+            row("machine", &self.machine),
+        ];
+        lines.extend(cards.iter().map(|card| row("card", card)));
+        lines.push(clipped(&line, room - cards.len()));
+        lines.join("\n")
+    }
+}
+
+/// Describes the card that the machine boots over, those without an interface, those with a link, and the others.
+fn cards(nics: Vec<Nic>, wanted: Option<Mac>) -> Vec<String> {
+    let mut cards = Vec::new();
+    for nic in nics {
+        let rank = match nic.carrier {
+            _ if wanted == Some(nic.mac) => 0,
+            true => 2,
+            false => 3,
+        };
+        cards.push((
+            rank,
+            format!("{}  {}  {}  {}", nic.name, nic.mac, nic::hardware(&nic), nic::link_state(&nic)),
+        ));
+    }
+    for orphan in orphan_nics() {
+        let state = orphan.driver.map_or("no driver".into(), |driver| format!("{driver}  no interface"));
+        cards.push((1, format!("{}  {state}", orphan.id)));
+    }
+    cards.sort_by_key(|(rank, _)| *rank);
+    if cards.is_empty() { vec!["none".into()] } else { cards.into_iter().map(|(_, text)| text).collect() }
+}
+
+/// Replaces each value that is not known to be public, and the arguments for init.
+fn without_secrets(line: &str) -> String {
+    let mut words = Vec::new();
+    for word in parameters(line) {
+        if word == "--" {
+            words.push("-- ...".to_owned());
+            break;
+        }
+        words.push(match word.split_once('=') {
+            Some((key @ "bootfabric.release", id)) => format!("{key}={id:.ID_DIGITS$}"),
+            Some((key, value)) if !is_public(key, value) => format!("{key}=..."),
+            _ => word.to_owned(),
+        });
+    }
+    words.join(" ")
+}
+
+fn is_public(key: &str, value: &str) -> bool {
+    key.starts_with("bootfabric.")
+        || PUBLIC_KEYS.split(' ').any(|public| public == key)
+        || SWITCHES.contains(&value.to_lowercase().as_str())
+        || value.parse::<i8>().is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::phase::Report;
+    use crate::screen::{Screen, room_above};
+
+    #[test]
+    fn only_values_that_are_known_to_be_public_are_shown() {
+        let line = "quiet console=ttyS0,115200 panic=30 pcie_aspm=off pin=4711 ds=nocloud;s=https://a:b@c/ \
+                    systemd.set_credential=\"root:a b\" bootfabric.name=n1 bootfabric.release=0123456789abcdef -- hunter2\n";
+        assert_eq!(
+            without_secrets(line),
+            "quiet console=ttyS0,115200 panic=30 pcie_aspm=off pin=... ds=... systemd.set_credential=... \
+             bootfabric.name=n1 bootfabric.release=0123456789ab -- ..."
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn any_failure_fits_on_one_screen_with_all_essentials(
+            name in "[a-zé\n\x1b ]{0,100}",
+            cards in 1_usize..40,
+            line in "[a-z ]{0,2000}",
+            error in "[a-z\n ]{0,1500}",
+            remedy in "[a-z ]{0,900}",
+        ) {
+            let cards = vec![name.clone(); cards];
+            let essentials = Essentials { program: name.clone(), image: name.clone(), machine: name, cards, line };
+            let report = Report::Failed { took: Duration::ZERO, error: &error, remedy: &remedy, retry_in: Duration::ZERO };
+            let mut screen = Screen::default();
+            let shown = screen.lines(&essentials.text(room_above("link", &report))) + &screen.report("link", &report);
+            // The cursor takes the last row.
+            let used: usize = shown.lines().map(|line| line.chars().count().div_ceil(80).max(1)).sum();
+            prop_assert!(used <= 24, "{shown}");
+            prop_assert!(!shown.contains('\x1b'));
+            for title in ["program", "image", "machine", "card", "line", "[fail] link", "       what to do:"] {
+                prop_assert!(shown.lines().any(|line| line.starts_with(title)), "{title}: {shown}");
+            }
+        }
+    }
+}
