@@ -69,7 +69,8 @@ fn a_server_with_awkward_cards_reports_on_its_screen_and_to_its_bmc_and_boots() 
         .arg("--kernel")
         .arg(unpacked("trixie", &["linux-image-amd64"])));
     let origin = cluster.start_host("origin", home.clone(), &[])?;
-    let more = "bootfabric.shell=yes bootfabric.break=hand-over site.token=hunter2";
+    // On a busy computer the kernel's check of the emulated timer fails.
+    let more = "no_timer_check bootfabric.shell=yes bootfabric.break=hand-over site.token=hunter2";
     let Firmware::Kernel(boot) = origin.direct_at("a", 9, "172.20.8.9/24", more)?.firmware else {
         bail!("no kernel");
     };
