@@ -11,6 +11,8 @@ use crate::mac::Mac;
 
 /// How long a card may need for its link after its driver has reset it. 10GBASE-T and fast optics take up to 30 s.
 pub const SLOWEST_LINK: Duration = Duration::from_secs(35);
+/// How long a switch port may need after that until other hosts answer. Spanning tree blocks it for 30 s.
+pub const SLOWEST_PORT: Duration = Duration::from_secs(45);
 
 /// Whether `interface` is up and has a link.
 pub fn has_link(interface: &str) -> bool {

@@ -194,6 +194,7 @@ impl AgentView {
                 self.configured = Some(Configured { changed: *changed, problems: problems.clone() });
             }
             Event::Entered { .. } => self.entered = true,
+            Event::NetworkSet { .. } => {}
             Event::PhaseFailed { phase, error, .. } if phase == UNPACK => {
                 self.unpack_error = Some(error.clone());
             }

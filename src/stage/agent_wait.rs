@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use linux::interface::{SLOWEST_LINK, SLOWEST_PORT};
+use machine::network::State;
+use model::paths::STATE;
+
 use crate::admission;
 use crate::agent_view::{AgentView, Failure};
 use crate::boot::Boot;
@@ -14,8 +18,12 @@ const MAX_STALLS: u32 = 3;
 /// How often the agent's events are read.
 const POLL: Duration = Duration::from_millis(200);
 
+/// How long the agent may wait for other nodes after a change of the network, before it undoes the change.
+const LONGEST_TRIAL: Duration = SLOWEST_LINK.saturating_add(SLOWEST_PORT);
+
 /// Waits until `question` returns `Some`.
-/// Fails if the agent reports a failure, dies, or makes no progress for `deadline`. Waiting to be admitted does not count.
+/// Fails if the agent reports a failure, dies, or makes no progress for `deadline`. Waiting to be admitted does not count,
+/// nor does the trial of a new network.
 pub(crate) fn until<T>(
     boot: &mut Boot,
     deadline: Duration,
@@ -45,12 +53,16 @@ pub(crate) fn until<T>(
             boot.stalls = 0;
         }
         let quiet = boot.now().saturating_sub(since);
-        if quiet >= deadline {
+        if quiet >= deadline && (quiet >= deadline + LONGEST_TRIAL || !is_trying_network()) {
             return Err(stalled(boot, deadline));
         }
         boot.show_waiting(boot.phase(), quiet, "the agent");
         boot.turn(POLL);
     }
+}
+
+fn is_trying_network() -> bool {
+    State::read(STATE.as_ref()).is_some_and(|state| state.trial.is_some())
 }
 
 fn stalled(boot: &mut Boot, deadline: Duration) -> PhaseError {

@@ -2,8 +2,8 @@
 //! configuration changes.
 //!
 //! The node has its own connections over this network. If other nodes answered before a change and none does for
-//! [`REVERT_TIMEOUT`] after it, the change is undone and not tried again until the configuration changes. So is a larger MTU
-//! whose packets are lost.
+//! [`SLOWEST_PORT`] after the link has returned, the change is undone and not tried again until the configuration changes.
+//! So is a larger MTU whose packets are lost.
 //!
 //! [`Network`] takes requests to apply a configuration, and reads `members` and `phase`. It alone writes `link` and
 //! `network_problems`.
@@ -21,6 +21,7 @@ use config::network::links::{Links, steps};
 use config::network::resolve::resolve;
 use fabric::swarm::{MemberInfo, SwarmHandle};
 use futures::future::join_all;
+use linux::interface::{SLOWEST_PORT, has_link};
 use linux::mac::Mac;
 use machine::lazy_root::LazyFiles;
 use machine::network::{State, Trial, card_of, gateway, managers, ports};
@@ -28,7 +29,7 @@ use model::event::{Event, Events};
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use self::witnesses::{ANSWER_TIMEOUT, REVERT_TIMEOUT, answer_again, answers, lose_large_packets};
+use self::witnesses::{ANSWER_TIMEOUT, answer_again, answers, lose_large_packets};
 use crate::peers::machine_states;
 use crate::subjects::{
     ActiveSettings, Client, Link, Member, Options, Phase, Reader, Requests, Shared, Writer,
@@ -193,7 +194,7 @@ impl Network {
     /// Whether other nodes can be reached after a change, also with the packets of a larger MTU.
     async fn works(&self, state: &mut State, trial: &Trial) -> bool {
         state.lost_large_packets = false;
-        if !answer_again(&trial.witnesses).await {
+        if !answer_again(&trial.witnesses, || has_link(state.interface())).await {
             return false;
         }
         let Some(before) = state.mtu_in(&trial.before) else { return true };
@@ -275,7 +276,7 @@ fn undone(state: &State) -> String {
     }
     format!(
         "network: no other node answered for {} s after the change, so it was undone: correct it, or check the switch",
-        REVERT_TIMEOUT.as_secs()
+        SLOWEST_PORT.as_secs()
     )
 }
 
