@@ -16,6 +16,7 @@
 //! alike, and only the first in rank answers at once. The caller transports the records between the nodes.
 
 pub mod arp;
+mod bpdu;
 pub mod class;
 pub mod client;
 pub mod config;

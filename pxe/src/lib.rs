@@ -9,6 +9,8 @@ mod damage;
 pub mod dhcp;
 pub mod files;
 pub mod http;
+mod link_changes;
+pub mod other_cards;
 pub mod pages;
 pub mod ping;
 pub mod ra;

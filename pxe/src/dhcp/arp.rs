@@ -3,12 +3,15 @@
 //! A node that chooses its own address waits for the answer ([`probe`]). Offers do not wait: the node probes the
 //! addresses of the pool in the background (`send_probe`).
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use tokio::time::{Instant, interval_at, sleep_until};
 
+use super::client::ClientKey;
+use super::config::Network;
 use super::interface::Interface;
 use super::packet_socket::{Frames, PacketSocket};
 
@@ -16,6 +19,11 @@ use super::packet_socket::{Frames, PacketSocket};
 pub const PROBES: u32 = 3;
 /// Total time of [`probe`]. On one switch an answer takes less than a millisecond.
 pub const PROBE_TIME: Duration = Duration::from_millis(600);
+
+/// Number of [`samples`], and for how many of them a device must answer to count as answering for any address.
+/// It may leave out those that other hosts use.
+const SAMPLES: u32 = 8;
+pub(super) const CONVINCING_SAMPLES: usize = 6;
 
 /// Length of an ARP packet for IPv4 over Ethernet (RFC 826).
 const LENGTH: usize = 28;
@@ -28,6 +36,86 @@ const BROADCAST_MAC: [u8; 6] = [0xff; 6];
 /// # Errors
 /// If the packet socket cannot be opened or used: `CAP_NET_RAW` is needed, and an interface that is up.
 pub async fn probe(interface: &Interface, address: Ipv4Addr, within: Duration) -> io::Result<bool> {
+    ask(interface, &[address].into(), within, |_, _| true).await
+}
+
+/// Probes addresses like [`probe`], but disregards a device that answers for any address.
+#[derive(Debug)]
+pub struct Prober<'a> {
+    interface: &'a Interface,
+    proxy: Option<[u8; 6]>,
+}
+
+impl<'a> Prober<'a> {
+    /// Returns a prober that knows no such device yet.
+    #[must_use]
+    pub fn new(interface: &'a Interface) -> Self {
+        Self { interface, proxy: None }
+    }
+
+    /// Returns the device that answers for any address, if one was found.
+    #[must_use]
+    pub fn proxy(&self) -> Option<ClientKey> {
+        self.proxy.map(ClientKey::ethernet)
+    }
+
+    /// Whether another host uses `address` of `network`.
+    ///
+    /// # Errors
+    /// As [`probe`].
+    pub async fn is_used(&mut self, address: Ipv4Addr, network: Network) -> io::Result<bool> {
+        let Some(user) = self.user_of(address).await? else { return Ok(false) };
+        if self.proxy.is_some() || !self.answers_for_all(user, network).await? {
+            return Ok(true);
+        }
+        self.proxy = Some(user);
+        Ok(self.user_of(address).await?.is_some())
+    }
+
+    async fn user_of(&self, address: Ipv4Addr) -> io::Result<Option<[u8; 6]>> {
+        let mut user = None;
+        let is_user = |_, by| {
+            user = Some(by).filter(|by| Some(*by) != self.proxy);
+            user.is_some()
+        };
+        ask(self.interface, &[address].into(), PROBE_TIME, is_user).await?;
+        Ok(user)
+    }
+
+    async fn answers_for_all(&self, device: [u8; 6], network: Network) -> io::Result<bool> {
+        let mut answered = BTreeSet::new();
+        let is_convincing = |address, by| {
+            answered.extend((by == device).then_some(address));
+            answered.len() >= CONVINCING_SAMPLES
+        };
+        ask(self.interface, &samples(network), PROBE_TIME, is_convincing).await
+    }
+}
+
+/// Returns addresses from all over a network, which no single host has.
+pub(super) fn samples(network: Network) -> BTreeSet<Ipv4Addr> {
+    let (first, last) = network.hosts();
+    let step = u32::from(last).saturating_sub(first.into()).div_ceil(SAMPLES + 1);
+    let all = (1..=SAMPLES).map(|number| Ipv4Addr::from(u32::from(first).saturating_add(number * step)));
+    all.filter(|address| *address <= last).collect()
+}
+
+/// Describes a device that answers for any address, and what to do about it.
+#[must_use]
+pub fn proxy_warning(device: ClientKey) -> String {
+    format!(
+        "{device} answers ARP for every address (proxy ARP). Nodes ignore its answers, but it can divert the traffic \
+         of machines: turn that off for this subnet"
+    )
+}
+
+/// Probes `addresses`, and passes each claim to `is_enough`. Returns true as soon as that does.
+async fn ask(
+    interface: &Interface,
+    addresses: &BTreeSet<Ipv4Addr>,
+    within: Duration,
+    mut is_enough: impl FnMut(Ipv4Addr, [u8; 6]) -> bool,
+) -> io::Result<bool> {
     let socket = PacketSocket::open(interface, Frames::Arp)?;
     let start = Instant::now();
     let deadline = start + within;
@@ -42,7 +130,10 @@ pub async fn probe(interface: &Interface, address: Ipv4Addr, within: Duration) -
                 match socket.try_receive(&mut buffer) {
                     Ok(frame) => {
                         let packet = buffer.get(..frame.length).unwrap_or_default();
-                        if Arp::parse(packet).is_some_and(|arp| arp.claims(address, interface.mac)) {
+                        if let Some(arp) = Arp::parse(packet)
+                            && let Some(&address) = addresses.iter().find(|it| arp.claims(**it, interface.mac))
+                            && is_enough(address, arp.sender_mac)
+                        {
                             return Ok(true);
                         }
                     }
@@ -51,7 +142,9 @@ pub async fn probe(interface: &Interface, address: Ipv4Addr, within: Duration) -
                 }
             }
             _ = next.tick(), if sent < PROBES => {
-                socket.send(BROADCAST_MAC, &Arp::probe(interface.mac, address))?;
+                for &address in addresses {
+                    send_probe(&socket, interface.mac, address)?;
+                }
                 sent += 1;
             }
             () = sleep_until(deadline) => return Ok(false),
@@ -69,6 +162,11 @@ pub(super) fn send_probe(socket: &PacketSocket, own: [u8; 6], address: Ipv4Addr)
 pub(super) fn sender(packet: &[u8], own: [u8; 6]) -> Option<(Ipv4Addr, [u8; 6])> {
     let arp = Arp::parse(packet)?;
     (!arp.sender.is_unspecified() && arp.sender_mac != own).then_some((arp.sender, arp.sender_mac))
+}
+
+/// Whether an ARP packet is a request. Its sender's address is then its own, even if it answers for others.
+pub(super) fn is_request(packet: &[u8]) -> bool {
+    Arp::parse(packet).is_some_and(|arp| arp.operation == REQUEST)
 }
 
 /// The fields of an ARP packet that are used here.

@@ -13,7 +13,9 @@ mod configure;
 mod confirmed;
 mod decide;
 mod fabrics;
+mod port;
 mod probing;
+mod proxy_arp;
 mod relays;
 mod replicate;
 mod responders;
@@ -22,6 +24,7 @@ mod solicit;
 mod standby;
 mod standing;
 mod sweep;
+mod takeover;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -40,13 +43,16 @@ use super::time::Time;
 use configure::Identified;
 use confirmed::Confirmed;
 use fabrics::Fabrics;
+use port::Port;
 use probing::Probing;
+use proxy_arp::ProxyArp;
 use relays::Relays;
 use responders::Responders;
 use site::Site;
 use solicit::Booting;
 use standby::{SeenReplies, Server, Standby};
 use sweep::Sweep;
+use takeover::Takeovers;
 
 pub use configure::LeasedClient;
 pub use responders::Node;
@@ -127,6 +133,9 @@ pub struct Core {
     probing: Probing,
     relays: Relays,
     sweep: Sweep,
+    port: Port,
+    proxy_arp: ProxyArp,
+    takeovers: Takeovers,
     /// The nodes that have claimed an address for this node's hardware address, and how often.
     rivals: BTreeMap<MemberId, u32>,
     changed: BTreeSet<Holder>,
@@ -203,6 +212,9 @@ impl Core {
             probing,
             relays: Relays::default(),
             sweep,
+            port: Port::default(),
+            proxy_arp: ProxyArp::default(),
+            takeovers: Takeovers::default(),
             rivals: BTreeMap::new(),
             changed: BTreeSet::new(),
             packets: VecDeque::new(),
@@ -237,6 +249,10 @@ impl Core {
             self.counters.malformed += 1;
             return;
         };
+        // The broadcasts of this computer's own DHCP client come back without passing the switch.
+        if client.key != self.settings.config.own {
+            self.frame_arrived(now);
+        }
         let is_repeated = packet.message_type == MessageType::Discover && self.has_missed_offer(client.key);
         let mut request = Request { packet, client, arrival, is_repeated };
         self.identify(&mut request.client);
@@ -245,6 +261,7 @@ impl Core {
             return;
         }
         self.note_boot(&request);
+        self.note_starter(&request);
         match request.packet.message_type {
             MessageType::Discover => self.counters.discovers += 1,
             MessageType::Request => {
@@ -255,7 +272,7 @@ impl Core {
             MessageType::Release => return self.release(&request),
             MessageType::Inform => {
                 self.counters.informs += 1;
-                self.address_taken(self.now, request.packet.ciaddr, Some(request.key()));
+                self.address_in_use(self.now, request.packet.ciaddr, Some(request.key()));
             }
             // Lease queries and the like: no boot client sends them.
             _ => return,
@@ -298,7 +315,7 @@ impl Core {
         if !self.may_answer(&request) {
             return;
         }
-        if let Some(until) = self.site.listening(self.now) {
+        if let Some(until) = self.held_until(&request) {
             return self.hold(until, request);
         }
         if let Some(plan) = self.decide_without_rank(&request) {
@@ -313,10 +330,17 @@ impl Core {
             if answered == Some(Server::Node) && request.packet.message_type == MessageType::Discover {
                 return;
             }
-            let plan = self.decide(&request);
-            self.carry_out(&request, &plan, false);
+            self.answer(&request, false);
         } else if answered.is_none() {
             self.stand_by(self.now + self.standby_delay(rank), request);
+        }
+    }
+
+    /// Answers a request whose turn has come.
+    fn answer(&mut self, request: &Request, as_standby: bool) {
+        if let Some(as_standby) = self.free_reserved_address(request, as_standby) {
+            let plan = self.decide_without_rank(request).unwrap_or_else(|| self.decide(request));
+            self.carry_out(request, &plan, as_standby);
         }
     }
 
@@ -380,10 +404,13 @@ impl Core {
             if !self.may_answer(&request) {
                 continue;
             }
-            let plan = self.decide_without_rank(&request).unwrap_or_else(|| self.decide(&request));
-            self.carry_out(&request, &plan, true);
+            match self.held_until(&request) {
+                Some(until) => self.hold(until, request),
+                None => self.answer(&request, true),
+            }
         }
         self.end_check_if_due();
+        self.probe_silence_if_due();
         self.probe_if_due();
         self.sweep_if_due();
         self.table.purge(self.now);
@@ -417,6 +444,7 @@ impl Core {
             self.site.check_ends(),
             self.probing.next_due(),
             self.sweep.next_due(),
+            self.port.next_due(),
         ];
         all.into_iter().flatten().min()
     }

@@ -5,6 +5,7 @@
 //! slow reader loses the oldest). The task ends when its handle is stopped or dropped. A client in the middle of an
 //! exchange then retries, and another node answers. Aborting the task loses only leases that were not replicated yet.
 
+mod port;
 mod sockets;
 mod task;
 
@@ -15,15 +16,18 @@ use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use super::client::ClientKey;
 use super::config::{Config, ConfigError, Mode};
 use super::core::{Core, LeasedClient, Node, Standing};
 use super::event::{BootEvent, ServiceState};
+use super::find_server::ServerOffer;
 use super::interface::{Interface, InterfaceError};
 use super::lease::LeaseRecord;
 use super::loader::MissingFiles;
 use super::rank::MemberId;
 use super::time::Time;
 use crate::bind::PortOwner;
+use crate::other_cards::OtherCards;
 
 pub(super) use sockets::Endpoints;
 pub use sockets::Sockets;
@@ -128,6 +132,22 @@ pub fn start_with_standing(
     sockets: Option<Sockets>,
     cancel: &CancellationToken,
 ) -> Result<(DhcpHandle, Replication, BootEvents), DriverError> {
+    start_on_cards(interface, OtherCards::Ignored, config, me, standing, sockets, cancel)
+}
+
+/// Like [`start_with_standing`], but also answers the requests for this node's address that arrive on other `cards`.
+///
+/// # Errors
+/// As [`start`].
+pub fn start_on_cards(
+    interface: &str,
+    cards: OtherCards,
+    config: Config,
+    me: MemberId,
+    standing: Standing,
+    sockets: Option<Sockets>,
+    cancel: &CancellationToken,
+) -> Result<(DhcpHandle, Replication, BootEvents), DriverError> {
     let interface = Interface::find(interface)?;
     let mode = config.mode;
     let mut core = Core::new(config, me)?;
@@ -137,12 +157,16 @@ pub fn start_with_standing(
         (_, Some(sockets)) => Some(sockets),
         (_, None) => Some(Sockets::bind(&interface)?),
     };
-    let endpoints = sockets::Endpoints::open(&interface, sockets.as_ref(), mode)?;
+    let mut endpoints = sockets::Endpoints::open(&interface, sockets.as_ref(), mode)?;
+    let cannot_watch = |error| sockets::socket_error("watch the link", &interface, error);
+    endpoints.listen_on(cards).map_err(cannot_watch)?;
+    let port = matches!(mode, Mode::Full | Mode::Auto).then(|| port::PortWatch::start(&interface, &mut core));
+    let port = port.transpose().map_err(cannot_watch)?;
 
     let (commands, command_receiver) = mpsc::channel(COMMANDS);
     let (records, replication) = mpsc::channel(REPLICATION);
     let (events, boot_events) = broadcast::channel(EVENTS);
-    let task = task::Task::new(core, interface, endpoints, command_receiver, records, events);
+    let task = task::Task::new(core, interface, endpoints, port, command_receiver, records, events);
     let task = tokio::spawn(task.run(cancel.clone()));
     Ok((DhcpHandle { commands, sockets, task }, replication, boot_events))
 }
@@ -178,6 +202,22 @@ impl DhcpHandle {
     /// [`Stopped`].
     pub async fn other_fabrics(&self) -> Result<Vec<Ipv4Addr>, Stopped> {
         self.ask(|core, now| core.other_fabrics(now)).await
+    }
+
+    /// Returns a device that answers ARP for any address: see [`Core::proxy_arp`].
+    ///
+    /// # Errors
+    /// [`Stopped`].
+    pub async fn proxy_arp(&self) -> Result<Option<ClientKey>, Stopped> {
+        self.ask(|core, now| core.proxy_arp(now)).await
+    }
+
+    /// Returns the offer of the server that this node has yielded to: see [`Core::site_offer`].
+    ///
+    /// # Errors
+    /// [`Stopped`].
+    pub async fn site_offer(&self) -> Result<Option<ServerOffer>, Stopped> {
+        self.ask(|core, _| core.site_offer()).await
     }
 
     /// Ends the yielding if the site's server is gone: see [`Core::check_site_server`].

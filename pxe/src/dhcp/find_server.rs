@@ -16,7 +16,7 @@ use super::probe::{self, FabricId};
 use super::rank::MemberId;
 
 /// How long a server may take: dnsmasq pings an address for 3 s before it offers it.
-const WAIT: Duration = Duration::from_secs(4);
+pub(super) const SERVER_TIME: Duration = Duration::from_secs(4);
 /// Time between two probes: one may be lost.
 const REPEAT: Duration = Duration::from_secs(1);
 
@@ -46,7 +46,7 @@ pub async fn find_server(
     let Some(replies) = &endpoints.replies else { return Ok(None) };
     let xid = probe::transaction(me, 0);
     let packet = probe::discover(interface.mac, xid, fabric, own);
-    let deadline = Instant::now() + WAIT;
+    let deadline = Instant::now() + SERVER_TIME;
     let mut repeat = interval(REPEAT);
     loop {
         tokio::select! {

@@ -15,9 +15,13 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use super::interface::Interface;
+use crate::link_changes::register;
 
 /// Size of the kernel's receive buffers for requests and for replies: each holds several thousand.
 const RECEIVE_BUFFER: usize = 4 << 20;
+
+/// The address to which switches send the frames of spanning tree.
+const BRIDGE_GROUP_MAC: [u8; 6] = [0x01, 0x80, 0xc2, 0, 0, 0];
 
 /// The frames that a socket receives.
 #[derive(Debug, Clone, Copy)]
@@ -30,6 +34,8 @@ pub(crate) enum Frames {
     Arp,
     /// ARP without probes, whose senders have no address. The sweeps of all nodes would otherwise wake each of them.
     ArpSenders,
+    /// IPv4 and ARP of other hosts, which show that the switch port forwards, and BPDUs, which tell why it may not.
+    Forwarded,
 }
 
 /// An open packet socket.
@@ -96,12 +102,17 @@ impl Frames {
             Self::DhcpReplies => libc::ETH_P_IP,
             Self::Solicitations => libc::ETH_P_IPV6,
             Self::Arp | Self::ArpSenders => libc::ETH_P_ARP,
+            Self::Forwarded => libc::ETH_P_ALL,
         };
         u16::try_from(protocol).unwrap_or_default()
     }
 
     fn group(self) -> Option<[u8; 6]> {
-        matches!(self, Self::Solicitations).then_some(crate::ra::ALL_ROUTERS_MAC)
+        match self {
+            Self::Solicitations => Some(crate::ra::ALL_ROUTERS_MAC),
+            Self::Forwarded => Some(BRIDGE_GROUP_MAC),
+            Self::DhcpReplies | Self::Arp | Self::ArpSenders => None,
+        }
     }
 
     fn filter(self) -> &'static [SockFilter] {
@@ -110,6 +121,7 @@ impl Frames {
             Self::Solicitations => SOLICITATIONS,
             Self::Arp => ARP,
             Self::ArpSenders => ARP_SENDERS,
+            Self::Forwarded => FORWARDED,
         }
     }
 }
@@ -176,11 +188,22 @@ const ARP_SENDERS: &[SockFilter] = &[
     op(RETURN, 0, 0, 0),
 ];
 
-#[expect(unsafe_code, reason = "tokio has no safe constructor of AsyncFd")]
-fn register(socket: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
-    // SAFETY: an OwnedFd is open and stays the same descriptor for as long as it lives, and the AsyncFd owns it.
-    unsafe { AsyncFd::register(socket) }.map_err(Into::into)
-}
+/// Received IPv4, ARP and spanning tree without the tag of a VLAN. LLDP, LACP and the like come from the switch itself.
+/// So may IPv6: a switch that runs Linux sends it from each port, also from a blocked one.
+const FORWARDED: &[SockFilter] = &[
+    LOAD_PACKET_TYPE,
+    op(IF_GREATER, 9, 0, GROUP),
+    op(LOAD_WORD, 0, 0, (libc::SKF_AD_OFF + libc::SKF_AD_VLAN_TAG_PRESENT) as u32),
+    op(IF_EQUAL, 0, 7, 0),
+    op(LOAD_WORD, 0, 0, (libc::SKF_AD_OFF + libc::SKF_AD_PROTOCOL) as u32),
+    op(IF_EQUAL, 4, 0, libc::ETH_P_IP as u32),
+    op(IF_EQUAL, 3, 0, libc::ETH_P_ARP as u32),
+    op(IF_EQUAL, 0, 3, libc::ETH_P_802_2 as u32),
+    op(LOAD_HALF, 0, 0, 0),
+    op(IF_EQUAL, 0, 1, 0x4242),
+    op(RETURN, 0, 0, WHOLE_FRAME),
+    op(RETURN, 0, 0, 0),
+];
 
 /// Sets the receive buffer to [`RECEIVE_BUFFER`]. Without `CAP_NET_ADMIN`, `net.core.rmem_max` limits it.
 pub(super) fn enlarge_buffer(socket: &impl AsFd) -> nix::Result<()> {

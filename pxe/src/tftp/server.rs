@@ -29,6 +29,7 @@ use super::transfer::Job;
 use super::wire::{self, Arrival};
 use super::{DRAIN, TftpConfig, lockstep};
 use crate::files::BootFiles;
+use crate::other_cards::{CardSockets, OtherCards};
 use crate::shutdown::Shutdown;
 
 /// Longest request: RFC 2347 allows 512 bytes.
@@ -62,6 +63,21 @@ impl TftpServer {
         config: TftpConfig,
         stop: CancellationToken,
     ) -> io::Result<Self> {
+        Self::serve_on_cards(socket, OtherCards::Ignored, files, config, stop)
+    }
+
+    /// Like [`Self::serve`], but also answers the requests for the interface's addresses that arrive on other `cards`.
+    /// While there are such cards, transfers are bound to no interface.
+    ///
+    /// # Errors
+    /// As [`Self::serve`].
+    pub fn serve_on_cards(
+        socket: UdpSocket,
+        cards: OtherCards,
+        files: Arc<dyn BootFiles>,
+        config: TftpConfig,
+        stop: CancellationToken,
+    ) -> io::Result<Self> {
         let local_addr = socket.local_addr()?;
         let socket = socket.into_std()?;
         let counters = Arc::new(TftpCounters::default());
@@ -71,10 +87,10 @@ impl TftpServer {
             .max_blocking_threads(READERS)
             .thread_name("tftp-work")
             .build()?;
-        let listener = {
-            let _of = runtime.enter();
-            Arc::new(UdpSocket::from_std(socket)?)
-        };
+        let entered = runtime.enter();
+        let listener = Arc::new(UdpSocket::from_std(socket)?);
+        let elsewhere = CardSockets::beside(&listener, cards)?;
+        drop(entered);
         let service = Arc::new(Service {
             listener,
             files,
@@ -88,7 +104,7 @@ impl TftpServer {
         let (end, ended) = oneshot::channel();
         let stopped = stop.clone();
         std::thread::Builder::new().name("tftp".into()).spawn(move || {
-            runtime.block_on(service.run(stopped));
+            runtime.block_on(service.run(elsewhere, stopped));
             // Fails if the server was dropped.
             let _ = end.send(());
         })?;
@@ -130,26 +146,36 @@ struct Service {
 }
 
 impl Service {
-    async fn run(self: Arc<Self>, stop: CancellationToken) {
+    async fn run(self: Arc<Self>, mut elsewhere: CardSockets, stop: CancellationToken) {
         let mut buffer = [0; REQUEST_BUFFER];
         loop {
             let arrival = tokio::select! {
                 arrival = wire::receive(&self.listener, &mut buffer) => arrival,
+                () = elsewhere.readable() => {
+                    let arrival = elsewhere.iter().find_map(|socket| wire::try_receive(socket, &mut buffer).ok());
+                    let Some(arrival) = arrival else { continue };
+                    Ok(arrival)
+                }
                 () = stop.cancelled() => break,
             };
             match arrival {
-                Ok(arrival) => self.on_datagram(buffer.get(..arrival.len).unwrap_or_default(), arrival),
+                Ok(arrival) => {
+                    let is_only_card = elsewhere.iter().next().is_none();
+                    self.on_datagram(buffer.get(..arrival.len).unwrap_or_default(), arrival, is_only_card);
+                }
                 Err(error) => {
                     tracing::debug!(%error, "receiving a TFTP request failed");
                     tokio::time::sleep(ERROR_PAUSE).await;
                 }
             }
         }
+        // A successor binds its own.
+        drop(elsewhere);
         self.tracker.close();
         self.tracker.wait().await;
     }
 
-    fn on_datagram(self: &Arc<Self>, datagram: &[u8], arrival: Arrival) {
+    fn on_datagram(self: &Arc<Self>, datagram: &[u8], arrival: Arrival, is_only_card: bool) {
         if datagram == crate::ping::PING {
             // The neighbour asks again.
             let _ = self.listener.try_send_to(crate::ping::PONG, arrival.client);
@@ -165,16 +191,23 @@ impl Service {
         self.counters.0.lock().requests += 1;
         let verdict = self.table.lock().request(arrival.client, datagram);
         match verdict {
-            Verdict::Begin(id, state) => self.begin(datagram.to_vec(), arrival, id, state),
+            Verdict::Begin(id, state) => self.begin(datagram.to_vec(), arrival, is_only_card, id, state),
             Verdict::Repeated => self.counters.0.lock().repeated += 1,
             Verdict::Full => self.counters.0.lock().over_bound += 1,
         }
     }
 
-    fn begin(self: &Arc<Self>, datagram: Vec<u8>, arrival: Arrival, id: u64, state: TransferState) {
+    fn begin(
+        self: &Arc<Self>,
+        datagram: Vec<u8>,
+        arrival: Arrival,
+        is_only_card: bool,
+        id: u64,
+        state: TransferState,
+    ) {
         let service = Arc::clone(self);
         let job = Job {
-            listener: Arc::clone(&self.listener),
+            listener: is_only_card.then(|| Arc::clone(&self.listener)),
             files: Arc::clone(&self.files),
             config: Arc::clone(&self.config),
             client: arrival.client,

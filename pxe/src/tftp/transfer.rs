@@ -28,7 +28,8 @@ use crate::service_event::{Finished, Outcome};
 
 /// A request and all that is needed to answer it.
 pub(super) struct Job {
-    pub(super) listener: Arc<UdpSocket>,
+    /// The socket whose interface the transfer keeps to; `None` if the client's packets may arrive on several.
+    pub(super) listener: Option<Arc<UdpSocket>>,
     pub(super) files: Arc<dyn BootFiles>,
     pub(super) config: Arc<TftpConfig>,
     pub(super) client: SocketAddr,
@@ -42,10 +43,13 @@ impl Job {
     /// Answers `datagram`, a read or write request.
     pub(super) async fn run(self, datagram: &[u8]) -> Report {
         let started = Instant::now();
-        let socket = match TransferSocket::open(&self.listener, self.client, self.local, &self.config) {
-            Ok(socket) => socket,
-            Err(error) => return Report::new(0, Outcome::Failed(format!("cannot open a socket: {error}"))),
-        };
+        let socket =
+            match TransferSocket::open(self.listener.as_deref(), self.client, self.local, &self.config) {
+                Ok(socket) => socket,
+                Err(error) => {
+                    return Report::new(0, Outcome::Failed(format!("cannot open a socket: {error}")));
+                }
+            };
         let local = socket.local_addr().unwrap_or_else(|_| SocketAddr::new(self.local, 0));
         let mut request = FileRequest {
             name: String::new(),

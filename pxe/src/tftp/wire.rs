@@ -49,6 +49,11 @@ pub(super) async fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result
     socket.async_io(Interest::READABLE, || receive_now(socket, buffer)).await
 }
 
+/// The same without waiting; `WouldBlock` if there is none.
+pub(super) fn try_receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<Arrival> {
+    socket.try_io(Interest::READABLE, || receive_now(socket, buffer))
+}
+
 fn receive_now(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<Arrival> {
     let mut slices = [IoSliceMut::new(buffer)];
     let mut space = nix::cmsg_space!(nix::libc::in6_pktinfo);
@@ -91,16 +96,18 @@ pub(super) struct TransferSocket {
 }
 
 impl TransferSocket {
-    /// Opens a socket that answers `client` from `local`, on the interface of `listener` if that is bound to one.
+    /// Opens a socket that answers `client` from `local`, on the interface of `listener` if there is one and it is bound.
     pub(super) fn open(
-        listener: &UdpSocket,
+        listener: Option<&UdpSocket>,
         client: SocketAddr,
         local: IpAddr,
         config: &TftpConfig,
     ) -> io::Result<Self> {
         let socket = Socket::new(Domain::for_address(client), Type::DGRAM, Some(Protocol::UDP))?;
         socket.set_nonblocking(true)?;
-        if let Some(device) = SockRef::from(listener).device()? {
+        if let Some(listener) = listener
+            && let Some(device) = SockRef::from(listener).device()?
+        {
             socket.bind_device(Some(&device))?;
         }
         socket.bind(&bind_address(client, local).into())?;

@@ -43,6 +43,7 @@ impl Core {
         let in_use = |address: Ipv4Addr| {
             self.seen.is_offered_to_another(self.now, &key, address)
                 || self.confirmed.is_used_by_another(address, &key)
+                || self.takeovers.is_defended(self.now, address)
         };
         let last = || self.table.get(&holder).map(|lease| lease.address);
         // A machine that reboots may still be listed as a node.

@@ -74,6 +74,7 @@ impl Core {
         self.table.set_pools(settings.subnets.iter().map(|served| served.pool.clone()));
         let has_moved = settings.is_on_its_subnet() != self.settings.is_on_its_subnet();
         self.settings = settings;
+        self.takeovers.forget_starters();
         if has_moved {
             self.follow_own_subnet();
         }

@@ -1,6 +1,6 @@
 //! Decides when this node probes for [other servers](super::site), so that the probes do not grow with the fabric.
 //!
-//! Each node probes twice at its start. Later probes are *shared*: all nodes of the link take the answer as their own,
+//! Each node probes twice at its start, and again when its [port](super::port) proves to forward. Later probes are *shared*: all nodes of the link take the answer as their own,
 //! and a node that hears one puts off its own. If the sender yields, it says so, and each node that has missed the
 //! answer probes for itself.
 //!
@@ -91,6 +91,14 @@ impl Core {
     /// Has the link probed within [`WATCH_EVERY`], because another fabric has appeared.
     pub(super) fn watch_other_fabric(&mut self) {
         self.probing.shared_at = self.probing.shared_at.into_iter().chain([self.next_shared()]).min();
+    }
+
+    /// Probes now, because the earlier probes may have been lost. The second probe of the start is soon enough.
+    pub(super) fn probe_again(&mut self) {
+        if self.probing.own_at.is_none_or(|at| at > self.now + SECOND_PROBE) {
+            self.probing.own_at = Some(self.now);
+            self.probing.sent = None;
+        }
     }
 
     /// Cancels the probes that look for the site's server.

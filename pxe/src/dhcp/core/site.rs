@@ -14,6 +14,7 @@ use std::time::Duration;
 use super::super::client::ClientKey;
 use super::super::config::Mode;
 use super::super::event::{BootEvent, Stage, yielded_reason};
+use super::super::find_server::ServerOffer;
 use super::super::lease::{Holder, LeaseState};
 use super::super::packet::{MessageType, Packet};
 use super::super::probe::{self, Kind};
@@ -66,6 +67,8 @@ pub(super) struct Site {
     /// End of the initial period in which the clients' requests are held.
     listening: Option<Time>,
     others: BTreeMap<Ipv4Addr, OtherServer>,
+    /// The latest answer to a probe.
+    offer: Option<ServerOffer>,
 }
 
 impl Site {
@@ -80,6 +83,7 @@ impl Site {
             yielded: None,
             listening: listens.then_some(Time::ZERO + LISTEN_TIME),
             others: BTreeMap::new(),
+            offer: None,
         }
     }
 
@@ -96,6 +100,11 @@ impl Site {
     /// Returns when the check of that server ends; `None` if none runs.
     pub(super) fn check_ends(&self) -> Option<Time> {
         self.yielded?.check_ends
+    }
+
+    /// Whether a server outside of the fabric has been named on the link.
+    pub(super) fn has_other_server(&self) -> bool {
+        !self.others.is_empty()
     }
 
     /// Forgets which clients have chosen the other servers: those may be nodes of a fabric that has just appeared.
@@ -117,6 +126,15 @@ impl Core {
     #[must_use]
     pub fn acting(&self) -> Mode {
         self.site.acting()
+    }
+
+    /// Returns the offer of the server that this node has yielded to, which shows the site's network.
+    /// For a server that answers no probe, its own address stands for the offered one.
+    #[must_use]
+    pub fn site_offer(&self) -> Option<ServerOffer> {
+        let server = self.site.yielded_to()?;
+        let offer = self.site.offer.filter(|offer| offer.server == server);
+        Some(offer.unwrap_or(ServerOffer { server, address: server }))
     }
 
     /// Checks whether the server that this node has yielded to is still there. The node probes for it, and gives
@@ -191,6 +209,7 @@ impl Core {
         if let Some((fabric, _)) = probe::sender(packet) {
             self.note_fabric(fabric, server);
         } else if packet.message_type == MessageType::Offer && !packet.yiaddr.is_unspecified() {
+            self.site.offer = Some(ServerOffer { server, address: packet.yiaddr });
             self.report(server, OTHER_SERVER);
             if kind == Kind::Shared && self.may_yield() && self.is_for_this_node(packet) {
                 // The server or a switch may have sent the answer to this node alone.
@@ -316,7 +335,7 @@ impl Core {
 
     /// Whether another server answers DHCP on this link.
     pub(super) fn is_link_shared(&self) -> bool {
-        !self.site.others.is_empty() || self.fabrics.has_other(self.now)
+        self.site.has_other_server() || self.fabrics.has_other(self.now)
     }
 
     /// Whether the client may belong to another server.
@@ -324,7 +343,7 @@ impl Core {
         self.is_link_shared() && !self.knows(request)
     }
 
-    fn knows(&self, request: &Request) -> bool {
+    pub(super) fn knows(&self, request: &Request) -> bool {
         self.settings.reservation(&request.client.identity()).is_some()
             || self.table.get(&request.holder()).is_some()
     }

@@ -163,7 +163,7 @@ impl SeenReplies {
         }
     }
 
-    fn forget_address(&mut self, key: &ClientKey) {
+    pub(super) fn forget_address(&mut self, key: &ClientKey) {
         if let Some(address) = self.by_client.get_mut(key).and_then(|reply| reply.address.take())
             && self.by_address.get(&address) == Some(key)
         {
@@ -184,11 +184,14 @@ impl SeenReplies {
         self.by_client.get(key).filter(|reply| now < reply.until)?.address
     }
 
+    /// Returns the client to which another server offered or gave this address.
+    pub(super) fn client_at(&self, now: Time, address: Ipv4Addr) -> Option<ClientKey> {
+        self.by_address.get(&address).copied().filter(|key| self.address_of(now, key) == Some(address))
+    }
+
     /// Whether another server offered or gave this address to another client.
     pub(super) fn is_offered_to_another(&self, now: Time, key: &ClientKey, address: Ipv4Addr) -> bool {
-        self.by_address
-            .get(&address)
-            .is_some_and(|other| other != key && self.address_of(now, other) == Some(address))
+        self.client_at(now, address).is_some_and(|other| other != *key)
     }
 
     /// Whether another client has requested this address from another server.

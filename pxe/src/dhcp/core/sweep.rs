@@ -227,11 +227,25 @@ impl Core {
     /// Handles an ARP packet that shows `by` using `address`. If `by` has or had a lease of it, its use is confirmed. If
     /// another client or node has one, nothing happens: a forged packet must not cost a client its lease. Otherwise the
     /// address is blocked for a while, and an offer of it withdrawn.
+    ///
+    /// The answers of a device that [answers for any address](Self::proxy_arp) are ignored.
     pub fn address_taken(&mut self, now: Time, address: Ipv4Addr, by: Option<ClientKey>) {
         self.advance(now);
-        let is_holder =
-            |key: &ClientKey| self.table.at(address).any(|lease| lease.holder == Holder::Client(*key));
-        if let Some(key) = by.filter(is_holder) {
+        let stranger = by.filter(|key| !self.is_holder(*key, address));
+        if !stranger.is_some_and(|key| self.answers_for_any_address(address, key)) {
+            self.address_in_use(now, address, by);
+        }
+    }
+
+    fn is_holder(&self, key: ClientKey, address: Ipv4Addr) -> bool {
+        self.table.get(&Holder::Client(key)).is_some_and(|lease| lease.address == address)
+    }
+
+    /// Like [`Self::address_taken`], for a packet that `by` has sent from `address` without being asked.
+    pub(in super::super) fn address_in_use(&mut self, now: Time, address: Ipv4Addr, by: Option<ClientKey>) {
+        self.advance(now);
+        self.note_defence(address, by);
+        if let Some(key) = by.filter(|key| self.is_holder(*key, address)) {
             return self.confirm_by_arp(key, address);
         }
         let pooled = self.settings.subnet_of(address).is_some_and(|served| served.pool.contains(address));

@@ -16,6 +16,7 @@ use super::super::interface::Interface;
 use super::super::packet_socket::{Frames, PacketSocket, enlarge_buffer};
 use super::DriverError;
 use crate::bind::{self, BindError};
+use crate::other_cards::{CardSockets, OtherCards};
 
 /// Ports of DHCP servers and of PXE boot servers (RFC 2131 §4.1, PXE 2.1 §2.2.4).
 const SERVER_PORT: u16 = 67;
@@ -82,7 +83,7 @@ fn explain(error: BindError, interface: &Interface, port: u16) -> DriverError {
     }
 }
 
-fn socket_error(what: &'static str, interface: &Interface, source: io::Error) -> DriverError {
+pub(super) fn socket_error(what: &'static str, interface: &Interface, source: io::Error) -> DriverError {
     DriverError::Socket { what, interface: interface.name.clone(), source }
 }
 
@@ -97,6 +98,9 @@ pub(in super::super) struct Endpoints {
     pub(super) solicitations: Option<PacketSocket>,
     /// ARP packets, which show the addresses in use.
     pub(super) arp: Option<PacketSocket>,
+    /// The same two ports on other cards. Relays, renewing clients and firmware send to this node's address.
+    pub(super) server_elsewhere: CardSockets,
+    pub(super) boot_elsewhere: CardSockets,
 }
 
 impl Endpoints {
@@ -120,7 +124,29 @@ impl Endpoints {
             replies: Some(open_packet_socket(interface, Frames::DhcpReplies)?),
             solicitations: gives.then(|| open_packet_socket(interface, Frames::Solicitations)).transpose()?,
             arp: gives.then(|| open_packet_socket(interface, Frames::ArpSenders)).transpose()?,
+            ..Self::default()
         })
+    }
+
+    /// Also receives what is sent to this node's address on other `cards`.
+    pub(super) fn listen_on(&mut self, cards: OtherCards) -> io::Result<()> {
+        if let Some(server) = &self.server {
+            self.server_elsewhere = CardSockets::beside(&server.socket, cards)?;
+        }
+        if let Some(boot) = &self.boot {
+            self.boot_elsewhere = CardSockets::beside(&boot.socket, cards)?;
+        }
+        Ok(())
+    }
+
+    /// Reads a request to port 4011 or 67 from any card; `WouldBlock` if there is none.
+    /// The other cards come first: a flood of broadcasts does not reach them.
+    pub(super) fn try_receive(&self, boot: bool, buffer: &mut [u8]) -> io::Result<(usize, Arrival)> {
+        let endpoint = if boot { &self.boot } else { &self.server };
+        let elsewhere = if boot { &self.boot_elsewhere } else { &self.server_elsewhere };
+        let endpoint = endpoint.as_ref().ok_or(io::ErrorKind::WouldBlock)?;
+        let other = elsewhere.iter().find_map(|socket| endpoint.try_receive(socket, buffer).ok());
+        other.map_or_else(|| endpoint.try_receive(&endpoint.socket, buffer), Ok)
     }
 }
 
@@ -152,12 +178,12 @@ impl Endpoint {
         self.socket.readable().await
     }
 
-    /// Reads a packet, with its sender and how it was addressed; `WouldBlock` if there is none.
-    pub(super) fn try_receive(&self, buffer: &mut [u8]) -> io::Result<(usize, Arrival)> {
-        self.socket.try_io(Interest::READABLE, || {
+    /// Reads a packet from a socket of this port, with its sender and how it was addressed; `WouldBlock` if there is none.
+    fn try_receive(&self, socket: &tokio::net::UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Arrival)> {
+        socket.try_io(Interest::READABLE, || {
             let mut control = nix::cmsg_space!(libc::in_pktinfo);
             let mut parts = [IoSliceMut::new(buffer)];
-            let fd = self.socket.as_raw_fd();
+            let fd = socket.as_raw_fd();
             let message = recvmsg::<SockaddrIn>(fd, &mut parts, Some(&mut control), MsgFlags::empty())?;
             let source =
                 message.address.map_or(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0), SocketAddrV4::from);

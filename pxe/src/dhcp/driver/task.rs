@@ -18,6 +18,7 @@ use super::super::packet::MAX_PACKET;
 use super::super::packet_socket::{Frames, PacketSocket, udp_payload};
 use super::super::time::Time;
 use super::Command;
+use super::port::{News, PortWatch};
 use super::sockets::{Endpoint, Endpoints};
 use crate::ra::{self, Solicitation};
 
@@ -30,6 +31,8 @@ pub(super) struct Task {
     core: Core,
     interface: Interface,
     endpoints: Endpoints,
+    /// `None` if the node never gives addresses.
+    port: Option<PortWatch>,
     commands: mpsc::Receiver<Command>,
     records: mpsc::Sender<Vec<LeaseRecord>>,
     events: broadcast::Sender<BootEvent>,
@@ -45,6 +48,7 @@ impl Task {
         core: Core,
         interface: Interface,
         endpoints: Endpoints,
+        port: Option<PortWatch>,
         commands: mpsc::Receiver<Command>,
         records: mpsc::Sender<Vec<LeaseRecord>>,
         events: broadcast::Sender<BootEvent>,
@@ -53,6 +57,7 @@ impl Task {
             core,
             interface,
             endpoints,
+            port,
             commands,
             records,
             events,
@@ -75,6 +80,14 @@ impl Task {
                 () = cancel.cancelled() => return,
                 _ = udp_readable(self.endpoints.server.as_ref()) => self.read_server(false),
                 _ = udp_readable(self.endpoints.boot.as_ref()) => self.read_server(true),
+                () = self.endpoints.server_elsewhere.readable() => self.read_server(false),
+                () = self.endpoints.boot_elsewhere.readable() => self.read_server(true),
+                news = port_news(self.port.as_ref()) => {
+                    let now = self.now();
+                    if let Some(port) = &mut self.port {
+                        port.tell(&mut self.core, now, news);
+                    }
+                }
                 _ = packet_readable(self.endpoints.replies.as_ref()) => self.read_frames(Frames::DhcpReplies),
                 _ = packet_readable(self.endpoints.solicitations.as_ref()) => self.read_frames(Frames::Solicitations),
                 _ = packet_readable(self.endpoints.arp.as_ref()) => self.read_frames(Frames::ArpSenders),
@@ -102,11 +115,8 @@ impl Task {
     fn read_server(&mut self, boot: bool) {
         let mut budget = REPLY_BACKLOG;
         for _ in 0..READS_PER_WAKE {
-            let endpoint = if boot { &self.endpoints.boot } else { &self.endpoints.server };
-            let Some(endpoint) = endpoint else { return };
-            let Ok((length, arrival)) = endpoint.try_receive(&mut self.request).inspect_err(log_error) else {
-                return;
-            };
+            let received = self.endpoints.try_receive(boot, &mut self.request);
+            let Ok((length, arrival)) = received.inspect_err(log_error) else { return };
             budget -= self.read_replies(budget);
             self.core.handle_packet(self.now(), self.request.get(..length).unwrap_or_default(), arrival);
             self.carry_out(Core::poll_packet);
@@ -128,6 +138,7 @@ impl Task {
             Frames::DhcpReplies => self.endpoints.replies.as_ref()?,
             Frames::Solicitations => self.endpoints.solicitations.as_ref()?,
             Frames::Arp | Frames::ArpSenders => self.endpoints.arp.as_ref()?,
+            Frames::Forwarded => return None,
         };
         let frame = socket.try_receive(&mut self.frame).inspect_err(log_error).ok()?;
         let now = self.now();
@@ -151,9 +162,15 @@ impl Task {
             }
             Frames::Arp | Frames::ArpSenders => {
                 if let Some((address, by)) = arp::sender(packet, self.interface.mac) {
-                    self.core.address_taken(now, address, Some(ClientKey::ethernet(by)));
+                    let by = Some(ClientKey::ethernet(by));
+                    if arp::is_request(packet) {
+                        self.core.address_in_use(now, address, by);
+                    } else {
+                        self.core.address_taken(now, address, by);
+                    }
                 }
             }
+            Frames::Forwarded => {}
         }
         Some(())
     }
@@ -207,6 +224,13 @@ async fn udp_readable(endpoint: Option<&Endpoint>) -> io::Result<()> {
 async fn packet_readable(socket: Option<&PacketSocket>) -> io::Result<()> {
     match socket {
         Some(socket) => socket.readable().await,
+        None => pending().await,
+    }
+}
+
+async fn port_news(port: Option<&PortWatch>) -> News {
+    match port {
+        Some(port) => port.next().await,
         None => pending().await,
     }
 }

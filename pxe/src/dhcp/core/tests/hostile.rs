@@ -219,16 +219,23 @@ fn claims_that_follow_each_offer_do_not_keep_a_client_out() {
 #[test]
 fn no_claim_overrides_a_reservation() {
     let address = Ipv4Addr::new(10, 0, 0, 33);
+    let lease_after_probes = |bench: &mut Bench| {
+        bench.broadcast(fixtures::plain(DISCOVER, MAC));
+        for _ in 0..3 {
+            bench.wait(Duration::from_millis(100));
+        }
+        bench.lease(|kind| fixtures::plain(kind, MAC))
+    };
     for state in [LeaseState::Member, LeaseState::Bound] {
         let mut config = config(1);
         config.reservations.push(Reservation::of_address(ClientKey::ethernet(MAC), address));
         let mut bench = Bench::new(config);
         bench.core.set_members(bench.now, [member(9)]);
         bench.merge(&[forged([6; 6], address, state, 1000)]);
-        assert_eq!(bench.lease(|kind| fixtures::plain(kind, MAC)), address, "{state:?}");
+        assert_eq!(lease_after_probes(&mut bench), address, "{state:?}");
         bench
             .merge(&[forged([6; 6], address, state, 2000), forged(MAC, address, LeaseState::Released, 3000)]);
-        assert_eq!(bench.lease(|kind| fixtures::plain(kind, MAC)), address, "{state:?}");
+        assert_eq!(lease_after_probes(&mut bench), address, "{state:?}");
     }
 }
 

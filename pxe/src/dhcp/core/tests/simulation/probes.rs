@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::super::super::{Arrival, Core, Output};
 use super::SECOND;
+use crate::dhcp::bpdu::Bpdu;
 use crate::dhcp::client::ClientKey;
 use crate::dhcp::config::{Config, Mode, Network, Subnet};
 use crate::dhcp::fixtures::{self, Build, DISCOVER, OFFER};
@@ -33,6 +34,8 @@ enum Server {
     Unicasts,
     /// It answers one node, and no other client.
     Knows(u16),
+    /// It pings for three seconds before it answers, and then answers the client alone.
+    Pings,
 }
 
 struct Node {
@@ -148,6 +151,13 @@ impl Link {
         let only = match self.server {
             Server::Broadcasts => None,
             Server::Unicasts => Some(u16::from_be_bytes([client[4], client[5]])),
+            Server::Pings => {
+                self.sent += 1;
+                let offer =
+                    (site_offer(client, packet.xid), Some(u16::from_be_bytes([client[4], client[5]])));
+                self.frames.insert((self.now + 3 * SECOND, self.sent), offer);
+                return;
+            }
             Server::Knows(node) if client == mac(node) => Some(node),
             Server::Knows(_) | Server::Absent => return,
         };
@@ -296,4 +306,25 @@ fn a_large_pool_is_swept_in_parts_and_each_offer_is_probed() {
     link.send(fixtures::plain(DISCOVER, mac(u16::MAX)).end(), None);
     link.run(10 * DELAY);
     assert_eq!(link.arp.len(), 1);
+}
+
+#[test]
+fn after_a_reboot_of_the_switch_no_node_offers_an_address_before_a_slow_server_has_answered() {
+    let bpdu = Bpdu::Classic { forward_delay: 15 * SECOND };
+    for millis in (0..5000).step_by(700) {
+        let mut link = Link::new(8, SMALL);
+        link.each(None, |core, now| {
+            core.link_came_up(now, &[]);
+            core.bpdu_arrived(now, bpdu);
+        });
+        // Probes on blocked ports reach no server.
+        link.run(30 * SECOND);
+        link.frames.clear();
+        link.server = Server::Pings;
+        link.run(Duration::from_millis(millis));
+        for _ in 0..10 {
+            assert_eq!(link.ask(), [] as [Ipv4Addr; 0], "{millis} ms after the ports have opened");
+        }
+        assert_eq!(link.proxies(), 8);
+    }
 }

@@ -1,0 +1,121 @@
+//! Recognises a device that answers ARP for any address, such as a router with proxy ARP. Its answers then block nothing.
+//!
+//! A host may have many addresses, so their number proves nothing. The node asks for [samples](arp::samples) from all over
+//! the subnet instead, and counts the device's answers to those.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use super::super::arp;
+use super::super::client::ClientKey;
+use super::super::config::Mode;
+use super::super::event::{BootEvent, Stage};
+use super::super::lease::{Holder, LeaseState};
+use super::super::time::Time;
+use super::{Core, TAKEN_HOLD};
+
+/// Most devices remembered. The one that has been silent longest is forgotten first.
+const MAX_DEVICES: usize = 64;
+/// Most addresses remembered of a device until it is recognised. A fast round of the sweep probes 40 in a second.
+const MAX_CLAIMS: usize = 64;
+/// Time until a device is asked for the samples again.
+const ASK_AGAIN: Duration = Duration::from_secs(60);
+
+/// A device that has answered for an address without a lease of it.
+#[derive(Debug, Default)]
+struct Device {
+    claims: BTreeSet<Ipv4Addr>,
+    last_claim: Time,
+    asked: Option<Time>,
+    /// The samples for which it has answered.
+    samples: BTreeSet<Ipv4Addr>,
+}
+
+impl Device {
+    fn answers_for_all(&self) -> bool {
+        self.samples.len() >= arp::CONVINCING_SAMPLES
+    }
+}
+
+/// The devices that have answered for addresses of others.
+#[derive(Debug, Default)]
+pub(super) struct ProxyArp(BTreeMap<ClientKey, Device>);
+
+impl ProxyArp {
+    fn device(&mut self, now: Time, key: ClientKey) -> &mut Device {
+        self.0.retain(|_, device| now.since(device.last_claim) < TAKEN_HOLD);
+        if self.0.len() >= MAX_DEVICES && !self.0.contains_key(&key) {
+            let oldest =
+                self.0.iter().min_by_key(|(_, device)| (device.answers_for_all(), device.last_claim));
+            if let Some(oldest) = oldest.map(|(key, _)| *key) {
+                self.0.remove(&oldest);
+            }
+        }
+        let device = self.0.entry(key).or_default();
+        device.last_claim = now;
+        device
+    }
+}
+
+impl Core {
+    /// Returns a device that has answered ARP for any address in the last ten minutes.
+    #[must_use]
+    pub fn proxy_arp(&self, now: Time) -> Option<ClientKey> {
+        let is_current =
+            |device: &Device| device.answers_for_all() && now.since(device.last_claim) < TAKEN_HOLD;
+        self.proxy_arp.0.iter().find(|(_, device)| is_current(device)).map(|(key, _)| *key)
+    }
+
+    /// Notes that `by` has answered for an address of which it has no lease. Returns whether it answers for any address.
+    pub(super) fn answers_for_any_address(&mut self, address: Ipv4Addr, by: ClientKey) -> bool {
+        let Some(link) = self.settings.subnets.first().filter(|_| self.acting() == Mode::Full) else {
+            return false;
+        };
+        let now = self.now;
+        let is_offered = self.table.owner(address, now).is_some_and(|it| it.state == LeaseState::Offered);
+        let is_awaited = is_offered || self.takeovers.has(address);
+        let matters = is_awaited || link.pool.contains(address);
+        if !matters && !self.proxy_arp.0.contains_key(&by) {
+            return false;
+        }
+        let samples = arp::samples(link.subnet.network);
+        let device = self.proxy_arp.device(now, by);
+        if device.answers_for_all() {
+            return true;
+        }
+        if matters && device.claims.len() < MAX_CLAIMS {
+            device.claims.insert(address);
+        }
+        if samples.contains(&address) {
+            device.samples.insert(address);
+        }
+        if device.answers_for_all() {
+            let claims = std::mem::take(&mut device.claims);
+            self.disregard(by, &claims);
+            return true;
+        }
+        let is_suspect = is_awaited || device.claims.len() > 1;
+        if is_suspect && device.asked.is_none_or(|at| now.since(at) >= ASK_AGAIN) {
+            device.asked = Some(now);
+            for sample in samples {
+                self.send_arp_probe(sample);
+            }
+        }
+        false
+    }
+
+    /// Reports the device, and frees the addresses that it has claimed. A real user of one answers the new probe.
+    fn disregard(&mut self, device: ClientKey, claims: &BTreeSet<Ipv4Addr>) {
+        let event = BootEvent::new(Stage::Foreign, Holder::Client(device));
+        self.emit(BootEvent { reason: Some(arp::proxy_warning(device)), ..event });
+        for &address in claims {
+            self.takeovers.ask_again(address);
+            let blocked = self.table.get(&Holder::Foreign(address)).copied();
+            if let Some(blocked) = blocked.filter(|lease| lease.is_live(self.now)) {
+                self.end(blocked);
+                self.send_arp_probe(address);
+            }
+        }
+    }
+}

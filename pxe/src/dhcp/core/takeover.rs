@@ -1,0 +1,185 @@
+//! Gives a reserved address to its client although another one had it, as when a machine is replaced or boots from its
+//! other card.
+//!
+//! The lease of the earlier holder may last for hours. So the node asks by ARP, and ends that lease if nobody answers.
+//! Behind a relay it cannot ask. There it ends the lease only of a node that has left, or of the same machine.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use super::super::client::ClientKey;
+use super::super::config::{ClientIdentity, Mode};
+use super::super::event::{BootEvent, Stage};
+use super::super::lease::{Holder, LeaseState};
+use super::super::packet::MessageType;
+use super::super::time::Time;
+use super::{Core, Request};
+
+/// Probes that must stay unanswered, and the time for each answer. Together they take less than any client's first retry.
+const PROBES: u32 = 3;
+const PAUSE: Duration = Duration::from_millis(100);
+/// How long a check counts after its last probe. Each has sent one, which limits their number.
+const KEEP: Duration = Duration::from_secs(1);
+/// How long a client may take until it answers ARP for a new address: it probes it for up to 7 s (RFC 5227 §2.1).
+const SETTLE: Duration = Duration::from_secs(10);
+
+/// The question whether somebody uses a reserved address.
+#[derive(Debug, Clone, Copy)]
+struct Check {
+    client: ClientKey,
+    probes: u32,
+    last_probe: Time,
+    is_answered: bool,
+    as_standby: bool,
+}
+
+/// What this node has lately learnt about reserved addresses.
+#[derive(Debug, Default)]
+pub(super) struct Takeovers {
+    /// The checks of the last second.
+    checks: BTreeMap<Ipv4Addr, Check>,
+    /// For each reserved address, the card that has last begun to get it, and when.
+    starters: BTreeMap<Ipv4Addr, (ClientKey, Time)>,
+}
+
+impl Takeovers {
+    /// Whether a host has just answered for an address.
+    pub(super) fn is_defended(&self, now: Time, address: Ipv4Addr) -> bool {
+        self.checks.get(&address).is_some_and(|check| check.is_answered && now.since(check.last_probe) < KEEP)
+    }
+
+    /// Whether this node has asked for an address.
+    pub(super) fn has(&self, address: Ipv4Addr) -> bool {
+        self.checks.contains_key(&address)
+    }
+
+    /// Forgets who was getting the reserved addresses, because they may belong to others now.
+    pub(super) fn forget_starters(&mut self) {
+        self.starters.clear();
+    }
+
+    /// Whether another card of the client's machine may be about to use an address.
+    fn is_starting_elsewhere(&self, now: Time, address: Ipv4Addr, client: ClientKey) -> bool {
+        self.starters.get(&address).is_some_and(|(key, at)| *key != client && now.since(*at) < SETTLE)
+    }
+
+    /// Forgets an answer that has proved to mean nothing.
+    pub(super) fn ask_again(&mut self, address: Ipv4Addr) {
+        self.checks.remove(&address);
+    }
+}
+
+impl Core {
+    /// Notes that a client begins to get its reserved address, from whichever node.
+    pub(super) fn note_starter(&mut self, request: &Request) {
+        if let Some(address) = self.reserved_for(request)
+            && !self.takeovers.is_starting_elsewhere(self.now, address, request.key())
+        {
+            self.takeovers.starters.insert(address, (request.key(), self.now));
+        }
+    }
+
+    /// Frees the reserved address of a client that looks for one, unless an earlier holder still uses it.
+    /// Returns `None` if the request comes again after a probe, else whether its answer is that of a standby.
+    pub(super) fn free_reserved_address(&mut self, request: &Request, as_standby: bool) -> Option<bool> {
+        let Some(address) = self.reserved_for(request) else { return Some(as_standby) };
+        let now = self.now;
+        let client = request.key();
+        self.takeovers.checks.retain(|_, check| now.since(check.last_probe) < KEEP);
+        let holders = self.other_holders(address, client);
+        // Firmware tries one card after the other, but an operating system may ask on all at once.
+        let is_second =
+            !request.client.class.boots() && self.takeovers.is_starting_elsewhere(now, address, client);
+        if holders.is_empty() || is_second {
+            return Some(as_standby);
+        }
+        if !request.packet.giaddr.is_unspecified() && !self.is_on_link(address) {
+            if !self.is_address_of_a_node(address) && holders.iter().all(|it| self.has_left(*it, address)) {
+                self.evict(&holders, address);
+            }
+            return Some(as_standby);
+        }
+        let known = self.takeovers.checks.get(&address).copied();
+        let new = Check { client, probes: 0, last_probe: now, is_answered: false, as_standby };
+        let mut check = known.unwrap_or(new);
+        if check.is_answered {
+            return Some(check.as_standby);
+        }
+        let is_due = check.probes == 0 || now.since(check.last_probe) >= PAUSE;
+        if is_due && check.probes >= PROBES {
+            self.takeovers.checks.remove(&address);
+            self.evict(&holders, address);
+            return Some(check.as_standby);
+        }
+        if is_due && self.send_arp_probe(address) {
+            check.probes += 1;
+            check.last_probe = now;
+            self.takeovers.checks.insert(address, check);
+        }
+        self.stand_by(now + PAUSE, request.clone());
+        None
+    }
+
+    /// Notes that `by` uses an address. If that ends a check, it reports why the client does not get the address.
+    pub(super) fn note_defence(&mut self, address: Ipv4Addr, by: Option<ClientKey>) {
+        let Some(check) = self.takeovers.checks.get_mut(&address) else { return };
+        let Some(by) = by.filter(|by| *by != check.client && !check.is_answered) else { return };
+        check.is_answered = true;
+        let reason = Some(format!("{by} uses it, although it is reserved for {}", check.client));
+        let event = BootEvent::new(Stage::Foreign, Holder::Foreign(address));
+        self.emit(BootEvent { address: Some(address), reason, ..event });
+    }
+
+    /// Returns the reserved address that a DISCOVER could be offered.
+    fn reserved_for(&self, request: &Request) -> Option<Ipv4Addr> {
+        if self.acting() != Mode::Full || request.packet.message_type != MessageType::Discover {
+            return None;
+        }
+        let client = request.client.identity();
+        let address = self.settings.reservation(&client)?.address?;
+        let network = self.settings.subnet_for(&request.packet)?.subnet.network;
+        (network.contains(address) && self.settings.allows(&client, address)).then_some(address)
+    }
+
+    fn is_on_link(&self, address: Ipv4Addr) -> bool {
+        self.settings.subnet_of(address).is_some_and(|served| self.settings.is_link(served))
+    }
+
+    /// Returns all that have an address by any account, except `client`.
+    fn other_holders(&self, address: Ipv4Addr, client: ClientKey) -> BTreeSet<Holder> {
+        let leased = self.table.at(address).filter(|lease| lease.is_live(self.now)).map(|lease| lease.holder);
+        let observed = self.confirmed.at(address).chain(self.seen.client_at(self.now, address));
+        leased.chain(observed.map(Holder::Client)).filter(|it| *it != Holder::Client(client)).collect()
+    }
+
+    /// Whether a holder is known to have left an address, without asking it.
+    fn has_left(&self, holder: Holder, address: Ipv4Addr) -> bool {
+        let Holder::Client(key) = holder else { return false };
+        let reservation = self.settings.reservation(&ClientIdentity::of_key(key));
+        let is_same_machine = reservation.is_some_and(|it| it.address == Some(address));
+        match self.table.get(&holder).filter(|lease| lease.address == address) {
+            Some(lease) if lease.state == LeaseState::Member => !self.is_member(lease.version.author),
+            Some(lease) => is_same_machine || !lease.is_live(self.now),
+            None => true,
+        }
+    }
+
+    fn evict(&mut self, holders: &BTreeSet<Holder>, address: Ipv4Addr) {
+        for holder in holders {
+            let lease = self.table.get(holder).copied();
+            if let Some(mut lease) = lease.filter(|lease| lease.address == address && lease.is_live(self.now))
+            {
+                // The lease of a node has no end, but the record of its release needs one.
+                lease.expires.get_or_insert(self.now + super::MEMBER_GRACE);
+                self.end(lease);
+            }
+            if let Holder::Client(key) = holder {
+                self.confirmed.end(key, address);
+            }
+        }
+        if let Some(key) = self.seen.client_at(self.now, address) {
+            self.seen.forget_address(&key);
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Tells the core when the link goes and returns, and about the first frames after that.
+
+use std::future::pending;
+use std::io;
+use std::net::Ipv4Addr;
+
+use nix::ifaddrs::getifaddrs;
+use nix::net::if_::InterfaceFlags;
+
+use super::super::bpdu::Bpdu;
+use super::super::core::Core;
+use super::super::interface::Interface;
+use super::super::packet_socket::{Frames, PacketSocket};
+use super::super::time::Time;
+use crate::link_changes::{Change, LinkChanges};
+
+/// Bytes of a frame that are read: enough for a BPDU.
+const HEAD: usize = 64;
+
+/// What has happened on the port.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum News {
+    Link {
+        is_up: bool,
+    },
+    Bpdu(Bpdu),
+    /// A frame of another host.
+    Frame,
+}
+
+/// Watches the port of one interface.
+#[derive(Debug)]
+pub(super) struct PortWatch {
+    interface: Interface,
+    changes: LinkChanges,
+    is_up: bool,
+    /// Open only while the core waits for a frame, because the kernel shows it every packet.
+    frames: Option<PacketSocket>,
+}
+
+impl PortWatch {
+    /// Starts to watch, and tells a new core the state of the link.
+    pub(super) fn start(interface: &Interface, core: &mut Core) -> io::Result<Self> {
+        let changes = LinkChanges::open()?;
+        let is_up = getifaddrs()?.any(|entry| {
+            entry.interface_name == interface.name && entry.flags.contains(InterfaceFlags::IFF_RUNNING)
+        });
+        let mut watch = Self { interface: interface.clone(), changes, is_up, frames: None };
+        watch.tell(core, Time::ZERO, News::Link { is_up });
+        Ok(watch)
+    }
+
+    /// Waits for news. Cancel safe.
+    pub(super) async fn next(&self) -> News {
+        loop {
+            tokio::select! {
+                change = self.changes.next() => {
+                    if let Change::Link { index, is_up } = change
+                        && index == self.interface.index
+                        && is_up != self.is_up
+                    {
+                        return News::Link { is_up };
+                    }
+                }
+                news = self.next_frame() => return news,
+            }
+        }
+    }
+
+    async fn next_frame(&self) -> News {
+        let Some(socket) = &self.frames else { return pending().await };
+        let mut head = [0; HEAD];
+        while socket.readable().await.is_ok() {
+            let Ok(frame) = socket.try_receive(&mut head) else { continue };
+            let frame = head.get(..frame.length).unwrap_or_default();
+            if !Bpdu::is_one(frame) {
+                return News::Frame;
+            }
+            if let Some(bpdu) = Bpdu::parse(frame) {
+                return News::Bpdu(bpdu);
+            }
+        }
+        pending().await
+    }
+
+    /// Passes news on to the core.
+    pub(super) fn tell(&mut self, core: &mut Core, now: Time, news: News) {
+        match news {
+            News::Link { is_up: true } => {
+                self.is_up = true;
+                core.link_came_up(now, &self.addresses());
+                // Without the socket, the first request of a client still shows that the port forwards.
+                self.frames = PacketSocket::open(&self.interface, Frames::Forwarded)
+                    .inspect_err(
+                        |error| tracing::warn!(%error, "cannot watch whether the switch port forwards"),
+                    )
+                    .ok();
+            }
+            News::Link { is_up: false } => {
+                self.is_up = false;
+                core.link_went_down();
+            }
+            News::Bpdu(bpdu) => core.bpdu_arrived(now, bpdu),
+            News::Frame => core.frame_arrived(now),
+        }
+        if let Some(socket) = self.frames.take_if(|_| !core.awaits_frame()) {
+            // Closing a packet socket takes the kernel tens of milliseconds, and a client may be waiting.
+            tokio::task::spawn_blocking(move || drop(socket));
+        }
+    }
+
+    fn addresses(&self) -> Vec<Ipv4Addr> {
+        let now = Interface::find(&self.interface.name);
+        now.as_ref().unwrap_or(&self.interface).addresses.iter().map(|(address, _)| *address).collect()
+    }
+}

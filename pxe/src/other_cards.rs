@@ -1,0 +1,141 @@
+//! Receives the requests for a service's address that arrive on another network card.
+//!
+//! Linux answers ARP for an address on every card of the same switch, and a client keeps one of the answers. A socket that
+//! is bound to one card misses what the client then sends to another. So the service gets one more socket on each such
+//! card. It is bound to the service's address, so it receives no broadcasts and nothing for the card's own address.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::{pending, poll_fn};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::task::{Context, Poll};
+
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use nix::net::if_::InterfaceFlags;
+use socket2::SockRef;
+use tokio::net::UdpSocket;
+
+use crate::bind;
+use crate::link_changes::LinkChanges;
+
+/// Most further sockets for one port. A server has up to eight cards, but may have hundreds of interfaces of containers.
+const MAX_SOCKETS: usize = 16;
+
+/// The further cards on which a service receives the requests for its address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum OtherCards {
+    /// None.
+    #[default]
+    Ignored,
+    /// Those with an address in the same subnet.
+    SameSubnet,
+    /// Also those without an address. No other program can then serve the same port on all addresses of such a card.
+    SameSubnetOrUnused,
+}
+
+/// A card's name, and the address that is served on it.
+type Place = (String, Ipv4Addr);
+
+/// The further sockets for one port. They follow the cards and their addresses.
+#[derive(Debug, Default)]
+pub(crate) struct CardSockets {
+    cards: OtherCards,
+    interface: String,
+    port: u16,
+    changes: Option<LinkChanges>,
+    /// `None` where the port cannot be bound.
+    sockets: BTreeMap<Place, Option<UdpSocket>>,
+}
+
+impl CardSockets {
+    /// Opens the sockets that complement `main`. There are none unless that is bound to a card.
+    pub(crate) fn beside(main: &UdpSocket, cards: OtherCards) -> io::Result<Self> {
+        let Some(device) = SockRef::from(main).device()?.filter(|_| cards != OtherCards::Ignored) else {
+            return Ok(Self::default());
+        };
+        let mut sockets = Self {
+            cards,
+            interface: String::from_utf8_lossy(&device).into_owned(),
+            port: main.local_addr()?.port(),
+            changes: Some(LinkChanges::open()?),
+            sockets: BTreeMap::new(),
+        };
+        sockets.update();
+        Ok(sockets)
+    }
+
+    /// Returns the sockets.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &UdpSocket> {
+        self.sockets.values().flatten()
+    }
+
+    /// Waits until one of the sockets may have a datagram. Cancel safe.
+    pub(crate) async fn readable(&mut self) {
+        loop {
+            let Some(changes) = &self.changes else { return pending().await };
+            tokio::select! {
+                () = poll_fn(|context| self.poll_readable(context)) => return,
+                _ = changes.next() => changes.skip(),
+            }
+            self.update();
+        }
+    }
+
+    fn poll_readable(&self, context: &mut Context<'_>) -> Poll<()> {
+        let is_ready = self.iter().any(|socket| socket.poll_recv_ready(context).is_ready());
+        if is_ready { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    fn update(&mut self) {
+        let Ok(entries) = getifaddrs() else { return };
+        let wanted = places(&entries.collect::<Vec<_>>(), &self.interface, self.cards);
+        self.sockets.retain(|place, _| wanted.contains(place));
+        for place in wanted {
+            let port = self.port;
+            self.sockets.entry(place).or_insert_with_key(|place| open(place, port));
+        }
+    }
+}
+
+fn open((card, address): &Place, port: u16) -> Option<UdpSocket> {
+    let socket = bind::udp(SocketAddrV4::new(*address, port).into(), Some(card));
+    if let Err(error) = &socket {
+        tracing::warn!("if {card} is on the same switch, requests that arrive there get no answer: {error}");
+    }
+    socket.ok()
+}
+
+/// Returns where requests for the addresses of `interface` may arrive too.
+fn places(entries: &[InterfaceAddress], interface: &str, cards: OtherCards) -> BTreeSet<Place> {
+    let addresses_of = |name: &str| -> Vec<(Ipv4Addr, Ipv4Addr)> {
+        entries.iter().filter(|entry| entry.interface_name == name).filter_map(address_and_mask).collect()
+    };
+    let own = addresses_of(interface);
+    let mut near = Vec::new();
+    let mut unused = Vec::new();
+    for card in entries.iter().filter(|entry| entry.interface_name != interface && answers_arp(entry)) {
+        let others = addresses_of(&card.interface_name);
+        for &(address, mask) in &own {
+            let place = (card.interface_name.clone(), address);
+            if others.iter().any(|&(other, _)| other & mask == address & mask) {
+                near.push(place);
+            } else if others.is_empty() && cards == OtherCards::SameSubnetOrUnused {
+                unused.push(place);
+            }
+        }
+    }
+    near.into_iter().chain(unused).take(MAX_SOCKETS).collect()
+}
+
+fn address_and_mask(entry: &InterfaceAddress) -> Option<(Ipv4Addr, Ipv4Addr)> {
+    Some((entry.address?.as_sockaddr_in()?.ip(), entry.netmask?.as_sockaddr_in()?.ip()))
+}
+
+/// Whether an entry stands for an interface that answers ARP by itself.
+fn answers_arp(entry: &InterfaceAddress) -> bool {
+    let never = InterfaceFlags::IFF_LOOPBACK | InterfaceFlags::IFF_NOARP | InterfaceFlags::IFF_SLAVE;
+    entry.address.is_some_and(|address| address.as_link_addr().is_some())
+        && entry.flags.contains(InterfaceFlags::IFF_RUNNING)
+        && !entry.flags.intersects(never)
+}
