@@ -6,6 +6,7 @@
 //! | [`prepare`] | opens the store, binds the ports, and chooses the [address](own_address) |
 //! | [`wiring`] | starts swarm, services and tasks, and gives each its channels |
 //! | [`running`] | the main loop, the shutdown, and the [`handover`] |
+//! | [`site_address`] | tells the main loop when the node must start again from another address |
 
 pub(crate) mod begin;
 mod handover;
@@ -13,4 +14,5 @@ mod installed;
 mod own_address;
 mod prepare;
 pub(crate) mod running;
+mod site_address;
 mod wiring;

@@ -2,6 +2,7 @@
 //! links that split. The nodes are real programs in namespaces; the clients are those of Debian, and raw sockets.
 
 mod own_address;
+mod real_switch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, UdpSocket};

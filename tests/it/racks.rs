@@ -1,5 +1,6 @@
 //! Routed racks, and switches and firewalls as sites run them.
 
+mod cards;
 mod firewalls;
 pub(crate) mod site;
 

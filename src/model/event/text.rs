@@ -85,6 +85,10 @@ fn describe(event: &Event) -> Option<(String, String)> {
         {
             about(stage, format!("WARNING: {reason}"))
         }
+        // Without an address, it is about a device that claims all of them.
+        Event::Dhcp { stage, address: None, reason: Some(reason), .. } if stage == "foreign" => {
+            about(stage, format!("WARNING: {reason}"))
+        }
         Event::Dhcp { mac, stage, reason: Some(reason), .. } if stage == "unanswered" => {
             machine(mac, format!("WARNING: DHCP: no answer: {reason}"))
         }

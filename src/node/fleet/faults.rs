@@ -17,6 +17,7 @@ pub(super) fn note(kind: FaultKind) -> &'static str {
         FaultKind::HealthCheck => "failed a health check",
         FaultKind::Clock => "had a wrong clock",
         FaultKind::OtherFabric => "saw another fabric on the switch",
+        FaultKind::ProxyArp => "saw a device with proxy ARP on the switch",
         FaultKind::FilesDiffer => "served other boot files than other nodes",
         FaultKind::Repaired => "repaired damaged data in the store",
     }
@@ -72,6 +73,10 @@ pub(super) fn cause(kind: FaultKind) -> (&'static str, &'static str) {
         FaultKind::OtherFabric => (
             "A cable or a VLAN joins two fabrics, so machines may boot the wrong one.",
             "Separate them, or set `strangers = \"no\"` in both (docs/guide/addresses.md).",
+        ),
+        FaultKind::ProxyArp => (
+            "A router has proxy ARP, or a firewall has a NAT rule for the whole subnet. It can divert the traffic of machines.",
+            "Turn that off for this subnet (docs/guide/addresses.md).",
         ),
         FaultKind::FilesDiffer => (
             "It runs `bootfabric up --files`, so what a machine loads depends on the node that answers.",

@@ -104,6 +104,7 @@ mod tests {
                 Fault::Slow { bytes_per_second: u64::MAX },
                 Fault::SameKey { other },
                 Fault::OtherFabric { server: other },
+                Fault::ProxyArp { device: [255; 6] },
                 Fault::Clock { seconds: i64::MIN },
                 Fault::HealthCheck { check: "c".repeat(Fault::MAX_CHECK), line: "l".repeat(Fault::MAX_LINE) },
             ],

@@ -16,7 +16,7 @@ use pxe::tftp::TftpServer;
 use tokio_util::sync::CancellationToken;
 
 use super::http::HttpService;
-use super::sockets::Sockets;
+use super::sockets::{Cards, Sockets};
 use super::{dhcp, services};
 use crate::subjects::{
     ActiveSettings, Dhcp, Downloaded, Fitness, Identity, Link, Member, Options, Reader, Services, Shared,
@@ -77,11 +77,12 @@ impl BootServices {
         let stop_tftp = CancellationToken::new();
         let stop_dhcp = CancellationToken::new();
         let files = Arc::clone(&self.files);
-        let tftp = services::start_tftp(sockets, &link.name, files, &self.events, stop_tftp.clone())?;
+        let cards = Cards::new(&link.name, self.options.ownership);
+        let tftp = services::start_tftp(sockets, cards, files, &self.events, stop_tftp.clone())?;
         self.services.update(|services| services.tftp = Some(Shared(Arc::clone(tftp.counters()))));
         self.started = Some(Started { link: link.clone(), tftp, stop_tftp, stop_dhcp: stop_dhcp.clone() });
         if self.options.dhcp != DhcpMode::Off {
-            self.start_dhcp(&link.name, sockets, tasks, stop_dhcp).await?;
+            self.start_dhcp(cards, sockets, tasks, stop_dhcp).await?;
         }
         self.services.update(|services| services.serves_boot = true);
         let address = *self.http.ip();
@@ -98,7 +99,7 @@ impl BootServices {
 
     async fn start_dhcp(
         &mut self,
-        interface: &str,
+        cards: Cards<'_>,
         sockets: &mut Sockets,
         tasks: &mut Supervisor,
         stop: CancellationToken,
@@ -116,7 +117,7 @@ impl BootServices {
         // If the standing changes meanwhile, the task `fitness` corrects it as soon as the service has started.
         let standing = self.fitness.read(|fitness| fitness.standing);
         let (handle, output) =
-            dhcp::start(interface, config, standing, sockets, &self.swarm, &self.events, stop)?;
+            dhcp::start(cards, config, standing, sockets, &self.swarm, &self.events, stop)?;
         tasks.spawn(output);
         handle.merge(std::mem::take(&mut self.inherited)).await?;
         let dhcp = Shared::new(Dhcp { handle, identity });

@@ -17,7 +17,7 @@ use pxe::dhcp::table::STALE_KEEP;
 use pxe::dhcp::{Config, LeaseRecord, LeaseState, MemberId, Stage, Standing};
 use tokio_util::sync::CancellationToken;
 
-use super::sockets::{SocketRole, Sockets};
+use super::sockets::{Cards, SocketRole, Sockets};
 use crate::subjects::{Member, Reader, Services};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic::LEASES;
@@ -32,7 +32,7 @@ pub(crate) fn member_id(node: NodeId) -> MemberId {
 
 /// Starts the service, without leases. Returns it with the task that must run beside it.
 pub(super) fn start(
-    interface: &str,
+    cards: Cards<'_>,
     config: Config,
     standing: Standing,
     sockets: &mut Sockets,
@@ -43,7 +43,7 @@ pub(super) fn start(
     let me = member_id(swarm.node());
     let inherited = sockets.take_dhcp();
     let (handle, leases, stages) =
-        driver::start_with_standing(interface, config, me, standing, inherited, &stop)?;
+        driver::start_on_cards(cards.interface, cards.others, config, me, standing, inherited, &stop)?;
     if let Some(bound) = handle.sockets() {
         keep(sockets, bound).context("cannot duplicate a socket")?;
     }

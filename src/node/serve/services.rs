@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::sync::CancellationToken;
 
 use super::route::{CLOCK, HARDWARE, SPEED_SAMPLE, SPEED_TEST};
-use super::sockets::{SocketRole, Sockets, bind_tftp};
+use super::sockets::{Cards, SocketRole, Sockets, bind_tftp};
 
 /// Begins the status of a request that the node has not served. Over HTTP, the status code follows.
 pub(super) const REFUSED: &str = "refused: ";
@@ -74,18 +74,19 @@ impl Http {
     }
 }
 
-/// Starts TFTP on `interface`.
+/// Starts TFTP on `cards`.
 pub(crate) fn start_tftp(
     sockets: &mut Sockets,
-    interface: &str,
+    cards: Cards<'_>,
     files: Arc<dyn BootFiles>,
     events: &Events,
     stop: CancellationToken,
 ) -> anyhow::Result<TftpServer> {
     let adopt = |socket: OwnedFd| UdpSocket::from_std(socket.into());
-    let socket = sockets.obtain(SocketRole::Tftp, adopt, || bind_tftp(interface))?;
+    let socket = sockets.obtain(SocketRole::Tftp, adopt, || bind_tftp(cards.interface))?;
     let config = TftpConfig { events: served(events.clone()), ..TftpConfig::default() };
-    TftpServer::serve(socket, files, config, stop).context("cannot start the TFTP service")
+    TftpServer::serve_on_cards(socket, cards.others, files, config, stop)
+        .context("cannot start the TFTP service")
 }
 
 /// Turns events of the services into events of the node.

@@ -9,8 +9,11 @@ use model::node_options::{DhcpMode, NodeConfig};
 use pxe::bind::{self, BindError};
 use pxe::dhcp::driver::Sockets as DhcpSockets;
 use pxe::dhcp::interface::Interface;
+use pxe::other_cards::OtherCards;
 use serde::{Deserialize, Serialize};
 use tokio::net::UdpSocket;
+
+use crate::subjects::Ownership;
 
 /// Port of TFTP (RFC 1350).
 const TFTP_PORT: u16 = 69;
@@ -31,6 +34,13 @@ pub(crate) enum SocketRole {
     Dhcp,
     /// The socket of the PXE boot service, port 4011.
     DhcpBoot,
+}
+
+impl SocketRole {
+    /// Whether it is a socket of the boot services, which are bound to an interface.
+    pub(crate) fn is_for_boot(self) -> bool {
+        matches!(self, Self::Tftp | Self::Dhcp | Self::DhcpBoot)
+    }
 }
 
 /// The sockets of the node's services.
@@ -81,11 +91,8 @@ impl Sockets {
 
     /// Closes the sockets of the boot services, which are bound to an interface.
     pub(crate) fn release_boot(&mut self) {
-        let is_other = |(role, _): &(SocketRole, OwnedFd)| {
-            !matches!(role, SocketRole::Tftp | SocketRole::Dhcp | SocketRole::DhcpBoot)
-        };
-        self.ready.retain(is_other);
-        self.kept.retain(is_other);
+        self.ready.retain(|(role, _)| !role.is_for_boot());
+        self.kept.retain(|(role, _)| !role.is_for_boot());
     }
 
     fn has(&self, role: SocketRole) -> bool {
@@ -131,6 +138,25 @@ impl Sockets {
     /// Returns all sockets for a successor.
     pub(crate) fn into_handover(self) -> Vec<(SocketRole, OwnedFd)> {
         self.kept.into_iter().chain(self.ready).collect()
+    }
+}
+
+/// The cards on which the boot services answer.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Cards<'a> {
+    /// The interface that has the node's address.
+    pub(super) interface: &'a str,
+    pub(super) others: OtherCards,
+}
+
+impl<'a> Cards<'a> {
+    pub(super) fn new(interface: &'a str, ownership: Ownership) -> Self {
+        let others = match ownership {
+            Ownership::Fabric => OtherCards::SameSubnetOrUnused,
+            // The operator may run a second `up` on a card without an address.
+            Ownership::Operator => OtherCards::SameSubnet,
+        };
+        Self { interface, others }
     }
 }
 

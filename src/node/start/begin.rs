@@ -8,7 +8,7 @@ use fabric::swarm::NodeKey;
 use fabric::trust::Operator;
 use linux::interface;
 use machine::network;
-use model::node_options::NodeConfig;
+use model::node_options::{DhcpMode, NodeConfig};
 use pxe::dhcp::LeaseRecord;
 
 use super::handover;
@@ -48,6 +48,8 @@ pub(crate) struct Startup {
     pub(super) own_files: Option<OwnFiles>,
     /// Signs the node's membership if it has none.
     pub(super) operator: Option<Operator>,
+    /// Whether the node chooses its address by whether another DHCP server answers, and so may have to choose again.
+    pub(super) may_move: bool,
 }
 
 impl Startup {
@@ -55,7 +57,9 @@ impl Startup {
         let leases = Vec::new();
         let sockets = Sockets::default();
         let phase = if origin == Origin::FirstStage { Phase::FirstStage } else { Phase::Running };
-        Self { config, origin, phase, key, leases, sockets, own_files: None, operator: None }
+        let may_move =
+            origin == Origin::Operator && config.address.is_none() && config.dhcp == DhcpMode::Auto;
+        Self { config, origin, phase, key, leases, sockets, own_files: None, operator: None, may_move }
     }
 
     /// Finds the interface that has the node's address: another process may have renamed it, or moved the address.

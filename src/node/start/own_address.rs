@@ -15,7 +15,7 @@ use linux::interface::has_link;
 use machine::network::netlink::{self, LinkIndex};
 use model::event::{Event, Events};
 use model::node_options::{DhcpMode, NodeConfig};
-use pxe::dhcp::arp::{PROBE_TIME, probe};
+use pxe::dhcp::arp::{Prober, proxy_warning};
 use pxe::dhcp::driver::Sockets as DhcpSockets;
 use pxe::dhcp::event::yielded_reason;
 use pxe::dhcp::find_server::{ServerOffer, find_server};
@@ -55,7 +55,13 @@ impl AddressChooser<'_> {
     /// Chooses the address, adds it to the interface if it is missing there, and reports both.
     /// Returns the address and whether it was added.
     pub(crate) async fn choose(&self) -> anyhow::Result<(Ipv4Net, bool)> {
-        let (chosen, reason) = self.find().await?;
+        let interface = Interface::find(&self.config.interface)?;
+        let mut prober = Prober::new(&interface);
+        let found = self.find(&interface, &mut prober).await;
+        if let Some(device) = prober.proxy() {
+            self.emit_dhcp(device.to_string(), Stage::Foreign, None, proxy_warning(device));
+        }
+        let (chosen, reason) = found?;
         let added = reason.is_some();
         if let Some(mut reason) = reason {
             if !has_link(&self.config.interface) {
@@ -68,8 +74,12 @@ impl AddressChooser<'_> {
         Ok((chosen, added))
     }
 
-    async fn find(&self) -> anyhow::Result<Chosen> {
-        let interface = Interface::find(&self.config.interface)?;
+    fn emit_dhcp(&self, mac: String, stage: Stage, address: Option<Ipv4Addr>, reason: String) {
+        let stage = dhcp::stage_name(stage).to_owned();
+        self.events.emit(Event::Dhcp { mac, class: String::new(), stage, address, reason: Some(reason) });
+    }
+
+    async fn find(&self, interface: &Interface, prober: &mut Prober<'_>) -> anyhow::Result<Chosen> {
         let present: Vec<_> = interface
             .addresses
             .iter()
@@ -79,7 +89,7 @@ impl AddressChooser<'_> {
             let address = self.config.address.or_else(|| present.first().copied());
             let address =
                 address.context("no settings in the store: make a fabric with `bootfabric init`")?;
-            return configure(&interface, &present, address, None);
+            return configure(interface, &present, address, None);
         };
         let mut known = self.config.address.iter().chain(&self.preferred).chain(&present);
         let subnet = known.find_map(|own| configuration.subnet_of(own.addr()));
@@ -89,31 +99,25 @@ impl AddressChooser<'_> {
             Some(subnet) if !has_own => subnet,
             _ => configuration.link(),
         };
-        if let Some(address) = first_free(&interface, &present, &self.preferred).await? {
+        if let Some(address) = first_free(interface, prober, &present, &self.preferred).await? {
             if present.contains(&address) {
                 return Ok((address, None));
             }
-            add(&interface, address)?;
+            add(interface, address)?;
             return Ok((address, Some("this machine's fixed or last address".to_owned())));
         }
         if let Some(address) = self.config.address {
-            return configure(&interface, &present, address, Some(subnet.network));
+            return configure(interface, &present, address, Some(subnet.network));
         }
-        let offer = self.other_server(&interface, &present, subnet.network).await?;
+        let offer = self.other_server(interface, &present, subnet.network).await?;
         if let Some(ServerOffer { server, .. }) = offer {
-            self.events.emit(Event::Dhcp {
-                mac: String::new(),
-                class: String::new(),
-                stage: dhcp::stage_name(Stage::Yielded).to_owned(),
-                address: Some(server),
-                reason: Some(yielded_reason(server)),
-            });
+            self.emit_dhcp(String::new(), Stage::Yielded, Some(server), yielded_reason(server));
         }
         match pick(&present, subnet.network, self.config.dhcp, offer) {
-            Some(address) => configure(&interface, &present, address, Some(subnet.network)),
+            Some(address) => configure(interface, &present, address, Some(subnet.network)),
             None => {
-                self.wait_for_link(&interface).await?;
-                take_from_pool(&interface, &present, subnet).await
+                self.wait_for_link(interface).await?;
+                take_from_pool(interface, prober, &present, subnet).await
             }
         }
     }
@@ -167,11 +171,14 @@ fn pick(
     match (dhcp, offer) {
         (DhcpMode::Off | DhcpMode::Proxy | DhcpMode::Proxy4011, _) => present.first().copied(),
         (DhcpMode::Auto | DhcpMode::Full, None) => inside(),
-        (DhcpMode::Auto | DhcpMode::Full, Some(offer)) => {
-            let same_network = present.iter().find(|own| own.contains(&offer.address));
-            same_network.or(present.first()).copied()
-        }
+        (DhcpMode::Auto | DhcpMode::Full, Some(offer)) => pick_beside(present, offer),
     }
+}
+
+/// Returns the address of the interface to serve from beside the server that has made `offer`.
+pub(super) fn pick_beside(present: &[Ipv4Net], offer: ServerOffer) -> Option<Ipv4Net> {
+    let same_network = present.iter().find(|own| own.contains(&offer.address));
+    same_network.or(present.first()).copied()
 }
 
 /// Makes sure that the interface has `address`, with a prefix that reaches all of the fabric's subnet if it lies there.
@@ -197,13 +204,15 @@ fn configure(
 /// Returns the first of `addresses` that no other host uses (RFC 5227).
 async fn first_free(
     interface: &Interface,
+    prober: &mut Prober<'_>,
     present: &[Ipv4Net],
     addresses: &[Ipv4Net],
 ) -> anyhow::Result<Option<Ipv4Net>> {
     for address in addresses {
         let context = || format!("cannot probe on {}", interface.name);
+        let network = Network::new(address.addr(), address.prefix_len().clamp(8, 30))?;
         if present.contains(address)
-            || !probe(interface, address.addr(), PROBE_TIME).await.with_context(context)?
+            || !prober.is_used(address.addr(), network).await.with_context(context)?
         {
             return Ok(Some(*address));
         }
@@ -215,6 +224,7 @@ async fn first_free(
 /// Takes a free address of the fabric's pool, after asking the link whether another host uses it (RFC 5227).
 async fn take_from_pool(
     interface: &Interface,
+    prober: &mut Prober<'_>,
     present: &[Ipv4Net],
     subnet: &Subnet,
 ) -> anyhow::Result<Chosen> {
@@ -223,7 +233,7 @@ async fn take_from_pool(
     let mut taken: BTreeSet<Ipv4Addr> = BTreeSet::new();
     for _ in 0..MAX_TRIES {
         let address = pick_own_address(subnet, &own, &taken).context("no address of the pool is free")?;
-        if probe(interface, address, PROBE_TIME).await.with_context(|| format!("cannot probe on {name}"))? {
+        if prober.is_used(address, subnet.network).await.with_context(|| format!("cannot probe on {name}"))? {
             taken.insert(address);
             continue;
         }

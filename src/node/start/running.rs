@@ -1,7 +1,8 @@
 //! The running node: its main loop, its shutdown, and the handover to a successor.
 //!
 //! A node that has handed over stays until the successor serves. If the successor fails before that, the node starts
-//! again in the same process, with the sockets, the key and the leases that it has passed on.
+//! again in the same process, with the sockets, the key and the leases that it has passed on. It also starts again to move
+//! to [another address](super::site_address).
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use fabric::exchange::ExchangeHandle;
 use fabric::store::Store;
 use fabric::swarm::{NodeKey, SwarmHandle};
 use futures::future::OptionFuture;
+use ipnet::Ipv4Net;
 use model::event::{Event, Events};
 use model::node_options::NodeConfig;
 use pxe::dhcp::LeaseRecord;
@@ -28,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 use super::begin::{LEASES, Startup};
 use super::handover::{self, Handover};
 use super::own_address::AddedAddress;
+use super::site_address::SiteAddress;
 use super::wiring;
 use crate::control::requests::Successor;
 use crate::control::socket_path;
@@ -59,6 +62,12 @@ pub enum Ended {
     },
 }
 
+/// Why a node stops serving, although it does not end.
+enum Turn {
+    HandOver(Successor),
+    Move(Ipv4Net),
+}
+
 /// Runs a node until a signal, a failure or a successor ends it.
 pub(crate) async fn run(startup: Startup, events: &Events) -> anyhow::Result<Ended> {
     let mut node = wiring::start(startup, events).await?;
@@ -68,7 +77,13 @@ pub(crate) async fn run(startup: Startup, events: &Events) -> anyhow::Result<End
     let mut pause = PAUSES.0;
     loop {
         let Successor { stream, then } = match node.serve(&mut signals, next_handover).await {
-            Ok(Some(successor)) => successor,
+            Ok(Some(Turn::HandOver(successor))) => successor,
+            Ok(Some(Turn::Move(address))) => {
+                let startup = node.move_to(address).await;
+                node =
+                    resume(startup, events).await.with_context(|| format!("cannot serve from {address}"))?;
+                continue;
+            }
             ended => {
                 node.end().await;
                 return ended.map(|_| Ended::Exit);
@@ -89,7 +104,7 @@ pub(crate) async fn run(startup: Startup, events: &Events) -> anyhow::Result<End
     }
 }
 
-/// Starts the node again after its successor has failed.
+/// Starts the node again in this process.
 async fn resume(mut startup: Startup, events: &Events) -> anyhow::Result<Node> {
     let before = startup.config.interface.clone();
     startup.find_interface()?;
@@ -143,16 +158,15 @@ pub(super) struct Node {
     /// The service for the members of a private fabric.
     pub(super) bulk: Option<HttpServer>,
     pub(super) successors: mpsc::Receiver<Successor>,
+    /// `None` if the node keeps its address whatever happens.
+    pub(super) site_address: Option<SiteAddress>,
     pub(super) stop: Stop,
 }
 
 impl Node {
-    /// Serves until a successor asks to take over, at `next_handover` or later. Returns `None` after a signal.
-    async fn serve(
-        &mut self,
-        signals: &mut Signals,
-        next_handover: Instant,
-    ) -> anyhow::Result<Option<Successor>> {
+    /// Serves until a successor asks to take over, at `next_handover` or later, or until the node must move.
+    /// Returns `None` after a signal.
+    async fn serve(&mut self, signals: &mut Signals, next_handover: Instant) -> anyhow::Result<Option<Turn>> {
         loop {
             tokio::select! {
                 () = signals.next() => return Ok(None),
@@ -162,7 +176,10 @@ impl Node {
                 Some(successor) = async {
                     sleep_until(next_handover).await;
                     self.successors.recv().await
-                } => return Ok(Some(successor)),
+                } => return Ok(Some(Turn::HandOver(successor))),
+                Some(address) = OptionFuture::from(self.site_address.as_mut().map(SiteAddress::better)) => {
+                    return Ok(Some(Turn::Move(address)));
+                }
             }
         }
     }
@@ -197,7 +214,7 @@ impl Node {
     }
 
     /// Shuts down in order.
-    async fn end(mut self) {
+    async fn end(&mut self) {
         self.stop_work().await;
         self.leave_swarm().await;
         let (http, tftp) = self.stop_files();
@@ -210,6 +227,32 @@ impl Node {
         // The process that is being upgraded still sends from the address, and serves from it afterwards.
         if self.options.origin != Origin::StandIn {
             drop(AddedAddress::of(&self.options.config(&self.link.get().name)));
+        }
+    }
+
+    /// Shuts down, and returns what the node starts with at `address`.
+    async fn move_to(mut self, address: Ipv4Net) -> Startup {
+        tracing::warn!("moving to {address}, which the machines of the other DHCP server can reach");
+        self.end().await;
+        self.store.unlock();
+        let Self { options, key, own_files, link, phase, sockets, .. } = self;
+        // These are bound to no address, and requests wait in their queues.
+        let mut sockets = sockets.into_handover();
+        sockets.retain(|(role, _)| role.is_for_boot());
+        Startup {
+            config: NodeConfig {
+                address: Some(address),
+                added_address: None,
+                ..options.config(&link.get().name)
+            },
+            origin: Origin::Resumed,
+            phase: phase.get(),
+            key,
+            leases: Vec::new(),
+            sockets: Sockets::received(sockets),
+            own_files,
+            operator: None,
+            may_move: true,
         }
     }
 
@@ -238,13 +281,14 @@ impl Node {
         self.events.emit(Event::HandoverFailed { error: format!("{error:#}") });
         // The successor may have put another socket at its path, so the node binds a new one.
         sockets.retain(|(role, _)| *role != SocketRole::Control);
+        let may_move = self.site_address.is_some();
         let Self { options, key, own_files, link, phase, .. } = self;
         // A machine whose service cannot start must not count as healthy in a rollout, so its node keeps waiting for it.
         let phase = if phase.get() == Phase::Running { Phase::Running } else { Phase::AwaitsService };
         let origin = if options.origin == Origin::StandIn { Origin::StandIn } else { Origin::Resumed };
         let config = options.config(&link.get().name);
         let sockets = Sockets::received(sockets);
-        Some(Startup { config, origin, phase, key, leases, sockets, own_files, operator: None })
+        Some(Startup { config, origin, phase, key, leases, sockets, own_files, operator: None, may_move })
     }
 
     /// Sends state and sockets to the successor, and waits until it serves. Closes the control socket here.

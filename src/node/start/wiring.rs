@@ -24,6 +24,7 @@ use self::swarm::{describe, start_swarm};
 use super::begin::Startup;
 use super::prepare::{Prepared, StoredSettings, prepare};
 use super::running::{Node, Stop};
+use super::site_address::SiteAddress;
 use crate::control::fleet::LiveFleet;
 use crate::control::fleet::reader::FleetReader;
 use crate::own::crash::CrashReport;
@@ -95,7 +96,15 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         added.keep();
     }
     let Wiring { options, store, swarm, exchange, events, read, tasks, .. } = wiring;
-    let Startup { key, sockets, own_files, .. } = startup;
+    let Startup { key, sockets, own_files, may_move, .. } = startup;
+    let site_address = may_move.then(|| SiteAddress {
+        options: Arc::clone(&options),
+        events: events.clone(),
+        link: read.link.clone(),
+        members: read.members.clone(),
+        services: read.services.clone(),
+        has_warned: false,
+    });
     let link = read.link;
     let phase = read.phase;
     Ok(Node {
@@ -114,6 +123,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         http: Some(server),
         bulk,
         successors,
+        site_address,
         stop,
     })
 }

@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 
+use linux::mac::Mac;
 use model::text::Printable;
 use model::units::{human_bytes, human_seconds};
 use pxe::dhcp::Standing;
@@ -80,6 +81,11 @@ pub(crate) enum Fault {
         /// By how much it is ahead; negative if it is behind.
         seconds: i64,
     },
+    /// A device on its switch answers ARP for every address.
+    ProxyArp {
+        /// Its hardware address.
+        device: [u8; 6],
+    },
 }
 
 impl Fault {
@@ -99,6 +105,7 @@ impl Fault {
             Self::OtherFabric { .. } => FaultKind::OtherFabric,
             Self::HealthCheck { .. } => FaultKind::HealthCheck,
             Self::Clock { .. } => FaultKind::Clock,
+            Self::ProxyArp { .. } => FaultKind::ProxyArp,
         }
     }
 
@@ -112,6 +119,7 @@ impl Fault {
             Self::SameMac { other } => format!("the node at {other} has the same hardware address"),
             Self::SameKey { other } => format!("the node at {other} has the same node key"),
             Self::OtherFabric { server } => format!("{server} answers DHCP for another fabric"),
+            Self::ProxyArp { device } => format!("{} answers ARP for every address", Mac(*device)),
             Self::HealthCheck { check, line } => Printable::line(&format!("{check}: {line}")).to_string(),
             Self::Clock { seconds } => {
                 let side = if *seconds > 0 { "ahead of" } else { "behind" };
@@ -149,6 +157,8 @@ pub enum FaultKind {
     Clock,
     /// Another fabric answers DHCP on its switch.
     OtherFabric,
+    /// A device on its switch answers ARP for every address.
+    ProxyArp,
     /// Machines get other files from its `up --files` than from other nodes.
     FilesDiffer,
     /// It has lately replaced damaged chunks.
@@ -157,7 +167,7 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// All kinds, in order.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Revoked,
         Self::Blocked,
         Self::PortTaken,
@@ -170,6 +180,7 @@ impl FaultKind {
         Self::HealthCheck,
         Self::Clock,
         Self::OtherFabric,
+        Self::ProxyArp,
         Self::FilesDiffer,
         Self::Repaired,
     ];
@@ -189,6 +200,7 @@ impl FaultKind {
             Self::HealthCheck => "health-check",
             Self::Clock => "clock",
             Self::OtherFabric => "other-fabric",
+            Self::ProxyArp => "proxy-arp",
             Self::FilesDiffer => "files-differ",
             Self::Repaired => "repaired",
         }
@@ -200,9 +212,12 @@ impl FaultKind {
             Self::SameKey | Self::SameMac | Self::StoreFull | Self::NoMemory | Self::Damaged | Self::Slow => {
                 Harm::Impaired
             }
-            Self::HealthCheck | Self::Clock | Self::OtherFabric | Self::FilesDiffer | Self::Repaired => {
-                Harm::None
-            }
+            Self::HealthCheck
+            | Self::Clock
+            | Self::OtherFabric
+            | Self::ProxyArp
+            | Self::FilesDiffer
+            | Self::Repaired => Harm::None,
         }
     }
 }

@@ -41,7 +41,7 @@ pub(crate) enum Origin {
     Successor,
     /// It serves during `node upgrade`, until the upgraded process takes over again.
     StandIn,
-    /// It had handed over, and its successor failed.
+    /// It starts again in the same process: its successor has failed, or it has moved to another address.
     Resumed,
 }
 

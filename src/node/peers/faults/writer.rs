@@ -39,7 +39,11 @@ impl Task for FaultWriter {
     async fn run(&mut self) -> anyhow::Result<()> {
         let mut before = None;
         loop {
-            let seen = Sightings { other_fabric: self.other_fabric().await, revoked: self.revoked() };
+            let seen = Sightings {
+                other_fabric: self.other_fabric().await,
+                proxy_arp: self.proxy_arp().await,
+                revoked: self.revoked(),
+            };
             let inputs = (self.fitness.get(), self.own_files.get(), self.faults_received.get());
             // Reading the reports costs a pass over all records, so it usually waits for a change. But while this node
             // sees something, it reads them each time: the node that has reported it may have died.
@@ -74,6 +78,7 @@ impl FaultWriter {
         }
         let mut faults = self.fitness.get().faults;
         faults.extend(seen.other_fabric.map(|server| Fault::OtherFabric { server }));
+        faults.extend(seen.proxy_arp.map(|device| Fault::ProxyArp { device }));
         let report = Report { faults, revoked: seen.revoked, files: self.own_files.get() }.shortened();
         if report == published {
             return Ok(true);
@@ -96,6 +101,11 @@ impl FaultWriter {
         self.services.get().dhcp?.handle.other_fabrics().await.ok()?.into_iter().min()
     }
 
+    /// Returns the hardware address of a device that answers ARP for every address.
+    async fn proxy_arp(&self) -> Option<[u8; 6]> {
+        self.services.get().dhcp?.handle.proxy_arp().await.ok()??.mac()
+    }
+
     /// Returns the revoked machines that ask this node for admission.
     fn revoked(&self) -> Vec<Mac> {
         let mut waiting: Vec<Waiting> = self.swarm.waiting();
@@ -108,6 +118,7 @@ impl FaultWriter {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Sightings {
     other_fabric: Option<Ipv4Addr>,
+    proxy_arp: Option<[u8; 6]>,
     revoked: Vec<Mac>,
 }
 
@@ -130,6 +141,10 @@ impl Sightings {
         if other.is_near && is_left(&has_fabric) {
             self.other_fabric = None;
         }
+        let has_proxy = |report: &Report| report.faults.iter().any(|it| matches!(it, Fault::ProxyArp { .. }));
+        if other.is_near && is_left(&has_proxy) {
+            self.proxy_arp = None;
+        }
         self.revoked.retain(|mac| !is_left(&|report| report.revoked.contains(mac)));
     }
 }
@@ -142,7 +157,7 @@ mod tests {
     fn of_all_nodes_that_see_the_same_one_reports_it() {
         let server = [10, 77, 0, 9].into();
         let revoked = vec![Mac([2; 6])];
-        let seen = Sightings { other_fabric: Some(server), revoked: revoked.clone() };
+        let seen = Sightings { other_fabric: Some(server), proxy_arp: None, revoked: revoked.clone() };
         let same = Report { faults: vec![Fault::OtherFabric { server }], revoked, files: None };
         let nothing = Report::default();
         let kept = |report, is_near, is_first, published| {
