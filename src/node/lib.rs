@@ -62,7 +62,7 @@
 //! | `dhcp` | `serve/dhcp` | leases in the swarm | exit | last |
 //! | `boot-steps` | `serve/steps` | `boots` | restart | last |
 //! | `lease` | `own/lease` | `lease`, `lease_fault` | restart | first |
-//! | `network` | `own/network` | `link`, `has_moved`, `network_problems` | restart | first |
+//! | `network` | `own/network` | `link`, `leased_address`, `network_problems` | restart | first |
 //! | `neighbour-table` | `own/neighbour_table` | | restart | first |
 //! | `firmware` | `own/firmware` | `firmware_problems` | restart | first |
 //! | `system` | `own/system` | `configured` | restart | first |

@@ -174,8 +174,8 @@ subjects! {
         lease: Holding,
         /// Whether a server has refused that lease, or has let it end.
         lease_fault: Option<Fault>,
-        /// Whether the interface has a new address, with which the node must start again.
-        has_moved: bool,
+        /// The interface's new address, with which the node must start again.
+        leased_address: Option<Ipv4Net>,
         /// The problems of the network configuration that was applied last.
         network_problems: Vec<String>,
         /// What the firmware has refused: the fabric's keys, or a revocation.

@@ -3,6 +3,7 @@
 
 mod own_address;
 mod plans;
+mod real_switch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, UdpSocket};

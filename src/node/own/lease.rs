@@ -15,7 +15,8 @@ use machine::network::netlink;
 use model::event::{Event, Events};
 use model::paths::replace_file;
 use nix::time::{ClockId, clock_gettime};
-use pxe::dhcp::arp;
+use pxe::dhcp::Network;
+use pxe::dhcp::arp::Prober;
 use pxe::dhcp::host::socket::ClientSocket;
 use pxe::dhcp::host::{Client, Holding, Identity, Lease, Outgoing};
 use pxe::dhcp::interface::Interface;
@@ -131,7 +132,8 @@ impl LeaseKeeper {
         let address = lease.terms.address;
         if address != self.address() {
             let interface = Interface::find(&self.link.get().name)?;
-            if arp::probe(&interface, address, arp::PROBE_TIME).await? {
+            let network = Network::new(address, lease.terms.prefix.clamp(8, 30))?;
+            if Prober::new(&interface).is_used(address, network).await? {
                 tracing::warn!("{} has leased {address}, which another host uses", lease.terms.server);
                 self.send(socket, &client.decline(now()?, &lease));
                 return Ok(());

@@ -2,11 +2,11 @@
 //! configuration changes.
 //!
 //! The node has its own connections over this network. If other nodes answered before a change and none does for
-//! [`REVERT_TIMEOUT`] after it, the change is undone and not tried again until the configuration changes. So is a larger MTU
-//! whose packets are lost.
+//! [`SLOWEST_PORT`] after the link has returned, the change is undone and not tried again until the configuration changes.
+//! So is a larger MTU whose packets are lost.
 //!
 //! [`Network`] takes requests to apply a configuration, and reads `members`, `phase`, `settings` and `lease`. It alone
-//! writes `link`, `has_moved` and `network_problems`.
+//! writes `link`, `leased_address` and `network_problems`.
 
 mod lease;
 mod witnesses;
@@ -22,6 +22,7 @@ use config::network::links::{Links, steps};
 use config::network::resolve::resolve;
 use fabric::swarm::{MemberInfo, SwarmHandle};
 use futures::future::join_all;
+use linux::interface::{SLOWEST_PORT, has_link};
 use linux::mac::Mac;
 use machine::lazy_root::LazyFiles;
 use machine::network::{State, Trial, card_of, gateway, managers, ports};
@@ -30,7 +31,7 @@ use pxe::dhcp::host::Holding;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use self::witnesses::{ANSWER_TIMEOUT, REVERT_TIMEOUT, answer_again, answers, lose_large_packets};
+use self::witnesses::{ANSWER_TIMEOUT, answer_again, answers, lose_large_packets};
 use crate::peers::machine_states;
 use crate::subjects::{
     ActiveSettings, Client, Link, Member, Options, Phase, Reader, Requests, Shared, Writer,
@@ -59,7 +60,7 @@ pub(crate) struct Network {
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) lease: Reader<Holding>,
     pub(crate) link: Writer<Link>,
-    pub(crate) has_moved: Writer<bool>,
+    pub(crate) leased_address: Writer<Option<Ipv4Net>>,
     pub(crate) network_problems: Writer<Vec<String>>,
     /// The settings that are being applied.
     pub(crate) applying: Option<Shared<ActiveSettings>>,
@@ -213,7 +214,7 @@ impl Network {
     /// Whether other nodes can be reached after a change, also with the packets of a larger MTU.
     async fn works(&self, state: &mut State, trial: &Trial) -> bool {
         state.lost_large_packets = false;
-        if !answer_again(&trial.witnesses).await {
+        if !answer_again(&trial.witnesses, || has_link(state.interface())).await {
             return false;
         }
         let Some(before) = state.mtu_in(&trial.before) else { return true };
@@ -295,7 +296,7 @@ fn undone(state: &State) -> String {
     }
     format!(
         "network: no other node answered for {} s after the change, so it was undone: correct it, or check the switch",
-        REVERT_TIMEOUT.as_secs()
+        SLOWEST_PORT.as_secs()
     )
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A node that has handed over stays until the successor serves. If the successor fails before that, the node starts
 //! again in the same process, with the sockets, the key and the leases that it has passed on. It also starts again
-//! when its machine has got another address.
+//! at another address: when its machine's lease has a new one, or when it must be [near a site's server](super::site_address).
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use fabric::exchange::ExchangeHandle;
 use fabric::store::Store;
 use fabric::swarm::{NodeKey, SwarmHandle};
 use futures::future::OptionFuture;
+use ipnet::Ipv4Net;
 use model::event::{Event, Events};
-use model::node_options::NodeConfig;
 use pxe::dhcp::LeaseRecord;
 use pxe::http::HttpServer;
 use pxe::tftp::TftpServer;
@@ -30,6 +30,7 @@ use super::begin::{LEASES, Startup};
 use super::handover::{self, Handover};
 use super::installed;
 use super::own_address::AddedAddress;
+use super::site_address::SiteAddress;
 use super::wiring;
 use crate::control::requests::Successor;
 use crate::control::socket_path;
@@ -68,7 +69,7 @@ pub enum Ended {
 enum Interruption {
     Signal,
     Successor(Successor),
-    NewAddress,
+    NewAddress(Ipv4Net),
 }
 
 /// Runs a node until a signal, a failure or a successor ends it.
@@ -81,9 +82,10 @@ pub(crate) async fn run(startup: Startup, events: &Events) -> anyhow::Result<End
     loop {
         let Successor { stream, then } = match node.serve(&mut signals, next_handover).await {
             Ok(Interruption::Successor(successor)) => successor,
-            Ok(Interruption::NewAddress) => {
-                let startup = node.leave_address().await?;
-                node = wiring::start(startup, events).await.context("cannot serve from the new address")?;
+            Ok(Interruption::NewAddress(address)) => {
+                tracing::warn!("moving to {address}");
+                let startup = node.move_to(address).await;
+                node = resume(startup, events).await.with_context(|| format!("cannot serve from {address}"))?;
                 continue;
             }
             ended => {
@@ -106,7 +108,7 @@ pub(crate) async fn run(startup: Startup, events: &Events) -> anyhow::Result<End
     }
 }
 
-/// Starts the node again after its successor has failed.
+/// Starts the node again in this process.
 async fn resume(mut startup: Startup, events: &Events) -> anyhow::Result<Node> {
     let before = startup.config.interface.clone();
     startup.find_interface()?;
@@ -153,7 +155,7 @@ pub(super) struct Node {
     pub(super) events: Events,
     pub(super) link: Reader<Link>,
     pub(super) phase: Reader<Phase>,
-    pub(super) has_moved: Reader<bool>,
+    pub(super) leased_address: Reader<Option<Ipv4Net>>,
     pub(super) members: Reader<Arc<[Member]>>,
     pub(super) tasks: Supervisor,
     pub(super) boot: BootServices,
@@ -162,6 +164,8 @@ pub(super) struct Node {
     /// The service for the members of a private fabric.
     pub(super) bulk: Option<HttpServer>,
     pub(super) successors: mpsc::Receiver<Successor>,
+    /// `None` if the node keeps its address whatever happens.
+    pub(super) site_address: Option<SiteAddress>,
     pub(super) stop: Stop,
 }
 
@@ -171,7 +175,10 @@ impl Node {
         loop {
             tokio::select! {
                 () = signals.next() => return Ok(Interruption::Signal),
-                () = self.has_moved.until(|has_moved| *has_moved) => return Ok(Interruption::NewAddress),
+                address = self.leased_address.wait(|it| *it) => return Ok(Interruption::NewAddress(address)),
+                Some(address) = OptionFuture::from(self.site_address.as_mut().map(SiteAddress::better)) => {
+                    return Ok(Interruption::NewAddress(address));
+                }
                 error = self.tasks.fatal() => return Err(error),
                 () = self.boot.due() => self.boot.start(&mut self.sockets, &mut self.tasks).await?,
                 Some(()) = OptionFuture::from(self.http.as_ref().map(HttpService::due)) => self.follow_port().await,
@@ -213,7 +220,7 @@ impl Node {
     }
 
     /// Shuts down in order.
-    async fn end(mut self) {
+    async fn end(&mut self) {
         self.stop_work().await;
         self.leave_swarm().await;
         let (http, tftp) = self.stop_files();
@@ -255,10 +262,10 @@ impl Node {
         Some(self.into_startup(leases, sockets))
     }
 
-    /// Stops the node, whose address is gone. Returns what it starts with at the new one.
-    async fn leave_address(mut self) -> anyhow::Result<Startup> {
+    /// Stops the node without waiting for its clients. Returns what it starts with at `address`.
+    async fn move_to(mut self, address: Ipv4Net) -> Startup {
         let members = self.members.get();
-        let leases = self.stop_work().await;
+        self.stop_work().await;
         let (http, tftp) = self.stop_files();
         for http in http {
             http.stopped_within(Duration::ZERO).await;
@@ -268,34 +275,40 @@ impl Node {
         }
         self.leave_swarm().await;
         self.store.unlock();
+        drop(AddedAddress::of(&self.options.config(&self.link.get().name)));
+        // These are bound to no address, and requests wait in their queues.
         let mut sockets = std::mem::take(&mut self.sockets).into_handover();
-        sockets.retain(|(role, _)| !matches!(role, SocketRole::Http | SocketRole::Bulk));
-        let mut startup = self.into_startup(leases, sockets);
-        startup.find_interface()?;
+        sockets.retain(|(role, _)| role.is_for_boot());
+        // Its leases were granted from the old address. The other nodes send those that still hold.
+        let mut startup = self.into_startup(Vec::new(), sockets);
         let config = &mut startup.config;
-        // The nodes that it has booted from may be long gone.
+        config.address = Some(address);
+        config.added_address = None;
+        // The nodes that it has started with may be long gone.
         let present = fastrand::choose_multiple(members.iter().map(|it| it.info.address), MAX_FIRST_PEERS);
         config.first_peers.splice(0..0, present);
         config.first_peers.truncate(MAX_FIRST_PEERS);
-        if Storage::of(config) == Storage::Disk
+        if config.configures
+            && Storage::of(config) == Storage::Disk
             && let Err(error) = installed::remember(config)
         {
             tracing::warn!("{error:#}; a start from the disk may ask for the old address");
         }
-        Ok(startup)
+        startup
     }
 
     /// Returns what this process starts the stopped node with again.
     fn into_startup(self, leases: Vec<LeaseRecord>, mut sockets: Vec<(SocketRole, OwnedFd)>) -> Startup {
         // A successor may have put another socket at its path, so the node binds a new one.
         sockets.retain(|(role, _)| *role != SocketRole::Control);
+        let may_move = self.site_address.is_some();
         let Self { options, key, own_files, link, phase, .. } = self;
         // A machine whose service cannot start must not count as healthy in a rollout, so its node keeps waiting for it.
         let phase = if phase.get() == Phase::Running { Phase::Running } else { Phase::AwaitsService };
         let origin = if options.origin == Origin::StandIn { Origin::StandIn } else { Origin::Resumed };
         let config = options.config(&link.get().name);
         let sockets = Sockets::received(sockets);
-        Startup { config, origin, phase, key, leases, sockets, own_files, operator: None }
+        Startup { config, origin, phase, key, leases, sockets, own_files, operator: None, may_move }
     }
 
     /// Sends state and sockets to the successor, and waits until it serves. Closes the control socket here.

@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 
+use linux::mac::Mac;
 use model::text::Printable;
 use model::units::{human_bytes, human_seconds};
 use pxe::dhcp::Standing;
@@ -90,6 +91,11 @@ pub(crate) enum Fault {
         /// The server that had granted it.
         server: Ipv4Addr,
     },
+    /// A device on its switch answers ARP for every address.
+    ProxyArp {
+        /// Its hardware address.
+        device: [u8; 6],
+    },
 }
 
 impl Fault {
@@ -110,6 +116,7 @@ impl Fault {
             Self::HealthCheck { .. } => FaultKind::HealthCheck,
             Self::Clock { .. } => FaultKind::Clock,
             Self::LeaseRefused { .. } | Self::LeaseEnded { .. } => FaultKind::Lease,
+            Self::ProxyArp { .. } => FaultKind::ProxyArp,
         }
     }
 
@@ -123,6 +130,7 @@ impl Fault {
             Self::SameMac { other } => format!("the node at {other} has the same hardware address"),
             Self::SameKey { other } => format!("the node at {other} has the same node key"),
             Self::OtherFabric { server } => format!("{server} answers DHCP for another fabric"),
+            Self::ProxyArp { device } => format!("{} answers ARP for every address", Mac(*device)),
             Self::HealthCheck { check, line } => Printable::line(&format!("{check}: {line}")).to_string(),
             Self::LeaseRefused { server } => format!("the DHCP server {server} refuses its address"),
             Self::LeaseEnded { server } => format!("its lease has ended, and {server} does not answer"),
@@ -164,6 +172,8 @@ pub enum FaultKind {
     Clock,
     /// Another fabric answers DHCP on its switch.
     OtherFabric,
+    /// A device on its switch answers ARP for every address.
+    ProxyArp,
     /// Machines get other files from its `up --files` than from other nodes.
     FilesDiffer,
     /// It has lately replaced damaged chunks.
@@ -172,7 +182,7 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// All kinds, in order.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Revoked,
         Self::Blocked,
         Self::PortTaken,
@@ -186,6 +196,7 @@ impl FaultKind {
         Self::Lease,
         Self::Clock,
         Self::OtherFabric,
+        Self::ProxyArp,
         Self::FilesDiffer,
         Self::Repaired,
     ];
@@ -206,6 +217,7 @@ impl FaultKind {
             Self::Lease => "lease",
             Self::Clock => "clock",
             Self::OtherFabric => "other-fabric",
+            Self::ProxyArp => "proxy-arp",
             Self::FilesDiffer => "files-differ",
             Self::Repaired => "repaired",
         }
@@ -221,6 +233,7 @@ impl FaultKind {
             | Self::Lease
             | Self::Clock
             | Self::OtherFabric
+            | Self::ProxyArp
             | Self::FilesDiffer
             | Self::Repaired => Harm::None,
         }

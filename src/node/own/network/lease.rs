@@ -33,13 +33,14 @@ impl Network {
             return Ok(());
         }
         self.confirm_or_revert(&mut state).await?;
+        let address = base.address;
         let directory = self.options.state.clone();
         let changed = spawn_change(move || {
             state.rebase(base)?;
             state.write(&directory)
         });
         changed.await??;
-        self.has_moved.set(lease.terms.address != self.options.address.addr());
+        self.leased_address.set(Some(address).filter(|it| it.addr() != self.options.address.addr()));
         Ok(())
     }
 

@@ -127,7 +127,7 @@ impl Wiring {
             settings: self.read.settings.clone(),
             lease: self.read.lease.clone(),
             link: write.link,
-            has_moved: write.has_moved,
+            leased_address: write.leased_address,
             network_problems: write.network_problems,
             applying: None,
         });
