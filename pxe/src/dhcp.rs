@@ -30,6 +30,7 @@ mod identity;
 pub mod interface;
 pub mod lease;
 pub mod loader;
+pub mod observation;
 pub mod packet;
 mod packet_socket;
 pub mod pool;

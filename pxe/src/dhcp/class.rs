@@ -226,6 +226,14 @@ fn is_ipxe_user_class(bytes: &[u8]) -> bool {
     bytes == b"iPXE" || bytes == b"\x04iPXE"
 }
 
+/// Whether a packet comes from U-Boot. Before it loads a UEFI program, U-Boot replaces its own vendor class by that of
+/// UEFI. That class names UNDI 3.0, while its option 94 always names UNDI 0.0 (U-Boot, `net/bootp.c`).
+pub(super) fn is_u_boot(packet: &Packet) -> bool {
+    let vendor_class = packet.option(OptionCode::ClassIdentifier).unwrap_or_default();
+    let has_no_undi = packet.option(OptionCode::ClientNetworkInterface) == Some(&[1, 0, 0]);
+    vendor_class.starts_with(b"U-Boot") || has_no_undi && vendor_class.ends_with(b":UNDI:003000")
+}
+
 /// Address blocks of Raspberry Pi Ltd and the Foundation (IEEE MA-L).
 const RASPBERRY_PI_OUIS: [[u8; 3]; 8] = [
     [0x28, 0xcd, 0xc1],

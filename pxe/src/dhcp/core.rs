@@ -13,6 +13,7 @@ mod configure;
 mod confirmed;
 mod decide;
 mod fabrics;
+mod observe;
 mod probing;
 mod relays;
 mod replicate;
@@ -40,6 +41,7 @@ use super::time::Time;
 use configure::Identified;
 use confirmed::Confirmed;
 use fabrics::Fabrics;
+use observe::Observer;
 use probing::Probing;
 use relays::Relays;
 use responders::Responders;
@@ -124,6 +126,7 @@ pub struct Core {
     booting: Booting,
     site: Site,
     fabrics: Fabrics,
+    observer: Observer,
     probing: Probing,
     relays: Relays,
     sweep: Sweep,
@@ -200,6 +203,7 @@ impl Core {
             booting: Booting::default(),
             site,
             fabrics: Fabrics::default(),
+            observer: Observer::default(),
             probing,
             relays: Relays::default(),
             sweep,
@@ -229,7 +233,7 @@ impl Core {
             return self.report_bootp(bytes);
         };
         self.note_relay(&packet, arrival);
-        if self.handle_probe(&packet) {
+        if self.handle_probe(&packet) || self.observe_boot_file(&packet) {
             return;
         }
         let client = Client::classify(&packet).filter(|_| packet.op == BOOT_REQUEST);
@@ -348,6 +352,7 @@ impl Core {
             && !self.takes_offer_through_router(request, server)
         {
             self.note_server(server, Some(request.key()));
+            self.ask_for_boot_file(request, server);
         }
     }
 
@@ -369,7 +374,9 @@ impl Core {
     pub fn observe_reply(&mut self, now: Time, bytes: &[u8]) -> Result<(), PacketError> {
         self.advance(now);
         let packet = Packet::parse(bytes)?;
-        self.learn_reply(&packet);
+        if !self.observe_boot_file(&packet) {
+            self.learn_reply(&packet);
+        }
         Ok(())
     }
 

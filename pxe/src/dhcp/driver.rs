@@ -1,9 +1,10 @@
 //! Runs the DHCP core on one interface.
 //!
 //! One task owns the core and all sockets; nothing is shared or locked. Channels: commands in (`COMMANDS`); lease
-//! records out (`REPLICATION`; while it is full, changes wait in the core, one per holder); events out (`EVENTS`; a
-//! slow reader loses the oldest). The task ends when its handle is stopped or dropped. A client in the middle of an
-//! exchange then retries, and another node answers. Aborting the task loses only leases that were not replicated yet.
+//! records out (`REPLICATION`; while it is full, changes wait in the core, one per holder); events and observations out
+//! (`EVENTS`, `OBSERVATIONS`; a slow reader loses the oldest). The task ends when its handle is stopped or dropped. A
+//! client in the middle of an exchange then retries, and another node answers. Aborting the task loses only leases that
+//! were not replicated yet.
 
 mod sockets;
 mod task;
@@ -21,6 +22,7 @@ use super::event::{BootEvent, ServiceState};
 use super::interface::{Interface, InterfaceError};
 use super::lease::LeaseRecord;
 use super::loader::MissingFiles;
+use super::observation::Observation;
 use super::rank::MemberId;
 use super::time::Time;
 use crate::bind::PortOwner;
@@ -34,6 +36,8 @@ const COMMANDS: usize = 64;
 const REPLICATION: usize = 64;
 /// Most events that a reader may lag behind: several thousand machines that boot at once.
 const EVENTS: usize = 4096;
+/// Most observations that a reader may lag behind. Each is repeated with the client's next attempt.
+const OBSERVATIONS: usize = 256;
 
 /// Why DHCP cannot run.
 #[derive(Debug, thiserror::Error)]
@@ -88,6 +92,7 @@ type Command = Box<dyn FnOnce(&mut Core, Time) + Send>;
 #[derive(Debug)]
 pub struct DhcpHandle {
     commands: mpsc::Sender<Command>,
+    observations: broadcast::Sender<Observation>,
     sockets: Option<Sockets>,
     task: JoinHandle<()>,
 }
@@ -142,9 +147,11 @@ pub fn start_with_standing(
     let (commands, command_receiver) = mpsc::channel(COMMANDS);
     let (records, replication) = mpsc::channel(REPLICATION);
     let (events, boot_events) = broadcast::channel(EVENTS);
-    let task = task::Task::new(core, interface, endpoints, command_receiver, records, events);
+    let observations = broadcast::Sender::new(OBSERVATIONS);
+    let task =
+        task::Task::new(core, interface, endpoints, command_receiver, records, events, observations.clone());
     let task = tokio::spawn(task.run(cancel.clone()));
-    Ok((DhcpHandle { commands, sockets, task }, replication, boot_events))
+    Ok((DhcpHandle { commands, observations, sockets, task }, replication, boot_events))
 }
 
 impl DhcpHandle {
@@ -186,6 +193,20 @@ impl DhcpHandle {
     /// [`Stopped`].
     pub async fn check_site_server(&self) -> Result<(), Stopped> {
         self.send(Core::check_site_server).await
+    }
+
+    /// Looks for the site's server as at the start: see [`Core::look_for_site_server`].
+    ///
+    /// # Errors
+    /// [`Stopped`].
+    pub async fn look_for_site_server(&self) -> Result<(), Stopped> {
+        self.send(Core::look_for_site_server).await
+    }
+
+    /// Returns the observations from now on. Each is sent after the events that came before it.
+    #[must_use]
+    pub fn observations(&self) -> broadcast::Receiver<Observation> {
+        self.observations.subscribe()
     }
 
     /// Sets the boot files that this node lacks: see [`Core::set_missing_files`].

@@ -36,6 +36,7 @@ impl Core {
                 _ => Stage::Request,
             };
             self.emit(event(request, stage));
+            self.observe_request(request, plan);
         }
         match *plan {
             Plan::Silent => {}

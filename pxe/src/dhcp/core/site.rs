@@ -129,6 +129,13 @@ impl Core {
         }
     }
 
+    /// Looks for the site's server as at the start, unless the node has yielded. Call it before a silent node answers
+    /// again: a server may have started meanwhile.
+    pub fn look_for_site_server(&mut self, now: Time) {
+        self.advance(now);
+        self.follow_own_subnet();
+    }
+
     pub(super) fn end_check_if_due(&mut self) {
         if self.site.check_ends().is_some_and(|at| at <= self.now) {
             self.resume("no longer answers");
@@ -311,7 +318,14 @@ impl Core {
 
     /// Whether the client is unknown and unknown clients belong to another fabric.
     pub(super) fn is_left_to_others(&self, request: &Request) -> bool {
-        !self.settings.config.answer_unknown && !self.knows(request)
+        if self.settings.config.answer_unknown {
+            return false;
+        }
+        // A machine that has gone back to the site's server may still have a lease, which is no reason to boot it.
+        if self.acting() == Mode::Proxy && request.client.class.boots() {
+            return self.settings.reservation(&request.client.identity()).is_none();
+        }
+        !self.knows(request)
     }
 
     /// Whether another server answers DHCP on this link.

@@ -8,6 +8,7 @@ mod hostile;
 mod interop;
 mod members;
 mod neighbours;
+mod observe;
 mod replies;
 mod rules;
 mod simulation;

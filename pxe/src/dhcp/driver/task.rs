@@ -14,6 +14,7 @@ use super::super::core::{Core, Output};
 use super::super::event::BootEvent;
 use super::super::interface::Interface;
 use super::super::lease::LeaseRecord;
+use super::super::observation::Observation;
 use super::super::packet::MAX_PACKET;
 use super::super::packet_socket::{Frames, PacketSocket, udp_payload};
 use super::super::time::Time;
@@ -33,6 +34,7 @@ pub(super) struct Task {
     commands: mpsc::Receiver<Command>,
     records: mpsc::Sender<Vec<LeaseRecord>>,
     events: broadcast::Sender<BootEvent>,
+    observations: broadcast::Sender<Observation>,
     start: Instant,
     /// Whether changes wait in the core because the replication channel is full.
     backlog: bool,
@@ -48,6 +50,7 @@ impl Task {
         commands: mpsc::Receiver<Command>,
         records: mpsc::Sender<Vec<LeaseRecord>>,
         events: broadcast::Sender<BootEvent>,
+        observations: broadcast::Sender<Observation>,
     ) -> Self {
         Self {
             core,
@@ -56,6 +59,7 @@ impl Task {
             commands,
             records,
             events,
+            observations,
             start: Instant::now(),
             backlog: false,
             request: vec![0; MAX_PACKET + 1],
@@ -68,6 +72,10 @@ impl Task {
     pub(super) async fn run(mut self, cancel: CancellationToken) {
         loop {
             self.carry_out(|core| Some(core.poll_output()));
+            while let Some(observation) = self.core.poll_observation() {
+                // There may be no subscriber.
+                let _ = self.observations.send(observation);
+            }
             // Under a flood a socket is always readable, and other tasks must still run.
             consume_budget().await;
             let deadline = self.core.deadline().map(|deadline| self.start + deadline.since_start());
