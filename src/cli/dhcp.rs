@@ -2,22 +2,32 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::Subcommand;
+use config::configuration::names::fold;
 use fabric::id::Hash;
-use fabric::trust::Head;
-use model::settings::DHCP_RESUME;
-use operator::publish::Signer;
+use model::settings::{DHCP_RESUME, DHCP_STOP, is_dhcp_stopped};
+use model::text::Printable;
+use node::control::status::Status;
+use operator::publish::{Fabric, Signer};
 use serde_json::json;
 
 use super::output::print_line;
 use super::target::TargetArgs;
 
-/// How long the command waits: a node checks the server for 30 s.
+/// How long `resume` waits: a node checks the server for 30 s.
 const TIMEOUT: Duration = Duration::from_secs(40);
+/// How long `stop` waits for the reports of all nodes.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long no node may answer: a sick node of an older release steps in when all others have stopped.
+const SETTLE: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(500);
-/// The error if the command cannot watch its effect.
+/// The errors if a command cannot watch its effect.
 const NO_NODE: &str = "no node answers DHCP on this computer: run `bootfabric up` on the machines' switch, without `--dhcp off`";
+const NO_WITNESS: &str =
+    "no node of this fabric runs on this computer: run `bootfabric up --dhcp off` on the machines' switch";
+/// What to do about nodes that do not stop.
+const REMEDY: &str = "Upgrade the program there (docs/guide/upgrades.md), or switch them off; `bootfabric status` shows their versions";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -27,25 +37,133 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Give addresses again after you have removed another DHCP server
+    /// Stop all nodes from answering DHCP, until `dhcp resume`
     #[command(after_help = "\
-Each node that has left the addresses to another server looks for that server,
+No node gives addresses or boot files afterwards, also after a reboot. Machines
+keep running. Another DHCP server must renew their leases and boot them.
+See docs/guide/move-in.md.
+
+Exit status: 1 if a node that is online still answers. The command names it.")]
+    Stop(TargetArgs),
+    /// Undo `dhcp stop`, or take over from a DHCP server that is gone
+    #[command(after_help = "\
+After `dhcp stop`, the nodes answer again. Beside another DHCP server they give
+only boot files.
+
+Otherwise each node that has left the addresses to another server looks for it,
 and takes over if it is silent for 30 s. The command waits for this computer's
 node, and fails if that gives no addresses afterwards.")]
     Resume(TargetArgs),
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    let Command::Resume(target) = &args.command;
-    let operator = target.home()?.operator()?;
-    let fabric = target.open()?;
-    let state = || target.status(&fabric)?.and_then(|status| status.dhcp).context(NO_NODE);
-    state()?;
+    match &args.command {
+        Command::Stop(target) => stop(target, &target.open()?),
+        Command::Resume(target) => {
+            let fabric = target.open()?;
+            if is_dhcp_stopped(&fabric.heads) {
+                undo_stop(target, &fabric)
+            } else {
+                take_over(target, &fabric)
+            }
+        }
+    }
+}
 
-    let mut signer = Signer::new(&fabric, &operator);
-    let generation = fabric.heads.next_generation(DHCP_RESUME);
-    signer.sign(Head { name: DHCP_RESUME.to_owned(), generation, target: Some(Hash::of(b"resume")) })?;
-    target.publish(&fabric, signer.publication)?;
+/// Signs and publishes the next generation of the head `name`.
+fn sign(target: &TargetArgs, fabric: &Fabric, name: &str, value: Option<Hash>) -> anyhow::Result<()> {
+    let operator = target.home()?.operator()?;
+    let mut signer = Signer::new(fabric, &operator);
+    signer.head(name.to_owned(), value)?;
+    target.publish(fabric, signer.publication).map(drop)
+}
+
+fn stop(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
+    let status = || target.status(fabric)?.context(NO_WITNESS);
+    if let Some(refused) = status()?.refused {
+        bail!("this computer's node cannot reach the others: {refused}");
+    }
+    sign(target, fabric, DHCP_STOP, Some(Hash::of(b"stop")))?;
+
+    let began = Instant::now();
+    let mut last_answer = began;
+    let names = loop {
+        let names = answering(&status()?);
+        if !names.is_empty() {
+            last_answer = Instant::now();
+        }
+        if last_answer.elapsed() >= SETTLE || !names.is_empty() && began.elapsed() >= STOP_TIMEOUT {
+            break names;
+        }
+        std::thread::sleep(POLL);
+    };
+    if target.common.json {
+        target.print_json(&json!({ "stopped": names.is_empty(), "answering": names }))?;
+    } else if names.is_empty() {
+        print_line("No node that is online answers DHCP. `bootfabric dhcp resume` undoes this.")?;
+    }
+    ensure!(names.is_empty(), "the stop is signed, but {}", still_answering(&names));
+    Ok(())
+}
+
+/// Returns the names of the nodes that report that they answer DHCP.
+fn answering(status: &Status) -> Vec<String> {
+    let own = (status.serves_boot && status.dhcp.is_some()).then_some(&status.name);
+    let peers = status.peers.iter().filter(|peer| peer.serves_boot).map(|peer| &peer.name);
+    own.into_iter().chain(peers).cloned().collect()
+}
+
+fn still_answering(names: &[String]) -> String {
+    let names = fold(names.iter().map(String::as_str));
+    format!("these nodes still answer DHCP: {}. {REMEDY}", Printable::line(&names))
+}
+
+/// Returns what `status` says after `dhcp stop`.
+pub(super) fn stopped_lines(status: &Status) -> Vec<String> {
+    let mut lines = vec!["\nDHCP is stopped for all nodes, until `bootfabric dhcp resume`.".to_owned()];
+    let names = answering(status);
+    if !names.is_empty() {
+        lines.push(format!("WARNING: {}.", still_answering(&names)));
+    }
+    lines
+}
+
+fn undo_stop(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
+    let status = || target.status(fabric)?.filter(|status| status.dhcp.is_some()).context(NO_NODE);
+    status()?;
+    sign(target, fabric, DHCP_STOP, None)?;
+
+    let began = Instant::now();
+    let status = loop {
+        std::thread::sleep(POLL);
+        let status = status()?;
+        if status.serves_boot {
+            break status;
+        }
+        ensure!(
+            began.elapsed() < TIMEOUT,
+            "the stop has ended, but this node boots no machines: `bootfabric status` says why"
+        );
+    };
+    let dhcp = status.dhcp.context(NO_NODE)?;
+    if target.common.json {
+        return target.print_json(&json!({ "gives_addresses": dhcp.gives_addresses }));
+    }
+    if dhcp.gives_addresses {
+        return print_line(
+            "This node answers DHCP again. It gives addresses while no other DHCP server answers.",
+        );
+    }
+    print_line(&format!(
+        "This node answers DHCP again, with boot files only, because {}.\nIf that server is gone, run this command again.",
+        dhcp.reason
+    ))
+}
+
+fn take_over(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
+    let state = || target.status(fabric)?.and_then(|status| status.dhcp).context(NO_NODE);
+    state()?;
+    sign(target, fabric, DHCP_RESUME, Some(Hash::of(b"resume")))?;
 
     eprintln!("Nodes that give no addresses look for the other server for 30 s.");
     let began = Instant::now();

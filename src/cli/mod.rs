@@ -113,7 +113,7 @@ enum Command {
     Boot(boot::Args),
     /// Say that machines are off on purpose, or in repair
     Mark(mark::Args),
-    /// Give addresses again after another DHCP server is gone
+    /// Stop DHCP on all nodes, or resume it
     Dhcp(dhcp::Args),
     /// Open the serial console of a machine through its BMC
     Console(console::Args),

@@ -87,6 +87,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let mut status = Status::deserialize(&answer).context(unreadable)?;
     long::add_architectures(&mut status.images, &answer);
     let versions = Versions::deserialize(&answer).context(unreadable)?;
+    let is_dhcp_stopped = answer["dhcp_stopped"] == true;
+    if is_dhcp_stopped {
+        // The node gives no boot files either.
+        status.dhcp = None;
+    }
     let long_form = || long::lines(&status, &versions, everything().ok().as_ref());
     let mut lines = if args.long {
         long_form()
@@ -106,6 +111,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
             Err(error) => return Err(error),
         }
     };
+    if is_dhcp_stopped {
+        lines.extend(super::dhcp::stopped_lines(&status));
+    }
     if selection.is_all() {
         lines.extend(identity_lines(&answer));
     }

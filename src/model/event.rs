@@ -216,6 +216,31 @@ pub enum Event {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
     },
+    /// Another DHCP server gives a boot file of its own to a machine that this node would boot.
+    OtherBootFile {
+        /// Hardware address of the machine.
+        mac: String,
+        /// That server.
+        server: Ipv4Addr,
+        /// The file; empty for a PXE boot menu.
+        file: String,
+    },
+    /// The firmware of a machine that this node has answered is U-Boot.
+    UBoot {
+        /// Hardware address of the machine.
+        mac: String,
+    },
+    /// The machines that this node boots beside another DHCP server.
+    BootScope {
+        /// Whether it boots every computer that boots from the network.
+        strangers: bool,
+        /// The number of machines that the configuration lists.
+        listed: usize,
+    },
+    /// This node answers no DHCP, because an operator has stopped it on all nodes.
+    DhcpStopped,
+    /// An operator has undone that.
+    DhcpResumed,
     /// A step of a machine's boot after DHCP.
     BootStage {
         /// Its hardware address.

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::Context;
+use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::store::Store;
 use fabric::trust::{
@@ -20,12 +21,19 @@ pub const CONFIGURATION_HEAD: &str = "machines";
 pub const RESTORED_HEAD: &str = "restored";
 /// Signed head whose every new generation makes the nodes check whether the site's DHCP server is gone.
 pub const DHCP_RESUME: &str = "dhcp/resume";
+/// Signed head that keeps all nodes from answering DHCP, until it is withdrawn.
+pub const DHCP_STOP: &str = "dhcp/stop";
 /// Prefix of the heads that keep settings for the log: `settings.GENERATION.ID`.
 const EARLIER: &str = "settings.";
 /// Suffix of the heads that keep their configurations.
 const FILES: &str = ".files";
 /// Maximum number of settings kept for the log.
 pub const MAX_EARLIER: usize = 16;
+
+/// Whether an operator has stopped DHCP on all nodes.
+pub fn is_dhcp_stopped(heads: &Heads) -> bool {
+    heads.object(DHCP_STOP).is_some()
+}
 
 /// Returns the error message for the directory `path`, which lacks the data of its fabric.
 pub fn not_restored(path: &Path) -> String {

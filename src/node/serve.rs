@@ -12,6 +12,7 @@ mod planned;
 mod probes;
 mod progress;
 pub(crate) mod route;
+pub(crate) mod scope;
 pub(crate) mod script;
 pub(crate) mod services;
 pub(crate) mod shim;

@@ -3,8 +3,10 @@
 //! Selects the events worth reporting, and formats a line for each. The caller prints it.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use crate::event::Event;
+use crate::text::Printable;
 use crate::units::human_bytes;
 
 /// Percent between two progress lines of one download.
@@ -35,6 +37,52 @@ impl Report {
         latest.clone_from(&line);
         Some(line)
     }
+}
+
+/// Names the boot `file` of another DHCP `server`. An empty name means a boot menu.
+pub fn other_boot_file(server: Ipv4Addr, file: &str) -> String {
+    if file.is_empty() {
+        return format!("a boot menu from the DHCP server {server}");
+    }
+    format!("the boot file `{}` from the DHCP server {server}", Printable::line(file))
+}
+
+/// Says which machines a node boots beside another DHCP server.
+fn boot_scope(strangers: bool, listed: usize) -> String {
+    const ONLY_LISTED: &str = "`strangers = \"no\"`";
+    if strangers {
+        return format!(
+            "WARNING: boots every computer on this network that boots from the network. To boot only listed \
+             machines, set {ONLY_LISTED} in the configuration (docs/guide/move-in.md)"
+        );
+    }
+    match listed {
+        0 => format!("boots no machine: the configuration has {ONLY_LISTED}, and lists none"),
+        1 => format!("boots only the 1 machine that the configuration lists ({ONLY_LISTED})"),
+        _ => format!("boots only the {listed} machines that the configuration lists ({ONLY_LISTED})"),
+    }
+}
+
+/// Returns the line about DHCP beside another server, or about firmware that DHCP has revealed.
+fn describe_site(event: &Event) -> Option<(String, String)> {
+    Some(match event {
+        Event::OtherBootFile { mac, server, file } => {
+            let what = other_boot_file(*server, file);
+            let remedy = "Make that server name none for this machine (docs/guide/move-in.md)";
+            (mac.clone(), format!("{mac}  WARNING: gets {what}, and may start that instead. {remedy}"))
+        }
+        Event::UBoot { mac } => (
+            format!("firmware {mac}"),
+            format!("{mac}  WARNING: its firmware is U-Boot, which is not supported (docs/guide/arm64.md)"),
+        ),
+        Event::BootScope { strangers, listed } => ("scope".to_owned(), boot_scope(*strangers, *listed)),
+        Event::DhcpStopped => (
+            "stop".to_owned(),
+            "answers no DHCP and boots no machine, until `bootfabric dhcp resume`".to_owned(),
+        ),
+        Event::DhcpResumed => ("stop".to_owned(), "answers DHCP again".to_owned()),
+        _ => return None,
+    })
 }
 
 /// Returns the subject of an event, and its line.
@@ -178,7 +226,7 @@ fn describe(event: &Event) -> Option<(String, String)> {
         Event::PhaseFailed { phase, error, remedy } => {
             about(phase, format!("FAILED: {phase}: {error}. Remedy: {remedy}"))
         }
-        _ => None,
+        _ => describe_site(event),
     }
 }
 

@@ -86,6 +86,8 @@ fn concerns_fabric(event: &Event) -> bool {
         | Event::SettingsNotInForce { .. }
         | Event::Incompatible { .. }
         | Event::NotAdmitted { .. }
+        | Event::DhcpStopped
+        | Event::DhcpResumed
         | Event::SteppedBack { .. }
         | Event::ServesAgain { .. }
         | Event::PeerBanned { .. }

@@ -239,7 +239,7 @@ impl From<ShareReport> for ShareStatus {
 /// The state of a node's DHCP service.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct DhcpStatus {
-    /// Whether it gives addresses. Otherwise it gives boot files only.
+    /// Whether it gives addresses. Otherwise it gives boot files only, unless DHCP is stopped.
     pub gives_addresses: bool,
     /// Why it gives no addresses; empty if it does.
     pub reason: String,
@@ -252,9 +252,10 @@ pub struct DhcpStatus {
 }
 
 impl DhcpStatus {
-    fn new(state: &ServiceState, options: &Options) -> Self {
+    fn new(state: &ServiceState, options: &Options, is_stopped: bool) -> Self {
         let address = options.address;
         let reason = match (state.acting, state.yielded_to) {
+            _ if is_stopped => "an operator has stopped DHCP on all nodes".to_owned(),
             (Mode::Full, _) => String::new(),
             (_, Some(server)) => format!("the DHCP server {server} assigns the addresses"),
             (_, None) if options.dhcp == DhcpMode::Auto => {
@@ -263,7 +264,7 @@ impl DhcpStatus {
             (_, None) => "it was started with --dhcp proxy".to_owned(),
         };
         Self {
-            gives_addresses: state.acting == Mode::Full,
+            gives_addresses: state.acting == Mode::Full && !is_stopped,
             reason,
             pool_size: state.pool_size,
             pool_held: state.pool_held,

@@ -12,6 +12,10 @@ const NO_RESPONDER: Text = (
     "No node boots machines.",
     "Run `bootfabric up` with an image on its switch; `bootfabric status` there says what is missing.",
 );
+const STOPPED: Text = (
+    "An operator has stopped DHCP on all nodes.",
+    "Run `bootfabric dhcp resume` if they are to boot machines again.",
+);
 const LISTED_ONLY: Text = (
     "The configuration does not list it, and has `strangers = \"no\"`.",
     "Add a [node] section with its hardware address.",
@@ -90,6 +94,12 @@ const PROXY: [Text; 3] = [
         "Look at its console.",
     ),
 ];
+const OTHER_FILE_REMEDY: &str = "Make that server name no boot file for this machine: `dhcp-boot` and `pxe-service` \
+    in dnsmasq, `boot-file-name` in Kea, `filename` in dhcpd (docs/guide/move-in.md). Then reboot the machine.";
+const U_BOOT: Text = (
+    "Its firmware is U-Boot, which is not supported: iPXE starts there, and then waits for ever.",
+    "Install UEFI firmware such as EDK2, if the board has one (docs/guide/arm64.md).",
+);
 const NO_LOADER: [Text; 2] = [
     ("A firewall blocks TFTP or HTTP.", "Open the ports 69/udp and 80/tcp on the nodes."),
     ("It has no route to the node.", "Check the netmask and the router of its subnet."),
@@ -277,6 +287,9 @@ pub(super) fn of_phase(phase: &str) -> &'static [Text] {
 
 /// Returns the likely causes of a finding, the most likely first.
 pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts) -> Vec<Cause> {
+    if let Some(cause) = observed(finding, machine) {
+        return vec![cause];
+    }
     let mut texts = match *finding {
         Finding::Operator
         | Finding::Marked(_)
@@ -340,6 +353,22 @@ pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
     no_release.into_iter().chain(missing_file(finding, machine)).chain(causes).collect()
 }
 
+/// Returns the cause that a node has observed. It leaves no room for guesses.
+fn observed(finding: &Finding<'_>, machine: &MachineFacts) -> Option<Cause> {
+    if !matches!(finding, Finding::Booting(..) | Finding::Failed(_) | Finding::OtherArch) {
+        return None;
+    }
+    // An iPXE that asks for an address has not hung.
+    let is_before_ipxe = matches!(machine.stage, Some(BootStage::Dhcp | BootStage::Loader))
+        && !machine.class.ends_with("-ipxe");
+    if machine.is_u_boot && is_before_ipxe {
+        return Some(Cause { cause: U_BOOT.0.into(), remedy: U_BOOT.1.into() });
+    }
+    let file = machine.other_file.as_ref()?;
+    let cause = format!("It gets {file}, and starts that instead of the fabric's.");
+    Some(Cause { cause, remedy: OTHER_FILE_REMEDY.into() })
+}
+
 /// Returns the cause that names the last file which a machine has missed in this boot.
 fn missing_file(finding: &Finding<'_>, machine: &MachineFacts) -> Option<Cause> {
     let is_booting = matches!(finding, Finding::Foreign | Finding::Failed(_) | Finding::Booting(..));
@@ -361,7 +390,9 @@ fn unanswered(machine: &MachineFacts, dhcp: DhcpFacts) -> Vec<Text> {
     if machine.listed && machine.id == machine.name {
         texts.push(NO_MAC);
     }
-    if dhcp.no_responder {
+    if dhcp.is_stopped {
+        texts.push(STOPPED);
+    } else if dhcp.no_responder {
         texts.push(NO_RESPONDER);
     }
     if dhcp.listed_only && !machine.listed {
@@ -397,7 +428,7 @@ fn of_gap(gap: Gap, machine: &MachineFacts) -> Vec<Text> {
         Gap::Address if machine.last == Some(LastStep::PoolFull) => vec![POOL_FULL],
         Gap::Address => vec![ADDRESS_TAKEN],
         Gap::Request => NO_REQUEST.to_vec(),
-        Gap::Proxy => PROXY.to_vec(),
+        Gap::Proxy | Gap::OtherFile => PROXY.to_vec(),
         // Such a node does not report whether the machine took the offer either.
         Gap::Loader if machine.last.is_none() => [&NO_LOADER[..], &NO_REQUEST].concat(),
         Gap::Loader => NO_LOADER.to_vec(),

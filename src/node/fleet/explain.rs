@@ -181,6 +181,7 @@ fn gap(finding: &Finding<'_>) -> String {
         Finding::Booting(gap, _) => match gap {
             Gap::Address => "offer",
             Gap::Request | Gap::Proxy => "request",
+            Gap::OtherFile => "boot-file",
             Gap::Loader => "loader",
             Gap::Script => "script",
             Gap::Kernel => "kernel",
@@ -266,6 +267,9 @@ fn reached(finding: &Finding<'_>, machine: &MachineFacts) -> String {
             Gap::Request => "A node offered it an address. No DHCP REQUEST followed.",
             Gap::Proxy => {
                 "A node offered it a boot file; another server assigns the addresses. Nothing followed."
+            }
+            Gap::OtherFile => {
+                "A node offered it a boot file, and so did another DHCP server. It has not loaded the node's."
             }
             Gap::Loader => "It has an address. It has not loaded the loader.",
             Gap::Script if machine.stage == Some(BootStage::Loader) => {

@@ -13,7 +13,7 @@ use rollout::status::RolloutStatus;
 
 use super::Time;
 use super::images::ImageCopies;
-pub use crate::subjects::boots::{BootStage, LastStep};
+pub use crate::subjects::boots::{BootStage, LastStep, OtherFile};
 pub use crate::subjects::failure::{Failure, FailureKind};
 pub use crate::subjects::{ConfigProgress, FaultKind, Lazy, Obstacle, Symptom};
 
@@ -51,6 +51,8 @@ pub struct Facts {
 pub struct DhcpFacts {
     /// No node boots machines.
     pub no_responder: bool,
+    /// An operator has stopped DHCP on all nodes.
+    pub is_stopped: bool,
     /// Nodes answer only the machines that the configuration lists.
     pub listed_only: bool,
     /// Every address of the pool is held.
@@ -117,6 +119,10 @@ pub struct MachineFacts {
     pub last: Option<LastStep>,
     /// The last file that it has requested in vain during this boot; empty if there is none.
     pub missing_file: String,
+    /// The boot file that another DHCP server has given it, unless it has loaded a node's since.
+    pub other_file: Option<OtherFile>,
+    /// Whether the firmware of this boot is U-Boot.
+    pub is_u_boot: bool,
     /// Seconds from its first attempt to boot until its state was written.
     pub booting_for: u64,
     /// Seconds since its kernel started; `None` unless its system runs and reports that.

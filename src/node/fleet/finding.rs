@@ -35,6 +35,8 @@ pub(super) enum Gap {
     Request,
     /// It got a boot file's name from a proxy, and its address from another server, if at all.
     Proxy,
+    /// Another DHCP server gave it a boot file too, and it has loaded none from a node.
+    OtherFile,
     Loader,
     Script,
     Kernel,
@@ -266,6 +268,7 @@ fn boot(machine: &MachineFacts, stage: BootStage) -> Finding<'_> {
 
 fn gap(machine: &MachineFacts, stage: BootStage) -> Gap {
     match (stage, machine.last) {
+        (BootStage::Dhcp, _) if machine.other_file.is_some() => Gap::OtherFile,
         (BootStage::Dhcp, Some(LastStep::PoolFull | LastStep::Nak | LastStep::Decline)) => Gap::Address,
         (BootStage::Dhcp, Some(LastStep::Offer)) => Gap::Request,
         (BootStage::Dhcp, Some(LastStep::ProxyOffer)) => Gap::Proxy,
@@ -373,6 +376,9 @@ impl<'a> Finding<'a> {
             Self::Booting(Gap::Kernel | Gap::FirstStageFile, Pace::Looping) => {
                 "tried too long to load the kernel"
             }
+            Self::Booting(Gap::OtherFile, _) if let Some(file) = &machine.other_file => {
+                return format!("got {file}");
+            }
             Self::Booting(gap, Pace::Advancing) => gap.awaited(),
             Self::Booting(gap, Pace::Silent) => gap.missed(machine),
             Self::Booting(_, Pace::Looping) => "started to boot again and again",
@@ -423,7 +429,7 @@ impl Gap {
     fn awaited(self) -> &'static str {
         match self {
             Self::Address | Self::Request | Self::Proxy => "getting an address",
-            Self::Loader => "loading the loader",
+            Self::OtherFile | Self::Loader => "loading the loader",
             Self::Script => "starting the loader",
             Self::Kernel => "loading the kernel",
             Self::FirstStageFile => "loading the first stage",
@@ -438,7 +444,7 @@ impl Gap {
         match self {
             Self::Address => "got no address",
             Self::Request => "did not take the DHCP offer",
-            Self::Proxy | Self::Loader => "went silent after DHCP",
+            Self::Proxy | Self::OtherFile | Self::Loader => "went silent after DHCP",
             Self::Script => "went silent after the loader",
             Self::Kernel if !machine.no_release.is_empty() => "found no image to boot",
             Self::Kernel => "went silent after the boot script",

@@ -24,7 +24,7 @@ impl Task for Announcer {
     async fn run(&mut self) -> anyhow::Result<()> {
         loop {
             let has_started = self.services.read(|services| services.serves_boot && services.dhcp.is_some());
-            let boots = has_started && self.fitness.read(Fitness::serves);
+            let boots = has_started && self.fitness.read(Fitness::answers);
             let Offer { release, own_root, spare_mib } = self.offer.get();
             let keeping = self.me.keeping.map(|keeping| Keeping { own_root, ..keeping });
             let http_port = self.services.read(|services| services.http_port);

@@ -13,6 +13,7 @@ use std::time::Duration;
 use fabric::id::NodeId;
 use fabric::swarm::{Refusal, SwarmHandle};
 use model::event::{Event, Events};
+use model::settings::is_dhcp_stopped;
 use pxe::dhcp::Standing;
 use tokio::time::sleep;
 
@@ -44,6 +45,8 @@ pub(crate) struct FitnessCheck {
     pub(crate) fitness: Writer<Fitness>,
     /// Whether the last event said that the node has stepped back.
     pub(crate) has_stepped_back: bool,
+    /// Whether the last event said that DHCP is stopped.
+    pub(crate) has_stopped: bool,
 }
 
 impl Task for FitnessCheck {
@@ -64,11 +67,19 @@ impl Task for FitnessCheck {
             } else {
                 rules::standing(self.membership(), harm, &others)
             };
-            self.fitness.set(Fitness { standing, faults: self.faults(), is_revoked: self.is_revoked() });
+            let is_stopped = self.swarm.heads(is_dhcp_stopped);
+            let fitness =
+                Fitness { standing, faults: self.faults(), is_revoked: self.is_revoked(), is_stopped };
+            let dhcp_standing = fitness.dhcp_standing();
+            self.fitness.set(fitness);
+            // The calls fail if the service has ended.
             if let Some(dhcp) = self.services.get().dhcp {
-                // Fails if the service has ended.
-                let _ = dhcp.handle.set_standing(standing).await;
+                if self.has_stopped && !is_stopped {
+                    let _ = dhcp.handle.look_for_site_server().await;
+                }
+                let _ = dhcp.handle.set_standing(dhcp_standing).await;
             }
+            self.report_stop(is_stopped);
             self.report(standing, &symptoms);
 
             let Self { heads, refused, refused_by, connected, obstacles, found, services, .. } = self;
@@ -85,7 +96,8 @@ impl FitnessCheck {
     /// Gives `fitness` its first value, so that a node that is no member serves nothing before the task runs.
     pub(crate) fn set_first_value(&self) {
         let standing = rules::standing(self.membership(), Harm::None, &[]);
-        self.fitness.set(Fitness { standing, ..Fitness::default() });
+        let is_stopped = self.swarm.heads(is_dhcp_stopped);
+        self.fitness.set(Fitness { standing, is_stopped, ..Fitness::default() });
     }
 
     fn membership(&self) -> Membership {
@@ -134,6 +146,14 @@ impl FitnessCheck {
             harms.push(Harm::of(kinds));
         }
         harms
+    }
+
+    /// Emits an event if an operator has stopped or resumed DHCP.
+    fn report_stop(&mut self, is_stopped: bool) {
+        if is_stopped != self.has_stopped && self.services.read(|services| services.serves_boot) {
+            self.has_stopped = is_stopped;
+            self.events.emit(if is_stopped { Event::DhcpStopped } else { Event::DhcpResumed });
+        }
     }
 
     /// Emits an event if the node has stepped back or returned. Before its services start, there is nothing to report.

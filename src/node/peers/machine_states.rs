@@ -24,7 +24,7 @@ use pxe::dhcp::lease::compare_counters;
 use rollout::{Baseline, State, Step};
 
 use self::run::Run;
-use crate::subjects::boots::{BootProgress, BootStage, LastStep};
+use crate::subjects::boots::{BootProgress, BootStage, LastStep, OtherFile};
 use crate::subjects::failure::{Failure, FailureKind};
 use crate::subjects::{ConfigProgress, Fetched, KnownRelease, Lazy, Rollouts};
 use crate::topic::STATES;
@@ -80,6 +80,9 @@ pub(crate) struct Attempt {
     pub(crate) seconds: u32,
     /// The last file that it has requested in vain; empty if there is none.
     pub(crate) missing: String,
+    /// The boot file that another DHCP server has given it.
+    pub(crate) other_file: Option<OtherFile>,
+    pub(crate) is_u_boot: bool,
 }
 
 /// The newest state of a machine.
@@ -114,10 +117,21 @@ impl MachineState {
     /// Applies what this node has seen of a machine that boots from it. `release` is the one that `progress` names.
     fn apply(&mut self, progress: BootProgress, release: Option<&KnownRelease>, rollouts: &Rollouts) {
         let BootProgress {
-            address, stage, last, class, failure, ends_failures, is_firmware, missing, ..
+            address,
+            stage,
+            last,
+            class,
+            failure,
+            ends_failures,
+            is_firmware,
+            missing,
+            other_file,
+            ..
         } = progress;
         let has_left_firmware = last == Some(LastStep::Report) || stage == BootStage::Node;
+        self.boot.other_file = other_file.filter(|_| stage == BootStage::Dhcp);
         if has_left_firmware {
+            self.boot.is_u_boot = false;
             self.boot.class.clear();
             self.boot.missing.clear();
         } else {
@@ -126,6 +140,7 @@ impl MachineState {
             self.lazy = Lazy::default();
             if !class.is_empty() {
                 self.boot.class = class;
+                self.boot.is_u_boot = progress.is_u_boot;
             }
         }
         // A running machine's own node reports no last step. This state has none either, so that the two can be equal:

@@ -10,7 +10,8 @@ use anyhow::Context;
 use fabric::swarm::{FabricTag, SwarmHandle};
 use model::event::{Event, Events};
 use model::node_options::DhcpMode;
-use pxe::dhcp::{ClientKey, LeaseRecord};
+use model::settings::is_dhcp_stopped;
+use pxe::dhcp::{ClientKey, LeaseRecord, Standing};
 use pxe::files::BootFiles;
 use pxe::tftp::TftpServer;
 use tokio_util::sync::CancellationToken;
@@ -86,14 +87,24 @@ impl BootServices {
         self.services.update(|services| services.serves_boot = true);
         let address = *self.http.ip();
         let in_subnet = self.settings.get().is_some_and(|it| it.configuration.subnet_of(address).is_some());
+        let dhcp = if self.is_stopped() {
+            "but only after `bootfabric dhcp resume`"
+        } else {
+            self.options.dhcp.describe(in_subnet)
+        };
         self.events.emit(Event::NodeStarted {
             node: self.options.node.to_string(),
             name: self.options.name.clone(),
             address,
             http_port: self.http.port(),
-            dhcp: self.options.dhcp.describe(in_subnet).to_owned(),
+            dhcp: dhcp.to_owned(),
         });
         Ok(())
+    }
+
+    /// Whether an operator has stopped DHCP. `fitness` may lag behind heads that have just arrived.
+    fn is_stopped(&self) -> bool {
+        self.swarm.heads(is_dhcp_stopped)
     }
 
     async fn start_dhcp(
@@ -114,7 +125,7 @@ impl BootServices {
         let settings = self.settings.get().context("the fabric's settings are not known")?;
         let config = identity.config(&settings, self.http.port());
         // If the standing changes meanwhile, the task `fitness` corrects it as soon as the service has started.
-        let standing = self.fitness.read(|fitness| fitness.standing);
+        let standing = if self.is_stopped() { Standing::Silent } else { self.fitness.read(|it| it.standing) };
         let (handle, output) =
             dhcp::start(interface, config, standing, sockets, &self.swarm, &self.events, stop)?;
         tasks.spawn(output);
@@ -187,8 +198,8 @@ impl BootServices {
         Some(tftp)
     }
 
-    /// Whether the node has begun to boot others, and has not stepped back.
+    /// Whether the node has begun to boot others, has not stepped back, and is not stopped.
     pub(crate) fn serves_boot(&self) -> bool {
-        self.services.get().serves_boot && self.fitness.read(Fitness::serves)
+        self.services.get().serves_boot && self.fitness.read(Fitness::answers)
     }
 }

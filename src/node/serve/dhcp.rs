@@ -13,8 +13,11 @@ use fabric::swarm::{NewRecord, Record, Succession, SwarmHandle};
 use model::event::{Event, Events};
 use pxe::dhcp::core::{LeasedClient, Node};
 use pxe::dhcp::driver::{self, BootEvents, DhcpHandle, Replication, Sockets as DhcpSockets};
+use pxe::dhcp::observation::Observation;
 use pxe::dhcp::table::STALE_KEEP;
 use pxe::dhcp::{Config, LeaseRecord, LeaseState, MemberId, Stage, Standing};
+use tokio::sync::broadcast::Receiver;
+use tokio::sync::broadcast::error::TryRecvError;
 use tokio_util::sync::CancellationToken;
 
 use super::sockets::{SocketRole, Sockets};
@@ -47,12 +50,17 @@ pub(super) fn start(
     if let Some(bound) = handle.sockets() {
         keep(sockets, bound).context("cannot duplicate a socket")?;
     }
-    Ok((handle, DhcpOutput { leases, stages, swarm: swarm.clone(), events: events.clone(), stop }))
+    let observations = handle.observations();
+    Ok((
+        handle,
+        DhcpOutput { leases, stages, observations, swarm: swarm.clone(), events: events.clone(), stop },
+    ))
 }
 
 pub(super) struct DhcpOutput {
     leases: Replication,
     stages: BootEvents,
+    observations: Receiver<Observation>,
     swarm: SwarmHandle,
     events: Events,
     /// Tells the service to end.
@@ -66,7 +74,10 @@ impl Task for DhcpOutput {
     const STOPS: Stops = Stops::Last;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        tokio::join!(replicate(&mut self.leases, &self.swarm), forward(&mut self.stages, &self.events));
+        tokio::join!(
+            replicate(&mut self.leases, &self.swarm),
+            forward(&mut self.stages, &mut self.observations, &self.events)
+        );
         ensure!(self.stop.is_cancelled(), "the DHCP service has ended");
         Ok(())
     }
@@ -147,18 +158,45 @@ fn new_record(lease: &LeaseRecord) -> Option<(NewRecord, Succession)> {
     Some((record, Succession::Counter(counter)))
 }
 
-async fn forward(stages: &mut BootEvents, events: &Events) {
-    use tokio::sync::broadcast::error::TryRecvError;
-    while let Some(stage) = model::event::next(stages).await {
-        events.emit(event(&stage));
-        loop {
-            match stages.try_recv() {
-                Ok(stage) => events.emit(event(&stage)),
-                Err(TryRecvError::Lagged(_)) => {}
-                Err(TryRecvError::Empty | TryRecvError::Closed) => break,
+/// Emits stages and observations. An observation comes after the stages of its exchange.
+async fn forward(stages: &mut BootEvents, observations: &mut Receiver<Observation>, events: &Events) {
+    loop {
+        let mut observed = Vec::new();
+        tokio::select! {
+            stage = model::event::next(stages) => {
+                let Some(stage) = stage else { return };
+                events.emit(event(&stage));
             }
+            Some(observation) = model::event::next(observations) => observed.push(observation),
+        }
+        observed.extend(std::iter::from_fn(|| waiting(observations)));
+        while let Some(stage) = waiting(stages) {
+            events.emit(event(&stage));
+        }
+        for event in observed.into_iter().filter_map(observed_event) {
+            events.emit(event);
         }
         tokio::time::sleep(COLLECT_STAGES).await;
+    }
+}
+
+/// Returns the next value that has arrived already.
+fn waiting<T: Clone>(receiver: &mut Receiver<T>) -> Option<T> {
+    loop {
+        match receiver.try_recv() {
+            Err(TryRecvError::Lagged(_)) => {}
+            received => return received.ok(),
+        }
+    }
+}
+
+fn observed_event(observation: Observation) -> Option<Event> {
+    match observation {
+        Observation::UBoot { client } => Some(Event::UBoot { mac: client.to_string() }),
+        Observation::OtherBootFile { client, server, file } => {
+            Some(Event::OtherBootFile { mac: client.to_string(), server, file })
+        }
+        _ => None,
     }
 }
 

@@ -24,7 +24,7 @@ use self::files::{has_failed, record_file, record_foreign_request};
 use self::reports::record_report;
 use super::probes::is_probe;
 use super::route::Foreign;
-use crate::subjects::boots::{Boot, BootProgress, BootStage, Boots};
+use crate::subjects::boots::{Boot, BootProgress, BootStage, Boots, OtherFile};
 use crate::subjects::failure::Failure;
 
 /// The class of a machine that got its address from another node.
@@ -42,6 +42,15 @@ pub(super) fn record(Boots(boots): &mut Boots, event: &Event, now: Instant) -> O
             boot.last = now;
             boot.address = address.or(boot.address);
             record_dhcp(boot, class, stage, reason.as_deref());
+            None
+        }
+        Event::OtherBootFile { mac, server, file } => {
+            let boot = boots.get_mut(mac).filter(|boot| boot.progress.stage == BootStage::Dhcp)?;
+            boot.progress.other_file = Some(OtherFile { server: *server, name: file.clone() });
+            None
+        }
+        Event::UBoot { mac } => {
+            boots.get_mut(mac)?.progress.is_u_boot = true;
             None
         }
         Event::FileServed { client, name, bytes, status, millis, .. } => {
@@ -98,6 +107,9 @@ fn record_join(boots: &mut BTreeMap<String, Boot>, address: &str, now: Instant) 
 /// machine passes the stage that failed.
 fn reach(progress: &mut BootProgress, stage: BootStage, failure: Option<Failure>) {
     progress.stage = stage;
+    if stage != BootStage::Dhcp {
+        progress.other_file = None;
+    }
     let had_failed = progress.failure.as_ref().is_some_and(|failure| failure.stage() == Some(stage));
     if failure.is_some() {
         progress.failure = failure;

@@ -1,6 +1,7 @@
 //! Turns the node's events into one event for each step of a machine's boot.
 //!
-//! [`BootSteps`] reads the node's events and `services`. It alone writes `boots`.
+//! [`BootSteps`] reads the node's events, `services`, and for its [`Scope`] `settings` and `fitness`.
+//! It alone writes `boots`.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use tokio::sync::broadcast::Receiver;
 
 use super::dhcp;
 use super::progress::{self, ELSEWHERE, PLAIN};
+use super::scope::Scope;
 use super::signed_image::SignedBoots;
 use crate::subjects::boots::Boots;
 use crate::subjects::{Reader, Services, Writer};
@@ -25,6 +27,7 @@ pub(crate) struct BootSteps {
     pub(crate) services: Reader<Services>,
     pub(crate) boots: Writer<Boots>,
     pub(crate) signed: SignedBoots,
+    pub(crate) scope: Scope,
 }
 
 impl Task for BootSteps {
@@ -41,6 +44,9 @@ impl Task for BootSteps {
             }
             let resolved = self.signed.resolve(&record.event);
             self.record(resolved.as_ref().unwrap_or(&record.event));
+            if let Some(scope) = self.scope.after(&record.event).await {
+                self.events.emit(scope);
+            }
         }
         anyhow::bail!("the node's events have ended")
     }
@@ -68,7 +74,9 @@ impl BootSteps {
         let mut step = None;
         self.boots.modify(|boots| {
             step = progress::record(boots, event, Instant::now());
-            step.is_some() || matches!(event, Event::Dhcp { class, .. } if class != PLAIN)
+            step.is_some()
+                || matches!(event, Event::Dhcp { class, .. } if class != PLAIN)
+                || matches!(event, Event::OtherBootFile { .. } | Event::UBoot { .. })
         });
         if let Some(step) = step {
             self.events.emit(step);

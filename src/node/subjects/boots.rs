@@ -156,6 +156,24 @@ pub(crate) struct BootProgress {
     pub(crate) is_firmware: bool,
     /// The last file that it has requested in vain; empty if there is none.
     pub(crate) missing: String,
+    /// What another DHCP server has named in its latest exchange, unless it has loaded a file from this node since.
+    pub(crate) other_file: Option<OtherFile>,
+    pub(crate) is_u_boot: bool,
+}
+
+/// A boot file that another DHCP server gives a machine. Nodes send it to each other.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OtherFile {
+    /// That server.
+    pub server: Ipv4Addr,
+    /// The name of the file; empty for a boot menu.
+    pub name: String,
+}
+
+impl std::fmt::Display for OtherFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&model::event::text::other_boot_file(self.server, &self.name))
+    }
 }
 
 /// The machines, by their DHCP client key as text. Not all of them have an Ethernet address.

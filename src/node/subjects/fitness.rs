@@ -16,11 +16,13 @@ pub(crate) struct Fitness {
     pub(crate) standing: Standing,
     pub(crate) faults: Vec<Fault>,
     pub(crate) is_revoked: bool,
+    /// Whether an operator has stopped DHCP on all nodes. That is no fault: the node serves all else.
+    pub(crate) is_stopped: bool,
 }
 
 impl Default for Fitness {
     fn default() -> Self {
-        Self { standing: Standing::Serving, faults: Vec::new(), is_revoked: false }
+        Self { standing: Standing::Serving, faults: Vec::new(), is_revoked: false, is_stopped: false }
     }
 }
 
@@ -28,6 +30,16 @@ impl Fitness {
     /// Whether the node has not stepped back.
     pub(crate) fn serves(&self) -> bool {
         self.standing == Standing::Serving
+    }
+
+    /// Returns the standing of the node's DHCP service.
+    pub(crate) fn dhcp_standing(&self) -> Standing {
+        if self.is_stopped { Standing::Silent } else { self.standing }
+    }
+
+    /// Whether the node answers DHCP in its turn.
+    pub(crate) fn answers(&self) -> bool {
+        self.dhcp_standing() == Standing::Serving
     }
 }
 

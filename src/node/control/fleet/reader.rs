@@ -112,6 +112,7 @@ impl FleetReader {
         DhcpFacts {
             no_responder: !self.status.serves_boot()
                 && !self.status.members.get().iter().any(|it| it.info.boots),
+            is_stopped: self.status.is_dhcp_stopped(),
             listed_only: settings.is_some_and(|settings| !settings.configuration.allows_strangers()),
             pool_full: state.is_some_and(|state| state.pool_size > 0 && state.pool_held >= state.pool_size),
             proxy: state.is_some_and(|state| state.acting == Mode::Proxy),
@@ -149,7 +150,7 @@ impl FleetReader {
             if let Some(node) = mac.and_then(|mac| by_mac.get(&mac)) {
                 machine.rack = if is_rack(&node.rack) { node.rack.clone() } else { String::new() };
                 machine.has_last_copy = last_holders.contains(&node.node);
-                machine.is_not_serving = !node.boots;
+                machine.is_not_serving = !node.boots && !dhcp.is_stopped;
                 machine.obstacle = obstacles.get(&node.node).map(|it| (it.obstacle.clone(), it.describe()));
                 machine.key_problem =
                     identities.get(&node.node).map(|it| it.problem.clone()).unwrap_or_default();

@@ -61,6 +61,7 @@ impl StatusReader {
                 json["images"][number]["arch"] = known.release.arch.to_string().into();
             }
         }
+        json["dhcp_stopped"] = self.is_dhcp_stopped().into();
         identities::add_to_status(&mut json, &self.catalog.swarm).await;
         let symptoms = self.symptoms().await;
         for (number, machine) in machines.iter().enumerate() {
@@ -76,9 +77,13 @@ impl StatusReader {
         json
     }
 
-    /// Whether this node's services have started, and it has not stepped back.
+    /// Whether this node's services have started, it has not stepped back, and DHCP is not stopped.
     pub(crate) fn serves_boot(&self) -> bool {
-        self.services.read(|services| services.serves_boot) && self.fitness.read(Fitness::serves)
+        self.services.read(|services| services.serves_boot) && self.fitness.read(Fitness::answers)
+    }
+
+    pub(crate) fn is_dhcp_stopped(&self) -> bool {
+        self.fitness.read(|fitness| fitness.is_stopped)
     }
 
     /// Returns the faults of all machines.
@@ -148,7 +153,7 @@ impl StatusReader {
             bans: bans.collect(),
             blobs: self.blobs(release.as_deref()),
             leases: leases(&records, &nodes),
-            dhcp: dhcp.map(|state| DhcpStatus::new(&state, options)),
+            dhcp: dhcp.map(|state| DhcpStatus::new(&state, options, self.is_dhcp_stopped())),
             boots: self.boots.read(|boots| boots.status(Instant::now())),
             machines: machines.iter().map(MachineStatus::from).collect(),
             images,
@@ -275,6 +280,8 @@ fn facts(known: &KnownState) -> MachineFacts {
         class: state.boot.class,
         last: state.boot.last,
         missing_file: state.boot.missing,
+        other_file: state.boot.other_file,
+        is_u_boot: state.boot.is_u_boot,
         booting_for: state.boot.seconds.into(),
         uptime: uptime.map(|uptime| uptime.as_secs()),
         frequent_reboots: state.run.frequent_reboots(known.age),

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::run::Run;
 use super::{Attempt, MachineState, before_0_3};
-use crate::subjects::boots::{BootStage, LastStep};
+use crate::subjects::boots::{BootStage, LastStep, OtherFile};
 use crate::subjects::failure::{Failure, FailureKind};
 use crate::subjects::{ConfigProgress, Fetched, Lazy};
 
@@ -66,6 +66,8 @@ struct Wire {
     baseline: Option<Baseline>,
     downloaded: u8,
     missing: String,
+    other_file: Option<OtherFile>,
+    is_u_boot: bool,
 }
 
 /// Decodes a peer's state, and makes it safe to print. It may end before `step` or anywhere after that.
@@ -109,6 +111,8 @@ pub(super) fn decode(value: &[u8]) -> Result<MachineState, CodecError> {
             last: LastStep::named(&wire.last),
             seconds: wire.booting_seconds,
             missing: printable(&wire.missing),
+            other_file: wire.other_file,
+            is_u_boot: wire.is_u_boot,
         },
         fetched,
         lazy: wire.lazy,
@@ -157,6 +161,8 @@ pub(super) fn encode(state: MachineState) -> Result<Vec<u8>, CodecError> {
         baseline: state.baseline,
         downloaded: state.downloaded,
         missing: state.boot.missing,
+        other_file: state.boot.other_file,
+        is_u_boot: state.boot.is_u_boot,
         ..Wire::default()
     };
     if let Some(mut failure) = state.failure {
@@ -174,12 +180,14 @@ pub(super) fn encode(state: MachineState) -> Result<Vec<u8>, CodecError> {
     if excess(&wire)? > 0 {
         wire.fetched.sources.clear();
     }
-    // The end of a path says more than its beginning.
     let too_long = excess(&wire)?;
-    if too_long > 0 {
-        let rest = wire.missing.split_off(wire.missing.ceil_char_boundary(too_long + CUT.len()));
-        wire.missing = if rest.is_empty() { rest } else { format!("{CUT}{rest}") };
-    }
+    shorten_path(&mut wire.missing, too_long);
+    let too_long = excess(&wire)?;
+    wire.other_file = wire.other_file.take().and_then(|mut file| {
+        shorten_path(&mut file.name, too_long);
+        // An empty name would mean a boot menu.
+        (too_long == 0 || !file.name.is_empty()).then_some(file)
+    });
     let room = wire.config_problem.len().saturating_sub(excess(&wire)?);
     shorten(&mut wire.config_problem, room);
     let room = wire.failure.len().saturating_sub(excess(&wire)?);
@@ -208,6 +216,14 @@ fn arch_number(arch: Arch) -> u8 {
     }
 }
 
+/// Makes a path shorter by `bytes`, or empty. Its end says more than its beginning.
+fn shorten_path(path: &mut String, bytes: usize) {
+    if bytes > 0 {
+        let rest = path.split_off(path.ceil_char_boundary(bytes + CUT.len()));
+        *path = if rest.is_empty() { rest } else { format!("{CUT}{rest}") };
+    }
+}
+
 fn shorten(text: &mut String, length: usize) {
     text.truncate(text.floor_char_boundary(length));
 }
@@ -228,9 +244,11 @@ mod tests {
 
     /// Returns the state that a node of release 0.2.0 writes, which knows no field after `arch`.
     fn released(wire: &Wire) -> MachineState {
-        let later =
-            codec::encode(STATE, &(Vec::<u8>::new(), false, Run::default(), None::<Baseline>, 0_u8, ""))
-                .unwrap();
+        let later = codec::encode(
+            STATE,
+            &(Vec::<u8>::new(), false, Run::default(), None::<Baseline>, 0_u8, "", None::<OtherFile>, false),
+        )
+        .unwrap();
         decode(codec::encode(STATE, wire).unwrap().strip_suffix(later.as_slice()).unwrap()).unwrap()
     }
 
@@ -252,6 +270,24 @@ mod tests {
             let state = MachineState { config, ..MachineState::default() };
             assert_eq!(sent(state.clone()), state);
         }
+    }
+
+    #[test]
+    fn a_long_boot_file_of_another_server_keeps_its_end() {
+        let name = format!("{}/old.efi", "d".repeat(120));
+        let other_file = Some(OtherFile { server: Ipv4Addr::new(192, 168, 50, 2), name });
+        let boot = Attempt { other_file, is_u_boot: true, ..Attempt::default() };
+        let image = "i".repeat(MAX_IMAGE);
+        let state = MachineState {
+            name: "n".repeat(MAX_NAME),
+            version: image.clone(),
+            image,
+            boot,
+            ..MachineState::default()
+        };
+        let boot = sent(state).boot;
+        let name = boot.other_file.unwrap().name;
+        assert!(boot.is_u_boot && name.starts_with(CUT) && name.ends_with("/old.efi"), "{name}");
     }
 
     #[test]
@@ -303,6 +339,8 @@ mod tests {
                 last: Some(LastStep::Report),
                 seconds: 9000,
                 missing: text("m"),
+                other_file: Some(OtherFile { server: Ipv4Addr::BROADCAST, name: text("o") }),
+                is_u_boot: true,
             },
             fetched: Fetched { percent: 50, sources: vec![(Ipv4Addr::BROADCAST, 6); Fetched::MAX_SOURCES] },
             booted_at: 1000,

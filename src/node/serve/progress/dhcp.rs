@@ -20,6 +20,10 @@ pub(super) fn record_dhcp(boot: &mut Boot, class: &str, stage: &str, reason: Opt
     if class == PLAIN {
         return;
     }
+    if stage == "discover" {
+        // The other server may have been corrected.
+        boot.progress.other_file = None;
+    }
     let Some(last) = dhcp_step(stage, boot.address.is_some()) else { return };
     let failure = match reason {
         Some(why) if stage == "unanswered" => {

@@ -46,6 +46,7 @@ impl Wiring {
             faults_received: read.faults_received.clone(),
             fitness,
             has_stepped_back: false,
+            has_stopped: false,
         };
         check.set_first_value();
         self.tasks.spawn(check);

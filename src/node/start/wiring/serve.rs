@@ -16,6 +16,7 @@ use crate::serve::files::NodeFiles;
 use crate::serve::http::{HttpService, Setup};
 use crate::serve::missing_files::MissingFiles;
 use crate::serve::own_files::OwnFiles;
+use crate::serve::scope::Scope;
 use crate::serve::services::Bounds;
 use crate::serve::signed_image::SignedBoots;
 use crate::serve::slow::Slowness;
@@ -45,6 +46,12 @@ impl Wiring {
             services: services.reader(),
             boots,
             signed: SignedBoots::default(),
+            scope: Scope {
+                settings: read.settings.clone(),
+                services: services.reader(),
+                fitness: read.fitness.clone(),
+                reported: None,
+            },
         });
         let files = NodeFiles {
             foreign_clients,
