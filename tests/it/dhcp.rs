@@ -1,7 +1,10 @@
 //! DHCP of several nodes on one switch: next to another DHCP server, next to another fabric, with nodes that fail and
 //! links that split. The nodes are real programs in namespaces; the clients are those of Debian, and raw sockets.
 
+mod move_in;
 mod own_address;
+mod stop;
+mod u_boot;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, UdpSocket};
