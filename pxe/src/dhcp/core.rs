@@ -14,6 +14,7 @@ mod configure;
 mod confirmed;
 mod decide;
 mod fabrics;
+mod observe;
 mod port;
 mod probing;
 mod proxy_arp;
@@ -44,6 +45,7 @@ use super::time::Time;
 use configure::Identified;
 use confirmed::Confirmed;
 use fabrics::Fabrics;
+use observe::Observer;
 use port::Port;
 use probing::Probing;
 use proxy_arp::ProxyArp;
@@ -131,6 +133,7 @@ pub struct Core {
     booting: Booting,
     site: Site,
     fabrics: Fabrics,
+    observer: Observer,
     probing: Probing,
     relays: Relays,
     sweep: Sweep,
@@ -210,6 +213,7 @@ impl Core {
             booting: Booting::default(),
             site,
             fabrics: Fabrics::default(),
+            observer: Observer::default(),
             probing,
             relays: Relays::default(),
             sweep,
@@ -242,7 +246,7 @@ impl Core {
             return self.report_bootp(bytes);
         };
         self.note_relay(&packet, arrival);
-        if self.handle_probe(&packet) {
+        if self.handle_probe(&packet) || self.observe_boot_file(&packet) {
             return;
         }
         let client = Client::classify(&packet).filter(|_| packet.op == BOOT_REQUEST);
@@ -374,6 +378,7 @@ impl Core {
             && !self.takes_offer_through_router(request, server)
         {
             self.note_server(server, Some(request.key()));
+            self.ask_for_boot_file(request, server);
         }
     }
 
@@ -395,7 +400,9 @@ impl Core {
     pub fn observe_reply(&mut self, now: Time, bytes: &[u8]) -> Result<(), PacketError> {
         self.advance(now);
         let packet = Packet::parse(bytes)?;
-        self.learn_reply(&packet);
+        if !self.observe_boot_file(&packet) {
+            self.learn_reply(&packet);
+        }
         Ok(())
     }
 

@@ -8,6 +8,7 @@ mod hostile;
 mod interop;
 mod members;
 mod neighbours;
+mod observe;
 mod plans;
 mod port;
 mod proxy_arp;
