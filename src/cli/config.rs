@@ -5,6 +5,7 @@
 mod assign;
 mod basis;
 mod encrypted;
+mod fixed_addresses;
 mod http_port;
 mod import;
 mod load;
@@ -281,6 +282,7 @@ fn sign(args: &SetArgs, fabric: &Fabric, settings: &Settings, next: &LoadedConfi
                 eprintln!("the settings stay the same, and only their text changes");
             }
         }
+        fixed_addresses::warn(target, fabric, &now.configuration, &next.configuration);
     }
     // With --parent the operator has reviewed the active configuration, so undoing its changes needs no warning.
     let undone = match &args.parent {

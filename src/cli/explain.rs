@@ -1,6 +1,7 @@
 //! `bootfabric explain`.
 
 use anyhow::{Context, bail, ensure};
+use config::configuration::directory::Directory;
 use config::configuration::names;
 use linux::mac::Mac;
 use model::text::Printable;
@@ -43,19 +44,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let typed: Vec<&str> = typed.iter().map(String::as_str).collect();
     let fleet: Changes = args.node.ask_fleet(Query::Changes { since: None, wait: 0 })?;
     let directory = naming::of_fleet(&args.node, &fleet.machines, &typed);
-    let explain = |word: &&str| {
-        let mac = word.parse::<Mac>().ok().map(|mac| mac.to_string());
-        if directory.find(word).is_none() {
-            naming::refuse_device(&args.node, word)?;
-        }
-        // Old and new hardware may share a name, so a machine's own hardware address is not replaced by that name.
-        let is_id = fleet.machines.iter().any(|machine| Some(&machine.id) == mac.as_ref());
-        let name = directory.find(word).filter(|_| !is_id).or(mac.as_deref()).ok_or_else(|| {
-            let remedy = "`bootfabric status` lists the names; a machine that has none yet goes by its hardware address";
-            anyhow::anyhow!("no machine is called `{}`: {}", word.escape_debug(), directory.advice(word, remedy))
-        })?;
-        args.node.ask_fleet(Query::Machine { name: name.to_owned() })
-    };
+    let explain = |word: &&str| explain(&args.node, &fleet, &directory, word);
     let all: Vec<Explanation> = typed.iter().map(explain).collect::<anyhow::Result<_>>()?;
     match all.as_slice() {
         [one] if args.json => print_json(one),
@@ -75,4 +64,34 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
             print_line(&Printable::lines(&texts.join("\n\n")).to_string())
         }
     }
+}
+
+/// Returns the explanation of the machine of a `fleet` that an operator calls `word`.
+pub(super) fn one(node: &NodeArgs, fleet: &Changes, word: &str) -> anyhow::Result<Explanation> {
+    explain(node, fleet, &naming::of_fleet(node, &fleet.machines, &[word]), word)
+}
+
+fn explain(
+    node: &NodeArgs,
+    fleet: &Changes,
+    directory: &Directory,
+    word: &str,
+) -> anyhow::Result<Explanation> {
+    let mac = word.parse::<Mac>().ok().map(|mac| mac.to_string());
+    if directory.find(word).is_none()
+        && let Some((name, address)) = naming::device(node, word)
+    {
+        // A node explains a device only while its address differs.
+        return node.ask_fleet(Query::Machine { name: name.clone() }).ok().with_context(|| {
+            format!("`{name}` is a device, not a machine: `bootfabric status --long` shows whether it has leased {address}")
+        });
+    }
+    // Old and new hardware may share a name, so a machine's own hardware address is not replaced by that name.
+    let is_id = fleet.machines.iter().any(|machine| Some(&machine.id) == mac.as_ref());
+    let name = directory.find(word).filter(|_| !is_id).or(mac.as_deref()).ok_or_else(|| {
+        let remedy =
+            "`bootfabric status` lists the names; a machine that has none yet goes by its hardware address";
+        anyhow::anyhow!("no machine is called `{}`: {}", word.escape_debug(), directory.advice(word, remedy))
+    })?;
+    node.ask_fleet(Query::Machine { name: name.to_owned() })
 }

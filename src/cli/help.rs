@@ -12,7 +12,10 @@ use clap::{ArgMatches, Command};
 /// Each heading begins with "Commands": the scripts in `.packaging` find the lists by that word.
 const HEADINGS: [(&str, &[&str]); 7] = [
     ("Commands to get started", &["init", "image", "up", "lab"]),
-    ("Commands to watch machines", &["status", "explain", "page", "events", "hardware", "inventory"]),
+    (
+        "Commands to watch machines",
+        &["status", "explain", "page", "events", "hardware", "inventory", "report"],
+    ),
     ("Commands to change what machines run", &["config", "rollout", "boot"]),
     ("Commands for power and maintenance", &["power", "console", "bmc", "mark", "dhcp"]),
     ("Commands for keys and backups", &["key", "member", "secure-boot", "backup", "restore"]),

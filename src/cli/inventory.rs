@@ -48,13 +48,15 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         .names()
         .map(|name| (name.to_owned(), configuration.addresses_of(name).first().copied()))
         .collect();
-    // Machines without a reserved address have one from the pool.
+    // Machines without a fixed address have one from the pool, and a running one may not have got its fixed one.
     let status = args.target.status(&fabric)?;
     // An operator's own computer runs no image of the fabric.
     let is_machine = |machine: &MachineStatus| !machine.name.is_empty() && !machine.image.is_empty();
     for machine in status.into_iter().flat_map(|status| status.machines).filter(is_machine) {
+        let fixed = configuration.addresses_of(&machine.name);
+        let observed = machine.address.filter(|address| machine.online && !fixed.contains(address));
         let address = machines.entry(machine.name).or_default();
-        *address = address.or(machine.address);
+        *address = observed.or(*address).or(machine.address);
     }
     let in_order = sorted(machines.keys().map(String::as_str)).into_iter();
     let machines: Vec<_> = in_order.map(|name| (name, machines.get(name).copied().flatten())).collect();

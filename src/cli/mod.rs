@@ -39,6 +39,7 @@ mod own_program;
 mod page;
 mod power;
 mod reach;
+mod report;
 mod restore;
 mod rollout;
 mod secure_boot;
@@ -137,6 +138,8 @@ enum Command {
     Status(status::Args),
     /// Say why a machine does not boot
     Explain(explain::Args),
+    /// Write a bug report about the fabric or one machine
+    Report(report::Args),
     /// Serve the page of the fabric to a browser on this computer
     Page(page::Args),
     /// Follow the events of the running node, as JSON lines
@@ -196,6 +199,7 @@ pub fn main() -> ExitCode {
         Command::Disks(args) => disks::run(&args),
         Command::Status(args) => status::run(&args),
         Command::Explain(args) => explain::run(&args),
+        Command::Report(args) => report::run(&args),
         Command::Page(args) => page::run(&args),
         Command::Events(args) => status::follow(&args),
         Command::Seed(args) => seed::run(&args),

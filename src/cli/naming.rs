@@ -1,5 +1,7 @@
 //! The machines that commands can name, by what the configuration lists and a node has seen.
 
+use std::net::Ipv4Addr;
+
 use config::configuration::Configuration;
 use config::configuration::directory::Directory;
 use linux::mac::Mac;
@@ -44,15 +46,10 @@ pub(super) fn of_fleet(node: &NodeArgs, fleet: &[Machine], typed: &[&str]) -> Di
     directory
 }
 
-/// Refuses a `word` that stands for a device in the configuration of a node.
-pub(super) fn refuse_device(node: &NodeArgs, word: &str) -> anyhow::Result<()> {
-    let configuration = open_node(node).and_then(|fabric| configuration(&fabric));
-    let Some((name, address)) = configuration.as_ref().and_then(|it| it.find_device(word)) else {
-        return Ok(());
-    };
-    anyhow::bail!(
-        "`{name}` is a device, not a machine: `bootfabric status --long` shows whether it has leased {address}"
-    )
+/// Returns name and fixed address of the device that `word` stands for in the configuration of a node.
+pub(super) fn device(node: &NodeArgs, word: &str) -> Option<(String, Ipv4Addr)> {
+    let configuration = configuration(&open_node(node)?)?;
+    configuration.find_device(word).map(|(name, address)| (name.to_owned(), address))
 }
 
 fn configuration(fabric: &Fabric) -> Option<Configuration> {

@@ -360,16 +360,21 @@ pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result
     Ok(writer.applied)
 }
 
-/// Adds machines without a fixed address to `/etc/hosts`. `now` maps their current addresses to their names.
+/// Adds machines that do not run on a fixed address to `/etc/hosts`. `now` maps their addresses to their names.
+/// The lines of the fixed addresses in `wrong` become comments until they are right again.
 ///
 /// # Errors
 /// If the file cannot be changed.
-pub fn name_others(root: &Root, now: &BTreeMap<Ipv4Addr, Vec<String>>) -> io::Result<()> {
+pub fn name_others(
+    root: &Root,
+    now: &BTreeMap<Ipv4Addr, Vec<String>>,
+    wrong: &BTreeSet<Ipv4Addr>,
+) -> io::Result<()> {
     let _lock = root.lock()?;
     let is_written_whole = root.backup()?.nodes.contains_key(HOSTS);
     let Node::File { content, owner } = root.node(HOSTS, None)? else { return Ok(()) };
     let text = lines::decode(&content);
-    let renewed = present::renew(&text, now);
+    let renewed = present::renew(&text, now, wrong);
     if is_written_whole || renewed == text {
         return Ok(());
     }

@@ -2,10 +2,12 @@
 
 mod compressed;
 mod passwords;
+mod redact;
 
 use memchr::memmem;
 
 pub use compressed::unpack;
+pub use redact::{REMOVED, Redactor};
 
 /// How a file from `bootfabric backup` begins.
 pub const BACKUP: &str = "bootfabric-backup-";

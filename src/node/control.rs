@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use fabric::trust::TrustRoot;
+use linux::mac::Mac;
 use nix::sys::socket::sockopt::PeerCredentials;
 use nix::sys::socket::{Backlog, getsockopt};
 use operator::publish::Publication;
@@ -65,6 +66,16 @@ pub enum Request {
     Hardware {
         /// Their hardware addresses.
         macs: Vec<String>,
+    },
+    /// The versions, the kernel line and the logs of a machine, without secrets.
+    Diagnostics {
+        /// Its hardware address; by default this node's.
+        mac: Option<Mac>,
+    },
+    /// The last packets of a machine's boots.
+    Trace {
+        /// Its hardware address.
+        mac: Mac,
     },
     /// The node's fabric and store.
     Fabric,

@@ -8,6 +8,7 @@
 //! | `finding` | the one rule that says what is the matter with a machine |
 //! | [`overview`], [`rollouts`], [`images`], [`downloads`] | the sentence, the counts, and the other summaries |
 //! | [`explain`], `causes` | how far one machine came, the likely causes, and what to do |
+//! | [`addresses`] | the machines and devices that do not have their fixed address |
 //! | [`boots`] | what one machine boots next |
 //! | `faults` | the words for each fault of a node |
 //! | [`feed`] | what changed since a reader last asked |
@@ -15,6 +16,7 @@
 //!
 //! Field names are an interface: `docs/reference.md` lists them.
 
+pub mod addresses;
 pub mod boots;
 mod causes;
 pub mod downloads;
@@ -56,7 +58,7 @@ pub enum State {
     Down,
     /// It waits to be admitted to a private fabric.
     Waiting,
-    /// It runs, but a part of its configuration failed, its node has a fault, or too few keep its image.
+    /// It runs, but a part of its configuration failed, its address differs, its node has a fault, or too few keep its image.
     Misconfigured,
     /// Its boot advances.
     Booting,

@@ -61,6 +61,8 @@
 //! | the main loop | `serve/boot`, `serve/http` | `services` | exit | |
 //! | `dhcp` | `serve/dhcp` | leases in the swarm | exit | last |
 //! | `boot-steps` | `serve/steps` | `boots` | restart | last |
+//! | `devices` | `serve/devices` | addresses of devices, in the swarm | restart | first |
+//! | `recorder` | `peers/diagnostics/journal` | the last events, for bug reports | restart | first |
 //! | `network` | `own/network` | `link`, `network_problems` | restart | first |
 //! | `neighbour-table` | `own/neighbour_table` | | restart | first |
 //! | `firmware` | `own/firmware` | `firmware_problems` | restart | first |

@@ -2,6 +2,7 @@
 
 pub(crate) mod boot;
 mod boot_blob;
+pub(crate) mod devices;
 pub(crate) mod dhcp;
 pub(crate) mod files;
 mod foreign;

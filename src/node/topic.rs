@@ -36,6 +36,8 @@ pub(crate) const DONE_ORDERS: u8 = 15;
 pub(crate) const FAULTS: u8 = 16;
 /// The marks that a boot has ended, by the name of their machine.
 pub(crate) const ENDED_MARKS: u8 = 17;
+/// The addresses that devices have requested from other DHCP servers, by the name of the device.
+pub(crate) const DEVICE_ADDRESSES: u8 = 18;
 
 /// The swarm renews such a record while its author runs.
 const RENEWED: Option<Duration> = None;
@@ -46,7 +48,9 @@ const HOLD: Duration = Duration::from_secs(3600);
 ///
 /// Full tables converge only if all nodes have the same order. A new topic at the top keeps it, because the swarm evicts
 /// unknown topics first, the highest first.
-const TABLE: [(u8, Option<Duration>); 15] = [
+const TABLE: [(u8, Option<Duration>); 16] = [
+    // `status` does not name a device that has another address.
+    (DEVICE_ADDRESSES, Some(MAX_AGE)),
     // A node that has just booted shows a mark that has ended.
     (ENDED_MARKS, Some(MAX_AGE)),
     // A lazy root starts more slowly.
@@ -96,7 +100,7 @@ mod tests {
     fn each_topic_has_one_row() {
         let mut topics = eviction_order();
         topics.sort_unstable();
-        assert_eq!(topics, (1..=4).chain(7..=ENDED_MARKS).collect::<Vec<_>>());
+        assert_eq!(topics, (1..=4).chain(7..=DEVICE_ADDRESSES).collect::<Vec<_>>());
     }
 
     #[test]

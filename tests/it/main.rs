@@ -42,6 +42,7 @@ mod membership;
 mod neighbour_table;
 mod networkd;
 mod nodes;
+mod observed;
 mod packages;
 mod page;
 mod parts;

@@ -12,8 +12,10 @@ mod choose;
 mod configure;
 mod confirmed;
 mod decide;
+mod devices;
 mod fabrics;
 mod probing;
+mod recent;
 mod relays;
 mod replicate;
 mod responders;
@@ -41,6 +43,7 @@ use configure::Identified;
 use confirmed::Confirmed;
 use fabrics::Fabrics;
 use probing::Probing;
+use recent::Recent;
 use relays::Relays;
 use responders::Responders;
 use site::Site;
@@ -125,6 +128,7 @@ pub struct Core {
     site: Site,
     fabrics: Fabrics,
     probing: Probing,
+    recent: Recent,
     relays: Relays,
     sweep: Sweep,
     /// The nodes that have claimed an address for this node's hardware address, and how often.
@@ -201,6 +205,7 @@ impl Core {
             site,
             fabrics: Fabrics::default(),
             probing,
+            recent: Recent::default(),
             relays: Relays::default(),
             sweep,
             rivals: BTreeMap::new(),
@@ -232,6 +237,7 @@ impl Core {
         if self.handle_probe(&packet) {
             return;
         }
+        self.recent.add(self.now, bytes);
         let client = Client::classify(&packet).filter(|_| packet.op == BOOT_REQUEST);
         let Some(client) = client else {
             self.counters.malformed += 1;
@@ -250,6 +256,7 @@ impl Core {
             MessageType::Request => {
                 self.counters.requests += 1;
                 self.note_chosen_server(&request);
+                self.note_device(&request);
             }
             MessageType::Decline => return self.decline(&request),
             MessageType::Release => return self.release(&request),
@@ -369,6 +376,9 @@ impl Core {
     pub fn observe_reply(&mut self, now: Time, bytes: &[u8]) -> Result<(), PacketError> {
         self.advance(now);
         let packet = Packet::parse(bytes)?;
+        if packet.address_option(OptionCode::ServerIdentifier) != Some(self.server()) {
+            self.recent.add(self.now, bytes);
+        }
         self.learn_reply(&packet);
         Ok(())
     }
@@ -393,7 +403,13 @@ impl Core {
     /// Returns the next packet to send. Events and lease records wait for [`Core::poll_output`], so that they delay no
     /// reply.
     pub(super) fn poll_packet(&mut self) -> Option<Output> {
-        self.packets.pop_front()
+        let output = self.packets.pop_front();
+        if let Some(Output::Send { packet, .. }) = &output
+            && packet.first() != Some(&BOOT_REQUEST)
+        {
+            self.recent.add(self.now, packet);
+        }
+        output
     }
 
     /// Returns the next thing to do; [`Output::Deadline`] when there is nothing more.

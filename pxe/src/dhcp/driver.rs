@@ -8,13 +8,16 @@
 mod sockets;
 mod task;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use super::client::ClientKey;
 use super::config::{Config, ConfigError, Mode};
 use super::core::{Core, LeasedClient, Node, Standing};
 use super::event::{BootEvent, ServiceState};
@@ -234,6 +237,28 @@ impl DhcpHandle {
     /// [`Stopped`].
     pub async fn client_at(&self, address: Ipv4Addr) -> Result<Option<LeasedClient>, Stopped> {
         self.ask(move |core, now| core.client_at(now, address)).await
+    }
+
+    /// Returns the names of those `clients` that are devices.
+    ///
+    /// # Errors
+    /// [`Stopped`].
+    pub async fn device_names(
+        &self,
+        clients: Vec<ClientKey>,
+    ) -> Result<BTreeMap<ClientKey, String>, Stopped> {
+        self.ask(move |core, _| {
+            clients.into_iter().filter_map(|key| Some((key, core.device_name(key)?.to_owned()))).collect()
+        })
+        .await
+    }
+
+    /// Describes the last packets of a client: see [`Core::recent_packets`].
+    ///
+    /// # Errors
+    /// [`Stopped`].
+    pub async fn recent_packets(&self, client: ClientKey) -> Result<Vec<(Duration, String)>, Stopped> {
+        self.ask(move |core, now| core.recent_packets(now, client)).await
     }
 
     /// Returns the sockets, for a successor process; `None` in mode off.

@@ -18,7 +18,7 @@ pub enum Stage {
     Discover,
     /// This node offered an address.
     Offer,
-    /// A client requests an address from this node.
+    /// A client requests an address from this node. With an address: a device requests that from another server.
     Request,
     /// This node gave the address.
     Ack,

@@ -9,6 +9,7 @@ use model::text::Table;
 use model::units::{human_bytes, human_seconds};
 use node::control::status::versions::{NodeVersion, Versions};
 use node::control::status::{DhcpStatus, ImageStatus, MachineStatus, ShareStatus, Status};
+use node::fleet::addresses;
 use node::fleet::feed::Changes;
 
 /// Most nodes of another version that are named.
@@ -116,6 +117,7 @@ pub(super) fn lines(status: &Status, versions: &Versions, fleet: Option<&Changes
     lines.extend(section("machines", &status.machines, |table, machine| {
         add_machine(table, machine, notes.get(machine.mac.as_str()).map_or("", String::as_str));
     }));
+    lines.extend(fleet.iter().flat_map(|fleet| &fleet.overview).flat_map(addresses::lines));
     lines.extend(images(status));
     let peers: Vec<_> = status.peers.iter().zip(&versions.peers).collect();
     lines.extend(section("peers", &peers, |table, (peer, NodeVersion { version, .. })| {

@@ -142,6 +142,11 @@ impl Configuration {
         self.devices.get(name).copied()
     }
 
+    /// Returns name and address of each device.
+    pub fn devices(&self) -> impl Iterator<Item = (&str, Ipv4Addr)> {
+        self.devices.iter().map(|(name, address)| (name.as_str(), *address))
+    }
+
     /// Returns name and address of the device that `word` stands for: its name, address or hardware address.
     pub fn find_device(&self, word: &str) -> Option<(&str, Ipv4Addr)> {
         let by_mac = || self.reserved(word.parse::<ClientKey>().ok()?);

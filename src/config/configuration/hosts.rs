@@ -80,7 +80,10 @@ fn address(text: &str) -> Result<IpAddr, String> {
 impl Configuration {
     /// Returns the hosts of the machine with this name and address.
     pub(super) fn hosts(&self, own_name: &str, own_address: Option<Ipv4Addr>) -> Hosts {
-        let known = self.machines.iter();
+        // A machine that runs on none of its fixed addresses takes its names along.
+        let moved = own_address.filter(|address| !self.addresses_of(own_name).contains(address));
+        let moved = self.addresses_of(own_name).first().copied().zip(moved);
+        let known = self.machines.iter().filter(|(name, _)| moved.is_none() || *name != own_name);
         let known = known.filter_map(|(name, machine)| Some((*machine.addresses.first()?, name.as_str())));
         let devices = self.devices.iter().map(|(name, address)| (*address, name.as_str()));
         let all = known.chain(devices).chain(own_address.map(|address| (address, own_name)));
@@ -88,6 +91,7 @@ impl Configuration {
             all.map(|(address, name)| (address.into(), self.host_names(name, address))).collect();
         let outside = self.outside.iter().map(|(address, names)| (*address, names.clone()));
         for (address, names) in self.of_interfaces().into_iter().chain(outside) {
+            let address = moved.filter(|(fixed, _)| address == *fixed).map_or(address, |(_, own)| own.into());
             let line = hosts.entry(address).or_default();
             for name in names {
                 line.extend((!line.contains(&name)).then_some(name));

@@ -1,7 +1,7 @@
-//! The lines of `/etc/hosts` for machines without a fixed address.
+//! The lines of `/etc/hosts` for machines that do not run on a fixed address.
 //!
-//! These lines come last and end with a marker. The node replaces them whenever an address changes, and
-//! [`apply_with`](super::apply_with) preserves them.
+//! These lines come last and end with a marker. A line of the configuration that contradicts one becomes a comment. The
+//! node changes both whenever an address changes, and [`apply_with`](super::apply_with) preserves them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -10,6 +10,8 @@ use std::net::Ipv4Addr;
 pub(super) const HOSTS: &str = "/etc/hosts";
 /// The marker.
 const MARK: &str = "\t# current address, set by bootfabric";
+/// What stands in front of a line of the configuration while it is wrong.
+const DISABLED: &str = "# not current, see `bootfabric status`: ";
 
 fn is_marked(line: &str) -> bool {
     line.trim_end().ends_with(MARK)
@@ -20,21 +22,48 @@ fn words(line: &str) -> impl Iterator<Item = &str> {
     line.split('#').next().unwrap_or_default().split_whitespace()
 }
 
-/// Returns `text` without the marked lines.
+/// Returns `text` without the marked lines, and with the disabled ones restored.
 pub(super) fn without(text: &str) -> String {
-    text.split_inclusive('\n').filter(|line| !is_marked(line)).collect()
+    let lines = text.split_inclusive('\n').filter(|line| !is_marked(line));
+    lines.map(|line| line.strip_prefix(DISABLED).unwrap_or(line)).collect()
 }
 
-/// Appends the marked lines of `found` to `text`, except those whose address or name `text` already has.
+/// Makes the changes of `found` in `text`: disables the same lines, and appends the marked lines, except those whose
+/// address or name `text` already has.
 pub(super) fn keep(text: String, found: &str) -> String {
-    append(text, found.lines().filter(|line| is_marked(line)).map(str::to_owned))
+    let disabled: BTreeSet<&str> = found.lines().filter_map(|line| line.strip_prefix(DISABLED)).collect();
+    let text = if disabled.is_empty() { text } else { disable(&text, |line| disabled.contains(line)) };
+    append(text, marked(found))
 }
 
-/// Updates the marked lines from `now`, which maps addresses to names. An offline machine keeps its line until another
-/// machine gets its address.
-pub(super) fn renew(text: &str, now: &BTreeMap<Ipv4Addr, Vec<String>>) -> String {
-    let lines = now.iter().map(|(address, names)| format!("{address}\t{}{MARK}", names.join(" ")));
-    keep(append(without(text), lines), text)
+/// Updates the marked lines from `now`, which maps addresses to names, and disables the lines of the `wrong` addresses.
+/// An offline machine keeps its line until another machine gets its address, or its fixed address counts again.
+pub(super) fn renew(text: &str, now: &BTreeMap<Ipv4Addr, Vec<String>>, wrong: &BTreeSet<Ipv4Addr>) -> String {
+    let is_wrong = |line: &str| {
+        words(line).next().and_then(|address| address.parse().ok()).is_some_and(|it| wrong.contains(&it))
+    };
+    let plain = without(text);
+    // A machine takes the other names of its fixed address along.
+    let mut disabled = BTreeMap::new();
+    for line in plain.lines().filter(|line| is_wrong(line)) {
+        disabled.extend(words(line).map(|name| (name, line)));
+    }
+    let lines = now.iter().map(|(address, names)| {
+        let earlier = names.last().and_then(|name| disabled.get(name.as_str())).copied().unwrap_or_default();
+        let others = words(earlier).skip(1).filter(|other| !names.iter().any(|name| name == other));
+        let names: Vec<&str> = names.iter().map(String::as_str).chain(others).collect();
+        format!("{address}\t{}{MARK}", names.join(" "))
+    });
+    append(disable(&plain, is_wrong), lines.chain(marked(text)))
+}
+
+fn marked(text: &str) -> impl Iterator<Item = String> {
+    text.lines().filter(|line| is_marked(line)).map(str::to_owned)
+}
+
+fn disable(text: &str, is_wrong: impl Fn(&str) -> bool) -> String {
+    let prefix = |line: &str| if is_wrong(line.trim_end_matches('\n')) { DISABLED } else { "" };
+    text.split_inclusive('\n').flat_map(|line| [prefix(line), line]).collect()
 }
 
 fn append(mut text: String, lines: impl Iterator<Item = String>) -> String {
@@ -62,7 +91,20 @@ mod tests {
     }
 
     #[test]
+    fn a_wrong_line_of_the_configuration_gives_way_and_returns() {
+        let configured = "10.77.0.1\tn1 login\n10.77.0.2\tpdu\n";
+        let wrong = [1, 2].map(|last| Ipv4Addr::new(10, 77, 0, last)).into();
+        let moved = renew(configured, &machines(&[(5, "n1"), (2, "n2")]), &wrong);
+        let lines: Vec<_> = moved.lines().map(|line| words(line).collect::<Vec<_>>().join(" ")).collect();
+        assert_eq!(lines, ["", "", "10.77.0.2 n2", "10.77.0.5 n1 login"]);
+        assert_eq!(without(&moved), configured);
+        assert_eq!(keep(configured.into(), &moved), moved);
+        assert_eq!(renew(&moved, &machines(&[]), &BTreeSet::new()), configured);
+    }
+
+    #[test]
     fn a_machine_has_one_line_with_its_newest_address() {
+        let renew = |text: &str, now: &BTreeMap<_, _>| renew(text, now, &BTreeSet::new());
         let first = renew("127.0.0.1 localhost n9", &machines(&[(5, "n1"), (6, "n2"), (7, "n9")]));
         assert_eq!(
             first,

@@ -164,7 +164,7 @@ fn machines_without_an_address_keep_their_names() {
     let root = debian();
     let name = |last: u8, name: &str| {
         let now = BTreeMap::from([([10, 77, 1, last].into(), vec![name.to_owned()])]);
-        name_others(&Root::with_own_run(root.path()).unwrap(), &now).unwrap();
+        name_others(&Root::with_own_run(root.path()).unwrap(), &now, &BTreeSet::new()).unwrap();
         fs::read_to_string(root.path().join("etc/hosts")).unwrap()
     };
     apply_to(&root, &system(EVERYTHING));

@@ -20,6 +20,7 @@ use super::{exporters, metrics};
 use crate::own::job_limit::JobLimit;
 use crate::peers::boot_logs::BootLogs;
 use crate::peers::clock;
+use crate::peers::diagnostics;
 use crate::peers::hardware::Inventory;
 use crate::peers::identities::Applicants;
 use crate::peers::speed::witness::Witness;
@@ -46,6 +47,7 @@ pub(crate) struct Pages {
     pub(crate) applicants: Applicants,
     pub(crate) inventory: Inventory,
     pub(crate) boot_logs: BootLogs,
+    pub(crate) diagnostics: diagnostics::Own,
     pub(crate) jobs: Arc<JobLimit>,
     pub(crate) witness: Witness,
     /// Tells the task `speed` of each request for content.
@@ -104,6 +106,7 @@ impl BootFiles for Pages {
             Route::Hardware => {
                 Ok(ServedFile::memory("application/json", self.inventory.page(&request.query).await))
             }
+            Route::Diagnostics => self.diagnostics.file(&request.query).await,
             Route::SpeedTest => self.witness.measure(request.client.ip()).await,
             Route::SpeedSample => Ok(Witness::sample()),
             Route::Clock => Ok(clock::answer()),
@@ -122,7 +125,7 @@ impl BootFiles for Pages {
     }
 
     fn checks_host(&self, name: &str) -> bool {
-        matches!(Route::of(name), Route::Page(_) | Route::Hardware | Route::BootLog(_))
+        matches!(Route::of(name), Route::Page(_) | Route::Hardware | Route::Diagnostics | Route::BootLog(_))
     }
 
     fn accepts_host(&self, host: &str) -> bool {

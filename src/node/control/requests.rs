@@ -26,6 +26,7 @@ use super::fleet::Source;
 use super::status::reader::StatusReader;
 use super::{NodeFabric, Pending, Request, accept, answer, boot_once, outcome, read_request, store};
 use crate::own::next_boot::BootPlanner;
+use crate::peers::diagnostics::Collector;
 use crate::peers::hardware::Inventory;
 use crate::peers::members;
 use crate::peers::publish::Publisher;
@@ -89,6 +90,7 @@ pub(crate) struct Answers {
     pub(crate) rollouts: RolloutRequests,
     pub(crate) planner: BootPlanner,
     pub(crate) inventory: Inventory,
+    pub(crate) collector: Collector,
     pub(crate) successors: mpsc::Sender<Successor>,
 }
 
@@ -108,6 +110,8 @@ impl Answers {
             }
             Request::Members => answer(to, &outcome(Ok(members::seen(&self.swarm).await))).await,
             Request::Hardware { macs } => answer(to, &outcome(self.inventory.reports(&macs).await)).await,
+            Request::Diagnostics { mac } => answer(to, &outcome(self.collector.diagnostics(mac).await)).await,
+            Request::Trace { mac } => answer(to, &outcome(Ok(self.collector.trace(mac).await))).await,
             Request::HoldRollout { group, confirm } => {
                 answer(to, &outcome(self.rollouts.hold(&group, confirm).await)).await
             }

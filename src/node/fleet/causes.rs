@@ -281,6 +281,7 @@ pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
         Finding::Operator
         | Finding::Marked(_)
         | Finding::Foreign
+        | Finding::OtherAddress(_)
         | Finding::OtherArch
         | Finding::Running { .. }
         | Finding::Upgrading(_) => Vec::new(),

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::boots::Boots;
 use super::facts::{Facts, Failure, FaultKind, MachineFacts, Obstacle};
 use super::finding::{Finding, Findings, Gap, Pace};
-use super::{Machine, State, Time, causes, rollouts};
+use super::{Machine, State, Time, addresses, causes, rollouts};
 use crate::subjects::boots::BootStage;
 
 /// Everything about one machine.
@@ -91,6 +91,9 @@ pub(super) fn command_name<'a>(name: &'a str, id: &'a str) -> &'a str {
 /// # Errors
 /// If no machine has this name or IP address. An unknown hardware address is a machine that no node has seen.
 pub fn explain(facts: &Facts, wanted: &str) -> Result<Explanation, String> {
+    if let Some(device) = addresses::explain_device(&facts.addresses, wanted, facts.now) {
+        return Ok(device);
+    }
     let mac = wanted.parse::<Mac>().ok().map(|mac| mac.to_string());
     let address = wanted.parse::<Ipv4Addr>().ok();
     let latest = |is: &dyn Fn(&MachineFacts) -> bool| {
@@ -147,6 +150,7 @@ fn explanation(facts: &Facts, machine: &MachineFacts) -> Explanation {
             format!("It has {address} by DHCP. No node remembers that it asked for a boot file.");
         explanation.causes = causes::of_lease_without_boot();
     }
+    addresses::add_cause(&mut explanation, &facts.addresses);
     explanation
 }
 
@@ -159,6 +163,7 @@ fn gap(finding: &Finding<'_>) -> String {
         | Finding::Upgrading(_) => "",
         Finding::Unseen | Finding::Down => "discover",
         Finding::Misconfigured => "configuration",
+        Finding::OtherAddress(_) => addresses::GAP,
         Finding::RootMissing => "root",
         Finding::OtherArch => "kernel",
         Finding::FewHolders => "holders",
@@ -231,7 +236,7 @@ fn reached(finding: &Finding<'_>, machine: &MachineFacts) -> String {
                 machine.percent
             );
         }
-        Finding::Running { .. } => "It booted, and its system runs.",
+        Finding::Running { .. } | Finding::OtherAddress(_) => "It booted, and its system runs.",
         Finding::Misconfigured => "It booted and runs, but a part of its configuration failed.",
         Finding::RootMissing => {
             "Its system runs, and a program waits for a part of the root that is not on the machine."

@@ -12,6 +12,7 @@ use operator::marks::{Kind, Mark};
 use rollout::status::RolloutStatus;
 
 use super::Time;
+use super::addresses::Difference;
 use super::images::ImageCopies;
 pub use crate::subjects::boots::{BootStage, LastStep};
 pub use crate::subjects::failure::{Failure, FailureKind};
@@ -34,6 +35,8 @@ pub struct Facts {
     pub dhcp: DhcpFacts,
     /// The addresses that clients have by DHCP, by hardware address.
     pub leases: BTreeMap<String, Ipv4Addr>,
+    /// The machines and devices that do not have their fixed address.
+    pub addresses: Vec<Difference>,
     /// Whether the node is alone, but has had peers.
     pub lost_peers: bool,
     /// All machines.

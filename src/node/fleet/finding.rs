@@ -6,6 +6,7 @@ use operator::marks::{Kind, Mark};
 use rollout::State as Step;
 use rollout::status::{RolloutMachine, RolloutStatus};
 
+use super::addresses::{self, Difference, Reason};
 use super::facts::{
     BootStage, ConfigProgress, Facts, Failure, FailureKind, FaultKind, LastStep, MachineFacts, Obstacle,
     Symptom,
@@ -71,6 +72,8 @@ pub(super) enum Finding<'a> {
     /// It has started a foreign image, or has one and was not seen.
     Foreign,
     Misconfigured,
+    /// It runs on another address than its fixed one.
+    OtherAddress(&'a Difference),
     /// Its system has started several times within a short time.
     Rebooting,
     /// A read waits for a part of the root that is not on the machine.
@@ -107,6 +110,8 @@ pub(super) struct Findings<'a> {
     generation: u64,
     /// The newest rollout that has each machine, by its hardware address.
     rollouts: HashMap<&'a str, (&'a RolloutStatus, &'a RolloutMachine)>,
+    /// The running machines that do not have their fixed address, by their hardware address.
+    addresses: HashMap<&'a str, &'a Difference>,
 }
 
 impl<'a> Findings<'a> {
@@ -117,7 +122,13 @@ impl<'a> Findings<'a> {
             let machines = status.machines.iter().filter(|machine| !machine.skipped);
             machines.map(move |machine| (machine.mac.as_str(), (status, machine)))
         });
-        Self { generation: facts.generation, rollouts: listed.collect() }
+        let addresses = facts.addresses.iter().filter(|it| !it.device).map(|it| (it.mac.as_str(), it));
+        Self { generation: facts.generation, rollouts: listed.collect(), addresses: addresses.collect() }
+    }
+
+    /// Returns how the address of a running machine differs from its fixed one.
+    fn address_of(&self, machine: &MachineFacts) -> Option<&'a Difference> {
+        self.addresses.get(machine.id.as_str()).copied()
     }
 
     pub(super) fn of(&self, machine: &'a MachineFacts) -> Finding<'a> {
@@ -167,6 +178,10 @@ impl<'a> Findings<'a> {
         let age = machine.age.unwrap_or(0);
         let hands_over = age < JUST_BOOTED && machine.offline_for.unwrap_or(age) < GRACE;
         let waits = matches!(machine.config, ConfigProgress::Waits(_));
+        let is_applying = waits || (1..self.generation).contains(&machine.configured);
+        // A new fixed address is no fault while the machine waits for the reboot that brings it.
+        let is_pending =
+            |it: &Difference| it.reason == Reason::EarlierLease && (machine.needs_reboot || is_applying);
         // The swarm lists only one of two nodes with the same key. The other one still reports its fault.
         if !machine.online && !hands_over && sick.is_none() {
             Finding::Down
@@ -184,8 +199,10 @@ impl<'a> Findings<'a> {
             Finding::FewHolders
         } else if let Some(sick) = sick {
             sick
+        } else if let Some(difference) = self.address_of(machine).filter(|it| !is_pending(it)) {
+            Finding::OtherAddress(difference)
         } else {
-            Finding::Running { is_applying: waits || (1..self.generation).contains(&machine.configured) }
+            Finding::Running { is_applying }
         }
     }
 }
@@ -297,9 +314,11 @@ impl<'a> Finding<'a> {
                 Kind::Repair => State::Repair,
             },
             Self::Running { .. } => State::Running,
-            Self::Misconfigured | Self::FewHolders | Self::Unreachable { .. } | Self::Sick { .. } => {
-                State::Misconfigured
-            }
+            Self::Misconfigured
+            | Self::OtherAddress(_)
+            | Self::FewHolders
+            | Self::Unreachable { .. }
+            | Self::Sick { .. } => State::Misconfigured,
             Self::Waiting { .. } => State::Waiting,
             Self::Booting(_, Pace::Advancing) => State::Booting,
             Self::Booting(Gap::Address, _) | Self::Booting(_, Pace::Looping) => State::Failed,
@@ -315,7 +334,7 @@ impl<'a> Finding<'a> {
 
     /// Whether it is unknown when this state began. It began at some time before the machine's last report.
     pub(super) fn has_no_beginning(&self) -> bool {
-        matches!(self, Self::Running { .. } | Self::Misconfigured | Self::Operator)
+        matches!(self, Self::Running { .. } | Self::Misconfigured | Self::OtherAddress(_) | Self::Operator)
     }
 
     /// Returns for how long this has been so; `None` if that is not known.
@@ -365,6 +384,8 @@ impl<'a> Finding<'a> {
             },
             Self::Sick { symptom, .. } => faults::note(symptom.kind),
             Self::Misconfigured => "could not apply the configuration",
+            Self::OtherAddress(Difference { observed: None, .. }) => "could not get the configured address",
+            Self::OtherAddress(_) => addresses::NOTE,
             Self::Waiting { .. } if machine.has_run_since_revoked() => faults::note(FaultKind::Revoked),
             Self::Waiting { is_revoked: true, .. } => "came back with a revoked key",
             Self::Waiting { .. } => "asked to be admitted",
@@ -404,6 +425,7 @@ impl<'a> Finding<'a> {
             Self::Failed(failure) => failure.reason.clone(),
             Self::Unreachable { detail, .. } => detail.to_owned(),
             Self::Sick { symptom, .. } => symptom.detail.clone(),
+            Self::OtherAddress(difference) => difference.detail.clone(),
             Self::Rebooting => format!("{} reboots in a row", machine.frequent_reboots),
             Self::OtherArch => machine.no_release.clone(),
             Self::Waiting { .. } => match &machine.failure {

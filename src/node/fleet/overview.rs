@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::addresses::{self, Difference};
 use super::downloads::Downloads;
 use super::explain::{Command, command_name};
 use super::facts::Facts;
@@ -44,6 +45,12 @@ pub struct Overview {
     pub faults: BTreeMap<String, usize>,
     /// The first problems, the worst first.
     pub problems: Vec<Problem>,
+    /// The first machines and devices that do not have their fixed address.
+    #[serde(default)]
+    pub address_differences: Vec<Difference>,
+    /// The number of all of them.
+    #[serde(default)]
+    pub address_difference_count: usize,
     /// The rollouts that are not over.
     pub rollouts: Vec<RolloutSummary>,
     /// The images in use, with their copies.
@@ -84,6 +91,7 @@ impl Overview {
         let knows_none = machines.iter().all(|it| matches!(it.state, State::Operator | State::Unseen));
         let sentence =
             with_lost_images(sentence(machines, &rollouts, facts.dhcp.no_responder), &facts.images);
+        let sentence = addresses::with_devices(sentence, &facts.addresses);
         Self {
             fabric: facts.fabric.clone(),
             node: facts.node.clone(),
@@ -99,6 +107,8 @@ impl Overview {
             config_errors: facts.machines.iter().filter(|machine| machine.has_config_error()).count(),
             faults: count_faults(machines),
             problems,
+            address_differences: facts.addresses.iter().take(addresses::MAX_LISTED).cloned().collect(),
+            address_difference_count: facts.addresses.len(),
             rollouts,
             images: facts.images.clone(),
             downloads: Downloads::new(&facts.machines),

@@ -1,6 +1,6 @@
 //! Keeps `/etc/hosts` and, in a private fabric, `/etc/ssh/ssh_known_hosts` up to date with the other machines.
 //!
-//! `/etc/hosts` gets the machines without a fixed address. A peer cannot choose the name under which it is listed.
+//! `/etc/hosts` gets the machines that do not run on a fixed address. A peer cannot choose the name under which it is listed.
 //!
 //! Each member publishes its SSH host keys as signed records. They are listed under the name that an operator admitted it
 //! with (`member/NAME`). An open fabric cannot prove who a machine is, so no keys are listed there.
@@ -98,7 +98,7 @@ impl Task for Hosts {
 }
 
 impl Hosts {
-    /// Returns the other machines that have no fixed address. `before` is the previous result.
+    /// Returns the other machines that do not run on a fixed address. `before` is the previous result.
     fn current_addresses(&self, configuration: &Configuration, before: &Addresses) -> Addresses {
         let options = &self.options;
         let nodes = self.nodes.get();
@@ -116,7 +116,12 @@ impl Hosts {
             };
             machines.filter_map(|member| Some((name(member)?, member.address))).collect()
         });
-        accept(claims, configuration, Some(options.address), before)
+        let mut accepted = accept(claims, configuration, Some(options.address), before);
+        // The configuration has written this machine's own line.
+        if let Some(own) = self.settings.get().and_then(|settings| settings.own_name.clone()) {
+            accepted.remove(&own);
+        }
+        accepted
     }
 
     /// Writes both files on the blocking pool, because applying a configuration holds the same lock.
@@ -125,6 +130,7 @@ impl Hosts {
             .iter()
             .map(|(name, address)| (*address, configuration.host_names(name, *address)))
             .collect();
+        let wrong = wrong_addresses(configuration, machines, self.options.address.addr());
         let mut keys = None;
         if self.options.private {
             let records = self.swarm.records(HOST_KEYS).await;
@@ -133,7 +139,8 @@ impl Hosts {
             );
         }
         let write = move || {
-            let named = Root::open(Path::new("/")).and_then(|root| system::name_others(&root, &names));
+            let named =
+                Root::open(Path::new("/")).and_then(|root| system::name_others(&root, &names, &wrong));
             if let Some(keys) = &keys {
                 write_known_hosts(keys)?;
             }
@@ -183,26 +190,44 @@ fn name_in_open_fabric(
     }
 }
 
-/// Accepts the claims to free addresses in the cluster's networks. In a conflict the earlier holder wins.
+/// Accepts the claims to free addresses in the cluster's networks. A machine that runs on a fixed address of its own keeps
+/// that and its name. In other conflicts the earlier holder wins.
 fn accept(
-    mut claims: Vec<(String, Ipv4Addr)>,
+    claims: Vec<(String, Ipv4Addr)>,
     configuration: &Configuration,
     own: Option<Ipv4Net>,
     before: &Addresses,
 ) -> Addresses {
-    let reserved = configuration.names().flat_map(|name| configuration.addresses_of(name)).copied();
-    let mut taken: BTreeSet<Ipv4Addr> = reserved.chain(own.map(|own| own.addr())).collect();
+    let (fixed, mut claims): (Vec<_>, Vec<_>) =
+        claims.into_iter().partition(|(name, address)| configuration.addresses_of(name).contains(address));
+    let (settled, mut taken): (BTreeSet<String>, BTreeSet<Ipv4Addr>) = fixed.into_iter().unzip();
+    taken.extend(own.map(|own| own.addr()));
     claims.sort_by_key(|(name, address)| before.get(name) != Some(address));
     let mut accepted = Addresses::new();
     for (name, address) in claims {
         let is_local =
             configuration.subnet_of(address).is_some() || own.is_some_and(|own| own.contains(&address));
-        let is_listed = accepted.contains_key(&name) || !configuration.addresses_of(&name).is_empty();
+        let is_listed = accepted.contains_key(&name) || settled.contains(&name);
         if is_local && !is_listed && taken.insert(address) {
             accepted.insert(name, address);
         }
     }
     accepted
+}
+
+/// Returns the fixed addresses whose lines mislead: their machine is among the `machines` that run elsewhere, or one of
+/// those has the address. The line of this machine's `own` address is always right.
+fn wrong_addresses(configuration: &Configuration, machines: &Addresses, own: Ipv4Addr) -> BTreeSet<Ipv4Addr> {
+    let in_use: BTreeSet<&Ipv4Addr> = machines.values().collect();
+    let listed =
+        configuration.names().filter_map(|name| Some((name, *configuration.addresses_of(name).first()?)));
+    let mut wrong = BTreeSet::new();
+    for (name, address) in listed.chain(configuration.devices()) {
+        if address != own && (machines.contains_key(name) || in_use.contains(&address)) {
+            wrong.insert(address);
+        }
+    }
+    wrong
 }
 
 /// Reads the public keys of this machine's SSH server.
@@ -216,7 +241,7 @@ fn own_keys(directory: &Path) -> Vec<NewRecord> {
     KINDS.iter().filter_map(read).collect()
 }
 
-/// Returns the text of a list of known hosts (sshd(8)). `others` are the machines without an address in the configuration.
+/// Returns the text of a list of known hosts (sshd(8)). `others` are the machines that do not run on a fixed address.
 /// `name_of` returns the name that an operator gave to a node.
 fn list<'a>(
     records: &[Record],
@@ -360,6 +385,7 @@ mod tests {
             claim("ours", "10.77.1.1"),
             claim("outside", "203.0.113.9"),
             claim("n1", "10.77.1.7"),
+            claim("n1", "10.77.0.9"),
             claim("n2", "10.77.1.8"),
             earlier.clone(),
             new.clone(),

@@ -11,6 +11,7 @@ pub(crate) mod footprint;
 mod modules;
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,7 @@ use machine::system::{self, Applied, Root, apply_with, read_distribution};
 use model::event::{Event, Events};
 use model::kernel_line::{self, sealed};
 use model::paths::replace_file;
-use pxe::dhcp::ClientKey;
+use pxe::dhcp::{ClientKey, Mode};
 use rollout::Part;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
@@ -51,6 +52,8 @@ const CARDS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// File in the state directory with the image and the kernel arguments that the configuration had when the machine booted.
 const BOOTED_WITH: &str = "booted-with";
+/// File in the state directory with the fixed address that the machine had then; empty if it had none.
+const BOOTED_FOR: &str = "booted-for-address";
 /// Subdirectory of the state directory in which scripts put files with metrics.
 pub(crate) const METRICS: &str = "metrics";
 /// Exists while a change needs a reboot, following Debian's convention.
@@ -179,6 +182,7 @@ impl OwnSystem {
         let mut written = Written::default();
         self.write_files(settings, workers, &mut written).await;
         workers.runner.retry_all();
+        let moves = self.moves_at_reboot(settings).await;
         let settled = Instant::now() + SETTLE_TIMEOUT;
         let mut announced: Option<Vec<String>> = None;
         let mut look_for_cards = tokio::time::interval(CARDS_INTERVAL);
@@ -202,7 +206,7 @@ impl OwnSystem {
             let modules = self.judge_modules(settings, written.system.as_ref());
             problems.extend(modules.problems);
             let stays = modules.needs_reboot || runner.needs_reboot(&packages.directory);
-            let needs_reboot = self.needs_reboot(settings, stays);
+            let needs_reboot = self.needs_reboot(settings, stays || moves);
             if is_settled && (announced.as_ref() != Some(&problems) || written.changed > 0) {
                 for problem in &problems {
                     if announced.as_ref().is_none_or(|known| !known.contains(problem)) {
@@ -333,17 +337,34 @@ impl OwnSystem {
         // The configuration may have changed during the download. A disk's boot loader has its own kernel command line.
         let is_new = self.options.storage.is_memory() && !line.contains(arguments);
         let boots_with = if is_new { String::new() } else { boots_with(settings) };
+        let fixed = self.fixed_address(settings).map(|address| address.to_string()).unwrap_or_default();
+        replace_file(&self.options.state.join(BOOTED_FOR), fixed.as_bytes())?;
         replace_file(&self.options.state.join(BOOTED_WITH), boots_with.as_bytes())
     }
 
+    fn fixed_address(&self, settings: &ActiveSettings) -> Option<Ipv4Addr> {
+        settings.configuration.reserved(ClientKey::ethernet(self.options.mac?.0))
+    }
+
+    /// Whether a reboot would give this machine a new fixed address. If it cannot, `status` says what does.
+    async fn moves_at_reboot(&self, settings: &ActiveSettings) -> bool {
+        let own = self.options.address.addr();
+        let Some(fixed) = self.fixed_address(settings).filter(|fixed| *fixed != own) else { return false };
+        let booted_for = std::fs::read_to_string(self.options.state.join(BOOTED_FOR));
+        let has_tried = booted_for.is_ok_and(|address| address.parse() == Ok(fixed));
+        let is_on_link = settings.configuration.subnet_of(fixed).is_some_and(|it| it.network.contains(own));
+        let has_other_server = match self.services.get().dhcp {
+            Some(dhcp) => dhcp.handle.state().await.is_ok_and(|state| state.acting == Mode::Proxy),
+            None => false,
+        };
+        is_on_link && !has_tried && !has_other_server
+    }
+
     /// Whether a change takes effect only after a reboot. Also signals this to other programs.
-    /// `runner_needs` says that a step of the running system waits for one.
+    /// `runner_needs` says that a step of the running system, or a new address, waits for one.
     fn needs_reboot(&self, settings: &ActiveSettings, runner_needs: bool) -> bool {
         let booted = std::fs::read_to_string(self.options.state.join(BOOTED_WITH));
-        let reserved =
-            self.options.mac.and_then(|mac| settings.configuration.reserved(ClientKey::ethernet(mac.0)));
-        let moves = reserved.is_some_and(|address| address != self.options.address.addr());
-        let differs = runner_needs || moves || booted.is_ok_and(|booted| booted != boots_with(settings));
+        let differs = runner_needs || booted.is_ok_and(|booted| booted != boots_with(settings));
         let noted = std::fs::read_to_string(REBOOT_REQUIRED).unwrap_or_default();
         let done = match (differs, noted.as_str()) {
             (true, "") => std::fs::write(REBOOT_REQUIRED, REBOOT_TEXT),

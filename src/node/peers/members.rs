@@ -30,8 +30,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::boot_logs::Kept;
 use super::hardware::local::Local;
-use super::identities;
-use crate::serve::route::{BOOT_LOG, HARDWARE};
+use super::{diagnostics, identities};
+use crate::serve::route::{BOOT_LOG, DIAGNOSTICS, HARDWARE};
 use crate::serve::services;
 use crate::serve::sockets::{SocketRole, Sockets};
 use crate::transfer::blobs::blob_for_peer;
@@ -110,6 +110,7 @@ impl Wrapper for OverTls {
 pub(crate) struct OwnFacts {
     pub(crate) hardware: Local,
     pub(crate) boot_logs: Kept,
+    pub(crate) diagnostics: diagnostics::Own,
 }
 
 /// The blobs and the node's own facts, for members only.
@@ -127,6 +128,9 @@ impl BootFiles for MemberFiles {
         let has_pass = holder.is_some_and(|node| self.swarm.heads(|heads| heads.admits(node)));
         if has_pass && request.name == HARDWARE {
             return Ok(ServedFile::memory("application/json", self.own.hardware.page().await));
+        }
+        if has_pass && request.name == DIAGNOSTICS {
+            return self.own.diagnostics.file(&request.query).await;
         }
         if has_pass && let Some(mac) = request.name.strip_prefix(BOOT_LOG) {
             return self.own.boot_logs.file(mac);

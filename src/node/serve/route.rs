@@ -7,6 +7,8 @@ use model::identity::ROUTE;
 
 /// The name of [`Route::Hardware`].
 pub(crate) const HARDWARE: &str = "hardware.json";
+/// The name of [`Route::Diagnostics`].
+pub(crate) const DIAGNOSTICS: &str = "diagnostics.json";
 /// The beginning of the name of [`Route::BootLog`].
 pub(crate) const BOOT_LOG: &str = "boot-log/";
 /// The names of [`Route::SpeedTest`] and [`Route::SpeedSample`].
@@ -34,6 +36,8 @@ pub(crate) enum Route<'a> {
     Applicant(&'a str),
     /// The hardware of this machine, or of the one that the query names.
     Hardware,
+    /// The logs of this machine, or the packets of the one that the query names, for bug reports.
+    Diagnostics,
     /// How fast the asking node sends, and how fast others do.
     SpeedTest,
     /// The bytes that another node downloads to measure this one.
@@ -116,6 +120,7 @@ impl<'a> Route<'a> {
         match (name, name.split_once('/')) {
             ("boot.ipxe" | FORWARDED, _) => Self::Script,
             (HARDWARE, _) => Self::Hardware,
+            (DIAGNOSTICS, _) => Self::Diagnostics,
             (SPEED_TEST, _) => Self::SpeedTest,
             (SPEED_SAMPLE, _) => Self::SpeedSample,
             (CLOCK, _) => Self::Clock,
@@ -160,7 +165,12 @@ impl<'a> Route<'a> {
     pub(crate) fn is_for_members(self) -> bool {
         matches!(
             self,
-            Self::Blob(_) | Self::BootLog(_) | Self::Hardware | Self::View(_) | Self::Page(Page::Status)
+            Self::Blob(_)
+                | Self::BootLog(_)
+                | Self::Hardware
+                | Self::Diagnostics
+                | Self::View(_)
+                | Self::Page(Page::Status)
         )
     }
 }
@@ -172,7 +182,7 @@ mod tests {
     #[test]
     fn the_reference_lists_every_route() {
         let rows = include_str!("../../../docs/reference.md").lines().filter(|line| line.starts_with("| `/"));
-        let mut listed = [false; 17];
+        let mut listed = [false; 18];
         for row in rows {
             for name in row.split(" | ").next().unwrap().split('`').skip(1).step_by(2) {
                 let name = name.replace("RELEASE", &"0".repeat(64));
@@ -196,13 +206,14 @@ mod tests {
                     Route::SpeedTest => 14,
                     Route::SpeedSample => 15,
                     Route::Clock => 16,
+                    Route::Diagnostics => 17,
                     Route::File(_) => panic!("{name} is no route"),
                 };
                 listed[number] = true;
                 assert_eq!(route.is_for_members(), row.contains("closed in a private fabric"), "{name}");
             }
         }
-        assert_eq!(listed, [true; 17]);
+        assert_eq!(listed, [true; 18]);
         assert_eq!(Route::of("boot/grub/grub.cfg"), Route::File("boot/grub/grub.cfg"));
         assert_eq!(Route::of("status/x.efi"), Route::File("status/x.efi"));
     }

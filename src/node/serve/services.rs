@@ -17,7 +17,7 @@ use pxe::tftp::{TftpConfig, TftpServer};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::sync::CancellationToken;
 
-use super::route::{CLOCK, HARDWARE, SPEED_SAMPLE, SPEED_TEST};
+use super::route::{CLOCK, DIAGNOSTICS, HARDWARE, SPEED_SAMPLE, SPEED_TEST};
 use super::sockets::{SocketRole, Sockets, bind_tftp};
 
 /// Begins the status of a request that the node has not served. Over HTTP, the status code follows.
@@ -93,7 +93,7 @@ fn served(events: Events) -> EventSink {
     Arc::new(move |Finished { service, client, name, status, bytes, elapsed, outcome }| {
         // Peers download chunks by the hundred: those are counted only.
         if name.starts_with("blob/")
-            || ["status", CLOCK, HARDWARE, SPEED_TEST, SPEED_SAMPLE].contains(&name.as_str())
+            || ["status", CLOCK, DIAGNOSTICS, HARDWARE, SPEED_TEST, SPEED_SAMPLE].contains(&name.as_str())
         {
             return;
         }

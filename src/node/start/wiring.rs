@@ -29,6 +29,8 @@ use crate::control::fleet::reader::FleetReader;
 use crate::own::crash::CrashReport;
 use crate::own::job_limit::JobLimit;
 use crate::peers::boot_logs::{BootLogs, Kept};
+use crate::peers::diagnostics::journal::{Journal, Recorder};
+use crate::peers::diagnostics::{self, Collector};
 use crate::peers::hardware::Inventory;
 use crate::peers::hardware::local::Local;
 use crate::peers::members::OwnFacts;
@@ -53,11 +55,19 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     let bounds = Bounds { limits, upload };
     let me = describe(&startup, &options, http, swarm_port);
     let hardware = Local::new(&startup.config.interface, options.hardware_address());
-    let own = OwnFacts { hardware: hardware.clone(), boot_logs: Kept::default() };
+    let recorder = Recorder { records: events.subscribe(), journal: Journal::default() };
+    let diagnostics = diagnostics::Own {
+        options: Arc::clone(&options),
+        services: write.serve.services.reader(),
+        journal: recorder.journal.clone(),
+        reading: Arc::default(),
+    };
+    let own = OwnFacts { hardware: hardware.clone(), boot_logs: Kept::default(), diagnostics };
     let (swarm, exchange, peering, bulk) =
         start_swarm(&mut startup, &store, &own, &me, &bounds, events, &stop).await?;
     let inventory = Inventory::new(swarm.clone(), startup.key.clone(), hardware.clone());
     let boot_logs = BootLogs { swarm: swarm.clone(), key: startup.key.clone(), kept: own.boot_logs };
+    let collector = Collector { swarm: swarm.clone(), key: startup.key.clone(), own: own.diagnostics };
     let read = write.readers();
     let tasks = Supervisor::new(events.clone());
     let mut wiring = Wiring {
@@ -74,11 +84,12 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     };
 
     wiring.tasks.spawn(hardware);
+    wiring.tasks.spawn(recorder);
     wiring.tasks.spawn(CrashReport { options: Arc::clone(&wiring.options), boot_logs: boot_logs.clone() });
     wiring.start_marks(write.marks);
     let fleet = wiring.start_observing(write.observed, inventory.clone(), boot_logs.clone());
     wiring.start_fitness(write.fitness, startup.own_files.clone());
-    let views = Views { fleet, inventory, boot_logs };
+    let views = Views { fleet, inventory, boot_logs, collector };
     let (boot, server) =
         wiring.start_serving(write.serve, &mut startup, views.clone(), http, &bounds, &stop)?;
     wiring.start_search(write.search, SocketAddrV4::new(me.address, swarm_port));
@@ -141,6 +152,7 @@ struct Views {
     fleet: Arc<LiveFleet<FleetReader>>,
     inventory: Inventory,
     boot_logs: BootLogs,
+    collector: Collector,
 }
 
 /// All that tasks are made of. It exists only during the start.

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use super::super::class::{Client, ClientClass};
 use super::super::client::ClientKey;
-use super::super::config::{ClientIdentity, ClientMatch, Config, ConfigError, Settings};
+use super::super::config::{ClientIdentity, ClientMatch, Config, ConfigError, Reservation, Settings};
 use super::super::lease::{Holder, Lease};
 use super::super::loader::MissingFiles;
 use super::super::time::Time;
@@ -109,6 +109,12 @@ impl Core {
     #[must_use]
     pub fn client_at(&self, now: Time, address: Ipv4Addr) -> Option<LeasedClient> {
         let Holder::Client(key) = self.owner(now, address, None)? else { return None };
+        let name = self.reservation_of(key).and_then(|reservation| reservation.name.clone());
+        Some(LeasedClient { key, name })
+    }
+
+    /// Finds the reservation of a client, also by the identifier that it has sent earlier.
+    pub(super) fn reservation_of(&self, key: ClientKey) -> Option<&Reservation> {
         let client = match self.identified.by_key.get(&key) {
             Some(ClientMatch::Id(id)) => ClientIdentity { id: Some(id), ..ClientIdentity::of_key(key) },
             Some(ClientMatch::Machine(id)) => {
@@ -116,7 +122,6 @@ impl Core {
             }
             _ => ClientIdentity::of_key(key),
         };
-        let name = self.settings.reservation(&client).and_then(|reservation| reservation.name.clone());
-        Some(LeasedClient { key, name })
+        self.settings.reservation(&client)
     }
 }

@@ -18,7 +18,7 @@ use model::foreign::LOCAL_DISK;
 use model::foreign::once::{self, Orders};
 use model::identity::Identity;
 use operator::marks::{self, Generations};
-use pxe::dhcp::{LeaseState, Mode};
+use pxe::dhcp::Mode;
 
 use super::Observer;
 use crate::content::choice::{BootingMachine, Choice};
@@ -26,6 +26,7 @@ use crate::content::keeping::rules::KEEPERS;
 use crate::content::once::pending;
 use crate::control::status::reader::StatusReader;
 use crate::fleet::Time;
+use crate::fleet::addresses::Observed;
 use crate::fleet::explain::is_plain;
 use crate::fleet::facts::{DhcpFacts, Facts, MachineFacts, Notice};
 use crate::fleet::images::{Count, ImageCopies, Risk};
@@ -64,9 +65,10 @@ impl Observer for FleetReader {
         let identities = identities::all(&self.status.catalog.swarm).await;
         let orders = pending(&self.status.catalog.swarm).await;
         let symptoms = self.status.symptoms().await;
-        let collect = move || reader.collect(&states, &identities, &orders, &symptoms, dhcp);
+        let observed = self.status.observed_addresses().await;
+        let collect = move || reader.collect(&states, &identities, &orders, &symptoms, dhcp, &observed);
         match tokio::task::spawn_blocking(collect).await {
-            Ok(facts) => Facts { leases: self.leases().await, ..facts },
+            Ok(facts) => facts,
             // `LiveFleet` turns a panic into a refusal.
             Err(error) => std::panic::resume_unwind(Box::new(error)),
         }
@@ -118,13 +120,6 @@ impl FleetReader {
         }
     }
 
-    async fn leases(&self) -> BTreeMap<String, Ipv4Addr> {
-        let Some(dhcp) = self.status.services.get().dhcp else { return BTreeMap::new() };
-        let mut leases = dhcp.handle.leases().await.unwrap_or_default();
-        leases.retain(|lease| lease.state == LeaseState::Bound);
-        leases.iter().map(|lease| (lease.holder.to_string(), lease.address)).collect()
-    }
-
     fn collect(
         &self,
         states: &BTreeMap<Mac, KnownState>,
@@ -132,6 +127,7 @@ impl FleetReader {
         orders: &Orders,
         symptoms: &Symptoms,
         dhcp: DhcpFacts,
+        observed: &Observed,
     ) -> Facts {
         let StatusReader { options, catalog, members, .. } = &*self.status;
         let settings = catalog.settings.get();
@@ -187,7 +183,8 @@ impl FleetReader {
             others: if options.private { Vec::new() } else { self.others(&nodes) },
             generation: settings.as_ref().map_or(0, |settings| settings.signed.generation),
             dhcp,
-            leases: BTreeMap::new(),
+            leases: observed.leases.iter().map(|(key, address)| (key.to_string(), *address)).collect(),
+            addresses: self.status.address_differences(&machines, observed),
             lost_peers: self.has_known_peers.get() && members.get().is_empty(),
             machines,
             rollouts: rollouts::describe(

@@ -11,8 +11,10 @@
  *   down: number, stuck: number, why: string, next: [string, string][], commands: Command[]}} Rollout
  * @typedef {{sentence: string, by_machine: boolean, parts: string[], flows: [number, number, number][]}} Downloads
  * @typedef {{image: string, copies: number, risk?: string | null, note: string}} Image
+ * @typedef {{name: string, detail: string, cause: string, remedy: string}} AddressDifference
  * @typedef {{fabric: string, node: string, others: string[], sentence: string, counts: Record<string, number>,
- *   problems: Problem[], rollouts: Rollout[], images?: Image[], downloads: Downloads}} Overview
+ *   problems: Problem[], rollouts: Rollout[], images?: Image[], downloads: Downloads,
+ *   address_differences?: AddressDifference[], address_difference_count?: number}} Overview
  * @typedef {{at: number, names: string, state: string | null, text: string}} Happening
  * @typedef {{cursor: string, now: number, full: boolean, overview?: Overview, machines: Machine[], removed: string[],
  *   events: Happening[]}} Changes

@@ -5,7 +5,7 @@ import { showDownloads } from './downloads.js';
 import { follow } from './feed.js';
 import { listenToDialog, showMachine } from './machine.js';
 import { listenToMap, matchingCells, showMap } from './map.js';
-import { showBooting, showEvents, showImages, showProblems, showRollouts, showSummary } from './panels.js';
+import { showAddresses, showBooting, showEvents, showImages, showProblems, showRollouts, showSummary } from './panels.js';
 
 /** @typedef {import('./map.js').View} View */
 
@@ -54,6 +54,7 @@ function draw() {
   if (!overview) return;
   showSummary(overview, view.state, go);
   showProblems(overview, go);
+  showAddresses(overview);
   showBooting(machines, go);
   showRollouts(overview);
   showImages(overview);

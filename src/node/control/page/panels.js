@@ -75,6 +75,15 @@ export function showProblems({ problems }, go) {
   }));
 }
 
+/** @param {Overview} overview */
+export function showAddresses({ address_differences: listed = [], address_difference_count: count = 0 }) {
+  panel('addresses', listed.length > 0, [listed, count], () => [
+    ...listed.map(({ name, detail, cause, remedy }) => el('li', {}, sign('misconfigured'),
+      el('p', {}, el('b', {}, name), ` ${detail}. `, el('span', { class: 'dim' }, `${cause} ${remedy.replaceAll('`', '')}`)))),
+    count > listed.length && el('li', {}, el('i'), el('p', { class: 'dim' }, `and ${count - listed.length} more`)),
+  ]);
+}
+
 /** @param {Machine} machine */
 function stageNumber({ stage }) {
   const number = STAGES.findIndex(([name]) => name === stage);

@@ -10,6 +10,8 @@ use fabric::id::{BlobId, NodeId};
 use fabric::store::Store;
 use fabric::swarm::{MemberInfo, OwnRoot};
 use linux::mac::Mac;
+use pxe::dhcp::lease::Holder;
+use pxe::dhcp::{LeaseState, Mode};
 
 use super::versions::with_versions;
 use super::{
@@ -18,11 +20,13 @@ use super::{
 use crate::content::choice::Catalog;
 use crate::content::holders::Holders;
 use crate::content::keeping::rules::KEEPERS;
+use crate::fleet::addresses::{self, Difference, Observed};
 use crate::fleet::facts::MachineFacts;
 use crate::fleet::images::{Count, Risk};
 use crate::peers::faults::symptoms::{self, Symptoms};
 use crate::peers::machine_states::{self, KnownState, MachineState};
 use crate::peers::{faults, identities};
+use crate::serve::devices;
 use crate::subjects::boots::Boots;
 use crate::subjects::{
     ActiveSettings, Fitness, ForeignReleases, KnownRelease, Link, Member, NotAdmitted, Obstacles, Options,
@@ -73,7 +77,37 @@ impl StatusReader {
                 json["machines"][number]["faults"] = found.iter().map(|it| it.kind.name()).collect();
             }
         }
+        let differences = self.address_differences(&machines, &self.observed_addresses().await);
+        json["address_differences"] = serde_json::to_value(differences).unwrap_or_default();
         json
+    }
+
+    /// Returns what DHCP shows of the addresses of clients.
+    pub(crate) async fn observed_addresses(&self) -> Observed {
+        let other_devices = devices::of_other_servers(&self.catalog.swarm).await;
+        let mut observed = Observed { other_devices, ..Observed::default() };
+        let Some(dhcp) = self.services.get().dhcp else { return observed };
+        observed.is_proxy = dhcp.handle.state().await.is_ok_and(|state| state.acting == Mode::Proxy);
+        for lease in dhcp.handle.leases().await.unwrap_or_default() {
+            if let (Holder::Client(key), LeaseState::Bound) = (lease.holder, lease.state) {
+                observed.leases.insert(key, lease.address);
+            }
+        }
+        let clients = observed.leases.keys().copied().collect();
+        for (key, name) in dhcp.handle.device_names(clients).await.unwrap_or_default() {
+            observed.leased_devices.extend(observed.leases.get(&key).map(|address| (name, (key, *address))));
+        }
+        observed
+    }
+
+    /// Returns the `machines` and the devices that do not have their fixed address.
+    pub(crate) fn address_differences(
+        &self,
+        machines: &[MachineFacts],
+        observed: &Observed,
+    ) -> Vec<Difference> {
+        let Some(settings) = self.catalog.settings.get() else { return Vec::new() };
+        addresses::differences(&settings.configuration, machines, observed)
     }
 
     /// Whether this node's services have started, and it has not stepped back.

@@ -54,7 +54,7 @@ impl Wiring {
     pub(super) fn start_control(
         &mut self,
         listener: UnixListener,
-        Views { fleet, inventory, .. }: Views,
+        Views { fleet, inventory, collector, .. }: Views,
         publisher: Publisher,
         rollouts: RolloutRequests,
         stop: &Stop,
@@ -72,6 +72,7 @@ impl Wiring {
             rollouts,
             planner: self.planner(),
             inventory,
+            collector,
             successors,
         });
         let listener = Some(listener);

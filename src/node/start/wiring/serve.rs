@@ -12,6 +12,7 @@ use crate::control::pages::Pages;
 use crate::peers::identities::Applicants;
 use crate::peers::speed::witness::Witness;
 use crate::serve::boot::BootServices;
+use crate::serve::devices::DeviceAddresses;
 use crate::serve::files::NodeFiles;
 use crate::serve::http::{HttpService, Setup};
 use crate::serve::missing_files::MissingFiles;
@@ -30,7 +31,7 @@ impl Wiring {
         &mut self,
         ServeWriters { services, boots, foreign, foreign_clients }: ServeWriters,
         startup: &mut Startup,
-        Views { fleet, inventory, boot_logs }: Views,
+        Views { fleet, inventory, boot_logs, collector }: Views,
         at: SocketAddrV4,
         bounds: &Bounds,
         stop: &Stop,
@@ -45,6 +46,12 @@ impl Wiring {
             services: services.reader(),
             boots,
             signed: SignedBoots::default(),
+        });
+        self.tasks.spawn(DeviceAddresses {
+            swarm: self.swarm.clone(),
+            records: events.subscribe(),
+            services: services.reader(),
+            settings: read.settings.clone(),
         });
         let files = NodeFiles {
             foreign_clients,
@@ -76,6 +83,7 @@ impl Wiring {
             applicants,
             inventory,
             boot_logs,
+            diagnostics: collector.own,
             jobs: Arc::clone(&self.jobs),
             witness: Witness::new(Arc::clone(&self.options), read.members.clone()),
             requested: Arc::clone(&self.requested),

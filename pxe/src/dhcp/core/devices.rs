@@ -1,0 +1,35 @@
+//! Observes the addresses of devices: the switches, PDUs and BMCs that have a reservation.
+//!
+//! A device runs no node, so only DHCP shows its address. Its REQUEST to another server goes to the whole link.
+
+use super::super::client::ClientKey;
+use super::super::config::Mode;
+use super::super::event::{BootEvent, Stage};
+use super::super::packet::OptionCode;
+use super::{Core, Request};
+
+impl Core {
+    /// Returns the name of the device with this hardware address; `None` for all other clients.
+    #[must_use]
+    pub fn device_name(&self, key: ClientKey) -> Option<&str> {
+        self.reservation_of(key).filter(|reservation| reservation.overrides.is_device)?.name.as_deref()
+    }
+
+    /// Reports the address that a device requests from a server outside of the fabric. Only one node does so.
+    pub(super) fn note_device(&mut self, request: &Request) {
+        let packet = &request.packet;
+        let Some(address) = packet.address_option(OptionCode::RequestedIpAddress) else { return };
+        if self.device_name(request.key()).is_none() {
+            return;
+        }
+        let is_for_others = match packet.address_option(OptionCode::ServerIdentifier) {
+            Some(server) if server == self.server() || self.is_node(server) => false,
+            Some(_) => self.acting() == Mode::Proxy || !request.names_relay(),
+            None => self.acting() == Mode::Proxy,
+        };
+        if is_for_others && self.rank(request) == 0 {
+            let event = BootEvent::new(Stage::Request, request.holder());
+            self.emit(BootEvent { class: Some(request.client.class), address: Some(address), ..event });
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! Finds the secrets of a fabric that a log may repeat.
+
+use config::configuration::compare;
+use image::versions;
+use model::secrets::Redactor;
+use model::settings::configuration_files;
+
+use super::super::target::TargetArgs;
+
+/// Returns a redactor that knows the kernel arguments and the secret files, as far as they can be read.
+/// It has room for a limited number, so those of the machine `subject` come first.
+pub(super) fn redactor(target: &TargetArgs, subject: Option<&str>) -> Redactor {
+    let mut redactor = Redactor::default();
+    let Ok(fabric) = target.open() else { return redactor };
+    for release in versions::list(&fabric).unwrap_or_default().iter().flat_map(|it| &it.release) {
+        redactor.add_kernel_line(&release.cmdline);
+    }
+    let Ok(settings) = fabric.settings() else { return redactor };
+    if let Ok(configuration) = fabric.configuration(&settings) {
+        for name in [subject, None].into_iter().chain(configuration.names().map(Some)) {
+            redactor.add_kernel_line(configuration.kernel_args(name));
+        }
+    }
+    let files = configuration_files(&fabric.store, &settings).unwrap_or_default();
+    for content in compare::secrets(&files).iter().filter_map(|name| files.get(name)) {
+        redactor.add_file(content);
+    }
+    redactor
+}

@@ -1,0 +1,384 @@
+//! Compares the addresses that machines and devices have with those of the configuration.
+//!
+//! A difference is derived from what is known now, so it ends by itself.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::net::Ipv4Addr;
+
+use config::configuration::Configuration;
+use model::text::Table;
+use pxe::dhcp::ClientKey;
+use serde::{Deserialize, Serialize};
+
+use super::explain::{Cause, Explanation};
+use super::facts::MachineFacts;
+use super::finding::Finding;
+use super::overview::Overview;
+use super::{Machine, Time};
+
+/// The note of a machine that has a difference.
+pub(super) const NOTE: &str = "got another address than the configured one";
+/// The `gap` of its explanation.
+pub(super) const GAP: &str = "address";
+/// Most differences that the overview lists. Beside a site's server, every machine may have one.
+pub(super) const MAX_LISTED: usize = 50;
+
+/// Why a host does not have its fixed address. The names are an interface.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Reason {
+    /// Another DHCP server assigns the addresses.
+    OtherServer,
+    /// The host is connected to another subnet than that of its fixed address.
+    OtherSubnet,
+    /// Another host has the address.
+    Taken,
+    /// Nothing known prevents it: the host has not asked since the address is free for it.
+    EarlierLease,
+}
+
+impl Reason {
+    /// Returns the cause and the remedy.
+    fn words(self, is_device: bool) -> (&'static str, &'static str) {
+        match self {
+            Self::OtherServer => (
+                "Another DHCP server assigns the addresses, and does not read the configuration.",
+                "Reserve the address in that server. Or change `address` in the configuration.",
+            ),
+            Self::OtherSubnet => (
+                "It is connected to another subnet than that of its fixed address.",
+                "Move its switch port to the VLAN of that subnet, or give it an `address` in the subnet where it is.",
+            ),
+            Self::Taken => (
+                "Another host has its fixed address.",
+                "Choose a free `address`. Or reboot the other host, and then this one.",
+            ),
+            Self::EarlierLease if is_device => {
+                ("It got its lease before this address was free for it.", "Restart it, or its DHCP client.")
+            }
+            Self::EarlierLease => (
+                "It got its lease before this address was free for it.",
+                "Reboot it through its firmware, not by kexec. If it keeps the address, look for another DHCP server on its link.",
+            ),
+        }
+    }
+}
+
+/// A machine or a device that does not have its fixed address. Field names are an interface.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Difference {
+    /// Its name.
+    pub name: String,
+    /// Its hardware address; empty if its own address is not known.
+    pub mac: String,
+    /// Whether it is a switch, a PDU or a BMC.
+    pub device: bool,
+    /// Its fixed address.
+    pub configured: Ipv4Addr,
+    /// The address that it has; `None` if only the `holder` is known.
+    pub observed: Option<Ipv4Addr>,
+    /// The other host that has the fixed address; empty if none is known.
+    pub holder: String,
+    /// Why it differs.
+    pub reason: Reason,
+    /// The addresses and the holder, for people.
+    pub detail: String,
+    /// The reason for people, and the remedy.
+    #[serde(flatten)]
+    pub cause: Cause,
+}
+
+/// What a node has seen of addresses.
+#[derive(Debug, Default)]
+pub(crate) struct Observed {
+    /// The fabric's leases.
+    pub(crate) leases: BTreeMap<ClientKey, Ipv4Addr>,
+    /// The devices that have one of them, by name.
+    pub(crate) leased_devices: BTreeMap<String, (ClientKey, Ipv4Addr)>,
+    /// The addresses that devices have requested from other servers, by name.
+    pub(crate) other_devices: BTreeMap<String, (ClientKey, Ipv4Addr)>,
+    /// Whether another server assigns the addresses.
+    pub(crate) is_proxy: bool,
+}
+
+/// A host that has a fixed address.
+struct Host<'a> {
+    name: &'a str,
+    is_device: bool,
+    configured: Ipv4Addr,
+    /// Its hardware address and its IP address, if they are known.
+    seen: Option<(String, Ipv4Addr)>,
+    has_other_server: bool,
+}
+
+/// Returns the differences between a `configuration` and the world: those of devices first.
+pub(crate) fn differences(
+    configuration: &Configuration,
+    machines: &[MachineFacts],
+    observed: &Observed,
+) -> Vec<Difference> {
+    let running: HashMap<Ipv4Addr, &MachineFacts> =
+        machines.iter().filter(|it| is_up(it)).filter_map(|it| Some((it.address?, it))).collect();
+    let leased: HashMap<Ipv4Addr, ClientKey> = observed.leases.iter().map(|(key, at)| (*at, *key)).collect();
+    let mut differences = Vec::new();
+    for host in devices(configuration, observed).chain(listed(configuration, machines, observed)) {
+        let Host { name, is_device, configured, .. } = host;
+        let machine = running.get(&configured);
+        let holder = match &host.seen {
+            Some((_, address)) if *address == configured => continue,
+            Some(_) => machine.map(|it| describe(it)).or(leased.get(&configured).map(ToString::to_string)),
+            // Without its hardware address, a lease may be its own.
+            None => match machine.filter(|it| it.name != name) {
+                Some(machine) => Some(describe(machine)),
+                None => continue,
+            },
+        };
+        let reason = reason(configuration, &host, holder.is_some());
+        let (cause, remedy) = reason.words(is_device);
+        let (mac, observed) = host.seen.unzip();
+        let detail = match (observed, &holder) {
+            (Some(observed), Some(holder)) => {
+                format!("has {observed}; its fixed address {configured} is in use by {holder}")
+            }
+            (Some(observed), None) => format!("has {observed}, not its fixed address {configured}"),
+            (None, _) => {
+                format!(
+                    "its fixed address {configured} is in use by {}",
+                    holder.as_deref().unwrap_or_default()
+                )
+            }
+        };
+        differences.push(Difference {
+            name: name.to_owned(),
+            mac: mac.unwrap_or_default(),
+            device: is_device,
+            configured,
+            observed,
+            holder: holder.unwrap_or_default(),
+            reason,
+            detail,
+            cause: Cause { cause: cause.to_owned(), remedy: remedy.to_owned() },
+        });
+    }
+    differences
+}
+
+fn is_up(machine: &MachineFacts) -> bool {
+    machine.online && machine.is_running()
+}
+
+/// Names a machine with its hardware address, because old and new hardware may share a name.
+fn describe(machine: &MachineFacts) -> String {
+    if machine.name.is_empty() { machine.id.clone() } else { format!("{} ({})", machine.name, machine.id) }
+}
+
+fn devices<'a>(configuration: &'a Configuration, observed: &'a Observed) -> impl Iterator<Item = Host<'a>> {
+    configuration.devices().map(|(name, configured)| {
+        let leased = observed.leased_devices.get(name);
+        // After a change of servers both may be known. The server that assigns addresses now has the later one.
+        let other = observed.other_devices.get(name).filter(|_| observed.is_proxy || leased.is_none());
+        Host {
+            name,
+            is_device: true,
+            configured,
+            seen: other.or(leased).map(|(key, address)| (key.to_string(), *address)),
+            has_other_server: observed.is_proxy || other.is_some(),
+        }
+    })
+}
+
+/// Returns the machines that run on none of their fixed addresses, and those with such an address that do not run.
+fn listed<'a>(
+    configuration: &'a Configuration,
+    machines: &'a [MachineFacts],
+    observed: &Observed,
+) -> Vec<Host<'a>> {
+    let host = |name: &'a str, seen| {
+        let configured = *configuration.addresses_of(name).first()?;
+        Some(Host { name, is_device: false, configured, seen, has_other_server: observed.is_proxy })
+    };
+    let mut hosts = Vec::new();
+    let mut running = HashSet::new();
+    for machine in machines.iter().filter(|it| is_up(it) && !it.is_operator()) {
+        let name = machine.name.as_str();
+        running.insert(name);
+        if let Some(address) = machine.address.filter(|it| !configuration.addresses_of(name).contains(it)) {
+            // Each of its cards may have an address of its own.
+            let of_card = machine.id.parse().ok().and_then(|key| configuration.reserved(key));
+            let host = host(name, Some((machine.id.clone(), address)));
+            hosts.extend(host.map(|host| Host { configured: of_card.unwrap_or(host.configured), ..host }));
+        }
+    }
+    let others = configuration.names().filter(|name| !running.contains(name));
+    hosts.extend(others.filter_map(|name| host(name, None)));
+    hosts
+}
+
+fn reason(configuration: &Configuration, host: &Host<'_>, is_taken: bool) -> Reason {
+    let network = |address| configuration.subnet_of(address).map(|subnet| subnet.network);
+    match host.seen.as_ref().map(|(_, address)| network(*address)) {
+        _ if host.has_other_server => Reason::OtherServer,
+        // Nodes give no address outside of their subnets.
+        Some(None) => Reason::OtherServer,
+        Some(own) if own != network(host.configured) => Reason::OtherSubnet,
+        _ if is_taken => Reason::Taken,
+        _ => Reason::EarlierLease,
+    }
+}
+
+/// Adds the cause of a machine's difference to its explanation, whatever else is the matter with it.
+pub(super) fn add_cause(explanation: &mut Explanation, differences: &[Difference]) {
+    let Machine { id, name, detail, .. } = &explanation.machine;
+    let is_its = |it: &&Difference| !it.device && (it.mac == *id || it.mac.is_empty() && it.name == *name);
+    let Some(difference) = differences.iter().find(is_its) else { return };
+    let mut cause = difference.cause.clone();
+    if *detail != difference.detail {
+        cause.cause = format!("{} ({name}: {}.)", cause.cause, difference.detail);
+    }
+    explanation.causes.push(cause);
+}
+
+/// Adds the devices among the `differences` to the sentence about a fabric. It names the machines already.
+pub(super) fn with_devices(sentence: String, differences: &[Difference]) -> String {
+    let devices: Vec<_> = differences.iter().filter(|it| it.device).collect();
+    let start = sentence.trim_end_matches('.');
+    match devices.as_slice() {
+        [] => sentence,
+        [only] => format!("{start}; {} does not have its fixed address.", only.name),
+        all => format!("{start}; {} devices do not have their fixed addresses.", all.len()),
+    }
+}
+
+/// Explains the device `name`, if it has one of these `differences`.
+pub(super) fn explain_device(differences: &[Difference], name: &str, now: Time) -> Option<Explanation> {
+    let difference = differences.iter().find(|it| it.device && it.name == name)?;
+    let facts = MachineFacts {
+        id: if difference.mac.is_empty() { name.to_owned() } else { difference.mac.clone() },
+        name: name.to_owned(),
+        address: difference.observed,
+        ..MachineFacts::default()
+    };
+    Some(Explanation {
+        now,
+        machine: Machine::new(&facts, &Finding::OtherAddress(difference), now),
+        gap: GAP.to_owned(),
+        reached: "It is a device, and runs no node. Only DHCP shows its address.".to_owned(),
+        reached_at: None,
+        causes: vec![difference.cause.clone()],
+        commands: Vec::new(),
+        sources: Vec::new(),
+        log: None,
+        boots: None,
+    })
+}
+
+/// Returns the differences of an `overview` for a terminal, with each cause and remedy once.
+pub fn lines(overview: &Overview) -> Vec<String> {
+    let differences = &overview.address_differences;
+    let count = overview.address_difference_count;
+    if differences.is_empty() {
+        return Vec::new();
+    }
+    let mut by_cause = BTreeMap::new();
+    for Difference { name, detail, reason, cause, .. } in differences {
+        let key = (*reason, &cause.cause, &cause.remedy);
+        by_cause.entry(key).or_insert_with(Table::indented).row(&[name, detail]);
+    }
+    let mut lines = vec![format!("\naddresses that differ from the configuration ({count})")];
+    for ((_, cause, remedy), table) in by_cause {
+        lines.extend(table.lines());
+        lines.push(format!("    {cause}\n    {remedy}"));
+    }
+    if count > differences.len() {
+        lines.push(format!("  and {} more: `bootfabric status --json` lists all", count - differences.len()));
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use config::configuration::one_text;
+    use fabric::trust::Settings;
+
+    use super::super::facts::{BootStage, Facts};
+    use super::super::{State, machines};
+    use super::*;
+
+    const TEXT: &str = "subnet.'10.88.0.0/24'.pools = '10.88.0.100-10.88.0.200'\n\
+        node.n1 = {mac = ['02:00:00:00:00:01', '02:00:00:00:00:02'], address = ['10.77.0.1', '10.77.0.2']}\n\
+        device.pdu = {mac = '02:00:00:00:00:09', address = '10.77.0.9'}\n";
+
+    fn find(machines: &[MachineFacts], observed: &Observed) -> Vec<Difference> {
+        let settings = Settings::default_for_bare_switch("test");
+        differences(&Configuration::read(&one_text(TEXT), &settings).unwrap(), machines, observed)
+    }
+
+    fn running(name: &str, last: u8, address: &str) -> MachineFacts {
+        MachineFacts {
+            id: format!("02:00:00:00:00:{last:02x}"),
+            name: name.into(),
+            address: address.parse().ok(),
+            image: "debian".into(),
+            online: true,
+            stage: Some(BootStage::Running),
+            ..MachineFacts::default()
+        }
+    }
+
+    #[test]
+    fn a_machine_has_the_reason_that_fits_its_address() {
+        let reasons = |address: &str, is_proxy| -> Vec<Reason> {
+            let machines = [running("n1", 1, address)];
+            find(&machines, &Observed { is_proxy, ..Observed::default() })
+                .iter()
+                .map(|it| it.reason)
+                .collect()
+        };
+        assert_eq!(reasons("10.77.0.1", true), []);
+        assert_eq!(reasons("10.77.0.2", false), []);
+        assert_eq!(reasons("10.77.1.1", true), [Reason::OtherServer]);
+        assert_eq!(reasons("192.168.1.1", false), [Reason::OtherServer]);
+        assert_eq!(reasons("10.88.0.100", false), [Reason::OtherSubnet]);
+        assert_eq!(reasons("10.77.1.1", false), [Reason::EarlierLease]);
+
+        let found =
+            find(&[running("n1", 2, "10.77.1.1"), running("x", 7, "10.77.0.2")], &Observed::default());
+        assert_eq!(found[0].reason, Reason::Taken);
+        assert_eq!(
+            found[0].detail,
+            "has 10.77.1.1; its fixed address 10.77.0.2 is in use by x (02:00:00:00:00:07)"
+        );
+        let off = MachineFacts { online: false, ..running("n1", 1, "10.77.1.1") };
+        assert_eq!(find(&[off], &Observed::default()), []);
+    }
+
+    #[test]
+    fn the_server_that_assigns_addresses_now_decides_about_a_device() {
+        let pdu = |last| {
+            let seen = (ClientKey::ethernet([2, 0, 0, 0, 0, 9]), Ipv4Addr::new(10, 77, 0, last));
+            BTreeMap::from([("pdu".to_owned(), seen)])
+        };
+        let observed = Observed { leased_devices: pdu(9), other_devices: pdu(50), ..Observed::default() };
+        assert_eq!(find(&[], &observed), []);
+        let found = find(&[], &Observed { is_proxy: true, ..observed });
+        assert_eq!(found[0].detail, "has 10.77.0.50, not its fixed address 10.77.0.9");
+    }
+
+    #[test]
+    fn only_a_machine_that_waits_for_its_reboot_needs_no_person() {
+        for (address, needs_reboot, state) in [
+            ("10.77.1.1", true, State::Running),
+            ("10.77.1.1", false, State::Misconfigured),
+            ("10.88.0.100", true, State::Misconfigured),
+        ] {
+            let machine = MachineFacts { needs_reboot, ..running("n1", 1, address) };
+            let all = vec![machine, running("x", 7, "10.77.0.9")];
+            let facts =
+                Facts { addresses: find(&all, &Observed::default()), machines: all, ..Facts::default() };
+            let shown = machines(&facts);
+            assert_eq!(shown[0].state, state, "{address}");
+            let overview = Overview::new(&facts, &shown.iter().collect::<Vec<_>>());
+            assert!(overview.sentence.ends_with("; pdu does not have its fixed address."), "{overview:?}");
+        }
+    }
+}

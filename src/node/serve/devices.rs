@@ -1,0 +1,85 @@
+//! The addresses that switches, PDUs and BMCs really have.
+//!
+//! The leases show those that the fabric has given. One that a device takes from another server shows only in its
+//! REQUEST, so the node that sees that writes a record. It writes nothing while devices have their fixed addresses.
+//!
+//! [`DeviceAddresses`] reads the node's events, `services` and `settings`. It writes no subject.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use fabric::codec;
+use fabric::swarm::SwarmHandle;
+use model::event::{self, Event, Record};
+use pxe::dhcp::{ClientKey, Stage};
+use tokio::sync::broadcast::Receiver;
+
+use super::dhcp::stage_name;
+use crate::subjects::{ActiveSettings, Reader, Services, Shared};
+use crate::supervisor::{OnFailure, Stops, Task};
+use crate::topic::{self, DEVICE_ADDRESSES};
+
+/// Name of a record in errors.
+const RECORD: &str = "address of a device";
+
+/// The hardware address and the IP address of each device, by its name.
+pub(crate) type Devices = BTreeMap<String, (ClientKey, Ipv4Addr)>;
+
+pub(crate) struct DeviceAddresses {
+    pub(crate) swarm: SwarmHandle,
+    pub(crate) records: Receiver<Arc<Record>>,
+    pub(crate) services: Reader<Services>,
+    pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
+}
+
+impl Task for DeviceAddresses {
+    const NAME: &'static str = "devices";
+    const ON_FAILURE: OnFailure = OnFailure::Restart;
+    const STOPS: Stops = Stops::First;
+
+    async fn run(&mut self) -> anyhow::Result<()> {
+        while let Some(record) = event::next(&mut self.records).await {
+            // Only a REQUEST to another server has an address.
+            if let Event::Dhcp { mac, stage, address: Some(address), .. } = &record.event
+                && stage == stage_name(Stage::Request)
+                && let Ok(key) = mac.parse()
+                && let Err(error) = self.note(key, *address).await
+            {
+                tracing::debug!("other nodes do not learn the address of a device: {error:#}");
+            }
+        }
+        anyhow::bail!("the node's events have ended")
+    }
+}
+
+impl DeviceAddresses {
+    /// Writes a record if a device takes another address than its fixed one, or returns to that.
+    async fn note(&self, key: ClientKey, address: Ipv4Addr) -> anyhow::Result<()> {
+        let Some((dhcp, settings)) = self.services.get().dhcp.zip(self.settings.get()) else { return Ok(()) };
+        let Some(name) = dhcp.handle.device_names(vec![key]).await?.remove(&key) else { return Ok(()) };
+        let recorded = of_other_servers(&self.swarm).await.get(&name).map(|(_, address)| *address);
+        let is_fixed = settings.configuration.device(&name) == Some(address);
+        if is_fixed && recorded.is_none_or(|recorded| recorded == address) {
+            return Ok(());
+        }
+        let value = codec::encode(RECORD, &(key, address))?;
+        self.swarm.put_records(vec![topic::record(DEVICE_ADDRESSES, name.into_bytes(), value)]).await?;
+        Ok(())
+    }
+}
+
+/// Returns the addresses that devices have last requested from other servers.
+pub(crate) async fn of_other_servers(swarm: &SwarmHandle) -> Devices {
+    let mut records = swarm.records(DEVICE_ADDRESSES).await;
+    records.sort_by_key(|record| record.age);
+    let mut devices = Devices::new();
+    for record in records {
+        if let Ok(name) = String::from_utf8(record.key)
+            && let Ok(seen) = codec::decode_prefix(RECORD, &record.value)
+        {
+            devices.entry(name).or_insert(seen);
+        }
+    }
+    devices
+}
