@@ -19,6 +19,7 @@ use ::fabric::exchange::ShareReport;
 use ::fabric::id::{BlobId, NodeId};
 use ::fabric::store::Blob;
 use operator::marks::Generations;
+use ipnet::Ipv4Net;
 use pxe::dhcp::host::Holding;
 
 pub(crate) use self::channel::{Client, Reader, Requests, Revision, Shared, Writer, any_change, requests};

@@ -13,11 +13,13 @@ mod choose;
 mod configure;
 mod confirmed;
 mod decide;
+mod devices;
 mod fabrics;
 mod observe;
 mod port;
 mod probing;
 mod proxy_arp;
+mod recent;
 mod relays;
 mod replicate;
 mod responders;
@@ -49,6 +51,7 @@ use observe::Observer;
 use port::Port;
 use probing::Probing;
 use proxy_arp::ProxyArp;
+use recent::Recent;
 use relays::Relays;
 use responders::Responders;
 use site::Site;
@@ -135,6 +138,7 @@ pub struct Core {
     fabrics: Fabrics,
     observer: Observer,
     probing: Probing,
+    recent: Recent,
     relays: Relays,
     sweep: Sweep,
     port: Port,
@@ -215,6 +219,7 @@ impl Core {
             fabrics: Fabrics::default(),
             observer: Observer::default(),
             probing,
+            recent: Recent::default(),
             relays: Relays::default(),
             sweep,
             port: Port::default(),
@@ -249,6 +254,7 @@ impl Core {
         if self.handle_probe(&packet) || self.observe_boot_file(&packet) {
             return;
         }
+        self.recent.add(self.now, bytes);
         let client = Client::classify(&packet).filter(|_| packet.op == BOOT_REQUEST);
         let Some(client) = client else {
             self.counters.malformed += 1;
@@ -273,6 +279,7 @@ impl Core {
             MessageType::Request => {
                 self.counters.requests += 1;
                 self.note_chosen_server(&request);
+                self.note_device(&request);
             }
             MessageType::Decline => return self.decline(&request),
             MessageType::Release => return self.release(&request),
@@ -400,6 +407,9 @@ impl Core {
     pub fn observe_reply(&mut self, now: Time, bytes: &[u8]) -> Result<(), PacketError> {
         self.advance(now);
         let packet = Packet::parse(bytes)?;
+        if packet.address_option(OptionCode::ServerIdentifier) != Some(self.server()) {
+            self.recent.add(self.now, bytes);
+        }
         if !self.observe_boot_file(&packet) {
             self.learn_reply(&packet);
         }
@@ -429,7 +439,13 @@ impl Core {
     /// Returns the next packet to send. Events and lease records wait for [`Core::poll_output`], so that they delay no
     /// reply.
     pub(super) fn poll_packet(&mut self) -> Option<Output> {
-        self.packets.pop_front()
+        let output = self.packets.pop_front();
+        if let Some(Output::Send { packet, .. }) = &output
+            && packet.first() != Some(&BOOT_REQUEST)
+        {
+            self.recent.add(self.now, packet);
+        }
+        output
     }
 
     /// Returns the next thing to do; [`Output::Deadline`] when there is nothing more.

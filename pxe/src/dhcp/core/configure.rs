@@ -114,7 +114,7 @@ impl Core {
         Some(LeasedClient { key, name })
     }
 
-    /// Finds the reservation of a client that has sent no packet just now.
+    /// Finds the reservation of a client, also by the identifier that it has sent earlier.
     pub(super) fn reservation_of(&self, key: ClientKey) -> Option<&Reservation> {
         let client = match self.identified.by_key.get(&key) {
             Some(ClientMatch::Id(id)) => ClientIdentity { id: Some(id), ..ClientIdentity::of_key(key) },

@@ -12,6 +12,7 @@ use crate::control::pages::Pages;
 use crate::peers::identities::Applicants;
 use crate::peers::speed::witness::Witness;
 use crate::serve::boot::BootServices;
+use crate::serve::devices::DeviceAddresses;
 use crate::serve::files::NodeFiles;
 use crate::serve::http::{HttpService, Setup};
 use crate::serve::missing_files::MissingFiles;
@@ -31,7 +32,7 @@ impl Wiring {
         &mut self,
         ServeWriters { services, boots, foreign, foreign_clients }: ServeWriters,
         startup: &mut Startup,
-        Views { fleet, inventory, boot_logs }: Views,
+        Views { fleet, inventory, boot_logs, collector }: Views,
         at: SocketAddrV4,
         bounds: &Bounds,
         stop: &Stop,
@@ -52,6 +53,12 @@ impl Wiring {
                 fitness: read.fitness.clone(),
                 reported: None,
             },
+        });
+        self.tasks.spawn(DeviceAddresses {
+            swarm: self.swarm.clone(),
+            records: events.subscribe(),
+            services: services.reader(),
+            settings: read.settings.clone(),
         });
         let files = NodeFiles {
             foreign_clients,
@@ -84,6 +91,7 @@ impl Wiring {
             applicants,
             inventory,
             boot_logs,
+            diagnostics: collector.own,
             jobs: Arc::clone(&self.jobs),
             witness: Witness::new(Arc::clone(&self.options), read.members.clone()),
             requested: Arc::clone(&self.requested),
