@@ -4,7 +4,7 @@
 
 mod assign;
 mod basis;
-mod encrypted;
+pub(super) mod encrypted;
 mod fixed_addresses;
 mod http_port;
 mod import;

@@ -78,11 +78,18 @@ impl Base {
     }
 
     /// Returns `links` with this address and these routes on the interface `name`, in place of those of `earlier`.
-    pub fn replacing(&self, earlier: &Self, links: &Links, name: &str) -> Links {
+    /// The `configured` routes stay, even if `earlier` has them too.
+    pub fn replacing(
+        &self,
+        earlier: &Self,
+        links: &Links,
+        name: &str,
+        configured: &BTreeSet<Route>,
+    ) -> Links {
         let mut links = links.clone();
         if let Some(link) = links.get_mut(name) {
             link.addresses.remove(&earlier.address.into());
-            for route in earlier.all_routes() {
+            for route in earlier.all_routes().filter(|route| !configured.contains(route)) {
                 link.routes.remove(&route);
             }
         }

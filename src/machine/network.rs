@@ -17,11 +17,12 @@ pub mod netlink;
 pub mod ports;
 pub(crate) mod step;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
-use config::network::links::{Link, Links, Step, Tuning, steps};
+use config::network::links::{Link, Links, Route, Step, Tuning, steps};
 use config::network::{BOOT_VLAN, Base};
 use model::paths::replace_file;
 use serde::{Deserialize, Serialize};
@@ -128,9 +129,9 @@ impl State {
     ///
     /// # Errors
     /// The step that failed. The earlier ones are reverted.
-    pub fn rebase(&mut self, base: Base) -> Result<(), NetlinkError> {
+    pub fn rebase(&mut self, base: Base, configured: &BTreeSet<Route>) -> Result<(), NetlinkError> {
         let name = self.interface().to_owned();
-        let next = base.replacing(&self.base, &self.links, &name);
+        let next = base.replacing(&self.base, &self.links, &name, configured);
         // Adding is repeatable, and removing what is gone succeeds.
         let mut withdrawn = self.links.clone();
         if let Some(link) = withdrawn.get_mut(&name) {

@@ -7,7 +7,7 @@ mod redact;
 use memchr::memmem;
 
 pub use compressed::unpack;
-pub use redact::{REMOVED, Redactor};
+pub use redact::{REMOVED, Redactor, is_harmless};
 
 /// How a file from `bootfabric backup` begins.
 pub const BACKUP: &str = "bootfabric-backup-";

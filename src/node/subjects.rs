@@ -18,8 +18,8 @@ use std::sync::Arc;
 use ::fabric::exchange::ShareReport;
 use ::fabric::id::{BlobId, NodeId};
 use ::fabric::store::Blob;
-use operator::marks::Generations;
 use ipnet::Ipv4Net;
+use operator::marks::Generations;
 use pxe::dhcp::host::Holding;
 
 pub(crate) use self::channel::{Client, Reader, Requests, Revision, Shared, Writer, any_change, requests};

@@ -6,15 +6,12 @@ use linux::efi;
 use linux::mac::Mac;
 use linux::module_index::rules::parameters;
 use model::kernel_line::Parsed;
+use model::secrets::is_harmless;
 
 use crate::modules::orphan_nics;
 use crate::nic::{self, Nic};
 use crate::screen::{clipped, rows};
 
-/// Kernel arguments whose value is shown. The value of any other may be a secret, unless it is a small number or a switch.
-const PUBLIC_KEYS: &str = "BOOT_IMAGE acpi amd_iommu console earlycon init initrd intel_iommu iommu modprobe.blacklist \
-                           module_blacklist pci rd.driver.blacklist rootfstype security";
-const SWITCHES: [&str; 6] = ["on", "off", "yes", "no", "y", "n"];
 /// Digits of the release's id that are shown.
 const ID_DIGITS: usize = 12;
 
@@ -111,18 +108,11 @@ fn without_secrets(line: &str) -> String {
         }
         words.push(match word.split_once('=') {
             Some((key @ "bootfabric.release", id)) => format!("{key}={id:.ID_DIGITS$}"),
-            Some((key, value)) if !is_public(key, value) => format!("{key}=..."),
+            Some((key, value)) if !is_harmless(key, value) => format!("{key}=..."),
             _ => word.to_owned(),
         });
     }
     words.join(" ")
-}
-
-fn is_public(key: &str, value: &str) -> bool {
-    key.starts_with("bootfabric.")
-        || PUBLIC_KEYS.split(' ').any(|public| public == key)
-        || SWITCHES.contains(&value.to_lowercase().as_str())
-        || value.parse::<i8>().is_ok()
 }
 
 #[cfg(test)]

@@ -53,7 +53,7 @@ impl World {
     /// Starts dnsmasq, which lets its clients renew every five seconds.
     fn dnsmasq(&self, more: &[&str]) -> anyhow::Result<Process> {
         let mut command = self.site.command("dnsmasq");
-        command.args(["-d", "-C", "/dev/null", "--port=0", "--no-ping", "--dhcp-authoritative"]);
+        command.args(["-d", "-C", "/dev/null", "--port=0"]);
         command.args(["--dhcp-range=172.20.8.100,172.20.8.200,2m", "--dhcp-option=option:T1,5"]);
         command.arg(format!("--dhcp-leasefile={}", self.operator.path("leases").display())).args(more);
         let process = self.site.spawn(&format!("dnsmasq{}", more.len()), &mut command)?;
@@ -180,6 +180,12 @@ fn a_machine_takes_its_network_from_dnsmasq_and_moves_when_that_refuses_its_addr
     ensure!(line.gateway == Some([172, 20, 0, 254].into()), "kexec would use {}", next.line);
 
     first.kill()?;
+    fs::remove_file(world.operator.path("leases"))?;
+    let forgetful = world.dnsmasq(&[])?;
+    machine.wait_for_lease(&machine.host.events().from_now(), SERVER)?;
+    machine.wait_for_ip("-4 address", &format!("{address}/16"))?;
+
+    forgetful.kill()?;
     let reserved = format!("--dhcp-host={},172.20.9.9", machine.host.mac());
     let _second = world.dnsmasq(&[&reserved, "--dhcp-option=option:dns-server,172.20.0.55"])?;
     machine.wait_for_ip("-4 address", "172.20.9.9/16")?;

@@ -190,11 +190,6 @@ impl Settings {
         self.reservations.is_reserved(address)
     }
 
-    /// Whether an address is reserved for several cards of one machine.
-    pub(super) fn is_shared(&self, address: Ipv4Addr) -> bool {
-        self.reservations.is_shared(address)
-    }
-
     /// Whether an address is reserved for another client.
     #[must_use]
     pub fn is_reserved_for_another(&self, client: &ClientIdentity<'_>, address: Ipv4Addr) -> bool {

@@ -7,7 +7,6 @@
 //! draws no random numbers.
 
 mod bootp;
-mod cards;
 mod carry_out;
 mod choose;
 mod configure;
@@ -272,7 +271,6 @@ impl Core {
             return;
         }
         self.note_boot(&request);
-        self.take_from_other_cards(&request);
         self.note_starter(&request);
         match request.packet.message_type {
             MessageType::Discover => self.counters.discovers += 1,

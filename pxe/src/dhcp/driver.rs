@@ -174,8 +174,8 @@ pub fn start_on_cards(
     let (records, replication) = mpsc::channel(REPLICATION);
     let (events, boot_events) = broadcast::channel(EVENTS);
     let observations = broadcast::Sender::new(OBSERVATIONS);
-    let task =
-        task::Task::new(core, interface, endpoints, port, command_receiver, records, events, observations.clone());
+    let outputs = task::Outputs { records, events, observations: observations.clone() };
+    let task = task::Task::new(core, interface, endpoints, port, command_receiver, outputs);
     let task = tokio::spawn(task.run(cancel.clone()));
     Ok((DhcpHandle { commands, observations, sockets, task }, replication, boot_events))
 }

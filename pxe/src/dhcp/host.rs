@@ -35,6 +35,10 @@ const CONFIRMATIONS: usize = 8;
 const MAX_REQUESTS: u32 = 3;
 /// How long a refusal waits for an ACK: a server refuses the addresses of another one on its link.
 const REFUSAL_WAIT: Duration = Duration::from_secs(1);
+/// How long the machine may take to remove a refused address. Until then it would answer a server's ping for it.
+const WITHDRAWAL_WAIT: Duration = Duration::from_secs(1);
+/// Pause between two requests for the present address from a server that offers another.
+const CLAIM_PAUSE: Duration = Duration::from_secs(3600);
 /// Pause after a DECLINE (RFC 2131 §3.1).
 const DECLINE_PAUSE: Duration = Duration::from_secs(10);
 
@@ -91,6 +95,8 @@ pub struct Client {
     is_in_doubt: bool,
     offer: Option<Offer>,
     refusal: Option<Refusal>,
+    /// When it may answer the offer of another address with a request for its own.
+    claim_at: Duration,
     /// Packets without an answer.
     sent: usize,
     sent_at: Duration,
@@ -111,6 +117,7 @@ impl Client {
             is_in_doubt: false,
             offer: None,
             refusal: None,
+            claim_at: Duration::ZERO,
             sent: 0,
             sent_at: Duration::ZERO,
             send_at: Duration::ZERO,
@@ -159,7 +166,12 @@ impl Client {
             return None;
         }
         if let Some(refusal) = self.refusal.take() {
+            let was_withdrawn = self.holding.is_withdrawn;
             self.note_refusal(refusal);
+            if self.holding.is_withdrawn && !was_withdrawn {
+                self.send_at = now + WITHDRAWAL_WAIT;
+                return None;
+            }
         }
         self.offer = self.offer.filter(|offer| offer.requests < MAX_REQUESTS);
         let lease = self.holding.valid_lease(now).filter(|_| !self.is_in_doubt);
@@ -233,14 +245,10 @@ impl Client {
                 return Lease::of(&reply, self.sent_at).filter(|_| is_offered || is_present);
             }
             // The next timeout starts again, so that a server that always refuses causes no flood.
-            MessageType::Nak if is_chosen => self.offer = None,
-            MessageType::Nak if self.is_running && self.offer.is_none() => {
-                let is_from_node = marked_fabric(&reply).is_some();
-                if self.refusal.is_none() || !is_from_node {
-                    self.refusal = Some(Refusal { server, is_from_node });
-                }
-                if self.holding.refused_by.is_none() {
-                    self.send_at = self.send_at.min(now + REFUSAL_WAIT);
+            MessageType::Nak if is_chosen || self.offer.is_none() => {
+                let is_about_present = self.offer.take().is_none_or(|it| self.wanted == Some(it.address));
+                if self.is_running && is_about_present {
+                    self.hear(now, Refusal { server, is_from_node: marked_fabric(&reply).is_some() });
                 }
             }
             _ => {}
@@ -248,21 +256,42 @@ impl Client {
         None
     }
 
+    /// Handles a NAK of the present address.
+    fn hear(&mut self, now: Duration, refusal: Refusal) {
+        // A home router refuses all addresses of other networks. It counts only if the cable may lead to it now.
+        let is_stranger =
+            self.holding.site_lease().is_some_and(|it| now < it.ends_at && it.terms.server != refusal.server);
+        if is_stranger && !(self.is_in_doubt && self.sent >= CONFIRMATIONS) {
+            return;
+        }
+        if self.refusal.is_none() || !refusal.is_from_node {
+            self.refusal = Some(refusal);
+        }
+        if self.holding.refused_by.is_none() {
+            self.send_at = self.send_at.min(now + REFUSAL_WAIT);
+        }
+    }
+
     /// Chooses the first offer that the machine can take.
     fn consider(&mut self, now: Duration, offered: &Terms) {
         if self.offer.is_some() {
             return;
         }
-        if self.is_running && self.wanted != Some(offered.address) {
+        let mut address = offered.address;
+        if let Some(present) = self.wanted.filter(|present| self.is_running && *present != address) {
             if offered.is_from_node || self.holding.valid_lease(now).is_some() {
                 return;
             }
-            if !self.obeys(offered.is_from_node) {
+            if !self.holding.is_withdrawn && now >= self.claim_at {
+                // dnsmasq offers no address that answers its ping, even to the host that answers. It does grant it.
+                self.claim_at = now + CLAIM_PAUSE;
+                address = present;
+            } else if !self.obeys(offered.is_from_node) {
                 self.holding.refused_by = Some(offered.server);
                 return;
             }
         }
-        self.offer = Some(Offer { server: offered.server, address: offered.address, requests: 0 });
+        self.offer = Some(Offer { server: offered.server, address, requests: 0 });
         self.send_at = now;
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Owns the table from a client's identity to its [`Reservation`]. Knows no packets and no leases.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use super::config_error::ConfigError;
@@ -59,8 +59,6 @@ pub(super) struct Reservations {
     by_client: BTreeMap<ClientMatch, Reservation>,
     /// The reserved addresses, each with the name of its clients.
     addresses: BTreeMap<Ipv4Addr, Option<String>>,
-    /// The addresses that several clients have.
-    shared: BTreeSet<Ipv4Addr>,
 }
 
 impl Reservations {
@@ -86,11 +84,10 @@ impl Reservations {
                 }
                 Some(_) => {}
             }
-            if let Some(other) = self.addresses.insert(address, reservation.name.clone()) {
-                if other.is_none() || other != reservation.name {
-                    return Err("is reserved twice");
-                }
-                self.shared.insert(address);
+            if let Some(other) = self.addresses.insert(address, reservation.name.clone())
+                && (other.is_none() || other != reservation.name)
+            {
+                return Err("is reserved twice");
             }
         }
         let twice = Err("is the client's second reservation");
@@ -118,10 +115,6 @@ impl Reservations {
 
     pub(super) fn is_reserved(&self, address: Ipv4Addr) -> bool {
         self.addresses.contains_key(&address)
-    }
-
-    pub(super) fn is_shared(&self, address: Ipv4Addr) -> bool {
-        self.shared.contains(&address)
     }
 }
 

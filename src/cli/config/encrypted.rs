@@ -21,7 +21,7 @@ use super::LoadedConfig;
 type Key = [u8; 32];
 
 /// Returns `files` with those decrypted that this computer's operator key can read.
-pub(super) fn opened(target: &TargetArgs, mut files: ConfigurationFiles) -> ConfigurationFiles {
+pub(in crate::cli) fn opened(target: &TargetArgs, mut files: ConfigurationFiles) -> ConfigurationFiles {
     if files.values().any(|content| Encrypted::is_marked(content))
         && let Ok(operator) = target.home().and_then(|home| home.operator())
     {

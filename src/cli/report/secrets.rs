@@ -5,6 +5,7 @@ use image::versions;
 use model::secrets::Redactor;
 use model::settings::configuration_files;
 
+use super::super::config::encrypted;
 use super::super::target::TargetArgs;
 
 /// Returns a redactor that knows the kernel arguments and the secret files, as far as they can be read.
@@ -22,6 +23,7 @@ pub(super) fn redactor(target: &TargetArgs, subject: Option<&str>) -> Redactor {
         }
     }
     let files = configuration_files(&fabric.store, &settings).unwrap_or_default();
+    let files = encrypted::opened(target, files);
     for content in compare::secrets(&files).iter().filter_map(|name| files.get(name)) {
         redactor.add_file(content);
     }

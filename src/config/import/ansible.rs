@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
+use linux::mac::Mac;
 
 use super::draft::{Draft, Listed, Remarks, Unreadable};
 use super::files::{Files, MAX_DEPTH};
@@ -82,6 +83,12 @@ fn variable((line, name, values): Written, owner: &str, remarks: &mut Remarks) -
         }
         Some((_, values)) if values.iter().any(is_computed) => {
             "it is a template or encrypted, and the import computes nothing"
+        }
+        // As in `hardware=r640`.
+        Some((Column::Mac, values))
+            if !name.to_lowercase().contains("mac") && values.iter().all(|it| it.parse::<Mac>().is_err()) =>
+        {
+            "only Ansible uses it"
         }
         Some((column, values)) if values.len() > 1 && column != Column::Mac => {
             "it is a list: write one value"
@@ -235,8 +242,12 @@ fn convert(
             Some((key.as_str(), *it, it.values.first().filter(|value| !value.is_empty())?.as_str()))
         })
         .collect();
-    // Of several addresses, that in the fabric's subnet counts.
-    filled.sort_by_key(|(_, it, value)| it.column == Column::Address && !is_inside(value, subnet));
+    // Of several addresses, that in the fabric's subnet counts. `ipmi_ip` counts before `ipmi=true`.
+    filled.sort_by_key(|(_, it, value)| match it.column {
+        Column::Address => !is_inside(value, subnet),
+        Column::Bmc => value.parse::<Ipv4Addr>().is_err(),
+        _ => false,
+    });
     let mut fields = BTreeMap::<Column, &Variable>::new();
     for (key, variable, value) in filled {
         if variable.column == Column::Address && value.contains(char::is_alphabetic) {

@@ -437,10 +437,12 @@ mod tests {
         };
         let (links, _) =
             read("outside = {ports = 'pci:0000:3b:00.1', routes = {'10.2.0.0/16' = '192.0.2.1'}}");
-        let next = leased.replacing(&base(), &links, "eth0");
+        let next = leased.replacing(&base(), &links, "eth0", &[].into());
         assert_eq!(addresses(&next, "eth0"), ["172.20.8.9/16"]);
         assert_eq!(next["eth0"].routes, [route("0.0.0.0/0", "172.20.0.1"), routes[0].clone()].into());
-        assert_eq!(base().replacing(&leased, &next, "eth0"), links);
+        assert_eq!(base().replacing(&leased, &next, "eth0", &[].into()), links);
+        let configured = &next["eth0"].routes;
+        assert_eq!(&base().replacing(&leased, &next, "eth0", configured)["eth0"].routes, configured);
     }
 
     #[test]

@@ -56,8 +56,13 @@ impl Redactor {
             let value = written.trim_matches(['"', ',']);
             if !is_harmless(name, value) {
                 self.add(format!("{name}={}", written.trim_end_matches(',')), format!("{name}={REMOVED}"));
+                // The kernel repeats it without its quotes.
+                self.add(format!("{name}={value}"), format!("{name}={REMOVED}"));
                 self.add_value(value);
             }
+        }
+        for for_init in line.split_whitespace().skip_while(|word| *word != "--") {
+            self.add_value(for_init);
         }
     }
 
@@ -113,11 +118,12 @@ impl Redactor {
     }
 }
 
-fn is_harmless(name: &str, value: &str) -> bool {
+/// Whether the value of a kernel argument is known to be no secret.
+pub fn is_harmless(name: &str, value: &str) -> bool {
     let is_listed = |known: &str| name == known || known.ends_with('.') && name.starts_with(known);
     value.is_empty()
         || SWITCHES.contains(&value)
-        || value.parse::<i16>().is_ok() && !is_secret_name(name)
+        || value.parse::<i8>().is_ok() && !is_secret_name(name)
         || HARMLESS.split_whitespace().any(is_listed) && !value.contains(['@', '?'])
 }
 
@@ -243,6 +249,11 @@ mod tests {
             ("Command line: quiet site.join=hunter2 ro\nenvironment: site.join=hunter2", "hunter2"),
             ("Kernel command line: a=\"open sesame\" ro\nit said open sesame", "sesame"),
             ("Unknown kernel command line parameters \"a=b join=hunter2\", will be passed", "hunter2"),
+            (
+                "Command line: wifi_pin=\"open sesame\"\nUnknown command line \"wifi_pin=open sesame\",",
+                "sesame",
+            ),
+            ("Command line: quiet -- opensesame", "sesame"),
             ("Command line: root=iscsi:me:hunter2@host::::target", "hunter2"),
             ("Command line: site.password=1234", "1234"),
             ("cannot get https://me:hun/ter2@repo.example/os", "ter2"),

@@ -22,6 +22,7 @@ use config::network::links::{Links, steps};
 use config::network::resolve::resolve;
 use fabric::swarm::{MemberInfo, SwarmHandle};
 use futures::future::join_all;
+use ipnet::Ipv4Net;
 use linux::interface::{SLOWEST_PORT, has_link};
 use linux::mac::Mac;
 use machine::lazy_root::LazyFiles;
@@ -77,9 +78,7 @@ impl Task for Network {
             self.serve(settings).await;
         }
         loop {
-            if let Err(error) = self.follow_lease().await {
-                tracing::warn!("cannot apply the DHCP lease: {error:#}");
-            }
+            self.follow_lease().await;
             tokio::select! {
                 Some((settings, answer)) = self.requests.recv() => {
                     // The client may be gone.
@@ -139,6 +138,10 @@ impl Network {
             );
             return Ok(problems);
         }
+        if self.state()?.base != state.base {
+            // The lease has changed during the wait.
+            return Box::pin(self.apply(settings)).await;
+        }
         let witnesses = self.witnesses().await;
         let before = state.links.clone();
         state.refused = None;
@@ -184,7 +187,13 @@ impl Network {
             return true;
         }
         let files = LazyFiles::of(&self.options.state);
+        let mut followed = Holding::default();
         while files.is_arriving() {
+            // Without its address the machine would never get the rest.
+            if self.lease.get() != followed {
+                followed = self.lease.get();
+                self.follow_lease().await;
+            }
             sleep(ROOT_POLL).await;
         }
         !files.is_mounted()

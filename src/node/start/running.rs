@@ -16,6 +16,7 @@ use fabric::swarm::{NodeKey, SwarmHandle};
 use futures::future::OptionFuture;
 use ipnet::Ipv4Net;
 use model::event::{Event, Events};
+use model::node_options::NodeConfig;
 use pxe::dhcp::LeaseRecord;
 use pxe::http::HttpServer;
 use pxe::tftp::TftpServer;
@@ -85,7 +86,8 @@ pub(crate) async fn run(startup: Startup, events: &Events) -> anyhow::Result<End
             Ok(Interruption::NewAddress(address)) => {
                 tracing::warn!("moving to {address}");
                 let startup = node.move_to(address).await;
-                node = resume(startup, events).await.with_context(|| format!("cannot serve from {address}"))?;
+                node =
+                    resume(startup, events).await.with_context(|| format!("cannot serve from {address}"))?;
                 continue;
             }
             ended => {

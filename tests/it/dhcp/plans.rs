@@ -38,13 +38,18 @@ fn a_name_server_gets_its_address_on_either_card_and_a_router_gets_its_own() -> 
         nodes.iter().all(|node| responders(node).is_ok_and(|count| count == 1)).then_some(())
     })?;
     let farm = Farm::new(&link.host("clients", "172.20.9.250/23")?)?;
-    for (client, last) in [(1, 11), (2, 11), (1, 11), (2, 11), (3, 20)] {
+    for (client, last) in [(1, 11), (3, 20)] {
         let (lease, _) = farm.lease(&BTreeSet::from([client]))?[&client];
         assert_eq!(lease.address, Ipv4Addr::new(172, 20, 8, last), "client {client}");
     }
+    let offer_to = |xid| {
+        farm.within(PATIENCE).find(|it| it.xid == xid && it.kind == DhcpKind::Offer).context("no offer")
+    };
+    // The machine boots again, from its other card.
+    farm.send(2, 1, Ipv4Addr::UNSPECIFIED, b"\x3c\x20PXEClient:Arch:00007:UNDI:003016\x5d\x02\x00\x07")?;
+    assert_eq!(offer_to(2)?.yiaddr, Ipv4Addr::new(172, 20, 8, 11));
     farm.discover(4)?;
-    let offer =
-        farm.within(PATIENCE).find(|it| it.xid == 4 && it.kind == DhcpKind::Offer).context("no offer")?;
+    let offer = offer_to(4)?;
     let options = [3, 6, 42].map(|code| offer.options.get(&code).cloned().unwrap_or_default());
     assert_eq!(options, [[172, 20, 8, 20], [172, 20, 8, 11], [172, 20, 8, 11]]);
     Ok(())

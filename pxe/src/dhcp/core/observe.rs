@@ -13,9 +13,7 @@ use dhcproto::v4::{DhcpOption, Encodable, MIN_PACKET_SIZE, Message, UnknownOptio
 use super::super::class::is_u_boot;
 use super::super::client::ClientKey;
 use super::super::observation::Observation;
-use super::super::packet::{
-    BOOT_REPLY, IPXE_OPTIONS, MAX_ECHOED_OPTION, MessageType, OptionCode, Packet, sub_option,
-};
+use super::super::packet::{BOOT_REPLY, IPXE_OPTIONS, MAX_ECHOED_OPTION, MessageType, OptionCode, Packet};
 use super::super::probe;
 use super::decide::Plan;
 use super::{Core, Output, Request};
@@ -26,8 +24,6 @@ const MAX_WATCHED: usize = 1024;
 const MAX_WAITING: usize = 256;
 /// Longest name of a boot file that is reported, in bytes: that of the `file` field (RFC 2131 §2).
 const MAX_FILE: usize = 128;
-/// The boot menu among the vendor options (PXE 2.1, table 2-1).
-const BOOT_MENU: u8 = 9;
 /// The options of a client by which servers choose its boot file.
 const DESCRIBING: [OptionCode; 8] = [
     OptionCode::ParameterRequestList,
@@ -165,8 +161,8 @@ fn boot_file(reply: &Packet) -> Option<String> {
     let file = names.into_iter().map(text).find(|name| !name.is_empty());
     let is_pxe =
         reply.option(OptionCode::ClassIdentifier).is_some_and(|class| class.starts_with(b"PXEClient"));
-    let vendor_options = reply.option(OptionCode::VendorExtensions).unwrap_or_default();
-    file.or_else(|| (is_pxe && sub_option(vendor_options, BOOT_MENU).is_some()).then(String::new))
+    // Firmware prefers any PXE server to a proxy, even one with an empty menu.
+    file.or_else(|| is_pxe.then(String::new))
 }
 
 /// Returns the text of a field or an option, which may end with a NUL.

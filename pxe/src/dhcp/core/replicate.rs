@@ -137,11 +137,6 @@ impl Core {
         let mut live: Vec<_> =
             self.table.at(address).filter(|lease| lease.is_live(self.now)).copied().collect();
         live.sort_unstable_by_key(Lease::claim);
-        if let Some(owner) = live.first().map(|lease| lease.holder)
-            && self.is_sharing_card(owner, address)
-        {
-            live.retain(|lease| lease.holder == owner || !self.is_sharing_card(lease.holder, address));
-        }
         let Some((owner, losers)) = live.split_first() else { return };
         if losers.iter().any(|lease| lease.version.author == self.me) {
             // This node's client keeps the address unless the other one answers.

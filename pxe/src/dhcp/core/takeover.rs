@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use super::super::client::ClientKey;
-use super::super::config::{ClientIdentity, Mode};
+use super::super::config::Mode;
 use super::super::event::{BootEvent, Stage};
 use super::super::lease::{Holder, LeaseState};
 use super::super::packet::MessageType;
@@ -156,8 +156,7 @@ impl Core {
     /// Whether a holder is known to have left an address, without asking it.
     fn has_left(&self, holder: Holder, address: Ipv4Addr) -> bool {
         let Holder::Client(key) = holder else { return false };
-        let reservation = self.settings.reservation(&ClientIdentity::of_key(key));
-        let is_same_machine = reservation.is_some_and(|it| it.address == Some(address));
+        let is_same_machine = self.reservation_of(key).is_some_and(|it| it.address == Some(address));
         match self.table.get(&holder).filter(|lease| lease.address == address) {
             Some(lease) if lease.state == LeaseState::Member => !self.is_member(lease.version.author),
             Some(lease) => is_same_machine || !lease.is_live(self.now),

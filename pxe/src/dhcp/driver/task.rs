@@ -28,6 +28,13 @@ const READS_PER_WAKE: usize = 32;
 /// Most replies of other servers read at a time to catch up with the link: a full receive buffer.
 const REPLY_BACKLOG: usize = 8192;
 
+/// The channels that leave the task.
+pub(super) struct Outputs {
+    pub(super) records: mpsc::Sender<Vec<LeaseRecord>>,
+    pub(super) events: broadcast::Sender<BootEvent>,
+    pub(super) observations: broadcast::Sender<Observation>,
+}
+
 pub(super) struct Task {
     core: Core,
     interface: Interface,
@@ -35,9 +42,7 @@ pub(super) struct Task {
     /// `None` if the node never gives addresses.
     port: Option<PortWatch>,
     commands: mpsc::Receiver<Command>,
-    records: mpsc::Sender<Vec<LeaseRecord>>,
-    events: broadcast::Sender<BootEvent>,
-    observations: broadcast::Sender<Observation>,
+    outputs: Outputs,
     start: Instant,
     /// Whether changes wait in the core because the replication channel is full.
     backlog: bool,
@@ -52,9 +57,7 @@ impl Task {
         endpoints: Endpoints,
         port: Option<PortWatch>,
         commands: mpsc::Receiver<Command>,
-        records: mpsc::Sender<Vec<LeaseRecord>>,
-        events: broadcast::Sender<BootEvent>,
-        observations: broadcast::Sender<Observation>,
+        outputs: Outputs,
     ) -> Self {
         Self {
             core,
@@ -62,9 +65,7 @@ impl Task {
             endpoints,
             port,
             commands,
-            records,
-            events,
-            observations,
+            outputs,
             start: Instant::now(),
             backlog: false,
             request: vec![0; MAX_PACKET + 1],
@@ -79,7 +80,7 @@ impl Task {
             self.carry_out(|core| Some(core.poll_output()));
             while let Some(observation) = self.core.poll_observation() {
                 // There may be no subscriber.
-                let _ = self.observations.send(observation);
+                let _ = self.outputs.observations.send(observation);
             }
             // Under a flood a socket is always readable, and other tasks must still run.
             consume_budget().await;
@@ -109,7 +110,7 @@ impl Task {
                     self.read_replies(REPLY_BACKLOG);
                     self.core.handle_timeout(now);
                 }
-                () = async { drop(self.records.reserve().await) }, if self.backlog => self.backlog = false,
+                () = async { drop(self.outputs.records.reserve().await) }, if self.backlog => self.backlog = false,
             }
         }
     }
@@ -199,10 +200,11 @@ impl Task {
                 Output::Event(event) => {
                     tracing::debug!(?event, "dhcp");
                     // There may be no subscriber.
-                    let _ = self.events.send(event);
+                    let _ = self.outputs.events.send(event);
                 }
                 Output::Replicate(batch) => {
-                    if let Err(mpsc::error::TrySendError::Full(batch)) = self.records.try_send(batch) {
+                    if let Err(mpsc::error::TrySendError::Full(batch)) = self.outputs.records.try_send(batch)
+                    {
                         self.core.replicate_again(&batch);
                         self.backlog = true;
                         break;

@@ -187,7 +187,7 @@ fn after_a_refusal_of_the_site_it_gives_up_the_address_and_takes_another() {
     bench.next();
     let refused_at = bench.now;
     bench.refuse(SITE);
-    assert_eq!((bench.next(), bench.now), (Sent::Discover, refused_at + REFUSAL_WAIT));
+    assert_eq!((bench.next(), bench.now), (Sent::Discover, refused_at + REFUSAL_WAIT + WITHDRAWAL_WAIT));
     assert!(bench.client.holding().is_withdrawn);
     assert_eq!(bench.next(), Sent::Discover);
 
@@ -220,7 +220,7 @@ fn only_a_site_moves_a_machine_and_only_one_that_it_has_leased_to() {
         for _ in 0..100 {
             match bench.next() {
                 Sent::Discover => _ = bench.answer(MessageType::Offer, server, OTHER),
-                Sent::Select => panic!("{server} moves it"),
+                Sent::Select if bench.client.offer.unwrap().address != OWN => panic!("{server} moves it"),
                 _ => bench.refuse(server),
             }
         }
@@ -244,6 +244,39 @@ fn after_a_link_has_dropped_it_confirms_and_an_ack_overrules_a_refusal() {
     bench.refuse(ROGUE);
     assert!(bench.answer(MessageType::Ack, SITE, OWN));
     assert_eq!((bench.next(), bench.client.holding().refused_by), (Sent::Renew, None));
+}
+
+#[test]
+fn a_server_that_offers_another_address_is_asked_for_the_present_one_first() {
+    for mut bench in [Bench::running(), Bench::leased_by(SITE)] {
+        bench.until(Sent::Discover);
+        bench.answer(MessageType::Offer, SITE, OTHER);
+        assert_eq!(bench.next(), Sent::Select);
+        assert!(!bench.answer(MessageType::Ack, SITE, OTHER));
+        assert!(bench.answer(MessageType::Ack, SITE, OWN));
+    }
+    let mut bench = Bench::leased_by(SITE);
+    bench.until(Sent::Discover);
+    bench.answer(MessageType::Offer, SITE, OTHER);
+    bench.next();
+    bench.refuse(SITE);
+    assert_eq!((bench.next(), bench.client.holding().is_withdrawn), (Sent::Discover, true));
+}
+
+#[test]
+fn a_stranger_ends_a_valid_lease_only_on_a_link_where_its_server_stays_silent() {
+    let mut bench = Bench::leased_by(SITE);
+    while bench.next() != Sent::Confirm {
+        assert!(!bench.client.holding().is_withdrawn);
+        bench.refuse(ROGUE);
+    }
+    let mut bench = Bench::leased_by(SITE);
+    bench.client.link_returned();
+    while bench.next() == Sent::Confirm {
+        bench.refuse(ROGUE);
+    }
+    assert!(bench.client.holding().is_withdrawn);
+    assert!((25..60).contains(&bench.now.as_secs()), "{:?}", bench.now);
 }
 
 #[test]

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use config::network::Base;
 use config::network::links::Route;
+use config::network::resolve::resolve;
 use ipnet::Ipv4Net;
+use machine::network::ports;
 use model::kernel_line::{sealed, sets};
 use pxe::dhcp::host::Terms;
 use pxe::dhcp::interface::Interface;
@@ -17,7 +19,13 @@ const GATEWAY: &str = "bootfabric.gateway";
 
 impl Network {
     /// Applies the lease. Changes nothing if the interface has what it grants.
-    pub(super) async fn follow_lease(&self) -> anyhow::Result<()> {
+    pub(super) async fn follow_lease(&self) {
+        if let Err(error) = self.apply_lease().await {
+            tracing::warn!("cannot apply the DHCP lease: {error:#}");
+        }
+    }
+
+    async fn apply_lease(&self) -> anyhow::Result<()> {
         let holding = self.lease.get();
         let Some(lease) = holding.lease else { return Ok(()) };
         let mut state = self.state()?;
@@ -34,14 +42,25 @@ impl Network {
         }
         self.confirm_or_revert(&mut state).await?;
         let address = base.address;
+        let configured = self.configured_routes(&base);
         let directory = self.options.state.clone();
         let changed = spawn_change(move || {
-            state.rebase(base)?;
+            state.rebase(base, &configured)?;
             state.write(&directory)
         });
         changed.await??;
         self.leased_address.set(Some(address).filter(|it| it.addr() != self.options.address.addr()));
         Ok(())
+    }
+
+    /// Returns the routes that the configuration gives this machine.
+    fn configured_routes(&self, base: &Base) -> BTreeSet<Route> {
+        let Some(settings) = self.settings.get() else { return BTreeSet::new() };
+        let wanted = settings.configuration.network(settings.own_name.as_deref());
+        let bare = Base { gateway: None, routes: BTreeSet::new(), ..base.clone() };
+        let cards = ports::all();
+        let (links, _) = resolve(&wanted, &bare, |card| ports::find(&cards, card));
+        links.into_values().flat_map(|link| link.routes).collect()
     }
 
     /// Whether the lease names the default router. The operator's kernel argument takes precedence.

@@ -27,6 +27,10 @@ use crate::subjects::{Options, Reader, Services};
 const AGENT_LOG: &str = "agent.log";
 /// What follows the time in each message of the first stage.
 const FIRST_STAGE: &str = "] bootfabric: ";
+/// Its last message before it starts init.
+const HAND_OVER: &str = "] bootfabric: handing over to ";
+/// The time of the kernel's first messages.
+const LOG_START: &str = "[    0.000000]";
 /// Most messages of the kernel that are read. Its usual buffer holds fewer.
 const KERNEL_MESSAGES: usize = 20_000;
 /// Most bytes of the kernel's log, and of each other one. Together they stay within what a node accepts from another.
@@ -82,9 +86,21 @@ impl Diagnostics {
 
 fn boot_log() -> io::Result<String> {
     let lines = kernel_log::last(KERNEL_MESSAGES)?;
-    let last = lines.iter().rposition(|line| line.contains(FIRST_STAGE));
-    let last = last.ok_or_else(|| io::Error::other("the kernel's log no longer has it"))?;
-    Ok(last_lines(&lines[..=last].join("\n"), KERNEL_BYTES).to_owned())
+    let kept = of_boot(&lines);
+    if kept.is_empty() {
+        return Err(io::Error::other("the kernel's log no longer has it"));
+    }
+    Ok(last_lines(&kept.join("\n"), KERNEL_BYTES).to_owned())
+}
+
+/// Returns the kernel's messages until the first init started, and all of ours. Later ones may be about users' work.
+fn of_boot(lines: &[String]) -> Vec<&str> {
+    let is_whole = lines.first().is_some_and(|line| line.starts_with(LOG_START));
+    let is_ours = |line: &String| line.contains(FIRST_STAGE);
+    let hand_over = lines.iter().position(|line| line.contains(HAND_OVER));
+    let end = hand_over.or_else(|| lines.iter().rposition(is_ours)).filter(|_| is_whole).unwrap_or(0);
+    let (early, late) = lines.split_at(end);
+    early.iter().chain(late.iter().filter(|line| is_ours(line))).map(String::as_str).collect()
 }
 
 fn agent_log(state: &Path) -> io::Result<String> {
@@ -178,6 +194,20 @@ impl Own {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_messages_of_a_running_system_stay_out_after_a_late_root_or_a_soft_reboot() {
+        let log = [
+            "[    0.000000] Linux version",
+            "[    2.000000] bootfabric: handing over to /sbin/init",
+            "[    3.000000] audit: ann has logged in",
+            "[    4.000000] bootfabric: the root is complete",
+            "[    5.000000] bootfabric: handing over to /sbin/init",
+        ];
+        let lines = log.map(str::to_owned);
+        assert_eq!(of_boot(&lines), [log[0], log[1], log[3], log[4]]);
+        assert_eq!(of_boot(&lines[2..]), [log[3], log[4]]);
+    }
 
     #[test]
     fn a_log_never_begins_within_a_line() {

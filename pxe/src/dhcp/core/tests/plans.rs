@@ -9,6 +9,7 @@ use super::super::super::fixtures::{self, DISCOVER, REQUEST};
 use super::super::super::packet::{MessageType, OptionCode};
 use super::super::Core;
 use super::bench::{Bench, SERVER, config, drain, member, select};
+use super::takeover::offer;
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 150);
 const CARDS: [[u8; 6]; 2] = [[2, 0, 0, 0, 7, 1], [2, 0, 0, 0, 7, 2]];
@@ -22,16 +23,16 @@ fn bonded() -> Config {
 }
 
 #[test]
-fn the_card_that_asks_gets_the_address_of_its_machine() {
+fn the_card_that_boots_gets_the_address_of_its_machine() {
     let mut bench = Bench::new(bonded());
     for mac in CARDS.into_iter().cycle().take(5) {
         let key = ClientKey::ethernet(mac);
-        assert_eq!(bench.lease(|kind| fixtures::uefi_pxe(kind, mac)), ADDRESS);
+        assert_eq!(offer(&mut bench, fixtures::uefi_pxe(DISCOVER, mac), None).reply().yiaddr, ADDRESS);
+        let acked = bench.broadcast(select(fixtures::uefi_pxe(REQUEST, mac), ADDRESS));
+        assert_eq!(acked.reply().message_type, MessageType::Ack);
         bench.core.address_taken(bench.now, ADDRESS, Some(key));
         assert_eq!(bench.core.client_at(bench.now, ADDRESS).map(|client| client.key), Some(key));
     }
-    let renewed = bench.broadcast(fixtures::plain(REQUEST, CARDS[1]).ciaddr(ADDRESS));
-    assert_eq!(renewed.reply().message_type, MessageType::Ack);
     assert_eq!(bench.core.state(bench.now).counters.conflicts, 0);
 }
 
@@ -42,7 +43,7 @@ fn the_node_that_ran_on_the_other_card_is_no_conflict() {
     let mut bench = Bench::new(bonded());
     bench.merge(&drain(&mut before).records);
     bench.core.address_taken(bench.now, ADDRESS, Some(own));
-    let offered = bench.broadcast(fixtures::uefi_pxe(DISCOVER, CARDS[1]));
+    let offered = offer(&mut bench, fixtures::uefi_pxe(DISCOVER, CARDS[1]), None);
     assert_eq!(offered.reply().yiaddr, ADDRESS);
     let acked = bench.broadcast(select(fixtures::uefi_pxe(REQUEST, CARDS[1]), ADDRESS));
     assert_eq!(acked.reply().message_type, MessageType::Ack);

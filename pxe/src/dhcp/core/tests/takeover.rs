@@ -31,7 +31,7 @@ fn claim(address: Ipv4Addr) -> LeaseRecord {
 }
 
 /// Sends a DISCOVER, lets `user` answer the probe with this number, and returns the offer.
-fn offer(bench: &mut Bench, discover: Build, user: Option<([u8; 6], usize)>) -> Done {
+pub(super) fn offer(bench: &mut Bench, discover: Build, user: Option<([u8; 6], usize)>) -> Done {
     let mut done = bench.broadcast(discover);
     let mut probes = 0;
     for _ in 0..10 {
