@@ -15,7 +15,7 @@ use netlab::{Accel, Missing};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use crate::topology::needs::Feature;
+use crate::topology::needs::{Feature, search_path};
 
 /// Name prefix of working directories.
 pub const PREFIX: &str = "bootfabric-lab-";
@@ -39,13 +39,6 @@ const FOR_RECIPES: [(&str, &str, &str); 4] = [
     ("newuidmap", "recipes without root", "uidmap"),
     ("depmod", "kernels of images", "kmod"),
 ];
-
-/// Returns the search path for programs. A user's own may lack the directories of `tc` and `tcpdump`.
-pub fn search_path() -> OsString {
-    let mut path = std::env::var_os("PATH").unwrap_or_default();
-    path.push(":/usr/sbin:/sbin");
-    path
-}
 
 /// Appends to an `unshare` command the options that run this program with `arguments` in the lab's namespaces.
 fn inside(command: &mut Command, arguments: impl IntoIterator<Item = OsString>) -> anyhow::Result<()> {

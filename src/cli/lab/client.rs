@@ -8,7 +8,8 @@ use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
 use lab::daemon::request::{Answer, NodeStatus, Request, send};
-use lab::sandbox::{PREFIX, search_path};
+use lab::sandbox::PREFIX;
+use lab::topology::needs::search_path;
 use nix::sys::socket::{getsockopt, sockopt};
 use serde::de::DeserializeOwned;
 

@@ -1,11 +1,12 @@
 //! The programs and files that only some labs need.
 
+use std::ffi::OsString;
+
 use config::configuration::bmc::Protocol;
 use netlab::{Missing, Uefi, missing, missing_file};
 
 use super::Topology;
 use super::secure_boot::SecureBoot;
-use crate::sandbox::search_path;
 
 /// Something that a lab may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,6 +94,13 @@ impl Feature {
             Self::Ssh => missing(&[("ssh", "`lab ssh`", "openssh-client")]),
         }
     }
+}
+
+/// Returns the search path for programs. A user's own may lack the directories of `tc` and `tcpdump`.
+pub fn search_path() -> OsString {
+    let mut path = std::env::var_os("PATH").unwrap_or_default();
+    path.push(":/usr/sbin:/sbin");
+    path
 }
 
 /// Like [`missing`], for programs that run inside a lab, whose search path also has the directories of root's programs.
