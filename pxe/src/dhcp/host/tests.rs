@@ -146,7 +146,7 @@ fn it_renews_at_half_of_the_lease_and_rebinds_at_seven_eighths() {
     let sent = [(); 11].map(|()| (bench.next(), bench.now.as_secs() - began));
     let renewals = [1800, 2475, 2812, 2981, 3065, 3125].map(|at| (Sent::Renew, at));
     let rebindings = [3150, 3375, 3487, 3547].map(|at| (Sent::Rebind, at));
-    assert_eq!(sent[..], [&renewals[..], &rebindings, &[(Sent::Confirm, LEASE)]].concat());
+    assert_eq!(sent[..], [&renewals[..], &rebindings, &[(Sent::Discover, LEASE)]].concat());
 }
 
 #[test]
@@ -266,10 +266,10 @@ fn a_server_that_offers_another_address_is_asked_for_the_present_one_first() {
 #[test]
 fn a_stranger_ends_a_valid_lease_only_on_a_link_where_its_server_stays_silent() {
     let mut bench = Bench::leased_by(SITE);
-    while bench.next() != Sent::Confirm {
-        assert!(!bench.client.holding().is_withdrawn);
+    while bench.next() != Sent::Discover {
         bench.refuse(ROGUE);
     }
+    assert_eq!((bench.now.as_secs(), bench.client.holding().is_withdrawn), (LEASE, false));
     let mut bench = Bench::leased_by(SITE);
     bench.client.link_returned();
     while bench.next() == Sent::Confirm {
