@@ -283,6 +283,11 @@ fn sign(args: &SetArgs, fabric: &Fabric, settings: &Settings, next: &LoadedConfi
             }
         }
         fixed_addresses::warn(target, fabric, &now.configuration, &next.configuration);
+        if !now.configuration.allows_strangers() && next.configuration.allows_strangers() {
+            eprintln!(
+                "Warning: without `strangers = \"no\"`, nodes boot every computer that boots from their network."
+            );
+        }
     }
     // With --parent the operator has reviewed the active configuration, so undoing its changes needs no warning.
     let undone = match &args.parent {

@@ -24,8 +24,7 @@ const SETTLE: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(500);
 /// The errors if a command cannot watch its effect.
 const NO_NODE: &str = "no node answers DHCP on this computer: run `bootfabric up` on the machines' switch, without `--dhcp off`";
-const NO_WITNESS: &str =
-    "no node of this fabric runs on this computer: run `bootfabric up --dhcp off` on the machines' switch";
+const NO_WITNESS: &str = "no node of this fabric runs on this computer: run `bootfabric up --dhcp off` on the machines' switch, or name its directory with --state";
 /// What to do about nodes that do not stop.
 const REMEDY: &str = "Upgrade the program there (docs/guide/upgrades.md), or switch them off; `bootfabric status` shows their versions";
 
@@ -75,7 +74,9 @@ fn sign(target: &TargetArgs, fabric: &Fabric, name: &str, value: Option<Hash>) -
     let operator = target.home()?.operator()?;
     let mut signer = Signer::new(fabric, &operator);
     signer.head(name.to_owned(), value)?;
-    target.publish(fabric, signer.publication).map(drop)
+    target.publish_quietly(fabric, signer.publication)?;
+    target.warn_of_reach();
+    Ok(())
 }
 
 fn stop(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
@@ -174,7 +175,7 @@ fn take_over(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
         }
         ensure!(
             began.elapsed() < TIMEOUT,
-            "this node still gives no addresses: {}. End that, and run this command again",
+            "this node still gives no addresses: {}. Remove that cause, and run this command again",
             dhcp.reason
         );
         std::thread::sleep(POLL);

@@ -2,6 +2,7 @@
 
 use config::configuration::Configuration;
 use config::configuration::names::fold;
+use model::settings::is_dhcp_stopped;
 use operator::publish::Fabric;
 
 use super::super::target::TargetArgs;
@@ -13,6 +14,7 @@ pub(super) fn warn(target: &TargetArgs, fabric: &Fabric, now: &Configuration, ne
     let changed: Vec<&str> = next.names().filter(is_new).chain(devices.map(|(name, _)| name)).collect();
     if !changed.is_empty()
         && let Ok(Some(status)) = target.status(fabric)
+        && !is_dhcp_stopped(&fabric.heads)
         && let Some(dhcp) = status.dhcp.filter(|dhcp| !dhcp.gives_addresses)
     {
         eprintln!(

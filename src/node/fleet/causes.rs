@@ -17,7 +17,7 @@ const STOPPED: Text = (
     "Run `bootfabric dhcp resume` if they are to boot machines again.",
 );
 const LISTED_ONLY: Text = (
-    "The configuration does not list it, and has `strangers = \"no\"`.",
+    "The configuration does not list it, and has `strangers = \"no\"`. Nodes ignore the requests of such a host.",
     "Add a [node] section with its hardware address.",
 );
 const NO_MAC: Text = (
@@ -83,12 +83,13 @@ const NO_REQUEST: [Text; 3] = [
         "Check the loaders of the image and of the configuration. A file of `up --files` needs its node.",
     ),
 ];
-const PROXY: [Text; 3] = [
+const PROXY: [Text; 4] = [
     (
         "The other DHCP server gives it no address.",
         "Look for its hardware address in that server's log. If you have removed the server, run `bootfabric dhcp resume`.",
     ),
     ("Its firmware ignores the proxy's offer.", "Start the node with `up --dhcp proxy-4011`."),
+    NO_LOADER[0],
     (
         "It failed later: nodes cannot follow a machine whose address they do not know.",
         "Look at its console.",
@@ -317,7 +318,7 @@ pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
         Finding::StuckInRollout(..) => vec![ROLLOUT],
         Finding::Rebooting => REBOOTING.to_vec(),
         Finding::Failed(failure) => of_failure(failure),
-        Finding::Booting(gap, _) => of_gap(gap, machine),
+        Finding::Booting(gap, _) => [ignored(machine, dhcp), of_gap(gap, machine)].concat(),
     };
     // The finding names one fault at most. A revoked or blocked node has its causes already.
     for fault in
@@ -391,18 +392,20 @@ fn unanswered(machine: &MachineFacts, dhcp: DhcpFacts) -> Vec<Text> {
     if machine.listed && machine.id == machine.name {
         texts.push(NO_MAC);
     }
-    if dhcp.is_stopped {
-        texts.push(STOPPED);
-    } else if dhcp.no_responder {
+    if dhcp.no_responder && !dhcp.is_stopped {
         texts.push(NO_RESPONDER);
     }
-    if dhcp.listed_only && !machine.listed {
-        texts.push(LISTED_ONLY);
-    }
+    texts.extend(ignored(machine, dhcp));
     if dhcp.pool_full && !dhcp.proxy {
         texts.push(POOL_FULL);
     }
     texts
+}
+
+/// Returns the operator's decisions that keep nodes from answering this machine, even in the middle of a boot.
+fn ignored(machine: &MachineFacts, dhcp: DhcpFacts) -> Vec<Text> {
+    let is_stranger = dhcp.listed_only && !machine.listed;
+    dhcp.is_stopped.then_some(STOPPED).into_iter().chain(is_stranger.then_some(LISTED_ONLY)).collect()
 }
 
 fn of_failure(failure: &Failure) -> Vec<Text> {

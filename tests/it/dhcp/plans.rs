@@ -54,3 +54,16 @@ fn a_name_server_gets_its_address_on_either_card_and_a_router_gets_its_own() -> 
     assert_eq!(options, [[172, 20, 8, 20], [172, 20, 8, 11], [172, 20, 8, 11]]);
     Ok(())
 }
+
+#[test]
+fn a_change_that_lets_strangers_boot_is_named() {
+    let operator = Operator::with(&[]);
+    let warns = |text: &str| {
+        operator.write("plan.toml", text);
+        let output = operator.run(&["config", "set", "--yes", "plan.toml"]);
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).contains("nodes boot every computer")
+    };
+    assert!(!warns("strangers = 'no'"));
+    assert!(warns("node.n1.mac = '02:bf:00:00:00:01'"));
+}

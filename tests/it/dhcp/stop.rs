@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::ensure;
 use netlab::wait_until;
 
-use crate::dhcp_lab::{CLIENTS, Farm, Link, Node, PATIENCE, PXE_CLIENT, RETRY, put_image};
+use crate::dhcp_lab::{CLIENTS, Farm, Link, Node, PATIENCE, PXE_CLIENT, RETRY, mac, put_image};
 use crate::parts::{refused, run};
 use crate::released::operator::{Operator, each};
 use crate::released::{NEW, last_release};
@@ -57,14 +57,20 @@ fn no_node_answers_after_a_stop_even_if_it_restarts_or_joins_later() -> anyhow::
     let farm = Farm::new(&link.host("clients", CLIENTS)?)?;
     farm.lease(&BTreeSet::from([1]))?;
 
+    farm.send(9, 1, std::net::Ipv4Addr::UNSPECIFIED, &PXE_CLIENT)?;
+    let explain_booting = format!("explain {}", linux::mac::Mac(mac(9)));
+    first.wait(&explain_booting, |it| it["machine"]["state"] == "booting")?;
+
     let stopped = first.json("dhcp stop")?;
     ensure!(stopped["stopped"] == true && each(&stopped["answering"]).len() == 0, "{stopped}");
     ensure!(!is_answered(&farm, 2)?);
     let status = second.json("status")?;
     ensure!(status["dhcp_stopped"] == true && status["serves_boot"] == false, "{status}");
     ensure!(String::from_utf8(second.run("status").stdout)?.contains("DHCP is stopped for all nodes"));
-    let causes = first.json("explain 02:00:00:00:00:99")?["causes"].take();
-    ensure!(causes[0]["remedy"].to_string().contains("dhcp resume"), "{causes}");
+    for explain in ["explain 02:00:00:00:00:99", &explain_booting] {
+        let causes = first.json(explain)?["causes"].take();
+        ensure!(causes[0]["remedy"].to_string().contains("dhcp resume"), "{causes}");
+    }
 
     other.process.terminate()?;
     other.process.wait(PATIENCE)?;
