@@ -11,6 +11,8 @@ use super::client::Client;
 
 /// Polling interval for the screen. Each look stops the machine for a moment.
 const POLL: Duration = Duration::from_secs(1);
+/// How long `--until` accepts a screen that cannot be read. A machine that starts has none until its BIOS has set the card up.
+const STARTING: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Clone, clap::Args)]
 #[command(after_help = "\
@@ -33,10 +35,14 @@ pub(super) fn run(lab: &Client, Args { node, until, within, scrollback }: &Args)
     let wanted = until.as_deref().unwrap_or_default();
     let request = Request::Screen(node.clone(), *scrollback);
     let began = Instant::now();
+    let mut last_read = began;
     let text = loop {
-        let text: String = lab.ask(&request).with_context(|| format!("cannot read the screen of {node}"))?;
-        if text.contains(wanted) || began.elapsed() >= within.0 {
-            break text;
+        let is_late = began.elapsed() >= within.0;
+        match lab.ask::<String>(&request) {
+            Ok(text) if text.contains(wanted) || is_late => break text,
+            Ok(_) => last_read = Instant::now(),
+            Err(_) if until.is_some() && !is_late && last_read.elapsed() < STARTING => {}
+            Err(error) => return Err(error).with_context(|| format!("cannot read the screen of {node}")),
         }
         std::thread::sleep(POLL);
     };
