@@ -1,6 +1,6 @@
 //! The files of one import: the first one, and those that it includes.
 //!
-//! Their lines are numbered through, so that one number names a place. [`Lines`] turns it back into a file and a line.
+//! Their lines are numbered through, so that one number names a place. `Lines` turns it back into a file and a line.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
