@@ -22,7 +22,7 @@
 //! | [`pstore`] | the log that a crashed kernel has left in the firmware |
 //! | [`root_dir`] | files of a mounted image, opened inside that image only |
 //! | [`selinux`] | the SELinux settings of a root, and the labels of its files |
-//! | [`squashfs`] | reading a root without mounting it, also during its download |
+//! | [`squashfs`] | writing a root, and reading it without a mount, also during its download |
 //! | [`tool`] | running the programs that build images and disks |
 //! | [`uptime`] | since when the kernel runs |
 

@@ -1,8 +1,8 @@
-//! Reads a squashfs while it is still being downloaded.
+//! Writes a squashfs, and reads one while it is still being downloaded.
 //!
 //! Owns the format, as far as images use it: version 4.0 with zstd (linux/Documentation/filesystems/squashfs.rst,
 //! linux/fs/squashfs/squashfs_fs.h). All numbers are checked: one that points outside the file, or needs too much
-//! memory, is an error and never a panic. Only [`unpack`] and [`excerpt`] write.
+//! memory, is an error and never a panic. Only [`pack`], [`unpack`] and [`excerpt`] write.
 //!
 //! | module | owns |
 //! |---|---|
@@ -13,6 +13,7 @@
 //! | `inode` | the attributes of a file and the location of its content |
 //! | `xattr` | extended attributes |
 //! | `tree` | all names, and all blocks of content, sorted by offset |
+//! | [`pack`] | writing a squashfs, with the blocks of an earlier one |
 //! | [`unpack`] | unpacking on all processors while the bytes arrive |
 
 pub mod compare;
@@ -20,6 +21,7 @@ pub mod excerpt;
 mod holes;
 mod inode;
 mod metadata;
+pub mod pack;
 mod tree;
 pub mod unpack;
 mod xattr;
@@ -35,6 +37,10 @@ const SUPERBLOCK: u64 = 96;
 const MAGIC: u32 = 0x7371_7368;
 /// Compression ID of zstd in the superblock.
 const ZSTD: u16 = 6;
+/// The zstd level of a squashfs that names none.
+const DEFAULT_LEVEL: i32 = 15;
+/// The flag of the superblock for options of the compressor: an uncompressed block of metadata after the superblock.
+const HAS_OPTIONS: u16 = 1 << 10;
 /// Maximum size of the tables, in bytes as stored. A root of 10 GB has about 20 MB.
 const MAX_TABLES: u64 = 128 << 20;
 /// Marks a missing table.

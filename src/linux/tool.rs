@@ -44,9 +44,9 @@ impl fmt::Display for Version {
     }
 }
 
-/// Packs roots. It reads a tar from 4.5 on.
+/// Packs a squashfs. The program has its own [packer](crate::squashfs::pack).
 pub const MKSQUASHFS: Tool = Tool::new("mksquashfs", "squashfs-tools").since(4, 5, "-version");
-/// Packs roots where `mksquashfs` is too old.
+/// Packs a squashfs from a tar.
 pub const TAR2SQFS: Tool = Tool::new("tar2sqfs", "squashfs-tools-ng").since(1, 0, "--version");
 /// Enters a user namespace.
 pub const UNSHARE: Tool = Tool::new("unshare", "util-linux");

@@ -10,15 +10,14 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 
 use super::tree::{Entry, Node, Piece, Tree};
-use super::{Source, SquashfsError, Superblock};
+use super::{HAS_OPTIONS, Source, SquashfsError, Superblock};
 
 /// Largest file whose content is copied, in bytes. Larger ones are programs or data, and are left empty.
 const MAX_CONTENT: u64 = 256 << 10;
 /// Maximum number of links in a path (path_resolution(7)).
 const MAX_LINKS: usize = 40;
-/// Offset of the flags in the superblock, and the flag for options of the compressor.
+/// Offset of the flags in the superblock.
 const FLAGS: u64 = 24;
-const HAS_OPTIONS: u16 = 1 << 10;
 
 /// A complete squashfs, and the directory that gets some of its files.
 pub struct Excerpt {
@@ -126,7 +125,7 @@ impl Excerpt {
         let mut flags = [0; 2];
         let mut level = [0; 4];
         self.file.read_exact_at(&mut flags, FLAGS)?;
-        // The options are an uncompressed block of metadata after the superblock: two bytes of length, then the level.
+        // The options have two bytes of length, then the level.
         self.file.read_exact_at(&mut level, Superblock::RANGE.end + 2)?;
         Ok((u16::from_le_bytes(flags) & HAS_OPTIONS != 0).then_some(u32::from_le_bytes(level)))
     }

@@ -4,7 +4,9 @@ use super::metadata::Cursor;
 use super::{NONE, SquashfsError};
 
 /// Marks a missing fragment or attribute.
-const NOTHING: u32 = u32::MAX;
+pub(super) const NOTHING: u32 = u32::MAX;
+/// Marks an uncompressed block of content; the rest of the number is its length.
+pub(super) const PLAIN: u32 = 1 << 24;
 /// Longest target of a symbolic link (linux/limits.h, `PATH_MAX`).
 const MAX_TARGET: u32 = 4096;
 /// Maximum number of a file's blocks for which memory is preallocated.
@@ -56,7 +58,6 @@ pub(super) struct Content {
 
 /// Returns the stored length of a block and whether it is compressed.
 pub(super) fn block_length(word: u32) -> (u32, bool) {
-    const PLAIN: u32 = 1 << 24;
     (word & (PLAIN - 1), word & PLAIN == 0)
 }
 

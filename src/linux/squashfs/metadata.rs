@@ -7,9 +7,9 @@ use zstd::bulk::Decompressor;
 use super::{SquashfsError, Superblock};
 
 /// Bytes of a block of metadata, uncompressed.
-const BLOCK: usize = 8192;
+pub(super) const BLOCK: usize = 8192;
 /// Marks an uncompressed block; the rest of the number is its length.
-const PLAIN: u16 = 1 << 15;
+pub(super) const PLAIN: u16 = 1 << 15;
 /// Largest size of a table when uncompressed.
 const MAX: usize = 256 << 20;
 
@@ -65,6 +65,12 @@ pub(super) struct Reference {
 impl From<u64> for Reference {
     fn from(number: u64) -> Self {
         Self { block: number >> 16, offset: number as u16 }
+    }
+}
+
+impl From<Reference> for u64 {
+    fn from(place: Reference) -> Self {
+        place.block << 16 | Self::from(place.offset)
     }
 }
 

@@ -13,9 +13,9 @@ use super::{SquashfsError, Superblock};
 /// Maximum number of names; a root has tens or hundreds of thousands.
 const MAX_NAMES: usize = 16 << 20;
 /// Longest path (linux/limits.h, `PATH_MAX`).
-const MAX_PATH: usize = 4096;
+pub(super) const MAX_PATH: usize = 4096;
 /// Excess in the stored length of a directory's entries: the length counts `.` and `..`, which are not stored.
-const DOTS: u32 = 3;
+pub(super) const DOTS: u32 = 3;
 /// Bytes of an entry of the table of fragments.
 const FRAGMENT: u64 = 16;
 /// Memory limit for the result: a fixed part, and a part for each byte of the tables. A Debian root needs about four

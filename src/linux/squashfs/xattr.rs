@@ -6,12 +6,14 @@ use std::os::unix::ffi::OsStringExt;
 use super::metadata::{Cursor, Metadata, Reference, Tables};
 use super::{NONE, SquashfsError, Superblock};
 
+/// The prefixes of names, by their numbers.
+pub(super) const CLASSES: [&str; 3] = ["user.", "trusted.", "security."];
 /// Bytes of an entry of the table of ids.
 const ENTRY: u64 = 16;
 /// Marks a value that is stored elsewhere because several files have it.
 const ELSEWHERE: u16 = 0x100;
 /// Longest value (linux/limits.h, `XATTR_SIZE_MAX`).
-const MAX_VALUE: u32 = 65536;
+pub(super) const MAX_VALUE: u32 = 65536;
 /// Maximum number of attributes of one file: their names fit into `XATTR_LIST_MAX` (linux/limits.h).
 const MAX_COUNT: u32 = 65536 / 2;
 
@@ -69,12 +71,8 @@ impl Xattrs {
     fn pair(&self, at: &mut Cursor<'_>) -> Result<(OsString, Vec<u8>), SquashfsError> {
         let kind = at.u16()?;
         let length = at.u16()?;
-        let prefix = match kind & 0xff {
-            0 => "user.",
-            1 => "trusted.",
-            2 => "security.",
-            _ => return Err(SquashfsError::Damaged("unknown kind of attribute")),
-        };
+        let prefix = CLASSES.get(usize::from(kind & 0xff));
+        let prefix = prefix.ok_or(SquashfsError::Damaged("unknown kind of attribute"))?;
         let mut name = OsStr::new(prefix).to_owned();
         name.push(OsString::from_vec(at.bytes(length.into())?.to_vec()));
         let own = value(at)?;

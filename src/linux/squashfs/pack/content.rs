@@ -1,0 +1,228 @@
+//! Writes the content of files, block by block, in the order in which it arrives.
+//!
+//! A block of zeros becomes a hole. A file that equals an earlier one is overwritten by the next, and shares the blocks
+//! of that earlier one.
+
+use std::collections::{HashMap, VecDeque};
+use std::fs::File;
+use std::io::{self, BufWriter, Seek, SeekFrom, Write};
+
+use super::earlier::Earlier;
+use super::workers::{Block, Ticket, Workers};
+use super::{BLOCK, Packed};
+use crate::squashfs::inode::PLAIN;
+
+/// Most bytes that wait for the workers: some for each, and more so that small files can pass a slow block.
+const WAITING_PER_WORKER: usize = 4 * BLOCK;
+const WAITING_BEYOND: usize = 32 * BLOCK;
+/// Most steps that wait. Each takes memory, however small its block is.
+const MAX_STEPS: usize = 4096;
+
+/// The location of a file's content.
+#[derive(Debug, Default)]
+pub(super) struct Extent {
+    pub(super) size: u64,
+    /// Offset of its first block; the others follow.
+    pub(super) start: u64,
+    /// Bytes of its holes.
+    pub(super) holes: u64,
+    /// Stored length of each block, with [`PLAIN`] if it is not compressed; 0 for a hole.
+    pub(super) blocks: Vec<u32>,
+}
+
+/// What is written next.
+enum Step {
+    /// A block of this many bytes.
+    Block(usize, Ticket),
+    Hole(usize),
+    EndOfFile,
+}
+
+/// The content, once all of it is written.
+pub(super) struct Written {
+    pub(super) file: File,
+    /// The offset behind the last block.
+    pub(super) end: u64,
+    pub(super) files: Vec<Extent>,
+    pub(super) packed: Packed,
+}
+
+/// Cuts files into blocks, and passes these through the workers to the output.
+pub(super) struct Content {
+    workers: Workers,
+    /// Number of files that have begun.
+    count: usize,
+    /// Whether the last of them has not ended.
+    is_open: bool,
+    /// The bytes of its next block.
+    block: Vec<u8>,
+    steps: VecDeque<Step>,
+    /// Bytes of the blocks in `steps`.
+    waiting: usize,
+    out: Output,
+}
+
+impl Content {
+    /// Starts the content behind `head` in `file`.
+    pub(super) fn new(file: File, head: &[u8], level: i32, earlier: Option<Earlier>) -> io::Result<Self> {
+        Ok(Self {
+            workers: Workers::start(level, earlier, MAX_STEPS)?,
+            count: 0,
+            is_open: false,
+            block: Vec::with_capacity(BLOCK),
+            steps: VecDeque::new(),
+            waiting: 0,
+            out: Output::new(file, head)?,
+        })
+    }
+
+    /// Begins a file after the last one has ended, and returns its index in [`Written::files`].
+    pub(super) fn begin_file(&mut self) -> usize {
+        self.is_open = true;
+        self.count += 1;
+        self.count - 1
+    }
+
+    /// Appends the first of `bytes` to the current file, and returns their number.
+    pub(super) fn append(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if !self.is_open {
+            return Err(io::Error::other("only a regular file has content"));
+        }
+        let taken = bytes.len().min(BLOCK - self.block.len());
+        self.block.extend_from_slice(&bytes[..taken]);
+        if self.block.len() == BLOCK {
+            self.end_block()?;
+        }
+        Ok(taken)
+    }
+
+    /// Ends the current file, if there is one.
+    pub(super) fn end_file(&mut self) -> io::Result<()> {
+        if !self.is_open {
+            return Ok(());
+        }
+        self.is_open = false;
+        if !self.block.is_empty() {
+            self.end_block()?;
+        }
+        self.queue(Step::EndOfFile)
+    }
+
+    /// Writes all that still waits.
+    pub(super) fn finish(mut self) -> io::Result<Written> {
+        self.end_file()?;
+        while !self.steps.is_empty() {
+            self.write_oldest()?;
+        }
+        let Output { file, end, files, packed, .. } = self.out;
+        let file = file.into_inner().map_err(io::IntoInnerError::into_error)?;
+        Ok(Written { file, end, files, packed })
+    }
+
+    fn end_block(&mut self) -> io::Result<()> {
+        let length = self.block.len();
+        let step = if is_zero(&self.block) {
+            Step::Hole(length)
+        } else {
+            self.waiting += length;
+            Step::Block(length, self.workers.submit(self.block.clone())?)
+        };
+        self.block.clear();
+        self.queue(step)
+    }
+
+    /// Adds a step, and waits until there is room for another.
+    fn queue(&mut self, step: Step) -> io::Result<()> {
+        self.steps.push_back(step);
+        let most = self.workers.count() * WAITING_PER_WORKER + WAITING_BEYOND;
+        while self.waiting > most || self.steps.len() >= MAX_STEPS {
+            self.write_oldest()?;
+        }
+        Ok(())
+    }
+
+    fn write_oldest(&mut self) -> io::Result<()> {
+        match self.steps.pop_front() {
+            Some(Step::Block(length, ticket)) => {
+                self.waiting -= length;
+                self.out.block(length as u64, &ticket.wait()?)?;
+            }
+            Some(Step::Hole(length)) => self.out.hole(length as u64),
+            Some(Step::EndOfFile) => self.out.end_file()?,
+            None => {}
+        }
+        Ok(())
+    }
+}
+
+fn is_zero(bytes: &[u8]) -> bool {
+    let (words, rest) = bytes.as_chunks::<16>();
+    words.iter().all(|word| u128::from_ne_bytes(*word) == 0) && rest.iter().all(|byte| *byte == 0)
+}
+
+/// The squashfs as far as it is written.
+struct Output {
+    file: BufWriter<File>,
+    end: u64,
+    files: Vec<Extent>,
+    /// The file being written.
+    current: Extent,
+    /// Hashes the hashes of its blocks.
+    hasher: blake3::Hasher,
+    /// The start of each different content, by that hash.
+    known: HashMap<blake3::Hash, u64>,
+    packed: Packed,
+}
+
+impl Output {
+    fn new(file: File, head: &[u8]) -> io::Result<Self> {
+        let mut file = BufWriter::with_capacity(2 * BLOCK, file);
+        file.write_all(head)?;
+        let end = head.len() as u64;
+        Ok(Self {
+            file,
+            end,
+            files: Vec::new(),
+            current: Extent { start: end, ..Extent::default() },
+            hasher: blake3::Hasher::new(),
+            known: HashMap::new(),
+            packed: Packed::default(),
+        })
+    }
+
+    fn block(&mut self, length: u64, block: &Block) -> io::Result<()> {
+        self.file.write_all(&block.stored)?;
+        self.end += block.stored.len() as u64;
+        self.hasher.update(block.hash.as_bytes());
+        self.current.size += length;
+        let flag = if block.stored.len() as u64 == length { PLAIN } else { 0 };
+        self.current.blocks.push(block.stored.len() as u32 | flag);
+        if block.is_reused {
+            self.packed.reused += length;
+        } else {
+            self.packed.compressed += length;
+        }
+        Ok(())
+    }
+
+    /// A hole is not hashed: files with the same blocks can share them, wherever their holes are.
+    fn hole(&mut self, length: u64) {
+        self.current.size += length;
+        self.current.holes += length;
+        self.current.blocks.push(0);
+    }
+
+    fn end_file(&mut self) -> io::Result<()> {
+        let mut file = std::mem::take(&mut self.current);
+        let first = *self.known.entry(self.hasher.finalize()).or_insert(file.start);
+        if first != file.start {
+            self.end = self.file.seek(SeekFrom::Start(file.start))?;
+            file.start = first;
+        }
+        file.blocks.shrink_to_fit();
+        self.files.push(file);
+        self.hasher.reset();
+        self.current.start = self.end;
+        Ok(())
+    }
+}
