@@ -284,7 +284,11 @@ pub fn add_content(
     if let Some(path) = &publication.blobs {
         let built = Store::open_reader(path, StoreOptions::default())?;
         for info in built.blobs().into_iter().filter(|info| info.complete) {
-            if store.blob(&info.reference.blob).is_some_and(|blob| blob.is_complete()) {
+            // The new file replaces the damaged chunks of an equal blob.
+            if let Some(known) = store.blob(&info.reference.blob) {
+                known.verify()?;
+            }
+            if is_complete(store, &info.reference.blob) {
                 continue;
             }
             // This hashes the file.
