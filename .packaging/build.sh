@@ -115,7 +115,7 @@ Version: $version
 Architecture: $architecture
 Maintainer: $maintainer
 Installed-Size: $size
-Recommends: ipxe, kmod, mmdebstrap, squashfs-tools
+Recommends: ipxe, kmod, mmdebstrap
 Suggests: arch-test, busybox-static, iproute2, ipxe-qemu, nftables, ovmf, qemu-efi-aarch64, qemu-system-arm, qemu-system-x86, qemu-user-static, sbsigntool, seabios, skopeo, squashfs-tools-ng, tcpdump, uidmap
 Section: admin
 Priority: optional

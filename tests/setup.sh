@@ -42,7 +42,6 @@ ip                                     iproute2          network namespaces
 tc                                     iproute2          shaped links
 tcpdump                                tcpdump           captures
 nft                                    nftables          faults on links
-mksquashfs                             squashfs-tools    root filesystems
 mmdebstrap                             mmdebstrap        the Debian root of the machines
 newuidmap                              uidmap            recipes, built without root
 depmod                                 kmod              dependencies of kernel modules
@@ -55,6 +54,7 @@ sign-efi-sig-list                      efitools          keys and revocations fo
 openssl                                openssl           the same
 ping                                   iputils-ping      proof that a lab network works
 sysctl                                 procps            routers in the lab, and ending servers
+unsquashfs                             squashfs-tools    root filesystems to compare with
 sqfs2tar                               squashfs-tools-ng roots as tars
 mke2fs                                 e2fsprogs         filesystems of disks
 mkfs.xfs                               xfsprogs          scratch disks

@@ -248,6 +248,11 @@ fn report(id: ObjectId, built: &Built, request: &BuildRequest, target: &TargetAr
     let modules_added = if built.modules_added_to_root { ", kernel modules added" } else { "" };
     let labels = if built.selinux_labels { ", SELinux labels" } else { "" };
     row("root", release.root.size, &format!("squashfs{modules_added}{labels}"))?;
+    if let Some(reused) = &built.reused {
+        let new = human_bytes(reused.new_bytes);
+        let old = human_bytes(reused.bytes);
+        print_line(&format!("    {new} of files were compressed, {old} are those of {}", reused.from))?;
+    }
     row("kernel", release.kernel.size, &release.kernel_version)?;
     row("first stage", release.first_stage.size, &format!("{}; uncompressed:", built.compression))?;
     print_parts(&built.first_stage)?;

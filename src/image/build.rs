@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::thread;
 
+use anyhow::Context;
 use fabric::content::BlobRef;
 use fabric::trust::{Arch, Loader, Release, RootFormat, RootMode, Statement, TrustError, TrustRoot};
 use linux::module_index::ModuleIndex;
@@ -24,7 +25,8 @@ use crate::kernel::{Kernel, KernelSource, arm64};
 use crate::loaders::{self, LoaderFile};
 use crate::modules::{self, Absent};
 use crate::progress::{Progress, Step};
-use crate::root::{Content, Root, RootSource, Secret, packer};
+use crate::reuse::Versions;
+use crate::root::{Content, Root, RootSource, Secret};
 use crate::shim::{self, ShimSource};
 use crate::{Effort, bootable, cross};
 
@@ -95,8 +97,21 @@ pub struct Built {
     pub secrets: Vec<Secret>,
     /// Whether the files have the labels of the root's SELinux policy.
     pub selinux_labels: bool,
+    /// What the root has from an earlier version; `None` if all of it was compressed.
+    pub reused: Option<Reused>,
     /// Sentences for the operator, such as the reason for the root mode.
     pub notes: Vec<String>,
+}
+
+/// The part of a root whose compressed blocks come from an earlier version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Reused {
+    /// That version, as `NAME@VERSION`.
+    pub from: String,
+    /// Bytes of that part, uncompressed.
+    pub bytes: u64,
+    /// Bytes of the rest, which the build has compressed.
+    pub new_bytes: u64,
 }
 
 /// Checks the parts of `request` that need no root: name, version, kernel arguments, loaders, program, tools, and the
@@ -110,7 +125,6 @@ pub fn check(request: &BuildRequest) -> anyhow::Result<()> {
     loaders::read(&request.loaders, arch, &request.program)?;
     first_stage::read_program(&request.program, arch)?;
     request.tools.iter().try_for_each(|tool| closure(tool, arch).map(drop))?;
-    packer::find()?;
     if request.disk {
         MKE2FS.check()?;
         grub::parts()?;
@@ -144,8 +158,8 @@ pub fn check_kernel(request: &BuildRequest, wanted: WantedMode) -> anyhow::Resul
         .map(drop)
 }
 
-/// Builds the image of `request` for the fabric with this trust root. The blobs go into `place`, except for a root
-/// that the fabric's store already has. Blocks for seconds to minutes.
+/// Builds the image of `request` for the fabric with this trust root. The blobs go into `place`.
+/// Blocks for seconds to minutes.
 ///
 /// # Errors
 /// If a part is missing or invalid, the image could not boot, or the store cannot be written.
@@ -206,19 +220,21 @@ pub fn build_with(
         tools: &request.tools,
         disk: request.disk,
         shell: request.shell,
+        effort: request.effort,
     };
     let first_stage = first_stage::collect(&planned, progress)?;
     let add_modules = request.root_modules == RootModules::Add && !root.has_modules(&kernel.version);
     let add_files = of_root.complete(&mut root, &mut kernel, add_modules)?;
+    let known = place.known.for_image(&request.name, arch);
     let (packed, first_stage) = thread::scope(|scope| {
-        let first_stage = scope.spawn(|| first_stage.compress(request.effort));
-        let packed = pack_root(place, &root, add_files.then_some(&kernel), request.effort, progress);
+        let first_stage = scope.spawn(|| first_stage.compress(&known));
+        let packed = pack_root(place, &known, &root, add_files.then_some(&kernel), request.effort, progress);
         progress.begin(Step::FirstStage, None);
         let first_stage = first_stage.join();
         progress.end();
         (packed, first_stage)
     });
-    let (root_blob, content) = packed?;
+    let packed = packed?;
     let first_stage = first_stage.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
 
     let old_loader = loaders::age_note(&loaders);
@@ -228,13 +244,13 @@ pub fn build_with(
         loaders: loaders.into_iter().map(loader).collect::<anyhow::Result<_>>()?,
         kernel: store.add_bytes(&kernel.bytes)?,
         first_stage: store.add_bytes(&first_stage.bytes)?,
-        root: root_blob,
+        root: packed.blob,
     };
     let unchecked = kernel.unpacks_zstd.is_none().then(|| {
         let version = &kernel.version;
         format!("Only the modules of the kernel were checked, because its configuration is missing (boot/config-{version}).")
     });
-    let unpacked = content.argument(arm64::page_size(&kernel.bytes));
+    let unpacked = packed.content.argument(arm64::page_size(&kernel.bytes));
     Ok(Built {
         release: release(request, arch, choice.mode, &kernel.version, &unpacked, blobs),
         first_stage: first_stage.parts,
@@ -245,6 +261,7 @@ pub fn build_with(
         modules_added_to_root: add_modules,
         secrets: root.secrets().to_vec(),
         selinux_labels: root.has_policy(),
+        reused: packed.reused,
         notes: choice
             .notes
             .into_iter()
@@ -256,6 +273,8 @@ pub fn build_with(
             .chain(of_root.notes)
             .chain(old_loader)
             .chain(shim_note)
+            .chain(packed.notes)
+            .chain(first_stage.notes)
             .collect(),
     })
 }
@@ -288,34 +307,42 @@ fn add_shim(
     shim::complete(loaders, &places, &kernel.bytes)
 }
 
-/// Packs `root`, with the modules of `add_modules`, into a blob.
-/// If the fabric's store has a root made from the same content, its blob is reused: after a change of the program or
-/// the kernel arguments only the first stage is built.
+/// A root in the store of a build.
+pub(crate) struct PackedRoot {
+    pub(crate) blob: BlobRef,
+    pub(crate) content: Content,
+    reused: Option<Reused>,
+    /// Sentences for the operator.
+    pub(crate) notes: Vec<String>,
+}
+
+/// Packs `root`, with the modules of `add_modules`, into a blob. Takes blocks from one of the `known` versions.
 pub(crate) fn pack_root(
     place: &BuildStore,
+    known: &Versions,
     root: &Root,
     add_modules: Option<&Kernel>,
     effort: Effort,
     progress: &dyn Progress,
-) -> anyhow::Result<(BlobRef, Content)> {
-    let known = &place.known;
-    let paths: Vec<PathBuf> = known.iter().map(|root| root.path.clone()).collect();
-    let squashfs = place.directory()?.join("root.squashfs");
-    let (content, same) = root.pack(add_modules, effort, &paths, &squashfs, progress)?;
-    let same = same.and_then(|at| known.get(at));
-    // Layers store holes as zeros, so only the packer knows them.
-    let packed = std::fs::File::open(same.map_or(&squashfs, |root| &root.path))?;
-    let content = content.without(Tree::of_file(&packed)?.holes());
-    let blob = match same {
-        Some(root) => root.blob,
-        None => {
-            progress.begin(Step::Store, std::fs::metadata(&squashfs).ok().map(|metadata| metadata.len()));
-            let blob = place.adopt(&squashfs, progress)?;
-            progress.end();
-            blob
-        }
+) -> anyhow::Result<PackedRoot> {
+    let mut notes = Vec::new();
+    let mut from = None;
+    let earlier = |bytes| {
+        let blocks = known.blocks(effort, bytes, &mut notes, progress)?;
+        from = Some(blocks.label);
+        Some(blocks.earlier)
     };
-    Ok((blob, content))
+    let squashfs = place.directory()?.join("root.squashfs");
+    let (content, packed) = root.pack(add_modules, effort, earlier, &squashfs, progress)?;
+    let from = from.filter(|_| packed.reused > 0);
+    let reused = from.map(|from| Reused { from, bytes: packed.reused, new_bytes: packed.compressed });
+    // This is the reader of the first stage, so a root that exceeds its limits fails here.
+    let file = std::fs::File::open(&squashfs)?;
+    let holes = Tree::of_file(&file).context("machines could not read the root")?.holes();
+    progress.begin(Step::Store, Some(file.metadata()?.len()));
+    let blob = place.adopt(&squashfs, progress)?;
+    progress.end();
+    Ok(PackedRoot { blob, content: content.without(holes), reused, notes })
 }
 
 /// Computes how much memory machines need for `release`.

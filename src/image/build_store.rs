@@ -13,7 +13,7 @@ use operator::publish::Fabric;
 
 use crate::accounts::Accounts;
 use crate::progress::Progress;
-use crate::versions::{self, KnownRoot};
+use crate::reuse::Versions;
 
 /// Directory of the fabric's store with one directory for each build.
 const BUILDS: &str = "builds";
@@ -25,8 +25,8 @@ const LOCK: &str = "lock";
 pub struct BuildStore {
     /// The new blobs.
     pub(crate) store: Store,
-    /// Roots in the fabric's store, which need not be packed again.
-    pub(crate) known: Vec<KnownRoot>,
+    /// The versions in the fabric's store, whose parts need not be compressed again.
+    pub(crate) known: Versions,
     /// The fabric's store.
     pub(crate) target: PathBuf,
     /// Whether the fabric has Secure Boot.
@@ -45,11 +45,16 @@ impl BuildStore {
         let store = create(&target.join(BUILDS))?;
         Ok(Self {
             store,
-            known: versions::roots(fabric)?,
+            known: Versions::of(fabric)?,
             target,
             secure_boot: model::secure_boot::certificate(&fabric.heads).is_some(),
             ids_from: None,
         })
+    }
+
+    /// Makes builds compress everything, and take nothing from earlier versions.
+    pub fn reuse_nothing(&mut self) {
+        self.known = Versions::default();
     }
 
     /// Returns the file of a blob, if the fabric's store has all of it.

@@ -136,16 +136,6 @@ fn the_same_parts_give_the_same_image() {
 
 #[test]
 fn a_changed_first_stage_keeps_the_root() {
-    /// Records the steps of a build.
-    #[derive(Default)]
-    struct Steps(std::cell::RefCell<Vec<Step>>);
-    impl Progress for Steps {
-        fn begin(&self, step: Step, _: Option<u64>) {
-            self.0.borrow_mut().push(step);
-        }
-        fn advance(&self, _: u64) {}
-        fn end(&self) {}
-    }
     let bench = Bench::new();
     let fabric = bench.fabric();
     let place = BuildStore::create(&fabric).unwrap();
@@ -160,13 +150,39 @@ fn a_changed_first_stage_keeps_the_root() {
     publish(&fabric.store, fabric.trust_root, &publication).unwrap();
 
     let place = BuildStore::create(&Fabric::of(fabric.store, fabric.trust_root).unwrap()).unwrap();
-    let steps = Steps::default();
-    let request = BuildRequest { private: true, ..bench.request() };
-    let second = build(&request, &fabric.trust_root, &place, &steps).unwrap().release;
-    assert_eq!(first.root, second.root);
-    assert_ne!(first.first_stage, second.first_stage);
-    assert!(!steps.0.borrow().contains(&Step::Root), "{:?}", steps.0);
-    assert!(place.store.blob(&second.root.blob).is_none(), "the fabric's store has it");
+    let second = bench.build(&BuildRequest { private: true, ..bench.request() }, &place).unwrap();
+    assert_eq!(first.root, second.release.root);
+    assert_ne!(first.first_stage, second.release.first_stage);
+    assert_eq!(second.reused.map(|reused| reused.new_bytes), Some(0));
+}
+
+#[test]
+fn a_first_stage_is_taken_only_from_the_same_parts_and_level() {
+    let bench = Bench::new();
+    let request = bench.request();
+    let kernel = Kernel::open(request.kernel.as_ref().unwrap()).unwrap();
+    let root = Root::survey(&request.root, true, Path::new("/nowhere"), &Silent).unwrap();
+    let collect = |private, effort| {
+        let planned = first_stage::Request {
+            program: &request.program,
+            trust_root: &bench.operator.trust_root(),
+            private,
+            kernel: &kernel,
+            modules: &request.modules,
+            rules: &linux::module_index::rules::Rules::default(),
+            firmware: &request.firmware,
+            root: &root,
+            tools: &[],
+            disk: false,
+            shell: false,
+            effort,
+        };
+        first_stage::collect(&planned, &Silent).unwrap()
+    };
+    let earlier = collect(false, Effort::Fast).compress(&Versions::default()).unwrap().bytes;
+    assert!(collect(false, Effort::Fast).is_in(&earlier));
+    assert!(!collect(true, Effort::Fast).is_in(&earlier));
+    assert!(!collect(false, Effort::Full).is_in(&earlier));
 }
 
 #[test]

@@ -12,7 +12,7 @@
 //! | `etc/bootfabric/sealable` | marks a program that can start from a signed image |
 //! | `etc/bootfabric/soft-reboot` | marks a program that can start from a soft reboot |
 //! | `etc/bootfabric/modules` | names of modules that are always loaded |
-//! | `etc/bootfabric/image.json` | kernel version, sets of modules, and the list of parts that `image show` prints |
+//! | `etc/bootfabric/image.json` | kernel version, sets of modules, compressor, and the list of parts that `image show` prints |
 //! | `etc/modprobe.d/image.conf` | the parameters and blacklist of modules, from the root's `modprobe.d` |
 //! | `lib/modules/VERSION/` | modules, their part of the index, and the aliases of network drivers that were left out |
 //! | `lib/firmware/` | firmware that these modules may request, as far as it was found |
@@ -41,6 +41,7 @@ use crate::firmware::{self, FirmwareReport, FirmwareSource};
 use crate::kernel::Kernel;
 use crate::modules::{self, Absent, Packed};
 use crate::progress::{Progress, Step};
+use crate::reuse::Versions;
 use crate::root::Root;
 use crate::{Effort, cross, microcode};
 use linux::archive::Unpacked;
@@ -81,6 +82,7 @@ pub(crate) struct Request<'a> {
     pub(crate) disk: bool,
     /// Whether to add busybox, if it is installed, as the emergency shell.
     pub(crate) shell: bool,
+    pub(crate) effort: Effort,
 }
 
 /// A part of the first stage and its size before compression.
@@ -103,6 +105,8 @@ pub(crate) struct FirstStage {
     pub(crate) firmware: FirmwareReport,
     /// `zstd` or `gzip`.
     pub(crate) compression: &'static str,
+    /// Sentences for the operator.
+    pub(crate) notes: Vec<String>,
 }
 
 /// A first stage before compression.
@@ -110,7 +114,8 @@ pub(crate) struct Uncompressed {
     /// The archive of microcode, which stays uncompressed.
     microcode: Vec<u8>,
     plain: Vec<u8>,
-    zstd: bool,
+    /// The level of zstd; `None` for gzip.
+    level: Option<i32>,
     parts: Vec<Part>,
     absent: Vec<Absent>,
     firmware: FirmwareReport,
@@ -157,25 +162,45 @@ pub(crate) fn collect(request: &Request<'_>, progress: &dyn Progress) -> anyhow:
     if let Some(busybox) = request.shell.then(|| find_busybox(arch, request.program)).flatten() {
         layout.part("emergency shell (busybox)", |archive| archive.file("bin/busybox", 0o755, busybox))?;
     }
-    let facts =
-        Facts { kernel_version: version.to_owned(), modules: request.modules.to_vec(), parts: layout.parts };
+    let unpacks_zstd = request.kernel.unpacks_zstd != Some(false);
+    let level = unpacks_zstd.then(|| zstd_level(layout.archive.content().1, request.effort));
+    let facts = Facts {
+        kernel_version: version.to_owned(),
+        modules: request.modules.to_vec(),
+        parts: layout.parts,
+        compressor: level.map(|level| format!("zstd {}, level {level}", zstd::zstd_safe::version_string())),
+    };
     let text = serde_json::to_string(&facts)?;
     layout.archive.file(FACTS, 0o644, format!("{text}\n").into_bytes())?;
     let mut plain = Vec::new();
     layout.archive.write(&mut plain)?;
     progress.end();
-    let zstd = request.kernel.unpacks_zstd != Some(false);
-    Ok(Uncompressed { microcode, plain, zstd, parts: facts.parts, absent: selection.absent, firmware })
+    Ok(Uncompressed { microcode, plain, level, parts: facts.parts, absent: selection.absent, firmware })
 }
 
 impl Uncompressed {
-    /// Compresses it on one processor.
-    pub(crate) fn compress(self, effort: Effort) -> anyhow::Result<FirstStage> {
-        let bytes = if self.zstd { compress_zstd(&self.plain, effort) } else { compress_gzip(&self.plain) };
-        let bytes = [self.microcode, bytes.context("cannot compress the first stage")?].concat();
-        let compression = if self.zstd { "zstd" } else { "gzip" };
+    /// Compresses it on one processor, unless one of the `known` versions has the result.
+    pub(crate) fn compress(self, known: &Versions) -> anyhow::Result<FirstStage> {
+        let mut notes = Vec::new();
+        let bytes = match known.first_stage(|bytes| self.is_in(bytes), &mut notes) {
+            Some(bytes) => bytes,
+            None => {
+                let compressed = match self.level {
+                    Some(level) => compress_zstd(&self.plain, level),
+                    None => compress_gzip(&self.plain),
+                };
+                [self.microcode, compressed.context("cannot compress the first stage")?].concat()
+            }
+        };
+        let compression = if self.level.is_some() { "zstd" } else { "gzip" };
         let Self { parts, absent, firmware, .. } = self;
-        Ok(FirstStage { bytes, parts, absent, firmware, compression })
+        Ok(FirstStage { bytes, parts, absent, firmware, compression, notes })
+    }
+
+    /// Whether compressing it gives `first_stage`. Equal content proves that, because it names its compressor.
+    pub(crate) fn is_in(&self, first_stage: &[u8]) -> bool {
+        let Some(frame) = first_stage.strip_prefix(self.microcode.as_slice()) else { return false };
+        zstd::bulk::decompress(frame, self.plain.len()).is_ok_and(|plain| plain == self.plain)
     }
 }
 
@@ -186,6 +211,8 @@ struct Facts {
     modules: Vec<String>,
     #[serde(default)]
     parts: Vec<Part>,
+    /// The version and level of zstd, if that compresses it.
+    compressor: Option<String>,
 }
 
 /// Reads the list of parts in the first stage `path`; empty if it has none.
@@ -378,11 +405,14 @@ fn lines(names: &[String]) -> Vec<u8> {
     names.iter().flat_map(|name| [name.as_str(), "\n"]).collect::<String>().into_bytes()
 }
 
-fn compress_zstd(plain: &[u8], effort: Effort) -> anyhow::Result<Vec<u8>> {
+/// Returns the level for a first stage whose files have `bytes`.
+fn zstd_level(bytes: u64, effort: Effort) -> i32 {
     /// Bytes beyond which the usual level would miss the size budget of 16 MB, and the level that is used then.
-    const LARGE: (usize, i32) = (60_000_000, 19);
-    let level =
-        if effort == Effort::Full && plain.len() > LARGE.0 { LARGE.1 } else { effort.first_stage_level() };
+    const LARGE: (u64, i32) = (60_000_000, 19);
+    if effort == Effort::Full && bytes > LARGE.0 { LARGE.1 } else { effort.first_stage_level() }
+}
+
+fn compress_zstd(plain: &[u8], level: i32) -> anyhow::Result<Vec<u8>> {
     let mut encoder = zstd::Encoder::new(Vec::new(), level)?;
     encoder.set_pledged_src_size(Some(plain.len() as u64))?;
     encoder.write_all(plain)?;

@@ -3,7 +3,7 @@
 pub use crate::foreign::fuzz::{efi_program, foreign_arguments, foreign_script};
 use crate::kernel::{arm64, bzimage};
 use crate::shim::trust;
-use crate::tar::{Member, TarReader};
+use crate::tar::{Member, TarReader, attribute, attributes};
 use crate::uki;
 
 /// Largest member to copy (bytes): a sparse file of one block can expand to gigabytes.
@@ -15,11 +15,14 @@ pub fn tar(bytes: &[u8]) -> Option<()> {
     while let Some(member) = reader.next().ok()? {
         assert!(!member.path.starts_with(b"/"));
         assert!(member.path.split(|&byte| byte == b'/').all(|part| part != b".."));
-        let essence = |it: &Member| (it.path.clone(), it.kind, it.size, it.mode, it.mtime);
+        let essence = |it: &Member| (it.path.clone(), it.kind, it.size, it.mode, it.mtime, it.uid, it.gid);
         let again = TarReader::new(member.header().as_slice()).next().ok().flatten();
         // The slash behind a directory can make the longest name too long.
         if member.path.len() < 4096 {
             assert_eq!(again.as_ref().map(essence), Some(essence(&member)));
+        }
+        for (name, value) in attributes(&member.records) {
+            assert_eq!(attributes(&attribute(&name, &value)).get(&name), Some(&value));
         }
         if member.size <= MAX_COPIED {
             let mut content = reader.head(4).ok()?;

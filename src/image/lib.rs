@@ -9,6 +9,7 @@
 //! | [`oci`] | container images as roots: layouts, archives, registries |
 //! | [`accounts`] | the ids of users and groups, from one version to the next |
 //! | `root`, `tar` | the root filesystem, from a directory, a tar or layers to a squashfs |
+//! | `reuse` | what earlier builds have compressed |
 //! | `kernel`, `modules` | the kernel and the modules that the first stage needs |
 //! | `first_stage`, `cpio`, `closure` | the initramfs with this program as `/init` |
 //! | [`cross`] | whether parts fit an architecture, and finding those for another one |
@@ -56,6 +57,7 @@ pub mod oci;
 pub mod overlay;
 pub mod progress;
 pub mod recipe;
+mod reuse;
 mod root;
 pub mod secure_boot;
 pub mod shim;
@@ -88,7 +90,7 @@ impl Effort {
         if self == Self::Fast { 3 } else { 15 }
     }
 
-    /// Returns the effort that gives a root the zstd level `level`; `None` is the default of `mksquashfs`.
+    /// Returns the effort that gives a root the zstd level `level`; `None` is the default of the format.
     fn of_root(level: Option<u32>) -> Self {
         if level == Some(Self::Fast.root_level().unsigned_abs()) { Self::Fast } else { Self::Full }
     }

@@ -23,6 +23,8 @@ pub enum Step {
     Survey,
     /// Unpacking the kernel and choosing its modules.
     Kernel,
+    /// Checking and indexing the root of an earlier version.
+    Earlier,
     /// Packing the root into a squashfs.
     Root,
     /// Finishing the compression of the initramfs, which runs in parallel with the packing.
@@ -51,6 +53,7 @@ impl Step {
             Self::Survey => "checking the root",
             Self::Kernel => "collecting kernel and modules",
             Self::FirstStage => "compressing the first stage",
+            Self::Earlier => "reading the earlier version",
             Self::Root => "packing the root",
             Self::Store => "storing blobs",
             Self::Publish => "publishing",

@@ -1,7 +1,7 @@
 //! An image's root filesystem: from a directory, a tar or the layers of a container image to a squashfs.
 //!
 //! The source is read twice. The survey checks all of it before anything is made, and keeps the parts of its kernel if
-//! they are needed. Packing passes it on to `mksquashfs` as one tar, together with what an image adds to a root.
+//! they are needed. Packing writes it into the squashfs, together with what an image adds to a root.
 //! Nothing is unpacked beside other files, so no privileges are needed and no name in an archive can do harm.
 //!
 //! The same source gives the same bytes: members in the order of the archive, or sorted by name, with their own times.
@@ -14,7 +14,6 @@ mod firmware;
 mod ids;
 mod modules;
 mod pack;
-pub(crate) mod packer;
 mod rules;
 mod secrets;
 mod selinux;
@@ -34,6 +33,7 @@ use anyhow::Context;
 use fabric::trust::Arch;
 use linux::elf;
 use linux::root_dir::RootDir;
+use linux::squashfs::pack::{Earlier, Packed};
 use tempfile::TempDir;
 
 use crate::kernel::{Kernel, is_part_of_kernel};
@@ -44,7 +44,7 @@ use crate::{Effort, accounts, cross, microcode, shim};
 use contents::Contents;
 use ids::{AccountFile, NewIds};
 use linux::archive::Unpacked;
-pub use packer::squashfs_options;
+pub use pack::squashfs_options;
 pub(crate) use rules::is_left_out;
 pub use secrets::Secret;
 use selinux::Policy;
@@ -287,16 +287,16 @@ impl Root {
         });
     }
 
-    /// Packs the root, with the modules of `add_modules`, into the squashfs `out`. If one of `packed`, earlier squashfs
-    /// files, was made from the same content, nothing is written and its index is returned.
+    /// Packs the root, with the modules of `add_modules`, into the squashfs `out`.
+    /// `earlier` gets the bytes to pack, and returns the squashfs to take blocks from.
     pub(crate) fn pack(
         &self,
         add_modules: Option<&Kernel>,
         effort: Effort,
-        packed: &[PathBuf],
+        earlier: impl FnOnce(u64) -> Option<Earlier>,
         out: &Path,
         progress: &dyn Progress,
-    ) -> anyhow::Result<(Content, Option<usize>)> {
+    ) -> anyhow::Result<(Content, Packed)> {
         let mut added = add::added(&self.survey, add_modules)?;
         added.extend(self.link_targets());
         let mut content = self.survey.content;
@@ -309,24 +309,18 @@ impl Root {
             policy: self.policy.as_ref(),
             ids: self.new_ids.as_ref(),
         };
-        let write = |stream: &mut pack::Stream<'_>, progress: &dyn Progress| {
+        let total = self.survey.bytes + added.iter().map(add::Added::size).sum::<u64>();
+        let earlier = earlier(total);
+        progress.begin(Step::Root, Some(total));
+        let packed = pack::squashfs(out, settings, content, earlier, |stream| {
             match &self.source {
                 RootSource::Directory(path) => walk::write(path, &self.found, stream, progress)?,
                 _ => self.write_archives(stream, progress)?,
             }
             add::write(&added, stream, progress)
-        };
-        for (number, path) in packed.iter().enumerate() {
-            let compare = |stream: &mut pack::Stream<'_>| write(stream, &crate::progress::Silent);
-            if pack::is_made_from(path, settings, content, compare)? {
-                return Ok((content, Some(number)));
-            }
-        }
-        let total = self.survey.bytes + added.iter().map(add::Added::size).sum::<u64>();
-        progress.begin(Step::Root, Some(total));
-        pack::squashfs(out, settings, content, |stream| write(stream, progress))?;
+        })?;
         progress.end();
-        Ok((content, None))
+        Ok((content, packed))
     }
 
     fn survey_archives(&mut self, progress: &dyn Progress) -> anyhow::Result<()> {
@@ -412,13 +406,11 @@ impl Root {
                     continue;
                 };
                 let size = member.size;
-                let mtime = member.mtime;
                 stream.begin(&Member { path: first.clone(), ..member })?;
                 archive.reader.copy(stream).map_err(|source| bad_tar(path, source))?;
-                stream.end(size)?;
                 for name in node.names.iter().filter(|name| *name != first) {
                     let link = Member::new(name, Kind::HardLink, 0o644);
-                    stream.begin(&Member { link: first.clone(), mtime, ..link })?;
+                    stream.begin(&Member { link: first.clone(), ..link })?;
                 }
                 progress.advance(size);
             }

@@ -48,7 +48,7 @@ pub(crate) fn pack(source: &Path, out: &Path) -> anyhow::Result<Vec<u8>> {
     let source = RootSource::detect(source)?;
     let root = Root::survey(&source, false, Path::new("/nowhere"), &Silent)?;
     root.check_arch(Arch::X86_64)?;
-    root.pack(None, Effort::Full, &[], out, &Silent)?;
+    root.pack(None, Effort::Full, |_| None, out, &Silent)?;
     Ok(fs::read(out).unwrap())
 }
 
@@ -295,7 +295,7 @@ fn secrets_are_listed_and_keys_of_one_machine_left_out() {
         let secrets: Vec<_> = root.secrets().iter().map(|secret| secret.path.as_str()).collect();
         assert_eq!(secrets, ["root/.ssh/id_ed25519"]);
         let squashfs = dir.path().join("squashfs");
-        root.pack(None, Effort::Full, &[], &squashfs, &Silent).unwrap();
+        root.pack(None, Effort::Full, |_| None, &squashfs, &Silent).unwrap();
         let listing = list(&squashfs);
         assert!(!listing.contains("ssh_host"), "{listing}");
         let id = listing.lines().find(|line| line.ends_with("/etc/machine-id")).unwrap();
@@ -305,29 +305,15 @@ fn secrets_are_listed_and_keys_of_one_machine_left_out() {
 }
 
 #[test]
-fn a_root_that_was_packed_before_is_recognized() {
-    let root = tree(false);
+fn the_names_of_owners_in_a_tar_do_not_count() {
     let out = TempDir::new().unwrap();
-    let first = out.path().join("first");
-    let next = out.path().join("next");
-    pack(root.path(), &first).unwrap();
-    let again_with = |packed: &Path, effort| {
-        let source = RootSource::detect(root.path()).unwrap();
-        let surveyed = Root::survey(&source, false, Path::new("/nowhere"), &Silent).unwrap();
-        surveyed.pack(None, effort, &[out.path().join("lost"), packed.to_owned()], &next, &Silent).unwrap().1
-    };
-    let again = |packed: &Path| again_with(packed, Effort::Full);
-    assert_eq!(again(&first), Some(1));
-    assert!(!next.exists());
-    assert_eq!(again_with(&first, Effort::Fast), None);
-    assert_eq!(again(&next.clone()), None, "a normal build does not reuse a fast root");
-    // The same size and time, another content.
-    let path = root.path().join("etc/hostname");
-    let time = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000_000);
-    fs::write(&path, "y\n").unwrap();
-    fs::File::open(&path).unwrap().set_modified(time).unwrap();
-    assert_eq!(again(&first), None);
-    assert_eq!(again(&next.clone()), Some(1));
+    // This computer has its own ids for these names.
+    let records = b"16 uname=daemon\n16 gname=daemon\n".to_vec();
+    let init = Member { uid: 4321, gid: 3_000_000, records, ..Member::new(b"sbin/init", Kind::File, 0o755) };
+    fs::write(out.path().join("tar"), [init.header(), END.to_vec()].concat()).unwrap();
+    pack(&out.path().join("tar"), &out.path().join("root")).unwrap();
+    let listing = list(&out.path().join("root"));
+    assert!(listing.contains(" 4321/3000000 "), "{listing}");
 }
 
 #[test]
@@ -375,7 +361,7 @@ fn the_store_is_not_packed_into_its_own_image() {
     let squashfs = out.path().join("root");
     Root::survey(&source, false, &store, &Silent)
         .unwrap()
-        .pack(None, Effort::Full, &[], &squashfs, &Silent)
+        .pack(None, Effort::Full, |_| None, &squashfs, &Silent)
         .unwrap();
     assert!(!list(&squashfs).contains("srv"));
 }

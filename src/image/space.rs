@@ -21,15 +21,6 @@ fn needed(error: &io::Error, bytes: u64) -> String {
     }
 }
 
-/// Formats a hint with `directory` and the space needed if a program's `stderr` reports a full filesystem.
-pub(crate) fn full(stderr: &str, directory: &Path, bytes: u64) -> String {
-    if stderr.to_lowercase().contains("no space left") {
-        format!(" (`{}` is full: up to {} are needed there)", directory.display(), human_bytes(bytes))
-    } else {
-        String::new()
-    }
-}
-
 /// The directory for temporary files cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write to `{}`{} (set TMPDIR to use another directory)", std::env::temp_dir().display(), needed(source, *bytes))]
@@ -63,8 +54,5 @@ mod tests {
         assert!(error.contains(&human_bytes(3 << 20)) && error.contains("TMPDIR"), "{error}");
         let other = TemporaryError::of(io::ErrorKind::PermissionDenied.into(), 3 << 20).to_string();
         assert!(!other.contains("needed"), "{other}");
-        let program = full("Write failed because No space left on device", Path::new("/srv"), 1 << 30);
-        assert!(program.contains("`/srv` is full") && program.contains(&human_bytes(1 << 30)), "{program}");
-        assert_eq!(full("no such file", Path::new("/srv"), 1), "");
     }
 }

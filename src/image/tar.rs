@@ -1,10 +1,11 @@
-//! Reads and writes tar streams, which carry a root to `mksquashfs`. Touches no files.
+//! Reads and writes tar streams. Touches no files.
 //!
 //! | module | owns |
 //! |---|---|
 //! | `member` | a member's attributes, and how they are written |
 //! | `reader` | reading an archive, and refusing members that a root cannot contain |
 //! | `pax` | extended headers |
+//! | `xattr` | extended attributes in these headers |
 //! | `sparse` | files that are stored without their holes |
 //!
 //! Formats: POSIX.1-1988 (ustar), POSIX.1-2001 (pax), and GNU's long names and sparse files.
@@ -17,10 +18,12 @@ mod member;
 mod pax;
 mod reader;
 mod sparse;
+mod xattr;
 
-pub(crate) use member::{END, Kind, Member, attribute, padding};
+pub(crate) use member::{END, Kind, Member, padding};
 pub(crate) use pax::without_records;
 pub(crate) use reader::{TarError, TarReader, inside};
+pub(crate) use xattr::{attribute, attributes};
 
 /// Size of a tar block, in bytes.
 const BLOCK: usize = 512;

@@ -4,10 +4,29 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
+use fabric::store::Store;
+use fabric::trust::Release;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 
+use crate::reuse::Stored;
+
 const NONE: Option<&str> = None;
+
+/// Verifies the root of `release`, and returns its file. The kernel would mount most damage without an error.
+///
+/// # Errors
+/// If it is incomplete or damaged.
+pub fn verified_root(store: &Store, release: &Release) -> anyhow::Result<PathBuf> {
+    let what = format!("the root of {}@{}", release.name, release.version);
+    let root =
+        Stored::find(store, release.root).with_context(|| format!("{what} is missing in the store"))?;
+    ensure!(
+        root.is_intact().with_context(|| format!("cannot read `{}`", root.path.display()))?,
+        "{what} is damaged in the store: `bootfabric store verify` shows what can be repaired"
+    );
+    Ok(root.path)
+}
 
 /// A mounted image.
 #[derive(Debug)]
@@ -87,7 +106,7 @@ impl Tree {
 }
 
 /// Moves this process into a private mount namespace.
-fn own_mounts() -> anyhow::Result<()> {
+pub(crate) fn own_mounts() -> anyhow::Result<()> {
     let context = "cannot create a mount namespace";
     unshare(CloneFlags::CLONE_NEWNS).context(context)?;
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE).context(context)

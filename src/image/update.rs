@@ -29,8 +29,7 @@ pub struct Update {
     pub root: Option<PathBuf>,
 }
 
-/// Returns `release` with the changes of `update`. A new root goes into `place`, unless the fabric's store
-/// already has it.
+/// Returns `release` with the changes of `update`. A new root goes into `place`.
 ///
 /// # Errors
 /// If the result is invalid or could not boot, or the new root cannot be packed.
@@ -77,15 +76,17 @@ pub fn update_with_notes(
             choice = bootable::choose(kernel, &cmdline, &root, false, wanted)?;
         }
         let effort = old_root.map(|old| pack_like(&old, &mut root)).transpose()?;
-        let (blob, content) = pack_root(place, &root, None, effort.unwrap_or(Effort::Full), progress)?;
+        let known = place.known.for_copy(&release);
+        let packed = pack_root(place, &known, &root, None, effort.unwrap_or(Effort::Full), progress)?;
+        choice.notes.extend(packed.notes);
         choice.notes.extend(root.label_notes());
         if let Some(first_stage) = &first_stage {
             choice.notes.extend(microcode_note(&root, first_stage, &release)?);
         }
-        release.root = blob;
+        release.root = packed.blob;
         let head =
             place.existing(&release.kernel).map(|path| file_head::read(&path, arm64::HEAD)).transpose()?;
-        unpacked = Some(content.argument(arm64::page_size(&head.unwrap_or_default())));
+        unpacked = Some(packed.content.argument(arm64::page_size(&head.unwrap_or_default())));
     } else if let (Some(kernel), Some(root)) = (&kernel, &old_root) {
         choice = bootable::choose_packed(kernel, &cmdline, root, wanted)?;
     } else if first_stage.is_none() || old_root.is_none() {

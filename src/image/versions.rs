@@ -5,7 +5,6 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
 use fabric::content::BlobRef;
@@ -208,26 +207,6 @@ pub fn find_built(fabric: &Fabric, selector: &str) -> anyhow::Result<(Version, R
         version.label()
     );
     Ok((version, release))
-}
-
-/// A root that an earlier build made.
-#[derive(Debug, Clone)]
-pub(crate) struct KnownRoot {
-    /// Its blob.
-    pub(crate) blob: BlobRef,
-    /// The blob's file.
-    pub(crate) path: PathBuf,
-}
-
-/// Returns the roots in the store, which a build may use again.
-pub(crate) fn roots(fabric: &Fabric) -> anyhow::Result<Vec<KnownRoot>> {
-    let versions = list(fabric)?.into_iter().filter(|version| !version.is_foreign());
-    let roots = versions.filter_map(|version| {
-        let blob = version.release?.root;
-        let file = fabric.store.blob(&blob.blob).filter(|blob| blob.is_complete())?;
-        Some(KnownRoot { blob, path: file.path() })
-    });
-    Ok(roots.collect())
 }
 
 /// Refuses a version that exists already: machines could not return to it.

@@ -33,8 +33,7 @@ const FIRST: &str = r#"mount -t tmpfs tmpfs /run && exec "$@""#;
 pub const STOPPED: i32 = 130;
 
 /// What recipes need: program, use, Debian package.
-const FOR_RECIPES: [(&str, &str, &str); 4] = [
-    ("mksquashfs", "the roots of images", "squashfs-tools"),
+const FOR_RECIPES: [(&str, &str, &str); 3] = [
     ("mmdebstrap", "images from recipes", "mmdebstrap"),
     ("newuidmap", "recipes without root", "uidmap"),
     ("depmod", "kernels of images", "kmod"),

@@ -14,7 +14,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use netlab::Host;
 
-use crate::configuration::operator::{Operator, failed, has, succeeded};
+use crate::configuration::operator::{Operator, has, succeeded};
 use crate::dhcp_lab::{CLIENTS, Link};
 use crate::foreign::{path_in, script};
 use crate::parts::{self, KERNEL};
@@ -135,28 +135,20 @@ fn microcode_comes_first_and_uncompressed() {
 }
 
 #[test]
-fn an_old_mksquashfs_is_replaced_or_named_before_the_work() {
+fn a_build_needs_no_program_that_packs() {
     let operator = operator();
-    let program = |name: &str, version: &str| {
-        let path = format!("old/{name}");
-        operator.write(&path, format!("#!/bin/sh\necho '{name} version {version}'\nexit 1\n"));
-        fs::set_permissions(operator.path(&path), fs::Permissions::from_mode(0o755)).unwrap();
-    };
-    let build = || {
-        let path = format!("{}:{}", operator.path("old").display(), std::env::var("PATH").unwrap());
-        let mut command = operator.command(NEW);
-        command.env("PATH", path).args(words(BUILD)).args(["--kernel", "kernel"]).output().unwrap()
-    };
-    program("mksquashfs", "4.4-git.1 (2020/02/17)");
+    for name in ["broken/mksquashfs", "broken/tar2sqfs"] {
+        operator.write(name, "#!/bin/sh\nexit 1\n");
+        fs::set_permissions(operator.path(name), fs::Permissions::from_mode(0o755)).unwrap();
+    }
     operator.write("root/etc/one", "text");
     fs::hard_link(operator.path("root/etc/one"), operator.path("root/etc/two")).unwrap();
-    succeeded(build());
+    let path = format!("{}:{}", operator.path("broken").display(), std::env::var("PATH").unwrap());
+    let mut build = operator.command(NEW);
+    succeeded(build.env("PATH", path).args(words(BUILD)).args(["--kernel", "kernel"]).output().unwrap());
     operator.done(&words("image export t --blob root -o packed"));
     assert_eq!(operator.ask("unsquashfs", &["-cat", "packed", "etc/two"]), "text");
     has(&operator.ask("unsquashfs", &["-l", "packed"]), &[&format!("{KERNEL}/kernel/virtio_net.ko")]);
-
-    program("tar2sqfs", "0.6");
-    has(&failed(build()), &["has version 4.4", "4.5 or later", "squashfs-tools-ng"]);
 }
 
 #[test]

@@ -201,13 +201,8 @@ fn unusable_sources_are_refused_and_leave_nothing() {
     let plain = bench.refused(&format!("docker://127.0.0.1:{port}/some/test:1"));
     assert!(plain.contains("`skopeo` failed") && plain.contains("--plain-http"), "{plain}");
     fs::create_dir(bench.path("programs")).unwrap();
-    for (program, package) in [("mksquashfs", "squashfs-tools"), ("skopeo", "skopeo")] {
-        let mut without = bench.build("docker://127.0.0.1:1/x");
-        let without = without.env("PATH", bench.path("programs")).output().unwrap();
-        let remedy = format!("apt install {package}");
-        assert!(String::from_utf8_lossy(&without.stderr).contains(&remedy), "{without:?}");
-        std::os::unix::fs::symlink("/bin/true", bench.path("programs").join(program)).unwrap();
-    }
+    let without = bench.build("docker://127.0.0.1:1/x").env("PATH", bench.path("programs")).output().unwrap();
+    assert!(String::from_utf8_lossy(&without.stderr).contains("apt install skopeo"), "{without:?}");
 }
 
 /// Names of programs that tools run when they build an image or install a kernel.

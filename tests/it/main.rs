@@ -64,6 +64,7 @@ mod recipe;
 mod recovery;
 mod reference;
 mod released;
+mod reuse;
 mod rollout;
 mod root_cache;
 mod rooted;

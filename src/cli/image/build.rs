@@ -71,6 +71,9 @@ pub(super) struct BuildArgs {
     /// Do not keep the ids of a recipe's last version
     #[arg(long, conflicts_with = "ids_from")]
     new_ids: bool,
+    /// Reuse nothing from earlier builds
+    #[arg(long)]
+    no_cache: bool,
     /// Allow a registry without TLS
     #[arg(long)]
     plain_http: bool,
@@ -108,6 +111,9 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
     let named_kernel = args.parts.names_kernel();
     let named_mode = args.parts.names_root_mode();
     let mut build_store = BuildStore::create(&fabric)?;
+    if args.no_cache {
+        build_store.reuse_nothing();
+    }
     build_store.ids_from = match &args.ids_from {
         Some(selector) => Some(named_accounts(&fabric, selector, arch)?),
         None if recipe.is_some() && !args.new_ids => last_accounts(&fabric, &name, arch)?,

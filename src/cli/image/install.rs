@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use image::tree::Tree;
+use image::tree::{Tree, verified_root};
 use image::versions;
 use machine::disk::loader::SELECT;
 use machine::disk::slots::{self, Slots, Unfit};
@@ -74,7 +74,7 @@ pub(crate) fn run(args: &InstallArgs) -> anyhow::Result<()> {
         );
         std::fs::remove_file(loader.join(SELECT))?;
     }
-    let blob = store.join("blobs").join(&image.root);
+    let blob = verified_root(&fabric.store, &release)?;
     // Unmounted before `work` is removed.
     let root = if args.no_root { None } else { Some(Tree::in_memory(&blob, &work.path().join("root"))?) };
     let request = Request {

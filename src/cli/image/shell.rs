@@ -1,11 +1,11 @@
 //! `bootfabric image shell`: changes the root of an image in a shell.
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use image::build_store::BuildStore;
 use image::inside::Inside;
 use image::overlay::{Changes, changes};
 use image::secure_boot::{self, Keys};
-use image::tree::Tree;
+use image::tree::{Tree, verified_root};
 use image::update::{Update, update_with_notes};
 use image::versions;
 use model::units::human_bytes;
@@ -57,11 +57,11 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
     // Checked before the shell starts: a later failure would discard the operator's changes.
     secure_boot::check(&fabric, &Keys::of(&args.target.home()?), &release.cmdline)?;
     secure_boot::check_parts(&fabric, &release)?;
-    let blob = fabric.store.blob(&release.root.blob).context("the root is missing in the store")?;
+    let blob = verified_root(&fabric.store, &release)?;
     let build_store = BuildStore::create(&fabric)?;
     let bars = Bars::default();
     // Unmounted before `build_store` is removed.
-    let tree = Tree::on_disk(&blob.path(), &build_store.directory()?.join("tree"))?;
+    let tree = Tree::on_disk(&blob, &build_store.directory()?.join("tree"))?;
     let root = tree.root();
     let status = Inside::prepare(&root)?.run(&args.command)?;
     let arch = release.arch;

@@ -107,7 +107,6 @@ pub(super) fn write(added: &[Added], stream: &mut Stream<'_>, progress: &dyn Pro
             Added::File { path, from, size } => {
                 stream.begin(&Member { size: *size, ..Member::new(path.as_bytes(), Kind::File, 0o644) })?;
                 walk::copy_exactly(from, *size, stream)?;
-                stream.end(*size)?;
             }
         }
         progress.advance(entry.size());

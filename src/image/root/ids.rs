@@ -6,7 +6,7 @@ use linux::root_dir::RootDir;
 
 use super::Root;
 use crate::accounts::{Accounts, MAX_TEXT, Renumbering, Shift, read_text};
-use crate::tar::{Kind, Member, without_records};
+use crate::tar::{Kind, Member};
 
 /// A file with users or groups.
 #[derive(Debug)]
@@ -32,16 +32,7 @@ impl NewIds {
         let text = self.texts.get(&member.path).filter(|_| member.kind == Kind::File);
         let uid = self.renumbering.uid(member.uid);
         let gid = self.renumbering.gid(member.gid);
-        let size = text.map_or(member.size, |text| text.len() as u64);
-        let mut changed = Member { uid, gid, size, ..member.clone() };
-        // A pax record overrides the header.
-        if uid != member.uid {
-            changed.records = without_records(&changed.records, &[b"uid"]);
-        }
-        if gid != member.gid {
-            changed.records = without_records(&changed.records, &[b"gid"]);
-        }
-        (changed, text.map(Vec::as_slice))
+        (Member { uid, gid, ..member.clone() }, text.map(Vec::as_slice))
     }
 }
 

@@ -1,5 +1,5 @@
-//! Checks that a tree survives tar → image → unpacking, with GNU tar and unsquashfs as references, and with this
-//! program's own reader, whose bytes arrive in any order.
+//! Checks that a tree survives tar → image → unpacking. GNU tar writes the tar. The kernel, unsquashfs and sqfs2tar
+//! read the image, and so does this program's own reader, whose bytes arrive in any order.
 
 #[path = "../../linux/squashfs/tests/shuffled.rs"]
 mod shuffled;
@@ -9,16 +9,21 @@ use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, symlink};
-use std::path::Path;
-use std::process::Command;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
 use linux::squashfs;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, makedev, mknod, utimensat};
 use nix::sys::time::TimeSpec;
 use proptest::prelude::*;
 use tempfile::TempDir;
 
 use super::tests::pack;
+use crate::tree::Tree;
+
+/// The option with which GNU tar stores all extended attributes.
+const ATTRIBUTES: &str = "--xattrs-include=*";
 
 /// A file to make. It is skipped if its path exists or has no parent.
 #[derive(Debug, Clone)]
@@ -28,6 +33,8 @@ struct Made {
     mode: u32,
     owner: (u32, u32),
     mtime: u32,
+    /// The value of its extended attributes.
+    attributes: Option<Vec<u8>>,
 }
 
 #[derive(Debug, Clone)]
@@ -39,10 +46,12 @@ enum Form {
     Symlink(String),
     /// To the nth file.
     HardLink(usize),
-    Device(bool, u8),
+    /// Blocks of 128 KiB, each of one byte value or, for 255, of noise, and a few bytes less.
+    Blocks(Vec<u8>, u8),
+    Device(bool, u32),
     Fifo,
-    /// A file with attributes.
-    Attributes(Vec<u8>),
+    /// A directory with this many files, whose names have at least this length.
+    Crowd(usize, usize),
 }
 
 /// The attributes of a file that must survive.
@@ -54,6 +63,7 @@ struct Facts {
     mtime: i64,
     /// All names of the same file.
     names: Vec<Vec<u8>>,
+    links: u64,
     device: u64,
     content: Vec<u8>,
     attributes: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -63,6 +73,7 @@ fn name() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         8 => "[a-d]".prop_map(String::into_bytes),
         1 => Just(vec![b'n'; 130]),
+        1 => Just(vec![0xe4; 255]),
         1 => Just(b".wh.a".to_vec()),
         1 => Just(b"two words\nand a line".to_vec()),
         1 => Just(vec![b'x', 0xff, 0xc3]),
@@ -76,14 +87,26 @@ fn made() -> impl Strategy<Value = Made> {
         1 => (1u8..5).prop_map(Form::Sparse),
         2 => "(\\.\\./|/)?[a-d]{1,3}|[a-z]{101,140}".prop_map(Form::Symlink),
         2 => (0usize..20).prop_map(Form::HardLink),
-        1 => (any::<bool>(), any::<u8>()).prop_map(|(block, minor)| Form::Device(block, minor)),
+        1 => (any::<bool>(), 0_u32..1 << 20).prop_map(|(block, minor)| Form::Device(block, minor)),
         1 => Just(Form::Fifo),
-        1 => prop::collection::vec(any::<u8>(), 1..300).prop_map(Form::Attributes),
+        1 => (prop::collection::vec(prop::sample::select(vec![0, 1, 255]), 1..4), 0_u8..2)
+            .prop_map(|(blocks, less)| Form::Blocks(blocks, less)),
+        1 => (0_usize..300, 1_usize..255).prop_map(|(count, length)| Form::Crowd(count, length)),
     ];
     let owner =
         prop_oneof![Just((0, 0)), (any::<u32>(), any::<u32>()).prop_map(|(uid, gid)| (uid >> 1, gid >> 1))];
-    (prop::collection::vec(name(), 1..4), form, 0u32..0o10000, owner, any::<u32>())
-        .prop_map(|(path, kind, mode, owner, mtime)| Made { path, kind, mode, owner, mtime })
+    let attributes = prop::option::weighted(0.3, prop::collection::vec(any::<u8>(), 0..300));
+    (prop::collection::vec(name(), 1..4), form, 0u32..0o10000, owner, any::<u32>(), attributes).prop_map(
+        |(path, kind, mode, owner, mtime, attributes)| Made { path, kind, mode, owner, mtime, attributes },
+    )
+}
+
+fn block(value: u8) -> Vec<u8> {
+    let mut block = vec![value; 128 << 10];
+    if value == 255 {
+        blake3::Hasher::new().finalize_xof().fill(&mut block);
+    }
+    block
 }
 
 fn make(root: &Path, all: &[Made]) {
@@ -111,11 +134,16 @@ fn make(root: &Path, all: &[Made]) {
                 let _ = mknod(&path, kind, Mode::empty(), makedev(300, (*minor).into()));
             }
             Form::Fifo => nix::unistd::mkfifo(&path, Mode::empty()).unwrap(),
-            Form::Attributes(value) => {
-                fs::write(&path, "x").unwrap();
-                // If the filesystem supports them.
-                drop(xattr::set(&path, "user.test", value));
-                drop(xattr::set(&path, "trusted.test", value));
+            Form::Blocks(blocks, less) => {
+                let mut content: Vec<u8> = blocks.iter().flat_map(|value| block(*value)).collect();
+                content.truncate(content.len() - usize::from(*less));
+                fs::write(&path, content).unwrap();
+            }
+            Form::Crowd(count, length) => {
+                fs::create_dir(&path).unwrap();
+                for number in 0..*count {
+                    File::create(path.join(format!("{number:x<length$}"))).unwrap();
+                }
             }
         }
         // Ownership first: changing it clears permissions and capabilities.
@@ -124,7 +152,10 @@ fn make(root: &Path, all: &[Made]) {
         if !path.is_symlink() {
             drop(fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(made.mode)));
         }
-        if matches!(made.kind, Form::Attributes(_)) {
+        if let Some(value) = &made.attributes {
+            // If the filesystem and the kind of file allow them.
+            drop(xattr::set(&path, "user.test=100%", value));
+            drop(xattr::set(&path, "trusted.test", value));
             // cap_net_raw+ep, as the kernel stores it: struct vfs_cap_data, revision 2.
             let net_raw = [1, 0, 0, 2, 0, 0x20, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
             drop(xattr::set(&path, "security.capability", &net_raw));
@@ -160,16 +191,15 @@ fn facts(root: &Path) -> BTreeMap<Vec<u8>, Facts> {
                 owner: (meta.uid(), meta.gid()),
                 mtime: meta.mtime(),
                 names: Vec::new(),
+                // Some filesystems do not count the subdirectories.
+                links: if meta.is_dir() { 0 } else { meta.nlink() },
                 device: meta.rdev(),
                 content,
                 attributes: attributes.collect(),
             };
             let name = name.as_os_str().as_bytes().to_vec();
-            // mksquashfs makes as many pipes and devices as there are names.
-            let shared =
-                if meta.is_file() || meta.is_symlink() { meta.ino() } else { u64::MAX - found.len() as u64 };
-            inodes.entry(shared).or_default().push(name.clone());
-            found.insert(name, (shared, facts));
+            inodes.entry(meta.ino()).or_default().push(name.clone());
+            found.insert(name, (meta.ino(), facts));
             if meta.is_dir() {
                 open.push(path);
             }
@@ -179,6 +209,80 @@ fn facts(root: &Path) -> BTreeMap<Vec<u8>, Facts> {
     let with_names =
         |(name, (inode, facts)): (_, (u64, Facts))| (name, Facts { names: inodes[&inode].clone(), ..facts });
     found.into_iter().map(with_names).collect()
+}
+
+/// Packs the `tree` in `dir` from a tar with these `options`, and compares what each reader finds with it.
+fn judge(dir: &Path, options: &[&str], order: u64) {
+    let at = |name: &str| dir.join(name);
+    run(Command::new("tar").args(options).arg("-C").arg(at("tree")).arg("-cf").arg(at("tar")).arg("."));
+    pack(&at("tar"), &at("image")).unwrap();
+    let mut expected = facts(&at("tree"));
+    if !options.contains(&ATTRIBUTES) {
+        expected.values_mut().for_each(|facts| facts.attributes.clear());
+    }
+    let compare = |reader: &str, root: &Path| {
+        let mut found = facts(root);
+        for (name, _) in super::rules::NEEDED {
+            found.remove(name.as_bytes());
+        }
+        for (name, facts) in &expected {
+            assert_eq!(Some(facts), found.get(name), "{reader}: {:?}", String::from_utf8_lossy(name));
+        }
+        assert_eq!(expected.len(), found.len(), "{reader}");
+    };
+    let mounted = Tree::in_memory(&at("image"), &at("mounted")).unwrap();
+    compare("the kernel", &mounted.lower());
+    run(Command::new("unsquashfs").args(["-quiet", "-no-progress", "-dest"]).arg(at("out")).arg(at("image")));
+    compare("unsquashfs", &at("out"));
+    fs::create_dir(at("own")).unwrap();
+    shuffled::unpack_shuffled(&at("image"), &at("own"), order).unwrap();
+    compare("the first stage", &at("own"));
+    // This is how `image export` reads it.
+    run(Command::new("sqfs2tar").arg("--no-skip").arg(at("image")).stdout(Stdio::null()));
+}
+
+fn run(command: &mut Command) {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// Its entries fill many blocks, which the kernel finds by the index. The link's inode number is far from those beside it.
+#[test]
+fn a_huge_directory_is_read_by_all() {
+    if !netlab::ready_or_skip().unwrap() {
+        return;
+    }
+    let dir = TempDir::new().unwrap();
+    let _memory = in_memory(dir.path());
+    let tree = dir.path().join("tree");
+    fs::create_dir(&tree).unwrap();
+    let made = |path: &str, kind| {
+        let path = path.split('/').map(|name| name.as_bytes().to_vec()).collect();
+        Made { path, kind, mode: 0o755, owner: (0, 0), mtime: 1, attributes: None }
+    };
+    let all = [
+        made("first", Form::Fifo),
+        made("huge", Form::Crowd(34_000, 6)),
+        made("huge/sub", Form::Directory),
+        made("huge/sub/a", Form::Fifo),
+        made("huge/sub/b", Form::HardLink(0)),
+        made("huge/z", Form::HardLink(0)),
+    ];
+    make(&tree, &all);
+    judge(dir.path(), &["--format=gnu"], 1);
+}
+
+/// Mounts a tmpfs on `directory` for this thread, until the result is dropped. It makes many files faster than a disk.
+fn in_memory(directory: &Path) -> impl Drop {
+    struct Mounted(PathBuf);
+    impl Drop for Mounted {
+        fn drop(&mut self) {
+            umount2(&self.0, MntFlags::MNT_DETACH).unwrap();
+        }
+    }
+    crate::tree::own_mounts().unwrap();
+    mount(Some("test"), directory, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+    Mounted(directory.to_owned())
 }
 
 proptest! {
@@ -201,33 +305,12 @@ proptest! {
             return Ok(());
         }
         let dir = TempDir::new().unwrap();
-        let at = |name: &str| dir.path().join(name);
-        fs::create_dir(at("tree")).unwrap();
-        make(&at("tree"), &all);
-        let mut tar = Command::new("tar");
+        fs::create_dir(dir.path().join("tree")).unwrap();
+        make(&dir.path().join("tree"), &all);
+        let mut options = vec![format];
         // Only pax headers hold attributes.
-        tar.args((format != "--format=gnu").then_some("--xattrs-include=*"));
-        tar.arg(format).args(sparse.then_some("-S")).arg("-C").arg(at("tree")).arg("-cf").arg(at("tar")).arg(".");
-        prop_assert!(tar.status().unwrap().success());
-        pack(&at("tar"), &at("image")).unwrap();
-        let mut unpack = Command::new("unsquashfs");
-        let unpacked = unpack.args(["-quiet", "-no-progress", "-dest"]).arg(at("out")).arg(at("image")).output().unwrap();
-        prop_assert!(unpacked.status.success(), "{:?}", unpacked);
-
-        let mut expected = facts(&at("tree"));
-        let mut found = facts(&at("out"));
-        fs::create_dir(at("own")).unwrap();
-        shuffled::unpack_shuffled(&at("image"), &at("own"), order).unwrap();
-        prop_assert_eq!(&facts(&at("own")), &found);
-        for (name, _) in super::rules::NEEDED {
-            found.remove(name.as_bytes());
-        }
-        if format == "--format=gnu" {
-            expected.values_mut().for_each(|facts| facts.attributes.clear());
-        }
-        for (name, facts) in &expected {
-            prop_assert_eq!(Some(facts), found.get(name), "{:?}", String::from_utf8_lossy(name));
-        }
-        prop_assert_eq!(expected.len(), found.len());
+        options.extend((format != "--format=gnu").then_some(ATTRIBUTES));
+        options.extend(sparse.then_some("-S"));
+        judge(dir.path(), &options, order);
     }
 }

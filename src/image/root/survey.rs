@@ -40,7 +40,7 @@ pub(super) struct Survey {
 impl Survey {
     /// Records a member.
     pub(super) fn observe(&mut self, member: &Member) {
-        self.newest = self.newest.max(u32::try_from(member.mtime.max(0)).unwrap_or(u32::MAX));
+        self.newest = self.newest.max(member.time());
         self.bytes += member.size;
         self.content.add(member.size);
         let Ok(path) = std::str::from_utf8(&member.path) else { return };

@@ -140,7 +140,6 @@ pub(super) fn write(
         if member.kind == Kind::File {
             copy_exactly(&path, member.size, stream)?;
         }
-        stream.end(member.size)?;
         progress.advance(member.size);
     }
     Ok(())

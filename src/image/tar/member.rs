@@ -14,11 +14,6 @@ pub(crate) fn padding(size: u64) -> &'static [u8] {
     END.get(..length).unwrap_or_default()
 }
 
-/// Returns the record of an extended attribute for [`Member::records`].
-pub(crate) fn attribute(name: &[u8], value: &[u8]) -> Vec<u8> {
-    record(&[b"SCHILY.xattr.", name].concat(), value)
-}
-
 /// The kind of a member, with its type flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -60,6 +55,11 @@ impl Member {
         let link = Vec::new();
         let records = Vec::new();
         Self { path, kind, link, size: 0, mtime: 0, mode, uid: 0, gid: 0, device: (0, 0), records }
+    }
+
+    /// Returns its time as a squashfs can store it: between 1970 and 2106.
+    pub(crate) fn time(&self) -> u32 {
+        u32::try_from(self.mtime.max(0)).unwrap_or(u32::MAX)
     }
 
     /// Encodes the header blocks that precede the content. Values that do not fit go into an extended header.

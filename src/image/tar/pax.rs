@@ -8,6 +8,11 @@ pub(super) struct Extended {
     pub(super) size: Option<u64>,
     /// Whole seconds since 1970; negative before.
     pub(super) mtime: Option<i64>,
+    pub(super) uid: Option<u64>,
+    pub(super) gid: Option<u64>,
+    /// Major and minor number of a device.
+    pub(super) major: Option<u64>,
+    pub(super) minor: Option<u64>,
     /// Name of a sparse file, whose `path` is only a placeholder.
     pub(super) sparse_name: Option<Vec<u8>>,
     /// Length of a sparse file.
@@ -16,7 +21,7 @@ pub(super) struct Extended {
     pub(super) sparse_numbers: Vec<u64>,
     /// Whether these are at the beginning of the data instead.
     pub(super) sparse_map_in_data: bool,
-    /// All records except those for the name, the size and the sparse map.
+    /// The records that have no field here, such as extended attributes.
     pub(super) records: Vec<u8>,
 }
 
@@ -38,13 +43,17 @@ impl Extended {
                 }
                 b"GNU.sparse.major" => self.sparse_map_in_data = value == b"1",
                 _ if key.starts_with(b"GNU.sparse.") => {}
-                _ => {
-                    if key == b"mtime" {
-                        let whole = std::str::from_utf8(value).ok()?.split('.').next()?;
-                        self.mtime = Some(whole.parse().ok()?);
-                    }
-                    self.records.extend_from_slice(whole);
+                b"uid" => self.uid = Some(number(value)?),
+                b"gid" => self.gid = Some(number(value)?),
+                b"SCHILY.devmajor" => self.major = Some(number(value)?),
+                b"SCHILY.devminor" => self.minor = Some(number(value)?),
+                b"mtime" => {
+                    let seconds = std::str::from_utf8(value).ok()?.split('.').next()?;
+                    self.mtime = Some(seconds.parse().ok()?);
                 }
+                // An image has none of these, and they would take memory for each file.
+                b"atime" | b"ctime" | b"uname" | b"gname" => {}
+                _ => self.records.extend_from_slice(whole),
             }
         }
         Some(())
@@ -62,15 +71,15 @@ pub(crate) fn without_records(mut data: &[u8], keys: &[&[u8]]) -> Vec<u8> {
     kept
 }
 
-struct Record<'a> {
+pub(super) struct Record<'a> {
     whole: &'a [u8],
-    key: &'a [u8],
-    value: &'a [u8],
+    pub(super) key: &'a [u8],
+    pub(super) value: &'a [u8],
 }
 
 impl<'a> Record<'a> {
     /// Removes the first record from `data`. Returns `None` if there is none, or it is malformed.
-    fn take(data: &mut &'a [u8]) -> Option<Self> {
+    pub(super) fn take(data: &mut &'a [u8]) -> Option<Self> {
         let digits = data.iter().position(|&byte| byte == b' ')?;
         let length: usize = number(data.get(..digits)?)?.try_into().ok()?;
         let (whole, rest) = data.split_at_checked(length)?;
@@ -113,7 +122,7 @@ mod tests {
             path: Some(vec![b'x'; 95]),
             size: Some(7),
             mtime: Some(-3),
-            records: [attribute, time].concat(),
+            records: attribute,
             ..Extended::default()
         };
         assert_eq!(extended, expected);

@@ -223,7 +223,10 @@ impl<R: Read> TarReader<R> {
         }
         let fields = header.as_old();
         // Linux has ids of 32 bits.
-        let id = |raw: &[u8], parsed| self.field(raw, parsed).map(|id: u64| id as u32);
+        let id = |extended: Option<u64>, raw: &[u8], parsed| match extended {
+            Some(id) => Ok(id as u32),
+            None => self.field(raw, parsed).map(|id: u64| id as u32),
+        };
         // Go writes modes with its own type bits in base 256.
         let mode = match fields.mode {
             [0x80, _, _, _, low @ ..] => u32::from_be_bytes(low),
@@ -238,9 +241,12 @@ impl<R: Read> TarReader<R> {
             // GNU tar writes times before 1970 in two's complement.
             mtime: extended.mtime.unwrap_or_else(|| header.mtime().unwrap_or(0).cast_signed()),
             mode: mode & 0o7777,
-            uid: id(&fields.uid, header.uid())?,
-            gid: id(&fields.gid, header.gid())?,
-            device: (device(header.device_major()), device(header.device_minor())),
+            uid: id(extended.uid, &fields.uid, header.uid())?,
+            gid: id(extended.gid, &fields.gid, header.gid())?,
+            device: (
+                extended.major.unwrap_or(device(header.device_major())),
+                extended.minor.unwrap_or(device(header.device_minor())),
+            ),
             records: extended.records,
         })
     }

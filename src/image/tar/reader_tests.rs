@@ -1,6 +1,7 @@
 use proptest::prelude::*;
 
-use super::super::member::{END, attribute, padding};
+use super::super::member::{END, padding};
+use super::super::xattr::attribute;
 use super::*;
 
 /// Offset of the type flag in a header.
@@ -162,8 +163,7 @@ fn an_attribute_with_line_breaks_hides_neither_owner_nor_size() {
     let bytes = [&large.header(), b"content".as_slice(), padding(7)].concat();
     let (member, content) = all(&bytes).unwrap().swap_remove(0);
     assert_eq!((member.path.len(), content.as_slice()), (150, b"content".as_slice()));
-    let records = String::from_utf8(member.records).unwrap();
-    assert!(records.contains("user.x=two\nlines\n") && records.contains("uid=4000000000\n"), "{records}");
+    assert_eq!((member.uid, member.records), (large.uid, large.records));
 }
 
 #[test]

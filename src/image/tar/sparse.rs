@@ -1,6 +1,6 @@
 //! Files stored without their holes: the four formats of GNU tar (GNU tar manual, appendix "Storing Sparse Files").
 //!
-//! `mksquashfs` reads few of these formats but finds holes by itself, so the holes are filled with zeros on the way.
+//! The packer finds holes by itself, so they are filled with zeros on the way.
 
 use std::io::Read;
 

@@ -278,15 +278,14 @@ fn a_machine_with_a_slow_link_boots_from_the_network_and_from_its_disk() -> anyh
 
 /// A guest loads no microcode. But the kernel unpacks the same archive, and so shows that it is well-formed.
 #[test]
-#[ignore = "soak: one boot, and Debian 11's tools"]
-fn an_image_with_microcode_that_was_built_beside_mksquashfs_4_4_boots() -> anyhow::Result<()> {
-    let Some(site) = Site::new("old-tools", Boot::Bios)? else { return Ok(()) };
+#[ignore = "soak: one boot"]
+fn an_image_with_microcode_boots() -> anyhow::Result<()> {
+    let Some(site) = Site::new("microcode", Boot::Bios)? else { return Ok(()) };
     let microcode = site.path("more/usr/lib/firmware/intel-ucode");
     fs::create_dir_all(&microcode)?;
     fs::write(microcode.join("06-8f-08"), "seven b")?;
-    let old = unpacked("bullseye", &["squashfs-tools"]).join("usr/bin");
     let mut build = site.build("busybox", &site.path("more"), &site.cluster.assets().kernel()?, &[])?;
-    done(&build.env("PATH", format!("{}:{}", old.display(), std::env::var("PATH")?)).output()?);
+    done(&build.output()?);
     site.origin.operate(&["image", "release", "busybox"])?;
     let machine = site.cluster.power_on("n1", None)?;
     machine.booted(Busybox)?;

@@ -47,7 +47,7 @@ impl Computer {
     /// Boots it, with the packages of the versions 1 and 2 in root's home directory.
     fn boot(cluster: Cluster) -> anyhow::Result<Self> {
         let mut root = Command::new(Path::new(SOURCES).join("tests/assets.sh"));
-        root.arg("debian").env("NAME", "debian-operator").env("ADD", "ipxe,squashfs-tools,rpm");
+        root.arg("debian").env("NAME", "debian-operator").env("ADD", "ipxe,rpm");
         let root = String::from_utf8(run(&mut root).stdout)?;
         let root = PathBuf::from(root.trim().strip_prefix("DEBIAN_ROOT=").context("no root")?);
         let work = tempfile::tempdir_in(cluster.lab().directory())?;
