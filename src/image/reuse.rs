@@ -19,6 +19,8 @@ use crate::{Effort, versions};
 
 /// How many times larger than the new content an earlier root may be. Reading a larger one costs more than it can save.
 const MAX_EXCESS: u64 = 4;
+/// Bytes of an earlier root that take no noticeable time to read.
+const SMALL_ROOT: u64 = 16 << 20;
 /// Most first stages that are compared with a new one: each takes some hundredths of a second.
 const MAX_FIRST_STAGES: usize = 4;
 
@@ -105,8 +107,9 @@ impl Versions {
         progress: &dyn Progress,
     ) -> Option<Blocks> {
         let level = effort.root_level();
+        let largest = bytes.saturating_mul(MAX_EXCESS).max(SMALL_ROOT);
         let (label, root, file) = self.0.iter().find_map(|version| {
-            let root = version.root.as_ref().filter(|root| root.blob.size / MAX_EXCESS <= bytes)?;
+            let root = version.root.as_ref().filter(|root| root.blob.size <= largest)?;
             let file = File::open(&root.path).ok().filter(|file| Earlier::fits(file, level))?;
             Some((&version.label, root, file))
         })?;

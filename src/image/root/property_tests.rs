@@ -1,4 +1,4 @@
-//! Checks that a tree survives tar → image → unpacking. GNU tar writes the tar. The kernel, unsquashfs and sqfs2tar
+//! Checks that a tree survives packing, directly or through GNU tar. The kernel, unsquashfs and sqfs2tar
 //! read the image, and so does this program's own reader, whose bytes arrive in any order.
 
 #[path = "../../linux/squashfs/tests/shuffled.rs"]
@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use linux::squashfs;
+use nix::libc::{S_IFBLK, S_IFCHR, S_IFIFO, S_IFMT};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, makedev, mknod, utimensat};
 use nix::sys::time::TimeSpec;
@@ -156,6 +157,9 @@ fn make(root: &Path, all: &[Made]) {
             // If the filesystem and the kind of file allow them.
             drop(xattr::set(&path, "user.test=100%", value));
             drop(xattr::set(&path, "trusted.test", value));
+        }
+        // unsquashfs changes the owner of a link last, which removes its capabilities.
+        if made.attributes.is_some() && !path.is_symlink() {
             // cap_net_raw+ep, as the kernel stores it: struct vfs_cap_data, revision 2.
             let net_raw = [1, 0, 0, 2, 0, 0x20, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
             drop(xattr::set(&path, "security.capability", &net_raw));
@@ -211,15 +215,26 @@ fn facts(root: &Path) -> BTreeMap<Vec<u8>, Facts> {
     found.into_iter().map(with_names).collect()
 }
 
-/// Packs the `tree` in `dir` from a tar with these `options`, and compares what each reader finds with it.
-fn judge(dir: &Path, options: &[&str], order: u64) {
+/// Packs the `tree` in `dir`, directly or from a tar with these options, and compares what each reader finds with it.
+fn judge(dir: &Path, tar: Option<&[&str]>, order: u64) {
     let at = |name: &str| dir.join(name);
-    run(Command::new("tar").args(options).arg("-C").arg(at("tree")).arg("-cf").arg(at("tar")).arg("."));
-    pack(&at("tar"), &at("image")).unwrap();
     let mut expected = facts(&at("tree"));
-    if !options.contains(&ATTRIBUTES) {
-        expected.values_mut().for_each(|facts| facts.attributes.clear());
+    let mut source = at("tree");
+    if let Some(options) = tar {
+        source = at("tar");
+        run(Command::new("tar").args(options).arg("-C").arg(at("tree")).arg("-cf").arg(&source).arg("."));
+        for (name, facts) in &mut expected {
+            if !options.contains(&ATTRIBUTES) {
+                facts.attributes.clear();
+            }
+            // GNU tar stores as many pipes and devices as there are names.
+            if [S_IFIFO, S_IFCHR, S_IFBLK].contains(&(facts.mode & S_IFMT)) {
+                facts.names = vec![name.clone()];
+                facts.links = 1;
+            }
+        }
     }
+    pack(&source, &at("image")).unwrap();
     let compare = |reader: &str, root: &Path| {
         let mut found = facts(root);
         for (name, _) in super::rules::NEEDED {
@@ -269,7 +284,7 @@ fn a_huge_directory_is_read_by_all() {
         made("huge/z", Form::HardLink(0)),
     ];
     make(&tree, &all);
-    judge(dir.path(), &["--format=gnu"], 1);
+    judge(dir.path(), None, 1);
 }
 
 /// Mounts a tmpfs on `directory` for this thread, until the result is dropped. It makes many files faster than a disk.
@@ -298,6 +313,7 @@ proptest! {
         all in prop::collection::vec(made(), 0..40),
         format in prop::sample::select(vec!["--format=gnu", "--format=pax", "--format=posix"]),
         sparse in any::<bool>(),
+        is_tar in prop::bool::weighted(0.7),
         order in any::<u64>(),
     ) {
         // Owners and devices need root, as the lab does.
@@ -311,6 +327,6 @@ proptest! {
         // Only pax headers hold attributes.
         options.extend((format != "--format=gnu").then_some(ATTRIBUTES));
         options.extend(sparse.then_some("-S"));
-        judge(dir.path(), &options, order);
+        judge(dir.path(), is_tar.then_some(&options), order);
     }
 }

@@ -173,15 +173,16 @@ fn the_table_of_ids_can_be_filled() {
     let mut packer = packer(&out, None);
     for number in 1..=32767 {
         let name = number.to_string();
-        packer.add(&Entry { owner: number, group: !number, ..entry(name.as_bytes(), Kind::Fifo) }).unwrap();
+        packer
+            .add(&Entry { owner: number, group: 100_000 + number, ..entry(name.as_bytes(), Kind::Fifo) })
+            .unwrap();
     }
     let error = packer.add(&Entry { owner: 40_000, ..entry(b"last", Kind::Fifo) }).unwrap_err();
     assert!(error.to_string().contains("65535"), "{error}");
     packer.finish().unwrap();
     let listed = Command::new("unsquashfs").arg("-lln").arg(&out).arg("32767").output().unwrap();
     let listed = String::from_utf8(listed.stdout).unwrap();
-    let owner = format!("32767/{}", !32767_u32);
-    assert!(listed.contains(&owner) || listed.contains("32767/-32768"), "{listed}");
+    assert!(listed.contains(" 32767/132767 "), "{listed}");
 }
 
 /// Chooses files from few different blocks, so that they share some.
