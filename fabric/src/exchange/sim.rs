@@ -10,8 +10,10 @@
 //! | `topology` | neighbours, racks, link rates, chunk lengths |
 //! | `net`, `loss` | links, uplinks of racks, flows; packet loss |
 //! | `queue`, `node`, `swarm`, `answers` | the order of events, a node, all nodes, requests |
+//! | `busy` | nodes that wait for a processor |
 
 mod answers;
+mod busy;
 mod loss;
 mod net;
 mod node;

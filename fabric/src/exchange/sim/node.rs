@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::super::core::{Core, Time};
 use super::super::message::Message;
 use super::net::NodeIndex;
+use super::swarm::Event;
 use crate::bitfield::{Bitfield, Run};
 use crate::id::{Hash, NodeId};
 
@@ -75,6 +76,9 @@ pub(super) struct Node {
     pub(super) complete: bool,
     pub(super) dead: bool,
     pub(super) lies: bool,
+    /// Most microseconds that an input waits for a processor, and the inputs that wait.
+    pub(super) longest_wait: u64,
+    pub(super) backlog: Vec<Event>,
     /// The chunks that it has stored, and their bytes.
     pub(super) have: Bitfield,
     pub(super) held: u64,
@@ -93,6 +97,8 @@ impl Node {
             complete: false,
             dead: false,
             lies: false,
+            longest_wait: 0,
+            backlog: Vec::new(),
             have: Bitfield::empty(0),
             held: 0,
             wake: None,
@@ -103,6 +109,11 @@ impl Node {
     /// Whether it is running.
     pub(super) fn lives(&self) -> bool {
         !self.dead && self.joined.is_some()
+    }
+
+    /// Whether its core must be woken by `now`.
+    pub(super) fn is_due(&self, now: Time) -> bool {
+        self.wake.is_some_and(|wake| wake <= now)
     }
 
     /// Restarts it, with an empty store.

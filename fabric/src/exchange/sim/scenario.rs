@@ -101,6 +101,13 @@ pub enum Fault {
         /// The node.
         node: u32,
     },
+    /// A node is busy: messages, requests, answers and timers wait for its processor.
+    Busy {
+        /// The node.
+        node: u32,
+        /// Most microseconds of a wait. Each has a random length.
+        longest_wait: u64,
+    },
 }
 
 impl Scenario {

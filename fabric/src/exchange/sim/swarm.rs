@@ -33,7 +33,15 @@ pub(super) enum Event {
         client: Incarnation,
         id: u64,
     },
+    /// An answer has reached its client, `whole` or cut off.
+    Answer {
+        client: NodeIndex,
+        id: u64,
+        whole: bool,
+    },
     Wake(Incarnation),
+    /// A busy node gets a processor.
+    Resume(NodeIndex),
     Join(NodeIndex),
     /// Two nodes become neighbours (true), or cease to be.
     Link([NodeIndex; 2], bool),
@@ -54,7 +62,7 @@ pub(super) struct Swarm<'a> {
     pub(super) nodes: Vec<Node>,
     racks: Vec<u32>,
     pub(super) grid: Arc<Grid>,
-    rng: Rng,
+    pub(super) rng: Rng,
     pub(super) outcome: Outcome,
     /// Bytes held and complete nodes, over all running nodes.
     pub(super) held: u64,
@@ -128,7 +136,7 @@ impl<'a> Swarm<'a> {
                 self.sample(watch);
                 continue;
             }
-            self.handle(event);
+            self.handle_or_defer(event);
             self.pump();
         }
         self.outcome.sent = (0..=self.scenario.nodes).map(|node| self.net.sent(node)).collect();
@@ -161,6 +169,11 @@ impl<'a> Swarm<'a> {
                         self.unfinished -= 1;
                     }
                 }
+                Fault::Busy { node, longest_wait } => {
+                    if let Some(node) = self.nodes.get_mut(node as usize) {
+                        node.longest_wait = longest_wait;
+                    }
+                }
                 Fault::OriginDiesAfterFirstCopy => {}
             }
         }
@@ -179,7 +192,7 @@ impl<'a> Swarm<'a> {
         }
     }
 
-    fn handle(&mut self, event: Event) {
+    pub(super) fn handle(&mut self, event: Event) {
         let now = self.now;
         match event {
             Event::Net(event) => self.net.handle(now.0, event),
@@ -188,13 +201,14 @@ impl<'a> Swarm<'a> {
                 self.with(envelope.to, |node| node.core.message(now, from, &envelope.message));
             }
             Event::Request { server, client, id } => self.serve(server, client, id),
+            Event::Answer { client, id, whole } => self.delivered(client, id, whole),
             // An outdated wake-up: the core has had an earlier one since.
-            Event::Wake(life)
-                if self.nodes.get(life.node as usize).is_none_or(|node| node.wake != Some(now)) => {}
+            Event::Wake(life) if !self.nodes.get(life.node as usize).is_some_and(|node| node.is_due(now)) => {}
             Event::Wake(life) => self.with(life, |node| {
                 node.wake = None;
                 node.core.tick(now);
             }),
+            Event::Resume(index) => self.resume(index),
             Event::Join(index) => self.join(index),
             Event::Link(ends, is_up) => self.link(ends, is_up),
             Event::Die(index) => self.die(index),
@@ -225,7 +239,7 @@ impl<'a> Swarm<'a> {
                 self.events.push(at, Event::Net(event));
             }
             let Some((client, id, whole)) = self.net.delivered.pop() else { return };
-            self.delivered(client, id, whole);
+            self.handle_or_defer(Event::Answer { client, id, whole });
         }
     }
 
