@@ -56,6 +56,7 @@ struct StoredBatch {
 
 #[derive(Debug)]
 struct Stored {
+    topic: u8,
     body: Box<[u8]>,
     lifetime: Duration,
     expires: Instant,
@@ -120,6 +121,8 @@ pub(crate) struct Table {
     rivals: Rivals,
     live: Live,
     batches: BTreeMap<BatchId, StoredBatch>,
+    /// The batches that have a current record of each topic.
+    topics: BTreeMap<u8, BTreeSet<BatchId>>,
     capacity: usize,
     eviction_order: Vec<u8>,
     /// Whether a live member has a [fixed](room) table.
@@ -149,6 +152,7 @@ impl Table {
             rivals: Rivals::default(),
             live: Live::default(),
             batches: BTreeMap::new(),
+            topics: BTreeMap::new(),
             capacity,
             eviction_order: Vec::new(),
             is_fixed: false,
@@ -328,7 +332,8 @@ impl Table {
             let lifetime = body.lifetime();
             self.remove(author, key.clone());
             let left = lifetime.saturating_sub(Duration::from_millis((*age).into()));
-            let stored = Stored { body: bytes.as_slice().into(), lifetime, expires: now + left };
+            let stored =
+                Stored { topic: body.topic, body: bytes.as_slice().into(), lifetime, expires: now + left };
             let held = self.batches.entry(id).or_insert_with(|| StoredBatch {
                 author,
                 key: batch.author,
@@ -337,6 +342,7 @@ impl Table {
                 records: Vec::with_capacity(1),
             });
             held.records.push((position, stored));
+            self.topics.entry(body.topic).or_default().insert(id);
             let Body { revision, succession, .. } = body;
             let newest = Newest { revision, hash, batch: id, position, authorship, succession };
             self.newest.insert((author, key.clone()), newest);
@@ -379,6 +385,11 @@ impl Table {
         self.flip(batch, hash);
         if let Some(held) = self.batches.get_mut(&batch) {
             held.records.retain(|(it, _)| *it != position);
+            if !held.records.iter().any(|(_, stored)| stored.topic == key.0)
+                && let Some(batches) = self.topics.get_mut(&key.0)
+            {
+                batches.remove(&batch);
+            }
             if held.records.is_empty() {
                 self.batches.remove(&batch);
             }
@@ -430,13 +441,20 @@ impl Table {
         Some(self.batches.get(&self.newest(self.me, key)?.batch)?.batch(now))
     }
 
-    /// Returns all records of a topic.
+    /// Returns all records of a topic. It decodes no others.
     pub(crate) fn topic(&self, topic: u8, now: Instant) -> Vec<Record> {
-        let record = |(author, stored): (NodeId, &Stored)| {
-            let body = Body::decode(&stored.body).filter(|body| body.topic == topic)?;
-            Some(body.record(author, stored.age(now)))
-        };
-        self.records().filter_map(record).collect()
+        let ids = self.topics.get(&topic).into_iter().flatten();
+        let mut records = Vec::new();
+        for held in ids.filter_map(|id| self.batches.get(id)) {
+            for (_, stored) in &held.records {
+                if stored.topic == topic
+                    && let Some(body) = Body::decode(&stored.body)
+                {
+                    records.push(body.record(held.author, stored.age(now)));
+                }
+            }
+        }
+        records
     }
 
     /// Returns all records with their authors.

@@ -62,6 +62,30 @@ proptest! {
         }
         prop_assert_eq!(third.digests(), one.digests());
     }
+
+    /// Batches mix topics, and their records are replaced and evicted one by one.
+    #[test]
+    fn the_index_finds_what_decoding_all_records_finds(
+        written in prop::collection::vec(prop::collection::vec((0..3u8, 0..4u8), 1..5), 1..12),
+    ) {
+        let now = Instant::now();
+        let mut table = table(1);
+        for records in written {
+            let records = records.into_iter().map(|(topic, key)| NewRecord { topic, ..new(key, 0) });
+            // The table may be full.
+            let _ = table.put(records.collect(), now);
+            for topic in 0..3 {
+                let all = table.records().map(|(author, stored)| {
+                    Body::decode(&stored.body).unwrap().record(author, stored.age(now))
+                });
+                let expected: Vec<Record> = all.filter(|record| record.topic == topic).collect();
+                prop_assert!(table.topics.get(&topic).map_or(0, BTreeSet::len) <= expected.len());
+                prop_assert_eq!(table.topic(topic, now), expected);
+            }
+        }
+        table.expire(now + MAX_AGE);
+        prop_assert!(table.topics.values().all(BTreeSet::is_empty));
+    }
 }
 
 #[test]
