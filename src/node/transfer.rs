@@ -10,3 +10,4 @@ pub(crate) mod distant;
 pub(crate) mod events;
 pub(crate) mod objects;
 pub(crate) mod ranking;
+pub(crate) mod service;

@@ -141,19 +141,26 @@ impl MemberInfo {
         PeerHint { far: !rack.is_empty() && self.rack != rack, rack: number }
     }
 
+    /// Returns the address at which other nodes dial its `port`.
+    #[must_use]
+    pub fn dial_address(&self, port: u16) -> SocketAddr {
+        (self.address, port).into()
+    }
+
     /// Returns the address of its swarm, if known.
     #[must_use]
     pub fn swarm_address(&self) -> Option<SocketAddr> {
-        (!self.address.is_unspecified() && self.swarm_port != 0)
-            .then(|| (self.address, self.swarm_port).into())
+        (!self.address.is_unspecified() && self.swarm_port != 0).then(|| self.dial_address(self.swarm_port))
     }
 
     /// Returns the address of its HTTP service.
     /// If the node does not know its own IP address, this uses `remote`, the address that it connects from.
     #[must_use]
     pub fn http_address(&self, remote: SocketAddr) -> SocketAddr {
-        let own = Some(self.address).filter(|address| !address.is_unspecified());
-        (own.map_or(remote.ip(), Into::into), self.http_port).into()
+        if self.address.is_unspecified() {
+            return SocketAddr::new(remote.ip(), self.http_port);
+        }
+        self.dial_address(self.http_port)
     }
 
     fn check(&self) -> Result<(), MemberError> {

@@ -22,7 +22,6 @@ use fabric::trust::RootMode;
 use machine::lazy_root::{Holder, LazyFiles, LazyMode, reader_command};
 use model::event::Event;
 use model::paths::replace_file;
-use model::ports::bulk_port;
 use tokio::time::{Instant, sleep};
 
 use self::rules::Supply;
@@ -31,6 +30,7 @@ use crate::content::fetch::Fetcher;
 use crate::subjects::{KnownRelease, Lazy, Options, Phase, Reader, Revision, Shared, Writer};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic::BOOT_SETS;
+use crate::transfer::service::service_for_members;
 
 /// Time between two looks while PID 1 waits for the early chunks, and afterwards.
 const QUICK: Duration = Duration::from_millis(25);
@@ -203,8 +203,8 @@ impl LazyRoot {
         let Fetcher { swarm, exchange, .. } = &self.fetcher;
         let holdings = exchange.holdings(known.release.root.blob).await;
         let entry = |node: &MemberInfo| {
-            let port = if self.options.private { bulk_port(node.swarm_port) } else { node.http_port };
-            (node.node, (node.address, port).into(), swarm.bulk_access(node.node).map(|it| it.token.reveal()))
+            let address = service_for_members(node, self.options.private);
+            (node.node, address, swarm.bulk_access(node.node).map(|it| it.token.reveal()))
         };
         let now: Vec<Listed> =
             self.supply(known, &holdings, |supply| supply.holders().into_iter().map(entry).collect());

@@ -237,8 +237,7 @@ impl Network {
             .iter()
             .map(|it| &it.info)
             .filter(|it| it.http_port > 0 && self.options.address.contains(&it.address));
-        let near: Vec<SocketAddr> =
-            near.take(MAX_ASKED).map(|it| (it.address, it.http_port).into()).collect();
+        let near: Vec<SocketAddr> = near.take(MAX_ASKED).map(|it| it.dial_address(it.http_port)).collect();
         let patience = if self.phase.get() == Phase::FirstStage { Duration::ZERO } else { MTU_PATIENCE };
         state.lost_large_packets = lose_large_packets(&near, before, patience).await;
         !state.lost_large_packets
@@ -283,7 +282,7 @@ impl Network {
         let members = self.members.get();
         let members = members.iter().filter(|member| member.info.http_port > 0);
         let mut known: Vec<(bool, SocketAddr)> = members
-            .map(|member| (is_configured(&member.info), (member.info.address, member.info.http_port).into()))
+            .map(|member| (is_configured(&member.info), member.info.dial_address(member.info.http_port)))
             .collect();
         known.sort_unstable();
         let asked = known.into_iter().take(MAX_ASKED);

@@ -2,14 +2,13 @@
 //!
 //! In a private fabric it uses the members' service, over TLS and with a [pass].
 
-use std::net::SocketAddrV4;
-
 use anyhow::Context;
 use fabric::swarm::{MemberInfo, NodeKey, SwarmHandle};
 use fabric::tls::{TlsClient, pass};
 use machine::http::Get;
-use model::ports::bulk_port;
 use tokio::net::TcpStream;
+
+use crate::transfer::service::service_for_members;
 
 /// Longest answer in bytes. The hardware of a server with 500 disks needs 100 kB.
 const MAX_ANSWER: u64 = 256 << 10;
@@ -22,10 +21,9 @@ pub(super) async fn get(
     name: &str,
 ) -> anyhow::Result<Option<String>> {
     let is_private = swarm.is_private();
-    let port = if is_private { bulk_port(member.swarm_port) } else { member.http_port };
-    let at = SocketAddrV4::new(member.address, port);
+    let at = service_for_members(member, is_private);
     let stream =
-        TcpStream::connect(at).await.with_context(|| format!("cannot connect to TCP port {port}"))?;
+        TcpStream::connect(at).await.with_context(|| format!("cannot connect to TCP port {}", at.port()))?;
     let request = Get::new(at, &format!("/{name}"), MAX_ANSWER);
     if !is_private {
         return request.send(stream).await;

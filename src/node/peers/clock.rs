@@ -7,7 +7,7 @@
 
 mod rules;
 
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -71,7 +71,7 @@ impl Clock {
         let mut others = Vec::new();
         for Member { info } in self.members.get().iter() {
             if Version::from_announced(&info.version).edition >= FIRST_EDITION {
-                others.push(SocketAddrV4::new(info.address, info.http_port));
+                others.push(info.dial_address(info.http_port));
             }
         }
         fastrand::shuffle(&mut others);
@@ -92,7 +92,7 @@ pub(crate) fn answer() -> ServedFile {
 }
 
 /// Returns the seconds by which this clock is ahead of that of a node.
-async fn lead_over(node: SocketAddrV4) -> Option<i64> {
+async fn lead_over(node: SocketAddr) -> Option<i64> {
     let stream = TcpStream::connect(node).await.ok()?;
     let answer = Get::new(node, &format!("/{CLOCK}"), MAX_ANSWER).send(stream).await.ok()??;
     now()?.checked_signed_diff(answer.trim().parse().ok()?)

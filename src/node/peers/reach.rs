@@ -10,7 +10,7 @@ mod rules;
 mod witnesses;
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -203,7 +203,7 @@ impl Reach {
     }
 
     async fn test(&self, target: &MemberInfo) -> Outcome {
-        let at = |port| SocketAddr::from((target.address, port));
+        let at = |port| target.dial_address(port);
         let is_near = self.options.address.contains(&target.address);
         // A router need not pass TFTP to a rack that has nodes of its own.
         let is_pinged = is_near && Version::from_announced(&target.version).edition >= PING_EDITION;

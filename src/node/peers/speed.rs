@@ -9,7 +9,7 @@
 mod rules;
 pub(crate) mod witness;
 
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -151,13 +151,13 @@ impl Speed {
 /// Returns the HTTP services of the other nodes in this subnet and rack, in random order.
 ///
 /// A node elsewhere is no fair witness: the way to it may be slow for the whole rack.
-fn mates(options: &Options, members: &[Member]) -> Vec<SocketAddrV4> {
+fn mates(options: &Options, members: &[Member]) -> Vec<SocketAddr> {
     let mut mates = Vec::new();
     for Member { info, .. } in members {
         // An operator's computer has no rack.
         let is_near = info.rack == options.rack() || info.rack.is_empty() || options.rack().is_empty();
         if is_near && options.address.contains(&info.address) {
-            mates.push(SocketAddrV4::new(info.address, info.http_port));
+            mates.push(info.dial_address(info.http_port));
         }
     }
     fastrand::shuffle(&mut mates);
@@ -165,7 +165,7 @@ fn mates(options: &Options, members: &[Member]) -> Vec<SocketAddrV4> {
 }
 
 /// Asks a witness to measure this node.
-async fn ask(witness: SocketAddrV4) -> Option<Measured> {
+async fn ask(witness: SocketAddr) -> Option<Measured> {
     let stream = TcpStream::connect(witness).await.ok()?;
     let answer = Get::new(witness, &format!("/{SPEED_TEST}"), MAX_ANSWER).send(stream).await.ok()??;
     serde_json::from_str(&answer).ok()

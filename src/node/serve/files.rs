@@ -29,8 +29,8 @@ use super::foreign::{Client, ForeignBoot};
 use super::own_files::OwnFiles;
 use super::planned::Planned;
 use super::script::{
-    KERNEL_HEADER, Script, boot_peers, identify_script, only_as_last_resort, only_for_x86, wait_script,
-    with_author_last,
+    KERNEL_HEADER, Script, boot_peers, identify_script, only_as_last_resort, only_for_x86,
+    service_for_clients, wait_script, with_author_last,
 };
 use super::slow::Slowness;
 use crate::content::choice::{BootingMachine, Catalog};
@@ -238,7 +238,7 @@ impl NodeFiles {
         let found = members.iter().map(|member| &member.info).filter(|it| it.http_port != 0 && wanted(it));
         let mut chosen = fastrand::choose_multiple(found, MAX_REFERRALS);
         fastrand::shuffle(&mut chosen);
-        chosen.iter().map(|it| SocketAddrV4::new(it.address, it.http_port)).collect()
+        chosen.into_iter().map(service_for_clients).collect()
     }
 
     /// Identifies the machine that requests a script: by the query, else by the lease of its address.

@@ -22,6 +22,7 @@ use std::time::Duration;
 use config::configuration::Configuration;
 use config::racks;
 use fabric::id::ObjectId;
+use fabric::swarm::MemberInfo;
 use fabric::trust::Arch;
 use linux::initrd::RETAIN;
 use model::crowd::script::{
@@ -268,10 +269,15 @@ pub(crate) fn boot_peers(
         None => !rack.is_empty() && own == rack,
     };
     let servers = members.iter().map(|member| &member.info).filter(|info| info.boots).map(|info| {
-        let at = SocketAddrV4::new(info.address, info.http_port);
+        let at = service_for_clients(info);
         (info.node, at, is_mate(at, &info.rack))
     });
     choose_by_rack(author.map(|(at, own)| (at, is_mate(at, own))), &servers.collect::<Vec<_>>(), client)
+}
+
+/// Returns the HTTP service of a member as a script names it. The client dials that, not this node.
+pub(super) fn service_for_clients(member: &MemberInfo) -> SocketAddrV4 {
+    SocketAddrV4::new(member.address, member.http_port)
 }
 
 /// Renders the lines that request a new script from each peer in turn.

@@ -14,10 +14,10 @@ use fabric::store::Blob;
 use fabric::swarm::{MemberInfo, NodeKey, SwarmHandle};
 use fabric::tls::pass;
 use machine::lazy_root::Holder;
-use model::ports::bulk_port;
 use tokio::time::{Instant, sleep};
 
 use super::direct::Direct;
+use super::service::service_for_members;
 
 /// Bytes of one request, about as many as peers ask each other for.
 pub(crate) const RUN: u64 = 1 << 20;
@@ -169,11 +169,9 @@ impl Distant {
 
     /// Returns the service at which `node` sends blobs to this node.
     pub(crate) fn service_of(&self, node: &MemberInfo) -> Option<Holder> {
-        if !self.swarm.is_private() {
-            return Some(Holder { address: (node.address, node.http_port).into(), private: None });
-        }
-        let private = Some((node.node, pass::sign(&self.key, node.node)?));
-        Some(Holder { address: (node.address, bulk_port(node.swarm_port)).into(), private })
+        let is_private = self.swarm.is_private();
+        let private = if is_private { Some((node.node, pass::sign(&self.key, node.node)?)) } else { None };
+        Some(Holder { address: service_for_members(node, is_private), private })
     }
 }
 

@@ -293,7 +293,7 @@ impl FleetReader {
     fn others(&self, nodes: &[MemberInfo]) -> Vec<String> {
         let others = nodes.iter().filter(|it| it.node != self.status.options.node && it.http_port != 0);
         let inside = others.filter(|node| self.status.is_inside(node.address));
-        inside.take(MAX_OTHERS).map(|node| format!("http://{}:{}/", node.address, node.http_port)).collect()
+        inside.take(MAX_OTHERS).map(|node| format!("http://{}/", node.dial_address(node.http_port))).collect()
     }
 }
 

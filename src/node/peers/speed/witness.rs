@@ -2,7 +2,7 @@
 //!
 //! It downloads only from members of its own subnet and rack, for one of them at a time.
 
-use std::net::{IpAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -52,7 +52,7 @@ impl Witness {
     /// Measures the node at the address `asker`.
     pub(crate) async fn measure(&self, asker: IpAddr) -> Result<ServedFile, FileError> {
         let mut others = mates(&self.options, &self.members.get());
-        let position = others.iter().position(|mate| asker == *mate.ip());
+        let position = others.iter().position(|mate| asker == mate.ip());
         let refused = || FileError::Forbidden("only nodes of this subnet and rack are measured".into());
         let asker = others.swap_remove(position.ok_or_else(refused)?);
         let busy = FileError::Busy { retry_after: RETRY_AFTER };
@@ -68,7 +68,7 @@ impl Witness {
 }
 
 /// Measures `asker`, and if it is not fast enough, `others` until one is far faster.
-async fn compare(asker: SocketAddrV4, others: &[SocketAddrV4]) -> Option<Measured> {
+async fn compare(asker: SocketAddr, others: &[SocketAddr]) -> Option<Measured> {
     let mut measured = Measured { asker: rate_of(asker, ASKER_WAIT).await?, other: None };
     for other in others.iter().take(MAX_OTHERS) {
         let is_beaten = measured.other.is_some_and(|rate| is_far_slower(measured.asker, rate));
@@ -82,7 +82,7 @@ async fn compare(asker: SocketAddrV4, others: &[SocketAddrV4]) -> Option<Measure
 
 /// Downloads a node's sample, which must begin within `wait`. Returns the bytes per second; `None` if it sends none,
 /// as a node of 0.2.0 does.
-async fn rate_of(node: SocketAddrV4, wait: Duration) -> Option<u64> {
+async fn rate_of(node: SocketAddr, wait: Duration) -> Option<u64> {
     let began = Instant::now();
     let mut stream = timeout(wait, request_sample(node)).await.ok()??;
     let mut bytes = 0;
@@ -98,7 +98,7 @@ async fn rate_of(node: SocketAddrV4, wait: Duration) -> Option<u64> {
 }
 
 /// Returns the connection on which `node` has begun to send its sample.
-async fn request_sample(node: SocketAddrV4) -> Option<TcpStream> {
+async fn request_sample(node: SocketAddr) -> Option<TcpStream> {
     let mut stream = TcpStream::connect(node).await.ok()?;
     stream.write_all(format!("GET /{SPEED_SAMPLE} HTTP/1.0\r\n\r\n").as_bytes()).await.ok()?;
     let mut status = [0; b"HTTP/1.1 200".len()];
@@ -128,19 +128,19 @@ mod tests {
         }
     }
 
-    fn node(has_sample: bool, bytes_per_second: Option<u64>) -> (SocketAddrV4, HttpServer) {
+    fn node(has_sample: bool, bytes_per_second: Option<u64>) -> (SocketAddr, HttpServer) {
         let listener = pxe::bind::tcp((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
         let upload_limit = bytes_per_second.map(|rate| Arc::new(UploadLimit::new(rate)));
         let config = HttpConfig { upload_limit, ..HttpConfig::default() };
         let files = Arc::new(Files { has_sample });
         let server = HttpServer::serve(listener, files, config, CancellationToken::new()).unwrap();
-        (SocketAddrV4::new(Ipv4Addr::LOCALHOST, server.local_addr().port()), server)
+        (server.local_addr(), server)
     }
 
     #[tokio::test]
     async fn an_asker_is_measured_although_its_queue_delays_the_first_byte() {
         let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let asker = SocketAddrV4::new(Ipv4Addr::LOCALHOST, listener.local_addr().unwrap().port());
+        let asker = listener.local_addr().unwrap();
         let answer = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             tokio::time::sleep(SAMPLE_TIME + Duration::from_millis(100)).await;
