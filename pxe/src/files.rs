@@ -185,6 +185,16 @@ pub trait BootFiles: Send + Sync + 'static {
     /// [`FileError`]; [`FileError::NotFound`] for names that are not served.
     async fn open(&self, request: &FileRequest) -> Result<ServedFile, FileError>;
 
+    /// Opens the file that `request` names, for the `service` that has received it. TFTP and HTTP call this.
+    ///
+    /// Implement it if the answer depends on the protocol. The port of a request does not show that.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    async fn open_over(&self, _service: Service, request: &FileRequest) -> Result<ServedFile, FileError> {
+        self.open(request).await
+    }
+
     /// Whether a client that finds this node busy asks for `name` again. If not, it is served after a short wait.
     fn is_retried(&self, _name: &str) -> bool {
         true

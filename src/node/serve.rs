@@ -2,14 +2,16 @@
 
 pub(crate) mod boot;
 mod boot_blob;
+mod client;
 pub(crate) mod devices;
 pub(crate) mod dhcp;
 pub(crate) mod files;
 mod foreign;
+mod hosts;
 pub(crate) mod http;
+mod loaders;
 pub(crate) mod missing_files;
 pub(crate) mod own_files;
-mod planned;
 mod probes;
 mod progress;
 pub(crate) mod route;

@@ -182,7 +182,7 @@ impl Connection {
         request: &FileRequest,
         keep_alive: bool,
     ) -> Result<Sent, FileError> {
-        let file = self.shared.files.open(request).await?;
+        let file = self.shared.files.open_over(Service::Http, request).await?;
         let meta = FileMeta {
             len: file.body.len(),
             content_type: file.content_type.unwrap_or_else(|| content_type_of(&head.name)),

@@ -94,7 +94,7 @@ impl Job {
         };
         file_request.name = checked_name(&request)?;
         let file = tokio::select! {
-            file = self.files.open(file_request) => file?,
+            file = self.files.open_over(Service::Tftp, file_request) => file?,
             () = self.state.abort.cancelled() => return Err(Report::client_left(0, &REPLACED)),
         };
         let limits = Limits { blksize: socket.max_blksize(self.client), windowsize: MAX_WINDOWSIZE };

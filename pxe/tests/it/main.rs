@@ -13,6 +13,7 @@
 mod dhcp_driver;
 mod dhcp_lab;
 mod file_corpora;
+mod file_protocols;
 mod file_service_support;
 mod http_loopback;
 mod http_pages;

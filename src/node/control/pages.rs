@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use fabric::id::BlobId;
 use operator::marks;
 use pxe::dhcp::Standing;
-use pxe::files::{BootFiles, FileError, FileRequest, ServedFile};
+use pxe::files::{BootFiles, FileError, FileRequest, ServedFile, Service};
 use pxe::http::RETRY_AFTER;
 use pxe::http::status::Status;
 use pxe::pages::{self, PageRequest};
@@ -65,7 +65,12 @@ fn asks_for_content(route: &Route<'_>) -> bool {
 
 #[async_trait]
 impl BootFiles for Pages {
+    // The services call `open_over`.
     async fn open(&self, request: &FileRequest) -> Result<ServedFile, FileError> {
+        self.open_over(Service::Http, request).await
+    }
+
+    async fn open_over(&self, service: Service, request: &FileRequest) -> Result<ServedFile, FileError> {
         let route = Route::of(request.name.as_str());
         if asks_for_content(&route) {
             self.requested.notify_one();
@@ -75,11 +80,11 @@ impl BootFiles for Pages {
                 Err(FileError::Forbidden(NO_MEMBER.into()))
             }
             // Only TFTP gets here, which has no pages.
-            Route::View(_) => self.files.named(&request.name, request).await,
+            Route::View(_) => self.files.named(service, request).await,
             route if route.is_for_members() && self.status.options.private => {
                 Err(FileError::Forbidden(CLOSED.into()))
             }
-            Route::Script => Ok(ServedFile::memory("text/plain", self.files.script(request).await)),
+            Route::Script => Ok(ServedFile::memory("text/plain", self.files.script(service, request).await)),
             // The script tries other nodes next. If it comes back, it offers to wait.
             Route::Boot(_)
                 if request.query.split('&').any(|it| it == "wait=0")
@@ -92,7 +97,7 @@ impl BootFiles for Pages {
             Route::Blob(id) => blob_for_peer(&self.files.store, id, &request.query),
             // The report reaches the task `boot-steps` as this request's event.
             Route::Report => {
-                if let Some(mac) = self.files.machine_at(request.client.ip()).await {
+                if let Some(mac) = self.files.reporter_at(request.client.ip()).await {
                     self.boot_logs.keep(mac, &request.query).await;
                 }
                 Ok(ServedFile::memory("text/plain", ""))
@@ -111,7 +116,7 @@ impl BootFiles for Pages {
             Route::SpeedSample => Ok(Witness::sample()),
             Route::Clock => Ok(clock::answer()),
             Route::Page(page) => Ok(self.about_node(page).await),
-            Route::File(name) => self.files.named(name, request).await,
+            Route::File(_) => self.files.named(service, request).await,
         }
     }
 

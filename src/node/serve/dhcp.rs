@@ -11,7 +11,7 @@ use fabric::codec;
 use fabric::id::NodeId;
 use fabric::swarm::{NewRecord, Record, Succession, SwarmHandle};
 use model::event::{Event, Events};
-use pxe::dhcp::core::{LeasedClient, Node};
+use pxe::dhcp::core::Node;
 use pxe::dhcp::driver::{self, BootEvents, DhcpHandle, Replication, Sockets as DhcpSockets};
 use pxe::dhcp::observation::Observation;
 use pxe::dhcp::table::STALE_KEEP;
@@ -21,7 +21,7 @@ use tokio::sync::broadcast::error::TryRecvError;
 use tokio_util::sync::CancellationToken;
 
 use super::sockets::{Cards, SocketRole, Sockets};
-use crate::subjects::{Member, Reader, Services};
+use crate::subjects::Member;
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic::LEASES;
 
@@ -81,11 +81,6 @@ impl Task for DhcpOutput {
         ensure!(self.stop.is_cancelled(), "the DHCP service has ended");
         Ok(())
     }
-}
-
-/// Returns the client with this address, if the node answers DHCP and the leases name one.
-pub(super) async fn client_at(services: &Reader<Services>, address: Ipv4Addr) -> Option<LeasedClient> {
-    services.get().dhcp?.handle.client_at(address).await.ok()?
 }
 
 fn keep(sockets: &mut Sockets, bound: &DhcpSockets) -> std::io::Result<()> {

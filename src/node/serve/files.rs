@@ -3,7 +3,7 @@
 //! Firmware changes the names of loaders in several ways, which [`loader_names`] undoes.
 //! Files from the store go through [`BootBlob`], which verifies them and waits for missing chunks.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,28 +14,24 @@ use fabric::store::Store;
 use fabric::swarm::MemberInfo;
 use fabric::trust::{Arch, Release};
 use ipnet::Ipv4Net;
-use linux::mac::Mac;
 use model::arch::{self, ARM64_LOADER};
 use model::event::Events;
 use model::identity::KeepIdentity;
 use model::kernel_line::with_epoch;
 use model::secure_boot::{self, SHIM};
-use pxe::files::{FileError, FileRequest, ServedFile};
+use pxe::files::{FileError, FileRequest, ServedFile, Service};
 use tokio::time::timeout;
 
 use super::boot_blob::BootBlob;
-use super::dhcp;
-use super::foreign::{Client, ForeignBoot};
+use super::client::{BootClient, KnownBy};
 use super::own_files::OwnFiles;
-use super::planned::Planned;
 use super::script::{
     KERNEL_HEADER, Script, boot_peers, identify_script, only_as_last_resort, only_for_x86,
     service_for_clients, wait_script, with_author_last,
 };
 use super::slow::Slowness;
-use crate::content::choice::{BootingMachine, Catalog};
+use crate::content::choice::Catalog;
 use crate::content::fetch::Fetcher;
-use crate::content::once;
 use crate::content::relay::Relay;
 use crate::subjects::Writer;
 use crate::subjects::boots::Boots;
@@ -52,16 +48,6 @@ const MAX_REFERRALS: usize = 3;
 /// How long a request for a loader waits while this node fetches it.
 pub(super) const LOADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The machine that requests a script.
-enum Machine {
-    /// A machine that the configuration names.
-    Named(String),
-    /// Another machine.
-    Other,
-    /// Only the address is known, not the machine.
-    Unknown,
-}
-
 /// The language of a boot script.
 #[derive(Clone, Copy)]
 pub(super) enum Dialect {
@@ -72,9 +58,7 @@ pub(super) enum Dialect {
 /// A machine that is to get a script, and the nodes that it may load from.
 pub(super) struct Recipient<'a> {
     settings: &'a ActiveSettings,
-    name: Option<&'a str>,
-    address: Ipv4Addr,
-    arch: Arch,
+    client: &'a BootClient,
     rack: String,
     /// Whether this node is fit to serve it.
     is_served: bool,
@@ -106,52 +90,38 @@ pub(crate) struct NodeFiles {
 }
 
 impl NodeFiles {
-    pub(crate) async fn script(&self, request: &FileRequest) -> String {
-        let base = format!("http://{}", request.local);
+    /// Returns the script for the iPXE that has sent `request` over `service`.
+    pub(crate) async fn script(&self, service: Service, request: &FileRequest) -> String {
+        // A client that was identified before the settings arrived lacks its name, so read them first.
+        let settings = self.catalog.settings.get();
+        let Some(client) = self.boot_client(service, request).await else {
+            let base = format!("http://{}", request.local);
+            return wait_script("this service speaks IPv4 only", NO_RELEASE_PAUSE, &base, &[]);
+        };
+        let base = format!("http://{}", client.server);
         let guard = |script: String| {
             if field(&request.query, "arch").is_some() { script } else { only_for_x86(&script, &base) }
         };
         let wait =
             |reason: &str, others: &[SocketAddrV4]| wait_script(reason, NO_RELEASE_PAUSE, &base, others);
-        let (IpAddr::V4(local), IpAddr::V4(client)) = (request.local.ip(), request.client.ip()) else {
-            return wait("this service speaks IPv4 only", &[]);
-        };
-        let Some(settings) = self.catalog.settings.get() else {
+        let Some(settings) = settings else {
             return wait(
                 "this node does not know the fabric's settings yet",
                 &self.some_nodes(|it| it.boots),
             );
         };
-        self.foreign_clients.modify(|clients| clients.end(client.into()));
-        let configuration = &settings.configuration;
-        let machine = match self.machine(&request.query, client, configuration).await {
-            Machine::Named(name) => Some(name),
-            Machine::Other => None,
-            Machine::Unknown => return identify_script(&base, &self.some_nodes(|it| it.boots)),
-        };
-        let mac = match field(&request.query, "mac") {
-            Some(mac) => mac.parse::<Mac>().ok(),
-            None => {
-                dhcp::client_at(&self.services, client).await.and_then(|leased| leased.key.mac().map(Mac))
-            }
-        };
-        let me = SocketAddrV4::new(local, request.local.port());
-        let arch = arch_of(&request.query);
-        let recipient = self.recipient(&settings, machine.as_deref(), client, me, arch);
-        let from_firmware =
-            mac.is_some_and(|mac| self.boots.read(|boots| boots.is_firmware(&mac.to_string())));
-        let booting = BootingMachine { name: machine.as_deref(), mac, from_firmware };
-        let orders = once::pending(&self.catalog.swarm).await;
-        let boot = match self.catalog.read(|choice| choice.next_boot(booting, arch, &orders)).flatten() {
+        self.foreign_clients.modify(|clients| clients.end(client.address.into()));
+        if self.must_identify_itself(&client, &settings.configuration) {
+            return identify_script(&base, &self.some_nodes(|it| it.boots));
+        }
+        let recipient = self.recipient(&settings, &client);
+        let boot = match &client.boot {
             Ok(boot) => boot,
             Err(why) => return wait(&why.to_string(), &self.some_nodes(|it| it.boots)),
         };
-        let is_foreign = self.catalog.swarm.heads(|heads| model::foreign::is_image(heads, &boot.image));
-        let Some(id) = boot.release.filter(|_| !is_foreign) else {
-            let boot = ForeignBoot::new(boot, booting, &orders);
-            let kernel_args = configuration.kernel_args(machine.as_deref());
-            let client = Client { address: client, kernel_args, server: me, peers: &recipient.peers };
-            return match self.foreign_script(&boot, &client) {
+        let Some(id) = boot.release.filter(|_| !client.is_foreign) else {
+            let kernel_args = settings.configuration.kernel_args(client.machine.name.as_deref());
+            return match self.foreign_script(boot, &client, kernel_args, &recipient.peers) {
                 Ok(script) if recipient.is_served => guard(script),
                 // The script loads everything from this node, which has stepped back.
                 Ok(script) => {
@@ -163,41 +133,58 @@ impl NodeFiles {
                 Err(why) => wait(&why.to_string(), &self.some_nodes(|it| it.boots)),
             };
         };
-        let Some(current) = self.releases.get(id) else {
+        let Some(current) = &client.release else {
             // A node that runs the release has its kernel. Other nodes have it unless they are sick.
             let mut others = self.some_nodes(|it| it.release == Some(id));
             others.extend(self.some_nodes(|it| it.boots && it.release != Some(id)));
             return wait("this node is downloading the kernel of this machine's image", &others);
         };
-        guard(self.render(&current, &recipient, Dialect::Ipxe))
+        guard(self.render(current, &recipient, Dialect::Ipxe))
     }
 
-    /// Chooses the nodes for the machine `name` at `address`, which has reached this node's HTTP service at `me`.
+    /// Whether iPXE must request its script again, and name its machine and its architecture then.
+    fn must_identify_itself(&self, client: &BootClient, configuration: &Configuration) -> bool {
+        let known_by = client.machine.known_by;
+        if known_by == KnownBy::Query {
+            return false;
+        }
+        if self.catalog.swarm.heads(|heads| arch::has_image(heads, Arch::Aarch64)) {
+            return true;
+        }
+        if known_by == KnownBy::Lease {
+            return false;
+        }
+        // Foreign images and orders to boot once need the machine's name, even if the configuration does not list it.
+        let is_foreign = self.catalog.read(|choice| choice.foreign_image(None).is_some()).unwrap_or(false);
+        configuration.distinguishes_machines() || is_foreign || client.fabric_has_orders
+    }
+
+    /// Chooses the nodes that `client` may load from.
     pub(super) fn recipient<'a>(
         &self,
         settings: &'a ActiveSettings,
-        name: Option<&'a str>,
-        address: Ipv4Addr,
-        me: SocketAddrV4,
-        arch: Arch,
+        client: &'a BootClient,
     ) -> Recipient<'a> {
-        let rack = settings.configuration.rack_of(name, Some(address));
+        let BootClient { address, server, .. } = *client;
+        let rack = settings.configuration.rack_of(client.machine.name.as_deref(), Some(address));
         let is_served = self.fitness.read(Fitness::serves);
-        let author = is_served.then_some((me, self.rack.as_str()));
+        let author = is_served.then_some((server, self.rack.as_str()));
         let chosen = boot_peers(author, &self.members.get(), (address, &rack), &settings.configuration);
-        let (peers, mates) = if is_served { chosen } else { with_author_last(chosen, me) };
-        Recipient { settings, name, address, arch, rack, is_served, peers, mates }
+        let (peers, mates) = if is_served { chosen } else { with_author_last(chosen, server) };
+        Recipient { settings, client, rack, is_served, peers, mates }
     }
 
     /// Renders the script that boots `recipient` into the release `known`.
     pub(super) fn render(&self, known: &KnownRelease, recipient: &Recipient<'_>, dialect: Dialect) -> String {
         let configuration = &recipient.settings.configuration;
+        let BootClient { address, arch, .. } = *recipient.client;
+        let machine = recipient.client.machine.name.as_deref();
         let Release { name, version, generation, .. } = &known.release;
         let keep = self.catalog.swarm.heads(KeepIdentity::of);
-        let more_args = keep.before(&configuration.boot_args(recipient.name));
+        let more_args = keep.before(&configuration.boot_args(machine));
         let (more_args, epoch) = self.catalog.swarm.heads(|heads| with_epoch(&more_args, heads));
         let script = Script {
-            arch: recipient.arch,
+            arch,
             release: known.id,
             epoch,
             title: format!("{name} {version} (generation {generation})"),
@@ -205,10 +192,10 @@ impl NodeFiles {
             kernel_version: &known.release.kernel_version,
             has_shim: model::shim::of(&known.release).is_some(),
             more_args: &more_args,
-            name: recipient.name,
-            client: recipient.address,
-            prefix: self.prefix_of(recipient.address, configuration),
-            gateway: configuration.gateway_of(recipient.address, recipient.name),
+            name: machine,
+            client: address,
+            prefix: self.prefix_of(address, configuration),
+            gateway: configuration.gateway_of(address, machine),
             peers: recipient.peers.clone(),
             mates: recipient.mates,
             rack: &recipient.rack,
@@ -241,49 +228,6 @@ impl NodeFiles {
         chosen.into_iter().map(service_for_clients).collect()
     }
 
-    /// Identifies the machine that requests a script: by the query, else by the lease of its address.
-    async fn machine(&self, query: &str, client: Ipv4Addr, configuration: &Configuration) -> Machine {
-        let mac = field(query, "mac");
-        if mac.is_none() && self.catalog.swarm.heads(|heads| arch::has_image(heads, Arch::Aarch64)) {
-            return Machine::Unknown;
-        }
-        // Foreign images and orders to boot once need the machine's name, even if the configuration does not list it.
-        let is_foreign = self.catalog.read(|choice| choice.foreign_image(None).is_some()).unwrap_or(false);
-        if !configuration.distinguishes_machines()
-            && !is_foreign
-            && once::pending(&self.catalog.swarm).await.is_empty()
-        {
-            return Machine::Other;
-        }
-        if let Some(mac) = mac {
-            let uuid = field(query, "uuid").and_then(|uuid| uuid.parse().ok());
-            return match configuration.name_of(mac.parse().ok(), uuid) {
-                Some(name) => Machine::Named(name.to_owned()),
-                None => Machine::Other,
-            };
-        }
-        let Some(leased) = dhcp::client_at(&self.services, client).await else { return Machine::Unknown };
-        match leased.name {
-            Some(name) => Machine::Named(name),
-            None => Machine::Other,
-        }
-    }
-
-    /// Returns the machine that boots with this address.
-    pub(crate) async fn machine_at(&self, address: IpAddr) -> Option<Mac> {
-        let IpAddr::V4(address) = address else { return None };
-        let known = self.boots.read(|Boots(boots)| {
-            let at_address = boots.iter().filter(|(_, boot)| boot.address == Some(address));
-            let (mac, _) = at_address.max_by_key(|(_, boot)| boot.last)?;
-            mac.parse().ok()
-        });
-        if known.is_some() {
-            return known;
-        }
-        let leased = dhcp::client_at(&self.services, address).await?;
-        leased.key.mac().map(Mac)
-    }
-
     pub(crate) fn boot_file(&self, path: &str) -> Result<ServedFile, FileError> {
         let (release, file) = path.split_once('/').ok_or(FileError::NotFound)?;
         let id: ObjectId = release.parse().map_err(|_| FileError::NotFound)?;
@@ -305,11 +249,11 @@ impl NodeFiles {
         self.loader_for(name, None).await
     }
 
-    /// Returns the operator's own file `name`, else the loader of the release that is `planned`, else that of any.
+    /// Returns the operator's own file `name`, else the loader of the release that `client` boots, else that of any.
     pub(super) async fn loader_for(
         &self,
         name: &str,
-        planned: Option<&Planned>,
+        client: Option<&BootClient>,
     ) -> Result<ServedFile, FileError> {
         for name in loader_names(name) {
             if let Some(own) = &self.own
@@ -317,7 +261,7 @@ impl NodeFiles {
             {
                 return Ok(file);
             }
-            if let Some(file) = planned.and_then(|planned| self.own_loader(planned, name)) {
+            if let Some(file) = client.and_then(|client| self.own_loader(client, name)) {
                 return Ok(file);
             }
             if let Some(blob) = self.releases.loader(name) {
@@ -361,14 +305,6 @@ impl NodeFiles {
 pub(super) fn field(query: &str, name: &str) -> Option<String> {
     let value = query.split('&').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))?;
     Some(value.replace("%3A", ":"))
-}
-
-/// Returns the architecture of the iPXE build, from its query.
-fn arch_of(query: &str) -> Arch {
-    match field(query, "arch").as_deref() {
-        Some("arm64") => Arch::Aarch64,
-        _ => Arch::X86_64,
-    }
 }
 
 /// Lists the loaders that a client may mean by `name`, the most exact first.

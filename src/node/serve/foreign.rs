@@ -2,7 +2,7 @@
 
 mod script;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
@@ -10,13 +10,14 @@ use std::time::Instant;
 use async_trait::async_trait;
 use fabric::id::{Hash, ObjectId};
 use model::foreign::arguments::Values;
-use model::foreign::once::Orders;
 use model::foreign::{self, once};
-use operator::choice::{Boot, BootingMachine};
+use operator::choice::Boot;
 use pxe::files::{FileBody, FileError, FileRequest, ServedFile, Slice};
 
 use self::script::Script;
+use super::client::BootClient;
 use super::files::{NodeFiles, field};
+use super::hosts::number_of;
 use super::route::Foreign;
 use crate::content::foreign::servable;
 use crate::content::once::finish;
@@ -26,41 +27,18 @@ use crate::subjects::{ForeignImage, Shared};
 /// Bytes that a relayed download reads ahead of its client.
 const AHEAD: usize = 1 << 20;
 
-/// A foreign image that a machine is to boot now.
-pub(super) struct ForeignBoot {
-    image: String,
-    /// Its release; `None` for the local disk.
-    release: Option<ObjectId>,
-    /// The machine's name.
-    name: String,
-    /// The order, if it is for one boot.
-    order: Option<Hash>,
-}
-
-impl ForeignBoot {
-    /// Adds to the `boot` of a machine what its script needs.
-    pub(super) fn new(boot: Boot, machine: BootingMachine<'_>, orders: &Orders) -> Self {
-        let name = once::machine(machine.name, machine.mac);
-        let order = orders.get(&once::head(&name)).map(|order| order.id);
-        Self { image: boot.image, release: boot.release, name, order }
-    }
-}
-
-/// A machine that requests a script.
-pub(super) struct Client<'a> {
-    pub(super) address: Ipv4Addr,
-    pub(super) kernel_args: &'a str,
-    /// The HTTP service that it has reached, and those that it may try later.
-    pub(super) server: SocketAddrV4,
-    pub(super) peers: &'a [SocketAddrV4],
-}
-
 impl NodeFiles {
-    /// Renders the script of a foreign boot.
+    /// Renders the script of a foreign boot. The client may try `peers` later.
     ///
     /// # Errors
     /// If this node cannot serve the image now.
-    pub(super) fn foreign_script(&self, boot: &ForeignBoot, client: &Client<'_>) -> anyhow::Result<String> {
+    pub(super) fn foreign_script(
+        &self,
+        boot: &Boot,
+        client: &BootClient,
+        kernel_args: &str,
+        peers: &[SocketAddrV4],
+    ) -> anyhow::Result<String> {
         let image = match boot.release {
             Some(id) => Some(servable(&self.foreign, &self.store, &self.fetcher.holders, id)?),
             None => None,
@@ -69,18 +47,14 @@ impl NodeFiles {
         let base = format!("http://{}/boot/{id}", client.server);
         let url = format!("{base}/files");
         let address = client.address.to_string();
+        let name = once::machine(client.machine.name.as_deref(), client.machine.mac);
         let script = Script {
             title: &boot.image,
             base: &base,
             image: image.as_ref().map(|image| (&image.manifest, image.known.release.cmdline.as_str())),
-            values: Values {
-                url: &url,
-                name: &boot.name,
-                address: &address,
-                kernel_args: client.kernel_args,
-            },
-            order: boot.order,
-            peers: client.peers,
+            values: Values { url: &url, name: &name, address: &address, kernel_args },
+            order: client.order,
+            peers,
         };
         Ok(script.render())
     }
@@ -97,7 +71,8 @@ impl NodeFiles {
         }
         if request == Foreign::Started {
             let order = field(&asked.query, "order").map(|order| order.parse()).transpose();
-            self.start_foreign(asked.client.ip(), id, order.map_err(|_| FileError::NotFound)?).await?;
+            let client = number_of(asked.client.ip()).ok_or(FileError::NotFound)?;
+            self.start_foreign(client, id, order.map_err(|_| FileError::NotFound)?).await?;
         }
         Ok(ServedFile::memory("text/plain", "ok\n"))
     }
@@ -105,7 +80,7 @@ impl NodeFiles {
     /// Lets `client` start the release `id`, and ends its `order`. Refuses if that is over, so that no installer runs twice.
     pub(super) async fn start_foreign(
         &self,
-        client: IpAddr,
+        client: Ipv4Addr,
         id: ObjectId,
         order: Option<Hash>,
     ) -> Result<(), FileError> {
@@ -118,7 +93,7 @@ impl NodeFiles {
                 ));
             }
         }
-        self.foreign_clients.modify(|clients| clients.insert(client, id, Instant::now()));
+        self.foreign_clients.modify(|clients| clients.insert(client.into(), id, Instant::now()));
         Ok(())
     }
 

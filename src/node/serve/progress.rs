@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use model::event::{self, Event, REPORT};
 use model::identity;
 
-pub(super) use self::addresses::{lacks_an_address, learn_address, unknown_client};
+pub(super) use self::addresses::{learn_address, unknown_client};
 use self::dhcp::{boot_of, record_dhcp};
 use self::files::{has_failed, record_file, record_foreign_request};
 use self::reports::record_report;

@@ -5,15 +5,12 @@
 //! | built with a shim | its GRUB | [rendered](super::script::Script::render_for_grub) | none |
 //! | foreign | its file | its file | its files |
 
-use std::net::{IpAddr, SocketAddrV4};
-
-use fabric::trust::Arch;
 use model::event::Event;
 use model::secure_boot::{GRUB, SECOND_STAGE, SHIM};
-use pxe::files::{FileError, FileRequest, ServedFile};
+use pxe::files::{FileError, ServedFile};
 
+use super::client::BootClient;
 use super::files::{Dialect, NodeFiles};
-use super::planned::Planned;
 use super::probes::is_probe;
 
 /// The name under which every client gets the shim of its release.
@@ -30,17 +27,12 @@ pub(super) fn is_boot_entry(name: &str) -> bool {
 
 impl NodeFiles {
     /// Returns the file `name` for a machine that runs a shim or GRUB.
-    pub(super) async fn after_shim(
-        &self,
-        name: &str,
-        planned: &Planned,
-        request: &FileRequest,
-    ) -> Result<ServedFile, FileError> {
+    pub(super) async fn after_shim(&self, name: &str, client: &BootClient) -> Result<ServedFile, FileError> {
         let name = if is_boot_entry(name) && !self.offers_other_shim() { SECOND_STAGE } else { name };
-        if let Some(id) = self.foreign_clients.reader().read(|clients| clients.get(planned.address.into())) {
+        if let Some(id) = self.foreign_clients.reader().read(|clients| clients.get(client.address.into())) {
             return self.foreign_file(id, name);
         }
-        let known = planned.release.as_ref().ok_or(FileError::NotFound)?;
+        let known = client.release.as_ref().ok_or(FileError::NotFound)?;
         if model::shim::of(&known.release).is_none() {
             return Err(FileError::NotFound);
         }
@@ -48,26 +40,24 @@ impl NodeFiles {
             let file = self.foreign_file(known.id, name)?;
             // Firmware requests the shim twice, so that is too early to end an order.
             // Any later file may be the last that an installer needs, and its GRUB may have come from elsewhere.
-            if name == SECOND_STAGE || planned.order.is_some() && !is_probe(name) {
-                let client = planned.address;
-                self.start_foreign(client.into(), known.id, planned.order).await?;
-                self.events.emit(Event::ForeignShimStarted { client, release: known.id.to_string() });
+            if name == SECOND_STAGE || client.order.is_some() && !is_probe(name) {
+                self.start_foreign(client.address, known.id, client.order).await?;
+                self.events.emit(Event::ForeignShimStarted {
+                    client: client.address,
+                    release: known.id.to_string(),
+                });
             }
             return Ok(file);
         }
         let file = name.rsplit('/').next().unwrap_or_default();
         if file == SECOND_STAGE {
-            return self.loader_of(planned, GRUB).await;
+            return self.loader_of(client, GRUB).await;
         }
-        let (IpAddr::V4(local), Some(settings)) = (request.local.ip(), self.catalog.settings.get()) else {
-            return Err(FileError::NotFound);
-        };
+        let settings = self.catalog.settings.get().ok_or(FileError::NotFound)?;
         if file != CONFIGURATION || is_probe(name) {
             return Err(FileError::NotFound);
         }
-        let server = SocketAddrV4::new(local, self.services.read(|services| services.http_port));
-        let recipient =
-            self.recipient(&settings, planned.name.as_deref(), planned.address, server, Arch::X86_64);
+        let recipient = self.recipient(&settings, client);
         Ok(ServedFile::memory("text/plain", self.render(known, &recipient, Dialect::Grub)))
     }
 

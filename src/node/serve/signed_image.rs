@@ -5,16 +5,12 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use fabric::trust::Arch;
-use linux::mac::Mac;
 use model::event::Event;
 use model::secure_boot::{self, BOOT_FILE, SIGNED_IMAGE};
-use pxe::files::{FileError, FileRequest, ServedFile};
+use pxe::files::{FileError, ServedFile, Service};
 
+use super::client::{BootClient, KnownBy};
 use super::files::{NodeFiles, loader_names};
-use super::planned::Planned;
-use crate::content::choice::BootingMachine;
-use crate::content::once;
 use crate::subjects::KnownRelease;
 
 /// What firmware gets if its release is not signed.
@@ -28,48 +24,27 @@ pub(super) fn is_boot_file(name: &str) -> bool {
 
 impl NodeFiles {
     /// Returns what UEFI firmware is to start: a signed image, else a shim, else iPXE.
-    pub(super) async fn boot_file_of(
-        &self,
-        planned: &Planned,
-        request: &FileRequest,
-    ) -> Result<ServedFile, FileError> {
-        let starts_with_shim = planned.release.as_ref().is_some_and(|known| {
+    pub(super) async fn boot_file_of(&self, client: &BootClient) -> Result<ServedFile, FileError> {
+        let starts_with_shim = client.release.as_ref().is_some_and(|known| {
             model::shim::of(&known.release).is_some()
                 && secure_boot::loader(&known.release, SIGNED_IMAGE).is_none()
         });
-        // Each TFTP transfer has a port of its own, so only HTTP can be recognised by its port.
-        let port = request.local.port();
-        let is_http = self
-            .services
-            .read(|services| services.http_port == port || services.open_http_ports.contains(&port));
         // Not every GRUB speaks HTTP, or finds a server that only a proxy offer names.
-        let suits_grub = planned.is_leased && !is_http;
+        let suits_grub = client.machine.known_by == KnownBy::Lease && client.service == Service::Tftp;
         if starts_with_shim && suits_grub {
-            return self.loader_of(planned, secure_boot::SHIM).await;
+            return self.loader_of(client, secure_boot::SHIM).await;
         }
-        let known = planned.release.clone().filter(|known| self.can_send_image(known));
+        let known = client.release.clone().filter(|known| self.can_send_image(known));
         let known = known.or_else(|| self.releases.own.get());
-        let is_foreign = self.boots_foreign(planned.name.as_deref(), planned.mac).await;
-        if !is_foreign
+        if !client.is_foreign
             && let Some(known) = &known
             && let Some(image) = secure_boot::loader(&known.release, SIGNED_IMAGE)
         {
             self.events
-                .emit(Event::SignedImageChosen { client: planned.address, release: known.id.to_string() });
+                .emit(Event::SignedImageChosen { client: client.address, release: known.id.to_string() });
             return self.boot_blob(image);
         }
-        self.loader_for(UNSIGNED, Some(planned)).await
-    }
-
-    /// Whether a machine boots a foreign image next, as far as this node knows.
-    async fn boots_foreign(&self, name: Option<&str>, mac: Option<Mac>) -> bool {
-        let orders = once::pending(&self.catalog.swarm).await;
-        let machine = BootingMachine { name, mac, from_firmware: true };
-        let is_foreign = self.catalog.read(|choice| {
-            let boot = choice.chooser().with_orders(&orders).next_boot(machine, Arch::X86_64);
-            boot.is_ok_and(|boot| model::foreign::is_image(choice.heads, &boot.image))
-        });
-        is_foreign.unwrap_or(false)
+        self.loader_for(UNSIGNED, Some(client)).await
     }
 
     /// Whether the signed image of a release, if it has one, is here or on its way. Firmware asks no other node.

@@ -10,16 +10,13 @@ use std::time::Instant;
 use model::event::{self, Event, Events, Record};
 use tokio::sync::broadcast::Receiver;
 
-use super::dhcp;
+use super::hosts::{Host, host_at};
 use super::progress::{self, ELSEWHERE, PLAIN};
 use super::scope::Scope;
 use super::signed_image::SignedBoots;
 use crate::subjects::boots::Boots;
 use crate::subjects::{Reader, Services, Writer};
 use crate::supervisor::{OnFailure, Stops, Task};
-
-/// The kernel's table of IPv4 neighbours.
-const NEIGHBOURS: &str = "/proc/net/arp";
 
 pub(crate) struct BootSteps {
     pub(crate) events: Events,
@@ -55,18 +52,18 @@ impl Task for BootSteps {
 impl BootSteps {
     /// Finds the machine at `address`: by its lease, or among the neighbours if another DHCP server gave the address.
     async fn identify(&self, address: Ipv4Addr) {
-        if let Some(client) = dhcp::client_at(&self.services, address).await {
-            let mac = client.key.to_string();
-            let class = ELSEWHERE.into();
-            let stage = "ack".into();
-            self.record(&Event::Dhcp { mac, class, stage, address: Some(address), reason: None });
-        } else if self.boots.reader().read(progress::lacks_an_address)
-            && let Ok(neighbours) = tokio::fs::read_to_string(NEIGHBOURS).await
-        {
-            self.boots.modify(|boots| {
-                progress::learn_address(boots, address, &neighbours);
+        match host_at(&self.services, address).await {
+            Host::Leased(client) => {
+                let mac = client.key.to_string();
+                let class = ELSEWHERE.into();
+                let stage = "ack".into();
+                self.record(&Event::Dhcp { mac, class, stage, address: Some(address), reason: None });
+            }
+            Host::Neighbour(mac) => self.boots.modify(|boots| {
+                progress::learn_address(boots, address, mac);
                 false
-            });
+            }),
+            Host::Unknown => {}
         }
     }
 

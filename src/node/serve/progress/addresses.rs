@@ -2,30 +2,24 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use linux::mac::Mac;
 use model::event::Event;
 
 use super::files::stage_of;
 use crate::subjects::boots::{Boots, LastStep};
 
 /// Whether a machine has its address from another DHCP server, and has not used it here yet.
-pub(crate) fn lacks_an_address(Boots(boots): &Boots) -> bool {
+pub(super) fn lacks_an_address(Boots(boots): &Boots) -> bool {
     boots.values().any(|boot| boot.progress.last == Some(LastStep::ProxyOffer))
 }
 
-/// Gives `address` to the machine that has it according to the kernel's `neighbours`: the text of `/proc/net/arp`.
-pub(crate) fn learn_address(Boots(boots): &mut Boots, address: Ipv4Addr, neighbours: &str) {
-    let wanted = address.to_string();
-    for line in neighbours.lines() {
-        let columns: Vec<&str> = line.split_whitespace().collect();
-        if let [ip, _type, _flags, mac, ..] = columns.as_slice()
-            && *ip == wanted
-        {
-            if let Some(boot) = boots.get_mut(*mac) {
-                boot.address = Some(address);
-                boot.progress.address = Some(address);
-            }
-            return;
-        }
+/// Gives `address` to the neighbour `mac`, while some machine lacks one.
+pub(crate) fn learn_address(boots: &mut Boots, address: Ipv4Addr, mac: Mac) {
+    if lacks_an_address(boots)
+        && let Some(boot) = boots.0.get_mut(&mac.to_string())
+    {
+        boot.address = Some(address);
+        boot.progress.address = Some(address);
     }
 }
 

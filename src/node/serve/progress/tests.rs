@@ -2,6 +2,7 @@ use std::net::Ipv4Addr;
 
 use model::identity::admission::Request;
 
+use super::addresses::lacks_an_address;
 use super::dhcp::MAX_BOOTS;
 use super::*;
 use crate::subjects::boots::LastStep;
@@ -174,13 +175,8 @@ fn a_machine_with_an_address_from_another_server_is_found_among_the_neighbours()
     let now = Instant::now();
     record(&mut boots, &dhcp(MAC, "bios-ipxe", "proxy-offer", 0), now);
     assert!(lacks_an_address(&boots));
-    let neighbours = format!(
-        "IP address       HW type     Flags       HW address            Mask     Device\n\
-         10.77.0.3        0x1         0x2         52:54:00:00:00:09     *        eth0\n\
-         10.77.0.30       0x1         0x2         {MAC}     *        eth0\n"
-    );
-    for (last, is_found) in [(3, false), (30, true)] {
-        learn_address(&mut boots, Ipv4Addr::new(10, 77, 0, last), &neighbours);
+    for (last, mac, is_found) in [(3, "52:54:00:00:00:09", false), (30, MAC, true)] {
+        learn_address(&mut boots, Ipv4Addr::new(10, 77, 0, last), mac.parse().unwrap());
         assert_eq!(record(&mut boots, &file(last, "boot.ipxe", 1, "200"), now).is_some(), is_found);
     }
     assert!(!lacks_an_address(&boots));

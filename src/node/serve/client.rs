@@ -1,0 +1,166 @@
+//! Says who requests a boot file, and what that machine boots next.
+//!
+//! iPXE can name its machine and its architecture in the query of its script. Firmware, shim and GRUB request fixed
+//! names and say nothing about the machine, so their address decides.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+
+use fabric::id::{Hash, ObjectId};
+use fabric::trust::Arch;
+use linux::mac::Mac;
+use model::arch::ARM64_LOADER;
+use model::foreign::{self, once};
+use operator::choice::Boot;
+use pxe::dhcp::ClientKey;
+use pxe::files::{FileRequest, Service};
+use tokio::time::timeout;
+
+use super::files::{LOADER_TIMEOUT, NodeFiles, field, loader_names};
+use super::hosts::{Host, host_at, number_of};
+use super::route::Route;
+use crate::content::choice::BootingMachine;
+use crate::content::once::pending;
+use crate::subjects::boots::Boots;
+use crate::subjects::{KnownRelease, Shared};
+
+/// A machine that requests a script or a loader, and what it boots next.
+pub(super) struct BootClient {
+    /// The protocol of its request.
+    pub(super) service: Service,
+    pub(super) address: Ipv4Addr,
+    /// This node's HTTP service, as the client's script names it.
+    pub(super) server: SocketAddrV4,
+    pub(super) arch: Arch,
+    pub(super) machine: Machine,
+    /// What it boots next, or why this node cannot say that.
+    pub(super) boot: anyhow::Result<Boot>,
+    /// Whether that is a foreign image or the local disk. While a part of the heads is missing, this is a guess.
+    pub(super) is_foreign: bool,
+    /// The release of that boot, if this node knows it.
+    pub(super) release: Option<Shared<KnownRelease>>,
+    /// The order for one boot that names the release.
+    pub(super) order: Option<Hash>,
+    /// Whether any machine of the fabric has such an order.
+    pub(super) fabric_has_orders: bool,
+}
+
+/// Which machine a client is.
+pub(super) struct Machine {
+    pub(super) known_by: KnownBy,
+    pub(super) mac: Option<Mac>,
+    /// Its name in the configuration.
+    pub(super) name: Option<String>,
+}
+
+/// What has shown which machine a client is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum KnownBy {
+    Query,
+    /// It has its address from this fabric.
+    Lease,
+    ArpTable,
+    Nothing,
+}
+
+impl NodeFiles {
+    /// Returns who has sent `request` over `service`, and what it boots next; `None` if no machine can have its address.
+    pub(super) async fn boot_client(&self, service: Service, request: &FileRequest) -> Option<BootClient> {
+        let address = number_of(request.client.ip())?;
+        let local = number_of(request.local.ip())?;
+        let is_ipxe = Route::of(&request.name) == Route::Script;
+        // iPXE stays on the port that it has reached, which may be an earlier one.
+        let port = if is_ipxe && service == Service::Http {
+            request.local.port()
+        } else {
+            self.services.read(|services| services.http_port)
+        };
+        let is_arm64 = if is_ipxe {
+            field(&request.query, "arch").as_deref() == Some("arm64")
+        } else {
+            loader_names(&request.name).any(|name| name == ARM64_LOADER)
+        };
+        let arch = if is_arm64 { Arch::Aarch64 } else { Arch::X86_64 };
+        let machine = self.identify(address, is_ipxe.then_some(request.query.as_str())).await;
+
+        let mac = machine.mac;
+        let name = machine.name.as_deref();
+        let from_firmware =
+            mac.is_some_and(|mac| self.boots.read(|boots| boots.is_firmware(&mac.to_string())));
+        let orders = pending(&self.catalog.swarm).await;
+        let chosen = self.catalog.read(|choice| {
+            let booting = BootingMachine { name, mac, from_firmware };
+            let likely = choice.chooser().with_orders(&orders).next_boot(booting, arch);
+            let is_foreign = likely.as_ref().is_ok_and(|boot| foreign::is_image(choice.heads, &boot.image));
+            (choice.check_complete(name).and(likely), is_foreign)
+        });
+        let (boot, is_foreign) = chosen.unwrap_or_else(|why| (Err(why), false));
+        let release = match boot.as_ref().ok().and_then(|boot| boot.release) {
+            // The script sends iPXE to other nodes if this one lacks the release.
+            Some(id) if is_ipxe => self.releases.get(id),
+            Some(id) => self.release_for_firmware(id).await,
+            None => None,
+        };
+        let order = orders.get(&once::head(&once::machine(name, mac))).map(|order| order.id);
+        Some(BootClient {
+            service,
+            address,
+            server: SocketAddrV4::new(local, port),
+            arch,
+            machine,
+            boot,
+            is_foreign,
+            release,
+            order,
+            fabric_has_orders: !orders.is_empty(),
+        })
+    }
+
+    /// Identifies the machine at `address`. Only iPXE has a `query`.
+    async fn identify(&self, address: Ipv4Addr, query: Option<&str>) -> Machine {
+        let listed = |key: Option<ClientKey>, uuid| {
+            self.catalog.settings.get()?.configuration.name_of(key, uuid).map(str::to_owned)
+        };
+        if let Some(query) = query
+            && let Some(mac) = field(query, "mac")
+        {
+            let uuid = field(query, "uuid").and_then(|uuid| uuid.parse().ok());
+            let name = listed(mac.parse().ok(), uuid);
+            return Machine { known_by: KnownBy::Query, mac: mac.parse().ok(), name };
+        }
+        let (known_by, mac, reserved) = match host_at(&self.services, address).await {
+            Host::Leased(client) => (KnownBy::Lease, client.key.mac().map(Mac), client.name),
+            // The ARP table may show a router, and iPXE can be asked.
+            Host::Neighbour(mac) if query.is_none() => (KnownBy::ArpTable, Some(mac), None),
+            Host::Neighbour(_) | Host::Unknown => (KnownBy::Nothing, None, None),
+        };
+        let name = reserved.or_else(|| listed(mac.map(|mac| ClientKey::ethernet(mac.0)), None));
+        Machine { known_by, mac, name }
+    }
+
+    /// Returns the release `id`. It is fetched if it may have a shim, because firmware asks no other node.
+    async fn release_for_firmware(&self, id: ObjectId) -> Option<Shared<KnownRelease>> {
+        let held = self.releases.get(id);
+        // A new node answers DHCP before it holds the images that it does not run.
+        if held.is_none() && self.catalog.settings.get().is_some_and(|it| it.uefi.has_shim) {
+            return timeout(LOADER_TIMEOUT, self.fetcher.release(id)).await.ok()?.ok();
+        }
+        held
+    }
+
+    /// Returns the machine whose first stage reports from this address.
+    pub(crate) async fn reporter_at(&self, address: IpAddr) -> Option<Mac> {
+        let address = number_of(address)?;
+        let known = self.boots.read(|Boots(boots)| {
+            let at_address = boots.iter().filter(|(_, boot)| boot.address == Some(address));
+            let (mac, _) = at_address.max_by_key(|(_, boot)| boot.last)?;
+            mac.parse().ok()
+        });
+        if known.is_some() {
+            return known;
+        }
+        match host_at(&self.services, address).await {
+            Host::Leased(client) => client.key.mac().map(Mac),
+            Host::Neighbour(_) | Host::Unknown => None,
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Finds the machine behind an address.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use linux::mac::Mac;
+use pxe::dhcp::core::LeasedClient;
+
+use crate::subjects::{Reader, Services};
+
+/// The kernel's table of IPv4 neighbours.
+const ARP_TABLE: &str = "/proc/net/arp";
+
+/// What this node knows of the machine at an address.
+pub(super) enum Host {
+    /// It has its address from this fabric.
+    Leased(LeasedClient),
+    /// It has no lease, as beside another DHCP server, but is in the ARP table.
+    Neighbour(Mac),
+    Unknown,
+}
+
+/// Returns the IPv4 address under which leases, boots and the configuration know the machine at `address`.
+pub(super) fn number_of(address: IpAddr) -> Option<Ipv4Addr> {
+    match address {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    }
+}
+
+/// Finds the machine at `address`: by its lease, else among the neighbours.
+pub(super) async fn host_at(services: &Reader<Services>, address: Ipv4Addr) -> Host {
+    if let Some(dhcp) = services.get().dhcp
+        && let Ok(Some(client)) = dhcp.handle.client_at(address).await
+    {
+        return Host::Leased(client);
+    }
+    let table = tokio::fs::read_to_string(ARP_TABLE).await.unwrap_or_default();
+    mac_at(&table, address).map_or(Host::Unknown, Host::Neighbour)
+}
+
+/// Looks `address` up in the kernel's ARP table, whose columns begin with address, type, flags and hardware address.
+fn mac_at(table: &str, address: Ipv4Addr) -> Option<Mac> {
+    for line in table.lines() {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        if let [ip, _type, _flags, mac, ..] = columns.as_slice()
+            && ip.parse() == Ok(address)
+            && let Ok(mac) = mac.parse()
+        {
+            return Some(mac);
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_neighbour_is_found_by_its_whole_address() {
+        let table = "IP address HW type Flags HW address Mask Device\n10.0.0.21 0x1 0x2 02:00:00:00:00:21 * eth0\n\
+                     10.0.0.2 0x1 0x2 02:00:00:00:00:02 * eth0\n";
+        assert_eq!(mac_at(table, [10, 0, 0, 2].into()), Some(Mac([2, 0, 0, 0, 0, 2])));
+        assert_eq!(mac_at(table, [10, 0, 0, 3].into()), None);
+    }
+}
