@@ -60,7 +60,8 @@
 //! | `repair` | `content/repair` | `damage_fault` | restart | first |
 //! | the main loop | `serve/boot`, `serve/http` | `services` | exit | |
 //! | `dhcp` | `serve/dhcp` | leases in the swarm | exit | last |
-//! | `boot-steps` | `serve/steps` | `boots` | restart | last |
+//! | `boot-steps` | `serve/steps` | `boots`, through `Steps` | restart | last |
+//! | `boot-scope` | `serve/scope` | | restart | last |
 //! | `devices` | `serve/devices` | addresses of devices, in the swarm | restart | first |
 //! | `recorder` | `peers/diagnostics/journal` | the last events, for bug reports | restart | first |
 //! | `lease` | `own/lease` | `lease`, `lease_fault` | restart | first |

@@ -22,4 +22,5 @@ pub(crate) mod shim;
 pub(crate) mod signed_image;
 pub(crate) mod slow;
 pub(crate) mod sockets;
+pub(crate) mod step;
 pub(crate) mod steps;

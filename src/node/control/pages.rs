@@ -95,7 +95,7 @@ impl BootFiles for Pages {
             Route::Boot(path) => Ok(self.files.slowness.abort_if_slow(self.files.boot_file(path)?)),
             Route::Foreign(id, wanted) => self.files.foreign(id, wanted, request).await,
             Route::Blob(id) => blob_for_peer(&self.files.store, id, &request.query),
-            // The report reaches the task `boot-steps` as this request's event.
+            // The report reaches the task `boot-steps` as this request's step.
             Route::Report => {
                 if let Some(mac) = self.files.reporter_at(request.client.ip()).await {
                     self.boot_logs.keep(mac, &request.query).await;

@@ -84,8 +84,11 @@ pub(crate) async fn start(
     let (swarm, swarm_events) = Swarm::start_private(swarm, port).await?;
     let files = Arc::new(MemberFiles { store: store.clone(), swarm: swarm.clone(), own });
     let service = services::Http { role: SocketRole::Bulk, at, files, wrapper: Some(Arc::new(wrapper)) };
+    // Only members get here, so its requests are no steps of a boot.
+    let events = events.clone();
+    let sink = services::sink(move |transfer| events.emit(transfer.event()));
     let bulk =
-        service.start(sockets, bounds, events, stop).context("cannot start the members' HTTP service")?;
+        service.start(sockets, bounds, sink, stop).context("cannot start the members' HTTP service")?;
     Ok(Started { swarm, events: swarm_events, bulk })
 }
 

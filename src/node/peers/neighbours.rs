@@ -17,6 +17,8 @@ use operator::members::WaitingStatus;
 
 use super::machine_states;
 use crate::serve::dhcp;
+use crate::serve::step::Step;
+use crate::serve::steps::Steps;
 use crate::subjects::{Member, NeighbourWriters, NotAdmitted, Reader, Services, WITNESSES};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic;
@@ -26,6 +28,7 @@ pub(crate) struct Neighbours {
     pub(crate) peering: Peering,
     pub(crate) swarm: SwarmHandle,
     pub(crate) events: Events,
+    pub(crate) steps: Steps,
     pub(crate) mac: Option<Mac>,
     pub(crate) services: Reader<Services>,
     pub(crate) write: NeighbourWriters,
@@ -45,7 +48,8 @@ impl Task for Neighbours {
             }
             let PeeringEvent::Swarm(event) = event else { continue };
             match event {
-                SwarmEvent::PeerUp(peer, ..) => {
+                SwarmEvent::PeerUp(peer, member, remote, _) => {
+                    self.steps.send(Step::Joined(member.http_address(remote).ip()));
                     self.write.refused.set(None);
                     self.write.refused_by.set(BTreeSet::new());
                     connected.insert(peer);

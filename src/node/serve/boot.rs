@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::http::HttpService;
 use super::sockets::{Cards, Sockets};
+use super::steps::Steps;
 use super::{dhcp, services};
 use crate::subjects::{
     ActiveSettings, Dhcp, Downloaded, Fitness, Identity, Link, Member, Options, Reader, Services, Shared,
@@ -33,6 +34,7 @@ pub(crate) struct BootServices {
     pub(crate) files: Arc<dyn BootFiles>,
     pub(crate) swarm: SwarmHandle,
     pub(crate) events: Events,
+    pub(crate) steps: Steps,
     pub(crate) downloaded: Reader<Downloaded>,
     pub(crate) link: Reader<Link>,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
@@ -79,7 +81,7 @@ impl BootServices {
         let stop_dhcp = CancellationToken::new();
         let files = Arc::clone(&self.files);
         let cards = Cards::new(&link.name, self.options.ownership);
-        let tftp = services::start_tftp(sockets, cards, files, &self.events, stop_tftp.clone())?;
+        let tftp = services::start_tftp(sockets, cards, files, &self.steps, stop_tftp.clone())?;
         self.services.update(|services| services.tftp = Some(Shared(Arc::clone(tftp.counters()))));
         self.started = Some(Started { link: link.clone(), tftp, stop_tftp, stop_dhcp: stop_dhcp.clone() });
         if self.options.dhcp != DhcpMode::Off {
@@ -127,8 +129,7 @@ impl BootServices {
         let config = identity.config(&settings, self.http.port());
         // If the standing changes meanwhile, the task `fitness` corrects it as soon as the service has started.
         let standing = if self.is_stopped() { Standing::Silent } else { self.fitness.read(|it| it.standing) };
-        let (handle, output) =
-            dhcp::start(cards, config, standing, sockets, &self.swarm, &self.events, stop)?;
+        let (handle, output) = dhcp::start(cards, config, standing, sockets, &self.swarm, &self.steps, stop)?;
         tasks.spawn(output);
         handle.merge(std::mem::take(&mut self.inherited)).await?;
         let dhcp = Shared::new(Dhcp { handle, identity });

@@ -1,5 +1,5 @@
 //! Connects the DHCP service with the swarm: leases are replicated as records of the swarm, its members are the
-//! responders, and stages become events.
+//! responders, and stages become steps of boots.
 //!
 //! [`DhcpOutput`] reads the service's leases and stages, and writes no subject. It ends with the service.
 
@@ -10,7 +10,6 @@ use anyhow::{Context, ensure};
 use fabric::codec;
 use fabric::id::NodeId;
 use fabric::swarm::{NewRecord, Record, Succession, SwarmHandle};
-use model::event::{Event, Events};
 use pxe::dhcp::core::Node;
 use pxe::dhcp::driver::{self, BootEvents, DhcpHandle, Replication, Sockets as DhcpSockets};
 use pxe::dhcp::observation::Observation;
@@ -21,6 +20,8 @@ use tokio::sync::broadcast::error::TryRecvError;
 use tokio_util::sync::CancellationToken;
 
 use super::sockets::{Cards, SocketRole, Sockets};
+use super::step::Step;
+use super::steps::Steps;
 use crate::subjects::Member;
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic::LEASES;
@@ -40,7 +41,7 @@ pub(super) fn start(
     standing: Standing,
     sockets: &mut Sockets,
     swarm: &SwarmHandle,
-    events: &Events,
+    steps: &Steps,
     stop: CancellationToken,
 ) -> anyhow::Result<(DhcpHandle, DhcpOutput)> {
     let me = member_id(swarm.node());
@@ -53,7 +54,7 @@ pub(super) fn start(
     let observations = handle.observations();
     Ok((
         handle,
-        DhcpOutput { leases, stages, observations, swarm: swarm.clone(), events: events.clone(), stop },
+        DhcpOutput { leases, stages, observations, swarm: swarm.clone(), steps: steps.clone(), stop },
     ))
 }
 
@@ -62,7 +63,7 @@ pub(super) struct DhcpOutput {
     stages: BootEvents,
     observations: Receiver<Observation>,
     swarm: SwarmHandle,
-    events: Events,
+    steps: Steps,
     /// Tells the service to end.
     stop: CancellationToken,
 }
@@ -76,7 +77,7 @@ impl Task for DhcpOutput {
     async fn run(&mut self) -> anyhow::Result<()> {
         tokio::join!(
             replicate(&mut self.leases, &self.swarm),
-            forward(&mut self.stages, &mut self.observations, &self.events)
+            forward(&mut self.stages, &mut self.observations, &self.steps)
         );
         ensure!(self.stop.is_cancelled(), "the DHCP service has ended");
         Ok(())
@@ -123,7 +124,7 @@ fn lease(record: &Record) -> Option<LeaseRecord> {
 /// How long leases are batched, so that not every packet of a boot storm wakes the swarm. A standby waits ten times as
 /// long before it answers.
 const COLLECT: Duration = Duration::from_millis(2);
-/// How long stages are batched before they become events.
+/// How long stages are batched before they become steps.
 const COLLECT_STAGES: Duration = Duration::from_millis(5);
 
 async fn replicate(replication: &mut Replication, swarm: &SwarmHandle) {
@@ -153,23 +154,23 @@ fn new_record(lease: &LeaseRecord) -> Option<(NewRecord, Succession)> {
     Some((record, Succession::Counter(counter)))
 }
 
-/// Emits stages and observations. An observation comes after the stages of its exchange.
-async fn forward(stages: &mut BootEvents, observations: &mut Receiver<Observation>, events: &Events) {
+/// Sends stages and observations. An observation comes after the stages of its exchange.
+async fn forward(stages: &mut BootEvents, observations: &mut Receiver<Observation>, steps: &Steps) {
     loop {
         let mut observed = Vec::new();
         tokio::select! {
             stage = model::event::next(stages) => {
                 let Some(stage) = stage else { return };
-                events.emit(event(&stage));
+                steps.send(Step::Dhcp(stage));
             }
             Some(observation) = model::event::next(observations) => observed.push(observation),
         }
         observed.extend(std::iter::from_fn(|| waiting(observations)));
         while let Some(stage) = waiting(stages) {
-            events.emit(event(&stage));
+            steps.send(Step::Dhcp(stage));
         }
-        for event in observed.into_iter().filter_map(observed_event) {
-            events.emit(event);
+        for observation in observed {
+            steps.send(Step::Observed(observation));
         }
         tokio::time::sleep(COLLECT_STAGES).await;
     }
@@ -182,26 +183,6 @@ fn waiting<T: Clone>(receiver: &mut Receiver<T>) -> Option<T> {
             Err(TryRecvError::Lagged(_)) => {}
             received => return received.ok(),
         }
-    }
-}
-
-fn observed_event(observation: Observation) -> Option<Event> {
-    match observation {
-        Observation::UBoot { client } => Some(Event::UBoot { mac: client.to_string() }),
-        Observation::OtherBootFile { client, server, file } => {
-            Some(Event::OtherBootFile { mac: client.to_string(), server, file })
-        }
-        _ => None,
-    }
-}
-
-fn event(stage: &pxe::dhcp::BootEvent) -> Event {
-    Event::Dhcp {
-        mac: stage.client.to_string(),
-        class: stage.class.map(|class| class.to_string()).unwrap_or_default(),
-        stage: stage_name(stage.stage).to_owned(),
-        address: stage.address,
-        reason: stage.reason.clone(),
     }
 }
 

@@ -15,7 +15,6 @@ use fabric::swarm::MemberInfo;
 use fabric::trust::{Arch, Release};
 use ipnet::Ipv4Net;
 use model::arch::{self, ARM64_LOADER};
-use model::event::Events;
 use model::identity::KeepIdentity;
 use model::kernel_line::with_epoch;
 use model::secure_boot::{self, SHIM};
@@ -30,6 +29,7 @@ use super::script::{
     service_for_clients, wait_script, with_author_last,
 };
 use super::slow::Slowness;
+use super::steps::Steps;
 use crate::content::choice::Catalog;
 use crate::content::fetch::Fetcher;
 use crate::content::relay::Relay;
@@ -86,7 +86,7 @@ pub(crate) struct NodeFiles {
     pub(crate) services: Reader<Services>,
     pub(crate) fitness: Reader<Fitness>,
     pub(crate) boots: Reader<Boots>,
-    pub(crate) events: Events,
+    pub(crate) steps: Steps,
 }
 
 impl NodeFiles {

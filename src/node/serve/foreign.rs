@@ -59,7 +59,7 @@ impl NodeFiles {
         Ok(script.render())
     }
 
-    /// Answers a machine that boots the release `id`. A report reaches the task `boot-steps` as the request's event.
+    /// Answers a machine that boots the release `id`. A report reaches the task `boot-steps` as the request's step.
     pub(crate) async fn foreign(
         &self,
         id: ObjectId,

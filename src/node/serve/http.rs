@@ -8,14 +8,14 @@ use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::event::Events;
 use pxe::files::BootFiles;
 use pxe::http::{HttpCounters, HttpServer};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::services::{Bounds, Http};
+use super::services::{Bounds, Http, to_steps};
 use super::sockets::{SocketRole, Sockets};
+use super::steps::Steps;
 use crate::subjects::boots::{BOOT, INSTALLATION};
 use crate::subjects::foreign_clients::ForeignClients;
 use crate::subjects::{ActiveSettings, Reader, Shared};
@@ -27,7 +27,7 @@ const RETRY: Duration = Duration::from_secs(5);
 pub(crate) struct Setup {
     pub(crate) files: Arc<dyn BootFiles>,
     pub(crate) bounds: Bounds,
-    pub(crate) events: Events,
+    pub(crate) steps: Steps,
     /// Stops all of them.
     pub(crate) stop: CancellationToken,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
@@ -56,7 +56,7 @@ impl Setup {
     fn listen(&self, at: SocketAddrV4, sockets: &mut Sockets) -> anyhow::Result<Listener> {
         let stop = self.stop.child_token();
         let http = Http { role: SocketRole::Http, at, files: Arc::clone(&self.files), wrapper: None };
-        let server = http.start(sockets, &self.bounds, &self.events, stop.clone())?;
+        let server = http.start(sockets, &self.bounds, to_steps(self.steps.clone()), stop.clone())?;
         Ok(Listener { at, server, stop })
     }
 

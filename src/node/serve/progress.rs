@@ -1,7 +1,8 @@
 //! The progress of the machines that boot from this node.
 //!
-//! Combines the node's own events: DHCP has a machine's hardware address, class and address; the file services have the
-//! files that went to that address; the swarm has the new node. Each step becomes an event that names the machine.
+//! Combines the [steps](Step) of the services: DHCP has a machine's hardware address, class and address; the file
+//! services have the files that went to that address; the swarm has the new node. Each step becomes an event that names
+//! the machine.
 //! No I/O: [`steps`](super::steps) is the task.
 
 mod addresses;
@@ -12,83 +13,81 @@ mod reports;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use model::event::{self, Event, REPORT};
 use model::identity;
+use pxe::dhcp::lease::Holder;
+use pxe::dhcp::observation::Observation;
+use pxe::dhcp::{BootEvent, ClientKey, Stage};
 
 pub(super) use self::addresses::{learn_address, unknown_client};
-use self::dhcp::{boot_of, record_dhcp};
-use self::files::{has_failed, record_file, record_foreign_request};
+use self::dhcp::{Class, record_dhcp};
+use self::files::{reach_foreign, record_file};
 use self::reports::record_report;
+use super::hosts::number_of;
 use super::probes::is_probe;
-use super::route::Foreign;
+use super::step::Step;
 use crate::subjects::boots::{Boot, BootProgress, BootStage, Boots, OtherFile};
 use crate::subjects::failure::Failure;
 
-/// The class of a machine that got its address from another node.
-pub(crate) const ELSEWHERE: &str = "elsewhere";
-/// The class of a client that is no firmware.
-pub(crate) const PLAIN: &str = "plain";
 /// After a pause of this length the next packet belongs to a new boot.
 const NEW_BOOT: Duration = Duration::from_secs(600);
 
-/// Records an event, and returns the boot step that follows from it. DHCP events are steps already.
-pub(super) fn record(Boots(boots): &mut Boots, event: &Event, now: Instant) -> Option<Event> {
-    match event {
-        Event::Dhcp { mac, class, stage, address, reason } => {
-            let boot = boot_of(boots, mac, class, stage == "discover", now)?;
-            boot.last = now;
-            boot.address = address.or(boot.address);
-            record_dhcp(boot, class, stage, reason.as_deref());
+/// Records a step, and returns the event of the stage that follows from it. For DHCP, the step's own event says that.
+pub(super) fn record(Boots(boots): &mut Boots, step: &Step, now: Instant) -> Option<Event> {
+    match step {
+        Step::Dhcp(dhcp) => {
+            record_dhcp(boots, dhcp, Class::Seen(dhcp.class?), now);
             None
         }
-        Event::OtherBootFile { mac, server, file } => {
-            let boot = boots.get_mut(mac).filter(|boot| boot.progress.stage == BootStage::Dhcp)?;
+        Step::Observed(Observation::OtherBootFile { client, server, file }) => {
+            let boot =
+                boots.get_mut(&client.to_string()).filter(|boot| boot.progress.stage == BootStage::Dhcp)?;
             boot.progress.other_file = Some(OtherFile { server: *server, name: file.clone() });
             None
         }
-        Event::UBoot { mac } => {
-            boots.get_mut(mac)?.progress.is_u_boot = true;
+        Step::Observed(Observation::UBoot { client }) => {
+            boots.get_mut(&client.to_string())?.progress.is_u_boot = true;
             None
         }
-        Event::FileServed { client, name, bytes, status, millis, .. } => {
+        Step::File(transfer) => {
+            let name = transfer.name.as_str();
             if name.starts_with(identity::ROUTE) || name.ends_with(super::script::KERNEL_HEADER) {
                 return None;
             }
-            let address = client.parse::<SocketAddr>().ok()?.ip();
+            let address = transfer.address()?;
             if let Some(report) = name.strip_prefix(REPORT) {
                 return record_report(boots, address, now, report);
             }
-            if has_failed(status) && is_probe(name) {
+            if transfer.has_failed() && is_probe(name) {
                 return None;
             }
             update_boot(boots, address, now, |boot| {
-                record_file(boot, name, status, *bytes, now);
-                (*bytes, *millis)
+                record_file(boot, transfer, now);
+                (transfer.bytes, transfer.millis)
             })
         }
-        Event::ForeignShimStarted { client, release } => {
-            let release = release.parse().ok()?;
-            update_boot(boots, (*client).into(), now, |boot| {
-                record_foreign_request(boot, release, Foreign::Started, "done");
-                (0, 0)
-            })
-        }
-        Event::PeerUp { address, .. } => record_join(boots, address, now),
-        _ => None,
+        Step::ForeignShimStarted { client, release } => update_boot(boots, *client, now, |boot| {
+            reach_foreign(boot, *release, BootStage::Foreign, None);
+            (0, 0)
+        }),
+        Step::Joined(address) => record_join(boots, number_of(*address)?, now),
+        Step::Observed(_) | Step::SignedImageChosen { .. } => None,
     }
 }
 
-/// Records that the node at `address` has joined the swarm. The address may have a port.
-fn record_join(boots: &mut BTreeMap<String, Boot>, address: &str, now: Instant) -> Option<Event> {
-    let ip = match address.parse::<SocketAddr>() {
-        Ok(with_port) => with_port.ip(),
-        Err(_) => address.parse().ok()?,
-    };
+/// Records that another node has given `address` to `client`.
+pub(super) fn record_lease(Boots(boots): &mut Boots, client: ClientKey, address: Ipv4Addr, now: Instant) {
+    let ack = BootEvent { address: Some(address), ..BootEvent::new(Stage::Ack, Holder::Client(client)) };
+    record_dhcp(boots, &ack, Class::Elsewhere, now);
+}
+
+/// Records that the node at `address` has joined the swarm.
+fn record_join(boots: &mut BTreeMap<String, Boot>, address: Ipv4Addr, now: Instant) -> Option<Event> {
     let mut is_new = false;
-    let joined = update_boot(boots, ip, now, |boot| {
+    let joined = update_boot(boots, address, now, |boot| {
         boot.has_kernel = true;
         boot.progress.is_firmware = false;
         // The service of a booted system connects again, which is no new step.
@@ -124,11 +123,11 @@ fn reach(progress: &mut BootProgress, stage: BootStage, failure: Option<Failure>
 /// `change` returns the bytes and the milliseconds of the transfer, or zeros if the step was none.
 fn update_boot(
     boots: &mut BTreeMap<String, Boot>,
-    address: std::net::IpAddr,
+    address: Ipv4Addr,
     now: Instant,
     change: impl FnOnce(&mut Boot) -> (u64, u64),
 ) -> Option<Event> {
-    let at = |boot: &Boot| boot.address.is_some_and(|of| address == std::net::IpAddr::V4(of));
+    let at = |boot: &Boot| boot.address == Some(address);
     // Several machines may have had the address. It belongs to the one that was active last.
     let (mac, boot) = boots.iter_mut().filter(|(_, boot)| at(boot)).max_by_key(|(_, boot)| boot.last)?;
     let (bytes, millis) = change(boot);

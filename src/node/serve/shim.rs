@@ -5,13 +5,13 @@
 //! | built with a shim | its GRUB | [rendered](super::script::Script::render_for_grub) | none |
 //! | foreign | its file | its file | its files |
 
-use model::event::Event;
 use model::secure_boot::{GRUB, SECOND_STAGE, SHIM};
 use pxe::files::{FileError, ServedFile};
 
 use super::client::BootClient;
 use super::files::{Dialect, NodeFiles};
 use super::probes::is_probe;
+use super::step::Step;
 
 /// The name under which every client gets the shim of its release.
 pub(super) const SHIM_FILE: &str = "shimx64.efi";
@@ -42,10 +42,7 @@ impl NodeFiles {
             // Any later file may be the last that an installer needs, and its GRUB may have come from elsewhere.
             if name == SECOND_STAGE || client.order.is_some() && !is_probe(name) {
                 self.start_foreign(client.address, known.id, client.order).await?;
-                self.events.emit(Event::ForeignShimStarted {
-                    client: client.address,
-                    release: known.id.to_string(),
-                });
+                self.steps.send(Step::ForeignShimStarted { client: client.address, release: known.id });
             }
             return Ok(file);
         }

@@ -3,14 +3,15 @@
 //! A machine that gets the wrong image changes to the right one by kexec. So a guess is better than no answer.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::Ipv4Addr;
 
-use model::event::Event;
+use fabric::id::ObjectId;
 use model::secure_boot::{self, BOOT_FILE, SIGNED_IMAGE};
 use pxe::files::{FileError, ServedFile, Service};
 
 use super::client::{BootClient, KnownBy};
 use super::files::{NodeFiles, loader_names};
+use super::step::Step;
 use crate::subjects::KnownRelease;
 
 /// What firmware gets if its release is not signed.
@@ -40,8 +41,7 @@ impl NodeFiles {
             && let Some(known) = &known
             && let Some(image) = secure_boot::loader(&known.release, SIGNED_IMAGE)
         {
-            self.events
-                .emit(Event::SignedImageChosen { client: client.address, release: known.id.to_string() });
+            self.steps.send(Step::SignedImageChosen { client: client.address, release: known.id });
             return self.boot_blob(image);
         }
         self.loader_for(UNSIGNED, Some(client)).await
@@ -57,63 +57,54 @@ impl NodeFiles {
 
 /// Remembers which image each machine is loading, because the name `boot.efi` does not say.
 #[derive(Default)]
-pub(crate) struct SignedBoots(BTreeMap<IpAddr, String>);
+pub(super) struct SignedBoots(BTreeMap<Ipv4Addr, ObjectId>);
 
 impl SignedBoots {
-    /// Returns the event of a transfer of `boot.efi` with the name of the file that was sent; `None` for other events.
-    pub(super) fn resolve(&mut self, event: &Event) -> Option<Event> {
-        if let Event::SignedImageChosen { client, release } = event {
-            if self.0.len() >= MAX_CHOSEN {
-                self.0.clear();
+    /// Gives a transfer of `boot.efi` the name of the file that was sent. Other steps stay as they are.
+    pub(super) fn resolve(&mut self, step: &mut Step) {
+        match step {
+            Step::SignedImageChosen { client, release } => {
+                if self.0.len() >= MAX_CHOSEN {
+                    self.0.clear();
+                }
+                self.0.insert(*client, *release);
             }
-            self.0.insert((*client).into(), release.clone());
+            Step::File(transfer) if is_boot_file(&transfer.name) => {
+                // Firmware first asks for the size, and must get the same image when it asks again.
+                let release = transfer.address().and_then(|address| self.0.remove(&address));
+                transfer.name = match release {
+                    Some(release) if transfer.has_loaded() => format!("boot/{release}/{BOOT_FILE}"),
+                    _ => UNSIGNED.to_owned(),
+                };
+            }
+            _ => {}
         }
-        if !matches!(event, Event::FileServed { name, .. } if is_boot_file(name)) {
-            return None;
-        }
-        let mut resolved = event.clone();
-        if let Event::FileServed { name, client, bytes, status, .. } = &mut resolved {
-            // Firmware first asks for the size, and must get the same image when it asks again.
-            let release = self.0.remove(&client.parse::<SocketAddr>().ok()?.ip());
-            let has_loaded = *bytes > 0 && status != "probe";
-            *name = match release {
-                Some(release) if has_loaded => format!("boot/{release}/{BOOT_FILE}"),
-                _ => UNSIGNED.to_owned(),
-            };
-        }
-        Some(resolved)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use pxe::service_event::Outcome;
+
     use super::*;
+    use crate::serve::step::examples::ended;
 
     #[test]
     fn only_the_transfer_of_a_signed_image_counts_as_a_kernel() {
+        let release: ObjectId = "ab".repeat(32).parse().unwrap();
         let mut boots = SignedBoots::default();
-        let mut name_after = |is_signed: bool, bytes, status: &str| {
+        let mut name_after = |is_signed: bool, bytes, outcome| {
             if is_signed {
-                let chosen = Event::SignedImageChosen { client: [10, 0, 0, 2].into(), release: "ab".into() };
-                assert_eq!(boots.resolve(&chosen), None);
+                boots.resolve(&mut Step::SignedImageChosen { client: [10, 77, 0, 2].into(), release });
             }
-            let service = "tftp".into();
-            let name = BOOT_FILE.into();
-            let client = "10.0.0.2:99".into();
-            match boots.resolve(&Event::FileServed {
-                service,
-                name,
-                client,
-                bytes,
-                status: status.into(),
-                millis: 0,
-            }) {
-                Some(Event::FileServed { name, .. }) => name,
-                other => panic!("{other:?}"),
-            }
+            let mut step = ended(2, BOOT_FILE, bytes, (Service::Tftp, None, outcome));
+            boots.resolve(&mut step);
+            let Step::File(transfer) = step else { panic!("no transfer") };
+            transfer.name
         };
-        assert_eq!([name_after(true, 0, "probe"), name_after(true, 0, "200")], [UNSIGNED; 2]);
-        assert_eq!(name_after(true, 9, "done"), "boot/ab/boot.efi");
-        assert_eq!(name_after(false, 9, "done"), UNSIGNED);
+        assert_eq!(name_after(true, 0, Outcome::Probe), UNSIGNED);
+        assert_eq!(name_after(true, 0, Outcome::Complete), UNSIGNED);
+        assert_eq!(name_after(true, 9, Outcome::Complete), format!("boot/{release}/boot.efi"));
+        assert_eq!(name_after(false, 9, Outcome::Complete), UNSIGNED);
     }
 }

@@ -1,30 +1,113 @@
-//! Turns the node's events into one event for each step of a machine's boot.
+//! Records the steps of boots, and emits their events.
 //!
-//! [`BootSteps`] reads the node's events, `services`, and for its [`Scope`] `settings` and `fitness`.
-//! It alone writes `boots`.
+//! The services send each [`Step`] to [`Steps`], which alone writes `boots`. Steps wait in order, because the task
+//! [`BootSteps`] may have to find the machine behind an address first. It reads `services` for that.
+//! A sender never waits and no step is lost: if the queue is full, the sender records the oldest step itself.
 
+use std::collections::VecDeque;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use model::event::{self, Event, Events, Record};
-use tokio::sync::broadcast::Receiver;
+use model::event::Events;
+use parking_lot::Mutex;
+use pxe::dhcp::class::ClientClass;
+use tokio::sync::Notify;
+use tokio::task::coop::consume_budget;
 
 use super::hosts::{Host, host_at};
-use super::progress::{self, ELSEWHERE, PLAIN};
-use super::scope::Scope;
+use super::progress;
 use super::signed_image::SignedBoots;
+use super::step::Step;
 use crate::subjects::boots::Boots;
 use crate::subjects::{Reader, Services, Writer};
 use crate::supervisor::{OnFailure, Stops, Task};
 
+/// Most steps that wait: those of several hundred boots. Beyond that, the node does not look for unknown clients.
+const MAX_WAITING: usize = 4096;
+
+/// Takes the steps of boots. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Steps {
+    events: Events,
+    queue: Arc<Mutex<Queue>>,
+    arrived: Arc<Notify>,
+}
+
+/// The steps that wait, and what they change.
+struct Queue {
+    waiting: VecDeque<Step>,
+    boots: Writer<Boots>,
+    signed: SignedBoots,
+}
+
+impl Steps {
+    pub(crate) fn new(events: Events, boots: Writer<Boots>) -> Self {
+        let queue = Queue { waiting: VecDeque::new(), boots, signed: SignedBoots::default() };
+        Self { events, queue: Arc::new(Mutex::new(queue)), arrived: Arc::default() }
+    }
+
+    /// Emits the event of `step` now, and has it recorded after the earlier steps.
+    pub(crate) fn send(&self, step: Step) {
+        if let Some(event) = step.event() {
+            self.events.emit(event);
+        }
+        let mut queue = self.queue.lock();
+        if queue.waiting.len() >= MAX_WAITING {
+            queue.record_oldest(&self.events);
+        }
+        queue.waiting.push_back(step);
+        self.arrived.notify_one();
+    }
+
+    fn is_empty(&self) -> bool {
+        self.queue.lock().waiting.is_empty()
+    }
+}
+
+impl Queue {
+    /// Returns the address of the oldest step, if that is a boot file for a machine that is not known.
+    fn unknown_client(&self) -> Option<Ipv4Addr> {
+        let step = self.waiting.front()?;
+        self.boots.reader().read(|boots| progress::unknown_client(boots, step))
+    }
+
+    /// Records which machine has `address`.
+    fn identify(&self, address: Ipv4Addr, host: &Host) {
+        self.boots.modify(|boots| match host {
+            Host::Leased(client) => {
+                progress::record_lease(boots, client.key, address, Instant::now());
+                true
+            }
+            Host::Neighbour(mac) => {
+                progress::learn_address(boots, address, *mac);
+                false
+            }
+            Host::Unknown => false,
+        });
+    }
+
+    fn record_oldest(&mut self, events: &Events) {
+        let Some(mut step) = self.waiting.pop_front() else { return };
+        self.signed.resolve(&mut step);
+        let mut reached = None;
+        self.boots.modify(|boots| {
+            reached = progress::record(boots, &step, Instant::now());
+            match &step {
+                Step::Dhcp(dhcp) => dhcp.class.is_some_and(ClientClass::boots),
+                Step::Observed(_) => true,
+                _ => reached.is_some(),
+            }
+        });
+        if let Some(event) = reached {
+            events.emit(event);
+        }
+    }
+}
+
 pub(crate) struct BootSteps {
-    pub(crate) events: Events,
-    pub(crate) records: Receiver<Arc<Record>>,
+    pub(crate) steps: Steps,
     pub(crate) services: Reader<Services>,
-    pub(crate) boots: Writer<Boots>,
-    pub(crate) signed: SignedBoots,
-    pub(crate) scope: Scope,
 }
 
 impl Task for BootSteps {
@@ -33,50 +116,59 @@ impl Task for BootSteps {
     const STOPS: Stops = Stops::Last;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        let boots = self.boots.reader();
-        // If the receiver lags, the skipped steps are lost; the machine's next step is still reported.
-        while let Some(record) = event::next(&mut self.records).await {
-            if let Some(address) = boots.read(|boots| progress::unknown_client(boots, &record.event)) {
-                self.identify(address).await;
+        let Steps { events, queue, arrived } = &self.steps;
+        loop {
+            while self.steps.is_empty() {
+                arrived.notified().await;
             }
-            let resolved = self.signed.resolve(&record.event);
-            self.record(resolved.as_ref().unwrap_or(&record.event));
-            if let Some(scope) = self.scope.after(&record.event).await {
-                self.events.emit(scope);
+            let unknown = queue.lock().unknown_client();
+            if let Some(address) = unknown {
+                let host = host_at(&self.services, address).await;
+                queue.lock().identify(address, &host);
             }
+            queue.lock().record_oldest(events);
+            // Under a flood the queue is never empty, and other tasks must still run.
+            consume_budget().await;
         }
-        anyhow::bail!("the node's events have ended")
     }
 }
 
-impl BootSteps {
-    /// Finds the machine at `address`: by its lease, or among the neighbours if another DHCP server gave the address.
-    async fn identify(&self, address: Ipv4Addr) {
-        match host_at(&self.services, address).await {
-            Host::Leased(client) => {
-                let mac = client.key.to_string();
-                let class = ELSEWHERE.into();
-                let stage = "ack".into();
-                self.record(&Event::Dhcp { mac, class, stage, address: Some(address), reason: None });
-            }
-            Host::Neighbour(mac) => self.boots.modify(|boots| {
-                progress::learn_address(boots, address, mac);
-                false
-            }),
-            Host::Unknown => {}
-        }
-    }
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
 
-    fn record(&self, event: &Event) {
-        let mut step = None;
-        self.boots.modify(|boots| {
-            step = progress::record(boots, event, Instant::now());
-            step.is_some()
-                || matches!(event, Event::Dhcp { class, .. } if class != PLAIN)
-                || matches!(event, Event::OtherBootFile { .. } | Event::UBoot { .. })
-        });
-        if let Some(step) = step {
-            self.events.emit(step);
+    use pxe::dhcp::Stage;
+    use pxe::http::status::Status;
+    use tokio::sync::broadcast::error::TryRecvError;
+
+    use super::*;
+    use crate::serve::step::examples::{dhcp, file};
+    use crate::subjects::boots::BootStage;
+
+    const MAC: &str = "52:54:00:00:00:01";
+
+    #[tokio::test]
+    async fn no_step_is_lost_while_the_task_lags_and_events_are_dropped() {
+        let events = Events::new();
+        let mut subscriber = events.subscribe();
+        let writer = Writer::<Boots>::default();
+        let boots = writer.reader();
+        let steps = Steps::new(events, writer);
+        steps.send(dhcp(MAC, "bios-ipxe", Stage::Ack, 30));
+        let scripts = 3 * MAX_WAITING as u64;
+        for _ in 0..scripts {
+            steps.send(file(30, "boot.ipxe", 1, Status::Ok));
         }
+        steps.send(file(30, "boot/ab/kernel", 1, Status::Ok));
+        assert!(matches!(subscriber.try_recv(), Err(TryRecvError::Lagged(_))));
+        assert_eq!(steps.queue.lock().waiting.len(), MAX_WAITING);
+
+        let mut task = BootSteps { steps, services: Writer::default().reader() };
+        let has_kernel = boots.until(|Boots(boots)| boots[MAC].progress.stage == BootStage::Kernel);
+        tokio::select! {
+            ended = task.run() => panic!("{ended:?}"),
+            reached = tokio::time::timeout(Duration::from_secs(60), has_kernel) => reached.unwrap(),
+        }
+        assert_eq!(boots.read(|Boots(boots)| boots[MAC].bytes), scripts + 1);
     }
 }

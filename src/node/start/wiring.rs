@@ -96,7 +96,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     let (boot, server) =
         wiring.start_serving(write.serve, &mut startup, views.clone(), http, &bounds, &stop)?;
     wiring.start_search(write.search, SocketAddrV4::new(me.address, swarm_port));
-    wiring.start_neighbours(write.neighbours, peering, me, startup.key.public());
+    wiring.start_neighbours(write.neighbours, peering, me, startup.key.public(), boot.steps.clone());
     wiring.start_reach(write.reach);
     wiring.start_repair(write.faults.damage_fault);
     wiring.start_speed(write.faults.speed_fault, &bounds);

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use config::configuration::{Configuration, one_text};
 use fabric::id::{Hash, ObjectId};
 use fabric::trust::Settings;
+use model::event::Events;
 use model::limits::Limits;
 use pxe::files::{FileError, FileRequest, ServedFile};
 use tokio::time::timeout_at;
@@ -37,7 +38,7 @@ fn setup(settings: &Writer<Option<Shared<ActiveSettings>>>, clients: Reader<Fore
     Setup {
         files: Arc::new(NoFiles),
         bounds: Bounds { limits: Limits::default(), upload: None },
-        events: Events::new(),
+        steps: Steps::new(Events::new(), Writer::default()),
         stop: CancellationToken::new(),
         settings: settings.reader(),
         foreign_clients: clients,

@@ -1,11 +1,11 @@
 //! Finds the machine behind an address that this node has not assigned.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 
 use linux::mac::Mac;
-use model::event::Event;
 
 use super::files::stage_of;
+use crate::serve::step::Step;
 use crate::subjects::boots::{Boots, LastStep};
 
 /// Whether a machine has its address from another DHCP server, and has not used it here yet.
@@ -24,9 +24,9 @@ pub(crate) fn learn_address(boots: &mut Boots, address: Ipv4Addr, mac: Mac) {
 }
 
 /// Returns the address of a client that loads boot files, but got its address from another node.
-pub(crate) fn unknown_client(Boots(boots): &Boots, event: &Event) -> Option<Ipv4Addr> {
-    let Event::FileServed { client, name, .. } = event else { return None };
-    let std::net::IpAddr::V4(address) = client.parse::<SocketAddr>().ok()?.ip() else { return None };
+pub(crate) fn unknown_client(Boots(boots): &Boots, step: &Step) -> Option<Ipv4Addr> {
+    let Step::File(transfer) = step else { return None };
+    let address = transfer.address()?;
     let known = boots.values().any(|boot| boot.address == Some(address));
-    if !known && stage_of(name).is_some() { Some(address) } else { None }
+    if !known && stage_of(&transfer.name).is_some() { Some(address) } else { None }
 }

@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::{ELSEWHERE, NEW_BOOT, PLAIN, reach};
+use pxe::dhcp::class::ClientClass;
+use pxe::dhcp::{BootEvent, Stage};
+
+use super::{NEW_BOOT, reach};
+use crate::serve::dhcp::stage_name;
 use crate::subjects::boots::{Boot, BootProgress, BootStage, LastStep};
 use crate::subjects::failure::{Failure, FailureKind};
 
@@ -12,21 +16,44 @@ pub(super) const MAX_BOOTS: usize = 1024;
 /// For this long after the start of a foreign image, DHCP from iPXE is no new boot: many scripts begin with `dhcp`.
 const SCRIPT_DHCP: Duration = Duration::from_secs(20);
 
-/// Records a DHCP event with this `stage`, from a client of this `class`.
-pub(super) fn record_dhcp(boot: &mut Boot, class: &str, stage: &str, reason: Option<&str>) {
-    stage.clone_into(&mut boot.step);
+/// What kind of client a machine is at present.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Class {
+    /// This node has seen its packet.
+    Seen(ClientClass),
+    /// It got its address from another node.
+    Elsewhere,
+}
+
+/// A client that is no firmware.
+const PLAIN: Class = Class::Seen(ClientClass::Plain);
+
+/// Records a DHCP message of a client of this `class`.
+pub(super) fn record_dhcp(
+    boots: &mut BTreeMap<String, Boot>,
+    message: &BootEvent,
+    class: Class,
+    now: Instant,
+) {
+    let stage = message.stage;
+    let Some(boot) = boot_of(boots, &message.client.to_string(), class, stage == Stage::Discover, now) else {
+        return;
+    };
+    boot.last = now;
+    boot.address = message.address.or(boot.address);
+    stage_name(stage).clone_into(&mut boot.step);
     boot.progress.address = boot.address;
     // Firmware that gives up may release its address, or start another system. Neither replaces its last step.
     if class == PLAIN {
         return;
     }
-    if stage == "discover" {
+    if stage == Stage::Discover {
         // The other server may have been corrected.
         boot.progress.other_file = None;
     }
     let Some(last) = dhcp_step(stage, boot.address.is_some()) else { return };
-    let failure = match reason {
-        Some(why) if stage == "unanswered" => {
+    let failure = match &message.reason {
+        Some(why) if stage == Stage::Unanswered => {
             Some(Failure::new(FailureKind::Broken, BootStage::Dhcp.name(), why))
         }
         _ => None,
@@ -35,30 +62,27 @@ pub(super) fn record_dhcp(boot: &mut Boot, class: &str, stage: &str, reason: Opt
     boot.progress.last = Some(last);
 }
 
-/// Returns what a DHCP event with this `stage` says about a boot; `None` if it is no step of one.
-fn dhcp_step(stage: &str, has_address: bool) -> Option<LastStep> {
+/// Returns what a DHCP message with this `stage` says about a boot; `None` if it is no step of one.
+fn dhcp_step(stage: Stage, has_address: bool) -> Option<LastStep> {
     Some(match stage {
-        "discover" | "offer" | "unanswered" => LastStep::Offer,
-        "proxy-offer" | "proxy-ack" if !has_address => LastStep::ProxyOffer,
-        "request" | "ack" | "proxy-offer" | "proxy-ack" => LastStep::Ack,
-        "nak" => LastStep::Nak,
-        "decline" => LastStep::Decline,
-        "pool-full" => LastStep::PoolFull,
+        Stage::Discover | Stage::Offer | Stage::Unanswered => LastStep::Offer,
+        Stage::ProxyOffer | Stage::ProxyAck if !has_address => LastStep::ProxyOffer,
+        Stage::Request | Stage::Ack | Stage::ProxyOffer | Stage::ProxyAck => LastStep::Ack,
+        Stage::Nak => LastStep::Nak,
+        Stage::Decline => LastStep::Decline,
+        Stage::PoolFull => LastStep::PoolFull,
         _ => return None,
     })
 }
 
 /// Returns the boot to which a DHCP message of the client `mac` belongs, if any. It may be a new one.
-pub(super) fn boot_of<'a>(
+fn boot_of<'a>(
     boots: &'a mut BTreeMap<String, Boot>,
     mac: &str,
-    class: &str,
+    class: Class,
     is_discover: bool,
     now: Instant,
 ) -> Option<&'a mut Boot> {
-    if class.is_empty() {
-        return None;
-    }
     if class == PLAIN {
         // With a kernel, this is the booted system, which renews its lease.
         return boots.get_mut(mac).filter(|boot| !boot.has_kernel);
@@ -66,7 +90,8 @@ pub(super) fn boot_of<'a>(
     let runs_script = |boot: &Boot| {
         boot.progress.stage == BootStage::Foreign && now.saturating_duration_since(boot.last) < SCRIPT_DHCP
     };
-    if class.ends_with("-ipxe") && boots.get(mac).is_some_and(runs_script) {
+    let is_ipxe = matches!(class, Class::Seen(class) if class.is_ipxe());
+    if is_ipxe && boots.get(mac).is_some_and(runs_script) {
         return None;
     }
     if boots.len() >= MAX_BOOTS && !boots.contains_key(mac) {
@@ -89,11 +114,14 @@ pub(super) fn boot_of<'a>(
     if now.saturating_duration_since(boot.last) > NEW_BOOT || boot.has_kernel && is_discover {
         *boot = fresh();
     }
-    class.clone_into(&mut boot.class);
-    boot.progress.is_firmware = class != ELSEWHERE;
-    if class != ELSEWHERE {
-        class.clone_into(&mut boot.progress.class);
-        boot.progress.arch = class.parse().ok().and_then(model::arch::of_class).or(boot.progress.arch);
+    boot.progress.is_firmware = class != Class::Elsewhere;
+    match class {
+        Class::Seen(class) => {
+            boot.class = class.to_string();
+            boot.progress.class.clone_from(&boot.class);
+            boot.progress.arch = model::arch::of_class(class).or(boot.progress.arch);
+        }
+        Class::Elsewhere => "elsewhere".clone_into(&mut boot.class),
     }
     Some(boot)
 }

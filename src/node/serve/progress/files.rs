@@ -7,27 +7,28 @@ use fabric::id::ObjectId;
 use super::{NEW_BOOT, reach};
 use crate::serve::probes::is_probe;
 use crate::serve::route::{Foreign, Route};
-use crate::serve::services::{BUSY, REFUSED};
 use crate::serve::shim;
+use crate::serve::step::{Ending, Transfer};
 use crate::subjects::boots::{Boot, BootProgress, BootStage, LastStep};
 use crate::subjects::failure::{Failure, FailureKind};
 
 /// The step for a file that belongs to no boot stage.
 const FILE: &str = "file";
 
-/// Records a request for the file `name`, which ended with `status` after `bytes`.
-pub(super) fn record_file(boot: &mut Boot, name: &str, status: &str, bytes: u64, now: Instant) {
-    note_missing(&mut boot.progress, name, status);
+/// Records a request for a file.
+pub(super) fn record_file(boot: &mut Boot, transfer: &Transfer, now: Instant) {
+    let name = transfer.name.as_str();
+    note_missing(&mut boot.progress, transfer);
     match Route::of(name) {
-        Route::Foreign(release, request) => record_foreign_request(boot, release, request, status),
+        Route::Foreign(release, request) => record_foreign_request(boot, release, request, transfer),
         // The shim and the GRUB of a foreign image request its files under plain names.
         Route::File(_) if boot.progress.stage == BootStage::Foreign => {
             FILE.clone_into(&mut boot.step);
         }
-        Route::File(_) if stage_of(name).is_none() && !has_failed(status) => {
+        Route::File(_) if stage_of(name).is_none() && !transfer.has_failed() => {
             // A request long after the last step comes from a system on the machine's disk.
             let is_in_boot = now.saturating_duration_since(boot.last) < NEW_BOOT;
-            record_own_file(boot, name, is_in_boot && bytes > 0 && status != "probe");
+            record_own_file(boot, name, is_in_boot && transfer.has_loaded());
         }
         route => {
             if route == Route::Script && boot.progress.stage == BootStage::Foreign {
@@ -35,17 +36,18 @@ pub(super) fn record_file(boot: &mut Boot, name: &str, status: &str, bytes: u64,
                 boot.has_kernel = false;
                 boot.progress.release = None;
             }
-            record_transfer(boot, name, status);
+            record_transfer(boot, transfer);
         }
     }
-    boot.bytes += bytes;
+    boot.bytes += transfer.bytes;
 }
 
-/// Records the transfer of the file `name`, which ended with `status`.
-fn record_transfer(boot: &mut Boot, name: &str, status: &str) {
+/// Records a transfer, and the stage to which its file belongs.
+fn record_transfer(boot: &mut Boot, transfer: &Transfer) {
+    let Transfer { name, status, .. } = transfer;
     let stage = stage_of(name);
     let shown = stage.map_or(FILE, BootStage::name);
-    let failed = has_failed(status);
+    let failed = transfer.has_failed();
     if stage == Some(BootStage::Kernel) && !failed {
         boot.has_kernel = true;
     }
@@ -57,12 +59,12 @@ fn record_transfer(boot: &mut Boot, name: &str, status: &str) {
         Some(_) if failed => format!("{shown}: {status}"),
         _ => shown.to_owned(),
     };
-    if stage == Some(BootStage::Kernel) && status.starts_with(BUSY) {
+    if stage == Some(BootStage::Kernel) && transfer.ending == Ending::Busy {
         // In a crowd most requests end like this. The machine still runs its script.
         reach(&mut boot.progress, BootStage::Script, None);
         boot.progress.last = Some(LastStep::File);
     } else if let Some(stage) = stage {
-        reach(&mut boot.progress, stage, transfer_failure(stage, status));
+        reach(&mut boot.progress, stage, transfer_failure(stage, transfer));
         boot.progress.last = Some(LastStep::File);
         boot.progress.release = release_of(name).or(boot.progress.release);
     }
@@ -92,53 +94,48 @@ fn record_own_file(boot: &mut Boot, name: &str, counts: bool) {
 }
 
 /// Remembers the last file that a machine has missed, until it finds one of that name, perhaps in another directory.
-fn note_missing(progress: &mut BootProgress, name: &str, status: &str) {
-    let name = match Route::of(name) {
+fn note_missing(progress: &mut BootProgress, transfer: &Transfer) {
+    let name = match Route::of(&transfer.name) {
         Route::File(name) | Route::Foreign(_, Foreign::File(name)) => name,
         Route::Script => return progress.missing.clear(),
         _ => return,
     };
-    let is_missing =
-        status.strip_prefix(REFUSED).is_some_and(|why| why.starts_with("404") || why == "no such file");
-    if is_missing {
+    if transfer.ending == Ending::Missing {
         name.clone_into(&mut progress.missing);
-    } else if !has_failed(status) && name.rsplit('/').next() == progress.missing.rsplit('/').next() {
+    } else if !transfer.has_failed() && name.rsplit('/').next() == progress.missing.rsplit('/').next() {
         progress.missing.clear();
     }
 }
 
-pub(super) fn has_failed(status: &str) -> bool {
-    !matches!(status, "200" | "206" | "304" | "done" | "probe")
-}
-
-/// Returns the failure of a transfer for `stage` that ended with `status`.
-fn transfer_failure(stage: BootStage, status: &str) -> Option<Failure> {
-    if !has_failed(status) {
-        return None;
-    }
-    let kind = if status.starts_with(BUSY) {
-        FailureKind::Busy
-    } else if status.starts_with(REFUSED) {
-        FailureKind::Refused
-    } else {
-        FailureKind::Broken
+/// Returns the failure of a transfer for `stage`.
+fn transfer_failure(stage: BootStage, transfer: &Transfer) -> Option<Failure> {
+    let kind = match transfer.ending {
+        Ending::Complete | Ending::Probe => return None,
+        Ending::Busy => FailureKind::Busy,
+        Ending::Missing | Ending::Refused => FailureKind::Refused,
+        Ending::Broken => FailureKind::Broken,
     };
-    Some(Failure::new(kind, stage.name(), status))
+    Some(Failure::new(kind, stage.name(), &transfer.status))
 }
 
 /// Records a request about a foreign `release`. Files that the system itself fetches, or misses, change nothing.
-pub(super) fn record_foreign_request(boot: &mut Boot, release: ObjectId, request: Foreign<'_>, status: &str) {
-    let (stage, failure) = match (request, has_failed(status)) {
+fn record_foreign_request(boot: &mut Boot, release: ObjectId, request: Foreign<'_>, transfer: &Transfer) {
+    let (stage, failure) = match (request, transfer.has_failed()) {
         (Foreign::Started, false) => (BootStage::Foreign, None),
         (Foreign::Failed(failure), _) => {
             let failure = Failure::new(FailureKind::Broken, BootStage::Foreign.name(), failure.text());
             (BootStage::Foreign, Some(failure))
         }
         (Foreign::File(_), true) if boot.progress.stage == BootStage::Script => {
-            (BootStage::Kernel, transfer_failure(BootStage::Kernel, status))
+            (BootStage::Kernel, transfer_failure(BootStage::Kernel, transfer))
         }
         _ => return FILE.clone_into(&mut boot.step),
     };
+    reach_foreign(boot, release, stage, failure);
+}
+
+/// Records that the boot of a foreign `release` has reached `stage`, and its `failure` if any.
+pub(super) fn reach_foreign(boot: &mut Boot, release: ObjectId, stage: BootStage, failure: Option<Failure>) {
     boot.step = failure.as_ref().map_or_else(|| stage.name().to_owned(), Failure::to_string);
     boot.has_kernel = true;
     let progress = &mut boot.progress;

@@ -1,6 +1,7 @@
 //! What the reports of a first stage say about a boot.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::time::Instant;
 
 use model::event::Event;
@@ -19,7 +20,7 @@ const LONGEST_ERROR: usize = 400;
 /// send it.
 pub(super) fn record_report(
     boots: &mut BTreeMap<String, Boot>,
-    address: std::net::IpAddr,
+    address: Ipv4Addr,
     now: Instant,
     report: &str,
 ) -> Option<Event> {

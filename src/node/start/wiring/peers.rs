@@ -19,6 +19,7 @@ use crate::peers::publish::Publisher;
 use crate::peers::rollouts::{RolloutRequests, RolloutTracker};
 use crate::peers::search::PeerSearch;
 use crate::peers::settings::{Applier, SettingsSync};
+use crate::serve::steps::Steps;
 use crate::subjects::{FabricWriters, MarkWriters, NeighbourWriters, SearchWriters, Storage, requests};
 
 impl Wiring {
@@ -66,6 +67,7 @@ impl Wiring {
         peering: Peering,
         me: MemberInfo,
         key: NodePublicKey,
+        steps: Steps,
     ) {
         let read = &self.read;
         let swarm = &self.swarm;
@@ -73,6 +75,7 @@ impl Wiring {
             peering,
             swarm: swarm.clone(),
             events: self.events.clone(),
+            steps,
             mac: self.options.mac,
             services: read.services.clone(),
             write,

@@ -19,9 +19,8 @@ use crate::serve::missing_files::MissingFiles;
 use crate::serve::own_files::OwnFiles;
 use crate::serve::scope::Scope;
 use crate::serve::services::Bounds;
-use crate::serve::signed_image::SignedBoots;
 use crate::serve::slow::Slowness;
-use crate::serve::steps::BootSteps;
+use crate::serve::steps::{BootSteps, Steps};
 use crate::start::begin::Startup;
 use crate::start::running::Stop;
 use crate::subjects::{ForeignReleases, ServeWriters, Shared, Writer};
@@ -40,19 +39,15 @@ impl Wiring {
         self.start_locating(foreign, startup.own_files.clone());
         let read = &self.read;
         let events = &self.events;
-        let records = events.subscribe();
-        self.tasks.spawn(BootSteps {
+        let steps = Steps::new(events.clone(), boots);
+        self.tasks.spawn(BootSteps { steps: steps.clone(), services: services.reader() });
+        self.tasks.spawn(Scope {
             events: events.clone(),
-            records,
+            records: events.subscribe(),
+            settings: read.settings.clone(),
             services: services.reader(),
-            boots,
-            signed: SignedBoots::default(),
-            scope: Scope {
-                settings: read.settings.clone(),
-                services: services.reader(),
-                fitness: read.fitness.clone(),
-                reported: None,
-            },
+            fitness: read.fitness.clone(),
+            reported: None,
         });
         self.tasks.spawn(DeviceAddresses {
             swarm: self.swarm.clone(),
@@ -76,7 +71,7 @@ impl Wiring {
             services: read.services.clone(),
             fitness: read.fitness.clone(),
             boots: read.boots.clone(),
-            events: events.clone(),
+            steps: steps.clone(),
         };
         let applicants = Applicants {
             options: Arc::clone(&self.options),
@@ -99,7 +94,7 @@ impl Wiring {
         let setup = Setup {
             files: Arc::clone(&files),
             bounds: bounds.clone(),
-            events: events.clone(),
+            steps: steps.clone(),
             stop: stop.http.clone(),
             settings: read.settings.clone(),
             foreign_clients: read.foreign_clients.clone(),
@@ -116,6 +111,7 @@ impl Wiring {
             files,
             swarm: self.swarm.clone(),
             events: events.clone(),
+            steps,
             downloaded: read.downloaded.clone(),
             link: read.link.clone(),
             settings: read.settings.clone(),
