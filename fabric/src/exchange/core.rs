@@ -18,6 +18,7 @@
 //! | `picker`, `choice` | the rarest cell; the cells of one request |
 //! | `fetch`, `schedule` | the requests under way; the choice of a neighbour |
 //! | `imports`, `importing` | which cells must come from other racks, and which node of this rack fetches them |
+//! | `lag` | how late the claims of a busy rack arrive |
 //! | `rank` | rendezvous hashing |
 //! | `governor`, `announce` | how a seeder serves a flash crowd; when to announce new cells |
 //! | `partners` | the neighbours with which a fetch exchanges announcements |
@@ -38,6 +39,7 @@ pub mod grid;
 mod importing;
 mod imports;
 mod incoming;
+mod lag;
 mod partners;
 mod peer;
 mod picker;

@@ -61,10 +61,12 @@ impl Blob {
             let first = Picker { window: self.first.clone(), ..picker.clone() };
             let first = (!self.first.is_empty()).then(|| first.rarest(start)).flatten();
             let early = self.early.as_ref().map(|cells| Picker { among: Some(cells), ..picker.clone() });
-            let chosen = first
-                .map(|cell| (cell, &picker))
-                .or_else(|| early.as_ref().and_then(|early| Some((early.rarest(start)?, early))))
-                .or_else(|| Some((picker.rarest(start)?, &picker)));
+            let preferred = imports.and_then(|imports| imports.preferred());
+            let preferred = preferred.map(|cells| Picker { among: Some(cells), ..picker.clone() });
+            let chosen = first.map(|cell| (cell, &picker)).or_else(|| {
+                let mut pickers = early.iter().chain(&preferred).chain([&picker]);
+                pickers.find_map(|picker| Some((picker.rarest(start)?, picker)))
+            });
             if let Some((cell, picker)) = chosen {
                 let cells =
                     picker.stripe_around(cell, |cells| !view.governed && length(cells) <= asking.limit);

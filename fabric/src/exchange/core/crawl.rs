@@ -4,7 +4,7 @@
 
 use super::Core;
 use super::fetch::Flight;
-use super::peer::UNKNOWN_RATE;
+use super::peer::{Peer, UNKNOWN_RATE};
 use super::time::{SECOND, Time};
 
 /// A request crawls if it takes this many times as long as all requests under way together should.
@@ -15,6 +15,11 @@ const LEAST_OVERDUE: u64 = SECOND;
 const CRAWL: u64 = 500_000;
 /// How long a fetch runs before its rate counts: a crowd needs time to start.
 const WARM_UP: u64 = 2 * SECOND;
+/// How many times as fast as a slow neighbour another rack must be. A busy node finds all its neighbours slow, and
+/// gains nothing if it imports what its rack holds.
+const FASTER: u64 = 6;
+/// How long the speed of a neighbour in another rack counts. After that, only an import shows it.
+const REMEMBERED: u64 = 60 * SECOND;
 
 impl Core {
     /// Returns the microseconds after which any request is late, however slow its neighbour is known to be.
@@ -26,14 +31,23 @@ impl Core {
 
     /// Records whether the neighbour of this rack that has answered `flight` crawls.
     ///
-    /// It begins to if the whole fetch is slow, and ends when it is faster itself.
+    /// It begins to if the whole fetch is slow, and ends when it is faster itself, or other racks are slow too.
     pub(super) fn note_crawling(&mut self, now: Time, flight: &Flight) {
         let Some(peer) = self.peers.get(&flight.slot).filter(|peer| !peer.hint.far) else { return };
+        let far_rate = self.far_rate(now);
         let Some(blob) = self.blobs.get_mut(&flight.blob) else { return };
         let is_low = |rate: Option<u64>| rate.is_some_and(|rate| rate < CRAWL);
         let is_warm = blob.fetch.as_ref().is_some_and(|fetch| now.since(fetch.began) >= WARM_UP);
         let holds_back = is_warm && is_low(self.rate.per_second());
-        let is_slow = is_low(peer.rate.per_second());
+        let rate = peer.rate.per_second();
+        let keeps_up = rate.zip(far_rate).is_some_and(|(rate, far)| rate.saturating_mul(FASTER) > far);
+        let is_slow = is_low(rate) && !keeps_up;
         blob.update_view(flight.slot, |view| view.crawls = is_slow && (view.crawls || holds_back));
+    }
+
+    /// Returns the bytes per second of the fastest neighbour in another rack that has answered lately.
+    fn far_rate(&self, now: Time) -> Option<u64> {
+        let counts = |peer: &&Peer| peer.hint.far && now.since(peer.answered) < REMEMBERED;
+        self.peers.values().filter(counts).filter_map(|peer| peer.rate.per_second()).max()
     }
 }

@@ -16,6 +16,7 @@ use crate::exchange::message::Message;
 use crate::id::BlobId;
 
 /// A claim that arrives so soon after our own request has crossed ours: both nodes began at once.
+/// It does not follow the [lag](super::lag): the answer is on its way by then, and a cancellation costs a connection.
 const CROSSING: u64 = 150 * MS;
 
 /// Number of requests to other racks that have priority: the rack waits for cells that only this node was to fetch.
@@ -46,6 +47,7 @@ impl Blob {
     pub(crate) fn claimed(&mut self, now: Time, slot: Slot, cells: Range<u32>) {
         let near = self.views.get(&slot).is_some_and(|view| view.side() == Side::Near);
         let Some(imports) = self.imports.as_mut().filter(|_| near) else { return };
+        imports.lag.claimed(now, cells.clone());
         for cell in cells {
             if !self.cells.has(cell) && !imports.is_near(cell) {
                 imports.claim(now, slot, cell);
@@ -85,11 +87,12 @@ impl Core {
     }
 
     /// Tells our rack that this node fetches `run`, if neighbour `slot` is in another rack.
-    pub(super) fn announce_import(&mut self, id: BlobId, slot: Slot, run: Run) {
+    pub(super) fn announce_import(&mut self, now: Time, id: BlobId, slot: Slot, run: Run) {
         let Some(blob) = self.blobs.get_mut(&id).filter(|blob| blob.is_far(slot)) else { return };
         let cells = blob.grid.cells_of(run.chunks());
         let Some(imports) = &mut blob.imports else { return };
         imports.under_way += 1;
+        imports.lag.importing(now, cells.clone());
         cells.for_each(|cell| imports.settled(cell));
         let mates = blob.views.iter().filter(|(_, view)| !view.far && view.fetching());
         for (mate, _) in mates {

@@ -6,17 +6,21 @@
 //! the first may import the cell at once, each further one a step later, and the node that begins tells the rack. If
 //! two nodes begin before their messages arrive, one of them cancels. A node that has enough to import skips its turns.
 //!
-//! No message has a lasting effect: a claim ends after [`CLAIM`], and a neighbour that fails does not count as a holder
-//! until it delivers again. Memory is bounded by the number of cells, whatever neighbours send.
+//! Among busy nodes claims arrive late. Turns and claims then last longer by a multiple of that [`Lag`], and each node
+//! begins with the cells for which it has the first turn.
+//!
+//! No message has a lasting effect: a claim ends after [`CLAIM`], or 15 s at the highest lag, and a neighbour that fails
+//! does not count as a holder until it delivers again. Memory is bounded by the number of cells, whatever neighbours send.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::lag::Lag;
 use super::peer::Slot;
 use super::time::{MS, SECOND, Time};
 use super::view::Side;
 use crate::bitfield::Bitfield;
 
-/// Length of a node's turn. A claim takes longer than that where ports queue; a node that began at once then cancels
+/// Length of a turn without lag. A claim takes longer where ports queue; a node that began at once then cancels
 /// ([`Core::cancel_crossed_imports`](super::Core::cancel_crossed_imports)). Waiting for the claims instead, 30 ms for
 /// each turn, still imports a tenth of the cells twice, and the last node finishes 4 per cent later.
 ///
@@ -25,8 +29,14 @@ const STEP: u64 = 5 * MS;
 /// Turns after which every node may import: most nodes see only some of the other racks, perhaps not those with the
 /// first turns.
 const MAX_TURNS: u64 = 10;
-/// Time after which a claim ends if the cell has not arrived.
+/// Time after which a claim ends if the cell has not arrived, without lag.
 const CLAIM: u64 = 3 * SECOND;
+/// Lags that a turn lasts longer: the announcement of the cell must reach the node before, and its claim must return.
+const LAGS_IN_STEP: u64 = 3;
+/// Lags that a claim lasts longer: the request, the answer and the announcement of the cell wait too.
+const LAGS_IN_CLAIM: u64 = 4;
+/// Longest wait for a turn, however many nodes come before and whatever the lag.
+const LONGEST_WAIT: u64 = 10 * SECOND;
 
 /// The imports of one blob. Exists only if a neighbour is in another rack.
 #[derive(Debug)]
@@ -36,6 +46,8 @@ pub(crate) struct Imports {
     far: Vec<u16>,
     /// Cells that may be imported now.
     eligible: Bitfield,
+    /// Cells for which this node has the first turn.
+    ours: Bitfield,
     /// Cells that wait for this node's turn, indexed by time and by cell.
     due: BTreeSet<(Time, u32)>,
     waiting: BTreeMap<u32, Time>,
@@ -50,6 +62,8 @@ pub(crate) struct Imports {
     changed: Bitfield,
     /// Requests under way to other racks.
     pub(crate) under_way: u32,
+    /// How late the claims of our rack arrive.
+    pub(crate) lag: Lag,
 }
 
 impl Imports {
@@ -58,6 +72,7 @@ impl Imports {
             near: vec![0; cells as usize],
             far: vec![0; cells as usize],
             eligible: Bitfield::empty(cells),
+            ours: Bitfield::empty(cells),
             due: BTreeSet::new(),
             waiting: BTreeMap::new(),
             claims: BTreeMap::new(),
@@ -65,12 +80,18 @@ impl Imports {
             failed: Bitfield::empty(cells),
             changed: Bitfield::empty(cells),
             under_way: 0,
+            lag: Lag::default(),
         }
     }
 
     /// Returns the cells that may be imported now.
     pub(crate) fn eligible(&self) -> &Bitfield {
         &self.eligible
+    }
+
+    /// Returns the cells to import before others, if claims lag: all nodes would choose the same rare ones.
+    pub(crate) fn preferred(&self) -> Option<&Bitfield> {
+        (self.lag.micros() > 0).then_some(&self.ours)
     }
 
     /// Returns how many neighbours in our rack hold `cell`.
@@ -133,7 +154,8 @@ impl Imports {
             return;
         }
         self.make_ineligible(cell);
-        let until = self.claims.get(&cell).map_or(now.after(CLAIM), |&(_, until)| until);
+        let lasts = CLAIM + LAGS_IN_CLAIM * self.lag.micros();
+        let until = self.claims.get(&cell).map_or(now.after(lasts), |&(_, until)| until);
         self.claims.insert(cell, (slot, until));
         self.ends.insert((until, cell));
     }
@@ -186,6 +208,7 @@ impl Imports {
             self.changed.insert(cell);
         }
         if self.changed.count() > 0 {
+            let step = STEP + LAGS_IN_STEP * self.lag.micros();
             let none = Bitfield::empty(self.changed.len());
             for cell in std::mem::replace(&mut self.changed, none).iter() {
                 let open = self.far.get(cell as usize).is_some_and(|&count| count > 0)
@@ -194,7 +217,12 @@ impl Imports {
                     && !self.eligible.has(cell)
                     && !self.waiting.contains_key(&cell);
                 if let Some(turns) = open.then(|| turn(cell)).flatten() {
-                    let at = now.after(turns.min(MAX_TURNS) * STEP);
+                    if turns == 0 {
+                        self.ours.insert(cell);
+                    } else {
+                        self.ours.remove(cell);
+                    }
+                    let at = now.after((turns.min(MAX_TURNS) * step).min(LONGEST_WAIT));
                     self.waiting.insert(cell, at);
                     self.due.insert((at, cell));
                 }
@@ -219,6 +247,7 @@ fn add(counts: &mut [u16], cell: u32, more: i16) -> Option<u16> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::lag;
     use super::*;
 
     #[test]
@@ -230,6 +259,32 @@ mod tests {
             imports.update_eligible(now, |_| Some(0))
         });
         assert_eq!(eligible, Some(Time(CLAIM)));
+    }
+
+    /// Returns the imports of two cells, after a neighbour has claimed the second as late as counts, again and again.
+    fn with_highest_lag() -> Imports {
+        let mut imports = Imports::new(2);
+        for _ in 0..100 {
+            imports.lag.importing(Time(0), 1..2);
+            imports.lag.claimed(Time(lag::LONGEST), 1..2);
+        }
+        imports.gained(0, Side::Far);
+        imports
+    }
+
+    #[test]
+    fn late_claims_lengthen_a_claim_within_a_bound() {
+        let mut imports = with_highest_lag();
+        imports.claim(Time(0), 1, 0);
+        assert!(!imports.update_eligible(Time(2 * CLAIM), |_| Some(0)));
+        assert!(imports.update_eligible(Time(15 * SECOND), |_| Some(0)));
+    }
+
+    #[test]
+    fn late_claims_lengthen_the_turns_within_a_bound() {
+        let mut imports = with_highest_lag();
+        assert!(!imports.update_eligible(Time(0), |_| Some(MAX_TURNS)));
+        assert_eq!(imports.deadline(), Some(Time(LONGEST_WAIT)));
     }
 
     /// A neighbour can repeat its claims and drop its chunks as often as it likes.

@@ -72,6 +72,8 @@ pub(crate) struct Peer {
     pub(crate) key: NodeId,
     pub(crate) hint: PeerHint,
     pub(crate) rate: Rate,
+    /// When its last complete answer arrived.
+    pub(crate) answered: Time,
     /// After a failure it is not asked before this time.
     pub(crate) backoff_until: Time,
     /// Requests and bytes under way.
@@ -101,6 +103,7 @@ impl Peer {
             key,
             hint,
             rate: Rate::default(),
+            answered: now,
             backoff_until: Time::default(),
             requests: 0,
             bytes: 0,
@@ -189,6 +192,7 @@ impl Peer {
     /// Records a complete answer of `bytes`.
     pub(crate) fn delivered(&mut self, now: Time, bytes: u64) {
         self.rate.received(now, bytes);
+        self.answered = now;
         self.fetched += bytes;
         self.failures = 0;
         self.is_outrun = false;

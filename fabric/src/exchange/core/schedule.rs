@@ -272,7 +272,7 @@ impl Core {
         self.expiries.insert((flight.deadline, id));
         self.flights.insert(id, flight);
         self.outputs.push_back(Output::Request { id, peer: peer.key, blob, run, bytes: range });
-        self.announce_import(blob, slot, run);
+        self.announce_import(now, blob, slot, run);
     }
 
     /// Requests late cells from idle peers too, at the end of a fetch.

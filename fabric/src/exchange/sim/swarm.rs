@@ -203,7 +203,8 @@ impl<'a> Swarm<'a> {
             Event::Request { server, client, id } => self.serve(server, client, id),
             Event::Answer { client, id, whole } => self.delivered(client, id, whole),
             // An outdated wake-up: the core has had an earlier one since.
-            Event::Wake(life) if !self.nodes.get(life.node as usize).is_some_and(|node| node.is_due(now)) => {}
+            Event::Wake(life) if !self.nodes.get(life.node as usize).is_some_and(|node| node.is_due(now)) => {
+            }
             Event::Wake(life) => self.with(life, |node| {
                 node.wake = None;
                 node.core.tick(now);

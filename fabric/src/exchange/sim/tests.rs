@@ -200,6 +200,49 @@ fn racks_share_what_they_import_from_an_origin_outside() {
     }
 }
 
+/// The lab's example `two-racks`, with machines whose inputs wait up to `longest_wait` microseconds for a processor.
+/// Nodes 4 to 6 are in the second rack.
+fn busy_racks(longest_wait: u64, seed: u64) -> Scenario {
+    let faults = (1..=6).map(|node| Fault::Busy { node, longest_wait }).collect();
+    let racks = Scenario::flash_crowd(6, S, 2 * B50).in_racks(2, 4);
+    Scenario { faults, seed, limit: Time(3_600_000_000), ..racks }
+}
+
+#[test]
+fn a_rack_of_busy_nodes_imports_about_one_copy() {
+    for longest_wait in [400_000, 1_000_000] {
+        for seed in 1..=2 {
+            let outcome = busy_racks(longest_wait, seed).run();
+            let copies = outcome.imports()[1];
+            assert_eq!(outcome.complete(), 6);
+            assert!(copies <= 1.2, "waits of {longest_wait} µs, seed {seed}: {copies:.3} copies");
+        }
+    }
+}
+
+#[test]
+fn a_busy_node_that_starts_late_fetches_from_its_rack() {
+    let mut scenario = busy_racks(1_000_000, 1);
+    scenario.joins = [0, 0, 0, 0, 20, 40].map(|second| Time(second * 1_000_000)).into();
+    let outcome = scenario.run();
+    let copies = outcome.imports()[1];
+    assert_eq!(outcome.complete(), 6);
+    assert!(copies <= 1.2, "{copies:.3} copies");
+}
+
+#[test]
+fn a_busy_rack_replaces_an_importer_that_dies_or_lies() {
+    let healthy = busy_racks(400_000, 1);
+    let before = healthy.run().stretch(4..=5);
+    for fault in [Fault::Dies { node: 6, at: Time(10_000_000) }, Fault::Lies { node: 6 }] {
+        // Nobody reports the death.
+        let mut scenario = Scenario { notice: healthy.limit.0, ..healthy.clone() };
+        scenario.faults.push(fault);
+        let after = scenario.run().stretch(4..=5);
+        assert!(after <= 1.6 * before, "{fault:?}: {after:.3}, and {before:.3} without");
+    }
+}
+
 /// Uses parameters measured on shaped links: see `docs/design/simulator.md`.
 #[test]
 fn the_model_predicts_sixteen_real_nodes() {

@@ -1,0 +1,81 @@
+//! Measures how late the claims of a rack arrive.
+//!
+//! A claim takes milliseconds in an idle rack, and up to seconds among nodes that wait for a processor. Each claim for
+//! a cell that this node has begun to import too is a sample. So the measurement needs no message of its own, and
+//! works with nodes of all releases.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::time::{MS, SECOND, Time};
+
+/// Delay that the queues of ports explain. The fixed times of [`imports`](super::imports) allow for it.
+const USUAL: u64 = 50 * MS;
+/// Longest sample. A later claim has not crossed ours: its sender has stopped waiting for this node.
+/// This also bounds how long a neighbour that lies can make a rack wait.
+pub(super) const LONGEST: u64 = 3 * SECOND;
+/// Samples that the moving average follows: one lost packet must not slow down a rack.
+const SAMPLES: u64 = 8;
+/// Each import takes this part off the average, so it lasts only while more than about one import in 30 is crossed.
+const FADING: u64 = 256;
+
+/// The delay of claims for one blob.
+#[derive(Debug, Default)]
+pub(crate) struct Lag {
+    /// When this node began to import each cell that no neighbour has claimed since.
+    began: BTreeMap<u32, Time>,
+    /// Microseconds from such a beginning to a neighbour's claim, smoothed.
+    mean: u64,
+}
+
+impl Lag {
+    /// Records that this node begins to import `cells`.
+    pub(crate) fn importing(&mut self, now: Time, cells: Range<u32>) {
+        self.mean -= self.mean / FADING;
+        self.began.extend(cells.map(|cell| (cell, now)));
+    }
+
+    /// Records that a neighbour in our rack has claimed `cells`.
+    pub(crate) fn claimed(&mut self, now: Time, cells: Range<u32>) {
+        let latest = cells.filter_map(|cell| self.began.remove(&cell)).max();
+        if let Some(sample) = latest.map(|began| now.since(began)).filter(|&sample| sample <= LONGEST) {
+            self.mean = (self.mean * (SAMPLES - 1) + sample) / SAMPLES;
+        }
+    }
+
+    /// Returns the microseconds by which claims are later than in an idle rack.
+    pub(crate) fn micros(&self) -> u64 {
+        self.mean.saturating_sub(USUAL)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the lag after 20 claims, each of which came `delay` microseconds after an import of its cell.
+    fn after_claims(delay: u64) -> Lag {
+        let mut lag = Lag::default();
+        for cell in 0..20 {
+            lag.importing(Time(0), cell..cell + 1);
+            lag.claimed(Time(delay), cell..cell + 1);
+        }
+        lag
+    }
+
+    #[test]
+    fn only_claims_that_cross_late_count() {
+        assert_eq!(after_claims(USUAL).micros(), 0);
+        assert!((SECOND / 2..SECOND).contains(&after_claims(SECOND).micros()));
+        assert_eq!(after_claims(LONGEST + 1).micros(), 0);
+    }
+
+    #[test]
+    fn the_lag_ends_when_imports_are_not_crossed_any_more() {
+        let mut lag = after_claims(SECOND);
+        for cell in 0..1000 {
+            lag.importing(Time(SECOND), cell..cell + 1);
+        }
+        assert_eq!(lag.micros(), 0);
+    }
+}
