@@ -1,0 +1,66 @@
+//! Measures the time, the CPU time and the memory of a command, with all programs that it starts.
+
+use std::fs;
+use std::process::{Command, Stdio};
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+
+use crate::measure::children_cpu;
+
+/// Time between two samples of the memory. Shorter ones would take CPU time from the command.
+const SAMPLE: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Cost {
+    pub(crate) seconds: f64,
+    pub(crate) cpu: f64,
+    /// The highest sum of the resident memory of its processes.
+    pub(crate) megabytes: f64,
+}
+
+impl Cost {
+    /// Runs a command that must succeed. This process must start no other one meanwhile.
+    pub(crate) fn of(command: &mut Command) -> anyhow::Result<Self> {
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+        let cpu_before = children_cpu();
+        let begun = Instant::now();
+        let child = command.spawn().with_context(|| format!("cannot run {command:?}"))?;
+        let pid = child.id();
+        let (running, over) = channel::<()>();
+        let sampler = std::thread::spawn(move || {
+            let mut most = 0;
+            while over.recv_timeout(SAMPLE) == Err(RecvTimeoutError::Timeout) {
+                most = most.max(resident_kib(pid));
+            }
+            most
+        });
+        let output = child.wait_with_output()?;
+        let seconds = begun.elapsed().as_secs_f64();
+        drop(running);
+        ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+        let megabytes = sampler.join().unwrap() as f64 * 1024.0 / 1e6;
+        Ok(Self { seconds, cpu: children_cpu() - cpu_before, megabytes })
+    }
+}
+
+/// Returns the resident memory of a process and its descendants, or the peak of one of them if that is more.
+/// The kernel records each process's peak, so one between two samples still counts.
+fn resident_kib(pid: u32) -> u64 {
+    let mut sum = 0;
+    let mut highest_peak = 0;
+    let mut pending = vec![pid];
+    while let Some(pid) = pending.pop() {
+        // A process may end at any time.
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+        let kib = |name: &str| status.split_once(name)?.1.split_whitespace().next()?.parse::<u64>().ok();
+        sum += kib("VmRSS:").unwrap_or(0);
+        highest_peak = highest_peak.max(kib("VmHWM:").unwrap_or(0));
+        for thread in fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
+            let children = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+            pending.extend(children.split_whitespace().filter_map(|child| child.parse::<u32>().ok()));
+        }
+    }
+    sum.max(highest_peak)
+}
