@@ -10,7 +10,7 @@ use netlab::Host;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use crate::arena::{Arena, DEADLINE, Figures};
+use crate::arena::{Arena, Crowd, DEADLINE, Figures};
 use crate::counts::{self, Counts, Perf};
 use crate::measure::{BusyTime, Usage, signal, start, usage};
 use crate::rivals::Rival;
@@ -20,41 +20,10 @@ const PORT: u16 = 7000;
 /// Time between two samples of the links.
 const SAMPLE: Duration = Duration::from_millis(100);
 
-/// When nodes start and end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum When {
-    AtOnce,
-    HalfLate,
-    SeederKilled,
-    /// Both: the copies that have left the seeder are then those until each chunk had left it once.
-    HalfLateAndSeederKilled,
-}
-
-impl When {
-    fn has_late_half(self) -> bool {
-        matches!(self, Self::HalfLate | Self::HalfLateAndSeederKilled)
-    }
-
-    fn kills_seeder(self) -> bool {
-        matches!(self, Self::SeederKilled | Self::HalfLateAndSeederKilled)
-    }
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Crowd {
-    pub(crate) nodes: usize,
-    pub(crate) rate_bit: u64,
-    pub(crate) size: u64,
-    pub(crate) when: When,
-}
-
 /// The results of one run.
 #[derive(Debug)]
 pub(crate) struct Run {
-    /// `last` is the last node of the first half if there are two.
     pub(crate) figures: Figures,
-    /// The last node of the second half, from its start.
-    pub(crate) late: Option<f64>,
     /// Highest memory use of a node in MiB.
     pub(crate) memory: f64,
     /// For each MiB delivered.
@@ -65,21 +34,22 @@ pub(crate) struct Run {
 pub(crate) struct Results {
     pub(crate) crowd: Crowd,
     pub(crate) ours: Vec<Run>,
-    pub(crate) rival: Option<Rival>,
-    pub(crate) theirs: Vec<Figures>,
+    pub(crate) theirs: Vec<(Rival, Vec<Figures>)>,
 }
 
-/// Runs a crowd `runs` times, in turn with `rival`.
-pub(crate) fn measure(crowd: Crowd, rival: Option<Rival>, runs: usize) -> Results {
+/// Runs a crowd `runs` times, in turn with `rivals`.
+pub(crate) fn measure(crowd: Crowd, rivals: &[Rival], runs: usize) -> Results {
     let mut ours = Vec::new();
-    let mut theirs = Vec::new();
+    let mut theirs: Vec<_> = rivals.iter().map(|rival| (*rival, Vec::new())).collect();
     for _ in 0..runs {
-        let arena = Arena::new(crowd.nodes, crowd.rate_bit, crowd.size);
-        ours.push(run_in(&arena, &crowd));
-        arena.clear();
-        theirs.extend(rival.map(|rival| rival.run(&arena)));
+        let arena = Arena::new(crowd);
+        ours.push(run_in(&arena));
+        for (rival, figures) in &mut theirs {
+            arena.clear();
+            figures.push(rival.run(&arena));
+        }
     }
-    Results { crowd, ours, rival, theirs }
+    Results { crowd, ours, theirs }
 }
 
 enum Report {
@@ -91,18 +61,18 @@ enum Report {
 struct Node {
     host: Host,
     child: Child,
-    started: Instant,
     done: Option<Instant>,
     bytes: u64,
     memory: f64,
 }
 
 /// Runs a crowd once.
-pub(crate) fn run(crowd: &Crowd) -> Run {
-    run_in(&Arena::new(crowd.nodes, crowd.rate_bit, crowd.size), crowd)
+pub(crate) fn run(crowd: Crowd) -> Run {
+    run_in(&Arena::new(crowd))
 }
 
-fn run_in(arena: &Arena, crowd: &Crowd) -> Run {
+fn run_in(arena: &Arena) -> Run {
+    let crowd = arena.crowd;
     let hosts = &arena.hosts;
     let keeps = std::env::var_os("KEEP").is_some();
     let (sender, reports) = channel();
@@ -127,22 +97,31 @@ fn run_in(arena: &Arena, crowd: &Crowd) -> Run {
     let join = |number: usize| {
         let mut command = hosts[number].command(program());
         command.args(["fetch", &ticket, "--json", "--seed-after"]).args(listen(number));
-        let started = Instant::now();
         let mut child =
             start(command.arg("-o").arg(arena.file(number)), &arena.log(&format!("n{number}.log")));
         let events = keeps.then(|| arena.log(&format!("n{number}.events")));
         follow(number, child.stdout.take().unwrap(), sender.clone(), events);
-        Node { host: hosts[number].clone(), child, started, done: None, bytes: 0, memory: 0.0 }
+        Node { host: hosts[number].clone(), child, done: None, bytes: 0, memory: 0.0 }
     };
-    let first_half = if crowd.when.has_late_half() { crowd.nodes / 2 } else { crowd.nodes };
-    let mut nodes: Vec<Node> = (1..=first_half).map(join).collect();
+    let begun = Instant::now();
+    let start_of = |number: usize| begun + arena.delay_of(number);
+    let mut nodes: Vec<Node> =
+        (1..=crowd.nodes).filter(|number| start_of(*number) == begun).map(join).collect();
     let perf = Perf::attach(nodes.iter().map(|node| node.child.id()).chain([seeder.id()]));
     let mut seeder_usage = Usage::default();
     let mut killed = false;
-    let deadline = Instant::now() + DEADLINE;
+    let deadline = begun + DEADLINE;
     while nodes.len() < crowd.nodes || nodes.iter().any(|node| node.done.is_none()) {
-        let wait = deadline.saturating_duration_since(Instant::now());
-        match reports.recv_timeout(wait).unwrap_or_else(|_| panic!("not done in time: {}", states(&nodes))) {
+        let now = Instant::now();
+        assert!(now < deadline, "not done in time: {}", states(&nodes));
+        let next = nodes.len() + 1;
+        let due = if next <= crowd.nodes { start_of(next) } else { deadline };
+        if due <= now {
+            nodes.push(join(next));
+            continue;
+        }
+        let Ok(report) = reports.recv_timeout(due - now) else { continue };
+        match report {
             Report::Progress { node, bytes } => {
                 let node = &mut nodes[node - 1];
                 node.bytes = bytes;
@@ -152,7 +131,7 @@ fn run_in(arena: &Arena, crowd: &Crowd) -> Run {
                 nodes[node - 1].done = Some(at);
                 nodes[node - 1].bytes = crowd.size;
             }
-            Report::FirstCopyOut if crowd.when.kills_seeder() => {
+            Report::FirstCopyOut if crowd.case.kills_seeder() => {
                 assert!(
                     nodes.iter().all(|node| node.done.is_none()),
                     "the seeder was killed too late to matter"
@@ -163,12 +142,8 @@ fn run_in(arena: &Arena, crowd: &Crowd) -> Run {
             }
             Report::FirstCopyOut => {}
         }
-        let half = nodes.iter().map(|node| node.bytes).sum::<u64>() * 2 >= crowd.size * first_half as u64;
-        if half && nodes.len() < crowd.nodes {
-            nodes.extend((first_half + 1..=crowd.nodes).map(join));
-        }
     }
-    assert_eq!(killed, crowd.when.kills_seeder(), "the kill must have happened");
+    assert_eq!(killed, crowd.case.kills_seeder(), "the kill must have happened");
     if !killed {
         seeder_usage = usage(seeder.id());
     }
@@ -177,15 +152,11 @@ fn run_in(arena: &Arena, crowd: &Crowd) -> Run {
     let traced = perf.map(Perf::finish).unwrap_or_default();
     let all = nodes.iter().map(|node| (&node.host, &node.child)).chain([(&hosts[0], &seeder)]);
     let counts = all.flat_map(|(host, child)| counts::of_node(host, child.id(), PORT)).chain(traced);
-    let took = |nodes: &[Node]| {
-        let first = nodes.iter().map(|node| node.started).min()?;
-        Some(nodes.iter().filter_map(|node| node.done).max()?.duration_since(first))
-    };
-    let (early, late) = nodes.split_at(first_half);
+    let took: Vec<Duration> =
+        (1..).zip(&nodes).map(|(number, node)| node.done.unwrap() - start_of(number)).collect();
     let run = Run {
         counts: counts::total(counts, arena.delivered_mib()),
-        figures: arena.figures(before, took(early).unwrap(), cpu),
-        late: took(late).map(|took| took.as_secs_f64() / arena.one_copy()),
+        figures: arena.figures(before, &took, cpu),
         memory: nodes.iter().map(|node| node.memory).chain([seeder_usage.anonymous_mib]).fold(0.0, f64::max),
     };
     let mut children: Vec<Child> = nodes.into_iter().map(|node| node.child).collect();
@@ -194,7 +165,7 @@ fn run_in(arena: &Arena, crowd: &Crowd) -> Run {
     for mut child in children {
         let _ = child.wait();
     }
-    eprintln!("  {:?}", run.figures);
+    eprintln!("  bootfabric {:.2?}", run.figures);
     run
 }
 

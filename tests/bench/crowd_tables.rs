@@ -1,8 +1,8 @@
 //! Prints the tables of crowds.
 
-use crate::arena::Figures;
+use crate::arena::{Case, Crowd, Figures, SLOW_PART};
 use crate::counts;
-use crate::crowd::{Crowd, Results, When};
+use crate::crowd::Results;
 use crate::table::{self, figure, figure_of};
 
 pub(crate) fn print(all: &[Results]) {
@@ -23,34 +23,55 @@ fn print_times(all: &[Results]) {
     ]);
     for results in all {
         let ours: Vec<Figures> = results.ours.iter().map(|run| run.figures).collect();
-        let mut cells = cells_of("bootfabric", &ours);
-        let late: Vec<f64> = results.ours.iter().filter_map(|run| run.late).collect();
-        if !late.is_empty() {
-            cells[1] = format!("{}, the late half {}", cells[1], figure(&late, 2));
+        table::row(&title(&results.crowd), &cells_of("bootfabric", &results.crowd, &ours));
+        for (rival, theirs) in &results.theirs {
+            table::row("", &cells_of(&rival.name(), &results.crowd, theirs));
+            let ratios: Vec<Figures> =
+                ours.iter().zip(theirs).map(|(ours, theirs)| ratio(ours, theirs)).collect();
+            let cpu = figure_of(&ratios, 2, |ratio| ratio.cpu);
+            table::row("", &["ratio".to_owned(), times(&results.crowd, &ratios), String::new(), cpu]);
         }
-        table::row(&title(&results.crowd), &cells);
-        let Some(rival) = results.rival else { continue };
-        table::row("", &cells_of(rival.name(), &results.theirs));
-        let pairs: Vec<_> = ours.iter().zip(&results.theirs).collect();
-        let time = figure_of(&pairs, 2, |(ours, theirs)| ours.last / theirs.last);
-        let cpu = figure_of(&pairs, 2, |(ours, theirs)| ours.cpu / theirs.cpu);
-        table::row("", &["ratio".to_owned(), time, String::new(), cpu]);
     }
 }
 
-fn cells_of(program: &str, runs: &[Figures]) -> Vec<String> {
+fn ratio(ours: &Figures, theirs: &Figures) -> Figures {
+    Figures {
+        last: ours.last / theirs.last,
+        stragglers: ours.stragglers.zip(theirs.stragglers).map(|(ours, theirs)| ours / theirs),
+        lost: None,
+        copies: ours.copies / theirs.copies,
+        cpu: ours.cpu / theirs.cpu,
+    }
+}
+
+fn cells_of(program: &str, crowd: &Crowd, runs: &[Figures]) -> Vec<String> {
     vec![
         program.to_owned(),
-        figure_of(runs, 2, |run| run.last),
+        times(crowd, runs),
         figure_of(runs, 2, |run| run.copies),
         figure_of(runs, 1, |run| run.cpu),
     ]
 }
 
+/// Formats the time of the ordinary nodes, and what is special about the crowd.
+fn times(crowd: &Crowd, runs: &[Figures]) -> String {
+    let mut text = figure_of(runs, 2, |run| run.last);
+    let stragglers: Vec<f64> = runs.iter().filter_map(|run| run.stragglers).collect();
+    if !stragglers.is_empty() {
+        let who = if crowd.case.has_late_half() { "the late half" } else { "the slow one" };
+        text.push_str(&format!(", {who} {}", figure(&stragglers, 2)));
+    }
+    let lost: Vec<f64> = runs.iter().filter_map(|run| run.lost).collect();
+    if !lost.is_empty() {
+        text.push_str(&format!(", with {} % lost", figure(&lost, 2)));
+    }
+    text
+}
+
 /// Prints the counts of the crowds that start at once and keep their seeder.
 fn print_costs(all: &[Results]) {
     let mut has_header = false;
-    for results in all.iter().filter(|results| results.crowd.when == When::AtOnce) {
+    for results in all.iter().filter(|results| results.crowd.case == Case::AtOnce) {
         let runs = &results.ours;
         let counts = counts::total(runs.iter().flat_map(|run| run.counts.clone()), runs.len() as f64);
         if !has_header {
@@ -68,11 +89,13 @@ fn print_costs(all: &[Results]) {
 
 fn title(crowd: &Crowd) -> String {
     let nodes = if crowd.nodes == 1 { "1 node".to_owned() } else { format!("{} nodes", crowd.nodes) };
-    let event = match crowd.when {
-        When::AtOnce => "",
-        When::HalfLate => "; half join at half time",
-        When::SeederKilled => "; the seeder is killed when each chunk has left it",
-        When::HalfLateAndSeederKilled => "; half join late, and the seeder is killed",
+    let event = match crowd.case {
+        Case::AtOnce => String::new(),
+        Case::HalfLate => "; half join at half time".to_owned(),
+        Case::OneSlow => format!("; one link has 1/{SLOW_PART} of that rate"),
+        Case::Lossy => "; all links lose frames".to_owned(),
+        Case::SeederKilled => "; the seeder is killed when each chunk has left it".to_owned(),
+        Case::HalfLateAndSeederKilled => "; half join late, and the seeder is killed".to_owned(),
     };
     format!("{nodes}, {} MiB at {} Mbit/s{event}", crowd.size >> 20, crowd.rate_bit / 1_000_000)
 }

@@ -12,8 +12,9 @@ use bootfabric::home::Home;
 use bootfabric::node::config::NodeConfig;
 use netlab::{Cidr, Host, Lab, LinkShape};
 
+use crate::arena::{Case, Crowd};
 use crate::cluster::assets::Assets;
-use crate::crowd::{self, Crowd, When, program};
+use crate::crowd::{self, program};
 use crate::measure::{start, write_noise};
 use crate::table::{self, figure_of};
 
@@ -40,7 +41,7 @@ pub(crate) fn report(nodes: usize, rate_bit: u64, root: u64, runs: usize) {
         .map(|_| {
             let stages = run(&home, nodes, rate_bit);
             eprintln!("  {stages:?}");
-            let fetches = crowd::run(&Crowd { nodes, rate_bit, size: stages.size, when: When::AtOnce });
+            let fetches = crowd::run(Crowd { nodes, rate_bit, size: stages.size, case: Case::AtOnce });
             (stages, fetches.figures.last)
         })
         .collect();

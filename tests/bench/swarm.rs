@@ -8,6 +8,7 @@
 //! | `BOOTFABRIC_PROGRAM` | another program to measure |
 //! | `KEEP` | a directory for logs and events |
 //! | `WIRE` | if set, the bytes of each link are logged to `KEEP`; that takes CPU time from the nodes |
+//! | `MIB` | another size for the file of a crowd |
 //! | `ALONE` | if set, udpcast and libtorrent do not run |
 //! | `PERF` | events for `perf stat` to count in the nodes of a crowd, such as `raw_syscalls:sys_enter` |
 //! | `PAIR_GIB` | the size of the file in `pair` (default 1; three times as much disk is needed) |
@@ -21,7 +22,9 @@
 //! | `crowd-16-slow` | 16 nodes on the links of `crowd-32`, to tell the cost of a slow link from that of a crowd |
 //! | `gigabit-4` | four nodes fetch 1 GiB at 1 Gbit/s, beside libtorrent |
 //! | `single` | one seeder and one fetching node, a shaped link |
-//! | `late-16` | the second half of the nodes starts when the first has half of the file |
+//! | `late-16` | the second half of the nodes starts when a link could have carried half of the file, beside udpcast |
+//! | `straggler-16` | one link has a quarter of the rate, beside udpcast |
+//! | `loss-16` | each host loses 1 % of the frames that arrive, beside udpcast |
 //! | `kill-16` | the seeder is killed when the others hold every chunk |
 //! | `both-16` | the second half starts late, and the seeder is killed |
 //! | `stages-8` | eight agents of first stages start at once and fetch boot blobs and root, compared with `fetch` of as many bytes |
@@ -37,18 +40,23 @@ mod cluster;
 mod counts;
 mod crowd;
 mod crowd_tables;
+mod loss;
 mod measure;
 mod pair;
 mod rivals;
 mod stages;
 mod table;
+mod udpcast;
 mod wire;
 
-use crowd::{Crowd, When};
+use arena::{Case, Crowd};
 use rivals::Rival;
+use udpcast::Tuning;
 
 const MIB: u64 = 1024 * 1024;
 const MBIT: u64 = 1_000_000;
+
+const UDPCAST: Rival = Rival::Udpcast(Tuning::Plain);
 
 fn main() {
     // `cargo bench` adds `--bench`; the other arguments are names.
@@ -57,22 +65,31 @@ fn main() {
     let chosen_runs: Option<usize> = std::env::var("RUNS").ok().and_then(|text| text.parse().ok());
     let runs = chosen_runs.unwrap_or(3);
     let alone = std::env::var_os("ALONE").is_some();
-    let crowd = |nodes, mbit, mib, when| Crowd { nodes, rate_bit: mbit * MBIT, size: mib * MIB, when };
-    let crowds = [
-        ("crowd-16", crowd(16, 50, 64, When::AtOnce), Some(Rival::Udpcast), 3),
-        ("crowd-16-slow", crowd(16, 25, 64, When::AtOnce), None, 1),
-        ("crowd-32", crowd(32, 25, 64, When::AtOnce), Some(Rival::Udpcast), 3),
-        ("crowd-64", crowd(64, 12, 64, When::AtOnce), Some(Rival::Udpcast), 1),
-        ("gigabit-4", crowd(4, 1000, 1024, When::AtOnce), Some(Rival::Libtorrent), 1),
-        ("single", crowd(1, 50, 64, When::AtOnce), None, 1),
-        ("late-16", crowd(16, 50, 64, When::HalfLate), None, 1),
-        ("kill-16", crowd(16, 50, 64, When::SeederKilled), None, 1),
-        ("both-16", crowd(16, 50, 64, When::HalfLateAndSeederKilled), None, 1),
+    let chosen_mib: Option<u64> = std::env::var("MIB").ok().and_then(|text| text.parse().ok());
+    let crowd = |nodes, mbit, mib, case| Crowd {
+        nodes,
+        rate_bit: mbit * MBIT,
+        size: chosen_mib.unwrap_or(mib) * MIB,
+        case,
+    };
+    let crowds: [(&str, Crowd, &[Rival], usize); _] = [
+        ("crowd-16", crowd(16, 50, 64, Case::AtOnce), &[UDPCAST], 3),
+        ("crowd-16-slow", crowd(16, 25, 64, Case::AtOnce), &[], 1),
+        ("crowd-32", crowd(32, 25, 64, Case::AtOnce), &[UDPCAST], 3),
+        ("crowd-64", crowd(64, 12, 64, Case::AtOnce), &[UDPCAST], 1),
+        ("gigabit-4", crowd(4, 1000, 1024, Case::AtOnce), &[Rival::Libtorrent], 1),
+        ("single", crowd(1, 50, 64, Case::AtOnce), &[], 1),
+        ("late-16", crowd(16, 50, 64, Case::HalfLate), &[UDPCAST], 1),
+        ("straggler-16", crowd(16, 50, 64, Case::OneSlow), &[UDPCAST, Rival::Udpcast(Tuning::DropSlow)], 1),
+        ("loss-16", crowd(16, 50, 64, Case::Lossy), &[UDPCAST, Rival::Udpcast(Tuning::Fec)], 1),
+        ("kill-16", crowd(16, 50, 64, Case::SeederKilled), &[], 1),
+        ("both-16", crowd(16, 50, 64, Case::HalfLateAndSeederKilled), &[], 1),
     ];
     let mut results = Vec::new();
-    for (name, crowd, rival, usual_runs) in crowds {
+    for (name, crowd, rivals, usual_runs) in crowds {
         if wanted(name) {
-            results.push(crowd::measure(crowd, rival.filter(|_| !alone), chosen_runs.unwrap_or(usual_runs)));
+            let rivals = if alone { &[] } else { rivals };
+            results.push(crowd::measure(crowd, rivals, chosen_runs.unwrap_or(usual_runs)));
         }
     }
     crowd_tables::print(&results);
