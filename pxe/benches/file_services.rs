@@ -156,13 +156,17 @@ fn scenario(name: &str, run: Run, servers: &[Server], rounds: usize) {
             let values = sorted(figures[0].iter().zip(of).map(|(ours, other)| value(ours) / value(other)));
             values[values.len() / 2]
         };
+        // tftpd-hpa does not wait for the processes that do its work, so the kernel keeps no sum of their times.
+        let (cpu, cpu_ratio) = if server.name == "tftpd-hpa" {
+            (String::new(), String::new())
+        } else {
+            (show(|figure| figure.cpu, 2), format!("{:.2}", ratio(|figure| figure.cpu)))
+        };
         println!(
-            "| {name} | {} | {} | {} | {:.2} | {:.2} |",
+            "| {name} | {} | {} | {cpu} | {:.2} | {cpu_ratio} |",
             server.name,
             show(|figure| figure.rate, 0),
-            show(|figure| figure.cpu, 2),
             ratio(|figure| figure.rate),
-            ratio(|figure| figure.cpu),
         );
     }
 }
@@ -192,8 +196,7 @@ impl Server {
         let started = Instant::now();
         let bytes = run(self)? as f64;
         let wall = started.elapsed().as_secs_f64();
-        // CPU time below one tick reads as zero: assume half a tick.
-        let cpu = (self.cpu() - cpu).max(0.005);
+        let cpu = self.cpu() - cpu;
         Some(Figure { rate: bytes / wall / 1e6, cpu: cpu / (bytes / 1e9) })
     }
 

@@ -101,20 +101,23 @@ fn wake_ups(pid: u32) -> u64 {
 
 /// Prints what the median node costs at rest.
 fn measure_rest(cluster: &Cluster) -> anyhow::Result<()> {
-    const WINDOW: u64 = 120;
+    const WINDOW: Duration = Duration::from_secs(120);
     let counts = |(number, process): (&u8, &Process)| {
         let cable = cluster.hosts[number].port().counters()?;
         anyhow::Ok([cable.from_node.bytes, cable.to_node.bytes, wake_ups(process.pid())])
     };
     sleep(Duration::from_secs(60));
+    let start = Instant::now();
     let before = cluster.running.iter().map(counts).collect::<anyhow::Result<Vec<_>>>()?;
-    sleep(Duration::from_secs(WINDOW));
+    sleep(WINDOW);
+    // Reading the counts of all nodes takes seconds, which lie between the two readings of each.
+    let seconds = start.elapsed().as_secs_f64();
     let after = cluster.running.iter().map(counts).collect::<anyhow::Result<Vec<_>>>()?;
     for (index, what) in ["bytes sent", "bytes received", "wake-ups"].into_iter().enumerate() {
         let mut all: Vec<_> =
             before.iter().zip(&after).map(|(old, new)| new[index].saturating_sub(old[index])).collect();
         all.sort_unstable();
-        println!("at rest: {:.1} {what} a second", all[all.len() / 2] as f64 / WINDOW as f64);
+        println!("at rest: {:.1} {what} a second", all[all.len() / 2] as f64 / seconds);
     }
     let mut most = 0;
     for process in cluster.running.values() {

@@ -10,6 +10,7 @@ use netlab::{Capture, Host};
 /// The result of one run of perfdhcp.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Run {
+    seconds: f64,
     discovers: f64,
     requests: f64,
     acks: f64,
@@ -17,7 +18,8 @@ pub(crate) struct Run {
     pub(crate) ack_ms: f64,
 }
 
-/// Runs perfdhcp with broadcasts: `rate` exchanges per second of `clients` different clients, for `seconds`.
+/// Runs perfdhcp with broadcasts of `clients` different clients, for `seconds`.
+/// It is asked for `rate` exchanges a second, and may begin far fewer.
 pub(crate) fn perfdhcp(host: &Host, rate: u32, clients: u32, seconds: u32) -> Run {
     let output = host
         .command("perfdhcp")
@@ -36,6 +38,7 @@ pub(crate) fn perfdhcp(host: &Host, rate: u32, clients: u32, seconds: u32) -> Ru
     let get = |values: &[f64], index: usize| values.get(index).copied().unwrap_or(f64::NAN);
     assert!(sent.len() == 2, "perfdhcp: {text}{}", String::from_utf8_lossy(&output.stderr));
     Run {
+        seconds: seconds.into(),
         discovers: get(&sent, 0),
         requests: get(&sent, 1),
         acks: get(&received, 1),
@@ -54,6 +57,16 @@ impl Run {
         self.discovers
     }
 
+    /// Exchanges a second that began.
+    pub(crate) fn sent_rate(&self) -> f64 {
+        self.discovers / self.seconds
+    }
+
+    /// Exchanges a second that were completed.
+    pub(crate) fn done_rate(&self) -> f64 {
+        self.acks / self.seconds
+    }
+
     /// Share of exchanges that did not end with an ACK.
     pub(crate) fn lost(&self) -> f64 {
         1.0 - self.acks / self.discovers
@@ -66,7 +79,8 @@ impl fmt::Display for Run {
         let failed = self.requests - self.acks;
         write!(
             f,
-            "OFFER {offer_ms:.3} ms, ACK {ack_ms:.3} ms, {:.2} % lost, {failed} REQUESTs failed",
+            "{:.0} exchanges a second, OFFER {offer_ms:.3} ms, ACK {ack_ms:.3} ms, {:.2} % lost, {failed} REQUESTs failed",
+            self.done_rate(),
             self.lost() * 100.0
         )
     }

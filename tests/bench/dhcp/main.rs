@@ -7,8 +7,8 @@
 //! |---|---|
 //! | `ceiling` | the limit of perfdhcp: a server that only turns requests into replies |
 //! | `rate` | best rate of whole exchanges with less than 1 % lost, 5,000 clients, by broadcast; CPU of the server |
-//! | `shared` | the same, with a tenth of a processor for the server: perfdhcp is far from its limit then |
-//! | `latency` | mean time to OFFER and ACK at 500 exchanges per second |
+//! | `shared` | the same, beside a program that leaves the server about a tenth of its processor: perfdhcp is far from its limit then |
+//! | `latency` | mean time to OFFER and ACK at about 500 exchanges a second |
 //! | `five` | five nodes at half of the rate that one reached: OFFERs per DISCOVER, addresses given twice, lost exchanges |
 //! | `killed` | five nodes, of which one is killed after its offer: retries of each client |
 
@@ -36,7 +36,7 @@ use storm::storm;
 
 /// The servers, in the order of the columns.
 const SERVERS: [Server; 3] = [Server::Ours, Server::Kea, Server::Dnsmasq];
-/// Rates in exchanges per second, tried until one loses 1 % or more.
+/// Exchanges a second that perfdhcp is asked for, until the server loses 1 % or perfdhcp sends no more than before.
 const LADDER: [u32; 16] =
     [100, 250, 500, 750, 1000, 1500, 2000, 3000, 4000, 6000, 8000, 9000, 10_000, 12_000, 14_000, 18_000];
 /// Duration of each rate in seconds.
@@ -57,17 +57,18 @@ fn main() {
     let mut ours = 1000;
     table::header(&["", "bootfabric", "Kea, leases in memory", "dnsmasq, with a lease file"]);
     if wanted("rate") || wanted("five") {
-        let rates = SERVERS.map(|kind| best("rate", &field, &field.start(kind)));
-        ours = rates[0];
-        table::row("best rate a second", &rates.map(rate_text));
+        let all = SERVERS.map(|kind| best("rate", &field, &field.start(kind)));
+        ours = all[0].rate as u32;
+        table::row("most exchanges a second", &all.map(Best::text));
     }
     if wanted("shared") {
-        let rates = SERVERS.map(|kind| {
+        let all = SERVERS.map(|kind| {
             let server = field.start(kind);
             let _hog = server.crowd();
             best("shared", &field, &server)
         });
-        table::row("the same with a tenth of a core", &rates.map(rate_text));
+        table::row("the same on a core with a busy program", &all.map(Best::text));
+        table::row("share of that core that the server used", &all.map(Best::cores_text));
     }
     if wanted("latency") {
         let runs = SERVERS.map(|kind| {
@@ -75,16 +76,17 @@ fn main() {
             perfdhcp(&field.client, 500, 5000, 10)
         });
         table::row(
-            "milliseconds to the OFFER, at 500 a second",
-            &runs.map(|run| format!("{:.2}", run.offer_ms)),
+            "a light load: exchanges begun a second",
+            &runs.map(|run| format!("{:.0}", run.sent_rate())),
         );
+        table::row("milliseconds to the OFFER", &runs.map(|run| format!("{:.2}", run.offer_ms)));
         table::row("milliseconds to the ACK", &runs.map(|run| format!("{:.2}", run.ack_ms)));
         table::row("exchanges lost", &runs.map(|run| format!("{:.1} %", run.lost() * 100.0)));
     }
     table::header(&["case", "measured"]);
     if wanted("ceiling") {
-        let rate = best("ceiling", &field, &field.start(Server::Reflector));
-        table::row("the limit of perfdhcp on this computer", &[format!("{rate} a second")]);
+        let rate = best("ceiling", &field, &field.start(Server::Reflector)).rate;
+        table::row("perfdhcp with a server that only reflects", &[format!("{rate:.0} exchanges a second")]);
     }
     if wanted("five") {
         five(ours / 2);
@@ -94,26 +96,52 @@ fn main() {
     }
 }
 
-fn rate_text(rate: u32) -> String {
-    if rate == 0 { format!("below {}", LADDER[0]) } else { rate.to_string() }
+/// The step of the ladder with the most completed exchanges, among those that lost few.
+#[derive(Clone, Copy, Default)]
+struct Best {
+    /// Completed exchanges a second; 0 if even the first step lost too many.
+    rate: f64,
+    /// CPU seconds a second of the server at that step.
+    cores: f64,
+    /// Whether a step lost too many. Otherwise perfdhcp was the limit.
+    is_servers_limit: bool,
 }
 
-/// Finds the best rate that `server` achieves; 0 if it has none. perfdhcp may send less than it is asked to.
-fn best(scenario: &str, field: &Field, server: &servers::Running) -> u32 {
-    let mut best = 0;
-    for rate in LADDER {
+impl Best {
+    fn text(self) -> String {
+        let Self { rate, .. } = self;
+        if rate == 0.0 {
+            format!("below {}", LADDER[0])
+        } else if self.is_servers_limit {
+            format!("{rate:.0}")
+        } else {
+            format!("{rate:.0} or more")
+        }
+    }
+
+    fn cores_text(self) -> String {
+        if self.rate == 0.0 { String::new() } else { format!("{:.0} %", self.cores * 100.0) }
+    }
+}
+
+/// Climbs the ladder with `server`.
+fn best(scenario: &str, field: &Field, server: &servers::Running) -> Best {
+    let mut best = Best::default();
+    for asked in LADDER {
         let before = server.cpu();
-        let run = perfdhcp(&field.client, rate, 5000, PERIOD);
-        let cpu = (server.cpu() - before) / run.done().max(1.0) * 1e6;
-        let achieved = run.done() as u32 / PERIOD;
-        eprintln!(
-            "  {scenario} {} set to {rate}: {achieved} a second, {run}, {cpu:.0} µs CPU each",
-            server.name()
-        );
+        let run = perfdhcp(&field.client, asked, 5000, PERIOD);
+        let cpu = server.cpu() - before;
+        let each = cpu / run.done().max(1.0) * 1e6;
+        eprintln!("  {scenario} {} asked for {asked}: {run}, {each:.0} µs CPU each", server.name());
         if run.lost() >= LOST {
+            best.is_servers_limit = true;
             break;
         }
-        best = best.max(achieved);
+        if run.done_rate() <= best.rate {
+            break;
+        }
+        best.rate = run.done_rate();
+        best.cores = cpu / f64::from(PERIOD);
     }
     best
 }
@@ -124,7 +152,7 @@ fn five(rate: u32) {
     let capture = field.capture();
     let run = perfdhcp(&field.client, rate, 5000, 8);
     let tally = Tally::of(&capture, run.sent());
-    table::row(&format!("five nodes, set to {rate} a second"), &[format!("{run}; {tally}")]);
+    table::row("five nodes, at about half the rate of one", &[format!("{run}; {tally}")]);
     drop(nodes);
 }
 
@@ -138,6 +166,5 @@ fn killed() {
     let result = storm(&field.client, STORM_CLIENTS, STORM_RATE, STORM_CLIENTS / 3, |server| {
         nodes[usize::from(server.octets()[3]) - 1].kill();
     });
-    let case = format!("five nodes at {STORM_RATE} a second; the one that answers is killed");
-    table::row(&case, &[result.to_string()]);
+    table::row("five nodes; the one that answers is killed", &[result.to_string()]);
 }

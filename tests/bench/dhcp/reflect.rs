@@ -6,6 +6,8 @@ use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 /// Answers until the process ends.
 pub(crate) fn serve(server: Ipv4Addr) -> ! {
     let socket = UdpSocket::bind("0.0.0.0:67").unwrap();
+    // Otherwise a pause of some milliseconds loses requests, and ends the climb before the generator's limit.
+    nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::RcvBufForce, &(8 << 20)).unwrap();
     let mut packet = [0; 1500];
     loop {
         let (length, _) = socket.recv_from(&mut packet).unwrap();

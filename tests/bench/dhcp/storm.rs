@@ -31,6 +31,8 @@ struct Client {
 /// The result of all clients.
 pub(crate) struct Storm {
     clients: usize,
+    /// The time from the start of the first client to that of the last.
+    arrivals: Duration,
     served: usize,
     /// Number of clients by their restarts.
     restarts: BTreeMap<u32, usize>,
@@ -138,6 +140,7 @@ impl Crowd {
         let addresses: BTreeSet<_> = done.iter().map(|(address, _)| address).collect();
         Storm {
             clients: self.clients.len(),
+            arrivals: self.clients.last().unwrap().began - self.clients[0].began,
             served: done.len(),
             restarts,
             longest: done.iter().map(|(_, took)| *took).max().unwrap_or_default(),
@@ -148,8 +151,11 @@ impl Crowd {
 
 impl fmt::Display for Storm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { clients, served, longest, given_twice, .. } = self;
-        write!(f, "{served} of {clients} clients served, the slowest after {longest:.3?}; ")?;
+        let Self { clients, arrivals, served, longest, given_twice, .. } = self;
+        write!(
+            f,
+            "{clients} clients started within {arrivals:.1?}; {served} were served, the slowest after {longest:.3?}; "
+        )?;
         for (times, count) in self.restarts.iter().filter(|(times, _)| **times > 0) {
             write!(f, "{count} restarted {times} times; ")?;
         }

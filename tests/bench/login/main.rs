@@ -107,7 +107,7 @@ fn measure(assets: &Assets, scenario: &Scenario) -> anyhow::Result<Results> {
 fn print_logins(all: &[Results]) {
     table::header(&[
         "seconds until the login",
-        "bootfabric",
+        "bootfabric, after an earlier boot",
         "`live-boot`",
         "ratio",
         "first boot of the image",
