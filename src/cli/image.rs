@@ -25,6 +25,7 @@ use super::target::TargetArgs;
 use listed::{Listed, uses};
 
 mod build;
+mod cache;
 mod diff;
 mod export;
 mod foreign;
@@ -78,6 +79,8 @@ enum Command {
     Rm(remove::RemoveArgs),
     /// Remove old versions now, and after each build
     Keep(keep::KeepArgs),
+    /// List or remove the installed systems that recipes reuse
+    Cache(cache::CacheArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -111,6 +114,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
         Command::Uki(args) => uki::run(args),
         Command::Rm(args) => remove::run(&args),
         Command::Keep(args) => keep::run(&args),
+        Command::Cache(args) => cache::run(&args),
     }
 }
 
@@ -235,10 +239,17 @@ pub(super) fn print_what_boots(target: &TargetArgs, id: ObjectId) -> anyhow::Res
 }
 
 /// Prints the new image to standard output, and remarks to standard error.
-fn report(id: ObjectId, built: &Built, request: &BuildRequest, target: &TargetArgs) -> anyhow::Result<()> {
+fn report(
+    id: ObjectId,
+    built: &Built,
+    reused_system: bool,
+    request: &BuildRequest,
+    target: &TargetArgs,
+) -> anyhow::Result<()> {
     if target.common.json {
         let mut value = serde_json::to_value(built)?;
         value["id"] = serde_json::to_value(id)?;
+        value["reused_system"] = reused_system.into();
         let packages = by_package(&built.firmware.missing).into_keys().filter(|name| !name.is_empty());
         value["firmware"]["debian_packages"] = packages.collect();
         return target.print_json(&value);

@@ -5,17 +5,22 @@
 //! | `file`, `date` | reading and checking a recipe |
 //! | `sources` | where packages come from if the recipe names no mirror |
 //! | `keys`, `credentials` | the keys and passwords of repositories |
-//! | `make`, `hooks` | running `mmdebstrap` |
+//! | `make` | the two stages: installing packages, and customizing that system |
+//! | `mmdebstrap`, `hooks` | running `mmdebstrap` |
+//! | `cache`, `key` | keeping installed systems, and what decides whether one can be reused |
 //!
 //! The result is a tar, which becomes an image like any other root. No privileges are needed where user namespaces are
 //! allowed.
 
+pub mod cache;
 mod credentials;
 mod date;
 mod file;
 mod hooks;
+mod key;
 mod keys;
 pub mod make;
+mod mmdebstrap;
 mod sources;
 
 use std::path::PathBuf;
@@ -116,7 +121,7 @@ fn hint(error: &ToolError, recipe: &Recipe) -> String {
     let hint = match () {
         () if has(&["No space left on device"]) => {
             return format!(
-                " (no space left: installing needs about 2 GB in `{}`, which TMPDIR can change, and 1 GB in the store)",
+                " (no space left: installing needs about 2 GB in `{}`, which TMPDIR can change, and 2 GB in the store; `bootfabric image cache clear` may free some)",
                 std::env::temp_dir().display()
             );
         }

@@ -60,6 +60,8 @@ pub const MMDEBSTRAP: Tool = Tool::new("mmdebstrap", "mmdebstrap").since(0, 8, "
 pub const ARCH_TEST: Tool = Tool::new("arch-test", "arch-test");
 /// Reads Debian packages.
 pub const DPKG_DEB: Tool = Tool::new("dpkg-deb", "dpkg");
+/// Unpacks the files of Debian packages.
+pub const TAR: Tool = Tool::new("tar", "tar");
 /// Indexes kernel modules.
 pub const DEPMOD: Tool = Tool::new("depmod", "kmod");
 /// Unpacks gzip files.

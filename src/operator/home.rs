@@ -8,6 +8,7 @@
 //! | `store/peers.json` | addresses of other nodes; in no backup and no copy |
 //! | `copies.json` | which configuration each of the operator's copies was |
 //! | `bmc/` | passwords and pinned keys of BMCs; in no backup and no copy |
+//! | `recipe-cache/` | the installed systems of recipes; in no backup and no copy |
 //!
 //! Booted machines have no such directory. `restore` recreates it from a `backup`, or by a `download` from them.
 
@@ -42,6 +43,9 @@ const DIRECTORY: &str = "BOOTFABRIC_DIR";
 
 /// Name of the directory with the passwords of BMCs.
 const BMC: &str = "bmc";
+
+/// Name of the directory with the installed systems of recipes.
+const RECIPE_CACHE: &str = "recipe-cache";
 
 /// The fabric's directory.
 #[derive(Debug, Clone)]
@@ -89,6 +93,15 @@ impl Home {
     #[must_use]
     pub fn bmc_path(&self) -> PathBuf {
         self.0.join(BMC)
+    }
+
+    /// Returns the directory with the installed systems of recipes.
+    ///
+    /// # Errors
+    /// If there is no fabric here.
+    pub fn recipe_cache(&self) -> anyhow::Result<PathBuf> {
+        self.require()?;
+        Ok(self.0.join(RECIPE_CACHE))
     }
 
     /// Opens its store.
@@ -182,8 +195,8 @@ impl Home {
         }
     }
 
-    /// Copies it into the new directory `to`, without the passwords of BMCs and the known peers. Complete blobs
-    /// never change, so they are linked if possible.
+    /// Copies it into the new directory `to`, without the passwords of BMCs, the known peers and the cache. Complete
+    /// blobs never change, so they are linked if possible.
     ///
     /// # Errors
     /// If a file cannot be read or written.
@@ -214,7 +227,7 @@ fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     for entry in std::fs::read_dir(from).with_context(|| format!("cannot read {}", from.display()))? {
         let entry = entry?;
         // Files in `tmp` come and go while a node is running.
-        if ["tmp", BMC, peers::FILE].iter().any(|name| entry.file_name() == *name) {
+        if ["tmp", BMC, RECIPE_CACHE, peers::FILE].iter().any(|name| entry.file_name() == *name) {
             continue;
         }
         let kind = entry.file_type()?;

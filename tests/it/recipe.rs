@@ -1,5 +1,7 @@
 //! Builds images from recipes.
 
+mod cache;
+
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Output};
@@ -11,9 +13,15 @@ use crate::released::operator::{Operator, PARTS};
 const RECIPE: &str = r#"
 name = "small"
 suite = "bookworm"
-packages = ["systemd-sysv"]
+packages = ["systemd-sysv", "iputils-ping"]
 kernel = "linux-image-cloud-amd64"
-commands = ["useradd -m worker", "cat /etc/motd > /srv/seen"]
+commands = [
+    "useradd -m worker",
+    "cat /etc/motd > /srv/seen",
+    # Attributes, hard links and owners come through the cache.
+    "getcap /usr/bin/ping | grep cap_net_raw; test /usr/bin/perl -ef /usr/bin/perl5.*.0; test $(stat -c %G /etc/shadow) = shadow",
+    "apt-cache show hello; test -x /usr/sbin/policy-rc.d; test -c /dev/zero; test -d /proc/self; test $SOURCE_DATE_EPOCH",
+]
 
 [[files]]
 path = "/etc/motd"
@@ -131,11 +139,21 @@ fn a_recipe_is_built() {
     assert!(line("squashfs-root/srv/seen").contains(" 14 "), "wrong size of /srv/seen: {listing}");
     assert_eq!(fs::read_dir(bench.path("fabric/store/builds")).unwrap().count(), 0);
 
-    let again = Bench::after_first_version().build(&["--version", "1"]);
-    assert!(again.status.success(), "{}", String::from_utf8_lossy(&again.stderr));
-    let again: serde_json::Value = serde_json::from_slice(&again.stdout).unwrap();
-    let root = |built: &serde_json::Value| built["release"]["root"]["blob"].as_str().unwrap().to_owned();
-    assert_eq!(root(&again), root(&built), "two builds of a recipe differ");
+    fs::write(bench.path("tool"), "#!/bin/sh\nexit 0\n").unwrap();
+    let [reused, fresh] = [["--version=2"].as_slice(), &["--version=3", "--no-cache"]].map(|more| {
+        let output = bench.build(more);
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap()
+    });
+    assert_eq!(
+        [&built, &reused, &fresh].map(|it| it["reused_system"].as_bool().unwrap()),
+        [false, true, false]
+    );
+    assert_ne!(reused["release"]["root"], built["release"]["root"]);
+    for blob in ["root", "kernel", "first_stage"] {
+        assert!(fresh["release"][blob].is_object());
+        assert_eq!(reused["release"][blob], fresh["release"][blob], "two builds of a recipe differ");
+    }
 }
 
 #[test]

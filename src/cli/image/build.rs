@@ -7,6 +7,8 @@ use image::accounts::Accounts;
 use image::build::{build_with, check, check_kernel};
 use image::build_store::BuildStore;
 use image::oci::{self, ImageSource, Platform};
+use image::recipe::cache::Cache;
+use image::recipe::make::{Caching, make_cached};
 use image::recipe::{Recipe, make};
 use image::secure_boot::{self, Keys};
 use image::shim::ShimSource;
@@ -71,7 +73,7 @@ pub(super) struct BuildArgs {
     /// Do not keep the ids of a recipe's last version
     #[arg(long, conflicts_with = "ids_from")]
     new_ids: bool,
-    /// Reuse nothing from earlier builds
+    /// Build from nothing: reuse no earlier work
     #[arg(long)]
     no_cache: bool,
     /// Allow a registry without TLS
@@ -143,13 +145,25 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
         check_kernel(&request, wanted)?;
     }
     let mut variant_note = None;
+    let mut reused_system = false;
     if let Some(mut recipe) = recipe {
         recipe.arch = arch;
         recipe.shim |= args.shim;
         if named_kernel {
             recipe.kernel = None;
         }
-        let made = make(&recipe, &work, &bars)?;
+        let caching = Caching {
+            cache: &Cache::at(args.target.home()?.recipe_cache()?),
+            reuse: !args.no_cache,
+            warn: &|error| eprintln!("Warning: {error:#}"),
+        };
+        let (made, reused) = make_cached(&recipe, &work, &caching, &bars)?;
+        if reused {
+            eprintln!("Reused the installed system: its packages have not changed.");
+        } else {
+            eprintln!("Installed the packages from nothing.");
+        }
+        reused_system = reused;
         request.root = RootSource::Tar(made.root);
         request.kernel = request.kernel.or(made.kernel.map(KernelSource::Directory));
     } else {
@@ -160,7 +174,7 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
     let mut built = build_with(&request, wanted, &shim, &fabric.trust_root, &build_store, &bars)?;
     built.notes.extend(variant_note);
     let id = add(&args.target, &operator, &build_store, &mut built.release, None, &bars)?;
-    report(id, &built, &request, &args.target)?;
+    report(id, &built, reused_system, &request, &args.target)?;
     match firewall_warning(&args.target.open()?, &built.release) {
         Ok(None) => {}
         Ok(Some(warning)) => eprintln!("Warning: {warning}"),

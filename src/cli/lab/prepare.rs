@@ -8,6 +8,7 @@ use config::configuration::folder;
 use fabric::trust::Arch;
 use image::oci::ImageSource;
 use image::recipe::Recipe;
+use image::recipe::cache::Cache;
 use image::secure_boot::Keys;
 use lab::topology::Topology;
 use lab::topology::secure_boot::EXPORTED;
@@ -31,6 +32,7 @@ pub(super) fn fabric(topology: &Topology, folder: &Path, home: &Path) -> anyhow:
                 operate(home, &["image", "release", name], &[])?;
             }
         }
+        clear_cache(home)?;
     } else {
         // All programs of this lab are the user's own.
         return Ok(());
@@ -65,6 +67,11 @@ pub(super) fn build(
     let built = build.stdout(std::io::stderr()).status().context("cannot start the build")?;
     ensure!(built.success(), "the image {name} cannot be built");
     Ok(())
+}
+
+/// Removes the installed systems of recipes after the last build. A lab's directory may be in memory.
+pub(super) fn clear_cache(home: &Path) -> anyhow::Result<()> {
+    Cache::at(Home::at(Some(home))?.recipe_cache()?).clear().map(drop)
 }
 
 /// Returns the architecture that `image build` will choose; `None` after a mistake, which the build reports.

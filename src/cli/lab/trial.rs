@@ -228,6 +228,7 @@ fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
             options.push(WITH_SHIM.to_owned());
         }
         prepare::build(&args.image, IMAGE, &options, Path::new(""), &home)?;
+        prepare::clear_cache(&home)?;
         (None, home)
     } else {
         let copy = copy_fabric(args)?;

@@ -1,10 +1,22 @@
-//! Keeps the user names and passwords in addresses out of messages and out of the root.
+//! Keeps the user names and passwords in addresses out of messages, the root and the cache.
 
-/// Removes them from the source lists that the build wrote, except from those in `$@`. Runs in the root.
-pub(super) const REMOVE: &str = r#"for list in /etc/apt/sources.list /etc/apt/sources.list.d/0000* /etc/apt/sources.list.d/recipe.list; do
+/// The source lists that the build writes, as patterns of a shell.
+const LISTS: &str = "/etc/apt/sources.list /etc/apt/sources.list.d/0000* /etc/apt/sources.list.d/recipe.list";
+
+/// Returns the script that removes them from those lists, except from the lists in `$@`. It runs in the root.
+pub(super) fn remove() -> String {
+    format!(
+        r#"for list in {LISTS}; do
     case " $* " in *" $list "*) continue ;; esac
     if grep -qs '://[^/ ]*@' "$list"; then sed -i 's|://[^/ ]*@|://|g' "$list"; fi
-done"#;
+done"#
+    )
+}
+
+/// Returns the script that removes the lists that have any. It runs in the root.
+pub(super) fn remove_lists() -> String {
+    format!(r#"for list in {LISTS}; do if grep -qs '://[^/ ]*@' "$list"; then rm "$list"; fi; done"#)
+}
 
 /// Returns `text` with `***` in place of the credentials in its addresses.
 ///

@@ -1,15 +1,15 @@
 //! The hooks (mmdebstrap(1)) that a recipe needs.
 //!
-//! Before the installation they give apt its repositories, keys and passwords. After it they install local packages,
-//! download the kernel's packages, place files, run the recipe's commands, and remove the passwords. They use `chroot`,
-//! so that no link of the root leads out of it. The kernel is unpacked beside the root instead of installed, which
-//! would add an initramfs and the tools that make one.
+//! In the first stage they give apt its repositories, keys and passwords, install local packages, and download the
+//! kernel's packages. In the second they unpack that system, place files, and run the recipe's commands. Each stage ends
+//! without the passwords. They use `chroot`, so that no link of the root leads out of it. The kernel is unpacked beside
+//! the root instead of installed, which would add an initramfs and the tools that make one.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs::File;
+use std::io::{self, Read, Write};
 use std::path::Path;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 
 use super::keys::ROOT;
 use super::{Content, PlacedFile, Recipe, credentials};
@@ -28,6 +28,16 @@ const DKMS_KEYS: [&str; 2] = ["/var/lib/dkms/mok.key", "/var/lib/shim-signed/mok
 pub(super) const KERNEL: &str = "bootfabric-kernel";
 /// Archive in the root with the files to place.
 const FILES: &str = "bootfabric-files.tar";
+/// Archive in the scratch directory with the files that apt needs.
+const SETUP: &str = "setup.tar";
+
+/// Prints the state of the archive.
+const ARCHIVE_STATE: &str = include_str!("archive-state.sh");
+
+/// Unpacks the installed system from standard input, because `tar-in` waits for an answer after each 4 KiB.
+/// `mmdebstrap` makes the devices itself.
+const UNPACK_SYSTEM: &str = r#"mkdir -p "$1/dev" && tar --extract --file=- --directory="$1" --numeric-owner \
+    --xattrs --xattrs-include='*' --anchored --exclude=./dev --warning=no-timestamp"#;
 
 /// Downloads the packages of the kernel, and further ones.
 const FETCH_KERNEL: &str = include_str!("fetch-kernel.sh");
@@ -56,13 +66,13 @@ for list in "$1"/etc/apt/sources.list "$1"/etc/apt/sources.list.d/recipe.list; d
 done"#;
 
 /// The files that `mmdebstrap` copies from this machine for the installation.
-const HOST_FILES: [&str; 2] = ["/etc/hostname", "/etc/resolv.conf"];
+pub(super) const HOST_FILES: [&str; 2] = ["/etc/hostname", "/etc/resolv.conf"];
 /// Removes such a `$file`, unless it was changed.
 const REMOVE_HOST_FILE: &str =
     r#"if [ -f "$1$file" ] && [ ! -L "$1$file" ] && cmp -s "$file" "$1$file"; then rm "$1$file"; fi"#;
 
-/// Returns the hooks that run before apt reads its sources.
-pub(super) fn setup(recipe: &Recipe, scratch: &Path) -> anyhow::Result<Vec<String>> {
+/// Returns the files that apt needs before it reads its sources.
+fn setup_files(recipe: &Recipe) -> Vec<PlacedFile> {
     let file = |path: &str, content, mode| PlacedFile { path: path.to_owned(), content, mode, owner: None };
     let mut files = recipe.keys.clone();
     if !recipe.repositories.is_empty() {
@@ -70,17 +80,35 @@ pub(super) fn setup(recipe: &Recipe, scratch: &Path) -> anyhow::Result<Vec<Strin
         files.push(file(LIST, Content::Bytes(lines.into_bytes()), 0o644));
     }
     files.extend(recipe.auth.iter().map(|auth| file(AUTH, Content::Bytes(auth.clone().into_bytes()), 0o600)));
-    if files.is_empty() {
-        return Ok(Vec::new());
-    }
-    let archive = scratch.join("setup.tar");
-    write_files(&files, &archive)?;
-    let unpack = format!("tar -xf \"$1/{FILES}\" -C \"$1\" && rm \"$1/{FILES}\"");
-    Ok(vec![upload(&archive, FILES), unpack, move_keys(ROOT, "$1")])
+    files
 }
 
-/// Returns the hooks that run after the installation.
-pub(super) fn customize(recipe: &Recipe, scratch: &Path) -> anyhow::Result<Vec<String>> {
+/// Writes the archives that the hooks copy from `scratch` into the root.
+pub(super) fn write_uploads(recipe: &Recipe, scratch: &Path) -> anyhow::Result<()> {
+    write_files(&setup_files(recipe), &scratch.join(SETUP))?;
+    write_files(&recipe.files, &scratch.join(FILES))
+}
+
+/// Returns the hooks that run before apt reads its sources.
+pub(super) fn setup(recipe: &Recipe, scratch: &Path) -> Vec<String> {
+    setup_with_keys_below("$1", recipe, scratch)
+}
+
+fn setup_with_keys_below(directory: &str, recipe: &Recipe, scratch: &Path) -> Vec<String> {
+    if setup_files(recipe).is_empty() {
+        return Vec::new();
+    }
+    let unpack = format!("tar -xf \"$1/{FILES}\" -C \"$1\" && rm \"$1/{FILES}\"");
+    vec![upload(&scratch.join(SETUP), FILES), unpack, move_keys(ROOT, directory)]
+}
+
+/// Returns the hook that prints the state of the archive. `how` is `fetch` before apt has its lists, and `read` after.
+pub(super) fn archive_state(how: &str) -> String {
+    format!("sh -c {} archive-state \"$1\" {how}", quoted(ARCHIVE_STATE))
+}
+
+/// Returns the hooks that complete the installation. They leave no password in the root.
+pub(super) fn install(recipe: &Recipe, scratch: &Path) -> Vec<String> {
     let mut hooks = Vec::new();
     if !recipe.local_packages.is_empty() {
         hooks.push(format!("mkdir \"$1/{PACKAGES}\""));
@@ -98,10 +126,22 @@ pub(super) fn customize(recipe: &Recipe, scratch: &Path) -> anyhow::Result<Vec<S
     if !recipe.keys.is_empty() {
         hooks.push(move_keys("$1", ""));
     }
+    hooks.push(in_root(&format!("{}\nrm -f {AUTH}", credentials::remove_lists())));
+    hooks
+}
+
+/// Returns the hooks that unpack the installed system, and give it back the files with passwords.
+pub(super) fn restore(recipe: &Recipe, scratch: &Path) -> Vec<String> {
+    let mut hooks = setup_with_keys_below("", recipe, scratch);
+    hooks.push(UNPACK_SYSTEM.to_owned());
+    hooks
+}
+
+/// Returns the hooks that turn the installed system into the root.
+pub(super) fn customize(recipe: &Recipe, scratch: &Path) -> Vec<String> {
+    let mut hooks = Vec::new();
     if !recipe.files.is_empty() {
-        let archive = scratch.join(FILES);
-        write_files(&recipe.files, &archive)?;
-        hooks.push(upload(&archive, FILES));
+        hooks.push(upload(&scratch.join(FILES), FILES));
         hooks.push(in_root(&placing(&recipe.files)));
     }
     hooks.extend(recipe.commands.iter().map(|command| in_root(command)));
@@ -110,12 +150,12 @@ pub(super) fn customize(recipe: &Recipe, scratch: &Path) -> anyhow::Result<Vec<S
     let is_placed = |path: &str| recipe.files.iter().any(|file| file.path == path);
     let placed: Vec<&str> =
         ["/etc/apt/sources.list", LIST].into_iter().filter(|path| is_placed(path)).collect();
-    hooks.push(format!("{} remove-credentials {}", in_root(credentials::REMOVE), placed.join(" ")));
+    hooks.push(format!("{} remove-credentials {}", in_root(&credentials::remove()), placed.join(" ")));
     let secrets: Vec<&str> = DKMS_KEYS.into_iter().chain([AUTH]).filter(|path| !is_placed(path)).collect();
     hooks.push(in_root(&format!("rm -f {}", secrets.join(" "))));
     let copied: Vec<&str> = HOST_FILES.into_iter().filter(|path| !is_placed(path)).collect();
     hooks.push(format!("for file in {}; do {REMOVE_HOST_FILE}; done", copied.join(" ")));
-    Ok(hooks)
+    hooks
 }
 
 /// Returns the hook that copies `file` to `path` in the root.
@@ -128,9 +168,9 @@ fn move_keys(from: &str, to: &str) -> String {
     format!("sh -c {} move-keys \"$1\" \"{from}\" \"{to}\"", quoted(MOVE_KEYS))
 }
 
-/// Returns the hook that runs `script` in the root.
+/// Returns the hook that runs `script` in the root, without input.
 fn in_root(script: &str) -> String {
-    format!("chroot \"$1\" /bin/sh -euc {}", quoted(script))
+    format!("chroot \"$1\" /bin/sh -euc {} </dev/null", quoted(script))
 }
 
 /// Returns the script that unpacks the archive of files to place.
@@ -156,17 +196,22 @@ fn write_files(files: &[PlacedFile], archive: &Path) -> anyhow::Result<()> {
     let temporary = || cannot_write(archive);
     let mut out = io::BufWriter::new(File::create(archive).with_context(temporary)?);
     for file in files {
-        let bytes = match &file.content {
-            Content::Bytes(bytes) => bytes.clone(),
+        let (size, content): (u64, Box<dyn Read>) = match &file.content {
+            Content::Bytes(bytes) => (bytes.len() as u64, Box::new(bytes.as_slice())),
             Content::File(path) => {
-                fs::read(path).with_context(|| format!("cannot read `{}`", path.display()))?
+                let unreadable = || format!("cannot read `{}`", path.display());
+                let source = File::open(path).with_context(unreadable)?;
+                (source.metadata().with_context(unreadable)?.len(), Box::new(source))
             }
         };
-        let size = bytes.len() as u64;
         let path = file.path.trim_start_matches('/').as_bytes();
         let header = Member { size, mtime: now(), ..Member::new(path, Kind::File, file.mode) }.header();
-        let write = |part: &[u8]| out.write_all(part);
-        [header.as_slice(), &bytes, padding(size)].into_iter().try_for_each(write).with_context(temporary)?;
+        out.write_all(&header).with_context(temporary)?;
+        let copied = io::copy(&mut content.take(size), &mut out);
+        let copied =
+            copied.with_context(|| format!("cannot copy `{}` to `{}`", file.path, archive.display()))?;
+        ensure!(copied == size, "the source of `{}` has changed during the build: build again", file.path);
+        out.write_all(padding(size)).with_context(temporary)?;
     }
     out.write_all(&END).and_then(|()| out.flush()).with_context(temporary)
 }
@@ -201,12 +246,13 @@ mod tests {
         let text = "suite = 'x'\ncommands = ['one', \"it's two\"]\n[[files]]\npath = \"/a'b\"\ncontent = 'c'\nmode = '4755'\nowner = 'games'";
         let recipe = Recipe::parse(text, Path::new("/")).unwrap();
         let dir = tempfile::tempdir().unwrap();
-        let hooks = customize(&recipe, dir.path()).unwrap();
+        write_uploads(&recipe, dir.path()).unwrap();
+        let hooks = customize(&recipe, dir.path());
         assert_eq!(hooks.len(), 8, "{hooks:?}");
         assert!(hooks[0].starts_with("upload "), "{hooks:?}");
         assert!(hooks[1].find("chown").unwrap() < hooks[1].find("chmod -- 4755").unwrap(), "{hooks:?}");
-        assert_eq!(hooks[2], "chroot \"$1\" /bin/sh -euc 'one'");
-        assert_eq!(hooks[3], r#"chroot "$1" /bin/sh -euc 'it'\''s two'"#);
+        assert_eq!(hooks[2], "chroot \"$1\" /bin/sh -euc 'one' </dev/null");
+        assert_eq!(hooks[3], r#"chroot "$1" /bin/sh -euc 'it'\''s two' </dev/null"#);
         let listed = Command::new("tar").arg("-tf").arg(dir.path().join(FILES)).output().unwrap();
         assert_eq!(String::from_utf8(listed.stdout).unwrap().trim(), "a'b");
     }

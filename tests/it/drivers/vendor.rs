@@ -14,16 +14,16 @@ pub(crate) const PASSWORD: &str = "made-up-word";
 const AUTHORIZED: &str = "Authorization: Basic c2l0ZTptYWRlLXVwLXdvcmQ=";
 
 /// Signs the packages in `repo`, and exports the key in both forms.
-const PUBLISH: &str = r#"mkdir -p repo; mkdir -m 700 gnupg; export GNUPGHOME=$PWD/gnupg
+const PUBLISH: &str = r#"mkdir -p repo; mkdir -p -m 700 gnupg; export GNUPGHOME=$PWD/gnupg
 trap 'gpgconf --kill gpg-agent' EXIT
-gpg -q --batch --passphrase '' --quick-gen-key vendor@example.org ed25519 sign
+[ -e vendor.gpg ] || gpg -q --batch --passphrase '' --quick-gen-key vendor@example.org ed25519 sign
 gpg --export >vendor.gpg; gpg --export --armor >vendor.pub
 cd repo
 for file in *.deb; do
     [ -e "$file" ] || continue
     dpkg-deb -f "$file"; printf 'Filename: %s\nSize: %s\nSHA256: %s\n\n' "$file" "$(wc -c <"$file")" "$(sha256sum <"$file" | cut -c-64)"
 done >Packages
-printf 'Date: %s\nSHA256:\n %s %s Packages\n' "$(date -Ru)" "$(sha256sum <Packages | cut -c-64)" "$(wc -c <Packages)" |
+printf 'Codename: vendor\nDate: %s\nSHA256:\n %s %s Packages\n' "$(date -Ru)" "$(sha256sum <Packages | cut -c-64)" "$(wc -c <Packages)" |
     gpg -q --clearsign >InRelease"#;
 
 /// Writes a file and the directories above it.
@@ -46,6 +46,11 @@ pub(crate) fn package(into: &Path, name: &str, depends: &str, files: &[(&str, &s
     run(Command::new("sh").args(["-c", script]).arg(tree.path()).arg(into.join(format!("{name}.deb"))));
 }
 
+/// Lists and signs the packages that are in `repo` of `directory` now.
+pub(crate) fn sign(directory: &Path) {
+    run(Command::new("sh").args(["-euc", PUBLISH]).current_dir(directory));
+}
+
 /// A repository that is served until the test ends.
 pub(crate) struct Repository {
     /// `127.0.0.1:PORT`.
@@ -56,7 +61,7 @@ pub(crate) struct Repository {
 impl Repository {
     /// Serves the packages in `repo` of `directory`, and writes the key there as `vendor.gpg` and `vendor.pub`.
     pub(crate) fn publish(directory: &Path) -> Self {
-        run(Command::new("sh").args(["-euc", PUBLISH]).current_dir(directory));
+        sign(directory);
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let repository = Self { host: listener.local_addr().unwrap().to_string(), served: Arc::default() };
         let files = directory.join("repo");
