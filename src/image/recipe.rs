@@ -5,7 +5,7 @@
 //! | `file`, `date` | reading and checking a recipe |
 //! | `sources` | where packages come from if the recipe names no mirror |
 //! | `keys`, `credentials` | the keys and passwords of repositories |
-//! | `make` | the two stages: installing packages, and customizing that system |
+//! | `make` | the two steps: installing packages, and customizing that system |
 //! | `mmdebstrap`, `hooks` | running `mmdebstrap` |
 //! | `cache`, `key` | keeping installed systems, and what decides whether one can be reused |
 //!

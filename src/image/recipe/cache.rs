@@ -2,7 +2,7 @@
 //!
 //! Each entry is a directory, named by its key, with two tars and a manifest with their hashes. It appears by one
 //! rename. Nothing is synced, because every use checks the hashes. Changes happen under a lock on the cache's directory,
-//! and a build that has opened an entry keeps its files, whoever removes the entry.
+//! and a build that has opened an entry keeps its files, even if another command removes the entry.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Seek};
@@ -75,7 +75,7 @@ struct Manifest {
     downloads: String,
 }
 
-/// The result of the first stage.
+/// The result of installing the packages.
 #[derive(Debug)]
 pub(super) struct Installed {
     /// The root, a tar.
@@ -113,7 +113,7 @@ impl Cache {
         list().with_context(|| self.cannot("read"))
     }
 
-    /// Removes all entries, and returns them. Builds that run go on.
+    /// Removes all entries, and returns them. Running builds continue.
     ///
     /// # Errors
     /// If an entry cannot be removed.

@@ -1,7 +1,7 @@
 //! The hooks (mmdebstrap(1)) that a recipe needs.
 //!
-//! In the first stage they give apt its repositories, keys and passwords, install local packages, and download the
-//! kernel's packages. In the second they unpack that system, place files, and run the recipe's commands. Each stage ends
+//! For the installation they give apt its repositories, keys and passwords, install local packages, and download the
+//! kernel's packages. Later they unpack that system, place files, and run the recipe's commands. Each run ends
 //! without the passwords. They use `chroot`, so that no link of the root leads out of it. The kernel is unpacked beside
 //! the root instead of installed, which would add an initramfs and the tools that make one.
 

@@ -1,6 +1,6 @@
-//! Builds a recipe in two stages: it installs the packages, and then customizes that system.
+//! Builds a recipe in two steps: it installs the packages, and then customizes that system.
 //!
-//! The second stage always starts from the files of the first, so it cannot tell whether they come from the cache.
+//! The second step always starts from the files of the first, so it cannot tell whether they come from the cache.
 
 use std::fs::{self, File};
 use std::io;
@@ -126,7 +126,7 @@ impl<'a> Build<'a> {
         command
     }
 
-    /// Runs the first stage. Also returns the state of the archive that it has installed from.
+    /// Installs the packages. Also returns the state of the archive that it has installed from.
     fn install(&self) -> anyhow::Result<(Installed, Archive)> {
         let tool = |error| failure(error, self.recipe);
         let command = mmdebstrap::install(self.recipe, self.scratch, &self.mirrors).map_err(tool)?;
@@ -141,7 +141,7 @@ impl<'a> Build<'a> {
         Ok((installed.context("cannot read the installed system")?, archive))
     }
 
-    /// Runs the second stage, and unpacks the kernel meanwhile.
+    /// Places the files and runs the commands, and unpacks the kernel meanwhile.
     fn customize(&self, installed: Installed) -> anyhow::Result<RecipeOutput> {
         let tool = |error| failure(error, self.recipe);
         // Files that the cache has not taken free their space as soon as they are closed.
