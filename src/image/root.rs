@@ -217,6 +217,11 @@ impl Root {
         if !root.survey.has_init {
             return Err(root.without_init());
         }
+        if let Some(path) = &root.survey.in_the_way {
+            anyhow::bail!(
+                "/{path} in the root must be a directory, because a machine mounts on it: remove that file"
+            );
+        }
         Ok(root)
     }
 

@@ -192,6 +192,8 @@ fn bad_archives_are_refused_before_anything_is_made() {
     assert!(hostile.contains("../../evil"), "{hostile}");
     let no_init = refused(&[member("etc/passwd", b"x"), END.to_vec()].concat());
     assert!(no_init.contains("no init") && no_init.contains("usr/lib/systemd/systemd"), "{no_init}");
+    let in_the_way = refused(&[member("sbin/init", b"x"), member("run", b"x"), END.to_vec()].concat());
+    assert!(in_the_way.contains("/run in the root must be a directory"), "{in_the_way}");
     assert!(refused(b"just text").contains("not a tar archive"));
     let cut = refused(&member("sbin/init", &[0; 5000])[..3000]);
     assert!(cut.contains("cut off after `sbin/init`"), "{cut}");

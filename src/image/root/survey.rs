@@ -29,6 +29,8 @@ pub(super) struct Survey {
     pub(super) module_paths: BTreeSet<String>,
     /// Which directories it has, of those that matter here.
     pub(super) directories: BTreeSet<String>,
+    /// A file that is in the place of such a directory.
+    pub(super) in_the_way: Option<String>,
     /// The programs that reveal its architecture: their paths, and the machines that they are for.
     pub(super) programs: Vec<(String, Machine)>,
     /// Files that look secret.
@@ -48,10 +50,13 @@ impl Survey {
         self.has_init |= !is_directory && rules::INITS.contains(&path);
         self.has_systemd |= rules::SYSTEMD.contains(&path);
         self.lib_is_link |= path == "lib" && member.kind == Kind::Symlink;
-        let matters = MODULE_PARENTS.contains(&path) || rules::NEEDED.iter().any(|(name, _)| *name == path);
+        let is_needed = rules::NEEDED.iter().any(|(name, _)| *name == path);
+        let matters = is_needed || MODULE_PARENTS.contains(&path);
         // A link to a directory serves as well.
         if matters && (is_directory || member.kind == Kind::Symlink) {
             self.directories.insert(path.to_owned());
+        } else if is_needed {
+            self.in_the_way = Some(path.to_owned());
         }
         if let Some(rest) = path.strip_prefix("usr/").unwrap_or(path).strip_prefix("lib/modules/") {
             self.module_paths.insert(path.to_owned());
