@@ -233,13 +233,17 @@ fn a_busy_node_that_starts_late_fetches_from_its_rack() {
 #[test]
 fn a_busy_rack_replaces_an_importer_that_dies_or_lies() {
     let healthy = busy_racks(400_000, 1);
-    let before = healthy.run().stretch(4..=5);
+    let stretch = |fault, notice| {
+        let mut scenario = Scenario { notice, ..healthy.clone() };
+        scenario.faults.push(fault);
+        scenario.run().stretch(4..=5)
+    };
+    // Two busy nodes are slower than three, even if they know from the start that the third is gone.
+    let alone = stretch(Fault::Dies { node: 6, at: Time(1) }, 0);
     for fault in [Fault::Dies { node: 6, at: Time(10_000_000) }, Fault::Lies { node: 6 }] {
         // Nobody reports the death.
-        let mut scenario = Scenario { notice: healthy.limit.0, ..healthy.clone() };
-        scenario.faults.push(fault);
-        let after = scenario.run().stretch(4..=5);
-        assert!(after <= 1.6 * before, "{fault:?}: {after:.3}, and {before:.3} without");
+        let with = stretch(fault, healthy.limit.0);
+        assert!(with <= 1.6 * alone, "{fault:?}: {with:.3}, and {alone:.3} without that node");
     }
 }
 
