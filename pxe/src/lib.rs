@@ -9,7 +9,7 @@ mod damage;
 pub mod dhcp;
 pub mod files;
 pub mod http;
-mod link_changes;
+pub mod link_changes;
 pub mod other_cards;
 pub mod pages;
 pub mod ping;

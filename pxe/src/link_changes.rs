@@ -24,16 +24,25 @@ pub(crate) enum Change {
 
 /// A subscription in the network namespace of the thread that opened it.
 #[derive(Debug)]
-pub(crate) struct LinkChanges(AsyncFd<OwnedFd>);
+pub struct LinkChanges(AsyncFd<OwnedFd>);
 
 impl LinkChanges {
     /// Subscribes. Needs a tokio runtime.
-    pub(crate) fn open() -> io::Result<Self> {
+    ///
+    /// # Errors
+    /// If the socket cannot be opened.
+    pub fn open() -> io::Result<Self> {
         let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
         let socket = socket(AddressFamily::Netlink, SockType::Raw, flags, SockProtocol::NetlinkRoute)?;
         let groups = libc::RTMGRP_LINK | libc::RTMGRP_IPV4_IFADDR;
         bind(socket.as_raw_fd(), &NetlinkAddr::new(0, groups.cast_unsigned()))?;
         register(socket).map(Self)
+    }
+
+    /// Waits for a change of any kind, for a caller that reads the present state next. Cancel safe.
+    pub async fn any(&self) {
+        self.next().await;
+        self.skip();
     }
 
     /// Waits for the next change. Cancel safe.

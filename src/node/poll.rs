@@ -1,4 +1,4 @@
-//! Lets the tasks that look for changes every few seconds wake together.
+//! Lets the tasks that must look for changes by themselves wake together.
 //!
 //! Each timer of its own wakes an idle node three times, because tokio approaches a deadline in steps.
 
@@ -10,9 +10,12 @@ use tokio::time::{Instant, sleep_until};
 /// Differs between nodes, so they do not all wake at once.
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// Sleeps for at most `period`, until the time at which all tasks with that period or a divisor of it wake.
-pub(crate) async fn next_poll(period: Duration) {
-    sleep_until(*ORIGIN + next_multiple(ORIGIN.elapsed(), period)).await;
+/// Time between two looks. It is the same for all tasks, because the shortest would decide how often a node wakes.
+const PERIOD: Duration = Duration::from_secs(10);
+
+/// Sleeps until the next time at which all these tasks wake.
+pub(crate) async fn next_poll() {
+    sleep_until(*ORIGIN + next_multiple(ORIGIN.elapsed(), PERIOD)).await;
 }
 
 fn next_multiple(elapsed: Duration, period: Duration) -> Duration {

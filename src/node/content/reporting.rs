@@ -28,8 +28,6 @@ use crate::transfer::copies::{Copies, Reports, Root};
 
 /// How long changes are batched: members come and go all the time in a large fabric.
 const COLLECT: Duration = Duration::from_millis(500);
-/// Time between two looks at the store, which commands change without a notice.
-const POLL: Duration = Duration::from_secs(10);
 /// Time between two looks at records that have not changed: they expire without a notice.
 const REFRESH: Duration = Duration::from_secs(3600);
 /// Time in which all nodes learn that a copy is gone.
@@ -98,7 +96,8 @@ impl Task for CopyReporter {
             }
             has_changed = tokio::select! {
                 () = self.changed() => true,
-                () = next_poll(POLL) => false,
+                // Commands change the store without a notice.
+                () = next_poll() => false,
             };
             // Measured only on a change: the memory of jobs would change the descriptions of thousands of nodes.
             if has_changed || spare_mib == 0 {

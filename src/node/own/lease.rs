@@ -20,16 +20,16 @@ use pxe::dhcp::arp::Prober;
 use pxe::dhcp::host::socket::ClientSocket;
 use pxe::dhcp::host::{Client, Holding, Identity, Lease, Outgoing};
 use pxe::dhcp::interface::Interface;
-use tokio::time::sleep;
+use pxe::link_changes::LinkChanges;
+use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::poll::next_poll;
-use crate::subjects::{Fault, Link, Options, Phase, Reader, Writer};
+use crate::subjects::{Fault, Link, Options, Phase, Reader, Writer, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
 
 /// File in the state directory with the lease.
 const FILE: &str = "lease.json";
-/// How often the task looks whether the link has dropped.
-const LINK_POLL: Duration = Duration::from_secs(5);
+/// How long the task waits after a change of an interface, so that a link that flaps causes few requests.
+const SETTLE: Duration = Duration::from_secs(1);
 
 /// Returns what an earlier node of this boot knew about the address of this one.
 pub(crate) fn inherited(options: &Options) -> Holding {
@@ -58,7 +58,9 @@ impl Task for LeaseKeeper {
         let mut client = Client::running(self.identity, fastrand::u32(..), self.address(), self.lease.get());
         // Open only during an exchange: all replies on the link would wake it.
         let mut socket = None;
+        let changes = LinkChanges::open()?;
         let mut link = self.link_state();
+        let mut look_at = None;
         loop {
             // PID 1 has started this node with the address, and could not follow it to another.
             if self.phase.get() != Phase::FirstStage {
@@ -73,7 +75,12 @@ impl Task for LeaseKeeper {
             self.publish(client.holding(), now()?);
             tokio::select! {
                 () = sleep(client.deadline().saturating_sub(now()?)) => {}
-                () = next_poll(LINK_POLL) => {
+                () = changes.any(), if look_at.is_none() => look_at = Some(Instant::now() + SETTLE),
+                () = any_change([&mut self.link, &mut self.phase]), if look_at.is_none() => {
+                    look_at = Some(Instant::now() + SETTLE);
+                }
+                () = sleep_until(look_at.unwrap_or_else(Instant::now)), if look_at.is_some() => {
+                    look_at = None;
                     let present = self.link_state();
                     if present != link {
                         link = present;

@@ -34,8 +34,6 @@ const MAX_ANSWER: u64 = 1024;
 /// The pause between two comparisons doubles between these. It is short after a change, because more may follow.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
 const LONGEST_PAUSE: Duration = Duration::from_secs(600);
-/// How often the node looks whether its clock was set.
-const POLL: Duration = Duration::from_secs(5);
 
 pub(crate) struct Clock {
     pub(crate) phase: Reader<Phase>,
@@ -103,7 +101,7 @@ async fn sleep_unless_set(pause: Duration) -> bool {
     let began = Instant::now();
     let then = now().unwrap_or(0);
     while began.elapsed() < pause {
-        next_poll(POLL).await;
+        next_poll().await;
         if now().unwrap_or(0).abs_diff(then + began.elapsed().as_secs()) > rules::TOLERANCE {
             return true;
         }

@@ -5,7 +5,6 @@
 
 use std::future::pending;
 use std::sync::Arc;
-use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use model::event::{self, Event, Events};
@@ -17,9 +16,6 @@ use super::own_address::pick_beside;
 use crate::poll::next_poll;
 use crate::serve::dhcp::stage_name;
 use crate::subjects::{Link, Member, Options, Reader, Services};
-
-/// How often the node looks again: the interface may get the site's address later, and members may leave.
-const POLL: Duration = Duration::from_secs(5);
 
 /// Watches a node that has chosen its address itself.
 pub(super) struct SiteAddress {
@@ -50,7 +46,8 @@ impl SiteAddress {
             };
             tokio::select! {
                 () = yielded => {}
-                () = next_poll(POLL) => {}
+                // The interface may get the site's address later, and members may leave.
+                () = next_poll() => {}
             }
         }
     }

@@ -5,7 +5,6 @@
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use fabric::swarm::{MAX_AGE, NewRecord, SwarmHandle, Waiting};
 use linux::mac::Mac;
@@ -17,10 +16,6 @@ use crate::poll::next_poll;
 use crate::subjects::{Fault, FilesSummary, Fitness, Options, Reader, Revision, Services, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic::{self, FAULTS};
-
-/// How often the node looks for other fabrics and revoked machines. Nodes look at different times, so the first one's
-/// report usually spares the others theirs.
-const POLL: Duration = Duration::from_secs(5);
 
 pub(crate) struct FaultWriter {
     pub(crate) options: Arc<Options>,
@@ -56,7 +51,8 @@ impl Task for FaultWriter {
             }
             tokio::select! {
                 () = any_change([&mut self.fitness, &mut self.own_files]) => {}
-                () = next_poll(POLL) => {}
+                // Nodes look at different times, so the first one's report usually spares the others theirs.
+                () = next_poll() => {}
             }
         }
     }

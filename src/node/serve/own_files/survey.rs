@@ -7,7 +7,6 @@ use std::fs;
 use std::io::Read;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
-use std::time::Duration;
 
 use fabric::id::Hash;
 use model::secrets::is_history;
@@ -20,8 +19,6 @@ use crate::serve::route::Route;
 use crate::subjects::{FilesSummary, Releases, Writer, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
 
-/// How often the directory is listed.
-const POLL: Duration = Duration::from_secs(10);
 /// Most names that are compared, those nearest to the top first. The directory may hold a whole distribution.
 const MAX_NAMES: usize = 1024;
 /// Largest file whose content is compared. Loaders and menus are smaller; other files are compared by size.
@@ -63,7 +60,7 @@ impl Task for FilesSurvey {
             self.own_files.set(Some(FilesSummary { digest, replaces_loader }));
             tokio::select! {
                 () = any_change([&mut self.releases.own, &mut self.releases.held]) => {}
-                () = next_poll(POLL) => {}
+                () = next_poll() => {}
             }
         }
     }
