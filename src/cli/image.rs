@@ -262,7 +262,7 @@ fn report(
     if let Some(reused) = &built.reused {
         let new = human_bytes(reused.new_bytes);
         let old = human_bytes(reused.bytes);
-        print_line(&format!("    {new} of files were compressed, {old} are those of {}", reused.from))?;
+        print_line(&format!("    compressed {new} of files, and reused {old} from {}", reused.from))?;
     }
     row("kernel", release.kernel.size, &release.kernel_version)?;
     row("first stage", release.first_stage.size, &format!("{}; uncompressed:", built.compression))?;

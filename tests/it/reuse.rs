@@ -76,7 +76,7 @@ fn each_source_compresses_only_the_change_and_gives_the_bytes_of_a_build_from_no
     }
     // A new image starts from another one, and the report says so.
     let report = operator.done(&words(&format!("image build root --name other {OPTIONS}")));
-    has(&report, &["0 B of files were compressed", "are those of t@7"]);
+    has(&report, &["compressed 0 B of files, and reused", "from t@7"]);
 }
 
 #[test]
@@ -94,6 +94,14 @@ fn a_damaged_version_is_reported_and_changes_no_byte_of_the_next() {
     assert_eq!(blobs(&second), blobs(&build(&operator, "t", "root --no-cache")));
     // The new version has the same first stage, so the build has replaced the damaged file.
     operator.done(&words("image export t@2 --blob first-stage -o first-stage"));
+}
+
+#[test]
+fn a_shell_refuses_an_invalid_version_before_its_command_runs() {
+    let operator = with_large_root();
+    build(&operator, "t", "root");
+    let error = operator.refused(&["image", "shell", "t", "--version", "a b", "--", "missing"]);
+    assert!(error.contains("a b") && !error.contains("missing"), "{error}");
 }
 
 #[test]

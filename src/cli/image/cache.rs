@@ -25,7 +25,7 @@ pub(super) struct CacheArgs {
 enum Command {
     /// List the installed systems, the last used first
     Ls(Options),
-    /// Remove them all; no image changes
+    /// Remove all installed systems; images are not affected
     Clear(Options),
 }
 

@@ -1,6 +1,7 @@
 //! `bootfabric image shell`: changes the root of an image in a shell.
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
+use fabric::trust::{Release, Statement};
 use image::build_store::BuildStore;
 use image::inside::Inside;
 use image::overlay::{Changes, changes};
@@ -55,6 +56,7 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
     versions::check_new(&fabric, &found.name, &version, release.arch)?;
     super::warn_of_older_source(&fabric, &args.name, &found, &version)?;
     // Checked before the shell starts: a later failure would discard the operator's changes.
+    Release { version: version.clone(), ..release.clone() }.to_payload()?;
     secure_boot::check(&fabric, &Keys::of(&args.target.home()?), &release.cmdline)?;
     secure_boot::check_parts(&fabric, &release)?;
     let blob = verified_root(&fabric.store, &release)?;
@@ -63,6 +65,9 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
     // Unmounted before `build_store` is removed.
     let tree = Tree::on_disk(&blob, &build_store.directory()?.join("tree"))?;
     let root = tree.root();
+    if args.command.is_empty() && !args.discard {
+        eprintln!("`exit 0` saves your changes as version {version}, and `exit 1` discards them.");
+    }
     let status = Inside::prepare(&root)?.run(&args.command)?;
     let arch = release.arch;
     // With these codes, `unshare` says that it could not start the command.
@@ -78,7 +83,8 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
         return report_nothing(args, &changes);
     }
     let changed = Update { version, root: Some(root), ..Update::default() };
-    let (mut release, notes) = update_with_notes(release, changed, &build_store, &bars)?;
+    let (mut release, notes) = update_with_notes(release, changed, &build_store, &bars)
+        .context("the changes give no new version, and are discarded")?;
     let id = add(&args.target, &operator, &build_store, &mut release, None, &bars)?;
     if args.target.common.json {
         return args.target.print_json(
