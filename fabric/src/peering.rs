@@ -105,13 +105,13 @@ impl Peering {
             .await;
     }
 
-    /// Replaces the source of each peer that has moved its HTTP service to another port.
+    /// Replaces the source of each peer that has moved its HTTP service to another port or address.
     async fn follow_ports(&mut self, members: &[MemberInfo]) {
         for member in members {
             if let Some(&known) = self.http.get(&member.node)
-                && known.port() != member.http_port
+                && known != member.http_address(known)
             {
-                self.connect(member, SocketAddr::new(known.ip(), member.http_port)).await;
+                self.connect(member, member.http_address(known)).await;
             }
         }
     }

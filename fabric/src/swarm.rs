@@ -90,7 +90,9 @@ pub use bulk::{BulkReader, NotHeld};
 pub use bulk_source::BulkSource;
 pub use handle::{PeerInfo, SendError, SwarmHandle};
 pub use key::{KeyError, MalformedKey, NodeKey, NodePublicKey};
-pub use member::{Keeping, MAX_NAME, MAX_RACK, MAX_VERSION, MemberError, MemberInfo, OwnRoot, is_rack};
+pub use member::{
+    Keeping, MAX_NAME, MAX_RACK, MAX_VERSION, MemberError, MemberInfo, MemberIpv6, OwnRoot, is_rack,
+};
 pub use objects::{ObjectError, ObjectSource};
 pub use protocol::{FabricTag, ProtocolRange};
 pub use records::{MAX_AGE, MAX_KEY, MAX_RECORDS, MAX_VALUE, NewRecord, Record, RecordError, Succession};

@@ -1,4 +1,4 @@
-//! DHCPv4 for booting machines, served by many equal nodes.
+//! DHCP for booting machines, served by many equal nodes.
 //!
 //! | question | file |
 //! |---|---|
@@ -7,6 +7,7 @@
 //! | With which address? | `core/decide.rs`, `core/choose.rs`, [`pool`], [`table`] |
 //! | With which options and boot file? | `reply.rs`, [`loader`] |
 //! | How does a machine get and keep its own address? | [`host`] |
+//! | And over IPv6? | [`v6`], `core/ipv6.rs`, `core/routers.rs` |
 //!
 //! [`core::Core`] is a pure state machine. Its input is packets, lease records of other nodes, the live members and the
 //! time; its output is replies, records to replicate, events and the next deadline. [`driver`] owns sockets, timer and
@@ -44,6 +45,7 @@ mod reservation;
 mod subnet;
 pub mod table;
 pub mod time;
+pub mod v6;
 
 pub use self::core::Standing;
 pub use client::ClientKey;

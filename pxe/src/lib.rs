@@ -9,6 +9,7 @@ mod damage;
 pub mod dhcp;
 pub mod files;
 pub mod http;
+pub mod ipv6;
 pub mod link_changes;
 pub mod other_cards;
 pub mod pages;

@@ -1,23 +1,34 @@
-//! Decodes router solicitations of booting machines and encodes the answer.
+//! Decodes router solicitations of booting machines, and encodes the advertisements that they need.
 //!
-//! After its lease iPXE waits 13 s for an IPv6 router. An advertisement with router lifetime 0, no flags and no prefix
-//! ends the wait and changes nothing for other hosts. [`crate::dhcp::core::Core::answers_solicitation`] decides which
-//! node answers, and [`crate::dhcp::driver`] owns the socket.
+//! After an IPv4 lease iPXE waits 13 s for an IPv6 router. An advertisement with router lifetime 0, no flags and no prefix
+//! ends the wait and changes nothing for other hosts. A machine that boots over IPv6 needs more, and gets that alone.
+//! [`crate::dhcp::core::Core::advertisement`] decides which node answers, and [`crate::dhcp::driver`] owns the socket.
 
 use std::net::Ipv6Addr;
+use std::time::Duration;
 
-/// The Ethernet address of all routers, to which solicitations are sent (RFC 4291 §2.7.1, RFC 2464 §7).
-pub const ALL_ROUTERS_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 2];
-/// All hosts of the link (RFC 4291 §2.7.1).
-const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
-const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
+use crate::ipv6::neighbour::source_option;
+pub use crate::ipv6::packet::link_local;
+use crate::ipv6::packet::{self, Packet, Target};
+use crate::ipv6::{Frame, Prefix};
 
-const IPV6_HEADER: usize = 40;
-const ICMPV6: u8 = 58;
+/// All routers and all hosts of the link (RFC 4291 §2.7.1).
+const ALL_ROUTERS: Target = Target::group(Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 2));
+const ALL_NODES: Target = Target::group(Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1));
+/// The Ethernet address of all routers, to which solicitations are sent.
+pub const ALL_ROUTERS_MAC: [u8; 6] = ALL_ROUTERS.mac;
+
 const SOLICITATION: u8 = 133;
 const ADVERTISEMENT: u8 = 134;
-/// An advertisement without options (RFC 4861 §4.2).
-const ADVERTISEMENT_LENGTH: u8 = 16;
+/// Lengths of the messages without options (RFC 4861 §4.1, §4.2).
+const SOLICITATION_LENGTH: usize = 8;
+const ADVERTISEMENT_LENGTH: usize = 16;
+/// The flag M: addresses come from DHCPv6.
+const MANAGED: u8 = 0x80;
+/// The flag L of a prefix. Without the flag A beside it, no host makes an address of its own.
+const ON_LINK: u8 = 0x80;
+/// Seconds for which firmware takes a node for a router: until it has its loader.
+const FIRMWARE_ROUTER: u8 = 30;
 
 /// A router solicitation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,87 +42,97 @@ impl Solicitation {
     /// hop limit other than 255, wrong checksum, extension headers, or truncated.
     #[must_use]
     pub fn parse(packet: &[u8]) -> Option<Self> {
-        let (header, rest) = packet.split_first_chunk::<IPV6_HEADER>()?;
-        let [first, _, _, _, length_high, length_low, next_header, hop_limit, ..] = *header;
-        let body = rest.get(..usize::from(u16::from_be_bytes([length_high, length_low])))?;
-        let source = address(header.get(8..24)?)?;
-        let target = address(header.get(24..40)?)?;
-        let [kind, code, ..] = *body else { return None };
-        let valid = first >> 4 == 6
-            && next_header == ICMPV6
-            && hop_limit == 255
-            && (kind, code) == (SOLICITATION, 0)
-            && body.len() >= 8
-            && checksum(source, target, body) == 0;
-        valid.then_some(Self { source })
+        let packet = Packet::parse(packet)?;
+        packet.discovery(SOLICITATION, SOLICITATION_LENGTH)?;
+        Some(Self { source: packet.source })
     }
 }
 
 /// An encoded advertisement.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Advertisement {
-    /// The IPv6 packet, without Ethernet header.
-    pub packet: Vec<u8>,
-    /// The Ethernet address that it is sent to.
-    pub to: [u8; 6],
-}
+pub type Advertisement = Frame;
 
 /// Encodes the answer to a solicitation from the Ethernet address `client`. It is sent from the link-local address of
 /// `own`, to the client alone if that has an address. The interface need not have IPv6 enabled.
 #[must_use]
 pub fn advertise(own: [u8; 6], client: [u8; 6], solicitation: Solicitation) -> Advertisement {
-    let source = link_local(own);
-    let (target, to) = if solicitation.source.is_unspecified() {
-        (ALL_NODES, ALL_NODES_MAC)
-    } else {
-        (solicitation.source, client)
-    };
-    // Hop limit unspecified, no flags, router lifetime, reachable time and retransmission timer zero.
-    let mut body = [0; ADVERTISEMENT_LENGTH as usize];
-    body[0] = ADVERTISEMENT;
-    let sum = checksum(source, target, &body).to_be_bytes();
-    body[2..4].copy_from_slice(&sum);
-
-    let mut packet = vec![0x60, 0, 0, 0, 0, ADVERTISEMENT_LENGTH, ICMPV6, 255];
-    packet.extend_from_slice(&source.octets());
-    packet.extend_from_slice(&target.octets());
-    packet.extend_from_slice(&body);
-    Advertisement { packet, to }
+    let address = solicitation.source;
+    let to = if address.is_unspecified() { ALL_NODES } else { Target { mac: client, address } };
+    packet::discovery(own, to, head(0, 0))
 }
 
-/// Derives the link-local address of an Ethernet address: modified EUI-64 (RFC 4291 appendix A).
-#[must_use]
-pub fn link_local([a, b, c, d, e, f]: [u8; 6]) -> Ipv6Addr {
-    let identifier = [a ^ 2, b, c, 0xff, 0xfe, d, e, f];
-    let mut octets = [0xfe, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-    octets[8..].copy_from_slice(&identifier);
-    Ipv6Addr::from(octets)
+/// What an advertisement with a prefix makes its receiver do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Ask DHCPv6 for an address. Without this, iPXE never does.
+    AskForAddress,
+    /// Take the node for a router, briefly. Without a router, UEFI waits 10 s before it loads a file from its own link.
+    SkipWait,
 }
 
-fn address(bytes: &[u8]) -> Option<Ipv6Addr> {
-    <[u8; 16]>::try_from(bytes).ok().map(Ipv6Addr::from)
-}
-
-/// Computes the checksum over the pseudo-header and the message (RFC 8200 §8.1).
-/// It is zero if the message contains its checksum.
-fn checksum(source: Ipv6Addr, target: Ipv6Addr, body: &[u8]) -> u16 {
-    let words = |bytes: &[u8]| -> u64 {
-        let (pairs, odd) = bytes.as_chunks::<2>();
-        let last = odd.first().map_or(0, |&byte| u64::from(byte) << 8);
-        pairs.iter().map(|&pair| u64::from(u16::from_be_bytes(pair))).sum::<u64>() + last
-    };
-    let mut sum = words(&source.octets()) + words(&target.octets()) + words(body);
-    sum += body.len() as u64 + u64::from(ICMPV6);
-    while sum > 0xffff {
-        sum = (sum & 0xffff) + (sum >> 16);
+/// Encodes the advertisement that tells one host alone that `prefix` is on its link.
+pub(crate) fn advertise_prefix(own: [u8; 6], mut to: Target, prefix: Prefix, purpose: Purpose) -> Frame {
+    if to.address.is_unspecified() {
+        // The frame still reaches only that host (RFC 6085).
+        to.address = ALL_NODES.address;
     }
-    !u16::try_from(sum).unwrap_or(u16::MAX)
+    let mut message = match purpose {
+        Purpose::AskForAddress => head(MANAGED, 0),
+        Purpose::SkipWait => head(0, FIRMWARE_ROUTER),
+    };
+    message.extend_from_slice(&source_option(own));
+    message.extend_from_slice(&[3, 4, Prefix::LENGTH, ON_LINK]);
+    // Both lifetimes are infinite: no further advertisement follows, and Linux would drop its route to the link.
+    message.extend_from_slice(&[0xff; 8]);
+    message.extend_from_slice(&[0; 4]);
+    message.extend_from_slice(&prefix.network().addr().octets());
+    packet::discovery(own, to, message)
+}
+
+/// Encodes the fixed fields. Hop limit, reachable time and retransmission timer stay unspecified.
+fn head(flags: u8, router_seconds: u8) -> Vec<u8> {
+    let mut message = vec![ADVERTISEMENT, 0, 0, 0, 0, flags, 0, router_seconds];
+    message.resize(ADVERTISEMENT_LENGTH, 0);
+    message
+}
+
+/// Encodes the solicitation by which a node finds the routers of its link.
+pub(crate) fn solicit(own: [u8; 6]) -> Frame {
+    let mut message = vec![SOLICITATION, 0, 0, 0, 0, 0, 0, 0];
+    message.extend_from_slice(&source_option(own));
+    packet::discovery(own, ALL_ROUTERS, message)
+}
+
+/// A router, as it advertises itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Router {
+    pub(crate) address: Ipv6Addr,
+    /// Whether it sends hosts to DHCPv6 for their addresses.
+    pub(crate) is_managed: bool,
+    /// How long hosts use it.
+    pub(crate) lifetime: Duration,
+}
+
+impl Router {
+    /// Decodes an advertisement; `None` for other packets, and if its sender is no router.
+    pub(crate) fn parse(packet: &Packet<'_>) -> Option<Self> {
+        let message = packet.discovery(ADVERTISEMENT, ADVERTISEMENT_LENGTH)?;
+        let [_, _, _, _, _, flags, high, low, ..] = *message else { return None };
+        let lifetime = Duration::from_secs(u16::from_be_bytes([high, low]).into());
+        let router = Self { address: packet.source, is_managed: flags & MANAGED != 0, lifetime };
+        (!lifetime.is_zero() && router.address.is_unicast_link_local()).then_some(router)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    const ICMPV6: u8 = 58;
+
+    fn checksum(source: Ipv6Addr, target: Ipv6Addr, body: &[u8]) -> u16 {
+        packet::checksum(source, target, ICMPV6, body)
+    }
 
     /// Returns the solicitation of iPXE 1.0.0 in QEMU: no options, from its link-local address.
     fn solicitation(source: Ipv6Addr) -> Vec<u8> {
@@ -145,7 +166,7 @@ mod tests {
         let parsed = Solicitation::parse(&solicitation(Ipv6Addr::UNSPECIFIED)).unwrap();
         let answer = advertise([2, 0, 0, 0, 0, 1], [2, 0, 0, 0, 0, 2], parsed);
         assert_eq!(answer.to, [0x33, 0x33, 0, 0, 0, 1]);
-        assert_eq!(answer.packet[24..40], ALL_NODES.octets());
+        assert_eq!(answer.packet[24..40], ALL_NODES.address.octets());
     }
 
     #[test]

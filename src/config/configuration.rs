@@ -10,6 +10,7 @@
 //! | `devices`, `taken` | the hosts that are no machines, and the addresses that DHCP must not give |
 //! | `select`, [`directory`] | the machines that a command names: `n[01-32],@gpu` |
 //! | [`system`], `template` | the resolved system settings of one machine |
+//! | `families` | the IPv6 prefixes, and whether there is IPv4 |
 //! | [`hosts`] | the lines of `/etc/hosts` |
 //! | [`time`] | the group that `ntp` names |
 //! | `admission` | whether members admit the listed machines |
@@ -33,6 +34,7 @@ mod devices;
 pub mod directory;
 mod encrypted;
 pub mod explain;
+mod families;
 pub mod file;
 pub mod folder;
 mod hints;
@@ -92,6 +94,7 @@ pub struct Configuration {
     pub(crate) link: Subnet,
     /// Subnets behind relays.
     relayed: Vec<Subnet>,
+    has_ipv4: bool,
     ports: Ports,
     /// Whether the field `http-port` is set.
     names_http_port: bool,
@@ -168,6 +171,7 @@ impl Configuration {
             list_secret: None,
             link: own_subnet(settings)?,
             relayed: Vec::new(),
+            has_ipv4: true,
             ports: Ports::of(settings),
             names_http_port: false,
             names_own_pool: false,

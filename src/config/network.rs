@@ -11,8 +11,9 @@ pub mod resolve;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use linux::mac::Mac;
+use model::families::Families;
 use serde::{Deserialize, Serialize};
 
 use links::{Kind, Link, Links, Route};
@@ -30,8 +31,11 @@ pub struct Base {
     /// The tag of the boot network on that card.
     #[serde(default)]
     pub vlan: Option<u16>,
-    /// The machine's address in the fabric.
+    /// The machine's address in the fabric, or without IPv4 its number.
     pub address: Ipv4Net,
+    /// The kinds of addresses that it has there.
+    #[serde(default)]
+    pub families: Families,
     /// The default router.
     pub gateway: Option<Ipv4Addr>,
     /// The other routes of the lease.
@@ -40,6 +44,16 @@ pub struct Base {
 }
 
 impl Base {
+    /// Returns the machine's addresses in the fabric.
+    pub fn addresses(&self) -> Vec<IpNet> {
+        self.families.on_link(self.address)
+    }
+
+    /// Whether `link` has them.
+    pub fn is_on(&self, link: &Link) -> bool {
+        self.addresses().iter().all(|address| link.addresses.contains(address))
+    }
+
     /// Returns the network without any configuration.
     pub fn links(&self) -> Links {
         let mut links = BTreeMap::from([(self.port.clone(), Link::port())]);
@@ -64,7 +78,8 @@ impl Base {
 
     /// Returns its routes, the default one included.
     fn all_routes(&self) -> impl Iterator<Item = Route> {
-        self.routes.iter().cloned().chain(self.gateway.map(|gateway| Route::default_via(gateway.into())))
+        let default = self.gateway.map(|gateway| Route::default_via(gateway.into()));
+        self.routes.iter().cloned().chain(default).filter(|_| self.families.has_ipv4())
     }
 
     /// Gives the interface `name` the machine's address in the fabric, and the routes that no configured one replaces.
@@ -73,7 +88,7 @@ impl Base {
         let replaced: Vec<_> = configured.map(|route| route.to).collect();
         let Some(link) = links.get_mut(name) else { return };
         link.addresses.retain(|own| own.addr() != self.address.addr());
-        link.addresses.insert(self.address.into());
+        link.addresses.extend(self.addresses());
         link.routes.extend(self.all_routes().filter(|route| !replaced.contains(&route.to)));
     }
 
@@ -88,7 +103,7 @@ impl Base {
     ) -> Links {
         let mut links = links.clone();
         if let Some(link) = links.get_mut(name) {
-            link.addresses.remove(&earlier.address.into());
+            link.addresses.retain(|address| !earlier.addresses().contains(address));
             for route in earlier.all_routes().filter(|route| !configured.contains(route)) {
                 link.routes.remove(&route);
             }

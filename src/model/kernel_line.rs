@@ -9,9 +9,11 @@ pub mod root;
 pub mod sealed;
 pub mod value;
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
+use std::str::FromStr;
 
+use crate::families::{Families, Prefix, number_in};
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::trust::RootMode;
@@ -59,6 +61,10 @@ pub struct KernelLine {
     pub epoch: u64,
     /// `bootfabric.address`: address and prefix of this machine.
     pub address: Option<Ipv4Net>,
+    /// `bootfabric.ipv6`: the prefix of its IPv6 address.
+    pub ipv6: Option<Prefix>,
+    /// `bootfabric.ipv4`: whether it has IPv4 beside that.
+    pub ipv4: bool,
     /// `bootfabric.gateway`: the default router.
     pub gateway: Option<Ipv4Addr>,
     /// `bootfabric.mac`: the interface that the firmware booted over.
@@ -67,6 +73,8 @@ pub struct KernelLine {
     pub vlan: Option<u16>,
     /// `bootfabric.peers`: first peers, best first.
     pub peers: Vec<Ipv4Addr>,
+    /// `bootfabric.peers6`: the same with IPv6 addresses. A first stage without IPv6 stops at one among the others.
+    pub peers6: Vec<Ipv6Addr>,
     /// `bootfabric.swarm-port`.
     pub swarm_port: u16,
     /// `bootfabric.http-port`.
@@ -105,10 +113,13 @@ impl Default for KernelLine {
             release: None,
             epoch: 0,
             address: None,
+            ipv6: None,
+            ipv4: true,
             gateway: None,
             mac: None,
             vlan: None,
             peers: Vec::new(),
+            peers6: Vec::new(),
             swarm_port: SWARM_PORT,
             http_port: HTTP_PORT,
             limits: Limits::default(),
@@ -129,6 +140,17 @@ impl Default for KernelLine {
 }
 
 impl KernelLine {
+    /// Returns the kinds of addresses that the machine has.
+    pub fn families(&self) -> Families {
+        Families::new(self.ipv6, self.ipv4)
+    }
+
+    /// Returns the first peers that the machine can reach, best first.
+    pub fn first_peers(&self) -> Vec<IpAddr> {
+        let ipv4 = self.peers.iter().copied().filter(|_| self.families().has_ipv4()).map(IpAddr::V4);
+        ipv4.chain(self.peers6.iter().copied().map(IpAddr::V6)).collect()
+    }
+
     /// Returns the argument, if there is one, for which init must wait for the whole root.
     pub fn needs_whole_root(&self) -> Option<&'static str> {
         let reasons = [
@@ -188,13 +210,16 @@ impl Parsed {
             "release" => line.release = Some(required(value)?.parse().map_err(|_| ValueError::Release)?),
             "epoch" => line.epoch = line.epoch.max(required(value)?.parse().map_err(|_| ValueError::Count)?),
             "address" => line.address = Some(address(required(value)?)?),
+            "ipv6" => line.ipv6 = Some(required(value)?.parse().map_err(|_| ValueError::Prefix)?),
+            "ipv4" => line.ipv4 = flag(value)?,
             "gateway" => line.gateway = gateway(required(value)?)?,
             "mac" => line.mac = Some(mac(required(value)?)?),
             "vlan" => {
                 let id = required(value)?.parse().ok().filter(|id| (1..=4094).contains(id));
                 line.vlan = Some(id.ok_or(ValueError::Vlan)?);
             }
-            "peers" => line.peers = peers(required(value)?)?,
+            "peers" => line.peers = peers(required(value)?).map_err(|_| ValueError::Peers)?,
+            "peers6" => line.peers6 = peers(required(value)?).map_err(|_| ValueError::Peers6)?,
             "swarm-port" => line.swarm_port = port(required(value)?)?,
             "http-port" => line.http_port = port(required(value)?)?,
             "upload-limit" => {
@@ -253,6 +278,22 @@ pub fn with_epoch(arguments: &str, heads: &Heads) -> (String, u64) {
     let last = heads.epoch_without_archives();
     let more = if whole == last { String::new() } else { format!(" bootfabric.epoch={whole}") };
     (format!("{arguments}{more}"), last)
+}
+
+/// Returns the arguments that give a machine these `families` and first `peers`.
+///
+/// A machine with IPv4 reaches its peers by that, whichever family it has booted over.
+pub fn network_arguments(families: Families, peers: &[IpAddr]) -> String {
+    let listed = |peer: &IpAddr| if families.has_ipv4() { number_in(*peer).into() } else { *peer };
+    let peers: Vec<_> = peers.iter().map(|peer| listed(peer).to_string()).collect();
+    let peers = peers.join(",");
+    match families {
+        Families::Ipv4 => format!("bootfabric.peers={peers}"),
+        Families::Both(prefix) => format!("bootfabric.peers={peers} bootfabric.ipv6={prefix}"),
+        Families::Ipv6(prefix) => {
+            format!("bootfabric.peers6={peers} bootfabric.ipv6={prefix} bootfabric.ipv4=no")
+        }
+    }
 }
 
 /// Checks arguments that an operator adds to the kernel line: a mistake would stop every machine that gets it.
@@ -355,13 +396,8 @@ fn count(value: &str) -> Result<u32, ValueError> {
     value.parse().ok().filter(|count| *count != 0).ok_or(ValueError::Count)
 }
 
-fn peers(value: &str) -> Result<Vec<Ipv4Addr>, ValueError> {
-    value
-        .split(',')
-        .filter(|peer| !peer.is_empty())
-        .take(MAX_PEERS)
-        .map(|peer| peer.parse().map_err(|_| ValueError::Peers))
-        .collect()
+fn peers<A: FromStr>(value: &str) -> Result<Vec<A>, A::Err> {
+    value.split(',').filter(|peer| !peer.is_empty()).take(MAX_PEERS).map(str::parse).collect()
 }
 
 fn breaks(value: &str) -> Vec<String> {

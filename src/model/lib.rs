@@ -10,6 +10,7 @@
 //! | [`crowd`] | how many machines boot at once: the peers of a boot script, and what a machine downloads first |
 //! | [`disk_name`] | the names that operators use for disks |
 //! | [`event`] | events of a node, for programs and for people |
+//! | [`families`] | the kinds of addresses that a machine has |
 //! | [`foreign`] | images that run no node, and orders to boot one once |
 //! | [`health_checks`] | which files are health checks |
 //! | [`identity`] | where a machine's key comes from; admission by the configuration's list |
@@ -38,6 +39,7 @@ pub mod calendar;
 pub mod crowd;
 pub mod disk_name;
 pub mod event;
+pub mod families;
 pub mod foreign;
 pub mod health_checks;
 pub mod identity;

@@ -1,12 +1,13 @@
 //! The configuration of a node, with all defaults applied.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
+use crate::families::Families;
 use anyhow::Context;
 use fabric::id::ObjectId;
 use fabric::trust::{RootMode, TrustRoot};
-use ipnet::Ipv4Net;
+use ipnet::{Ipv4Net, Ipv6Net};
 use pxe::dhcp::Mode;
 use pxe::dhcp::config::ProxyStyle;
 use serde::{Deserialize, Serialize};
@@ -71,11 +72,17 @@ pub struct NodeConfig {
     pub interface: String,
     /// Its hardware address, `52:54:00:…`.
     pub mac: String,
-    /// The node's address; `None` until it has chosen one.
+    /// The node's IPv4 address, or without IPv4 its number; `None` until it has chosen one.
     pub address: Option<Ipv4Net>,
     /// The address that the node added to the interface, and removes when it ends.
     #[serde(default)]
     pub added_address: Option<Ipv4Net>,
+    /// The kinds of addresses that the node has.
+    #[serde(default)]
+    pub families: Families,
+    /// The IPv6 address that the node added to the interface, and removes when it ends.
+    #[serde(default)]
+    pub added_ipv6: Option<Ipv6Net>,
     /// The node's name.
     pub name: String,
     /// The public key that everything is checked against.
@@ -86,6 +93,9 @@ pub struct NodeConfig {
     pub store: PathBuf,
     /// First peers.
     pub first_peers: Vec<Ipv4Addr>,
+    /// Those with IPv6 addresses. Programs without IPv6 could not read them in the same list.
+    #[serde(default)]
+    pub first_peers6: Vec<Ipv6Addr>,
     /// Release to download; `None` for the one in the store.
     pub release: Option<ObjectId>,
     /// Epoch of the signed heads when the machine booted. The node boots no machine until its heads have reached it.
@@ -133,11 +143,14 @@ impl NodeConfig {
             mac,
             address: None,
             added_address: None,
+            families: Families::Ipv4,
+            added_ipv6: None,
             name: name.into(),
             trust_root,
             state: STATE.into(),
             store: STORE.into(),
             first_peers: vec![],
+            first_peers6: vec![],
             release: None,
             epoch: 0,
             rack: String::new(),
@@ -152,6 +165,25 @@ impl NodeConfig {
             configures: true,
             volatile: true,
             awaits_disk: false,
+        }
+    }
+
+    /// Returns the first peers of both families.
+    #[must_use]
+    pub fn peers(&self) -> Vec<IpAddr> {
+        let ipv6 = self.first_peers6.iter().copied().map(IpAddr::V6);
+        self.first_peers.iter().copied().map(IpAddr::V4).chain(ipv6).collect()
+    }
+
+    /// Replaces the first peers of both families.
+    pub fn set_peers(&mut self, peers: &[IpAddr]) {
+        self.first_peers.clear();
+        self.first_peers6.clear();
+        for peer in peers {
+            match *peer {
+                IpAddr::V4(peer) => self.first_peers.push(peer),
+                IpAddr::V6(peer) => self.first_peers6.push(peer),
+            }
         }
     }
 

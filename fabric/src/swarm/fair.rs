@@ -5,11 +5,23 @@
 //! are replaced: a newcomer takes the place of an entry whose address [has more](eviction_victim) than its own.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+
+/// Returns the address whose share a peer uses.
+///
+/// One host can use any address of its /64. So those count as one, except for the low 32 bits, which number the machines.
+pub(crate) fn counted_as(peer: IpAddr) -> IpAddr {
+    match peer {
+        IpAddr::V6(address) if address.segments()[4..6] != [0, 0] => {
+            Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into()
+        }
+        _ => peer,
+    }
+}
 
 /// Chooses the entry to evict from a full table for an entry of the owner `newcomer`: the highest entry of the owner
 /// with the most entries. `None` if that owner would then have fewer entries than `newcomer`.
@@ -46,6 +58,7 @@ impl Slots {
 
     /// Takes a slot for `address`, unless it has as many as are free.
     pub(crate) fn take(&self, address: IpAddr) -> Option<Slot> {
+        let address = counted_as(address);
         let mut taken = self.shared.taken.lock();
         let free = self.max.saturating_sub(taken.values().sum());
         let own = taken.get(&address).copied().unwrap_or(0);

@@ -1,6 +1,6 @@
 //! The description that a node publishes of itself, and its signed form.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -34,7 +34,8 @@ pub struct MemberInfo {
     pub node: NodeId,
     /// A name for people, at most [`MAX_NAME`] bytes.
     pub name: String,
-    /// The node's IPv4 address on the fabric's network; unspecified while it has none.
+    /// The node's IPv4 address on the fabric's network; unspecified while it has none. Without IPv4 it only
+    /// identifies the node.
     pub address: Ipv4Addr,
     /// The port where it serves blobs and boot files over HTTP; 0 if it does not.
     pub http_port: u16,
@@ -54,9 +55,21 @@ pub struct MemberInfo {
     pub release: Option<ObjectId>,
     /// Memory that it offers for content which it does not need itself (MiB).
     pub spare_mib: u32,
-    /// What it keeps; `None` if its program does not say that. In the signed form it comes last.
+    /// What it keeps; `None` if its program does not say that. In the signed form it follows the presence.
     #[serde(skip)]
     pub keeping: Option<Keeping>,
+    /// Its IPv6 address. In the signed form it comes last.
+    #[serde(skip)]
+    pub ipv6: Option<MemberIpv6>,
+}
+
+/// The IPv6 address of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberIpv6 {
+    /// The address.
+    pub address: Ipv6Addr,
+    /// Whether the node has no IPv4.
+    pub is_only: bool,
 }
 
 /// What a node says about the content that it keeps.
@@ -128,6 +141,7 @@ impl MemberInfo {
             release: None,
             spare_mib: 0,
             keeping: None,
+            ipv6: None,
         }
     }
 
@@ -141,10 +155,16 @@ impl MemberInfo {
         PeerHint { far: !rack.is_empty() && self.rack != rack, rack: number }
     }
 
+    /// Returns the address at which other nodes reach it: that of IPv4, if it has both.
+    #[must_use]
+    pub fn main_address(&self) -> IpAddr {
+        self.ipv6.filter(|ipv6| ipv6.is_only).map_or(self.address.into(), |ipv6| ipv6.address.into())
+    }
+
     /// Returns the address at which other nodes dial its `port`.
     #[must_use]
     pub fn dial_address(&self, port: u16) -> SocketAddr {
-        (self.address, port).into()
+        (self.main_address(), port).into()
     }
 
     /// Returns the address of its swarm, if known.
@@ -301,7 +321,8 @@ fn encode_body(
     info: &MemberInfo,
     presence: Presence,
 ) -> Result<Vec<u8>, codec::CodecError> {
-    codec::encode("member", &(revision, info, presence as u8, TABLE_RULES, Keeping::encode(info.keeping)))
+    let keeping = Keeping::encode(info.keeping);
+    codec::encode("member", &(revision, info, presence as u8, TABLE_RULES, keeping, info.ipv6))
 }
 
 fn signed_bytes(tag: FabricTag, body: &[u8]) -> Vec<u8> {
@@ -338,10 +359,12 @@ impl SignedMember {
         if self.body.len() > MAX_BODY {
             return Err(MemberError::TooLong { what: "description", max: MAX_BODY });
         }
-        // Earlier releases end the body before these three bytes, or after the first.
-        let padded = [&self.body[..], &[Presence::Gossips as u8, 0, Keeping::encode(None)]].concat();
-        let (revision, mut info, presence, table_rules, keeping): (Revision, MemberInfo, u8, u8, u8) =
+        type Body = (Revision, MemberInfo, u8, u8, u8, Option<MemberIpv6>);
+        // Earlier releases end the body before one of the last four values. A zero means that it is missing.
+        let padded = [&self.body[..], &[Presence::Gossips as u8, 0, Keeping::encode(None), 0]].concat();
+        let (revision, mut info, presence, table_rules, keeping, ipv6): Body =
             codec::decode_prefix("member", &padded)?;
+        info.ipv6 = ipv6;
         let presence = match presence {
             0 => Presence::Gossips,
             2 => Presence::Left,

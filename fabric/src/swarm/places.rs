@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use super::dial::TARGET_DEGREE;
-use super::fair::eviction_victim;
+use super::fair::{counted_as, eviction_victim};
 use crate::id::NodeId;
 
 /// Most peers that dialled this node. Twice the number that a node wants, because it cannot choose who dials it.
@@ -58,12 +58,13 @@ impl Place {
     pub(super) fn room(&self, peers: impl Iterator<Item = Self> + Clone, is_predecessor: bool) -> Room {
         let accepted = peers.filter(|peer| !peer.dialled_by_us);
         // One machine can make keys for any place in the ring.
-        let is_needed = is_predecessor && accepted.clone().all(|peer| peer.address != self.address);
+        let own = counted_as(self.address);
+        let is_needed = is_predecessor && accepted.clone().all(|peer| counted_as(peer.address) != own);
         let places = MAX_ACCEPTED + if is_needed { FOR_PREDECESSORS } else { 0 };
         if self.dialled_by_us || accepted.clone().count() < places {
             return Room::Free;
         }
-        let entries = accepted.map(|peer| (peer.address, (peer.since, peer.node)));
-        eviction_victim(entries, &self.address).map_or(Room::Full, |(_, node)| Room::InsteadOf(node))
+        let entries = accepted.map(|peer| (counted_as(peer.address), (peer.since, peer.node)));
+        eviction_victim(entries, &own).map_or(Room::Full, |(_, node)| Room::InsteadOf(node))
     }
 }

@@ -1,4 +1,4 @@
-//! Finds out by ARP whether an address is in use on the link (RFC 5227).
+//! Finds out whether an address is in use on the link: by ARP (RFC 5227), or without IPv4 by neighbour discovery.
 //!
 //! A node that chooses its own address waits for the answer ([`probe`]). Offers do not wait: the node probes the
 //! addresses of the pool in the background (`send_probe`).
@@ -14,6 +14,7 @@ use super::client::ClientKey;
 use super::config::Network;
 use super::interface::Interface;
 use super::packet_socket::{Frames, PacketSocket};
+use crate::ipv6::{Families, neighbour};
 
 /// Probes per address (RFC 5227 §1.1, `PROBE_NUM`).
 pub const PROBES: u32 = 3;
@@ -36,13 +37,27 @@ const BROADCAST_MAC: [u8; 6] = [0xff; 6];
 /// # Errors
 /// If the packet socket cannot be opened or used: `CAP_NET_RAW` is needed, and an interface that is up.
 pub async fn probe(interface: &Interface, address: Ipv4Addr, within: Duration) -> io::Result<bool> {
-    ask(interface, &[address].into(), within, |_, _| true).await
+    probe_in(Families::Ipv4, interface, address, within).await
+}
+
+/// Like [`probe`], for the machine with this `number` on a link with these `families`.
+///
+/// # Errors
+/// As [`probe`].
+pub async fn probe_in(
+    families: Families,
+    interface: &Interface,
+    number: Ipv4Addr,
+    within: Duration,
+) -> io::Result<bool> {
+    ask(interface, families, &[number].into(), within, |_, _| true).await
 }
 
 /// Probes addresses like [`probe`], but disregards a device that answers for any address.
 #[derive(Debug)]
 pub struct Prober<'a> {
     interface: &'a Interface,
+    families: Families,
     proxy: Option<[u8; 6]>,
 }
 
@@ -50,7 +65,12 @@ impl<'a> Prober<'a> {
     /// Returns a prober that knows no such device yet.
     #[must_use]
     pub fn new(interface: &'a Interface) -> Self {
-        Self { interface, proxy: None }
+        Self { interface, families: Families::Ipv4, proxy: None }
+    }
+
+    /// Makes it ask on a link with these `families`.
+    pub fn set_families(&mut self, families: Families) {
+        self.families = families;
     }
 
     /// Returns the device that answers for any address, if one was found.
@@ -78,7 +98,7 @@ impl<'a> Prober<'a> {
             user = Some(by).filter(|by| Some(*by) != self.proxy);
             user.is_some()
         };
-        ask(self.interface, &[address].into(), PROBE_TIME, is_user).await?;
+        ask(self.interface, self.families, &[address].into(), PROBE_TIME, is_user).await?;
         Ok(user)
     }
 
@@ -88,7 +108,7 @@ impl<'a> Prober<'a> {
             answered.extend((by == device).then_some(address));
             answered.len() >= CONVINCING_SAMPLES
         };
-        ask(self.interface, &samples(network), PROBE_TIME, is_convincing).await
+        ask(self.interface, self.families, &samples(network), PROBE_TIME, is_convincing).await
     }
 }
 
@@ -112,11 +132,13 @@ pub fn proxy_warning(device: ClientKey) -> String {
 /// Probes `addresses`, and passes each claim to `is_enough`. Returns true as soon as that does.
 async fn ask(
     interface: &Interface,
+    families: Families,
     addresses: &BTreeSet<Ipv4Addr>,
     within: Duration,
     mut is_enough: impl FnMut(Ipv4Addr, [u8; 6]) -> bool,
 ) -> io::Result<bool> {
-    let socket = PacketSocket::open(interface, Frames::Arp)?;
+    let frames = if families.has_ipv4() { Frames::Arp } else { Frames::Ipv6ForServers };
+    let socket = PacketSocket::open(interface, frames)?;
     let start = Instant::now();
     let deadline = start + within;
     let mut next = interval_at(start, (within / PROBES).max(Duration::from_millis(1)));
@@ -130,9 +152,15 @@ async fn ask(
                 match socket.try_receive(&mut buffer) {
                     Ok(frame) => {
                         let packet = buffer.get(..frame.length).unwrap_or_default();
-                        if let Some(arp) = Arp::parse(packet)
-                            && let Some(&address) = addresses.iter().find(|it| arp.claims(**it, interface.mac))
-                            && is_enough(address, arp.sender_mac)
+                        let claim = match families {
+                            Families::Ipv6(prefix) => {
+                                let number = neighbour::advertised(packet).and_then(|it| prefix.number_of(it));
+                                number.filter(|it| addresses.contains(it)).map(|number| (number, frame.source))
+                            }
+                            Families::Ipv4 | Families::Both(_) => claim_in(packet, addresses, interface.mac),
+                        };
+                        if let Some((address, by)) = claim
+                            && is_enough(address, by)
                         {
                             return Ok(true);
                         }
@@ -143,7 +171,7 @@ async fn ask(
             }
             _ = next.tick(), if sent < PROBES => {
                 for &address in addresses {
-                    send_probe(&socket, interface.mac, address)?;
+                    send_probe(&socket, interface.mac, families, address)?;
                 }
                 sent += 1;
             }
@@ -152,9 +180,26 @@ async fn ask(
     }
 }
 
-/// Sends one ARP probe for `address`. Answers arrive at the same socket.
-pub(super) fn send_probe(socket: &PacketSocket, own: [u8; 6], address: Ipv4Addr) -> io::Result<()> {
-    socket.send(BROADCAST_MAC, &Arp::probe(own, address))
+/// Returns the one of `addresses` that an ARP packet claims, and for which card.
+fn claim_in(packet: &[u8], addresses: &BTreeSet<Ipv4Addr>, own: [u8; 6]) -> Option<(Ipv4Addr, [u8; 6])> {
+    let arp = Arp::parse(packet)?;
+    Some((*addresses.iter().find(|address| arp.claims(**address, own))?, arp.sender_mac))
+}
+
+/// Sends one probe for `number`. The socket must be one for the protocol that these `families` ask with.
+pub(super) fn send_probe(
+    socket: &PacketSocket,
+    own: [u8; 6],
+    families: Families,
+    number: Ipv4Addr,
+) -> io::Result<()> {
+    match families {
+        Families::Ipv6(prefix) => {
+            let frame = neighbour::solicit(own, prefix.address(number));
+            socket.send(frame.to, &frame.packet)
+        }
+        Families::Ipv4 | Families::Both(_) => socket.send(BROADCAST_MAC, &Arp::probe(own, number)),
+    }
 }
 
 /// Returns the IPv4 and Ethernet address of the sender of an ARP packet; `None` for probes, whose sender has no IPv4

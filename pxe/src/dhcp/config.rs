@@ -3,7 +3,7 @@
 //! [`Config`] holds the operator's values; [`Settings`] is their checked form, which the core reads.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use super::client::ClientKey;
@@ -17,6 +17,7 @@ use super::probe::FabricId;
 use super::reservation::Reservations;
 pub use super::reservation::{Overrides, Reservation};
 pub use super::subnet::{Network, Subnet};
+use crate::ipv6::Families;
 
 /// How this node takes part in DHCP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -78,6 +79,8 @@ pub struct Config {
     pub answer_unknown: bool,
     /// Whether to probe the pool by ARP for addresses that unknown hosts use.
     pub sweep: bool,
+    /// The kinds of addresses that this node has. Without IPv4, `server` is only its number.
+    pub families: Families,
 }
 
 impl Config {
@@ -99,6 +102,7 @@ impl Config {
             fabric: FabricId::default(),
             answer_unknown: true,
             sweep: true,
+            families: Families::Ipv4,
         }
     }
 }
@@ -129,6 +133,10 @@ impl Settings {
     /// # Errors
     /// [`ConfigError`] if the configuration is inconsistent.
     pub fn new(mut config: Config) -> Result<Self, ConfigError> {
+        if config.mode == Mode::Auto && !config.families.has_ipv4() {
+            // A server of IPv4 addresses is no rival, and the probes for it would be IPv4 packets.
+            config.mode = Mode::Full;
+        }
         config.subnets.sort_by_key(|subnet| !subnet.network.contains(config.server));
         let subnets: Vec<_> =
             config.subnets.iter().map(|s| ServedSubnet { subnet: s.clone(), pool: Pool::new(s) }).collect();
@@ -166,6 +174,11 @@ impl Settings {
     #[must_use]
     pub fn subnet_of(&self, address: Ipv4Addr) -> Option<&ServedSubnet> {
         self.subnets.iter().find(|served| served.subnet.network.contains(address))
+    }
+
+    /// Returns the IPv6 address of the machine with this number, if its subnet has a prefix.
+    pub(super) fn ipv6_of(&self, number: Ipv4Addr) -> Option<Ipv6Addr> {
+        Some(self.subnet_of(number)?.subnet.ipv6?.address(number))
     }
 
     /// Whether a subnet is that of this node's link.

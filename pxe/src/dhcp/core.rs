@@ -14,6 +14,7 @@ mod confirmed;
 mod decide;
 mod devices;
 mod fabrics;
+mod ipv6;
 mod observe;
 mod port;
 mod probing;
@@ -22,6 +23,7 @@ mod recent;
 mod relays;
 mod replicate;
 mod responders;
+mod routers;
 mod site;
 mod solicit;
 mod standby;
@@ -46,6 +48,7 @@ use super::time::Time;
 use configure::Identified;
 use confirmed::Confirmed;
 use fabrics::Fabrics;
+use ipv6::{Exchange, Ipv6};
 use observe::Observer;
 use port::Port;
 use probing::Probing;
@@ -53,6 +56,7 @@ use proxy_arp::ProxyArp;
 use recent::Recent;
 use relays::Relays;
 use responders::Responders;
+use routers::Routers;
 use site::Site;
 use solicit::Booting;
 use standby::{SeenReplies, Server, Standby};
@@ -108,7 +112,8 @@ pub enum Output {
         /// The source port: 67 or 4011.
         from_port: u16,
     },
-    /// Send an ARP request for this address. Pass an answer to [`Core::address_taken`].
+    /// Ask the link who uses this address: by ARP, or without IPv4 by neighbour discovery.
+    /// Pass an answer to [`Core::address_taken`].
     ArpProbe(Ipv4Addr),
     /// Send these leases to all other nodes at once.
     Replicate(Vec<LeaseRecord>),
@@ -143,6 +148,8 @@ pub struct Core {
     port: Port,
     proxy_arp: ProxyArp,
     takeovers: Takeovers,
+    ipv6: Ipv6,
+    routers: Routers,
     /// The nodes that have claimed an address for this node's hardware address, and how often.
     rivals: BTreeMap<MemberId, u32>,
     changed: BTreeSet<Holder>,
@@ -165,6 +172,8 @@ struct Request {
     arrival: Arrival,
     /// Whether it is a DISCOVER although a node has made an offer. A switch with DHCP snooping may have dropped that.
     is_repeated: bool,
+    /// The DHCPv6 message that `packet` was translated from.
+    ipv6: Option<Box<Exchange>>,
 }
 
 impl Request {
@@ -224,6 +233,8 @@ impl Core {
             port: Port::default(),
             proxy_arp: ProxyArp::default(),
             takeovers: Takeovers::default(),
+            ipv6: Ipv6::default(),
+            routers: Routers::default(),
             rivals: BTreeMap::new(),
             changed: BTreeSet::new(),
             packets: VecDeque::new(),
@@ -236,6 +247,7 @@ impl Core {
         core.rank_members();
         core.claim_own_address();
         core.probe_if_due();
+        core.look_for_routers();
         Ok(core)
     }
 
@@ -250,7 +262,8 @@ impl Core {
             return self.report_bootp(bytes);
         };
         self.note_relay(&packet, arrival);
-        if self.handle_probe(&packet) || self.observe_boot_file(&packet) {
+        let has_ipv4 = self.families().has_ipv4();
+        if has_ipv4 && (self.handle_probe(&packet) || self.observe_boot_file(&packet)) {
             return;
         }
         self.recent.add(self.now, bytes);
@@ -264,12 +277,19 @@ impl Core {
             self.frame_arrived(now);
         }
         let is_repeated = packet.message_type == MessageType::Discover && self.has_missed_offer(client.key);
-        let mut request = Request { packet, client, arrival, is_repeated };
+        let mut request = Request { packet, client, arrival, is_repeated, ipv6: None };
         self.identify(&mut request.client);
         if self.is_left_to_others(&request) {
             self.counters.ignored_unknown += 1;
-            return;
+        } else if has_ipv4 {
+            self.handle_request(request);
+        } else {
+            self.refuse_ipv4(&request);
         }
+    }
+
+    /// Handles the request of a client that this fabric serves, in either family.
+    fn handle_request(&mut self, request: Request) {
         self.note_boot(&request);
         self.note_starter(&request);
         match request.packet.message_type {
@@ -405,6 +425,9 @@ impl Core {
     pub fn observe_reply(&mut self, now: Time, bytes: &[u8]) -> Result<(), PacketError> {
         self.advance(now);
         let packet = Packet::parse(bytes)?;
+        if !self.families().has_ipv4() {
+            return Ok(());
+        }
         if packet.address_option(OptionCode::ServerIdentifier) != Some(self.server()) {
             self.recent.add(self.now, bytes);
         }

@@ -157,6 +157,7 @@ pub fn start_on_cards(
 ) -> Result<(DhcpHandle, Replication, BootEvents), DriverError> {
     let interface = Interface::find(interface)?;
     let mode = config.mode;
+    let families = config.families;
     let mut core = Core::new(config, me)?;
     core.set_standing(Time::ZERO, standing);
     let sockets = match (mode, sockets) {
@@ -167,7 +168,12 @@ pub fn start_on_cards(
     let mut endpoints = sockets::Endpoints::open(&interface, sockets.as_ref(), mode)?;
     let cannot_watch = |error| sockets::socket_error("watch the link", &interface, error);
     endpoints.listen_on(cards).map_err(cannot_watch)?;
-    let port = matches!(mode, Mode::Full | Mode::Auto).then(|| port::PortWatch::start(&interface, &mut core));
+    if mode != Mode::Off {
+        endpoints.use_families(&interface, families)?;
+    }
+    // Only frames of IPv4 show that a port forwards.
+    let watches_port = matches!(mode, Mode::Full | Mode::Auto) && families.has_ipv4();
+    let port = watches_port.then(|| port::PortWatch::start(&interface, &mut core));
     let port = port.transpose().map_err(cannot_watch)?;
 
     let (commands, command_receiver) = mpsc::channel(COMMANDS);

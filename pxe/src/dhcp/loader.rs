@@ -3,7 +3,7 @@
 //! Owns names and transports of loaders. Does not know packets, nor whether a file exists.
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
 use super::class::{Architecture, ClientClass, canonical as canonical_arch};
@@ -38,8 +38,21 @@ impl Loader {
     pub fn boot_file(&self, server: Ipv4Addr, http_port: u16) -> Option<String> {
         match self {
             Self::Tftp(name) => Some(name.clone()),
-            Self::Http(path) if http_port == 80 => Some(format!("http://{server}/{path}")),
-            Self::Http(path) => Some(format!("http://{server}:{http_port}/{path}")),
+            _ => self.url_at(&server, http_port),
+        }
+    }
+
+    /// Returns the URL for DHCPv6, which names TFTP that way too (RFC 5970).
+    #[must_use]
+    pub fn ipv6_url(&self, server: Ipv6Addr, http_port: u16) -> Option<String> {
+        self.url_at(&format_args!("[{server}]"), http_port)
+    }
+
+    fn url_at(&self, host: &dyn std::fmt::Display, http_port: u16) -> Option<String> {
+        match self {
+            Self::Tftp(name) => Some(format!("tftp://{host}/{}", name.trim_start_matches('/'))),
+            Self::Http(path) if http_port == 80 => Some(format!("http://{host}/{path}")),
+            Self::Http(path) => Some(format!("http://{host}:{http_port}/{path}")),
             Self::Url(url) => Some(url.clone()),
             Self::Nothing => None,
         }

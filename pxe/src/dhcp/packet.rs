@@ -137,6 +137,39 @@ impl Packet {
         })
     }
 
+    /// Makes the message of an Ethernet client, without addresses and options.
+    pub(super) fn request(message_type: MessageType, mac: [u8; 6], xid: u32) -> Self {
+        let mut hardware_address = [0; MAX_HARDWARE_ADDRESS];
+        hardware_address[..mac.len()].copy_from_slice(&mac);
+        Self {
+            op: BOOT_REQUEST,
+            hardware_type: ETHERNET,
+            xid,
+            flags: 0,
+            ciaddr: Ipv4Addr::UNSPECIFIED,
+            yiaddr: Ipv4Addr::UNSPECIFIED,
+            siaddr: Ipv4Addr::UNSPECIFIED,
+            giaddr: Ipv4Addr::UNSPECIFIED,
+            file: Vec::new(),
+            message_type,
+            name_end: [0; NAME_END],
+            hardware_length: 6,
+            hardware_address,
+            options: Options::default(),
+        }
+    }
+
+    /// Adds an option that it does not have yet, unless the value is empty.
+    pub(super) fn add_option(&mut self, code: OptionCode, value: &[u8]) {
+        let Options { values, spans } = &mut self.options;
+        if let Ok(start) = u16::try_from(values.len())
+            && let Ok(length @ 1..) = u16::try_from(value.len())
+        {
+            spans.push(Span { code: code.into(), start, length });
+            values.extend_from_slice(value);
+        }
+    }
+
     /// Returns the client's hardware address: `hlen` bytes, 0 to 16.
     #[must_use]
     pub fn chaddr(&self) -> &[u8] {

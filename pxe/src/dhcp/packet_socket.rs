@@ -1,11 +1,11 @@
 //! A packet socket on one interface, for frames that UDP sockets cannot receive or send.
 //!
-//! Used for replies of other servers (which go to the clients' port), for ARP, and for ICMPv6 without the kernel's
-//! IPv6. Frames have no link header (`SOCK_DGRAM`). A filter in the kernel drops all other traffic.
+//! Used for replies of other servers (which go to the clients' port), for ARP, and for DHCPv6 and ICMPv6 without
+//! the kernel's IPv6. Frames have no link header (`SOCK_DGRAM`). A filter in the kernel drops all other traffic.
 
 use std::io;
 use std::mem::size_of;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 use nix::errno::Errno;
 use nix::libc;
@@ -30,6 +30,10 @@ pub(crate) enum Frames {
     DhcpReplies,
     /// Router solicitations.
     Solicitations,
+    /// DHCPv6 to servers, and the advertisements of routers and of neighbours.
+    Ipv6ForServers,
+    /// DHCPv6 to clients.
+    Dhcp6Replies,
     /// ARP.
     Arp,
     /// ARP without probes, whose senders have no address. The sweeps of all nodes would otherwise wake each of them.
@@ -38,10 +42,23 @@ pub(crate) enum Frames {
     Forwarded,
 }
 
-/// An open packet socket.
+/// A packet socket that a tokio runtime watches.
 #[derive(Debug)]
 pub(crate) struct PacketSocket {
     socket: AsyncFd<OwnedFd>,
+    place: Place,
+}
+
+/// A packet socket that needs no runtime. It never blocks.
+#[derive(Debug)]
+pub(crate) struct RawSocket {
+    socket: OwnedFd,
+    place: Place,
+}
+
+/// The interface and the protocol of a socket.
+#[derive(Debug, Clone, Copy)]
+struct Place {
     index: u32,
     protocol: u16,
 }
@@ -53,22 +70,46 @@ pub(crate) struct Frame {
     pub(crate) source: [u8; 6],
 }
 
-impl PacketSocket {
-    /// Opens a socket on `interface`. Needs `CAP_NET_RAW` and a tokio runtime.
+impl RawSocket {
+    /// Opens a socket on `interface`. Needs `CAP_NET_RAW`.
     pub(crate) fn open(interface: &Interface, frames: Frames) -> io::Result<Self> {
         let protocol = frames.protocol();
         // With protocol 0 the socket receives nothing until the filter is set and the interface chosen.
         let socket =
             Socket::new(Domain::PACKET, Type::DGRAM.nonblocking().cloexec(), Some(Protocol::from(0)))?;
         socket.attach_filter(frames.filter())?;
-        if matches!(frames, Frames::DhcpReplies) {
+        if matches!(frames, Frames::DhcpReplies | Frames::Ipv6ForServers) {
             enlarge_buffer(&socket)?;
         }
         bind(socket.as_raw_fd(), &link_address(interface.index, protocol, [0; 6])?)?;
         if let Some(group) = frames.group() {
             join(&socket, interface.index, group)?;
         }
-        Ok(Self { socket: register(socket.into())?, index: interface.index, protocol })
+        Ok(Self { socket: socket.into(), place: Place { index: interface.index, protocol } })
+    }
+
+    /// Reads a frame; `WouldBlock` if there is none.
+    pub(crate) fn receive(&self, buffer: &mut [u8]) -> io::Result<Frame> {
+        receive(&self.socket, buffer)
+    }
+
+    /// Sends a frame's content to an Ethernet address.
+    pub(crate) fn send(&self, to: [u8; 6], payload: &[u8]) -> io::Result<()> {
+        send(&self.socket, self.place, to, payload)
+    }
+}
+
+impl AsFd for RawSocket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
+    }
+}
+
+impl PacketSocket {
+    /// Opens a socket on `interface`. Needs `CAP_NET_RAW` and a tokio runtime.
+    pub(crate) fn open(interface: &Interface, frames: Frames) -> io::Result<Self> {
+        let RawSocket { socket, place } = RawSocket::open(interface, frames)?;
+        Ok(Self { socket: register(socket)?, place })
     }
 
     /// Waits until a frame can be read.
@@ -78,29 +119,37 @@ impl PacketSocket {
 
     /// Reads a frame, even one that the runtime has not noticed yet; `WouldBlock` if there is none.
     pub(crate) fn try_receive(&self, buffer: &mut [u8]) -> io::Result<Frame> {
-        let mut receive = || recvfrom::<LinkAddr>(self.socket.as_raw_fd(), buffer);
-        let (length, source) = match receive() {
+        match receive(self.socket.get_ref(), buffer) {
             // The runtime must learn that the socket is empty.
-            Err(Errno::EAGAIN) => self.socket.try_io(Interest::READABLE, |_| Ok(receive()?))?,
-            received => received?,
-        };
-        let source = source.and_then(|source| source.addr()).unwrap_or_default();
-        Ok(Frame { length, source })
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                self.socket.try_io(Interest::READABLE, |socket| receive(socket, buffer))
+            }
+            received => received,
+        }
     }
 
     /// Sends a frame's content to an Ethernet address.
     pub(crate) fn send(&self, to: [u8; 6], payload: &[u8]) -> io::Result<()> {
-        let to = link_address(self.index, self.protocol, to)?;
-        sendto(self.socket.as_fd().as_raw_fd(), payload, &to, MsgFlags::MSG_DONTWAIT)?;
-        Ok(())
+        send(self.socket.get_ref(), self.place, to, payload)
     }
+}
+
+fn receive(socket: &OwnedFd, buffer: &mut [u8]) -> io::Result<Frame> {
+    let (length, source) = recvfrom::<LinkAddr>(socket.as_raw_fd(), buffer)?;
+    Ok(Frame { length, source: source.and_then(|source| source.addr()).unwrap_or_default() })
+}
+
+fn send(socket: &OwnedFd, place: Place, to: [u8; 6], payload: &[u8]) -> io::Result<()> {
+    let to = link_address(place.index, place.protocol, to)?;
+    sendto(socket.as_raw_fd(), payload, &to, MsgFlags::MSG_DONTWAIT)?;
+    Ok(())
 }
 
 impl Frames {
     fn protocol(self) -> u16 {
         let protocol = match self {
             Self::DhcpReplies => libc::ETH_P_IP,
-            Self::Solicitations => libc::ETH_P_IPV6,
+            Self::Solicitations | Self::Ipv6ForServers | Self::Dhcp6Replies => libc::ETH_P_IPV6,
             Self::Arp | Self::ArpSenders => libc::ETH_P_ARP,
             Self::Forwarded => libc::ETH_P_ALL,
         };
@@ -111,7 +160,8 @@ impl Frames {
         match self {
             Self::Solicitations => Some(crate::ra::ALL_ROUTERS_MAC),
             Self::Forwarded => Some(BRIDGE_GROUP_MAC),
-            Self::DhcpReplies | Self::Arp | Self::ArpSenders => None,
+            Self::Ipv6ForServers => Some(super::v6::LINK_SERVERS.mac),
+            Self::DhcpReplies | Self::Dhcp6Replies | Self::Arp | Self::ArpSenders => None,
         }
     }
 
@@ -119,6 +169,8 @@ impl Frames {
         match self {
             Self::DhcpReplies => DHCP_REPLIES,
             Self::Solicitations => SOLICITATIONS,
+            Self::Ipv6ForServers => IPV6_FOR_SERVERS,
+            Self::Dhcp6Replies => DHCP6_REPLIES,
             Self::Arp => ARP,
             Self::ArpSenders => ARP_SENDERS,
             Self::Forwarded => FORWARDED,
@@ -171,6 +223,34 @@ const SOLICITATIONS: &[SockFilter] = &[
     op(IF_EQUAL, 0, 3, libc::IPPROTO_ICMPV6 as u32),
     op(LOAD_BYTE, 0, 0, 40),
     op(IF_EQUAL, 0, 1, 133),
+    op(RETURN, 0, 0, WHOLE_FRAME),
+    op(RETURN, 0, 0, 0),
+];
+
+/// UDP to port 547, and ICMPv6 of the types 134 and 136, all without extension headers.
+const IPV6_FOR_SERVERS: &[SockFilter] = &[
+    LOAD_PACKET_TYPE,
+    op(IF_GREATER, 9, 0, GROUP),
+    op(LOAD_BYTE, 0, 0, 6),
+    op(IF_EQUAL, 0, 2, libc::IPPROTO_UDP as u32),
+    op(LOAD_HALF, 0, 0, 42),
+    op(IF_EQUAL, 4, 5, 547),
+    op(IF_EQUAL, 0, 4, libc::IPPROTO_ICMPV6 as u32),
+    op(LOAD_BYTE, 0, 0, 40),
+    op(IF_EQUAL, 1, 0, 134),
+    op(IF_EQUAL, 0, 1, 136),
+    op(RETURN, 0, 0, WHOLE_FRAME),
+    op(RETURN, 0, 0, 0),
+];
+
+/// UDP to port 546, without extension headers.
+const DHCP6_REPLIES: &[SockFilter] = &[
+    LOAD_PACKET_TYPE,
+    op(IF_GREATER, 5, 0, GROUP),
+    op(LOAD_BYTE, 0, 0, 6),
+    op(IF_EQUAL, 0, 3, libc::IPPROTO_UDP as u32),
+    op(LOAD_HALF, 0, 0, 42),
+    op(IF_EQUAL, 0, 1, 546),
     op(RETURN, 0, 0, WHOLE_FRAME),
     op(RETURN, 0, 0, 0),
 ];

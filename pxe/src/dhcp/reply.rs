@@ -80,6 +80,12 @@ pub(super) fn boot_file(settings: &Settings, client: &Client) -> Option<String> 
     loader(settings, client)?.boot_file(file_server(settings, client)?, settings.config.http_port)
 }
 
+/// Returns the boot file of a client of DHCPv6, or the name that tells it why it has none.
+pub(super) fn boot_url(settings: &Settings, client: &Client) -> Option<String> {
+    let file = loader(settings, client).or(settings.config.loaders.notice(client.class))?;
+    file.ipv6_url(settings.ipv6_of(file_server(settings, client)?)?, settings.config.http_port)
+}
+
 /// Returns the file name that tells a client without a loader why it has none.
 fn notice(settings: &Settings, client: &Client) -> Option<String> {
     let file = settings.config.loaders.notice(client.class).filter(|_| loader(settings, client).is_none())?;

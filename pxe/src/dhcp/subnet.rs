@@ -1,9 +1,10 @@
 //! IPv4 networks, and the subnets that an operator configures.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::config_error::ConfigError;
+use crate::ipv6::Prefix;
 
 /// An IPv4 network in CIDR form; host bits are zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,17 +87,27 @@ pub struct Subnet {
     pub options: BTreeMap<u8, Vec<u8>>,
     /// Relays of this subnet whose own address (giaddr) lies outside of it.
     pub relays: Vec<Ipv4Addr>,
+    /// Its IPv6 prefix.
+    pub ipv6: Option<Prefix>,
+    /// DNS servers with IPv6 addresses.
+    pub ipv6_name_servers: Vec<Ipv6Addr>,
 }
 
 impl Subnet {
     /// Returns a subnet without router or DNS, with all host addresses in the pool.
     #[must_use]
     pub fn whole(network: Network) -> Self {
-        let ranges = vec![network.hosts()];
-        let routers = Vec::new();
-        let name_servers = Vec::new();
-        let options = BTreeMap::new();
-        Self { network, ranges, routers, name_servers, domain: None, options, relays: Vec::new() }
+        Self {
+            network,
+            ranges: vec![network.hosts()],
+            routers: Vec::new(),
+            name_servers: Vec::new(),
+            domain: None,
+            options: BTreeMap::new(),
+            relays: Vec::new(),
+            ipv6: None,
+            ipv6_name_servers: Vec::new(),
+        }
     }
 
     /// Whether the pool never gives the address: it belongs to a router or DNS server, or is not a host address.

@@ -25,6 +25,7 @@ use super::status::Status;
 use super::turns::{self, SendPermit, SendQueue};
 use super::wire::Wire;
 use crate::files::{FileError, FileRequest, Service, Slice, content_type_of};
+use crate::ipv6::counted_as;
 use crate::pages::PageRequest;
 use crate::service_event::{Finished, Outcome};
 
@@ -194,7 +195,7 @@ impl Connection {
         };
         let length = range.end - range.start;
         let agent = if self.shared.files.is_retried(&head.name) { head.agent } else { Agent::Firmware };
-        let ask = DownloadRequest::new(self.client.ip(), agent, &head.query);
+        let ask = DownloadRequest::new(counted_as(self.client.ip()), agent, &head.query);
         let slot = tokio::select! {
             admitted = self.shared.downloads.admit(length, ask) => admitted,
             () = self.stop.cancelled() => Err(FileError::Busy { retry_after: RETRY_AFTER }),
@@ -205,11 +206,12 @@ impl Connection {
         let pace = slot.as_ref().and_then(|(slot, _)| slot.pace());
         let unsent = if pace.is_some() { pace::UNSENT } else { u32::MAX };
         self.wire.limit_unsent(if short { turns::UNSENT } else { unsent });
-        let turn = if short { self.shared.turns.next(self.client.ip()).await } else { None };
+        let turn = if short { self.shared.turns.next(counted_as(self.client.ip())).await } else { None };
         let head = answer.encode(false, head.http_1_0, keep_alive);
         let waits_for_client = give_back_if_slow(turn, slot, &self.sent);
         let counters = [&self.sent, &self.shared.counters.bytes];
-        let mut sender = BodySender::new(&mut self.wire, self.client.ip(), counters, &self.shared.config);
+        let mut sender =
+            BodySender::new(&mut self.wire, counted_as(self.client.ip()), counters, &self.shared.config);
         sender.pace = pace;
         let result = tokio::select! {
             result = sender.answer(&head, content, length) => result,
@@ -221,7 +223,7 @@ impl Connection {
     /// Answers a request for a page, which is the last one of the connection. It is counted, but is no event.
     async fn send_page(&mut self, method: Method, request: &PageRequest) -> End {
         let shared = Arc::clone(&self.shared);
-        let place = shared.pages.take(self.client.ip());
+        let place = shared.pages.take(counted_as(self.client.ip()));
         let page = tokio::select! {
             page = shared.files.page(request), if place.is_some() => page,
             () = std::future::ready(()), if place.is_none() => pages::busy(),
@@ -258,7 +260,7 @@ impl Connection {
 
     fn sender(&mut self) -> BodySender<'_> {
         let counters = [&self.sent, &self.shared.counters.bytes];
-        BodySender::new(&mut self.wire, self.client.ip(), counters, &self.shared.config)
+        BodySender::new(&mut self.wire, counted_as(self.client.ip()), counters, &self.shared.config)
     }
 
     fn finish(&self, name: String, answer: &Answer, started: Instant, result: &Result<(), SendError>) {

@@ -6,10 +6,12 @@
 //! Shutdown: when the token is cancelled the listener and idle connections close. Answers under way may take the drain
 //! time.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::task::Poll;
 use std::time::Duration;
 
 use nix::libc;
@@ -30,6 +32,7 @@ use super::wire::Wire;
 use super::{DRAIN, HttpConfig, RETRY_AFTER};
 use crate::bind::canonical;
 use crate::files::BootFiles;
+use crate::ipv6::counted_as;
 use crate::shutdown::Shutdown;
 
 /// Pause after a failed `accept`, so that a persistent error does not cause a busy loop.
@@ -55,7 +58,22 @@ impl HttpServer {
         config: HttpConfig,
         stop: CancellationToken,
     ) -> io::Result<Self> {
+        Self::serve_both(listener, None, files, config, stop)
+    }
+
+    /// Like [`Self::serve`], and on a `second` listener too. The two share all limits and counters.
+    ///
+    /// # Errors
+    /// As [`Self::serve`].
+    pub fn serve_both(
+        listener: TcpListener,
+        second: Option<TcpListener>,
+        files: Arc<dyn BootFiles>,
+        config: HttpConfig,
+        stop: CancellationToken,
+    ) -> io::Result<Self> {
         let local_addr = listener.local_addr()?;
+        let listeners = [listener].into_iter().chain(second).collect();
         let downloads = Arc::new(Downloads::new(config.max_downloads, RETRY_AFTER));
         let shared = Arc::new(Shared {
             files,
@@ -68,7 +86,7 @@ impl HttpServer {
         });
         let counters = Arc::clone(&shared.counters);
         let abort = CancellationToken::new();
-        let ended = tokio::spawn(accept(listener, shared, stop.clone(), abort.clone()));
+        let ended = tokio::spawn(accept(listeners, shared, stop.clone(), abort.clone()));
         Ok(Self { local_addr, counters, shutdown: Shutdown { stop, abort, ended } })
     }
 
@@ -108,8 +126,18 @@ impl Drop for ConnectionGuard {
     }
 }
 
+/// Waits for a client on any of the listeners, which take turns to come first. Cancel safe.
+async fn next_client(listeners: &mut [TcpListener]) -> io::Result<(TcpStream, SocketAddr)> {
+    listeners.rotate_left(1);
+    poll_fn(|context| {
+        let mut polls = listeners.iter().map(|listener| listener.poll_accept(context));
+        polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
+    })
+    .await
+}
+
 async fn accept(
-    listener: TcpListener,
+    mut listeners: Vec<TcpListener>,
     shared: Arc<Shared>,
     stop: CancellationToken,
     abort: CancellationToken,
@@ -117,7 +145,7 @@ async fn accept(
     let tracker = TaskTracker::new();
     loop {
         let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
+            accepted = next_client(&mut listeners) => accepted,
             () = stop.cancelled() => break,
         };
         match accepted {
@@ -131,7 +159,7 @@ async fn accept(
             }
         }
     }
-    drop(listener);
+    drop(listeners);
     tracker.close();
     tracker.wait().await;
 }
@@ -146,7 +174,7 @@ fn begin(
 ) {
     let client = canonical(client);
     shared.counters.stats.lock().connections += 1;
-    let opened = shared.connections.lock().opened(client.ip());
+    let opened = shared.connections.lock().opened(counted_as(client.ip()));
     let Some((id, state)) = opened else {
         shared.counters.stats.lock().connections_refused += 1;
         return;

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 
+use crate::ipv6::counted_as;
 use crate::slots::{Slot, select_victim};
 
 /// Most unanswered transfers per address. Anybody can forge the source address of a request: this limits the traffic to
@@ -68,17 +69,19 @@ impl Table {
             // Boot ROMs with a fixed port request their next file this way.
             self.abort(client);
         }
-        let unanswered = |(of, entry): &(&SocketAddr, &Entry)| of.ip() == client.ip() && !entry.answered();
+        let unanswered = |(of, entry): &(&SocketAddr, &Entry)| {
+            counted_as(of.ip()) == counted_as(client.ip()) && !entry.answered()
+        };
         if self.entries.iter().filter(unanswered).count() >= MAX_UNANSWERED {
             return Verdict::Full;
         }
         if self.entries.len() >= self.max {
             let taken = self.entries.iter().map(|(of, entry)| Slot {
                 key: (entry.id, *of),
-                client: of.ip(),
+                client: counted_as(of.ip()),
                 idle: !entry.answered(),
             });
-            match select_victim(taken, client.ip()) {
+            match select_victim(taken, counted_as(client.ip())) {
                 Some((_, other)) => self.abort(other),
                 None => return Verdict::Full,
             }

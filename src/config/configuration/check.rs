@@ -17,7 +17,7 @@ use super::layer::{Entry, File, Layered, SystemLayer};
 use super::nodes::Nodes;
 use super::text::{Mistake, Texts};
 use super::words::{FilePath, domain, group_name, kernel_args, network, rack, range};
-use super::{Configuration, Problem, bmc, devices, hints, hosts, options};
+use super::{Configuration, Problem, bmc, devices, families, hints, hosts, options};
 
 /// Valid lease times in seconds.
 const LEASES: std::ops::RangeInclusive<u32> = 30..=7 * 24 * 3600;
@@ -157,6 +157,7 @@ impl<'a> Checker<'a> {
         base.times = all.times(base.times);
         base.loaders.extend(&all.dhcp.loaders);
         self.subnets(written.subnets, &mut base);
+        families::check_ipv4(self, written.ipv4, &mut base);
         for subnet in std::iter::once(&mut base.link).chain(&mut base.relayed) {
             for (code, value) in &all.dhcp.options {
                 if !has_field(subnet, (*code).into()) {
@@ -371,11 +372,18 @@ impl<'a> Checker<'a> {
                 self.problem(name.span(), place, why);
                 continue;
             }
+            let ipv6 = subnet.ipv6.as_ref().and_then(|text| {
+                self.take(
+                    text.span(),
+                    &format!("{place}.ipv6"),
+                    families::prefix(text.get_ref(), base.subnets()),
+                )
+            });
             if base.link.network == network {
                 base.names_own_pool = subnet.pools.is_some();
-                base.link = self.subnet(&place, name.span(), subnet, base.link.clone());
+                base.link = self.subnet(&place, name.span(), subnet, Subnet { ipv6, ..base.link.clone() });
             } else {
-                let bare = Subnet { ranges: Vec::new(), ..Subnet::whole(network) };
+                let bare = Subnet { ranges: Vec::new(), ipv6, ..Subnet::whole(network) };
                 let read = self.subnet(&place, name.span(), subnet, bare);
                 base.relayed.push(read);
             }
@@ -406,6 +414,8 @@ impl<'a> Checker<'a> {
         let address = options::address;
         subnet.routers = self.list(&field("routers"), written.routers, address).unwrap_or_default();
         subnet.name_servers = self.list(&field("dns"), written.dns, address).unwrap_or_default();
+        subnet.ipv6_name_servers =
+            self.list(&field("dns6"), written.dns6, families::name_server).unwrap_or_default();
         subnet.relays = self.list(&field("relays"), written.relays, address).unwrap_or_default();
         subnet.domain = written.domain.and_then(|name| {
             let read = domain(name.get_ref());

@@ -69,6 +69,9 @@ const NINTH: u32 = 9;
 const TENTH: u32 = 10;
 /// The edition that [`eleventh_edition`] describes.
 const ELEVENTH: u32 = 11;
+/// The editions that have no further field, but accept the [`address_plans`] as they are written.
+const TWELFTH: u32 = 12;
+const THIRTEENTH: u32 = 13;
 /// First lines of the generated text.
 const NOTICE: &str = "\
 # Generated for older versions of bootfabric, without the fields that they do not know.
@@ -121,6 +124,7 @@ impl LeftOut {
 pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
     let written = as_written(written).into_owned();
     let mut whole = merged(&written)?;
+    let (twelfth, twelfth_lacks) = eleventh_edition::reduce(whole.clone());
     let plans = address_plans::rewrite(&mut whole, &written);
     let (third, third_lacks) = third_edition::reduce(whole.clone());
     let (fourth, fourth_lacks) = fourth_edition::reduce(whole.clone());
@@ -160,8 +164,10 @@ pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
         (NINTH, &ninth, ninth_lacks),
         (TENTH, &tenth, tenth_lacks),
         (ELEVENTH, &eleventh, eleventh_lacks),
+        (TWELFTH, &twelfth, twelfth_lacks.clone()),
+        (THIRTEENTH, &twelfth, twelfth_lacks),
     ] {
-        lacks.extend(plans.iter().cloned());
+        lacks.extend(plans.iter().filter(|_| edition < TWELFTH).cloned());
         if lacks.is_empty() {
             break;
         }

@@ -31,6 +31,7 @@ pub(crate) struct Written {
     pub(super) strangers: Option<YesNo>,
     pub(crate) admit: Option<Spanned<Admit>>,
     pub(super) http_port: Option<Spanned<u16>>,
+    pub(super) ipv4: Option<Spanned<YesNo>>,
     pub(super) hosts: WrittenHosts,
     pub(crate) all: Layer,
     pub(super) subnets: Named<Subnet>,
@@ -65,6 +66,7 @@ impl Written {
             strangers: written.strangers,
             admit: written.admit,
             http_port: written.http_port,
+            ipv4: written.ipv4,
             hosts: written.hosts,
         } = reader.part(&mut top);
         top.known.extend(["all", "subnet", "os", "group", "node", "device"]);
@@ -79,6 +81,7 @@ struct Top {
     strangers: Option<YesNo>,
     admit: Option<Spanned<Admit>>,
     http_port: Option<Spanned<u16>>,
+    ipv4: Option<Spanned<YesNo>>,
     hosts: WrittenHosts,
 }
 
@@ -287,6 +290,8 @@ pub(super) struct Subnet {
     pub(super) pools: Option<Spanned<OneOrMany<String>>>,
     pub(super) routers: Option<Spanned<OneOrMany<String>>>,
     pub(super) dns: Option<Spanned<OneOrMany<String>>>,
+    pub(super) dns6: Option<Spanned<OneOrMany<String>>>,
+    pub(super) ipv6: Option<Spanned<String>>,
     pub(super) domain: Option<Spanned<String>>,
     pub(super) relays: Option<Spanned<OneOrMany<String>>>,
     pub(super) options: Options,

@@ -323,6 +323,7 @@ mod tests {
 
     fn base() -> Base {
         Base {
+            families: model::families::Families::Ipv4,
             vlan: None,
             port: "eth0".into(),
             mac: linux::mac::Mac([2, 0, 0, 0, 0, 1]),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net};
 use linux::mac::Mac;
+use model::families::Families;
 
 use super::Kind;
 use super::places::Places;
@@ -119,6 +120,7 @@ fn try_network(address: Ipv4Net, wanted: &Interfaces) -> Vec<Mistake> {
         mac: Mac([0; 6]),
         vlan: None,
         address,
+        families: Families::Ipv4,
         gateway: None,
         routes: [].into(),
     };

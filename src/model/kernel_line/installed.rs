@@ -4,8 +4,20 @@ use super::words;
 
 /// Keys after `bootfabric.` that are left out. An installed machine finds its address and peers at each start, takes
 /// the release from its store, and does not install itself again.
-const OMITTED: [&str; 9] =
-    ["release", "peers", "address", "root", "ramdisk-type", "disk", "disk-wipe", "store", "http-port"];
+const OMITTED: [&str; 12] = [
+    "release",
+    "peers",
+    "peers6",
+    "address",
+    "ipv6",
+    "ipv4",
+    "root",
+    "ramdisk-type",
+    "disk",
+    "disk-wipe",
+    "store",
+    "http-port",
+];
 
 /// Returns the words of `line` that an installed machine keeps.
 #[must_use]

@@ -32,6 +32,12 @@ pub enum ValueError {
     /// Not a list of addresses.
     #[error("IPv4 addresses separated by commas are expected, as in 10.77.0.1,10.77.0.9")]
     Peers,
+    /// Not a list of IPv6 addresses.
+    #[error("IPv6 addresses separated by commas are expected, as in fd77::a4d:1,fd77::a4d:9")]
+    Peers6,
+    /// Not the IPv6 prefix of a subnet.
+    #[error("an IPv6 prefix of 64 bits is expected, as in fd77::/64")]
+    Prefix,
     /// Not a port.
     #[error("a port from 1 to 65535 is expected")]
     Port,

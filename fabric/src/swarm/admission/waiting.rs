@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
-use crate::swarm::fair::eviction_victim;
+use crate::swarm::fair::{counted_as, eviction_victim};
 use crate::swarm::member::MAX_NAME;
 
 /// Most machines listed, 200 bytes each: those of a large switch that is powered on at once.
@@ -61,14 +61,14 @@ impl WaitingList {
     pub(crate) fn add(&mut self, waiting: Waiting, now: Instant) -> bool {
         self.expire(now);
         let known = self.0.contains_key(&waiting.node);
-        let of_address =
-            self.0.values().filter(|(other, _)| other.address.ip() == waiting.address.ip()).count();
+        let owner = |waiting: &Waiting| counted_as(waiting.address.ip());
+        let of_address = self.0.values().filter(|(other, _)| owner(other) == owner(&waiting)).count();
         if !known && of_address >= MAX_PER_ADDRESS {
             return false;
         }
         if !known && self.0.len() >= MAX_WAITING {
-            let entries = self.0.values().map(|(other, asked)| (other.address.ip(), (*asked, other.node)));
-            let Some((_, node)) = eviction_victim(entries, &waiting.address.ip()) else { return false };
+            let entries = self.0.values().map(|(other, asked)| (owner(other), (*asked, other.node)));
+            let Some((_, node)) = eviction_victim(entries, &owner(&waiting)) else { return false };
             self.0.remove(&node);
         }
         self.0.insert(waiting.node, (waiting, now));

@@ -8,6 +8,7 @@ use super::super::lease::{Holder, Lease, LeaseState, Version, compare_counters};
 use super::super::packet::{MessageType, OptionCode, Packet};
 use super::super::reply::{self, Answer};
 use super::super::time::Time;
+use super::super::v6;
 use super::decide::Plan;
 use super::{Core, Output, REPORT_FULL_AGAIN, Request, TAKEN_HOLD};
 
@@ -76,7 +77,7 @@ impl Core {
         }
     }
 
-    fn leave_unanswered(&mut self, request: &Request, why: &str) {
+    pub(super) fn leave_unanswered(&mut self, request: &Request, why: &str) {
         self.counters.unanswered += 1;
         self.emit(BootEvent { reason: Some(why.to_owned()), ..event(request, Stage::Unanswered) });
     }
@@ -141,11 +142,17 @@ impl Core {
     fn send_lease(&mut self, request: &Request, kind: MessageType, address: Ipv4Addr, stage: Stage) {
         let Some(served) = self.settings.subnet_of(address) else { return };
         let lifetime = self.lifetime(request);
-        let shared = self.is_link_shared();
-        let answer = Answer::Lease { kind, address, lifetime, subnet: &served.subnet, shared };
-        let packet = reply::write(&self.settings, &request.packet, &request.client, answer);
-        self.send(packet, destination(request), SERVER_PORT);
-        self.emit(BootEvent { address: Some(address), ..event(request, stage) });
+        let mut event = BootEvent { address: Some(address), ..event(request, stage) };
+        if request.ipv6.is_some() {
+            event.reason = self.settings.ipv6_of(address).map(|ipv6| format!("over IPv6, as {ipv6}"));
+            self.send_ipv6_lease(request, address, lifetime);
+        } else {
+            let shared = self.is_link_shared();
+            let answer = Answer::Lease { kind, address, lifetime, subnet: &served.subnet, shared };
+            let packet = reply::write(&self.settings, &request.packet, &request.client, answer);
+            self.send(packet, destination(request), SERVER_PORT);
+        }
+        self.emit(event);
     }
 
     fn inform_ack(&mut self, request: &Request) {
@@ -157,10 +164,14 @@ impl Core {
     }
 
     fn nak(&mut self, request: &Request, why: &'static str) {
-        let packet = reply::write(&self.settings, &request.packet, &request.client, Answer::Nak { why });
         self.counters.naks += 1;
-        let to = relay(&request.packet).unwrap_or(SocketAddrV4::new(Ipv4Addr::BROADCAST, CLIENT_PORT));
-        self.send(packet, to, SERVER_PORT);
+        if request.ipv6.is_some() {
+            self.send_ipv6(request, v6::reply::Answer::Refusal { why });
+        } else {
+            let packet = reply::write(&self.settings, &request.packet, &request.client, Answer::Nak { why });
+            let to = relay(&request.packet).unwrap_or(SocketAddrV4::new(Ipv4Addr::BROADCAST, CLIENT_PORT));
+            self.send(packet, to, SERVER_PORT);
+        }
         let requested = request.packet.address_option(OptionCode::RequestedIpAddress);
         let address = requested.unwrap_or(request.packet.ciaddr);
         self.confirmed.end(&request.key(), address);

@@ -48,7 +48,7 @@ pub struct LeasedClient {
 
 impl Core {
     /// Applies new subnets, reservations, loaders, options, times and `answer_unknown`.
-    /// This node's address, mode and fabric stay unchanged. Leases outside of all subnets are forgotten. A client whose
+    /// This node's addresses, mode and fabric stay unchanged. Leases outside of all subnets are forgotten. A client whose
     /// address is now reserved for another one is refused when it renews.
     ///
     /// # Errors
@@ -60,7 +60,8 @@ impl Core {
         let server = old.server;
         let own = old.own;
         let fabric = old.fabric;
-        let mut settings = Settings::new(Config { mode, server, own, fabric, ..config })?;
+        let families = old.families;
+        let mut settings = Settings::new(Config { mode, server, own, fabric, families, ..config })?;
         settings.missing_files = std::mem::take(&mut self.settings.missing_files);
         let link = |settings: &Settings| settings.subnets.first().map(|served| served.pool.clone());
         if link(&self.settings) != link(&settings) {

@@ -1,7 +1,7 @@
 //! Decides which router solicitations this node answers: those of machines that it boots.
 //!
-//! iPXE waits 13 s for IPv6 autoconfiguration unless a router advertisement ends the wait. Only booting clients get
-//! one, and only while this node acts as a full DHCP server.
+//! iPXE waits 13 s for IPv6 autoconfiguration unless a router advertisement ends the wait. Over IPv6 it even asks
+//! for no address without one. Only booting clients get one, and only while this node acts as a full DHCP server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,23 +11,36 @@ use super::super::config::Mode;
 use super::super::lease::Holder;
 use super::super::time::Time;
 use super::{Core, Request};
+use crate::ipv6::packet::Target;
+use crate::ra::{self, Advertisement, Purpose, Solicitation};
 
 /// How long after its last boot packet a client counts as booting.
 const BOOT_WINDOW: Duration = Duration::from_secs(180);
 /// Most booting clients remembered. The oldest are forgotten first; they wait 13 s longer.
 const MAX_BOOTING: usize = 4096;
+/// Solicitations that are left to a router. iPXE sends that many in the 3.5 s that one may take (RFC 4861 §6.2.6).
+const ROUTER_TURNS: usize = 4;
 
-/// Booting clients: when each was last seen, and how many solicitations it sent since.
+/// A client that boots.
+#[derive(Debug, Clone, Copy)]
+struct Boot {
+    seen: Time,
+    /// How many solicitations it has sent since.
+    solicitations: usize,
+    uses_ipv6: bool,
+}
+
+/// The booting clients.
 #[derive(Debug, Default)]
 pub(super) struct Booting {
-    clients: BTreeMap<ClientKey, (Time, usize)>,
+    clients: BTreeMap<ClientKey, Boot>,
     by_age: BTreeSet<(Time, ClientKey)>,
 }
 
 impl Booting {
-    fn note(&mut self, now: Time, key: ClientKey) {
-        if let Some((seen, _)) = self.clients.insert(key, (now, 0)) {
-            self.by_age.remove(&(seen, key));
+    fn note(&mut self, now: Time, key: ClientKey, uses_ipv6: bool) {
+        if let Some(earlier) = self.clients.insert(key, Boot { seen: now, solicitations: 0, uses_ipv6 }) {
+            self.by_age.remove(&(earlier.seen, key));
         }
         self.by_age.insert((now, key));
         if self.clients.len() > MAX_BOOTING
@@ -37,23 +50,41 @@ impl Booting {
         }
     }
 
-    /// Counts a solicitation. Returns how many came before it; `None` if the client is not booting.
-    fn count(&mut self, now: Time, key: &ClientKey) -> Option<usize> {
-        let (seen, count) = self.clients.get_mut(key)?;
-        if now.since(*seen) > BOOT_WINDOW {
-            return None;
-        }
-        let before = *count;
-        *count += 1;
-        Some(before)
+    fn get_mut(&mut self, now: Time, key: &ClientKey) -> Option<&mut Boot> {
+        self.clients.get_mut(key).filter(|boot| now.since(boot.seen) <= BOOT_WINDOW)
     }
 }
 
 impl Core {
     pub(super) fn note_boot(&mut self, request: &Request) {
         if request.client.class.boots() {
-            self.booting.note(self.now, request.key());
+            let uses_ipv6 = request.ipv6.is_some() || !self.families().has_ipv4();
+            self.booting.note(self.now, request.key(), uses_ipv6);
         }
+    }
+
+    /// Returns this node's answer to a router solicitation from this Ethernet address.
+    pub fn advertisement(&mut self, now: Time, mac: [u8; 6], asked: Solicitation) -> Option<Advertisement> {
+        let own = self.settings.config.own.mac()?;
+        let key = ClientKey::ethernet(mac);
+        // Some devices ask for no address without an advertisement either.
+        let is_device = !self.families().has_ipv4() && self.device_name(key).is_some();
+        if is_device && self.booting.get_mut(now, &key).is_none() {
+            self.booting.note(now, key, true);
+        }
+        if !self.answers_solicitation(now, mac) {
+            return None;
+        }
+        let uses_ipv6 = self.booting.get_mut(now, &key)?.uses_ipv6;
+        Some(match self.own_prefix().filter(|_| uses_ipv6) {
+            Some(prefix) => ra::advertise_prefix(
+                own,
+                Target { mac, address: asked.source },
+                prefix,
+                Purpose::AskForAddress,
+            ),
+            None => ra::advertise(own, mac, asked),
+        })
     }
 
     /// Whether this node answers a router solicitation from this Ethernet address. The node that gave the client its
@@ -64,7 +95,13 @@ impl Core {
             return false;
         }
         let key = ClientKey::ethernet(mac);
-        self.booting.count(self.now, &key).is_some_and(|earlier| earlier >= self.turns_before(&key))
+        let has_good_router = self.router().is_some_and(|router| router.is_managed);
+        let turns = self.turns_before(&key);
+        let Some(boot) = self.booting.get_mut(self.now, &key) else { return false };
+        let earlier = boot.solicitations;
+        boot.solicitations += 1;
+        // iPXE takes only the first advertisement, and that of a router gives it a route too.
+        earlier >= turns + if boot.uses_ipv6 && has_good_router { ROUTER_TURNS } else { 0 }
     }
 
     fn turns_before(&self, key: &ClientKey) -> usize {

@@ -41,6 +41,9 @@ impl Core {
 
     /// Whether this node's standing lets it answer a request.
     pub(super) fn may_answer(&self, request: &Request) -> bool {
+        if request.ipv6.as_ref().is_some_and(|exchange| !self.takes_part(request, exchange)) {
+            return false;
+        }
         let packet = &request.packet;
         // A client that has an address bypasses its relay.
         if request.came_to_this_node_alone()

@@ -2,7 +2,9 @@
 
 use std::future::pending;
 use std::io;
+use std::net::SocketAddr;
 
+use tokio::net::UdpSocket;
 use tokio::sync::{broadcast, mpsc};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
@@ -18,10 +20,11 @@ use super::super::observation::Observation;
 use super::super::packet::MAX_PACKET;
 use super::super::packet_socket::{Frames, PacketSocket, udp_payload};
 use super::super::time::Time;
+use super::super::v6::Outgoing;
 use super::Command;
 use super::port::{News, PortWatch};
 use super::sockets::{Endpoint, Endpoints};
-use crate::ra::{self, Solicitation};
+use crate::ra::Solicitation;
 
 /// Most packets read from one socket at a time, so that a flood on one does not delay the others and the timer.
 const READS_PER_WAKE: usize = 32;
@@ -100,6 +103,8 @@ impl Task {
                 _ = packet_readable(self.endpoints.replies.as_ref()) => self.read_frames(Frames::DhcpReplies),
                 _ = packet_readable(self.endpoints.solicitations.as_ref()) => self.read_frames(Frames::Solicitations),
                 _ = packet_readable(self.endpoints.arp.as_ref()) => self.read_frames(Frames::ArpSenders),
+                _ = packet_readable(self.endpoints.ipv6.as_ref()) => self.read_frames(Frames::Ipv6ForServers),
+                _ = relays_readable(self.endpoints.relays.as_ref()) => self.read_relays(),
                 command = self.commands.recv() => {
                     let Some(command) = command else { return };
                     let now = self.now();
@@ -147,7 +152,8 @@ impl Task {
             Frames::DhcpReplies => self.endpoints.replies.as_ref()?,
             Frames::Solicitations => self.endpoints.solicitations.as_ref()?,
             Frames::Arp | Frames::ArpSenders => self.endpoints.arp.as_ref()?,
-            Frames::Forwarded => return None,
+            Frames::Ipv6ForServers => self.endpoints.ipv6.as_ref()?,
+            Frames::Dhcp6Replies | Frames::Forwarded => return None,
         };
         let frame = socket.try_receive(&mut self.frame).inspect_err(log_error).ok()?;
         let now = self.now();
@@ -161,14 +167,13 @@ impl Task {
             }
             Frames::Solicitations => {
                 if let Some(solicitation) = Solicitation::parse(packet)
-                    && self.core.answers_solicitation(now, frame.source)
+                    && let Some(answer) = self.core.advertisement(now, frame.source, solicitation)
+                    && let Err(error) = socket.send(answer.to, &answer.packet)
                 {
-                    let answer = ra::advertise(self.interface.mac, frame.source, solicitation);
-                    if let Err(error) = socket.send(answer.to, &answer.packet) {
-                        tracing::debug!(%error, "a router advertisement cannot be sent");
-                    }
+                    tracing::debug!(%error, "a router advertisement cannot be sent");
                 }
             }
+            Frames::Ipv6ForServers => self.core.handle_ipv6_frame(now, packet, frame.source),
             Frames::Arp | Frames::ArpSenders => {
                 if let Some((address, by)) = arp::sender(packet, self.interface.mac) {
                     let by = Some(ClientKey::ethernet(by));
@@ -179,20 +184,56 @@ impl Task {
                     }
                 }
             }
-            Frames::Forwarded => {}
+            Frames::Dhcp6Replies | Frames::Forwarded => {}
         }
         Some(())
     }
 
+    fn read_relays(&mut self) {
+        for _ in 0..READS_PER_WAKE {
+            let Some(socket) = &self.endpoints.relays else { return };
+            let Ok((length, from)) = socket.try_recv_from(&mut self.request).inspect_err(log_error) else {
+                return;
+            };
+            if let SocketAddr::V6(relay) = from
+                && relay.ip().to_ipv4_mapped().is_none()
+            {
+                self.core.handle_relayed_ipv6(
+                    self.now(),
+                    self.request.get(..length).unwrap_or_default(),
+                    relay,
+                );
+            }
+        }
+    }
+
     fn send_arp_probe(&self, address: std::net::Ipv4Addr) {
-        let Some(socket) = &self.endpoints.arp else { return };
-        if let Err(error) = arp::send_probe(socket, self.interface.mac, address) {
-            tracing::debug!(%error, %address, "an ARP probe cannot be sent");
+        let families = self.core.families();
+        let socket = if families.has_ipv4() { &self.endpoints.arp } else { &self.endpoints.ipv6 };
+        let Some(socket) = socket else { return };
+        if let Err(error) = arp::send_probe(socket, self.interface.mac, families, address) {
+            tracing::debug!(%error, %address, "a probe cannot be sent");
+        }
+    }
+
+    fn send_ipv6(&self, outgoing: Outgoing) {
+        let Endpoints { ipv6, relays, .. } = &self.endpoints;
+        let sent = match outgoing {
+            Outgoing::Link(frame) => ipv6.as_ref().map(|socket| socket.send(frame.to, &frame.packet)),
+            Outgoing::Relay { message, to } => {
+                relays.as_ref().map(|socket| socket.try_send_to(&message, to.into()).map(drop))
+            }
+        };
+        if let Some(Err(error)) = sent {
+            tracing::warn!(%error, interface = %self.interface.name, "an IPv6 packet cannot be sent");
         }
     }
 
     /// Carries out what `poll` returns, until the core has no more output.
     fn carry_out(&mut self, poll: impl Fn(&mut Core) -> Option<Output>) {
+        while let Some(outgoing) = self.core.poll_ipv6() {
+            self.send_ipv6(outgoing);
+        }
         while let Some(output) = poll(&mut self.core) {
             match output {
                 Output::Send { packet, to, from_port } => self.send(&packet, to, from_port),
@@ -232,6 +273,13 @@ async fn udp_readable(endpoint: Option<&Endpoint>) -> io::Result<()> {
 }
 
 async fn packet_readable(socket: Option<&PacketSocket>) -> io::Result<()> {
+    match socket {
+        Some(socket) => socket.readable().await,
+        None => pending().await,
+    }
+}
+
+async fn relays_readable(socket: Option<&UdpSocket>) -> io::Result<()> {
     match socket {
         Some(socket) => socket.readable().await,
         None => pending().await,

@@ -1,0 +1,295 @@
+//! Serves DHCPv6 by the rules of DHCPv4: translates each message into a request, and encodes its answer.
+//!
+//! | DHCPv6 | the core gets | answer |
+//! |---|---|---|
+//! | SOLICIT | DISCOVER | ADVERTISE |
+//! | REQUEST, RENEW, REBIND | a REQUEST that renews, and so names no node | REPLY |
+//! | DECLINE | DECLINE | success |
+//! | RELEASE | nothing, because firmware releases its address just before iPXE needs it | success |
+//!
+//! Only boot clients and the machines' own clients are answered, and devices if the fabric has no IPv4.
+
+use std::collections::VecDeque;
+use std::net::{Ipv4Addr, SocketAddrV6};
+use std::time::Duration;
+
+use super::super::class::Client;
+use super::super::client::ClientKey;
+use super::super::config::{Mode, ServedSubnet, Subnet};
+use super::super::event::{BootEvent, Stage};
+use super::super::lease::Holder;
+use super::super::packet::{MessageType as V4, OptionCode};
+use super::super::reply::boot_url;
+use super::super::time::Time;
+use super::super::v6::grant::Grant;
+use super::super::v6::reply::{self, Answer};
+use super::super::v6::request::{self, Sender, is_relayed};
+use super::super::v6::{CLIENT_PORT, MessageType, Outgoing, SERVER_PORT, server_id};
+use super::{Arrival, Core, Request};
+use crate::ipv6::packet::{self, Packet, Target};
+use crate::ipv6::{Families, Prefix, neighbour};
+use crate::ra::Router;
+
+/// The ranks that stand by for the first packet of a boot client on the link. Replies reach the client alone, and not
+/// every answer causes a lease record, so each of these nodes may answer.
+const FIRST_RANKS: usize = 4;
+/// How many times as many ranks stand by for each second that a client has been waiting.
+const MORE_RANKS: usize = 4;
+/// Shortest time between two reports of clients that cannot be identified.
+const REPORT_AGAIN: Duration = Duration::from_secs(300);
+
+const NO_NUMBERS: &str = "it asks over IPv6, and another DHCP server gives the IPv4 addresses from which nodes make \
+                          those of IPv6: boot it over IPv4, or set `ipv4 = false`";
+const OTHER_SERVER: &str = "it has chosen another DHCPv6 server: make that one ignore the vendor classes PXEClient and \
+                            HTTPClient";
+const NO_ADDRESS_WANTED: &str = "it asks DHCPv6 for no address, because a router's advertisement lacks the flag M \
+                                 (managed): set that flag";
+const NO_IPV4: &str = "its firmware asks over IPv4, and the configuration has `ipv4 = false`: put PXE or HTTP boot \
+                       over IPv6 first in its boot order. A BIOS has neither, and needs iPXE in its card";
+
+/// The DHCPv6 message behind a request.
+#[derive(Debug, Clone)]
+pub(super) struct Exchange {
+    message: request::Request,
+    pub(super) sender: Sender,
+}
+
+/// What the core keeps for IPv6.
+#[derive(Debug, Default)]
+pub(super) struct Ipv6 {
+    pub(super) outgoing: VecDeque<Outgoing>,
+    reported_unknown: Option<Time>,
+}
+
+impl Core {
+    /// Returns the kinds of addresses that this node has.
+    #[must_use]
+    pub fn families(&self) -> Families {
+        self.settings.config.families
+    }
+
+    /// Returns the next IPv6 packet to send. Call it after each input, as [`Core::poll_output`].
+    pub fn poll_ipv6(&mut self) -> Option<Outgoing> {
+        self.ipv6.outgoing.pop_front()
+    }
+
+    /// Returns the prefix of this node's link, if the node has its address there.
+    pub(super) fn own_prefix(&self) -> Option<Prefix> {
+        let link = self.settings.subnets.first()?;
+        link.subnet.ipv6.filter(|prefix| self.families().prefix() == Some(*prefix))
+    }
+
+    /// Handles an IPv6 packet from the Ethernet address `source`: DHCPv6, or an advertisement of a router or a neighbour.
+    pub fn handle_ipv6_frame(&mut self, now: Time, bytes: &[u8], source: [u8; 6]) {
+        self.advance(now);
+        let Some(prefix) = self.own_prefix() else { return };
+        let Some(packet) = Packet::parse(bytes) else { return };
+        if let Some(message) = packet.datagram(SERVER_PORT) {
+            // The messages of relays also arrive at port 547, which can route the answer.
+            if !is_relayed(message) && !packet.source.is_unspecified() {
+                self.handle_message(message, Sender::Client(Target { mac: source, address: packet.source }));
+            }
+        } else if let Some(router) = Router::parse(&packet) {
+            self.note_router(router, source);
+        } else if let Some(number) = neighbour::advertised(bytes).and_then(|it| prefix.number_of(it)) {
+            self.address_taken(now, number, Some(ClientKey::ethernet(source)));
+        }
+    }
+
+    /// Handles a datagram to port 547. Only those of relays count: the others do not show their Ethernet address.
+    pub fn handle_relayed_ipv6(&mut self, now: Time, bytes: &[u8], relay: SocketAddrV6) {
+        self.advance(now);
+        if self.own_prefix().is_some() && is_relayed(bytes) {
+            self.handle_message(bytes, Sender::Relay(relay));
+        }
+    }
+
+    fn handle_message(&mut self, bytes: &[u8], sender: Sender) {
+        let Ok(message) = request::Request::parse(bytes) else {
+            self.counters.malformed += 1;
+            return;
+        };
+        let Some(request) = self.translate(message.clone(), sender) else { return };
+        let is_for_fabric =
+            message.server_id.as_ref().map(|id| *id == server_id(self.settings.config.fabric));
+        if matches!(message.kind, MessageType::Release | MessageType::Decline) {
+            // These need not have a class.
+            if is_for_fabric == Some(true) {
+                self.note_return(&request, message.kind);
+            }
+            return;
+        }
+        let is_device = !self.families().has_ipv4() && self.device_name(request.key()).is_some();
+        if !request.client.class.boots() && !message.is_from_machine() && !is_device {
+            return;
+        }
+        if self.is_left_to_others(&request) {
+            self.counters.ignored_unknown += 1;
+            return;
+        }
+        let obstacle = match message.kind {
+            _ if self.acting() != Mode::Full => NO_NUMBERS.to_owned(),
+            MessageType::InformationRequest => NO_ADDRESS_WANTED.to_owned(),
+            _ if is_for_fabric == Some(false) => OTHER_SERVER.to_owned(),
+            _ => match message.relay_link().filter(|_| self.subnet_of_client(&message).is_none()) {
+                Some(relay) => format!("no subnet has the IPv6 prefix of its relay {relay}: set `ipv6`"),
+                None if message.wants_address() => return self.handle_request(request),
+                None => return,
+            },
+        };
+        self.report_obstacle(&request, &obstacle);
+    }
+
+    /// Returns the request that means the same as a `message`; `None` if there is none.
+    fn translate(&mut self, message: request::Request, sender: Sender) -> Option<Request> {
+        let kind = match message.kind {
+            MessageType::Solicit => V4::Discover,
+            MessageType::Request | MessageType::Renew | MessageType::Rebind => V4::Request,
+            MessageType::Decline => V4::Decline,
+            MessageType::Release => V4::Release,
+            MessageType::InformationRequest => V4::Inform,
+            _ => return None,
+        };
+        let mac = message.mac(sender);
+        let mut packet = message.translated(kind, mac.unwrap_or([2, 0, 0, 0, 0, 0]));
+        let mut client = Client::classify(&packet)?;
+        if mac.is_none() {
+            self.report_unknown(&client);
+            return None;
+        }
+        if let Some(ServedSubnet { subnet, .. }) = self.subnet_of_client(&message) {
+            if matches!(sender, Sender::Relay(_)) {
+                packet.giaddr = subnet.network.address();
+            }
+            let number = subnet.ipv6.zip(message.address()).and_then(|(prefix, it)| prefix.number_of(it));
+            match number {
+                Some(number) if kind == V4::Request => packet.ciaddr = number,
+                Some(number) => packet.add_option(OptionCode::RequestedIpAddress, &number.octets()),
+                None => {}
+            }
+        }
+        if kind == V4::Decline {
+            packet.add_option(OptionCode::ServerIdentifier, &self.server().octets());
+        }
+        self.identify(&mut client);
+        let is_repeated = kind == V4::Discover && self.has_missed_offer(client.key);
+        let ipv6 = Some(Box::new(Exchange { message, sender }));
+        Some(Request { packet, client, arrival: Arrival::broadcast(), is_repeated, ipv6 })
+    }
+
+    fn subnet_of_client(&self, message: &request::Request) -> Option<&ServedSubnet> {
+        match message.relay_link() {
+            Some(link) => self.settings.subnets.iter().find(|it| it.subnet.ipv6 == Some(Prefix::of(link))),
+            None => self.settings.subnets.first(),
+        }
+    }
+
+    /// Confirms a RELEASE or a DECLINE. Firmware waits for that before it starts its loader.
+    fn note_return(&mut self, request: &Request, kind: MessageType) {
+        if !self.may_answer(request) {
+            return;
+        }
+        if kind == MessageType::Decline {
+            self.decline(request);
+        } else {
+            self.counters.releases += 1;
+        }
+        self.send_ipv6(request, Answer::Done);
+    }
+
+    /// Whether this node may answer a request that has come over IPv6, now or as a standby.
+    pub(super) fn takes_part(&self, request: &Request, exchange: &Exchange) -> bool {
+        if self.acting() != Mode::Full {
+            return false;
+        }
+        // A relay has few targets.
+        if matches!(exchange.sender, Sender::Relay(_)) {
+            return true;
+        }
+        // The first ranks may be dead, or too old to hear DHCPv6.
+        let seconds = (exchange.message.elapsed + Duration::from_millis(500)).as_secs();
+        let factor = MORE_RANKS.saturating_pow(u32::try_from(seconds).unwrap_or(u32::MAX));
+        let first = if exchange.message.is_from_machine() { 1 } else { FIRST_RANKS };
+        self.rank(request) < first.saturating_mul(factor)
+    }
+
+    /// Sends the offer or the lease of `number`.
+    pub(super) fn send_ipv6_lease(&mut self, request: &Request, number: Ipv4Addr, lifetime: Duration) {
+        let Some(subnet) = self.settings.subnet_of(number).map(|served| served.subnet.clone()) else {
+            return;
+        };
+        let Some(prefix) = subnet.ipv6 else { return };
+        self.prepare_client(request, prefix);
+        let url = boot_url(&self.settings, &request.client);
+        let name_servers = &subnet.ipv6_name_servers;
+        self.send_ipv6(
+            request,
+            Answer::Lease { address: prefix.address(number), lifetime, url, name_servers },
+        );
+    }
+
+    /// Sends an answer, if the request has come over IPv6.
+    pub(super) fn send_ipv6(&mut self, request: &Request, answer: Answer<'_>) {
+        let Some(exchange) = &request.ipv6 else { return };
+        let Some(own) = self.settings.config.own.mac() else { return };
+        let subnet = self.subnet_of_client(&exchange.message).filter(|_| exchange.message.is_from_machine());
+        let grant = subnet.and_then(|served| self.grant(request, &served.subnet));
+        let message = reply::write(&exchange.message, self.settings.config.fabric, answer, grant);
+        self.ipv6.outgoing.push_back(match exchange.sender {
+            Sender::Client(client) => {
+                Outgoing::Link(packet::datagram(own, client, [SERVER_PORT, CLIENT_PORT], &message))
+            }
+            Sender::Relay(to) => Outgoing::Relay { message, to },
+        });
+    }
+
+    fn grant(&self, request: &Request, subnet: &Subnet) -> Option<Grant> {
+        let has_ipv4 = self.families().has_ipv4();
+        let reservation = self.settings.reservation(&request.client.identity());
+        let own = reservation.and_then(|reservation| reservation.address);
+        let is_router = own.is_some_and(|own| subnet.routers.contains(&own));
+        Some(Grant {
+            server: self.families().ipv6(self.server())?,
+            bits: subnet.network.prefix(),
+            has_ipv4,
+            router: subnet.routers.first().copied().filter(|_| has_ipv4 && !is_router),
+            name: reservation.and_then(|reservation| reservation.name.clone()),
+        })
+    }
+
+    /// Handles a DHCPv4 request in a fabric without IPv4. iPXE tries IPv6 at the same time, and firmware may never.
+    pub(super) fn refuse_ipv4(&mut self, request: &Request) {
+        if request.client.class.is_ipxe() {
+            self.note_boot(request);
+        } else if request.packet.message_type == V4::Discover {
+            self.report_obstacle(request, NO_IPV4);
+        }
+    }
+
+    /// Reports why a machine does not boot. Only one node does so.
+    fn report_obstacle(&mut self, request: &Request, why: &str) {
+        let subnet = self.settings.subnet_for(&request.packet);
+        let is_on_link = request.packet.giaddr.is_unspecified();
+        if request.client.class.boots() && self.serves(subnet) && (!is_on_link || self.rank(request) == 0) {
+            self.leave_unanswered(request, why);
+        }
+    }
+
+    /// Reports a boot client behind a relay whose Ethernet address nothing shows.
+    fn report_unknown(&mut self, client: &Client) {
+        if !client.class.boots()
+            || self.ipv6.reported_unknown.is_some_and(|at| self.now.since(at) < REPORT_AGAIN)
+        {
+            return;
+        }
+        self.ipv6.reported_unknown = Some(self.now);
+        let why = "a DHCPv6 relay forwards a machine whose hardware address is not known, so it cannot boot: turn on the \
+                   relay's option 79 (client link-layer address)";
+        self.warn(Holder::Foreign(Ipv4Addr::UNSPECIFIED), why.to_owned());
+    }
+
+    /// Warns the operator of another host on the network.
+    pub(super) fn warn(&mut self, host: Holder, reason: String) {
+        self.emit(BootEvent { reason: Some(reason), ..BootEvent::new(Stage::Foreign, host) });
+    }
+}
