@@ -1,4 +1,4 @@
-//! The limits of the kernel's table of IPv4 neighbours (`gc_thresh1` to `gc_thresh3` in arp(7)).
+//! The limits of the kernel's tables of neighbours (`gc_thresh1` to `gc_thresh3` in arp(7)).
 //!
 //! The kernel drops packets to a new neighbour while the table is full of entries that are in use. All network
 //! namespaces share the table, and only the first one shows its limits.
@@ -6,8 +6,10 @@
 use std::io;
 use std::path::Path;
 
-/// The directory of the limits.
+/// The directory of the limits for IPv4.
 pub const DIRECTORY: &str = "/proc/sys/net/ipv4/neigh/default";
+/// The same for IPv6.
+pub const IPV6_DIRECTORY: &str = "/proc/sys/net/ipv6/neigh/default";
 /// Below the first limit the kernel keeps all entries. Above the second it drops those that are five seconds old. The
 /// third is the size of the table.
 const NAMES: [&str; 3] = ["gc_thresh1", "gc_thresh2", "gc_thresh3"];
@@ -53,8 +55,9 @@ pub struct Shortage {
 pub fn shortage(directory: &Path, neighbours: u32) -> Option<Shortage> {
     let size = read(directory, NAMES[2]).ok().filter(|size| *size < neighbours.min(MAX_NEIGHBOURS))?;
     let low = too_low(directory, neighbours).ok()?;
+    let family = if directory == Path::new(IPV6_DIRECTORY) { "ipv6" } else { "ipv4" };
     let settings: Vec<_> =
-        low.iter().map(|(name, value)| format!("net.ipv4.neigh.default.{name}={value}")).collect();
+        low.iter().map(|(name, value)| format!("net.{family}.neigh.default.{name}={value}")).collect();
     Some(Shortage { size, settings: settings.join(" ") })
 }
 

@@ -5,6 +5,7 @@
 //! | `step` | carries out the steps that `config::network` plans |
 //! | [`ports`] | finds network cards by PCI address or hardware address |
 //! | [`netlink`], `generic`, `ethtool` | requests to the kernel |
+//! | [`ipv6`] | the machine's IPv6 address in the fabric |
 //! | [`managers`] | tells the image's own network manager what to leave alone |
 //!
 //! [`State`] records the current settings, including for a successor process. It does not survive a reboot.
@@ -12,6 +13,7 @@
 
 pub(crate) mod ethtool;
 pub(crate) mod generic;
+pub mod ipv6;
 pub mod managers;
 pub mod netlink;
 pub mod ports;
@@ -22,8 +24,11 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
-use config::network::links::{Link, Links, Route, Step, Tuning, steps};
+use config::network::links::{Links, Route, Step, Tuning, steps};
 use config::network::{BOOT_VLAN, Base};
+use ipnet::{IpNet, Ipv4Net};
+use linux::mac::Mac;
+use model::families::Families;
 use model::paths::replace_file;
 use serde::{Deserialize, Serialize};
 
@@ -76,6 +81,22 @@ impl State {
         serde_json::from_slice(&std::fs::read(directory.join(FILE)).ok()?).ok()
     }
 
+    /// Returns the network as a node has set it, or else as the first stage has on `interface`.
+    pub fn current(
+        directory: &Path,
+        interface: &str,
+        mac: Mac,
+        address: Ipv4Net,
+        families: Families,
+    ) -> io::Result<Self> {
+        if let Some(state) = Self::read(directory) {
+            return Ok(state);
+        }
+        let (port, vlan) = card_of(interface);
+        let gateway = gateway(interface)?;
+        Ok(Self::new(Base { port, vlan, mac, address, families, gateway, routes: [].into() }))
+    }
+
     /// Writes the state to the node's state directory.
     pub fn write(&self, directory: &Path) -> anyhow::Result<()> {
         replace_file(&directory.join(FILE), &serde_json::to_vec_pretty(self)?)
@@ -83,13 +104,12 @@ impl State {
 
     /// Returns the interface with the machine's address in the fabric.
     pub fn interface(&self) -> &str {
-        let has_it = |link: &Link| link.addresses.contains(&self.base.address.into());
-        self.links.iter().find(|(_, link)| has_it(link)).map_or(&self.base.port, |(name, _)| name)
+        self.links.iter().find(|(_, link)| self.base.is_on(link)).map_or(&self.base.port, |(name, _)| name)
     }
 
     /// Returns the MTU of that interface among `links`.
     pub fn mtu_in(&self, links: &Links) -> Option<u32> {
-        links.values().find(|link| link.addresses.contains(&self.base.address.into())).map(|link| link.mtu)
+        links.values().find(|link| self.base.is_on(link)).map(|link| link.mtu)
     }
 
     /// Applies `next`, and reverts the earlier steps if one fails. Returns the ring sizes and offloads that cards
@@ -105,7 +125,7 @@ impl State {
         }
         let mut refused = Vec::new();
         for step in self.steps(&self.links, &next) {
-            match (step::run(&step), &step) {
+            match (self.run(&step), &step) {
                 (Ok(()), _) => {}
                 (Err(error), Step::Tune(name, _)) => {
                     refused.push(format!("network: {name}: {:#}", anyhow::Error::from(error)));
@@ -135,15 +155,30 @@ impl State {
         // Adding is repeatable, and removing what is gone succeeds.
         let mut withdrawn = self.links.clone();
         if let Some(link) = withdrawn.get_mut(&name) {
-            link.addresses.remove(&self.base.address.into());
+            link.addresses.retain(|address| !self.base.addresses().contains(address));
             link.routes.clear();
         }
         for step in self.steps(&withdrawn, &self.links) {
-            step::run(&step)?;
+            self.run(&step)?;
         }
-        self.change(next)?;
-        self.base = base;
+        let earlier = std::mem::replace(&mut self.base, base);
+        if let Err(error) = self.change(next) {
+            self.base = earlier;
+            return Err(error);
+        }
         Ok(())
+    }
+
+    /// Carries out a step. The interface that gets the IPv6 address in the fabric gets its settings too.
+    fn run(&self, step: &Step) -> Result<(), NetlinkError> {
+        match step {
+            Step::AddAddress(name, IpNet::V6(address))
+                if self.base.addresses().contains(&(*address).into()) =>
+            {
+                ipv6::assign(name, *address)
+            }
+            _ => step::run(step),
+        }
     }
 
     /// Takes the address in the fabric off its interface. The state keeps it.
@@ -172,7 +207,7 @@ impl State {
     pub fn restore(&self, next: &Links) {
         // Ignore errors: reverting a step that never ran is expected to fail.
         for step in self.steps(next, &self.links) {
-            let _ = step::run(&step);
+            let _ = self.run(&step);
         }
     }
 }
@@ -190,6 +225,7 @@ pub fn reset(directory: &Path) {
         // The loopback interface and the default tunnels cannot be deleted.
         if entry.path().join("device").exists() || netlink::delete(link).is_err() {
             // That also removes its routes and IPv6 addresses.
+            ipv6::stop_keeping(&name);
             let _ = netlink::set_up(link, false);
             let _ = netlink::clear(&name);
         }
@@ -237,6 +273,7 @@ mod tests {
         let lab = netlab::Lab::new("addresses").unwrap();
         let host = lab.host("host", &lab.switch("sw0").unwrap()).unwrap();
         let base = Base {
+            families: Families::Ipv4,
             port: host.interface().into(),
             mac: linux::mac::Mac([2; 6]),
             vlan: None,

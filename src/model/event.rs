@@ -5,7 +5,7 @@
 mod events;
 pub mod text;
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use fabric::exchange::Route;
 use serde::{Deserialize, Serialize};
@@ -134,6 +134,15 @@ pub enum Event {
         prefix: u8,
         /// The server.
         server: Ipv4Addr,
+        /// How long the lease lasts.
+        seconds: u64,
+    },
+    /// A node has granted or extended the lease of this machine's IPv6 address.
+    LeasedIpv6 {
+        /// The address.
+        address: Ipv6Addr,
+        /// That node.
+        server: Ipv6Addr,
         /// How long the lease lasts.
         seconds: u64,
     },

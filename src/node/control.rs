@@ -113,6 +113,9 @@ pub enum Request {
     HandOver {
         /// A program to execute instead of ending; it takes over again.
         then: Option<PathBuf>,
+        /// The edition of the successor; 0 if it is too old to say that.
+        #[serde(default)]
+        edition: u32,
     },
 }
 

@@ -65,6 +65,7 @@
 //! | `devices` | `serve/devices` | addresses of devices, in the swarm | restart | first |
 //! | `recorder` | `peers/diagnostics/journal` | the last events, for bug reports | restart | first |
 //! | `lease` | `own/lease` | `lease`, `lease_fault` | restart | first |
+//! | `lease-ipv6` | `own/lease/ipv6` | without IPv4, `lease_fault` | restart | first |
 //! | `network` | `own/network` | `link`, `leased_address`, `network_problems` | restart | first |
 //! | `neighbour-table` | `own/neighbour_table` | | restart | first |
 //! | `firmware` | `own/firmware` | `firmware_problems` | restart | first |

@@ -9,6 +9,7 @@
 //! | [`site_address`] | tells the main loop when the node must start again from another address |
 
 pub(crate) mod begin;
+mod families;
 mod handover;
 mod installed;
 mod own_address;

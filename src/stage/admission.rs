@@ -67,7 +67,7 @@ pub(crate) fn wait(boot: &mut Boot) -> anyhow::Result<()> {
 pub(crate) fn claim(boot: &mut Boot, trust_root: TrustRoot) -> Option<Answer<NodeKey>> {
     let mac = boot.nic.as_ref()?.mac;
     let peers: Vec<SocketAddr> =
-        boot.line.peers.iter().map(|peer| (*peer, boot.line.http_port).into()).collect();
+        boot.line.first_peers().iter().map(|peer| (*peer, boot.line.http_port).into()).collect();
     let claim = move || client::claim(&peers, trust_root, mac, identity::uuid());
     let thread = std::thread::Builder::new().spawn(claim).ok()?;
     while !thread.is_finished() {

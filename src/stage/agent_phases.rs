@@ -35,7 +35,7 @@ pub(crate) fn agent(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
         boot.view.restart();
         boot.agent.start(boot.now())?;
     }
-    Ok(match config.first_peers.as_slice() {
+    Ok(match config.peers().as_slice() {
         [] => "looking for peers on the link".to_owned(),
         [first] => format!("first peer {first}"),
         [first, others @ ..] => format!("first peer {first} and {} more", others.len()),
@@ -57,7 +57,9 @@ fn config(boot: &Boot) -> Result<NodeConfig, PhaseError> {
     let nic = boot.nic()?;
     Ok(NodeConfig {
         address: line.address,
+        families: line.families(),
         first_peers: line.peers.clone(),
+        first_peers6: line.peers6.clone(),
         release: line.release,
         epoch: line.epoch,
         rack: line.rack.clone(),

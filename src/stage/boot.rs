@@ -258,19 +258,23 @@ impl Boot {
         }
     }
 
+    /// Returns the HTTP service of the node that served the boot script.
+    fn first_peer(&self) -> Option<SocketAddr> {
+        self.line.first_peers().first().map(|node| SocketAddr::new(*node, self.line.http_port))
+    }
+
     /// Reports why this machine waits to be admitted to the node that served the boot script. An empty text ends that.
     pub(crate) fn report_waiting(&mut self, text: &str) {
-        if let Some(node) = self.line.peers.first() {
+        if let Some(node) = self.first_peer() {
             let phase = if text.is_empty() { self.phase } else { WAITING };
-            self.reporter.send((*node, self.line.http_port).into(), phase, text);
+            self.reporter.send(node, phase, text);
         }
     }
 
     /// Reports failures, recoveries and the start of the root's init to the node that served the boot script.
     fn report_to_node(&mut self, phase: &'static str, report: &Report<'_>) {
         // Without a name there is no address yet.
-        let Some(node) = self.line.peers.first().filter(|_| !self.name.is_empty()) else { return };
-        let node = SocketAddr::from((*node, self.line.http_port));
+        let Some(node) = self.first_peer().filter(|_| !self.name.is_empty()) else { return };
         match report {
             Report::Failed { error, .. } => self.reporter.send(node, phase, error),
             Report::Done { .. } if self.reporter.has_failed(phase) => self.reporter.send(node, phase, ""),
@@ -317,9 +321,9 @@ impl Boot {
     fn report_data(&mut self) {
         if matches!(self.phase, "root" | "whole-root" | "boot-blobs")
             && self.reporter.has_failed(self.phase)
-            && let Some(node) = self.line.peers.first()
+            && let Some(node) = self.first_peer()
         {
-            self.reporter.send((*node, self.line.http_port).into(), self.phase, "");
+            self.reporter.send(node, self.phase, "");
         }
     }
 

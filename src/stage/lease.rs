@@ -2,26 +2,27 @@
 //! One that starts from its disk asks briefly.
 //!
 //! If the firmware has not named the card either, it asks on all cards at once.
+//! A machine whose firmware has booted over IPv6 asks only over that. Any other tries IPv6 when IPv4 gets no answer.
 
+mod asker;
 mod choice;
 mod granted;
 
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use anyhow::Context;
-use config::network::links::Route;
 use ipnet::Ipv4Net;
+use linux::efi::Variables;
 use linux::interface::SLOWEST_LINK;
 use machine::network::netlink;
-use pxe::dhcp::host::{Client, Identity};
-use socket2::{Domain, Socket, Type};
 
+use self::asker::Asker;
+pub(crate) use self::asker::Wish;
 use self::choice::Merits;
 pub(crate) use self::granted::Lease;
 use crate::boot::Boot;
 use crate::nic::{Nic, candidates, nics};
 use crate::phase::{Host, PhaseError};
+use crate::trial::Trial;
 
 /// Time without any lease after which the phase fails.
 const TIMEOUT: Duration = Duration::from_secs(19);
@@ -30,18 +31,16 @@ const SHORT_TIMEOUT: Duration = Duration::from_millis(2500);
 /// How often PID 1 looks for packets and for cards.
 const POLL: Duration = Duration::from_millis(20);
 const CARDS_POLL: Duration = Duration::from_millis(500);
-/// How long a node may take to accept a connection, and how many servers of one lease are tried.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time without an answer over IPv4 after which a card asks over IPv6 too: four DISCOVERs.
+const IPV6_AFTER: Duration = Duration::from_secs(8);
+/// How many servers of one lease are tried.
 const MAX_SERVERS: usize = 4;
-/// Most packets that are read from one card at a time.
-const MAX_PACKETS: usize = 64;
-const UUID_FILE: &str = "/sys/class/dmi/id/product_uuid";
 
 /// A card with a link, on which the machine asks.
 struct Asking {
     nic: Nic,
-    socket: UdpSocket,
-    client: Client,
+    since: Duration,
+    askers: Vec<Asker>,
     lease: Option<(Lease, Merits)>,
 }
 
@@ -49,6 +48,8 @@ struct Asking {
 /// `failed` has a network once for each time that the agent has found no node there.
 pub(crate) fn get(boot: &mut Boot, failed: &[Ipv4Net]) -> Result<(Nic, Lease), PhaseError> {
     let began = boot.now();
+    let is_ipv6 = Variables::of_this_machine().is_some_and(|variables| variables.has_booted_over_ipv6());
+    let wish = if is_ipv6 { Wish::Ipv6(None) } else { Wish::Ipv4(None) };
     let mut first_lease = None;
     let mut list_at = Duration::ZERO;
     let mut cards = Vec::new();
@@ -65,7 +66,7 @@ pub(crate) fn get(boot: &mut Boot, failed: &[Ipv4Net]) -> Result<(Nic, Lease), P
         }
         for nic in cards.iter().filter(|nic| nic.carrier) {
             if asking.iter().all(|it| it.nic.index != nic.index) {
-                asking.push(Asking::new(nic, boot.now(), None)?);
+                asking.push(Asking::new(nic, boot.now(), wish)?);
             }
         }
         for card in asking.iter_mut().filter(|card| card.lease.is_none()) {
@@ -100,9 +101,9 @@ pub(crate) fn get(boot: &mut Boot, failed: &[Ipv4Net]) -> Result<(Nic, Lease), P
         .with_remedy("check that a node runs on this switch, and that its pool has a free address"))
 }
 
-/// Asks on one card for the address `last`, or for any other; `None` if no server answers soon.
-pub(crate) fn get_again(boot: &mut Boot, nic: &Nic, last: Option<Ipv4Addr>) -> Option<Lease> {
-    let mut asking = Asking::new(nic, boot.now(), last).ok()?;
+/// Asks on one card for the address of the `wish`, or for any other; `None` if no server answers soon.
+pub(crate) fn get_again(boot: &mut Boot, nic: &Nic, wish: Wish) -> Option<Lease> {
+    let mut asking = Asker::new(nic, boot.now(), wish).ok()?;
     let end = boot.now() + SHORT_TIMEOUT;
     while boot.now() < end {
         if let Some(lease) = asking.poll(boot.now()) {
@@ -128,59 +129,23 @@ fn cards_up(boot: &mut Boot) -> Result<Vec<Nic>, PhaseError> {
 }
 
 impl Asking {
-    fn new(nic: &Nic, now: Duration, wanted: Option<Ipv4Addr>) -> anyhow::Result<Self> {
-        let socket = open(nic).with_context(|| format!("cannot use DHCP on {}", nic.name))?;
-        let machine = std::fs::read_to_string(UUID_FILE).unwrap_or_default().trim().parse().ok();
-        let identity = Identity { mac: nic.mac.0, machine };
-        // The kernel may not have random bytes yet, and the number only tells this machine's boots apart.
-        let [_, _, card @ ..] = nic.mac.0;
-        let client = Client::new(identity, now.subsec_nanos() ^ u32::from_be_bytes(card), wanted);
-        Ok(Self { nic: nic.clone(), socket, client, lease: None })
+    fn new(nic: &Nic, now: Duration, wish: Wish) -> anyhow::Result<Self> {
+        Ok(Self { nic: nic.clone(), since: now, askers: vec![Asker::new(nic, now, wish)?], lease: None })
     }
 
     /// Reads the answers, and sends what is due. Returns the lease once a server has granted one.
     fn poll(&mut self, now: Duration) -> Option<Lease> {
-        let mut buffer = [0; 1500];
-        for _ in 0..MAX_PACKETS {
-            let Ok(length) = self.socket.recv(&mut buffer) else { break };
-            if let Some(lease) = self.client.receive(now, &buffer[..length]) {
-                return Lease::of(&lease.terms);
-            }
+        if now >= self.since + IPV6_AFTER && !self.askers.iter().any(Asker::is_ipv6) {
+            // The card may be gone, and the phase reports that.
+            self.askers.extend(Asker::new(&self.nic, now, Wish::Ipv6(None)).ok());
         }
-        if let Some(packet) = self.client.poll(now) {
-            // A card that loses its link is like one that gets no answer.
-            let _ = self.socket.send_to(&packet.bytes, (packet.to, 67));
-        }
-        None
+        self.askers.iter_mut().find_map(|asker| asker.poll(now))
     }
-}
-
-fn open(nic: &Nic) -> std::io::Result<UdpSocket> {
-    let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
-    socket.bind_device(Some(nic.name.as_bytes()))?;
-    socket.set_broadcast(true)?;
-    socket.set_nonblocking(true)?;
-    socket.bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, 68)).into())?;
-    Ok(socket.into())
 }
 
 /// Whether a server of the lease, or a peer of the signed line, accepts a connection on the swarm's port over `nic`.
 fn reaches_node(boot: &Boot, nic: &Nic, lease: &Lease) -> bool {
-    let connect = |server: &Ipv4Addr| {
-        let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
-        socket.bind_device(Some(nic.name.as_bytes()))?;
-        socket.connect_timeout(&SocketAddr::from((*server, boot.line.swarm_port)).into(), CONNECT_TIMEOUT)
-    };
-    if netlink::add_address(nic.index, lease.address.into()).is_err() {
-        return false;
-    }
-    if let Some(gateway) = lease.gateway {
-        // Without the route, only the servers on the link answer.
-        let _ = netlink::set_route(nic.index, &Route::default_via(gateway.into()));
-    }
-    let mut servers = lease.servers.iter().chain(&boot.line.peers).take(MAX_SERVERS);
-    let is_reached = servers.any(|server| connect(server).is_ok());
-    // The kernel removes the route with the card's last address.
-    let _ = netlink::remove_address(nic.index, lease.address.into());
-    is_reached
+    let trial = Trial { address: lease.address, families: lease.families, gateway: lease.gateway };
+    let servers = lease.servers.iter().copied().chain(boot.line.first_peers());
+    trial.reaches(nic, servers.take(MAX_SERVERS), boot.line.swarm_port)
 }

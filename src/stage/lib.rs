@@ -48,6 +48,7 @@ mod selinux;
 mod shell;
 mod soft_reboot;
 mod systemd;
+mod trial;
 mod uevent;
 mod write_queue;
 mod zram_device;

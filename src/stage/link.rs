@@ -5,19 +5,24 @@ pub(crate) mod stand_in;
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, ensure};
 use config::network::BOOT_VLAN;
 use config::network::links::{Kind, Route};
+use ipnet::Ipv4Net;
 use linux::interface::SLOWEST_LINK;
 use linux::{kernel_log, neighbour_table};
 use machine::firmware_files;
+use machine::network::ipv6;
 use machine::network::netlink::{self, LinkIndex};
+use model::families::Families;
+use model::kernel_line::Parsed;
 use model::kernel_line::value::default_name;
 use model::paths::STORE;
 use operator::home::address::LastAddress;
 
 use self::explain::Findings;
 use crate::boot::Boot;
+use crate::lease::Wish;
 use crate::modules::{Modules, orphan_nics};
 use crate::nic::{self, Nic, candidates, nics};
 use crate::phase::PhaseError;
@@ -195,21 +200,35 @@ pub(crate) fn address(boot: &mut Boot, _: Duration) -> Result<String, PhaseError
         )
     })?;
     let nic = boot.nic()?.clone();
-    let context = || format!("cannot set up {}", nic.name);
-    netlink::add_address(nic.index, address.into()).with_context(context)?;
-    let mut note = address.to_string();
-    if let Some(gateway) = boot.line.gateway {
-        if gateway == address.addr() {
-            return Err(anyhow!("bootfabric.gateway is this machine's own address, {gateway}").into());
-        }
-        netlink::set_route(nic.index, &Route::default_via(gateway.into())).with_context(context)?;
-        note.push_str(&format!(" via {gateway}"));
+    let families = boot.line.families();
+    let mut notes = Vec::new();
+    if families.has_ipv4() {
+        notes.push(set_ipv4(boot, &nic, address)?);
     }
+    if let Some(own) = families.prefix().map(|prefix| prefix.on_link(address.addr())) {
+        let context = || format!("cannot add {own} to {}; does the kernel have IPv6?", nic.name);
+        match ipv6::assign(&nic.name, own).with_context(context) {
+            Ok(()) => notes.push(own.to_string()),
+            Err(error) if families.has_ipv4() => boot.console.print(&format!("warning: {error:#}")),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let mut note = notes.join("  ");
     if boot.card_search.line.is_some() {
         note.push_str(&format!(" on {}", nic.name));
     }
     let name = set_name(boot)?;
     Ok(format!("{note}  {name}"))
+}
+
+/// Sets the IPv4 address and the default route. Returns them as text.
+fn set_ipv4(boot: &Boot, nic: &Nic, address: Ipv4Net) -> anyhow::Result<String> {
+    let context = || format!("cannot set up {}", nic.name);
+    netlink::add_address(nic.index, address.into()).with_context(context)?;
+    let Some(gateway) = boot.line.gateway else { return Ok(address.to_string()) };
+    ensure!(gateway != address.addr(), "bootfabric.gateway is this machine's own address, {gateway}");
+    netlink::set_route(nic.index, &Route::default_via(gateway.into())).with_context(context)?;
+    Ok(format!("{address} via {gateway}"))
 }
 
 /// Makes room for all hosts of the subnet: any of them may boot from this machine. The root's init applies the `sysctl`
@@ -220,6 +239,8 @@ fn size_neighbour_table(boot: &mut Boot) {
     if let Err(error) = neighbour_table::raise(neighbour_table::DIRECTORY.as_ref(), hosts) {
         boot.console.print(&format!("warning: cannot enlarge the kernel's neighbour table: {error}"));
     }
+    // The machine may get an IPv6 prefix later. This fails where the kernel has no IPv6.
+    let _ = neighbour_table::raise(neighbour_table::IPV6_DIRECTORY.as_ref(), hosts);
 }
 
 /// Gives up the card that DHCP has chosen among several, because the agent finds no node over it.
@@ -232,7 +253,9 @@ pub(crate) fn give_up_card(boot: &mut Boot) -> Result<(), PhaseError> {
         return Ok(());
     };
     boot.end_agent();
-    netlink::remove_address(boot.nic()?.index, address.into())?;
+    for own in boot.line.families().on_link(address) {
+        netlink::remove_address(boot.nic()?.index, own)?;
+    }
     boot.card_search.failed.push(address.trunc());
     Ok(sealed::set_line(boot, line)?)
 }
@@ -240,12 +263,21 @@ pub(crate) fn give_up_card(boot: &mut Boot) -> Result<(), PhaseError> {
 /// Asks DHCP for the address that a machine with a store on its disk had last. It may have been moved to another subnet.
 fn ask_for_last_address(boot: &mut Boot) {
     let Some(nic) = boot.nic.clone().filter(|nic| nic.carrier) else { return };
-    let last = LastAddress::read(STORE.as_ref(), nic.mac).map(|last| last.address.addr());
-    let Some(lease) = lease::get_again(boot, &nic, last) else { return };
+    let wish = match LastAddress::read(STORE.as_ref(), nic.mac) {
+        Some(LastAddress { address, families: Families::Ipv6(prefix), .. }) => {
+            Wish::Ipv6(Some(prefix.address(address.addr())))
+        }
+        last => Wish::Ipv4(last.map(|last| last.address.addr())),
+    };
+    let Some(lease) = lease::get_again(boot, &nic, wish) else { return };
+    let granted = Parsed::read(&lease.words()).line;
     let line = &mut boot.line;
     line.gateway = lease.gateway.or(line.gateway.filter(|gateway| lease.address.contains(gateway)));
     line.address = Some(lease.address);
-    line.peers = lease.servers;
+    line.ipv6 = granted.ipv6;
+    line.ipv4 = granted.ipv4;
+    line.peers = granted.peers;
+    line.peers6 = granted.peers6;
 }
 
 /// Leaves the address to the agent, which knows the configuration.

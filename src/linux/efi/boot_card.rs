@@ -1,4 +1,4 @@
-//! Finds the network card that UEFI firmware booted over, in the device path of its boot option.
+//! Finds the network card and the protocol that UEFI firmware booted over, in the device path of its boot option.
 
 use std::fs;
 
@@ -9,18 +9,35 @@ use crate::mac::Mac;
 const BOOT_CURRENT: Variable = Variable { name: "BootCurrent", vendor: GLOBAL };
 /// Type and subtype of the node with a MAC address (UEFI specification, section 10.3.4.11).
 const MAC_NODE: [u8; 2] = [3, 11];
+/// The same of the node for IPv6.
+const IPV6_NODE: [u8; 2] = [3, 13];
 
 impl Variables {
     /// Returns the address of the card that the firmware booted over, if its boot option names one.
     pub fn boot_card(&self) -> Option<Mac> {
+        card_of(&self.boot_option()?)
+    }
+
+    /// Whether the firmware's boot option is one for PXE or HTTP boot over IPv6.
+    pub fn has_booted_over_ipv6(&self) -> bool {
+        self.boot_option().is_some_and(|option| node_of(&option, IPV6_NODE).is_some())
+    }
+
+    fn boot_option(&self) -> Option<Vec<u8>> {
         let number = u16_at(&self.read(BOOT_CURRENT).ok()??, 0)?;
         let file = fs::read(self.0.join(format!("Boot{number:04X}-{GLOBAL}"))).ok()?;
-        card_of(file.get(size_of::<u32>()..)?)
+        Some(file.get(size_of::<u32>()..)?.to_vec())
     }
 }
 
-/// Reads an `EFI_LOAD_OPTION`: attributes, the length of the path, a description in UTF-16, the path (section 3.1.3).
 fn card_of(option: &[u8]) -> Option<Mac> {
+    // Some firmware has one option for all cards, with an address of zeros.
+    Some(Mac(*node_of(option, MAC_NODE)?.get(4..)?.first_chunk()?)).filter(|mac| mac.0 != [0; 6])
+}
+
+/// Finds a node in an `EFI_LOAD_OPTION`: attributes, the length of the path, a description in UTF-16, the path (section
+/// 3.1.3).
+fn node_of(option: &[u8], kind: [u8; 2]) -> Option<&[u8]> {
     let length = usize::from(u16_at(option, 4)?);
     let text = option.get(6..)?;
     let letters = text.chunks_exact(2).position(|letter| letter == [0, 0])?;
@@ -28,9 +45,8 @@ fn card_of(option: &[u8]) -> Option<Mac> {
     loop {
         let (node, rest) =
             path.split_at_checked(usize::from(u16_at(path, 2).filter(|length| *length >= 4)?))?;
-        if node.starts_with(&MAC_NODE) {
-            // Some firmware has one option for all cards, with an address of zeros.
-            return Some(Mac(*node.get(4..)?.first_chunk()?)).filter(|mac| mac.0 != [0; 6]);
+        if node.starts_with(&kind) {
+            return Some(node);
         }
         path = rest;
     }
@@ -52,6 +68,9 @@ mod tests {
         let card = |mac: [u8; 6]| [&[3, 11, 37, 0][..], &mac, &[0; 27]].concat();
         let network = option(&[&pci, &card([2, 0, 0, 0, 0, 9])]);
         assert_eq!(card_of(&network), Some(Mac([2, 0, 0, 0, 0, 9])));
+        assert_eq!(node_of(&network, IPV6_NODE), None);
+        let ipv6 = [&[3, 13, 60, 0][..], &[0; 56]].concat();
+        assert_eq!(node_of(&option(&[&pci, &card([2; 6]), &ipv6]), IPV6_NODE), Some(&ipv6[..]));
         assert_eq!(card_of(&option(&[&pci])), None);
         assert_eq!(card_of(&option(&[&pci, &card([0; 6])])), None);
         assert_eq!(card_of(&option(&[&[1, 1, 0, 0]])), None);

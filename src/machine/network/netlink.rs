@@ -7,13 +7,13 @@ use std::net::IpAddr;
 
 use config::configuration::modes::{BondMode, BondOptions, HashPolicy, InfinibandMode, LacpRate};
 use config::network::links::{Kind, Route, Rule};
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use linux::mac::Mac;
 use netlink_packet_core::{
     NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader,
     NetlinkMessage, NetlinkPayload, NetlinkSerializable,
 };
-use netlink_packet_route::address::{AddressAttribute, AddressMessage};
+use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use netlink_packet_route::link::{
     BondLacpRate, BondMode as KernelMode, BondXmitHashPolicy, InfoBond, InfoData, InfoIpoib, InfoKind,
     InfoVlan, IpoibMode, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
@@ -223,6 +223,13 @@ fn change(what: &'static str, link: LinkIndex, attribute: LinkAttribute) -> Resu
 pub fn add_address(link: LinkIndex, address: IpNet) -> Result<(), NetlinkError> {
     let message = RouteNetlinkMessage::NewAddress(address_message(link, address));
     request("set the address", message, NLM_F_CREATE | NLM_F_REPLACE)
+}
+
+/// Like [`add_address`], but without duplicate address detection, so that the address can be used at once.
+pub(super) fn add_untested_address(link: LinkIndex, address: Ipv6Net) -> Result<(), NetlinkError> {
+    let mut message = address_message(link, address.into());
+    message.header.flags = AddressHeaderFlags::Nodad;
+    request("set the address", RouteNetlinkMessage::NewAddress(message), NLM_F_CREATE | NLM_F_REPLACE)
 }
 
 /// Removes an address from an interface.

@@ -117,10 +117,11 @@ fn describe(event: &Event) -> Option<(String, String)> {
                 "WARNING: configuration {generation} by {operator} was superseded by a concurrent change: see `bootfabric config log`"
             ),
         ),
-        Event::Dhcp { mac, class, stage, address: Some(address), .. }
+        Event::Dhcp { mac, class, stage, address: Some(address), reason }
             if stage == "ack" && !matches!(class.as_str(), "" | "plain") =>
         {
-            machine(mac, format!("DHCP: gets {address} ({class})"))
+            let how = reason.as_ref().map(|how| format!(" {how}")).unwrap_or_default();
+            machine(mac, format!("DHCP: gets {address}{how} ({class})"))
         }
         Event::Dhcp { stage, reason: Some(reason), .. } if stage == "yielded" || stage == "resumed" => {
             about("dhcp", reason.clone())
@@ -133,7 +134,7 @@ fn describe(event: &Event) -> Option<(String, String)> {
         {
             about(stage, format!("WARNING: {reason}"))
         }
-        // Without an address, it is about a device that claims all of them.
+        // Without an address, it is about another host, such as one that claims all addresses.
         Event::Dhcp { stage, address: None, reason: Some(reason), .. } if stage == "foreign" => {
             about(stage, format!("WARNING: {reason}"))
         }

@@ -41,6 +41,8 @@ pub(crate) struct Successor {
     pub(crate) stream: UnixStream,
     /// The program that this process executes afterwards.
     pub(crate) then: Option<PathBuf>,
+    /// The edition of its program.
+    pub(crate) edition: u32,
 }
 
 pub(crate) struct Control {
@@ -144,7 +146,7 @@ impl Answers {
                 }
                 Ok(())
             }
-            Request::HandOver { then } => self.admit(Successor { stream, then }).await,
+            Request::HandOver { then, edition } => self.admit(Successor { stream, then, edition }).await,
         }
     }
 

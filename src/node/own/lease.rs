@@ -6,12 +6,14 @@
 //! [`LeaseKeeper`] reads `link` and `phase`. It alone writes `lease` and `lease_fault`. The tasks `network` and `system`
 //! apply the lease.
 
+pub(crate) mod ipv6;
+mod link;
+
 use std::future::pending;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use machine::network::netlink;
 use model::event::{Event, Events};
 use model::paths::replace_file;
 use nix::time::{ClockId, clock_gettime};
@@ -20,16 +22,14 @@ use pxe::dhcp::arp::Prober;
 use pxe::dhcp::host::socket::ClientSocket;
 use pxe::dhcp::host::{Client, Holding, Identity, Lease, Outgoing};
 use pxe::dhcp::interface::Interface;
-use pxe::link_changes::LinkChanges;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::sleep;
 
-use crate::subjects::{Fault, Link, Options, Phase, Reader, Writer, any_change};
+use self::link::LinkWatch;
+use crate::subjects::{Fault, Link, Options, Phase, Reader, Writer};
 use crate::supervisor::{OnFailure, Stops, Task};
 
 /// File in the state directory with the lease.
 const FILE: &str = "lease.json";
-/// How long the task waits after a change of an interface, so that a link that flaps causes few requests.
-const SETTLE: Duration = Duration::from_secs(1);
 
 /// Returns what an earlier node of this boot knew about the address of this one.
 pub(crate) fn inherited(options: &Options) -> Holding {
@@ -58,9 +58,7 @@ impl Task for LeaseKeeper {
         let mut client = Client::running(self.identity, fastrand::u32(..), self.address(), self.lease.get());
         // Open only during an exchange: all replies on the link would wake it.
         let mut socket = None;
-        let changes = LinkChanges::open()?;
-        let mut link = self.link_state();
-        let mut look_at = None;
+        let mut link = LinkWatch::new(self.link.clone())?;
         loop {
             // PID 1 has started this node with the address, and could not follow it to another.
             if self.phase.get() != Phase::FirstStage {
@@ -75,18 +73,10 @@ impl Task for LeaseKeeper {
             self.publish(client.holding(), now()?);
             tokio::select! {
                 () = sleep(client.deadline().saturating_sub(now()?)) => {}
-                () = changes.any(), if look_at.is_none() => look_at = Some(Instant::now() + SETTLE),
-                () = any_change([&mut self.link, &mut self.phase]), if look_at.is_none() => {
-                    look_at = Some(Instant::now() + SETTLE);
-                }
-                () = sleep_until(look_at.unwrap_or_else(Instant::now)), if look_at.is_some() => {
-                    look_at = None;
-                    let present = self.link_state();
-                    if present != link {
-                        link = present;
-                        socket = None;
-                        client.link_returned();
-                    }
+                () = self.phase.changed() => {}
+                () = link.changed() => {
+                    socket = None;
+                    client.link_returned();
                 }
                 reply = receive(socket.as_ref()) => match reply {
                     Ok(reply) => {
@@ -106,13 +96,6 @@ impl LeaseKeeper {
     /// Returns the address of the last lease, which the node may not have moved to yet.
     fn address(&self) -> Ipv4Addr {
         self.lease.get().lease.map_or(self.options.address.addr(), |lease| lease.terms.address)
-    }
-
-    /// Returns a value that changes when the address moves to another interface, or its link drops or returns.
-    fn link_state(&self) -> (Link, Option<u32>) {
-        let link = self.link.get();
-        let changes = link.index.and_then(|index| netlink::carrier_changes(index).ok());
-        (link, changes)
     }
 
     /// Sends a packet. One that cannot be sent counts as lost.

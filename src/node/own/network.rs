@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use config::network::Base;
 use config::network::links::{Links, steps};
 use config::network::resolve::resolve;
 use fabric::swarm::{MemberInfo, SwarmHandle};
@@ -26,7 +25,7 @@ use ipnet::Ipv4Net;
 use linux::interface::{SLOWEST_PORT, has_link};
 use linux::mac::Mac;
 use machine::lazy_root::LazyFiles;
-use machine::network::{State, Trial, card_of, gateway, managers, ports};
+use machine::network::{State, Trial, managers, ports};
 use model::event::{Event, Events};
 use pxe::dhcp::host::Holding;
 use tokio::process::Command;
@@ -166,19 +165,9 @@ impl Network {
 
     /// Returns the network as a node has set it, or else as the first stage has.
     fn state(&self) -> anyhow::Result<State> {
-        if let Some(state) = State::read(&self.options.state) {
-            return Ok(state);
-        }
-        let interface = self.link.get().name;
-        let (port, vlan) = card_of(&interface);
-        Ok(State::new(Base {
-            port,
-            vlan,
-            mac: self.options.mac.context("the card has no Ethernet address")?,
-            address: self.options.address,
-            gateway: gateway(&interface)?,
-            routes: [].into(),
-        }))
+        let Options { state, address, families, .. } = &*self.options;
+        let mac = self.options.mac.context("the card has no Ethernet address")?;
+        Ok(State::current(state, &self.link.get().name, mac, *address, *families)?)
     }
 
     /// Waits until the root is complete: undoing a change runs programs of it. Returns false if it never will be.

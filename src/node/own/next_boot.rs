@@ -19,6 +19,7 @@ use fabric::trust::Release;
 use linux::{efi, kexec, memory};
 use machine::carry::{self, Carried};
 use machine::disk::slots::Slots;
+use model::families::Families;
 use model::foreign::{self, once};
 use model::identity::KeepIdentity;
 use model::kernel_line::installed::is_of_loader;
@@ -260,11 +261,16 @@ impl BootPlanner {
         let address = options.address;
         let name = own_name.as_deref();
         let rack = configuration.rack_of(name, Some(address.addr()));
+        // The next node must reach the present peers, so it keeps the family in which this one reaches them.
+        let prefix = configuration.families_at(address.addr()).prefix();
+        let families =
+            if options.families.has_ipv4() { Families::new(prefix, true) } else { options.families };
         let (mut peers, mates) =
-            boot_peers(None, &self.members.get(), (address.addr(), &rack), configuration);
+            boot_peers(None, &self.members.get(), (options.main_address(), &rack), configuration);
         if peers.is_empty() {
             let port = configuration.ports().http;
-            peers = options.first_peers.iter().map(|peer| std::net::SocketAddrV4::new(*peer, port)).collect();
+            let reachable = options.first_peers.iter().filter(|peer| families.has_ipv4() || peer.is_ipv6());
+            peers = reachable.map(|peer| std::net::SocketAddr::new(*peer, port)).collect();
         }
         let more_args = self.fetcher.swarm.heads(KeepIdentity::of).before(&configuration.boot_args(name));
         let (more_args, epoch) = self.fetcher.swarm.heads(|heads| with_epoch(&more_args, heads));
@@ -287,6 +293,7 @@ impl BootPlanner {
             more_args: &more_args,
             name,
             client: address.addr(),
+            families,
             prefix,
             gateway: leased_router.or_else(|| configuration.gateway_of(address.addr(), name)),
             peers,
@@ -352,7 +359,7 @@ fn gateway_word(booted: &str) -> String {
 /// If no boot script wrote the line `booted`, its other arguments come first, without those of the running release.
 fn next_line(booted: &str, release_words: &str, fresh: &str) -> String {
     let has = |name: &str| words(booted).any(|word| fabric_key(word).as_deref() == Some(name));
-    if has("peers") && has("address") && has("release") {
+    if (has("peers") || has("peers6")) && has("address") && has("release") {
         return fresh.to_owned();
     }
     let left: Vec<&str> = words(release_words).chain(words(fresh)).collect();

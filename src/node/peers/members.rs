@@ -16,6 +16,7 @@ use fabric::swarm::{Swarm, SwarmConfig, SwarmEvent, SwarmHandle};
 use fabric::tls::{TlsServer, pass};
 use fabric::trust::{Head, Operator};
 use model::event::Events;
+use model::families::{Families, Prefix};
 use model::identity::Identity;
 use model::ports::bulk_port;
 use operator::members::{WaitingStatus, plain_name};
@@ -68,7 +69,7 @@ pub(crate) struct Started {
     pub(crate) bulk: HttpServer,
 }
 
-/// Starts the swarm of a private fabric, and the members' HTTP service at the same address.
+/// Starts the swarm of a private fabric, and the members' HTTP service at the same addresses.
 pub(crate) async fn start(
     swarm: SwarmConfig,
     store: &Store,
@@ -80,10 +81,18 @@ pub(crate) async fn start(
 ) -> anyhow::Result<Started> {
     let port = bulk_port(swarm.me.swarm_port);
     let at = SocketAddrV4::new(swarm.me.address, port);
+    let ipv6 = swarm.me.ipv6;
+    let families = Families::new(ipv6.map(|it| Prefix::of(it.address)), ipv6.is_none_or(|it| !it.is_only));
     let wrapper = OverTls(TlsServer::new(&swarm.key)?);
     let (swarm, swarm_events) = Swarm::start_private(swarm, port).await?;
     let files = Arc::new(MemberFiles { store: store.clone(), swarm: swarm.clone(), own });
-    let service = services::Http { role: SocketRole::Bulk, at, files, wrapper: Some(Arc::new(wrapper)) };
+    let service = services::Http {
+        roles: [SocketRole::Bulk, SocketRole::BulkIpv6],
+        at,
+        families,
+        files,
+        wrapper: Some(Arc::new(wrapper)),
+    };
     // Only members get here, so its requests are no steps of a boot.
     let events = events.clone();
     let sink = services::sink(move |transfer| events.emit(transfer.event()));
@@ -166,7 +175,7 @@ pub(crate) async fn seen(swarm: &SwarmHandle) -> MemberPresence {
     let is_listed = |node| swarm.heads(|heads| heads.name_of(node).is_some_and(list::is_listed));
     waiting.retain(|machine| {
         let at_its_place =
-            members.iter().filter(|it| it.mac == machine.mac && machine.address.ip() == it.address);
+            members.iter().filter(|it| it.mac == machine.mac && machine.address.ip() == it.main_address());
         !at_its_place.map(|member| member.node).any(is_listed)
     });
     MemberPresence {

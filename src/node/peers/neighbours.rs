@@ -48,8 +48,8 @@ impl Task for Neighbours {
             }
             let PeeringEvent::Swarm(event) = event else { continue };
             match event {
-                SwarmEvent::PeerUp(peer, member, remote, _) => {
-                    self.steps.send(Step::Joined(member.http_address(remote).ip()));
+                SwarmEvent::PeerUp(peer, member, _, _) => {
+                    self.steps.send(Step::Joined(member.address));
                     self.write.refused.set(None);
                     self.write.refused_by.set(BTreeSet::new());
                     connected.insert(peer);

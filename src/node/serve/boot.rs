@@ -9,6 +9,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use fabric::swarm::{FabricTag, SwarmHandle};
 use model::event::{Event, Events};
+use model::families::Families;
 use model::node_options::DhcpMode;
 use model::settings::is_dhcp_stopped;
 use pxe::dhcp::{ClientKey, LeaseRecord, Standing};
@@ -81,7 +82,9 @@ impl BootServices {
         let stop_dhcp = CancellationToken::new();
         let files = Arc::clone(&self.files);
         let cards = Cards::new(&link.name, self.options.ownership);
-        let tftp = services::start_tftp(sockets, cards, files, &self.steps, stop_tftp.clone())?;
+        let families = self.options.families;
+        let steps = services::to_steps(self.steps.clone(), self.settings.clone());
+        let tftp = services::start_tftp(sockets, cards, families, files, steps, stop_tftp.clone())?;
         self.services.update(|services| services.tftp = Some(Shared(Arc::clone(tftp.counters()))));
         self.started = Some(Started { link: link.clone(), tftp, stop_tftp, stop_dhcp: stop_dhcp.clone() });
         if self.options.dhcp != DhcpMode::Off {
@@ -93,14 +96,21 @@ impl BootServices {
         let dhcp = if self.is_stopped() {
             "but only after `bootfabric dhcp resume`"
         } else {
-            self.options.dhcp.describe(in_subnet)
+            // Without IPv4 a node yields to no other server.
+            let is_full = self.options.dhcp == DhcpMode::Auto && !families.has_ipv4();
+            if is_full { "gives addresses and boot files" } else { self.options.dhcp.describe(in_subnet) }
+        };
+        let dhcp = match families {
+            Families::Ipv4 => dhcp.to_owned(),
+            Families::Both(prefix) => format!("and over IPv6 from {}, {dhcp}", prefix.address(address)),
+            Families::Ipv6(prefix) => format!("over IPv6 only, as {}, {dhcp}", prefix.address(address)),
         };
         self.events.emit(Event::NodeStarted {
             node: self.options.node.to_string(),
             name: self.options.name.clone(),
             address,
             http_port: self.http.port(),
-            dhcp: dhcp.to_owned(),
+            dhcp,
         });
         Ok(())
     }
@@ -124,6 +134,7 @@ impl BootServices {
             fabric: *FabricTag::of(self.options.trust_root.as_bytes()).as_bytes(),
             own: ClientKey::ethernet(own.0),
             address: *self.http.ip(),
+            families: self.options.families,
         };
         let settings = self.settings.get().context("the fabric's settings are not known")?;
         let config = identity.config(&settings, self.http.port());

@@ -3,7 +3,7 @@
 //! iPXE can name its machine and its architecture in the query of its script. Firmware, shim and GRUB request fixed
 //! names and say nothing about the machine, so their address decides.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use fabric::id::{Hash, ObjectId};
 use fabric::trust::Arch;
@@ -27,9 +27,11 @@ use crate::subjects::{KnownRelease, Shared};
 pub(super) struct BootClient {
     /// The protocol of its request.
     pub(super) service: Service,
+    /// Its number, and the address that it asks from.
     pub(super) address: Ipv4Addr,
+    pub(super) source: IpAddr,
     /// This node's HTTP service, as the client's script names it.
-    pub(super) server: SocketAddrV4,
+    pub(super) server: SocketAddr,
     pub(super) arch: Arch,
     pub(super) machine: Machine,
     /// What it boots next, or why this node cannot say that.
@@ -63,10 +65,9 @@ pub(super) enum KnownBy {
 }
 
 impl NodeFiles {
-    /// Returns who has sent `request` over `service`, and what it boots next; `None` if no machine can have its address.
+    /// Returns the sender of `request` over `service`, and what it boots next; `None` if no machine can have its address.
     pub(super) async fn boot_client(&self, service: Service, request: &FileRequest) -> Option<BootClient> {
-        let address = number_of(request.client.ip())?;
-        let local = number_of(request.local.ip())?;
+        let address = number_of(&self.catalog.settings, request.client.ip())?;
         let is_ipxe = Route::of(&request.name) == Route::Script;
         // iPXE stays on the port that it has reached, which may be an earlier one.
         let port = if is_ipxe && service == Service::Http {
@@ -104,7 +105,8 @@ impl NodeFiles {
         Some(BootClient {
             service,
             address,
-            server: SocketAddrV4::new(local, port),
+            source: request.client.ip(),
+            server: SocketAddr::new(request.local.ip(), port),
             arch,
             machine,
             boot,
@@ -149,7 +151,7 @@ impl NodeFiles {
 
     /// Returns the machine whose first stage reports from this address.
     pub(crate) async fn reporter_at(&self, address: IpAddr) -> Option<Mac> {
-        let address = number_of(address)?;
+        let address = number_of(&self.catalog.settings, address)?;
         let known = self.boots.read(|Boots(boots)| {
             let at_address = boots.iter().filter(|(_, boot)| boot.address == Some(address));
             let (mac, _) = at_address.max_by_key(|(_, boot)| boot.last)?;

@@ -3,7 +3,7 @@
 //! Firmware changes the names of loaders in several ways, which [`loader_names`] undoes.
 //! Files from the store go through [`BootBlob`], which verifies them and waits for missing chunks.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use fabric::swarm::MemberInfo;
 use fabric::trust::{Arch, Release};
 use ipnet::Ipv4Net;
 use model::arch::{self, ARM64_LOADER};
+use model::families::Families;
 use model::identity::KeepIdentity;
 use model::kernel_line::with_epoch;
 use model::secure_boot::{self, SHIM};
@@ -43,6 +44,9 @@ use crate::transfer::blobs::served;
 
 /// Seconds a client waits before it asks for the script again when there is no release yet.
 const NO_RELEASE_PAUSE: u32 = 2;
+/// What a client reads whose IPv6 address was made by itself, or given by another server.
+const NO_NUMBER: &str =
+    "no node gave this IPv6 address: routers must set the flag M, and other DHCPv6 servers must ignore iPXE";
 /// Most nodes of one kind to which a script refers a client. Each that is dead costs the client a timeout.
 const MAX_REFERRALS: usize = 3;
 /// How long a request for a loader waits while this node fetches it.
@@ -62,7 +66,7 @@ pub(super) struct Recipient<'a> {
     rack: String,
     /// Whether this node is fit to serve it.
     is_served: bool,
-    peers: Vec<SocketAddrV4>,
+    peers: Vec<SocketAddr>,
     /// How many of the first peers are in its rack.
     mates: usize,
 }
@@ -96,28 +100,27 @@ impl NodeFiles {
         let settings = self.catalog.settings.get();
         let Some(client) = self.boot_client(service, request).await else {
             let base = format!("http://{}", request.local);
-            return wait_script("this service speaks IPv4 only", NO_RELEASE_PAUSE, &base, &[]);
+            return wait_script(NO_NUMBER, NO_RELEASE_PAUSE, &base, &[]);
         };
         let base = format!("http://{}", client.server);
         let guard = |script: String| {
             if field(&request.query, "arch").is_some() { script } else { only_for_x86(&script, &base) }
         };
-        let wait =
-            |reason: &str, others: &[SocketAddrV4]| wait_script(reason, NO_RELEASE_PAUSE, &base, others);
+        let wait = |reason: &str, others: &[SocketAddr]| wait_script(reason, NO_RELEASE_PAUSE, &base, others);
         let Some(settings) = settings else {
             return wait(
                 "this node does not know the fabric's settings yet",
-                &self.some_nodes(|it| it.boots),
+                &self.some_nodes(&client, |it| it.boots),
             );
         };
         self.foreign_clients.modify(|clients| clients.end(client.address.into()));
         if self.must_identify_itself(&client, &settings.configuration) {
-            return identify_script(&base, &self.some_nodes(|it| it.boots));
+            return identify_script(&base, &self.some_nodes(&client, |it| it.boots));
         }
         let recipient = self.recipient(&settings, &client);
         let boot = match &client.boot {
             Ok(boot) => boot,
-            Err(why) => return wait(&why.to_string(), &self.some_nodes(|it| it.boots)),
+            Err(why) => return wait(&why.to_string(), &self.some_nodes(&client, |it| it.boots)),
         };
         let Some(id) = boot.release.filter(|_| !client.is_foreign) else {
             let kernel_args = settings.configuration.kernel_args(client.machine.name.as_deref());
@@ -130,13 +133,13 @@ impl NodeFiles {
                     others.pop();
                     only_as_last_resort(&guard(script), &others)
                 }
-                Err(why) => wait(&why.to_string(), &self.some_nodes(|it| it.boots)),
+                Err(why) => wait(&why.to_string(), &self.some_nodes(&client, |it| it.boots)),
             };
         };
         let Some(current) = &client.release else {
             // A node that runs the release has its kernel. Other nodes have it unless they are sick.
-            let mut others = self.some_nodes(|it| it.release == Some(id));
-            others.extend(self.some_nodes(|it| it.boots && it.release != Some(id)));
+            let mut others = self.some_nodes(&client, |it| it.release == Some(id));
+            others.extend(self.some_nodes(&client, |it| it.boots && it.release != Some(id)));
             return wait("this node is downloading the kernel of this machine's image", &others);
         };
         guard(self.render(current, &recipient, Dialect::Ipxe))
@@ -169,7 +172,7 @@ impl NodeFiles {
         let rack = settings.configuration.rack_of(client.machine.name.as_deref(), Some(address));
         let is_served = self.fitness.read(Fitness::serves);
         let author = is_served.then_some((server, self.rack.as_str()));
-        let chosen = boot_peers(author, &self.members.get(), (address, &rack), &settings.configuration);
+        let chosen = boot_peers(author, &self.members.get(), (client.source, &rack), &settings.configuration);
         let (peers, mates) = if is_served { chosen } else { with_author_last(chosen, server) };
         Recipient { settings, client, rack, is_served, peers, mates }
     }
@@ -177,13 +180,16 @@ impl NodeFiles {
     /// Renders the script that boots `recipient` into the release `known`.
     pub(super) fn render(&self, known: &KnownRelease, recipient: &Recipient<'_>, dialect: Dialect) -> String {
         let configuration = &recipient.settings.configuration;
-        let BootClient { address, arch, .. } = *recipient.client;
+        let BootClient { address, source, arch, .. } = *recipient.client;
         let machine = recipient.client.machine.name.as_deref();
         let Release { name, version, generation, .. } = &known.release;
         let keep = self.catalog.swarm.heads(KeepIdentity::of);
         let more_args = keep.before(&configuration.boot_args(machine));
         let (more_args, epoch) = self.catalog.swarm.heads(|heads| with_epoch(&more_args, heads));
+        // This node may not have given up IPv4 yet, and then names its peers by that.
+        let has_ipv4 = configuration.has_ipv4() || source.is_ipv4();
         let script = Script {
+            families: Families::new(configuration.families_at(address).prefix(), has_ipv4),
             arch,
             release: known.id,
             epoch,
@@ -217,15 +223,16 @@ impl NodeFiles {
         }
     }
 
-    /// Returns the HTTP services of a few members that are `wanted`.
+    /// Returns the HTTP services of a few members that are `wanted`, and that `client` can reach.
     ///
     /// The choice is random, so that two nodes which cannot boot a machine do not pass it back and forth for ever.
-    fn some_nodes(&self, wanted: impl Fn(&MemberInfo) -> bool) -> Vec<SocketAddrV4> {
+    fn some_nodes(&self, client: &BootClient, wanted: impl Fn(&MemberInfo) -> bool) -> Vec<SocketAddr> {
         let members = self.members.get();
         let found = members.iter().map(|member| &member.info).filter(|it| it.http_port != 0 && wanted(it));
-        let mut chosen = fastrand::choose_multiple(found, MAX_REFERRALS);
+        let services = found.filter_map(|member| service_for_clients(member, client.source));
+        let mut chosen = fastrand::choose_multiple(services, MAX_REFERRALS);
         fastrand::shuffle(&mut chosen);
-        chosen.into_iter().map(service_for_clients).collect()
+        chosen
     }
 
     pub(crate) fn boot_file(&self, path: &str) -> Result<ServedFile, FileError> {

@@ -2,7 +2,7 @@
 
 mod script;
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
@@ -37,7 +37,7 @@ impl NodeFiles {
         boot: &Boot,
         client: &BootClient,
         kernel_args: &str,
-        peers: &[SocketAddrV4],
+        peers: &[SocketAddr],
     ) -> anyhow::Result<String> {
         let image = match boot.release {
             Some(id) => Some(servable(&self.foreign, &self.store, &self.fetcher.holders, id)?),
@@ -46,7 +46,7 @@ impl NodeFiles {
         let id = image.as_ref().map_or_else(foreign::local_disk, |image| image.known.id);
         let base = format!("http://{}/boot/{id}", client.server);
         let url = format!("{base}/files");
-        let address = client.address.to_string();
+        let address = client.source.to_string();
         let name = once::machine(client.machine.name.as_deref(), client.machine.mac);
         let script = Script {
             title: &boot.image,
@@ -71,7 +71,7 @@ impl NodeFiles {
         }
         if request == Foreign::Started {
             let order = field(&asked.query, "order").map(|order| order.parse()).transpose();
-            let client = number_of(asked.client.ip()).ok_or(FileError::NotFound)?;
+            let client = number_of(&self.catalog.settings, asked.client.ip()).ok_or(FileError::NotFound)?;
             self.start_foreign(client, id, order.map_err(|_| FileError::NotFound)?).await?;
         }
         Ok(ServedFile::memory("text/plain", "ok\n"))

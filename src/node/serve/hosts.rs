@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use linux::mac::Mac;
 use pxe::dhcp::core::LeasedClient;
 
-use crate::subjects::{Reader, Services};
+use crate::subjects::{ActiveSettings, Reader, Services, Shared};
 
 /// The kernel's table of IPv4 neighbours.
 const ARP_TABLE: &str = "/proc/net/arp";
@@ -20,10 +20,13 @@ pub(super) enum Host {
 }
 
 /// Returns the IPv4 address under which leases, boots and the configuration know the machine at `address`.
-pub(super) fn number_of(address: IpAddr) -> Option<Ipv4Addr> {
+pub(super) fn number_of(
+    settings: &Reader<Option<Shared<ActiveSettings>>>,
+    address: IpAddr,
+) -> Option<Ipv4Addr> {
     match address {
         IpAddr::V4(address) => Some(address),
-        IpAddr::V6(_) => None,
+        IpAddr::V6(_) => settings.get()?.configuration.number_of(address),
     }
 }
 

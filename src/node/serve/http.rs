@@ -8,6 +8,7 @@ use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Duration;
 
+use model::families::Families;
 use pxe::files::BootFiles;
 use pxe::http::{HttpCounters, HttpServer};
 use tokio::time::{Instant, sleep_until};
@@ -26,6 +27,7 @@ const RETRY: Duration = Duration::from_secs(5);
 /// What the servers on all ports have in common.
 pub(crate) struct Setup {
     pub(crate) files: Arc<dyn BootFiles>,
+    pub(crate) families: Families,
     pub(crate) bounds: Bounds,
     pub(crate) steps: Steps,
     /// Stops all of them.
@@ -55,8 +57,15 @@ pub(crate) struct HttpService {
 impl Setup {
     fn listen(&self, at: SocketAddrV4, sockets: &mut Sockets) -> anyhow::Result<Listener> {
         let stop = self.stop.child_token();
-        let http = Http { role: SocketRole::Http, at, files: Arc::clone(&self.files), wrapper: None };
-        let server = http.start(sockets, &self.bounds, to_steps(self.steps.clone()), stop.clone())?;
+        let http = Http {
+            roles: [SocketRole::Http, SocketRole::HttpIpv6],
+            at,
+            families: self.families,
+            files: Arc::clone(&self.files),
+            wrapper: None,
+        };
+        let events = to_steps(self.steps.clone(), self.settings.clone());
+        let server = http.start(sockets, &self.bounds, events, stop.clone())?;
         Ok(Listener { at, server, stop })
     }
 

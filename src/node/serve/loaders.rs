@@ -11,6 +11,11 @@ use super::hosts::number_of;
 use super::shim::SHIM_FILE;
 use super::signed_image::is_boot_file;
 
+/// The script that a recent iPXE requests from where firmware has loaded it by HTTP.
+const AUTOEXEC: &str = "autoexec.ipxe";
+/// Keeps iPXE from waiting 15 s for an IPv4 address before it uses that of IPv6.
+const IPV6_FIRST: &str = "#!ipxe\nifconf --configurator ipv6 && chain --replace ${filename} ||\nautoboot\n";
+
 impl NodeFiles {
     /// Returns the operator's own file of that name, else a loader, else what the name stands for on this client.
     pub(crate) async fn named(
@@ -20,7 +25,7 @@ impl NodeFiles {
     ) -> Result<ServedFile, FileError> {
         let name = request.name.as_str();
         if (is_boot_file(name) || [SHIM, SHIM_FILE].contains(&name))
-            && let Some(address) = number_of(request.client.ip())
+            && let Some(address) = number_of(&self.catalog.settings, request.client.ip())
         {
             // A new boot begins, which must not get the installer of the last one.
             self.foreign_clients.modify(|clients| clients.end(address.into()));
@@ -28,6 +33,9 @@ impl NodeFiles {
         let Some(client) = self.boot_client(service, request).await else { return self.loader(name).await };
         match self.loader_for(name, Some(&client)).await {
             Err(FileError::NotFound) if is_boot_file(name) => self.boot_file_of(&client).await,
+            Err(FileError::NotFound) if name == AUTOEXEC && client.source.is_ipv6() => {
+                Ok(ServedFile::memory("text/plain", IPV6_FIRST))
+            }
             Err(FileError::NotFound) if name == SHIM_FILE => self.loader_of(&client, SHIM).await,
             Err(FileError::NotFound) => self.after_shim(name, &client).await,
             found => found,

@@ -26,7 +26,6 @@ pub(super) use self::addresses::{learn_address, unknown_client};
 use self::dhcp::{Class, record_dhcp};
 use self::files::{reach_foreign, record_file};
 use self::reports::record_report;
-use super::hosts::number_of;
 use super::probes::is_probe;
 use super::step::Step;
 use crate::subjects::boots::{Boot, BootProgress, BootStage, Boots, OtherFile};
@@ -57,7 +56,7 @@ pub(super) fn record(Boots(boots): &mut Boots, step: &Step, now: Instant) -> Opt
             if name.starts_with(identity::ROUTE) || name.ends_with(super::script::KERNEL_HEADER) {
                 return None;
             }
-            let address = transfer.address()?;
+            let address = transfer.number?;
             if let Some(report) = name.strip_prefix(REPORT) {
                 return record_report(boots, address, now, report);
             }
@@ -73,7 +72,7 @@ pub(super) fn record(Boots(boots): &mut Boots, step: &Step, now: Instant) -> Opt
             reach_foreign(boot, *release, BootStage::Foreign, None);
             (0, 0)
         }),
-        Step::Joined(address) => record_join(boots, number_of(*address)?, now),
+        Step::Joined(address) => record_join(boots, *address, now),
         Step::Observed(_) | Step::SignedImageChosen { .. } => None,
     }
 }

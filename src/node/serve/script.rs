@@ -16,7 +16,7 @@
 mod grub;
 
 use std::fmt::Write as _;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use config::configuration::Configuration;
@@ -28,7 +28,8 @@ use linux::initrd::RETAIN;
 use model::crowd::script::{
     MAX_SCRIPT_PEERS, RACK_WAIT, WAITING_ROUND, choose_by_rack, pause_after, wait_at,
 };
-use model::kernel_line::{ALWAYS, appendable, sets};
+use model::families::{Families, number_in};
+use model::kernel_line::{ALWAYS, appendable, network_arguments, sets};
 use model::secure_boot::SHIM;
 use pxe::http::{LONGEST_WAIT, NO_PROGRESS};
 
@@ -86,14 +87,16 @@ pub(crate) struct Script<'a> {
     pub more_args: &'a str,
     /// The machine's name in the configuration.
     pub name: Option<&'a str>,
-    /// The client's address.
+    /// The client's IPv4 address, or without IPv4 its number.
     pub client: Ipv4Addr,
+    /// The kinds of addresses that it gets.
+    pub families: Families,
     /// Length of the subnet prefix, unless the loader's lease has another.
     pub prefix: u8,
     /// The router of its network, if the configuration names one. Otherwise the lease's router is used.
     pub gateway: Option<Ipv4Addr>,
-    /// HTTP services to load from, best first; at most [`MAX_SCRIPT_PEERS`] are used.
-    pub peers: Vec<SocketAddrV4>,
+    /// HTTP services to load from, in the family that the client boots over, best first; at most [`MAX_SCRIPT_PEERS`] are used.
+    pub peers: Vec<SocketAddr>,
     /// How many of the first peers are in the client's rack.
     pub mates: usize,
     /// The client's rack; empty if it has none.
@@ -179,7 +182,7 @@ impl Script<'_> {
     }
 
     /// Renders one round over all peers and the pause after it.
-    fn round(&self, text: &mut String, round: u32, peers: &[&SocketAddrV4]) {
+    fn round(&self, text: &mut String, round: u32, peers: &[&SocketAddr]) {
         let timeout = |time: Duration| format!("--timeout={}", time.as_millis());
         // iPXE splits a line into words before it expands them: a setting is one word, and an empty one is still a
         // word.
@@ -217,19 +220,19 @@ impl Script<'_> {
     /// or empty.
     pub(crate) fn kernel_line(&self, mac: &str, leased: &str) -> String {
         let peers = self.peers.iter().take(MAX_SCRIPT_PEERS);
-        let hosts: Vec<_> = peers.map(|peer| peer.ip().to_string()).collect();
-        let http_port = self.peers.first().map_or(80, SocketAddrV4::port);
+        let hosts: Vec<_> = peers.map(SocketAddr::ip).collect();
+        let http_port = self.peers.first().map_or(80, SocketAddr::port);
         let more = if self.more_args.is_empty() { String::new() } else { format!(" {}", self.more_args) };
         let mut line = format!(
-            "{ALWAYS} {}{more} bootfabric.release={} bootfabric.epoch={} bootfabric.address={}/{} bootfabric.mac={mac} bootfabric.peers={}",
+            "{ALWAYS} {}{more} bootfabric.release={} bootfabric.epoch={} bootfabric.address={}/{} bootfabric.mac={mac} {}",
             appendable(self.cmdline),
             self.release,
             self.epoch,
             self.client,
             self.prefix,
-            hosts.join(",")
+            network_arguments(self.families, &hosts)
         );
-        if !sets(self.more_args, "bootfabric.gateway") {
+        if self.families.has_ipv4() && !sets(self.more_args, "bootfabric.gateway") {
             let _ = match self.gateway {
                 Some(gateway) => write!(line, " bootfabric.gateway={gateway}"),
                 None if leased.is_empty() => Ok(()),
@@ -257,31 +260,33 @@ impl Script<'_> {
 /// Returns the HTTP services that the script of `client` names, and how many of them are in its `rack`.
 /// `author` is the HTTP service and the rack of this node.
 pub(crate) fn boot_peers(
-    author: Option<(SocketAddrV4, &str)>,
+    author: Option<(SocketAddr, &str)>,
     members: &[Member],
-    (client, rack): (Ipv4Addr, &str),
+    (client, rack): (IpAddr, &str),
     configuration: &Configuration,
-) -> (Vec<SocketAddrV4>, usize) {
+) -> (Vec<SocketAddr>, usize) {
+    let number = number_in(client);
     // A node keeps the rack that it started with, and may be older than its subnet's section.
-    let by_subnet = if racks::is_default(rack) { configuration.subnet_of(client) } else { None };
-    let is_mate = |at: SocketAddrV4, own: &str| match by_subnet {
-        Some(subnet) => subnet.network.contains(*at.ip()),
+    let by_subnet = if racks::is_default(rack) { configuration.subnet_of(number) } else { None };
+    let is_mate = |at: SocketAddr, own: &str| match by_subnet {
+        Some(subnet) => subnet.network.contains(number_in(at.ip())),
         None => !rack.is_empty() && own == rack,
     };
-    let servers = members.iter().map(|member| &member.info).filter(|info| info.boots).map(|info| {
-        let at = service_for_clients(info);
-        (info.node, at, is_mate(at, &info.rack))
+    let servers = members.iter().map(|member| &member.info).filter(|info| info.boots).filter_map(|info| {
+        let at = service_for_clients(info, client)?;
+        Some((info.node, at, is_mate(at, &info.rack)))
     });
-    choose_by_rack(author.map(|(at, own)| (at, is_mate(at, own))), &servers.collect::<Vec<_>>(), client)
+    choose_by_rack(author.map(|(at, own)| (at, is_mate(at, own))), &servers.collect::<Vec<_>>(), number)
 }
 
-/// Returns the HTTP service of a member as a script names it. The client dials that, not this node.
-pub(super) fn service_for_clients(member: &MemberInfo) -> SocketAddrV4 {
-    SocketAddrV4::new(member.address, member.http_port)
+/// Returns the HTTP service of a member in the family of `client`, if it has one there.
+pub(super) fn service_for_clients(member: &MemberInfo, client: IpAddr) -> Option<SocketAddr> {
+    let address = if client.is_ipv6() { member.ipv6?.address.into() } else { member.main_address() };
+    (address.is_ipv6() == client.is_ipv6()).then(|| SocketAddr::new(address, member.http_port))
 }
 
 /// Renders the lines that request a new script from each peer in turn.
-fn request_script(text: &mut String, peers: &[&SocketAddrV4]) {
+fn request_script(text: &mut String, peers: &[&SocketAddr]) {
     for peer in peers {
         let _ = writeln!(text, "chain --replace ${{more}} http://{peer}/boot.ipxe ||");
     }
@@ -289,9 +294,9 @@ fn request_script(text: &mut String, peers: &[&SocketAddrV4]) {
 
 /// Adds the `author` of a script as the last of the peers that [`boot_peers`] has chosen without it.
 pub(super) fn with_author_last(
-    (mut peers, mut mates): (Vec<SocketAddrV4>, usize),
-    author: SocketAddrV4,
-) -> (Vec<SocketAddrV4>, usize) {
+    (mut peers, mut mates): (Vec<SocketAddr>, usize),
+    author: SocketAddr,
+) -> (Vec<SocketAddr>, usize) {
     if peers.len() >= MAX_SCRIPT_PEERS {
         // The last one may be the only peer in another rack.
         let dropped = MAX_SCRIPT_PEERS - 2;
@@ -305,7 +310,7 @@ pub(super) fn with_author_last(
 }
 
 /// Renders the lines that request `boot.ipxe` with this `query` from each of the `others` in turn.
-fn ask_others(others: &[SocketAddrV4], query: &str) -> String {
+fn ask_others(others: &[SocketAddr], query: &str) -> String {
     let timeout = FIRST_TIMEOUT.as_millis();
     let mut text = String::new();
     for peer in others {
@@ -316,7 +321,7 @@ fn ask_others(others: &[SocketAddrV4], query: &str) -> String {
 
 /// Renders a script for a client that this node cannot boot now: it shows the reason, waits, and requests a script
 /// from the `others`, else from `base` again.
-pub(crate) fn wait_script(reason: &str, seconds: u32, base: &str, others: &[SocketAddrV4]) -> String {
+pub(crate) fn wait_script(reason: &str, seconds: u32, base: &str, others: &[SocketAddr]) -> String {
     format!(
         "#!ipxe\necho bootfabric: {}\n:again\nsleep {seconds}\n{}chain --replace {base}/boot.ipxe || goto again\n",
         printable(reason),
@@ -326,13 +331,13 @@ pub(crate) fn wait_script(reason: &str, seconds: u32, base: &str, others: &[Sock
 
 /// Renders a script for an unknown client: it requests a script again, with its hardware address, UUID and
 /// architecture. It asks `base`, else the `others`.
-pub(crate) fn identify_script(base: &str, others: &[SocketAddrV4]) -> String {
+pub(crate) fn identify_script(base: &str, others: &[SocketAddr]) -> String {
     let others = ask_others(others, &format!("?{IDENTITY}"));
     format!("#!ipxe\n:again\nchain --replace {base}/boot.ipxe?{IDENTITY} ||\n{others}sleep 2\ngoto again\n")
 }
 
 /// Makes a client run `script` only if none of the `others` sends one.
-pub(super) fn only_as_last_resort(script: &str, others: &[SocketAddrV4]) -> String {
+pub(super) fn only_as_last_resort(script: &str, others: &[SocketAddr]) -> String {
     script.replacen('\n', &format!("\n{}", ask_others(others, "")), 1)
 }
 
@@ -357,7 +362,7 @@ mod tests {
     }
 
     pub(super) fn make(peers: usize) -> Script<'static> {
-        let peers = (1..=peers).map(|n| SocketAddrV4::new([10, 77, 0, u8::try_from(n).unwrap()].into(), 80));
+        let peers = (1..=peers).map(|n| SocketAddr::new([10, 77, 0, u8::try_from(n).unwrap()].into(), 80));
         Script {
             release: ObjectId(Hash::of(b"release")),
             epoch: 12,
@@ -368,6 +373,7 @@ mod tests {
             more_args: "bootfabric.root=zram",
             name: Some("n1"),
             client: [10, 77, 0, 30].into(),
+            families: Families::Ipv4,
             prefix: 24,
             gateway: None,
             peers: peers.collect(),
@@ -551,8 +557,29 @@ mod tests {
     }
 
     #[test]
+    fn over_ipv6_the_kernel_line_names_the_peers_in_the_family_of_the_swarm() {
+        let prefix = "2001:db8:5::/64".parse().unwrap();
+        let peers =
+            vec!["[2001:db8:5::a4d:1]:80".parse().unwrap(), "[2001:db8:6::a4e:2]:80".parse().unwrap()];
+        let line = |families| {
+            let script =
+                Script { families, peers: peers.clone(), gateway: Some([10, 77, 0, 9].into()), ..make(0) };
+            assert!(script.render().contains("set base http://[2001:db8:6::a4e:2]:80/boot/"));
+            let parsed = model::kernel_line::Parsed::read(&script.kernel_line("52:54:00:00:00:01", ""));
+            assert_eq!((parsed.errors, parsed.unknown, parsed.line.families()), (vec![], vec![], families));
+            parsed.line
+        };
+        let both = line(Families::Both(prefix));
+        assert_eq!(both.first_peers(), [IpAddr::from([10, 77, 0, 1]), [10, 78, 0, 2].into()]);
+        assert!(both.gateway.is_some());
+        let only = line(Families::Ipv6(prefix));
+        assert_eq!(only.first_peers(), [peers[0].ip(), peers[1].ip()]);
+        assert!(only.gateway.is_none() && only.peers.is_empty());
+    }
+
+    #[test]
     fn an_author_that_has_stepped_back_is_last_and_no_rack_mate() {
-        let author = SocketAddrV4::new([10, 77, 0, 99].into(), 80);
+        let author = SocketAddr::new([10, 77, 0, 99].into(), 80);
         for (count, mates, expected, expected_mates) in [
             (0, 0, &[99][..], 0),
             (2, 2, &[1, 2, 99], 2),
@@ -560,7 +587,7 @@ mod tests {
             (5, 4, &[1, 2, 3, 5, 99], 3),
         ] {
             let (peers, mates) = with_author_last((make(count).peers, mates), author);
-            let peers: Vec<u8> = peers.iter().map(|peer| peer.ip().octets()[3]).collect();
+            let peers: Vec<u8> = peers.iter().map(|peer| number_in(peer.ip()).octets()[3]).collect();
             assert_eq!((peers.as_slice(), mates), (expected, expected_mates));
         }
     }

@@ -2,11 +2,12 @@
 //!
 //! Firmware's requests become steps; peers' requests for chunks are only counted.
 
-use std::net::SocketAddrV4;
+use std::net::{SocketAddr, SocketAddrV4};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use anyhow::Context;
+use model::families::Families;
 use model::limits::Limits;
 use pxe::bind;
 use pxe::files::BootFiles;
@@ -16,10 +17,12 @@ use pxe::tftp::{TftpConfig, TftpServer};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::sync::CancellationToken;
 
+use super::hosts::number_of;
 use super::route::{CLOCK, DIAGNOSTICS, HARDWARE, SPEED_SAMPLE, SPEED_TEST};
 use super::sockets::{Cards, SocketRole, Sockets, bind_tftp};
 use super::step::{Step, Transfer};
 use super::steps::Steps;
+use crate::subjects::{ActiveSettings, Reader, Shared};
 
 /// Bounds of an HTTP service.
 #[derive(Clone)]
@@ -32,10 +35,12 @@ pub(crate) struct Bounds {
 
 /// An HTTP service to start.
 pub(crate) struct Http {
-    /// The role of its socket.
-    pub(crate) role: SocketRole,
-    /// Where it listens.
+    /// The roles of its socket, and of the second one if the node has two addresses.
+    pub(crate) roles: [SocketRole; 2],
+    /// The node's number, and the port.
     pub(crate) at: SocketAddrV4,
+    /// The kinds of addresses that it listens on.
+    pub(crate) families: Families,
     /// Its files.
     pub(crate) files: Arc<dyn BootFiles>,
     /// A layer between TCP and HTTP, such as TLS.
@@ -51,11 +56,17 @@ impl Http {
         events: EventSink,
         stop: CancellationToken,
     ) -> anyhow::Result<HttpServer> {
-        let listener = sockets.obtain(
-            self.role,
-            |socket| TcpListener::from_std(socket.into()),
-            || bind::tcp(self.at.into()),
-        )?;
+        let mut listeners = Vec::new();
+        for (role, address) in self.roles.into_iter().zip(self.families.addresses(*self.at.ip())) {
+            let at = SocketAddr::new(address, self.at.port());
+            listeners.push(sockets.obtain(
+                role,
+                |socket| TcpListener::from_std(socket.into()),
+                || bind::tcp(at),
+            )?);
+        }
+        let mut listeners = listeners.into_iter();
+        let listener = listeners.next().context("the node has no address")?;
         let usual = HttpConfig::default();
         let bound = |limit: Option<u32>| limit.map(|limit| usize::try_from(limit).unwrap_or(usize::MAX));
         let config = HttpConfig {
@@ -66,7 +77,8 @@ impl Http {
             wrapper: self.wrapper,
             ..usual
         };
-        HttpServer::serve(listener, self.files, config, stop).context("cannot start the HTTP service")
+        HttpServer::serve_both(listener, listeners.next(), self.files, config, stop)
+            .context("cannot start the HTTP service")
     }
 }
 
@@ -74,20 +86,24 @@ impl Http {
 pub(crate) fn start_tftp(
     sockets: &mut Sockets,
     cards: Cards<'_>,
+    families: Families,
     files: Arc<dyn BootFiles>,
-    steps: &Steps,
+    events: EventSink,
     stop: CancellationToken,
 ) -> anyhow::Result<TftpServer> {
     let adopt = |socket: OwnedFd| UdpSocket::from_std(socket.into());
-    let socket = sockets.obtain(SocketRole::Tftp, adopt, || bind_tftp(cards.interface))?;
-    let config = TftpConfig { events: to_steps(steps.clone()), ..TftpConfig::default() };
+    let socket = sockets.obtain(SocketRole::Tftp, adopt, || bind_tftp(cards.interface, families))?;
+    let config = TftpConfig { events, ..TftpConfig::default() };
     TftpServer::serve_on_cards(socket, cards.others, files, config, stop)
         .context("cannot start the TFTP service")
 }
 
 /// Returns a sink that turns the requests of a boot service into steps.
-pub(super) fn to_steps(steps: Steps) -> EventSink {
-    sink(move |transfer| steps.send(Step::File(transfer)))
+pub(super) fn to_steps(steps: Steps, settings: Reader<Option<Shared<ActiveSettings>>>) -> EventSink {
+    sink(move |mut transfer| {
+        transfer.number = number_of(&settings, transfer.client.ip());
+        steps.send(Step::File(transfer));
+    })
 }
 
 /// Returns a sink that passes on the requests which are worth an event.

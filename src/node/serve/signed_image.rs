@@ -71,7 +71,7 @@ impl SignedBoots {
             }
             Step::File(transfer) if is_boot_file(&transfer.name) => {
                 // Firmware first asks for the size, and must get the same image when it asks again.
-                let release = transfer.address().and_then(|address| self.0.remove(&address));
+                let release = transfer.number.and_then(|address| self.0.remove(&address));
                 transfer.name = match release {
                     Some(release) if transfer.has_loaded() => format!("boot/{release}/{BOOT_FILE}"),
                     _ => UNSIGNED.to_owned(),

@@ -1,10 +1,11 @@
 //! The sockets of a node's services. They are bound here or come from the previous process; a duplicate of each is
 //! kept for the next one.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
 
 use anyhow::Context;
+use model::families::{self, Families};
 use model::node_options::{DhcpMode, NodeConfig};
 use pxe::bind::{self, BindError};
 use pxe::dhcp::driver::Sockets as DhcpSockets;
@@ -28,6 +29,10 @@ pub(crate) enum SocketRole {
     Http,
     /// The listening socket of the members' HTTP service in a private fabric.
     Bulk,
+    /// The second socket of the HTTP service, where the node has both families.
+    HttpIpv6,
+    /// The same of the members' service.
+    BulkIpv6,
     /// The socket of the TFTP service.
     Tftp,
     /// The socket of the DHCP service.
@@ -40,6 +45,11 @@ impl SocketRole {
     /// Whether it is a socket of the boot services, which are bound to an interface.
     pub(crate) fn is_for_boot(self) -> bool {
         matches!(self, Self::Tftp | Self::Dhcp | Self::DhcpBoot)
+    }
+
+    /// Whether a program of this edition knows the role. It refuses a handover with any other.
+    pub(crate) fn is_known_to(self, edition: u32) -> bool {
+        edition >= families::FIRST_EDITION || !matches!(self, Self::HttpIpv6 | Self::BulkIpv6)
     }
 }
 
@@ -64,29 +74,35 @@ impl Sockets {
         Some(self.ready.swap_remove(position).1)
     }
 
-    /// Binds the sockets of the boot services, which start later.
-    pub(crate) fn bind_boot(&mut self, config: &NodeConfig) -> anyhow::Result<()> {
+    /// Binds the sockets of the DHCP service, which starts later.
+    pub(crate) fn bind_dhcp(&mut self, config: &NodeConfig) -> anyhow::Result<()> {
         if config.dhcp != DhcpMode::Off && !self.has(SocketRole::Dhcp) {
             let DhcpSockets { server, boot } = DhcpSockets::bind(&Interface::find(&config.interface)?)?;
             self.ready.push((SocketRole::Dhcp, server.into()));
             self.ready.extend(boot.map(|boot| (SocketRole::DhcpBoot, boot.into())));
         }
+        Ok(())
+    }
+
+    /// Binds the socket of the TFTP service, which starts later. The node must know its families.
+    pub(crate) fn bind_tftp(&mut self, config: &NodeConfig) -> anyhow::Result<()> {
         if !self.has(SocketRole::Tftp) {
-            self.ready.push((SocketRole::Tftp, bind_tftp(&config.interface)?.into_std()?.into()));
+            let socket = bind_tftp(&config.interface, config.families)?;
+            self.ready.push((SocketRole::Tftp, socket.into_std()?.into()));
         }
         Ok(())
     }
 
     /// Binds the socket of the HTTP service, which starts later. Clients wait in its queue until then.
-    /// Returns its address: the socket of a previous process keeps its port.
-    pub(crate) fn bind_http(&mut self, at: SocketAddrV4) -> anyhow::Result<SocketAddrV4> {
+    /// Returns its port: the socket of a previous process keeps its own.
+    pub(crate) fn bind_http(&mut self, at: SocketAddr) -> anyhow::Result<u16> {
         let listener = match self.take(SocketRole::Http) {
             Some(socket) => std::net::TcpListener::from(socket),
-            None => bind::tcp(at.into())?.into_std()?,
+            None => bind::tcp(at)?.into_std()?,
         };
         let port = listener.local_addr()?.port();
         self.ready.push((SocketRole::Http, listener.into()));
-        Ok(SocketAddrV4::new(*at.ip(), port))
+        Ok(port)
     }
 
     /// Closes the sockets of the boot services, which are bound to an interface.
@@ -160,6 +176,9 @@ impl<'a> Cards<'a> {
     }
 }
 
-pub(super) fn bind_tftp(interface: &str) -> Result<UdpSocket, BindError> {
-    bind::udp(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, TFTP_PORT).into(), Some(interface))
+/// Binds TFTP on all addresses of an interface. A socket of IPv6 takes IPv4 too.
+pub(super) fn bind_tftp(interface: &str, families: Families) -> Result<UdpSocket, BindError> {
+    let any: IpAddr =
+        if families == Families::Ipv4 { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    bind::udp(SocketAddr::new(any, TFTP_PORT), Some(interface))
 }

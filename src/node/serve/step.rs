@@ -12,7 +12,6 @@ use pxe::service_event::{Finished, Outcome};
 use pxe::tftp::packet::ErrorCode;
 
 use super::dhcp::stage_name;
-use super::hosts::number_of;
 
 /// Something that may advance the boot of a machine.
 pub(crate) enum Step {
@@ -29,14 +28,16 @@ pub(crate) enum Step {
         client: Ipv4Addr,
         release: ObjectId,
     },
-    /// The node at this address has connected.
-    Joined(IpAddr),
+    /// The node with this number has connected.
+    Joined(Ipv4Addr),
 }
 
 /// A request over TFTP or HTTP that has ended.
 pub(crate) struct Transfer {
     service: Service,
-    client: SocketAddr,
+    pub(super) client: SocketAddr,
+    /// The address under which the node knows the client. For one of IPv6, only the configuration can tell.
+    pub(super) number: Option<Ipv4Addr>,
     pub(super) name: String,
     pub(super) ending: Ending,
     /// The ending in words, for people. No rule looks at them.
@@ -90,11 +91,6 @@ impl Step {
 }
 
 impl Transfer {
-    /// Returns the address under which the node knows the client.
-    pub(super) fn address(&self) -> Option<Ipv4Addr> {
-        number_of(self.client.ip())
-    }
-
     pub(super) fn has_failed(&self) -> bool {
         !matches!(self.ending, Ending::Complete | Ending::Probe)
     }
@@ -129,7 +125,11 @@ impl From<Finished> for Transfer {
             (Outcome::Refused(reason), _) => (refusal(service, code), format!("refused: {reason}")),
             (Outcome::Failed(reason), _) => (Ending::Broken, format!("failed: {reason}")),
         };
-        Self { service, client, name, ending, status, bytes, millis: event::millis(elapsed) }
+        let number = match client.ip() {
+            IpAddr::V4(number) => Some(number),
+            IpAddr::V6(_) => None,
+        };
+        Self { service, client, number, name, ending, status, bytes, millis: event::millis(elapsed) }
     }
 }
 

@@ -70,6 +70,7 @@ impl Startup {
             if self.config.configures {
                 // A lease may have changed it.
                 self.config.address = Some(network.base.address);
+                self.config.families = network.base.families;
             }
         } else if interface::hardware_address(&self.config.interface).is_ok_and(|mac| mac == self.config.mac)
         {

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use model::node_options::NodeConfig;
+use model::version::EDITION;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rustix::net::{
@@ -163,7 +164,8 @@ pub(crate) async fn accept(
     path: &Path,
     then: Option<PathBuf>,
 ) -> anyhow::Result<(Handover, Vec<(SocketRole, OwnedFd)>)> {
-    let mut reader = control::ask(path, &Request::HandOver { then }).await?.take(MAX_ANSWER);
+    let mut reader =
+        control::ask(path, &Request::HandOver { then, edition: EDITION }).await?.take(MAX_ANSWER);
     let mut line = Vec::new();
     // Byte by byte: a buffered reader would swallow the byte after the line, which carries the sockets.
     loop {
@@ -254,7 +256,7 @@ mod tests {
         let listener = bind(&path).unwrap();
         let successor = tokio::spawn(async move { accept(&path, None).await.unwrap() });
         let pending = next_request(&listener).await.unwrap();
-        assert_eq!(pending.request, Request::HandOver { then: None });
+        assert_eq!(pending.request, Request::HandOver { then: None, edition: EDITION });
         let service = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = service.local_addr().unwrap();
         let handover = Handover {

@@ -66,7 +66,7 @@ pub(super) fn remember(config: &NodeConfig) -> anyhow::Result<()> {
     };
     let Ok(mac) = config.mac.parse() else { return Ok(()) };
     let Some(address) = config.address else { return Ok(()) };
-    LastAddress { mac, address, gateway }.write(&config.store)
+    LastAddress { mac, address, families: config.families, gateway }.write(&config.store)
 }
 
 #[cfg(test)]

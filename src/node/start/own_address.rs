@@ -2,18 +2,20 @@
 //!
 //! Bare machines reach a node only if they and the node are in one subnet. Where this node gives addresses, that is one of the
 //! fabric's subnets; next to another DHCP server it is that server's. A missing address is added; existing ones
-//! are never replaced.
+//! are never replaced. Without IPv4, it chooses only the number of the IPv6 address.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use config::configuration::Configuration;
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use linux::interface::has_link;
+use machine::network::ipv6;
 use machine::network::netlink::{self, LinkIndex};
 use model::event::{Event, Events};
+use model::families::{Families, Prefix};
 use model::node_options::{DhcpMode, NodeConfig};
 use pxe::dhcp::arp::{Prober, proxy_warning};
 use pxe::dhcp::driver::Sockets as DhcpSockets;
@@ -24,6 +26,7 @@ use pxe::dhcp::pool::pick_own_address;
 use pxe::dhcp::probe::FabricId;
 use pxe::dhcp::{ClientKey, MemberId, Network, Stage, Subnet};
 
+use super::families;
 use crate::serve::dhcp;
 
 /// Addresses tried before giving up: on a switch with few machines the first one is free.
@@ -32,7 +35,7 @@ const MAX_TRIES: usize = 16;
 const LINK_POLL: Duration = Duration::from_millis(50);
 const QUIET_WAIT: Duration = Duration::from_secs(2);
 
-/// An address for the node, and why it was added to the interface; `None` if it was there.
+/// An address for the node, and why the interface needs it; `None` if it has it.
 type Chosen = (Ipv4Net, Option<String>);
 
 /// The inputs for choosing the address.
@@ -40,6 +43,8 @@ pub(crate) struct AddressChooser<'a> {
     pub(crate) config: &'a NodeConfig,
     /// The fabric's configuration, if the settings are known.
     pub(crate) configuration: Option<&'a Configuration>,
+    /// Whether the interface gets the address as one of IPv4.
+    pub(crate) has_ipv4: bool,
     /// The addresses that an installed machine should have, the best first.
     pub(crate) preferred: Vec<Ipv4Net>,
     /// Sockets to look for a DHCP server with; `None` if DHCP is off.
@@ -62,8 +67,15 @@ impl AddressChooser<'_> {
             self.emit_dhcp(device.to_string(), Stage::Foreign, None, proxy_warning(device));
         }
         let (chosen, reason) = found?;
-        let added = reason.is_some();
+        let added = reason.is_some() && self.has_ipv4;
+        if added {
+            netlink::add_address(LinkIndex(interface.index), chosen.into())
+                .with_context(|| format!("cannot add {chosen} to {}", interface.name))?;
+        }
         if let Some(mut reason) = reason {
+            if !self.has_ipv4 {
+                reason.push_str("; it is only the number in its IPv6 address");
+            }
             if !has_link(&self.config.interface) {
                 reason.push_str("; without a link, nothing shows that it is free");
             }
@@ -80,46 +92,66 @@ impl AddressChooser<'_> {
     }
 
     async fn find(&self, interface: &Interface, prober: &mut Prober<'_>) -> anyhow::Result<Chosen> {
-        let present: Vec<_> = interface
-            .addresses
-            .iter()
-            .map(|&(address, prefix)| Ipv4Net::new(address, prefix))
-            .collect::<Result<_, _>>()?;
+        let present = self.present(interface)?;
         let Some(configuration) = self.configuration else {
             let address = self.config.address.or_else(|| present.first().copied());
             let address =
                 address.context("no settings in the store: make a fabric with `bootfabric init`")?;
-            return configure(interface, &present, address, None);
+            return widened(&present, address, None);
         };
         let mut known = self.config.address.iter().chain(&self.preferred).chain(&present);
         let subnet = known.find_map(|own| configuration.subnet_of(own.addr()));
+        // A router may have given the interface another address in the prefix of a subnet.
+        let prefixes: Vec<_> = ipv6::addresses(&interface.name).into_iter().map(Prefix::of).collect();
+        let is_on_link =
+            |subnet: &&Subnet| !self.has_ipv4 && subnet.ipv6.is_some_and(|it| prefixes.contains(&it));
+        let subnet = subnet.or_else(|| configuration.subnets().find(is_on_link));
         let has_own = self.config.address.is_none()
             && present.iter().any(|own| configuration.link().network.contains(own.addr()));
         let subnet = match subnet {
             Some(subnet) if !has_own => subnet,
             _ => configuration.link(),
         };
+        prober.set_families(Families::new(subnet.ipv6, self.has_ipv4));
         if let Some(address) = first_free(interface, prober, &present, &self.preferred).await? {
             if present.contains(&address) {
                 return Ok((address, None));
             }
-            add(interface, address)?;
             return Ok((address, Some("this machine's fixed or last address".to_owned())));
         }
         if let Some(address) = self.config.address {
-            return configure(interface, &present, address, Some(subnet.network));
+            ensure!(
+                self.has_ipv4 || subnet.network.contains(address.addr()),
+                "the fabric has `ipv4 = false`, and {} is in none of its subnets: leave out --address",
+                address.addr()
+            );
+            return widened(&present, address, Some(subnet.network));
         }
         let offer = self.other_server(interface, &present, subnet.network).await?;
         if let Some(ServerOffer { server, .. }) = offer {
             self.emit_dhcp(String::new(), Stage::Yielded, Some(server), yielded_reason(server));
         }
         match pick(&present, subnet.network, self.config.dhcp, offer) {
-            Some(address) => configure(interface, &present, address, Some(subnet.network)),
+            Some(address) => widened(&present, address, Some(subnet.network)),
             None => {
                 self.wait_for_link(interface).await?;
                 take_from_pool(interface, prober, &present, subnet).await
             }
         }
+    }
+
+    /// Returns the IPv4 addresses of the interface, or without IPv4 the numbers in those of IPv6.
+    fn present(&self, interface: &Interface) -> anyhow::Result<Vec<Ipv4Net>> {
+        let mut present = interface.addresses.clone();
+        if let Some(configuration) = self.configuration.filter(|_| !self.has_ipv4) {
+            let addresses = ipv6::addresses(&interface.name).into_iter();
+            let numbers = addresses.filter_map(|address| configuration.number_of(address.into()));
+            present = numbers.map(|number| (number, configuration.prefix_of(number))).collect();
+        }
+        Ok(present
+            .into_iter()
+            .map(|(address, prefix)| Ipv4Net::new(address, prefix))
+            .collect::<Result<_, _>>()?)
     }
 
     /// Sets the interface up, and waits until it has a link or the time is over.
@@ -150,7 +182,7 @@ impl AddressChooser<'_> {
         present: &[Ipv4Net],
         network: Network,
     ) -> anyhow::Result<Option<ServerOffer>> {
-        let outside = present.iter().find(|own| !network.contains(own.addr()));
+        let outside = present.iter().find(|own| self.has_ipv4 && !network.contains(own.addr()));
         let (DhcpMode::Auto, Some(outside), Some(sockets)) = (self.config.dhcp, outside, &self.sockets)
         else {
             return Ok(None);
@@ -181,13 +213,8 @@ pub(super) fn pick_beside(present: &[Ipv4Net], offer: ServerOffer) -> Option<Ipv
     same_network.or(present.first()).copied()
 }
 
-/// Makes sure that the interface has `address`, with a prefix that reaches all of the fabric's subnet if it lies there.
-fn configure(
-    interface: &Interface,
-    present: &[Ipv4Net],
-    address: Ipv4Net,
-    network: Option<Network>,
-) -> anyhow::Result<Chosen> {
+/// Returns `address` with a prefix that reaches all of the fabric's subnet, if it lies there.
+fn widened(present: &[Ipv4Net], address: Ipv4Net, network: Option<Network>) -> anyhow::Result<Chosen> {
     let network = network.filter(|network| network.contains(address.addr()));
     let prefix = network.map_or(address.prefix_len(), |network| network.prefix().min(address.prefix_len()));
     let wanted = Ipv4Net::new(address.addr(), prefix)?;
@@ -197,7 +224,6 @@ fn configure(
         Some(known) => format!("{known} does not reach all of the fabric's subnet"),
         None => "given with --address".to_owned(),
     };
-    add(interface, wanted)?;
     Ok((wanted, Some(added)))
 }
 
@@ -240,7 +266,6 @@ async fn take_from_pool(
         let network = subnet.network.address();
         let prefix = subnet.network.prefix();
         let address = Ipv4Net::new(address, prefix)?;
-        add(interface, address)?;
         let added = match present.first() {
             None => format!("{name} had no address"),
             Some(other) => format!(
@@ -255,37 +280,26 @@ async fn take_from_pool(
     )
 }
 
-fn add(interface: &Interface, address: Ipv4Net) -> anyhow::Result<()> {
-    netlink::add_address(LinkIndex(interface.index), address.into())
-        .with_context(|| format!("cannot add {address} to {}", interface.name))
-}
-
-/// The address that [`AddressChooser::choose`] added. Dropping this removes it from the interface.
+/// The addresses that a node has added to an operator's computer. Dropping this removes them from the interface.
 pub(crate) struct AddedAddress {
     interface: String,
-    address: Option<Ipv4Net>,
+    addresses: Vec<IpNet>,
 }
 
 impl AddedAddress {
     pub(crate) fn of(config: &NodeConfig) -> Self {
-        Self { interface: config.interface.clone(), address: config.added_address }
+        Self { interface: config.interface.clone(), addresses: families::added_by_node(config).collect() }
     }
 
-    /// Leaves the address on the interface.
+    /// Leaves the addresses on the interface.
     pub(crate) fn keep(mut self) {
-        self.address = None;
+        self.addresses.clear();
     }
 }
 
 impl Drop for AddedAddress {
     fn drop(&mut self) {
-        // The interface may no longer exist.
-        if let Some(address) = self.address
-            && let Ok(found) = Interface::find(&self.interface)
-            && let Err(error) = netlink::remove_address(LinkIndex(found.index), address.into())
-        {
-            tracing::warn!("cannot remove {address} from {}: {error}", self.interface);
-        }
+        families::remove(&self.interface, std::mem::take(&mut self.addresses));
     }
 }
 

@@ -3,7 +3,7 @@
 //! Starts no service.
 
 use std::cell::Cell;
-use std::net::SocketAddrV4;
+use std::net::{SocketAddr, SocketAddrV4};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -16,13 +16,14 @@ use fabric::trust::Settings;
 use linux::interface::SLOWEST_LINK;
 use machine::carry;
 use model::event::{Event, Events};
+use model::families::Families;
 use model::node_options::NodeConfig;
 use model::settings::{self, RELEASE_HEAD, SETTINGS_HEAD};
 use tokio::net::UnixListener;
 
 use super::begin::Startup;
-use super::installed;
 use super::own_address::{AddedAddress, AddressChooser};
+use super::{families, installed};
 use crate::content::fetch::PROGRESS_PACE;
 use crate::serve::dhcp;
 use crate::serve::own_files::OwnFiles;
@@ -38,7 +39,7 @@ pub(super) struct Prepared {
     pub(super) control: UnixListener,
     pub(super) store: Store,
     pub(super) settings: Option<StoredSettings>,
-    /// The address of the HTTP service.
+    /// The node's number, and the port of the HTTP service.
     pub(super) http: SocketAddrV4,
     pub(super) swarm_port: u16,
     /// Removes the address again if the start fails. A successor leaves that to the node that it replaces.
@@ -72,30 +73,37 @@ pub(super) async fn prepare(startup: &mut Startup, events: &Events) -> anyhow::R
         peers::members::admit_self(&store, &operator, &config.name, node)?;
     }
     ensure!(
-        config.release.is_some() || store.head(RELEASE_HEAD)?.is_some() || !config.first_peers.is_empty(),
+        config.release.is_some() || store.head(RELEASE_HEAD)?.is_some() || !config.peers().is_empty(),
         "there is no image in {}: `bootfabric image build` makes one, or name a node that has one with --peer",
         config.store.display()
     );
-    if Storage::of(config) == Storage::Disk {
-        // A port in use is an error now, not when the first machine boots.
-        startup.sockets.bind_boot(config)?;
+    // A port in use is an error now, not when the first machine boots.
+    let binds_early = Storage::of(config) == Storage::Disk;
+    if binds_early {
+        startup.sockets.bind_dhcp(config)?;
     }
     let chosen = settings.as_ref().and_then(|stored| stored.configuration.chosen_http_port());
     let http_port = chosen.or(config.http_port).unwrap_or(model::ports::HTTP);
     let swarm_port = config.swarm_port.or(signed.map(|signed| signed.swarm_port)).unwrap_or(7744);
     choose_address(startup, node, settings.as_ref(), events).await?;
+    families::add_ipv6(&mut startup.config)?;
     update_rack_and_last_address(startup, settings.as_ref());
     let added_address = (startup.origin == Origin::Operator).then(|| AddedAddress::of(&startup.config));
-    let http =
-        SocketAddrV4::new(startup.config.address.context("the node has no address")?.addr(), http_port);
-    let http = match (startup.sockets.bind_http(http), startup.config.http_port) {
-        (Ok(http), _) => http,
-        // A machine stays on the port that it has booted with, and reports that.
-        (Err(_), Some(earlier)) if earlier != http_port => {
-            startup.sockets.bind_http(SocketAddrV4::new(*http.ip(), earlier))?
-        }
-        (Err(error), _) => return Err(error),
-    };
+    if binds_early {
+        startup.sockets.bind_tftp(&startup.config)?;
+    }
+    let number = startup.config.address.context("the node has no address")?.addr();
+    let main = startup.config.families.main(number);
+    let http_port =
+        match (startup.sockets.bind_http(SocketAddr::new(main, http_port)), startup.config.http_port) {
+            (Ok(port), _) => port,
+            // A machine stays on the port that it has booted with, and reports that.
+            (Err(_), Some(earlier)) if earlier != http_port => {
+                startup.sockets.bind_http(SocketAddr::new(main, earlier))?
+            }
+            (Err(error), _) => return Err(error),
+        };
+    let http = SocketAddrV4::new(number, http_port);
     let control = match early_control {
         Some(control) => control,
         None => control_socket(startup)?,
@@ -195,7 +203,7 @@ async fn check_store(
         tokio::task::spawn_blocking(move || checked.verify(&|bytes| progress(bytes, total))).await??;
     let damage: Vec<_> = report.damaged.iter().map(ToString::to_string).collect();
     ensure!(
-        report.is_clean() || !config.first_peers.is_empty() || origin != Origin::Operator,
+        report.is_clean() || !config.peers().is_empty() || origin != Origin::Operator,
         "the store in {} is damaged and there is no --peer to repair it from; building the image again repairs it too: {}",
         config.store.display(),
         if damage.is_empty() { "signed objects are damaged".to_owned() } else { damage.join("; ") },
@@ -223,14 +231,20 @@ async fn choose_address(
 ) -> anyhow::Result<()> {
     // A successor that has failed may have removed the address at its end.
     let may_be_lost = *origin == Origin::Resumed && config.added_address.is_some();
-    if config.address.is_some() && *origin != Origin::Operator && !may_be_lost {
-        return Ok(());
-    }
     let configuration = settings.map(|stored| &stored.configuration);
     let of_installed = configuration.filter(|_| *origin == Origin::FirstStage);
+    if let Some(address) = config.address.filter(|_| *origin != Origin::Operator && !may_be_lost) {
+        // A lease of IPv4 does not name the IPv6 prefix.
+        if let Some(configuration) = of_installed.filter(|_| config.families == Families::Ipv4) {
+            config.families = Families::new(configuration.families_at(address.addr()).prefix(), true);
+        }
+        return Ok(());
+    }
+    let has_ipv4 = may_be_lost || configuration.is_none_or(Configuration::has_ipv4);
     let chooser = AddressChooser {
         config,
         configuration,
+        has_ipv4,
         preferred: of_installed.map(|it| installed::addresses(config, it)).unwrap_or_default(),
         sockets: sockets.copy_dhcp().context("cannot duplicate a socket")?,
         node: dhcp::member_id(node),
@@ -240,7 +254,10 @@ async fn choose_address(
         link_timeout: if *origin == Origin::Operator { SLOWEST_LINK } else { Duration::ZERO },
     };
     let (address, is_added) = chooser.choose().await?;
-    if let Some(configuration) = of_installed
+    if let Some(configuration) = configuration.filter(|_| !may_be_lost) {
+        config.families = configuration.families_at(address.addr());
+    }
+    if let Some(configuration) = of_installed.filter(|_| has_ipv4)
         && let Err(error) = installed::set_router(config, configuration, address)
     {
         tracing::warn!("{error:#}");

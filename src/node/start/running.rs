@@ -3,6 +3,7 @@
 //! A node that has handed over stays until the successor serves. If the successor fails before that, the node starts
 //! again in the same process, with the sockets, the key and the leases that it has passed on. It also starts again
 //! at another address: when its machine's lease has a new one, or when it must be [near a site's server](super::site_address).
+//! And it does so when the configuration gives it [IPv6, or takes IPv4 away](super::families).
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -13,9 +14,10 @@ use fabric::codec;
 use fabric::exchange::ExchangeHandle;
 use fabric::store::Store;
 use fabric::swarm::{NodeKey, SwarmHandle};
-use futures::future::OptionFuture;
+use futures::future::{OptionFuture, join_all};
 use ipnet::Ipv4Net;
 use model::event::{Event, Events};
+use model::families::Families;
 use model::node_options::NodeConfig;
 use pxe::dhcp::LeaseRecord;
 use pxe::http::HttpServer;
@@ -28,6 +30,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::begin::{LEASES, Startup};
+use super::families::{Change, FamilyWatch};
 use super::handover::{self, Handover};
 use super::installed;
 use super::own_address::AddedAddress;
@@ -49,6 +52,8 @@ const LAST_TRANSFERS: Duration = Duration::from_secs(15 * 60);
 /// Each attempt interrupts it, and systemd restarts a failing service without end.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
 
+/// How long a node that changes its families lets transfers run. Firmware asks no other node for its loader.
+const LAST_LOADERS: Duration = Duration::from_secs(2);
 /// Most members at which a node with a new address asks to join again.
 const MAX_FIRST_PEERS: usize = 16;
 
@@ -71,6 +76,7 @@ enum Interruption {
     Signal,
     Successor(Successor),
     NewAddress(Ipv4Net),
+    NewFamilies(Change),
 }
 
 /// Runs a node until a signal, a failure or a successor ends it.
@@ -81,13 +87,21 @@ pub(crate) async fn run(startup: Startup, events: &Events) -> anyhow::Result<End
     let mut next_handover = Instant::now();
     let mut pause = PAUSES.0;
     loop {
-        let Successor { stream, then } = match node.serve(&mut signals, next_handover).await {
+        let Successor { stream, then, edition } = match node.serve(&mut signals, next_handover).await {
             Ok(Interruption::Successor(successor)) => successor,
             Ok(Interruption::NewAddress(address)) => {
                 tracing::warn!("moving to {address}");
                 let startup = node.move_to(address).await;
                 node =
                     resume(startup, events).await.with_context(|| format!("cannot serve from {address}"))?;
+                continue;
+            }
+            Ok(Interruption::NewFamilies(change)) => {
+                let families = change.families;
+                tracing::warn!("starting again with {families}");
+                let startup = node.change_families(change).await;
+                node =
+                    resume(startup, events).await.with_context(|| format!("cannot serve with {families}"))?;
                 continue;
             }
             ended => {
@@ -97,7 +111,7 @@ pub(crate) async fn run(startup: Startup, events: &Events) -> anyhow::Result<End
         };
         let state = node.options.state.clone();
         let failed = tokio::select! {
-            failed = node.hand_over(stream, &mut transfers) => failed,
+            failed = node.hand_over(stream, edition, &mut transfers) => failed,
             // A signal does not wait for slow clients.
             () = signals.next() => return Ok(Ended::Exit),
         };
@@ -118,6 +132,16 @@ async fn resume(mut startup: Startup, events: &Events) -> anyhow::Result<Node> {
         startup.sockets.release_boot();
     }
     wiring::start(startup, events).await
+}
+
+/// Writes the addresses of an installed machine into its store.
+fn remember(config: &NodeConfig) {
+    if config.configures
+        && Storage::of(config) == Storage::Disk
+        && let Err(error) = installed::remember(config)
+    {
+        tracing::warn!("{error:#}; a start from the disk may ask for the old address");
+    }
 }
 
 /// The signals that end a node.
@@ -168,6 +192,7 @@ pub(super) struct Node {
     pub(super) successors: mpsc::Receiver<Successor>,
     /// `None` if the node keeps its address whatever happens.
     pub(super) site_address: Option<SiteAddress>,
+    pub(super) families: FamilyWatch,
     pub(super) stop: Stop,
 }
 
@@ -181,6 +206,7 @@ impl Node {
                 Some(address) = OptionFuture::from(self.site_address.as_mut().map(SiteAddress::better)) => {
                     return Ok(Interruption::NewAddress(address));
                 }
+                change = self.families.next(&self.boot.services) => return Ok(Interruption::NewFamilies(change)),
                 error = self.tasks.fatal() => return Err(error),
                 () = self.boot.due() => self.boot.start(&mut self.sockets, &mut self.tasks).await?,
                 Some(()) = OptionFuture::from(self.http.as_ref().map(HttpService::due)) => self.follow_port().await,
@@ -241,7 +267,12 @@ impl Node {
     /// Hands everything over to a successor, and returns `None` when the last `transfers` have ended.
     ///
     /// If the successor fails, returns at once what the node starts with again. The transfers go on.
-    async fn hand_over(mut self, successor: UnixStream, transfers: &mut JoinSet<()>) -> Option<Startup> {
+    async fn hand_over(
+        mut self,
+        successor: UnixStream,
+        edition: u32,
+        transfers: &mut JoinSet<()>,
+    ) -> Option<Startup> {
         let leases = self.stop_work().await;
         // Before the swarm: new clients wait in the queues of the sockets until the successor serves them.
         let (http, tftp) = self.stop_files();
@@ -254,6 +285,7 @@ impl Node {
         self.leave_swarm().await;
         self.store.unlock();
         let mut sockets = std::mem::take(&mut self.sockets).into_handover();
+        sockets.retain(|(role, _)| role.is_known_to(edition));
         let Err(error) = self.pass_on(successor, &leases, &mut sockets).await else {
             drop(sockets);
             while transfers.join_next().await.is_some() {}
@@ -265,37 +297,53 @@ impl Node {
     }
 
     /// Stops the node without waiting for its clients. Returns what it starts with at `address`.
-    async fn move_to(mut self, address: Ipv4Net) -> Startup {
+    async fn move_to(self, address: Ipv4Net) -> Startup {
+        let families = self.options.families;
+        let mut startup = self.stop_for_new_addresses(families, Duration::ZERO).await;
+        // Its leases were granted from the old address. The other nodes send those that still hold.
+        startup.leases.clear();
+        let config = &mut startup.config;
+        drop(AddedAddress::of(config));
+        config.address = Some(address);
+        config.added_address = None;
+        config.added_ipv6 = None;
+        remember(config);
+        startup
+    }
+
+    /// Stops the node, and returns what it starts with after this `change`.
+    async fn change_families(self, change: Change) -> Startup {
+        let number = self.options.address;
+        let mut startup = self.stop_for_new_addresses(change.families, LAST_LOADERS).await;
+        // That socket is of one family or of both.
+        drop(startup.sockets.take(SocketRole::Tftp));
+        change.finish(&mut startup.config, number);
+        remember(&startup.config);
+        startup
+    }
+
+    /// Stops the node, whose clients may take the time `drain`. Returns what it starts with when it has `families`.
+    async fn stop_for_new_addresses(mut self, families: Families, drain: Duration) -> Startup {
         let members = self.members.get();
-        self.stop_work().await;
+        let leases = self.stop_work().await;
         let (http, tftp) = self.stop_files();
-        for http in http {
-            http.stopped_within(Duration::ZERO).await;
-        }
-        if let Some(tftp) = tftp {
-            tftp.stopped_within(Duration::ZERO).await;
-        }
+        let http = join_all(http.into_iter().map(|http| http.stopped_within(drain)));
+        tokio::join!(http, OptionFuture::from(tftp.map(|tftp| tftp.stopped_within(drain))));
         self.leave_swarm().await;
         self.store.unlock();
-        drop(AddedAddress::of(&self.options.config(&self.link.get().name)));
         // These are bound to no address, and requests wait in their queues.
         let mut sockets = std::mem::take(&mut self.sockets).into_handover();
         sockets.retain(|(role, _)| role.is_for_boot());
-        // Its leases were granted from the old address. The other nodes send those that still hold.
-        let mut startup = self.into_startup(Vec::new(), sockets);
-        let config = &mut startup.config;
-        config.address = Some(address);
-        config.added_address = None;
+        let mut startup = self.into_startup(leases, sockets);
         // The nodes that it has started with may be long gone.
-        let present = fastrand::choose_multiple(members.iter().map(|it| it.info.address), MAX_FIRST_PEERS);
-        config.first_peers.splice(0..0, present);
-        config.first_peers.truncate(MAX_FIRST_PEERS);
-        if config.configures
-            && Storage::of(config) == Storage::Disk
-            && let Err(error) = installed::remember(config)
-        {
-            tracing::warn!("{error:#}; a start from the disk may ask for the old address");
-        }
+        let present = members.iter().filter_map(|Member { info }| match families {
+            Families::Ipv6(_) => Some(info.ipv6?.address.into()),
+            Families::Ipv4 | Families::Both(_) => Some(info.main_address()),
+        });
+        let mut peers = fastrand::choose_multiple(present, MAX_FIRST_PEERS);
+        peers.extend(startup.config.peers());
+        peers.truncate(MAX_FIRST_PEERS);
+        startup.config.set_peers(&peers);
         startup
     }
 

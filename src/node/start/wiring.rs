@@ -22,6 +22,7 @@ use tokio::sync::Notify;
 
 use self::swarm::{describe, start_swarm};
 use super::begin::Startup;
+use super::families::FamilyWatch;
 use super::prepare::{Prepared, StoredSettings, prepare};
 use super::running::{Node, Stop};
 use super::site_address::SiteAddress;
@@ -118,6 +119,12 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         services: read.services.clone(),
         has_warned: false,
     });
+    let families = FamilyWatch {
+        options: Arc::clone(&options),
+        settings: read.settings.clone(),
+        phase: read.phase.clone(),
+        link: read.link.clone(),
+    };
     let link = read.link;
     let phase = read.phase;
     Ok(Node {
@@ -139,6 +146,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         bulk,
         successors,
         site_address,
+        families,
         stop,
     })
 }

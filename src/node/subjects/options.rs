@@ -1,6 +1,6 @@
 //! What is fixed while a node runs.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
@@ -11,6 +11,7 @@ use fabric::trust::{Release, RootMode, TrustRoot};
 use ipnet::Ipv4Net;
 use linux::mac::Mac;
 use machine::lazy_root::{LazyFiles, LazyMode};
+use model::families::Families;
 use model::kernel_line::sealed;
 use model::node_options::{DhcpMode, NodeConfig};
 use model::root_memory;
@@ -47,7 +48,7 @@ pub(crate) enum Origin {
     Successor,
     /// It serves during `node upgrade`, until the upgraded process takes over again.
     StandIn,
-    /// It starts again in the same process: its successor has failed, or it has moved to another address.
+    /// It starts again in the same process: its successor has failed, or it has other addresses now.
     Resumed,
 }
 
@@ -90,6 +91,12 @@ pub(crate) enum Ownership {
     Operator,
 }
 
+impl Ownership {
+    pub(crate) fn of(config: &NodeConfig) -> Self {
+        if config.configures { Self::Fabric } else { Self::Operator }
+    }
+}
+
 /// The options of a running node.
 #[derive(Debug)]
 pub(crate) struct Options {
@@ -103,6 +110,8 @@ pub(crate) struct Options {
     /// The node's address. It can move to another [interface](super::Link), but never changes: with a new lease
     /// the node starts again.
     pub(crate) address: Ipv4Net,
+    /// The kinds of addresses that it has. Without IPv4, `address` is only its number.
+    pub(crate) families: Families,
     pub(crate) trust_root: TrustRoot,
     pub(crate) private: bool,
     pub(crate) dhcp: DhcpMode,
@@ -110,7 +119,7 @@ pub(crate) struct Options {
     pub(crate) state: PathBuf,
     /// The file or device for events.
     pub(crate) events: Option<PathBuf>,
-    pub(crate) first_peers: Vec<Ipv4Addr>,
+    pub(crate) first_peers: Vec<IpAddr>,
     /// The release that the boot script names.
     pub(crate) release: Option<ObjectId>,
     /// The epoch of the signed heads when the machine booted.
@@ -130,15 +139,16 @@ impl Options {
             name: config.name.clone(),
             origin,
             storage: Storage::of(&config),
-            ownership: if config.configures { Ownership::Fabric } else { Ownership::Operator },
+            ownership: Ownership::of(&config),
             mac: config.mac.parse().ok(),
             address: config.address.context("the node has no address")?,
+            families: config.families,
             trust_root: config.trust_root,
             private: config.private,
             dhcp: config.dhcp,
             state: config.state.clone(),
             events: config.events.clone(),
-            first_peers: config.first_peers.clone(),
+            first_peers: config.peers(),
             release: config.release,
             epoch: config.epoch,
             unchecked: sealed::booted(&config.state)
@@ -171,6 +181,11 @@ impl Options {
     /// Writes the options for a successor that finds no running node.
     pub(crate) fn save(&self, interface: &str) -> anyhow::Result<()> {
         self.config(interface).write(&Self::file(&self.state))
+    }
+
+    /// Returns the address at which other nodes reach this one.
+    pub(crate) fn main_address(&self) -> IpAddr {
+        self.families.main(self.address.addr())
     }
 
     /// Returns the hardware address as text, of whatever kind it is.

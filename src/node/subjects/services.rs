@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 
 use model::arch::ARM64_LOADER;
+use model::families::Families;
 use model::secure_boot::BOOT_FILE;
 use pxe::dhcp::class::{Architecture, ClientClass};
 use pxe::dhcp::config::ProxyStyle;
@@ -25,6 +26,8 @@ pub(crate) struct Services {
     pub(crate) port_problem: Option<String>,
     /// That port, and the earlier ones that are still open.
     pub(crate) open_http_ports: Vec<u16>,
+    /// Why the node lacks an address that the configuration gives it.
+    pub(crate) address_problem: Option<String>,
     pub(crate) tftp: Option<Shared<TftpCounters>>,
     pub(crate) dhcp: Option<Shared<Dhcp>>,
     /// Whether all that are wanted have started, so that the node boots others.
@@ -45,6 +48,7 @@ pub(crate) struct Identity {
     pub(crate) fabric: FabricId,
     pub(crate) own: ClientKey,
     pub(crate) address: Ipv4Addr,
+    pub(crate) families: Families,
 }
 
 impl Identity {
@@ -54,6 +58,7 @@ impl Identity {
             mode: self.mode,
             proxy_style: self.proxy_style,
             fabric: self.fabric,
+            families: self.families,
             http_port,
             ..settings.configuration.dhcp(self.address, self.own)
         };

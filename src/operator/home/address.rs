@@ -7,6 +7,7 @@ use anyhow::Context;
 use fabric::whole_file;
 use ipnet::Ipv4Net;
 use linux::mac::Mac;
+use model::families::Families;
 use serde::{Deserialize, Serialize};
 
 /// The file in the store's directory.
@@ -19,6 +20,9 @@ pub struct LastAddress {
     pub mac: Mac,
     /// Its address.
     pub address: Ipv4Net,
+    /// The kinds of addresses that it had.
+    #[serde(default)]
+    pub families: Families,
     /// Its default router.
     pub gateway: Option<Ipv4Addr>,
 }
@@ -53,7 +57,12 @@ mod tests {
     #[test]
     fn a_disk_does_not_take_its_address_into_another_machine() {
         let store = tempfile::tempdir().unwrap();
-        let last = LastAddress { mac: Mac([2; 6]), address: "10.88.0.5/24".parse().unwrap(), gateway: None };
+        let last = LastAddress {
+            families: Families::Ipv4,
+            mac: Mac([2; 6]),
+            address: "10.88.0.5/24".parse().unwrap(),
+            gateway: None,
+        };
         last.write(store.path()).unwrap();
         assert_eq!([[2; 6], [4; 6]].map(|mac| LastAddress::read(store.path(), Mac(mac))), [Some(last), None]);
     }

@@ -1,38 +1,56 @@
 //! Turns a lease into words of the kernel line.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::Ipv4Net;
+use model::families::{Families, Prefix, number_in};
+use model::kernel_line::network_arguments;
 use model::kernel_line::value::node_name;
 use pxe::dhcp::host::Terms;
+use pxe::dhcp::v6::grant::Grant;
 
 /// What a server has granted. Anybody can send it, so none of it decides what the machine runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lease {
     pub(crate) address: Ipv4Net,
+    pub(crate) families: Families,
     pub(crate) gateway: Option<Ipv4Addr>,
     /// The machines that may be nodes: the DHCP server, and the boot server that it names.
-    pub(crate) servers: Vec<Ipv4Addr>,
+    pub(crate) servers: Vec<IpAddr>,
     pub(super) name: Option<String>,
 }
 
 impl Lease {
     pub(super) fn of(terms: &Terms) -> Option<Self> {
-        let mut servers: Vec<_> = terms.boot_server.into_iter().chain([terms.server]).collect();
+        let mut servers: Vec<_> =
+            terms.boot_server.into_iter().chain([terms.server]).map(IpAddr::V4).collect();
         servers.dedup();
         Some(Self {
             address: Ipv4Net::new(terms.address, terms.prefix).ok()?,
+            families: Families::Ipv4,
             gateway: terms.router(),
             servers,
             name: terms.name.as_deref().and_then(|name| node_name(name).ok()),
         })
     }
 
+    pub(super) fn over_ipv6(address: Ipv6Addr, grant: &Grant) -> Option<Self> {
+        let prefix = Prefix::of(address);
+        // Nodes talk over IPv4 if they have it.
+        let server = if grant.has_ipv4 { number_in(grant.server.into()).into() } else { grant.server.into() };
+        Some(Self {
+            address: Ipv4Net::new(prefix.number_of(address)?, grant.bits).ok()?,
+            families: Families::new(Some(prefix), grant.has_ipv4),
+            gateway: grant.router,
+            servers: vec![server],
+            name: grant.name.as_deref().and_then(|name| node_name(name).ok()),
+        })
+    }
+
     /// Returns it as words of a kernel line.
     pub(crate) fn words(&self) -> String {
-        let peers: Vec<_> = self.servers.iter().map(Ipv4Addr::to_string).collect();
         let mut words = vec![format!("bootfabric.address={}", self.address)];
-        words.extend((!peers.is_empty()).then(|| format!("bootfabric.peers={}", peers.join(","))));
+        words.push(network_arguments(self.families, &self.servers));
         words.extend(self.gateway.map(|gateway| format!("bootfabric.gateway={gateway}")));
         words.extend(self.name.as_ref().map(|name| format!("bootfabric.name={name}")));
         words.join(" ")

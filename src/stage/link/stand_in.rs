@@ -3,26 +3,22 @@
 //! The DHCP server, the switch and the fabric know the machine by the firmware's address, so the card must take it. All
 //! cards get that address for a trial. The one over which a node answers keeps it, and the others get their own back.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use config::network::links::Route;
-use ipnet::Ipv4Net;
 use linux::mac::Mac;
 use machine::network::card_of;
 use machine::network::netlink;
-use socket2::{Domain, Socket, Type};
 
 use crate::boot::Boot;
 use crate::modules::orphan_nics;
 use crate::nic::{Nic, StandIns, nics};
 use crate::phase::Host;
 use crate::sealed;
+use crate::trial::Trial;
 
 /// How long a card with the right address may take to appear. USB needs a few seconds.
 const GRACE: Duration = Duration::from_secs(5);
-/// How long a node may take to accept a connection, and how many nodes are tried.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How many nodes are tried.
 const MAX_PEERS: usize = 5;
 
 /// Gives the firmware's address to all cards while none has it by itself. `deadline` is that of the phase.
@@ -56,33 +52,16 @@ pub(super) fn update(boot: &mut Boot, deadline: Duration) {
 
 /// Whether `card` may be the boot card: it is no stand-in, or a node answers over it, or there is no node to ask.
 pub(super) fn may_be_boot_card(boot: &mut Boot, card: &Nic) -> bool {
-    let is_on_trial = !boot.stand_ins.cards.is_empty() && !boot.line.peers.is_empty();
+    let peers = boot.line.first_peers();
+    let is_on_trial = !boot.stand_ins.cards.is_empty() && !peers.is_empty();
     let Some(address) = boot.line.address.filter(|_| is_on_trial) else { return true };
     // Without the VLAN no card works, and the caller reports that.
     let Ok(interface) = super::tagged(boot, card) else { return true };
-    let is_reached = reaches_node(boot, &interface, address);
+    let trial = Trial { address, families: boot.line.families(), gateway: boot.line.gateway };
+    let is_reached = trial.reaches(&interface, peers.into_iter().take(MAX_PEERS), boot.line.swarm_port);
     if !is_reached && interface.index != card.index {
         let _ = netlink::delete(interface.index);
     }
-    is_reached
-}
-
-fn reaches_node(boot: &Boot, interface: &Nic, address: Ipv4Net) -> bool {
-    let connect = |peer: &Ipv4Addr| {
-        let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
-        socket.bind_device(Some(interface.name.as_bytes()))?;
-        socket.connect_timeout(&SocketAddr::from((*peer, boot.line.swarm_port)).into(), CONNECT_TIMEOUT)
-    };
-    if netlink::add_address(interface.index, address.into()).is_err() {
-        return false;
-    }
-    if let Some(gateway) = boot.line.gateway {
-        // Without the route, only the nodes on the link answer.
-        let _ = netlink::set_route(interface.index, &Route::default_via(gateway.into()));
-    }
-    let is_reached = boot.line.peers.iter().take(MAX_PEERS).any(|peer| connect(peer).is_ok());
-    // The kernel removes the route with the last address.
-    let _ = netlink::remove_address(interface.index, address.into());
     is_reached
 }
 

@@ -6,6 +6,7 @@ mod damaged;
 mod fabrics;
 mod hostile;
 mod interop;
+mod ipv6;
 mod members;
 mod neighbours;
 mod observe;

@@ -146,7 +146,7 @@ impl Endpoints {
             self.ipv6 = Some(open_packet_socket(interface, Frames::Ipv6ForServers)?);
             self.relays = bind_for_relays(interface)
                 .inspect_err(|error| {
-                    tracing::warn!("machines behind DHCPv6 relays cannot boot from this node: {error}")
+                    tracing::warn!("machines behind DHCPv6 relays cannot boot from this node: {error}");
                 })
                 .ok();
         }

@@ -4,7 +4,7 @@
 //! download that fails does not use up an order to boot once. After a failure it requests a new script.
 
 use std::fmt::Write as _;
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 
 use fabric::id::Hash;
 use model::foreign::arguments::Values;
@@ -31,7 +31,7 @@ pub(super) struct Script<'a> {
     /// The order that this boot ends.
     pub(super) order: Option<Hash>,
     /// The nodes to ask for a new script, this one first.
-    pub(super) peers: &'a [SocketAddrV4],
+    pub(super) peers: &'a [SocketAddr],
 }
 
 impl Script<'_> {

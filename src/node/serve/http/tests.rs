@@ -37,6 +37,7 @@ fn configured(text: &str) -> Shared<ActiveSettings> {
 fn setup(settings: &Writer<Option<Shared<ActiveSettings>>>, clients: Reader<ForeignClients>) -> Setup {
     Setup {
         files: Arc::new(NoFiles),
+        families: Families::Ipv4,
         bounds: Bounds { limits: Limits::default(), upload: None },
         steps: Steps::new(Events::new(), Writer::default()),
         stop: CancellationToken::new(),

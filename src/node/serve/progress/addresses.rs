@@ -26,7 +26,7 @@ pub(crate) fn learn_address(boots: &mut Boots, address: Ipv4Addr, mac: Mac) {
 /// Returns the address of a client that loads boot files, but got its address from another node.
 pub(crate) fn unknown_client(Boots(boots): &Boots, step: &Step) -> Option<Ipv4Addr> {
     let Step::File(transfer) = step else { return None };
-    let address = transfer.address()?;
+    let address = transfer.number?;
     let known = boots.values().any(|boot| boot.address == Some(address));
     if !known && stage_of(&transfer.name).is_some() { Some(address) } else { None }
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use fabric::id::BlobId;
+use pxe::dhcp::host::{Holding, Identity};
 use tokio::sync::mpsc;
 
 use super::Wiring;
@@ -21,6 +22,7 @@ use crate::own::health_checks::HealthChecker;
 use crate::own::hosts::Hosts;
 use crate::own::lazy_root::LazyRoot;
 use crate::own::lease::LeaseKeeper;
+use crate::own::lease::ipv6::Ipv6LeaseKeeper;
 use crate::own::neighbour_table::NeighbourTable;
 use crate::own::network::{Network, NetworkClient};
 use crate::own::soft_reboot::Comparison;
@@ -32,7 +34,8 @@ use crate::own::upgrade::tasks::Tasks;
 use crate::own::watchdog::TrialWatchdog;
 use crate::peers::downloaders::Downloaders;
 use crate::subjects::{
-    Configured, ContentWriters, MachineWriters, Options, Origin, OwnStep, Ownership, Phase, Writer, requests,
+    Configured, ContentWriters, Fault, MachineWriters, Options, Origin, OwnStep, Ownership, Phase, Writer,
+    requests,
 };
 
 impl Wiring {
@@ -169,15 +172,7 @@ impl Wiring {
             && manages
             && self.options.unchecked.is_none()
         {
-            self.tasks.spawn(LeaseKeeper {
-                options: Arc::clone(&self.options),
-                identity,
-                events: self.events.clone(),
-                link: self.read.link.clone(),
-                phase: self.read.phase.clone(),
-                lease: write.lease,
-                lease_fault: write.lease_fault,
-            });
+            self.start_leases(identity, write.lease, write.lease_fault);
         }
         if ownership == Ownership::Operator {
             self.tasks.spawn(NeighbourTable { settings: self.read.settings.clone() });
@@ -190,6 +185,38 @@ impl Wiring {
         } else {
             // No task applies the configuration, so a rollout must not wait for one.
             write.configured.set(Configured { broken: Some(Vec::new()), ..Configured::default() });
+        }
+    }
+
+    /// Starts the DHCP client of each family that this machine has.
+    fn start_leases(
+        &mut self,
+        identity: Identity,
+        lease: Writer<Holding>,
+        lease_fault: Writer<Option<Fault>>,
+    ) {
+        let families = self.options.families;
+        let mut lease_fault = Some(lease_fault);
+        if let Some(lease_fault) = lease_fault.take_if(|_| families.has_ipv4()) {
+            self.tasks.spawn(LeaseKeeper {
+                options: Arc::clone(&self.options),
+                identity,
+                events: self.events.clone(),
+                link: self.read.link.clone(),
+                phase: self.read.phase.clone(),
+                lease,
+                lease_fault,
+            });
+        }
+        if let Some(address) = families.ipv6(self.options.address.addr()) {
+            self.tasks.spawn(Ipv6LeaseKeeper {
+                options: Arc::clone(&self.options),
+                identity,
+                address,
+                events: self.events.clone(),
+                link: self.read.link.clone(),
+                lease_fault,
+            });
         }
     }
 

@@ -50,6 +50,7 @@ impl Wiring {
             self.tasks.spawn(PeerSearch {
                 swarm: self.swarm.clone(),
                 own,
+                families: self.options.families,
                 store: self.store.path().to_owned(),
                 records: self.events.subscribe(),
                 members: self.read.members.clone(),

@@ -93,6 +93,7 @@ impl Wiring {
         });
         let setup = Setup {
             files: Arc::clone(&files),
+            families: self.options.families,
             bounds: bounds.clone(),
             steps: steps.clone(),
             stop: stop.http.clone(),

@@ -1,13 +1,13 @@
 //! Starts the swarm and the exchange, which all tasks need.
 
-use std::net::SocketAddrV4;
+use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 
 use fabric::exchange::ExchangeHandle;
 use fabric::heads::Heads;
 use fabric::peering::Peering;
 use fabric::store::Store;
-use fabric::swarm::{FabricTag, Keeping, MemberInfo, Swarm, SwarmConfig, SwarmHandle};
+use fabric::swarm::{FabricTag, Keeping, MemberInfo, MemberIpv6, Swarm, SwarmConfig, SwarmHandle};
 use model::event::Events;
 use model::version::Version;
 use pxe::http::HttpServer;
@@ -28,7 +28,9 @@ pub(super) fn describe(
     http: SocketAddrV4,
     swarm_port: u16,
 ) -> MemberInfo {
+    let families = options.families;
     MemberInfo {
+        ipv6: families.ipv6(*http.ip()).map(|address| MemberIpv6 { address, is_only: !families.has_ipv4() }),
         http_port: http.port(),
         swarm_port,
         mac: options.mac.map(|mac| mac.0),
@@ -49,13 +51,16 @@ pub(super) async fn start_swarm(
     events: &Events,
     stop: &Stop,
 ) -> anyhow::Result<(SwarmHandle, ExchangeHandle, Peering, Option<HttpServer>)> {
+    let has_ipv4 = config.families.has_ipv4();
+    let swarm_at = |address| SocketAddr::new(address, me.swarm_port);
+    let reachable = config.peers().into_iter().filter(|peer| has_ipv4 || peer.is_ipv6());
     let swarm = SwarmConfig {
         key: key.clone(),
         fabric: FabricTag::of(config.trust_root.as_bytes()),
         heads: Heads::of(config.trust_root, &store.signed_heads()?),
-        listen: vec![(me.address, me.swarm_port).into()],
-        first_peers: config.first_peers.iter().map(|peer| (*peer, me.swarm_port).into()).collect(),
-        mdns: true,
+        listen: config.families.addresses(me.address).into_iter().map(swarm_at).collect(),
+        first_peers: reachable.map(swarm_at).collect(),
+        mdns: has_ipv4,
         me: me.clone(),
         objects: Arc::new(store.clone()),
         shutdown: stop.swarm.clone(),
