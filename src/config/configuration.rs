@@ -379,6 +379,11 @@ impl Configuration {
         of_node.find_map(|known| known.overrides.options.get(&code.into()))
     }
 
+    /// Returns the machines and devices, each with the DHCP options that it or one of its groups sets.
+    pub(crate) fn own_options(&self) -> impl Iterator<Item = (&str, &BTreeMap<u8, Vec<u8>>)> {
+        self.reservations.iter().filter_map(|it| Some((it.name.as_deref()?, &it.overrides.options)))
+    }
+
     /// Returns the configured subnet that contains `address`.
     pub fn subnet_of(&self, address: Ipv4Addr) -> Option<&Subnet> {
         self.subnets().find(|subnet| subnet.network.contains(address))
@@ -461,4 +466,4 @@ pub fn one_text(text: &str) -> ConfigurationFiles {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

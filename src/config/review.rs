@@ -8,6 +8,7 @@
 //! | `machines`, `network` | the templates, IDs and interfaces of every machine |
 //! | `foreign` | foreign images that their machines cannot boot |
 //! | `subnets` | subnets without a router |
+//! | `families` | subnets without a prefix, and settings that need IPv4 |
 //! | `faults`, [`image`] | entries that machines could not apply |
 //! | `accounts`, `infiniband`, `kernel_args`, `modules`, `mounts`, `ssh_keys`, `sysctl`, `units` | such entries of one kind each |
 //!
@@ -15,6 +16,7 @@
 
 mod accounts;
 mod encrypted;
+mod families;
 pub mod faults;
 mod foreign;
 pub mod image;

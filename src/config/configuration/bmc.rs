@@ -58,7 +58,7 @@ impl Protocol {
 /// The BMC of one machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bmc {
-    /// An IP address, or a host name in lowercase.
+    /// The IP address at which it is reached, or a host name in lowercase.
     pub address: String,
     /// The protocol for power commands.
     pub protocol: Protocol,
@@ -349,6 +349,17 @@ impl Bmcs {
             )),
         }
     }
+}
+
+/// Replaces the numbers of BMCs by their IPv6 addresses, if the `configuration` has no IPv4.
+pub(super) fn use_main_addresses(configuration: &mut Configuration) {
+    let mut machines = std::mem::take(&mut configuration.machines);
+    for bmc in machines.values_mut().filter_map(|machine| machine.bmc.as_deref_mut()) {
+        if let Ok(number) = bmc.address.parse::<Ipv4Addr>() {
+            bmc.address = configuration.main_address(number).to_string();
+        }
+    }
+    configuration.machines = machines;
 }
 
 impl Configuration {

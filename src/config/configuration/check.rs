@@ -196,6 +196,7 @@ impl<'a> Checker<'a> {
         devices.extend(devices::read(self, written.devices));
         devices::add(self, devices, &mut base);
         base.outside = hosts::check(self, written.hosts, &base);
+        bmc::use_main_addresses(&mut base);
         base
     }
 
@@ -413,9 +414,10 @@ impl<'a> Checker<'a> {
         }
         let address = options::address;
         subnet.routers = self.list(&field("routers"), written.routers, address).unwrap_or_default();
-        subnet.name_servers = self.list(&field("dns"), written.dns, address).unwrap_or_default();
+        subnet.name_servers =
+            self.list(&field("dns"), written.dns, families::ipv4_name_server).unwrap_or_default();
         subnet.ipv6_name_servers =
-            self.list(&field("dns6"), written.dns6, families::name_server).unwrap_or_default();
+            self.list(&field("dns6"), written.dns6, families::ipv6_name_server).unwrap_or_default();
         subnet.relays = self.list(&field("relays"), written.relays, address).unwrap_or_default();
         subnet.domain = written.domain.and_then(|name| {
             let read = domain(name.get_ref());

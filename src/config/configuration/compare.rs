@@ -94,7 +94,12 @@ pub fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
         touched.extend(more);
     }
     let layers = Layers { touched, others_change: others_change(old, new) };
+    let families = |it: &Configuration| {
+        let prefixes = it.subnets().filter_map(|subnet| Some((subnet.network, subnet.ipv6?)));
+        (it.has_ipv4, prefixes.collect::<Vec<_>>())
+    };
     let for_all = old.systems != new.systems
+        || families(old) != families(new)
         || old.ports != new.ports
         || old.time_serving_machines() != new.time_serving_machines()
         || new.systems.values().any(|layer| layers.names_changed(layer))

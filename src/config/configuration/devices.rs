@@ -150,7 +150,7 @@ impl Configuration {
     /// Returns name and address of the device that `word` stands for: its name, address or hardware address.
     pub fn find_device(&self, word: &str) -> Option<(&str, Ipv4Addr)> {
         let by_mac = || self.reserved(word.parse::<ClientKey>().ok()?);
-        let address = self.device(word).or_else(|| word.parse().ok()).or_else(by_mac)?;
+        let address = self.device(word).or_else(|| self.number_of(word.parse().ok()?)).or_else(by_mac)?;
         self.devices.iter().find(|(_, own)| **own == address).map(|(name, _)| (name.as_str(), address))
     }
 

@@ -3,9 +3,11 @@
 //! A machine goes by its name in any letter case, with or without its domain, and by its hardware and IP addresses.
 
 use std::collections::{BTreeSet, HashMap};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use linux::mac::Mac;
+use model::families::Prefix;
+use pxe::dhcp::Network;
 
 use super::{Configuration, names};
 
@@ -20,6 +22,8 @@ pub struct Directory {
     aliases: HashMap<String, Option<String>>,
     /// In lower case, each behind a dot.
     domains: Vec<String>,
+    /// The subnets that have IPv6.
+    prefixes: Vec<(Network, Prefix)>,
 }
 
 impl Directory {
@@ -30,7 +34,7 @@ impl Directory {
         directory
     }
 
-    /// Adds the machines and the domains of a configuration.
+    /// Adds the machines, domains and prefixes of a configuration.
     pub fn add_configured(&mut self, configuration: &Configuration) {
         for name in configuration.names() {
             self.add_name(name);
@@ -40,6 +44,7 @@ impl Directory {
         let domains =
             configuration.subnets().filter_map(|it| configuration.domain(Some(it.network.address())));
         self.domains.extend(domains.map(|domain| format!(".{}", domain.to_ascii_lowercase())));
+        self.prefixes.extend(configuration.subnets().filter_map(|it| Some((it.network, it.ipv6?))));
     }
 
     /// Adds a machine that a node has seen. Addresses that an earlier entry has stay with that one.
@@ -70,8 +75,17 @@ impl Directory {
         let lower = typed.trim_end_matches('.').to_ascii_lowercase();
         let short = self.domains.iter().filter_map(|domain| lower.strip_suffix(domain));
         let mac = typed.parse::<Mac>().ok().map(|mac| mac.to_string());
-        let mut words = [lower.as_str()].into_iter().chain(short).chain(mac.as_deref());
+        let number = self.number_in(typed).map(|number| number.to_string());
+        let mut words =
+            [lower.as_str()].into_iter().chain(short).chain(mac.as_deref()).chain(number.as_deref());
         words.find_map(|word| self.aliases.get(word))?.as_deref()
+    }
+
+    /// Returns the number of the machine whose IPv6 address is `typed`.
+    fn number_in(&self, typed: &str) -> Option<Ipv4Addr> {
+        let address: Ipv6Addr = typed.parse().ok()?;
+        let mut prefixes = self.prefixes.iter();
+        prefixes.find_map(|(network, prefix)| prefix.number_of(address).filter(|it| network.contains(*it)))
     }
 
     /// Returns the name of the machine that `typed` means; else `typed`.
@@ -100,7 +114,7 @@ impl Directory {
 #[cfg(test)]
 mod tests {
     use super::super::one_text;
-    use super::super::tests::settings;
+    use super::super::tests::{read_with_prefix, settings};
     use super::*;
 
     fn directory() -> Directory {
@@ -142,5 +156,13 @@ mod tests {
                 "{typed}"
             );
         }
+    }
+
+    #[test]
+    fn a_machine_goes_by_its_ipv6_address_in_any_spelling() {
+        let mut directory = Directory::of(&read_with_prefix("node.'n[1-1]'.address = '10.9.0.1'").unwrap());
+        directory.add_seen("n2", "02:00:00:00:00:02", Some([10, 9, 0, 100].into()));
+        let found = ["FD09:0::0a09:1", "fd09::a09:64", "fd08::a09:1"].map(|typed| directory.find(typed));
+        assert_eq!(found, [Some("n1"), Some("n2"), None]);
     }
 }

@@ -34,7 +34,7 @@ pub(super) fn explain(texts: &Texts<'_>, mistake: &Mistake) -> String {
         _ if field.starts_with("hosts.") && why.starts_with("invalid type: map") => {
             "write the address in quotes, like \"10.77.0.5\" = \"head\"".to_owned()
         }
-        "http-port" | "strangers" | "admit" if why.starts_with("unknown field") => {
+        "http-port" | "ipv4" | "strangers" | "admit" if why.starts_with("unknown field") => {
             "this is a setting of the whole fabric: move it to the top of the file, before the first section"
                 .to_owned()
         }

@@ -28,24 +28,36 @@ pub(super) fn check(
     if written.is_empty() {
         return Hosts::new();
     }
-    // A name may have one address of each family.
+    let known = configuration.hosts("", None);
+    // A name may have one address of each family. Without IPv4 that is its number, as nodes without IPv6 read it.
     let key = |name: &str, address: IpAddr| (name.to_ascii_lowercase(), address.is_ipv4());
+    let with_number = |address: IpAddr| {
+        let number = configuration.number_of(address).filter(|_| !configuration.has_ipv4());
+        std::iter::once(address).chain(number.map(IpAddr::V4))
+    };
     let mut taken = BTreeMap::new();
-    for (address, names) in configuration.hosts("", None) {
-        taken.extend(names.iter().map(|name| (key(name, address), address)));
+    for (address, names) in &known {
+        for address in with_number(*address) {
+            taken.extend(names.iter().map(|name| (key(name, address), address)));
+        }
     }
     let mut hosts = Hosts::new();
     for (text, names) in written {
         let place = field("hosts", text.get_ref());
         let at = names.span();
         let Some(address) = checker.take(text.span(), &place, address(text.get_ref())) else { continue };
+        let addresses = listed_addresses(address, configuration, &known);
         // Several names in one string are what /etc/hosts itself has.
         let names: Vec<&str> = names.get_ref().0.iter().flat_map(|names| names.split_whitespace()).collect();
         if names.is_empty() {
             checker.problem(at.clone(), place.clone(), "it has no name: add one, or remove the line".into());
         }
         for name in names {
-            let why = match taken.insert(key(name, address), address).filter(|other| *other != address) {
+            let mut other = None;
+            for address in addresses.iter().copied().flat_map(with_number) {
+                other = other.or(taken.insert(key(name, address), address).filter(|it| *it != address));
+            }
+            let why = match other {
                 _ if words::domain(name).is_err() => {
                     format!(
                         "`{}` is not a host name: between its dots, use {HOST_NAME_RULE}",
@@ -57,7 +69,9 @@ pub(super) fn check(
                     format!("`{name}` is a machine: set its `address` instead")
                 }
                 None => {
-                    hosts.entry(address).or_default().push(name.to_owned());
+                    for address in &addresses {
+                        hosts.entry(*address).or_default().push(name.to_owned());
+                    }
                     continue;
                 }
             };
@@ -65,6 +79,15 @@ pub(super) fn check(
         }
     }
     hosts
+}
+
+/// Returns the addresses that get the names of a `written` one. A machine among the `known` hosts has those of all its
+/// families, and any other host only its main address.
+fn listed_addresses(written: IpAddr, configuration: &Configuration, known: &Hosts) -> Vec<IpAddr> {
+    let IpAddr::V4(number) = written else { return vec![written] };
+    let mut addresses = configuration.addresses_at(number);
+    addresses.retain(|address| *address == configuration.main_address(number) || known.contains_key(address));
+    addresses
 }
 
 fn address(text: &str) -> Result<IpAddr, String> {
@@ -85,13 +108,24 @@ impl Configuration {
         let moved = self.addresses_of(own_name).first().copied().zip(moved);
         let known = self.machines.iter().filter(|(name, _)| moved.is_none() || *name != own_name);
         let known = known.filter_map(|(name, machine)| Some((*machine.addresses.first()?, name.as_str())));
-        let devices = self.devices.iter().map(|(name, address)| (*address, name.as_str()));
-        let all = known.chain(devices).chain(own_address.map(|address| (address, own_name)));
-        let mut hosts: Hosts =
-            all.map(|(address, name)| (address.into(), self.host_names(name, address))).collect();
+        let of_machine = |number: Ipv4Addr, name: &str| -> Hosts {
+            self.addresses_at(number).into_iter().map(|it| (it, self.host_names(name, number))).collect()
+        };
+        let mut hosts: Hosts = known.flat_map(|(number, name)| of_machine(number, name)).collect();
+        // With both families, DHCP gives a device only its IPv4 address.
+        for (name, number) in &self.devices {
+            hosts.insert(self.main_address(*number), self.host_names(name, *number));
+        }
+        hosts.extend(own_address.into_iter().flat_map(|number| of_machine(number, own_name)));
+        let after_move = |address: IpAddr| match moved {
+            Some((fixed, own)) if self.addresses_at(fixed).contains(&address) => {
+                self.addresses_at(own).into_iter().find(|it| it.is_ipv4() == address.is_ipv4())
+            }
+            _ => Some(address),
+        };
         let outside = self.outside.iter().map(|(address, names)| (*address, names.clone()));
         for (address, names) in self.of_interfaces().into_iter().chain(outside) {
-            let address = moved.filter(|(fixed, _)| address == *fixed).map_or(address, |(_, own)| own.into());
+            let Some(address) = after_move(address) else { continue };
             let line = hosts.entry(address).or_default();
             for name in names {
                 line.extend((!line.contains(&name)).then_some(name));
@@ -138,7 +172,7 @@ impl Configuration {
 #[cfg(test)]
 mod tests {
     use super::super::one_text;
-    use super::super::tests::settings;
+    use super::super::tests::{read_with_prefix, settings};
     use super::*;
 
     const MACHINES: &str = "subnet.'10.77.0.0/22'.domain = 'lab'\n\
@@ -150,12 +184,14 @@ mod tests {
         Configuration::read(&one_text(&format!("{MACHINES}[hosts]\n{more}")), &settings())
     }
 
+    fn lines(hosts: &Hosts) -> Vec<String> {
+        hosts.iter().map(|(address, names)| format!("{address} {}", names.join(" "))).collect()
+    }
+
     #[test]
     fn interfaces_and_other_hosts_get_their_names() {
         let more = "'10.77.0.2' = ['login', 'n2']\n'192.0.2.1' = 'nfs.example  nfs'\n'fd00::1' = 'nfs'";
         let hosts = read(more).unwrap().hosts("", None);
-        let lines: Vec<_> =
-            hosts.iter().map(|(address, names)| format!("{address} {}", names.join(" "))).collect();
         let expected = [
             "10.77.0.1 n1.lab n1",
             "10.77.0.2 n2.lab n2 login",
@@ -164,7 +200,7 @@ mod tests {
             "192.0.2.1 nfs.example nfs",
             "fd00::1 nfs",
         ];
-        assert_eq!(lines, expected);
+        assert_eq!(lines(&hosts), expected);
     }
 
     #[test]
@@ -182,5 +218,43 @@ mod tests {
             let error = read(line).unwrap_err().to_string();
             assert!(error.starts_with("cluster.toml:8: hosts") && error.contains(remedy), "{error}");
         }
+    }
+
+    const NUMBERED: &str = "node.'n[1-1]'.address = '10.9.0.1'\n\
+        device.pdu = {mac = '02:00:00:00:00:01', address = '10.9.0.2'}\n\
+        [hosts]\n'10.9.0.1' = 'login'\n'10.9.0.3' = 'nfs'\n'192.0.2.1' = 'far'\n";
+
+    #[test]
+    fn machines_have_a_line_for_each_family_and_other_hosts_have_one() {
+        let both = read_with_prefix(NUMBERED).unwrap();
+        assert_eq!(
+            lines(&both.hosts("", None)),
+            ["10.9.0.1 n1 login", "10.9.0.2 pdu", "10.9.0.3 nfs", "192.0.2.1 far", "fd09::a09:1 n1 login"]
+        );
+        assert_eq!(
+            lines(&both.hosts("n1", Some([10, 9, 0, 7].into()))),
+            ["10.9.0.2 pdu", "10.9.0.3 nfs", "10.9.0.7 n1 login", "192.0.2.1 far", "fd09::a09:7 n1 login"]
+        );
+        let only = read_with_prefix(&format!("ipv4 = false\n{NUMBERED}")).unwrap();
+        assert_eq!(
+            lines(&only.hosts("", None)),
+            ["192.0.2.1 far", "fd09::a09:1 n1 login", "fd09::a09:2 pdu", "fd09::a09:3 nfs"]
+        );
+    }
+
+    #[test]
+    fn a_name_has_no_second_address_in_a_family() {
+        let read = |ipv4: bool, line: &str| read_with_prefix(&format!("ipv4 = {ipv4}\n{NUMBERED}{line}"));
+        for (ipv4, line, expected) in [
+            (true, "'fd00::1' = 'n1'", "fd09::a09:1, too"),
+            (true, "'fd00::1' = 'login'", "fd09::a09:1, too"),
+            (false, "'fd00::1' = 'nfs'", "fd09::a09:3, too"),
+            (false, "'192.0.2.2' = 'n1'", "10.9.0.1, too"),
+        ] {
+            let error = read(ipv4, line).unwrap_err().to_string();
+            assert!(error.contains(expected), "{line}: {error}");
+        }
+        read(true, "'fd00::1' = 'nfs'").unwrap();
+        read(false, "'fd09::a09:1' = 'n1'").unwrap();
     }
 }

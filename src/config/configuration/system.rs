@@ -1,9 +1,10 @@
 //! The resolved system of one machine: all layers merged and all templates rendered.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, LazyLock};
 
+use model::families::Families;
 use pxe::dhcp::host::search_list;
 use pxe::dhcp::packet::OptionCode;
 use serde::Deserialize;
@@ -26,10 +27,12 @@ pub struct System {
     pub name: String,
     /// The DNS domain.
     pub domain: Option<String>,
+    /// The kinds of addresses that the machine has.
+    pub families: Families,
     /// The names of all machines and of other hosts.
     pub hosts: Hosts,
     /// DNS servers.
-    pub name_servers: Vec<Ipv4Addr>,
+    pub name_servers: Vec<IpAddr>,
     /// The domains in which short names are looked up.
     pub search: Vec<String>,
     /// Time servers outside of the group.
@@ -221,7 +224,7 @@ pub struct SystemQuery<'a> {
     pub machine: Option<&'a str>,
     /// Its host name.
     pub name: &'a str,
-    /// Its current address.
+    /// Its current IPv4 address, or without IPv4 its number.
     pub address: Option<Ipv4Addr>,
     /// Its distribution.
     pub os: &'a Os,
@@ -257,6 +260,7 @@ impl Configuration {
         let domain = self.domain(address);
         let system = System {
             name: query.name.to_owned(),
+            families: self.families_at(address.unwrap_or(self.link.network.address())),
             hosts: self.hosts(query.name, address),
             name_servers: self.name_servers(query.machine, address),
             search: self.search_domains(query.machine, address),
@@ -387,7 +391,7 @@ impl Configuration {
     }
 
     /// Returns domain and DNS servers of a machine.
-    pub(super) fn resolver(&self, machine: Option<&str>) -> (Option<String>, Vec<Ipv4Addr>) {
+    pub(super) fn resolver(&self, machine: Option<&str>) -> (Option<String>, Vec<IpAddr>) {
         let address = machine.and_then(|name| self.addresses_of(name).first().copied());
         (self.domain(address), self.name_servers(machine, address))
     }
@@ -409,8 +413,25 @@ impl Configuration {
         }
     }
 
-    /// Returns the DNS servers that DHCP sends to a machine with this address.
-    fn name_servers(&self, machine: Option<&str>, address: Option<Ipv4Addr>) -> Vec<Ipv4Addr> {
+    /// Returns the DNS servers of both families that a machine with this address can reach.
+    fn name_servers(&self, machine: Option<&str>, address: Option<Ipv4Addr>) -> Vec<IpAddr> {
+        let subnet = address.and_then(|address| self.subnet_of(address)).unwrap_or(&self.link);
+        let ipv4 = self.ipv4_name_servers(machine, address).into_iter();
+        let mut servers: Vec<IpAddr> = ipv4.filter_map(|server| self.reachable(server)).collect();
+        for server in subnet.ipv6_name_servers.iter().copied().map(IpAddr::V6) {
+            if !servers.contains(&server) {
+                servers.push(server);
+            }
+        }
+        servers
+    }
+
+    /// Returns the DNS servers that DHCPv4 sends to a machine with this address.
+    pub(crate) fn ipv4_name_servers(
+        &self,
+        machine: Option<&str>,
+        address: Option<Ipv4Addr>,
+    ) -> Vec<Ipv4Addr> {
         let subnet = address.and_then(|address| self.subnet_of(address)).unwrap_or(&self.link);
         let own = self.own_option(machine, OptionCode::DomainNameServer);
         if own.is_none() && !subnet.name_servers.is_empty() {

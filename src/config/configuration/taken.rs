@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
+use super::file::field;
 use super::layer::{Entry, SystemLayer};
 use super::words::InterfaceAddress;
 use super::{Configuration, options};
 
 impl Configuration {
-    /// Returns the addresses of the hosts that it names, as far as they lie in its subnets.
+    /// Returns the numbers of the hosts that it names, as far as they lie in its subnets.
     pub(super) fn taken_addresses(&self) -> BTreeSet<Ipv4Addr> {
         let mut taken: Vec<IpAddr> = self.hosts("", None).into_keys().collect();
         for machine in self.machines.values() {
@@ -17,6 +18,7 @@ impl Configuration {
         }
         for subnet in self.subnets() {
             taken.extend(subnet.relays.iter().chain(&subnet.name_servers).copied().map(IpAddr::from));
+            taken.extend(subnet.ipv6_name_servers.iter().copied().map(IpAddr::from));
         }
         let of_subnets = self.subnets().map(|subnet| &subnet.options);
         let of_clients = self.reservations.iter().map(|reservation| &reservation.overrides.options);
@@ -26,26 +28,50 @@ impl Configuration {
         for layer in self.layers() {
             taken.extend(of_system(layer));
         }
-        let in_subnet = |address| match address {
-            IpAddr::V4(address) => self.subnet_of(address).map(|_| address),
-            IpAddr::V6(_) => None,
-        };
-        taken.into_iter().filter_map(in_subnet).collect()
+        let numbers = taken.into_iter().filter_map(|address| self.number_of(address));
+        numbers.filter(|number| self.subnet_of(*number).is_some()).collect()
     }
+}
+
+impl SystemLayer {
+    /// Returns the servers that it names by their addresses, each with its field.
+    pub(crate) fn server_addresses(&self) -> Vec<(String, IpAddr)> {
+        let mut servers = Vec::new();
+        let mut add = |path: &str, text: &str| {
+            servers.extend(addresses_in(text).into_iter().map(|address| (path.to_owned(), address)));
+        };
+        for host in self.ntp.iter().flat_map(|ntp| &ntp.0) {
+            add("ntp", host);
+        }
+        if let Some((host, _port)) = self.syslog.as_ref().and_then(|collector| collector.rsplit_once(':')) {
+            add("syslog", host.trim_start_matches("tcp:"));
+        }
+        for (point, mount) in &self.mounts {
+            if let Entry::Is(mount) = mount
+                && let Some(what) = &mount.what
+            {
+                add(&field("mounts", &point.0), what);
+            }
+        }
+        servers
+    }
+}
+
+/// Returns the addresses in a text like `HOST`, `HOST:/export`, `[HOST]:/export`, `//HOST/share` or `HOST@tcp:/lustre`.
+fn addresses_in(text: &str) -> Vec<IpAddr> {
+    let mut addresses = Vec::new();
+    for part in text.split(['/', '@', ',', '[', ']']) {
+        match part.parse::<IpAddr>() {
+            Ok(address) => addresses.push(address),
+            Err(_) => addresses.extend(part.split(':').filter_map(|host| host.parse::<IpAddr>().ok())),
+        }
+    }
+    addresses
 }
 
 /// Returns the servers, routers and static addresses in the system settings of one section.
 fn of_system(layer: &SystemLayer) -> Vec<IpAddr> {
-    let mut hosts: Vec<&str> = layer.ntp.iter().flat_map(|ntp| &ntp.0).map(|host| &**host).collect();
-    // As in `tcp:HOST:PORT`, `HOST:/export`, `//HOST/share` and `HOST@tcp:/lustre`.
-    let separators = [':', '/', '@', ','];
-    hosts.extend(layer.syslog.iter().flat_map(|collector| collector.split(separators)));
-    for mount in layer.mounts.values() {
-        if let Entry::Is(mount) = mount {
-            hosts.extend(mount.what.iter().flat_map(|what| what.split(separators)));
-        }
-    }
-    let mut addresses: Vec<IpAddr> = hosts.into_iter().filter_map(|host| host.parse().ok()).collect();
+    let mut addresses: Vec<IpAddr> = layer.server_addresses().into_iter().map(|(_, it)| it).collect();
     for interface in layer.network.values() {
         let Entry::Is(interface) = interface else { continue };
         for address in interface.address.iter().flat_map(|all| &all.0) {
@@ -65,7 +91,7 @@ fn of_system(layer: &SystemLayer) -> Vec<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::super::one_text;
-    use super::super::tests::settings;
+    use super::super::tests::{read_with_prefix, settings};
     use super::*;
 
     #[test]
@@ -86,5 +112,21 @@ node.n2.network.b = {ports = 'eth1', address = '10.77.1.11/22', routes.default =
 ";
         let taken = Configuration::read(&one_text(text), &settings()).unwrap().taken_addresses();
         assert_eq!(taken, (1..=12).map(|last| Ipv4Addr::new(10, 77, 1, last)).collect());
+    }
+
+    #[test]
+    fn an_ipv6_address_takes_its_number() {
+        let text = "\
+ipv4 = false
+hosts.'10.9.0.1' = 'nfs'
+hosts.'fd09::a09:2' = 'head'
+node.n1.bmc = {address = '10.9.0.3', user = 'admin'}
+subnet.'10.9.0.0/24'.dns6 = ['fd09::a09:4', 'fd09::53']
+all.ntp = ['fd09::a09:5', 'fd08::a09:9']
+all.syslog = 'tcp:fd09::a09:6:514'
+all.mounts.'/home'.what = '[fd09::a09:7]:/home'
+";
+        let taken = read_with_prefix(text).unwrap().taken_addresses();
+        assert_eq!(taken, (1..=7).map(|last| Ipv4Addr::new(10, 9, 0, last)).collect());
     }
 }

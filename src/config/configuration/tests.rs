@@ -8,6 +8,26 @@ pub(super) fn settings() -> Settings {
     Settings::default_for_bare_switch("test")
 }
 
+/// Reads `text` in a fabric whose own subnet is 10.9.0.0/24, with the prefix fd09::/64.
+pub(crate) fn read_with_prefix(text: &str) -> anyhow::Result<Configuration> {
+    Configuration::read(&with_prefix(text), &other_settings())
+}
+
+/// Returns `text` behind one line that gives the subnet of [`other_settings`] a prefix.
+pub(crate) fn with_prefix(text: &str) -> ConfigurationFiles {
+    one_text(&format!("subnet.'10.9.0.0/24'.ipv6 = 'fd09::/64'\n{text}"))
+}
+
+/// Returns the settings of a fabric in 10.9.0.0/24.
+pub(crate) fn other_settings() -> Settings {
+    let mut settings = settings();
+    settings.subnet.network = [10, 9, 0, 0].into();
+    settings.subnet.prefix = 24;
+    settings.pool_first = [10, 9, 0, 100].into();
+    settings.pool_last = [10, 9, 0, 199].into();
+    settings
+}
+
 fn read(text: &str) -> Configuration {
     Configuration::read(&one_text(text), &settings()).unwrap_or_else(|error| panic!("{error}"))
 }

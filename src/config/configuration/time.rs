@@ -1,8 +1,8 @@
 //! The group that `ntp` names. Its machines keep one time among themselves, and serve it to the others.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 
 use super::layer::SystemLayer;
 use super::system::Os;
@@ -14,10 +14,10 @@ const MAX_SERVERS: usize = 16;
 /// What a machine knows of the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TimeGroup {
-    /// The addresses of its machines, without this one's.
-    pub servers: Vec<Ipv4Addr>,
+    /// The main addresses of its machines, without this one's.
+    pub servers: Vec<IpAddr>,
     /// The subnets that this machine serves; empty unless it is in the group.
-    pub clients: Vec<Ipv4Net>,
+    pub clients: Vec<IpNet>,
 }
 
 impl TimeGroup {
@@ -51,13 +51,18 @@ impl Configuration {
         let mut group = TimeGroup { servers: Vec::new(), clients: Vec::new() };
         for member in members.into_iter().take(MAX_SERVERS) {
             if Some(member) == machine {
-                let networks = self.subnets().map(|subnet| subnet.network);
-                group.clients = networks.flat_map(|it| Ipv4Net::new(it.address(), it.prefix())).collect();
+                group.clients = self.networks();
             } else {
-                group.servers.extend(self.addresses_of(member).first());
+                group.servers.extend(self.addresses_of(member).first().map(|it| self.main_address(*it)));
             }
         }
         Some(group)
+    }
+
+    /// Returns the networks of all families in which machines have their addresses.
+    fn networks(&self) -> Vec<IpNet> {
+        let numbers = self.subnets().flat_map(|it| Ipv4Net::new(it.network.address(), it.network.prefix()));
+        numbers.flat_map(|it| self.families_at(it.addr()).on_link(it)).map(|it| it.trunc()).collect()
     }
 
     /// Returns the machines of all groups that any `ntp` names.
@@ -147,7 +152,7 @@ mod tests {
             configuration.system(query).0
         };
         let member = of("a").time_group.unwrap();
-        assert_eq!(member.servers, [Ipv4Addr::new(10, 77, 0, 12)]);
+        assert_eq!(member.servers, [IpAddr::from([10, 77, 0, 12])]);
         assert!(member.serves());
         assert_eq!(of("a").ntp, ["ntp.example"]);
         let client = of("c").time_group.unwrap();

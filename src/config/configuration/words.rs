@@ -21,13 +21,16 @@ pub(super) const MAX_KERNEL_ARGS: usize = 512;
 /// Names of groups that Ansible keeps for itself.
 pub const ANSIBLE_GROUPS: [&str; 2] = ["ungrouped", "_meta"];
 /// Kernel arguments that the boot script sets.
-const OWN_ARGS: [&str; 8] = [
+const OWN_ARGS: [&str; 11] = [
     "initrd",
     "bootfabric.release",
     "bootfabric.epoch",
     "bootfabric.address",
+    "bootfabric.ipv4",
+    "bootfabric.ipv6",
     "bootfabric.mac",
     "bootfabric.peers",
+    "bootfabric.peers6",
     "bootfabric.http-port",
     "bootfabric.swarm-port",
 ];

@@ -12,8 +12,8 @@ use fabric::trust::ConfigurationFiles;
 use super::image::{self, Opened, Script};
 use super::places::Places;
 use super::{
-    Findings, Kind, Remark, Signed, accounts, infiniband, kernel_args, modules, mounts, network, present,
-    ssh_keys, subnets, sysctl, units,
+    Findings, Kind, Remark, Signed, accounts, families, infiniband, kernel_args, modules, mounts, network,
+    present, ssh_keys, subnets, sysctl, units,
 };
 use crate::configuration::file::field;
 use crate::configuration::interfaces::Interfaces;
@@ -40,6 +40,7 @@ pub fn faults(
     let places = Places::new(&texts);
     let mut findings = of_layers(configuration, &places, files);
     subnets::check(configuration, &places, &mut findings);
+    findings.notes.extend(families::notes(configuration, &places));
     findings.problems.extend(kernel_args::that_end_the_line(&texts));
     let mut by_image: BTreeMap<Option<&str>, Vec<Kind<'_>>> = BTreeMap::new();
     for kind in configuration.kinds() {

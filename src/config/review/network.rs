@@ -50,7 +50,8 @@ impl Configuration {
         let mut parts = BTreeSet::new();
         let mut whole = BTreeSet::new();
         let fabric = self.machines.iter().flat_map(|(name, machine)| {
-            machine.addresses.iter().map(|address| (IpAddr::V4(*address), name.as_str()))
+            let addresses = machine.addresses.iter().flat_map(|number| self.addresses_at(*number));
+            addresses.map(move |address| (address, name.as_str()))
         });
         let mut owners: BTreeMap<IpAddr, &str> = fabric.collect();
         for machine in self.names().map(Some).chain(self.strangers.then_some(None)) {
@@ -80,7 +81,7 @@ impl Configuration {
             if !tried.insert((address.addr() & address.hostmask()).to_bits().leading_zeros()) {
                 continue;
             }
-            for Mistake { name, why } in try_network(address, wanted) {
+            for Mistake { name, why } in try_network(address, self.families_at(address.addr()), wanted) {
                 mistakes.entry(name).or_insert_with(|| format!("{why} (for {machine_name})"));
             }
         }
@@ -114,13 +115,13 @@ impl Configuration {
 }
 
 /// Resolves the network of a machine with this `address`, assuming that all its cards exist.
-fn try_network(address: Ipv4Net, wanted: &Interfaces) -> Vec<Mistake> {
+fn try_network(address: Ipv4Net, families: Families, wanted: &Interfaces) -> Vec<Mistake> {
     let base = Base {
         port: "the boot port".into(),
         mac: Mac([0; 6]),
         vlan: None,
         address,
-        families: Families::Ipv4,
+        families,
         gateway: None,
         routes: [].into(),
     };

@@ -4,6 +4,8 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use pxe::dhcp::Network;
+
 use crate::configuration::Problem;
 use crate::configuration::file::field;
 use crate::configuration::text::Texts;
@@ -48,6 +50,19 @@ impl<'a> Places<'a> {
             path.to_owned(),
             why,
         )
+    }
+
+    /// Describes an error in the section `[kind.name]`. The fabric's own subnet may have none.
+    pub(super) fn section_problem(&self, kind: &str, name: &str, why: String) -> Problem {
+        let (whole, _) = self.texts.parse();
+        let sections = whole.get(kind).and_then(|all| all.get_ref().as_table());
+        let at = sections.and_then(|all| all.get_key_value(name).or_else(|| all.iter().next()));
+        Problem::new(self.texts, &at.map(|(key, _)| key.span()).unwrap_or_default(), field(kind, name), why)
+    }
+
+    /// Describes an error in a subnet.
+    pub(super) fn subnet_problem(&self, network: Network, why: String) -> Problem {
+        self.section_problem("subnet", &format!("{}/{}", network.address(), network.prefix()), why)
     }
 
     /// Returns the text that follows the key `path` in the last of `layers` that has it.

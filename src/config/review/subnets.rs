@@ -4,16 +4,14 @@ use pxe::dhcp::Subnet;
 
 use super::Findings;
 use super::places::Places;
-use crate::configuration::file::field;
-use crate::configuration::text::Texts;
-use crate::configuration::{Configuration, Problem};
+use crate::configuration::Configuration;
 
 /// Finds subnets without a router, and routers outside of their subnet. A group or a node may name a router of its own,
 /// so these are notes.
 pub(super) fn check(configuration: &Configuration, places: &Places<'_>, findings: &mut Findings) {
     let is_routed = configuration.subnets().count() > 1;
-    for Subnet { network, .. } in configuration.subnets() {
-        let name = format!("{}/{}", network.address(), network.prefix());
+    // IPv6 routers announce themselves.
+    for Subnet { network, .. } in configuration.subnets().filter(|_| configuration.has_ipv4()) {
         let why = match configuration.gateway_of(network.address(), None) {
             None if is_routed => {
                 "this subnet has no router, so its machines cannot reach those of other subnets: set `routers`".to_owned()
@@ -23,7 +21,7 @@ pub(super) fn check(configuration: &Configuration, places: &Places<'_>, findings
             }
             _ => continue,
         };
-        findings.notes.push(problem(places.texts, &name, why));
+        findings.notes.push(places.subnet_problem(*network, why));
     }
     if let Some(name) = configuration.names().find(|name| lacks_bmc_mac(configuration, name)) {
         let why = format!(
@@ -36,20 +34,9 @@ pub(super) fn check(configuration: &Configuration, places: &Places<'_>, findings
 
 /// Whether the BMC of a machine has an address in a pool, and no reservation.
 fn lacks_bmc_mac(configuration: &Configuration, name: &str) -> bool {
-    let Some(address) =
-        configuration.bmc(name).and_then(|bmc| bmc.address.parse::<std::net::Ipv4Addr>().ok())
-    else {
-        return false;
-    };
+    let number = configuration.bmc(name).and_then(|bmc| configuration.number_of(bmc.address.parse().ok()?));
+    let Some(address) = number else { return false };
     let mut pools = configuration.subnets().flat_map(|subnet| &subnet.ranges);
     pools.any(|(first, last)| (*first..=*last).contains(&address))
         && configuration.device(&format!("{name}-bmc")).is_none()
-}
-
-/// Describes an error in a subnet. The fabric's own may have no section.
-fn problem(texts: &Texts<'_>, name: &str, why: String) -> Problem {
-    let (whole, _) = texts.parse();
-    let subnets = whole.get("subnet").and_then(|all| all.get_ref().as_table());
-    let at = subnets.and_then(|all| all.get_key_value(name).or_else(|| all.iter().next()));
-    Problem::new(texts, &at.map(|(key, _)| key.span()).unwrap_or_default(), field("subnet", name), why)
 }

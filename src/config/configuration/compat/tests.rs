@@ -66,7 +66,7 @@ fn all_texts_and_other_files_come_back() {
     written.insert("more/nodes.toml".into(), b"all.timezone = 'UTC'\n".into());
     written.insert("motd".into(), b"\xffhello".into());
     let signed = signable(&written).unwrap().files;
-    assert_eq!(signed.keys().collect::<Vec<_>>(), ["bootfabric.edition-12", "cluster.toml", "motd"]);
+    assert_eq!(signed.keys().collect::<Vec<_>>(), ["bootfabric.edition-14", "cluster.toml", "motd"]);
     assert_eq!(*as_written(&signed), written);
     // An older program exports all files, and a newer one signs them again.
     assert_eq!(signable(&signed).unwrap().files, signed);
@@ -93,11 +93,11 @@ fn each_edition_gets_all_that_it_knows() {
     let of = |edition| left_out.iter().filter(move |field| field.edition == edition).map(LeftOut::field);
     assert_eq!(of(3).collect::<Vec<_>>(), ["admit", "group.g.scratch", "node.b"]);
     assert_eq!(of(4).collect::<Vec<_>>(), ["all.agent"]);
-    assert_eq!(of(12).collect::<Vec<_>>(), ["group.g.network.ib.later"]);
+    assert_eq!(of(14).collect::<Vec<_>>(), ["group.g.network.ib.later"]);
     assert_eq!(left_out.len(), signed.left_out.len() + 5);
     assert_eq!(files[GENERATED], signed.files[GENERATED]);
     // A program of an earlier edition skips these files.
-    for (skipped, text) in [(12, fourth.as_str()), (4, third.as_str()), (3, second)] {
+    for (skipped, text) in [(14, fourth.as_str()), (4, third.as_str()), (3, second)] {
         files.remove(&format!("{LATER}{skipped}")).unwrap();
         assert_eq!(merged(&as_written(&files)).unwrap(), text.parse().unwrap());
     }
@@ -191,4 +191,31 @@ fn the_eighth_edition_gets_all_but_the_health_checks() {
     );
     assert!(!files.contains_key(&format!("{LATER}{EIGHTH}")));
     assert_eq!(*as_written(&files), one_text(text));
+}
+
+#[test]
+fn the_twelfth_and_thirteenth_editions_get_address_plans_and_no_ipv6() {
+    let plans = "subnet.'10.9.0.0/24'.pools = '10.9.0.10-10.9.0.20'\n\
+                 node.n1 = {mac = ['02:00:00:00:00:01', '02:00:00:00:00:02'], address = '10.9.0.1'}\n";
+    let written = one_text(&format!(
+        "{plans}ipv4 = false\nsubnet.'10.9.0.0/24'.ipv6 = 'fd09::/64'\nsubnet.'10.9.0.0/24'.dns6 = 'fd09::53'\n"
+    ));
+    let Signable { mut files, left_out } = signable(&written).unwrap();
+    let editions: Vec<_> = left_out.iter().map(|it| format!("{} {}", it.edition, it.field())).collect();
+    let expected = [
+        "14 ipv4",
+        "12 node.n1.mac.\"02:00:00:00:00:02\"",
+        "14 subnet.\"10.9.0.0/24\".dns6",
+        "14 subnet.\"10.9.0.0/24\".ipv6",
+    ];
+    assert_eq!(editions, expected);
+    assert_eq!(
+        files.keys().collect::<Vec<_>>(),
+        ["bootfabric.edition-12", "bootfabric.edition-14", GENERATED]
+    );
+    assert_eq!(*as_written(&files), written);
+    files.remove("bootfabric.edition-14").unwrap();
+    assert_eq!(merged(&as_written(&files)).unwrap(), plans.parse().unwrap());
+    let oldest = String::from_utf8_lossy(&files[GENERATED]).into_owned();
+    assert!(["ipv", "dns6", ":02\""].iter().all(|word| !oldest.contains(word)), "{oldest}");
 }

@@ -1,7 +1,7 @@
 //! What a worker is told about a configuration, and about the machine that it renders a template for.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use minijinja::Value;
@@ -64,7 +64,8 @@ pub(crate) struct Subject {
     /// Its name in the configuration.
     pub(super) machine: Option<String>,
     pub(super) name: String,
-    pub(super) address: Option<Ipv4Addr>,
+    /// Its main address.
+    pub(super) address: Option<IpAddr>,
     pub(super) domain: Option<String>,
 }
 
@@ -78,6 +79,7 @@ impl Subject {
     ) -> Self {
         let address = address.or_else(|| configuration.addresses_of(machine?).first().copied());
         let domain = configuration.domain(address);
+        let address = address.map(|number| configuration.main_address(number));
         Self { machine: machine.map(str::to_owned), name: name.to_owned(), address, domain }
     }
 }
