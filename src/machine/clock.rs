@@ -2,7 +2,7 @@
 //!
 //! After a power failure no time server runs yet. The nodes that have booted this machine do, and know the date.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -65,10 +65,10 @@ fn ask_nodes() -> Vec<u64> {
         answer.trim().parse::<u32>().ok().map(u64::from)
     };
     std::thread::scope(|scope| {
-        let start = |peer| {
-            std::thread::Builder::new().spawn_scoped(scope, move || ask(SocketAddr::from((peer, port))))
+        let start = |peer: IpAddr| {
+            std::thread::Builder::new().spawn_scoped(scope, move || ask(SocketAddr::new(peer, port)))
         };
-        let threads: Vec<_> = config.first_peers.iter().copied().flat_map(start).collect();
+        let threads: Vec<_> = config.peers().into_iter().flat_map(start).collect();
         threads.into_iter().filter_map(|thread| thread.join().ok()?).collect()
     })
 }

@@ -30,7 +30,7 @@ mod units;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -373,8 +373,8 @@ pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result
 /// If the file cannot be changed.
 pub fn name_others(
     root: &Root,
-    now: &BTreeMap<Ipv4Addr, Vec<String>>,
-    wrong: &BTreeSet<Ipv4Addr>,
+    now: &BTreeMap<IpAddr, Vec<String>>,
+    wrong: &BTreeSet<IpAddr>,
 ) -> io::Result<()> {
     let _lock = root.lock()?;
     let is_written_whole = root.backup()?.nodes.contains_key(HOSTS);

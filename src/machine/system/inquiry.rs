@@ -8,7 +8,7 @@ mod services;
 mod stores;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use config::configuration::progress::retrying;
@@ -79,7 +79,7 @@ impl Answer {
 }
 
 impl Question {
-    async fn ask(&self, address: Ipv4Addr) -> Answer {
+    async fn ask(&self, address: IpAddr) -> Answer {
         match self {
             Self::Accounts(database, names) => accounts::compare(*database, names).await,
             Self::Directory(database, lookup) => accounts::look_up(*database, lookup).await,
@@ -100,7 +100,7 @@ struct Round {
     is_booting: bool,
 }
 
-async fn ask_all(questions: Vec<Question>, address: Ipv4Addr, pause: Duration) -> Round {
+async fn ask_all(questions: Vec<Question>, address: IpAddr, pause: Duration) -> Round {
     tokio::time::sleep(pause).await;
     let mut round = Round::default();
     for question in questions {
@@ -140,7 +140,7 @@ impl Inquiry {
 
     /// Asks the open questions when they are due, on the machine with this `address`. Returns whether the configuration
     /// must be applied again, because of what a directory service has reported. If this is cancelled, nothing is lost.
-    pub async fn advance(&mut self, address: Ipv4Addr) -> bool {
+    pub async fn advance(&mut self, address: IpAddr) -> bool {
         if self.task.is_empty() && !self.open.is_empty() {
             let questions = self.open.iter().map(|(question, _)| question.clone()).collect();
             self.task.spawn(ask_all(questions, address, self.pause));
@@ -243,7 +243,11 @@ mod tests {
             inquiry.record(round(Answer { is_open: true, ..Answer::default() }, false));
             assert!(inquiry.waiting().is_none() && inquiry.problems().is_empty());
         }
-        assert!(tokio::time::timeout(Duration::ZERO, inquiry.advance(Ipv4Addr::LOCALHOST)).await.is_err());
+        assert!(
+            tokio::time::timeout(Duration::ZERO, inquiry.advance(IpAddr::from([127, 0, 0, 1])))
+                .await
+                .is_err()
+        );
         assert!(inquiry.task.is_empty());
     }
 }

@@ -4,7 +4,7 @@
 //! node changes both whenever an address changes, and [`apply_with`](super::apply_with) preserves them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 /// Path of the file.
 pub(super) const HOSTS: &str = "/etc/hosts";
@@ -20,6 +20,10 @@ fn is_marked(line: &str) -> bool {
 /// Returns address and names of a line.
 fn words(line: &str) -> impl Iterator<Item = &str> {
     line.split('#').next().unwrap_or_default().split_whitespace()
+}
+
+fn address_of(line: &str) -> Option<IpAddr> {
+    words(line).next()?.parse().ok()
 }
 
 /// Returns `text` without the marked lines, and with the disabled ones restored.
@@ -38,10 +42,8 @@ pub(super) fn keep(text: String, found: &str) -> String {
 
 /// Updates the marked lines from `now`, which maps addresses to names, and disables the lines of the `wrong` addresses.
 /// An offline machine keeps its line until another machine gets its address, or its fixed address counts again.
-pub(super) fn renew(text: &str, now: &BTreeMap<Ipv4Addr, Vec<String>>, wrong: &BTreeSet<Ipv4Addr>) -> String {
-    let is_wrong = |line: &str| {
-        words(line).next().and_then(|address| address.parse().ok()).is_some_and(|it| wrong.contains(&it))
-    };
+pub(super) fn renew(text: &str, now: &BTreeMap<IpAddr, Vec<String>>, wrong: &BTreeSet<IpAddr>) -> String {
+    let is_wrong = |line: &str| address_of(line).is_some_and(|address| wrong.contains(&address));
     let plain = without(text);
     // A machine takes the other names of its fixed address along.
     let mut disabled = BTreeMap::new();
@@ -54,7 +56,8 @@ pub(super) fn renew(text: &str, now: &BTreeMap<Ipv4Addr, Vec<String>>, wrong: &B
         let names: Vec<&str> = names.iter().map(String::as_str).chain(others).collect();
         format!("{address}\t{}{MARK}", names.join(" "))
     });
-    append(disable(&plain, is_wrong), lines.chain(marked(text)))
+    let current = append(disable(&plain, is_wrong), lines);
+    append(current, marked(text))
 }
 
 fn marked(text: &str) -> impl Iterator<Item = String> {
@@ -66,13 +69,17 @@ fn disable(text: &str, is_wrong: impl Fn(&str) -> bool) -> String {
     text.split_inclusive('\n').flat_map(|line| [prefix(line), line]).collect()
 }
 
+/// Appends the `lines` whose address and names `text` lacks. Among them, a name may have one line for each family.
 fn append(mut text: String, lines: impl Iterator<Item = String>) -> String {
-    let mut taken: BTreeSet<String> = text.lines().flat_map(words).map(str::to_owned).collect();
+    let taken: BTreeSet<String> = text.lines().flat_map(words).map(str::to_owned).collect();
+    let mut added: BTreeSet<(String, bool)> = BTreeSet::new();
     for line in lines {
-        if words(&line).any(|word| taken.contains(word)) {
+        let is_ipv6 = address_of(&line).is_some_and(|address| address.is_ipv6());
+        let key = |word: &str| (word.to_owned(), is_ipv6);
+        if words(&line).any(|word| taken.contains(word) || added.contains(&key(word))) {
             continue;
         }
-        taken.extend(words(&line).map(str::to_owned));
+        added.extend(words(&line).map(key));
         if !text.is_empty() && !text.ends_with('\n') {
             text.push('\n');
         }
@@ -86,14 +93,14 @@ fn append(mut text: String, lines: impl Iterator<Item = String>) -> String {
 mod tests {
     use super::*;
 
-    fn machines(list: &[(u8, &str)]) -> BTreeMap<Ipv4Addr, Vec<String>> {
+    fn machines(list: &[(u8, &str)]) -> BTreeMap<IpAddr, Vec<String>> {
         list.iter().map(|(last, name)| ([10, 77, 0, *last].into(), vec![(*name).to_owned()])).collect()
     }
 
     #[test]
     fn a_wrong_line_of_the_configuration_gives_way_and_returns() {
         let configured = "10.77.0.1\tn1 login\n10.77.0.2\tpdu\n";
-        let wrong = [1, 2].map(|last| Ipv4Addr::new(10, 77, 0, last)).into();
+        let wrong = [1, 2].map(|last| IpAddr::from([10, 77, 0, last])).into();
         let moved = renew(configured, &machines(&[(5, "n1"), (2, "n2")]), &wrong);
         let lines: Vec<_> = moved.lines().map(|line| words(line).collect::<Vec<_>>().join(" ")).collect();
         assert_eq!(lines, ["", "", "10.77.0.2 n2", "10.77.0.5 n1 login"]);
@@ -118,5 +125,24 @@ mod tests {
         assert_eq!(renew(&off, &machines(&[(5, "n3")])), off);
         assert_eq!(without(&off), "127.0.0.1 localhost n9\n");
         assert_eq!(keep("10.77.0.5 n7\n".into(), &off), format!("10.77.0.5 n7\n10.77.0.6\tn1{MARK}\n"));
+    }
+
+    #[test]
+    fn a_machine_has_one_line_for_each_family_that_it_has_now() {
+        let parsed =
+            |all: &[&str]| -> BTreeSet<IpAddr> { all.iter().map(|it| it.parse().unwrap()).collect() };
+        let n1 = |all: &[&str]| -> BTreeMap<IpAddr, Vec<String>> {
+            parsed(all).into_iter().map(|address| (address, vec!["n1".to_owned()])).collect()
+        };
+        let lines = |text: &str| -> Vec<String> {
+            text.lines().map(|line| words(line).collect::<Vec<_>>().join(" ")).collect()
+        };
+        let configured = "10.9.0.1\tn1 login\nfd09::a09:1\tn1 login\n";
+        let wrong = parsed(&["10.9.0.1", "fd09::a09:1"]);
+        let both = renew(configured, &n1(&["10.9.0.5", "fd09::a09:5"]), &wrong);
+        assert_eq!(lines(&both), ["", "", "10.9.0.5 n1 login", "fd09::a09:5 n1 login"]);
+        assert_eq!(keep(configured.into(), &both), both);
+        assert_eq!(renew(&both, &n1(&[]), &wrong), both, "it is offline");
+        assert_eq!(lines(&renew(&both, &n1(&["fd09::a09:6"]), &wrong)), ["", "", "fd09::a09:6 n1 login"]);
     }
 }

@@ -166,6 +166,35 @@ fn applying_twice_changes_nothing_and_removing_restores_the_image() {
 }
 
 #[test]
+fn firewalls_get_rules_for_ipv6_only_with_a_prefix() {
+    let root = debian();
+    let rules = "*filter\nCOMMIT\n";
+    fs::create_dir_all(root.path().join("etc/ufw")).unwrap();
+    fs::create_dir_all(root.path().join("usr/sbin")).unwrap();
+    for (path, text) in [
+        ("etc/ufw/before.rules", rules),
+        ("etc/ufw/before6.rules", rules),
+        ("etc/ufw/ufw.conf", "ENABLED=yes\n"),
+        ("usr/sbin/nft", ""),
+    ] {
+        fs::write(root.path().join(path), text).unwrap();
+    }
+    let wants = root.path().join("etc/systemd/system/multi-user.target.wants");
+    symlink("/usr/lib/systemd/system/ufw.service", wants.join("ufw.service")).unwrap();
+    let read = |path: &str| fs::read_to_string(root.path().join(path)).unwrap();
+    let plain = system("all.agent.open-ports = true");
+    let families = model::families::Families::Both("fd09::/64".parse().unwrap());
+    let problems = apply_to(&root, &System { families, ..plain.clone() }).problems;
+    assert_eq!(problems, ["agent.open-ports: ufw drops all IPv6 packets: set IPV6=yes in /etc/default/ufw"]);
+    assert!(read("etc/ufw/before6.rules").contains("ufw6-before-input -p udp"));
+
+    assert_eq!(apply_to(&root, &plain).problems, [""; 0]);
+    assert_eq!(read("etc/ufw/before6.rules"), rules);
+    let others = read("etc/ufw/before.rules") + &read("etc/nftables.bootfabric.sh");
+    assert!(["547", "ip6", "v6"].iter().all(|word| !others.contains(word)), "{others}");
+}
+
+#[test]
 fn machines_without_an_address_keep_their_names() {
     let root = debian();
     let name = |last: u8, name: &str| {

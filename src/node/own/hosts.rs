@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +45,7 @@ const KEYS_INTERVAL: Duration = Duration::from_secs(10);
 /// The directory of the SSH server's keys.
 const KEYS: &str = "/etc/ssh";
 
-/// Current addresses by machine name.
+/// Current IPv4 addresses, or without IPv4 numbers, by machine name.
 type Addresses = BTreeMap<String, Ipv4Addr>;
 
 pub(crate) struct Hosts {
@@ -126,10 +126,12 @@ impl Hosts {
 
     /// Writes both files on the blocking pool, because applying a configuration holds the same lock.
     async fn write_files(&self, configuration: &Configuration, machines: &Addresses) -> anyhow::Result<()> {
-        let names = machines
-            .iter()
-            .map(|(name, address)| (*address, configuration.host_names(name, *address)))
-            .collect();
+        let mut names = BTreeMap::new();
+        for (name, number) in machines {
+            for address in configuration.addresses_at(*number) {
+                names.insert(address, configuration.host_names(name, *number));
+            }
+        }
         let wrong = wrong_addresses(configuration, machines, self.options.address.addr());
         let mut keys = None;
         if self.options.private {
@@ -217,14 +219,14 @@ fn accept(
 
 /// Returns the fixed addresses whose lines mislead: their machine is among the `machines` that run elsewhere, or one of
 /// those has the address. The line of this machine's `own` address is always right.
-fn wrong_addresses(configuration: &Configuration, machines: &Addresses, own: Ipv4Addr) -> BTreeSet<Ipv4Addr> {
+fn wrong_addresses(configuration: &Configuration, machines: &Addresses, own: Ipv4Addr) -> BTreeSet<IpAddr> {
     let in_use: BTreeSet<&Ipv4Addr> = machines.values().collect();
     let listed =
         configuration.names().filter_map(|name| Some((name, *configuration.addresses_of(name).first()?)));
     let mut wrong = BTreeSet::new();
     for (name, address) in listed.chain(configuration.devices()) {
         if address != own && (machines.contains_key(name) || in_use.contains(&address)) {
-            wrong.insert(address);
+            wrong.extend(configuration.addresses_at(address));
         }
     }
     wrong
@@ -265,7 +267,9 @@ fn list<'a>(
         let domain = configuration.domain(addresses.first().map(|address| **address));
         let mut names = vec![name.to_owned()];
         names.extend(domain.map(|domain| format!("{name}.{domain}")));
-        names.extend(addresses.iter().map(ToString::to_string));
+        for number in addresses {
+            names.extend(configuration.addresses_at(*number).iter().map(ToString::to_string));
+        }
         lines.insert((name, record.key.clone(), record.author), format!("{} {key}\n", names.join(",")));
     }
     std::iter::once(NOTE.to_owned()).chain(lines.into_values()).collect()
@@ -337,6 +341,12 @@ mod tests {
             text,
             format!("{NOTE}n1,n1.a.b,10.77.0.9 ssh-ed25519 AAAA\nn2,n2.a.b,10.77.1.5 ssh-ed25519 BBBB\n")
         );
+        for (has_ipv4, line) in [(true, "n1,10.77.0.9,fd09::a4d:9 "), (false, "n1,fd09::a4d:9 ")] {
+            let configuration =
+                cluster(&format!("ipv4 = {has_ipv4}\nsubnet.'10.77.0.0/22'.ipv6 = 'fd09::/64'"));
+            let text = list(&records, &configuration, &others, name_of);
+            assert!(text.starts_with(&format!("{NOTE}{line}")), "{text}");
+        }
     }
 
     #[test]
@@ -392,5 +402,13 @@ mod tests {
         ];
         let accepted = accept(claims, &cluster(""), "10.77.1.1/22".parse().ok(), &[earlier.clone()].into());
         assert_eq!(accepted, [earlier, new].into());
+    }
+
+    #[test]
+    fn both_lines_of_a_machine_that_has_moved_are_wrong() {
+        let configuration = cluster("subnet.'10.77.0.0/22'.ipv6 = 'fd09::/64'");
+        let machines = Addresses::from([("n1".to_owned(), Ipv4Addr::new(10, 77, 1, 5))]);
+        let wrong = wrong_addresses(&configuration, &machines, Ipv4Addr::new(10, 77, 1, 1));
+        assert_eq!(format!("{wrong:?}"), "{10.77.0.9, fd09::a4d:9}");
     }
 }

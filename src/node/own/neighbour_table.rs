@@ -3,8 +3,10 @@
 //!
 //! [`NeighbourTable`] reads `settings`. It writes no subject.
 
+use std::path::Path;
+
 use config::configuration::Configuration;
-use linux::neighbour_table::{DIRECTORY, Shortage, shortage};
+use linux::neighbour_table::{DIRECTORY, IPV6_DIRECTORY, Shortage, shortage};
 use pxe::dhcp::pool::Pool;
 
 use crate::subjects::{ActiveSettings, Reader, Shared, any_change};
@@ -20,13 +22,14 @@ impl Task for NeighbourTable {
     const STOPS: Stops = Stops::First;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        let mut reported = None;
+        let mut reported: Vec<Shortage> = Vec::new();
         loop {
-            let machines = self.settings.get().map_or(0, |settings| most_machines(&settings.configuration));
-            let found = shortage(DIRECTORY.as_ref(), machines);
-            if found != reported
-                && let Some(Shortage { size, settings }) = &found
-            {
+            let active = self.settings.get();
+            let machines = active.as_ref().map_or(0, |active| most_machines(&active.configuration));
+            let tables = active.map(|active| tables(&active.configuration)).unwrap_or_default();
+            let found: Vec<_> =
+                tables.into_iter().filter_map(|table| shortage(Path::new(table), machines)).collect();
+            for Shortage { size, settings } in found.iter().filter(|it| !reported.contains(it)) {
                 tracing::warn!(
                     "this computer's neighbour table holds {size} addresses, but the fabric has room for {machines} \
                      machines on its subnet. If more than {size} boot at once, some cannot reach this node. Run `sysctl \
@@ -37,6 +40,13 @@ impl Task for NeighbourTable {
             any_change([&mut self.settings]).await;
         }
     }
+}
+
+/// Returns the directories of the tables that the machines of the fabric's own subnet fill. Each family has its own.
+fn tables(configuration: &Configuration) -> Vec<&'static str> {
+    let ipv4 = configuration.has_ipv4().then_some(DIRECTORY);
+    let ipv6 = configuration.link().ipv6.map(|_| IPV6_DIRECTORY);
+    ipv4.into_iter().chain(ipv6).collect()
 }
 
 /// Returns how many machines the fabric's own subnet can have. Those behind a router need no entry.
@@ -72,5 +82,16 @@ mod tests {
             "node.a = {mac = '52:54:00:00:00:01', address = '10.77.0.9'}\nnode.b.mac = '52:54:00:00:00:02'\n";
         assert!((500..1024).contains(&most(nodes)), "the kernel's default is enough for the default subnet");
         assert_eq!(most(&format!("strangers = 'no'\n{nodes}")), 2);
+    }
+
+    #[test]
+    fn each_family_has_its_table() {
+        let of = |text: &str| {
+            tables(&Configuration::read(&one_text(text), &Settings::default_for_bare_switch("test")).unwrap())
+        };
+        let prefix = "subnet.'10.77.0.0/22'.ipv6 = 'fd09::/64'";
+        assert_eq!(of(""), [DIRECTORY]);
+        assert_eq!(of(prefix), [DIRECTORY, IPV6_DIRECTORY]);
+        assert_eq!(of(&format!("{prefix}\nipv4 = false")), [IPV6_DIRECTORY]);
     }
 }

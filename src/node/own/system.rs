@@ -11,7 +11,7 @@ pub(crate) mod footprint;
 mod modules;
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -254,7 +254,7 @@ impl OwnSystem {
                 () = self.settings.until(|now| now.as_ref() != Some(settings)) => return,
                 () = self.lease.until(|now| leased_resolver(now) != resolver) => return,
                 () = runner.advance() => {}
-                has_news = written.inquiry.advance(self.options.address.addr()), if is_settled => if has_news {
+                has_news = written.inquiry.advance(self.options.main_address()), if is_settled => if has_news {
                     written.failed = None;
                     self.write_files(settings, workers, &mut written).await;
                 },
@@ -341,7 +341,7 @@ impl OwnSystem {
             let (mut system, problems) = settings.configuration.system(query);
             system.http_ports = http_ports;
             if system.name_servers.is_empty() {
-                system.name_servers = name_servers;
+                system.name_servers = name_servers.into_iter().map(IpAddr::V4).collect();
             }
             if system.search.is_empty() {
                 system.search = search;

@@ -1,7 +1,7 @@
 //! firewalld, nftables and ufw judge the rules of `agent.open-ports`.
 
 use std::fs;
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,9 +22,10 @@ use crate::released::NEW;
 use crate::released::operator::{Operator, PARTS};
 
 const OPEN: &str = "all.agent.open-ports = true";
+const PREFIX: &str = "subnet.'10.77.0.0/22'.ipv6 = 'fd09::/64'";
 const NFT_RULES: &str = "flush ruleset\ntable inet filter {\n chain input {\n type filter hook input priority 0; policy drop;\n \
     ct state established,related accept\n }\n}\ntable ip filter {\n chain INPUT {\n type filter hook input priority 5;\n \
-    ct state new reject\n }\n}\n";
+    ct state new reject\n }\n}\ntable ip6 filter {\n chain INPUT {\n type filter hook input priority 5; policy drop;\n }\n}\n";
 
 fn write(root: &Path, path: &str, content: impl AsRef<[u8]>) -> anyhow::Result<()> {
     let path = root.join(path.trim_start_matches('/'));
@@ -41,17 +42,23 @@ fn unpacked(package: &str) -> PathBuf {
 /// Configures a root with the open ports, runs `script` with its `/etc` over this computer's, and checks which ports pass.
 fn judge(
     name: &'static str,
+    has_ipv6: bool,
     prepare: impl Fn(&Path) -> anyhow::Result<()>,
     script: &str,
 ) -> anyhow::Result<()> {
     let Some(link) = Link::new(name)? else { return Ok(()) };
     let host = link.host("machine", "10.77.0.2/22")?;
     let client = link.host("client", "10.77.0.3/22")?;
+    for (host, address) in [(&host, "fd09::a4d:2/64"), (&client, "fd09::a4d:3/64")] {
+        let words = ["address", "add", address, "dev", "eth0", "nodad"];
+        ensure!(host.command("ip").args(words).status()?.success(), "cannot add {address}");
+    }
     let root = link.lab.directory().join("root");
     write(&root, &format!("/usr/sbin/{name}"), "")?;
     prepare(&root)?;
+    let text = if has_ipv6 { format!("{OPEN}\n{PREFIX}") } else { OPEN.to_owned() };
     let configuration =
-        Arc::new(Configuration::read(&one_text(OPEN), &Settings::default_for_bare_switch("test"))?);
+        Arc::new(Configuration::read(&one_text(&text), &Settings::default_for_bare_switch("test"))?);
     let (system, _) =
         configuration.system(SystemQuery { machine: None, name: "n", address: None, os: &Os::default() });
     for (path, node) in preview(&system, &Root::with_own_run(&root)?).0 {
@@ -63,26 +70,32 @@ fn judge(
     let mut firewall = host.command("unshare");
     firewall.args(["--mount", "sh", "-ec", &format!("{mounts}; {script}")]).arg(&root);
     let firewall = host.spawn(name, &mut firewall)?;
-    let is_closed = || (passes(&client, &host, 81, 68).ok()? == [false; 2]).then_some(());
-    wait_until("other ports are closed", PATIENCE, is_closed)
+    let addresses = configuration.addresses_at([10, 77, 0, 2].into());
+    let is_closed =
+        |address: IpAddr| (passes(&client, &host, address, 81, 68).ok()? == [false; 2]).then_some(());
+    wait_until("other ports are closed", PATIENCE, || is_closed(addresses[0]))
         .map_err(|_| anyhow::anyhow!(firewall.describe()))?;
-    for (tcp, udp) in [(80, 67), (7744, 69), (80, 4011)] {
-        let is_open = || (passes(&client, &host, tcp, udp).ok()? == [true; 2]).then_some(());
-        wait_until("the node's ports are open", PATIENCE, is_open)
-            .map_err(|_| anyhow::anyhow!(firewall.describe()))?;
+    for address in addresses {
+        let dhcp = if address.is_ipv4() { 67 } else { 547 };
+        for (tcp, udp) in [(80, dhcp), (7744, 69), (80, 4011)] {
+            let is_open = || (passes(&client, &host, address, tcp, udp).ok()? == [true; 2]).then_some(());
+            wait_until("the node's ports are open", PATIENCE, is_open)
+                .map_err(|_| anyhow::anyhow!(firewall.describe()))?;
+        }
+        ensure!(is_closed(address).is_some(), "all ports of {address} are open");
     }
-    ensure!(is_closed().is_some(), "all ports are open");
     Ok(())
 }
 
-/// Whether a connection to the port `tcp` and a datagram to the port `udp` arrive.
-fn passes(client: &Host, host: &Host, tcp: u16, udp: u16) -> anyhow::Result<[bool; 2]> {
-    let at = |port| SocketAddr::from(([10, 77, 0, 2], port));
+/// Whether a connection to the port `tcp` and a datagram to the port `udp` arrive at the host's `address`.
+fn passes(client: &Host, host: &Host, address: IpAddr, tcp: u16, udp: u16) -> anyhow::Result<[bool; 2]> {
+    let at = |port| SocketAddr::new(address, port);
+    let any = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let wait = Duration::from_millis(300);
     let (_listener, socket) =
         host.run_in(|| anyhow::Ok((TcpListener::bind(at(tcp))?, UdpSocket::bind(at(udp))?)))??;
     socket.set_read_timeout(Some(wait))?;
-    client.run_in(|| UdpSocket::bind("0.0.0.0:0")?.send_to(b"x", at(udp)))??;
+    client.run_in(|| UdpSocket::bind(any)?.send_to(b"x", at(udp)))??;
     Ok([client.run_in(|| TcpStream::connect_timeout(&at(tcp), wait))?.is_ok(), socket.recv(&mut [0]).is_ok()])
 }
 
@@ -90,7 +103,10 @@ fn passes(client: &Host, host: &Host, tcp: u16, udp: u16) -> anyhow::Result<[boo
 fn nftables_passes_the_ports_in_all_its_chains() -> anyhow::Result<()> {
     let script = "nft -f /etc/nftables.conf; for time in 1 2; do \
         $(sed -n 's/^ExecStartPost=//p' /etc/systemd/system/nftables.service.d/bootfabric.conf); done";
-    judge("nft", |root| write(root, "/etc/nftables.conf", NFT_RULES), script)
+    for has_ipv6 in [false, true] {
+        judge("nft", has_ipv6, |root| write(root, "/etc/nftables.conf", NFT_RULES), script)?;
+    }
+    Ok(())
 }
 
 #[test]
@@ -99,11 +115,16 @@ fn ufw_passes_the_ports() -> anyhow::Result<()> {
     let prepare = |root: &Path| {
         let copy = "cp -r \"$0/etc\" \"$1\"; cp \"$0\"/usr/share/ufw/iptables/*.rules \"$1/etc/ufw\"";
         ensure!(Command::new("sh").args(["-ec", copy]).arg(&package).arg(root).status()?.success());
-        let defaults = fs::read_to_string(root.join("etc/default/ufw"))? + "IPV6=no\nIPT_SYSCTL=\n";
+        let defaults = fs::read_to_string(root.join("etc/default/ufw"))? + "IPV6=yes\nIPT_SYSCTL=\n";
         write(root, "/etc/default/ufw", defaults)?;
         write(root, "/etc/ufw/ufw.conf", "ENABLED=yes\nLOGLEVEL=off\n")
     };
-    judge("ufw", prepare, &format!("set +e; . {}/lib/ufw/ufw-init-functions; ufw_start", package.display()))
+    judge(
+        "ufw",
+        true,
+        prepare,
+        &format!("set +e; . {}/lib/ufw/ufw-init-functions; ufw_start", package.display()),
+    )
 }
 
 #[test]
@@ -127,7 +148,7 @@ fn firewalld_passes_the_ports() -> anyhow::Result<()> {
          exec /usr/bin/python3 /usr/sbin/firewalld --nofork --nopid --log-target console",
         package.display()
     );
-    judge("firewalld", prepare, &script)
+    judge("firewalld", true, prepare, &script)
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Asks the services for time and names whether they run, and use what the configuration has written (chronyc(1)).
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use linux::command::{is_installed, output};
@@ -34,7 +34,7 @@ pub(super) async fn resolver() -> Result<(), String> {
 pub(super) async fn time(
     servers: &[String],
     has_chrony: bool,
-    serves_at: Option<Ipv4Addr>,
+    serves_at: Option<IpAddr>,
 ) -> Result<(), String> {
     if !has_chrony || is_off(&[CHRONY, &[RESTRICTED_CHRONY]].concat()).await {
         if serves_at.is_some() || is_off(&["systemd-timesyncd.service"]).await {
@@ -88,7 +88,7 @@ async fn sources(spelling: &str) -> Option<String> {
 }
 
 /// Sends a client's request, and waits for any answer (RFC 5905 section 7.3).
-async fn request_time(address: Ipv4Addr) -> std::io::Result<()> {
+async fn request_time(address: IpAddr) -> std::io::Result<()> {
     /// Version 4, mode 3.
     const CLIENT: u8 = 0x23;
     let mut packet = [0; 48];

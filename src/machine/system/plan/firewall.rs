@@ -9,13 +9,15 @@ use super::{Planner, Wanted};
 
 /// A policy holds for all zones.
 const POLICY: &str = "/etc/firewalld/policies/bootfabric.xml";
-/// The `ufw` command never rewrites this file.
+/// The `ufw` command never rewrites these files.
 const UFW_RULES: &str = "/etc/ufw/before.rules";
+const UFW_IPV6_RULES: &str = "/etc/ufw/before6.rules";
+const UFW_DEFAULTS: &str = "/etc/default/ufw";
 const NFT_SCRIPT: &str = "/etc/nftables.bootfabric.sh";
 const NFT_DROP_IN: &str = "/etc/systemd/system/nftables.service.d/bootfabric.conf";
 /// The files, each with the unit that reads it.
-pub(in crate::system) const READERS: [(&str, &str); 3] =
-    [(POLICY, FIREWALLD), (UFW_RULES, UFW), (NFT_SCRIPT, NFTABLES)];
+pub(in crate::system) const READERS: [(&str, &str); 4] =
+    [(POLICY, FIREWALLD), (UFW_RULES, UFW), (UFW_IPV6_RULES, UFW), (NFT_SCRIPT, NFTABLES)];
 
 const FIREWALLD: &str = "firewalld.service";
 const UFW: &str = "ufw.service";
@@ -27,6 +29,12 @@ const TARGETS: [&str; 3] = ["sysinit", "basic", "multi-user"];
 
 /// The port of a time server (RFC 5905).
 const NTP: u16 = 123;
+/// The port of a DHCPv6 server (RFC 8415).
+const DHCPV6: u16 = 547;
+/// The messages without which IPv6 does not work (RFC 4890 section 4.4.1). Unlike ARP they pass the input chains, and
+/// rules that were written for IPv4 drop them. firewalld and ufw accept them by default.
+const DISCOVERY: &str =
+    "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert, nd-router-advert, mld-listener-query }";
 
 /// The ports to open, by protocol.
 type Ports = [(&'static str, Vec<u16>); 2];
@@ -38,22 +46,32 @@ impl Planner<'_> {
             self.plan.firewall = self.blocking_firewall();
             return;
         }
+        let has_ipv6 = self.system.families.prefix().is_some();
         let mut ports = self.system.ports.all();
         for (protocol, ports) in &mut ports {
             if *protocol == "tcp" {
                 ports.extend(self.system.http_ports.iter().filter(|port| **port != self.system.ports.http));
-            } else if self.serves_time() {
-                ports.push(NTP);
+            } else {
+                ports.extend(has_ipv6.then_some(DHCPV6));
+                ports.extend(self.serves_time().then_some(NTP));
             }
         }
         if self.has_program("firewalld") {
             self.want(POLICY, Wanted::text(policy(&ports)));
         }
-        if let Some(rules) = self.content(UFW_RULES) {
-            self.ufw(&rules, &ports);
+        self.ufw(UFW_RULES, "ufw-before-input", &ports);
+        if has_ipv6 {
+            self.ufw(UFW_IPV6_RULES, "ufw6-before-input", &ports);
+            if self.starts_ufw()
+                && !["IPV6=yes", "IPV6=YES"].iter().any(|it| self.has_setting(UFW_DEFAULTS, it))
+            {
+                self.problem(format!(
+                    "agent.open-ports: ufw drops all IPv6 packets: set IPV6=yes in {UFW_DEFAULTS}"
+                ));
+            }
         }
         if self.has_program("nft") {
-            self.want(NFT_SCRIPT, Wanted::text(script(&ports)));
+            self.want(NFT_SCRIPT, Wanted::text(script(&ports, has_ipv6)));
             let run = format!("/bin/sh {NFT_SCRIPT}");
             self.want(
                 NFT_DROP_IN,
@@ -62,31 +80,41 @@ impl Planner<'_> {
         }
     }
 
-    fn ufw(&mut self, rules: &str, ports: &Ports) {
-        let Some(text) = with_ufw_rules(rules, ports) else {
+    /// Adds rules for a `chain` to the file at `path`, if the image has that.
+    fn ufw(&mut self, path: &str, chain: &str, ports: &Ports) {
+        let Some(rules) = self.content(path) else { return };
+        let Some(text) = with_ufw_rules(&rules, chain, ports) else {
             return self
-                .problem(format!("agent.open-ports: {UFW_RULES} has no table `*filter`: restore the file"));
+                .problem(format!("agent.open-ports: {path} has no table `*filter`: restore the file"));
         };
-        self.replace_text(UFW_RULES, text);
+        self.replace_text(path, text);
+    }
+
+    /// Returns the text of all files that match the `patterns`, without comments.
+    fn without_comments(&self, patterns: &[&str]) -> String {
+        let files = patterns.iter().flat_map(|pattern| self.matching(pattern));
+        let texts: Vec<String> = files.filter_map(|file| self.content(&file)).collect();
+        let lines =
+            texts.iter().flat_map(|text| text.lines()).map(|line| line.split('#').next().unwrap_or(""));
+        lines.map(|line| format!("{line}\n")).collect()
+    }
+
+    fn has_setting(&self, file: &str, setting: &str) -> bool {
+        self.without_comments(&[file]).replace('"', "").lines().any(|it| it.trim() == setting)
+    }
+
+    fn starts_ufw(&self) -> bool {
+        self.starts(UFW) && self.has_setting("/etc/ufw/ufw.conf", "ENABLED=yes")
     }
 
     /// Returns the name of a firewall that starts with the machine, and whose rules do not mention the swarm's port.
     fn blocking_firewall(&self) -> Option<&'static str> {
-        let texts = |patterns: &[&str]| -> String {
-            let files = patterns.iter().flat_map(|pattern| self.matching(pattern));
-            let texts: Vec<String> = files.filter_map(|file| self.content(&file)).collect();
-            let lines =
-                texts.iter().flat_map(|text| text.lines()).map(|line| line.split('#').next().unwrap_or(""));
-            lines.map(|line| format!("{line}\n")).collect()
-        };
+        let texts = |patterns: &[&str]| self.without_comments(patterns);
         let words =
             |text: &str, word: &str| text.split(|c: char| !c.is_ascii_alphanumeric()).any(|it| it == word);
         let is_closed = |rules: &str| !words(rules, &self.system.ports.swarm.to_string());
-        let has_setting = |file: &str, setting: &str| {
-            texts(&[file]).replace('"', "").lines().any(|it| it.trim() == setting)
-        };
         if self.starts(FIREWALLD)
-            && !has_setting("/etc/firewalld/firewalld.conf", "DefaultZone=trusted")
+            && !self.has_setting("/etc/firewalld/firewalld.conf", "DefaultZone=trusted")
             && is_closed(&texts(&[
                 "/etc/firewalld/zones/*.xml",
                 "/etc/firewalld/services/*.xml",
@@ -95,9 +123,8 @@ impl Planner<'_> {
         {
             return Some("firewalld");
         }
-        if self.starts(UFW)
-            && has_setting("/etc/ufw/ufw.conf", "ENABLED=yes")
-            && !has_setting("/etc/default/ufw", "DEFAULT_INPUT_POLICY=ACCEPT")
+        if self.starts_ufw()
+            && !self.has_setting(UFW_DEFAULTS, "DEFAULT_INPUT_POLICY=ACCEPT")
             && is_closed(&texts(&["/etc/ufw/*.rules"]))
         {
             return Some("ufw");
@@ -140,37 +167,43 @@ fn policy(ports: &Ports) -> String {
 }
 
 /// Adds the rules at the end of the table `filter`; `None` if there is none.
-fn with_ufw_rules(rules: &str, ports: &Ports) -> Option<String> {
+fn with_ufw_rules(rules: &str, chain: &str, ports: &Ports) -> Option<String> {
     let starts_line = |at: &usize| *at == 0 || rules.get(..*at).is_some_and(|before| before.ends_with('\n'));
     let table = rules.match_indices("*filter").map(|(at, _)| at).find(starts_line)?;
     let (before, after) = rules.split_at(table + rules.get(table..)?.find("\nCOMMIT")?);
     let own = ports.each_ref().map(|(protocol, ports)| {
-        format!("\n-A ufw-before-input -p {protocol} -m multiport --dports {} -j ACCEPT", list(ports))
+        format!("\n-A {chain} -p {protocol} -m multiport --dports {} -j ACCEPT", list(ports))
     });
     Some(format!("{before}\n# bootfabric: agent.open-ports{}{after}", own.concat()))
 }
 
-fn script(ports: &Ports) -> String {
+fn script(ports: &Ports, has_ipv6: bool) -> String {
     let rules = ports.each_ref().map(|(protocol, ports)| {
         format!(
             "            nft \"insert rule $table $chain {protocol} dport {{ {} }} accept comment bootfabric\"\n",
             list(ports)
         )
     });
+    let mut rules = rules.concat();
+    if has_ipv6 {
+        let insert = format!("nft \"insert rule $table $chain {DISCOVERY} accept comment bootfabric\"");
+        rules.push_str(&format!("            case $table in \"ip \"*) ;; *) {insert} ;; esac\n"));
+    }
+    let families = if has_ipv6 { "IPv4 or IPv6" } else { "IPv4" };
+    let tables = if has_ipv6 { r#""ip "* | "ip6 "* | "inet "*"# } else { r#""ip "* | "inet "*"# };
     format!(
-        r#"# bootfabric: agent.open-ports. Accepts the node's ports in each chain that filters incoming IPv4 packets.
+        r#"# bootfabric: agent.open-ports. Accepts the node's ports in each chain that filters incoming {families} packets.
 set -e
 nft list chains | while read -r first second third rest; do
     case "$first $second $third $rest" in
         "table "*) table="$second $third" ;;
         "chain "*) chain=$second ;;
         "type filter hook input "*)
-            case $table in "inet firewalld") continue ;; "ip "* | "inet "*) ;; *) continue ;; esac
+            case $table in "inet firewalld") continue ;; {tables}) ;; *) continue ;; esac
             if nft "list chain $table $chain" | grep -q 'comment "bootfabric"'; then continue; fi
-{}            ;;
+{rules}            ;;
     esac
 done
-"#,
-        rules.concat()
+"#
     )
 }

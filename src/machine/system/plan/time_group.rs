@@ -13,8 +13,8 @@ use super::{Planner, RUN_UNITS, Wanted};
 const UNIT: &str = "bootfabric-clock.service";
 /// Lets chrony step a clock that is wrong by more than a second, at any time. Slewing corrects a year in twelve.
 const STEP: &str = "makestep 1 -1\n";
-/// Without an outside server, the group follows its machine with the lowest address. A machine stops trusting a silent
-/// source when its clock may be 0.1 s wrong, which at 15 ppm is within two hours.
+/// Without an outside server, the group follows its machine with the lowest address, or over IPv6 with the lowest hash
+/// of that. A machine stops trusting a silent source when its clock may be 0.1 s wrong, which at 15 ppm is within two hours.
 const ORPHAN: &str = "local stratum 10 orphan distance 0.1\nmaxclockerror 15\n";
 /// Overrides the `port 0` of hardened images.
 const PORT: &str = "port 123\n";
