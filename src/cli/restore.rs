@@ -1,6 +1,6 @@
 //! `bootfabric restore`.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
@@ -32,10 +32,9 @@ pub(crate) struct Args {
     /// File from `bootfabric backup`
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
-    /// A running machine of the fabric, as A.B.C.D[:PORT]
-    #[allow(rustdoc::broken_intra_doc_links, reason = "the comment is the text of --help")]
+    /// IP address of a running machine, with or without a port
     #[arg(long, value_name = "ADDRESS", value_parser = parse_peer)]
-    peer: Option<SocketAddrV4>,
+    peer: Option<SocketAddr>,
     /// Copy of the directory `keys` [default: the fabric's]
     #[arg(long, value_name = "DIR", conflicts_with = "file")]
     keys: Option<PathBuf>,
@@ -50,11 +49,10 @@ pub(crate) struct Args {
     json: bool,
 }
 
-fn parse_peer(text: &str) -> Result<SocketAddrV4, String> {
+fn parse_peer(text: &str) -> Result<SocketAddr, String> {
     let port = Settings::default_for_bare_switch("").swarm_port;
-    let peer =
-        text.parse().or_else(|_| text.parse::<Ipv4Addr>().map(|address| SocketAddrV4::new(address, port)));
-    peer.map_err(|_| "expected an IPv4 address, like 10.77.0.23".into())
+    let peer = text.parse().or_else(|_| text.parse::<IpAddr>().map(|address| SocketAddr::new(address, port)));
+    peer.map_err(|_| "expected an IP address, like 10.77.0.23, fd77::a4d:17 or [fd77::a4d:17]:7744".into())
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
@@ -151,4 +149,21 @@ fn report(args: &Args, home: &Home, fabric: &Fabric, created: Option<u64>) -> an
             "Next: start the node with `bootfabric up`. It fetches later changes; wait for that before you sign any."
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_has_either_family_and_may_have_a_port() {
+        for (typed, meant) in [
+            ("172.20.0.9", "172.20.0.9:7744"),
+            ("fd12::ac14:9", "[fd12::ac14:9]:7744"),
+            ("[fd12::ac14:9]:7000", "[fd12::ac14:9]:7000"),
+        ] {
+            assert_eq!(parse_peer(typed).unwrap().to_string(), meant);
+        }
+        assert!(parse_peer("fd12::/64").is_err());
+    }
 }

@@ -1,7 +1,7 @@
 //! `bootfabric up`, and the hidden `bootfabric agent` of booted machines.
 
 use std::io::Write;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
@@ -57,7 +57,7 @@ pub(crate) struct Args {
     address: Option<Ipv4Net>,
     /// Address of a running node (repeatable)
     #[arg(long = "peer", value_name = "ADDRESS")]
-    peers: Vec<Ipv4Addr>,
+    peers: Vec<IpAddr>,
     /// Rack of this machine
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true, value_parser = super::rack)]
     rack: String,
@@ -121,11 +121,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     }
     convert_old(&home, &store)?;
     let name = args.name.unwrap_or_else(host_name);
-    let config = NodeConfig {
+    let mut config = NodeConfig {
         address: args.address,
         state: args.node.state,
         store,
-        first_peers: args.peers,
         rack: args.rack,
         dhcp: args.dhcp,
         limits: args.limits,
@@ -135,6 +134,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
         volatile: false,
         ..NodeConfig::booted(&name, &args.interface, mac, trust_root)
     };
+    config.set_peers(&args.peers);
     // Without the key the node of a private fabric waits to be admitted like any other.
     let operator = home.operator().ok();
     run_node(Start::Operator(config, operator.map(Box::new)), events, true)

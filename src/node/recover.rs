@@ -5,7 +5,7 @@
 pub(crate) mod visitor;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ const ALONE: &str = "the connection to the fabric's machines was lost: run the c
 pub async fn download(
     store: &Store,
     operator: &Operator,
-    peer: SocketAddrV4,
+    peer: SocketAddr,
     bars: Bars<'_>,
 ) -> anyhow::Result<()> {
     let fabric = Fabric::of(store.clone(), operator.trust_root())?;

@@ -5,12 +5,13 @@
 //! writing the machine's state.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use fabric::id::NodeId;
 use fabric::swarm::{Record, SwarmHandle};
 use linux::mac::Mac;
+use model::families::number_in;
 
 use crate::subjects::{Fault, Member, Reader, Revision, Writer, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
@@ -39,10 +40,8 @@ impl Task for Clones {
         let mut nodes = SameMacNodes::default();
         loop {
             let same_mac = self.same_mac(&mut nodes).await.map(|other| Fault::SameMac { other });
-            let same_key = match twin.borrow_and_update().map(|twin| twin.address.ip()) {
-                Some(IpAddr::V4(other)) => Some(Fault::SameKey { other }),
-                _ => None,
-            };
+            let other = twin.borrow_and_update().map(|twin| number_in(twin.address.ip()));
+            let same_key = other.map(|other| Fault::SameKey { other });
             self.clone_fault.set(same_key.or(same_mac));
             tokio::select! {
                 () = any_change([&mut self.members, &mut self.contradicted]) => {}

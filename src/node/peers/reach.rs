@@ -238,10 +238,10 @@ impl Reach {
         }
     }
 
-    /// Returns `None` if this node cannot send the probe.
+    /// Asks by ARP, or without IPv4 by neighbour discovery. Returns `None` if this node cannot send the probe.
     async fn answers_arp(&self, target: &MemberInfo) -> Option<bool> {
         let interface = Interface::find(&self.link.get().name).ok()?;
-        arp::probe(&interface, target.address, arp::PROBE_TIME).await.ok()
+        arp::probe_in(self.options.families, &interface, target.address, arp::PROBE_TIME).await.ok()
     }
 
     /// Publishes this node's report if it has changed, and combines those of all live nodes. Returns them.

@@ -4,15 +4,17 @@
 //! and the file of [`KnownPeers`]. While the node has no peers, it dials the remembered addresses, the fixed addresses of
 //! the configuration, and every DHCP server that it hears. These are guesses, so they are
 //! [tried once](SwarmHandle::try_address) in each round, and never delay a first peer.
+//! It knows nodes by their numbers, and turns those into addresses when it dials.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddrV4;
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use fabric::swarm::SwarmHandle;
 use model::event::{self, Event, Record};
+use model::families::Families;
 use operator::home::peers::{KnownPeers, address_of, spread};
 use pxe::dhcp::Stage;
 use tokio::sync::broadcast::Receiver;
@@ -39,8 +41,10 @@ const WARN_AFTER: Duration = Duration::from_secs(20);
 
 pub(crate) struct PeerSearch {
     pub(crate) swarm: SwarmHandle,
-    /// The address of this node's swarm. Other nodes use the same port.
+    /// This node's number, and the port of its swarm. Other nodes use the same port.
     pub(crate) own: SocketAddrV4,
+    /// The kinds of addresses that this node has.
+    pub(crate) families: Families,
     /// The store's directory.
     pub(crate) store: PathBuf,
     pub(crate) records: Receiver<Arc<Record>>,
@@ -182,8 +186,12 @@ impl PeerSearch {
 
     async fn dial(&self, addresses: Vec<SocketAddrV4>) {
         for at in addresses.into_iter().filter(|at| *at != self.own) {
-            self.swarm.try_address(at.into()).await;
-            sleep(DIAL_PACE).await;
+            let settings = self.settings.get();
+            let theirs = settings.map_or(self.families, |it| it.configuration.families_at(*at.ip()));
+            for address in reachable(self.families, theirs, *at.ip()) {
+                self.swarm.try_address((address, at.port()).into()).await;
+                sleep(DIAL_PACE).await;
+            }
         }
     }
 
@@ -195,5 +203,34 @@ impl PeerSearch {
         let Some(settings) = self.settings.get() else { return Vec::new() };
         let addresses = settings.configuration.names().flat_map(|it| settings.configuration.addresses_of(it));
         spread(addresses.map(|address| SocketAddrV4::new(*address, self.own.port())))
+    }
+}
+
+/// Returns the addresses of the node with this `number` that a node with the families `own` can dial.
+///
+/// If both have both families, that includes IPv6: the fabric may have dropped IPv4 while this node was away.
+fn reachable(own: Families, theirs: Families, number: Ipv4Addr) -> Vec<IpAddr> {
+    let mut addresses = theirs.addresses(number);
+    addresses.retain(|address| if address.is_ipv4() { own.has_ipv4() } else { own.prefix().is_some() });
+    addresses
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_dials_each_family_that_both_have() {
+        let near = "fd12::/64".parse().unwrap();
+        let far = "fd13::/64".parse().unwrap();
+        for (own, theirs, expected) in [
+            (Families::Ipv4, Families::Both(far), "172.20.0.9"),
+            (Families::Both(near), Families::Both(far), "172.20.0.9 fd13::ac14:9"),
+            (Families::Ipv6(near), Families::Both(far), "fd13::ac14:9"),
+            (Families::Ipv6(near), Families::Ipv4, ""),
+        ] {
+            let found = reachable(own, theirs, Ipv4Addr::new(172, 20, 0, 9));
+            assert_eq!(found.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "), expected);
+        }
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! Task: one counts the peers; it ends with the swarm.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,22 +51,18 @@ pub(crate) struct Visitor {
 
 impl Visitor {
     /// Joins the swarm of the node at `peer`, and returns when that node has accepted it.
-    pub(crate) async fn join(
-        fabric: &Fabric,
-        operator: &Operator,
-        peer: SocketAddrV4,
-    ) -> anyhow::Result<Self> {
+    pub(crate) async fn join(fabric: &Fabric, operator: &Operator, peer: SocketAddr) -> anyhow::Result<Self> {
         let probe = match timeout(JOIN_TIMEOUT, TcpStream::connect(peer)).await {
             Ok(connected) => connected,
             Err(elapsed) => Err(elapsed.into()),
         };
-        let own = probe.and_then(|stream| stream.local_addr()).map_err(|error| {
+        let mut own = probe.and_then(|stream| stream.local_addr()).map_err(|error| {
             anyhow!(
                 "no node answers at {peer} ({error}): name a running machine of the fabric. This computer needs an \
                  address on its network, for example by DHCP"
             )
         })?;
-        let own = if let std::net::IpAddr::V4(own) = own.ip() { own } else { Ipv4Addr::UNSPECIFIED };
+        own.set_port(0);
         // Keys do not say whether their fabric is private. A node answers only one of the two kinds.
         let kinds = match fabric.settings() {
             Ok(settings) => vec![settings.private],
@@ -94,8 +90,8 @@ impl Visitor {
     async fn start(
         fabric: &Fabric,
         operator: Option<&Operator>,
-        own: Ipv4Addr,
-        peer: SocketAddrV4,
+        own: SocketAddr,
+        peer: SocketAddr,
     ) -> anyhow::Result<Self> {
         let key = NodeKey::generate();
         let stop = CancellationToken::new();
@@ -111,17 +107,19 @@ impl Visitor {
             heads.merge(&sign(1, Some(key.node_id().0))?)?;
             withdrawal = Some(sign(2, None)?);
         }
+        // This computer's IPv6 address contains no number, so the node announces no address.
+        let number = if let IpAddr::V4(number) = own.ip() { number } else { Ipv4Addr::UNSPECIFIED };
         let config = SwarmConfig {
             key: key.clone(),
             fabric: FabricTag::of(fabric.trust_root.as_bytes()),
             heads,
-            listen: vec![(own, 0).into()],
-            first_peers: vec![peer.into()],
+            listen: vec![own],
+            first_peers: vec![peer],
             mdns: false,
             me: MemberInfo {
                 keeping: Some(Keeping::default()),
                 version: Version::own().announced(),
-                ..MemberInfo::new(name, own)
+                ..MemberInfo::new(name, number)
             },
             objects: Arc::new(fabric.store.clone()),
             shutdown: stop.clone(),

@@ -3,12 +3,13 @@
 //! [`Recorder`] reads the node's events, and writes no subject.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
 use linux::mac::Mac;
 use model::event::{self, Event, Record, millis};
+use model::families::number_in;
 use model::identity::ROUTE;
 use model::text::Printable;
 use parking_lot::Mutex;
@@ -38,11 +39,11 @@ pub struct Entry {
     pub text: String,
 }
 
-/// DHCP knows a client by its hardware address, and the file services by its IP address.
+/// DHCP knows a client by its hardware address, and the file services by the number in its IP address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Client {
     Mac(Mac),
-    Address(IpAddr),
+    Number(Ipv4Addr),
 }
 
 struct Step {
@@ -79,7 +80,7 @@ impl Journal {
         let of = |client| kept.clients.get(&client).into_iter().flatten();
         let mut steps: Vec<&Step> = of(Client::Mac(mac)).collect();
         let addresses: BTreeSet<_> = steps.iter().filter_map(|step| step.address).chain(address).collect();
-        steps.extend(addresses.into_iter().flat_map(|address| of(Client::Address(address.into()))));
+        steps.extend(addresses.into_iter().flat_map(|address| of(Client::Number(address))));
         steps.sort_by_key(|step| step.at);
         let entry = |Step { at, count, text, .. }: &Step| Entry {
             age_millis: millis(at.elapsed()),
@@ -164,7 +165,11 @@ fn describe(event: &Event) -> Option<(Client, Option<Ipv4Addr>, String)> {
                 _ => return None,
             };
             let size = if *bytes > 0 { format!(", {bytes} bytes in {millis} ms") } else { String::new() };
-            Some((Client::Address(client), None, format!("{service} from {client}: {status}{size}: /{name}")))
+            Some((
+                Client::Number(number_in(client)),
+                None,
+                format!("{service} from {client}: {status}{size}: /{name}"),
+            ))
         }
         _ => None,
     }
@@ -239,6 +244,20 @@ mod tests {
             "http from 172.20.0.9: 200: /member/claim",
         ];
         assert_eq!(texts, expected);
+    }
+
+    #[test]
+    fn a_boot_has_the_files_of_its_ipv6_address() {
+        let file = Event::FileServed {
+            service: "http".into(),
+            name: "member/claim".into(),
+            client: "[fd12::ac14:9]:1024".into(),
+            bytes: 0,
+            status: "200".into(),
+            millis: 1,
+        };
+        let steps = journal([dhcp(1, "ack"), file]).steps(mac(1), None);
+        assert_eq!(steps[1].text, "http from fd12::ac14:9: 200: /member/claim");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Tests the way to another node's ports. No test shows up in its events.
 
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use nix::sys::socket::{getsockopt, setsockopt, sockopt};
@@ -15,7 +15,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Milliseconds without an acknowledgement after which a segment counts as dropped. It was sent four times by then.
 const UNACKNOWLEDGED_MS: u32 = 3000;
 /// The IPv4 and TCP headers of a segment, with timestamps.
-const HEADERS: u32 = 52;
+const IPV4_HEADERS: u32 = 52;
+/// The same with IPv6, whose header is 20 bytes longer.
+const IPV6_HEADERS: u32 = 72;
 
 /// A request that a node of every release refuses with a short text, and without an event.
 const NO_BLOB: &[u8] = b"GET /blob/none HTTP/1.1\r\nHost: bootfabric\r\nConnection: close\r\n\r\n";
@@ -54,7 +56,9 @@ fn is_refusal_of_node(answer: &str) -> bool {
 /// Whether a UDP port answers a [ping](pxe::ping).
 pub(super) async fn answers_ping(to: SocketAddr) -> bool {
     let ask = async {
-        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
+        let any: IpAddr =
+            if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let socket = UdpSocket::bind((any, 0)).await?;
         socket.send_to(PING, to).await?;
         let mut answer = [0; PONG.len()];
         socket.recv(&mut answer).await.map(|_| answer == PONG)
@@ -82,7 +86,8 @@ pub(crate) async fn send_full_packet(to: SocketAddr) -> Option<FullPacket> {
     stream.shutdown().await.ok()?;
     let longest = 2 * Duration::from_millis(UNACKNOWLEDGED_MS.into());
     let is_lost = matches!(timeout(longest, stream.read_u8()).await, Ok(Err(error)) if error.kind() == ErrorKind::TimedOut);
-    Some(FullPacket { bytes: segment + HEADERS, has_arrived: !is_lost })
+    let headers = if to.is_ipv4() { IPV4_HEADERS } else { IPV6_HEADERS };
+    Some(FullPacket { bytes: segment + headers, has_arrived: !is_lost })
 }
 
 #[cfg(test)]
@@ -110,6 +115,20 @@ mod tests {
             };
             let (found, ()) = tokio::join!(is_other_server(listener.local_addr().unwrap()), serve);
             assert_eq!(found, is_other, "{answer}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_ping_uses_the_family_of_its_target() {
+        for loopback in ["127.0.0.1:0", "[::1]:0"] {
+            let server = UdpSocket::bind(loopback).await.unwrap();
+            let serve = async {
+                let (_, client) = server.recv_from(&mut [0; 64]).await.unwrap();
+                server.send_to(PONG, client).await.unwrap();
+            };
+            let (answers, _) =
+                tokio::join!(answers_ping(server.local_addr().unwrap()), timeout(ANSWER_TIMEOUT, serve));
+            assert!(answers, "{loopback}");
         }
     }
 }
