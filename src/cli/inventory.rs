@@ -1,9 +1,10 @@
 //! `bootfabric inventory`: lists all machines for tools such as Ansible.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::Context;
+use config::configuration::Configuration;
 use config::configuration::names::sorted;
 use config::configuration::words::ANSIBLE_GROUPS;
 use node::control::status::MachineStatus;
@@ -13,8 +14,8 @@ use serde_json::{Value, json};
 use super::output::{print_json, print_line};
 use super::target::TargetArgs;
 
-/// Machines in natural order, each with its address if that is known.
-type Machines<'a> = [(&'a str, Option<Ipv4Addr>)];
+/// Machines in natural order, each with its main address if that is known.
+type Machines<'a> = [(&'a str, Option<IpAddr>)];
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -61,11 +62,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let in_order = sorted(machines.keys().map(String::as_str)).into_iter();
     let machines: Vec<_> = in_order.map(|name| (name, machines.get(name).copied().flatten())).collect();
     if args.hosts {
-        let known = machines.iter().filter_map(|(name, address)| Some((name, (*address)?)));
-        return known.into_iter().try_for_each(|(name, address)| {
-            print_line(&format!("{address}\t{}", configuration.host_names(name, address).join(" ")))
-        });
+        let known = machines.iter().filter_map(|(name, number)| Some((*name, (*number)?)));
+        let mut entries = known.flat_map(|(name, number)| host_entries(&configuration, name, number));
+        return entries.try_for_each(|line| print_line(&line));
     }
+    let main = |number| configuration.main_address(number);
+    let machines: Vec<_> = machines.into_iter().map(|(name, number)| (name, number.map(main))).collect();
     let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for group in configuration.group_names() {
         groups.insert(group, configuration.members(group));
@@ -89,6 +91,13 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         return print_json(&ansible(&machines, &groups));
     }
     lines(&machines, &groups).iter().try_for_each(|line| print_line(line))
+}
+
+/// Returns the lines of /etc/hosts for a machine: one for each of its addresses.
+fn host_entries(configuration: &Configuration, name: &str, number: Ipv4Addr) -> Vec<String> {
+    let names = configuration.host_names(name, number).join(" ");
+    let addresses = configuration.families_at(number).addresses(number);
+    addresses.iter().map(|address| format!("{address}\t{names}")).collect()
 }
 
 /// Returns the groups under names that Ansible takes. Warns of those that it does not.
@@ -158,5 +167,18 @@ mod tests {
         let value = ansible(&machines, &groups);
         assert_eq!(value["compute"]["hosts"], json!(["n1", "n2"]));
         assert_eq!(value["_meta"]["hostvars"]["n1"]["ansible_host"], "10.77.0.5");
+    }
+
+    #[test]
+    fn a_machine_has_an_entry_for_each_of_its_addresses() {
+        let settings = fabric::trust::Settings::default_for_bare_switch("test");
+        let entries = |first: &str| {
+            let text = format!("{first}\nsubnet.'10.77.0.0/22'.ipv6 = 'fd12::/64'");
+            let configuration =
+                Configuration::read(&config::configuration::one_text(&text), &settings).unwrap();
+            host_entries(&configuration, "n1", Ipv4Addr::new(10, 77, 0, 5))
+        };
+        assert_eq!(entries(""), ["10.77.0.5\tn1", "fd12::a4d:5\tn1"]);
+        assert_eq!(entries("ipv4 = false"), ["fd12::a4d:5\tn1"]);
     }
 }

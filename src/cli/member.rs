@@ -7,6 +7,7 @@ mod listed;
 mod show;
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use anyhow::{bail, ensure};
 use clap::Subcommand;
@@ -14,6 +15,7 @@ use config::configuration::names::fold;
 use config::list;
 use fabric::id::NodeId;
 use fabric::trust::Head;
+use model::families::number_in;
 use model::identity::{KeepIdentity, KeySource};
 use operator::members::{
     Members, WaitingStatus, all_waiting, choose, displaced, plain_name, refuse_running,
@@ -266,7 +268,10 @@ fn note_encrypted_files(fabric: &Fabric, admitted: &[MembershipChange]) {
 fn waiting_name(typed: &str, fabric: &Fabric, members: &Members) -> String {
     let mut directory = naming::configured(fabric);
     for WaitingStatus { name, mac, address, .. } in &members.waiting {
-        directory.add_seen(name, mac, address.to_string().parse().ok());
+        directory.add_seen(name, mac, Some(number_in(*address)));
+        if let IpAddr::V6(address) = address {
+            directory.add_ipv6(Some(*address));
+        }
     }
     let name = directory.name(typed);
     let waiting = members.waiting.iter().find(|waiting| waiting.name.eq_ignore_ascii_case(name));

@@ -10,6 +10,7 @@ use anyhow::{Context, ensure};
 use model::text::Printable;
 use node::control::fleet::Query;
 use node::control::status::Status;
+use node::control::status::families::MainAddresses;
 use node::control::status::versions::Versions;
 use node::control::{Request, ask, ask_node, socket_path};
 use node::fleet::State;
@@ -134,12 +135,13 @@ fn show(args: &Args) -> anyhow::Result<()> {
     let mut status = Status::deserialize(&answer).context(unreadable)?;
     long::add_architectures(&mut status.images, &answer);
     let versions = Versions::deserialize(&answer).context(unreadable)?;
+    let main = MainAddresses::new(&answer);
     let is_dhcp_stopped = answer["dhcp_stopped"] == true;
     if is_dhcp_stopped {
         // The node gives no boot files either.
         status.dhcp = None;
     }
-    let long_form = || long::lines(&status, &versions, everything().ok().as_ref());
+    let long_form = || long::lines(&status, &versions, &main, everything().ok().as_ref());
     let mut lines = if args.long {
         long_form()
     } else {
@@ -149,7 +151,7 @@ fn show(args: &Args) -> anyhow::Result<()> {
                 let mut lines = selection.lines(&fleet);
                 if selection.is_all() {
                     lines.push(String::new());
-                    lines.extend(long::brief(&status, &versions));
+                    lines.extend(long::brief(&status, &versions, &main));
                 }
                 lines
             }

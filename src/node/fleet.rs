@@ -33,7 +33,7 @@ mod tests;
 pub mod text;
 
 use std::collections::HashMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use config::configuration::names;
 use fabric::trust::Arch;
@@ -129,9 +129,15 @@ pub struct Machine {
     /// Its name.
     #[serde(default, skip_serializing_if = "is_default")]
     pub name: String,
-    /// Its latest address.
+    /// Its latest IPv4 address, or without IPv4 its number.
     #[serde(default, skip_serializing_if = "is_default")]
     pub address: Option<Ipv4Addr>,
+    /// Its IPv6 address.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub ipv6: Option<Ipv6Addr>,
+    /// Whether it has no IPv4.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub ipv6_only: bool,
     /// Its state.
     pub state: State,
     /// When it came into this state or made its last step, if that is known.
@@ -199,6 +205,8 @@ impl Machine {
             id: facts.id.clone(),
             name: facts.name.clone(),
             address: facts.address,
+            ipv6: facts.ipv6(),
+            ipv6_only: !facts.families.has_ipv4(),
             state: finding.state(),
             began,
             booted: time(facts.uptime).filter(|_| up),
@@ -226,6 +234,11 @@ impl Machine {
     /// Whether somebody must act. An operator's computer keeps its state then, and gets a note.
     pub fn needs_person(&self) -> bool {
         self.state.needs_person() || self.state == State::Operator && !self.note.is_empty()
+    }
+
+    /// Returns the address at which programs reach it.
+    pub fn main_address(&self) -> Option<IpAddr> {
+        if self.ipv6_only { self.ipv6.map(IpAddr::V6) } else { self.address.map(IpAddr::V4) }
     }
 
     /// Returns its name, else its id.

@@ -7,6 +7,7 @@ use fabric::exchange::Route;
 use model::identity::WAITING;
 use model::text::Table;
 use model::units::{human_bytes, human_seconds};
+use node::control::status::families::MainAddresses;
 use node::control::status::versions::{NodeVersion, Versions};
 use node::control::status::{DhcpStatus, ImageStatus, MachineStatus, ShareStatus, Status};
 use node::fleet::addresses;
@@ -16,8 +17,8 @@ use node::fleet::feed::Changes;
 const MAX_NAMED: usize = 16;
 
 /// Returns what the summary says about this node, the versions of others, the images and the bans.
-pub(super) fn brief(status: &Status, versions: &Versions) -> Vec<String> {
-    let mut lines = about_node(status, versions);
+pub(super) fn brief(status: &Status, versions: &Versions, main: &MainAddresses) -> Vec<String> {
+    let mut lines = about_node(status, versions, main);
     let mut others = BTreeMap::<String, Vec<&str>>::new();
     for NodeVersion { name, version } in &versions.peers {
         others.entry(version.to_string()).or_default().push(name);
@@ -33,11 +34,11 @@ pub(super) fn brief(status: &Status, versions: &Versions) -> Vec<String> {
     lines
 }
 
-fn about_node(status: &Status, versions: &Versions) -> Vec<String> {
+fn about_node(status: &Status, versions: &Versions, main: &MainAddresses) -> Vec<String> {
     let mut lines = vec![format!(
         "{}  {}  node {}  {} {}",
         status.name,
-        status.address.map_or_else(|| "no address yet".into(), |address| address.to_string()),
+        status.address.map_or_else(|| "no address yet".into(), |number| main.of(number).to_string()),
         status.node.short(),
         if status.serves_boot { "boots machines on" } else { "does not boot machines on" },
         status.interface,
@@ -111,11 +112,16 @@ fn bans(status: &Status) -> Vec<String> {
 }
 
 /// Returns a line for each machine, peer, blob, lease and boot. An old node has no `fleet`.
-pub(super) fn lines(status: &Status, versions: &Versions, fleet: Option<&Changes>) -> Vec<String> {
-    let mut lines = about_node(status, versions);
+pub(super) fn lines(
+    status: &Status,
+    versions: &Versions,
+    main: &MainAddresses,
+    fleet: Option<&Changes>,
+) -> Vec<String> {
+    let mut lines = about_node(status, versions, main);
     let notes = fleet.map(notes).unwrap_or_default();
     lines.extend(section("machines", &status.machines, |table, machine| {
-        add_machine(table, machine, notes.get(machine.mac.as_str()).map_or("", String::as_str));
+        add_machine(table, machine, main, notes.get(machine.mac.as_str()).map_or("", String::as_str));
     }));
     lines.extend(fleet.iter().flat_map(|fleet| &fleet.overview).flat_map(addresses::lines));
     lines.extend(images(status));
@@ -127,7 +133,7 @@ pub(super) fn lines(status: &Status, versions: &Versions, fleet: Option<&Changes
         let route =
             if peer.route == Some(Route::Swarm) { " (over the swarm: its HTTP port is blocked)" } else { "" };
         let state = format!("{boots}, sent us {sent}{rack}{route}, bootfabric {version}");
-        table.row(&[&peer.name, &peer.address, &peer.node.0.short(), &state]);
+        table.row(&[&peer.name, &main.of(peer.address), &peer.node.0.short(), &state]);
     }));
     lines.extend(bans(status));
     lines.extend(section("blobs", &status.blobs, |table, blob| {
@@ -138,10 +144,10 @@ pub(super) fn lines(status: &Status, versions: &Versions, fleet: Option<&Changes
         }
     }));
     lines.extend(section("leases", &status.leases, |table, it| {
-        table.row(&[&it.address, &it.client, &it.state]);
+        table.row(&[&main.of(it.address), &it.client, &it.state]);
     }));
     lines.extend(section("boots", &status.boots, |table, boot| {
-        let address = boot.address.map_or_else(String::new, |address| address.to_string());
+        let address = boot.address.map_or_else(String::new, |number| main.of(number).to_string());
         let sent = format!("{} in {} s, {} s ago", human_bytes(boot.bytes), boot.seconds, boot.idle_seconds);
         table.row(&[&boot.mac, &address, &boot.class, &boot.stage, &sent]);
     }));
@@ -168,9 +174,9 @@ fn notes(fleet: &Changes) -> BTreeMap<&str, String> {
 }
 
 /// Describes a machine: what it runs, how far it has booted, and its `note`.
-fn add_machine(table: &mut Table, machine: &MachineStatus, note: &str) {
+fn add_machine(table: &mut Table, machine: &MachineStatus, main: &MainAddresses, note: &str) {
     let name = if machine.name.is_empty() { &machine.mac } else { &machine.name };
-    let address = machine.address.map(|address| address.to_string()).unwrap_or_default();
+    let address = machine.address.map(|number| main.of(number).to_string()).unwrap_or_default();
     let image = format!("{} {}", machine.image, machine.version);
     let ago = human_seconds(machine.seconds.unwrap_or_default());
     let mut state = match machine.stage.as_str() {
@@ -243,7 +249,9 @@ mod tests {
             seconds: Some(300),
         };
         let state = |machine: MachineStatus| {
-            let line = section("", &[machine], |table, it| add_machine(table, it, "")).remove(1);
+            let line =
+                section("", &[machine], |table, it| add_machine(table, it, &MainAddresses::default(), ""))
+                    .remove(1);
             let rest = line.strip_prefix("  n1  10.77.0.9  debian 12.1  ");
             rest.expect(&line).to_owned()
         };

@@ -3,14 +3,14 @@
 //! Contains no names or addresses of clients. Names of metrics are an interface: add, never rename.
 
 use std::fmt::Write as _;
+use std::net::SocketAddr;
 
 use pxe::dhcp::event::ServiceState;
 use pxe::http::HttpStats;
 use pxe::tftp::TftpStats;
 
-use super::status::MachineStatus;
 use crate::fleet::State;
-use crate::fleet::facts::FaultKind;
+use crate::fleet::facts::{FaultKind, MachineFacts};
 use crate::fleet::images::Risk;
 use crate::fleet::overview::Overview;
 use crate::fleet::rollouts::RolloutState;
@@ -152,11 +152,11 @@ fn fabric_families(overview: &Overview) -> Vec<Family<'static>> {
 }
 
 /// Returns all running machines as targets for Prometheus (`http_sd_config`).
-pub(crate) fn targets(machines: Vec<MachineStatus>, port: u16) -> serde_json::Value {
-    let target = |machine: MachineStatus| {
-        let address = machine.address.filter(|_| machine.stage == BootStage::Running.name())?;
+pub(crate) fn targets(machines: Vec<MachineFacts>, port: u16) -> serde_json::Value {
+    let target = |machine: MachineFacts| {
+        let address = machine.main_address().filter(|_| machine.stage_name() == BootStage::Running.name())?;
         let labels = serde_json::json!({ "instance": machine.name, "image": machine.image });
-        Some(serde_json::json!({ "targets": [format!("{address}:{port}")], "labels": labels }))
+        Some(serde_json::json!({ "targets": [SocketAddr::new(address, port).to_string()], "labels": labels }))
     };
     machines.into_iter().filter_map(target).collect()
 }
@@ -358,5 +358,20 @@ mod tests {
         assert_eq!(samples["bootfabric_dhcp_pool_full_total"], 6);
         assert_eq!(samples["bootfabric_dhcp_pool_held"], 7);
         assert_eq!(samples["bootfabric_dhcp_ignored_total{reason=\"standby_queue_full\"}"], 8);
+    }
+
+    #[test]
+    fn a_target_has_the_main_address_of_its_machine() {
+        use model::families::Families;
+        let prefix = "fd12::/64".parse().unwrap();
+        let machine = |families| MachineFacts {
+            address: Some([172, 20, 0, 9].into()),
+            families,
+            stage: Some(BootStage::Running),
+            ..MachineFacts::default()
+        };
+        let all = targets(vec![machine(Families::Both(prefix)), machine(Families::Ipv6(prefix))], 81);
+        assert_eq!(all[0]["targets"][0], "172.20.0.9:81");
+        assert_eq!(all[1]["targets"][0], "[fd12::ac14:9]:81");
     }
 }

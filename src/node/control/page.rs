@@ -30,15 +30,12 @@ pub(crate) struct Readers<'a> {
 
 impl Readers<'_> {
     pub(crate) fn accepts_host(&self, host: &str) -> bool {
-        let (name, port) = match host.rsplit_once(':') {
-            Some((name, port)) if !host.ends_with(']') => (name, port),
-            _ => (host, ""),
-        };
-        let address = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);
+        let (name, port) = split_port(host);
         let is = |own: &str| own.eq_ignore_ascii_case(name);
-        let is_own =
-            address.parse::<IpAddr>().is_ok() || is("localhost") || self.names.iter().any(|own| is(own));
-        is_own && port.bytes().all(|byte| byte.is_ascii_digit())
+        let is_own = without_brackets(name).parse::<IpAddr>().is_ok()
+            || is("localhost")
+            || self.names.iter().any(|own| is(own));
+        is_own && port.unwrap_or_default().bytes().all(|byte| byte.is_ascii_digit())
     }
 
     /// Whether `origin` is that of a node: an address or a name of the fabric, with the nodes' `port`.
@@ -46,9 +43,21 @@ impl Readers<'_> {
         let Some((host, is_node)) = origin.strip_prefix("http://").zip(self.is_node) else {
             return false;
         };
-        let (host, theirs) = host.split_once(':').unwrap_or((host, "80"));
-        theirs.parse() == Ok(port) && is_node(host)
+        let (host, theirs) = split_port(host);
+        theirs.unwrap_or("80").parse() == Ok(port) && is_node(without_brackets(host))
     }
+}
+
+/// Splits `HOST[:PORT]`, where an IPv6 address is in brackets.
+fn split_port(host: &str) -> (&str, Option<&str>) {
+    match host.rsplit_once(':') {
+        Some((name, port)) if !host.ends_with(']') => (name, Some(port)),
+        _ => (host, None),
+    }
+}
+
+fn without_brackets(name: &str) -> &str {
+    name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name)
 }
 
 /// Answers a request for `view`.
@@ -123,5 +132,16 @@ mod tests {
             assert!(!readers.accepts_origin(origin, 80), "{origin}");
         }
         assert!(!Readers { names: &[], is_node: None }.accepts_origin("http://10.77.0.2", 80));
+    }
+
+    #[test]
+    fn a_page_at_an_ipv6_address_is_served_and_reads_from_other_nodes() {
+        let is_node = |host: &str| host == "fd12::ac14:9";
+        let readers = Readers { names: &[], is_node: Some(&is_node) };
+        assert!(readers.accepts_host("[fd12::ac14:1]:80"));
+        assert!(readers.accepts_origin("http://[fd12::ac14:9]", 80));
+        assert!(readers.accepts_origin("http://[fd12::ac14:9]:81", 81));
+        assert!(!readers.accepts_origin("http://[fd12::ac14:9]:81", 80));
+        assert!(!readers.accepts_origin("http://[fd13::ac14:9]", 80));
     }
 }

@@ -1,5 +1,6 @@
 //! The state of a node as `bootfabric status` shows it.
 
+pub mod families;
 pub(crate) mod reader;
 mod replaced;
 pub mod versions;

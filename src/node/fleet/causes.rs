@@ -35,6 +35,28 @@ const NO_DISCOVER: [Text; 4] = [
     ("Spanning tree blocks the port until the firmware gives up.", "Make the port an edge port (PortFast)."),
     ("It boots with another card.", "Look for an unknown hardware address in `bootfabric status`."),
 ];
+const OFF_WITHOUT_IPV4: Text = (
+    NO_DISCOVER[0].0,
+    "Power it on, and put this card first in the firmware's boot order, with PXE or HTTP boot over IPv6 enabled.",
+);
+const OVER_IPV6: [Text; 4] = [
+    (
+        "An IPv6 router on its link advertises without the flag M (managed), so iPXE asks for no address.",
+        "Set that flag for this link on the router (docs/guide/ipv6.md).",
+    ),
+    (
+        "It takes the offer of another DHCPv6 server.",
+        "Make that server ignore clients that boot from the network (docs/guide/ipv6.md).",
+    ),
+    (
+        "RA guard or DHCPv6 guard on the switch drops the answers of nodes.",
+        "Let both trust the ports of two nodes in each rack.",
+    ),
+    (
+        "Its firmware tries IPv4 first, or only IPv4.",
+        "To boot over IPv6, put that first in the boot order. An unanswered attempt over IPv4 takes about a minute.",
+    ),
+];
 const ONLY_LEASE: [Text; 2] = [
     (
         "It is no machine, but a switch, a PDU or a BMC.",
@@ -299,6 +321,10 @@ pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
         | Finding::OtherArch
         | Finding::Running { .. }
         | Finding::Upgrading(_) => Vec::new(),
+        Finding::Unseen if dhcp.ipv6_only => {
+            let [_, others @ ..] = NO_DISCOVER;
+            [unanswered(machine, dhcp), vec![OFF_WITHOUT_IPV4], others.to_vec()].concat()
+        }
         Finding::Unseen => [unanswered(machine, dhcp).as_slice(), &NO_DISCOVER].concat(),
         Finding::Down => [unanswered(machine, dhcp).as_slice(), &DOWN].concat(),
         Finding::Misconfigured => vec![CONFIGURATION],
@@ -318,8 +344,14 @@ pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
         Finding::StuckInRollout(..) => vec![ROLLOUT],
         Finding::Rebooting => REBOOTING.to_vec(),
         Finding::Failed(failure) => of_failure(failure),
+        Finding::Booting(Gap::Script, _) if dhcp.ipv6_only => {
+            [ignored(machine, dhcp), OVER_IPV6.to_vec(), of_gap(Gap::Script, machine)].concat()
+        }
         Finding::Booting(gap, _) => [ignored(machine, dhcp), of_gap(gap, machine)].concat(),
     };
+    if dhcp.has_ipv6 && may_lack_address(finding) && !texts.contains(&OVER_IPV6[0]) {
+        texts.extend(OVER_IPV6);
+    }
     // The finding names one fault at most. A revoked or blocked node has its causes already.
     for fault in
         machine.faults.iter().filter(|it| !matches!(it.kind, FaultKind::Revoked | FaultKind::Blocked))
@@ -353,6 +385,15 @@ pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
     let causes =
         texts.into_iter().map(|(cause, remedy)| Cause { cause: cause.into(), remedy: remedy.into() });
     no_release.into_iter().chain(missing_file(finding, machine)).chain(causes).collect()
+}
+
+/// Whether the firmware or iPXE may have got no address.
+fn may_lack_address(finding: &Finding<'_>) -> bool {
+    match finding {
+        Finding::Unseen | Finding::Booting(Gap::Request | Gap::Script, _) => true,
+        Finding::Failed(failure) => failure.stage() == Some(BootStage::Dhcp),
+        _ => false,
+    }
 }
 
 /// Returns the cause that a node has observed. It leaves no room for guesses.

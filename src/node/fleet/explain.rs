@@ -1,6 +1,6 @@
 //! Answers "why does it not boot?": how far a machine came, the likely causes, and what to do.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use linux::mac::Mac;
 use model::names::is_host_name;
@@ -96,12 +96,14 @@ pub fn explain(facts: &Facts, wanted: &str) -> Result<Explanation, String> {
     }
     let mac = wanted.parse::<Mac>().ok().map(|mac| mac.to_string());
     let address = wanted.parse::<Ipv4Addr>().ok();
+    let ipv6 = wanted.parse::<Ipv6Addr>().ok();
     let latest = |is: &dyn Fn(&MachineFacts) -> bool| {
         facts.machines.iter().filter(|it| is(it)).min_by_key(|it| (!it.online, it.age.unwrap_or(u64::MAX)))
     };
     let known = latest(&|it| it.id == wanted || Some(&it.id) == mac.as_ref())
         .or_else(|| latest(&|it| !it.name.is_empty() && it.name.eq_ignore_ascii_case(wanted)))
-        .or_else(|| latest(&|it| address.is_some() && it.address == address));
+        .or_else(|| latest(&|it| address.is_some() && it.address == address))
+        .or_else(|| latest(&|it| ipv6.is_some() && it.ipv6() == ipv6));
     match (known, &mac) {
         (Some(machine), _) => Ok(explanation(facts, machine)),
         (None, Some(mac)) => {
@@ -299,7 +301,7 @@ fn reached(finding: &Finding<'_>, machine: &MachineFacts) -> String {
 fn commands(finding: &Finding<'_>, machine: &MachineFacts) -> Vec<Command> {
     let name = command_name(&machine.name, &machine.id);
     let on_machine = |purpose, command| {
-        let address = machine.address.filter(|_| machine.online && machine.is_running())?;
+        let address = machine.main_address().filter(|_| machine.online && machine.is_running())?;
         Some(Command::new(purpose, format!("ssh root@{address} {command}")))
     };
     let mut commands = match *finding {

@@ -1,10 +1,11 @@
 //! What one node knows about the fabric at one moment: the only input of the model.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use fabric::id::ObjectId;
 use fabric::trust::Arch;
+use model::families::Families;
 use model::identity::WAITING;
 use model::identity::admission::Request;
 use operator::choice::Boot;
@@ -65,6 +66,10 @@ pub struct DhcpFacts {
     pub pool_full: bool,
     /// Another server assigns the addresses.
     pub proxy: bool,
+    /// A subnet has an IPv6 prefix.
+    pub has_ipv6: bool,
+    /// Machines have no IPv4.
+    pub ipv6_only: bool,
 }
 
 /// An event of the node, for people.
@@ -95,8 +100,10 @@ pub struct MachineFacts {
     pub rack: String,
     /// Its groups.
     pub groups: Vec<String>,
-    /// Its latest address.
+    /// Its latest IPv4 address, or without IPv4 its number.
     pub address: Option<Ipv4Addr>,
+    /// The kinds of addresses that it has.
+    pub families: Families,
     /// The image that it runs or loads.
     pub image: String,
     /// The version of the image.
@@ -182,6 +189,15 @@ pub struct MachineFacts {
 }
 
 impl MachineFacts {
+    /// Returns the address at which programs reach it.
+    pub(crate) fn main_address(&self) -> Option<IpAddr> {
+        Some(self.families.main(self.address?))
+    }
+
+    pub(super) fn ipv6(&self) -> Option<Ipv6Addr> {
+        self.families.ipv6(self.address?)
+    }
+
     /// Whether its own init has started. It may have gone down since.
     pub(super) fn is_running(&self) -> bool {
         self.stage == Some(BootStage::Running)

@@ -569,3 +569,32 @@ fn a_machine_without_memory_for_an_overlay_is_advised_to_use_a_cache() {
     let remedy = explain(&facts([machine]), "n01").unwrap().causes.remove(0).remedy;
     assert!(remedy.contains("root-cache") && !remedy.contains("root=overlay"), "{remedy}");
 }
+
+#[test]
+fn without_ipv4_a_machine_goes_by_its_ipv6_address() {
+    let families = model::families::Families::Ipv6("fd12::/64".parse().unwrap());
+    let facts = facts([MachineFacts { families, ..running(1) }]);
+    let explained = explain(&facts, "FD12:0::a4d:1").unwrap();
+    let lines = text::explanation(&explained).join("\n");
+    assert!(lines.contains("ssh root@fd12::a4d:1 ") && !lines.contains("10.77.0.1"), "{lines}");
+    let json = serde_json::to_value(&explained.machine).unwrap();
+    assert_eq!(json["address"], "10.77.0.1");
+    assert_eq!(json["ipv6"], "fd12::a4d:1");
+    assert!(explain(&facts, "fd13::a4d:1").is_err());
+}
+
+#[test]
+fn only_a_fabric_with_a_prefix_has_the_causes_of_ipv6() {
+    let failure = Some(Failure::new(FailureKind::Broken, "dhcp", "it chose another server"));
+    let unanswered = MachineFacts { failure, ..at("dhcp", "uefi-x64-ipxe", "offer", "") };
+    let unseen = MachineFacts { id: "02:00:00:00:00:09".into(), ..MachineFacts::default() };
+    for machine in [unseen, at("loader", "uefi-x64-pxe", "", ""), unanswered] {
+        for (has_ipv6, ipv6_only) in [(false, false), (true, false), (true, true)] {
+            let dhcp = DhcpFacts { has_ipv6, ipv6_only, ..DhcpFacts::default() };
+            let explained = explain(&Facts { dhcp, ..facts([machine.clone()]) }, &machine.id).unwrap();
+            let routers = explained.causes.iter().filter(|it| it.cause.contains("flag M")).count();
+            assert_eq!(routers, usize::from(has_ipv6), "{explained:?}");
+            assert_eq!(explained.machine.detail == "it chose another server", machine.failure.is_some());
+        }
+    }
+}

@@ -1,7 +1,7 @@
 //! Collects the [`Facts`] from the subjects and the swarm.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
@@ -14,6 +14,7 @@ use fabric::swarm::{MemberInfo, OwnRoot, Waiting, is_rack};
 use fabric::trust::Arch;
 use linux::mac::Mac;
 use model::arch;
+use model::families::{Families, Prefix, number_in};
 use model::foreign::LOCAL_DISK;
 use model::foreign::once::{self, Orders};
 use model::identity::Identity;
@@ -120,6 +121,8 @@ impl FleetReader {
             no_responder: !self.status.serves_boot()
                 && !self.status.members.get().iter().any(|it| it.info.boots),
             is_stopped: self.status.is_dhcp_stopped(),
+            has_ipv6: settings.as_ref().is_some_and(|settings| settings.configuration.has_ipv6()),
+            ipv6_only: settings.as_ref().is_some_and(|settings| !settings.configuration.has_ipv4()),
             listed_only: settings.is_some_and(|settings| !settings.configuration.allows_strangers()),
             pool_full: state.is_some_and(|state| state.pool_size > 0 && state.pool_held >= state.pool_size),
             proxy: state.is_some_and(|state| state.acting == Mode::Proxy),
@@ -292,7 +295,7 @@ impl FleetReader {
     /// Returns the URLs of some other nodes. A node names its own address, so only those of the fabric's networks count.
     fn others(&self, nodes: &[MemberInfo]) -> Vec<String> {
         let others = nodes.iter().filter(|it| it.node != self.status.options.node && it.http_port != 0);
-        let inside = others.filter(|node| self.status.is_inside(node.address));
+        let inside = others.filter(|node| self.status.is_inside(node.main_address()));
         inside.take(MAX_OTHERS).map(|node| format!("http://{}/", node.dial_address(node.http_port))).collect()
     }
 }
@@ -331,7 +334,12 @@ fn add_configuration(machines: &mut Vec<MachineFacts>, configuration: &Configura
             machine.rack = rack;
         }
         machine.groups = configuration.groups_of(Some(name)).to_vec();
-        machine.address = machine.address.or(configuration.addresses_of(name).first().copied());
+        if machine.address.is_none()
+            && let Some(fixed) = configuration.addresses_of(name).first()
+        {
+            machine.address = Some(*fixed);
+            machine.families = configuration.families_at(*fixed);
+        }
         machine.has_bmc = configuration.bmc(name).is_some();
         machine.listed = true;
     }
@@ -399,9 +407,21 @@ fn add_waiting(machines: &mut Vec<MachineFacts>, waiting: Vec<Waiting>) {
             continue;
         }
         let is_free = is_plain(&name) && machines.iter().all(|machine| machine.name != name);
-        let address: Option<Ipv4Addr> = address.ip().to_string().parse().ok();
+        let families = match address.ip() {
+            IpAddr::V4(_) => Families::Ipv4,
+            IpAddr::V6(address) => Families::Ipv6(Prefix::of(address)),
+        };
+        let number = number_in(address.ip());
+        let address = Some(number).filter(|_| families.main(number) == address.ip());
         let name = if is_free { name } else { String::new() };
-        machines.push(MachineFacts { id: id.clone(), name, address, waiting: id, ..MachineFacts::default() });
+        machines.push(MachineFacts {
+            id: id.clone(),
+            name,
+            address,
+            families,
+            waiting: id,
+            ..MachineFacts::default()
+        });
     }
 }
 

@@ -3,7 +3,7 @@
 /** @typedef {Node | string | false | null | undefined} Child */
 
 /** The commands that the page offers. After its node has died, they come from another, which may be anybody's. */
-const COMMAND = new RegExp('^(ssh root@[\\d.]+ (journalctl -u bootfabric|systemctl reboot)|sudo bootfabric (member ls|'
+const COMMAND = new RegExp('^(ssh root@([\\d.]+|[\\da-f]{1,4}:[\\da-f:]+) (journalctl -u bootfabric|systemctl reboot)|sudo bootfabric (member ls|'
   + '(explain|console|power on|power cycle|member admit|mark clear|config show) \\w[\\w.:-]*( --why| --network-boot)?|'
   + 'rollout (resume|back|finish|skip \\w[\\w.:-]*) --group [\\w.-]+))$');
 

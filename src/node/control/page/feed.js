@@ -2,7 +2,8 @@
 
 /**
  * @typedef {{purpose: string, line: string}} Command
- * @typedef {{id: string, state: string, name?: string, address?: string, began?: number, booted?: number, up?: boolean,
+ * @typedef {{id: string, state: string, name?: string, address?: string, ipv6?: string, ipv6_only?: boolean,
+ *   began?: number, booted?: number, up?: boolean,
  *   stage?: string, percent?: number, note?: string, detail?: string, image?: string, arch?: string,
  *   behind?: boolean, rack?: string, groups?: string[]}} Machine
  * @typedef {{state: string, note: string, names: string, count: number, since: number | null, machine: string,
@@ -32,7 +33,7 @@ const [BEGIN, END] = [6, 70];
 /** Seconds between two requests of a page that nobody sees. */
 const HIDDEN = 20;
 /** The URL of a node. */
-const NODE = /^http:\/\/(\d{1,3}\.){3}\d{1,3}:\d{1,5}\/$/;
+const NODE = /^http:\/\/((\d{1,3}\.){3}\d{1,3}|\[[\da-f:]{2,39}\]):\d{1,5}\/$/;
 
 export const NEEDS_PERSON = ['failed', 'silent', 'down', 'waiting', 'misconfigured'];
 
@@ -106,4 +107,12 @@ export async function follow(show, lose) {
       followed = untried.shift() ?? '';
     }
   }
+}
+
+/**
+ * Returns the address at which programs reach a machine.
+ * @param {Machine} machine
+ */
+export function mainAddress(machine) {
+  return machine.ipv6_only ? machine.ipv6 : machine.address;
 }

@@ -23,7 +23,7 @@ function withCode(text) {
 
 /** @param {import('./feed.js').Explanation} explanation */
 function explanationParts({ machine, reached, reached_at: reachedAt, causes, commands, sources, log, boots }) {
-  const { id, state, note, began, booted, stage, detail, address, image, arch, behind, rack, groups, percent } = machine;
+  const { id, state, note, began, booted, stage, detail, address, ipv6, image, arch, behind, rack, groups, percent } = machine;
   const steps = stage && track(machine);
   if (steps) steps.append(...stageTitles());
   return [
@@ -42,7 +42,8 @@ function explanationParts({ machine, reached, reached_at: reachedAt, causes, com
     el('h3', {}, 'Machine'),
     definitions([
       [id.includes(':') ? 'MAC address' : 'Id', id],
-      ['Address', address],
+      ['Address', machine.ipv6_only ? undefined : address],
+      ['IPv6 address', ipv6],
       ['Image', image && `${image}${behind ? ' (would boot another version now)' : ''}`],
       ['Architecture', arch],
       ['Rack', rack],

@@ -4,7 +4,7 @@
 // background, and a cell's element joins the page only when it has something else to show.
 
 import { barParts, byId, el, fill, sign } from './dom.js';
-import { NEEDS_PERSON, label } from './feed.js';
+import { NEEDS_PERSON, label, mainAddress } from './feed.js';
 
 /**
  * @typedef {import('./feed.js').Machine} Machine
@@ -51,8 +51,8 @@ function blockOf(machine, view) {
 function isMatch(machine, view) {
   if (view.state && machine.state !== view.state) return false;
   if (!view.search) return true;
-  const { id, name, address, rack, groups, image, arch, note } = machine;
-  return [id, name, address, rack, groups, image, arch, note].join('\n').toLowerCase().includes(view.search.trim().toLowerCase());
+  const { id, name, address, ipv6, rack, groups, image, arch, note } = machine;
+  return [id, name, address, ipv6, rack, groups, image, arch, note].join('\n').toLowerCase().includes(view.search.trim().toLowerCase());
 }
 
 /**
@@ -116,7 +116,7 @@ function paint(cell, view, images) {
     element.replaceChildren(
       el('b', {}, sign(state), label(machine)),
       el('p', {}, machine.note ?? state),
-      el('p', { class: 'dim' }, machine.address ?? 'no address'),
+      el('p', { class: 'dim' }, mainAddress(machine) ?? 'no address'),
       el('p', { class: 'dim' }, [image, machine.arch, machine.behind && 'behind'].filter(Boolean).join(', ')),
       percent ? el('div', { class: 'bar' }, ...barParts([[state, percent], ['', 100 - percent]])) : '',
     );
@@ -236,8 +236,8 @@ function showTip(cell) {
   tip.hidden = !cell || map.dataset.size === 'cards';
   if (!cell || tip.hidden) return;
   attach(cell);
-  const { address, image, arch } = cell.machine;
-  tip.replaceChildren(el('b', {}, describe(cell.machine)), el('p', {}, [address, image, arch].filter(Boolean).join(' · ')));
+  const { image, arch } = cell.machine;
+  tip.replaceChildren(el('b', {}, describe(cell.machine)), el('p', {}, [mainAddress(cell.machine), image, arch].filter(Boolean).join(' · ')));
   const { left, top, bottom } = cell.element.getBoundingClientRect();
   tip.style.left = `${Math.max(4, Math.min(left, innerWidth - 310))}px`;
   tip.style.top = `${bottom + 80 < innerHeight ? bottom + 8 : top - tip.offsetHeight - 8}px`;

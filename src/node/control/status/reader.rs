@@ -1,7 +1,7 @@
 //! Collects the [`Status`] from the subjects, the store and the services.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -10,12 +10,14 @@ use fabric::id::{BlobId, NodeId};
 use fabric::store::Store;
 use fabric::swarm::{MemberInfo, OwnRoot};
 use linux::mac::Mac;
+use model::families::Families;
 use pxe::dhcp::lease::Holder;
 use pxe::dhcp::{LeaseState, Mode};
 
 use super::versions::with_versions;
 use super::{
-    BanStatus, BlobStatus, DhcpStatus, ImageStatus, MachineStatus, PeerStatus, ReleaseStatus, Status, leases,
+    BanStatus, BlobStatus, DhcpStatus, ImageStatus, MachineStatus, PeerStatus, ReleaseStatus, Status,
+    families, leases,
 };
 use crate::content::choice::Catalog;
 use crate::content::holders::Holders;
@@ -60,6 +62,7 @@ impl StatusReader {
         let machines = self.listed(&self.states().await);
         let status = self.status(&members, &machines).await;
         let mut json = with_versions(&status, &members);
+        families::add(&mut json, self.families());
         for (number, image) in status.images.iter().enumerate() {
             if let Some(known) = self.releases.get(image.release) {
                 json["images"][number]["arch"] = known.release.arch.to_string().into();
@@ -195,8 +198,24 @@ impl StatusReader {
     }
 
     /// Returns all machines: those that nodes have seen, and those that only the configuration names.
-    pub(crate) async fn machines(&self) -> Vec<MachineStatus> {
-        self.listed(&self.states().await).iter().map(MachineStatus::from).collect()
+    pub(crate) async fn machines(&self) -> Vec<MachineFacts> {
+        self.listed(&self.states().await)
+    }
+
+    /// Returns a function that gives the kinds of addresses of the host with a number.
+    ///
+    /// A running node may be too old for the configuration, or may not have followed it yet, so its own word counts.
+    fn families(&self) -> impl Fn(Ipv4Addr) -> Families + use<> {
+        let mut running = BTreeMap::new();
+        for Member { info } in self.members.get().iter() {
+            running.insert(info.address, families::of_member(info));
+        }
+        running.insert(self.options.address.addr(), self.options.families);
+        let settings = self.catalog.settings.get();
+        move |number: Ipv4Addr| {
+            let configured = || Some(settings.as_ref()?.configuration.families_at(number));
+            running.get(&number).copied().or_else(configured).unwrap_or_default()
+        }
     }
 
     /// Returns the newest state of each machine.
@@ -210,10 +229,14 @@ impl StatusReader {
     }
 
     /// Whether an address belongs to this node's network, or to a subnet of the fabric.
-    pub(crate) fn is_inside(&self, address: Ipv4Addr) -> bool {
-        let is_configured =
-            |settings: Shared<ActiveSettings>| settings.configuration.subnet_of(address).is_some();
-        self.options.address.contains(&address) || self.catalog.settings.get().is_some_and(is_configured)
+    pub(crate) fn is_inside(&self, address: IpAddr) -> bool {
+        let is_configured = |settings: Shared<ActiveSettings>| {
+            let configuration = &settings.configuration;
+            configuration.number_of(address).is_some_and(|number| configuration.subnet_of(number).is_some())
+        };
+        let own = self.options.families.on_link(self.options.address);
+        own.iter().any(|network| network.contains(&address))
+            || self.catalog.settings.get().is_some_and(is_configured)
     }
 
     /// Returns the machines that have these `states`, and those that only the configuration names.
@@ -235,10 +258,12 @@ impl StatusReader {
         let named: BTreeMap<Mac, &str> =
             named.filter_map(|(key, name)| Some((Mac(key.mac()?), name))).collect();
         let macs: BTreeSet<Mac> = states.keys().chain(named.keys()).copied().collect();
+        let families_at = self.families();
         let mut machines = Vec::new();
         for mac in macs {
             let mut machine = states.get(&mac).map(facts).unwrap_or_default();
             machine.id = mac.to_string();
+            machine.families = machine.address.map(&families_at).unwrap_or_default();
             machine.behind = behind.contains(&mac);
             machine.online = online.contains(&mac);
             if machine.name.is_empty() {

@@ -1,0 +1,106 @@
+//! The IPv6 addresses of hosts, as a part of the status.
+//!
+//! Other crates build [`Status`](super::Status) by literal, so it cannot get new fields: these exist in its JSON only.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use fabric::swarm::MemberInfo;
+use model::families::{Families, Prefix};
+use serde::Deserialize;
+use serde_json::Value;
+
+/// The lists of a status whose entries have an address.
+const LISTS: [&str; 4] = ["peers", "machines", "leases", "boots"];
+
+/// The addresses of one host in a status.
+#[derive(Debug, Clone, Copy, Deserialize)]
+pub struct Addresses {
+    /// Its number, if that is known.
+    #[serde(rename = "address")]
+    pub number: Option<Ipv4Addr>,
+    /// Its IPv6 address, if it has one.
+    pub ipv6: Option<Ipv6Addr>,
+    /// Whether it has no IPv4.
+    #[serde(default)]
+    pub ipv6_only: bool,
+}
+
+/// The addresses that people see for the numbers in a status.
+#[derive(Debug, Default)]
+pub struct MainAddresses(BTreeMap<Ipv4Addr, Ipv6Addr>);
+
+impl MainAddresses {
+    /// Reads the JSON of a `status`.
+    pub fn new(status: &Value) -> Self {
+        let listed = LISTS.into_iter().filter_map(|list| status.get(list)?.as_array()).flatten();
+        let mut all = BTreeMap::new();
+        for host in listed.chain([status]) {
+            if let Ok(Addresses { number: Some(number), ipv6: Some(ipv6), ipv6_only: true }) =
+                Addresses::deserialize(host)
+            {
+                all.insert(number, ipv6);
+            }
+        }
+        Self(all)
+    }
+
+    /// Returns the address of the host with this `number`.
+    pub fn of(&self, number: Ipv4Addr) -> IpAddr {
+        self.0.get(&number).map_or(IpAddr::V4(number), |ipv6| IpAddr::V6(*ipv6))
+    }
+}
+
+/// Returns the kinds of addresses that a running node says it has.
+pub(super) fn of_member(member: &MemberInfo) -> Families {
+    member.ipv6.map_or(Families::Ipv4, |ipv6| Families::new(Some(Prefix::of(ipv6.address)), !ipv6.is_only))
+}
+
+/// Adds `ipv6` and `ipv6_only` to each host of a `status` that has such an address.
+pub(super) fn add(status: &mut Value, families_at: impl Fn(Ipv4Addr) -> Families) {
+    add_to_host(status, &families_at);
+    for list in LISTS {
+        for host in status.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
+            add_to_host(host, &families_at);
+        }
+    }
+}
+
+fn add_to_host(host: &mut Value, families_at: &impl Fn(Ipv4Addr) -> Families) {
+    let Ok(Addresses { number: Some(number), .. }) = Addresses::deserialize(&*host) else { return };
+    let families = families_at(number);
+    if let Some(ipv6) = families.ipv6(number) {
+        host["ipv6"] = ipv6.to_string().into();
+        host["ipv6_only"] = (!families.has_ipv4()).into();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_hosts_with_a_prefix_get_fields_and_only_those_without_ipv4_are_shown_by_them() {
+        let prefix = "fd12::/64".parse().unwrap();
+        let mut status = json!({
+            "address": "172.20.0.1",
+            "peers": [{"address": "172.20.0.2"}],
+            "machines": [{"address": "172.20.0.3"}, {"address": null}],
+        });
+        add(&mut status, |number| match number.octets()[3] {
+            1 => Families::Ipv6(prefix),
+            2 => Families::Both(prefix),
+            _ => Families::Ipv4,
+        });
+        assert_eq!(
+            status["peers"],
+            json!([{"address": "172.20.0.2", "ipv6": "fd12::ac14:2", "ipv6_only": false}])
+        );
+        assert_eq!(status["machines"], json!([{"address": "172.20.0.3"}, {"address": null}]));
+        let main = MainAddresses::new(&status);
+        let shown = [1, 2].map(|last| main.of(Ipv4Addr::new(172, 20, 0, last)).to_string());
+        assert_eq!(shown, ["fd12::ac14:1", "172.20.0.2"]);
+    }
+}
