@@ -9,6 +9,7 @@ use model::text::Printable;
 use operator::conflicts::{self, Conflict};
 use operator::publish::{Fabric, Signer};
 
+use super::families;
 use super::output::{print_json, print_line};
 use super::target::TargetArgs;
 
@@ -79,7 +80,15 @@ fn keep(KeepArgs { id, target }: &KeepArgs) -> anyhow::Result<()> {
     for known in &chosen {
         conflicts::settle(&mut signer, known, &rollouts)?;
     }
+    let mut note = None;
+    if let Some(next) = families::configuration_after(&fabric, &signer.publication) {
+        let now = fabric.choices().ok().map(|choices| choices.configuration);
+        note = families::check(target, &fabric, &signer.publication, now.as_ref(), &next)?;
+    }
     target.publish(&fabric, signer.publication)?;
+    if let Some(note) = note {
+        eprintln!("{note}");
+    }
     print_remaining_steps(&target.open()?, &chosen);
     let mut settled = all(&fabric);
     settled.retain(|conflict| conflict.in_force.id == id || conflict.lost.id == id);

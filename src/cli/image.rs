@@ -1,6 +1,7 @@
 //! `bootfabric image`: build, list, show, release, compare, change, export and remove images.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use clap::Subcommand;
 use fabric::id::ObjectId;
@@ -150,11 +151,13 @@ fn left_behind<'a>(all: &'a [Version], new: &'a Version) -> impl Iterator<Item =
 }
 
 /// Signs `release` as a new version, and publishes it with the blobs in `build_store`.
+/// `program` is the `/init` of its first stage, if that is a new one.
 pub(super) fn add(
     target: &TargetArgs,
     operator: &Operator,
     build_store: &BuildStore,
     release: &mut Release,
+    program: Option<&Path>,
     enrolment: Option<&Enrolment>,
     progress: &dyn Progress,
 ) -> anyhow::Result<ObjectId> {
@@ -167,7 +170,12 @@ pub(super) fn add(
     // Read again: another operator may have published something during the build.
     let fabric = target.open()?;
     let mut signer = Signer::new(&fabric, operator);
-    let id = versions::add(&mut signer, release)?;
+    let id = match program {
+        Some(program) => versions::add_with(&mut signer, release, image::ipv6::is_in_program(program)?)?,
+        None => versions::add(&mut signer, release)?,
+    };
+    // A first version is released at once.
+    super::families::check_versions(&fabric, &signer.publication)?;
     if let Some(signed) = signed {
         signer.head(signed.head(), Some(signed.sha256))?;
         signer.head(signed.signer_head(), model::secure_boot::certificate(&before.heads))?;

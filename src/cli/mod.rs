@@ -23,6 +23,7 @@ mod dhcp;
 mod disks;
 mod explain;
 mod failure;
+mod families;
 mod fetch;
 mod hardware;
 mod help;

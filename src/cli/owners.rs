@@ -115,7 +115,7 @@ fn moves<'a>(configuration: &'a Configuration, before: &Chooser<'_>, after: &Cho
 }
 
 /// Returns the rollouts that `heads` name. The new ones are in `publication`.
-fn rollouts(fabric: &Fabric, heads: &Heads, publication: &Publication) -> Vec<(String, Rollout)> {
+pub(super) fn rollouts(fabric: &Fabric, heads: &Heads, publication: &Publication) -> Vec<(String, Rollout)> {
     let mut all: BTreeMap<String, Rollout> = fabric.rollouts().into_iter().collect();
     for object in &publication.objects {
         let id = fabric::id::Hash::of(object);

@@ -23,6 +23,7 @@
 //! | [`uki`] | a kernel that firmware starts by itself |
 //! | [`secure_boot`] | the keys of Secure Boot, and signing releases with them |
 //! | [`versions`] | the versions of images: listing, adding, releasing, removing |
+//! | [`ipv6`] | which versions have a first stage that can boot without IPv4 |
 //! | [`update`](mod@update), [`overlay`] | new versions of an image with changed parts |
 //! | [`tree`], [`inside`] | mounting the root of an image, and running a command in it |
 //! | [`diff`](mod@diff) | the download size of an update |
@@ -49,6 +50,7 @@ mod formats;
 pub mod fuzz;
 pub mod inputs;
 pub mod inside;
+pub mod ipv6;
 mod kernel;
 pub mod loaders;
 mod microcode;

@@ -17,6 +17,8 @@ use operator::publish::{Draft, Fabric, Refusal, Signer};
 use rollout::operator::release_for_all;
 use serde::Serialize;
 
+use crate::ipv6;
+
 /// A version of an image for one architecture.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Version {
@@ -296,6 +298,15 @@ fn after(version: &str) -> String {
 /// # Errors
 /// If [`check_new`] fails, or the release is invalid.
 pub fn add(signer: &mut Signer<'_>, release: &mut Release) -> anyhow::Result<ObjectId> {
+    let has_ipv6 = ipv6::is_inherited(signer.fabric, release);
+    add_with(signer, release, has_ipv6)
+}
+
+/// As [`add`], for a release with a new first stage. `has_ipv6` says whether that [has IPv6](ipv6::is_in_program).
+///
+/// # Errors
+/// As [`add`].
+pub fn add_with(signer: &mut Signer<'_>, release: &mut Release, has_ipv6: bool) -> anyhow::Result<ObjectId> {
     let fabric = signer.fabric;
     check_new(fabric, &release.name, &release.version, release.arch)?;
     let is_foreign = foreign::is_release(release);
@@ -310,7 +321,8 @@ pub fn add(signer: &mut Signer<'_>, release: &mut Release) -> anyhow::Result<Obj
     release.generation = joined.and_then(generation).unwrap_or(newest.unwrap_or(0) + 1);
     let id = signer.object(SignedRelease::sign(signer.operator, release)?.bytes());
     let draft = signer.draft(Head::version(&release.name, &release.version, release.arch), Some(id.0));
-    signer.sign_draft(Draft { number: release.generation, ..draft })?;
+    let note = if has_ipv6 { ipv6::NOTE.to_owned() } else { String::new() };
+    signer.sign_draft(Draft { note, number: release.generation, ..draft })?;
     let mark = foreign::head(&release.name);
     let released = Head::image(&release.name, release.arch);
     if fabric.heads.object(&mark).is_some() != is_foreign {

@@ -269,3 +269,27 @@ fn a_diff_shows_the_download_for_each_blob() {
     let lost = diff(&bench.store, &one, &two).unwrap_err().to_string();
     assert!(lost.contains("(root)"), "{lost}");
 }
+
+#[test]
+fn a_version_has_ipv6_if_its_build_says_so_or_it_keeps_such_a_first_stage() {
+    let bench = Bench::new();
+    let lacking = || {
+        let fabric = bench.fabric();
+        let choices = fabric.choices().unwrap();
+        let all = ipv6::lacking(&fabric.heads, &choices.configuration, &choices.chooser());
+        all.into_iter().collect::<Vec<_>>().join(" ")
+    };
+    let with_new_stage = |version: &str| Release {
+        first_stage: bench.store.add_bytes(b"new first stage").unwrap(),
+        ..bench.version("os", version, Arch::X86_64)
+    };
+    bench.add("os", "1").unwrap();
+    assert_eq!(lacking(), "os@1");
+    bench.sign(|signer| add_with(signer, &mut with_new_stage("2"), true)).unwrap();
+    bench.sign(|signer| add(signer, &mut with_new_stage("3"))).unwrap();
+    bench.add("os", "4").unwrap();
+    for (version, expected) in [("os@2", ""), ("os@3", ""), ("os@4", "os@4")] {
+        bench.release(version);
+        assert_eq!(lacking(), expected, "{version}");
+    }
+}

@@ -178,5 +178,6 @@ pub fn rename_build(signer: &mut Signer<'_>, known: &KnownHead, intent: Intent) 
         return Ok(());
     };
     let name = format!("version/{image}/{}/{arch}", builds::exact(version, release));
-    signer.sign_draft(Draft { intent, number: known.basis.number, ..signer.draft(name, Some(release.0)) })
+    let draft = signer.draft(name, Some(release.0));
+    signer.sign_draft(Draft { intent, note: known.note.clone(), number: known.basis.number, ..draft })
 }

@@ -16,7 +16,7 @@ use operator::rollouts::borrowed;
 use super::super::compat::{v0_1_1, v0_1_4};
 use super::super::output::{confirm, has_terminal};
 use super::super::target::{TargetArgs, warn_of_conflicts};
-use super::super::{member, owners};
+use super::super::{families, member, owners};
 use super::effects::{Effects, Side};
 use super::load::{Checked, listed, warn};
 use super::{
@@ -108,6 +108,8 @@ fn sign(args: &SetArgs, fabric: &Fabric, next: &LoadedConfig) -> anyhow::Result<
     for head in members {
         signer.sign(head)?;
     }
+    let active = now.as_ref().map(|now| &*now.configuration);
+    let note = families::check(target, fabric, &signer.publication, active, &next.configuration)?;
     let effects = now.as_ref().map(|now| {
         let old = Side { heads: &fabric.heads, settings: &settings, config: now };
         Effects::new(fabric, &old, &Side { heads: &heads, settings: &signed, config: next })
@@ -140,6 +142,9 @@ fn sign(args: &SetArgs, fabric: &Fabric, next: &LoadedConfig) -> anyhow::Result<
     let asks = !args.yes || (undoes && has_terminal());
     ensure!(!asks || confirm(question)?, "nothing was changed");
     target.publish(fabric, signer.publication)?;
+    if let Some(note) = note {
+        eprintln!("{note}");
+    }
     parent::remember(&home, path, id);
     Ok(Outcome {
         generation: signed.generation,

@@ -1,6 +1,8 @@
 //! `bootfabric config status`: shows how far each machine has applied the active configuration.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
@@ -8,19 +10,26 @@ use config::configuration::Configuration;
 use config::configuration::names::fold;
 use config::configuration::progress::{is_retrying, retried_step};
 use fabric::id::ObjectId;
+use fabric::trust::Settings;
 use model::settings;
 use model::text::Table;
 use node::control::status::{MachineStatus, Status};
 use node::control::{Request, ask_node};
 use node::fleet::facts::ConfigProgress;
 use operator::foreign::is_assigned;
+use operator::publish::Fabric;
 use serde::Serialize;
 
+use super::super::families;
 use super::super::output::{print_json, print_line};
 use super::super::target::TargetArgs;
 
 /// How often `--wait` asks the node.
 const POLL: Duration = Duration::from_millis(500);
+/// How long `--wait` tries to reach the node. After a change of IPv4 or IPv6, its restart takes up to a second.
+const RESTART: Duration = Duration::from_secs(5);
+/// How long `--wait` waits for offline machines after such a change. All nodes restart, and must find each other again.
+const REJOIN: Duration = Duration::from_secs(30);
 /// How long a boot may stay at one stage before the machine counts as offline, in seconds.
 const BOOT_STAGE_SECONDS: u64 = 600;
 /// The stage of a machine whose init has started.
@@ -257,6 +266,23 @@ fn when(is_true: bool, note: String) -> String {
     if is_true { note } else { String::new() }
 }
 
+/// Returns the status of the node in `state`. Tries again until `patience` is over.
+fn status_within(state: &Path, patience: Duration) -> anyhow::Result<Status> {
+    let began = Instant::now();
+    loop {
+        match ask_node::<Status>(state, &Request::Status, None) {
+            Err(_) if began.elapsed() < patience => std::thread::sleep(POLL),
+            answer => return answer,
+        }
+    }
+}
+
+/// Whether the `configuration` of these `settings` has changed IPv4 or IPv6.
+fn changes_families(fabric: &Fabric, settings: &Settings, configuration: &Configuration) -> bool {
+    let Some(Ok(earlier)) = settings.previous.map(|id| fabric.settings_at(id)) else { return false };
+    fabric.configuration(&earlier).is_ok_and(|earlier| families::differ(&earlier, configuration))
+}
+
 pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     args.target.refuse_other_node(&fabric)?;
@@ -270,12 +296,17 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let began = Instant::now();
     let mut shown = String::new();
     let mut retries = Retries::default();
+    let patience = if args.wait { RESTART } else { Duration::ZERO };
+    let restarts_nodes =
+        LazyCell::new(|| configuration.as_ref().is_ok_and(|it| changes_families(&fabric, &settings, it)));
     let summary = loop {
-        let status: Status = ask_node(&args.target.node.state, &Request::Status, None)?;
+        let status = status_within(&args.target.node.state, patience)?;
         let summary = Summary::new(status.machines, &names, settings.generation).without_foreign(&assigned);
         let may_succeed =
             retries.may_succeed(&summary, Instant::now(), Duration::from_secs(args.retry_timeout));
-        let is_busy = may_succeed || summary.count(&[State::Applying, State::Booting]) > 0;
+        let may_rejoin =
+            args.wait && summary.count(&[State::Offline]) > 0 && began.elapsed() < REJOIN && *restarts_nodes;
+        let is_busy = may_succeed || may_rejoin || summary.count(&[State::Applying, State::Booting]) > 0;
         if !args.wait || !is_busy || began.elapsed().as_secs() >= args.timeout {
             break summary;
         }
@@ -392,5 +423,24 @@ mod tests {
             summary.headline(),
             "1 of 12 machines have configuration 7, 1 to reboot, 3 applying, 1 booting, 2 failed, 4 offline"
         );
+    }
+
+    #[test]
+    fn waiting_survives_a_restart_of_the_node() {
+        use std::io::{BufRead, BufReader, Write};
+        let state = tempfile::tempdir().unwrap();
+        let listener =
+            std::os::unix::net::UnixListener::bind(node::control::socket_path(state.path())).unwrap();
+        let status = serde_json::json!({
+            "node": fabric::id::Hash::of(b"node"), "name": "laptop", "interface": "", "mac": "", "version": "",
+            "serves_boot": false, "peers": [], "blobs": [], "leases": [],
+        });
+        std::thread::spawn(move || {
+            drop(listener.accept().unwrap());
+            let (mut stream, _) = listener.accept().unwrap();
+            BufReader::new(&stream).read_line(&mut String::new()).unwrap();
+            writeln!(stream, "{status}").unwrap();
+        });
+        assert_eq!(status_within(state.path(), RESTART).unwrap().name, "laptop");
     }
 }

@@ -173,7 +173,15 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
     }
     let mut built = build_with(&request, wanted, &shim, &fabric.trust_root, &build_store, &bars)?;
     built.notes.extend(variant_note);
-    let id = add(&args.target, &operator, &build_store, &mut built.release, None, &bars)?;
+    let id = add(
+        &args.target,
+        &operator,
+        &build_store,
+        &mut built.release,
+        Some(request.program.as_path()),
+        None,
+        &bars,
+    )?;
     report(id, &built, reused_system, &request, &args.target)?;
     match firewall_warning(&args.target.open()?, &built.release) {
         Ok(None) => {}

@@ -11,6 +11,7 @@ use rollout::operator::withdrawal;
 use rollout::status::RolloutStatus;
 use rollout::{ALL, HEAD};
 
+use super::super::families;
 use super::super::outlook::{Outlook, architectures};
 use super::super::output::print_line;
 use super::super::owners::OwnerArgs;
@@ -48,6 +49,7 @@ pub(super) fn run(args: &ReleaseArgs) -> anyhow::Result<()> {
     released.iter().try_for_each(|version| foreign::check_release(&fabric, version))?;
     let new = released.first().context("there is no such version")?;
     let withdrawn = if args.all { withdraw_rollouts(target, &mut signer, new)? } else { Vec::new() };
+    families::check_versions(&fabric, &signer.publication)?;
     args.owners.check(&fabric, &signer.publication)?;
     target.publish(&fabric, signer.publication)?;
     for version in released.iter().filter(|version| !version.complete) {

@@ -85,7 +85,7 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
     let changed = Update { version, root: Some(root), ..Update::default() };
     let (mut release, notes) = update_with_notes(release, changed, &build_store, &bars)
         .context("the changes give no new version, and are discarded")?;
-    let id = add(&args.target, &operator, &build_store, &mut release, None, &bars)?;
+    let id = add(&args.target, &operator, &build_store, &mut release, None, None, &bars)?;
     if args.target.common.json {
         return args.target.print_json(
             &serde_json::json!({ "id": id, "release": release, "notes": notes, "changes": changes }),

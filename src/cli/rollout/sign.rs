@@ -24,7 +24,7 @@ use super::super::failure::Kind;
 use super::super::outlook::{Outlook, architectures};
 use super::super::output::{confirm, print_json, print_line};
 use super::super::target::TargetArgs;
-use super::super::{arch, naming};
+use super::super::{arch, families, naming};
 use super::commands::{Commands, check_syntax};
 use super::members::{Known, Members, octets};
 use super::{BackArgs, FinishArgs, GroupArgs, How, SkipArgs, StartArgs, print};
@@ -120,6 +120,7 @@ pub(super) fn start(args: &StartArgs) -> anyhow::Result<()> {
         Err(error) => return Err(error),
     };
     target.warn_once(super::super::boot_warnings::preview_rollout(&fabric, group, &rollout)?);
+    families::check_versions(&fabric, &publication)?;
     args.owners.check(&fabric, &publication)?;
     if args.dry_run {
         return if target.common.json { print_json(&result) } else { Ok(()) };
@@ -423,6 +424,7 @@ pub(super) fn publish(
     let operator = target.home()?.operator()?;
     let mut signer = Signer::new(fabric, &operator);
     rollouts::sign(&mut signer, group, rollout)?;
+    families::check_versions(fabric, &signer.publication)?;
     target.publish(fabric, signer.publication).map(drop)
 }
 

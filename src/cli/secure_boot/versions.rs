@@ -100,8 +100,15 @@ fn add_version(SignArgs { name, target }: &SignArgs, enrolment: Option<&Enrolmen
     let operator = target.home()?.operator()?;
     let (found, mut release) = versions::find_built(&fabric, name)?;
     release.version = versions::next_version(&fabric, &found.name, &found.version);
-    let id =
-        add(target, &operator, &BuildStore::create(&fabric)?, &mut release, enrolment, &Bars::default())?;
+    let id = add(
+        target,
+        &operator,
+        &BuildStore::create(&fabric)?,
+        &mut release,
+        None,
+        enrolment,
+        &Bars::default(),
+    )?;
     if target.common.json {
         return target.print_json(&json!({ "id": id, "release": release }));
     }
