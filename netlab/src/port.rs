@@ -20,13 +20,15 @@ use crate::{Capture, CaptureOptions, Error, LinkShape, Result, tool};
 /// States of a bridge's port (linux/if_bridge.h).
 const LISTENING: &str = "1";
 const FORWARDING: &str = "3";
+/// The multicast groups that IPv6 has in place of broadcast: all nodes, all routers, DHCPv6, and neighbour discovery.
+const IPV6_LINK_GROUPS: &str = "ff02::1, ff02::2, ff02::1:2, ff02::1:ff00:0/104";
 
 /// What a switch drops at a port.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PortFilter {
-    /// Multicast, but not broadcast.
+    /// Multicast, but neither broadcast nor what IPv6 has in its place: neighbour discovery and DHCPv6.
     pub multicast: bool,
-    /// The replies of DHCP servers, as DHCP snooping does at an untrusted port.
+    /// The replies of DHCP and DHCPv6 servers, as DHCP snooping does at an untrusted port.
     pub dhcp_replies: bool,
 }
 
@@ -243,10 +245,14 @@ impl Port {
         let mut rules = format!(
             "add table netdev filter; add chain netdev filter {port} {{ type filter hook ingress device \"{port}\" priority 0; }}"
         );
-        for (drops, frames) in
-            [(filter.multicast, "meta pkttype multicast"), (filter.dhcp_replies, "udp sport 67 @th,64,8 2")]
-        {
-            rules.extend(drops.then(|| format!("; add rule netdev filter {port} {frames} drop")));
+        let link_groups = format!("ip6 daddr {{ {IPV6_LINK_GROUPS} }} accept");
+        for (applies, rule) in [
+            (filter.dhcp_replies, "udp sport 67 @th,64,8 2 drop"),
+            (filter.dhcp_replies, "udp sport 547 drop"),
+            (filter.multicast, link_groups.as_str()),
+            (filter.multicast, "meta pkttype multicast drop"),
+        ] {
+            rules.extend(applies.then(|| format!("; add rule netdev filter {port} {rule}")));
         }
         tool::finish(self.switch_namespace().command("nft").arg(rules))?;
         Ok(())

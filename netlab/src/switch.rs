@@ -10,7 +10,7 @@ use crate::netns::Namespace;
 use crate::port::{self, Port};
 use crate::shared::{Shared, Stage};
 use crate::wait::{Progress, wait_progress};
-use crate::{Capture, CaptureOptions, Error, Mac, Result};
+use crate::{Capture, CaptureOptions, Error, Mac, Result, tool};
 
 const BRIDGE: &str = "br0";
 /// The bridge of the other half while the switch is split.
@@ -96,6 +96,22 @@ impl Switch {
         *is_split = false;
         drop(is_split);
         self.note(json!({"event": "heal"}));
+        Ok(())
+    }
+
+    /// Drops all IPv4 and ARP frames from now on, at present and later ports, with or without a VLAN tag.
+    ///
+    /// A capture of the switch no longer sees them. That of the sender's [port](Port::capture) does.
+    ///
+    /// # Errors
+    /// When the switch is gone, or the kernel refuses the rules.
+    pub fn drop_ipv4(&self) -> Result<()> {
+        let rules = "add table bridge no_ipv4; \
+                     add chain bridge no_ipv4 frames { type filter hook prerouting priority 0; }; \
+                     add rule bridge no_ipv4 frames ether type { ip, arp } drop; \
+                     add rule bridge no_ipv4 frames vlan type { ip, arp } drop";
+        tool::finish(self.namespace().command("nft").arg(rules))?;
+        self.note(json!({"event": "drop-ipv4"}));
         Ok(())
     }
 

@@ -17,6 +17,9 @@ const TCG_CPU: &str = "max,erms=off,fsrm=off,la57=off";
 /// The core of Ampere Altra. It has all three page sizes, and no pointer authentication, which is slow to emulate.
 const ARM64_CPU: &str = "neoverse-n1";
 
+/// How long OVMF waits before HTTP boot over IPv6, which fails at once while its link-local address is tentative.
+const HTTP_V6_WAIT_MILLIS: u32 = 3000;
+
 /// PCI slot of the first disk of a [`Hardware`].
 const FIRST_DISK_SLOT: usize = 8;
 
@@ -226,8 +229,7 @@ fn firmware(args: &mut Arguments, firmware: &Firmware, hardware: &Hardware, file
         Firmware::Bios if hardware.retries_boot => args.add("-boot", "order=n,reboot-timeout=1000"),
         Firmware::Bios => args.add("-boot", "order=n"),
         Firmware::Uefi(uefi) => {
-            // The arm64 board has no such order, and its firmware would wait five seconds for a key.
-            args.add("-boot", if hardware.is_arm64 { "menu=on,splash-time=0" } else { "order=n" });
+            args.add("-boot", &uefi_boot_options(uefi.boot, hardware));
             if uefi.needs_smm() {
                 args.add("-machine", "smm=on");
                 args.add("-global", "driver=cfi.pflash01,property=secure,value=on");
@@ -240,6 +242,8 @@ fn firmware(args: &mut Arguments, firmware: &Firmware, hardware: &Hardware, file
             let without: &[&str] = match uefi.boot {
                 UefiBoot::PxeV4 => &["IPv6PXESupport"],
                 UefiBoot::HttpV4 => &["IPv4PXESupport", "IPv6PXESupport"],
+                UefiBoot::PxeV6 => &["IPv4Support", "IPv4PXESupport"],
+                UefiBoot::HttpV6 => &["IPv4Support", "IPv4PXESupport", "IPv6PXESupport"],
             };
             for feature in without {
                 args.add("-fw_cfg", &format!("name=opt/org.tianocore/{feature},string=n"));
@@ -252,6 +256,19 @@ fn firmware(args: &mut Arguments, firmware: &Firmware, hardware: &Hardware, file
             }
             args.add("-append", &direct.command_line);
         }
+    }
+}
+
+/// Returns the value of `-boot` for UEFI.
+fn uefi_boot_options(boot: UefiBoot, hardware: &Hardware) -> String {
+    let wait = if boot == UefiBoot::HttpV6 { HTTP_V6_WAIT_MILLIS } else { 0 };
+    if hardware.is_arm64 {
+        // This board has no such order, and its firmware would wait five seconds for a key.
+        format!("menu=on,splash-time={wait}")
+    } else if wait > 0 {
+        format!("order=n,menu=on,splash-time={wait}")
+    } else {
+        "order=n".to_owned()
     }
 }
 
@@ -351,6 +368,18 @@ mod tests {
         let http = Uefi { boot: UefiBoot::HttpV4, ..Uefi::default() };
         let http = line(&MachineSpec::new("a", Firmware::Uefi(http)));
         assert!(http.contains("IPv4PXESupport,string=n"), "{http}");
+    }
+
+    #[test]
+    fn uefi_over_ipv6_has_no_ipv4_and_waits_only_for_http_boot() {
+        for uefi in [Uefi::default(), Uefi::secure_boot()] {
+            for (boot, is_http) in [(UefiBoot::PxeV6, false), (UefiBoot::HttpV6, true)] {
+                let line = line(&MachineSpec::new("a", Firmware::Uefi(Uefi { boot, ..uefi.clone() })));
+                assert!(line.contains("/IPv4Support,string=n"), "{line}");
+                assert_eq!(line.contains("/IPv6PXESupport,string=n"), is_http, "{line}");
+                assert_eq!(line.contains("menu=on,splash-time=3000"), is_http, "{line}");
+            }
+        }
     }
 
     #[test]

@@ -96,6 +96,10 @@ pub enum UefiBoot {
     PxeV4,
     /// HTTP boot over IPv4 first; no PXE.
     HttpV4,
+    /// PXE over IPv6 first; no IPv4. A loader with its own network stack, such as iPXE, may still use IPv4.
+    PxeV6,
+    /// HTTP boot over IPv6; no PXE and no IPv4. The firmware first waits three seconds.
+    HttpV6,
 }
 
 /// A kernel that QEMU loads.

@@ -1,10 +1,10 @@
 //! Labs without machines: hosts, cables, split switches, shaped links, captures, events.
 
 use std::io::{Read, Write};
-use std::net::{Shutdown, SocketAddrV4, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use netlab::{Error, Impairment, Lab, LinkShape, Result, ready_or_skip, wait_until};
+use netlab::{Error, Impairment, Lab, LinkShape, PortFilter, Result, ready_or_skip, wait_until};
 
 use nix::sys::socket::{setsockopt, sockopt};
 
@@ -83,6 +83,40 @@ fn a_split_switch_isolates_its_halves_until_it_heals() -> Result<()> {
         Some(word).filter(|word| word == "after" || word == "lost")
     })?;
     assert_eq!(received, "after");
+    Ok(())
+}
+
+/// Neighbour discovery needs multicast, so it must also pass a port that filters that.
+#[test]
+fn a_switch_without_ipv4_carries_only_ipv6() -> Result<()> {
+    if !ready_or_skip()? {
+        return Ok(());
+    }
+    let lab = Lab::new("no-ipv4")?;
+    let switch = lab.switch("sw0")?;
+    let (a, b) = two_hosts(&lab, &switch)?;
+    let at_a = socket(&a);
+    let at_b = socket(&b);
+    reaches(&at_a, &at_b, B, "before")?;
+    switch.drop_ipv4()?;
+    at_a.send_to(b"lost", SocketAddrV4::new(B, 4000)).unwrap();
+
+    for (host, address) in [(&a, "fd31::1/64"), (&b, "fd31::2/64")] {
+        host.port().filter(PortFilter { multicast: true, dhcp_replies: true })?;
+        host.namespace().ip(&["address", "add", address, "dev", host.interface(), "nodad"])?;
+    }
+    let sender = a.run_in(|| UdpSocket::bind("[fd31::1]:4001"))?.unwrap();
+    let receiver = b.run_in(|| UdpSocket::bind("[fd31::2]:4001"))?.unwrap();
+    receiver.set_nonblocking(true).unwrap();
+    let mut buffer = [0; 100];
+    wait_until("a datagram over IPv6", LONG, || {
+        sender.send_to(b"after", "[fd31::2]:4001").ok()?;
+        receiver.recv(&mut buffer).ok()
+    })?;
+    // Frames of one sender keep their order, so the lost one would have arrived by now.
+    while let Ok(length) = at_b.recv(&mut buffer) {
+        assert_eq!(&buffer[..length], b"before");
+    }
     Ok(())
 }
 
