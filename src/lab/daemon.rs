@@ -3,6 +3,7 @@
 //! | module | owns |
 //! |---|---|
 //! | [`request`] | requests and responses |
+//! | `addresses` | IPv4 and IPv6 addresses, by the fabric's configuration |
 //! | `bmcs` | the emulated BMCs of machines |
 //! | `cables` | rates, faults, splits |
 //! | `inspect` | node states and metrics |
@@ -12,6 +13,7 @@
 //!
 //! The daemon is the first process of its namespaces: when it exits, the kernel kills and removes everything in them.
 
+mod addresses;
 mod bmcs;
 mod cables;
 mod inspect;
@@ -38,6 +40,7 @@ use crate::show::Show;
 use crate::site::Report;
 use crate::topology::{Admit, HostSection, Topology, matches, router};
 use crate::{damage, spawn_up};
+use addresses::{add_ipv6, families_at};
 use cables::{Cable, block, shape};
 use request::{Answer, Executed, Power, Request, Service, State, send};
 
@@ -98,8 +101,12 @@ impl Daemon {
     pub fn new(topology: Topology, program: &Path, home: &Path, keep: Option<&Path>) -> anyhow::Result<Self> {
         let lab = Lab::keeping(topology.name(), keep)?;
         let mut switches = BTreeMap::new();
-        for name in topology.switch.keys() {
-            switches.insert(name.get_ref().clone(), lab.switch(name.get_ref())?);
+        for (name, text) in &topology.switch {
+            let switch = lab.switch(name.get_ref())?;
+            if text.ipv4 == Some(false) {
+                switch.drop_ipv4()?;
+            }
+            switches.insert(name.get_ref().clone(), switch);
         }
         let mut uplinks = BTreeMap::new();
         for (name, text) in &topology.switch {
@@ -260,6 +267,8 @@ impl Daemon {
     ) -> anyhow::Result<Vec<Process>> {
         let is_router = self.topology.router.is_some() && name == router::ROUTER;
         let keeps_mac = is_router || self.topology.is_site_host(name);
+        let configuration = self.configuration();
+        let mut options: Vec<&str> = text.options.iter().map(String::as_str).collect();
         for (number, above) in text.switch.get_ref().0.iter().enumerate() {
             let interface = format!("eth{number}");
             let port =
@@ -271,6 +280,16 @@ impl Daemon {
             if let Some(address) = addresses.get(number) {
                 if let Some(mac) = router::mac_at(address).filter(|_| keeps_mac) {
                     host.namespace().ip(&["link", "set", &interface, "address", &mac])?;
+                }
+                let families = families_at(configuration.as_ref(), address);
+                // A node adds its IPv6 address by itself. Without IPv4 it takes the written address as its number.
+                if !text.node || number > 0 {
+                    add_ipv6(host, &interface, address, families)?;
+                } else if !families.has_ipv4() {
+                    if !options.iter().any(|option| option.starts_with("--address")) {
+                        options.extend(["--address", address.as_str()]);
+                    }
+                    continue;
                 }
                 host.namespace().ip(&["address", "add", address, "dev", &interface])?;
                 let gateway =
@@ -287,13 +306,16 @@ impl Daemon {
         self.connect_to_bmcs(host)?;
         let mut processes = Vec::new();
         if text.node {
-            let options: Vec<&str> = text.options.iter().map(String::as_str).collect();
             let home = self.home_of(name)?;
             processes.push(spawn_up(host, &self.program, &home, &self.state_of(name), &options)?);
         }
         if let Some(run) = &text.run {
+            let run = match &configuration {
+                Some(configuration) if is_router => self.topology.router_with_ipv6(run, configuration),
+                _ => run.clone(),
+            };
             let mut command = host.command("sh");
-            command.args(["-c", run]).envs(self.environment(name)?);
+            command.args(["-c", run.as_str()]).envs(self.environment(name)?);
             processes.push(host.spawn("run", &mut command)?);
         }
         Ok(processes)

@@ -17,6 +17,7 @@ use crate::daemon::Daemon;
 use crate::probe::HEALTH_LIMIT;
 use crate::show::Show;
 use crate::topology::devices::{CardModel, Disk};
+use crate::topology::families::Network;
 
 /// Names of the nodes in [`topology`].
 const ORIGIN: &str = "origin";
@@ -73,6 +74,16 @@ pub fn topology(
          [machine.{first}]\nswitch = \"switch\"\non = false\nimage = \"{image}\"\n\
          [machine.{UEFI}]\nswitch = \"switch\"\non = false\nimage = \"{image}\"\nfirmware = \"uefi\"\n"
     )
+}
+
+/// Returns the lines before [`topology`] that give it this `network`. UEFI boots over IPv6 wherever it can.
+#[must_use]
+pub fn network_lines(network: Network) -> &'static str {
+    match network {
+        Network::Ipv4 => "",
+        Network::Both => "network = \"both\"\ndefaults.boot-over = \"ipv6\"\n",
+        Network::Ipv6 => "network = \"ipv6\"\n",
+    }
 }
 
 /// Returns the name of the machine that boots first.

@@ -6,6 +6,7 @@ mod arch;
 mod check;
 pub mod configuration;
 pub mod devices;
+pub mod families;
 pub mod needs;
 pub(crate) mod router;
 pub mod secure_boot;
@@ -30,6 +31,7 @@ use crate::units::{Mebibytes, Time};
 use arch::ArchName;
 use check::Mistakes;
 use devices::{CardModel, Disk};
+use families::{BootOver, Network};
 use router::RouterSection;
 use secure_boot::SecureBoot;
 use site::SiteSection;
@@ -53,6 +55,8 @@ pub struct Topology {
     pub admit: Admit,
     /// The configuration of the cluster: a file or a folder.
     pub(crate) config: Option<Spanned<PathBuf>>,
+    /// The kinds of addresses, if the lab writes the configuration.
+    pub(crate) network: Option<Spanned<Network>>,
     /// Images to build, by name.
     pub image: BTreeMap<String, ImageSource>,
     /// Default settings for machines.
@@ -105,6 +109,8 @@ pub(crate) struct Defaults {
     arch: Option<ArchName>,
     /// Their firmware.
     pub(crate) firmware: Option<FirmwareKind>,
+    /// The family over which their UEFI boots.
+    pub(crate) boot_over: Option<BootOver>,
     /// Their memory.
     pub(crate) memory: Option<Mebibytes>,
     /// The model of their network cards.
@@ -146,6 +152,8 @@ pub(crate) struct SwitchSection {
     pub(crate) rate: Option<Rate>,
     /// Its subnet behind the router.
     pub(crate) subnet: Option<Spanned<Ipv4Net>>,
+    /// Whether it forwards IPv4 and ARP.
+    pub(crate) ipv4: Option<bool>,
     /// Whether it forwards multicast.
     pub(crate) multicast: Option<bool>,
     /// The hosts and machines whose DHCP replies it forwards, if not all. It always forwards those from other switches.
@@ -189,6 +197,8 @@ pub struct MachineSection {
     arch: Option<ArchName>,
     /// Its firmware.
     pub(crate) firmware: Option<FirmwareKind>,
+    /// The family over which its UEFI boots.
+    pub(crate) boot_over: Option<BootOver>,
     /// Its memory.
     pub(crate) memory: Option<Mebibytes>,
     /// Its processors.

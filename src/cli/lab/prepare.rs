@@ -13,6 +13,7 @@ use image::secure_boot::Keys;
 use lab::topology::Topology;
 use lab::topology::secure_boot::EXPORTED;
 use operator::home::Home;
+use operator::publish::Fabric;
 
 /// Creates the fabric that `topology` describes in the new directory `home`. Paths in its commands are relative to `folder`.
 pub(super) fn fabric(topology: &Topology, folder: &Path, home: &Path) -> anyhow::Result<()> {
@@ -45,8 +46,10 @@ pub(super) fn configure(topology: &Topology, home: &Path) -> anyhow::Result<()> 
     if topology.needs_secure_boot() {
         operate(home, &["secure-boot", "export", &home.join(EXPORTED).to_string_lossy()], &[])?;
     }
+    let own = Home::at(Some(home))?;
+    let settings = Fabric::of(own.store()?, own.trust_root()?)?.settings()?;
     let text = tempfile::tempdir()?;
-    folder::write(text.path(), &topology.configuration()?)?;
+    folder::write(text.path(), &topology.configuration_for(&settings)?)?;
     operate(home, &["config", "set", "--yes", &text.path().to_string_lossy()], &[])
 }
 

@@ -18,12 +18,14 @@ use lab::boot_watch::Failure;
 use lab::daemon::Daemon;
 use lab::page::{escape, page};
 use lab::rehearsal::{
-    Attempt, IN_SITE, Rehearsal, WITH_DISPLAY, WITH_FACTORY_KEYS, WITH_SECURE_BOOT, first_machine, topology,
+    Attempt, IN_SITE, Rehearsal, WITH_DISPLAY, WITH_FACTORY_KEYS, WITH_SECURE_BOOT, first_machine,
+    network_lines, topology,
 };
 use lab::sandbox::{Prerequisites, STOPPED, WorkDir};
 use lab::site::Report;
 use lab::topology::Topology;
 use lab::topology::devices::{CardModel, Disk, check_disks};
+use lab::topology::families::Network;
 use lab::topology::needs::{self, Feature};
 use model::foreign::Manifest;
 use model::root_memory;
@@ -110,6 +112,9 @@ pub(super) struct Args {
     /// Boot beside a site's DHCP server, and check the leases
     #[arg(long, conflicts_with = "expect")]
     site: bool,
+    /// ipv4, both or ipv6
+    #[arg(long, value_name = "KIND", value_enum, default_value_t, hide_possible_values = true)]
+    network: Network,
     /// Timeout for becoming healthy
     #[arg(long, value_name = "SECONDS", default_value = "600")]
     patience: u64,
@@ -182,6 +187,10 @@ fn report_error(args: &Args, why: &str) -> anyhow::Result<()> {
 fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
     crate::cli::rollout::commands::check_syntax("--health", &args.health)?;
     ensure!(args.expect.as_ref().is_none_or(|text| !text.trim().is_empty()), "--expect needs a text");
+    ensure!(
+        !args.site || args.network == Network::Ipv4,
+        "the site has only IPv4: leave out --network or --site"
+    );
     check_disks(&args.disks).map_err(anyhow::Error::msg)?;
     if is_source(args) && !args.build.iter().any(|word| word.starts_with("--program")) {
         crate::cli::own_program::check()?;
@@ -278,6 +287,7 @@ fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
     let file = work.path().join(TOPOLOGY);
     let mut text =
         topology(booted, release.arch, memory_mib, args.card, &args.disks, &args.health, args.patience);
+    text.insert_str(0, network_lines(args.network));
     if version.is_foreign() {
         text.push_str(WITH_DISPLAY);
     }

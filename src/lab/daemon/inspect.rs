@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::ensure;
+use model::families::number_in;
 use netlab::Process;
 
+use super::addresses::main_address;
 use super::request::{Measure, NodeStatus};
 use super::{Daemon, Node, On};
 use crate::boot_watch::{BootWatch, console_tail};
@@ -40,7 +42,9 @@ impl Daemon {
                     copy = event.number("bytes").unwrap_or(0).max(copy);
                     let sources = event.field("sources").and_then(serde_json::Value::as_array);
                     let is_far = |source: &&serde_json::Value| {
-                        inside.len() == 1 || inside.values().all(|own| source["address"] != own.as_str())
+                        let address = source["address"].as_str().and_then(|it| it.parse().ok());
+                        let number = address.map(|address| number_in(address).to_string());
+                        inside.len() == 1 || inside.values().all(|own| Some(own) != number.as_ref())
                     };
                     let far = sources.into_iter().flatten().filter(is_far);
                     received += far.filter_map(|source| source["bytes"].as_u64()).sum::<u64>();
@@ -72,6 +76,7 @@ impl Daemon {
                 ..NodeStatus::default()
             })
         });
+        let configuration = self.configuration();
         let nodes = self.nodes.lock().clone();
         let machines = self.topology.machines();
         let nodes = nodes.into_iter().map(|(name, node)| {
@@ -81,7 +86,8 @@ impl Daemon {
                 (None, Some(machine)) => self.inspect_machine(&name, machine.text, &node),
                 (None, None) => NodeStatus::default(),
             };
-            Ok(NodeStatus { name, ..status })
+            let address = main_address(configuration.as_ref(), status.address.clone());
+            Ok(NodeStatus { name, address, ..status })
         });
         switches.chain(nodes).collect()
     }

@@ -10,6 +10,7 @@ use super::cables::shape;
 use super::{Daemon, Node, On};
 use crate::topology::FirmwareKind;
 use crate::topology::devices::serials;
+use crate::topology::families::BootOver;
 use crate::topology::secure_boot::{EXPORTED, SecureBoot};
 use crate::units::Mebibytes;
 
@@ -22,7 +23,12 @@ impl Daemon {
         let machine =
             machines.iter().find(|machine| machine.name == name).context("there is no such machine")?;
         let text = machine.text;
-        let uefi = |boot| {
+        let uefi = |over_ipv4: UefiBoot, over_ipv6: UefiBoot| {
+            let family = self.topology.boot_over(text, self.configuration().as_ref());
+            let boot = match family.with_context(|| format!("machine {name}"))? {
+                BootOver::Ipv4 => over_ipv4,
+                BootOver::Ipv6 => over_ipv6,
+            };
             let new = match self.topology.secure_boot_of(text) {
                 SecureBoot::Off if self.topology.is_arm64(text) => Uefi::arm64(),
                 SecureBoot::Off => Uefi::default(),
@@ -38,8 +44,8 @@ impl Daemon {
         };
         let firmware = match self.topology.firmware_of(text) {
             FirmwareKind::Bios => Firmware::Bios,
-            FirmwareKind::Uefi => uefi(UefiBoot::PxeV4)?,
-            FirmwareKind::UefiHttp => uefi(UefiBoot::HttpV4)?,
+            FirmwareKind::Uefi => uefi(UefiBoot::PxeV4, UefiBoot::PxeV6)?,
+            FirmwareKind::UefiHttp => uefi(UefiBoot::HttpV4, UefiBoot::HttpV6)?,
         };
         let mut spec = MachineSpec::new(name, firmware)
             .memory_mib(self.topology.memory_of(text))

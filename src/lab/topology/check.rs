@@ -44,6 +44,7 @@ impl Topology {
         for (name, host) in &self.host {
             self.check_host(name.get_ref(), host, mistakes);
         }
+        self.check_families(mistakes);
         mistakes.check_disks("defaults.disks", self.defaults.disks.as_ref());
         for (name, machine) in &self.machine {
             self.check_machine(name.get_ref(), machine, mistakes);

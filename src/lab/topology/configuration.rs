@@ -11,6 +11,7 @@ use fabric::trust::ConfigurationFiles;
 use toml::de::DeTable;
 
 use super::Topology;
+use super::families::keep_network;
 use crate::probe::{KERNEL_ARGS, health_files};
 
 /// The configuration file for the settings that the lab adds.
@@ -23,11 +24,11 @@ const OWN_CONSOLES: &str = "# Each image names its own console.\n";
 const BMCS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
 
 impl Topology {
-    /// Returns the files of the configuration.
+    /// Returns the files of the configuration, without what `network` adds.
     ///
     /// # Errors
     /// If the cluster's configuration cannot be read, or leaves no room for the lab's kernel arguments.
-    pub fn configuration(&self) -> anyhow::Result<ConfigurationFiles> {
+    pub(crate) fn configuration(&self) -> anyhow::Result<ConfigurationFiles> {
         let mut files =
             self.config.as_ref().map(|path| folder::read(path.get_ref())).transpose()?.unwrap_or_default();
         anyhow::ensure!(
@@ -79,10 +80,11 @@ impl Topology {
 
 /// Adds the lab's entries in the `active` configuration of a running lab to the `files` that replace it.
 ///
-/// The lab's subnets, and its names, images, groups and BMCs of machines stay unless `files` sets them.
+/// The lab's subnets and prefixes, and its names, images, groups and BMCs of machines stay unless `files` sets them.
 pub fn keep_own_entries(files: &mut ConfigurationFiles, active: &ConfigurationFiles) {
     // Files that were exported from the lab have its entries already.
     let Some(earlier) = active.get(OWN).filter(|_| !files.contains_key(OWN)) else { return };
+    keep_network(files, active);
     let parse = |content: &[u8]| String::from_utf8_lossy(content).parse::<toml::Table>().unwrap_or_default();
     let sections = |table: &toml::Table, kind: &str| {
         table.get(kind).and_then(toml::Value::as_table).cloned().unwrap_or_default()

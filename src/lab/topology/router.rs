@@ -1,4 +1,5 @@
 //! The section `[router]`: one host between all switches that have a `subnet`, with a DHCP relay.
+//! Where a subnet has a prefix, it also routes IPv6, advertises itself and relays DHCPv6.
 //!
 //! Each such switch gets an uplink to a switch of its own, to which only the router is connected. So the rate, the faults
 //! and the metrics of uplinks apply to the cable between rack and router.
@@ -7,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 
-use config::configuration::OneOrMany;
+use config::configuration::{Configuration, OneOrMany};
 use ipnet::Ipv4Net;
 use serde::Deserialize;
 use toml::Spanned;
@@ -141,12 +142,38 @@ impl Topology {
         }
     }
 
+    /// Returns where the relay forwards the requests of `subnet`. The nodes inside of it hear them anyway.
+    fn relay_targets(&self, subnet: Ipv4Net) -> Vec<Ipv4Addr> {
+        let named = self.router.iter().flat_map(|router| &router.relay_to.get_ref().0);
+        named.filter_map(|it| self.address_of(it)).filter(|target| !subnet.contains(target)).collect()
+    }
+
+    /// Returns the router's command `run` with IPv6 for the subnets that have a prefix in `configuration`.
+    pub(crate) fn router_with_ipv6(&self, run: &str, configuration: &Configuration) -> String {
+        let ipv6 = |number: Ipv4Addr| configuration.families_at(number).ipv6(number);
+        let mut options = String::new();
+        for (_, subnet) in self.routed() {
+            let Some(own) = ipv6(router_of(subnet)) else { continue };
+            // dnsmasq sets the flag M only for a range. A static one has no addresses to give.
+            let _ = write!(options, " --dhcp-range={own},static");
+            for target in self.relay_targets(subnet).into_iter().filter_map(ipv6) {
+                let _ = write!(options, " --dhcp-relay={own},{target}");
+            }
+        }
+        if options.is_empty() {
+            return run.to_owned();
+        }
+        // Where it relays nothing, it would answer that it has no address, and iPXE takes the first answer.
+        format!(
+            "sysctl -qw net.ipv6.conf.all.forwarding=1 && {run} --enable-ra --leasefile-ro \
+             '--dhcp-ignore=tag:!known'{options}"
+        )
+    }
+
     /// Adds the router's host and switches to a checked topology.
     pub(super) fn add_router(&mut self) {
         let Some(RouterSection { relay_to }) = &self.router else { return };
         let at = relay_to.span();
-        let targets = relay_to.get_ref().0.iter().filter_map(|it| self.address_of(it));
-        let targets: Vec<Ipv4Addr> = targets.collect();
         let routed: Vec<_> = self.routed().map(|(name, subnet)| (name.clone(), subnet)).collect();
         let mut run =
             "sysctl -qw net.ipv4.ip_forward=1 && exec dnsmasq --no-daemon --conf-file=/dev/null --port=0"
@@ -159,7 +186,7 @@ impl Topology {
             addresses.push(format!("{}/{}", router_of(subnet), subnet.prefix_len()));
             self.switch.entry(name).or_default().uplink = Some(above.clone());
             self.switch.insert(above, SwitchSection::default());
-            for target in targets.iter().filter(|target| !subnet.contains(*target)) {
+            for target in self.relay_targets(subnet) {
                 // Writing to a string cannot fail.
                 let _ = write!(run, " --dhcp-relay={},{target}", router_of(subnet));
             }
@@ -195,8 +222,6 @@ impl Topology {
 mod tests {
     use std::path::Path;
 
-    use config::configuration::Configuration;
-
     use super::super::configuration::keep_own_entries;
     use super::*;
 
@@ -220,6 +245,21 @@ mod tests {
         let address = read.addresses_of("m")[0];
         assert_eq!(read.gateway_of(address, None), topology.gateway_at("b"));
         assert_eq!(read.rack_of(Some("m"), Some(address)), "10.88.1.0-24");
+    }
+
+    #[test]
+    fn the_router_advertises_and_relays_where_subnets_have_a_prefix() {
+        let command = |network: &str| {
+            let topology = parse(&format!("network = '{network}'\n{RACKS}")).unwrap();
+            let settings = fabric::trust::Settings::default_for_bare_switch("test");
+            let files = topology.configuration_for(&settings).unwrap();
+            topology.router_with_ipv6("dnsmasq", &Configuration::read(&files, &settings).unwrap())
+        };
+        assert_eq!(command("ipv4"), "dnsmasq");
+        let both = command("both");
+        let of_b =
+            "--dhcp-range=fd4c:a58:100::a58:101,static --dhcp-relay=fd4c:a58:100::a58:101,fd4c:a4d::a4d:2";
+        assert!(both.contains("dnsmasq --enable-ra") && both.ends_with(of_b), "{both}");
     }
 
     #[test]

@@ -24,6 +24,6 @@ impl Topology {
             (name, _) => Err(format!("the lab has no [image.{name}]{}", known(self.image.keys()))),
         };
         let checks = Checks { settings, image, allows_private_keys: false, is_thorough: false };
-        Configuration::review(&self.configuration()?, &checks).map(drop)
+        Configuration::review(&self.configuration_for(settings)?, &checks).map(drop)
     }
 }
