@@ -20,6 +20,7 @@ mod health;
 mod identity;
 mod images;
 mod interop;
+mod ipv6;
 mod kubernetes;
 mod lazy;
 mod network;

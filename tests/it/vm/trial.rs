@@ -9,13 +9,13 @@ use crate::cluster::assets::{Assets, RootKind};
 
 use crate::parts::{User, done, refused, run};
 
-fn verdict(output: &Output) -> serde_json::Value {
+pub(super) fn verdict(output: &Output) -> serde_json::Value {
     let shown = String::from_utf8_lossy(&output.stderr);
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {shown}"))
 }
 
 /// Makes an unprivileged user, with a kernel and `root.tar` in the home directory.
-fn user_with_parts(root: RootKind) -> User {
+pub(super) fn user_with_parts(root: RootKind) -> User {
     let assets = Assets::find(Path::new(env!("CARGO_BIN_EXE_bootfabric"))).unwrap();
     let user = User::new();
     fs::copy(assets.root(root).unwrap(), user.path("root.tar")).unwrap();
