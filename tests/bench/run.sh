@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures a program, and prints the tables of docs/benchmarks.md. `make bench` runs it with that of the packages.
 #
-#   tests/bench/run.sh PROGRAM [SECTION...]     login cold-start simulation swarm rest dhcp files import whole-way secure-boot tests
+#   tests/bench/run.sh PROGRAM [SECTION...]     login cold-start simulation swarm rest dhcp files import whole-way secure-boot ipv6 tests
 #
 # The chart of the README goes to target/cold-start.svg. The top of each benchmark lists the variables that change it.
 set -euo pipefail
@@ -9,7 +9,7 @@ BOOTFABRIC_PROGRAM=$(realpath -e "$1")
 export BOOTFABRIC_PROGRAM
 shift
 cd "$(dirname "$0")/../.."
-[ $# -gt 0 ] || set -- login cold-start simulation swarm rest dhcp files import whole-way secure-boot tests
+[ $# -gt 0 ] || set -- login cold-start simulation swarm rest dhcp files import whole-way secure-boot ipv6 tests
 
 # The benchmarks only drive the program, so they share their libraries with the tests.
 bench() {
@@ -34,7 +34,7 @@ echo "The program has $(($(stat -c %s "$BOOTFABRIC_PROGRAM") / 1000000)) MB."
 for section in "$@"; do
     printf '\n## %s\n' "$section"
     case $section in
-        login | rest | dhcp | import) bench "$section" ;;
+        login | rest | dhcp | import | ipv6) bench "$section" ;;
         whole-way) bench whole_way ;;
         cold-start) PLOT=$PWD/target/cold-start.svg bench cold_start ;;
         swarm) bench swarm crowd gigabit single late straggler loss kill pair ;;
