@@ -84,7 +84,6 @@ impl Topology {
 pub fn keep_own_entries(files: &mut ConfigurationFiles, active: &ConfigurationFiles) {
     // Files that were exported from the lab have its entries already.
     let Some(earlier) = active.get(OWN).filter(|_| !files.contains_key(OWN)) else { return };
-    keep_network(files, active);
     let parse = |content: &[u8]| String::from_utf8_lossy(content).parse::<toml::Table>().unwrap_or_default();
     let sections = |table: &toml::Table, kind: &str| {
         table.get(kind).and_then(toml::Value::as_table).cloned().unwrap_or_default()
@@ -132,6 +131,8 @@ pub fn keep_own_entries(files: &mut ConfigurationFiles, active: &ConfigurationFi
     for (name, _) in health_files("", 0) {
         files.extend(active.get(name).map(|content| (name.to_owned(), content.clone())));
     }
+    // Last, because its prefixes would count as sections of `files`.
+    keep_network(files, active);
 }
 
 /// Returns the lab's kernel arguments that fit beside those of every machine in `files`.
