@@ -10,6 +10,7 @@
 
 mod claims;
 mod dhcp;
+mod dhcpv6;
 mod files;
 mod services;
 mod texts;
@@ -22,6 +23,7 @@ const TARGETS: &[(&str, Target)] = &[
     ("claims", |bytes| claims::claim(bytes).or_else(|| claims::answer(bytes))),
     ("csv", config::import::fuzz::csv),
     ("dhcp", dhcp::run),
+    ("dhcpv6", dhcpv6::run),
     ("frames", fabric::swarm::fuzz::frame),
     ("http", |bytes| services::http(bytes).or_else(|| fabric::exchange::http::fuzz::response(bytes))),
     ("import", config::import::fuzz::any),
