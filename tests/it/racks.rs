@@ -2,6 +2,7 @@
 
 mod cards;
 mod firewalls;
+pub(crate) mod network;
 pub(crate) mod site;
 
 use std::net::Ipv4Addr;

@@ -17,6 +17,7 @@ use anyhow::{Context, ensure};
 use self::plan::Plan;
 use self::world::World;
 use crate::dice::Dice;
+use crate::racks::network::Network;
 
 /// Actions between two checks.
 const ACTIONS_IN_ROUND: u64 = 12;
@@ -26,7 +27,13 @@ const LONGEST_PAUSE_MILLIS: usize = 6_000;
 #[test]
 #[ignore = "verify: only a crowd shows that no single node, dead or sick, stops a boot"]
 fn soak_a_short_storm_stops_no_boot_and_loses_no_image() -> anyhow::Result<()> {
-    run(&Plan::new(0, 5)?)
+    run(&Plan::new(0, 5, Network::Ipv4)?)
+}
+
+#[test]
+#[ignore = "soak: 48 agents for five minutes"]
+fn soak_a_storm_without_ipv4_stops_no_boot_and_loses_no_image() -> anyhow::Result<()> {
+    run(&Plan::new(4, 5, Network::Ipv6)?)
 }
 
 /// Defines a long storm for each seed.
@@ -35,7 +42,7 @@ macro_rules! long_storms {
         $(#[test]
         #[ignore = "soak: 48 agents for a quarter of an hour"]
         fn $name() -> anyhow::Result<()> {
-            run(&Plan::new($seed, 15)?)
+            run(&Plan::new($seed, 15, Network::Ipv4)?)
         })*
     };
 }

@@ -1,17 +1,19 @@
 //! Racks behind a router, and machines in namespaces that get a lease, follow their boot script and run the real agent.
 
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
 use bootfabric::node::config::NodeConfig;
 use ipnet::Ipv4Net;
+use model::families::Families;
 use netlab::{Host, Lab, Port, PortFilter, Process, Switch, wait_until};
 use node::control::{Request, ask_node};
 use serde_json::Value;
 
+use super::network::{Network, add_address};
 use crate::dhcp_lab::PATIENCE;
 use crate::released::NEW;
 use crate::released::operator::{Operator, PARTS, each, get};
@@ -33,10 +35,11 @@ pub(crate) enum Relay {
     Isc,
 }
 
-/// Switches without multicast, and their router.
+/// Switches and their router. Only IPv6 makes them pass multicast.
 pub(crate) struct Racks {
     pub(crate) switches: Vec<Switch>,
     pub(crate) router: Host,
+    pub(crate) network: Network,
     /// The router's address in each rack.
     subnets: Vec<Ipv4Net>,
     legs: Vec<Port>,
@@ -61,6 +64,12 @@ pub(super) struct Site {
 impl Racks {
     /// Makes one rack for each address of the router.
     pub(crate) fn with_subnets(lab: &Lab, addresses: &[&str]) -> anyhow::Result<Self> {
+        Self::with_network(lab, addresses, Network::Ipv4)
+    }
+
+    /// The same with any kind of network.
+    pub(crate) fn with_network(lab: &Lab, addresses: &[&str], network: Network) -> anyhow::Result<Self> {
+        let subnets: Vec<Ipv4Net> = addresses.iter().map(|it| it.parse().unwrap()).collect();
         let switches = (0..addresses.len())
             .map(|rack| lab.switch(&format!("rack{rack}")))
             .collect::<Result<Vec<_>, _>>()?;
@@ -69,11 +78,27 @@ impl Racks {
         for (rack, switch) in switches.iter().enumerate() {
             let interface = format!("eth{rack}");
             legs.extend((rack > 0).then(|| router.connect(switch, &interface)).transpose()?);
-            router.namespace().ip(&["address", "add", addresses[rack], "dev", &interface])?;
-            legs[rack].filter(PortFilter { multicast: true, dhcp_replies: false })?;
+            for address in network.families(subnets[rack]).on_link(subnets[rack]) {
+                add_address(&router, &interface, address)?;
+            }
+            legs[rack].filter(network.filter())?;
         }
         router.run_in(|| fs::write("/proc/sys/net/ipv4/ip_forward", "1"))??;
-        Ok(Self { switches, router, subnets: addresses.iter().map(|it| it.parse().unwrap()).collect(), legs })
+        if network != Network::Ipv4 {
+            router.run_in(|| fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1"))??;
+        }
+        Ok(Self { switches, router, network, subnets, legs })
+    }
+
+    /// Returns the kinds of addresses in `rack`. One without the relay has only IPv4.
+    pub(crate) fn families(&self, rack: usize) -> Families {
+        self.subnets.get(rack).map_or(Families::Ipv4, |subnet| self.network.families(*subnet))
+    }
+
+    /// Returns the addresses of the host with this `number`.
+    fn addresses(&self, number: Ipv4Addr) -> Vec<IpAddr> {
+        let rack = self.subnets.iter().position(|subnet| subnet.contains(&number));
+        rack.map_or(Families::Ipv4, |rack| self.families(rack)).addresses(number)
     }
 
     /// Adds a rack in which the router has `address`, but which the relay and the `[subnet]` sections leave out.
@@ -87,27 +112,33 @@ impl Racks {
         Ok(switch)
     }
 
-    /// Returns the `[subnet]` sections.
+    /// Returns the `[subnet]` sections, after the field `ipv4`.
     pub(crate) fn sections(&self) -> String {
         let section = |router: &Ipv4Net| {
             let [first, last] = [15, 249].map(|host| router.hosts().nth(host).unwrap());
+            let ipv6 = self.network.prefix_field(*router);
             format!(
-                "subnet.'{}' = {{pools = '{first}-{last}', routers = '{}'}}\n",
+                "subnet.'{}' = {{pools = '{first}-{last}', routers = '{}'{ipv6}}}\n",
                 router.trunc(),
                 router.addr()
             )
         };
-        self.subnets.iter().map(section).collect()
+        let sections: String = self.subnets.iter().map(section).collect();
+        format!("{}{sections}", self.network.ipv4_field())
     }
 
+    /// Starts a relay. That of ISC relays only IPv4.
     pub(crate) fn relay(&self, relay: Relay, targets: &[Ipv4Addr]) -> anyhow::Result<Process> {
         let racks = 0..self.switches.len();
-        let targets = targets.iter().map(Ipv4Addr::to_string);
         let (program, arguments, ready): (_, Vec<String>, _) = match relay {
             Relay::Dnsmasq => {
-                let pairs = self.subnets.iter().flat_map(|own| {
-                    targets.clone().map(move |to| format!("--dhcp-relay={},{to}", own.addr()))
-                });
+                let mut pairs = Vec::new();
+                for router in &self.subnets {
+                    for target in targets {
+                        let both = self.addresses(router.addr()).into_iter().zip(self.addresses(*target));
+                        pairs.extend(both.map(|(own, to)| format!("--dhcp-relay={own},{to}")));
+                    }
+                }
                 (
                     "dnsmasq",
                     ["-d", "-C", "/dev/null", "--port=0"]
@@ -126,7 +157,7 @@ impl Racks {
                         .map(String::from)
                         .into_iter()
                         .chain(interfaces)
-                        .chain(targets)
+                        .chain(targets.iter().map(Ipv4Addr::to_string))
                         .collect(),
                     "fallback",
                 )

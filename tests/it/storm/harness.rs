@@ -1,4 +1,4 @@
-//! Routed racks without multicast, whose bare machines boot as firmware does and then run the real agent.
+//! Routed racks, whose bare machines boot as firmware does and then run the real agent.
 //!
 //! A [`Site`] has the racks, the operator's [`Home`] and the [`Machine`]s. Tests learn the truth from the machines'
 //! processes and stores, never from what the program says about them.
@@ -8,6 +8,7 @@ mod boot;
 mod built;
 mod colleague;
 mod dhcp;
+mod dhcpv6;
 mod guest_rack;
 mod home;
 mod http;

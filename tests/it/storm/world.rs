@@ -16,7 +16,7 @@ use crate::dice::Dice;
 /// The racks that run from the beginning, and those that come later.
 pub(super) const FIRST_RACKS: usize = 4;
 pub(super) const RACKS: usize = FIRST_RACKS + 2;
-/// One more rack, in which a site's DHCP server gives the addresses. It runs from the beginning.
+/// One more rack, in which a site's DHCP server gives the addresses. It runs from the beginning, if there is IPv4.
 pub(super) const GUEST_RACK: usize = RACKS;
 /// Its machines beside the first. No fault strikes the first, because the empty rack could not boot.
 const GUESTS: usize = 3;
@@ -55,9 +55,12 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(plan: &Plan) -> anyhow::Result<Option<Self>> {
-        let options = Options { racks: RACKS, private: plan.is_private(), ..Options::default() };
+        let options =
+            Options { racks: RACKS, private: plan.is_private(), network: plan.network, ..Options::default() };
         let Some(mut site) = Site::new("storm", &options)? else { return Ok(None) };
-        site.add_guest_rack()?;
+        if plan.network.has_ipv4() {
+            site.add_guest_rack()?;
+        }
         let mut world = Self {
             site,
             dice: Dice::new(&plan.seed.to_le_bytes()),
@@ -75,7 +78,8 @@ impl World {
         }
         world.add_machines()?;
         let kind = if plan.is_private() { "private" } else { "open" };
-        world.note(format!("seed {}, {kind} fabric, in {}", plan.seed, world.site.lab.directory().display()));
+        let directory = world.site.lab.directory().display().to_string();
+        world.note(format!("seed {}, {kind} fabric, network {:?}, in {directory}", plan.seed, plan.network));
         Ok(Some(world))
     }
 
@@ -107,8 +111,10 @@ impl World {
                     .insert(names[0].clone(), Listing { address: Some(address), ..Listing::default() });
             }
         }
-        site.add(FIRST_GUEST, GUEST_RACK, Goal::Init)?;
-        site.add_many(&format!("r{GUEST_RACK}m"), GUESTS, GUEST_RACK, Goal::Init)?;
+        if site.racks.network.has_ipv4() {
+            site.add(FIRST_GUEST, GUEST_RACK, Goal::Init)?;
+            site.add_many(&format!("r{GUEST_RACK}m"), GUESTS, GUEST_RACK, Goal::Init)?;
+        }
         for (name, image) in ["r1m2", "r2m2"].into_iter().zip(RARE) {
             site.home.listed.insert(name.into(), Listing::of(image));
         }
@@ -137,12 +143,15 @@ impl World {
     /// The operator boots two machines and the first guest, and often leaves. Then the first racks are powered on.
     pub(super) fn open(&mut self) -> anyhow::Result<()> {
         self.site.operator_arrives()?;
-        self.site.boot(&["r0m1", "r0m2", FIRST_GUEST])?;
+        let guest = self.site.names(|machine| machine.name == FIRST_GUEST);
+        let mut first = vec!["r0m1".to_owned(), "r0m2".to_owned()];
+        first.extend_from_slice(&guest);
+        self.site.boot(&first)?;
         self.first_guest_booted = SystemTime::now();
-        self.workers.push(FIRST_GUEST.into());
+        self.workers.extend(guest);
         self.wait_for_a_copy()?;
         if !self.dice.one_in(3) {
-            self.note("the operator boots r0m1, r0m2 and the first guest, and leaves");
+            self.note(format!("the operator boots {first:?}, and leaves"));
             self.site.home.stop()?;
             self.wait_for_a_copy()?;
         }

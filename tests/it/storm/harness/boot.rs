@@ -13,8 +13,9 @@ use netlab::{EventLog, Host, Mac};
 
 use super::agent::Agent;
 use super::dhcp::{self, Lease};
-use super::ipxe;
 use super::kernel::{Kernel, Version};
+use super::{dhcpv6, ipxe};
+use crate::racks::network::configure;
 
 /// How long firmware takes to try again after iPXE has given up.
 const RESTART: Duration = Duration::from_secs(2);
@@ -65,6 +66,8 @@ pub(super) struct Boot {
     pub(super) host: Host,
     pub(super) mac: Mac,
     pub(super) goal: Goal,
+    /// Whether its firmware boots over IPv6.
+    pub(super) uses_ipv6: bool,
     pub(super) stage: FirstStage,
     /// The file of its node key, if it does not make a new one.
     pub(super) key: Option<PathBuf>,
@@ -131,7 +134,8 @@ impl Boot {
 
     /// Makes one attempt to load a kernel. Returns its version and its arguments.
     fn firmware(&self) -> anyhow::Result<Option<(Version, String)>> {
-        let Some(lease) = dhcp::lease(&self.host, self.mac)? else {
+        let ask = if self.uses_ipv6 { dhcpv6::lease } else { dhcp::lease };
+        let Some(lease) = ask(&self.host, self.mac)? else {
             self.note("no address");
             return Ok(None);
         };
@@ -169,10 +173,17 @@ impl Boot {
 
     fn start_agent(&self, text: &str) -> anyhow::Result<Agent> {
         let line = Parsed::read(text).line;
+        let families = line.families();
+        if families.prefix().is_some() {
+            // Firmware has configured only one family.
+            configure(&self.host, families, line.address.context("the kernel line has no address")?)?;
+        }
         let name = line.name.as_deref().unwrap_or(self.host.name());
         let config = NodeConfig {
             address: line.address,
+            families,
             first_peers: line.peers,
+            first_peers6: line.peers6,
             release: line.release,
             epoch: line.epoch,
             rack: line.rack,

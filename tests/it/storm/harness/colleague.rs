@@ -45,9 +45,9 @@ impl Colleague {
 
     /// Plugs the computer in, and runs `up` until it has a peer.
     pub(crate) fn arrive(&mut self, site: &Site) -> anyhow::Result<()> {
-        let host = plug(&site.lab, &site.racks.switches[0], &self.name, mac_of(&self.name))?;
-        host.add_address(format!("{ADDRESS}/22").parse()?)?;
-        host.namespace().ip(&["route", "add", "default", "via", "10.77.0.1"])?;
+        let host =
+            plug(&site.lab, &site.racks.switches[0], &self.name, mac_of(&self.name), site.racks.network)?;
+        site.racks.network.configure(&host, format!("{ADDRESS}/22").parse()?)?;
         let process = self.operator.up_on(&host)?;
         self.node = Some((host, process));
         self.wait("status", |status| each(&status["peers"]).any(|peer| peer["connected"] == true))

@@ -17,14 +17,15 @@ use crate::dhcp_lab::{Farm, packet};
 const IPXE: &[u8] =
     b"\x3c\x20PXEClient:Arch:00000:UNDI:002001\x4d\x04iPXE\x5d\x02\0\0\x37\x06\x01\x03\x2b\x3c\x42\x43";
 /// Seconds that the client waits for an answer before it repeats a message.
-const TIMEOUTS: [u64; 4] = [1, 2, 4, 8];
+pub(super) const TIMEOUTS: [u64; 4] = [1, 2, 4, 8];
 /// Numbers of options (RFC 2132).
 const MASK: u8 = 1;
 const ROUTER: u8 = 3;
 const BOOT_FILE: u8 = 67;
 
-static NEXT_TRANSACTION: AtomicU32 = AtomicU32::new(1);
+pub(super) static NEXT_TRANSACTION: AtomicU32 = AtomicU32::new(1);
 
+/// A lease of either family. One of DHCPv6 has the numbers in its addresses.
 #[derive(Debug, Clone)]
 pub(crate) struct Lease {
     pub(crate) address: Ipv4Net,

@@ -11,6 +11,7 @@ use lab::site::leases::Lease;
 
 use super::machine::{mac_of, plug};
 use super::{DEADLINE, Machine, Site};
+use crate::racks::network::Network;
 use crate::racks::site::ORIGIN;
 
 /// The router's address, with a netmask that the fabric has nowhere.
@@ -33,7 +34,7 @@ impl Site {
     pub(crate) fn add_guest_rack(&mut self) -> anyhow::Result<()> {
         let number = self.racks.switches.len();
         let switch = self.racks.add_without_relay(&self.lab, ROUTER)?;
-        let host = plug(&self.lab, &switch, "site-server", mac_of("site-server"))?;
+        let host = plug(&self.lab, &switch, "site-server", mac_of("site-server"), Network::Ipv4)?;
         host.add_address(SERVER.parse()?)?;
         let leases = self.lab.directory().join("site.leases");
         let mut dnsmasq = host.command("dnsmasq");

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
@@ -20,6 +20,7 @@ use super::kernel::{Kernel, noise};
 use super::machine::{mac_of, plug};
 use super::{DEADLINE, Status, Version, eventually, http};
 use crate::parts::KERNEL;
+use crate::racks::network::Network;
 use crate::racks::site::ORIGIN;
 use crate::released::operator::{Operator, PARTS};
 
@@ -80,6 +81,7 @@ pub(crate) struct Home {
     pub(crate) http_port: Option<u16>,
     /// The `[subnet]` sections.
     pub(super) subnets: String,
+    pub(super) network: Network,
     changes: u32,
     pub(super) operator: Operator,
     pub(super) stage: FirstStage,
@@ -108,6 +110,7 @@ impl Home {
             ever_ordered: BTreeSet::new(),
             http_port: None,
             subnets: String::new(),
+            network: Network::Ipv4,
             changes: 0,
             operator,
             stage,
@@ -296,7 +299,9 @@ impl Home {
     pub(crate) fn scripted(&self, name: &str) -> anyhow::Result<&Version> {
         let (host, _) = self.node().context("the operator is away")?;
         let port = self.http_port.unwrap_or(80);
-        let url = format!("http://{ORIGIN}:{port}/boot.ipxe?mac={}&uuid=", mac_of(name));
+        let address = self.network.families(format!("{ORIGIN}/22").parse()?).main(ORIGIN);
+        let origin = SocketAddr::new(address, port);
+        let url = format!("http://{origin}/boot.ipxe?mac={}&uuid=", mac_of(name));
         let script = String::from_utf8(http::get(host, &url, DEADLINE)?)?;
         let found = self.built.iter().find(|(_, built)| script.contains(&built.id));
         found.map(|(version, _)| version).with_context(|| format!("{name} gets no version: {script}"))
@@ -316,9 +321,8 @@ impl Home {
 
     /// Plugs in the operator's computer, and runs `up` until it boots machines.
     pub(super) fn arrive(&mut self, lab: &Lab, switch: &Switch, address: Ipv4Addr) -> anyhow::Result<()> {
-        let host = plug(lab, switch, &self.computer(), self.mac())?;
-        host.add_address(format!("{address}/22").parse()?)?;
-        host.namespace().ip(&["route", "add", "default", "via", "10.77.0.1"])?;
+        let host = plug(lab, switch, &self.computer(), self.mac(), self.network)?;
+        self.network.configure(&host, format!("{address}/22").parse()?)?;
         let process = self.operator.up_on(&host)?;
         self.node = Some((host, process));
         eventually("the operator's node serves", || {

@@ -1,7 +1,7 @@
 //! The HTTP client of a machine's iPXE.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::{SocketAddrV4, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -13,8 +13,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Downloads `url`. As in iPXE, the `timeout` counts time without progress.
 pub(super) fn get(host: &Host, url: &str, timeout: Duration) -> anyhow::Result<Vec<u8>> {
     let (server, path) = split(url)?;
-    let mut stream =
-        host.run_in(|| TcpStream::connect_timeout(&server.into(), timeout.min(CONNECT_TIMEOUT)))??;
+    let mut stream = host.run_in(|| TcpStream::connect_timeout(&server, timeout.min(CONNECT_TIMEOUT)))??;
     stream.set_read_timeout(Some(timeout))?;
     let request = format!(
         "GET /{path} HTTP/1.1\r\nHost: {server}\r\nUser-Agent: iPXE/1.21.1\r\nConnection: close\r\n\r\n"
@@ -37,7 +36,7 @@ pub(super) fn get(host: &Host, url: &str, timeout: Duration) -> anyhow::Result<V
 }
 
 /// Returns the server of a URL, and the path without its first slash.
-pub(super) fn split(url: &str) -> anyhow::Result<(SocketAddrV4, &str)> {
+pub(super) fn split(url: &str) -> anyhow::Result<(SocketAddr, &str)> {
     let rest = url.strip_prefix("http://").context("it is no URL of HTTP")?;
     let (server, path) = rest.split_once('/').context("it has no path")?;
     Ok((server.parse().or_else(|_| format!("{server}:80").parse())?, path))

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use model::families::number_in;
 
 use super::boot::Boot;
 use super::dhcp::Lease;
@@ -45,14 +46,18 @@ struct Ipxe<'a> {
 /// # Errors
 /// If a script has a command or a label that does not exist, or if the machine is powered off.
 pub(super) fn run(boot: &Boot, lease: &Lease) -> anyhow::Result<Option<Started>> {
-    let settings = [
+    let mut settings = vec![
         ("netX/mac", boot.mac.to_string()),
-        ("netX/ip", lease.address.addr().to_string()),
-        ("netX/netmask", lease.address.netmask().to_string()),
-        ("netX/gateway", lease.router.map(|router| router.to_string()).unwrap_or_default()),
         ("buildarch", "i386".to_owned()),
         ("platform", "pcbios".to_owned()),
     ];
+    if !boot.uses_ipv6 {
+        settings.extend([
+            ("netX/ip", lease.address.addr().to_string()),
+            ("netX/netmask", lease.address.netmask().to_string()),
+            ("netX/gateway", lease.router.map(|router| router.to_string()).unwrap_or_default()),
+        ]);
+    }
     let settings = settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
     let mut ipxe = Ipxe { boot, settings, loaded: None };
     let mut script = vec![format!("chain --replace {}", lease.file)];
@@ -155,7 +160,7 @@ impl Ipxe<'_> {
             "chain" if body.starts_with(b"#!ipxe") => return Ok(Next::Chain(String::from_utf8(body)?)),
             "chain" => return Ok(Next::Failed),
             "kernel" => {
-                let source = *http::split(url)?.0.ip();
+                let source = number_in(http::split(url)?.0.ip());
                 self.loaded = Some(Started { kernel: body, line: words[at + 1..].join(" "), source });
             }
             _ => {}

@@ -6,13 +6,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
-use netlab::{Host, Lab, LinkShape, Mac, PortFilter, Process, Switch};
+use netlab::{Cidr, Host, Lab, LinkShape, Mac, Process, Switch};
 use nix::sys::signal::Signal;
 
 use super::agent::Agent;
 use super::boot::{Boot, Goal, Progress};
 use super::sickness::CLONE;
 use super::{DEADLINE, Home, Sickness, Status, http};
+use crate::racks::network::{Network, add_address};
 
 /// The free memory of a machine that has just booted.
 pub(crate) const PLENTY_MIB: u64 = 900;
@@ -38,12 +39,23 @@ pub(crate) struct Machine {
     boot: Option<Arc<Boot>>,
 }
 
-/// Plugs a host into a switch that passes no multicast.
-pub(super) fn plug(lab: &Lab, switch: &Switch, name: &str, mac: Mac) -> anyhow::Result<Host> {
+/// Plugs a host into a switch that passes multicast only if the `network` needs it.
+pub(super) fn plug(
+    lab: &Lab,
+    switch: &Switch,
+    name: &str,
+    mac: Mac,
+    network: Network,
+) -> anyhow::Result<Host> {
     let host = lab.host(name, switch)?;
-    host.port().filter(PortFilter { multicast: true, dhcp_replies: false })?;
+    host.port().filter(network.filter())?;
     host.port().shape(LinkShape::rate(LINK_RATE))?;
     host.namespace().ip(&["link", "set", host.interface(), "address", &mac.to_string()])?;
+    if network != Network::Ipv4 {
+        // The kernel has made its link-local address from the old hardware address.
+        host.namespace().ip(&["-6", "address", "flush", "dev", host.interface()])?;
+        add_address(&host, host.interface(), Cidr::new(pxe::ra::link_local(mac.0).into(), 64)?)?;
+    }
     Ok(host)
 }
 
@@ -72,16 +84,17 @@ impl Machine {
     }
 
     /// Makes the host for its next boot. This fails while it is on.
-    pub(super) fn plug(&self, lab: &Lab, switch: &Switch) -> anyhow::Result<Host> {
-        plug(lab, switch, &self.name, self.mac)
+    pub(super) fn plug(&self, lab: &Lab, switch: &Switch, network: Network) -> anyhow::Result<Host> {
+        plug(lab, switch, &self.name, self.mac, network)
     }
 
     /// Begins its boot on `host`, and returns at once.
-    pub(super) fn power_on(&mut self, host: Host, home: &Home) {
+    pub(super) fn power_on(&mut self, host: Host, home: &Home, uses_ipv6: bool) {
         self.boots += 1;
         let boot = Boot {
             mac: self.mac,
             goal: self.goal,
+            uses_ipv6,
             stage: home.stage.clone(),
             key: self.key.clone(),
             directory: host.events_path().with_extension("boot"),

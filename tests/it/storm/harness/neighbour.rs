@@ -8,6 +8,7 @@ use netlab::{Port, Switch};
 
 use super::site::program;
 use super::{COMMON, Goal, Home, Machine, Site, Sizes, eventually};
+use crate::racks::network::Network;
 
 /// Its machines. A node learns of only one of them by its own probe.
 const MACHINES: usize = 3;
@@ -57,7 +58,7 @@ impl Site {
     pub(crate) fn check_other_fabric(&self) -> anyhow::Result<()> {
         let neighbour = self.neighbour.as_ref().context("there is no other fabric")?;
         let mut machine = Machine::new("other-visitor", 0, Goal::Kernel);
-        machine.power_on(machine.plug(&self.lab, &neighbour.switch)?, &neighbour.home);
+        machine.power_on(machine.plug(&self.lab, &neighbour.switch, Network::Ipv4)?, &neighbour.home, false);
         eventually("the other fabric has booted a machine", || machine.check_booted())
     }
 
@@ -69,7 +70,7 @@ impl Site {
         let mut machines = Vec::new();
         for number in 1..=MACHINES {
             let mut machine = Machine::new(&format!("other{number}"), 0, Goal::Init);
-            machine.power_on(machine.plug(&self.lab, &switch)?, &home);
+            machine.power_on(machine.plug(&self.lab, &switch, Network::Ipv4)?, &home, false);
             eventually("the other fabric has booted a machine", || machine.check_booted())?;
             machines.push(machine);
         }

@@ -20,11 +20,11 @@ const NO_MEMORY_MIB: u64 = 8;
 const SHRINK_MARGIN: u64 = 16 << 20;
 /// The distance between two damaged places of a root. It is several chunks.
 const DAMAGE_STEP: usize = 1 << 20;
-const FIREWALL: &str = "add table ip sick; add chain ip sick in { type filter hook input priority 0; }; \
-    add rule ip sick in tcp dport { 80, 7780 } reject with tcp reset";
+const FIREWALL: &str = "add table inet sick; add chain inet sick in { type filter hook input priority 0; }; \
+    add rule inet sick in tcp dport { 80, 7780 } reject with tcp reset";
 /// What a `hostPort` of Kubernetes does.
-const REDIRECT: &str = "add table ip sick; add chain ip sick in { type nat hook prerouting priority -100; }; \
-    add rule ip sick in tcp dport { 80, 7780 } redirect to :8081";
+const REDIRECT: &str = "add table inet sick; add chain inet sick in { type nat hook prerouting priority -100; }; \
+    add rule inet sick in tcp dport { 80, 7780 } redirect to :8081";
 /// The end of the name of a clone.
 pub(super) const CLONE: &str = "-clone";
 
@@ -106,7 +106,7 @@ impl Site {
             Some(Sickness::NoMemory) => machine.set_free_memory(PLENTY_MIB)?,
             Some(Sickness::Slow) => machine.host()?.port().shape(LinkShape::rate(LINK_RATE))?,
             Some(Sickness::Firewall | Sickness::PortTaken) => {
-                run(machine.host()?.command("nft").arg("delete table ip sick"))?;
+                run(machine.host()?.command("nft").arg("delete table inet sick"))?;
                 if let Some(server) = machine.web_server.take() {
                     server.kill()?;
                 }

@@ -5,11 +5,13 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
+use model::families::Families;
 use netlab::Lab;
 
 use super::guest_rack::GuestRack;
 use super::neighbour::Neighbour;
 use super::{COMMON, Goal, Home, Machine, Sizes, Version, eventually};
+use crate::racks::network::Network;
 use crate::racks::site::{ORIGIN, Racks, Relay};
 use crate::released::NEW;
 
@@ -19,13 +21,14 @@ const RACKS_WITH_TARGET: usize = 3;
 pub(crate) struct Options {
     pub(crate) racks: usize,
     pub(crate) private: bool,
+    pub(crate) network: Network,
     /// The sizes of the first version of the common image.
     pub(crate) common: Sizes,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { racks: 1, private: false, common: Sizes::SMALL }
+        Self { racks: 1, private: false, network: Network::Ipv4, common: Sizes::SMALL }
     }
 }
 
@@ -53,7 +56,8 @@ impl Site {
         let lab = Lab::new(name)?;
         let routers: Vec<_> =
             (0..options.racks).map(|rack| format!("{}/22", Self::address(rack, 1))).collect();
-        let racks = Racks::with_subnets(&lab, &routers.iter().map(String::as_str).collect::<Vec<_>>())?;
+        let routers: Vec<_> = routers.iter().map(String::as_str).collect();
+        let racks = Racks::with_network(&lab, &routers, options.network)?;
         if options.racks > 1 {
             let mut targets = vec![ORIGIN];
             targets.extend((0..options.racks).filter_map(Self::relay_target));
@@ -63,6 +67,7 @@ impl Site {
         let mut home =
             Home::new(&lab, &program()?, "home", &format!("--pool 10.77.0.16-10.77.0.250 {private}"))?;
         home.build(COMMON, options.common)?;
+        home.network = options.network;
         home.subnets = racks.sections();
         home.configure()?;
         Ok(Some(Self { machines: BTreeMap::new(), home, racks, neighbour: None, guest_rack: None, lab }))
@@ -132,13 +137,17 @@ impl Site {
         let mut hosts = Vec::new();
         for name in names {
             let machine = &self.machines[name.as_ref()];
-            hosts.push(machine.plug(&self.lab, &self.racks.switches[machine.rack])?);
+            hosts.push(machine.plug(&self.lab, &self.racks.switches[machine.rack], self.racks.network)?);
         }
         for host in hosts {
-            self.machines
-                .get_mut(host.name())
-                .context("there is no such machine")?
-                .power_on(host, &self.home);
+            let machine = self.machines.get_mut(host.name()).context("there is no such machine")?;
+            let uses_ipv6 = match self.racks.families(machine.rack) {
+                Families::Ipv4 => false,
+                // Half of the machines begin with each family, and all change at each boot.
+                Families::Both(_) => (machine.boots + u32::from(machine.mac.0[5])).is_multiple_of(2),
+                Families::Ipv6(_) => true,
+            };
+            machine.power_on(host, &self.home, uses_ipv6);
         }
         Ok(())
     }
