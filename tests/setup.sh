@@ -79,6 +79,7 @@ dhclient                               isc-dhcp-client   a DHCP client
 dhcpcd                                 dhcpcd-base       a DHCP client
 /lib/systemd/systemd-networkd          systemd           a DHCP client
 dnsmasq                                dnsmasq-base      a DHCP and TFTP server
+tshark                                 tshark            decoding DHCPv6 and router advertisements
 iptables                               iptables          the rules of ufw
 pwck                                   passwd            checking users and groups
 matchpathcon                           selinux-utils     SELinux labels to compare with

@@ -40,6 +40,7 @@ mod hostile;
 mod images;
 mod import;
 mod interop;
+mod ipv6;
 mod judges;
 mod lab;
 mod layers;
