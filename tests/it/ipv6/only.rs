@@ -66,7 +66,7 @@ fn run_fabric(site: &Site, private: bool) -> anyhow::Result<Vec<Node>> {
         assert_eq!(events.wait_for_name("leased-ipv6", PATIENCE)?.value["address"], address);
 
         let mac = machine.host.mac().to_string();
-        let has_address = |shown: &Value| shown.to_string().contains(&format!("\"{address}\""));
+        let has_address = |shown: &Value| shown["ipv6"] == address && shown["ipv6_only"] == true;
         let is_shown =
             |shown: &Value| shown["mac"] == mac && shown["stage"] == "running" && has_address(shown);
         operator.wait("status", |status| each(&status["machines"]).any(is_shown))?;
@@ -95,7 +95,7 @@ fn a_running_fabric_leaves_ipv4_and_returns_only_by_way_of_both_families() -> an
 
     for goal in [Network::Ipv6, Network::Ipv4] {
         let why = refused(&site.try_set(&configuration(goal, "skipped"))?);
-        assert!(why.contains("ipv4"), "{why}");
+        assert!(why.to_lowercase().contains("ipv4"), "{why}");
         for network in [Network::Both, goal] {
             change(&site, &nodes, network).with_context(|| format!("{network:?}, on the way to {goal:?}"))?;
         }
