@@ -7,7 +7,6 @@ mod listed;
 mod show;
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 use anyhow::{bail, ensure};
 use clap::Subcommand;
@@ -269,9 +268,6 @@ fn waiting_name(typed: &str, fabric: &Fabric, members: &Members) -> String {
     let mut directory = naming::configured(fabric);
     for WaitingStatus { name, mac, address, .. } in &members.waiting {
         directory.add_seen(name, mac, Some(number_in(*address)));
-        if let IpAddr::V6(address) = address {
-            directory.add_ipv6(Some(*address));
-        }
     }
     let name = directory.name(typed);
     let waiting = members.waiting.iter().find(|waiting| waiting.name.eq_ignore_ascii_case(name));

@@ -19,9 +19,6 @@ pub(super) fn with_seen(configuration: Option<&Configuration>, seen: &[MachineSt
     for is_online in [true, false] {
         for machine in seen.iter().filter(|machine| machine.online == is_online) {
             directory.add_seen(&machine.name, &machine.mac, machine.address);
-            if let Some((configuration, number)) = configuration.zip(machine.address) {
-                directory.add_ipv6(configuration.families_at(number).ipv6(number));
-            }
         }
     }
     directory
@@ -38,7 +35,6 @@ pub(super) fn of_fleet(node: &NodeArgs, fleet: &[Machine], typed: &[&str]) -> Di
     for is_up in [true, false] {
         for machine in fleet.iter().filter(|machine| machine.up == is_up) {
             directory.add_seen(&machine.name, &machine.id, machine.address);
-            directory.add_ipv6(machine.ipv6);
         }
     }
     let may_be_listed = |word: &&str| word.contains(['.', ':']) || word.parse::<Mac>().is_ok();
@@ -53,9 +49,7 @@ pub(super) fn of_fleet(node: &NodeArgs, fleet: &[Machine], typed: &[&str]) -> Di
 /// Returns name and fixed address of the device that `word` stands for in the configuration of a node.
 pub(super) fn device(node: &NodeArgs, word: &str) -> Option<(String, Ipv4Addr)> {
     let configuration = configuration(&open_node(node)?)?;
-    let number = word.parse().ok().and_then(|address| configuration.number_of(address));
-    let word = number.map_or_else(|| word.to_owned(), |number| number.to_string());
-    configuration.find_device(&word).map(|(name, address)| (name.to_owned(), address))
+    configuration.find_device(word).map(|(name, address)| (name.to_owned(), address))
 }
 
 fn configuration(fabric: &Fabric) -> Option<Configuration> {

@@ -212,8 +212,8 @@ impl OwnSystem {
             problems.extend(firmware.clone());
             let disk = self.disk_problem.get();
             problems.extend(disk.clone());
-            let port = self.services.read(|services| services.port_problem.clone());
-            problems.extend(port.clone());
+            let sockets = self.services.read(Services::problems);
+            problems.extend(sockets.clone());
             let modules = self.judge_modules(settings, written.system.as_ref());
             problems.extend(modules.problems);
             let stays = modules.needs_reboot || runner.needs_reboot(&packages.directory);
@@ -262,7 +262,7 @@ impl OwnSystem {
                 () = journal.changed() => {}
                 () = self.firmware_problems.until(|now| *now != firmware) => {}
                 () = self.disk_problem.until(|now| *now != disk) => {}
-                () = self.services.until(|now| now.port_problem != port) => {}
+                () = self.services.until(|now| now.problems() != sockets) => {}
                 () = sleep_until(settled), if !is_settled => {}
                 () = sleep_until(written.retry.unwrap_or(settled)), if written.retry.is_some() => {
                     self.write_files(settings, workers, &mut written).await;

@@ -445,9 +445,9 @@ mod tests {
             Configuration::known_only(&fabric::trust::Settings::default_for_bare_switch("a")).unwrap();
         let peers = |members, client| boot_peers(None, members, (client, ""), &configuration).0;
         let mut firsts = std::collections::BTreeSet::new();
-        for client in (0..100).map(|n| Ipv4Addr::new(10, 77, 1, n)) {
+        for client in (0..100).map(|n| IpAddr::from([10, 77, 1, n])) {
             assert_eq!(peers(&members, client), peers(&turned, client));
-            firsts.insert(peers(&members, client)[0].ip().octets()[3]);
+            firsts.insert(number_in(peers(&members, client)[0].ip()).octets()[3]);
         }
         assert_eq!(firsts, [1, 2, 3, 4].into(), "node 0 boots no machine");
     }

@@ -34,6 +34,13 @@ pub(crate) struct Services {
     pub(crate) serves_boot: bool,
 }
 
+impl Services {
+    /// Returns why the node listens elsewhere than the configuration says.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        self.port_problem.iter().chain(&self.address_problem).cloned().collect()
+    }
+}
+
 /// The running DHCP service.
 pub(crate) struct Dhcp {
     pub(crate) handle: DhcpHandle,

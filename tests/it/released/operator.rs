@@ -68,14 +68,16 @@ impl Operator {
     pub(crate) fn make_parts(&self) -> anyhow::Result<()> {
         parts::make(&self.directory);
         // An ELF header for x86-64, and one empty segment (elf(5)).
-        let mut program = [0; 120];
+        let mut program = vec![0; 120];
         program[..7].copy_from_slice(b"\x7fELF\x02\x01\x01");
         for (at, value) in [(16, 2), (18, 62), (20, 1), (32, 64), (52, 64), (54, 56), (56, 1), (64, 1)] {
             program[at] = value;
         }
+        // Without this mark, a fabric without IPv4 refuses the image.
+        program.extend_from_slice(image::ipv6::MARK);
         fs::create_dir_all(self.path("root/sbin"))?;
         for name in ["init", "root/sbin/init"] {
-            fs::write(self.path(name), program)?;
+            fs::write(self.path(name), &program)?;
             fs::set_permissions(self.path(name), fs::Permissions::from_mode(0o755))?;
         }
         Ok(())
