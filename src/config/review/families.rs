@@ -6,17 +6,42 @@ use std::net::{IpAddr, Ipv4Addr};
 use pxe::dhcp::packet::OptionCode;
 
 use super::places::Places;
+use super::present;
+use crate::configuration::file::field;
 use crate::configuration::{Configuration, Problem};
 
 /// The DHCP options that machines also read from the configuration: name servers, domain and search list (RFC 2132,
 /// RFC 3397). And the time servers, which `ntp` sets by itself.
 const OPTIONS_IN_USE: [u8; 4] = [6, 15, 119, 42];
 
-/// Returns the notes. The machines boot in spite of each.
+/// Returns the notes. The configuration is valid in spite of each.
 pub(super) fn notes(configuration: &Configuration, places: &Places<'_>) -> Vec<Problem> {
-    if !configuration.has_ipv4() {
-        return [of_dhcp(configuration, places), of_servers(configuration, places)].concat();
+    let mut notes = of_parameters(configuration, places);
+    if configuration.has_ipv4() {
+        notes.extend(of_subnets(configuration, places));
+    } else {
+        notes.extend(of_dhcp(configuration, places));
+        notes.extend(of_servers(configuration, places));
     }
+    notes
+}
+
+/// Finds the kernel parameters that turn IPv6 off on all interfaces.
+fn of_parameters(configuration: &Configuration, places: &Places<'_>) -> Vec<Problem> {
+    let mut notes = Vec::new();
+    for (layer_name, layer) in configuration.named_layers().filter(|_| configuration.has_ipv6()) {
+        for (name, value) in present(&layer.sysctl) {
+            if name.0.replace('/', ".").ends_with("conf.all.disable_ipv6") && value.0.0 != "0" {
+                let why = "this takes the IPv6 address of the fabric from the machines: remove it";
+                notes.push(places.problem(&field("sysctl", name), &[layer_name], why.to_owned()));
+            }
+        }
+    }
+    notes
+}
+
+/// Finds the subnets without a prefix, if another has one.
+fn of_subnets(configuration: &Configuration, places: &Places<'_>) -> Vec<Problem> {
     let why = "other subnets have an IPv6 prefix, and this one has none. Its machines cannot boot over IPv6, and its \
                nodes cannot answer relays over IPv6: set `ipv6`";
     let without = configuration.subnets().filter(|subnet| subnet.ipv6.is_none() && configuration.has_ipv6());
@@ -111,6 +136,13 @@ device.leaf = {mac = '02:00:00:00:00:02', address = '10.9.0.3', options.114 = 'h
         notes.retain(|note| !note.contains("has no router"));
         assert_eq!(notes.len(), 1, "{notes:?}");
         assert!(notes[0].starts_with("cluster.toml:2: subnet.\"10.8.0.0/24\": other subnets"), "{notes:?}");
+    }
+
+    #[test]
+    fn a_parameter_that_turns_ipv6_off_gets_a_note() {
+        let parameter = "all.sysctl.'net.ipv6.conf.all.disable_ipv6'";
+        assert_eq!(all_notes(&format!("{parameter} = 0")), [""; 0]);
+        assert!(all_notes(&format!("{parameter} = 1"))[0].contains("takes the IPv6 address"));
     }
 
     #[test]

@@ -202,15 +202,15 @@ impl Core {
         if self.acting() != Mode::Full {
             return false;
         }
-        // A relay has few targets.
-        if matches!(exchange.sender, Sender::Relay(_)) {
+        // A router relays to few targets. A switch that relays has no address, and sends to all nodes of the link.
+        if matches!(exchange.sender, Sender::Relay(_)) && exchange.message.relay_link().is_some() {
             return true;
         }
         // The first ranks may be dead, or too old to hear DHCPv6.
         let seconds = (exchange.message.elapsed + Duration::from_millis(500)).as_secs();
         let factor = MORE_RANKS.saturating_pow(u32::try_from(seconds).unwrap_or(u32::MAX));
         let first = if exchange.message.is_from_machine() { 1 } else { FIRST_RANKS };
-        self.rank(request) < first.saturating_mul(factor)
+        self.is_among_first(request, first.saturating_mul(factor))
     }
 
     /// Sends the offer or the lease of `number`.
@@ -239,7 +239,7 @@ impl Core {
             Sender::Client(client) => {
                 Outgoing::Link(packet::datagram(own, client, [SERVER_PORT, CLIENT_PORT], &message))
             }
-            Sender::Relay(to) => Outgoing::Relay { message, to },
+            Sender::Relay(from) => Outgoing::Relay { message, to: exchange.message.relay_address(from) },
         });
     }
 

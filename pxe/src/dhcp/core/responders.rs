@@ -12,9 +12,9 @@ use std::net::Ipv4Addr;
 use super::super::client::ClientKey;
 use super::super::config::{Network, ServedSubnet};
 use super::super::lease::{Lease, LeaseState};
-use super::super::rank::{MemberId, Ranking, rank};
+use super::super::rank::{MAX_RANKED, MemberId, Ranking, rank};
 use super::super::time::Time;
-use super::{Core, MAX_MEMBERS, MEMBER_GRACE, Standing};
+use super::{Core, MAX_MEMBERS, MEMBER_GRACE, Request, Standing};
 
 /// Most nodes of a subnet that a relay's target waits for. All of them may be dead, or behind untrusted ports.
 const LOCAL_FIRST: usize = 4;
@@ -154,6 +154,18 @@ impl Core {
         let equals: Vec<_> = self.targets(known, !is_reserve).chain([self.me]).collect();
         let before = rank(&equals, key, served.pool.size()).into_iter().take_while(|id| *id != self.me);
         waits_for + known.local.len().min(LOCAL_FIRST) + before.count()
+    }
+
+    /// Whether this node is one of the first `count` for a request. It also orders the nodes that share the last rank.
+    pub(super) fn is_among_first(&self, request: &Request, count: usize) -> bool {
+        let known_rank = self.rank(request);
+        if known_rank >= count || known_rank < MAX_RANKED {
+            return known_rank < count;
+        }
+        let Some(served) = self.settings.subnet_for(&request.packet) else { return true };
+        let Some(known) = self.responders.subnets.get(&served.subnet.network) else { return true };
+        let ranked = rank(&known.local, &request.key(), served.pool.size());
+        ranked.iter().take_while(|id| **id != self.me).count() < count
     }
 
     /// Returns the other live targets of a subnet's relay: those that answer, or those that do not.

@@ -18,8 +18,8 @@ use crate::ra::{self, Advertisement, Purpose, Solicitation};
 const BOOT_WINDOW: Duration = Duration::from_secs(180);
 /// Most booting clients remembered. The oldest are forgotten first; they wait 13 s longer.
 const MAX_BOOTING: usize = 4096;
-/// Solicitations that are left to a router. iPXE sends that many in the 3.5 s that one may take (RFC 4861 §6.2.6).
-const ROUTER_TURNS: usize = 4;
+/// Solicitations that are left to a router. iPXE sends up to that many in the 3.5 s that one may take (RFC 4861 §6.2.6).
+const ROUTER_TURNS: usize = 5;
 
 /// A client that boots.
 #[derive(Debug, Clone, Copy)]

@@ -104,6 +104,9 @@ fn through(relay: &Relay, inner: &[u8]) -> Vec<u8> {
     if let Some(id) = &relay.interface_id {
         push(&mut message, OptionCode::InterfaceId, id);
     }
+    if let Some(port) = &relay.source_port {
+        push(&mut message, OptionCode::RelayPort, port);
+    }
     push(&mut message, OptionCode::RelayMsg, inner);
     message
 }

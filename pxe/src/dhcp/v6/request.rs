@@ -10,7 +10,7 @@ use dhcproto::v6::OptionCode;
 
 use super::super::packet::{self as v4, Packet};
 use super::message::{Association, Options, items};
-use super::{DUID_MAC, DUID_TIME_AND_MAC, DUID_UUID, MessageType, USER_CLASS};
+use super::{DUID_MAC, DUID_TIME_AND_MAC, DUID_UUID, MessageType, SERVER_PORT, USER_CLASS};
 use crate::ipv6::packet::{Target, address_at, mac_in};
 
 /// Longest message that is decoded. That of firmware has 200 bytes, and each relay adds about 100.
@@ -59,6 +59,8 @@ pub(super) struct Relay {
     /// The client, or the relay before it.
     pub(super) peer: Ipv6Addr,
     pub(super) interface_id: Option<Vec<u8>>,
+    /// Its option 135, by which it asks for the reply at its source port (RFC 8357).
+    pub(super) source_port: Option<[u8; 2]>,
     /// The client's Ethernet address (RFC 6939).
     mac: Option<[u8; 6]>,
 }
@@ -144,6 +146,14 @@ impl Request {
         links.find(|link| !link.is_unspecified() && !link.is_unicast_link_local())
     }
 
+    /// Returns where the reply goes if the message has come `from` a relay, which may send from any port.
+    pub(in super::super) fn relay_address(&self, mut from: SocketAddrV6) -> SocketAddrV6 {
+        if self.relays.last().is_none_or(|relay| relay.source_port.is_none()) {
+            from.set_port(SERVER_PORT);
+        }
+        from
+    }
+
     /// Returns the Ethernet address of the client, if anything shows it.
     pub(in super::super) fn mac(&self, sender: Sender) -> Option<[u8; 6]> {
         if let Sender::Client(client) = sender {
@@ -191,6 +201,7 @@ impl Relay {
             link: address_at(header, 2).ok_or(RequestError::Short)?,
             peer: address_at(header, 18).ok_or(RequestError::Short)?,
             interface_id: bounded(options, OptionCode::InterfaceId, MAX_VALUE)?,
+            source_port: options.get(OptionCode::RelayPort).and_then(|value| value.try_into().ok()),
             mac: mac.and_then(|mac| mac.try_into().ok()),
         };
         Ok((relay, options.get(OptionCode::RelayMsg).ok_or(RequestError::Short)?))

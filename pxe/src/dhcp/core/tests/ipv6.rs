@@ -218,8 +218,8 @@ fn a_router_without_the_flag_is_named_once_and_one_with_it_answers_first() {
     assert!(advertise(&mut bench, 0x40).events.is_empty());
     advertise(&mut bench, 0x80);
     assert!(on_link(&mut bench, MAC, &solicit().0).advertisements.is_empty());
-    let answers: Vec<_> = (0..5).map(|_| bench.core.answers_solicitation(bench.now, MAC)).collect();
-    assert_eq!(answers, [false, false, false, false, true]);
+    let answers: Vec<_> = (0..6).map(|_| bench.core.answers_solicitation(bench.now, MAC)).collect();
+    assert_eq!(answers, [false, false, false, false, false, true]);
 }
 
 #[test]
@@ -251,6 +251,19 @@ fn a_relay_selects_the_subnet_and_anything_may_show_the_hardware_address() {
     );
     let lost = from_relay(&mut bench, &solicit().relayed("2001:db8:c::1".parse().unwrap(), link_local(MAC)));
     assert!(lost.reason(Stage::Unanswered).contains("its relay 2001:db8:c::1") && lost.messages.is_empty());
+}
+
+#[test]
+fn a_relay_gets_the_reply_at_port_547_unless_it_asks_for_its_source_port() {
+    let relayed = || solicit().relayed(far_prefix().address([10, 0, 8, 1].into()), link_local(MAC));
+    for (build, port) in [(relayed(), 547), (relayed().option(OptionCode::RelayPort, &[0, 0]), 40_000)] {
+        let mut bench = start(both(1));
+        bench.core.handle_relayed_ipv6(bench.now, &build.0, "[2001:db8:a::1]:40000".parse().unwrap());
+        let replies: Vec<_> = std::iter::from_fn(|| bench.core.poll_ipv6()).collect();
+        let Some(Outgoing::Relay { message, to }) = replies.last() else { panic!("{replies:?}") };
+        assert_eq!(to.port(), port);
+        assert_eq!(message[34..].starts_with(&[0, 135, 0, 2]), port != 547);
+    }
 }
 
 #[test]
