@@ -26,7 +26,9 @@ pub fn has_link(interface: &str) -> bool {
 pub fn parse_cidr(text: &str) -> anyhow::Result<Ipv4Net> {
     text.split_once('/')
         .and_then(|(address, prefix)| Ipv4Net::new(address.parse().ok()?, prefix.parse().ok()?).ok())
-        .with_context(|| format!("`{text:.60}` is not an address with a prefix length, like 10.77.0.1/24"))
+        .with_context(|| {
+            format!("`{text:.60}` is not an IPv4 address with a prefix length, like 10.77.0.1/24")
+        })
 }
 
 /// The bytes that have passed an interface.

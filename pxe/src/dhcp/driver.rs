@@ -7,6 +7,7 @@
 //! were not replicated yet.
 
 mod port;
+mod relay_port;
 mod sockets;
 mod task;
 

@@ -125,6 +125,12 @@ mod tests {
             ("subnet.'10.8.0.0/24'.ipv6 = 'fd08::/48'", "subnet.\"10.8.0.0/24\".ipv6", "like fd08::/64"),
             ("subnet.'10.8.0.0/24'.ipv6 = 'fd08::'", "subnet.\"10.8.0.0/24\".ipv6", "with its length"),
             ("ipv4 = false", "ipv4", "set `ipv6` in [subnet.\"10.8.0.0/24\"]"),
+            ("ipv6 = 'fd08::/64'", "ipv6", "a setting of a subnet"),
+            (
+                "subnet.'10.8.0.0/24'.routers = 'fd08::1'",
+                "subnet.\"10.8.0.0/24\".routers",
+                "even without IPv4",
+            ),
             ("all.ipv4 = false", "all.ipv4", "move it to the top of the file"),
             ("subnet.'10.8.0.0/24'.dns6 = '10.8.0.1'", "subnet.\"10.8.0.0/24\".dns6", "belong in `dns`"),
             ("subnet.'10.8.0.0/24'.dns6 = 'fe80::1'", "subnet.\"10.8.0.0/24\".dns6", "like fd77::53"),

@@ -2,7 +2,7 @@
 //!
 //! The names are those of Kea; those of dnsmasq work as well.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use ipnet::Ipv4Net;
 use linux::interface::parse_cidr;
@@ -169,6 +169,11 @@ fn addresses(value: &Value) -> Result<Vec<Ipv4Addr>, String> {
 }
 
 pub(super) fn address(text: &str) -> Result<Ipv4Addr, String> {
+    if text.parse::<Ipv6Addr>().is_ok() {
+        return Err(format!(
+            "`{text}` is not an IPv4 address: write one even without IPv4, because IPv6 addresses are made from it"
+        ));
+    }
     text.parse().map_err(|_| format!("`{text}` is not an IPv4 address, like 10.77.0.1"))
 }
 

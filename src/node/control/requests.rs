@@ -18,7 +18,7 @@ use futures::future::OptionFuture;
 use model::event::{self, Event, Events};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::process::Command;
-use tokio::sync::mpsc;
+use tokio::sync::{RwLock, mpsc};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -94,6 +94,8 @@ pub(crate) struct Answers {
     pub(crate) inventory: Inventory,
     pub(crate) collector: Collector,
     pub(crate) successors: mpsc::Sender<Successor>,
+    /// Each publication holds it for reading until its answer is sent. The restart that it may cause waits for that.
+    pub(crate) restart: Arc<RwLock<()>>,
 }
 
 impl Answers {
@@ -135,6 +137,7 @@ impl Answers {
             }
             Request::Boots => answer(to, &outcome(Ok(self.rollouts.boots().await))).await,
             Request::Publish(publication) => {
+                let _no_restart = self.restart.read().await;
                 let done = self.publisher.publish(publication).await;
                 self.fleet.refresh().await;
                 answer(to, &outcome(done)).await

@@ -423,8 +423,12 @@ fn missing_file(finding: &Finding<'_>, machine: &MachineFacts) -> Option<Cause> 
 }
 
 /// Returns the likely causes for a client that has a lease, and has not booted.
-pub(super) fn of_lease_without_boot() -> Vec<Cause> {
-    ONLY_LEASE.map(|(cause, remedy)| Cause { cause: cause.into(), remedy: remedy.into() }).to_vec()
+pub(super) fn of_lease_without_boot(dhcp: DhcpFacts) -> Vec<Cause> {
+    let [device, mut disk] = ONLY_LEASE;
+    if dhcp.ipv6_only {
+        disk.1 = "Put this card first in the firmware's boot order, with PXE or HTTP boot over IPv6 enabled.";
+    }
+    [device, disk].map(|(cause, remedy)| Cause { cause: cause.into(), remedy: remedy.into() }).to_vec()
 }
 
 /// Returns the known reasons why nodes would leave a DISCOVER of this machine unanswered.

@@ -148,9 +148,10 @@ fn explanation(facts: &Facts, machine: &MachineFacts) -> Explanation {
     };
     if let (Finding::Unseen, Some(address)) = (shown, facts.leases.get(&machine.id)) {
         explanation.gap = "loader".to_owned();
+        let address = machine.families.main(*address);
         explanation.reached =
             format!("It has {address} by DHCP. No node remembers that it asked for a boot file.");
-        explanation.causes = causes::of_lease_without_boot();
+        explanation.causes = causes::of_lease_without_boot(facts.dhcp);
     }
     addresses::add_cause(&mut explanation, &facts.addresses);
     explanation

@@ -18,6 +18,7 @@ use model::families::Families;
 use model::node_options::NodeConfig;
 use pxe::bind::{BindError, Transport};
 use pxe::dhcp::interface::Interface;
+use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 use tokio::time::sleep;
 
 use crate::subjects::{
@@ -35,6 +36,8 @@ pub(super) struct FamilyWatch {
     pub(super) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(super) phase: Reader<Phase>,
     pub(super) link: Reader<Link>,
+    /// Publications hold it for reading.
+    pub(super) restart: Arc<RwLock<()>>,
 }
 
 /// A change of a node's addresses. Its interface has the new ones already.
@@ -43,6 +46,7 @@ pub(super) struct Change {
     /// Those that the interface lacked.
     added: Vec<IpNet>,
     configuration: Arc<Configuration>,
+    _no_publication: OwnedRwLockWriteGuard<()>,
 }
 
 impl FamilyWatch {
@@ -64,6 +68,7 @@ impl FamilyWatch {
                     services.update(|services| services.address_problem = None);
                 }
             }
+            let no_publication = Arc::clone(&self.restart).write_owned().await;
             // Undoing a change of the network would bring the old addresses back.
             let is_on_trial = State::read(&self.options.state).is_some_and(|state| state.trial.is_some());
             if is_on_trial || self.settings.get() != seen {
@@ -71,7 +76,9 @@ impl FamilyWatch {
             }
             let families = configuration.families_at(self.options.address.addr());
             match self.add_addresses(families, services.get().http_port, &configuration) {
-                Ok(added) => return Change { families, added, configuration },
+                Ok(added) => {
+                    return Change { families, added, configuration, _no_publication: no_publication };
+                }
                 Err(error) => {
                     let why = format!("the node stays with {}: {error:#}", self.options.families);
                     if services.update(|services| services.address_problem = Some(why.clone())) {

@@ -24,7 +24,7 @@ use pxe::http::HttpServer;
 use pxe::tftp::TftpServer;
 use tokio::net::UnixStream;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::mpsc;
+use tokio::sync::{RwLock, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -167,6 +167,8 @@ pub(super) struct Stop {
     pub(super) control: CancellationToken,
     pub(super) swarm: CancellationToken,
     pub(super) http: CancellationToken,
+    /// Held for writing, it keeps publications from beginning.
+    pub(super) restart: Arc<RwLock<()>>,
 }
 
 /// All that a node must stop or pass on at its end.
@@ -293,6 +295,8 @@ impl Node {
         };
         tracing::error!("the handover failed, so this process serves again: {error:#}");
         self.events.emit(Event::HandoverFailed { error: format!("{error:#}") });
+        // The successor may have put another socket at its path, so the node binds a new one.
+        sockets.retain(|(role, _)| *role != SocketRole::Control);
         Some(self.into_startup(leases, sockets))
     }
 
@@ -333,7 +337,7 @@ impl Node {
         self.store.unlock();
         // These are bound to no address, and requests wait in their queues.
         let mut sockets = std::mem::take(&mut self.sockets).into_handover();
-        sockets.retain(|(role, _)| role.is_for_boot());
+        sockets.retain(|(role, _)| role.is_for_boot() || *role == SocketRole::Control);
         let mut startup = self.into_startup(leases, sockets);
         // The nodes that it has started with may be long gone.
         let present = members.iter().filter_map(|Member { info }| match families {
@@ -348,9 +352,7 @@ impl Node {
     }
 
     /// Returns what this process starts the stopped node with again.
-    fn into_startup(self, leases: Vec<LeaseRecord>, mut sockets: Vec<(SocketRole, OwnedFd)>) -> Startup {
-        // A successor may have put another socket at its path, so the node binds a new one.
-        sockets.retain(|(role, _)| *role != SocketRole::Control);
+    fn into_startup(self, leases: Vec<LeaseRecord>, sockets: Vec<(SocketRole, OwnedFd)>) -> Startup {
         let may_move = self.site_address.is_some();
         let Self { options, key, own_files, link, phase, .. } = self;
         // A machine whose service cannot start must not count as healthy in a rollout, so its node keeps waiting for it.

@@ -124,6 +124,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         settings: read.settings.clone(),
         phase: read.phase.clone(),
         link: read.link.clone(),
+        restart: Arc::clone(&stop.restart),
     };
     let link = read.link;
     let phase = read.phase;

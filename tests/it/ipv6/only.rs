@@ -1,6 +1,7 @@
 //! Fabrics without IPv4, and the way there and back.
 
 use std::fs;
+use std::net::UdpSocket;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
@@ -105,6 +106,35 @@ fn a_running_fabric_leaves_ipv4_and_returns_only_by_way_of_both_families() -> an
     let after = site.wait_for_peers(1)?;
     assert_eq!(after["node"], before["node"]);
     assert_eq!(after["peers"][0]["node"], before["peers"][0]["node"]);
+    Ok(())
+}
+
+#[test]
+fn a_node_that_has_lost_its_peers_answers_commands_and_relays_while_it_changes_its_families()
+-> anyhow::Result<()> {
+    let Some(site) = Site::new("v6-alone", Network::Both, "")? else { return Ok(()) };
+    let host = site.host("origin")?;
+    // Its predecessor may still have this port.
+    let predecessor = host.run_in(|| UdpSocket::bind("[::]:547"))??;
+    let origin = site.up(host)?;
+    drop(predecessor);
+    let peer = site.boot("m1", false)?;
+    site.wait_for_peers(1)?;
+    peer.process.terminate()?;
+    site.wait_for_peers(0)?;
+
+    // Each publication now waits for a peer as long as the node waits before it restarts.
+    for network in [Network::Ipv6, Network::Both] {
+        let later = origin.host.events().from_now();
+        let output = site.try_set(&configuration(network, "alone"))?;
+        let said = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success() && said.contains("the node has no peers"), "{said}");
+        later.wait_for_name("node-started", PATIENCE)?;
+        wait_until("the node listens for relays", PATIENCE, || {
+            let sockets = origin.host.command("ss").args(["-Hlun", "sport = 547"]).output().ok()?;
+            (!sockets.stdout.is_empty()).then_some(())
+        })?;
+    }
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! The sockets of the DHCP service.
 
 use std::io::{self, IoSlice, IoSliceMut};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use nix::libc;
@@ -14,8 +14,8 @@ use super::super::config::Mode;
 use super::super::core::Arrival;
 use super::super::interface::Interface;
 use super::super::packet_socket::{Frames, PacketSocket, enlarge_buffer};
-use super::super::v6;
 use super::DriverError;
+use super::relay_port::RelayPort;
 use crate::bind::{self, BindError};
 use crate::ipv6::Families;
 use crate::other_cards::{CardSockets, OtherCards};
@@ -105,8 +105,7 @@ pub(in super::super) struct Endpoints {
     pub(super) boot_elsewhere: CardSockets,
     /// The IPv6 packets of the link.
     pub(super) ipv6: Option<PacketSocket>,
-    /// Port 547, for DHCPv6 relays.
-    pub(super) relays: Option<tokio::net::UdpSocket>,
+    pub(super) relays: Option<RelayPort>,
 }
 
 impl Endpoints {
@@ -135,8 +134,6 @@ impl Endpoints {
     }
 
     /// Opens the sockets of IPv6, and closes those that only IPv4 needs. Port 67 stays, to see firmware that lacks IPv6.
-    ///
-    /// A successor opens its own: DHCPv6 clients repeat a request within seconds.
     pub(super) fn use_families(
         &mut self,
         interface: &Interface,
@@ -144,11 +141,7 @@ impl Endpoints {
     ) -> Result<(), DriverError> {
         if families.prefix().is_some() {
             self.ipv6 = Some(open_packet_socket(interface, Frames::Ipv6ForServers)?);
-            self.relays = bind_for_relays(interface)
-                .inspect_err(|error| {
-                    tracing::warn!("machines behind DHCPv6 relays cannot boot from this node: {error}");
-                })
-                .ok();
+            self.relays = Some(RelayPort::open(interface));
         }
         if !families.has_ipv4() {
             self.replies = None;
@@ -177,20 +170,6 @@ impl Endpoints {
         let other = elsewhere.iter().find_map(|socket| endpoint.try_receive(socket, buffer).ok());
         other.map_or_else(|| endpoint.try_receive(&endpoint.socket, buffer), Ok)
     }
-}
-
-fn bind_for_relays(interface: &Interface) -> Result<tokio::net::UdpSocket, BindError> {
-    let address = SocketAddr::from((Ipv6Addr::UNSPECIFIED, v6::SERVER_PORT));
-    let socket = bind::udp(address, Some(&interface.name))?;
-    let prepare = || {
-        enlarge_buffer(&socket)?;
-        // A switch with MLD snooping forwards the requests on the link only to members of their group.
-        socket.join_multicast_v6(&v6::LINK_SERVERS.address, interface.index)?;
-        socket.join_multicast_v6(&v6::SITE_SERVERS, interface.index)
-    };
-    prepare()
-        .map_err(|source| BindError::new(bind::Transport::Udp, address, Some(&interface.name), source))?;
-    Ok(socket)
 }
 
 fn open_packet_socket(interface: &Interface, frames: Frames) -> Result<PacketSocket, DriverError> {

@@ -4,7 +4,6 @@ use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 
-use tokio::net::UdpSocket;
 use tokio::sync::{broadcast, mpsc};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
@@ -23,6 +22,7 @@ use super::super::time::Time;
 use super::super::v6::Outgoing;
 use super::Command;
 use super::port::{News, PortWatch};
+use super::relay_port::RelayPort;
 use super::sockets::{Endpoint, Endpoints};
 use crate::ra::Solicitation;
 
@@ -104,7 +104,7 @@ impl Task {
                 _ = packet_readable(self.endpoints.solicitations.as_ref()) => self.read_frames(Frames::Solicitations),
                 _ = packet_readable(self.endpoints.arp.as_ref()) => self.read_frames(Frames::ArpSenders),
                 _ = packet_readable(self.endpoints.ipv6.as_ref()) => self.read_frames(Frames::Ipv6ForServers),
-                _ = relays_readable(self.endpoints.relays.as_ref()) => self.read_relays(),
+                _ = relays_readable(self.endpoints.relays.as_mut()) => self.read_relays(),
                 command = self.commands.recv() => {
                     let Some(command) = command else { return };
                     let now = self.now();
@@ -191,7 +191,7 @@ impl Task {
 
     fn read_relays(&mut self) {
         for _ in 0..READS_PER_WAKE {
-            let Some(socket) = &self.endpoints.relays else { return };
+            let Some(socket) = self.endpoints.relays.as_ref().and_then(RelayPort::socket) else { return };
             let Ok((length, from)) = socket.try_recv_from(&mut self.request).inspect_err(log_error) else {
                 return;
             };
@@ -220,9 +220,10 @@ impl Task {
         let Endpoints { ipv6, relays, .. } = &self.endpoints;
         let sent = match outgoing {
             Outgoing::Link(frame) => ipv6.as_ref().map(|socket| socket.send(frame.to, &frame.packet)),
-            Outgoing::Relay { message, to } => {
-                relays.as_ref().map(|socket| socket.try_send_to(&message, to.into()).map(drop))
-            }
+            Outgoing::Relay { message, to } => relays
+                .as_ref()
+                .and_then(RelayPort::socket)
+                .map(|socket| socket.try_send_to(&message, to.into()).map(drop)),
         };
         if let Some(Err(error)) = sent {
             tracing::warn!(%error, interface = %self.interface.name, "an IPv6 packet cannot be sent");
@@ -279,9 +280,9 @@ async fn packet_readable(socket: Option<&PacketSocket>) -> io::Result<()> {
     }
 }
 
-async fn relays_readable(socket: Option<&UdpSocket>) -> io::Result<()> {
-    match socket {
-        Some(socket) => socket.readable().await,
+async fn relays_readable(port: Option<&mut RelayPort>) -> io::Result<()> {
+    match port {
+        Some(port) => port.readable().await,
         None => pending().await,
     }
 }

@@ -74,6 +74,7 @@ impl Wiring {
             inventory,
             collector,
             successors,
+            restart: Arc::clone(&stop.restart),
         });
         let listener = Some(listener);
         let stop_listening = stop.control.clone();
