@@ -17,6 +17,7 @@ pub(super) fn explain(texts: &Texts<'_>, mistake: &Mistake) -> String {
     let is_bond_mode = || serde_json::from_value::<BondMode>(bare.into()).is_ok();
     let name = match field.rsplit_once('.') {
         Some((_, name)) => name,
+        None if !field.is_empty() => field,
         // A syntax error has no field.
         None => {
             let key = before.trim_end().strip_suffix('=').unwrap_or_default().trim_end();

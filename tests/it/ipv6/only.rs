@@ -118,7 +118,9 @@ fn a_node_that_has_lost_its_peers_answers_commands_and_relays_while_it_changes_i
     let predecessor = host.run_in(|| UdpSocket::bind("[::]:547"))??;
     let origin = site.up(host)?;
     drop(predecessor);
-    let peer = site.boot("m1", false)?;
+    let host = site.fixed_host("m1", 1, Network::Ipv4)?;
+    let config = site.options(&host, &url_at(origin.address, "boot.ipxe"))?;
+    let peer = site.start(Path::new(NEW), host, &config)?;
     site.wait_for_peers(1)?;
     peer.process.terminate()?;
     site.wait_for_peers(0)?;
