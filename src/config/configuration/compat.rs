@@ -18,16 +18,8 @@
 //! it is.
 
 mod address_plans;
-mod eleventh_edition;
-mod fifth_edition;
+mod editions;
 mod first_edition;
-mod fourth_edition;
-mod ninth_edition;
-mod second_edition;
-mod seventh_edition;
-mod sixth_edition;
-mod tenth_edition;
-mod third_edition;
 mod uuids;
 mod write;
 
@@ -50,28 +42,10 @@ use super::{Configuration, names};
 const GENERATED: &str = "cluster.toml";
 /// Name of the file with the texts of an edition, without the number.
 const LATER: &str = "bootfabric.edition-";
-/// The edition that [`second_edition`] describes.
+/// The first edition that has its own file.
 const SECOND: u32 = 2;
-/// The edition that [`third_edition`] describes.
-const THIRD: u32 = 3;
-/// The edition that [`fourth_edition`] describes.
-const FOURTH: u32 = 4;
-/// The edition that [`fifth_edition`] describes.
-const FIFTH: u32 = 5;
-/// The edition that [`sixth_edition`] describes.
-const SIXTH: u32 = 6;
-/// The editions that [`seventh_edition`] describes.
-const SEVENTH: u32 = 7;
-const EIGHTH: u32 = 8;
-/// The edition that [`ninth_edition`] describes.
-const NINTH: u32 = 9;
-/// The edition that [`tenth_edition`] describes.
-const TENTH: u32 = 10;
-/// The edition that [`eleventh_edition`] describes.
-const ELEVENTH: u32 = 11;
-/// The editions that have no further field, but accept the [`address_plans`] as they are written.
-const TWELFTH: u32 = 12;
-const THIRTEENTH: u32 = 13;
+/// The first edition that accepts the [`address_plans`] as they are written.
+const WITH_ADDRESS_PLANS: u32 = 12;
 /// First lines of the generated text.
 const NOTICE: &str = "\
 # Generated for older versions of bootfabric, without the fields that they do not know.
@@ -123,64 +97,55 @@ impl LeftOut {
 /// If the files exceed the limits of a configuration.
 pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
     let written = as_written(written).into_owned();
-    let mut whole = merged(&written)?;
-    let (twelfth, twelfth_lacks) = eleventh_edition::reduce(whole.clone());
-    let plans = address_plans::rewrite(&mut whole, &written);
-    let (third, third_lacks) = third_edition::reduce(whole.clone());
-    let (fourth, fourth_lacks) = fourth_edition::reduce(whole.clone());
-    let (fifth, fifth_lacks) = fifth_edition::reduce(whole.clone());
-    let (sixth, sixth_lacks) = sixth_edition::reduce(whole.clone());
-    let (seventh, seventh_lacks) = seventh_edition::reduce(whole.clone());
-    let (ninth, ninth_lacks) = ninth_edition::reduce(whole.clone());
-    let (tenth, tenth_lacks) = tenth_edition::reduce(whole.clone());
-    let (eleventh, eleventh_lacks) = eleventh_edition::reduce(whole.clone());
-    let unidentified = remove_unidentified(&mut whole);
-    let (first, lacks) = match first_edition::reduce(whole.clone()) {
+    let with_plans = merged(&written)?;
+    let mut without_plans = with_plans.clone();
+    let plans = address_plans::rewrite(&mut without_plans, &written);
+    let mut identified = without_plans.clone();
+    let unidentified = remove_unidentified(&mut identified);
+    let (first, lacks) = match first_edition::reduce(identified.clone()) {
         Some(reduced) => reduced,
         None if unidentified.is_empty() && plans.is_empty() => {
             return Ok(Signable { files: written, left_out: Vec::new() });
         }
-        None => (whole.clone(), Vec::new()),
+        None => (identified.clone(), Vec::new()),
     };
-    let (second, mut second_lacks) = second_edition::reduce(whole);
-    second_lacks.extend(unidentified);
-    let document = |table| format!("{NOTICE}{}", write::document(table)).into_bytes();
+    let document = |table: &Table| format!("{NOTICE}{}", write::document(table)).into_bytes();
     let generated = document(&first);
     let (texts, mut files): (ConfigurationFiles, ConfigurationFiles) =
         written.into_iter().partition(|(name, _)| is_text(name));
-    let mut editions = Vec::new();
+    let mut later = Vec::new();
     let mut own_edition = SECOND;
     let mut previous = generated.clone();
     let mut left_out: Vec<LeftOut> =
         lacks.into_iter().map(|path| LeftOut { path, edition: SECOND }).collect();
-    for (edition, table, mut lacks) in [
-        (SECOND, &second, second_lacks),
-        (THIRD, &third, third_lacks),
-        (FOURTH, &fourth, fourth_lacks),
-        (FIFTH, &fifth, fifth_lacks),
-        (SIXTH, &sixth, sixth_lacks),
-        (SEVENTH, &seventh, seventh_lacks.clone()),
-        (EIGHTH, &seventh, seventh_lacks),
-        (NINTH, &ninth, ninth_lacks),
-        (TENTH, &tenth, tenth_lacks),
-        (ELEVENTH, &eleventh, eleventh_lacks),
-        (TWELFTH, &twelfth, twelfth_lacks.clone()),
-        (THIRTEENTH, &twelfth, twelfth_lacks),
-    ] {
-        lacks.extend(plans.iter().filter(|_| edition < TWELFTH).cloned());
+    for edition in SECOND..EDITION {
+        let whole = match edition {
+            SECOND => &identified,
+            WITH_ADDRESS_PLANS.. => &with_plans,
+            _ => &without_plans,
+        };
+        let (mut table, mut lacks) = editions::reduce(whole.clone(), edition);
+        if edition == SECOND {
+            uuids::remove(&mut table, &mut lacks);
+            lacks.extend_from_slice(&unidentified);
+        }
+        if edition < WITH_ADDRESS_PLANS {
+            lacks.extend_from_slice(&plans);
+        }
         if lacks.is_empty() {
             break;
         }
-        let text = document(table);
-        if std::mem::replace(&mut previous, text.clone()) != text {
-            editions.push((edition, [(GENERATED.to_owned(), text)].into()));
+        let text = document(&table);
+        if text != previous {
+            later.push((edition, [(GENERATED.to_owned(), text.clone())].into()));
+            previous = text;
         }
         own_edition = edition + 1;
         left_out.retain(|field| !lacks.contains(&field.path));
         left_out.extend(lacks.into_iter().map(|path| LeftOut { path, edition: own_edition }));
     }
-    editions.push((own_edition, texts));
-    for (edition, texts) in editions {
+    later.push((own_edition, texts));
+    for (edition, texts) in later {
         let content = [&Hash::of(&generated).as_bytes()[..], &encode_configuration(&texts)?].concat();
         files.insert(format!("{LATER}{edition}"), content);
     }

@@ -45,7 +45,7 @@ const ENTRIES: &[(&str, &[&str])] = &[
 /// nothing changes.
 pub(super) fn reduce(mut whole: Table) -> Option<(Table, Vec<Vec<String>>)> {
     let mut left_out = Vec::new();
-    remove_unknown(&mut whole, &[], is_known, &mut left_out);
+    remove_unknown(&mut whole, &[], &is_known, &mut left_out);
     super::uuids::remove(&mut whole, &mut left_out);
     let nodes = whole.get_mut("node").and_then(Value::as_table_mut);
     let is_rewritten = nodes.is_some_and(|nodes| split_host_lists(nodes, &mut left_out));
@@ -56,7 +56,7 @@ pub(super) fn reduce(mut whole: Table) -> Option<(Table, Vec<Vec<String>>)> {
 pub(super) fn remove_unknown(
     table: &mut Table,
     path: &[&str],
-    is_known: fn(&[&str], &Value) -> bool,
+    is_known: &dyn Fn(&[&str], &Value) -> bool,
     left_out: &mut Vec<Vec<String>>,
 ) {
     table.retain(|name, value| {

@@ -163,7 +163,7 @@ fn the_fifth_edition_gets_all_but_the_further_host_names() {
     let Signable { files, left_out } = signable(&one_text(text)).unwrap();
     let editions: Vec<_> = left_out.iter().filter(|it| it.edition == 6).map(LeftOut::field).collect();
     assert_eq!(editions, ["all.network.a.name-suffix", "hosts"]);
-    let fifth = String::from_utf8_lossy(&files[&format!("{LATER}{FIFTH}")]).into_owned();
+    let fifth = String::from_utf8_lossy(&files[&format!("{LATER}5")]).into_owned();
     assert!(fifth.contains("open-ports") && !fifth.contains("head") && !fifth.contains("suffix"), "{fifth}");
     assert_eq!(*as_written(&files), one_text(text));
 }
@@ -184,12 +184,12 @@ fn the_eighth_edition_gets_all_but_the_health_checks() {
     let Signable { files, left_out } = signable(&one_text(text)).unwrap();
     let editions: Vec<_> = left_out.iter().map(|it| (it.field(), it.edition)).collect();
     assert_eq!(editions, [("all.files.\"/etc/k\"".to_owned(), 7), ("all.health-checks".to_owned(), 9)]);
-    let seventh = String::from_utf8_lossy(&files[&format!("{LATER}{SEVENTH}")]).into_owned();
+    let seventh = String::from_utf8_lossy(&files[&format!("{LATER}7")]).into_owned();
     assert!(
         seventh.contains("encrypted") && seventh.contains("0400") && !seventh.contains("health"),
         "{seventh}"
     );
-    assert!(!files.contains_key(&format!("{LATER}{EIGHTH}")));
+    assert!(!files.contains_key(&format!("{LATER}8")));
     assert_eq!(*as_written(&files), one_text(text));
 }
 
