@@ -2,7 +2,9 @@
 
 use std::net::Ipv4Addr;
 
+use super::super::client::ClientKey;
 use super::super::config::ServedSubnet;
+use super::super::identity::ClientIdentity;
 use super::super::lease::{Holder, Lease, LeaseState};
 use super::super::packet::OptionCode;
 use super::super::table::Occupancy;
@@ -20,73 +22,17 @@ pub(super) struct Choice {
 }
 
 impl Core {
-    /// Chooses the address to offer; `None` if every address is held. In order of preference:
-    ///
-    /// 1. the reserved address, or the one that the client is confirmed to use
-    /// 2. the client's last address, or the one that another node just offered to it
-    /// 3. the address that the client requests
-    /// 4. the first free address of its probe sequence
-    /// 5. the address whose lease expired first
-    /// 6. an address that is leased only according to the records of other nodes
-    /// 7. the address of the oldest unanswered offer
+    /// Chooses the address to offer; `None` if every address is held.
     pub(super) fn choose(&self, request: &Request, served: &ServedSubnet) -> Option<Choice> {
-        let key = request.key();
-        let client = request.client.identity();
-        let holder = request.holder();
-        let network = served.subnet.network;
-        let may_keep = |address: Ipv4Addr| {
-            let is_relay = self.relays.has(network, address) && !self.settings.is_reserved(address);
-            network.contains(address) && self.settings.allows(&client, address) && !is_relay
-        };
-        // The host that the configuration names may be this client.
-        let allowed = |address: Ipv4Addr| may_keep(address) && !self.settings.config.taken.contains(&address);
-        let in_use = |address: Ipv4Addr| {
-            self.seen.is_offered_to_another(self.now, &key, address)
-                || self.confirmed.is_used_by_another(address, &key)
-                || self.takeovers.is_defended(self.now, address)
-        };
-        let last = || self.table.get(&holder).map(|lease| lease.address);
-        // A machine that reboots may still be listed as a node.
-        let is_of_node = |address: Ipv4Addr| self.is_address_of_a_node(address) && last() != Some(address);
-        let occupancy = |address| {
-            (!in_use(address) && !is_of_node(address))
-                .then(|| self.table.occupancy(address, &holder, self.now))
-        };
-        let free = |address: Ipv4Addr| occupancy(address) == Some(Occupancy::Free);
-        let not_held =
-            |address: Ipv4Addr| matches!(occupancy(address), Some(Occupancy::Free | Occupancy::Stale));
-        let unconfirmed = |address: Ipv4Addr| !in_use(address) && !self.has_own_lease(address, &holder);
-
-        let reserved = self.settings.reservation(&client).and_then(|reservation| reservation.address);
-        let used = self.confirmed.address_of(&key);
-        let own = [reserved, used].into_iter().flatten().find(|&a| may_keep(a) && unconfirmed(a));
-        let seen = || self.seen.address_of(self.now, &key);
-        let known = || [last(), seen()].into_iter().flatten().find(|&a| may_keep(a) && not_held(a));
-        let requested = || {
-            let address = request.packet.address_option(OptionCode::RequestedIpAddress);
-            address.filter(|&a| allowed(a) && free(a))
-        };
-        let probe = || served.pool.probe(&key, self.ranking(served));
-        let probed = || {
-            if self.table.is_full(&served.pool) {
-                return None;
-            }
-            probe().find(|&a| free(a) && allowed(a))
-        };
-        let stale =
-            || self.table.oldest_stale(self.now, |a| not_held(a) && allowed(a)).map(|lease| lease.address);
-        // Only on this link can ARP show that the address is in use after all.
-        let claimed = || {
-            let on_link = self.settings.is_link(served);
-            probe().take(CLAIM_SEARCH).find(|&a| on_link && unconfirmed(a) && allowed(a))
-        };
-        own.or_else(known)
-            .or_else(requested)
-            .or_else(probed)
-            .or_else(stale)
-            .or_else(claimed)
-            .map(|address| Choice { address, reclaims: None })
-            .or_else(|| self.reclaim(&holder, allowed))
+        let search = Search::new(self, request, served);
+        let address = search
+            .reserved_or_in_use()
+            .or_else(|| search.last_or_just_offered())
+            .or_else(|| search.requested())
+            .or_else(|| search.first_free())
+            .or_else(|| search.longest_expired())
+            .or_else(|| search.leased_only_by_others());
+        address.map(|address| Choice { address, reclaims: None }).or_else(|| search.oldest_offer())
     }
 
     /// Whether this node itself wrote a live lease of this address for another holder.
@@ -94,17 +40,6 @@ impl Core {
         self.table
             .rivals(address, *holder)
             .any(|lease| lease.is_live(self.now) && lease.version.author == self.me)
-    }
-
-    fn reclaim(&self, holder: &Holder, allowed: impl Fn(Ipv4Addr) -> bool) -> Option<Choice> {
-        let only_offered = |address: Ipv4Addr| {
-            self.table
-                .rivals(address, *holder)
-                .filter(|lease| lease.is_live(self.now))
-                .all(|lease| lease.state == LeaseState::Offered)
-        };
-        let offer = self.table.oldest_offer(self.now, |address| allowed(address) && only_offered(address))?;
-        Some(Choice { address: offer.address, reclaims: Some(offer) })
     }
 
     /// Whether a client may take or keep an address: it has the strongest claim, or nobody has one and the address is
@@ -148,5 +83,123 @@ impl Core {
         let leased = |lease: &Lease| lease.address == address && lease.is_live(self.now);
         self.confirmed.address_of(&request.key()) == Some(address)
             || self.table.get(&request.holder()).is_some_and(leased)
+    }
+}
+
+/// The search for one client's address: the rules of [`Core::choose`], and then the tests that they share.
+struct Search<'a> {
+    core: &'a Core,
+    request: &'a Request,
+    served: &'a ServedSubnet,
+    key: ClientKey,
+    client: ClientIdentity<'a>,
+    holder: Holder,
+}
+
+impl<'a> Search<'a> {
+    fn new(core: &'a Core, request: &'a Request, served: &'a ServedSubnet) -> Self {
+        let client = request.client.identity();
+        Self { core, request, served, key: request.key(), client, holder: request.holder() }
+    }
+
+    /// Returns the reserved address, or the one that the client is confirmed to use.
+    fn reserved_or_in_use(&self) -> Option<Ipv4Addr> {
+        let reserved = self.core.settings.reservation(&self.client).and_then(|it| it.address);
+        let mut own = reserved.into_iter().chain(self.core.confirmed.address_of(&self.key));
+        own.find(|&address| self.may_keep(address) && self.is_unconfirmed(address))
+    }
+
+    /// Returns the client's last address, or the one that another node has just offered to it.
+    fn last_or_just_offered(&self) -> Option<Ipv4Addr> {
+        let mut known = self.last().into_iter().chain(self.core.seen.address_of(self.core.now, &self.key));
+        known.find(|&address| self.may_keep(address) && self.is_not_held(address))
+    }
+
+    fn requested(&self) -> Option<Ipv4Addr> {
+        let requested = self.request.packet.address_option(OptionCode::RequestedIpAddress);
+        requested.filter(|&address| self.may_get(address) && self.is_free(address))
+    }
+
+    /// Returns the first free address of the client's probe sequence.
+    fn first_free(&self) -> Option<Ipv4Addr> {
+        let pool = &self.served.pool;
+        if self.core.table.is_full(pool) {
+            return None;
+        }
+        let mut sequence = pool.probe(&self.key, self.core.ranking(self.served));
+        sequence.find(|&address| self.is_free(address) && self.may_get(address))
+    }
+
+    fn longest_expired(&self) -> Option<Ipv4Addr> {
+        let is_usable = |address| self.is_not_held(address) && self.may_get(address);
+        self.core.table.oldest_stale(self.core.now, is_usable).map(|lease| lease.address)
+    }
+
+    /// Returns an address that is leased only according to the records of other nodes.
+    fn leased_only_by_others(&self) -> Option<Ipv4Addr> {
+        // Only on this link can ARP show that the address is in use after all.
+        if !self.core.settings.is_link(self.served) {
+            return None;
+        }
+        let sequence = self.served.pool.probe(&self.key, self.core.ranking(self.served));
+        sequence.take(CLAIM_SEARCH).find(|&address| self.is_unconfirmed(address) && self.may_get(address))
+    }
+
+    /// Takes the address of the oldest offer that another client has not answered.
+    fn oldest_offer(&self) -> Option<Choice> {
+        let Core { table, now, .. } = self.core;
+        let is_only_offered = |address: Ipv4Addr| {
+            let mut live = table.rivals(address, self.holder).filter(|lease| lease.is_live(*now));
+            live.all(|lease| lease.state == LeaseState::Offered)
+        };
+        let offer = table.oldest_offer(*now, |address| self.may_get(address) && is_only_offered(address))?;
+        Some(Choice { address: offer.address, reclaims: Some(offer) })
+    }
+
+    fn last(&self) -> Option<Ipv4Addr> {
+        self.core.table.get(&self.holder).map(|lease| lease.address)
+    }
+
+    /// Whether the configuration lets the client stay at an address.
+    fn may_keep(&self, address: Ipv4Addr) -> bool {
+        let Core { settings, relays, .. } = self.core;
+        let network = self.served.subnet.network;
+        let is_relay = relays.has(network, address) && !settings.is_reserved(address);
+        network.contains(address) && settings.allows(&self.client, address) && !is_relay
+    }
+
+    /// The same for a new address. The client may keep one that the configuration names, because it may be that host.
+    fn may_get(&self, address: Ipv4Addr) -> bool {
+        self.may_keep(address) && !self.core.settings.config.taken.contains(&address)
+    }
+
+    fn is_used_by_another(&self, address: Ipv4Addr) -> bool {
+        let Core { seen, confirmed, takeovers, now, .. } = self.core;
+        seen.is_offered_to_another(*now, &self.key, address)
+            || confirmed.is_used_by_another(address, &self.key)
+            || takeovers.is_defended(*now, address)
+    }
+
+    /// Returns what the leases say of an address; `None` if it is in use whatever they say.
+    fn occupancy(&self, address: Ipv4Addr) -> Option<Occupancy> {
+        // A machine that reboots may still be listed as a node.
+        let is_of_node = || self.core.is_address_of_a_node(address) && self.last() != Some(address);
+        if self.is_used_by_another(address) || is_of_node() {
+            return None;
+        }
+        Some(self.core.table.occupancy(address, &self.holder, self.core.now))
+    }
+
+    fn is_free(&self, address: Ipv4Addr) -> bool {
+        self.occupancy(address) == Some(Occupancy::Free)
+    }
+
+    fn is_not_held(&self, address: Ipv4Addr) -> bool {
+        matches!(self.occupancy(address), Some(Occupancy::Free | Occupancy::Stale))
+    }
+
+    /// Whether this node has no evidence of its own that another client has the address.
+    fn is_unconfirmed(&self, address: Ipv4Addr) -> bool {
+        !self.is_used_by_another(address) && !self.core.has_own_lease(address, &self.holder)
     }
 }
