@@ -124,8 +124,16 @@ impl Peering {
             Some(Ok(secure)) => secure,
             None if !self.swarm.is_private() => HttpSource::new(http),
             // Blobs of a private fabric are never sent unencrypted.
-            none => {
-                tracing::warn!(?none, ?peer, "no TLS to a peer: fetching its chunks over the swarm");
+            None => {
+                tracing::debug!(?peer, "a peer offers no TLS, so its chunks come over the encrypted swarm");
+                return stream;
+            }
+            Some(Err(error)) => {
+                tracing::warn!(
+                    ?peer,
+                    ?error,
+                    "TLS to a peer fails, so its chunks come over the encrypted swarm"
+                );
                 return stream;
             }
         };

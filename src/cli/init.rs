@@ -30,7 +30,7 @@ for root in the service's settings, /etc/default/bootfabric.
 
 The directory holds the fabric's keys: anyone who can read them can sign images.
 Daily work needs keys/operator.key only; keep keys/root.key in a safe place.
-`bootfabric backup` saves the whole directory.
+`bootfabric backup` saves all of it but the passwords of BMCs.
 
 Bare machines get their addresses from the pool. The default suits a dedicated
 switch; on an existing network, specify its subnet and an unused range.

@@ -338,7 +338,7 @@ fn for_machines<'a>(problem: Problem, machines: impl IntoIterator<Item = Option<
 }
 
 /// Returns the one of the `known` names that differs from `name` by one typing error, or only in case.
-fn misspelt<'a>(name: &str, mut known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub(crate) fn misspelt<'a>(name: &str, mut known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     known.find(|known| {
         known.len().abs_diff(name.len()) <= 1
             && (known.eq_ignore_ascii_case(name) || strsim::osa_distance(known, name) <= 1)

@@ -49,6 +49,10 @@ pub(super) fn explain(texts: &Texts<'_>, mistake: &Mistake) -> String {
         {
             format!("`groups` defines groups of users: write group = {value}")
         }
+        "packages" if why.starts_with("invalid type: sequence") => {
+            "packages of a distribution belong in the image; this field has entries like tools.unpack = \"tools.tar\""
+                .to_owned()
+        }
         "mode" if field.contains(".network.") && is_bond_mode() => {
             format!("`mode` is for InfiniBand: write bond = \"{bare}\"")
         }

@@ -16,6 +16,7 @@ use super::file::{Identity, Named, Node, OneOrMany, field};
 use super::layer::SystemLayer;
 use super::words::{MAX_KERNEL_ARGS, client_id, group_name, is_host_name, mac, uuid};
 use super::{Configuration, Machine, names, options};
+use crate::review::misspelt;
 
 /// Reads the nodes.
 pub(super) struct Nodes<'a, 'b> {
@@ -117,8 +118,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
             let groups_at = written.span();
             for group in &written.get_ref().0 {
                 if !self.groups.contains_key(group) {
-                    let why = match self.groups.keys().find(|known| known.eq_ignore_ascii_case(group.trim()))
-                    {
+                    let why = match misspelt(group.trim(), self.groups.keys().map(String::as_str)) {
                         Some(known) => format!("there is no group `{group}`: did you mean `{known}`?"),
                         None => group_name(group).err().unwrap_or_else(|| {
                             format!("there is no group `{group}`: add a [group.{group}] section")

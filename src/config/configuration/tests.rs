@@ -161,6 +161,8 @@ fn each_mistake_has_its_line_its_field_and_a_remedy() {
         ("[node.n1]\nmac = '52:54'\nuuid = 'x'", 3, "node.n1.uuid", "dmidecode"),
         (&format!("{node}address = '10.1.0.1'"), 3, "node.n1.address", "[subnet."),
         (&format!("{node}group = 'X '\n[group.x]"), 3, "node.n1.group", "did you mean `x`?"),
+        (&format!("{node}group = 'storgae'\n[group.storage]"), 3, "node.n1.group", "did you mean `storage`?"),
+        ("[all]\npackages = ['htop']", 2, "all.packages", "belong in the image"),
         (&format!("{node}group = 'x'"), 3, "node.n1.group", "[group.x]"),
         (&format!("{node}[node.n2]\nmac = '52:54:00:00:00:01'"), 4, "node.n2.mac", "twice"),
         (
