@@ -17,8 +17,13 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::dhcp_lab::{CLIENTS, Farm, Link, Node, PATIENCE, PXE_CLIENT, packet, put_image};
+use crate::manual::block_with;
 use crate::released::operator::{ORIGIN, Operator, each, get, release_for};
 use crate::released::{NEW, last_release};
+
+const SERVERS: &str = "docs/guide/servers.md";
+/// The hardware address of a replacement: that of client 7 of a [`Farm`].
+const NEW_MAC: &str = "02:bf:00:00:00:07";
 
 /// An operator with a running node.
 struct Site {
@@ -76,6 +81,16 @@ impl Site {
         fs::create_dir_all(self.operator.path("cluster"))?;
         fs::write(self.operator.path("cluster/nodes.toml"), n1(mac))?;
         self.operator.done("config set cluster --yes").map(drop)
+    }
+
+    /// Runs the command of [`SERVERS`] that has these `words`, and returns its output. The operator agrees to each change.
+    fn follow(&self, words: &str) -> anyhow::Result<String> {
+        let shown = block_with(SERVERS, words);
+        let command = shown.trim().strip_prefix("sudo bootfabric ").context("another program")?;
+        let command = command.replace("3c:ec:ef:0a:1b:2c", NEW_MAC).replace(" cluster", " cluster --yes");
+        let output = self.operator.bare(&command);
+        ensure!(output.status.success(), "{command}: {output:?}");
+        Ok(String::from_utf8(output.stdout)?)
     }
 
     /// Returns the addresses and names of the machines in `status`, except the operator's.
@@ -225,16 +240,20 @@ fn the_replacement_of_a_listed_machine_gets_another_key() -> anyhow::Result<()> 
 
 #[test]
 fn a_replaced_machine_leaves_the_status_and_its_address_to_the_new_one() -> anyhow::Result<()> {
-    const NEW_MAC: &str = "02:bf:00:00:00:07";
     let Some(site) = Site::start(false)? else { return Ok(()) };
-    let old = site.host("old", 2)?;
-    site.configure(&old.mac().to_string())?;
-    site.join(Path::new(NEW), &old, 2, "n1")?.process.kill()?;
+    let old = site.host("old", 7)?;
+    let section = |mac: &str| block_with(SERVERS, "[node.n07]").replace("3c:ec:ef:0a:1b:07", mac);
+    fs::create_dir(site.operator.path("cluster"))?;
+    fs::write(site.operator.path("cluster/nodes.toml"), section(&old.mac().to_string()))?;
+    site.follow("config set")?;
+    let node = site.join(Path::new(NEW), &old, 7, "n07")?;
+    ensure!(site.follow("bootfabric status")?.contains("n07"));
+    node.process.kill()?;
     old.port().down()?;
-    site.wait_until_offline("n1")?;
-    site.configure(NEW_MAC)?;
+    site.wait_until_offline("n07")?;
+    site.follow("config replace")?;
     site.operator.wait("status", |status| each(&status["machines"]).any(|it| it["mac"] == NEW_MAC))?;
-    ensure!(site.listed()? == [format!("{NEW_MAC} n1")], "{:?}", site.listed());
+    ensure!(site.listed()? == [format!("{NEW_MAC} n07")], "{:?}", site.listed());
 
     let farm = Farm::new(&site.link.host("clients", CLIENTS)?)?;
     let offer = wait_until("an offer", PATIENCE, || {
@@ -242,16 +261,16 @@ fn a_replaced_machine_leaves_the_status_and_its_address_to_the_new_one() -> anyh
         farm.next(Instant::now() + crate::dhcp_lab::RETRY)
             .filter(|it| it.kind == DhcpKind::Offer && it.xid & 0xff == 7)
     })?;
-    ensure!(offer.yiaddr == Ipv4Addr::new(10, 77, 0, 2), "{}", offer.yiaddr);
+    ensure!(offer.yiaddr == Ipv4Addr::new(10, 77, 0, 7), "{}", offer.yiaddr);
 
     // An address that another machine has is refused, and the file stays as it was.
     fs::write(site.operator.path("cluster/more.toml"), "node.n2.mac = '52:54:00:00:00:02'")?;
-    let refused = site.operator.done("config replace n1 52:54:00:00:00:02 cluster --yes");
+    let refused = site.operator.done("config replace n07 52:54:00:00:00:02 cluster --yes");
     ensure!(refused.is_err_and(|error| error.to_string().contains("occurs twice")));
     // So is a replacement that would set other changes with it.
-    let refused = site.operator.done("config replace n1 52:54:00:00:00:03 cluster --yes");
+    let refused = site.operator.done("config replace n07 52:54:00:00:00:03 cluster --yes");
     ensure!(refused.is_err_and(|error| error.to_string().contains("would change too")));
-    ensure!(fs::read_to_string(site.operator.path("cluster/nodes.toml"))? == n1(NEW_MAC));
+    ensure!(fs::read_to_string(site.operator.path("cluster/nodes.toml"))? == section(NEW_MAC));
     Ok(())
 }
 

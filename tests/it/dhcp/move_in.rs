@@ -1,4 +1,5 @@
-//! Executes `docs/guide/move-in.md` with the real dnsmasq and the real Kea, and checks who boots each machine.
+//! Executes `docs/guide/move-in.md` and `leave.md` with the real dnsmasq and the real Kea, and checks who boots each
+//! machine.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,10 +12,12 @@ use netlab::{Host, Mac, Process};
 use serde_json::{Value, json};
 
 use crate::dhcp_lab::{Farm, Link, PATIENCE, PXE_CLIENT, RETRY, packet, put_image};
+use crate::foreign::script;
 use crate::released::NEW;
 use crate::released::operator::Operator;
 
-const PAGE: &str = include_str!("../../../docs/guide/move-in.md");
+const PAGES: &str =
+    concat!(include_str!("../../../docs/guide/move-in.md"), include_str!("../../../docs/guide/leave.md"));
 const OLD: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 2);
 const NODE: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 5);
 /// The files of the two servers, as the page names them.
@@ -33,7 +36,7 @@ const NODE_BOOTS: Offer<'_> = (NODE, true, "snponly.efi");
 
 /// Returns the fenced blocks in this `language` of the section whose heading begins with `title`.
 fn blocks(title: &str, language: &str) -> Vec<&'static str> {
-    let (_, rest) = PAGE.split_once(&format!("# {title}")).unwrap();
+    let (_, rest) = PAGES.split_once(&format!("# {title}")).unwrap();
     let section = rest.split("\n##").next().unwrap();
     let fenced = section.split("```").skip(1).step_by(2);
     fenced.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
@@ -262,7 +265,12 @@ fn follow_the_page(name: &'static str, file: &'static str) -> anyhow::Result<()>
     site.follow("4.", &[strangers, s1, subnet])?;
     site.check("DHCP is taken over", &[NODE_BOOTS], &[])?;
 
-    let [stop, resume] = commands("Give DHCP back")[..] else {
+    let disks = blocks("Boot from the disks", "toml")[0];
+    site.follow("Boot from the disks", &[strangers, s1, subnet, disks])?;
+    script(&site.old, NODE, &site.s1.mac.to_string(), "sanboot")?;
+    site.follow("Boot from the disks", &[strangers, s1, subnet])?;
+
+    let [stop, resume] = commands("Give DHCP to a server")[..] else {
         anyhow::bail!("other commands give DHCP back")
     };
     site.run(stop)?;

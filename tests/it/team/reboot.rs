@@ -1,17 +1,88 @@
-//! `bootfabric reboot`, as `docs/guide/rollout.md` describes it.
+//! `bootfabric reboot`, as `docs/guide/rollout.md` describes it, and the reboots of `docs/guide/update.md`.
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::ensure;
 use serde_json::{Value, json};
 
 use super::{START, Team, build, refused, text};
+use crate::manual::block_with;
+use crate::released::operator::{PARTS, each};
 use crate::released::{NEW, last_release};
 use crate::rooted::Site;
 
 const MACHINES: &str = "node.n1.mac = '52:54:00:00:00:11'\nnode.n2.mac = '52:54:00:00:00:12'\nnode.n3.mac = '52:54:00:00:00:13'\n";
 const COMMANDS: &str = "--drain 'echo drain $BOOTFABRIC_NODE >>/cluster/log' --resume 'echo resume $BOOTFABRIC_NODE >>/cluster/log'";
+
+/// Runs the block of `update.md` that has these `words` in a shell, and returns its output.
+///
+/// The source of the site's image takes the place of the recipe, the operator agrees to each change, and nothing soaks.
+fn follow_update(site: &Site, words: &str) -> anyhow::Result<String> {
+    let script = block_with("docs/guide/update.md", words)
+        .replace("sudo bootfabric", "\"$0\"")
+        .replace("node.toml", &format!("--name node --fast {PARTS}"))
+        .replace("rollout start", "rollout start --yes")
+        .replace("image keep", "image keep --yes")
+        .replace("--soak 5m", "--soak 0")
+        .replace("new.txt\ndiff", "new.txt\n! diff");
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", &script, NEW]).current_dir(&site.operator.directory);
+    let output = shell.env("BOOTFABRIC_DIR", "home").env("BOOTFABRIC_STATE", "state").output()?;
+    ensure!(output.status.success(), "{script}: {output:?}");
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+#[test]
+fn the_monthly_update_is_rolled_out_and_taken_back_and_old_versions_are_removed() -> anyhow::Result<()> {
+    let Some(site) = Site::new("monthly", "")? else { return Ok(()) };
+    let build_version = |number: u8| {
+        site.put("bin/dpkg-query", &format!("#!/bin/sh\necho openssl 3.{number}\n"))?;
+        follow_update(&site, "image build")
+    };
+    build_version(1)?;
+    site.configure("node.n1.mac = '52:54:00:00:00:11'\n")?;
+    site.up()?;
+    let machine = site.boot("n1", 11)?;
+
+    build_version(2)?;
+    let changes = follow_update(&site, "image diff")?;
+    ensure!(changes.contains("DOWNLOAD") && changes.contains("> openssl 3.2"), "{changes}");
+
+    follow_update(&site, "rollout start")?;
+    machine.wait_for_shutdown()?;
+    let machine = site.reboot(machine)?;
+    assert_eq!(machine.version, "node@2");
+    let progress = follow_update(&site, "rollout finish")?;
+    ensure!(
+        progress.contains("1 of 1 healthy") && progress.contains("boot node 2 from now on"),
+        "{progress}"
+    );
+
+    let (back, machine) = std::thread::scope(|scope| {
+        let back = scope.spawn(|| follow_update(&site, "rollout back"));
+        let machine = machine.wait_for_shutdown().and_then(|()| site.reboot(machine));
+        if machine.is_err() {
+            // Otherwise the shell would follow the rollout for ten minutes.
+            site.operator.bare("rollout hold");
+        }
+        (back.join().unwrap(), machine)
+    });
+    back?;
+    let machine = machine?;
+    assert_eq!(machine.version, "node@1");
+
+    for number in 3..=6 {
+        build_version(number)?;
+    }
+    follow_update(&site, "image keep")?;
+    let versions = site.operator.json("image ls")?;
+    let mut kept: Vec<String> = each(&versions).map(|it| text(&it["version"])).collect();
+    kept.sort();
+    assert_eq!(kept, ["1", "2", "4", "5", "6"]);
+    Ok(())
+}
 
 #[test]
 fn named_machines_drain_and_reboot_one_after_the_other() -> anyhow::Result<()> {
