@@ -1,5 +1,5 @@
-//! Debian's Prometheus finds all machines through one line, and reads their metrics: also those of Debian's node_exporter,
-//! and of scripts.
+//! Debian's Prometheus finds all machines with the guide's file, and reads their metrics: also those of Debian's
+//! node_exporter, and of scripts.
 
 use std::process::Command;
 
@@ -10,6 +10,8 @@ use serde_json::Value;
 use crate::dhcp_lab::*;
 use crate::manual::block_with;
 use crate::rooted::Site;
+
+const PAGE: &str = "docs/guide/monitor.md";
 
 /// Files as scripts write them, and whether each is valid.
 const FILES: [(&str, bool); 16] = [
@@ -32,7 +34,7 @@ const FILES: [(&str, bool); 16] = [
 ];
 
 #[test]
-fn prometheus_finds_all_machines_through_one_address() -> anyhow::Result<()> {
+fn prometheus_finds_all_machines_while_one_source_is_off() -> anyhow::Result<()> {
     let Some(link) = Link::new("prometheus")? else { return Ok(()) };
     let home = link.make_home("prometheus", POOL)?;
     let nodes = link.nodes(&home, 3)?;
@@ -51,12 +53,13 @@ fn prometheus_finds_all_machines_through_one_address() -> anyhow::Result<()> {
     let monitor = link.host("monitor", "10.77.0.9/22")?;
     let directory = link.lab.directory().join("prometheus");
     std::fs::create_dir(&directory)?;
-    // As docs/guide/operations.md prints it, but it looks for new machines more often.
-    let config = format!(
-        "scrape_configs:\n  - job_name: bootfabric\n    scrape_interval: 1s\n    http_sd_configs:\n      - url: http://{}/targets.json\n        refresh_interval: 1s\n",
-        nodes[0].address
-    );
-    std::fs::write(directory.join("prometheus.yml"), config)?;
+    // No machine has the page's first address. Prometheus looks more often than by default.
+    let config = block_with(PAGE, "scrape_configs")
+        .replace("10.77.0.102", &nodes[0].address.to_string())
+        .replace("10.77.0.103", &nodes[1].address.to_string())
+        .replace("\"}", "\", refresh_interval: 1s}");
+    std::fs::write(directory.join("prometheus.yml"), config + "global: {scrape_interval: 1s}\n")?;
+    std::fs::write(directory.join("alerts.yml"), include_str!("../../docs/guide/alerts.yml"))?;
     let mut prometheus = monitor.command("prometheus");
     prometheus.args([
         "--config.file=prometheus.yml",
@@ -82,6 +85,11 @@ fn prometheus_finds_all_machines_through_one_address() -> anyhow::Result<()> {
         ask("up == 1").ok().filter(|found| found.len() == nodes.len())
     });
     up.with_context(|| format!("{:?} {}", ask("up"), server.describe()))?;
+    let query = block_with(PAGE, "promtool query");
+    wait_until("the page's query lists each machine", PATIENCE, || {
+        let listed = monitor.command("sh").args(["-c", &query]).output().ok()?;
+        (String::from_utf8_lossy(&listed.stdout).matches("=> 1 ").count() == nodes.len()).then_some(())
+    })?;
     let peers = ask("bootfabric_http_waiting")?;
     ensure!(peers.len() == nodes.len(), "{peers:?}");
     let skipped = ask("bootfabric_metrics_file_malformed")?;

@@ -1,8 +1,11 @@
 //! `config check`, `render` and `diff` on a computer that has only the files.
 
 use std::fs;
+use std::path::Path;
 
-use super::operator::{N1, Operator, has};
+use super::operator::{N1, Operator, failed, has, succeeded};
+use crate::manual::block_with;
+use crate::released::NEW;
 
 #[test]
 fn a_checkout_is_checked_rendered_and_compared() {
@@ -25,4 +28,32 @@ fn a_checkout_is_checked_rendered_and_compared() {
     has(&ci.refused(&["config", "check", "site"]), &["cluster.toml:3", "not in any subnet", "open fabric"]);
     ci.done(&["config", "check", "site", "--subnet", "192.168.7.0/24", "--private"]);
     assert!(!ci.path("fabric").exists());
+}
+
+#[test]
+fn the_script_of_the_guide_checks_a_pull_request() {
+    let ci = Operator::new();
+    fs::remove_dir_all(ci.path("fabric")).unwrap();
+    let path = format!("{}:{}", Path::new(NEW).parent().unwrap().display(), std::env::var("PATH").unwrap());
+    let shell = |script: &str| {
+        let mut command = ci.command("sh");
+        command.args(["-ec", script]).current_dir(ci.path("checkout")).env("PATH", &path);
+        command.output().unwrap()
+    };
+    let write = |more: &str| {
+        let text = format!("{N1}files.'/etc/token'.encrypted = 'token'\n{more}");
+        ci.write("checkout/cluster/cluster.toml", text);
+    };
+    write("");
+    succeeded(shell(
+        "git init -q; git add cluster; git -c user.name=ci -c user.email=ci@example.org commit -qm first
+         git update-ref refs/remotes/origin/main HEAD",
+    ));
+    let script = block_with("docs/guide/deploy.md", "config check");
+
+    write("files.'/etc/motd'.text = 'hello'\n");
+    has(&succeeded(shell(&script)), &["/etc/motd", "n1"]);
+    assert!(!ci.path("before").exists());
+    write("timezon = 'UTC'\n");
+    has(&failed(shell(&script)), &["cluster.toml:4"]);
 }

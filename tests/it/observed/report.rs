@@ -8,6 +8,7 @@ use netlab::{Host, Mac, wait_until};
 
 use super::Office;
 use crate::dhcp_lab::{Farm, PATIENCE, PXE_CLIENT, RETRY, mac};
+use crate::manual::block_with;
 use crate::released::operator::get;
 use crate::released::{NEW, last_release};
 
@@ -61,7 +62,10 @@ fn a_report_of_a_private_fabric_has_logs_and_no_secret() -> anyhow::Result<()> {
     fs::write(office.operator.path("m1.state/kernel-line"), line)?;
 
     let logs = ["console=ttyS1,115200", "site.join=[removed]", "the agent has started", "the agent goes on"];
-    let report = office.report(&laptop.host, &["m1"])?;
+    let session = block_with("docs/guide/report.md", "bootfabric report").replace("n40", "m1");
+    let typed = session.lines().find_map(|line| line.strip_prefix("$ sudo bootfabric report "));
+    let words: Vec<&str> = typed.context("the page has no command")?.split(' ').collect();
+    let report = office.report(&laptop.host, &words)?;
     check(&report, &logs)?;
     check(&report, &["== m1: hardware", "Linux version", "node-started", "== bootfabric image show test@1"])?;
     ensure!(!report.contains(&digits[..8]), "it has the root key:\n{report}");

@@ -2,11 +2,23 @@
 
 use std::fs;
 
-use serde_json::json;
+use netlab::wait_until;
+use serde_json::{Value, json};
 
-use super::{Site, copy, list, stop};
+use super::{Computer, Site, copy, list, stop};
+use crate::dhcp_lab::PATIENCE;
+use crate::manual::block_with;
 
 const MACHINE: &str = "10.77.0.11";
+const POWER_FAILURE: &str = "docs/guide/power-failure.md";
+
+/// Runs a line of a guide, and returns its output. The computer's own directory stands for `/mnt/usb`.
+fn enter(computer: &Computer, line: &str) -> String {
+    let (command, _comment) = line.split_once('#').unwrap_or((line, ""));
+    let (_, arguments) = command.split_once("bootfabric ").unwrap();
+    let arguments = arguments.replace("/mnt/usb/", "").replace("10.77.0.23", MACHINE);
+    computer.run(&arguments.split_whitespace().collect::<Vec<_>>())
+}
 
 fn keys_and_a_machine_restore_the_fabric(name: &str, private: bool) {
     let Some((site, ann)) = Site::new(name, private) else { return };
@@ -17,18 +29,19 @@ fn keys_and_a_machine_restore_the_fabric(name: &str, private: bool) {
     let log = ann.json(&["config", "log"]);
     machine.wait_for(&["config", "log"], |theirs| *theirs == log);
     stop(&node);
-    copy(&ann.home().join("keys"), &ann.path("saved"));
+    copy(&ann.home().join("keys"), &ann.path("keys"));
     fs::remove_dir_all(ann.home()).unwrap();
 
     // The machine has not kept version 2, which no machine boots.
-    let restored = ann.json(&["restore", "--keys", "saved", "--peer", MACHINE]);
+    let restore = block_with(POWER_FAILURE, "restore --keys") + " --json";
+    let restored: Value = serde_json::from_str(&enter(&ann, &restore)).unwrap();
     assert_eq!((&restored["versions"], &restored["missing"]), (&json!(["test@1"]), &json!(["test@2"])));
     assert_eq!(restored["settings"]["private"], private);
     assert_eq!(ann.json(&["config", "log"]), log);
     assert!(ann.run(&["config", "diff", "3"]).contains("first"));
     ann.run(&["store", "verify"]);
     if private {
-        let visitor = |member: &serde_json::Value| member["name"].as_str().unwrap().starts_with("restore-");
+        let visitor = |member: &Value| member["name"].as_str().unwrap().starts_with("restore-");
         machine.wait_for(&["member", "ls"], |it| {
             list(&it["members"]).iter().any(|member| visitor(member) && member["node"].is_null())
         });
@@ -77,6 +90,47 @@ fn an_old_backup_joins_a_private_fabric_and_undoes_nothing() {
     let spare = site.computer("spare", 2);
     spare.run(&["restore", "../ann/old.backup", "--peer", MACHINE]);
     assert_eq!(spare.json(&["config", "log"]), ann.json(&["config", "log"]));
+}
+
+#[test]
+fn a_backup_boots_machines_after_all_were_off() {
+    let Some((site, ann)) = Site::new("all-off", true) else { return };
+    ann.configure("first");
+    let node = ann.up(MACHINE);
+    let machine = site.boot(11, 1, &ann);
+    ann.run(&["backup", "lab.backup"]);
+    node.kill().unwrap();
+    machine.agent.kill().unwrap();
+    fs::remove_dir_all(ann.home()).unwrap();
+
+    enter(&ann, &block_with(POWER_FAILURE, "lab.backup"));
+    let _node = ann.up(MACHINE);
+    site.boot(12, 1, &ann).computer.wait_configured("first");
+    let status = block_with(POWER_FAILURE, "bootfabric status");
+    let is_listed = || enter(&ann, &status).contains("n12").then_some(());
+    wait_until("the status lists the machine", PATIENCE, is_listed).unwrap();
+}
+
+#[test]
+fn a_job_gets_a_key_and_signs_under_its_name() {
+    let Some((site, ann)) = Site::new("job-key", false) else { return };
+    ann.configure("first");
+    let _node = ann.up(MACHINE);
+    let machine = site.boot(11, 1, &ann).computer;
+    machine.wait_configured("first");
+    fs::rename(ann.home().join("keys/root.key"), ann.path("root.key")).unwrap();
+    let ci = site.computer("ci", 2);
+    let block = block_with("docs/guide/deploy.md", "key request");
+    let lines: Vec<&str> = block.lines().collect();
+
+    let request = enter(&ci, lines[0]);
+    let grant = enter(&ann, &lines[1].replace("5c1f…", request.split_whitespace().last().unwrap()));
+    enter(&ci, &lines[2].replace("9e02…", grant.split_whitespace().last().unwrap()));
+    enter(&ci, lines[3]);
+    let _job = ci.up(MACHINE);
+    ci.configure("second");
+    machine.wait_configured("second");
+    ann.wait_for(&["log"], |log| list(log).iter().any(|it| it["operator"] == "ci"));
 }
 
 #[test]

@@ -58,7 +58,7 @@ fn wait_for_secret(machine: &Machine) -> anyhow::Result<()> {
 #[test]
 fn the_script_of_the_guide_deploys_a_commit() -> anyhow::Result<()> {
     let Some((site, machine)) = site("pipeline")? else { return Ok(()) };
-    write_program(&site.operator.path("deploy"), &block_with("docs/guide/team.md", "#!/bin/sh"))?;
+    write_program(&site.operator.path("deploy"), &block_with("docs/guide/deploy.md", "rollout start"))?;
     for words in [
         "init -q",
         "add cluster deploy",

@@ -7,6 +7,7 @@ use anyhow::ensure;
 use serde_json::json;
 
 use super::{START, Team, alone, build, refused, text};
+use crate::manual::block_with;
 use crate::parts::run;
 use crate::released::operator::{Operator, each};
 
@@ -162,19 +163,20 @@ fn failures_have_kinds_and_an_unproven_rollout_is_finished_only_with_yes() -> an
     let (_directory, without_node) = fabric("")?;
     refused(&without_node, "rollout status", "no-node")?;
     refused(&without_node, "rollout status --invented", "usage")?;
-    assert_eq!(without_node.bare("status --check").status.code(), Some(1));
+    let check = block_with("docs/guide/monitor.md", "--check").replace("sudo bootfabric ", "");
+    assert_eq!(without_node.bare(&check).status.code(), Some(1));
 
     let Some(team) = Team::with_machines("kinds", 1)? else { return Ok(()) };
     let ann = &team.ann;
     refused(ann, "rollout status", "no-rollout")?;
-    assert_eq!(ann.bare("status --check").status.code(), Some(0));
+    assert_eq!(ann.bare(&check).status.code(), Some(0));
     build(ann)?;
     refused(ann, "rollout start node@2", "needs-confirmation")?;
     ann.done(&format!("{START} node@2 --drain false"))?;
     ann.wait("status", |status| {
         status["needs_person"] == true && status.to_string().contains(r#""state":"failed""#)
     })?;
-    assert_eq!(ann.bare("status --check").status.code(), Some(3));
+    assert_eq!(ann.bare(&check).status.code(), Some(3));
     refused(ann, "rollout finish", "needs-confirmation")?;
     assert_eq!(ann.json("rollout status")?[0]["rollout"]["action"], "go");
     ann.done("rollout finish --yes").map(drop)
