@@ -6,6 +6,8 @@ use std::fs;
 use super::blocks::{assert_none, pages};
 use super::{declared, has_moved, root};
 
+const SECURITY_TESTS: &str = "docs/design/security-tests.md";
+
 fn list() -> String {
     fs::read_to_string(root().join("tests/promises.txt")).unwrap()
 }
@@ -48,10 +50,25 @@ fn each_promise_has_tests_that_make_test_runs() {
 #[test]
 fn the_tests_that_the_page_about_security_names_exist() {
     let tests = declared::tests();
-    let page = pages().into_iter().find(|page| page.name == "docs/guide/security.md").unwrap();
+    let page = pages().into_iter().find(|page| page.name == SECURITY_TESTS).unwrap();
     let mut names = page.inline_code();
     names.retain(|code| code.matches('_').count() >= 3);
     assert!(!names.is_empty());
     names.retain(|name| !tests.iter().any(|test| test.name == *name));
     assert_none(&names);
+}
+
+#[test]
+fn each_attack_of_the_guide_has_a_test() {
+    let guide = fs::read_to_string(root().join("docs/guide/security.md")).unwrap();
+    let tests = fs::read_to_string(root().join(SECURITY_TESTS)).unwrap();
+    let mut attacks = Vec::new();
+    for table in guide.split("\n\n").filter(|paragraph| paragraph.starts_with("| attack")) {
+        for row in table.lines().skip(2) {
+            attacks.push(row.split('|').nth(1).unwrap().to_owned());
+        }
+    }
+    assert!(!attacks.is_empty());
+    attacks.retain(|attack| !tests.contains(&format!("|{attack}| `")));
+    assert_none(&attacks);
 }
