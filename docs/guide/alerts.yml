@@ -1,4 +1,4 @@
-# Example alerts for Prometheus: add this file to `rule_files`. The job is that of docs/guide/operations.md.
+# Example alerts for Prometheus: add this file to `rule_files`. The job is that of docs/guide/monitor.md.
 # Several nodes report the same figures about the fabric, so the rules take the highest.
 groups:
   - name: bootfabric
