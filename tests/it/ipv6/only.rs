@@ -122,6 +122,8 @@ fn a_node_that_has_lost_its_peers_answers_commands_and_relays_while_it_changes_i
     let config = site.options(&host, &url_at(origin.address, "boot.ipxe"))?;
     let peer = site.start(Path::new(NEW), host, &config)?;
     site.wait_for_peers(1)?;
+    let known = site.operator.path("home/store/peers.json");
+    wait_until("the node remembers its peer", PATIENCE, || known.exists().then_some(()))?;
     peer.process.terminate()?;
     site.wait_for_peers(0)?;
 
