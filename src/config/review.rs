@@ -46,6 +46,7 @@ use crate::configuration::file::{Written, field};
 use crate::configuration::layer::{Entries, Entry, SystemLayer};
 use crate::configuration::system::Os;
 use crate::configuration::text::Texts;
+use crate::configuration::words::misspelt;
 use crate::configuration::{Configuration, Problem, Problems, names};
 pub use faults::faults;
 pub use foreign::foreign_images;
@@ -335,14 +336,6 @@ fn for_machines<'a>(problem: Problem, machines: impl IntoIterator<Item = Option<
         (Some(first), count) => format!("{first} and {} more", count - 1),
     };
     Problem { why: format!("{} (for {who})", problem.why), ..problem }
-}
-
-/// Returns the one of the `known` names that differs from `name` by one typing error, or only in case.
-pub(crate) fn misspelt<'a>(name: &str, mut known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    known.find(|known| {
-        known.len().abs_diff(name.len()) <= 1
-            && (known.eq_ignore_ascii_case(name) || strsim::osa_distance(known, name) <= 1)
-    })
 }
 
 /// Returns the entries that are not removed.

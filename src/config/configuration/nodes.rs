@@ -14,9 +14,8 @@ use super::check::{Checker, Layer};
 use super::devices::Device;
 use super::file::{Identity, Named, Node, OneOrMany, field};
 use super::layer::SystemLayer;
-use super::words::{MAX_KERNEL_ARGS, client_id, group_name, is_host_name, mac, uuid};
+use super::words::{MAX_KERNEL_ARGS, client_id, group_name, is_host_name, mac, misspelt, uuid};
 use super::{Configuration, Machine, names, options};
-use crate::review::misspelt;
 
 /// Reads the nodes.
 pub(super) struct Nodes<'a, 'b> {

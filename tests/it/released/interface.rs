@@ -247,6 +247,7 @@ fn sample(kind: &str) -> anyhow::Result<Value> {
         ("bool", _) => json!(true),
         ("u8" | "u16" | "u32" | "u64" | "usize", _) => json!(1),
         ("Ipv4Addr", _) => json!("10.77.0.1"),
+        ("Ipv6Addr", _) => json!("fd77::a4d:1"),
         ("Route", _) => json!("swarm"),
         ("Source", _) => json!({ "node": "text", "address": "text", "bytes": 1 }),
         _ => bail!("add a sample of the type {kind} here"),

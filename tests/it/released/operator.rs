@@ -67,7 +67,7 @@ impl Operator {
     /// Writes the files for an image of a few hundred bytes, which no machine can boot.
     pub(crate) fn make_parts(&self) -> anyhow::Result<()> {
         parts::make(&self.directory);
-        // An ELF header for x86-64, and one empty segment (elf(5)).
+        // An ELF header for x86-64, and one segment (elf(5)).
         let mut program = vec![0; 120];
         program[..7].copy_from_slice(b"\x7fELF\x02\x01\x01");
         for (at, value) in [(16, 2), (18, 62), (20, 1), (32, 64), (52, 64), (54, 56), (56, 1), (64, 1)] {
@@ -75,6 +75,8 @@ impl Operator {
         }
         // Without this mark, a fabric without IPv4 refuses the image.
         program.extend_from_slice(image::ipv6::MARK);
+        // A build keeps only what the segment covers.
+        program[96] = u8::try_from(program.len())?;
         fs::create_dir_all(self.path("root/sbin"))?;
         for name in ["init", "root/sbin/init"] {
             fs::write(self.path(name), &program)?;

@@ -229,7 +229,7 @@ fn the_rule_asks_first_and_removes_the_rollout_of_a_group_that_is_gone() -> anyh
     name_group("cpu")?;
     build_next(&operator, "node")?;
     assert_eq!(labels(&operator)?, ["node@5", "node@1", "tools@2", "tools@1"]);
-    assert!(operator.json("rollout status").is_err());
+    wait_until("the node forgets the rollout", PATIENCE, || operator.json("rollout status").err())?;
     Ok(())
 }
 
