@@ -17,11 +17,11 @@ use machine::disk::new_root;
 use machine::identity::host_key::HostKey;
 use model::paths::{PROGRAM, STATE, STORE};
 
-use crate::agent_phases;
 use crate::boot::Boot;
 use crate::hand_over::bind;
 use crate::mounted::SYSROOT;
 use crate::phase::PhaseError;
+use crate::trust_root;
 
 /// An SSH server, and how it gets host keys.
 struct Server {
@@ -109,7 +109,7 @@ fn machine_id(boot: &Boot, root: &RootDir) -> Result<bool, PhaseError> {
     }
     let mut material = [0; 32];
     let material = match &boot.nic {
-        Some(nic) => format!("{} {}", nic.mac, agent_phases::trust_root()?).into_bytes(),
+        Some(nic) => format!("{} {}", nic.mac, trust_root::read()?).into_bytes(),
         None => {
             getrandom::fill(&mut material).map_err(io::Error::from)?;
             material.to_vec()

@@ -1,11 +1,8 @@
 //! The phases in which the agent works and PID 1 waits: `agent`, `release`, `memory`, `boot-blobs`, `configure`.
 
-use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Context;
-use fabric::trust::TrustRoot;
 use machine::lazy_root::LazyMode;
 use model::node_options::NodeConfig;
 use model::paths::{CONFIG, STATE};
@@ -15,12 +12,9 @@ use crate::agent_wait::until;
 use crate::boot::{Boot, FROM_DISK};
 use crate::mounted::{RootKind, SYSROOT};
 use crate::phase::{Host, PhaseError};
-use crate::{lazy_root, link, sealed};
+use crate::{lazy_root, link, sealed, trust_root};
 
-/// The fabric's trust root: part of the image, never on the kernel line.
-const TRUST_ROOT: &str = "/etc/bootfabric/trust-root";
-
-/// Exists if the fabric is private. Part of the image as well.
+/// Exists if the fabric is private. It is part of the image.
 const PRIVATE: &str = "/etc/bootfabric/private";
 
 /// Writes the configuration of the agent and starts it.
@@ -71,20 +65,13 @@ fn config(boot: &Boot) -> Result<NodeConfig, PhaseError> {
         awaits_disk: boot.awaits_disk(),
         events: line.events.clone(),
         private: is_private(),
-        ..NodeConfig::booted(boot.name(), &nic.name, nic.mac.to_string(), trust_root()?)
+        ..NodeConfig::booted(boot.name(), &nic.name, nic.mac.to_string(), trust_root::read()?)
     })
 }
 
 /// Whether the image belongs to a private fabric.
 pub(crate) fn is_private() -> bool {
     Path::new(PRIVATE).exists()
-}
-
-/// Reads the trust root of the image.
-pub(crate) fn trust_root() -> anyhow::Result<TrustRoot> {
-    let text =
-        fs::read_to_string(TRUST_ROOT).with_context(|| format!("cannot read the trust root {TRUST_ROOT}"))?;
-    text.trim().parse().with_context(|| format!("the trust root {TRUST_ROOT} is not a key"))
 }
 
 /// Waits until the agent has found the release and verified its signature.

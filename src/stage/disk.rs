@@ -32,7 +32,7 @@ use crate::mount_point::{is_mount_point, mount_on};
 use crate::mounted::SYSROOT;
 use crate::phase::PhaseError;
 use crate::uevent::Uevents;
-use crate::{agent_phases, init};
+use crate::{init, trust_root};
 
 /// How often the first stage looks for a disk that has not appeared.
 const POLL: Duration = Duration::from_millis(100);
@@ -154,7 +154,7 @@ fn find_installation(
 
 /// Returns the slots of a disk on which this fabric has installed roots, with the UUID of its store.
 fn own_roots(name: &DiskName) -> anyhow::Result<Option<(Slots, String)>> {
-    let fabric = agent_phases::trust_root()?;
+    let fabric = trust_root::read()?;
     let own = Slots::on(name)?.filter(|slots| slots.has_roots() && slots.label.fabric == Some(fabric));
     own.map(|slots| slots.store().map(|store| (slots, store))).transpose()
 }

@@ -10,6 +10,7 @@ use model::paths::STATE;
 
 use crate::boot::Boot;
 use crate::phase::{Host, PhaseError};
+use crate::trust_root;
 use crate::{admission, agent_phases};
 
 /// Pause between two claims while the machine's previous boot counts as online.
@@ -18,7 +19,7 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// Chooses the key. A fault of the TPM or the firmware is a warning: the machine continues with a new key.
 pub(crate) fn identity(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
     let state = Path::new(STATE);
-    let trust_root = agent_phases::trust_root()?;
+    let trust_root = trust_root::read()?;
     let mac = boot.nic.as_ref().map(|nic| nic.mac.to_string()).unwrap_or_default();
     let keep = match boot.line.keep_identity {
         // An open fabric needs no admission, so by default it leaves the TPM to others.

@@ -49,6 +49,7 @@ mod shell;
 mod soft_reboot;
 mod systemd;
 mod trial;
+mod trust_root;
 mod uevent;
 mod write_queue;
 mod zram_device;

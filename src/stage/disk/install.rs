@@ -28,6 +28,7 @@ use crate::boot::Boot;
 use crate::found_disks::Target;
 use crate::mounted::SYSROOT;
 use crate::phase::{Host, PhaseError};
+use crate::trust_root;
 
 /// Files with the request for a step, its result, and its errors.
 const STEP: &str = "/run/bootfabric/install.json";
@@ -233,7 +234,7 @@ fn run(boot: &mut Boot, step: &Step) -> Result<Result<(), String>, PhaseError> {
 
 /// Reads the release that boots from the store.
 fn release(boot: &Boot) -> Result<(Image, Release), PhaseError> {
-    let trust_root = agent_phases::trust_root()?;
+    let trust_root = trust_root::read()?;
     let id = boot.view.release_id.clone().or_else(|| boot.line.release.as_ref().map(ToString::to_string));
     let id = id.context("the release is unknown")?;
     let store = Store::open_reader(Path::new(STORE), StoreOptions::default())?;

@@ -12,8 +12,8 @@ use pxe::dhcp::v6::socket::ClientSocket;
 use socket2::{Domain, Socket, Type};
 
 use super::Lease;
-use crate::agent_phases::trust_root;
 use crate::nic::Nic;
+use crate::trust_root;
 
 /// Most packets that are read from one card at a time.
 const MAX_PACKETS: usize = 64;
@@ -47,7 +47,7 @@ impl Asker {
             }
             Wish::Ipv6(wanted) => {
                 let socket = ClientSocket::open(&Interface::find(&nic.name)?).with_context(context)?;
-                let fabric = *FabricTag::of(trust_root()?.as_bytes()).as_bytes();
+                let fabric = *FabricTag::of(trust_root::read()?.as_bytes()).as_bytes();
                 Self::Ipv6(socket, client::Client::new(identity, fabric, transaction, wanted))
             }
         })
