@@ -1,7 +1,7 @@
 //! Decodes router solicitations of booting machines, and encodes the advertisements that they need.
 //!
 //! After an IPv4 lease iPXE waits 13 s for an IPv6 router. An advertisement with router lifetime 0, no flags and no prefix
-//! ends the wait and changes nothing for other hosts. A machine that boots over IPv6 needs more, and gets that alone.
+//! ends the wait and changes nothing for other hosts. A machine that boots over IPv6 also gets a prefix, by unicast.
 //! [`crate::dhcp::core::Core::advertisement`] decides which node answers, and [`crate::dhcp::driver`] owns the socket.
 
 use std::net::Ipv6Addr;

@@ -73,7 +73,7 @@ pub struct KernelLine {
     pub vlan: Option<u16>,
     /// `bootfabric.peers`: first peers, best first.
     pub peers: Vec<Ipv4Addr>,
-    /// `bootfabric.peers6`: the same with IPv6 addresses. A first stage without IPv6 stops at one among the others.
+    /// `bootfabric.peers6`: first peers with IPv6 addresses. A first stage without IPv6 would refuse them in `peers`.
     pub peers6: Vec<Ipv6Addr>,
     /// `bootfabric.swarm-port`.
     pub swarm_port: u16,

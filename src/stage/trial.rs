@@ -1,4 +1,4 @@
-//! Tries whether a node answers over a card, with an address that the card has only meanwhile.
+//! Tests whether a card reaches a node. The card has an address only during the test.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;

@@ -26,7 +26,7 @@ use super::super::target::TargetArgs;
 
 /// How often `--wait` asks the node.
 const POLL: Duration = Duration::from_millis(500);
-/// How long `--wait` tries to reach the node. After a change of IPv4 or IPv6, its restart takes up to a second.
+/// How long `--wait` tries to reach the node. A node that restarts after a change of IPv4 or IPv6 may drop a request.
 const RESTART: Duration = Duration::from_secs(5);
 /// How long `--wait` waits for offline machines after such a change. All nodes restart, and must find each other again.
 const REJOIN: Duration = Duration::from_secs(30);

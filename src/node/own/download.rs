@@ -24,6 +24,7 @@ use linux::memory;
 use machine::lazy_root::LazyFiles;
 use model::crowd::demand::{DEMAND_CHECK, Yield, needs_a_server};
 use model::event::{Event, Events};
+use model::families::number_in;
 use model::paths::replace_file;
 use model::secure_boot;
 use model::settings::RELEASE_HEAD;
@@ -263,13 +264,8 @@ impl Download {
         // A disk must hold the boot blobs before the system starts: the machine may boot from it next.
         let may_reorder = is_bare(options) && plan.fetches && self.fetcher.complete(root).is_none();
         // The boot script names only nodes that serve, and their descriptions may still be on the way.
-        let servers = self.servers().max(
-            options
-                .first_peers
-                .iter()
-                .filter(|peer| self.is_near(model::families::number_in(**peer)))
-                .count(),
-        );
+        let near = options.first_peers.iter().filter(|peer| self.is_near(number_in(**peer))).count();
+        let servers = self.servers().max(near);
         if may_reorder && !needs_a_server(servers, self.waiting().await) {
             self.events.emit(Event::BootBlobsDeferred { servers, bytes: boot_bytes(release) });
             self.root_first(release).await;

@@ -16,7 +16,7 @@ use fabric::swarm::{Swarm, SwarmConfig, SwarmEvent, SwarmHandle};
 use fabric::tls::{TlsServer, pass};
 use fabric::trust::{Head, Operator};
 use model::event::Events;
-use model::families::{Families, Prefix};
+use model::families::families_of;
 use model::identity::Identity;
 use model::ports::bulk_port;
 use operator::members::{WaitingStatus, plain_name};
@@ -81,8 +81,7 @@ pub(crate) async fn start(
 ) -> anyhow::Result<Started> {
     let port = bulk_port(swarm.me.swarm_port);
     let at = SocketAddrV4::new(swarm.me.address, port);
-    let ipv6 = swarm.me.ipv6;
-    let families = Families::new(ipv6.map(|it| Prefix::of(it.address)), ipv6.is_none_or(|it| !it.is_only));
+    let families = families_of(&swarm.me);
     let wrapper = OverTls(TlsServer::new(&swarm.key)?);
     let (swarm, swarm_events) = Swarm::start_private(swarm, port).await?;
     let files = Arc::new(MemberFiles { store: store.clone(), swarm: swarm.clone(), own });

@@ -44,7 +44,7 @@ use crate::transfer::blobs::served;
 
 /// Seconds a client waits before it asks for the script again when there is no release yet.
 const NO_RELEASE_PAUSE: u32 = 2;
-/// What a client reads whose IPv6 address was made by itself, or given by another server.
+/// The message for a client that has its IPv6 address from SLAAC or from another server.
 const NO_NUMBER: &str =
     "no node gave this IPv6 address: routers must set the flag M, and other DHCPv6 servers must ignore iPXE";
 /// Most nodes of one kind to which a script refers a client. Each that is dead costs the client a timeout.

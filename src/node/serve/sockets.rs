@@ -31,7 +31,7 @@ pub(crate) enum SocketRole {
     Bulk,
     /// The second socket of the HTTP service, where the node has both families.
     HttpIpv6,
-    /// The same of the members' service.
+    /// The second socket of the members' service.
     BulkIpv6,
     /// The socket of the TFTP service.
     Tftp,

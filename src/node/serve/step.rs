@@ -36,7 +36,7 @@ pub(crate) enum Step {
 pub(crate) struct Transfer {
     service: Service,
     pub(super) client: SocketAddr,
-    /// The address under which the node knows the client. For one of IPv6, only the configuration can tell.
+    /// The address under which the node knows the client. For an IPv6 client it comes from the configuration.
     pub(super) number: Option<Ipv4Addr>,
     pub(super) name: String,
     pub(super) ending: Ending,

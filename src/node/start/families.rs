@@ -1,7 +1,7 @@
 //! Gives a node the kinds of addresses that the configuration names: IPv4, IPv6, or both.
 //!
-//! A node's sockets are bound to its addresses, so it starts again when they change. It adds and tests the new ones
-//! while it still serves. If that fails, it goes on as before, and reports why.
+//! A node's sockets are bound to its addresses, so the node restarts when they change. It first adds and tests the new
+//! addresses. If one cannot be used, the node keeps its old addresses and reports the error.
 
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};

@@ -38,8 +38,8 @@ const MORE_RANKS: usize = 4;
 /// Shortest time between two reports of clients that cannot be identified.
 const REPORT_AGAIN: Duration = Duration::from_secs(300);
 
-const NO_NUMBERS: &str = "it asks over IPv6, and another DHCP server gives the IPv4 addresses from which nodes make \
-                          those of IPv6: boot it over IPv4, or set `ipv4 = false`";
+const NO_NUMBERS: &str = "it asks over IPv6, but nodes give no IPv6 addresses while another DHCP server gives the IPv4 \
+                          addresses: boot it over IPv4, or set `ipv4 = false`";
 const OTHER_SERVER: &str = "it has chosen another DHCPv6 server: make that one ignore the vendor classes PXEClient and \
                             HTTPClient";
 const NO_ADDRESS_WANTED: &str = "it asks DHCPv6 for no address, because a router's advertisement lacks the flag M \

@@ -197,7 +197,7 @@ impl Client {
                 self.begin(State::Running(address, now + lifetime), now + lifetime / 2);
                 Some(Outcome::Leased { address, lifetime, grant })
             }
-            // The next timeout starts again, so that a node that always refuses causes no flood.
+            // The client waits for its next timeout, so that a node that always refuses causes no flood.
             (MessageType::Reply, State::Offered(_), None) => {
                 self.begin(State::Looking(None), self.send_at);
                 None

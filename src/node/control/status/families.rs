@@ -5,8 +5,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use fabric::swarm::MemberInfo;
-use model::families::{Families, Prefix};
+use model::families::Families;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -26,7 +25,7 @@ pub struct Addresses {
     pub ipv6_only: bool,
 }
 
-/// The addresses that people see for the numbers in a status.
+/// Maps each number in a status to the address that `status` prints for it.
 #[derive(Debug, Default)]
 pub struct MainAddresses(BTreeMap<Ipv4Addr, Ipv6Addr>);
 
@@ -49,11 +48,6 @@ impl MainAddresses {
     pub fn of(&self, number: Ipv4Addr) -> IpAddr {
         self.0.get(&number).map_or(IpAddr::V4(number), |ipv6| IpAddr::V6(*ipv6))
     }
-}
-
-/// Returns the kinds of addresses that a running node says it has.
-pub(super) fn of_member(member: &MemberInfo) -> Families {
-    member.ipv6.map_or(Families::Ipv4, |ipv6| Families::new(Some(Prefix::of(ipv6.address)), !ipv6.is_only))
 }
 
 /// Adds `ipv6` and `ipv6_only` to each host of a `status` that has such an address.

@@ -10,7 +10,7 @@ use fabric::id::{BlobId, NodeId};
 use fabric::store::Store;
 use fabric::swarm::{MemberInfo, OwnRoot};
 use linux::mac::Mac;
-use model::families::Families;
+use model::families::{Families, families_of};
 use pxe::dhcp::lease::Holder;
 use pxe::dhcp::{LeaseState, Mode};
 
@@ -204,11 +204,11 @@ impl StatusReader {
 
     /// Returns a function that gives the kinds of addresses of the host with a number.
     ///
-    /// A running node may be too old for the configuration, or may not have followed it yet, so its own word counts.
+    /// A running node may be too old for the configuration, or may not have followed it yet, so what it announces counts.
     fn families(&self) -> impl Fn(Ipv4Addr) -> Families + use<> {
         let mut running = BTreeMap::new();
         for Member { info } in self.members.get().iter() {
-            running.insert(info.address, families::of_member(info));
+            running.insert(info.address, families_of(info));
         }
         running.insert(self.options.address.addr(), self.options.families);
         let settings = self.catalog.settings.get();
