@@ -63,7 +63,12 @@ fn a_mount_that_worked_before_the_reboot_must_work_after_it() -> anyhow::Result<
     std::fs::create_dir(trial.path("data"))?;
     std::fs::write(trial.path("mounts.toml"), text)?;
     trial.cluster.operate(&["config", "set", "--yes", &trial.path("mounts.toml").to_string_lossy()])?;
-    wait_until("the mount works", PATIENCE, || trial.shell("m01", "mountpoint /etc/data").ok())?;
+    // A mount counts as working once the node has seen `mount` end, which is later than the kernel shows it.
+    wait_until("the node knows the result of both mounts", PATIENCE, || {
+        let status = trial.cluster.operate(&["config", "status"]).ok()?;
+        (status.contains("mount /etc/never: ") && !status.contains("/etc/data")).then_some(())
+    })?;
+    trial.shell("m01", "mountpoint /etc/data")?;
 
     trial.start("test@2", &[("--patience", "10s")])?;
     trial.logs(&["drain m01"])?;
