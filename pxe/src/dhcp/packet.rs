@@ -1,4 +1,4 @@
-//! Decodes DHCP packets: header fields and the raw bytes of each option.
+//! Decodes DHCP packets: header fields and the raw bytes of each option. Also encodes probes and requests.
 //!
 //! Header, message types and option codes are those of `dhcproto`. Its typed options are not used for requests: they
 //! stop at the first malformed value and keep one architecture of option 93, while real firmware sends malformed
@@ -6,8 +6,8 @@
 
 use std::net::Ipv4Addr;
 
-use dhcproto::v4::MAGIC;
 use dhcproto::v4::borrowed::Message;
+use dhcproto::v4::{self, Encodable, MAGIC, MIN_PACKET_SIZE};
 pub use dhcproto::v4::{Architecture, MessageType, OptionCode};
 
 use super::client::{ClientKey, ETHERNET, MAX_HARDWARE_ADDRESS};
@@ -20,6 +20,10 @@ pub const HEADER: usize = 240;
 pub const IPXE_OPTIONS: OptionCode = OptionCode::Unknown(175);
 /// Longest vendor class, client id, machine id and relay information: replies echo them, and must fit one frame.
 pub const MAX_ECHOED_OPTION: usize = 255;
+
+/// Ports of DHCP clients and servers (RFC 2131 §4.1).
+pub(super) const CLIENT_PORT: u16 = 68;
+pub(super) const SERVER_PORT: u16 = 67;
 
 /// Offset of the end of the `sname` field (RFC 2131 §2).
 const SNAME_END: usize = 108;
@@ -331,6 +335,14 @@ fn collect(bytes: &[u8], mut at: usize, end: usize, parts: &mut Vec<Span>) {
             }
         }
     }
+}
+
+/// Encodes a message, and pads it to the 300 bytes that relays expect (RFC 1542 §2.1).
+pub(super) fn encode_padded(message: &v4::Message) -> Vec<u8> {
+    // Encoding fails only where an option is longer than a packet.
+    let mut bytes = message.to_vec().unwrap_or_default();
+    bytes.resize(bytes.len().max(MIN_PACKET_SIZE), 0);
+    bytes
 }
 
 #[cfg(test)]

@@ -10,9 +10,9 @@ use std::net::Ipv4Addr;
 use std::sync::LazyLock;
 
 use blake3::hazmat::{ContextKey, HasherExt, hash_derive_key_context};
-use dhcproto::v4::{DhcpOption, Encodable, Flags, MIN_PACKET_SIZE, Message, Opcode};
+use dhcproto::v4::{DhcpOption, Flags, Message, Opcode};
 
-use super::packet::{MessageType, NAME_END, OptionCode, Packet};
+use super::packet::{MessageType, NAME_END, OptionCode, Packet, encode_padded};
 use super::rank::MemberId;
 
 /// Tells fabrics apart: the first bytes of the hash of the trust root.
@@ -111,10 +111,7 @@ fn encode(
     for option in common.into_iter().chain(options) {
         message.opts_mut().insert(option);
     }
-    // Encoding fails only where an option is longer than a packet.
-    let mut bytes = message.to_vec().unwrap_or_default();
-    bytes.resize(bytes.len().max(MIN_PACKET_SIZE), 0);
-    bytes
+    encode_padded(&message)
 }
 
 /// Returns the fabric and the address of the node that sent a probe or an answer to one; `None` for other packets.

@@ -5,16 +5,13 @@ use std::time::Duration;
 
 use super::super::event::{BootEvent, Stage};
 use super::super::lease::{Holder, Lease, LeaseState, Version, compare_counters};
-use super::super::packet::{MessageType, OptionCode, Packet};
+use super::super::packet::{CLIENT_PORT, MessageType, OptionCode, Packet, SERVER_PORT};
 use super::super::reply::{self, Answer};
 use super::super::time::Time;
 use super::super::v6;
 use super::decide::Plan;
 use super::{Core, Output, REPORT_FULL_AGAIN, Request, TAKEN_HOLD};
 
-/// Ports of DHCP clients and servers (RFC 2131 §4.1).
-const CLIENT_PORT: u16 = 68;
-const SERVER_PORT: u16 = 67;
 /// Shortest lease, whatever the client asks for: with a shorter one it would renew constantly.
 const MIN_LIFETIME: Duration = Duration::from_secs(60);
 /// Declined addresses and those of unknown hosts may block at most 1/N of a pool: a hostile client could otherwise

@@ -8,12 +8,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use dhcproto::v4::{DhcpOption, Encodable, MIN_PACKET_SIZE, Message, UnknownOption};
+use dhcproto::v4::{DhcpOption, Message, UnknownOption};
 
 use super::super::class::is_u_boot;
 use super::super::client::ClientKey;
 use super::super::observation::Observation;
-use super::super::packet::{BOOT_REPLY, IPXE_OPTIONS, MAX_ECHOED_OPTION, MessageType, OptionCode, Packet};
+use super::super::packet::{
+    BOOT_REPLY, IPXE_OPTIONS, MAX_ECHOED_OPTION, MessageType, OptionCode, Packet, SERVER_PORT, encode_padded,
+};
 use super::super::probe;
 use super::decide::Plan;
 use super::{Core, Output, Request};
@@ -113,7 +115,8 @@ impl Core {
         }
         exchange.needs_no_inform = true;
         let packet = inform(&request.packet, mac, exchange.inform_xid(), own);
-        self.packets.push_back(Output::Send { packet, to: SocketAddrV4::new(server, 67), from_port: 67 });
+        let to = SocketAddrV4::new(server, SERVER_PORT);
+        self.packets.push_back(Output::Send { packet, to, from_port: SERVER_PORT });
     }
 
     /// Looks for a boot file in another server's reply. Returns whether the packet answers this node's INFORM.
@@ -181,8 +184,5 @@ fn inform(request: &Packet, mac: [u8; 6], xid: u32, own: Ipv4Addr) -> Vec<u8> {
             message.opts_mut().insert(DhcpOption::Unknown(UnknownOption::new(code, value.to_vec())));
         }
     }
-    // Encoding fails only where an option is longer than a packet.
-    let mut bytes = message.to_vec().unwrap_or_default();
-    bytes.resize(bytes.len().max(MIN_PACKET_SIZE), 0);
-    bytes
+    encode_padded(&message)
 }

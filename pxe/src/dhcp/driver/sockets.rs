@@ -13,6 +13,7 @@ use tokio::io::Interest;
 use super::super::config::Mode;
 use super::super::core::Arrival;
 use super::super::interface::Interface;
+use super::super::packet::SERVER_PORT;
 use super::super::packet_socket::{Frames, PacketSocket, enlarge_buffer};
 use super::DriverError;
 use super::relay_port::RelayPort;
@@ -20,8 +21,7 @@ use crate::bind::{self, BindError};
 use crate::ipv6::Families;
 use crate::other_cards::{CardSockets, OtherCards};
 
-/// Ports of DHCP servers and of PXE boot servers (RFC 2131 §4.1, PXE 2.1 §2.2.4).
-const SERVER_PORT: u16 = 67;
+/// Port of PXE boot servers (PXE 2.1 §2.2.4).
 const BOOT_SERVER_PORT: u16 = 4011;
 
 /// The bound UDP sockets. A process hands them over to its successor.

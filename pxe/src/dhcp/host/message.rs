@@ -5,10 +5,10 @@
 
 use std::net::Ipv4Addr;
 
-use dhcproto::v4::{self, DhcpOption, Encodable, Flags, MIN_PACKET_SIZE};
+use dhcproto::v4::{self, DhcpOption, Flags};
 
 use super::super::identity::MachineId;
-use super::super::packet::{MessageType, OptionCode};
+use super::super::packet::{MessageType, OptionCode, encode_padded};
 
 /// The options that the client asks for. The routes must come before the router (RFC 3442).
 const WANTED: [OptionCode; 7] = [
@@ -80,10 +80,7 @@ impl Message {
         for option in self.options(identity) {
             message.opts_mut().insert(option);
         }
-        // Encoding fails only where an option is longer than a packet.
-        let mut bytes = message.to_vec().unwrap_or_default();
-        bytes.resize(bytes.len().max(MIN_PACKET_SIZE), 0);
-        Outgoing { bytes, from, to }
+        Outgoing { bytes: encode_padded(&message), from, to }
     }
 
     fn options(self, identity: &Identity) -> Vec<DhcpOption> {

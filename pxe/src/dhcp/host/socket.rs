@@ -9,12 +9,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use socket2::{Domain, Socket, Type};
 
 use super::super::interface::Interface;
-use super::super::packet::MAX_PACKET;
+use super::super::packet::{CLIENT_PORT, MAX_PACKET, SERVER_PORT};
 use super::super::packet_socket::{Frames, PacketSocket, udp_payload};
 use super::Outgoing;
 
-const CLIENT_PORT: u16 = 68;
-const SERVER_PORT: u16 = 67;
 /// Lengths of the headers (RFC 791, RFC 768).
 const IP_HEADER: u16 = 20;
 const UDP_HEADER: u16 = 8;
