@@ -23,7 +23,7 @@ impl Core {
             return;
         }
         let is_for_others = match packet.address_option(OptionCode::ServerIdentifier) {
-            Some(server) if server == self.server() || self.is_node(server) => false,
+            Some(server) if self.is_of_fabric(server) => false,
             Some(_) => self.acting() == Mode::Proxy || !request.names_relay(),
             None => self.acting() == Mode::Proxy,
         };

@@ -16,7 +16,6 @@ use std::time::Duration;
 use super::super::class::Client;
 use super::super::client::ClientKey;
 use super::super::config::{Mode, ServedSubnet, Subnet};
-use super::super::event::{BootEvent, Stage};
 use super::super::lease::Holder;
 use super::super::packet::{MessageType as V4, OptionCode};
 use super::super::reply::boot_url;
@@ -286,10 +285,5 @@ impl Core {
         let why = "a DHCPv6 relay forwards a machine whose hardware address is not known, so it cannot boot: turn on the \
                    relay's option 79 (client link-layer address)";
         self.warn(Holder::Foreign(Ipv4Addr::UNSPECIFIED), why.to_owned());
-    }
-
-    /// Warns the operator of another host on the network.
-    pub(super) fn warn(&mut self, host: Holder, reason: String) {
-        self.emit(BootEvent { reason: Some(reason), ..BootEvent::new(Stage::Foreign, host) });
     }
 }

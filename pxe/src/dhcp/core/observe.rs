@@ -141,10 +141,6 @@ impl Core {
         answers_inform
     }
 
-    fn is_of_fabric(&self, address: Ipv4Addr) -> bool {
-        address == self.server() || self.is_node(address)
-    }
-
     /// Whether a reply sends its client to a node for `file`.
     fn points_at_fabric(&self, reply: &Packet, file: &str) -> bool {
         let is_node = |host: &str| host.parse().is_ok_and(|address| self.is_of_fabric(address));

@@ -10,7 +10,6 @@ use std::time::Duration;
 use super::super::arp;
 use super::super::client::ClientKey;
 use super::super::config::Mode;
-use super::super::event::{BootEvent, Stage};
 use super::super::lease::{Holder, LeaseState};
 use super::super::time::Time;
 use super::{Core, TAKEN_HOLD};
@@ -107,8 +106,7 @@ impl Core {
 
     /// Reports the device, and frees the addresses that it has claimed. A real user of one answers the new probe.
     fn disregard(&mut self, device: ClientKey, claims: &BTreeSet<Ipv4Addr>) {
-        let event = BootEvent::new(Stage::Foreign, Holder::Client(device));
-        self.emit(BootEvent { reason: Some(arp::proxy_warning(device)), ..event });
+        self.warn(Holder::Client(device), arp::proxy_warning(device));
         for &address in claims {
             self.takeovers.ask_again(address);
             let blocked = self.table.get(&Holder::Foreign(address)).copied();

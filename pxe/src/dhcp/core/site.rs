@@ -234,11 +234,16 @@ impl Core {
             || self.table.at(server).any(|lease| lease.state == LeaseState::Member)
     }
 
+    /// Whether this node or another node of this fabric has this address.
+    pub(super) fn is_of_fabric(&self, address: Ipv4Addr) -> bool {
+        address == self.server() || self.is_node(address)
+    }
+
     /// Notes that `server` gave an address, or that `client` chose it.
     /// If it is not known as a node of a fabric, this node probes the link and may yield.
     pub(super) fn note_server(&mut self, server: Ipv4Addr, client: Option<ClientKey>) {
         let now = self.now;
-        if self.is_node(server) || server == self.settings.config.server {
+        if self.is_of_fabric(server) {
             return;
         }
         if self.fabrics.has_node(now, server) {
@@ -333,6 +338,11 @@ impl Core {
     pub(super) fn emit_about(&mut self, server: Ipv4Addr, stage: Stage, reason: String) {
         let event = BootEvent::new(stage, Holder::Foreign(server));
         self.emit(BootEvent { address: Some(server), reason: Some(reason), ..event });
+    }
+
+    /// Warns the operator about another host on the network.
+    pub(super) fn warn(&mut self, host: Holder, reason: String) {
+        self.emit(BootEvent { reason: Some(reason), ..BootEvent::new(Stage::Foreign, host) });
     }
 
     /// Whether the client is unknown and unknown clients belong to another fabric.

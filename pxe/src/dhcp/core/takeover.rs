@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::super::client::ClientKey;
 use super::super::config::Mode;
-use super::super::event::{BootEvent, Stage};
+use super::super::event::Stage;
 use super::super::lease::{Holder, LeaseState};
 use super::super::packet::MessageType;
 use super::super::time::Time;
@@ -126,9 +126,8 @@ impl Core {
         let Some(check) = self.takeovers.checks.get_mut(&address) else { return };
         let Some(by) = by.filter(|by| *by != check.client && !check.is_answered) else { return };
         check.is_answered = true;
-        let reason = Some(format!("{by} uses it, although it is reserved for {}", check.client));
-        let event = BootEvent::new(Stage::Foreign, Holder::Foreign(address));
-        self.emit(BootEvent { address: Some(address), reason, ..event });
+        let reason = format!("{by} uses it, although it is reserved for {}", check.client);
+        self.emit_about(address, Stage::Foreign, reason);
     }
 
     /// Returns the reserved address that a DISCOVER could be offered.
