@@ -113,9 +113,16 @@ impl KnownHead {
             history: History::unknown_before(&head),
             ..Basis::default()
         });
-        let operator_name = signed.grant().name().to_owned();
-        let bytes = signed.bytes().clone();
-        Ok(Self { head, operator, signed_at, operator_name, bytes, note, basis, id: signed.object_id() })
+        Ok(Self {
+            head,
+            operator,
+            signed_at,
+            operator_name: signed.grant().name().to_owned(),
+            bytes: signed.bytes().clone(),
+            note,
+            basis,
+            id: signed.object_id(),
+        })
     }
 
     /// Whether it is a decision, and not only the side effect of one.

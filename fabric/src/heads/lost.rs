@@ -195,7 +195,9 @@ mod tests {
         all.push(head(&ann, NAME, target("by an earlier release"), 101));
         table.merge(&all[100]).unwrap();
         for _ in 0..2 {
-            all.iter().for_each(|signed| drop(table.merge(signed)));
+            for signed in &all {
+                let _ = table.merge(signed);
+            }
             assert_eq!(lost(&table), []);
             sign(&mut table, &ann, "next", true);
         }

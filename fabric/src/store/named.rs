@@ -53,9 +53,11 @@ impl Names<'_> {
     pub(super) fn write(&self, name: &str, text: &str) -> Result<(), StoreError> {
         let path = self.file(name)?;
         if !path.exists() && self.list()?.len() >= self.max {
-            let dir = self.dir.root().into();
-            let what = self.what;
-            return Err(StoreError::TooManyNames { dir, what, max: self.max });
+            return Err(StoreError::TooManyNames {
+                dir: self.dir.root().into(),
+                what: self.what,
+                max: self.max,
+            });
         }
         self.dir.write_whole(&path, text.as_bytes())
     }

@@ -94,7 +94,9 @@ impl Drop for Slot {
         let mut taken = self.shared.taken.lock();
         match taken.get_mut(&self.address) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => drop(taken.remove(&self.address)),
+            _ => {
+                taken.remove(&self.address);
+            }
         }
         drop(taken);
         self.shared.freed.notify_waiters();

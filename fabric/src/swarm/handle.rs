@@ -231,8 +231,7 @@ impl SwarmHandle {
                 break;
             }
         }
-        let asked = asked.len();
-        Err(ObjectError::NotFound { id, asked })
+        Err(ObjectError::NotFound { id, asked: asked.len() })
     }
 
     /// Changes the description of this node and publishes it.

@@ -35,9 +35,11 @@ pub(crate) struct Behaviour {
 
 impl Behaviour {
     pub(crate) fn new() -> Self {
-        let handshakes = Slots::new(MAX_HANDSHAKES);
-        let connections = Slots::new(MAX_CONNECTIONS);
-        Self { handshakes, connections, taken: HashMap::new() }
+        Self {
+            handshakes: Slots::new(MAX_HANDSHAKES),
+            connections: Slots::new(MAX_CONNECTIONS),
+            taken: HashMap::new(),
+        }
     }
 }
 
@@ -84,8 +86,12 @@ impl NetworkBehaviour for Behaviour {
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
         match event {
-            FromSwarm::ConnectionClosed(closed) => drop(self.taken.remove(&closed.connection_id)),
-            FromSwarm::ListenFailure(failure) => drop(self.taken.remove(&failure.connection_id)),
+            FromSwarm::ConnectionClosed(closed) => {
+                self.taken.remove(&closed.connection_id);
+            }
+            FromSwarm::ListenFailure(failure) => {
+                self.taken.remove(&failure.connection_id);
+            }
             _ => {}
         }
     }

@@ -121,7 +121,9 @@ impl Network {
         let Some((_, first)) = all.first() else { return network };
         let mut table = Members::new(Arc::clone(first));
         let now = network.start;
-        all.iter().for_each(|(_, member)| drop(table.merge(&News::fresh(Arc::clone(member)), now)));
+        for (_, member) in &all {
+            let _ = table.merge(&News::fresh(Arc::clone(member)), now);
+        }
         for (machine, (key, member)) in all.iter().enumerate() {
             let mut own = table.clone();
             own.set_own(Arc::clone(member));

@@ -180,16 +180,28 @@ impl Model {
             Op::Write(blob, chunk) => {
                 self.chunks.entry(blob).or_default().insert(chunk % world.blobs[blob].1.count());
             }
-            Op::Import(blob) => drop(self.chunks.insert(blob, (0..world.blobs[blob].1.count()).collect())),
-            Op::Forget(blob) => drop(self.chunks.remove(&blob)),
+            Op::Import(blob) => {
+                self.chunks.insert(blob, (0..world.blobs[blob].1.count()).collect());
+            }
+            Op::Forget(blob) => {
+                self.chunks.remove(&blob);
+            }
             Op::Withdraw(blob, chunk) => {
                 let chunk = chunk % world.blobs[blob].1.count();
                 self.chunks.entry(blob).or_default().remove(&chunk);
             }
-            Op::Publish(name, object) => drop(self.heads.insert(name, object)),
-            Op::Unhead(name) => drop(self.heads.remove(&name)),
-            Op::Pin(name, blob) => drop(self.pins.insert(name, blob)),
-            Op::Unpin(name) => drop(self.pins.remove(&name)),
+            Op::Publish(name, object) => {
+                self.heads.insert(name, object);
+            }
+            Op::Unhead(name) => {
+                self.heads.remove(&name);
+            }
+            Op::Pin(name, blob) => {
+                self.pins.insert(name, blob);
+            }
+            Op::Unpin(name) => {
+                self.pins.remove(&name);
+            }
             Op::Collect => {
                 let named = self.heads.values().flat_map(|&object| OBJECTS[object]).chain(self.pins.values());
                 let named: BTreeSet<usize> = named.copied().collect();

@@ -98,7 +98,9 @@ impl Machine {
             let tap = arguments::tap(number);
             match &wires {
                 Some(wires) => cables.push(Cable::create(&namespace, wires, number)?),
-                None => drop(namespace.ip(&["tuntap", "add", "dev", &tap, "mode", "tap"])?),
+                None => {
+                    namespace.ip(&["tuntap", "add", "dev", &tap, "mode", "tap"])?;
+                }
             }
             namespace.ip(&["link", "set", &tap, "master", BRIDGE, "up"])?;
         }

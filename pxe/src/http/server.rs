@@ -191,8 +191,7 @@ fn begin(
     let ConnectionState { answering, close } = state;
     let serve = async move {
         let Some(wire) = wire(stream, &shared.config).await else { return };
-        let sent = AtomicU64::new(0);
-        Connection { wire, shared, client, local, answering, sent, stop }.run().await;
+        Connection { wire, shared, client, local, answering, sent: AtomicU64::new(0), stop }.run().await;
     };
     let abort = abort.clone();
     tracker.spawn(async move {

@@ -18,7 +18,9 @@ impl Driver {
             match action {
                 Action::Send(to, message) => self.send_all(&to, &frame(message)),
                 Action::Dial(at) => self.dial_at(at, now),
-                Action::Ping(node) => drop(self.ping(node)),
+                Action::Ping(node) => {
+                    self.ping(node);
+                }
                 Action::Renew(revision) => self.renew(revision, now),
             }
         }

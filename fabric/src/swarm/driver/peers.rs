@@ -123,7 +123,9 @@ impl Driver {
         let members = Frame::Members(members.iter().map(|member| member.signed.clone()).collect());
         for frame in [Some(members), full.then_some(Frame::Goodbye(Goodbye::Full))].into_iter().flatten() {
             match frame.encode() {
-                Ok(frame) => drop(link.send_frame(frame)),
+                Ok(frame) => {
+                    let _ = link.send_frame(frame);
+                }
                 Err(error) => tracing::warn!(%error, "cannot encode a frame"),
             }
         }

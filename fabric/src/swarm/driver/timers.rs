@@ -106,7 +106,9 @@ impl Driver {
         self.update_watch(now);
         for action in self.discovery.members.watch.poll(now) {
             match action {
-                Action::Ping(node) => drop(self.ping(node)),
+                Action::Ping(node) => {
+                    self.ping(node);
+                }
                 Action::Suspect(node) => {
                     let others: Vec<_> =
                         self.links.peers.keys().filter(|peer| **peer != node).copied().collect();

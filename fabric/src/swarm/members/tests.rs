@@ -88,7 +88,9 @@ fn passing_on_the_description_of_a_released_node_does_not_renew_it() {
     first.add(&News::fresh(described(1, 5, Presence::Gossips)), now);
     let mut second = Members::new(described(2, 0, Presence::Refutes));
     let later = now + max_age(2) / 2;
-    first.differing(&Digests::default(), later).for_each(|news| drop(second.add(&news, later)));
+    for news in first.differing(&Digests::default(), later) {
+        second.add(&news, later);
+    }
     assert!(second.has_gossipers());
     assert!(!first.expire_due(|peer| peer == node(1), now + max_age(2)), "a connection renews it");
     assert!(second.expire_due(|_| false, now + max_age(2)) && !second.has_gossipers());
@@ -97,7 +99,9 @@ fn passing_on_the_description_of_a_released_node_does_not_renew_it() {
 #[test]
 fn the_ring_has_each_other_member_once() {
     let (mut members, now) = table();
-    (1..500).for_each(|number| drop(members.add(&news(number, 0, State::Alive), now)));
+    for number in 1..500 {
+        members.add(&news(number, 0, State::Alive), now);
+    }
     let mut expected: Vec<NodeId> = (1..500).map(node).collect();
     expected.sort_by_key(|other| (*other < node(0), *other));
     assert_eq!(members.successors().map(|entry| entry.member.info.node).collect::<Vec<_>>(), expected);

@@ -173,8 +173,11 @@ impl Core {
         let address = requested.unwrap_or(request.packet.ciaddr);
         self.confirmed.end(&request.key(), address);
         self.confirmed.refused(request.key(), address);
-        let address = Some(address);
-        self.emit(BootEvent { address, reason: Some(why.to_owned()), ..event(request, Stage::Nak) });
+        self.emit(BootEvent {
+            address: Some(address),
+            reason: Some(why.to_owned()),
+            ..event(request, Stage::Nak)
+        });
     }
 
     fn proxy(&mut self, request: &Request, kind: MessageType, stage: Stage) {

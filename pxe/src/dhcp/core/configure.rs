@@ -55,12 +55,7 @@ impl Core {
     /// [`ConfigError`] if the configuration contradicts itself; nothing is changed then.
     pub fn configure(&mut self, now: Time, config: Config) -> Result<(), ConfigError> {
         self.advance(now);
-        let old = &self.settings.config;
-        let mode = old.mode;
-        let server = old.server;
-        let own = old.own;
-        let fabric = old.fabric;
-        let families = old.families;
+        let Config { mode, server, own, fabric, families, .. } = self.settings.config;
         let mut settings = Settings::new(Config { mode, server, own, fabric, families, ..config })?;
         settings.missing_files = std::mem::take(&mut self.settings.missing_files);
         let link = |settings: &Settings| settings.subnets.first().map(|served| served.pool.clone());

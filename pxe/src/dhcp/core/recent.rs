@@ -3,7 +3,6 @@
 //! A description has the values of known options only. Others, such as those of iPXE, may hold a password.
 
 use std::collections::VecDeque;
-use std::fmt::Write;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -98,17 +97,16 @@ fn describe(packet: &Packet) -> String {
     if !packet.file.is_empty() {
         parts.push(format!("file {}", value(Form::Text, &packet.file)));
     }
-    let mut others = String::new();
+    let mut others = Vec::new();
     for code in (1..u8::MAX).filter(|code| OptionCode::from(*code) != OptionCode::MessageType) {
         let Some(bytes) = packet.option(code.into()) else { continue };
         match SHOWN.iter().find(|(shown, ..)| *shown == code) {
             Some((_, name, form)) => parts.push(format!("{name} {}", value(*form, bytes))),
-            // Writing to a string cannot fail.
-            None => drop(write!(others, " {code}")),
+            None => others.push(code),
         }
     }
     if !others.is_empty() {
-        parts.push(format!("other options{others}"));
+        parts.push(format!("other options {}", value(Form::Bytes, &others)));
     }
     parts.join(", ")
 }

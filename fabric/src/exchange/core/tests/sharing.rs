@@ -79,7 +79,9 @@ impl Fetcher {
                 });
                 self.pending.insert(id, PendingRequest { peer, blob, run, bytes, comes });
             }
-            Output::Cancel(id) => drop(self.pending.remove(&id)),
+            Output::Cancel(id) => {
+                self.pending.remove(&id);
+            }
             Output::Event(ExchangeEvent::BlobComplete { blob }) => self.complete.push((blob, self.now)),
             Output::Send { .. } | Output::Ban(..) | Output::Event(_) => {}
         }

@@ -87,12 +87,15 @@ fn a_deferred_request_that_another_node_answered_is_dropped() {
         bench.core.set_members(bench.now, [1, 2].map(member));
         let node = Holder::Client(ClientKey::ethernet([2, 0, 0, 0, 8, 2]));
         let address = Ipv4Addr::new(10, 0, 0, 2);
-        let state = LeaseState::Member;
-        let counter = 9;
-        let since = 9;
-        let author = member(2);
-        let remaining_ms = 60_000;
-        let record = LeaseRecord { holder: node, address, state, counter, since, author, remaining_ms };
+        let record = LeaseRecord {
+            holder: node,
+            address,
+            state: LeaseState::Member,
+            counter: 9,
+            since: 9,
+            author: member(2),
+            remaining_ms: 60_000,
+        };
         bench.merge(&[record]);
         let offer = fixtures::plain(OFFER, MAC).field(0, &[2]).field(16, &[10, 0, 0, 188]);
         let offer = offer.address(OptionCode::ServerIdentifier, address).end();

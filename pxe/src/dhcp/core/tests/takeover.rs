@@ -25,9 +25,15 @@ fn reserving(node: u8, mac: [u8; 6], address: Ipv4Addr) -> Config {
 
 /// The record in which the node of the old machine claims its address.
 fn claim(address: Ipv4Addr) -> LeaseRecord {
-    let holder = Holder::Client(ClientKey::ethernet(OLD));
-    let state = LeaseState::Member;
-    LeaseRecord { holder, address, state, counter: 50, since: 50, author: member(9), remaining_ms: 60_000 }
+    LeaseRecord {
+        holder: Holder::Client(ClientKey::ethernet(OLD)),
+        address,
+        state: LeaseState::Member,
+        counter: 50,
+        since: 50,
+        author: member(9),
+        remaining_ms: 60_000,
+    }
 }
 
 /// Sends a DISCOVER, lets `user` answer the probe with this number, and returns the offer.

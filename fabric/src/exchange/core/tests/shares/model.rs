@@ -88,8 +88,7 @@ impl Swarm {
         let number = self.nodes.len();
         let mut core = Core::new(key(number), number as u64 + 1);
         core.seed(self.now, &self.grid, &store);
-        let links = BTreeSet::new();
-        self.nodes.push(Node { core, store, links, alive: true, sharing: false, sent: 0 });
+        self.nodes.push(Node { core, store, links: BTreeSet::new(), alive: true, sharing: false, sent: 0 });
         self.numbers.insert(key(number), number);
         self.look_for_neighbours(number, self.degree);
         number
