@@ -207,7 +207,8 @@ pub fn number_in(address: IpAddr) -> Ipv4Addr {
 
 /// Returns the address that a client's slots are counted for.
 ///
-/// One host can use any address of its /64, so those that are no machine's count as one.
+/// One host can use any address of its /64. So those count as one, except for the addresses that contain a number.
+/// The crate `fabric` has the same rule for peers.
 pub(crate) fn counted_as(client: IpAddr) -> IpAddr {
     match client {
         IpAddr::V6(address) if Prefix::of(address).number_of(address).is_none() => {

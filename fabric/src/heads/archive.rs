@@ -4,8 +4,9 @@
 //! withdrawn. The head `archive/ID` lists hundreds of such names under one signature, each in about 25 bytes. A table
 //! with an archive holds no head that the archive covers, whichever arrived first. No clock is involved.
 //!
-//! An entry covers the archived head, and all that would have lost against it. Only a colleague's build that nobody
-//! has seen was never withdrawn, so it gets the name. Programs that know no archives refuse them as too long.
+//! An entry covers the archived head, and all that would have lost against it. The exception is a build that the
+//! archive's signer had not seen: nobody has withdrawn it, so it gets the name. Programs that know no archives refuse
+//! them as too long.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -115,7 +116,7 @@ impl Heads {
         self.get(name).is_some_and(|known| known.head.target.is_none()) || self.is_archived(name)
     }
 
-    /// Returns the notes in all archives, which it has to decode.
+    /// Returns the notes in all archives. This decodes every archive.
     pub fn archived_notes(&self) -> impl Iterator<Item = Vec<u8>> {
         let entries = self.archives.keys().flat_map(|archive| self.entries_of(archive));
         entries.map(|entry| entry.note).filter(|note| !note.is_empty())

@@ -5,9 +5,8 @@ use crate::trust::{DatedHead, Head, Signed};
 
 /// Whether a command succeeds although `signed` loses against another head.
 ///
-/// An entry of the log only adds a time, and archives with one name are equal.
-/// What the root key signs must not fail because of an operator: otherwise a
-/// stolen key could prevent its revocation by signing all the time.
+/// An entry of the log only adds a time, and archives with one name are equal. What the root key signs must not fail
+/// because of an operator: otherwise a stolen key could prevent its revocation by signing all the time.
 #[must_use]
 pub fn may_lose(signed: &[u8]) -> bool {
     Signed::<DatedHead>::decode(signed).is_ok_and(|signed| {

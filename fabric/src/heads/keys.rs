@@ -135,7 +135,7 @@ impl Heads {
         for known in self.signed_by(key) {
             let mut copy = DatedHead::read(&known.bytes)?;
             copy.head.generation = known.head.generation.min(self.highest_generation());
-            // A thief may have left no room for a salt.
+            // A head from a stolen key may be so long that no salt fits. The copy then keeps only the time.
             if !copy.fits() {
                 copy = DatedHead::new(copy.head, copy.signed_at);
             }

@@ -1,7 +1,7 @@
 //! Core: the heads that lost against a head whose signer did not know them.
 //!
 //! The winner is in force, on nodes of all releases. The table keeps the loser beside it until an operator signs a head
-//! that replaces both. A lost head is its own proof: any table that merges it comes to the same result.
+//! that replaces both. Whether a head is lost depends only on the two heads, so all tables come to the same result.
 
 use bytes::Bytes;
 
@@ -55,7 +55,7 @@ impl Heads {
             && !self.lost_of(name).iter().any(stands_for_it)
     }
 
-    /// Keeps `loser` if it is a new lost head. It stands for those that it has replaced.
+    /// Keeps `loser` if it is a new lost head. Drops the lost heads that it has replaced.
     pub(super) fn note_loser(&mut self, loser: KnownHead) {
         if !self.is_new_loss(&loser) || self.lost().count() >= MAX_LOST {
             return;

@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 /// Returns the address whose share a peer uses.
 ///
 /// One host can use any address of its /64. So those count as one, except for the low 32 bits, which number the machines.
+/// The crate `pxe` has the same rule for clients.
 pub(crate) fn counted_as(peer: IpAddr) -> IpAddr {
     match peer {
         IpAddr::V6(address) if address.segments()[4..6] != [0, 0] => {

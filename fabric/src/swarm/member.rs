@@ -155,7 +155,7 @@ impl MemberInfo {
         PeerHint { far: !rack.is_empty() && self.rack != rack, rack: number }
     }
 
-    /// Returns the address at which other nodes reach it: that of IPv4, if it has both.
+    /// Returns the address at which other nodes reach it. A node with both families is reached over IPv4.
     #[must_use]
     pub fn main_address(&self) -> IpAddr {
         self.ipv6.filter(|ipv6| ipv6.is_only).map_or(self.address.into(), |ipv6| ipv6.address.into())

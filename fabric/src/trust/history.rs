@@ -41,8 +41,8 @@ struct Decision {
 }
 
 impl Decision {
-    /// The id tells a choice from the same choice of somebody else, which may have been undone since.
-    /// A version has none, because its history is [searched for builds](History::never_had).
+    /// The change's id distinguishes equal choices of two operators, of which one may have been undone since.
+    /// A version is stored without that id, because its history is [searched for builds](History::never_had).
     fn of(head: &Head, change: ChangeId) -> Self {
         let [a, b, c, ..] = head.target.map_or([0; 32], |target| *target.as_bytes());
         let ChangeId([d, e, f, _]) =

@@ -21,9 +21,9 @@ pub const PROBES: u32 = 3;
 /// Total time of [`probe`]. On one switch an answer takes less than a millisecond.
 pub const PROBE_TIME: Duration = Duration::from_millis(600);
 
-/// Number of [`samples`], and for how many of them a device must answer to count as answering for any address.
-/// It may leave out those that other hosts use.
+/// Number of [`samples`].
 const SAMPLES: u32 = 8;
+/// A device that answers for this many samples answers for any address. It may leave out those that other hosts use.
 pub(super) const CONVINCING_SAMPLES: usize = 6;
 
 /// Length of an ARP packet for IPv4 over Ethernet (RFC 826).
@@ -68,7 +68,7 @@ impl<'a> Prober<'a> {
         Self { interface, families: Families::Ipv4, proxy: None }
     }
 
-    /// Makes it ask on a link with these `families`.
+    /// Sets the address families of the link. Without IPv4, the prober uses neighbour discovery.
     pub fn set_families(&mut self, families: Families) {
         self.families = families;
     }
@@ -112,7 +112,7 @@ impl<'a> Prober<'a> {
     }
 }
 
-/// Returns addresses from all over a network, which no single host has.
+/// Returns addresses from all over a network, so many that no ordinary host has them all.
 pub(super) fn samples(network: Network) -> BTreeSet<Ipv4Addr> {
     let (first, last) = network.hosts();
     let step = u32::from(last).saturating_sub(first.into()).div_ceil(SAMPLES + 1);
@@ -186,7 +186,7 @@ fn claim_in(packet: &[u8], addresses: &BTreeSet<Ipv4Addr>, own: [u8; 6]) -> Opti
     Some((*addresses.iter().find(|address| arp.claims(**address, own))?, arp.sender_mac))
 }
 
-/// Sends one probe for `number`. The socket must be one for the protocol that these `families` ask with.
+/// Sends one probe for `number`. `socket` must be an ARP socket if `families` has IPv4, else an IPv6 socket.
 pub(super) fn send_probe(
     socket: &PacketSocket,
     own: [u8; 6],

@@ -134,7 +134,7 @@ impl Settings {
     /// [`ConfigError`] if the configuration is inconsistent.
     pub fn new(mut config: Config) -> Result<Self, ConfigError> {
         if config.mode == Mode::Auto && !config.families.has_ipv4() {
-            // A server of IPv4 addresses is no rival, and the probes for it would be IPv4 packets.
+            // Without IPv4, the node does not compete with a DHCPv4 server, and cannot probe for one.
             config.mode = Mode::Full;
         }
         config.subnets.sort_by_key(|subnet| !subnet.network.contains(config.server));

@@ -18,7 +18,7 @@ pub enum Stage {
     Discover,
     /// This node offered an address.
     Offer,
-    /// A client requests an address from this node. With an address: a device requests that from another server.
+    /// A client requests an address from this node. If the event has an address, a device requests it from another server.
     Request,
     /// This node gave the address.
     Ack,

@@ -5,7 +5,7 @@
 //!
 //! A change of the address breaks all connections of a machine, so the client departs from the RFC in two ways:
 //!
-//! - It keeps an address whose lease has ended, and asks on. A server that is away gives it to nobody else.
+//! - It keeps an address whose lease has ended, and continues to ask. An offline server gives it to nobody else.
 //! - It gives an address up only if a site's server has leased it, and such a server refuses it or offers another. So
 //!   neither a router that somebody has plugged in, nor a change of the configuration, moves the machines of a fabric.
 

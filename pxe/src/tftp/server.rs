@@ -169,7 +169,7 @@ impl Service {
                 }
             }
         }
-        // A successor binds its own.
+        // A successor process binds these addresses itself, so they must be free before the transfers end.
         drop(elsewhere);
         self.tracker.close();
         self.tracker.wait().await;

@@ -31,7 +31,7 @@ impl Core {
 
     /// Records whether the neighbour of this rack that has answered `flight` crawls.
     ///
-    /// It begins to if the whole fetch is slow, and ends when it is faster itself, or other racks are slow too.
+    /// A slow neighbour starts to crawl if the whole fetch is slow. It stops when it is faster, or other racks are slow too.
     pub(super) fn note_crawling(&mut self, now: Time, flight: &Flight) {
         let Some(peer) = self.peers.get(&flight.slot).filter(|peer| !peer.hint.far) else { return };
         let far_rate = self.far_rate(now);

@@ -16,7 +16,7 @@ const USUAL: u64 = 50 * MS;
 pub(super) const LONGEST: u64 = 3 * SECOND;
 /// Samples that the moving average follows: one lost packet must not slow down a rack.
 const SAMPLES: u64 = 8;
-/// Each import takes this part off the average, so it lasts only while more than about one import in 30 is crossed.
+/// Each import lowers the average by 1/N. So a lag lasts only while claims cross more than about one import in 30.
 const FADING: u64 = 256;
 
 /// The delay of claims for one blob.

@@ -168,7 +168,8 @@ impl<'a> Search<'a> {
         network.contains(address) && settings.allows(&self.client, address) && !is_relay
     }
 
-    /// The same for a new address. The client may keep one that the configuration names, because it may be that host.
+    /// Whether the client may get an address that is new to it. That excludes the hosts which the configuration names.
+    /// [`Self::may_keep`] allows those, because the client may be such a host.
     fn may_get(&self, address: Ipv4Addr) -> bool {
         self.may_keep(address) && !self.core.settings.config.taken.contains(&address)
     }

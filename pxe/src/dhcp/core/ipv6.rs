@@ -112,7 +112,7 @@ impl Core {
         let is_for_fabric =
             message.server_id.as_ref().map(|id| *id == server_id(self.settings.config.fabric));
         if matches!(message.kind, MessageType::Release | MessageType::Decline) {
-            // These need not have a class.
+            // Clients may send these without a vendor or user class.
             if is_for_fabric == Some(true) {
                 self.note_return(&request, message.kind);
             }
@@ -256,7 +256,8 @@ impl Core {
         })
     }
 
-    /// Handles a DHCPv4 request in a fabric without IPv4. iPXE tries IPv6 at the same time, and firmware may never.
+    /// Handles a DHCPv4 request in a fabric without IPv4.
+    /// iPXE tries IPv6 at the same time. Firmware may never try it, so its request is reported.
     pub(super) fn refuse_ipv4(&mut self, request: &Request) {
         if request.client.class.is_ipxe() {
             self.note_boot(request);

@@ -29,7 +29,7 @@ const RAPID_BLOCK: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Clone, Copy, Default)]
 enum State {
-    /// Nobody tells the core about the port.
+    /// The driver does not watch the port.
     #[default]
     Unwatched,
     Down,
@@ -38,7 +38,7 @@ enum State {
         since: Time,
         next_probe: Option<Time>,
     },
-    /// The first one has arrived at this time.
+    /// The first such frame arrived at this time.
     Forwards {
         since: Time,
     },
@@ -64,7 +64,7 @@ impl Port {
 }
 
 impl Core {
-    /// Starts to doubt the port, because the service starts or the link has returned. `addresses` are the interface's.
+    /// Waits for a first frame, because the service starts or the link has returned. `addresses` are the interface's.
     pub(in super::super) fn link_came_up(&mut self, now: Time, addresses: &[Ipv4Addr]) {
         self.advance(now);
         let is_guest = addresses.iter().any(|address| self.settings.subnet_of(*address).is_none());

@@ -1,8 +1,8 @@
 //! Decides when this node probes for [other servers](super::site), so that the probes do not grow with the fabric.
 //!
-//! Each node probes twice at its start, and again when its [port](super::port) proves to forward. Later probes are *shared*: all nodes of the link take the answer as their own,
-//! and a node that hears one puts off its own. If the sender yields, it says so, and each node that has missed the
-//! answer probes for itself.
+//! Each node probes twice at its start, and again when its [port](super::port) begins to forward. Later probes are
+//! *shared*: all nodes of the link take the answer as their own, and a node that hears one puts off its own. If the
+//! sender yields, it says so, and each node that has missed the answer probes for itself.
 //!
 //! A node never relies on others when it offers an address. It probes first, unless it has just done so.
 //!
@@ -93,7 +93,7 @@ impl Core {
         self.probing.shared_at = self.probing.shared_at.into_iter().chain([self.next_shared()]).min();
     }
 
-    /// Probes now, because the earlier probes may have been lost. The second probe of the start is soon enough.
+    /// Probes now, because the earlier probes may have been lost. Does nothing if a probe is due soon anyway.
     pub(super) fn probe_again(&mut self) {
         if self.probing.own_at.is_none_or(|at| at > self.now + SECOND_PROBE) {
             self.probing.own_at = Some(self.now);

@@ -19,12 +19,12 @@ use super::{Core, Request};
 /// Probes that must stay unanswered, and the time for each answer. Together they take less than any client's first retry.
 const PROBES: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long a check counts after its last probe. Each has sent one, which limits their number.
+/// How long a check is kept after its last probe. The limit on probes thus limits the number of checks.
 const KEEP: Duration = Duration::from_secs(1);
 /// How long a client may take until it answers ARP for a new address: it probes it for up to 7 s (RFC 5227 §2.1).
 const SETTLE: Duration = Duration::from_secs(10);
 
-/// The question whether somebody uses a reserved address.
+/// The ARP probes that find out whether a host uses a reserved address.
 #[derive(Debug, Clone, Copy)]
 struct Check {
     client: ClientKey,
@@ -64,7 +64,7 @@ impl Takeovers {
         self.starters.get(&address).is_some_and(|(key, at)| *key != client && now.since(*at) < SETTLE)
     }
 
-    /// Forgets an answer that has proved to mean nothing.
+    /// Forgets the check of an address, because its answer came from a device with proxy ARP.
     pub(super) fn ask_again(&mut self, address: Ipv4Addr) {
         self.checks.remove(&address);
     }
@@ -81,7 +81,7 @@ impl Core {
     }
 
     /// Frees the reserved address of a client that looks for one, unless an earlier holder still uses it.
-    /// Returns `None` if the request comes again after a probe, else whether its answer is that of a standby.
+    /// Returns `None` if the request must wait for a probe. Otherwise returns whether this node answers as a standby.
     pub(super) fn free_reserved_address(&mut self, request: &Request, as_standby: bool) -> Option<bool> {
         let Some(address) = self.reserved_for(request) else { return Some(as_standby) };
         let now = self.now;
@@ -145,7 +145,7 @@ impl Core {
         self.settings.subnet_of(address).is_some_and(|served| self.settings.is_link(served))
     }
 
-    /// Returns all that have an address by any account, except `client`.
+    /// Returns all holders of an address except `client`, according to leases, confirmed use and other servers' replies.
     fn other_holders(&self, address: Ipv4Addr, client: ClientKey) -> BTreeSet<Holder> {
         let leased = self.table.at(address).filter(|lease| lease.is_live(self.now)).map(|lease| lease.holder);
         let observed = self.confirmed.at(address).chain(self.seen.client_at(self.now, address));

@@ -20,7 +20,7 @@ use crate::link_changes::register;
 pub struct ClientSocket {
     frames: RawSocket,
     mac: [u8; 6],
-    /// The same socket, as the runtime watches it once somebody has waited.
+    /// A duplicate of the socket, which the first call of [`Self::receive`] registers with the runtime.
     watched: Option<AsyncFd<OwnedFd>>,
 }
 
