@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 /// Returns the address whose share a peer uses.
 ///
 /// One host can use any address of its /64. So those count as one, except for the low 32 bits, which number the machines.
+/// The crate `pxe` has the same rule for clients.
 pub(crate) fn counted_as(peer: IpAddr) -> IpAddr {
     match peer {
         IpAddr::V6(address) if address.segments()[4..6] != [0, 0] => {
@@ -94,7 +95,9 @@ impl Drop for Slot {
         let mut taken = self.shared.taken.lock();
         match taken.get_mut(&self.address) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => drop(taken.remove(&self.address)),
+            _ => {
+                taken.remove(&self.address);
+            }
         }
         drop(taken);
         self.shared.freed.notify_waiters();

@@ -16,7 +16,6 @@ use std::time::Duration;
 use super::super::class::Client;
 use super::super::client::ClientKey;
 use super::super::config::{Mode, ServedSubnet, Subnet};
-use super::super::event::{BootEvent, Stage};
 use super::super::lease::Holder;
 use super::super::packet::{MessageType as V4, OptionCode};
 use super::super::reply::boot_url;
@@ -113,7 +112,7 @@ impl Core {
         let is_for_fabric =
             message.server_id.as_ref().map(|id| *id == server_id(self.settings.config.fabric));
         if matches!(message.kind, MessageType::Release | MessageType::Decline) {
-            // These need not have a class.
+            // Clients may send these without a vendor or user class.
             if is_for_fabric == Some(true) {
                 self.note_return(&request, message.kind);
             }
@@ -257,7 +256,8 @@ impl Core {
         })
     }
 
-    /// Handles a DHCPv4 request in a fabric without IPv4. iPXE tries IPv6 at the same time, and firmware may never.
+    /// Handles a DHCPv4 request in a fabric without IPv4.
+    /// iPXE tries IPv6 at the same time. Firmware may never try it, so its request is reported.
     pub(super) fn refuse_ipv4(&mut self, request: &Request) {
         if request.client.class.is_ipxe() {
             self.note_boot(request);
@@ -286,10 +286,5 @@ impl Core {
         let why = "a DHCPv6 relay forwards a machine whose hardware address is not known, so it cannot boot: turn on the \
                    relay's option 79 (client link-layer address)";
         self.warn(Holder::Foreign(Ipv4Addr::UNSPECIFIED), why.to_owned());
-    }
-
-    /// Warns the operator of another host on the network.
-    pub(super) fn warn(&mut self, host: Holder, reason: String) {
-        self.emit(BootEvent { reason: Some(reason), ..BootEvent::new(Stage::Foreign, host) });
     }
 }
