@@ -18,7 +18,9 @@ const HEAD: usize = 28;
 pub(crate) enum Change {
     /// An interface, which has a link now or not.
     Link { index: u32, is_up: bool },
-    /// Anything else. Also stands for notifications that were lost.
+    /// Notifications were lost, because more arrived than the socket holds.
+    Lost,
+    /// Anything else.
     Other,
 }
 
@@ -51,7 +53,8 @@ impl LinkChanges {
         let read = |socket: &OwnedFd| Ok(recv(socket.as_raw_fd(), &mut head, MsgFlags::empty())?);
         match self.0.async_io(Interest::READABLE, read).await {
             Ok(HEAD) => parse(head),
-            _ => Change::Other,
+            Ok(_) => Change::Other,
+            Err(_) => Change::Lost,
         }
     }
 

@@ -41,13 +41,15 @@ pub(super) struct PortWatch {
 impl PortWatch {
     /// Starts to watch, and tells a new core the state of the link.
     pub(super) fn start(interface: &Interface, core: &mut Core) -> io::Result<Self> {
-        let changes = LinkChanges::open()?;
-        let is_up = getifaddrs()?.any(|entry| {
-            entry.interface_name == interface.name && entry.flags.contains(InterfaceFlags::IFF_RUNNING)
-        });
-        let mut watch = Self { interface: interface.clone(), changes, is_up, frames: None };
-        watch.tell(core, Time::ZERO, News::Link { is_up });
+        let mut watch = Self::open(interface)?;
+        watch.tell(core, Time::ZERO, News::Link { is_up: watch.is_up });
         Ok(watch)
+    }
+
+    fn open(interface: &Interface) -> io::Result<Self> {
+        let changes = LinkChanges::open()?;
+        let is_up = has_link(interface)?;
+        Ok(Self { interface: interface.clone(), changes, is_up, frames: None })
     }
 
     /// Waits for news. Cancel safe.
@@ -55,8 +57,7 @@ impl PortWatch {
         loop {
             tokio::select! {
                 change = self.changes.next() => {
-                    if let Change::Link { index, is_up } = change
-                        && index == self.interface.index
+                    if let Some(is_up) = self.link_after(change)
                         && is_up != self.is_up
                     {
                         return News::Link { is_up };
@@ -64,6 +65,18 @@ impl PortWatch {
                 }
                 news = self.next_frame() => return news,
             }
+        }
+    }
+
+    /// Returns whether the interface has a link after `change`, if the change can concern it.
+    fn link_after(&self, change: Change) -> Option<bool> {
+        match change {
+            Change::Link { index, is_up } if index == self.interface.index => Some(is_up),
+            Change::Lost => {
+                self.changes.skip();
+                has_link(&self.interface).ok()
+            }
+            Change::Link { .. } | Change::Other => None,
         }
     }
 
@@ -112,5 +125,51 @@ impl PortWatch {
     fn addresses(&self) -> Vec<Ipv4Addr> {
         let now = Interface::find(&self.interface.name);
         now.as_ref().unwrap_or(&self.interface).addresses.iter().map(|(address, _)| *address).collect()
+    }
+}
+
+fn has_link(interface: &Interface) -> io::Result<bool> {
+    Ok(getifaddrs()?.any(|entry| {
+        entry.interface_name == interface.name && entry.flags.contains(InterfaceFlags::IFF_RUNNING)
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+    use std::time::Duration;
+
+    use nix::sched::{CloneFlags, unshare};
+    use tokio::time::{sleep, timeout};
+
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(10);
+
+    fn shell(script: &str) {
+        assert!(Command::new("sh").args(["-ec", script]).status().unwrap().success(), "{script}");
+    }
+
+    /// A machine with many containers has that many notifications.
+    #[tokio::test]
+    async fn a_link_that_returns_is_noticed_although_its_notification_was_lost() {
+        if std::env::var_os("BOOTFABRIC_SKIP_LAB").is_some() {
+            return;
+        }
+        unshare(CloneFlags::CLONE_NEWNET).expect("network namespaces need root");
+        shell("ip link add card type veth peer name port; ip link set card up");
+        let card = Interface::find("card").unwrap();
+        let watch = PortWatch::open(&card).unwrap();
+        assert!(!watch.is_up);
+
+        shell("seq -f 'link set lo mtu %g' 2000 6000 | ip -batch -; ip link set port up");
+        let returned = async {
+            while !has_link(&card).unwrap() {
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(PATIENCE, returned).await.unwrap();
+        let news = timeout(PATIENCE, watch.next()).await;
+        assert!(matches!(news, Ok(News::Link { is_up: true })), "{news:?}");
     }
 }
