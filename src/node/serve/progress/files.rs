@@ -60,7 +60,8 @@ fn record_transfer(boot: &mut Boot, transfer: &Transfer) {
         _ => shown.to_owned(),
     };
     if stage == Some(BootStage::Kernel) && transfer.ending == Ending::Busy {
-        // In a crowd most requests end like this. The machine still runs its script.
+        // In a crowd most requests end like this. The machine still runs its script, and has not failed.
+        BootStage::Script.name().clone_into(&mut boot.step);
         reach(&mut boot.progress, BootStage::Script, None);
         boot.progress.last = Some(LastStep::File);
     } else if let Some(stage) = stage {

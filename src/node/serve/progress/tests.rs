@@ -17,7 +17,9 @@ fn a_machine_that_waits_for_its_turn_has_not_failed() {
     let mut boots = Boots::default();
     let now = Instant::now();
     record(&mut boots, &dhcp(MAC, "bios-ipxe", Stage::Ack, 30), now);
-    record(&mut boots, &file(30, "boot/ab/kernel", 0, Status::ServiceUnavailable), now);
+    let event = record(&mut boots, &file(30, "boot/ab/kernel", 0, Status::ServiceUnavailable), now);
+    assert!(matches!(&event, Some(Event::BootStage { stage, .. }) if stage == "script"), "{event:?}");
+    assert_eq!(boots.status(now)[0].stage, "script");
     let BootProgress { stage, failure, .. } = &boots.0[MAC].progress;
     assert_eq!((*stage, failure), (BootStage::Script, &None));
 }
