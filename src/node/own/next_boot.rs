@@ -33,7 +33,8 @@ use super::disk::own_slots;
 use crate::content::choice::Catalog;
 use crate::content::fetch::{Fetcher, Role};
 use crate::content::once::pending;
-use crate::serve::script::{Script, boot_peers};
+use crate::serve::script::Script;
+use crate::serve::script::peers::boot_peers;
 use crate::subjects::{ActiveSettings, KnownRelease, Member, NOT_KNOWN, Options, Reader, Shared};
 
 /// Timeout of the download of kernel and first stage, some 30 MB.

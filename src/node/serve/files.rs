@@ -25,10 +25,9 @@ use tokio::time::timeout;
 use super::boot_blob::BootBlob;
 use super::client::{BootClient, KnownBy};
 use super::own_files::OwnFiles;
-use super::script::{
-    KERNEL_HEADER, Script, boot_peers, identify_script, only_as_last_resort, only_for_x86,
-    service_for_clients, wait_script, with_author_last,
-};
+use super::script::peers::{boot_peers, service_for_clients, with_author_last};
+use super::script::referral::{identify_script, only_as_last_resort, only_for_x86, wait_script};
+use super::script::{KERNEL_HEADER, Script};
 use super::slow::Slowness;
 use super::steps::Steps;
 use crate::content::choice::Catalog;

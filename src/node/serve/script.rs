@@ -14,26 +14,22 @@
 //! A client with rack mates leaves out the other racks in round 0, and waits longer for a mate in round 1.
 
 mod grub;
+pub(crate) mod peers;
+pub(super) mod referral;
 
 use std::fmt::Write as _;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use config::configuration::Configuration;
 use config::racks;
 use fabric::id::ObjectId;
-use fabric::swarm::MemberInfo;
 use fabric::trust::Arch;
 use linux::initrd::RETAIN;
-use model::crowd::script::{
-    MAX_SCRIPT_PEERS, RACK_WAIT, WAITING_ROUND, choose_by_rack, pause_after, wait_at,
-};
-use model::families::{Families, number_in};
+use model::crowd::script::{MAX_SCRIPT_PEERS, RACK_WAIT, WAITING_ROUND, pause_after, wait_at};
+use model::families::Families;
 use model::kernel_line::{ALWAYS, appendable, network_arguments, sets};
 use model::secure_boot::SHIM;
 use pxe::http::{LONGEST_WAIT, NO_PROGRESS};
-
-use crate::subjects::Member;
 
 /// Rounds over all peers. The pauses after them are 0, 1, 2, 4 and 8 s, or up to twice as long.
 const ROUNDS: u32 = 5;
@@ -50,9 +46,6 @@ const LEASED_GATEWAY: &str = "${via}";
 
 /// The setting with the kernel argument for the address, if the loader's lease has another netmask than expected.
 const LEASED_ADDRESS: &str = "${net}";
-
-/// The query with which a machine describes itself.
-const IDENTITY: &str = "mac=${netX/mac}&uuid=${uuid}&arch=${buildarch}";
 
 /// The name of [`machine::carry::kernel_header`], beside the kernel.
 pub(super) const KERNEL_HEADER: &str = "kernel-header";
@@ -257,94 +250,11 @@ impl Script<'_> {
     }
 }
 
-/// Returns the HTTP services that the script of `client` names, and how many of them are in its `rack`.
-/// `author` is the HTTP service and the rack of this node.
-pub(crate) fn boot_peers(
-    author: Option<(SocketAddr, &str)>,
-    members: &[Member],
-    (client, rack): (IpAddr, &str),
-    configuration: &Configuration,
-) -> (Vec<SocketAddr>, usize) {
-    let number = number_in(client);
-    // A node keeps the rack that it started with, and may be older than its subnet's section.
-    let by_subnet = if racks::is_default(rack) { configuration.subnet_of(number) } else { None };
-    let is_mate = |at: SocketAddr, own: &str| match by_subnet {
-        Some(subnet) => subnet.network.contains(number_in(at.ip())),
-        None => !rack.is_empty() && own == rack,
-    };
-    let servers = members.iter().map(|member| &member.info).filter(|info| info.boots).filter_map(|info| {
-        let at = service_for_clients(info, client)?;
-        Some((info.node, at, is_mate(at, &info.rack)))
-    });
-    choose_by_rack(author.map(|(at, own)| (at, is_mate(at, own))), &servers.collect::<Vec<_>>(), number)
-}
-
-/// Returns the HTTP service of a member in the family of `client`, if it has one there.
-pub(super) fn service_for_clients(member: &MemberInfo, client: IpAddr) -> Option<SocketAddr> {
-    let address = if client.is_ipv6() { member.ipv6?.address.into() } else { member.main_address() };
-    (address.is_ipv6() == client.is_ipv6()).then(|| SocketAddr::new(address, member.http_port))
-}
-
 /// Renders the lines that request a new script from each peer in turn.
 fn request_script(text: &mut String, peers: &[&SocketAddr]) {
     for peer in peers {
         let _ = writeln!(text, "chain --replace ${{more}} http://{peer}/boot.ipxe ||");
     }
-}
-
-/// Adds the `author` of a script as the last of the peers that [`boot_peers`] has chosen without it.
-pub(super) fn with_author_last(
-    (mut peers, mut mates): (Vec<SocketAddr>, usize),
-    author: SocketAddr,
-) -> (Vec<SocketAddr>, usize) {
-    if peers.len() >= MAX_SCRIPT_PEERS {
-        // The last one may be the only peer in another rack.
-        let dropped = MAX_SCRIPT_PEERS - 2;
-        peers.remove(dropped);
-        if dropped < mates {
-            mates -= 1;
-        }
-    }
-    peers.push(author);
-    (peers, mates)
-}
-
-/// Renders the lines that request `boot.ipxe` with this `query` from each of the `others` in turn.
-fn ask_others(others: &[SocketAddr], query: &str) -> String {
-    let timeout = FIRST_TIMEOUT.as_millis();
-    let mut text = String::new();
-    for peer in others {
-        let _ = writeln!(text, "chain --replace --timeout={timeout} http://{peer}/boot.ipxe{query} ||");
-    }
-    text
-}
-
-/// Renders a script for a client that this node cannot boot now: it shows the reason, waits, and requests a script
-/// from the `others`, else from `base` again.
-pub(crate) fn wait_script(reason: &str, seconds: u32, base: &str, others: &[SocketAddr]) -> String {
-    format!(
-        "#!ipxe\necho bootfabric: {}\n:again\nsleep {seconds}\n{}chain --replace {base}/boot.ipxe || goto again\n",
-        printable(reason),
-        ask_others(others, "")
-    )
-}
-
-/// Renders a script for an unknown client: it requests a script again, with its hardware address, UUID and
-/// architecture. It asks `base`, else the `others`.
-pub(crate) fn identify_script(base: &str, others: &[SocketAddr]) -> String {
-    let others = ask_others(others, &format!("?{IDENTITY}"));
-    format!("#!ipxe\n:again\nchain --replace {base}/boot.ipxe?{IDENTITY} ||\n{others}sleep 2\ngoto again\n")
-}
-
-/// Makes a client run `script` only if none of the `others` sends one.
-pub(super) fn only_as_last_resort(script: &str, others: &[SocketAddr]) -> String {
-    script.replacen('\n', &format!("\n{}", ask_others(others, "")), 1)
-}
-
-/// Makes an iPXE for arm64 leave `script`, and request its own from `base`. Other clients save that request.
-pub(super) fn only_for_x86(script: &str, base: &str) -> String {
-    let guard = format!("\niseq ${{buildarch}} arm64 && chain --replace {base}/boot.ipxe?{IDENTITY} ||\n");
-    script.replacen('\n', &guard, 1)
 }
 
 pub(super) fn printable(text: &str) -> String {
@@ -353,6 +263,8 @@ pub(super) fn printable(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::net::IpAddr;
+
     use fabric::id::Hash;
 
     use super::*;
@@ -430,26 +342,6 @@ mod tests {
             }
         }
         run
-    }
-
-    #[test]
-    fn all_nodes_rank_the_boot_servers_alike_and_clients_differ() {
-        let member = |n: u8| {
-            let info = fabric::swarm::MemberInfo::new("n", [10, 77, 0, n].into());
-            let node = fabric::id::NodeId(Hash::of(&[n]));
-            Member { info: fabric::swarm::MemberInfo { node, boots: n > 0, ..info } }
-        };
-        let members: Vec<_> = (0..5).map(member).collect();
-        let turned: Vec<_> = (0..5).rev().map(member).collect();
-        let configuration =
-            Configuration::known_only(&fabric::trust::Settings::default_for_bare_switch("a")).unwrap();
-        let peers = |members, client| boot_peers(None, members, (client, ""), &configuration).0;
-        let mut firsts = std::collections::BTreeSet::new();
-        for client in (0..100).map(|n| IpAddr::from([10, 77, 1, n])) {
-            assert_eq!(peers(&members, client), peers(&turned, client));
-            firsts.insert(number_in(peers(&members, client)[0].ip()).octets()[3]);
-        }
-        assert_eq!(firsts, [1, 2, 3, 4].into(), "node 0 boots no machine");
     }
 
     #[test]
@@ -531,31 +423,6 @@ mod tests {
         assert_eq!(pauses.into_iter().collect::<Vec<_>>(), (8..=16).collect::<Vec<_>>());
     }
 
-    /// Returns the hosts from which a script requests another one, in order.
-    fn asked(text: &str) -> Vec<&str> {
-        let urls = text.lines().filter(|line| line.starts_with("chain "));
-        urls.map(|line| line.split('/').nth(2).unwrap()).collect()
-    }
-
-    #[test]
-    fn a_client_asks_again_while_there_is_no_release() {
-        let text = wait_script("no release here yet", 2, "http://10.77.0.1:8080", &[]);
-        assert!(text.contains("chain --replace http://10.77.0.1:8080/boot.ipxe || goto again\n"), "{text}");
-    }
-
-    #[test]
-    fn no_script_depends_on_its_author_alone() {
-        let others = make(2).peers;
-        let waiting = wait_script("no kernel", 2, "http://author", &others);
-        assert_eq!(asked(&waiting), ["10.77.0.1:80", "10.77.0.2:80", "author"]);
-        let identifying = identify_script("http://author", &others);
-        assert_eq!(asked(&identifying), ["author", "10.77.0.1:80", "10.77.0.2:80"]);
-        assert_eq!(identifying.matches(&format!("?{IDENTITY} ||\n")).count(), 3, "{identifying}");
-        let referring = only_as_last_resort("#!ipxe\nboot\n", &others);
-        assert_eq!(asked(&referring), ["10.77.0.1:80", "10.77.0.2:80"]);
-        assert!(referring.starts_with("#!ipxe\nchain ") && referring.ends_with(" ||\nboot\n"), "{referring}");
-    }
-
     #[test]
     fn over_ipv6_the_kernel_line_names_the_peers_in_the_family_of_the_swarm() {
         let prefix = "2001:db8:5::/64".parse().unwrap();
@@ -575,21 +442,6 @@ mod tests {
         let only = line(Families::Ipv6(prefix));
         assert_eq!(only.first_peers(), [peers[0].ip(), peers[1].ip()]);
         assert!(only.gateway.is_none() && only.peers.is_empty());
-    }
-
-    #[test]
-    fn an_author_that_has_stepped_back_is_last_and_no_rack_mate() {
-        let author = SocketAddr::new([10, 77, 0, 99].into(), 80);
-        for (count, mates, expected, expected_mates) in [
-            (0, 0, &[99][..], 0),
-            (2, 2, &[1, 2, 99], 2),
-            (5, 0, &[1, 2, 3, 5, 99], 0),
-            (5, 4, &[1, 2, 3, 5, 99], 3),
-        ] {
-            let (peers, mates) = with_author_last((make(count).peers, mates), author);
-            let peers: Vec<u8> = peers.iter().map(|peer| number_in(peer.ip()).octets()[3]).collect();
-            assert_eq!((peers.as_slice(), mates), (expected, expected_mates));
-        }
     }
 
     #[test]
