@@ -257,11 +257,15 @@ mod tests {
 
     /// The rollout, in which the machine has reached `state`.
     fn rollouts(state: State) -> Rollouts {
-        let image = "os".into();
-        let from = "1".into();
-        let to = "2".into();
-        let rollout =
-            Rollout { id: 7, image, from, to, machines: vec![MAC.0], canary: 1, ..Rollout::default() };
+        let rollout = Rollout {
+            id: 7,
+            image: "os".into(),
+            from: "1".into(),
+            to: "2".into(),
+            machines: vec![MAC.0],
+            canary: 1,
+            ..Rollout::default()
+        };
         let known = KnownRollout {
             object: object("rollout"),
             rollout: Arc::new(rollout),

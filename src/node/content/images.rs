@@ -207,10 +207,11 @@ impl Images {
         if self.fetcher.releases.get(known.id).is_none() {
             publish::keep_release(&self.fetcher.store, known.id)?;
             self.held.update(|held| drop(held.insert(known.id, known.clone())));
-            let Release { name, version, .. } = &known.release;
-            let name = name.clone();
-            let version = version.clone();
-            self.fetcher.events.emit(Event::ImageHeld { release: known.id.to_string(), name, version });
+            self.fetcher.events.emit(Event::ImageHeld {
+                release: known.id.to_string(),
+                name: known.release.name.clone(),
+                version: known.release.version.clone(),
+            });
         }
         Ok(())
     }

@@ -89,9 +89,15 @@ impl Sharing {
     fn report(&self, root: BlobRef, report: ShareReport) {
         if self.share.set(Some((root.blob, report))) {
             let ShareReport { sharers, copies, held, lacking, no_room, .. } = report;
-            let blob = root.blob.to_string();
-            let bytes = root.size;
-            self.events.emit(Event::RootShared { blob, bytes, held, sharers, copies, lacking, no_room });
+            self.events.emit(Event::RootShared {
+                blob: root.blob.to_string(),
+                bytes: root.size,
+                held,
+                sharers,
+                copies,
+                lacking,
+                no_room,
+            });
         }
     }
 }

@@ -304,10 +304,13 @@ mod tests {
         let words =
             |row: &'static str| row.split('|').take(3).flat_map(|cell| cell.split('`').skip(1).step_by(2));
         let mut listed: Vec<String> = rows.map(|row| words(row).collect::<Vec<_>>().join(" ")).collect();
-        let acting = pxe::dhcp::Mode::Full;
-        let counters = Counters::default();
-        let dhcp =
-            dhcp_families(ServiceState { acting, yielded_to: None, pool_size: 0, pool_held: 0, counters });
+        let dhcp = dhcp_families(ServiceState {
+            acting: pxe::dhcp::Mode::Full,
+            yielded_to: None,
+            pool_size: 0,
+            pool_held: 0,
+            counters: Counters::default(),
+        });
         let all = [
             node_families(0, true),
             fabric_families(&Overview::default()),
@@ -342,9 +345,13 @@ mod tests {
         let http = HttpStats { ok: 3, bytes: u64::MAX, waiting: 2, ..HttpStats::default() };
         let tftp = TftpStats { probes: 4, ..TftpStats::default() };
         let counters = Counters { discovers: 5, pool_full: 6, dropped_standbys: 8, ..Counters::default() };
-        let acting = pxe::dhcp::Mode::Full;
-        let yielded_to = None;
-        let dhcp = ServiceState { acting, yielded_to, pool_size: 7, pool_held: 7, counters };
+        let dhcp = ServiceState {
+            acting: pxe::dhcp::Mode::Full,
+            yielded_to: None,
+            pool_size: 7,
+            pool_held: 7,
+            counters,
+        };
         let mut text = String::new();
         for family in [http_families(http), tftp_families(tftp), dhcp_families(dhcp)].into_iter().flatten() {
             family.write(&mut text);

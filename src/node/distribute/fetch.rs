@@ -64,10 +64,12 @@ pub async fn fetch(plan: &Plan, events: &Events, watch: &dyn Fn(&Progress)) -> a
     let index = index(plan, &node).await?;
     let report = |now: &Progress| {
         watch(now);
-        let bytes = now.bytes;
-        let total = now.total;
-        let peers = now.peers;
-        events.emit(Event::Progress { role: "file".into(), bytes, total, peers });
+        events.emit(Event::Progress {
+            role: "file".into(),
+            bytes: now.bytes,
+            total: now.total,
+            peers: now.peers,
+        });
     };
     let blob = tokio::select! {
         blob = download(plan, &node, index, &report) => blob?,

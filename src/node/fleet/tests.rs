@@ -287,12 +287,17 @@ fn rollout(steps: &[Step]) -> RolloutStatus {
         let MachineFacts { id: mac, name, .. } = running(number);
         RolloutMachine { mac, name, state: *state, online: true, ..RolloutMachine::default() }
     };
-    let image = "debian".into();
-    let from = "12".into();
-    let to = "13".into();
     RolloutStatus {
         group: "all".into(),
-        rollout: Rollout { image, from, to, canary: 1, max_down: 1, patience: 600, ..Rollout::default() },
+        rollout: Rollout {
+            image: "debian".into(),
+            from: "12".into(),
+            to: "13".into(),
+            canary: 1,
+            max_down: 1,
+            patience: 600,
+            ..Rollout::default()
+        },
         machines: (1..).zip(steps).map(step).collect(),
         held_by_member: false,
         blocked: false,

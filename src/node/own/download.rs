@@ -324,10 +324,14 @@ impl Download {
     /// Emits `blob-complete` for a blob that was here when the machine booted, because no download will emit it.
     fn report_held(&self, reference: &BlobRef, role: Role<'_>) {
         if !self.options.origin.continues() && self.fetcher.complete(reference).is_some() {
-            let role = role.to_string();
-            let blob = reference.blob.to_string();
             let bytes = reference.size;
-            self.events.emit(Event::BlobComplete { role, blob, bytes, sources: vec![], reused: bytes });
+            self.events.emit(Event::BlobComplete {
+                role: role.to_string(),
+                blob: reference.blob.to_string(),
+                bytes,
+                sources: vec![],
+                reused: bytes,
+            });
         }
     }
 
@@ -481,10 +485,11 @@ impl Download {
                 Err(error) => error,
             };
             if let Some(refused) = error.downcast_ref::<NotAdmitted>() {
-                let phase = phase.to_owned();
-                let reason = refused.to_string();
-                let remedy = refused.remedy();
-                self.events.emit(Event::PhaseWaiting { phase, reason, remedy });
+                self.events.emit(Event::PhaseWaiting {
+                    phase: phase.to_owned(),
+                    reason: refused.to_string(),
+                    remedy: refused.remedy(),
+                });
                 // An operator has to admit this machine; the member that learns of it connects at once.
                 let _ = tokio::time::timeout(REMIND, self.fetcher.wait_for_peer()).await;
                 continue;
@@ -496,10 +501,11 @@ impl Download {
             } else {
                 remedy
             };
-            let phase = phase.to_owned();
-            let error = format!("{error:#}");
-            let remedy = remedy.to_owned();
-            self.events.emit(Event::PhaseFailed { phase, error, remedy });
+            self.events.emit(Event::PhaseFailed {
+                phase: phase.to_owned(),
+                error: format!("{error:#}"),
+                remedy: remedy.to_owned(),
+            });
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(LONGEST_PAUSE);
         }

@@ -121,10 +121,15 @@ mod tests {
 
     fn written(records: Vec<NewRecord>) -> Vec<Record> {
         let author = NodeId(Hash::of(b"author"));
-        let age = Duration::ZERO;
         records
             .into_iter()
-            .map(|NewRecord { topic, key, value, .. }| Record { topic, key, author, value, age })
+            .map(|NewRecord { topic, key, value, .. }| Record {
+                topic,
+                key,
+                author,
+                value,
+                age: Duration::ZERO,
+            })
             .collect()
     }
 

@@ -132,9 +132,12 @@ impl Neighbours {
         match event {
             AdmissionEvent::Requested(waiting) => {
                 let WaitingStatus { node, name, mac, address } = (&waiting).into();
-                let node = node.to_string();
-                let address = address.to_string();
-                self.events.emit(Event::MemberWaiting { node, name, mac, address });
+                self.events.emit(Event::MemberWaiting {
+                    node: node.to_string(),
+                    name,
+                    mac,
+                    address: address.to_string(),
+                });
             }
             AdmissionEvent::Refused { by, why } => {
                 // Anybody can claim to be a member.

@@ -138,9 +138,12 @@ impl Applier {
     pub(crate) fn with_new_uefi_files(&self) -> Option<Shared<ActiveSettings>> {
         let uefi = self.uefi_files();
         let active = self.settings.get().filter(|active| active.uefi != uefi)?;
-        let signed = active.signed.clone();
-        let configuration = Arc::clone(&active.configuration);
-        Some(Shared::new(ActiveSettings { signed, configuration, own_name: active.own_name.clone(), uefi }))
+        Some(Shared::new(ActiveSettings {
+            signed: active.signed.clone(),
+            configuration: Arc::clone(&active.configuration),
+            own_name: active.own_name.clone(),
+            uefi,
+        }))
     }
 
     async fn switch_uefi_files(&self) {
@@ -276,8 +279,7 @@ pub(crate) fn stored(
     let read = settings::configuration_files(store, settings)
         .and_then(|files| Configuration::read(&files, settings));
     read.or_else(|error| {
-        let generation = settings.generation;
-        events.emit(Event::MachinesRefused { generation, error: format!("{error:#}") });
+        events.emit(Event::MachinesRefused { generation: settings.generation, error: format!("{error:#}") });
         Configuration::known_only(settings)
     })
 }

@@ -54,12 +54,20 @@ pub(crate) struct Startup {
 
 impl Startup {
     fn new(config: NodeConfig, origin: Origin, key: NodeKey) -> Self {
-        let leases = Vec::new();
-        let sockets = Sockets::default();
         let phase = if origin == Origin::FirstStage { Phase::FirstStage } else { Phase::Running };
         let may_move =
             origin == Origin::Operator && config.address.is_none() && config.dhcp == DhcpMode::Auto;
-        Self { config, origin, phase, key, leases, sockets, own_files: None, operator: None, may_move }
+        Self {
+            config,
+            origin,
+            phase,
+            key,
+            leases: Vec::new(),
+            sockets: Sockets::default(),
+            own_files: None,
+            operator: None,
+            may_move,
+        }
     }
 
     /// Finds the interface that has the node's address: another process may have renamed it, or moved the address.

@@ -79,16 +79,23 @@ impl AddressChooser<'_> {
             if !has_link(&self.config.interface) {
                 reason.push_str("; without a link, nothing shows that it is free");
             }
-            let address = chosen.addr();
-            let prefix = chosen.prefix_len();
-            self.events.emit(Event::AddressTaken { address, prefix, reason });
+            self.events.emit(Event::AddressTaken {
+                address: chosen.addr(),
+                prefix: chosen.prefix_len(),
+                reason,
+            });
         }
         Ok((chosen, added))
     }
 
     fn emit_dhcp(&self, mac: String, stage: Stage, address: Option<Ipv4Addr>, reason: String) {
-        let stage = dhcp::stage_name(stage).to_owned();
-        self.events.emit(Event::Dhcp { mac, class: String::new(), stage, address, reason: Some(reason) });
+        self.events.emit(Event::Dhcp {
+            mac,
+            class: String::new(),
+            stage: dhcp::stage_name(stage).to_owned(),
+            address,
+            reason: Some(reason),
+        });
     }
 
     async fn find(&self, interface: &Interface, prober: &mut Prober<'_>) -> anyhow::Result<Chosen> {

@@ -126,8 +126,6 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         link: read.link.clone(),
         restart: Arc::clone(&stop.restart),
     };
-    let link = read.link;
-    let phase = read.phase;
     Ok(Node {
         options,
         key,
@@ -137,8 +135,8 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         swarm,
         exchange,
         events,
-        link,
-        phase,
+        link: read.link,
+        phase: read.phase,
         leased_address: read.leased_address,
         members: read.members,
         tasks,

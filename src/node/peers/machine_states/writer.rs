@@ -294,13 +294,11 @@ mod tests {
         let mut reported = Reported::default();
         let now = Instant::now();
         let mut changes = |began, stage| {
-            let class = String::new();
-            let step = String::new();
             let progress = BootProgress { stage, ..BootProgress::default() };
             let boot = Boot {
-                class,
+                class: String::new(),
                 address: None,
-                step,
+                step: String::new(),
                 has_kernel: false,
                 bytes: 0,
                 began,

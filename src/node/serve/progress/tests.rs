@@ -90,12 +90,14 @@ fn a_failed_first_stage_is_an_event_and_in_the_status() {
     let failure = file(30, "report/root/no peer holds it: a/b", 0, Status::Ok);
     assert_eq!(record(&mut boots, &failure, now), None, "a machine that did not boot from here");
     record(&mut boots, &dhcp(MAC, "bios-ipxe", Stage::Ack, 30), now);
-    let address = Some([10, 77, 0, 30].into());
-    let phase = "root".to_owned();
-    let error = "no peer holds it: a/b".to_owned();
     assert_eq!(
         record(&mut boots, &failure, now),
-        Some(Event::MachineFailed { mac: MAC.into(), address, phase, error })
+        Some(Event::MachineFailed {
+            mac: MAC.into(),
+            address: Some([10, 77, 0, 30].into()),
+            phase: "root".to_owned(),
+            error: "no peer holds it: a/b".to_owned()
+        })
     );
     assert_eq!(boots.status(now)[0].stage, "root failed: no peer holds it: a/b");
     record(&mut boots, &file(30, &format!("report/{0}/{0}", "x".repeat(9000)), 0, Status::Ok), now);

@@ -28,11 +28,10 @@ impl Wiring {
         boot_logs: BootLogs,
     ) -> Arc<LiveFleet<FleetReader>> {
         let events = &self.events;
-        let exchange = self.exchange.clone();
         let members = &self.read.members;
         self.tasks.spawn(RootSources {
             records: events.subscribe(),
-            exchange,
+            exchange: self.exchange.clone(),
             members: members.clone(),
             phase: self.read.phase.clone(),
             fetched,
@@ -76,9 +75,12 @@ impl Wiring {
             successors,
             restart: Arc::clone(&stop.restart),
         });
-        let listener = Some(listener);
-        let stop_listening = stop.control.clone();
-        self.tasks.spawn(Control { listener, stop_listening, answers, clients: JoinSet::new() });
+        self.tasks.spawn(Control {
+            listener: Some(listener),
+            stop_listening: stop.control.clone(),
+            answers,
+            clients: JoinSet::new(),
+        });
         receiver
     }
 }

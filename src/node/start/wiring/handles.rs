@@ -56,10 +56,13 @@ impl Wiring {
     }
 
     pub(super) fn planner(&self) -> BootPlanner {
-        let options = Arc::clone(&self.options);
-        let members = self.read.members.clone();
-        let lease = self.read.lease.clone();
-        BootPlanner { options, fetcher: self.fetcher(), catalog: self.catalog(), members, lease }
+        BootPlanner {
+            options: Arc::clone(&self.options),
+            fetcher: self.fetcher(),
+            catalog: self.catalog(),
+            members: self.read.members.clone(),
+            lease: self.read.lease.clone(),
+        }
     }
 
     pub(super) fn publisher(&self, settings: SettingsClient, lock: HeadsLock) -> Publisher {

@@ -81,13 +81,11 @@ impl Wiring {
             services: read.services.clone(),
             write,
         });
-        let services = read.services.clone();
-        let offer = read.offer.clone();
         self.tasks.spawn(Announcer {
             swarm: swarm.clone(),
             me,
-            services,
-            offer,
+            services: read.services.clone(),
+            offer: read.offer.clone(),
             fitness: read.fitness.clone(),
         });
         self.tasks.spawn(IdentityWriter { key, options: Arc::clone(&self.options), swarm: swarm.clone() });
@@ -103,9 +101,12 @@ impl Wiring {
         let options = &self.options;
         let swarm = &self.swarm;
         let lock = HeadsLock::default();
-        let store = self.store.clone();
-        let heads = read.heads.clone();
-        self.tasks.spawn(HeadWriter { store, swarm: swarm.clone(), lock: lock.clone(), heads });
+        self.tasks.spawn(HeadWriter {
+            store: self.store.clone(),
+            swarm: swarm.clone(),
+            lock: lock.clone(),
+            heads: read.heads.clone(),
+        });
         self.tasks.spawn(ConflictKeeper {
             fetcher: self.fetcher(),
             heads: read.heads.clone(),
