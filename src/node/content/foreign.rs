@@ -69,7 +69,9 @@ impl ForeignImages {
         let index = index.ok().context("no node has sent its index")??;
         let manifest = tokio::task::spawn_blocking(move || Manifest::of(&store, &release)).await??;
         let image = Shared::new(ForeignImage { known: known.clone(), manifest, index });
-        self.foreign.update(|images| drop(images.insert(known.id, image)));
+        self.foreign.update(|images| {
+            images.insert(known.id, image);
+        });
         Ok(())
     }
 }

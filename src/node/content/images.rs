@@ -156,7 +156,9 @@ impl Images {
         let mut errors = Vec::new();
         for &id in wanted {
             match self.release(id).await {
-                Ok(known) => drop(releases.insert(id, known)),
+                Ok(known) => {
+                    releases.insert(id, known);
+                }
                 Err(error) => errors.push(error),
             }
         }
@@ -206,7 +208,9 @@ impl Images {
         }
         if self.fetcher.releases.get(known.id).is_none() {
             publish::keep_release(&self.fetcher.store, known.id)?;
-            self.held.update(|held| drop(held.insert(known.id, known.clone())));
+            self.held.update(|held| {
+                held.insert(known.id, known.clone());
+            });
             self.fetcher.events.emit(Event::ImageHeld {
                 release: known.id.to_string(),
                 name: known.release.name.clone(),
@@ -238,7 +242,9 @@ impl Images {
         for &id in known.keys() {
             if !cleaned_for.contains(&id) {
                 match publish::keep_release(&store, id) {
-                    Ok(()) => drop(cleaned_for.insert(id)),
+                    Ok(()) => {
+                        cleaned_for.insert(id);
+                    }
                     Err(error) => marked = Err(error),
                 }
             }

@@ -89,7 +89,9 @@ impl supervisor::Task for Upgrader {
         // Only now is this process in the machine's root.
         match OwnDisk::find(&self.tasks.planner).await {
             Ok(disk) => self.tasks.disk = disk,
-            Err(error) => drop(self.disk_problem.set(Some(format!("disk: {error:#}")))),
+            Err(error) => {
+                self.disk_problem.set(Some(format!("disk: {error:#}")));
+            }
         }
         let follow = self.tasks.disk.as_ref().map(|disk| disk.follow(&self.disk_problem));
         tokio::select! {

@@ -58,7 +58,9 @@ impl Watchdog {
             return Err(io::ErrorKind::ResourceBusy.into());
         }
         fs::write(mark, "")?;
-        let device = File::options().write(true).open(DEVICE).inspect_err(|_| drop(fs::remove_file(mark)))?;
+        let device = File::options().write(true).open(DEVICE).inspect_err(|_| {
+            let _ = fs::remove_file(mark);
+        })?;
         let watchdog = Self { device, mark: mark.to_owned() };
         let mut seconds = seconds.cast_signed();
         // SAFETY: the kernel reads and writes one integer, which lives until the call returns.
@@ -75,7 +77,9 @@ impl Drop for Watchdog {
     fn drop(&mut self) {
         // The magic close character: the device is being closed on purpose.
         match self.device.write_all(b"V") {
-            Ok(()) => drop(fs::remove_file(&self.mark)),
+            Ok(()) => {
+                let _ = fs::remove_file(&self.mark);
+            }
             Err(error) => tracing::error!("cannot stop the watchdog, which will reset this machine: {error}"),
         }
     }

@@ -54,7 +54,9 @@ impl Task for Neighbours {
                     self.write.refused_by.set(BTreeSet::new());
                     connected.insert(peer);
                 }
-                SwarmEvent::PeerDown(peer) => drop(connected.remove(&peer)),
+                SwarmEvent::PeerDown(peer) => {
+                    connected.remove(&peer);
+                }
                 SwarmEvent::Records(records) => self.on_records(&records).await,
                 SwarmEvent::Members(members) => self.on_members(&members).await,
                 SwarmEvent::Heads(heads) => self.on_heads(&heads),

@@ -327,7 +327,9 @@ mod tests {
                     let (name, value) = rest.split_once(' ').unwrap();
                     set.insert(name.to_owned(), value.to_owned());
                 }
-                ("clear", name) => drop(set.remove(name)),
+                ("clear", name) => {
+                    set.remove(name);
+                }
                 ("goto", target) => at = label(target),
                 ("sleep", seconds) => run.pauses.push((run.tried.len(), seconds.parse().unwrap())),
                 ("chain", rest) => run.chained.push((run.tried.len(), expand(rest))),

@@ -114,7 +114,9 @@ fn quoted(text: &str) -> Option<(&str, &str)> {
     loop {
         match characters.next()? {
             (index, '"') => return Some((text.get(..index)?, text.get(index + 1..)?)),
-            (_, '\\') => drop(characters.next()?),
+            (_, '\\') => {
+                characters.next()?;
+            }
             _ => {}
         }
     }
