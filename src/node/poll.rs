@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 /// Differs between nodes, so they do not all wake at once.
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// Time between two looks. It is the same for all tasks, because the shortest would decide how often a node wakes.
+/// Interval between two polls. It is the same for all tasks, because the shortest would decide how often a node wakes.
 const PERIOD: Duration = Duration::from_secs(10);
 
 /// Sleeps until the next time at which all these tasks wake.

@@ -135,7 +135,7 @@ impl Images {
             return false;
         }
         let holders = &self.fetcher.holders;
-        // A machine that boots the successor needs the room. It knows `old` only from outdated heads on its disk.
+        // Skip the release that this machine boots: it needs the room, and only outdated heads on its disk name `old`.
         for &id in chosen.iter().filter(|id| Some(**id) != self.options.release) {
             let Ok(new) = self.release(id).await else { return true };
             if is_same_image(&new.release, old) && holders.copies(&holders.root_of(&new), is_awaited) {

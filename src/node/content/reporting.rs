@@ -28,7 +28,7 @@ use crate::transfer::copies::{Copies, Reports, Root};
 
 /// How long changes are batched: members come and go all the time in a large fabric.
 const COLLECT: Duration = Duration::from_millis(500);
-/// Time between two looks at records that have not changed: they expire without a notice.
+/// Interval between checks of unchanged records. Nothing signals that a record has expired.
 const REFRESH: Duration = Duration::from_secs(3600);
 /// Time in which all nodes learn that a copy is gone.
 const WITHDRAWAL: Duration = Duration::from_secs(10);
@@ -96,7 +96,7 @@ impl Task for CopyReporter {
             }
             has_changed = tokio::select! {
                 () = self.changed() => true,
-                // Commands change the store without a notice.
+                // Commands change the store without telling the node.
                 () = next_poll() => false,
             };
             // Measured only on a change: the memory of jobs would change the descriptions of thousands of nodes.

@@ -46,7 +46,7 @@ impl Cleaning {
     pub(super) fn run(&self, deleted: &mut Deleted) -> anyhow::Result<()> {
         let (listed, removed): (Vec<ObjectId>, Vec<ObjectId>) =
             self.unused.iter().partition(|id| self.signed.contains(id));
-        // Measured only once: a deleted blob takes its room until the exchange has closed it.
+        // Measured only once: a deleted blob still uses space until the exchange has closed it.
         let mut shortage = self.shortage()?;
         if removed.is_empty() && shortage == 0 && !self.has_too_many(listed.len()) {
             return Ok(());

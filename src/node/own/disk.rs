@@ -62,7 +62,7 @@ pub(super) struct Wish {
     pub(super) next: Option<ObjectId>,
     /// Whether a rollout needs the spare slot for its new version.
     pub(super) is_reserved: bool,
-    /// Whether a rollout restarts the machine. That tries a version again.
+    /// Whether a rollout restarts the machine. The disk may then retry a version that has had its trial.
     pub(super) is_restarting: bool,
 }
 
@@ -90,9 +90,9 @@ pub(crate) struct OwnDisk {
     pub(super) wish: Writer<Option<Wish>>,
     planner: BootPlanner,
     proven_at: Instant,
-    /// Held while a slot is written. That continues if its caller gives up.
+    /// Held while a slot is written. The write continues even if its caller is cancelled.
     writing: Arc<Mutex<()>>,
-    /// The state of the last event. It is locked during a change.
+    /// The state that the last event reported. Locked while the disk's state changes.
     shown: Mutex<Option<State>>,
 }
 
@@ -110,7 +110,7 @@ impl OwnDisk {
         }))
     }
 
-    /// Carries out each wish, and reports what keeps it from that. Never returns.
+    /// Applies each wish to the disk, and reports failures in `problem`. Never returns.
     pub(super) async fn follow(&self, problem: &Writer<Option<String>>) {
         let mut wishes = self.wish.reader();
         let mut pause = FIRST_PAUSE;
@@ -213,7 +213,7 @@ impl OwnDisk {
         self.slots.has_roots() || stored().is_some()
     }
 
-    /// Downloads a version, and writes it beside the running one. That becomes the one to go back to.
+    /// Downloads a version, and writes it beside the running one, which becomes the fallback.
     ///
     /// # Errors
     /// [`Unfit`], or if the download or the disk fails.

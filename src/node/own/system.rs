@@ -381,7 +381,7 @@ impl OwnSystem {
         settings.configuration.reserved(ClientKey::ethernet(self.options.mac?.0))
     }
 
-    /// Whether a reboot would give this machine a new fixed address. If it cannot, `status` says what does.
+    /// Whether a reboot would give this machine a new fixed address. If not, `status` names the remedy.
     async fn moves_at_reboot(&self, settings: &ActiveSettings) -> bool {
         let own = self.options.address.addr();
         let Some(fixed) = self.fixed_address(settings).filter(|fixed| *fixed != own) else { return false };

@@ -27,7 +27,8 @@ const KEPT: &str = "lost.";
 const MAX_SENT: usize = 256;
 /// The heads that are sent first. They decide what machines boot, and one command signs few of them.
 const URGENT: [&str; 4] = [Head::CONFIG, rollout::HEAD, "version/", "image/"];
-/// All nodes see a head lose at once. Each waits up to this long for each member, so that few write its records.
+/// Longest random delay, per member, before a node writes records. All nodes see a head lose at the same time,
+/// and without a delay all would write them.
 const SPREAD: Duration = Duration::from_millis(50);
 const LONGEST_SPREAD: Duration = Duration::from_secs(20);
 /// Interval between checks whether records have expired, or a missing object has become available.

@@ -31,8 +31,9 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long after its start a node may still find the peers that it has had.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long what peers know may take to arrive, and how often the node looks. It outlasts a peer that has just died.
+/// Timeout for the heads and records of peers. It is long enough to notice that a peer has just died.
 const CATCH_UP: Duration = Duration::from_secs(20);
+/// Interval between checks whether they have arrived.
 const POLL: Duration = Duration::from_millis(20);
 
 /// Whether a node knows what the rest of its fabric knows.
@@ -103,7 +104,7 @@ impl Publisher {
         let contact = if self.swarm.peers().is_empty() && !self.has_known_peers.get() {
             Contact::First
         } else if self.swarm.is_in_contact().await && timeout(CATCH_UP, self.receive()).await.is_ok() {
-            // They may be lost, and a new change is then the remedy.
+            // A timeout is no error: the objects may be lost, and only a new change can replace them.
             let _ = timeout(PEER_TIMEOUT, self.receive_objects()).await;
             Contact::Current
         } else {
@@ -142,7 +143,7 @@ impl Publisher {
     pub(crate) async fn publish(&self, publication: Publication) -> anyhow::Result<Delivered> {
         let delivered = self.deliver(publication).await;
         if delivered.is_err() {
-            // The command then looks in the store for the change that was quicker.
+            // If another change has won, the command reads it from the store.
             let _ = heads::save(&self.store, &self.swarm, &self.lock).await;
         }
         delivered

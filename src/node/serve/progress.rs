@@ -34,7 +34,9 @@ use crate::subjects::failure::Failure;
 /// After a pause of this length the next packet belongs to a new boot.
 const NEW_BOOT: Duration = Duration::from_secs(600);
 
-/// Records a step, and returns the event of the stage that follows from it. For DHCP, the step's own event says that.
+/// Records a step, and returns the event for the stage that the machine has reached.
+///
+/// A DHCP step returns `None`, because its own event names the stage.
 pub(super) fn record(Boots(boots): &mut Boots, step: &Step, now: Instant) -> Option<Event> {
     match step {
         Step::Dhcp(dhcp) => {

@@ -40,7 +40,7 @@ pub(crate) struct Transfer {
     pub(super) number: Option<Ipv4Addr>,
     pub(super) name: String,
     pub(super) ending: Ending,
-    /// The ending in words, for people. No rule looks at them.
+    /// The ending as text for events and messages. Decisions use `ending`.
     pub(super) status: String,
     pub(super) bytes: u64,
     pub(super) millis: u64,

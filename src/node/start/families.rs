@@ -166,7 +166,7 @@ impl Change {
     }
 }
 
-/// Makes sure that the interface of a starting node has its IPv6 address. A node that has IPv4 too starts without.
+/// Makes sure that the interface of a starting node has its IPv6 address. If that fails, a node with IPv4 starts without it.
 pub(super) fn add_ipv6(config: &mut NodeConfig) -> anyhow::Result<()> {
     let Some((prefix, number)) = config.families.prefix().zip(config.address) else { return Ok(()) };
     let address = prefix.on_link(number.addr());

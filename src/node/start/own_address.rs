@@ -43,7 +43,7 @@ pub(crate) struct AddressChooser<'a> {
     pub(crate) config: &'a NodeConfig,
     /// The fabric's configuration, if the settings are known.
     pub(crate) configuration: Option<&'a Configuration>,
-    /// Whether the interface gets the address as one of IPv4.
+    /// Whether the interface gets an IPv4 address. Otherwise the address is only the node's number.
     pub(crate) has_ipv4: bool,
     /// The addresses that an installed machine should have, the best first.
     pub(crate) preferred: Vec<Ipv4Net>,

@@ -167,7 +167,7 @@ pub(super) struct Stop {
     pub(super) control: CancellationToken,
     pub(super) swarm: CancellationToken,
     pub(super) http: CancellationToken,
-    /// Held for writing, it keeps publications from beginning.
+    /// No publication begins while this is locked for writing.
     pub(super) restart: Arc<RwLock<()>>,
 }
 
@@ -326,7 +326,7 @@ impl Node {
         startup
     }
 
-    /// Stops the node, whose clients may take the time `drain`. Returns what it starts with when it has `families`.
+    /// Stops the node, and waits up to `drain` for its clients. Returns what it starts with when it has `families`.
     async fn stop_for_new_addresses(mut self, families: Families, drain: Duration) -> Startup {
         let members = self.members.get();
         let leases = self.stop_work().await;

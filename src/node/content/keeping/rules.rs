@@ -48,7 +48,9 @@ pub(crate) fn keepers(copies: Copies<'_>) -> Vec<&MemberInfo> {
     ranked
 }
 
-/// Whether no machine has a new root yet, so that the one before it must stay. That one goes if no machine has room for both.
+/// Whether no machine has a new root yet, so that the previous root must stay.
+///
+/// False if only an operator's computer has the new root, and no machine has room for it.
 pub(crate) fn is_awaited(copies: Copies<'_>) -> bool {
     let has_room = keepers(copies).into_iter().any(|node| !is_operator(node));
     copies.holders().all(is_operator) && (has_room || copies.holders().next().is_none())

@@ -73,7 +73,7 @@ impl Network {
     }
 }
 
-/// Returns the boot network with the `terms` of a lease. Without a router in them, one that is in reach stays.
+/// Returns the boot network with the `terms` of a lease. If they name no router, a reachable old one stays.
 fn leased(base: &Base, terms: &Terms, takes_router: bool) -> anyhow::Result<Base> {
     let address = Ipv4Net::new(terms.address, terms.prefix)?;
     let kept =

@@ -27,7 +27,7 @@ const MAX_CLIENTS: usize = 256;
 const MAX_STEPS: usize = 24;
 /// Most bytes of one step. A usual one has 100.
 const STEP_BYTES: usize = 300;
-/// A step that equals one of so many last steps is only counted: clients repeat a request and its answer.
+/// How many of the last steps a new one is compared with. A repetition only increases a count.
 const REPEATED: usize = 2;
 
 /// Something that a node has seen.
@@ -106,7 +106,7 @@ impl Journal {
 impl Kept {
     fn add_step(&mut self, client: Client, mut step: Step) {
         if self.clients.len() >= MAX_CLIENTS && !self.clients.contains_key(&client) {
-            // A quarter at once, so that a crowd of new clients does not cause a search for each.
+            // Forget a quarter at once, so that a crowd of new clients does not cause a search for each.
             let last = |steps: &VecDeque<Step>| steps.back().map(|step| step.at);
             let mut times: Vec<_> = self.clients.values().map(last).collect();
             let (_, oldest, _) = times.select_nth_unstable(MAX_CLIENTS / 4);

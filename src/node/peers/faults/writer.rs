@@ -51,7 +51,7 @@ impl Task for FaultWriter {
             }
             tokio::select! {
                 () = any_change([&mut self.fitness, &mut self.own_files]) => {}
-                // Nodes look at different times, so the first one's report usually spares the others theirs.
+                // Nodes poll at different times, so usually only the first one needs to write a report.
                 () = next_poll() => {}
             }
         }
