@@ -135,7 +135,7 @@ impl Images {
             return false;
         }
         let holders = &self.fetcher.holders;
-        // A machine that boots the successor needs the room. It knows `old` only from outdated heads on its disk.
+        // Skip the release that this machine boots: it needs the room, and only outdated heads on its disk name `old`.
         for &id in chosen.iter().filter(|id| Some(**id) != self.options.release) {
             let Ok(new) = self.release(id).await else { return true };
             if is_same_image(&new.release, old) && holders.copies(&holders.root_of(&new), is_awaited) {
@@ -156,7 +156,9 @@ impl Images {
         let mut errors = Vec::new();
         for &id in wanted {
             match self.release(id).await {
-                Ok(known) => drop(releases.insert(id, known)),
+                Ok(known) => {
+                    releases.insert(id, known);
+                }
                 Err(error) => errors.push(error),
             }
         }
@@ -206,11 +208,14 @@ impl Images {
         }
         if self.fetcher.releases.get(known.id).is_none() {
             publish::keep_release(&self.fetcher.store, known.id)?;
-            self.held.update(|held| drop(held.insert(known.id, known.clone())));
-            let Release { name, version, .. } = &known.release;
-            let name = name.clone();
-            let version = version.clone();
-            self.fetcher.events.emit(Event::ImageHeld { release: known.id.to_string(), name, version });
+            self.held.update(|held| {
+                held.insert(known.id, known.clone());
+            });
+            self.fetcher.events.emit(Event::ImageHeld {
+                release: known.id.to_string(),
+                name: known.release.name.clone(),
+                version: known.release.version.clone(),
+            });
         }
         Ok(())
     }
@@ -237,7 +242,9 @@ impl Images {
         for &id in known.keys() {
             if !cleaned_for.contains(&id) {
                 match publish::keep_release(&store, id) {
-                    Ok(()) => drop(cleaned_for.insert(id)),
+                    Ok(()) => {
+                        cleaned_for.insert(id);
+                    }
                     Err(error) => marked = Err(error),
                 }
             }

@@ -54,7 +54,9 @@ impl Task for Neighbours {
                     self.write.refused_by.set(BTreeSet::new());
                     connected.insert(peer);
                 }
-                SwarmEvent::PeerDown(peer) => drop(connected.remove(&peer)),
+                SwarmEvent::PeerDown(peer) => {
+                    connected.remove(&peer);
+                }
                 SwarmEvent::Records(records) => self.on_records(&records).await,
                 SwarmEvent::Members(members) => self.on_members(&members).await,
                 SwarmEvent::Heads(heads) => self.on_heads(&heads),
@@ -132,9 +134,12 @@ impl Neighbours {
         match event {
             AdmissionEvent::Requested(waiting) => {
                 let WaitingStatus { node, name, mac, address } = (&waiting).into();
-                let node = node.to_string();
-                let address = address.to_string();
-                self.events.emit(Event::MemberWaiting { node, name, mac, address });
+                self.events.emit(Event::MemberWaiting {
+                    node: node.to_string(),
+                    name,
+                    mac,
+                    address: address.to_string(),
+                });
             }
             AdmissionEvent::Refused { by, why } => {
                 // Anybody can claim to be a member.

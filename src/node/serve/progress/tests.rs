@@ -17,7 +17,9 @@ fn a_machine_that_waits_for_its_turn_has_not_failed() {
     let mut boots = Boots::default();
     let now = Instant::now();
     record(&mut boots, &dhcp(MAC, "bios-ipxe", Stage::Ack, 30), now);
-    record(&mut boots, &file(30, "boot/ab/kernel", 0, Status::ServiceUnavailable), now);
+    let event = record(&mut boots, &file(30, "boot/ab/kernel", 0, Status::ServiceUnavailable), now);
+    assert!(matches!(&event, Some(Event::BootStage { stage, .. }) if stage == "script"), "{event:?}");
+    assert_eq!(boots.status(now)[0].stage, "script");
     let BootProgress { stage, failure, .. } = &boots.0[MAC].progress;
     assert_eq!((*stage, failure), (BootStage::Script, &None));
 }
@@ -88,12 +90,14 @@ fn a_failed_first_stage_is_an_event_and_in_the_status() {
     let failure = file(30, "report/root/no peer holds it: a/b", 0, Status::Ok);
     assert_eq!(record(&mut boots, &failure, now), None, "a machine that did not boot from here");
     record(&mut boots, &dhcp(MAC, "bios-ipxe", Stage::Ack, 30), now);
-    let address = Some([10, 77, 0, 30].into());
-    let phase = "root".to_owned();
-    let error = "no peer holds it: a/b".to_owned();
     assert_eq!(
         record(&mut boots, &failure, now),
-        Some(Event::MachineFailed { mac: MAC.into(), address, phase, error })
+        Some(Event::MachineFailed {
+            mac: MAC.into(),
+            address: Some([10, 77, 0, 30].into()),
+            phase: "root".to_owned(),
+            error: "no peer holds it: a/b".to_owned()
+        })
     );
     assert_eq!(boots.status(now)[0].stage, "root failed: no peer holds it: a/b");
     record(&mut boots, &file(30, &format!("report/{0}/{0}", "x".repeat(9000)), 0, Status::Ok), now);
