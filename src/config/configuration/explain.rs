@@ -196,7 +196,9 @@ impl Values {
                 (DeValue::Table(inner), _) if !inner.is_empty() => self.table(inner, &path, &names, place),
                 (_, ["files", _, kind]) if CONTENTS.contains(kind) => {
                     let file = path.strip_suffix(kind).unwrap_or(&path).to_owned();
-                    CONTENTS.iter().for_each(|kind| drop(self.0.remove(&format!("{file}{kind}"))));
+                    for kind in CONTENTS {
+                        self.0.remove(&format!("{file}{kind}"));
+                    }
                     self.set(path, value, place(key.span().start));
                 }
                 _ => self.set(path, value, place(key.span().start)),
@@ -213,7 +215,9 @@ impl Values {
                 *args = format!("{args} {more}");
                 places.push(place);
             }
-            _ => drop(self.0.insert(path, (value, vec![place]))),
+            _ => {
+                self.0.insert(path, (value, vec![place]));
+            }
         }
     }
 

@@ -51,7 +51,9 @@ impl<K: Ord + Clone, T: Layered + Clone> Layered for BTreeMap<K, T> {
         for (key, above) in above {
             match self.get_mut(key) {
                 Some(known) => known.override_with(above),
-                None => drop(self.insert(key.clone(), above.clone())),
+                None => {
+                    self.insert(key.clone(), above.clone());
+                }
             }
         }
     }
@@ -62,7 +64,9 @@ impl Layered for toml::Table {
         for (key, above) in above {
             match (self.get_mut(key), above) {
                 (Some(toml::Value::Table(known)), toml::Value::Table(above)) => known.override_with(above),
-                _ => drop(self.insert(key.clone(), above.clone())),
+                _ => {
+                    self.insert(key.clone(), above.clone());
+                }
             }
         }
     }

@@ -152,7 +152,9 @@ pub fn fold<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
             Some((before, number, after)) => {
                 families.entry((before, after)).or_default().insert((number.len(), number));
             }
-            None => drop(entries.insert((natural(name).0, name.to_owned()))),
+            None => {
+                entries.insert((natural(name).0, name.to_owned()));
+            }
         }
     }
     for ((before, after), numbers) in families {

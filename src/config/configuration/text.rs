@@ -90,7 +90,9 @@ impl<'a> Texts<'a> {
         for (name, value) in more {
             let field = format!("{path}{}", name.get_ref());
             match table.get_mut(name.get_ref().as_ref()) {
-                None => drop(table.insert(name, value)),
+                None => {
+                    table.insert(name, value);
+                }
                 Some(known) => match (known.get_mut(), value.into_inner()) {
                     (DeValue::Table(known), DeValue::Table(value)) => {
                         self.merge(known, value, &format!("{field}."), mistakes);

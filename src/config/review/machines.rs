@@ -112,7 +112,9 @@ impl<'a> Trials<'a> {
                         self.skipped.insert(name, trial.skipped);
                     }
                 }
-                Err(problem) => drop(self.broken.insert(name, problem)),
+                Err(problem) => {
+                    self.broken.insert(name, problem);
+                }
             }
         }
         failures

@@ -125,7 +125,7 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        drop(fs::remove_dir_all(&self.0));
+        let _ = fs::remove_dir_all(&self.0);
     }
 }
 

@@ -99,7 +99,9 @@ pub(super) fn remove_all<'a>(disks: impl IntoIterator<Item = (&'a Path, &'a File
     for (path, file) in disks {
         for part in known(path) {
             if let Err(error) = change(file, DELETE, part.number, Extent { start: 0, length: 0 }) {
-                removed.iter().for_each(|(file, part)| drop(add(file, part.number, part.place)));
+                for (file, part) in &removed {
+                    let _ = add(file, part.number, part.place);
+                }
                 return Err(error).with_context(|| format!("{} is in use", part.path.display()));
             }
             removed.push((file, part));

@@ -295,7 +295,9 @@ impl Attempt<'_> {
                 ))
             };
             match done {
-                Ok(()) => drop(active.bound.insert(path.clone())),
+                Ok(()) => {
+                    active.bound.insert(path.clone());
+                }
                 Err(error) => {
                     outcome.failures.push(format!("{name}: {path}: {error:#}"));
                     if is_safe && !directories::is_on(path, &active.device) {

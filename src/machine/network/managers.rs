@@ -35,7 +35,9 @@ const WAIT_IF_MANAGED: &str = "-/bin/sh -c 'cd /run/systemd/netif/links; \
 fn files(links: &Links) -> BTreeMap<String, String> {
     let own: Vec<&str> = links.iter().filter(|(_, link)| !link.dhcp).map(|(name, _)| name.as_str()).collect();
     let mut files = BTreeMap::new();
-    let mut write = |path: &str, text: String| drop(files.insert(path.to_owned(), NOTE.to_owned() + &text));
+    let mut write = |path: &str, text: String| {
+        files.insert(path.to_owned(), NOTE.to_owned() + &text);
+    };
     write(
         &format!("systemd/network/{PREFIX}.network"),
         format!("[Match]\nName={}\n\n[Link]\nUnmanaged=yes\n", own.join(" ")),

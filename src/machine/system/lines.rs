@@ -110,7 +110,9 @@ impl Changed {
         for (key, old) in &old.lines {
             match both.lines.get_mut(key) {
                 Some(line) => line.last = Some(old.now.clone()),
-                None => drop(both.lines.insert(key.clone(), old.clone())),
+                None => {
+                    both.lines.insert(key.clone(), old.clone());
+                }
             }
         }
         both

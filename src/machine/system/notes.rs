@@ -36,6 +36,8 @@ impl Notes {
         let length = self.0.metadata()?.len();
         // A full disk must not prevent the change.
         let _ = self.0.write_all(format!("\n{}", serde_json::json!(note)).as_bytes());
-        change().inspect_err(|_| drop(self.0.set_len(length)))
+        change().inspect_err(|_| {
+            let _ = self.0.set_len(length);
+        })
     }
 }

@@ -65,7 +65,9 @@ fn run(world: &mut Links, up: &mut BTreeSet<String>, step: &Step) {
             assert!(up.contains(name), "{step:?}");
             world.get_mut(name).unwrap().routes.insert(route.clone());
         }
-        Step::RemoveRoute(name, route) => drop(world.get_mut(name).unwrap().routes.remove(route)),
+        Step::RemoveRoute(name, route) => {
+            world.get_mut(name).unwrap().routes.remove(route);
+        }
         Step::AddAddress(name, address) => {
             assert!(world.get_mut(name).unwrap().addresses.insert(*address), "{step:?}");
         }
@@ -76,7 +78,9 @@ fn run(world: &mut Links, up: &mut BTreeSet<String>, step: &Step) {
                 link.routes.clear();
             }
         }
-        Step::Down(name) => drop(world.remove(name)),
+        Step::Down(name) => {
+            world.remove(name);
+        }
         Step::Up(name) => {
             world.entry(name.clone()).or_insert_with(Link::port);
             up.insert(name.clone());

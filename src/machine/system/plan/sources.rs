@@ -69,7 +69,9 @@ pub(in crate::system) fn link_target(link: &str, target: &str) -> String {
     let mut path = PathBuf::new();
     for part in Path::new(link).with_file_name(target).components() {
         match part {
-            Component::ParentDir => drop(path.pop()),
+            Component::ParentDir => {
+                path.pop();
+            }
             part => path.push(part),
         }
     }

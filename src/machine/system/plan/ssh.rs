@@ -64,7 +64,9 @@ impl Server {
                     let places = Places { value: value.to_owned(), file: file.to_owned() };
                     match &criteria {
                         Some(criteria) => self.exceptions.push((criteria.clone(), places)),
-                        None => drop(self.places.get_or_insert(places)),
+                        None => {
+                            self.places.get_or_insert(places);
+                        }
                     }
                 }
                 ("include", _) => {
