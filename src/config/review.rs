@@ -232,9 +232,12 @@ impl Configuration {
         let mut has_more: BTreeMap<*const SystemLayer, bool> = BTreeMap::new();
         let mut has_more = |layer: &&Arc<SystemLayer>| {
             *has_more.entry(Arc::as_ptr(layer)).or_insert_with(|| {
-                let vars = layer.vars.clone();
-                let network = layer.network.clone();
-                ***layer != SystemLayer { vars, network, ..SystemLayer::default() }
+                let vars_and_network = SystemLayer {
+                    vars: layer.vars.clone(),
+                    network: layer.network.clone(),
+                    ..SystemLayer::default()
+                };
+                ***layer != vars_and_network
             })
         };
         let mut kinds = Vec::new();

@@ -91,10 +91,14 @@ pub fn establish(
     trust_root: &TrustRoot,
     mac: String,
 ) -> anyhow::Result<Identity> {
-    let carried = carry::DIRECTORY.into();
-    let variables = Variables::of_this_machine();
-    Sources { carried, variables, open_tpm: Tpm::of_this_machine, uuid: uuid(), mac }
-        .establish(state, keep, trust_root)
+    let sources = Sources {
+        carried: carry::DIRECTORY.into(),
+        variables: Variables::of_this_machine(),
+        open_tpm: Tpm::of_this_machine,
+        uuid: uuid(),
+        mac,
+    };
+    sources.establish(state, keep, trust_root)
 }
 
 /// The places in which a machine may have its key.

@@ -279,10 +279,14 @@ mod tests {
     #[test]
     fn the_words_of_a_machine_are_printable_and_fit_into_a_record() {
         let long = format!("\x1b[2J\n{}", "é".repeat(300));
-        let mac = long.clone();
-        let board = long.clone();
-        let boot_state = long.clone();
-        let identity = Identity { mac, board, boot_state, problem: long, ..Identity::default() }.sanitized();
+        let identity = Identity {
+            mac: long.clone(),
+            board: long.clone(),
+            boot_state: long.clone(),
+            problem: long,
+            ..Identity::default()
+        }
+        .sanitized();
         assert!(identity.problem.starts_with(" [2J é"));
         assert!(fabric::codec::encode("identity", &identity).unwrap().len() <= fabric::swarm::MAX_VALUE);
     }

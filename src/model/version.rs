@@ -41,8 +41,11 @@ impl Version {
     /// Returns the version of this program.
     pub fn own() -> Self {
         let commit = COMMIT.get().copied().filter(|commit| !commit.is_empty());
-        let number = env!("CARGO_PKG_VERSION").to_owned();
-        Self { number, commit: commit.map(str::to_owned), edition: EDITION }
+        Self {
+            number: env!("CARGO_PKG_VERSION").to_owned(),
+            commit: commit.map(str::to_owned),
+            edition: EDITION,
+        }
     }
 
     /// Returns the form that a node announces: `0.1.0+e2.1a2b3c4`. The commit is cut where the field ends.

@@ -402,9 +402,12 @@ impl Draft {
             let (configuration, places) = write(&sections);
             let problems = check(&configuration)?;
             if problems.is_empty() {
-                let machines = self.machines.len();
-                let not_carried_over = self.remarks.in_order(&self.lines);
-                return Ok(Imported { configuration, machines, not_carried_over, notes: self.notes });
+                return Ok(Imported {
+                    configuration,
+                    machines: self.machines.len(),
+                    not_carried_over: self.remarks.in_order(&self.lines),
+                    notes: self.notes,
+                });
             }
             for problem in problems {
                 self.refuse(&mut sections, &owners, places.get(&problem.line).copied(), &problem, round)?;

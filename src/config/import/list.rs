@@ -234,14 +234,11 @@ fn add(draft: &mut Draft, row: &Row, columns: &Columns, subnet: Ipv4Net, bmc_use
     let mut seen = BTreeSet::new();
     let groups = columns.cells(row, Column::Group).flat_map(|cell| cell.split([',', ';', '|', ' ', '\n']));
     let groups = groups.filter(|group| !group.is_empty() && seen.insert(*group));
-    let [name, mac, address] =
-        [Column::Name, Column::Mac, Column::Address].map(|column| get(column).to_owned());
-    let name = name.to_ascii_lowercase();
     draft.add(Listed {
         line,
-        name,
-        macs: vec![mac],
-        address,
+        name: get(Column::Name).to_ascii_lowercase(),
+        macs: vec![get(Column::Mac).to_owned()],
+        address: get(Column::Address).to_owned(),
         groups: groups.map(str::to_owned).collect(),
         entries,
     });

@@ -89,10 +89,14 @@ impl Board {
         let carried = tempfile::tempdir().unwrap();
         prepare(state.path(), carried.path());
         let establish = || {
-            let carried = carried.path().to_owned();
-            let variables = Some(self.variables());
             let open_tpm = || tpm.map(|swtpm| Ok(swtpm.tpm()));
-            let sources = Sources { carried, variables, open_tpm, uuid: None, mac: String::new() };
+            let sources = Sources {
+                carried: carried.path().to_owned(),
+                variables: Some(self.variables()),
+                open_tpm,
+                uuid: None,
+                mac: String::new(),
+            };
             let identity = sources.establish(state.path(), keep, &fabric(1)).unwrap();
             (
                 identity,

@@ -240,14 +240,11 @@ mod tests {
     use super::*;
 
     fn stage(mac: &str, stage: &str) -> Event {
-        let mac = mac.to_owned();
-        let class = "bios-ipxe".to_owned();
-        let stage = stage.to_owned();
         Event::BootStage {
-            mac,
-            class,
+            mac: mac.to_owned(),
+            class: "bios-ipxe".to_owned(),
             address: None,
-            stage,
+            stage: stage.to_owned(),
             bytes: 5_000_000,
             millis: 1,
             since_millis: 32_500,

@@ -68,9 +68,13 @@ mod tests {
     fn switch(frames: &[(&str, u16, u64)]) -> String {
         let mut senders = Senders::default();
         for &(name, capabilities, seconds) in frames {
-            let sender = [name.to_owned(), "1".into()];
-            let lifetime = Duration::from_secs(seconds);
-            let new = Announcement { sender, switch: name.into(), port: "1".into(), capabilities, lifetime };
+            let new = Announcement {
+                sender: [name.to_owned(), "1".into()],
+                switch: name.into(),
+                port: "1".into(),
+                capabilities,
+                lifetime: Duration::from_secs(seconds),
+            };
             senders.add(new, &["own".into()], Instant::now());
         }
         senders.switch().map(|it| it.switch.clone()).unwrap_or_default()
