@@ -20,12 +20,48 @@ pub(super) fn problems(configuration: &Configuration, files: &ConfigurationFiles
                 "this encrypted file is damaged: replace it with the unencrypted one"
             }
             (false, false) if !Encrypted::is_marked(content) => {
-                "no field names this file, and it may be a secret that all members would get unencrypted: name it in a \
-                 field, or move it out of the directory"
+                "no field names this file, so it may be a copy of a secret that all members would get unencrypted: move \
+                 it out of the directory, or begin its name with a dot, as in .README.md. If machines need it, name it \
+                 in a field"
             }
             _ => return None,
         };
         Some(Problem::of_file(name, 1, why.into()))
     };
     configuration.files.iter().filter_map(problem).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use fabric::trust::Settings;
+
+    use super::*;
+    use crate::configuration::folder;
+
+    #[test]
+    fn a_readme_beside_encrypted_files_is_refused_until_its_name_begins_with_a_dot() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
+        let text = "node.n1 = {mac = '02:00:00:00:00:01', files.'/k'.encrypted = 'key'}";
+        fs::write(path("cluster.toml"), text).unwrap();
+        fs::write(path("key"), "secret").unwrap();
+        fs::write(path("README.md"), "notes").unwrap();
+        let settings = Settings::default_for_bare_switch("test");
+        let errors = |files: &ConfigurationFiles| -> Vec<String> {
+            let configuration = Configuration::read(files, &settings).unwrap();
+            problems(&configuration, files).iter().map(ToString::to_string).collect()
+        };
+
+        let refused = errors(&folder::read(directory.path()).unwrap());
+        assert_eq!(refused.len(), 1, "{refused:?}");
+        assert!(refused[0].starts_with("README.md:1: no field names this file"), "{refused:?}");
+        assert!(refused[0].contains("begin its name with a dot, as in .README.md"), "{refused:?}");
+
+        fs::rename(path("README.md"), path(".README.md")).unwrap();
+        let files = folder::read(directory.path()).unwrap();
+        assert_eq!(files.keys().collect::<Vec<_>>(), ["cluster.toml", "key"]);
+        assert_eq!(errors(&files), [""; 0]);
+    }
 }
