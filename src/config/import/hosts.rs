@@ -9,7 +9,7 @@ use ipnet::Ipv4Net;
 use linux::mac::Mac;
 
 use super::draft::{Draft, Entry, Listed, Remarks};
-use super::list::{self, Column};
+use super::list::{self, Column, is_bmc};
 
 /// How the names of cards begin, as in `n1-eth0`.
 const CARDS: [&str; 7] = ["eth", "en", "em", "nic", "lan", "port", "bond"];
@@ -74,16 +74,18 @@ fn short(name: &str) -> &str {
     name.split('.').next().unwrap_or(name)
 }
 
+/// Returns the hardware addresses and the name of a host, as far as it has them.
+fn identifiers(host: &Listed) -> Vec<String> {
+    host.macs.iter().chain([&host.name]).filter(|key| !key.is_empty()).cloned().collect()
+}
+
 /// Removes the hosts outside of `subnet` whose name or card has an address inside it too.
 fn remove_other_networks(hosts: &mut Vec<Listed>, subnet: Ipv4Net, remarks: &mut Remarks) {
-    let keys = |host: &Listed| {
-        host.macs.iter().chain([&host.name]).filter(|key| !key.is_empty()).cloned().collect::<Vec<_>>()
-    };
     let inside: BTreeSet<String> =
-        hosts.iter().filter(|host| is_inside(&host.address, subnet)).flat_map(keys).collect();
+        hosts.iter().filter(|host| is_inside(&host.address, subnet)).flat_map(identifiers).collect();
     hosts.retain(|host| {
         let is_outside = host.address.parse::<Ipv4Addr>().is_ok_and(|address| !subnet.contains(&address));
-        let is_further = is_outside && keys(host).iter().any(|key| inside.contains(key));
+        let is_further = is_outside && identifiers(host).iter().any(|key| inside.contains(key));
         if is_further {
             let why = "the machine keeps its address in the fabric's subnet: further interfaces belong in `network`";
             remarks.note(host.line, "further address", &host.name, why);
@@ -129,8 +131,7 @@ fn join(hosts: Vec<Listed>) -> Vec<Listed> {
     let mut machines: Vec<Listed> = Vec::new();
     let mut known = BTreeMap::<String, usize>::new();
     for host in hosts {
-        let keys: Vec<String> =
-            host.macs.iter().chain([&host.name]).filter(|key| !key.is_empty()).cloned().collect();
+        let keys = identifiers(&host);
         let fits = |other: &Listed| {
             agree(&other.name, &host.name)
                 && agree(&other.address, &host.address)
@@ -160,7 +161,6 @@ fn join(hosts: Vec<Listed>) -> Vec<Listed> {
 
 /// Returns `n1` for `n1-bmc`, `idrac-n1`, `n1.ipmi.example` and the like.
 fn machine_of_bmc(name: &str) -> Option<&str> {
-    let is_bmc = |word: &str| list::is_bmc(word);
     let host = short(name);
     let by_end = host.rsplit_once(['-', '_']).filter(|(_, end)| is_bmc(end)).map(|(machine, _)| machine);
     let by_start = host.split_once(['-', '_']).filter(|(start, _)| is_bmc(start)).map(|(_, machine)| machine);
