@@ -28,10 +28,6 @@ use std::path::{Path, PathBuf};
 use model::text::Printable;
 
 pub use describe::{Detail, Line, MODULE};
-
-/// The firmware's texts that name the machine, the better one first.
-const VENDOR: [&str; 2] = ["sys_vendor", "board_vendor"];
-const MODEL: [&str; 2] = ["product_name", "board_name"];
 use linux::efi;
 pub use pci::name_cards;
 use serde::{Deserialize, Serialize};
@@ -39,6 +35,9 @@ use serde_json::Value;
 
 use crate::disk::device;
 
+/// The firmware's texts that name the machine, the better one first.
+const VENDOR: [&str; 2] = ["sys_vendor", "board_vendor"];
+const MODEL: [&str; 2] = ["product_name", "board_name"];
 /// Longest text in characters. Real names are shorter than 100.
 const MAX_TEXT: usize = 120;
 /// Longest list. Large storage servers have a few hundred disks.

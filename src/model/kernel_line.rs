@@ -13,7 +13,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use crate::families::{Families, Prefix, number_in};
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::trust::RootMode;
@@ -22,6 +21,7 @@ use linux::mac::Mac;
 pub use linux::module_index::rules::parameters as words;
 
 use crate::disk_name::DiskName;
+use crate::families::{Families, Prefix, number_in};
 use crate::identity::KeepIdentity;
 use crate::limits::Limits;
 pub use crate::line_end::{appendable, check_quotes};

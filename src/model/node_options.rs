@@ -3,7 +3,6 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
-use crate::families::Families;
 use anyhow::Context;
 use fabric::id::ObjectId;
 use fabric::trust::{RootMode, TrustRoot};
@@ -12,6 +11,7 @@ use pxe::dhcp::Mode;
 use pxe::dhcp::config::ProxyStyle;
 use serde::{Deserialize, Serialize};
 
+use crate::families::Families;
 use crate::kernel_line::root::{RootOptions, Seed};
 use crate::limits::Limits;
 use crate::paths::replace_file;
