@@ -141,7 +141,7 @@ pub enum Event {
     LeasedIpv6 {
         /// The address.
         address: Ipv6Addr,
-        /// That node.
+        /// The address of the granting node.
         server: Ipv6Addr,
         /// How long the lease lasts.
         seconds: u64,
@@ -259,7 +259,7 @@ pub enum Event {
     },
     /// This node answers no DHCP, because an operator has stopped it on all nodes.
     DhcpStopped,
-    /// An operator has undone that.
+    /// This node answers DHCP again, because an operator has resumed it.
     DhcpResumed,
     /// A step of a machine's boot after DHCP.
     BootStage {

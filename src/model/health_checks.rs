@@ -1,4 +1,4 @@
-//! Says which files are health checks. Every other file in their directory must be known to be none.
+//! Says which files are health checks: all in their directory, except notes, backups and data files.
 
 /// Programs that must all succeed on a healthy machine.
 pub const DIRECTORY: &str = "/etc/bootfabric/health.d";

@@ -1,4 +1,4 @@
-//! Parses the kernel command line, which the boot script writes.
+//! Parses the kernel command line, and formats the epoch and the peers for those who write it.
 //!
 //! Owns the `bootfabric.*` keys (`docs/guide/kernel-line.md`). A wrong value is an error here; a missing one is an
 //! error of the phase that needs it. The trust root can never be a key: nothing authenticates the line.
@@ -271,8 +271,9 @@ impl Parsed {
 
 /// Returns `arguments`, and the epoch to write after them.
 ///
-/// A first stage that knows no archives never reaches the epoch of `heads` that have some. It reads the last epoch on
-/// its line, so the whole one joins the arguments.
+/// An older first stage does not count archives, so it would never reach the whole epoch of `heads`. It takes the last
+/// epoch on its line, and a newer one takes the highest. So the whole epoch is added to `arguments` if it differs, and
+/// the returned one is without archives.
 pub fn with_epoch(arguments: &str, heads: &Heads) -> (String, u64) {
     let whole = heads.epoch();
     let last = heads.epoch_without_archives();
@@ -282,7 +283,7 @@ pub fn with_epoch(arguments: &str, heads: &Heads) -> (String, u64) {
 
 /// Returns the arguments that give a machine these `families` and first `peers`.
 ///
-/// A machine with IPv4 reaches its peers by that, whichever family it has booted over.
+/// A machine that has IPv4 gets the IPv4 addresses of its peers, even if it has booted over IPv6.
 pub fn network_arguments(families: Families, peers: &[IpAddr]) -> String {
     let listed = |peer: &IpAddr| if families.has_ipv4() { number_in(*peer).into() } else { *peer };
     let peers: Vec<_> = peers.iter().map(|peer| listed(peer).to_string()).collect();

@@ -35,7 +35,7 @@ pub struct Folder {
     given: BTreeMap<String, String>,
 }
 
-/// Returns the content of the secret with a name, which is not on the disk.
+/// A function that returns the content of a secret by its name, for secrets that are not on the disk.
 pub type SecretSource<'a> = &'a dyn Fn(&str) -> anyhow::Result<Vec<u8>>;
 
 /// Returns the files of [`Folder::read`].

@@ -29,7 +29,8 @@ pub(super) fn check(
         return Hosts::new();
     }
     let known = configuration.hosts("", None);
-    // A name may have one address of each family. Without IPv4 that is its number, as nodes without IPv6 read it.
+    // A name may have one address of each family. Without IPv4, the host's number counts as its IPv4 address,
+    // because nodes that do not know IPv6 read it as one.
     let key = |name: &str, address: IpAddr| (name.to_ascii_lowercase(), address.is_ipv4());
     let with_number = |address: IpAddr| {
         let number = configuration.number_of(address).filter(|_| !configuration.has_ipv4());

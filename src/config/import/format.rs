@@ -9,7 +9,7 @@ use super::draft::{Draft, Unreadable};
 use super::files::{Disk, Files};
 use super::{ansible, dhcpd, dnsmasq, hosts, list, warewulf};
 
-/// What a file of no known format is told.
+/// The end of the error about a file of no known format.
 const OTHER_FORMATS: &str = "The import reads CSV lists, dhcpd.conf, dnsmasq's host lines, /etc/ethers, Ansible \
                              inventories and Warewulf's nodes.conf";
 

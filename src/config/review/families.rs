@@ -48,7 +48,7 @@ fn of_subnets(configuration: &Configuration, places: &Places<'_>) -> Vec<Problem
     without.map(|subnet| places.subnet_problem(subnet.network, why.to_owned())).collect()
 }
 
-/// Checks the name servers and the DHCP options. Of the machines, and of the devices, the first stands for all.
+/// Checks the name servers and the DHCP options. Reports only the first machine and device with each fault.
 fn of_dhcp(configuration: &Configuration, places: &Places<'_>) -> Vec<Problem> {
     let mut notes = Vec::new();
     for subnet in configuration.subnets() {

@@ -22,10 +22,11 @@ pub(super) const STORE_NAME: &str = "bootfabric store";
 /// Names of the partitions of the two slots.
 const BOOT_NAMES: [&str; 2] = ["bootfabric boot a", "bootfabric boot b"];
 const ROOT_NAMES: [&str; 2] = ["bootfabric root a", "bootfabric root b"];
-/// Images grow over the years. So the store gets this part of a disk with two roots, and each kernel that part.
+/// Room for images to grow: the store gets a fifth of the disk if two versions still fit, and the partition of each
+/// kernel gets a 64th of the space that is divided into slots.
 const STORE_PART: u64 = 5;
 const BOOT_PART: u64 = 64;
-/// No kernel gets more for that reason.
+/// Most bytes that [`BOOT_PART`] gives to the partition of a kernel.
 const AMPLE_BOOT: u64 = 1 << 30;
 /// Number of digits of the release in the name of the root's partition.
 const DIGITS: usize = 16;

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 pub(super) const HOSTS: &str = "/etc/hosts";
 /// The marker.
 const MARK: &str = "\t# current address, set by bootfabric";
-/// What stands in front of a line of the configuration while it is wrong.
+/// The prefix that comments out a line of the configuration while its address is wrong.
 const DISABLED: &str = "# not current, see `bootfabric status`: ";
 
 fn is_marked(line: &str) -> bool {

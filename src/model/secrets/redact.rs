@@ -14,7 +14,7 @@ const HARMLESS: &str = "bootfabric. BOOT_IMAGE acpi amd_iommu apparmor console c
     earlyprintk efi hugepagesz init initrd intel_iommu iommu isolcpus lockdown lsm mem mitigations modprobe.blacklist \
     module_blacklist nohz_full numa pci pcie_aspm rd.driver.blacklist rdinit root rootflags rootfstype security \
     systemd.unit transparent_hugepage video";
-/// Values that say nothing, whatever their name is.
+/// Values that are never secrets, whatever their name is.
 const SWITCHES: [&str; 9] = ["0", "1", "yes", "no", "on", "off", "true", "false", REMOVED];
 /// Parts of the names of secrets, in front of `=` or as an option.
 const NAMES: [&str; 8] = ["pass", "pwd", "secret", "token", "credential", "psk", "auth", "key"];

@@ -1,7 +1,7 @@
 //! The fields that each edition of the configuration language has added to the [first](first_edition).
 //!
-//! The table describes released programs, so its rows never change. The present edition needs no row: what no row names
-//! is taken for its own. A new value or key of an old field needs a rule there.
+//! The table describes released programs, so its rows never change. A field that no row names belongs to the present
+//! edition. A new value or key of an old field needs a rule, so that earlier editions do not get it.
 
 use toml::{Table, Value};
 

@@ -172,7 +172,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Whether a `directory` goes with this change, because only an earlier configuration has files in it.
+    /// Whether this change removes a `directory`, because only an earlier configuration has files in it.
     fn removes(&self, directory: &str) -> bool {
         let goes = |path: &str| self.backup.nodes.contains_key(path) && !self.plan.nodes.contains_key(path);
         goes(directory) && self.names_in(directory).iter().all(|name| goes(&format!("{directory}/{name}")))
