@@ -6,43 +6,43 @@
 //! | `addresses` | IPv4 and IPv6 addresses, by the fabric's configuration |
 //! | `bmcs` | the emulated BMCs of machines |
 //! | `cables` | rates, faults, splits |
+//! | `hosts` | the interfaces, directories and programs of hosts |
 //! | `inspect` | node states and metrics |
 //! | `machines` | the firmware, cards and disks of machines |
+//! | `server` | answering requests on the socket |
 //! | `shell` | commands in machines, over a serial port |
 //! | `site` | the other computers of the site, and the watch over its leases |
+//! | `wait` | waiting for the state of a host or machine |
 //!
 //! The daemon is the first process of its namespaces: when it exits, the kernel kills and removes everything in them.
 
 mod addresses;
 mod bmcs;
 mod cables;
+mod hosts;
 mod inspect;
 mod machines;
 pub mod request;
+mod server;
 pub(crate) mod shell;
 mod site;
+mod wait;
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader};
-use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail, ensure};
-use netlab::{Host, Lab, Machine, Port, Process, Switch, wait_until};
-use operator::home::Home;
+use anyhow::{Context, bail, ensure};
+use netlab::{Host, Lab, Machine, Port, Process, Switch};
 use parking_lot::Mutex;
 
-use crate::boot_watch::{Failure, watch};
-use crate::show::Show;
+use crate::damage;
 use crate::site::Report;
-use crate::topology::{Admit, HostSection, Topology, matches, router};
-use crate::{damage, spawn_up};
-use addresses::{add_ipv6, families_at};
+use crate::topology::{Admit, HostSection, Topology, matches};
 use cables::{Cable, block, shape};
-use request::{Answer, Executed, Power, Request, Service, State, send};
+use request::Power;
 
 /// A lab.
 pub struct Daemon {
@@ -247,115 +247,6 @@ impl Daemon {
         Ok(())
     }
 
-    fn start_host(&self, name: &str, text: &HostSection) -> anyhow::Result<On> {
-        let switches = &text.switch.get_ref().0;
-        let addresses = text.address.as_ref().map_or(&[][..], |addresses| &addresses.get_ref().0);
-        let host = self.lab.host(name, self.switch(switches.first().context("no switch is given")?)?)?;
-        let started = self.set_up_host(&host, name, text, addresses);
-        // Otherwise its name would remain in use.
-        let processes = started.inspect_err(|_| drop(host.delete()))?;
-        Ok(On::Host(host, processes))
-    }
-
-    /// Connects a new host and starts its programs.
-    fn set_up_host(
-        &self,
-        host: &Host,
-        name: &str,
-        text: &HostSection,
-        addresses: &[String],
-    ) -> anyhow::Result<Vec<Process>> {
-        let is_router = self.topology.router.is_some() && name == router::ROUTER;
-        let keeps_mac = is_router || self.topology.is_site_host(name);
-        let configuration = self.configuration();
-        let mut options: Vec<&str> = text.options.iter().map(String::as_str).collect();
-        for (number, above) in text.switch.get_ref().0.iter().enumerate() {
-            let interface = format!("eth{number}");
-            let port =
-                if number > 0 { host.connect(self.switch(above)?, &interface)? } else { host.port().clone() };
-            port.filter(self.topology.filter_at(above, name))?;
-            if let Some(time) = self.topology.blocked_at(above, text.blocked) {
-                block(&port, time)?;
-            }
-            if let Some(address) = addresses.get(number) {
-                if let Some(mac) = router::mac_at(address).filter(|_| keeps_mac) {
-                    host.namespace().ip(&["link", "set", &interface, "address", &mac])?;
-                }
-                let families = families_at(configuration.as_ref(), address);
-                // A node adds its IPv6 address by itself. Without IPv4 it takes the written address as its number.
-                if !text.node || number > 0 {
-                    add_ipv6(host, &interface, address, families)?;
-                } else if !families.has_ipv4() {
-                    if !options.iter().any(|option| option.starts_with("--address")) {
-                        options.extend(["--address", address.as_str()]);
-                    }
-                    continue;
-                }
-                host.namespace().ip(&["address", "add", address, "dev", &interface])?;
-                let gateway =
-                    self.topology.gateway_at(above).or(self.topology.site_gateway(name, above, address));
-                if let Some(router) = gateway.filter(|_| number == 0) {
-                    host.namespace().ip(&["route", "add", "default", "via", &router.to_string()])?;
-                }
-            }
-        }
-        // The cables of the lab's router have the rates of the switches.
-        if let Some(rate) = text.link.or(self.topology.defaults.link).filter(|_| !is_router) {
-            host.port().shape(shape(rate))?;
-        }
-        self.connect_to_bmcs(host)?;
-        let mut processes = Vec::new();
-        if text.node {
-            let home = self.home_of(name)?;
-            processes.push(spawn_up(host, &self.program, &home, &self.state_of(name), &options)?);
-        }
-        if let Some(run) = &text.run {
-            let run = match &configuration {
-                Some(configuration) if is_router => self.topology.router_with_ipv6(run, configuration),
-                _ => run.clone(),
-            };
-            let mut command = host.command("sh");
-            command.args(["-c", run.as_str()]).envs(self.environment(name)?);
-            processes.push(host.spawn("run", &mut command)?);
-        }
-        Ok(processes)
-    }
-
-    /// Returns the fabric directory of a host. The first node uses the lab's own directory; the others get a copy.
-    fn home_of(&self, name: &str) -> anyhow::Result<PathBuf> {
-        let first = self.topology.host.iter().find(|(_, host)| host.node);
-        if first.is_some_and(|(first, _)| first.get_ref() == name) {
-            return Ok(self.home.clone());
-        }
-        // Outside of the directory that `--keep` preserves, because it contains keys.
-        let own = self.home.with_file_name(format!("{name}.fabric"));
-        if !own.exists() {
-            Home::at(Some(&self.home))?.copy_to(&own)?;
-        }
-        Ok(own)
-    }
-
-    fn state_of(&self, name: &str) -> PathBuf {
-        self.lab.directory().join(format!("{name}.state"))
-    }
-
-    /// Returns the environment variables that commands on a host need to find its node.
-    fn environment(&self, name: &str) -> anyhow::Result<BTreeMap<String, String>> {
-        let is_node = self.host(name).is_some_and(|host| host.node);
-        // Always set the directory, so that commands never use this computer's real fabric.
-        let home = if is_node { self.home_of(name)? } else { self.home.clone() };
-        let text = |path: PathBuf| path.to_string_lossy().into_owned();
-        let mut all = BTreeMap::from([
-            ("BOOTFABRIC_DIR".to_owned(), text(home)),
-            ("BOOTFABRIC_STATE".to_owned(), text(self.state_of(name))),
-            ("BOOTFABRIC_IN_LAB".to_owned(), "1".to_owned()),
-        ]);
-        let program = self.program.parent().unwrap_or(Path::new("/")).display();
-        let path = std::env::var("PATH").unwrap_or_default();
-        all.insert("PATH".to_owned(), format!("{program}:{path}"));
-        Ok(all)
-    }
-
     /// Cuts the power of a node.
     ///
     /// # Errors
@@ -429,88 +320,6 @@ impl Daemon {
         Ok(())
     }
 
-    /// Waits up to `within` for a machine to become healthy. Gives up early if it retries a step for `retry_timeout`.
-    /// `rollout_from` is the index of the first event to consider, if a rollout reboots it.
-    ///
-    /// # Errors
-    /// If it is off. The inner error is the reason why it is not healthy.
-    pub(crate) fn wait_until_healthy(
-        &self,
-        name: &str,
-        rollout_from: Option<u64>,
-        within: Duration,
-        retry_timeout: Duration,
-    ) -> anyhow::Result<Result<(), Failure>> {
-        let machine = self.machine(name)?;
-        let since = self.node(name)?.since;
-        let from = rollout_from.unwrap_or(since);
-        Ok(watch(self.lab.timeline(), &machine, from, rollout_from.is_some(), within, retry_timeout))
-    }
-
-    /// Waits until a node boots others.
-    ///
-    /// # Errors
-    /// If it does not, or is off.
-    pub(crate) fn wait_until_serving(&self, name: &str, within: Duration) -> anyhow::Result<()> {
-        self.wait_for(State::Serving, name, within)
-    }
-
-    fn wait(self: &Arc<Self>, state: State, names: &[String], within: Duration) -> anyhow::Result<()> {
-        let names = self.select(names, false)?;
-        // In threads, so that the first failure ends the wait.
-        let (done, results) = std::sync::mpsc::channel();
-        for name in &names {
-            let daemon = Arc::clone(self);
-            let name = name.clone();
-            let done = done.clone();
-            std::thread::spawn(move || done.send(daemon.wait_for(state, &name, within)));
-        }
-        drop(done);
-        for _ in &names {
-            results.recv().context("a waiting thread exited")??;
-        }
-        Ok(())
-    }
-
-    fn wait_for(&self, state: State, name: &str, within: Duration) -> anyhow::Result<()> {
-        let what = format!("{name} to be {state:?}").to_lowercase();
-        match (state, self.node(name)?.on) {
-            (State::Off, None) => {}
-            (State::Off, Some(On::Machine(machine))) => drop(machine.wait_for_end(within)?),
-            (State::Off, Some(On::Host(..))) => {
-                wait_until(&what, within, || self.node(name).ok()?.on.is_none().then_some(()))?;
-            }
-            (State::Healthy, Some(On::Machine(_))) => {
-                if let Err(failure) = self.wait_until_healthy(name, None, within, within)? {
-                    let remedy = Some(failure.remedy).filter(|remedy| !remedy.is_empty());
-                    let remedy = remedy.map_or(String::new(), |remedy| format!("\n  → {remedy}"));
-                    let console = failure.console.replace('\n', "\n  | ");
-                    bail!("{name}: {}: {}{remedy}\n  | {console}", failure.phase, failure.why);
-                }
-            }
-            (State::Serving | State::Healthy, Some(on)) => {
-                let since = self.node(name)?.since;
-                let is_node = |event: &netlab::Event| {
-                    event.index >= since && event.node == name && event.is("node-started")
-                };
-                match &on {
-                    // Other hosts are ready as soon as they are on.
-                    On::Host(..) if !self.host(name).is_some_and(|host| host.node) => {}
-                    On::Host(_, processes) => wait_until(&what, within, || {
-                        if self.lab.timeline().events().iter().any(|event| is_node(event)) {
-                            return Some(Ok(()));
-                        }
-                        let ended = processes.iter().find(|process| !process.is_running())?;
-                        Some(Err(anyhow!("{name}: {}", ended.describe())))
-                    })??,
-                    On::Machine(_) => drop(self.lab.timeline().wait_for(&what, within, is_node)?),
-                }
-            }
-            (_, None) => bail!("{name} is off: `bootfabric lab power on {name}`"),
-        }
-        Ok(())
-    }
-
     /// Runs a `bootfabric` command on the first host that is a node, which has the operator's key.
     ///
     /// # Errors
@@ -542,91 +351,5 @@ impl Daemon {
                 }
             }
         });
-    }
-
-    fn execute(&self, name: &str, command: &str, within: Duration) -> anyhow::Result<Executed> {
-        let id = self.commands.fetch_add(1, Ordering::Relaxed);
-        shell::execute(&self.machine(name)?, id, command, within)
-    }
-
-    fn handle(self: &Arc<Self>, request: &Request) -> anyhow::Result<serde_json::Value> {
-        let done = serde_json::Value::Null;
-        match request {
-            Request::Inspect => return Ok(serde_json::to_value(self.inspect()?)?),
-            Request::Power(action, names) => self.power(*action, names)?,
-            Request::Link(names, change) => self.change_cables(names, true, |cable| {
-                cable.is_down = change.up.map_or(cable.is_down, |up| !up);
-                cable.rate = change.rate.or(cable.rate);
-                cable.faults = change.apply_to(cable.faults);
-            })?,
-            Request::Split(switch, away) => self.split(switch, away)?,
-            Request::Heal(switch) => self.switch(switch)?.heal()?,
-            Request::Silence(names, services) => {
-                let ports = services.iter().flat_map(|service: &Service| service.ports()).copied();
-                let ports: Vec<u16> = ports.collect();
-                self.change_cables(names, false, |cable| cable.silent.clone_from(&ports))?;
-            }
-            Request::Corrupt(names) => self.corrupt(names)?,
-            Request::Wait(state, names, within) => self.wait(*state, names, Duration::from_secs(*within))?,
-            Request::Execute(name, command, within) => {
-                let executed = self.execute(name, command, Duration::from_secs(*within))?;
-                return Ok(serde_json::to_value(executed)?);
-            }
-            Request::Type(name, text) => self.machine(name)?.console().send(text)?,
-            Request::Measure(measure, name) => return Ok(self.measure(*measure, name)?.into()),
-            Request::Screen(name, with_scrolled) => {
-                let screen = self.machine(name)?.screen()?;
-                let scrolled = if *with_scrolled { screen.scrolled } else { String::new() };
-                return Ok((scrolled + &screen.visible).into());
-            }
-            Request::Site => return Ok(serde_json::to_value(self.site_report()?)?),
-            Request::Lanes => return Ok(serde_json::to_value(self.lanes())?),
-            Request::Destroy => {}
-        }
-        Ok(done)
-    }
-
-    /// Serves requests until one destroys the lab, then exits with `status`.
-    ///
-    /// # Errors
-    /// If the socket fails.
-    pub fn serve(self: &Arc<Self>, listener: &UnixListener, status: i32) -> anyhow::Result<()> {
-        for stream in listener.incoming() {
-            let daemon = Arc::clone(self);
-            let stream = stream?;
-            std::thread::spawn(move || {
-                // Fails if the client has exited or sent an invalid request.
-                let _ = daemon.answer(&stream, status);
-            });
-        }
-        Ok(())
-    }
-
-    fn answer(self: &Arc<Self>, stream: &UnixStream, status: i32) -> anyhow::Result<()> {
-        let mut line = String::new();
-        BufReader::new(stream).read_line(&mut line)?;
-        let request: Request = serde_json::from_str(&line)?;
-        if matches!(request, Request::Wait(..)) {
-            let nodes = self.inspect().unwrap_or_default();
-            for node in nodes.iter().filter(|node| node.kind == "host" && node.state == "failed") {
-                send(stream, &Answer::Message(format!("{} does not work: {}", node.name, node.problem)))?;
-            }
-        }
-        let show = matches!(request, Request::Wait(..)).then(|| {
-            let stream = stream.try_clone();
-            Show::since(self.lab.timeline(), self.lab.timeline().next_index(), move |line| {
-                // The request continues even if the client disconnects.
-                let _ = stream.as_ref().map(|stream| send(stream, &Answer::Message(line.to_owned())));
-            })
-        });
-        let answer = self.handle(&request);
-        drop(show);
-        let answer = answer.map_or_else(|error| Answer::Failed(format!("{error:#}")), Answer::Done);
-        send(stream, &answer)?;
-        if request == Request::Destroy {
-            // The kernel kills everything else in the namespaces.
-            std::process::exit(status);
-        }
-        Ok(())
     }
 }

@@ -1,0 +1,99 @@
+//! Answers the requests of `lab` commands on the daemon's socket, each in a thread of its own.
+
+use std::io::{BufRead, BufReader};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::request::{Answer, Executed, Request, Service, send};
+use super::{Daemon, shell};
+use crate::show::Show;
+
+impl Daemon {
+    fn execute(&self, name: &str, command: &str, within: Duration) -> anyhow::Result<Executed> {
+        let id = self.commands.fetch_add(1, Ordering::Relaxed);
+        shell::execute(&self.machine(name)?, id, command, within)
+    }
+
+    fn handle(self: &Arc<Self>, request: &Request) -> anyhow::Result<serde_json::Value> {
+        let done = serde_json::Value::Null;
+        match request {
+            Request::Inspect => return Ok(serde_json::to_value(self.inspect()?)?),
+            Request::Power(action, names) => self.power(*action, names)?,
+            Request::Link(names, change) => self.change_cables(names, true, |cable| {
+                cable.is_down = change.up.map_or(cable.is_down, |up| !up);
+                cable.rate = change.rate.or(cable.rate);
+                cable.faults = change.apply_to(cable.faults);
+            })?,
+            Request::Split(switch, away) => self.split(switch, away)?,
+            Request::Heal(switch) => self.switch(switch)?.heal()?,
+            Request::Silence(names, services) => {
+                let ports = services.iter().flat_map(|service: &Service| service.ports()).copied();
+                let ports: Vec<u16> = ports.collect();
+                self.change_cables(names, false, |cable| cable.silent.clone_from(&ports))?;
+            }
+            Request::Corrupt(names) => self.corrupt(names)?,
+            Request::Wait(state, names, within) => self.wait(*state, names, Duration::from_secs(*within))?,
+            Request::Execute(name, command, within) => {
+                let executed = self.execute(name, command, Duration::from_secs(*within))?;
+                return Ok(serde_json::to_value(executed)?);
+            }
+            Request::Type(name, text) => self.machine(name)?.console().send(text)?,
+            Request::Measure(measure, name) => return Ok(self.measure(*measure, name)?.into()),
+            Request::Screen(name, with_scrolled) => {
+                let screen = self.machine(name)?.screen()?;
+                let scrolled = if *with_scrolled { screen.scrolled } else { String::new() };
+                return Ok((scrolled + &screen.visible).into());
+            }
+            Request::Site => return Ok(serde_json::to_value(self.site_report()?)?),
+            Request::Lanes => return Ok(serde_json::to_value(self.lanes())?),
+            Request::Destroy => {}
+        }
+        Ok(done)
+    }
+
+    /// Serves requests until one destroys the lab, then exits with `status`.
+    ///
+    /// # Errors
+    /// If the socket fails.
+    pub fn serve(self: &Arc<Self>, listener: &UnixListener, status: i32) -> anyhow::Result<()> {
+        for stream in listener.incoming() {
+            let daemon = Arc::clone(self);
+            let stream = stream?;
+            std::thread::spawn(move || {
+                // Fails if the client has exited or sent an invalid request.
+                let _ = daemon.answer(&stream, status);
+            });
+        }
+        Ok(())
+    }
+
+    fn answer(self: &Arc<Self>, stream: &UnixStream, status: i32) -> anyhow::Result<()> {
+        let mut line = String::new();
+        BufReader::new(stream).read_line(&mut line)?;
+        let request: Request = serde_json::from_str(&line)?;
+        if matches!(request, Request::Wait(..)) {
+            let nodes = self.inspect().unwrap_or_default();
+            for node in nodes.iter().filter(|node| node.kind == "host" && node.state == "failed") {
+                send(stream, &Answer::Message(format!("{} does not work: {}", node.name, node.problem)))?;
+            }
+        }
+        let show = matches!(request, Request::Wait(..)).then(|| {
+            let stream = stream.try_clone();
+            Show::since(self.lab.timeline(), self.lab.timeline().next_index(), move |line| {
+                // The request continues even if the client disconnects.
+                let _ = stream.as_ref().map(|stream| send(stream, &Answer::Message(line.to_owned())));
+            })
+        });
+        let answer = self.handle(&request);
+        drop(show);
+        let answer = answer.map_or_else(|error| Answer::Failed(format!("{error:#}")), Answer::Done);
+        send(stream, &answer)?;
+        if request == Request::Destroy {
+            // The kernel kills everything else in the namespaces.
+            std::process::exit(status);
+        }
+        Ok(())
+    }
+}
