@@ -14,6 +14,7 @@ use operator::publish::Fabric;
 use crate::accounts::Accounts;
 use crate::progress::Progress;
 use crate::reuse::Versions;
+use crate::stored::Stored;
 
 /// Directory of the fabric's store with one directory for each build.
 const BUILDS: &str = "builds";
@@ -60,7 +61,7 @@ impl BuildStore {
     /// Returns the file of a blob, if the fabric's store has all of it.
     pub(crate) fn existing(&self, blob: &BlobRef) -> Option<PathBuf> {
         let store = Store::open_reader(&self.target, StoreOptions::default()).ok()?;
-        store.blob(&blob.blob).filter(|blob| blob.is_complete()).map(|blob| blob.path())
+        Stored::find(&store, *blob).map(|stored| stored.path)
     }
 
     /// Returns the file of a complete blob of this build or of the fabric.

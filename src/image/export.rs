@@ -4,7 +4,7 @@
 //! it is complete. Until then it is unnamed (`O_TMPFILE`) where possible, so that a killed export leaves no file.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -21,9 +21,8 @@ use nix::unistd::linkat;
 
 use crate::progress::{Progress, Step};
 use crate::space;
+use crate::stored::Stored;
 
-/// Bytes read at a time.
-const PIECE: usize = 1 << 18;
 /// The size of GNU tar's records. `sqfs2tar` does not fill the last one, and `tar --delete` damages such an archive.
 const RECORD: u64 = 10_240;
 /// The context of errors of `sqfs2tar`.
@@ -114,31 +113,21 @@ fn copy_verified(
     target: &Target,
     progress: &dyn Progress,
 ) -> anyhow::Result<PathBuf> {
-    let held = store.blob(&blob.blob).filter(|held| held.is_complete());
-    let held = held.with_context(|| format!("{what} is incomplete in the store: fetch the image first"))?;
-    let path = held.path();
-    let context = || format!("cannot read `{}`", path.display());
-    let mut file = File::open(&path).with_context(context)?;
-    let mut hash = blake3::Hasher::new();
-    let mut buffer = vec![0; PIECE];
+    let stored = Stored::find(store, *blob)
+        .with_context(|| format!("{what} is incomplete in the store: fetch the image first"))?;
     progress.begin(Step::Export, Some(blob.size));
-    loop {
-        let length = file.read(&mut buffer).with_context(context)?;
-        let piece = buffer.get(..length).unwrap_or_default();
-        if piece.is_empty() {
-            break;
-        }
-        hash.update(piece);
+    let is_intact = stored.read(|piece| {
         copy.write_all(piece).map_err(|source| target.error(source))?;
-        progress.advance(length as u64);
-    }
+        progress.advance(piece.len() as u64);
+        Ok(())
+    })?;
     progress.end();
     ensure!(
-        fabric::id::Hash::from(hash.finalize()) == blob.blob.0,
+        is_intact,
         "{what} is damaged in the store (`{}`): `bootfabric store verify` shows what can be repaired",
-        path.display()
+        stored.path.display()
     );
-    Ok(path)
+    Ok(stored.path)
 }
 
 /// An output file, which gets its name when it is complete.

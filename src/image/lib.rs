@@ -9,6 +9,7 @@
 //! | [`oci`] | container images as roots: layouts, archives, registries |
 //! | [`accounts`] | the ids of users and groups, from one version to the next |
 //! | `root`, `tar` | the root filesystem, from a directory, a tar or layers to a squashfs |
+//! | `stored` | finding and verifying a blob in a store |
 //! | `reuse` | what earlier builds have compressed |
 //! | `kernel`, `modules` | the kernel and the modules that the first stage needs |
 //! | `first_stage`, `cpio`, `closure` | the initramfs with this program as `/init` |
@@ -64,6 +65,7 @@ mod root;
 pub mod secure_boot;
 pub mod shim;
 mod space;
+mod stored;
 mod tar;
 pub mod tree;
 pub mod uki;

@@ -4,17 +4,14 @@
 //! only if it was compressed in exactly the same way. So a build gives the same bytes with and without it.
 
 use std::fs::File;
-use std::io;
-use std::path::PathBuf;
 
-use fabric::content::BlobRef;
 use fabric::id::Hash;
-use fabric::store::Store;
 use fabric::trust::{Arch, Release};
 use linux::squashfs::pack::Earlier;
 use operator::publish::Fabric;
 
 use crate::progress::{Progress, Step};
+use crate::stored::Stored;
 use crate::{Effort, versions};
 
 /// How many times larger than the new content an earlier root may be. Reading a larger one costs more than it can save.
@@ -23,27 +20,6 @@ const MAX_EXCESS: u64 = 4;
 const SMALL_ROOT: u64 = 16 << 20;
 /// Most first stages that are compared with a new one: each takes some hundredths of a second.
 const MAX_FIRST_STAGES: usize = 4;
-
-/// A complete blob in the fabric's store.
-#[derive(Debug, Clone)]
-pub(crate) struct Stored {
-    blob: BlobRef,
-    pub(crate) path: PathBuf,
-}
-
-impl Stored {
-    pub(crate) fn find(store: &Store, blob: BlobRef) -> Option<Self> {
-        let path = store.blob(&blob.blob).filter(|blob| blob.is_complete())?.path();
-        Some(Self { blob, path })
-    }
-
-    /// Whether its file has the right hash.
-    pub(crate) fn is_intact(&self) -> io::Result<bool> {
-        let mut hasher = blake3::Hasher::new();
-        hasher.update_reader(File::open(&self.path)?)?;
-        Ok(Hash::from(hasher.finalize()) == self.blob.blob.0)
-    }
-}
 
 /// A version with the parts that the store has of it.
 #[derive(Debug, Clone)]

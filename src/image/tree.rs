@@ -9,7 +9,7 @@ use fabric::trust::Release;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 
-use crate::reuse::Stored;
+use crate::stored::Stored;
 
 const NONE: Option<&str> = None;
 
@@ -22,7 +22,7 @@ pub fn verified_root(store: &Store, release: &Release) -> anyhow::Result<PathBuf
     let root =
         Stored::find(store, release.root).with_context(|| format!("{what} is missing in the store"))?;
     ensure!(
-        root.is_intact().with_context(|| format!("cannot read `{}`", root.path.display()))?,
+        root.is_intact()?,
         "{what} is damaged in the store: `bootfabric store verify` shows what can be repaired"
     );
     Ok(root.path)

@@ -1,0 +1,49 @@
+//! Finds a complete blob in a store, and verifies its file.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::PathBuf;
+
+use anyhow::Context;
+use fabric::content::BlobRef;
+use fabric::id::Hash;
+use fabric::store::Store;
+
+/// Bytes read at a time.
+const PIECE: usize = 1 << 18;
+
+/// A complete blob in a store.
+#[derive(Debug, Clone)]
+pub(crate) struct Stored {
+    pub(crate) blob: BlobRef,
+    pub(crate) path: PathBuf,
+}
+
+impl Stored {
+    pub(crate) fn find(store: &Store, blob: BlobRef) -> Option<Self> {
+        let path = store.blob(&blob.blob).filter(|blob| blob.is_complete())?.path();
+        Some(Self { blob, path })
+    }
+
+    /// Whether its file has the right hash.
+    pub(crate) fn is_intact(&self) -> anyhow::Result<bool> {
+        self.read(|_| Ok(()))
+    }
+
+    /// Passes its file to `take`, piece by piece. Returns whether the file has the right hash.
+    pub(crate) fn read(&self, mut take: impl FnMut(&[u8]) -> anyhow::Result<()>) -> anyhow::Result<bool> {
+        let context = || format!("cannot read `{}`", self.path.display());
+        let mut file = File::open(&self.path).with_context(context)?;
+        let mut hasher = blake3::Hasher::new();
+        let mut buffer = vec![0; PIECE];
+        loop {
+            let length = file.read(&mut buffer).with_context(context)?;
+            let piece = buffer.get(..length).unwrap_or_default();
+            if piece.is_empty() {
+                return Ok(Hash::from(hasher.finalize()) == self.blob.blob.0);
+            }
+            hasher.update(piece);
+            take(piece)?;
+        }
+    }
+}
