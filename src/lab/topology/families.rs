@@ -5,7 +5,7 @@
 use std::fmt::Write;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use config::configuration::Configuration;
 use fabric::trust::{ConfigurationFiles, Settings};
 use model::families::Prefix;
@@ -88,6 +88,18 @@ impl Topology {
             "`boot-over` is \"ipv6\", and no subnet has a prefix: set `network = \"both\"`, or `ipv6` in the configuration"
         );
         Ok(family)
+    }
+
+    /// Refuses a machine that is on from the start, and cannot boot over its family with this `configuration`.
+    /// For a machine that is off, a later configuration may still add the prefix.
+    pub(super) fn check_boot_over(&self, configuration: &Configuration) -> anyhow::Result<()> {
+        for (name, machine) in &self.machine {
+            if machine.on && self.firmware_of(machine) != FirmwareKind::Bios {
+                self.boot_over(machine, Some(configuration))
+                    .with_context(|| format!("machine.{}", name.get_ref()))?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn check_families(&self, mistakes: &mut Mistakes) {
@@ -175,6 +187,20 @@ mod tests {
                 "{top}"
             );
         }
+    }
+
+    #[test]
+    fn uefi_that_boots_over_ipv6_from_the_start_needs_a_prefix() {
+        let check = |text: &str| {
+            let text = format!("defaults.boot-over = 'ipv6'\n{text}");
+            let topology = Topology::parse("lab.toml", &text, Path::new("/")).unwrap();
+            topology.check_boot_over(&read(&files(&topology)))
+        };
+        let error = format!("{:#}", check(LAB).unwrap_err());
+        assert!(error.starts_with("machine.a: `boot-over` is"), "{error}");
+        check(&format!("network = 'both'\n{LAB}")).unwrap();
+        check(&format!("{LAB}on = false")).unwrap();
+        check(&LAB.replace("uefi", "bios")).unwrap();
     }
 
     #[test]

@@ -13,7 +13,7 @@ impl Topology {
     /// Checks the configuration for a fabric with these `settings`, and with the images in `heads` or in this file.
     ///
     /// # Errors
-    /// What `config set` would refuse.
+    /// What `config set` would refuse, or a machine that cannot boot over IPv6 because no subnet has a prefix.
     pub fn check_configuration(&self, settings: &Settings, heads: &Heads) -> anyhow::Result<()> {
         let image = &|image: &str| match split(image) {
             // The store of an earlier version gets its heads when the lab converts its copy.
@@ -24,6 +24,7 @@ impl Topology {
             (name, _) => Err(format!("the lab has no [image.{name}]{}", known(self.image.keys()))),
         };
         let checks = Checks { settings, image, allows_private_keys: false, is_thorough: false };
-        Configuration::review(&self.configuration_for(settings)?, &checks).map(drop)
+        let (configuration, _) = Configuration::review(&self.configuration_for(settings)?, &checks)?;
+        self.check_boot_over(&configuration)
     }
 }
