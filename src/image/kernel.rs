@@ -212,8 +212,19 @@ impl Kernel {
         };
         let features = Features::new(&version, config.as_deref(), has_module);
         let origin = format!("`{}`", vmlinuz.display());
-        let others = Vec::new();
-        Ok(Self { version, arch, origin, bytes, modules, index, others, unpacks_zstd, features, root, kept })
+        Ok(Self {
+            version,
+            arch,
+            origin,
+            bytes,
+            modules,
+            index,
+            others: Vec::new(),
+            unpacks_zstd,
+            features,
+            root,
+            kept,
+        })
     }
 
     /// Refuses a kernel for another architecture.

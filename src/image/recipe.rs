@@ -169,8 +169,11 @@ mod tests {
         let recipe = Recipe::parse("suite = 'bookworm'", std::path::Path::new("/")).unwrap();
         let stderr = "Certificate verification failed: The certificate is NOT trusted.\n\
                       E: The repository does not have a Release file.";
-        let status = std::process::ExitStatus::default();
-        let error = ToolError::Failed { name: "mmdebstrap", status, stderr: stderr.to_owned() };
+        let error = ToolError::Failed {
+            name: "mmdebstrap",
+            status: std::process::ExitStatus::default(),
+            stderr: stderr.to_owned(),
+        };
         assert!(hint(&error, &recipe).contains("update-ca-certificates"));
     }
 }

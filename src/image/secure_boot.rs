@@ -72,13 +72,18 @@ pub fn sign(
         release.loaders.push(Loader { name: name.into(), blob: place.store.add_bytes(&fs::read(signed)?)? });
     }
     set_memory_needed(release);
-    let name = release.name.clone();
-    let version = release.version.clone();
     let sha256 = firmware_hash(&work.join(SIGNED_IMAGE))?;
     let blob =
         secure_boot::loader(release, SIGNED_IMAGE).map(|image| image.blob.0.short()).unwrap_or_default();
-    let enrols = enrolment.is_some();
-    Ok(Some(SignedImage { name, version, sha256, blob, enrols, revoked: false, replaced_keys: false }))
+    Ok(Some(SignedImage {
+        name: release.name.clone(),
+        version: release.version.clone(),
+        sha256,
+        blob,
+        enrols: enrolment.is_some(),
+        revoked: false,
+        replaced_keys: false,
+    }))
 }
 
 /// Checks that a new version of `release`, with the same kernel and first stage, can be signed.

@@ -193,9 +193,14 @@ fn machines_of_a_rollout_boot_its_versions_and_not_the_released_one() {
         bench.add("test", version).unwrap();
     }
     let roll_out = |action| {
-        let from = "2".into();
-        let to = "3".into();
-        let rollout = Rollout { image: "test".into(), from, to, action, canary: 1, ..Rollout::default() };
+        let rollout = Rollout {
+            image: "test".into(),
+            from: "2".into(),
+            to: "3".into(),
+            action,
+            canary: 1,
+            ..Rollout::default()
+        };
         let signed = bench.sign(|signer| {
             let object = signer.object(&rollout.encode()?);
             signer.head(format!("{}{}", rollout::HEAD, rollout::ALL), Some(object.0))

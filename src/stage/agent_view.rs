@@ -304,10 +304,10 @@ mod tests {
     #[test]
     fn waiting_to_be_admitted_is_no_failure_and_ends_with_the_first_peer() {
         let mut view = AgentView::default();
-        let phase = "release".into();
-        let reason = "why".into();
-        let remedy = "admit".into();
-        view.take(Duration::ZERO, &Event::PhaseWaiting { phase, reason, remedy });
+        view.take(
+            Duration::ZERO,
+            &Event::PhaseWaiting { phase: "release".into(), reason: "why".into(), remedy: "admit".into() },
+        );
         assert!(view.waiting.is_some() && view.take_failure().is_none());
         view.take(Duration::ZERO, &Event::PeerUp { node: "n".into(), address: String::new() });
         assert_eq!((view.waiting, view.steps), (None, 0));

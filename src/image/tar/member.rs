@@ -51,10 +51,18 @@ pub(crate) struct Member {
 impl Member {
     /// Makes a member that belongs to root, without content, time or further attributes.
     pub(crate) fn new(path: &[u8], kind: Kind, mode: u32) -> Self {
-        let path = path.to_vec();
-        let link = Vec::new();
-        let records = Vec::new();
-        Self { path, kind, link, size: 0, mtime: 0, mode, uid: 0, gid: 0, device: (0, 0), records }
+        Self {
+            path: path.to_vec(),
+            kind,
+            link: Vec::new(),
+            size: 0,
+            mtime: 0,
+            mode,
+            uid: 0,
+            gid: 0,
+            device: (0, 0),
+            records: Vec::new(),
+        }
     }
 
     /// Returns its time as a squashfs can store it: between 1970 and 2106.

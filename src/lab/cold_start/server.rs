@@ -52,10 +52,17 @@ pub(super) struct Server {
 
 impl Server {
     pub(super) fn new(link: u64, firmware: u64) -> Self {
-        let (downloads, waiting, now, sent, ended) = Default::default();
-        let slots = Slots::new(MAX_DOWNLOADS);
-        let epoch = Instant::now();
-        Self { slots, epoch, link, firmware, downloads, waiting, now, sent, ended }
+        Self {
+            slots: Slots::new(MAX_DOWNLOADS),
+            epoch: Instant::now(),
+            link,
+            firmware,
+            downloads: Vec::new(),
+            waiting: Vec::new(),
+            now: 0,
+            sent: Sent::default(),
+            ended: Vec::new(),
+        }
     }
 
     /// Handles a request whose client waits for a slot up to `max_wait`.
@@ -64,9 +71,12 @@ impl Server {
         if request.size < LARGE_DOWNLOAD {
             return self.begin(request, None);
         }
-        let client = request.client.into();
-        let part = Some(request.part);
-        let ask = DownloadRequest { client, agent: Agent::Ipxe, max_wait, part };
+        let ask = DownloadRequest {
+            client: request.client.into(),
+            agent: Agent::Ipxe,
+            max_wait,
+            part: Some(request.part),
+        };
         // A machine loads one file at a time, so it never uses up its quota.
         match self.slots.enter(self.instant(), 0, ask, request) {
             Entry::Admitted(slot) => self.begin(request, Some(slot)),

@@ -145,8 +145,14 @@ impl Packer {
             head.extend(Record::default().u16(PLAIN | 4).u32(level.cast_unsigned()).into_bytes());
         }
         let content = Content::new(out, &head, level, earlier)?;
-        let names = Names::new(date);
-        Ok(Self { level, date, content, names, ids: Ids::new(), attributes: Attributes::default() })
+        Ok(Self {
+            level,
+            date,
+            content,
+            names: Names::new(date),
+            ids: Ids::new(),
+            attributes: Attributes::default(),
+        })
     }
 
     /// Adds a file. Directories above it are added for root if they are missing, and can be added properly later.

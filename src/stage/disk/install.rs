@@ -86,11 +86,14 @@ fn prepare(boot: &mut Boot, disk: String) -> Result<Target, PhaseError> {
     let (image, release) = release(boot)?;
     let root = boot.root_on_disk().then(|| root_memory::unpacked_mib(&release) << 20);
     let _ = fs::remove_file(ANSWER);
-    let wipe = boot.line.disk.may_wipe();
-    let sizes = Sizes::of(&release, root);
-    let loader = LOADER.into();
-    let answer = ANSWER.into();
-    run(boot, &Step::Prepare { disk, wipe, sizes, loader, answer })?.map_err(PhaseError::message)?;
+    let step = Step::Prepare {
+        disk,
+        wipe: boot.line.disk.may_wipe(),
+        sizes: Sizes::of(&release, root),
+        loader: LOADER.into(),
+        answer: ANSWER.into(),
+    };
+    run(boot, &step)?.map_err(PhaseError::message)?;
     let prepared = serde_json::from_slice(&fs::read(ANSWER)?)?;
     Ok(Target {
         prepared,

@@ -145,8 +145,12 @@ impl Modules {
         let is_on_pci = |alias: &str| alias.starts_with("pci:") || alias.starts_with("auxiliary:");
         for alias in self.seen.iter().filter(|alias| !is_on_pci(alias)) {
             if !left_out.matching(alias).is_empty() && self.index.matching(alias).is_empty() {
-                let modalias = alias.clone();
-                orphans.push(Orphan { id: "a card".into(), device: String::new(), modalias, driver: None });
+                orphans.push(Orphan {
+                    id: "a card".into(),
+                    device: String::new(),
+                    modalias: alias.clone(),
+                    driver: None,
+                });
             }
         }
         let drivers = Drivers {

@@ -136,9 +136,12 @@ mod tests {
 
     #[test]
     fn a_card_with_a_driver_and_no_interface_is_an_orphan() {
-        let id = "pci 15b3:1003".into();
-        let modalias = "pci:02".into();
-        let driver = Some("mlx4_core".into());
-        assert_eq!(orphans_below(machine().path()), [Orphan { id, device: "02".into(), modalias, driver }]);
+        let orphan = Orphan {
+            id: "pci 15b3:1003".into(),
+            device: "02".into(),
+            modalias: "pci:02".into(),
+            driver: Some("mlx4_core".into()),
+        };
+        assert_eq!(orphans_below(machine().path()), [orphan]);
     }
 }
