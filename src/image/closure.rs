@@ -88,7 +88,9 @@ fn lexical(path: &Path) -> PathBuf {
     let mut out = PathBuf::new();
     for part in path.components() {
         match part {
-            Component::ParentDir => drop(out.pop()),
+            Component::ParentDir => {
+                out.pop();
+            }
             Component::CurDir => {}
             Component::Prefix(_) | Component::RootDir | Component::Normal(_) => out.push(part),
         }

@@ -34,7 +34,7 @@ fn tree(names_backwards: bool) -> TempDir {
     fs::hard_link(root.join("etc/hostname"), root.join("etc/same")).unwrap();
     symlink("/nowhere/../at/all", root.join("etc/link")).unwrap();
     fs::set_permissions(root.join("sbin/init"), fs::Permissions::from_mode(0o4755)).unwrap();
-    drop(xattr::set(root.join("sbin/init"), "user.test", b"kept"));
+    let _ = xattr::set(root.join("sbin/init"), "user.test", b"kept");
     // Symbolic links' times are set with `-h`.
     let touched = Command::new("find")
         .arg(root)

@@ -253,8 +253,8 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         if let Ok(None) = self.child.try_wait() {
-            drop(self.child.kill());
-            drop(self.child.wait());
+            let _ = self.child.kill();
+            let _ = self.child.wait();
         }
     }
 }

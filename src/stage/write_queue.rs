@@ -34,7 +34,9 @@ impl Queue {
         while !self.bytes.is_empty() {
             match out.write(&self.bytes) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
-                Ok(count) => drop(self.bytes.drain(..count)),
+                Ok(count) => {
+                    self.bytes.drain(..count);
+                }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),

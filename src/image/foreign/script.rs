@@ -177,7 +177,9 @@ fn joined(directory: &str, file: &str) -> String {
     for part in file.split('/') {
         match part {
             "." => {}
-            ".." if parts.last().is_some_and(|last| *last != "..") => drop(parts.pop()),
+            ".." if parts.last().is_some_and(|last| *last != "..") => {
+                parts.pop();
+            }
             _ => parts.push(part),
         }
     }

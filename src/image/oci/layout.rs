@@ -128,7 +128,7 @@ pub(super) fn unpack(file: &Path, directory: &Path, progress: &dyn Progress) -> 
         let target = [parent.unwrap_or_default(), b"/", &link].concat();
         if let Some(target) = inside(&target) {
             // Fails for dangling links, which are reported if the image needs them.
-            drop(fs::hard_link(place(&target), place(&path)));
+            let _ = fs::hard_link(place(&target), place(&path));
         }
     }
     reader.into_inner().finish().with_context(archive)?;

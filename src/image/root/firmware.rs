@@ -85,7 +85,9 @@ pub(super) fn target(path: &[u8], link: &[u8]) -> Vec<u8> {
     for part in link.split(|byte| *byte == b'/') {
         match part {
             b"" | b"." => {}
-            b".." => drop(at.pop()),
+            b".." => {
+                at.pop();
+            }
             name => at.push(name),
         }
     }

@@ -149,20 +149,20 @@ fn make(root: &Path, all: &[Made]) {
         }
         // Ownership first: changing it clears permissions and capabilities.
         let (uid, gid) = made.owner;
-        drop(std::os::unix::fs::lchown(&path, Some(uid), Some(gid)));
+        let _ = std::os::unix::fs::lchown(&path, Some(uid), Some(gid));
         if !path.is_symlink() {
-            drop(fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(made.mode)));
+            let _ = fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(made.mode));
         }
         if let Some(value) = &made.attributes {
             // If the filesystem and the kind of file allow them.
-            drop(xattr::set(&path, "user.test=100%", value));
-            drop(xattr::set(&path, "trusted.test", value));
+            let _ = xattr::set(&path, "user.test=100%", value);
+            let _ = xattr::set(&path, "trusted.test", value);
         }
         // unsquashfs changes the owner of a link last, which removes its capabilities.
         if made.attributes.is_some() && !path.is_symlink() {
             // cap_net_raw+ep, as the kernel stores it: struct vfs_cap_data, revision 2.
             let net_raw = [1, 0, 0, 2, 0, 0x20, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-            drop(xattr::set(&path, "security.capability", &net_raw));
+            let _ = xattr::set(&path, "security.capability", &net_raw);
         }
     }
     // Times last, the deepest first: making a file changes the time of its directory.

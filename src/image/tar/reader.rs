@@ -125,7 +125,9 @@ impl<R: Read> TarReader<R> {
                 b'L' => extended.path = Some(until_nul(&self.read_extended(size, &mut room)?).to_vec()),
                 b'K' => extended.link = Some(until_nul(&self.read_extended(size, &mut room)?).to_vec()),
                 // Global headers and GNU's volume labels do not affect a root.
-                b'g' | b'V' => drop(self.read_extended(size, &mut room)?),
+                b'g' | b'V' => {
+                    self.read_extended(size, &mut room)?;
+                }
                 _ => return self.member(header, size, extended).map(Some),
             }
         }

@@ -36,8 +36,12 @@ impl Rules {
             match command {
                 _ if name.is_empty() => {}
                 "options" => rules.add_options(ModuleName::new(name), rest),
-                "blacklist" => drop(rules.blacklist.insert(ModuleName::new(name))),
-                "install" if disables => drop(rules.blacklist.insert(ModuleName::new(name))),
+                "blacklist" => {
+                    rules.blacklist.insert(ModuleName::new(name));
+                }
+                "install" if disables => {
+                    rules.blacklist.insert(ModuleName::new(name));
+                }
                 _ => {}
             }
         }

@@ -270,8 +270,12 @@ fn skip_set(letters: &mut std::str::Chars<'_>) {
     while let Some(letter) = letters.next() {
         match letter {
             ']' => return,
-            '\\' => drop(letters.next()),
-            '[' if letters.as_str().starts_with(':') => drop(letters.find(|letter| *letter == ']')),
+            '\\' => {
+                letters.next();
+            }
+            '[' if letters.as_str().starts_with(':') => {
+                letters.find(|letter| *letter == ']');
+            }
             _ => {}
         }
     }

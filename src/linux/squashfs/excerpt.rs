@@ -213,7 +213,9 @@ impl Excerpt {
         while let Some(part) = waiting.pop() {
             match part {
                 Component::RootDir => found.clear(),
-                Component::ParentDir => drop(found.pop()),
+                Component::ParentDir => {
+                    found.pop();
+                }
                 Component::CurDir | Component::Prefix(_) => {}
                 Component::Normal(name) => {
                     found.push(name);
