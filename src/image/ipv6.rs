@@ -17,7 +17,9 @@ use operator::publish::Fabric;
 
 /// The note of a version's head.
 pub(crate) const NOTE: &str = "ipv6";
-/// A text that each program with IPv6 contains, because it searches for it. It must never change.
+/// The text that marks a program with IPv6. It must never change.
+///
+/// Each such program contains it, because [`is_in_program`] uses it.
 pub static MARK: &[u8] = b"the first stage of this bootfabric has IPv6";
 
 /// Whether the program at `path` has IPv6. It may be for another architecture, so this does not run it.

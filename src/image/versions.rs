@@ -348,7 +348,7 @@ pub fn release(signer: &mut Signer<'_>, selector: &str) -> anyhow::Result<Vec<Ve
     let newest = meant.first().map(|version| version.version.clone());
     meant.retain(|version| Some(&version.version) == newest.as_ref());
     for version in meant.iter().filter(|version| !version.released) {
-        // Its exact name says which of two builds is meant.
+        // Two builds can have the same version. A selector with the exact name has chosen one of them.
         if !selector.starts_with(&builds::exact(&version.label(), version.id)) {
             signer.use_version(&version.head())?;
         }

@@ -44,7 +44,7 @@ impl fmt::Display for Version {
     }
 }
 
-/// Packs a squashfs. The program has its own [packer](crate::squashfs::pack).
+/// Packs a squashfs. Builds use this crate's own [packer](crate::squashfs::pack).
 pub const MKSQUASHFS: Tool = Tool::new("mksquashfs", "squashfs-tools").since(4, 5, "-version");
 /// Packs a squashfs from a tar.
 pub const TAR2SQFS: Tool = Tool::new("tar2sqfs", "squashfs-tools-ng").since(1, 0, "--version");

@@ -40,7 +40,7 @@ const SHOW_WAIT_AFTER: Duration = Duration::from_secs(3);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often PID 1 checks whether the agent has exited.
 const STOP_POLL: Duration = Duration::from_millis(50);
-/// How often it checks whether a thread has ended.
+/// How often PID 1 checks whether a thread has ended.
 const THREAD_POLL: Duration = Duration::from_millis(20);
 
 /// One boot.
@@ -360,7 +360,7 @@ impl Host for Boot {
 
     fn report(&mut self, phase: &'static str, report: Report<'_>) {
         self.phase = phase;
-        // With each failure, so that the screen always has both.
+        // Repeat the essentials with each failure, so that the screen shows them together with the error.
         if matches!(report, Report::Failed { .. }) {
             self.show_essentials(screen::room_above(phase, &report));
         }

@@ -36,7 +36,7 @@ pub(super) struct Settings<'a> {
 pub(super) struct Stream<'a> {
     packer: Packer,
     settings: Settings<'a>,
-    /// Whether the last member has got another content than its own.
+    /// Whether the last member was written with new content, in place of its own.
     is_replaced: bool,
     /// An error of writing content. The callers that copy would report it as one of reading.
     failure: Option<io::Error>,
@@ -100,7 +100,8 @@ impl Write for Stream<'_> {
     }
 }
 
-/// Makes the squashfs `out` from the members that `write` writes, `content` in all, with the blocks of `earlier`.
+/// Makes the squashfs `out` from the members that `write` writes, and reuses the blocks of `earlier`.
+/// `content` is the size of all members.
 pub(super) fn squashfs(
     out: &Path,
     settings: Settings<'_>,

@@ -11,7 +11,7 @@ use model::secure_boot::{GRUB, SECOND_STAGE, loader};
 
 use super::trust::{self, Generations};
 
-/// Most bytes that are read of a loader. What a foreign image calls GRUB can be any file.
+/// Most bytes that are read of a loader. In a foreign image, any file can have the name of GRUB.
 const MAX_PROGRAM: u64 = 256 << 20;
 
 /// The shim and the GRUB of a version.

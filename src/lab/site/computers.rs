@@ -7,7 +7,7 @@ use netlab::pcap::{DhcpKind, DhcpMessage};
 
 use crate::topology::site::SERVER_ADDRESS;
 
-/// The number of computers. Each is answered first by another node.
+/// The number of computers. There are several, so that different nodes are the first to answer.
 pub(crate) const COUNT: u8 = 8;
 /// The start of their hardware addresses.
 const VENDOR: [u8; 5] = [0x02, 0x73, 0x69, 0x74, 0x65];

@@ -7,7 +7,7 @@ use netlab::Mac;
 use super::Guest;
 use crate::topology::site::LEASE;
 
-/// Seconds in which a node that has started must have a lease. That of its firmware may have ended in a slow boot.
+/// Seconds in which a node that has started must have a lease. The firmware's lease may expire during a slow boot.
 const FIRST_LEASE_WITHIN: u64 = 60;
 
 /// A lease of the site's server.

@@ -9,7 +9,7 @@ use crate::mac::Mac;
 const BOOT_CURRENT: Variable = Variable { name: "BootCurrent", vendor: GLOBAL };
 /// Type and subtype of the node with a MAC address (UEFI specification, section 10.3.4.11).
 const MAC_NODE: [u8; 2] = [3, 11];
-/// The same of the node for IPv6.
+/// Type and subtype of the node for IPv6.
 const IPV6_NODE: [u8; 2] = [3, 13];
 
 impl Variables {

@@ -58,7 +58,7 @@ impl Asker {
     }
 
     /// Reads the answers, and sends what is due. Returns the lease once a server has granted one.
-    /// A card that loses its link is like one that gets no answer.
+    /// Errors of the socket, such as a lost link, count as no answer.
     pub(super) fn poll(&mut self, now: Duration) -> Option<Lease> {
         match self {
             Self::Ipv4(socket, client) => {

@@ -11,7 +11,7 @@ use crate::squashfs::inode::NOTHING;
 use crate::squashfs::metadata::Reference;
 use crate::squashfs::tree::DOTS;
 
-/// What the number of a kind grows by for its extended inode, which has room for attributes and large numbers.
+/// Added to the number of a kind to get that of its extended inode, which has room for attributes and large numbers.
 const EXTENDED: u16 = 7;
 /// Most entries behind one header of a directory (`SQUASHFS_DIR_COUNT`).
 const MAX_RUN: usize = 256;

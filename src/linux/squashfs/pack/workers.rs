@@ -31,7 +31,7 @@ struct Job {
     result: SyncSender<io::Result<Block>>,
 }
 
-/// The claim to a block that was submitted.
+/// The handle for the result of a submitted block.
 pub(super) struct Ticket(Receiver<io::Result<Block>>);
 
 impl Ticket {
