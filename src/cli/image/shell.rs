@@ -104,5 +104,7 @@ fn report_nothing(args: &ShellArgs, changes: &Changes) -> anyhow::Result<()> {
         return print_json(&serde_json::json!({ "changes": changes }));
     }
     let what = if args.discard { "discarded" } else { "no new version" };
-    print_line(&format!("{changes} in {}: {what}", args.name))
+    // Standard output has the output of the command, which the operator may be saving.
+    eprintln!("{changes} in {}: {what}", args.name);
+    Ok(())
 }

@@ -49,6 +49,7 @@ fn the_monthly_update_is_rolled_out_and_taken_back_and_old_versions_are_removed(
     build_version(2)?;
     let changes = follow_update(&site, "image diff")?;
     ensure!(changes.contains("DOWNLOAD") && changes.contains("> openssl 3.2"), "{changes}");
+    assert_eq!(fs::read_to_string(site.operator.path("new.txt"))?, "openssl 3.2\n");
 
     follow_update(&site, "rollout start")?;
     machine.wait_for_shutdown()?;
