@@ -25,7 +25,7 @@ use operator::revoked;
 
 use super::naming;
 use super::output::{print_json, print_line};
-use super::target::TargetArgs;
+use super::target::{TargetArgs, has_known_peers};
 pub(super) use identities::identity_lines;
 pub(super) use listed::{listed_members, matches_list};
 use show::WITHDRAWN_KEY;
@@ -211,6 +211,7 @@ fn admit(args: &AdmitArgs) -> anyhow::Result<()> {
     }
     let is_chosen = |waiting: &&WaitingStatus| chosen.iter().any(|(_, node)| *node == waiting.node);
     let asked: Vec<_> = members.waiting.iter().filter(is_chosen).collect();
+    let are_first = !asked.is_empty() && !has_known_peers(&fabric);
     let mut said = identities::ask(&asked, fabric.settings_with_port()?.http_port);
     chosen.retain(|(name, node)| {
         let is_withdrawn = said.get(node).is_some_and(|identity| identity.source == KeySource::List);
@@ -241,6 +242,10 @@ fn admit(args: &AdmitArgs) -> anyhow::Result<()> {
     let admitted = chosen.into_iter().map(|(name, node)| MembershipChange { name, node: Some(node) });
     let admitted: Vec<_> = admitted.collect();
     change(&args.target, signer, &admitted)?;
+    if are_first {
+        args.target.expect_first_peers();
+    }
+    args.target.report_reach();
     record_revoked(&args.target, displaced);
     said.extend(members.members.into_iter().filter_map(|member| member.node.zip(member.identity)));
     identities::remember(&args.target.home()?, &said);
@@ -325,6 +330,7 @@ fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
         members.members.iter().filter(|it| revoked.contains(&it.name)).filter_map(|it| it.node).collect();
     let revoked: Vec<_> = revoked.into_iter().map(|name| MembershipChange { name, node: None }).collect();
     change(&args.target, Signer::new(&fabric, &operator), &revoked)?;
+    args.target.report_reach();
     record_revoked(&args.target, keys);
     if listed::active(&fabric).is_some() {
         eprintln!(
@@ -335,12 +341,12 @@ fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
     report(&revoked, &args.target, "revoked")
 }
 
-/// Signs `changes`, and publishes them with what `signer` has.
+/// Signs `changes`, and publishes them quietly with what `signer` has.
 fn change(target: &TargetArgs, mut signer: Signer<'_>, changes: &[MembershipChange]) -> anyhow::Result<()> {
     for MembershipChange { name, node } in changes {
         signer.head(Head::member(name), node.map(|node| node.0))?;
     }
-    target.publish(signer.fabric, signer.publication).map(drop)
+    target.publish_quietly(signer.fabric, signer.publication).map(drop)
 }
 
 fn report(done: &[MembershipChange], target: &TargetArgs, what: &str) -> anyhow::Result<()> {

@@ -24,6 +24,8 @@ pub(super) enum Obstacle {
     Alone,
     /// Its peers did not answer in time.
     Silence,
+    /// The change admits the fabric's first machines, which have not joined yet.
+    Joining,
 }
 
 impl Delivery {
@@ -47,10 +49,17 @@ impl Delivery {
         Self { reach, obstacle, knows_machines: has_known_peers || has_seen }
     }
 
+    /// Notes that the change admits the first machines. Until they have joined, no peer can confirm it.
+    pub(super) fn expect_first_peers(&mut self) {
+        if matches!(self.obstacle, Some(Obstacle::Alone | Obstacle::Silence)) {
+            self.obstacle = Some(Obstacle::Joining);
+        }
+    }
+
     /// Whether the operator has to do something.
     pub(super) fn is_warning(&self) -> bool {
         match self.obstacle {
-            None => false,
+            None | Some(Obstacle::Joining) => false,
             Some(Obstacle::NoNode | Obstacle::Alone) => self.knows_machines,
             Some(Obstacle::Refused(_) | Obstacle::Silence) => true,
         }
@@ -89,6 +98,10 @@ impl Delivery {
                  some are running, restart `bootfabric up` with --peer ADDRESS."
                     .to_owned()
             }
+            (Some(Obstacle::Joining), _) => {
+                "The admitted machines have not joined yet. `bootfabric status` shows when they have."
+                    .to_owned()
+            }
             (Some(Obstacle::Refused(why)), _) => format!("{NONE}: {why}"),
             (Some(Obstacle::Silence), _) => format!(
                 "{NONE}: no peer confirmed it in time. Keep the node running, and check the link and `bootfabric status`."
@@ -112,5 +125,15 @@ mod tests {
             "The change reached 32 machines directly, and spreads to all 200 online."
         );
         assert!(line(None, 3).starts_with("The change was sent to 3 machines."));
+    }
+
+    #[test]
+    fn the_first_admission_does_not_blame_the_link() {
+        for obstacle in [Obstacle::Alone, Obstacle::Silence] {
+            let mut delivery = Delivery { obstacle: Some(obstacle), ..Delivery::without_node(true) };
+            assert!(delivery.is_warning() && delivery.line().contains("check the link"));
+            delivery.expect_first_peers();
+            assert!(!delivery.is_warning() && delivery.line().contains("have not joined yet"));
+        }
     }
 }

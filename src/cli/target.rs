@@ -191,6 +191,14 @@ impl TargetArgs {
         }
     }
 
+    /// Notes that the last change admits the fabric's first machines, so that their silence is no warning.
+    pub(super) fn expect_first_peers(&self) {
+        if let Some(mut delivery) = self.delivery() {
+            delivery.expect_first_peers();
+            self.set_delivery(delivery);
+        }
+    }
+
     /// Warns if the last change has reached no machine.
     pub(super) fn warn_of_reach(&self) {
         if let Some(delivery) = self.delivery().filter(Delivery::is_warning) {
