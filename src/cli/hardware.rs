@@ -132,11 +132,14 @@ impl Machine {
         });
         let mut hardware = serde_json::from_value(json).unwrap();
         change(&mut hardware);
-        let mac = "52:54:00:00:00:01".to_owned();
-        let problem = String::new();
         Self {
             name: name.into(),
-            report: Report { mac, state: State::Reported, problem, hardware: Some(hardware) },
+            report: Report {
+                mac: "52:54:00:00:00:01".to_owned(),
+                state: State::Reported,
+                problem: String::new(),
+                hardware: Some(hardware),
+            },
         }
     }
 }

@@ -63,10 +63,13 @@ async fn seed(args: &Args) -> anyhow::Result<()> {
     for file in &args.files {
         files.push(index(&store, file).await?);
     }
-    let listen = args.listen;
-    let upload_limit = args.upload_limit;
-    let setup =
-        Setup { listen, own: listen.own(&[]), peers: Vec::new(), upload_limit, rack: args.rack.clone() };
+    let setup = Setup {
+        listen: args.listen,
+        own: args.listen.own(&[]),
+        peers: Vec::new(),
+        upload_limit: args.upload_limit,
+        rack: args.rack.clone(),
+    };
     let node = FileNode::start(&setup, store.clone(), &events).await?;
     let peers = args.listen.reachable(node.port())?;
     for (file, indexed) in args.files.iter().zip(files) {

@@ -107,8 +107,12 @@ pub fn of(heads: &Heads, machine: &str, booted_at: u64) -> Option<Mark> {
     if has_booted_since && kind != Kind::Repair {
         return None;
     }
-    let reason = known.note.clone();
-    Some(Mark { kind, reason, operator: known.operator_name.clone(), signed_at: known.signed_at })
+    Some(Mark {
+        kind,
+        reason: known.note.clone(),
+        operator: known.operator_name.clone(),
+        signed_at: known.signed_at,
+    })
 }
 
 /// Checks a reason, and returns it without the spaces around it.
@@ -243,12 +247,10 @@ mod tests {
 
     #[test]
     fn switching_off_a_machine_on_trial_does_not_let_the_next_one_try() {
-        let group = "all".into();
-        let machines = Vec::new();
         let status = RolloutStatus {
-            group,
+            group: "all".into(),
             rollout: Rollout::default(),
-            machines,
+            machines: Vec::new(),
             held_by_member: false,
             blocked: false,
             in_conflict: false,

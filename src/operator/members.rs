@@ -261,9 +261,8 @@ mod tests {
     #[test]
     fn a_listed_machine_is_revoked_under_both_names_and_keeps_its_name_while_it_runs() {
         let mut members = members(&[]);
-        let name = "n1.listed".into();
         members.members.push(MemberStatus {
-            name,
+            name: "n1.listed".into(),
             node: Some(node(1)),
             live: true,
             ..MemberStatus::default()

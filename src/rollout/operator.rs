@@ -138,9 +138,11 @@ impl Situation<'_> {
             .old_version(previous, &abandoned, &requested.to)
             .ok_or(Refusal::NoRelease(requested.image.clone()))?;
         if from == requested.to {
-            let target = format!("{}@{from}", requested.image);
-            let is_open = previous.is_some_and(is_open);
-            return Err(Refusal::Same { group, target, is_open });
+            return Err(Refusal::Same {
+                group,
+                target: format!("{}@{from}", requested.image),
+                is_open: previous.is_some_and(is_open),
+            });
         }
         abandoned.retain(|version| *version != requested.to);
         let unfinished = self.unfinished();
@@ -150,12 +152,16 @@ impl Situation<'_> {
             self.candidates.iter().filter(|it| it.is_online || are_all_off || is_awaited(it)).collect();
         listed.sort_by_key(|it| !it.is_online);
         let machines: Vec<Mac> = listed.iter().map(|it| it.mac).collect();
-        // A limit is rounded down, so that it holds.
-        let wave = wave.of(machines.len(), 99);
-        let max_down = max_down.of(machines.len(), 0);
-        let from = from.to_owned();
-        let number = self.next_number();
-        let rollout = self.renew(Rollout { number, from, machines, wave, max_down, abandoned, ..requested });
+        let rollout = self.renew(Rollout {
+            number: self.next_number(),
+            from: from.to_owned(),
+            wave: wave.of(machines.len(), 99),
+            // A limit is rounded down, so that it holds.
+            max_down: max_down.of(machines.len(), 0),
+            machines,
+            abandoned,
+            ..requested
+        });
         Ok(if are_all_off { Rollout { action: Action::Finished, ..rollout } } else { rollout })
     }
 

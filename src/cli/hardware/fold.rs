@@ -101,7 +101,9 @@ mod tests {
     fn a_missing_module_and_a_slow_link_stand_out() {
         let machines = [
             Machine::example("n1", |_| ()),
-            Machine::example("n2", |it| drop(it.memory.modules.remove(2))),
+            Machine::example("n2", |it| {
+                it.memory.modules.remove(2);
+            }),
             Machine::example("n3", |it| it.bmc = None),
             Machine::example("n4", |it| it.ports[0].speed = Some(2500)),
             Machine::example("n10", |_| ()),

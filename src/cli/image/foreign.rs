@@ -103,7 +103,6 @@ pub(super) fn run(args: AddArgs) -> anyhow::Result<()> {
     };
     versions::check_kind(&fabric, &name, true)?;
     versions::check_new(&fabric, &name, &version, arch)?;
-    let arguments = cmdline.unwrap_or_default();
     let request = Request {
         name,
         version,
@@ -112,7 +111,7 @@ pub(super) fn run(args: AddArgs) -> anyhow::Result<()> {
         initrds,
         efi,
         script,
-        arguments,
+        arguments: cmdline.unwrap_or_default(),
         files,
         loaders,
         allows_private_keys: allow_private_keys,

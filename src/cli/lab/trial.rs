@@ -170,9 +170,12 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
 /// Writes the reports of a trial that failed before it had a verdict.
 fn report_error(args: &Args, why: &str) -> anyhow::Result<()> {
     let failure = Failure { phase: "preparation".into(), why: why.into(), ..Failure::default() };
-    let firmware = "lab".to_owned();
-    let what = "was prepared".to_owned();
-    let attempts = [Attempt { firmware, what, seconds: 0, failure: Some(failure) }];
+    let attempts = [Attempt {
+        firmware: "lab".to_owned(),
+        what: "was prepared".to_owned(),
+        seconds: 0,
+        failure: Some(failure),
+    }];
     for (path, text) in
         [(&args.junit, junit(&args.image, &attempts)), (&args.report, page(&args.image, false, why, &[]))]
     {

@@ -270,11 +270,15 @@ mod tests {
         let mut failed = machine("n1", State::Returned);
         failed.why = "not healthy after 600 s".into();
         let machines = vec![failed, machine("n2", State::Starting), machine("n3", State::Staged)];
-        let image = "debian".into();
-        let from = "6".into();
-        let to = "7".into();
-        let rollout =
-            Rollout { image, from, to, canary: 1, max_down: 2, patience: 600, ..Rollout::default() };
+        let rollout = Rollout {
+            image: "debian".into(),
+            from: "6".into(),
+            to: "7".into(),
+            canary: 1,
+            max_down: 2,
+            patience: 600,
+            ..Rollout::default()
+        };
         let mut known = RolloutStatus {
             group: "compute".into(),
             rollout,

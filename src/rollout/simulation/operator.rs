@@ -23,7 +23,9 @@ impl World {
                 let is_hung = |me: &usize| matches!(self.machines[*me].power, Power::Hung);
                 (0..self.machines.len()).find(is_hung).inspect(|me| self.reset(*me));
             }
-            _ => drop(self.reboot_waiting_machine()),
+            _ => {
+                self.reboot_waiting_machine();
+            }
         }
     }
 

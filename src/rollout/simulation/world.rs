@@ -110,7 +110,9 @@ impl World {
                 dice if dice < faults => self.inject_fault(),
                 dice if dice < faults + commands => self.command(),
                 ..55 => self.gossip_randomly(),
-                _ => drop(self.run_next_event()),
+                _ => {
+                    self.run_next_event();
+                }
             }
             self.check_step();
         }
