@@ -15,6 +15,7 @@ mod print;
 mod replace;
 mod secrets;
 mod set;
+mod skeleton;
 mod status;
 mod subnet;
 mod too_old;
@@ -395,7 +396,7 @@ fn render(args: &RenderArgs) -> anyhow::Result<()> {
     let (system, problems) = known.configuration.system(query);
     // A minimal root with the files that every distribution has.
     let root = tempfile::tempdir()?;
-    print::skeleton(root.path(), &system, &os)?;
+    skeleton::write(root.path(), &system, &os)?;
     let (files, more) = plan::preview(&system, &Root::with_own_run(root.path())?);
     let problems: Vec<String> = problems.iter().map(ToString::to_string).chain(more).collect();
     let secrets: Vec<&Vec<u8>> =

@@ -2,12 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::os::unix::fs::{PermissionsExt, symlink};
-use std::path::Path;
 
 use config::configuration::compare::{Difference, FieldChange, FileChange, printable};
 use config::configuration::explain::Explained;
-use config::configuration::system::{Os, System};
 use fabric::id::ObjectId;
 use fabric::trust::{ConfigurationFiles, Settings, Verified};
 use linux::root_dir::{Node, Owner};
@@ -144,61 +141,6 @@ pub(super) fn explained(target: &TargetArgs, all: &[Explained], why: bool) -> an
         }
     }
     print_table(&table)
-}
-
-/// Writes the files that images of all distributions have, so that `system` can be rendered.
-pub(super) fn skeleton(root: &Path, system: &System, os: &Os) -> anyhow::Result<()> {
-    let group = system.admin_group.as_deref().unwrap_or("wheel");
-    let zone = system.timezone.as_deref().unwrap_or("UTC");
-    let clock =
-        if system.time_sources.is_some() { "usr/sbin/chronyd" } else { "usr/lib/systemd/systemd-timesyncd" };
-    for (path, text) in [
-        ("etc/passwd", "root:x:0:0:root:/root:/bin/bash\n".to_owned()),
-        ("etc/group", format!("root:x:0:\n{group}:x:{}:\n", if group == "wheel" { 10 } else { 27 })),
-        ("bin/bash", String::new()),
-        ("usr/lib/systemd/systemd", String::new()),
-        (clock, String::new()),
-        (&format!("usr/share/zoneinfo/{zone}"), String::new()),
-        ("etc/sudoers", String::new()),
-        ("etc/ssh/sshd_config", "Include /etc/ssh/sshd_config.d/*.conf\n".to_owned()),
-        ("usr/bin/cloud-init", String::new()),
-    ] {
-        let path = root.join(path);
-        if let Some(directory) = path.parent() {
-            std::fs::create_dir_all(directory)?;
-        }
-        std::fs::write(path, text)?;
-    }
-    if os.is("debian") {
-        std::fs::write(root.join("etc/timezone"), "Etc/UTC\n")?;
-    }
-    // Ubuntu has systemd-resolved. In Debian it is a package that few images have.
-    if os.is("ubuntu") {
-        symlink("../run/systemd/resolve/stub-resolv.conf", root.join("etc/resolv.conf"))?;
-    }
-    // Mode 0600 keeps the passwords out of the output.
-    let shadow = root.join("etc/shadow");
-    std::fs::write(&shadow, "root:*:19000:0:99999:7:::\n")?;
-    std::fs::set_permissions(&shadow, std::fs::Permissions::from_mode(0o600))?;
-    let units = root.join("usr/lib/systemd/system");
-    std::fs::create_dir_all(&units)?;
-    let is_configured = |name: &str| {
-        system.units.get(name).is_some_and(|unit| unit.text.is_some())
-            || system
-                .files
-                .keys()
-                .any(|path| path.contains("/systemd/") && path.ends_with(&format!("/{name}")))
-    };
-    for name in system.units.keys().filter(|name| !is_configured(name)) {
-        let instance =
-            name.split_once('@').and_then(|(prefix, rest)| Some((prefix, rest.rsplit_once('.')?.1)));
-        let template = instance.map(|(prefix, kind)| format!("{prefix}@.{kind}"));
-        if !template.as_deref().is_some_and(is_configured) {
-            let default = if template.as_ref() == Some(name) { "DefaultInstance=x\n" } else { "" };
-            std::fs::write(units.join(name), format!("[Install]\nWantedBy=multi-user.target\n{default}"))?;
-        }
-    }
-    Ok(())
 }
 
 /// Prints files with their content, except `secrets` and what only its owner may read.
