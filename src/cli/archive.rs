@@ -9,9 +9,9 @@ use operator::home::Home;
 use operator::publish::{Fabric, Publication, now};
 use operator::retention;
 
-/// Dead heads that are worth an archive. Each command verifies every head and every archive.
+/// Minimum number of dead heads for an archive. Each command verifies every head and every archive.
 const ENOUGH: usize = 256;
-/// From so many on, commands say why they do not archive them. Earlier nodes hold only 4,096 names of a kind.
+/// With this many dead heads, commands say why they cannot archive them. Earlier nodes hold only 4,096 names of a kind.
 const TOO_MANY: usize = 2048;
 /// The first edition whose nodes read archives.
 const FIRST_EDITION: u32 = 13;
@@ -46,7 +46,7 @@ pub(super) fn due(
     Ok(Some(Publication { heads: archives.into_iter().map(Vec::from).collect(), ..Publication::default() }))
 }
 
-/// Says what to do if a node may be too old for archives. It would take back what was withdrawn.
+/// Says what to do if a node may be too old for archives. Such a node would restore withdrawn heads.
 fn obstacle(fabric: &Fabric, nodes: Nodes) -> Option<String> {
     // A signed image has an epoch in it, which its first stage could no longer reach.
     let mut versions = builds::below(&fabric.heads, "version/");

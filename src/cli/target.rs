@@ -115,7 +115,7 @@ impl TargetArgs {
         self.contact.get() == Some(&Some(Contact::CutOff))
     }
 
-    /// Refuses to draw a conclusion from what a node knows that is cut off.
+    /// Fails if the node is cut off from its peers, for a command that depends on what they know.
     ///
     /// That is the only rule for such a node: all other changes are signed as typed, and spread when it finds its peers.
     /// `consequence` says what is unknown, and `remedy` may add a sentence.

@@ -25,7 +25,7 @@ use crate::subject::subject;
 /// The remedy if this computer lacks the object of a head.
 const FETCH: &str = "run this command beside a connected node, or on the computer that signed it";
 
-/// The refusal of a lost change that machines could not follow.
+/// The error if an operator keeps a lost change whose version has been removed.
 const REMOVED: &str =
     "the version that this change names has been removed, so nothing was changed: keep the other change";
 

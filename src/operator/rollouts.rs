@@ -89,7 +89,7 @@ impl Fabric {
     }
 }
 
-/// Signs a change of the rollout of a group. Its versions mean the builds that they have meant so far.
+/// Signs a change of the rollout of a group. Its versions keep their builds.
 pub fn sign(signer: &mut Signer<'_>, group: &str, rollout: &Rollout) -> anyhow::Result<()> {
     let draft = draft(signer, group, rollout)?;
     signer.sign_draft(draft)?;
@@ -137,7 +137,7 @@ pub(crate) fn adjust(signer: &mut Signer<'_>, group: &str, rollout: &Rollout) ->
     signer.sign_draft(draft)
 }
 
-/// Returns the decision for a rollout. Of two that meet, a pause or a way back wins.
+/// Returns the head for a rollout. If two operators sign one at the same time, a pause or a way back wins.
 pub(crate) fn draft(signer: &mut Signer<'_>, group: &str, rollout: &Rollout) -> anyhow::Result<Draft> {
     let object = signer.object(&rollout.encode()?);
     let mut draft = signer.draft(format!("{HEAD}{group}"), Some(object.0));

@@ -11,7 +11,7 @@ pub(crate) fn rest(head: &Head) -> &str {
     head.name.split_once('/').map_or("", |(_, rest)| rest)
 }
 
-/// Names what `heads` are about. They complete "two changes of".
+/// Names what `heads` are about. The result follows the words "two changes of".
 pub(crate) fn subject(heads: &[&Head]) -> String {
     let mut by_kind = BTreeMap::<&str, Vec<String>>::new();
     for head in heads {

@@ -216,7 +216,8 @@ impl Situation<'_> {
 
     /// Returns what replaces the group's rollout and the `lost` ones that conflict with it. `chosen` is one of these.
     ///
-    /// Machines have followed each of them, so it keeps all resume commands. Steps count only for the one in force.
+    /// Each of them may have drained machines, so the result keeps all their resume commands.
+    /// The machines keep their progress only if `chosen` is the rollout in force.
     #[must_use]
     pub fn settle(&self, chosen: &Rollout, lost: &[Rollout]) -> Rollout {
         let in_force =

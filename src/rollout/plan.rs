@@ -182,9 +182,10 @@ impl Rollout {
         self.abandoned.contains(&boot.to_string())
     }
 
-    /// Whether it decides about a machine that the rollout `other` has too.
+    /// Whether it takes precedence over `other` for a machine that is in both.
     ///
-    /// A reboot never starts on the machines of an unfinished rollout. So that is newer, also a way back with its old number.
+    /// A reboot never starts on the machines of an unfinished rollout. If both have a machine, the rollout is
+    /// therefore the newer one, even if it is a way back that has kept its old number.
     #[must_use]
     pub fn outranks(&self, other: &Self) -> bool {
         match (self.is_reboot(), other.is_reboot()) {

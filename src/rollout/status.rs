@@ -190,7 +190,7 @@ impl RolloutStatus {
         self.machines.iter().filter(|machine| machine.state.is_done()).count()
     }
 
-    /// Whether nobody has to do anything more about it. A reboot leaves no old version to retire.
+    /// Whether it is done and finished. A reboot need not be finished, because it has no old version to retire.
     #[must_use]
     pub fn is_over(&self) -> bool {
         (self.rollout.action == Action::Finished || self.rollout.is_reboot())

@@ -23,7 +23,7 @@ pub(super) struct SecretArgs {
     printed: Arc<Mutex<BTreeMap<String, Vec<u8>>>>,
 }
 
-/// The same for commands that sign nothing.
+/// Where the secret files come from, for commands that sign nothing.
 #[derive(Debug, clap::Args)]
 pub(super) struct PreviewSecretArgs {
     #[command(flatten)]

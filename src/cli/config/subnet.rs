@@ -10,7 +10,7 @@ pub(super) fn assume(mut settings: Settings, chosen: Option<Ipv4Net>) -> anyhow:
     let Some(chosen) = chosen else { return Ok(settings) };
     settings.subnet = Subnet { network: chosen.network(), prefix: chosen.prefix_len() };
     if settings.check().is_err() {
-        // The subnet's section replaces it.
+        // The old pool is outside the subnet. This placeholder serves until the subnet's section replaces it.
         settings.pool_first = chosen.hosts().next().unwrap_or(chosen.addr());
         settings.pool_last = settings.pool_first;
     }

@@ -162,7 +162,7 @@ fn sign_removal(target: &TargetArgs, signer: &mut Signer<'_>, rules: &Heads) -> 
     }
     let all = versions::list(fabric)?;
     let mut old = beyond_rules(&all, rules);
-    // A colleague who was cut off gives a new build a low number.
+    // A version must also be old by its time: an operator who was cut off gives a new build a low number.
     let mut by_time = all.clone();
     by_time.sort_by_cached_key(|it| Reverse(rules.get(&it.head()).and_then(|known| known.signed_at)));
     let early: BTreeSet<ObjectId> = beyond_rules(&by_time, rules).iter().map(|it| it.id).collect();

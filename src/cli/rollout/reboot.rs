@@ -147,12 +147,13 @@ fn select<'a>(args: &Args, fabric: &Fabric, status: &'a Status) -> anyhow::Resul
         old.is_empty(),
         "the nodes of {old} are too old for this command: run `bootfabric node reboot` on them"
     );
-    // This command ends when its own machine reboots.
+    // This machine goes last, because its reboot ends the command.
     machines.sort_by_key(|machine| machine.mac == status.mac);
     Ok(machines)
 }
 
-/// Refuses machines that an unfinished rollout has. Each reports its step in only one, and that is the rollout's proof.
+/// Refuses machines that an unfinished rollout has. A machine reports its step in only one rollout,
+/// so a reboot would erase the proof that it is healthy.
 fn refuse_busy(
     chooser: &Chooser<'_>,
     rollouts: &[RolloutStatus],

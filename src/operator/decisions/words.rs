@@ -1,4 +1,4 @@
-//! Says in a few words what heads mean.
+//! Describes the effect of signed heads, for the log and for conflicts.
 
 use bytes::Bytes;
 use config::configuration::names::fold;

@@ -17,7 +17,7 @@ use crate::choice::{BootingMachine, Chooser};
 
 /// Prefix of the store's own heads for releases: `release.ID` keeps the release ID and its blobs.
 const KEPT_RELEASE: &str = "release.";
-/// The same for rollouts.
+/// Prefix of the store's own heads for rollouts.
 const KEPT_ROLLOUT: &str = "rollout.";
 
 /// Stores `heads`, keeps what they name and the releases `in_use`, and removes the blobs of other releases.

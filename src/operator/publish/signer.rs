@@ -28,11 +28,11 @@ pub enum Intent {
     Decide,
     /// An operator chooses between the heads that are in conflict.
     Settle,
-    /// It adapts the last decision to a change of something else. If it is lost, nobody is told.
+    /// It adapts the last decision to a change of something else. Losing it is no conflict.
     Adjust,
-    /// It says what has happened, and decides nothing. If it is lost, nobody is told.
+    /// It says what has happened, and decides nothing. Losing it is no conflict.
     Record,
-    /// As [`Self::Record`], and nobody is told either of what it replaces.
+    /// As [`Self::Record`], and it starts an empty history: the heads that it replaces are no conflict either.
     Renew,
 }
 
@@ -238,7 +238,7 @@ impl<'a> Signer<'a> {
         self.sign_settings(settings, self.config_draft()).map(drop)
     }
 
-    /// Returns the next head of the settings, without a target. Its pins mean what they have meant so far.
+    /// Returns the next head of the settings, without a target. Its pinned versions keep their builds.
     #[must_use]
     pub fn config_draft(&self) -> Draft {
         let builds = self.fabric.heads.get(Head::CONFIG).map(|known| known.basis.builds.clone());

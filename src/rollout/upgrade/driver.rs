@@ -73,7 +73,7 @@ pub enum Failure {
     /// The drain command asks for a later turn.
     #[error("it is busy")]
     Busy,
-    /// The same, with the last line that the command has printed.
+    /// As [`Self::Busy`], with the last line that the command has printed.
     #[error("it is busy: {0}")]
     BusyBecause(String),
     /// The machine cannot run the version that it was to download.
