@@ -115,7 +115,7 @@ impl TargetArgs {
         self.contact.get() == Some(&Some(Contact::CutOff))
     }
 
-    /// Refuses to draw a conclusion from what a node knows that is cut off.
+    /// Fails if the node is cut off from its peers, for a command that depends on what they know.
     ///
     /// That is the only rule for such a node: all other changes are signed as typed, and spread when it finds its peers.
     /// `consequence` says what is unknown, and `remedy` may add a sentence.
@@ -188,6 +188,14 @@ impl TargetArgs {
     pub(super) fn report_reach(&self) {
         if let Some(delivery) = self.delivery().filter(|it| !self.common.json || it.is_warning()) {
             eprintln!("{}", delivery.line());
+        }
+    }
+
+    /// Notes that the last change admits the fabric's first machines, so that their silence is no warning.
+    pub(super) fn expect_first_peers(&self) {
+        if let Some(mut delivery) = self.delivery() {
+            delivery.expect_first_peers();
+            self.set_delivery(delivery);
         }
     }
 
