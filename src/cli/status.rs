@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, ensure};
 use model::text::Printable;
 use node::control::fleet::Query;
+use node::control::status::Status;
 use node::control::status::families::MainAddresses;
 use node::control::status::versions::Versions;
-use node::control::status::{MachineStatus, Status};
 use node::control::{Request, ask, ask_node, socket_path};
 use node::fleet::State;
 use node::fleet::feed::Changes;
@@ -78,12 +78,6 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         std::process::exit(NEEDS_PERSON);
     }
     Ok(())
-}
-
-/// Whether a machine has a failure. A busy node is none: the machine asks another one, or asks again.
-pub(super) fn has_failure(machine: &MachineStatus) -> bool {
-    let is_busy = machine.failure.split_once(": ").is_some_and(|(_, why)| why.starts_with("refused: 503"));
-    !machine.failure.is_empty() && !is_busy
 }
 
 /// Whether one of the selected machines needs a person. Without a selection, whether anything does.

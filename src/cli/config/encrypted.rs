@@ -155,7 +155,7 @@ fn refuse_leftovers(fabric: &Fabric, files: &ConfigurationFiles) -> anyhow::Resu
         .filter_map(|(_, known)| settings::configuration_files(&fabric.store, &known.statement).ok());
     ensure!(
         left.is_empty() || !history.any(|files| files.values().any(|content| Encrypted::is_marked(content))),
-        "no field names these files, and they may be secrets that all members would get unencrypted: {}. Move them out of the directory",
+        "no field names these files, and they may be secrets that all members would get unencrypted: {}. Move them out of the directory, or begin their names with a dot",
         crate::cli::output::list(left.into_iter())
     );
     Ok(())

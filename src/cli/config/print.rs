@@ -83,6 +83,8 @@ pub(super) fn difference(difference: &Difference, mut to: impl Write) -> anyhow:
     }
     if machines.is_empty() {
         writeln!(to, "0 machines change")?;
+    } else if machines.len() == 1 {
+        writeln!(to, "1 machine changes: {}", names(machines))?;
     } else {
         writeln!(to, "{} machines change: {}", machines.len(), names(machines))?;
     }

@@ -22,7 +22,6 @@ use serde::Serialize;
 
 use super::super::families;
 use super::super::output::{print_json, print_line};
-use super::super::status::has_failure;
 use super::super::target::TargetArgs;
 
 /// How often `--wait` asks the node.
@@ -73,7 +72,7 @@ impl State {
             if !machine.online && !is_recent {
                 return Self::Offline;
             }
-            let has_failed = has_failure(machine) && machine.stage != model::identity::WAITING;
+            let has_failed = !machine.failure.is_empty() && machine.stage != model::identity::WAITING;
             return if has_failed { Self::Failed } else { Self::Booting };
         }
         let config = ConfigProgress::read(&machine.config_problem);

@@ -182,7 +182,7 @@ fn add_machine(table: &mut Table, machine: &MachineStatus, main: &MainAddresses,
     let mut state = match machine.stage.as_str() {
         "" => "not seen yet".to_owned(),
         WAITING => format!("waiting for {ago}: {}", machine.failure.split_once(": ").unwrap_or_default().1),
-        _ if super::has_failure(machine) => format!("FAILED {ago} ago: {}", machine.failure),
+        _ if !machine.failure.is_empty() => format!("FAILED {ago} ago: {}", machine.failure),
         "running" | "node" if !machine.online => "offline".to_owned(),
         "running" => "running".to_owned(),
         "node" => format!("downloading its root, for {ago}"),
@@ -260,8 +260,6 @@ mod tests {
         assert_eq!(state(MachineStatus { online: false, ..machine.clone() }), "offline");
         let booting = MachineStatus { stage: "kernel".into(), online: false, ..machine };
         assert_eq!(state(booting.clone()), "kernel, for 5 min");
-        let delayed = MachineStatus { failure: "kernel: refused: 503 busy".into(), ..booting.clone() };
-        assert_eq!(state(delayed), "kernel, for 5 min");
         let failing = MachineStatus { failure: "root: no peer".into(), ..booting };
         assert_eq!(state(failing), "FAILED 5 min ago: root: no peer");
     }

@@ -305,7 +305,7 @@ impl<'a> Field<'a> {
                 Self::Other("tag:", "bootfabric has no conditions, so the line always counts")
             }
             Some(_) if text.starts_with('[') => {
-                Self::Other("IPv6 address", "the fabric gives only IPv4 addresses")
+                Self::Other("IPv6 address", "a machine's IPv6 address follows from its IPv4 address")
             }
             // A number and a hyphen may give the kind of network.
             Some((first, _)) => match first.split_once('-') {

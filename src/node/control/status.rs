@@ -135,6 +135,7 @@ pub struct MachineStatus {
 
 impl From<&MachineFacts> for MachineStatus {
     fn from(machine: &MachineFacts) -> Self {
+        let failure = machine.failure.as_ref().filter(|failure| !failure.is_delay());
         Self {
             mac: machine.id.clone(),
             name: machine.name.clone(),
@@ -143,7 +144,7 @@ impl From<&MachineFacts> for MachineStatus {
             version: machine.version.clone(),
             release: machine.release,
             stage: machine.stage_name().to_owned(),
-            failure: machine.failure.as_ref().map(ToString::to_string).unwrap_or_default(),
+            failure: failure.map(ToString::to_string).unwrap_or_default(),
             online: machine.online,
             behind: machine.behind,
             spare_mib: machine.spare_mib,

@@ -250,7 +250,7 @@ fn failure(machine: &MachineFacts, stage: BootStage) -> Option<&Failure> {
 
 /// Whether the last node that the machine asked for a file was busy with other machines.
 fn is_busy(machine: &MachineFacts) -> bool {
-    machine.failure.as_ref().is_some_and(|it| it.kind == FailureKind::Busy && it.stage() == machine.stage)
+    machine.failure.as_ref().is_some_and(|it| it.is_delay() && it.stage() == machine.stage)
 }
 
 fn boot(machine: &MachineFacts, stage: BootStage) -> Finding<'_> {

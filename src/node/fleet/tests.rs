@@ -603,3 +603,11 @@ fn only_a_fabric_with_a_prefix_has_the_causes_of_ipv6() {
         }
     }
 }
+
+#[test]
+fn the_status_has_no_failure_for_a_machine_that_waits_for_a_busy_node() {
+    let failure =
+        |text| crate::control::status::MachineStatus::from(&at("kernel", "bios-ipxe", "file", text)).failure;
+    assert_eq!(failure("kernel: refused: 503 busy"), "");
+    assert_eq!(failure("kernel: refused: 404 none"), "kernel: refused: 404 none");
+}

@@ -55,6 +55,11 @@ impl Failure {
         }
     }
 
+    /// Whether the machine only waits for a busy node, and will ask again.
+    pub(crate) fn is_delay(&self) -> bool {
+        self.kind == FailureKind::Busy
+    }
+
     /// Returns the machine's request, if it only waits to be admitted.
     pub(crate) fn admission(&self) -> Option<&Request> {
         match &self.kind {

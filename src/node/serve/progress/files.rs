@@ -55,13 +55,14 @@ fn record_transfer(boot: &mut Boot, transfer: &Transfer) {
         boot.progress.is_firmware = false;
     }
     boot.step = match stage {
+        // The machine still runs its script, which asks again.
+        Some(_) if transfer.ending == Ending::Busy => BootStage::Script.name().to_owned(),
         None if failed => format!("{shown}: {status}: {name}"),
         Some(_) if failed => format!("{shown}: {status}"),
         _ => shown.to_owned(),
     };
     if stage == Some(BootStage::Kernel) && transfer.ending == Ending::Busy {
-        // In a crowd most requests end like this. The machine still runs its script, and has not failed.
-        BootStage::Script.name().clone_into(&mut boot.step);
+        // In a crowd most requests end like this.
         reach(&mut boot.progress, BootStage::Script, None);
         boot.progress.last = Some(LastStep::File);
     } else if let Some(stage) = stage {
@@ -137,7 +138,11 @@ fn record_foreign_request(boot: &mut Boot, release: ObjectId, request: Foreign<'
 
 /// Records that the boot of a foreign `release` has reached `stage`, and its `failure` if any.
 pub(super) fn reach_foreign(boot: &mut Boot, release: ObjectId, stage: BootStage, failure: Option<Failure>) {
-    boot.step = failure.as_ref().map_or_else(|| stage.name().to_owned(), Failure::to_string);
+    boot.step = match &failure {
+        None => stage.name().to_owned(),
+        Some(failure) if failure.is_delay() => BootStage::Script.name().to_owned(),
+        Some(failure) => failure.to_string(),
+    };
     boot.has_kernel = true;
     let progress = &mut boot.progress;
     progress.stage = stage;

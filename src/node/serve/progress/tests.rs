@@ -22,6 +22,9 @@ fn a_machine_that_waits_for_its_turn_has_not_failed() {
     assert_eq!(boots.status(now)[0].stage, "script");
     let BootProgress { stage, failure, .. } = &boots.0[MAC].progress;
     assert_eq!((*stage, failure), (BootStage::Script, &None));
+
+    record(&mut boots, &file(30, "boot/ab/first-stage", 0, Status::ServiceUnavailable), now);
+    assert_eq!(boots.status(now)[0].stage, "script");
 }
 
 #[test]
