@@ -155,7 +155,8 @@ impl Cluster {
             }
         };
         let hosts = configuration.names_in_order().into_iter().map(|name| host(Some(name))).collect();
+        let stranger = host(None);
         let groups = configuration.group_sections.iter().cloned().collect();
-        Self { files: files.collect(), vars, hosts, groups, stranger: host(None) }
+        Self { files: files.collect(), vars, hosts, groups, stranger }
     }
 }
